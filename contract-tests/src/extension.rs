@@ -78,6 +78,9 @@ pub enum Extension {
     /// policies. These cases also need everything that [`Extension::Liveness`] does, and a stopped
     /// clock.
     RunControl,
+    /// Running a job now, restarts, bulk cancels, error histories and lists of waits. These cases
+    /// also need everything that [`Extension::RunControl`] does.
+    Repairs,
 }
 
 impl Extension {

@@ -63,6 +63,10 @@
 //! - **Workflow control** (which needs workflows): [`Queues::has_run_control`],
 //!   [`Queues::locate_run`], [`Queues::record_requeues`], [`Queues::request_cancel`],
 //!   [`Queues::end_run`], [`Queues::count_signals`].
+//! - **Repairs** (which need workflow control): [`Operate::has_repairs`], [`Operate::run_job_now`],
+//!   [`Operate::cancel_unchanged`], [`Operate::forget_steps`], [`Operate::list_suspended`],
+//!   [`Operate::find_waits`], [`Operate::list_unexpected_signals`],
+//!   [`Operate::list_live_members`], [`Operate::find_queue_of`].
 //! - **Debouncing**: [`Queues::enqueue_keyed`].
 //! - **Cancelling in a transaction**: [`Queues::cancel_job_in`].
 //! - **Cancelling and signalling by unique key**: [`Queues::find_unique`].
@@ -161,6 +165,9 @@ pub use lock::Locks;
 pub use log::log_deaths;
 pub use migration::{Migrate, Migration, not_migrated};
 pub use notify::Notify;
+pub use operate::repair::{
+    ForgetSteps, JobError, RequeuedJob, RunNowOutcome, SuspendedPage, UnexpectedSignal,
+};
 pub use operate::{
     ConsumerInfo, JobCounts, JobList, JobPosition, LockInfo, Operate, ScheduleInfo, StreamInfo,
 };

@@ -165,9 +165,11 @@ pub use self::{
 pub mod queues_and_jobs {
     pub use crate::engine::policy::{Policy, Rate};
     pub use crate::engine::{
-        DeathNotices, EnqueueOutcome, Enqueued, HeldGroup, Job, JobState, OnConflict, Swept,
+        DeathNotices, EnqueueOutcome, Enqueued, HeldGroup, Job, JobError, JobState, OnConflict,
+        RunNowOutcome, Swept,
     };
     pub use crate::headers::Headers;
+    pub use crate::operate::cancel::{BulkCancel, CancelCounts};
     pub use crate::options::{EnqueueOpts, QueueOpts};
     pub use crate::outbox::{Delivery, Outbox};
     pub use crate::policy::wait::Waited;
@@ -183,7 +185,11 @@ pub mod queues_and_jobs {
 ///
 /// Write a workflow with [`worker::Attempt::step`], and a fan-in with [`JobBuilder::then`].
 pub mod workflows_and_fan_ins {
-    pub use crate::engine::{CancelOutcome, EndedMember, FanIn, MemberEnd, Signal, Step, StepKind};
+    pub use crate::engine::{
+        CancelOutcome, EndedMember, FanIn, MemberEnd, Signal, Step, StepKind, UnexpectedSignal,
+    };
+    pub use crate::operate::restart::{Restart, RestartError, StepRef};
+    pub use crate::operate::waits::WaitFilter;
     pub use crate::queue::fan_in::send::{FanInBuilder, SentFanIn};
     pub use crate::queue::workflow::{SignalName, SignalOutcome, Workflow};
 }
@@ -328,7 +334,16 @@ mod spawnable {
                 .await?;
             workflow.request_cancel_tx(&mut tx).await?;
             workflow.get_tx(&mut tx).await?;
+            if let Ok(restart) = workflow.plan_restart("s").await? {
+                restart.run().await?.ok();
+            }
             workflow.wait(SECOND).await
+        });
+        send(async move {
+            let queue = store.queue("q", QueueOpts::default())?;
+            let page = queue.suspended(WaitFilter::default(), None, 1).await?;
+            store.waits(&page.jobs).await?;
+            queue.cancel_where(|job| job.id > 1).run().await
         });
         send(tx.commit());
         send(async move {

@@ -4,12 +4,15 @@
 //! are paginated. See `docs/decisions/operating.md`.
 
 pub(crate) mod activity;
+pub(crate) mod cancel;
 pub(crate) mod jobs;
 mod lists;
 pub(crate) mod requeue;
+pub(crate) mod restart;
 pub(crate) mod stats;
+pub(crate) mod waits;
 
-use crate::engine::Engine;
+use crate::engine::{Engine, RunNowOutcome};
 use crate::error::Result;
 use crate::queue::Queue;
 use crate::store::Store;
@@ -37,6 +40,34 @@ impl<E: Engine> Store<E> {
 }
 
 impl<E: Engine> Queue<E> {
+    /// Ends a job's delay or backoff, or a workflow's sleep, early. `id` may be the id that the job
+    /// had before it was requeued.
+    ///
+    /// Pauses, limits and group order still apply, and a follow-up still waits for its members.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Database`](crate::Error::Database) if the database call fails or the engine doesn't
+    /// support this operation.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the delay may or may not have been ended. Look at the job before
+    /// you call again, because a second call could end the workflow's next sleep.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Queue, Result, RunNowOutcome};
+    /// # async fn example<E: Engine>(mail: Queue<E>, id: i64) -> Result<()> {
+    /// if mail.run_now(id).await? == RunNowOutcome::NotFound {
+    ///     println!("the job has already finished");
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub async fn run_now(&self, id: i64) -> Result<RunNowOutcome> {
+        let engine = self.engine_if_open()?;
+        engine.run_job_now(self.shared_name(), id).await
+    }
+
     /// Pauses the queue, so that no process claims its jobs. Returns `false` if it was already
     /// paused.
     ///

@@ -22,8 +22,8 @@ use std::time::Duration;
 
 use alkstore::engine::{
     Adapter, BoundedClaim, CancelOutcome, CancelTarget, ClaimId, ClaimRequest, Completion, Enqueue,
-    KeyedEnqueue, NewFanIn, NewJob, NewSignal, NewStep, Progress, Queues, Results, RunAddress,
-    RunEnd, RunIds, RunPage, SavedStep, Settlement, SweepStep, UniqueJob,
+    KeyedEnqueue, NewFanIn, NewJob, NewSignal, NewStep, Progress, Queues, RequeuedJob, Results,
+    RunAddress, RunEnd, RunIds, RunPage, SavedStep, Settlement, SweepStep, UniqueJob,
 };
 use alkstore::{EndedMember, Enqueued, FanIn, Job, Policy, Result, Signal, Step};
 
@@ -285,7 +285,7 @@ impl Queues for Postgres {
         self.find_workflow(scope, queue, address).await
     }
 
-    async fn record_requeues(&self, scope: Scope<'_>, jobs: &[RunIds]) -> Result<()> {
+    async fn record_requeues(&self, scope: Scope<'_>, jobs: &[RequeuedJob<'_>]) -> Result<()> {
         self.store_requeues(scope, jobs).await
     }
 

@@ -18,8 +18,9 @@ use std::time::{Duration, Instant};
 
 use alkstore::engine::{
     Adapter, BoundedClaim, CancelTarget, ClaimId, ClaimRequest, Completion, Enqueue, KeyedEnqueue,
-    MAX_EXPIRED_PER_CLAIM, NewFanIn, NewJob, NewSignal, NewStep, Progress, Queues, Results,
-    RunAddress, RunEnd, RunIds, RunPage, SavedStep, Settlement, SweepStep, Topic, UniqueJob,
+    MAX_EXPIRED_PER_CLAIM, NewFanIn, NewJob, NewSignal, NewStep, Progress, Queues, RequeuedJob,
+    Results, RunAddress, RunEnd, RunIds, RunPage, SavedStep, Settlement, SweepStep, Topic,
+    UniqueJob,
 };
 use alkstore::{CancelOutcome, EndedMember, Enqueued, FanIn, Job, Policy, Result, Signal, Step};
 
@@ -440,7 +441,7 @@ impl Queues for Sqlite {
             .await
     }
 
-    async fn record_requeues(&self, scope: Scope<'_>, jobs: &[RunIds]) -> Result<()> {
+    async fn record_requeues(&self, scope: Scope<'_>, jobs: &[RequeuedJob<'_>]) -> Result<()> {
         if jobs.is_empty() {
             return Ok(());
         }

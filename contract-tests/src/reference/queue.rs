@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use alkstore::engine::{
     Adapter, BoundedClaim, CancelOutcome, CancelTarget, ClaimId, ClaimRequest, Completion,
-    KeyedEnqueue, NewFanIn, NewJob, NewSignal, NewStep, Progress, Queues, Results, RunAddress,
-    RunEnd, RunIds, RunPage, SavedStep, Scope, SweepStep, UniqueJob,
+    KeyedEnqueue, NewFanIn, NewJob, NewSignal, NewStep, Progress, Queues, RequeuedJob, Results,
+    RunAddress, RunEnd, RunIds, RunPage, SavedStep, Scope, SweepStep, UniqueJob,
 };
 use alkstore::{EndedMember, Enqueued, FanIn, Job, JobState, Policy, Result, Signal, Step};
 
@@ -422,7 +422,7 @@ impl Queues for Reference {
     async fn record_requeues(
         &self,
         scope: Scope<'_, ReferenceConn>,
-        jobs: &[RunIds],
+        jobs: &[RequeuedJob<'_>],
     ) -> Result<()> {
         self.write(scope, |work| {
             jobs.iter().for_each(|ids| work.record_requeue(*ids))

@@ -88,6 +88,7 @@ fn with_contents<'a>(
             },
             name: text(1, step.name),
             value: Some(payload),
+            error: step.error.map(|error| text(2, error)),
             ..step
         }),
     }

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::operate::repair::JobError;
 use super::queue::{LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED};
 use crate::error::Result;
 use crate::headers::Headers;
@@ -102,6 +103,10 @@ pub struct Job {
     pub unique_key: Option<String>,
     /// Error of the last failed attempt.
     pub last_error: Option<String>,
+    /// The job's first error and its last four, oldest first. Empty on jobs returned by a claim, so
+    /// a handler that needs the history must look its job up.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub errors: Vec<JobError>,
     /// Time at which the job died.
     pub died_at: Option<i64>,
     /// The job's group, if any.
@@ -191,6 +196,7 @@ impl Job {
             headers: Headers::new(),
             unique_key: None,
             last_error: None,
+            errors: Vec::new(),
             died_at: None,
             group: None,
             place: None,

@@ -1,5 +1,7 @@
 //! The engine trait for administration: listings, statistics, dead jobs and pausing queues.
 
+pub(crate) mod repair;
+
 use std::collections::BTreeMap;
 use std::future::Future;
 
@@ -11,10 +13,12 @@ use crate::engine::backend::{Backend, Scope};
 use crate::engine::deaths::{DeathNotices, lacks_death_notices};
 use crate::engine::job::Job;
 use crate::engine::policy::{HeldGroup, PolicyCounts, PolicyList};
+use crate::engine::run::Step;
 use crate::engine::scheduler::CatchUp;
 use crate::error::Result;
 use crate::options::JobSettings;
 use crate::payload;
+use repair::{ForgetSteps, RunNowOutcome, SuspendedPage, UnexpectedSignal, lacks_repairs};
 
 /// Which of a queue's jobs to list, and in what order. An engine needs an index for each order, so
 /// that a page reads only the jobs it returns.
@@ -477,5 +481,129 @@ pub trait Operate: Backend {
     fn list_activity(&self, limit: i64) -> impl Future<Output = Result<Vec<ActivityRow>>> + Send {
         let _ = limit;
         async { Ok(Vec::new()) }
+    }
+
+    /// Returns `true` if the engine implements the methods below, keeps [`Job::errors`], and sets
+    /// [`Step::suspended_at`] and [`PolicyCounts::suspended`]. This requires
+    /// [workflow control](super::Queues::has_run_control).
+    ///
+    /// **Optional** (repairs). The default returns `false`.
+    ///
+    /// Append a [`JobError`](crate::JobError) to the history in the commit that records a failure,
+    /// dropping the second entry if the history is full. The failures are:
+    ///
+    /// - A claim that is settled as `Retry` or `Dead`.
+    /// - An expired lease that a claim recovers, even if it was the job's last attempt. The message
+    ///   is [`LEASE_EXPIRED`](crate::JobError::LEASE_EXPIRED).
+    /// - A step with [`NewStep::error`](super::NewStep::error).
+    ///
+    /// A job's own expiry adds no entry. The history stays with a dead, done, cancelled or requeued
+    /// job. Only replacing the job or continuing its workflow clears it.
+    fn has_repairs(&self) -> bool {
+        false
+    }
+
+    /// Makes an unclaimed job due now, as if its delay had just ended, and wakes the queue. `id` is
+    /// the job's id or its workflow's.
+    ///
+    /// **Optional** (repairs). The default returns an error.
+    ///
+    /// If the job is suspended at a sleep or a [retry](super::StepKind::Retry), move that step's
+    /// deadline to now in the same commit. For the cases that change nothing, see
+    /// [`RunNowOutcome`]. Don't wait for a claimed job's lock.
+    fn run_job_now(
+        &self,
+        queue: &str,
+        id: i64,
+    ) -> impl Future<Output = Result<RunNowOutcome>> + Send {
+        let _ = (queue, id);
+        async { Err(lacks_repairs()) }
+    }
+
+    /// Cancels jobs in one commit, as [`Queues::cancel_job`](super::Queues::cancel_job) does, and
+    /// returns the ids that were deleted.
+    ///
+    /// **Optional** (repairs). The default returns an error.
+    ///
+    /// The caller chose the jobs from a listing. Skip a job if its claim count has changed since, if
+    /// it has a unique key and its payload or group has changed, or if cancelling it would wait for
+    /// another transaction's row lock.
+    fn cancel_unchanged(
+        &self,
+        queue: &str,
+        jobs: &[Job],
+    ) -> impl Future<Output = Result<Vec<i64>>> + Send {
+        let _ = (queue, jobs);
+        async { Err(lacks_repairs()) }
+    }
+
+    /// Deletes a workflow's last steps, and gives up their fan-ins. The store calls this after
+    /// [`Queues::requeue_run`](super::Queues::requeue_run), in the same transaction.
+    ///
+    /// **Optional** (repairs). The default returns an error.
+    ///
+    /// Returned signals keep the order of their waits, and go ahead of all unconsumed signals. Their
+    /// `sent_at` is the time at which they were consumed.
+    fn forget_steps(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        steps: ForgetSteps<'_>,
+    ) -> impl Future<Output = Result<()>> + Send {
+        let _ = (scope, steps);
+        async { Err(lacks_repairs()) }
+    }
+
+    /// Returns a page of [suspended](Step::suspends) jobs, each with its [`Step::suspended_at`].
+    /// The cost must depend only on the page's size, whatever the filter.
+    ///
+    /// **Optional** (repairs). The default returns an error.
+    fn list_suspended(
+        &self,
+        page: SuspendedPage<'_>,
+    ) -> impl Future<Output = Result<Vec<(Job, i64)>>> + Send {
+        let _ = page;
+        async { Err(lacks_repairs()) }
+    }
+
+    /// Returns the steps that these workflows are suspended at, without values and in any order.
+    ///
+    /// **Optional** (repairs). The default returns an empty list.
+    fn find_waits(&self, run_ids: &[i64]) -> impl Future<Output = Result<Vec<Step>>> + Send {
+        let _ = run_ids;
+        async { Ok(Vec::new()) }
+    }
+
+    /// Finds up to `limit` workflows, in order of workflow id, that are suspended at a signal wait,
+    /// have no signal with that name, and have another that is at least `min_age_s` seconds old.
+    /// Returns each one's first such signal. Cancellation requests don't count.
+    ///
+    /// **Optional** (repairs). The default returns an empty list.
+    fn list_unexpected_signals(
+        &self,
+        min_age_s: i64,
+        limit: i64,
+    ) -> impl Future<Output = Result<Vec<UnexpectedSignal>>> + Send {
+        let _ = (min_age_s, limit);
+        async { Ok(Vec::new()) }
+    }
+
+    /// Returns the lowest `limit` ids among a fan-in's live members, ascending.
+    ///
+    /// **Optional** (repairs). The default returns an empty list.
+    fn list_live_members(
+        &self,
+        fan_in: i64,
+        limit: i64,
+    ) -> impl Future<Output = Result<Vec<i64>>> + Send {
+        let _ = (fan_in, limit);
+        async { Ok(Vec::new()) }
+    }
+
+    /// Returns the queue in which [`Queues::locate_run`](super::Queues::locate_run) would find `id`.
+    ///
+    /// **Optional** (repairs). The default returns an error.
+    fn find_queue_of(&self, id: i64) -> impl Future<Output = Result<Option<String>>> + Send {
+        let _ = id;
+        async { Err(lacks_repairs()) }
     }
 }

@@ -66,6 +66,8 @@ pub struct PolicyCounts {
     pub done: i64,
     /// Number of cancelled jobs that are kept.
     pub cancelled: i64,
+    /// Number of suspended workflows. They are also counted as pending or waiting jobs.
+    pub suspended: i64,
     /// How many seconds a claimable grouped job has gone unclaimed, if there is such a job.
     pub unclaimed_s: Option<i64>,
 }

@@ -11,6 +11,7 @@ use crate::engine::adapter::{self, Completion, NewJob, UniqueJob};
 use crate::engine::backend::{Backend, Results, Scope};
 use crate::engine::fan_in::{EndedMember, FanIn, NewFanIn, lacks_fan_ins};
 use crate::engine::job::Job;
+use crate::engine::operate::repair::RequeuedJob;
 use crate::engine::policy::Policy;
 use crate::engine::policy::{Progress, lacks_policies};
 use crate::engine::run::{
@@ -587,16 +588,17 @@ pub trait Queues: Backend {
         async { Err(lacks_run_control()) }
     }
 
-    /// Records the original ids of requeued jobs that haven't begun a workflow.
+    /// Records the original ids and error histories of requeued jobs.
     ///
     /// **Optional** (workflow control). The default does nothing.
     ///
-    /// Set each job's [`Job::run_id`] as [`Queues::requeue_run`] does, but don't mark the workflow
-    /// as begun. See [`Job::is_plain_requeue`].
+    /// For a [plain](RequeuedJob::is_plain) job, set [`Job::run_id`] as [`Queues::requeue_run`]
+    /// does, but don't mark the workflow as begun. See [`Job::is_plain_requeue`]. The other jobs
+    /// have already been through `requeue_run`.
     fn record_requeues(
         &self,
         scope: Scope<'_, Self::Conn>,
-        jobs: &[RunIds],
+        jobs: &[RequeuedJob<'_>],
     ) -> impl Future<Output = Result<()>> + Send {
         let _ = (scope, jobs);
         async { Ok(()) }

@@ -109,6 +109,11 @@ pub struct Step {
     /// For an unfinished wait, the job's [claim count](Job::claims) when it last suspended here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspended_by: Option<i64>,
+    /// When the job was suspended here. Only meaningful while this step [suspends](Self::suspends)
+    /// the job. For a suspension that was stored without a time, engines use the time of the last
+    /// completed step, or else the job's creation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub suspended_at: Option<i64>,
 }
 
 impl Step {
@@ -218,6 +223,9 @@ pub struct NewStep<'a> {
     /// Whether the job's row needs updating. `false` if the workflow has already begun, and the job
     /// has one attempt and no error.
     pub changes_job: bool,
+    /// For a failed try, the message to add to [`Job::errors`]. Don't add it if the step is already
+    /// stored with this value, because the store repeats a save whose reply was lost.
+    pub error: Option<&'a str>,
 }
 
 /// State of a step after [`Queues::save_step`](super::Queues::save_step).

@@ -13,7 +13,9 @@ use crate::error::{Error, Result};
 use crate::queue::Queue;
 
 /// Maximum number of jobs in a page.
-const MAX_PAGE: usize = 1000;
+pub(super) const MAX_PAGE: usize = 1000;
+
+const OTHER_STATE: &str = "the cursor is for jobs in another state";
 
 /// A pagination cursor for [`Queue::jobs`]. Its string form is safe to use in a URL.
 ///
@@ -35,6 +37,24 @@ pub struct JobCursor {
 enum List {
     Jobs(JobList),
     Policy(PolicyList),
+    Suspended,
+}
+
+impl JobCursor {
+    pub(super) fn suspension(suspended_at: i64, run_id: i64) -> Self {
+        Self {
+            list: List::Suspended,
+            after: [0, suspended_at, run_id],
+        }
+    }
+
+    pub(super) fn as_suspension(self) -> Result<(i64, i64)> {
+        if self.list != List::Suspended {
+            return Err(invalid(&self.to_string(), OTHER_STATE));
+        }
+        let [_, suspended_at, run_id] = self.after;
+        Ok((suspended_at, run_id))
+    }
 }
 
 /// A page of jobs.
@@ -48,7 +68,8 @@ pub struct JobPage {
 }
 
 /// The name of each list in a cursor's string form.
-const LISTS: [(List, &str); 9] = [
+const LISTS: [(List, &str); 10] = [
+    (List::Suspended, "suspended"),
     (List::Policy(PolicyList::Opened), "opened"),
     (List::Policy(PolicyList::Waiting), "waiting"),
     (List::Policy(PolicyList::Done), "done"),
@@ -195,11 +216,10 @@ impl<E: Engine> Queue<E> {
             None => Some(0),
             Some(after) => lists.iter().position(|list| *list == after.list),
         };
-        let reason = "the cursor is for jobs in another state";
         let other_state = || {
             invalid(
                 &after.map(|after| after.to_string()).unwrap_or_default(),
-                reason,
+                OTHER_STATE,
             )
         };
         let first = first.ok_or_else(other_state)?;
@@ -226,6 +246,7 @@ impl<E: Engine> Queue<E> {
                         .list_jobs_within(queue, list, start, rows, size)
                         .await?
                 }
+                List::Suspended => return Err(other_state()),
                 List::Policy(PolicyList::Cancelled) if !engine.has_run_control() => Vec::new(),
                 List::Policy(list) => {
                     engine
@@ -238,6 +259,7 @@ impl<E: Engine> Queue<E> {
                 let after = match list {
                     List::Jobs(list) => list.position(last),
                     List::Policy(list) => list.position(last),
+                    List::Suspended => return Err(other_state()),
                 };
                 page.next = Some(JobCursor { list, after });
             }

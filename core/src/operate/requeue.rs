@@ -5,11 +5,12 @@
 
 use super::jobs::JobPage;
 use crate::engine::{
-    Engine, Enqueue, EnqueueOutcome, Job, JobState, KeyedEnqueue, NewFanIn, OnConflict, RunAt,
-    RunIds, Scope, Topic,
+    Engine, Enqueue, EnqueueOutcome, ForgetSteps, Job, JobState, KeyedEnqueue, NewFanIn,
+    OnConflict, RequeuedJob, RunAt, Scope, Topic,
 };
 use crate::error::Result;
 use crate::queue::Queue;
+use crate::tx::Tx;
 
 /// Maximum number of dead jobs per read, and therefore per commit.
 const PAGE: usize = 100;
@@ -26,8 +27,10 @@ enum UniqueKeys {
 impl<E: Engine> Queue<E> {
     /// Atomically replaces a dead job with a new one, and returns the new job's id.
     ///
-    /// The new job keeps the payload, headers, options and position in its group, and its attempt
-    /// count starts over. A [workflow](crate::worker::Attempt::step) also keeps its steps, step
+    /// The new job keeps the payload, headers, options, error history and position in its group,
+    /// and its attempt count starts over.
+    ///
+    /// A [workflow](crate::worker::Attempt::step) also keeps its steps, step
     /// keys and signals. A [follow-up](crate::JobBuilder::then) stays attached to its fan-in, but a
     /// requeued member is no longer part of one. [`Queue::workflow`] still finds the job by its
     /// original id.
@@ -55,7 +58,7 @@ impl<E: Engine> Queue<E> {
     /// ```
     #[doc(alias = "redrive")]
     pub async fn requeue(&self, id: i64) -> Result<Option<i64>> {
-        Ok(self.requeue_dead(&[id]).await?.pop())
+        Ok(self.requeue_dead(&[id], None).await?.into_ids().pop())
     }
 
     /// Requeues up to `limit` dead jobs that match `filter`, and returns how many were requeued.
@@ -102,10 +105,10 @@ impl<E: Engine> Queue<E> {
                 .take(left)
                 .partition(|job| job.unique_key.is_some());
             let plain: Vec<_> = plain.iter().map(|job| job.id).collect();
-            let mut new = self.requeue_dead(&plain).await?;
+            let mut new = self.requeue_dead(&plain, None).await?.into_ids();
             for job in unique {
                 // One transaction each, because a key conflict would roll back the whole batch.
-                new.extend(self.requeue_dead(&[job.id]).await?);
+                new.extend(self.requeue_dead(&[job.id], None).await?.into_ids());
             }
             requeued += new.len() as u64;
             first_new = new.into_iter().fold(first_new, i64::min);
@@ -172,22 +175,27 @@ impl<E: Engine> Queue<E> {
 impl<E: Engine> Queue<E> {
     /// Requeues dead jobs in one transaction and returns the new ids. A unique key conflict leaves
     /// all of them dead, unless they are blocking their groups.
-    async fn requeue_dead(&self, ids: &[i64]) -> Result<Vec<i64>> {
-        match self.requeue_with(ids, UniqueKeys::Keep).await? {
-            Requeued::As(new) => return Ok(new),
-            Requeued::KeyIsTaken { is_grouped }
-                if is_grouped && self.policy().await?.hold_on_dead => {}
-            Requeued::KeyIsTaken { .. } => return Ok(Vec::new()),
+    pub(super) async fn requeue_dead(
+        &self,
+        ids: &[i64],
+        forget: Option<ForgetSteps<'_>>,
+    ) -> Result<Requeued> {
+        match self.requeue_with(ids, UniqueKeys::Keep, forget).await? {
+            // The key's holder may be waiting behind this dead job in the same group. Refusing would
+            // then block the group forever, so requeue without the key.
+            Requeued::KeyIsTaken { is_grouped: true } if self.policy().await?.hold_on_dead => {
+                self.requeue_with(ids, UniqueKeys::Discard, forget).await
+            }
+            requeued => Ok(requeued),
         }
-        // The key's holder may be waiting behind this dead job in the same group. Refusing would
-        // then block the group forever, so requeue without the key.
-        Ok(match self.requeue_with(ids, UniqueKeys::Discard).await? {
-            Requeued::As(new) => new,
-            Requeued::KeyIsTaken { .. } => Vec::new(),
-        })
     }
 
-    async fn requeue_with(&self, ids: &[i64], keys: UniqueKeys) -> Result<Requeued> {
+    async fn requeue_with(
+        &self,
+        ids: &[i64],
+        keys: UniqueKeys,
+        forget: Option<ForgetSteps<'_>>,
+    ) -> Result<Requeued> {
         if ids.is_empty() {
             return Ok(Requeued::As(Vec::new()));
         }
@@ -255,29 +263,56 @@ impl<E: Engine> Queue<E> {
         }
         // This must match the order in which `new` was filled.
         let origins = [follow_up_origins, plain_origins, unique_origins].concat();
-        let mut not_begun = Vec::new();
-        // An engine that wraps a newer one can report a plain requeue, but can't record one. The
-        // job would lose its signals.
-        let can_record = self.store().engine().has_run_control();
-        for (dead, &job) in std::iter::zip(origins, &new) {
-            let run_id = dead.run_or_own_id();
-            if dead.run_id.is_none() || (dead.is_plain_requeue && can_record) {
-                not_begun.push(RunIds { run_id, job });
-            } else {
-                tx.run(async |engine, scope| engine.requeue_run(scope, run_id, job).await)
-                    .await?;
-            }
+        carry_over(&mut tx, &origins, &new).await?;
+        // If someone else has requeued the workflow first, its steps are in use.
+        if let Some(steps) = forget.filter(|_| !new.is_empty()) {
+            tx.run(async |engine, scope| engine.forget_steps(scope, steps).await)
+                .await?;
         }
-        tx.run(async |engine, scope| engine.record_requeues(scope, &not_begun).await)
-            .await?;
         tx.commit().await?;
         Ok(Requeued::As(new))
     }
 }
 
-enum Requeued {
+pub(super) enum Requeued {
     As(Vec<i64>),
     KeyIsTaken { is_grouped: bool },
+}
+
+impl Requeued {
+    fn into_ids(self) -> Vec<i64> {
+        match self {
+            Self::As(ids) => ids,
+            Self::KeyIsTaken { .. } => Vec::new(),
+        }
+    }
+}
+
+/// Gives each new job the original id, workflow and error history of the dead job that it replaces.
+async fn carry_over<E: Engine>(tx: &mut Tx<E>, dead: &[&Job], new: &[i64]) -> Result<()> {
+    // An engine that wraps a newer one can report a plain requeue, but can't record one. The job
+    // would lose its signals.
+    let can_record = tx.store.engine().has_run_control();
+    let keeps_errors = tx.store.engine().has_repairs();
+    let mut requeued = Vec::new();
+    for (dead, &job) in std::iter::zip(dead, new) {
+        let run_id = dead.run_or_own_id();
+        let is_plain = dead.run_id.is_none() || (dead.is_plain_requeue && can_record);
+        if !is_plain {
+            tx.run(async |engine, scope| engine.requeue_run(scope, run_id, job).await)
+                .await?;
+        }
+        if is_plain || keeps_errors {
+            requeued.push(RequeuedJob {
+                run_id,
+                job,
+                is_plain,
+                errors: &dead.errors,
+            });
+        }
+    }
+    tx.run(async |engine, scope| engine.record_requeues(scope, &requeued).await)
+        .await
 }
 
 /// Builds the replacement for a dead job. Its expiry period, if any, starts over.

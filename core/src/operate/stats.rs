@@ -59,6 +59,8 @@ pub struct QueueStats {
     pub waiting: Count,
     /// Number of completed jobs that are still retained.
     pub done: Count,
+    /// Number of suspended workflows. Each is also counted as `delayed`, `waiting` or `ready`.
+    pub suspended: Count,
     /// The queue's policy.
     pub policy: Policy,
 }
@@ -200,6 +202,7 @@ fn queue(name: &str, counts: JobCounts, of_policy: PolicyCounts, limit: i64) -> 
         oldest_ready_s: counts.oldest_ready_s.max(of_policy.unclaimed_s),
         waiting: count(of_policy.waiting),
         done: count(of_policy.done),
+        suspended: count(of_policy.suspended),
         policy: of_policy.policy,
     }
 }

@@ -73,20 +73,44 @@ impl<E: Engine> Queue<E> {
     pub async fn cancel_running(&self, id: i64) -> Result<bool> {
         let was_live = self.cancel(id).await?;
         if was_live {
-            let cancels = self.store.cancels();
-            cancels.announce(&self.name, &[id], Cancel::Interrupt);
-            let channel = name::cancellations(&self.name);
-            let engine = self.store.engine_if_open()?;
-            // The job is already deleted, so a failed notification isn't an error. The worker will
-            // find out at its next heartbeat.
-            if let Err(error) = engine
-                .send_notify(Scope::AutoCommit, &channel, b"null")
-                .await
-            {
-                tracing::warn!(error = %format_args!("{error:#}"), id, "could not notify the worker that its job was cancelled");
-            }
+            self.interrupt(&[id]).await?;
         }
         Ok(was_live)
+    }
+
+    /// Cancels the jobs that haven't changed since they were listed, and returns their number.
+    pub(crate) async fn cancel_unchanged(&self, jobs: &[Job]) -> Result<usize> {
+        if jobs.is_empty() {
+            return Ok(0);
+        }
+        let call = pin!(
+            self.store
+                .engine_if_open()?
+                .cancel_unchanged(&self.name, jobs)
+        );
+        let ids = self.store.with_fault_point(Write::Cancel, call).await?;
+        if !ids.is_empty() && jobs.iter().any(|job| job.state == JobState::Processing) {
+            self.interrupt(&ids).await?;
+        }
+        Ok(ids.len())
+    }
+
+    /// Tells the workers that these jobs have been deleted.
+    async fn interrupt(&self, ids: &[i64]) -> Result<()> {
+        self.store
+            .cancels()
+            .announce(&self.name, ids, Cancel::Interrupt);
+        let channel = name::cancellations(&self.name);
+        let engine = self.store.engine_if_open()?;
+        // A failed notification isn't an error, because workers also find out at their next
+        // heartbeat.
+        if let Err(error) = engine
+            .send_notify(Scope::AutoCommit, &channel, b"null")
+            .await
+        {
+            tracing::warn!(error = %format_args!("{error:#}"), id = ids.first(), "could not notify the worker that its job was cancelled");
+        }
+        Ok(())
     }
 
     /// Deletes a live job as part of a transaction. Returns `false` if the queue has no live job

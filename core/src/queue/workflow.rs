@@ -13,8 +13,8 @@ use super::Queue;
 use super::run::encode_signal;
 use crate::engine::run::lacks_run_control;
 use crate::engine::{
-    CancelOutcome, CancelTarget, Engine, Job, NewSignal, RunAddress, RunIds, Scope, Step, Topic,
-    only,
+    CancelOutcome, CancelTarget, Engine, Job, NewSignal, RunAddress, RunIds, RunPage, Scope, Step,
+    Topic, only,
 };
 use crate::error::Result;
 use crate::faults::Write;
@@ -201,9 +201,22 @@ impl<E: Engine> Workflow<E> {
         name: SignalName<V>,
         value: &V,
     ) -> Result<SignalOutcome> {
-        let value = encode_signal(name.name, value)?;
+        self.signal_untyped(name.name, value).await
+    }
+
+    /// Like [`Workflow::signal`], for a name that is only known at run time.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Workflow::signal`].
+    pub async fn signal_untyped<V: Serialize + Sync + ?Sized>(
+        &self,
+        name: &str,
+        value: &V,
+    ) -> Result<SignalOutcome> {
+        let value = encode_signal(name, value)?;
         let engine = self.queue.engine_if_open()?;
-        let call = pin!(self.signal_in(engine, Scope::AutoCommit, name.name, &value));
+        let call = pin!(self.signal_in(engine, Scope::AutoCommit, name, &value));
         self.queue.store.with_fault_point(Write::Signal, call).await
     }
 
@@ -272,6 +285,28 @@ impl<E: Engine> Workflow<E> {
         tx.wakes.add(Topic::queue(&self.queue.name));
         tx.run(async |engine, scope| self.request_cancel_in(engine, scope).await)
             .await
+    }
+
+    /// Returns the unix second of a cancellation request that no wait has received yet.
+    ///
+    /// # Errors
+    ///
+    /// See [`Workflow`].
+    pub async fn cancel_requested_at(&self) -> Result<Option<i64>> {
+        let engine = self.queue.engine_if_open()?;
+        let Some(RunIds { run_id, .. }) = self.locate(engine, Scope::AutoCommit).await? else {
+            return Ok(None);
+        };
+        // Requests are stored as signals with negative numbers, so they sort first.
+        let first = RunPage {
+            after: (run_id, i64::MIN),
+            last_run_id: run_id,
+            limit: 1,
+        };
+        let first = engine.list_signals(first).await?.pop();
+        Ok(first
+            .filter(|signal| signal.number < 0)
+            .map(|request| request.sent_at))
     }
 
     pub(crate) async fn locate(

@@ -7,7 +7,7 @@ pub(super) mod control;
 pub(super) mod suspension;
 
 use alkstore::engine::{
-    ClaimId, EXPORT_PAGE_BYTES, NewSignal, NewStep, RunIds, RunPage, SavedStep, TopicSet,
+    ClaimId, EXPORT_PAGE_BYTES, NewSignal, NewStep, RequeuedJob, RunPage, SavedStep, TopicSet,
 };
 use alkstore::{Job, Signal, Step, StepKind};
 use const_format::formatcp;
@@ -350,7 +350,7 @@ pub(super) async fn requeue(conn: &mut Executor<'_>, run_id: i64, job: i64) -> S
 
 pub(super) async fn record_plain_requeues(
     conn: &mut Executor<'_>,
-    jobs: &[RunIds],
+    jobs: &[RequeuedJob<'_>],
 ) -> SqlResult<()> {
     let pairs = jobs.iter().map(|ids| vec![ids.run_id, ids.job]);
     let pairs = serde_json::Value::from_iter(pairs).to_string();

@@ -329,6 +329,7 @@ impl<E: Engine> WorkflowRunner<E> {
             fan_in: step.fan_in,
             // The engines' fast paths only insert, so they can't overwrite a retry.
             changes_job: !is_job_up_to_date || step.next_try_at.is_some(),
+            error: None,
         }
     }
 

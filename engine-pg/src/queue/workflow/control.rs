@@ -1,6 +1,6 @@
 //! Statements that find, cancel and continue workflows.
 
-use alkstore::engine::{CancelTarget, ClaimId, RunAddress, RunEnd, RunIds};
+use alkstore::engine::{CancelTarget, ClaimId, RequeuedJob, RunAddress, RunEnd, RunIds};
 use alkstore::{CancelOutcome, Result};
 use sqlx::postgres::PgRow;
 
@@ -146,7 +146,7 @@ impl Postgres {
     pub(in crate::queue) async fn store_requeues(
         &self,
         scope: Scope<'_>,
-        jobs: &[RunIds],
+        jobs: &[RequeuedJob<'_>],
     ) -> Result<()> {
         if jobs.is_empty() {
             return Ok(());

@@ -39,7 +39,11 @@ impl<E: Engine> WorkflowRunner<E> {
         }
         let failed = FailedTries::new(step.failed_tries.saturating_add(1), &failure);
         let value = encode(name, &failed)?;
+        // Postgres can't store NUL in text.
+        let error = failed.error.replace('\0', "\u{fffd}");
+        let error = format!("step {name:?}, try {}: {error}", failed.tries);
         let mut new = self.new_step(&mut step, Some(&value), None);
+        new.error = Some(&error);
         new.timeout_s = retry.delay_after(&failed);
         new.kind = new.timeout_s.map_or(StepKind::Failed, |_| StepKind::Retry);
         let saved = self.save_without_tx(&new).await?;

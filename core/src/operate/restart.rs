@@ -1,0 +1,242 @@
+//! Restarting a dead workflow from one of its steps.
+//!
+//! A restart is a requeue that also deletes steps. A dead job's steps never change, and a requeue
+//! gives the job a new id. So a plan stays accurate for as long as the dead job exists.
+
+use super::requeue::Requeued;
+use crate::engine::operate::repair::lacks_repairs;
+use crate::engine::{Engine, ForgetSteps, Job, JobState, MemberEnd, Step, StepKind};
+use crate::error::Result;
+use crate::options::QueueOpts;
+use crate::queue::Queue;
+use crate::queue::workflow::Workflow;
+use crate::store::Store;
+
+/// Identifies a stored step. Converts from a name or a [number](Step::number).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StepRef<'a> {
+    /// The step's name.
+    Name(&'a str),
+    /// The step's number, for a signal that the workflow has waited for more than once.
+    Number(i64),
+}
+
+impl<'a> From<&'a str> for StepRef<'a> {
+    fn from(name: &'a str) -> Self {
+        Self::Name(name)
+    }
+}
+
+impl From<i64> for StepRef<'_> {
+    fn from(number: i64) -> Self {
+        Self::Number(number)
+    }
+}
+
+/// Why a workflow can't be restarted. Nothing was changed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RestartError {
+    /// The workflow doesn't exist, isn't dead, or was requeued after the restart was planned.
+    #[error("there is no such dead workflow")]
+    NotDead,
+    /// No stored step has this name or number. A step that failed is usually not stored.
+    #[error("the workflow has no such stored step; to retry the step that failed, requeue it")]
+    UnknownStep,
+    /// Several waits have this name.
+    #[error("several steps have this name; choose one by its number")]
+    AmbiguousStep,
+    /// The join with this name would send its children again while some of them are still live.
+    #[error("step {0:?} still has live children; wait for them or cancel them first")]
+    LiveChildren(String),
+    /// Forgetting the wait with this name would undo a cancellation, or make it take effect before
+    /// steps that need cleaning up.
+    #[error("the workflow is being cancelled; restart after {0:?}, so that it can clean up")]
+    Cancelling(String),
+    /// A live job has the workflow's unique key.
+    #[error("another job has the workflow's unique key")]
+    KeyIsTaken,
+}
+
+/// A restart that hasn't happened yet. See [`Workflow::plan_restart`].
+#[derive(Debug)]
+#[must_use = "call `run` to restart the workflow"]
+pub struct Restart<E> {
+    queue: Queue<E>,
+    job: Job,
+    /// Never empty.
+    steps: Vec<Step>,
+    returns_signals: bool,
+}
+
+impl<E: Engine> Workflow<E> {
+    /// Plans to requeue a dead workflow without the step `from` and all later ones, so that they
+    /// run again. Nothing changes until you call [`Restart::run`].
+    ///
+    /// The steps keep their [keys](crate::worker::Attempt::step_key), so an external service that
+    /// still knows a key can ignore the repeat. **A `step_tx` repeats its writes, and a join sends
+    /// new children with new keys.** Sleeps and timeouts start over.
+    ///
+    /// # Errors
+    ///
+    /// The inner error says why this workflow can't be restarted. For the outer, see [`Workflow`].
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Queue};
+    /// # async fn example<E: Engine>(checkouts: Queue<E>) -> Result<(), Box<dyn std::error::Error>> {
+    /// let restart = checkouts.workflow_by_key("order 17").plan_restart("paid").await??;
+    /// for step in restart.steps() {
+    ///     println!("{} will run again", step.name);
+    /// }
+    /// let new_id = restart.discard_signals().run().await??;
+    /// # Ok(()) }
+    /// ```
+    pub async fn plan_restart<'a>(
+        &self,
+        from: impl Into<StepRef<'a>> + Send,
+    ) -> Result<Result<Restart<E>, RestartError>> {
+        if !self.queue.engine_if_open()?.has_repairs() {
+            return Err(lacks_repairs());
+        }
+        let Some(job) = self.get().await?.filter(|job| job.state == JobState::Dead) else {
+            return Ok(Err(RestartError::NotDead));
+        };
+        let mut steps = self.queue.store().steps(&job).await?;
+        let first = match position(&steps, from.into()) {
+            Ok(first) => first,
+            Err(error) => return Ok(Err(error)),
+        };
+        let restart = Restart {
+            queue: self.queue.clone(),
+            job,
+            steps: steps.split_off(first),
+            returns_signals: true,
+        };
+        Ok(restart.check().await?.map(|()| restart))
+    }
+}
+
+impl<E: Engine> Restart<E> {
+    /// Returns the dead job.
+    #[must_use]
+    pub fn job(&self) -> &Job {
+        &self.job
+    }
+
+    /// Returns the steps that will be forgotten, in order.
+    #[must_use]
+    pub fn steps(&self) -> &[Step] {
+        &self.steps
+    }
+
+    /// Drops the signals that the forgotten waits consumed. By default the workflow receives them
+    /// again, in order and ahead of its unconsumed signals. Unconsumed signals are always kept.
+    pub fn discard_signals(mut self) -> Self {
+        self.returns_signals = false;
+        self
+    }
+
+    /// Forgets the steps and [requeues](Queue::requeue) the job in one transaction. Returns the new
+    /// job's id.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Workflow::plan_restart`].
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the workflow is either restarted or unchanged.
+    pub async fn run(self) -> Result<Result<i64, RestartError>> {
+        // Someone may have requeued a child or requested a cancellation since the plan was made.
+        if let Err(error) = self.check().await? {
+            return Ok(Err(error));
+        }
+        let forget = ForgetSteps {
+            queue: self.queue.shared_name(),
+            run_id: self.job.run_or_own_id(),
+            from: self.steps[0].number,
+            returns_signals: self.returns_signals,
+        };
+        let ids = [self.job.id];
+        Ok(match self.queue.requeue_dead(&ids, Some(forget)).await? {
+            Requeued::As(mut new) => new.pop().ok_or(RestartError::NotDead),
+            Requeued::KeyIsTaken { .. } => Err(RestartError::KeyIsTaken),
+        })
+    }
+
+    async fn check(&self) -> Result<Result<(), RestartError>> {
+        if let Some(wait) = self.wait_needed_for_clean_up().await? {
+            return Ok(Err(RestartError::Cancelling(wait.name.clone())));
+        }
+        for step in &self.steps {
+            let Some(fan_in) = step.fan_in else { continue };
+            if has_live_children(self.queue.store(), fan_in).await? {
+                return Ok(Err(RestartError::LiveChildren(step.name.clone())));
+            }
+        }
+        Ok(Ok(()))
+    }
+
+    async fn wait_needed_for_clean_up(&self) -> Result<Option<&Step>> {
+        let is_cancelled = |step: &&Step| step.kind == StepKind::Cancelled;
+        if let Some(cancelled) = self.steps.iter().find(is_cancelled) {
+            return Ok(Some(cancelled));
+        }
+        // A pending request ends the first forgotten wait. The handler would then clean up without
+        // knowing about the steps that once followed that wait.
+        let is_wait = |step: &&Step| {
+            matches!(
+                step.kind,
+                StepKind::Sleep | StepKind::Signal | StepKind::Join
+            )
+        };
+        let Some(wait) = self.steps.iter().rev().skip(1).find(is_wait) else {
+            return Ok(None);
+        };
+        let workflow = self.queue.workflow(self.job.id);
+        Ok(workflow.cancel_requested_at().await?.map(|_| wait))
+    }
+}
+
+fn position(steps: &[Step], wanted: StepRef<'_>) -> Result<usize, RestartError> {
+    let is_wanted = |step: &Step| match wanted {
+        StepRef::Name(name) => step.name == name,
+        StepRef::Number(number) => step.number == number,
+    };
+    let first = steps.iter().position(is_wanted);
+    let first = first.ok_or(RestartError::UnknownStep)?;
+    if steps[first + 1..].iter().any(is_wanted) {
+        return Err(RestartError::AmbiguousStep);
+    }
+    Ok(first)
+}
+
+async fn has_live_children<E: Engine>(store: &Store<E>, id: i64) -> Result<bool> {
+    let Some(fan_in) = store.fan_in(id).await? else {
+        return Ok(false);
+    };
+    if !fan_in.is_over() {
+        return Ok(true);
+    }
+    if fan_in.dead + fan_in.expired == 0 {
+        return Ok(false);
+    }
+    // A dead child that was requeued has left the fan-in, but is still doing its work.
+    let queue = store.queue(&fan_in.member_queue, QueueOpts::default())?;
+    let mut after = 0;
+    loop {
+        let children = store.ended_members(id, after, usize::MAX).await?;
+        if children.is_empty() {
+            return Ok(false);
+        }
+        for child in children {
+            after = child.id;
+            if matches!(child.end, MemberEnd::Dead | MemberEnd::Expired) {
+                let job = queue.workflow(child.id).get().await?;
+                if job.is_some_and(|job| job.state != JobState::Dead && !job.state.is_kept()) {
+                    return Ok(true);
+                }
+            }
+        }
+    }
+}
