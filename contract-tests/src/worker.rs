@@ -7,6 +7,7 @@ mod cleanup;
 mod consumer;
 mod drain;
 mod event_batch;
+mod health;
 mod idle;
 mod job_batch;
 mod keyed;
@@ -43,6 +44,7 @@ use cleanup::*;
 use consumer::*;
 use drain::*;
 use event_batch::*;
+use health::*;
 use idle::*;
 use job_batch::*;
 use keyed::*;
@@ -78,6 +80,7 @@ alkstore_macros::cases! {
     an_attempt_over_its_limit_fails,
     a_cancelled_job_cancels_its_attempt,
     invalid_workers_are_refused,
+    a_busy_worker_is_healthy_until_shutdown_begins,
 
     an_expiry_cancels_its_attempt,
     #[needs(Policies)] a_rated_job_is_claimed_when_it_can_start,

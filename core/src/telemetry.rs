@@ -107,6 +107,23 @@ pub(crate) fn ended(destination: &str, outcome: &'static str, took: Duration) {
     let _ = outcome;
 }
 
+/// Counts a step or wait that was stored with this outcome. Names aren't labels, because steps in a
+/// loop have unbounded names.
+pub(crate) fn step_stored(queue: &str, outcome: &'static str) {
+    #[cfg(feature = "metrics")]
+    metrics::counter!("alkstore_steps_total", "destination" => queue.to_owned(), "outcome" => outcome).increment(1);
+    #[cfg(not(feature = "metrics"))]
+    let _ = (queue, outcome);
+}
+
+/// Counts a workflow's suspension.
+pub(crate) fn suspended(queue: &str) {
+    #[cfg(feature = "metrics")]
+    metrics::counter!("alkstore_suspensions_total", "destination" => queue.to_owned()).increment(1);
+    #[cfg(not(feature = "metrics"))]
+    let _ = queue;
+}
+
 /// Logs and counts the signals that a finished workflow never received.
 pub(crate) fn unconsumed_signals(queue: &str, workflow: i64, signals: u64) {
     tracing::warn!(

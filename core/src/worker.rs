@@ -51,6 +51,7 @@ mod deprecated;
 mod drain;
 mod failure;
 mod handler;
+mod health;
 mod jobs;
 mod maintenance;
 mod registration;
@@ -69,6 +70,7 @@ pub use deprecated::{ConsumerOpts, TxHandler};
 pub use drain::drained::{Drained, FailedAttempt};
 pub use failure::Failure;
 pub use handler::{AttemptResult, Done, Outcome, Outcomes, TxFn};
+pub use health::{Health, Unhealthy};
 pub use maintenance::trim::TrimOpts;
 pub use registration::Worker;
 #[cfg(feature = "tower")]

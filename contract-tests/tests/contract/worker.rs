@@ -7,6 +7,7 @@
 )]
 
 mod call_counts;
+mod health;
 mod outages;
 mod workflows;
 

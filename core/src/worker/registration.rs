@@ -12,6 +12,7 @@ use futures::future::BoxFuture;
 use tracing::Span;
 
 use super::handler::AttemptResult;
+use super::health::{Health, HealthGuard};
 use super::jobs::state::Prefetch;
 use super::maintenance::activity::Unrecorded;
 use super::run::{Part, run};
@@ -54,6 +55,7 @@ impl<E: Engine> Store<E> {
             config_error: None,
             death_notices: Vec::new(),
             records_activity: true,
+            health: Health::new(),
             around: None,
             prepare_span: None,
         }
@@ -76,6 +78,7 @@ pub struct Worker<E: Engine, S> {
     /// The queues whose dead job notices this worker handles.
     pub(crate) death_notices: Vec<crate::engine::DeathNotices>,
     pub(crate) records_activity: bool,
+    health: Health,
     around: Option<Around>,
     prepare_span: Option<PrepareSpan>,
 }
@@ -176,6 +179,25 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         self
     }
 
+    /// Returns a handle through which a readiness probe can check this worker while it runs.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, StopToken, Store};
+    /// # async fn example<E: Engine>(store: Store<E>, stop: StopToken) {
+    /// let worker = store.worker("timer", ()).schedules();
+    /// let health = worker.health();
+    /// tokio::spawn(worker.run(stop));
+    ///
+    /// // In the probe's handler:
+    /// let status = if health.check().await.is_ok() { 200 } else { 503 };
+    /// # }
+    /// ```
+    #[must_use]
+    #[doc(alias = "readiness")]
+    pub fn health(&self) -> Health {
+        self.health.clone()
+    }
+
     /// Runs the worker until `stop` is cancelled, and returns attempt counts by outcome.
     ///
     /// The worker spawns its own tasks. On shutdown, it stops claiming and drops any attempts that
@@ -202,11 +224,14 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// for this to finish.
     pub async fn run(self, stop: impl Into<StopToken>) -> Result<Summary> {
         let stop = stop.into();
+        let health = HealthGuard(self.health());
         let background = self.store.background();
         if background.wait_for_spawner(&stop).await.is_none() {
             return Ok(Summary::default());
         }
         let shared = self.shared(&stop)?;
+        let names = queues(&self.parts).map(Queue::shared_name);
+        health.start(self.store.clone(), shared.stop.clone(), names);
         run(Arc::new(shared), self.parts).await
     }
 
@@ -220,6 +245,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             activity: self.records_activity.then(Unrecorded::default),
             reporter: super::report::Reporter::new(&self.store),
             background: self.store.background().spawner()?,
+            health: self.health(),
             counters: Counters::default(),
             store: self.store.clone(),
             worker,

@@ -8,6 +8,7 @@ use tokio::time::timeout;
 use tracing::Span;
 
 use super::handler::AttemptResult;
+use super::health::Health;
 use super::jobs::state::Prefetch;
 use super::maintenance::activity::Unrecorded;
 use super::report::Reporter;
@@ -37,6 +38,7 @@ pub(crate) struct Shared<E: Engine> {
     pub(crate) worker: String,
     pub(crate) background: Spawner,
     pub(crate) counters: Counters,
+    pub(crate) health: Health,
     pub(crate) reporter: Arc<Reporter>,
     /// `None` if the worker records no activity.
     pub(crate) activity: Option<Unrecorded>,

@@ -116,6 +116,9 @@ async fn write_verdict<E: Engine>(tracker: &Tracker<E>, job: Arc<ClaimedJob>, ve
                 store.with_fault_point(Write::Suspend, call).await
             };
             let written = Box::pin(tracker.retry_while_leased(&job, suspend)).await;
+            if matches!(written, Ok(true)) {
+                crate::telemetry::suspended(&job.job.queue);
+            }
             tracker.remove(&job, End::Snoozed, written);
         }
         Verdict::Continued(next) => {

@@ -26,6 +26,7 @@ use crate::error::{Error, Result};
 use crate::faults::Write;
 use crate::lock::dropped::locks_dropped_by;
 use crate::store::Store;
+use crate::telemetry;
 use crate::worker::jobs::claimed::{CLAIM_LOST, ClaimedJob};
 use crate::worker::jobs::tracker::Tracker;
 use crate::worker::{AttemptResult, Failure, Outcome};
@@ -336,14 +337,22 @@ impl<E: Engine> WorkflowRunner<E> {
     async fn save_without_tx(&self, step: &NewStep<'_>) -> Result<SavedStep, StepError> {
         let requested = self.tracker.shared.now();
         let saved = self.with_retries(|| self.store().save_step(*step)).await?;
-        Ok(self.record_if_completed(saved, requested))
+        Ok(self.record_save(step.kind, saved, requested))
     }
 
-    /// Records a completed step as proof that the claim was valid when the save was sent.
-    fn record_if_completed(&self, saved: SavedStep, requested: Instant) -> SavedStep {
+    /// Counts a saved step. A completed one also proves that the claim was valid when it was sent.
+    fn record_save(&self, kind: StepKind, saved: SavedStep, requested: Instant) -> SavedStep {
         if matches!(saved, SavedStep::Ended(_)) {
             self.record_write(requested);
         }
+        let outcome = match (&saved, kind) {
+            (SavedStep::Waits(_), StepKind::Retry) => "retried",
+            (SavedStep::Ended(_), StepKind::Failed) => "failed",
+            (SavedStep::Ended(_), StepKind::Cancelled) => "cancelled",
+            (SavedStep::Ended(_), _) => "done",
+            _ => return saved,
+        };
+        telemetry::step_stored(&self.claimed.job.queue, outcome);
         saved
     }
 

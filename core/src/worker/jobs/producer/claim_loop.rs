@@ -17,6 +17,7 @@ use super::{Producer, batches};
 use crate::engine::Engine;
 use crate::error::Result;
 use crate::telemetry;
+use crate::worker::health::ClaimHealth;
 use crate::worker::jobs::claimed::ClaimedJob;
 use crate::worker::jobs::reads;
 use crate::worker::jobs::state::{Next, Prefetch};
@@ -35,6 +36,7 @@ pub(super) struct ClaimLoop<'a, E: Engine> {
     wakes: Wakes<'a, E>,
     permits: Permits,
     suspects: Suspects,
+    health: Arc<ClaimHealth>,
     pub(super) recovery: Recovery,
     /// Whether most jobs were in groups, in the latest claim that returned any.
     is_mostly_grouped: bool,
@@ -42,12 +44,15 @@ pub(super) struct ClaimLoop<'a, E: Engine> {
 
 impl<'a, E: Engine> ClaimLoop<'a, E> {
     pub(super) fn new(producer: &'a Producer<'a, E>) -> Self {
+        let queue = producer.tracker.queue.shared_name();
+        let health = producer.tracker.shared.health.of_queue(queue);
         Self {
             producer,
             tracker: &producer.tracker,
             wakes: Wakes::new(&producer.tracker),
             permits: Permits::default(),
             suspects: Suspects::default(),
+            health: health.unwrap_or_default(),
             recovery: Recovery::default(),
             is_mostly_grouped: false,
         }
@@ -151,7 +156,9 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
         }
 
         let started_at = Instant::now();
+        self.health.claim_sent(started_at);
         let jobs = self.producer.claim(max_jobs, acks).await;
+        self.health.claim_returned(&jobs);
         let mut jobs = jobs.inspect_err(|_| self.recovery.claim_failed())?;
         let since_wake = self.wakes.woken_at.take().map(|at| at.elapsed());
         telemetry::claimed(tracker.queue.name(), started_at.elapsed(), since_wake);

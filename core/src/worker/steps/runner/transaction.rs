@@ -74,7 +74,7 @@ impl<E: Engine> WorkflowRunner<E> {
         } else {
             tx.rollback().await.ok();
         }
-        Ok(self.record_if_completed(saved, requested))
+        Ok(self.record_save(step.kind, saved, requested))
     }
 
     /// Checks whether a commit whose reply was lost saved the step. That commit may still be in
