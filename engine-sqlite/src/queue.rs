@@ -3,11 +3,13 @@
 
 mod claim;
 mod end;
+mod errors;
 pub(crate) mod fan_in;
 mod insert;
 pub(crate) mod lease;
 pub(crate) mod list;
 pub(crate) mod policy;
+pub(crate) mod repair;
 pub(crate) mod row;
 #[cfg(test)]
 mod tests;
@@ -446,7 +448,7 @@ impl Queues for Sqlite {
             return Ok(());
         }
         let record = async |conn: &mut Executor<'_>, _, _: &mut _| {
-            workflow::record_plain_requeues(conn, jobs).await
+            workflow::record_requeues(conn, jobs).await
         };
         self.database()
             .write_with_wakes(scope, Several, "enqueueing", record)

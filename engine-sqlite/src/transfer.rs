@@ -36,7 +36,8 @@ const OFFSET_LIMIT: i64 = 1 << 40;
 
 /// The statements for [`Transfer::clear`]. Triggers make the order matter: deleting jobs adds rows
 /// to `__alkstore_ended_keys`, and a `by_key` consumer preserves its queue's policy.
-const CLEAR: [&str; 20] = [
+const CLEAR: [&str; 21] = [
+    "DELETE FROM __alkstore_suspensions",
     "DELETE FROM __alkstore_steps",
     "DELETE FROM __alkstore_signals",
     "DELETE FROM __alkstore_requeued_runs",

@@ -32,8 +32,10 @@ use super::fan_in::{self, HAS_CHECKS};
 use super::lease::recover_expired_leases;
 use super::policy::{IS_GATED, IS_PAUSED, Limiter};
 use super::row::{
-    DUE_EXPIRING_JOBS, DUE_JOBS, LEASE_EXPIRED_AT, LIVE_COLUMNS, READY_EXPIRING_JOBS, job,
+    CLAIM_COLUMNS, DUE_EXPIRING_JOBS, DUE_JOBS, LEASE_EXPIRED_AT, READY_EXPIRING_JOBS,
+    job_without_errors,
 };
+use super::workflow::waits;
 use crate::budget::Budget;
 use crate::database::Time;
 use crate::error::SqlResult;
@@ -58,7 +60,7 @@ pub(super) const MANY_EXPIRED: &str = "SELECT 1 FROM __alkstore_jobs
      WHERE queue = ?1 AND expires_at <= ?2 LIMIT 1 OFFSET ?3";
 pub(super) const NEXT_UNPAUSED_EXPIRY: &str =
     formatcp!("SELECT * FROM ({NEXT_EXPIRY}) WHERE NOT {IS_PAUSED}");
-pub(super) const JOB: &str = formatcp!("SELECT {LIVE_COLUMNS} FROM __alkstore_jobs WHERE id = ?1");
+pub(super) const JOB: &str = formatcp!("SELECT {CLAIM_COLUMNS} FROM __alkstore_jobs WHERE id = ?1");
 /// Leases several jobs to one worker with the same deadline.
 pub(super) static CLAIM: LazyLock<[String; CHUNKS.len()]> = LazyLock::new(|| {
     let head = "UPDATE __alkstore_jobs SET attempts = attempts + 1, worker_id = ?1, claimed_at = ?2, \
@@ -138,7 +140,9 @@ impl Demand {
 
     /// Reads the job in a row, unless enough have been read.
     fn read(&mut self, row: &Row<'_>) -> SqlResult<Option<Job>> {
-        let job = (!self.is_met()).then(|| job(row)).transpose()?;
+        let job = (!self.is_met())
+            .then(|| job_without_errors(row))
+            .transpose()?;
         Ok(job.inspect(|job| self.subtract(job)))
     }
 }
@@ -390,6 +394,11 @@ async fn save_claims(conn: &mut Executor<'_>, jobs: &[Job]) -> SqlResult<()> {
             values.extend(batch.iter().map(|job| Value::Int(job.id)));
             conn.execute(sql, &values).await?;
             jobs = rest;
+        }
+    }
+    for job in jobs {
+        if let Some(run_id) = job.run_id {
+            conn.execute(waits::REMOVE, &values![run_id]).await?;
         }
     }
     Ok(())

@@ -25,6 +25,7 @@ use alkstore::engine::{
 };
 use const_format::formatcp;
 
+use super::errors::{self, LEASE_EXPIRED, with_error};
 use super::fan_in::{self, HAS_CHECKS, STORE_CANCEL, STORE_CANCELS, store_outcomes};
 use super::insert::keyed::enqueue_rerun;
 use super::lease::{claim_values, statements};
@@ -40,6 +41,10 @@ use purge::{Chunk, Overdue, PURGE_CANCELLED, PURGE_DONE};
 
 const CANCEL: &str = "DELETE FROM __alkstore_jobs WHERE queue = ?1 AND id = ?2";
 const CANCEL_MEMBERS: &str = "DELETE FROM __alkstore_jobs WHERE member_of = ?1";
+const IS_LISTED: &str = "id IN (SELECT value FROM json_each(?1))";
+pub(super) const STORE_LISTED_CANCELS: &str =
+    store_outcomes!("cancelled", "NULL, payload", "{IS_LISTED}");
+pub(super) const CANCEL_LISTED: &str = formatcp!("DELETE FROM __alkstore_jobs WHERE {IS_LISTED}");
 
 /// Statements that cancel jobs and retain them if the queue keeps done jobs. They take the same
 /// parameters, except that `keep` takes the current time as an additional last one.
@@ -53,8 +58,8 @@ macro_rules! graceful_cancel {
     ($now:literal, $selection:literal) => {
         GracefulCancel {
             keep: formatcp!(
-                "INSERT INTO __alkstore_cancelled_jobs ({SHARED_COLUMNS}, last_error, done_at, kept_until)
-                 SELECT {SHARED_COLUMNS}, last_error, {0}, CAST({0} + keep_done_s AS INTEGER)
+                "INSERT INTO __alkstore_cancelled_jobs ({SHARED_COLUMNS}, last_error, errors, done_at, kept_until)
+                 SELECT {SHARED_COLUMNS}, last_error, errors, {0}, CAST({0} + keep_done_s AS INTEGER)
                  FROM __alkstore_jobs CROSS JOIN __alkstore_policies USING (queue) WHERE keep_done_s IS NOT NULL AND {1}",
                 $now, formatcp!($selection)
             ),
@@ -83,8 +88,8 @@ pub(super) static ACK_MANY: LazyLock<[String; CHUNKS.len()]> =
 /// Moves acked jobs to the done table with time `?4` and output `?5`, if the queue keeps done jobs.
 /// The cast makes an overflowing sum saturate.
 const MOVE_TO_DONE_WHERE: &str = formatcp!(
-    "INSERT INTO __alkstore_done_jobs ({SHARED_COLUMNS}, last_error, done_at, kept_until, output)
-     SELECT {SHARED_COLUMNS}, last_error, ?4, CAST(?4 + keep_done_s AS INTEGER), ?5
+    "INSERT INTO __alkstore_done_jobs ({SHARED_COLUMNS}, last_error, errors, done_at, kept_until, output)
+     SELECT {SHARED_COLUMNS}, last_error, errors, ?4, CAST(?4 + keep_done_s AS INTEGER), ?5
      FROM (SELECT keep_done_s FROM __alkstore_policies WHERE queue = ?1) CROSS JOIN __alkstore_jobs
      WHERE keep_done_s IS NOT NULL AND {CLAIM_IS_VALID} AND id"
 );
@@ -95,17 +100,26 @@ static MOVE_MANY_TO_DONE: LazyLock<[String; CHUNKS.len()]> =
 /// The smallest batch for which a multi-row ack is faster than individual statements.
 const MIN_MULTI_ROW_ACKS: usize = 16;
 
-/// Builds a statement that moves the jobs matching `$selection` to the dead table.
+/// Builds a statement that moves the jobs matching `$selection` to the dead table. They keep their
+/// error history, unless `$history` gives a new one.
 macro_rules! to_dead {
     ($now:literal, $error:literal, $selection:literal) => {
+        to_dead!($now, $error, $selection, "errors")
+    };
+    ($now:literal, $error:literal, $selection:literal, $history:expr) => {
         formatcp!(
-            "INSERT INTO __alkstore_dead_jobs ({SHARED_COLUMNS}, died_at, purge_at, last_error)
-             SELECT {SHARED_COLUMNS}, {0}, CAST({0} + dead_letter_retention_s AS INTEGER), {1} FROM __alkstore_jobs WHERE {2}",
-            $now, formatcp!($error), formatcp!($selection)
+            "INSERT INTO __alkstore_dead_jobs ({SHARED_COLUMNS}, died_at, purge_at, last_error, errors)
+             SELECT {SHARED_COLUMNS}, {0}, CAST({0} + dead_letter_retention_s AS INTEGER), {1}, {2} FROM __alkstore_jobs WHERE {3}",
+            $now, formatcp!($error), $history, formatcp!($selection)
         )
     };
 }
-pub(super) const FAIL: &str = to_dead!("?5", "?6", "{CLAIM_IS_VALID} AND id = ?4");
+pub(super) const FAIL: &str = to_dead!(
+    "?5",
+    "?6",
+    "{CLAIM_IS_VALID} AND id = ?4",
+    with_error!("?5", "?7")
+);
 pub(super) const EXPIRE_ONE: &str = to_dead!(
     "?2",
     "'{EXPIRED}'",
@@ -140,7 +154,11 @@ pub(super) const FAIL_EXPIRED_LEASES: &str = to_dead!(
     "(attempts >= max_attempts OR expires_at <= ?2) AND id IN (
          SELECT id FROM __alkstore_jobs WHERE queue = ?1 AND {LEASE_EXPIRED_AT} ?3
          ORDER BY claim_expires_at LIMIT {MAX_LAPSED_PER_CLAIM}
-     ) RETURNING id, attempts, last_error"
+     ) RETURNING id, attempts, last_error",
+    formatcp!(
+        "CASE WHEN expires_at <= ?2 THEN errors ELSE {} END",
+        with_error!("?2", "'{LEASE_EXPIRED}'")
+    )
 );
 
 const WAKE_QUEUE_FLAG: i64 = 0;
@@ -169,6 +187,8 @@ pub(super) const CLEAR_FINISHED_KEYS: &str = "DELETE FROM __alkstore_ended_keys 
 /// Which jobs [`finish`] should cancel or mark as dead.
 pub(super) enum Selection<'w> {
     Cancelled(i64),
+    /// Cancels these jobs, which must be in the queue.
+    Listed(&'w [i64]),
     /// Cancels all live members of this fan-in.
     Members(i64),
     /// Cancels the jobs that these statements match, given these parameters.
@@ -197,12 +217,21 @@ pub(super) async fn finish(
         !matches!(selection, Selection::Failed(settlement, _) if !settlement.has_effects);
     let dies = !matches!(
         selection,
-        Selection::Cancelled(_) | Selection::Members(_) | Selection::Gracefully(..)
+        Selection::Cancelled(_)
+            | Selection::Listed(_)
+            | Selection::Members(_)
+            | Selection::Gracefully(..)
     );
     let finished = match selection {
         Selection::Cancelled(id) => {
             conn.execute(STORE_CANCEL, &values![queue, id]).await?;
             conn.execute(CANCEL, &values![queue, id]).await?.changes
+        }
+        Selection::Listed(ids) => {
+            let ids = serde_json::Value::from(ids).to_string();
+            let ids = values![ids.as_str()];
+            conn.execute(STORE_LISTED_CANCELS, &ids).await?;
+            conn.execute(CANCEL_LISTED, &ids).await?.changes
         }
         Selection::Members(fan_in) => {
             conn.execute(STORE_CANCELS, &values![fan_in]).await?;
@@ -224,7 +253,16 @@ pub(super) async fn finish(
             cancelled
         }
         Selection::Failed(Settlement { claim, .. }, error) => {
-            let fail = values![queue, claim.claims, time.leases, claim.id, now, error];
+            let message = errors::truncate(error);
+            let fail = values![
+                queue,
+                claim.claims,
+                time.leases,
+                claim.id,
+                now,
+                error,
+                message
+            ];
             conn.execute(FAIL, &fail).await?.changes
         }
         Selection::Expired(id) => log_and_count(

@@ -29,6 +29,7 @@ const REPLACE_FOLLOW_UP: &str = "UPDATE __alkstore_fan_ins SET job = ?2 WHERE id
 const INSERT_CHECK: &str = "INSERT OR IGNORE INTO __alkstore_fan_in_checks VALUES (?1)";
 const SET_FOLLOW_UP: &str = "UPDATE __alkstore_jobs SET fan_in = ?1 WHERE id = ?2";
 pub(super) const LIVE_MEMBERS: &str = "SELECT id FROM __alkstore_jobs WHERE member_of = ?1";
+pub(crate) const FIRST_LIVE_MEMBERS: &str = formatcp!("{LIVE_MEMBERS} ORDER BY id LIMIT ?2");
 /// Members are inserted right after the fan-in's id is allocated, and nobody else can write in
 /// between, so every job with a higher id is a member.
 const SET_MEMBERS: &str = "UPDATE __alkstore_jobs SET member_of = ?1 WHERE id > ?1";

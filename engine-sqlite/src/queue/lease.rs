@@ -13,6 +13,7 @@ use alkstore::engine::{
 use const_format::formatcp;
 
 use super::end::{Selection, ack, finish};
+use super::errors::{self, LEASE_EXPIRED, with_error};
 use super::row::{CLAIM_IS_VALID, CLAIMED, LEASE_EXPIRED_AT, TO_PENDING};
 use crate::database::Time;
 use crate::error::SqlResult;
@@ -33,21 +34,23 @@ pub(crate) const SHORTEN: &str = formatcp!(
          AND claim_expires_at - visibility_timeout_s = claimed_at"
 );
 
-/// Makes a claimed job pending. A retry passes its error as `?5`. A release passes null, which
-/// refunds the attempt.
+/// Makes a claimed job pending. A retry passes its error as `?5`, and the message for the history
+/// as `?8`. A release passes nulls, which refunds the attempt.
 ///
 /// `?6` is the new `run_at`, or null to keep the job's position. Setting it also caps `created_at`
 /// at the current time `?7`. Otherwise a job enqueued while the clock was ahead could have
 /// `run_at <= created_at` and be indexed as ready despite its delay.
 pub(super) const RETRY_OR_RELEASE: &str = formatcp!("UPDATE __alkstore_jobs SET {TO_PENDING}, last_error = coalesce(?5, last_error),
          attempts = attempts - (?5 IS NULL), released = released + (?5 IS NULL), run_at = coalesce(?6, run_at),
-         created_at = CASE WHEN ?6 IS NULL THEN created_at ELSE min(created_at, ?7) END
-     WHERE {CLAIM_IS_VALID} AND id = ?4");
+         created_at = CASE WHEN ?6 IS NULL THEN created_at ELSE min(created_at, ?7) END,
+         errors = CASE WHEN ?8 IS NULL THEN errors ELSE {} END
+     WHERE {CLAIM_IS_VALID} AND id = ?4", with_error!("?7", "?8"));
 
-/// Makes up to `?3` jobs pending if their leases expired before `?2`.
+/// Makes up to `?3` jobs pending if their leases expired before `?2`. `?5` is the current time.
 pub(super) const RECLAIM: &str = formatcp!("UPDATE __alkstore_jobs SET {TO_PENDING},
-         last_error = CASE WHEN instr(last_error, ?4) = 1 THEN last_error ELSE ?4 || last_error END
-     WHERE id IN (SELECT id FROM __alkstore_jobs WHERE queue = ?1 AND {LEASE_EXPIRED_AT} ?2 ORDER BY claim_expires_at LIMIT ?3)");
+         last_error = CASE WHEN instr(last_error, ?4) = 1 THEN last_error ELSE ?4 || last_error END, errors = {}
+     WHERE id IN (SELECT id FROM __alkstore_jobs WHERE queue = ?1 AND {LEASE_EXPIRED_AT} ?2 ORDER BY claim_expires_at LIMIT ?3)",
+    with_error!("?5", "'{LEASE_EXPIRED}'"));
 
 /// Returns the parameters for [`CLAIM_IS_VALID`], followed by the job id.
 pub(super) fn claim_values<'a>(claim: &ClaimId<'a>, time: Time) -> [Value<'a>; 4] {
@@ -118,7 +121,17 @@ pub(crate) async fn settle(
             }
         };
         let run_at = delay.map(|delay| time.now.saturating_add(delay));
-        let pending = values![queue, claims, time.leases, id, error, run_at, time.now];
+        let message = error.map(errors::truncate);
+        let pending = values![
+            queue,
+            claims,
+            time.leases,
+            id,
+            error,
+            run_at,
+            time.now,
+            message
+        ];
         let applied = conn.update(RETRY_OR_RELEASE, &pending).await?;
         if applied {
             wake_queue(conn, queue, wakes).await?;
@@ -155,6 +168,6 @@ pub(super) async fn recover_expired_leases(
     // Stay within the leases that `finish` examined. Only those jobs are known to have attempts
     // left.
     let rest = MAX_LAPSED_PER_CLAIM.saturating_sub_unsigned(dead);
-    let reclaim = values![queue, time.leases, rest, LAPSED_AFTER];
+    let reclaim = values![queue, time.leases, rest, LAPSED_AFTER, time.now];
     conn.execute(RECLAIM, &reclaim).await.map(|_| dead > 0)
 }

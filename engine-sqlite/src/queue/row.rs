@@ -16,6 +16,7 @@ use alkstore::engine::{Enqueue, JobSettings};
 use alkstore::{Headers, Job, JobState};
 use const_format::{concatcp, formatcp};
 
+use super::errors;
 use crate::error::SqlResult;
 use crate::executor::{Row, Value, values};
 
@@ -41,24 +42,26 @@ macro_rules! names {
 /// The columns of [`JobSettings`], which schedules have too.
 pub(crate) const SETTINGS: &str = with_settings!(names);
 
-/// The columns common to all job tables, except `last_error`.
+/// The columns common to all job tables, except `last_error` and `errors`.
 pub(super) const SHARED_COLUMNS: &str = formatcp!(
     "{}, released, queue, payload, worker_id, unique_key, headers, group_key, place",
     with_numbers!(names)
 );
 
-/// A live job's columns, in the order [`job`] expects. The other tables' lists use the same order.
-pub(super) const LIVE_COLUMNS: &str = formatcp!(
+/// The columns that a claim reads, for [`job_without_errors`].
+pub(super) const CLAIM_COLUMNS: &str = formatcp!(
     "{SHARED_COLUMNS}, last_error, claim_expires_at, NULL, progress, joined_at, NULL, member_of, fan_in, run_id"
 );
+/// A live job's columns, in the order [`job`] expects. The other tables' lists use the same order.
+pub(super) const LIVE_COLUMNS: &str = formatcp!("{CLAIM_COLUMNS}, errors");
 pub(super) const DEAD_COLUMNS: &str = formatcp!(
-    "{SHARED_COLUMNS}, last_error, NULL, died_at, progress, NULL, NULL, NULL, fan_in, run_id"
+    "{SHARED_COLUMNS}, last_error, NULL, died_at, progress, NULL, NULL, NULL, fan_in, run_id, errors"
 );
 pub(super) const DONE_COLUMNS: &str = formatcp!(
-    "{SHARED_COLUMNS}, last_error, 'done', NULL, output, done_at, kept_until, NULL, NULL, run_id"
+    "{SHARED_COLUMNS}, last_error, 'done', NULL, output, done_at, kept_until, NULL, NULL, run_id, errors"
 );
 pub(super) const CANCELLED_COLUMNS: &str = formatcp!(
-    "{SHARED_COLUMNS}, last_error, 'cancelled', NULL, NULL, done_at, kept_until, NULL, NULL, run_id"
+    "{SHARED_COLUMNS}, last_error, 'cancelled', NULL, NULL, done_at, kept_until, NULL, NULL, run_id, errors"
 );
 
 /// Positions in [`LIVE_COLUMNS`] and the other tables' lists.
@@ -77,6 +80,7 @@ mod column {
     pub(super) const MEMBER_OF: usize = LAST_ERROR + 6;
     pub(super) const FAN_IN: usize = LAST_ERROR + 7;
     pub(super) const RUN_ID: usize = LAST_ERROR + 8;
+    pub(super) const ERRORS: usize = LAST_ERROR + 9;
 }
 
 /// The columns set by an enqueue, in the order of [`insert_values`]. Stored reruns have them too.
@@ -92,7 +96,7 @@ pub(super) const COMMON_WIDTH: usize = 10;
 /// A subquery that presents stored reruns with the columns of live jobs.
 pub(super) const RERUNS: &str = "(SELECT *, 0 AS id, 0 AS attempts, 0 AS released, NULL AS claimed_at,
     NULL AS worker_id, NULL AS last_error, NULL AS claim_expires_at, NULL AS progress, NULL AS joined_at,
-    NULL AS member_of, NULL AS fan_in, NULL AS run_id
+    NULL AS member_of, NULL AS fan_in, NULL AS run_id, NULL AS errors
     FROM __alkstore_next_runs)";
 
 /// The next unused job id. `__alkstore_last_job` prevents the reuse of deleted jobs' ids.
@@ -244,6 +248,15 @@ pub(crate) fn settings(row: &Row<'_>) -> SqlResult<JobSettings> {
 
 /// Decodes a row selected with [`LIVE_COLUMNS`] or another table's list.
 pub(super) fn job(row: &Row<'_>) -> SqlResult<Job> {
+    let mut job = job_without_errors(row)?;
+    if let Some(history) = row.text(column::ERRORS) {
+        job.errors = errors::decode(history);
+    }
+    Ok(job)
+}
+
+/// Decodes a row selected with [`CLAIM_COLUMNS`].
+pub(super) fn job_without_errors(row: &Row<'_>) -> SqlResult<Job> {
     let mut job = Job::new(0, "", Vec::new());
     let mut next = 0;
     macro_rules! read {

@@ -134,13 +134,20 @@ fn no_statement_of_a_claim_scans_or_sorts() {
 fn no_statement_of_a_run_scans_or_sorts() {
     let connection = database();
     let mut all = [workflow::ALL, suspension::ALL, control::ALL].concat();
+    all.extend([workflow::waits::ALL, repair::ALL].concat());
+    all.extend([
+        end::CANCEL_LISTED,
+        end::STORE_LISTED_CANCELS,
+        fan_in::FIRST_LIVE_MEMBERS,
+    ]);
     all.extend([PURGE_CANCELLED.sizes, PURGE_CANCELLED.remove]);
     for cancel in [CANCEL_CLAIMED, CANCEL_UNSTARTED, CANCEL_UNSTARTED_MEMBERS] {
         all.extend([cancel.keep, cancel.store_outcomes, cancel.delete]);
     }
     for sql in all {
         let is_slow = |step: &String| {
-            step.starts_with("SCAN") && step != "SCAN CONSTANT ROW" || step.contains("TEMP B-TREE")
+            let reads_parameters = step == "SCAN CONSTANT ROW" || step.contains("json_each");
+            step.starts_with("SCAN") && !reads_parameters || step.contains("TEMP B-TREE")
         };
         let plan = plan(&connection, sql);
         assert!(!plan.iter().any(is_slow), "{sql}: {plan:#?}");

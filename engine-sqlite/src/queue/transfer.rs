@@ -5,6 +5,7 @@ use alkstore::{Headers, Job, JobState};
 use const_format::formatcp;
 
 use super::claim::groups;
+use super::errors;
 use super::row::{
     DEAD_COLUMNS, INSERT_COLUMNS, LIVE_COLUMNS, NEW_ID, RERUNS, SHARED_COLUMNS, job,
     job_with_requeue_flag, parameters, shared_values,
@@ -22,21 +23,21 @@ const EXPORT_DEAD: &str = formatcp!(
 );
 const SHARED_PARAMETERS: &str = parameters!(SHARED_COLUMNS);
 const IMPORT_LIVE: &str = formatcp!(
-    "INSERT OR REPLACE INTO __alkstore_jobs ({SHARED_COLUMNS}, last_error, claim_expires_at, progress, joined_at, member_of, fan_in)
-    VALUES ({SHARED_PARAMETERS}, ?, ?, ?, ?, ?, ?)"
+    "INSERT OR REPLACE INTO __alkstore_jobs ({SHARED_COLUMNS}, last_error, errors, claim_expires_at, progress, joined_at, member_of, fan_in)
+    VALUES ({SHARED_PARAMETERS}, ?, ?, ?, ?, ?, ?, ?)"
 );
 const IMPORT_DEAD: &str = formatcp!(
-    "INSERT OR REPLACE INTO __alkstore_dead_jobs ({SHARED_COLUMNS}, last_error, died_at, purge_at, progress, fan_in, is_plain_requeue)
-    VALUES ({SHARED_PARAMETERS}, ?, ?, ?, ?, ?, ?)"
+    "INSERT OR REPLACE INTO __alkstore_dead_jobs ({SHARED_COLUMNS}, last_error, errors, died_at, purge_at, progress, fan_in, is_plain_requeue)
+    VALUES ({SHARED_PARAMETERS}, ?, ?, ?, ?, ?, ?, ?)"
 );
 
 const IMPORT_DONE: &str = formatcp!(
-    "INSERT OR REPLACE INTO __alkstore_done_jobs ({SHARED_COLUMNS}, last_error, done_at, kept_until, output)
-    VALUES ({SHARED_PARAMETERS}, ?, ?, ?, ?)"
+    "INSERT OR REPLACE INTO __alkstore_done_jobs ({SHARED_COLUMNS}, last_error, errors, done_at, kept_until, output)
+    VALUES ({SHARED_PARAMETERS}, ?, ?, ?, ?, ?)"
 );
 const IMPORT_CANCELLED: &str = formatcp!(
-    "INSERT OR REPLACE INTO __alkstore_cancelled_jobs ({SHARED_COLUMNS}, last_error, done_at, kept_until)
-    VALUES ({SHARED_PARAMETERS}, ?, ?, ?)"
+    "INSERT OR REPLACE INTO __alkstore_cancelled_jobs ({SHARED_COLUMNS}, last_error, errors, done_at, kept_until)
+    VALUES ({SHARED_PARAMETERS}, ?, ?, ?, ?)"
 );
 pub(crate) const LAST_JOB: &str = formatcp!("SELECT {NEW_ID} - 1");
 pub(crate) const SET_LAST_JOB: &str = "UPDATE __alkstore_last_job SET id = max(id, ?1)";
@@ -74,8 +75,9 @@ pub(crate) async fn export_jobs(
 /// Stores a job, preserving its id and state.
 pub(crate) async fn import_job(conn: &mut Executor<'_>, job: &Job) -> SqlResult<()> {
     let headers = encode(&job.headers)?;
+    let errors = errors::encode(&job.errors);
     let mut values = shared_values(job, headers.as_deref()).to_vec();
-    values.push(job.last_error.as_deref().into());
+    values.extend(values![job.last_error.as_deref(), errors.as_deref()]);
     if job.state == JobState::Dead {
         let died_at = job.died_at.unwrap_or(job.created_at);
         let purge_at = job

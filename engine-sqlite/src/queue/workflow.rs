@@ -3,8 +3,9 @@
 //! A workflow is an ordinary job with extra rows, which triggers delete once the job is gone from
 //! all job tables. See `docs/decisions/workflows.md`.
 
-pub(super) mod control;
+pub(crate) mod control;
 pub(super) mod suspension;
+pub(crate) mod waits;
 
 use alkstore::engine::{
     ClaimId, EXPORT_PAGE_BYTES, NewSignal, NewStep, RequeuedJob, RunPage, SavedStep, TopicSet,
@@ -12,6 +13,7 @@ use alkstore::engine::{
 use alkstore::{Job, Signal, Step, StepKind};
 use const_format::formatcp;
 
+use super::errors::{self, with_error};
 use super::lease::claim_values;
 use super::row::CLAIM_IS_VALID;
 use crate::database::Time;
@@ -20,6 +22,7 @@ use crate::executor::{Executor, Row, Value, values, within_bytes};
 use crate::notify::wake_queue;
 use crate::scope::{Scope, Statements};
 use suspension::wake;
+use waits::SUSPENDED_AT;
 
 /// Makes releases without workflow control refuse the database. Steps and continuations run this
 /// themselves, because a trigger would slow down every step or job update.
@@ -39,7 +42,7 @@ const RESET_ATTEMPTS: &str = formatcp!(
 
 /// Saves a step if the claim is valid. Otherwise the subquery yields a null key and `OR IGNORE`
 /// skips the row. An `INSERT … SELECT` would build a temporary table.
-const SAVE: &str = formatcp!(
+pub(super) const SAVE: &str = formatcp!(
     "INSERT OR IGNORE INTO __alkstore_steps
     VALUES ((SELECT ?5 FROM __alkstore_jobs WHERE {CLAIM_IS_VALID} AND id = ?4), ?6, ?7, ?8, ?9, ?10, ?11, NULL, ?12)
     ON CONFLICT (run_id, number) DO UPDATE SET ended_at = coalesce(ended_at, ?10), suspended_by = NULL,
@@ -51,6 +54,12 @@ const SAVE_WITH_KIND: &str = formatcp!(
     "{SAVE},
         kind = CASE WHEN ended_at IS NULL AND ?12 IS NOT NULL THEN ?8 ELSE kind END,
         deadline = CASE kind WHEN 'retry' THEN ?9 ELSE deadline END"
+);
+/// Adds a failed try to the job's history, unless this repeats a save. Must run before the save.
+const RECORD_FAILED_TRY: &str = formatcp!(
+    "UPDATE __alkstore_jobs SET errors = {} WHERE {CLAIM_IS_VALID} AND id = ?4
+        AND NOT EXISTS (SELECT 1 FROM __alkstore_steps WHERE run_id = ?5 AND number = ?6 AND value = ?7)",
+    with_error!("?8", "?9")
 );
 const DELETE_CANCEL_REQUESTS: &str =
     "DELETE FROM __alkstore_signals WHERE run_id = ?1 AND number < 0";
@@ -95,10 +104,12 @@ const COUNT_SIGNALS: &str =
 /// Unlinks a dead job from its workflow, so that deleting the job for a requeue keeps the steps.
 pub(super) const DETACH: &str = "UPDATE __alkstore_dead_jobs SET run_id = NULL WHERE id = ?1";
 const RECORD_REQUEUE: &str = "INSERT OR REPLACE INTO __alkstore_requeued_runs VALUES (?1, ?2)";
-/// Links live jobs to their original ids, given a JSON array of pairs of workflow id and job id.
-const RECORD_PLAIN_REQUEUES: [&str; 2] = [
+/// Gives live jobs their original ids and error histories. `?1` is a JSON array of triples: the
+/// workflow id, the job id and the encoded history.
+const RECORD_REQUEUES: [&str; 2] = [
     "INSERT OR REPLACE INTO __alkstore_requeued_runs SELECT json_extract(value, '$[0]'), json_extract(value, '$[1]') FROM json_each(?1)",
-    "UPDATE __alkstore_jobs AS job SET run_id = json_extract(value, '$[0]') FROM json_each(?1) WHERE job.id = json_extract(value, '$[1]')",
+    "UPDATE __alkstore_jobs AS job SET run_id = json_extract(value, '$[0]'), errors = json_extract(value, '$[2]')
+    FROM json_each(?1) WHERE job.id = json_extract(value, '$[1]')",
 ];
 /// Links workflow `?1` to live job `?2`. It isn't marked as begun if it is a plain requeue (`?3`),
 /// or if it was never claimed and so has only signals.
@@ -110,7 +121,7 @@ const CLEAR_SUSPENSIONS: &str = "UPDATE __alkstore_steps SET suspended_by = NULL
 
 const PAGE: &str =
     "WHERE (run_id, number) > (?1, ?2) AND run_id <= ?3 ORDER BY run_id, number LIMIT ?4";
-const STEPS: &str = formatcp!("SELECT * FROM __alkstore_steps {PAGE}");
+const STEPS: &str = formatcp!("SELECT *, {SUSPENDED_AT} FROM __alkstore_steps AS step {PAGE}");
 const SIGNALS: &str = formatcp!("SELECT * FROM __alkstore_signals {PAGE}");
 const IMPORT_STEP: &str =
     "INSERT OR REPLACE INTO __alkstore_steps VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)";
@@ -128,6 +139,8 @@ pub(super) const ALL: &[&str] = &[
     RESET_ATTEMPTS,
     SAVE,
     SAVE_WITH_KIND,
+    RECORD_FAILED_TRY,
+    RECORD_REQUEUES[1],
     WAIT,
     CONSUME_SIGNAL,
     RESOLVE_WAIT,
@@ -172,6 +185,9 @@ pub(crate) async fn save(
     step: &NewStep<'_>,
 ) -> SqlResult<SavedStep> {
     let [queue, claims, lease_time, id] = claim_values(&step.claim, time);
+    if let Some(message) = step.error {
+        Box::pin(record_failed_try(conn, time, step, message)).await?;
+    }
     let deadline = step.timeout_s.map(|timeout| now.saturating_add(timeout));
     let is_complete = step.value.is_some() && step.kind != StepKind::Retry;
     let row = values![
@@ -216,6 +232,18 @@ pub(crate) async fn save(
         _ => _ = begin(conn, time, &step.claim).await?,
     }
     Ok(saved)
+}
+
+async fn record_failed_try(
+    conn: &mut Executor<'_>,
+    time: Time,
+    step: &NewStep<'_>,
+    message: &str,
+) -> SqlResult<()> {
+    let message = errors::truncate(message);
+    let failure = values![step.run_id, step.number, step.value, time.now, message];
+    let values = [&claim_values(&step.claim, time)[..], &failure].concat();
+    conn.execute(RECORD_FAILED_TRY, &values).await.map(drop)
 }
 
 /// The stored state of a sleep, a wait for a signal, or a join.
@@ -348,14 +376,17 @@ pub(super) async fn requeue(conn: &mut Executor<'_>, run_id: i64, job: i64) -> S
         .map(drop)
 }
 
-pub(super) async fn record_plain_requeues(
+pub(super) async fn record_requeues(
     conn: &mut Executor<'_>,
     jobs: &[RequeuedJob<'_>],
 ) -> SqlResult<()> {
-    let pairs = jobs.iter().map(|ids| vec![ids.run_id, ids.job]);
-    let pairs = serde_json::Value::from_iter(pairs).to_string();
-    for statement in RECORD_PLAIN_REQUEUES {
-        conn.execute(statement, &values![pairs.as_str()]).await?;
+    // Workflows that have begun are already linked, and linking them again changes nothing.
+    let triple = |new: &RequeuedJob<'_>| {
+        serde_json::json!([new.run_id, new.job, errors::encode(new.errors)])
+    };
+    let triples = serde_json::Value::from_iter(jobs.iter().map(triple)).to_string();
+    for statement in RECORD_REQUEUES {
+        conn.execute(statement, &values![triples.as_str()]).await?;
     }
     Ok(())
 }
@@ -377,21 +408,23 @@ pub(super) async fn attach(conn: &mut Executor<'_>, run_id: i64, job: &Job) -> S
     Ok(())
 }
 
+fn step_from_row(row: &Row<'_>) -> SqlResult<Step> {
+    let mut step = Step::default();
+    step.run_id = row.get(0)?;
+    step.number = row.get(1)?;
+    step.name = row.get(2)?;
+    step.kind = StepKind::named(row.text(3).unwrap_or_default());
+    step.deadline = row.get(4)?;
+    step.ended_at = row.get(5)?;
+    step.fan_in = row.get(6)?;
+    step.suspended_by = row.get(7)?;
+    step.value = row.get(8)?;
+    step.suspended_at = row.get(9)?;
+    Ok(step)
+}
+
 pub(super) async fn steps(conn: &mut Executor<'_>, page: RunPage) -> SqlResult<Vec<Step>> {
-    let read = |row: &Row<'_>| {
-        let mut step = Step::default();
-        step.run_id = row.get(0)?;
-        step.number = row.get(1)?;
-        step.name = row.get(2)?;
-        step.kind = StepKind::named(row.text(3).unwrap_or_default());
-        step.deadline = row.get(4)?;
-        step.ended_at = row.get(5)?;
-        step.fan_in = row.get(6)?;
-        step.suspended_by = row.get(7)?;
-        step.value = row.get(8)?;
-        Ok(step)
-    };
-    let read = within_bytes(EXPORT_PAGE_BYTES, read, Step::page_bytes);
+    let read = within_bytes(EXPORT_PAGE_BYTES, step_from_row, Step::page_bytes);
     conn.rows_while(STEPS, &page_values(page), read).await
 }
 
@@ -430,7 +463,13 @@ pub(crate) async fn import_step(conn: &mut Executor<'_>, step: &Step) -> SqlResu
     if is_failure(step.kind) {
         conn.execute(RAISE_VERSION, &[]).await?;
     }
-    conn.execute(IMPORT_STEP, &row).await.map(drop)
+    conn.execute(IMPORT_STEP, &row).await?;
+    if step.suspended_by.is_some() {
+        // An export has the jobs before their steps.
+        let entry = values![step.run_id, step.number, step.suspended_at];
+        conn.execute(waits::IMPORT, &entry).await?;
+    }
+    Ok(())
 }
 
 /// Imports a signal and delivers it, since the source database may not have done so yet. The signal

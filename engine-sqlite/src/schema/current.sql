@@ -25,6 +25,7 @@ CREATE TABLE __alkstore_cancelled_jobs (
     place INTEGER,
     headers TEXT,
     last_error TEXT,
+    errors TEXT,
     payload BLOB NOT NULL
 );
 
@@ -110,18 +111,6 @@ BEGIN
     );
 END;
 
-CREATE VIEW __alkstore_release_fan_ins (run_id) AS SELECT NULL WHERE false;
-
-CREATE TRIGGER __alkstore_release_fan_ins_call INSTEAD OF INSERT ON __alkstore_release_fan_ins
-    WHEN EXISTS (SELECT 1 FROM __alkstore_steps WHERE run_id = new.run_id AND fan_in IS NOT NULL)
-BEGIN
-    INSERT INTO __alkstore_fan_in_checks SELECT DISTINCT fan_in FROM __alkstore_steps AS step
-    WHERE run_id = new.run_id AND fan_in IS NOT NULL
-        AND NOT EXISTS (SELECT 1 FROM __alkstore_fan_in_checks WHERE fan_in = step.fan_in);
-    UPDATE __alkstore_fan_ins SET run_id = NULL
-    WHERE id IN (SELECT fan_in FROM __alkstore_steps WHERE run_id = new.run_id AND fan_in IS NOT NULL);
-END;
-
 CREATE TABLE __alkstore_dead_jobs (
     id INTEGER PRIMARY KEY,
     queue TEXT NOT NULL,
@@ -140,7 +129,7 @@ CREATE TABLE __alkstore_dead_jobs (
     payload BLOB NOT NULL,
     died_at INTEGER NOT NULL,
     purge_at INTEGER
-, released INTEGER NOT NULL DEFAULT 0, backoff_max_s INTEGER, headers TEXT, unique_key TEXT, group_key TEXT, place INTEGER, progress BLOB, fan_in INTEGER, run_id INTEGER, is_plain_requeue INTEGER NOT NULL DEFAULT 0);
+, released INTEGER NOT NULL DEFAULT 0, backoff_max_s INTEGER, headers TEXT, unique_key TEXT, group_key TEXT, place INTEGER, progress BLOB, fan_in INTEGER, run_id INTEGER, errors TEXT, is_plain_requeue INTEGER NOT NULL DEFAULT 0);
 
 CREATE INDEX __alkstore_dead_jobs_purging
     ON __alkstore_dead_jobs (queue, purge_at)
@@ -184,9 +173,12 @@ CREATE TRIGGER __alkstore_dead_run_gone AFTER DELETE ON __alkstore_dead_jobs WHE
 END;
 
 CREATE TRIGGER __alkstore_job_died AFTER INSERT ON __alkstore_dead_jobs BEGIN
-    UPDATE __alkstore_dead_jobs SET (progress, is_plain_requeue) =
-        (SELECT progress, has_begun IS NULL AND coalesce(run_id, id) <> id FROM __alkstore_jobs WHERE id = new.id)
-    WHERE id = (SELECT id FROM __alkstore_jobs WHERE id = new.id AND (progress IS NOT NULL OR run_id <> id));
+    UPDATE __alkstore_dead_jobs SET progress = (SELECT progress FROM __alkstore_jobs WHERE id = new.id),
+        is_plain_requeue = (SELECT has_begun IS NULL AND coalesce(run_id, id) <> id FROM __alkstore_jobs WHERE id = new.id),
+        -- SQL producers and older releases don't copy the history themselves.
+        errors = coalesce(errors, (SELECT errors FROM __alkstore_jobs WHERE id = new.id))
+    WHERE id = (SELECT id FROM __alkstore_jobs WHERE id = new.id
+        AND (progress IS NOT NULL OR run_id <> id OR new.errors IS NULL AND errors IS NOT NULL));
     DELETE FROM __alkstore_jobs WHERE id = new.id;
 END;
 
@@ -230,7 +222,7 @@ CREATE TABLE __alkstore_done_jobs (
     last_error TEXT,
     output BLOB,
     payload BLOB NOT NULL
-, run_id INTEGER);
+, run_id INTEGER, errors TEXT);
 
 CREATE INDEX __alkstore_done_jobs_kept ON __alkstore_done_jobs (queue, kept_until);
 
@@ -327,7 +319,7 @@ CREATE TABLE __alkstore_jobs (
     dead_letter_retention_s INTEGER,
     last_error TEXT,
     payload BLOB NOT NULL
-, released INTEGER NOT NULL DEFAULT 0, backoff_max_s INTEGER, headers TEXT, unique_key TEXT, group_key TEXT, place INTEGER, joins_at INTEGER, opened_at INTEGER, turn INTEGER, progress BLOB, joined_at INTEGER, member_of INTEGER, fan_in INTEGER, run_id INTEGER, has_begun INTEGER);
+, released INTEGER NOT NULL DEFAULT 0, backoff_max_s INTEGER, headers TEXT, unique_key TEXT, group_key TEXT, place INTEGER, joins_at INTEGER, opened_at INTEGER, turn INTEGER, progress BLOB, joined_at INTEGER, member_of INTEGER, fan_in INTEGER, run_id INTEGER, has_begun INTEGER, errors TEXT);
 
 CREATE INDEX __alkstore_jobs_claimed
     ON __alkstore_jobs (queue, claim_expires_at)
@@ -460,6 +452,7 @@ BEGIN
 END;
 
 CREATE TRIGGER __alkstore_run_stays INSTEAD OF INSERT ON __alkstore_leave_run BEGIN
+    DELETE FROM __alkstore_suspensions WHERE run_id = new.run_id AND job = new.job;
     UPDATE __alkstore_dead_jobs SET run_id = new.run_id WHERE id = new.job;
     UPDATE __alkstore_done_jobs SET run_id = new.run_id WHERE id = new.job;
     UPDATE __alkstore_cancelled_jobs SET run_id = new.run_id WHERE id = new.job;
@@ -532,7 +525,7 @@ BEGIN
         visibility_timeout_s = new.visibility_timeout_s, backoff_base_s = new.backoff_base_s,
         backoff_max_s = new.backoff_max_s, dead_letter_retention_s = new.dead_letter_retention_s,
         headers = new.headers, released = released + attempts, attempts = 0, claimed_at = NULL,
-        last_error = NULL, progress = NULL,
+        last_error = NULL, errors = NULL, progress = NULL,
         turn = CASE WHEN group_key = new.group_key AND priority = new.priority AND new.run_at <= new.created_at THEN turn END,
         place = CASE group_key WHEN new.group_key THEN coalesce(place, id) END
     WHERE new.on_conflict <> 'keep' AND typeof(claim_expires_at) <> 'integer' AND has_begun IS NULL
@@ -663,6 +656,18 @@ CREATE TABLE __alkstore_rated_groups (
 ) WITHOUT ROWID;
 
 CREATE INDEX __alkstore_rated_groups_due ON __alkstore_rated_groups (queue, next_claim_us);
+
+CREATE VIEW __alkstore_release_fan_ins (run_id) AS SELECT NULL WHERE false;
+
+CREATE TRIGGER __alkstore_release_fan_ins_call INSTEAD OF INSERT ON __alkstore_release_fan_ins
+    WHEN EXISTS (SELECT 1 FROM __alkstore_steps WHERE run_id = new.run_id AND fan_in IS NOT NULL)
+BEGIN
+    INSERT INTO __alkstore_fan_in_checks SELECT DISTINCT fan_in FROM __alkstore_steps AS step
+    WHERE run_id = new.run_id AND fan_in IS NOT NULL
+        AND NOT EXISTS (SELECT 1 FROM __alkstore_fan_in_checks WHERE fan_in = step.fan_in);
+    UPDATE __alkstore_fan_ins SET run_id = NULL
+    WHERE id IN (SELECT fan_in FROM __alkstore_steps WHERE run_id = new.run_id AND fan_in IS NOT NULL);
+END;
 
 CREATE VIEW __alkstore_replaced_job (is_replaced, queue, unique_key, unique_for_s, wake) AS
     SELECT NULL, NULL, NULL, NULL, NULL WHERE 0;
@@ -817,11 +822,36 @@ CREATE TRIGGER __alkstore_step_added AFTER INSERT ON __alkstore_steps WHEN new.n
     UPDATE __alkstore_meta SET value = 17 WHERE key = 'schema_version' AND value < 17;
 END;
 
+CREATE TRIGGER __alkstore_step_suspends AFTER UPDATE OF suspended_by ON __alkstore_steps
+    WHEN new.suspended_by IS NOT NULL
+        AND NOT EXISTS (SELECT 1 FROM __alkstore_suspensions WHERE run_id = new.run_id AND claims = new.suspended_by)
+BEGIN
+    DELETE FROM __alkstore_unlisted_suspensions WHERE run_id = new.run_id AND number = new.number;
+END;
+
+CREATE TRIGGER __alkstore_step_resumes AFTER UPDATE OF suspended_by ON __alkstore_steps WHEN new.suspended_by IS NULL BEGIN
+    DELETE FROM __alkstore_suspensions WHERE run_id = new.run_id;
+END;
+
 CREATE TABLE __alkstore_streams (
     id INTEGER PRIMARY KEY,
     name TEXT NOT NULL UNIQUE,
     head INTEGER NOT NULL DEFAULT 0
 );
+
+CREATE TABLE __alkstore_suspensions (
+    run_id INTEGER PRIMARY KEY,
+    number INTEGER NOT NULL,
+    claims INTEGER NOT NULL,
+    job INTEGER NOT NULL,
+    queue TEXT NOT NULL,
+    name TEXT NOT NULL,
+    suspended_at INTEGER NOT NULL
+) WITHOUT ROWID;
+
+CREATE INDEX __alkstore_suspensions_by_time ON __alkstore_suspensions (queue, suspended_at, run_id);
+
+CREATE INDEX __alkstore_suspensions_by_name ON __alkstore_suspensions (queue, name, suspended_at, run_id);
 
 CREATE TABLE __alkstore_topics (
     kind INTEGER NOT NULL,
@@ -843,6 +873,22 @@ CREATE TABLE __alkstore_unique_keys (
 CREATE INDEX __alkstore_unique_keys_kept
     ON __alkstore_unique_keys (queue, free_at)
     WHERE free_at IS NOT NULL;
+
+CREATE VIEW __alkstore_unlisted_suspensions (run_id, number, claims, job, queue, name, suspended_at) AS
+    SELECT step.run_id, step.number, step.suspended_by, job.id, job.queue, step.name, coalesce(
+        (SELECT ended_at FROM __alkstore_steps WHERE run_id = step.run_id AND ended_at IS NOT NULL ORDER BY number DESC LIMIT 1),
+        job.created_at)
+    FROM __alkstore_steps AS step CROSS JOIN __alkstore_jobs AS job
+    WHERE step.suspended_by IS NOT NULL
+        AND job.id = coalesce((SELECT job FROM __alkstore_requeued_runs WHERE id = step.run_id), step.run_id)
+        AND job.attempts + job.released = step.suspended_by
+        AND NOT EXISTS (SELECT 1 FROM __alkstore_suspensions WHERE run_id = step.run_id AND claims = step.suspended_by);
+
+CREATE TRIGGER __alkstore_list_suspension INSTEAD OF DELETE ON __alkstore_unlisted_suspensions BEGIN
+    DELETE FROM __alkstore_suspensions WHERE run_id = old.run_id;
+    INSERT OR IGNORE INTO __alkstore_suspensions
+    VALUES (old.run_id, old.number, old.claims, old.job, old.queue, old.name, old.suspended_at);
+END;
 
 CREATE TABLE __alkstore_worker_activity (
     recorded_at INTEGER NOT NULL,

@@ -20,7 +20,7 @@ use super::MANY_EXPIRED;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
 use crate::queue::row::{
-    DELAYED_EXPIRING_JOBS, DELAYED_JOBS, DUE_EXPIRING_JOBS, DUE_JOBS, LIVE_COLUMNS,
+    CLAIM_COLUMNS, DELAYED_EXPIRING_JOBS, DELAYED_JOBS, DUE_EXPIRING_JOBS, DUE_JOBS,
     ORDERED_EXPIRING_JOBS, PENDING, READY_EXPIRING_JOBS, READY_JOBS,
 };
 
@@ -46,7 +46,7 @@ pub(crate) fn is_ready(job: &Job, now: i64) -> bool {
 
 /// Selects jobs without a delay or expiry, in claim order.
 pub(crate) const READY: &str = formatcp!(
-    "SELECT {LIVE_COLUMNS} FROM {READY_JOBS} ORDER BY priority DESC, run_at, id LIMIT ?2"
+    "SELECT {CLAIM_COLUMNS} FROM {READY_JOBS} ORDER BY priority DESC, run_at, id LIMIT ?2"
 );
 /// Selects delayed jobs that are due.
 pub(crate) const DUE: &str = formatcp!(

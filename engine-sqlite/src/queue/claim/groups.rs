@@ -20,7 +20,7 @@ use super::rates::GroupRates;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, tuple, values};
 use crate::queue::row;
-use crate::queue::row::{IMMEDIATELY, IS_OPENED, LIVE_COLUMNS, OPENED};
+use crate::queue::row::{CLAIM_COLUMNS, IMMEDIATELY, IS_OPENED, OPENED};
 
 /// The batch size for [`open`]: groups per round, jobs per group in a round, and roughly how many
 /// jobs to open beyond those the claim wants.
@@ -76,7 +76,7 @@ const OPEN: &str = formatcp!("UPDATE OR FAIL __alkstore_jobs AS job SET claim_ex
         WHERE queue = job.queue AND priority = job.priority AND {IS_OPENED}), 0)
     WHERE id = ?1");
 const NEXT_OPENED: &str = formatcp!(
-    "SELECT {LIVE_COLUMNS}, opened_at FROM __alkstore_jobs INDEXED BY __alkstore_jobs_turns
+    "SELECT {CLAIM_COLUMNS}, opened_at FROM __alkstore_jobs INDEXED BY __alkstore_jobs_turns
     WHERE queue = ?1 AND {IS_OPENED} AND (expires_at IS NULL OR expires_at > ?2)
     ORDER BY priority DESC, turn LIMIT +?3"
 );
@@ -225,7 +225,7 @@ pub(super) async fn with_opened(
 ) -> SqlResult<Vec<Job>> {
     let mut remaining = demand;
     let read = |row: &Row<'_>| {
-        let opened_at = row.get(const { row::count(LIVE_COLUMNS) })?;
+        let opened_at = row.get(const { row::count(CLAIM_COLUMNS) })?;
         Ok(remaining.read(row)?.map(|job| (opened_at, job)))
     };
     let opened: Vec<(i64, Job)> = conn

@@ -27,14 +27,14 @@ pub(crate) const HOLDER: &str = formatcp!(
 /// Overwrites an unclaimed job. Binds the new group twice, the [`INSERT_COLUMNS`] values, then the
 /// id.
 pub(crate) const REPLACE: &str = formatcp!("UPDATE __alkstore_jobs SET group_key = ?, place = CASE group_key WHEN ? THEN coalesce(place, id) END,
-         ({INSERT_COLUMNS}) = ({}), released = released + attempts, attempts = 0, claimed_at = NULL, last_error = NULL,
+         ({INSERT_COLUMNS}) = ({}), released = released + attempts, attempts = 0, claimed_at = NULL, last_error = NULL, errors = NULL,
          claim_expires_at = NULL, joins_at = NULL, turn = NULL, progress = NULL
      WHERE id = ?", parameters!(INSERT_COLUMNS));
 /// Like [`REPLACE`], for an opened job that stays in its group and priority. It leaves `group_key`
 /// alone, because assigning that parks the job. Binds the values, the id, the group and the
 /// priority.
 const REPLACE_OPENED: &str = formatcp!("UPDATE __alkstore_jobs SET place = coalesce(place, id),
-         ({INSERT_COLUMNS}) = ({}), released = released + attempts, attempts = 0, claimed_at = NULL, last_error = NULL, progress = NULL
+         ({INSERT_COLUMNS}) = ({}), released = released + attempts, attempts = 0, claimed_at = NULL, last_error = NULL, errors = NULL, progress = NULL
      WHERE id = ? AND +group_key = ? AND +priority = ? AND +turn IS NOT NULL", parameters!(INSERT_COLUMNS));
 const RUN_AT: &str = "SELECT run_at FROM __alkstore_jobs WHERE id = ?1";
 const JOINED: &str =

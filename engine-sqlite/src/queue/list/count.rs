@@ -42,11 +42,12 @@ const COUNT: &str = formatcp!("SELECT {} + {} + coalesce(sum(run_at <= ?2 OR run
     count!("{NOT_PENDING_JOBS} AND {CLAIMED} AND claim_expires_at >= ?2"), count!("{NOT_PENDING_JOBS} AND {LEASE_EXPIRED_AT} ?2"), count!("__alkstore_dead_jobs WHERE queue = ?1"));
 const COUNT_POLICY_JOBS: &str = formatcp!("SELECT {}, {}, {},
     (SELECT opened_at FROM __alkstore_jobs WHERE queue = ?1 AND {IS_OPENED} ORDER BY priority DESC, turn),
-    (SELECT since FROM __alkstore_group_checks WHERE queue = ?1 AND due_at <= ?2 ORDER BY due_at, since), {}",
+    (SELECT since FROM __alkstore_group_checks WHERE queue = ?1 AND due_at <= ?2 ORDER BY due_at, since), {}, {}",
     count!("__alkstore_jobs WHERE queue = ?1 AND claim_expires_at = '{OPENED}'"),
     count!("__alkstore_jobs WHERE queue = ?1 AND claim_expires_at = '{WAITING}'"),
     count!("__alkstore_done_jobs WHERE queue = ?1 AND kept_until > ?2"),
-    count!("__alkstore_cancelled_jobs WHERE queue = ?1 AND kept_until > ?2"));
+    count!("__alkstore_cancelled_jobs WHERE queue = ?1 AND kept_until > ?2"),
+    count!("__alkstore_suspensions WHERE queue = ?1"));
 
 /// Selects the earliest `run_at` of a priority.
 const OLDEST_READY: &str =
@@ -136,6 +137,7 @@ pub(crate) async fn count_policy_jobs(
         counts.waiting = row.get(1)?;
         counts.done = row.get(2)?;
         counts.cancelled = row.get(5)?;
+        counts.suspended = row.get(6)?;
         let unchecked = row.get::<Option<i64>>(4)?.filter(|_| counts.waiting > 0);
         let since = [row.get(3)?, unchecked].into_iter().flatten().min();
         counts.unclaimed_s = since.map(|since| now.saturating_sub(since).max(0));

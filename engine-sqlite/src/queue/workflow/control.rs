@@ -29,6 +29,14 @@ const LOCATE_BY_ID: &str = formatcp!(
     UNION ALL {SELECT_IDS} FROM __alkstore_cancelled_jobs WHERE id = {JOB} AND +queue = ?2 AND kept_until > ?3
     LIMIT 1"
 );
+/// Selects the queue in which [`LOCATE_BY_ID`] would find `?1` at time `?2`.
+pub(crate) const FIND_QUEUE: &str = formatcp!(
+    "SELECT queue FROM __alkstore_jobs WHERE id = {JOB}
+    UNION ALL SELECT queue FROM __alkstore_dead_jobs WHERE id = {JOB}
+    UNION ALL SELECT queue FROM __alkstore_done_jobs WHERE id = {JOB} AND kept_until > ?2
+    UNION ALL SELECT queue FROM __alkstore_cancelled_jobs WHERE id = {JOB} AND kept_until > ?2
+    LIMIT 1"
+);
 const LOCATE_BY_KEY: &str = formatcp!(
     "{SELECT_IDS} FROM __alkstore_jobs WHERE id = ({FIND_UNIQUE})
     UNION ALL {SELECT_IDS} FROM __alkstore_dead_jobs WHERE id = (
@@ -50,7 +58,7 @@ const REQUEST_FOR_MEMBERS: &str = formatcp!(
 /// The attempts move to `released`, so that the claim count stays the same.
 const CONTINUE: &str = formatcp!(
     "UPDATE __alkstore_jobs SET {TO_PENDING}, {SET_STARTED}, released = released + attempts, attempts = 0,
-        last_error = NULL, progress = NULL, run_at = ?5, created_at = min(created_at, ?5), payload = ?6, headers = ?7
+        last_error = NULL, errors = NULL, progress = NULL, run_at = ?5, created_at = min(created_at, ?5), payload = ?6, headers = ?7
     WHERE {CLAIM_IS_VALID} AND id = ?4 RETURNING run_id"
 );
 const RELEASE_FAN_INS: &str = "INSERT INTO __alkstore_release_fan_ins VALUES (?1)";
@@ -61,6 +69,7 @@ const CLEAR_STEPS: &str = "DELETE FROM __alkstore_steps WHERE run_id = ?1";
 pub(in crate::queue) const ALL: &[&str] = &[
     LOCATE_BY_ID,
     LOCATE_BY_KEY,
+    FIND_QUEUE,
     REQUEST,
     MARK_MEMBERS,
     REQUEST_FOR_MEMBERS,

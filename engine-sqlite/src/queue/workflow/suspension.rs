@@ -10,7 +10,7 @@
 use alkstore::engine::{ClaimId, TopicSet};
 use const_format::formatcp;
 
-use super::{FIRST_SIGNAL, IS_CANCEL_PENDING, IS_JOINED, JOB};
+use super::{FIRST_SIGNAL, IS_CANCEL_PENDING, IS_JOINED, JOB, waits};
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, tuple, values};
@@ -86,6 +86,9 @@ pub(in crate::queue) async fn suspend(
     let Some((run_id, has_options)) = suspended else {
         return Ok(false);
     };
+    // Add the entry first. Otherwise the trigger for older releases would add one too.
+    let entry = values![run_id, number, claims, id, queue, time.now];
+    conn.execute(waits::ADD, &entry).await?;
     conn.execute(RECORD_SUSPENSION, &values![run_id, number, claims])
         .await?;
     if has_options {

@@ -128,6 +128,11 @@ DROP TABLE __alkstore_copy;
 
 PRAGMA legacy_alter_table = OFF;
 
+-- The job's error history as a JSON array, or null if it has never failed.
+ALTER TABLE __alkstore_jobs ADD errors TEXT;
+ALTER TABLE __alkstore_dead_jobs ADD errors TEXT;
+ALTER TABLE __alkstore_done_jobs ADD errors TEXT;
+
 CREATE INDEX __alkstore_schedules_cron_next ON __alkstore_schedules (masked_next_at, name)
     WHERE zone IS NOT NULL AND NOT is_paused;
 
@@ -228,7 +233,7 @@ BEGIN
         visibility_timeout_s = new.visibility_timeout_s, backoff_base_s = new.backoff_base_s,
         backoff_max_s = new.backoff_max_s, dead_letter_retention_s = new.dead_letter_retention_s,
         headers = new.headers, released = released + attempts, attempts = 0, claimed_at = NULL,
-        last_error = NULL, progress = NULL,
+        last_error = NULL, errors = NULL, progress = NULL,
         turn = CASE WHEN group_key = new.group_key AND priority = new.priority AND new.run_at <= new.created_at THEN turn END,
         place = CASE group_key WHEN new.group_key THEN coalesce(place, id) END
     WHERE new.on_conflict <> 'keep' AND typeof(claim_expires_at) <> 'integer' AND has_begun IS NULL

@@ -17,9 +17,12 @@ ALTER TABLE __alkstore_dead_jobs ADD is_plain_requeue INTEGER NOT NULL DEFAULT 0
 
 DROP TRIGGER __alkstore_job_died;
 CREATE TRIGGER __alkstore_job_died AFTER INSERT ON __alkstore_dead_jobs BEGIN
-    UPDATE __alkstore_dead_jobs SET (progress, is_plain_requeue) =
-        (SELECT progress, has_begun IS NULL AND coalesce(run_id, id) <> id FROM __alkstore_jobs WHERE id = new.id)
-    WHERE id = (SELECT id FROM __alkstore_jobs WHERE id = new.id AND (progress IS NOT NULL OR run_id <> id));
+    UPDATE __alkstore_dead_jobs SET progress = (SELECT progress FROM __alkstore_jobs WHERE id = new.id),
+        is_plain_requeue = (SELECT has_begun IS NULL AND coalesce(run_id, id) <> id FROM __alkstore_jobs WHERE id = new.id),
+        -- SQL producers and older releases don't copy the history themselves.
+        errors = coalesce(errors, (SELECT errors FROM __alkstore_jobs WHERE id = new.id))
+    WHERE id = (SELECT id FROM __alkstore_jobs WHERE id = new.id
+        AND (progress IS NOT NULL OR run_id <> id OR new.errors IS NULL AND errors IS NOT NULL));
     DELETE FROM __alkstore_jobs WHERE id = new.id;
 END;
 
@@ -51,6 +54,7 @@ CREATE TABLE __alkstore_cancelled_jobs (
     place INTEGER,
     headers TEXT,
     last_error TEXT,
+    errors TEXT,
     payload BLOB NOT NULL
 );
 
@@ -78,6 +82,56 @@ BEGIN
     WHERE id IN (SELECT fan_in FROM __alkstore_steps WHERE run_id = new.run_id AND fan_in IS NOT NULL);
 END;
 
+-- One entry for each suspended workflow. `number` and `name` are those of its wait, and `claims` is
+-- the job's claim count.
+CREATE TABLE __alkstore_suspensions (
+    run_id INTEGER PRIMARY KEY,
+    number INTEGER NOT NULL,
+    claims INTEGER NOT NULL,
+    job INTEGER NOT NULL,
+    queue TEXT NOT NULL,
+    name TEXT NOT NULL,
+    suspended_at INTEGER NOT NULL
+) WITHOUT ROWID;
+
+-- The entries that are missing, with an estimate of their times. Deleting a row from this view adds
+-- it to the table.
+CREATE VIEW __alkstore_unlisted_suspensions (run_id, number, claims, job, queue, name, suspended_at) AS
+    SELECT step.run_id, step.number, step.suspended_by, job.id, job.queue, step.name, coalesce(
+        (SELECT ended_at FROM __alkstore_steps WHERE run_id = step.run_id AND ended_at IS NOT NULL ORDER BY number DESC LIMIT 1),
+        job.created_at)
+    FROM __alkstore_steps AS step CROSS JOIN __alkstore_jobs AS job
+    WHERE step.suspended_by IS NOT NULL
+        AND job.id = coalesce((SELECT job FROM __alkstore_requeued_runs WHERE id = step.run_id), step.run_id)
+        AND job.attempts + job.released = step.suspended_by
+        AND NOT EXISTS (SELECT 1 FROM __alkstore_suspensions WHERE run_id = step.run_id AND claims = step.suspended_by);
+
+CREATE TRIGGER __alkstore_list_suspension INSTEAD OF DELETE ON __alkstore_unlisted_suspensions BEGIN
+    DELETE FROM __alkstore_suspensions WHERE run_id = old.run_id;
+    INSERT OR IGNORE INTO __alkstore_suspensions
+    VALUES (old.run_id, old.number, old.claims, old.job, old.queue, old.name, old.suspended_at);
+END;
+
+INSERT OR IGNORE INTO __alkstore_suspensions SELECT * FROM __alkstore_unlisted_suspensions;
+
+CREATE INDEX __alkstore_suspensions_by_time ON __alkstore_suspensions (queue, suspended_at, run_id);
+CREATE INDEX __alkstore_suspensions_by_name ON __alkstore_suspensions (queue, name, suspended_at, run_id);
+
+-- These two triggers maintain the entries for older releases. SQLite compiles them into the upsert
+-- that saves a step, so if they could abort, every step would pay for a statement journal. That rules
+-- out function calls (except for coalesce) and a direct INSERT, whose OR IGNORE the upsert would
+-- override with ABORT. The override doesn't pass through a DELETE.
+CREATE TRIGGER __alkstore_step_suspends AFTER UPDATE OF suspended_by ON __alkstore_steps
+    WHEN new.suspended_by IS NOT NULL
+        AND NOT EXISTS (SELECT 1 FROM __alkstore_suspensions WHERE run_id = new.run_id AND claims = new.suspended_by)
+BEGIN
+    DELETE FROM __alkstore_unlisted_suspensions WHERE run_id = new.run_id AND number = new.number;
+END;
+
+CREATE TRIGGER __alkstore_step_resumes AFTER UPDATE OF suspended_by ON __alkstore_steps WHEN new.suspended_by IS NULL BEGIN
+    DELETE FROM __alkstore_suspensions WHERE run_id = new.run_id;
+END;
+
 DROP TRIGGER __alkstore_run_goes;
 CREATE TRIGGER __alkstore_run_goes INSTEAD OF INSERT ON __alkstore_leave_run
     WHEN NOT EXISTS (SELECT 1 FROM __alkstore_dead_jobs WHERE id = new.job)
@@ -92,6 +146,7 @@ END;
 
 DROP TRIGGER __alkstore_run_stays;
 CREATE TRIGGER __alkstore_run_stays INSTEAD OF INSERT ON __alkstore_leave_run BEGIN
+    DELETE FROM __alkstore_suspensions WHERE run_id = new.run_id AND job = new.job;
     UPDATE __alkstore_dead_jobs SET run_id = new.run_id WHERE id = new.job;
     UPDATE __alkstore_done_jobs SET run_id = new.run_id WHERE id = new.job;
     UPDATE __alkstore_cancelled_jobs SET run_id = new.run_id WHERE id = new.job;
