@@ -33,6 +33,7 @@ mod notify;
 mod operate;
 mod policy;
 mod queue;
+mod repair;
 mod rules;
 mod run;
 mod run_control;

@@ -609,4 +609,14 @@ faults! {
     ContinuationLosesSignals,
     /// `free_group_on_wait` also applies to a step's backoff.
     StepBackoffFreesGroup,
+
+    // Repairs.
+    /// `run_now` wakes a sleeping workflow, but doesn't end the sleep.
+    RunNowKeepsDeadline,
+    /// A restart returns the consumed signals in reverse order.
+    RestartReordersSignals,
+    /// A bulk cancel deletes jobs that have changed since they were listed.
+    BulkCancelTakesChanged,
+    /// A full error history drops its first entry.
+    HistoryLosesFirstError,
 }

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use alkstore::engine::{
-    ActivityRow, AttemptCounts, ConsumerInfo, DeathNotices, HeldGroup, JobCounts, JobList,
-    JobPosition, LockInfo, Operate, PolicyCounts, PolicyList, ScheduleInfo, Scope, StreamInfo,
-    Topic,
+    ActivityRow, AttemptCounts, ConsumerInfo, DeathNotices, ForgetSteps, HeldGroup, JobCounts,
+    JobList, JobPosition, LockInfo, Operate, PolicyCounts, PolicyList, ScheduleInfo, Scope,
+    StreamInfo, SuspendedPage, Topic,
 };
-use alkstore::{Job, JobState, Result};
+use alkstore::{Job, JobState, Result, RunNowOutcome, Step, UnexpectedSignal};
 
 use super::database::Work;
 use super::{Fault, Reference, ReferenceConn};
@@ -264,6 +264,69 @@ impl Operate for Reference {
             work.state.activity.list(work.rules.now, limit)
         })
         .await
+    }
+
+    fn has_repairs(&self) -> bool {
+        true
+    }
+
+    async fn run_job_now(&self, queue: &str, id: i64) -> Result<RunNowOutcome> {
+        self.write(Scope::AutoCommit, |work| work.run_job_now(queue, id))
+            .await
+    }
+
+    async fn cancel_unchanged(&self, queue: &str, jobs: &[Job]) -> Result<Vec<i64>> {
+        self.write(Scope::AutoCommit, |work| {
+            let cancelled = jobs.iter().filter(|job| work.cancel_unchanged(queue, job));
+            cancelled.map(|job| job.id).collect()
+        })
+        .await
+    }
+
+    async fn forget_steps(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        steps: ForgetSteps<'_>,
+    ) -> Result<()> {
+        self.write(scope, |work| work.forget_steps(steps)).await
+    }
+
+    async fn list_suspended(&self, page: SuspendedPage<'_>) -> Result<Vec<(Job, i64)>> {
+        self.read(Scope::AutoCommit, |work| work.list_suspended(page))
+            .await
+    }
+
+    async fn find_waits(&self, run_ids: &[i64]) -> Result<Vec<Step>> {
+        self.read(Scope::AutoCommit, |work| {
+            let waits = work.suspensions().map(|(_, wait)| wait);
+            waits
+                .filter(|wait| run_ids.contains(&wait.run_id))
+                .collect()
+        })
+        .await
+    }
+
+    async fn list_unexpected_signals(
+        &self,
+        min_age_s: i64,
+        limit: i64,
+    ) -> Result<Vec<UnexpectedSignal>> {
+        self.read(Scope::AutoCommit, |work| {
+            first(limit, work.unexpected_signals(min_age_s))
+        })
+        .await
+    }
+
+    async fn list_live_members(&self, fan_in: i64, limit: i64) -> Result<Vec<i64>> {
+        self.read(Scope::AutoCommit, |work| {
+            first(limit, work.live_members(fan_in).into_iter())
+        })
+        .await
+    }
+
+    async fn find_queue_of(&self, id: i64) -> Result<Option<String>> {
+        self.read(Scope::AutoCommit, |work| work.find_queue_of(id))
+            .await
     }
 }
 

@@ -312,6 +312,8 @@ impl Work<'_> {
             .map(|since| self.rules.now.saturating_sub(since).max(0));
         [counts.opened, counts.waiting, counts.done, counts.cancelled] =
             lists.map(|jobs| count(jobs).min(limit));
+        let suspended = self.suspensions().filter(|(job, _)| job.queue == queue);
+        counts.suspended = count(suspended).min(limit);
         counts.policy = self.policy(queue);
         counts
     }

@@ -425,7 +425,7 @@ impl Queues for Reference {
         jobs: &[RequeuedJob<'_>],
     ) -> Result<()> {
         self.write(scope, |work| {
-            jobs.iter().for_each(|ids| work.record_requeue(*ids))
+            jobs.iter().for_each(|job| work.record_requeue(job))
         })
         .await
     }

@@ -26,6 +26,13 @@ impl Work<'_> {
             return SavedStep::ClaimLost;
         }
         let mut step = self.state.steps.get(&key).cloned().unwrap_or_default();
+        if let Some(error) = new.error
+            && step.ended_at.is_none()
+            && step.value.as_deref() != new.value
+        {
+            let job = self.state.jobs.get_mut(&new.claim.id).expect("it is held");
+            rules.record_error(job, error);
+        }
         let was_retry = step.kind == StepKind::Retry;
         (step.run_id, step.number) = key;
         (step.name, step.kind, step.fan_in) = (new.name.into(), new.kind, new.fan_in);
@@ -55,6 +62,7 @@ impl Work<'_> {
         };
         if let Ok(value) = &value {
             (step.ended_at, step.value, step.suspended_by) = (Some(rules.now), value.clone(), None);
+            step.suspended_at = None;
             let job = self.state.jobs.get_mut(&new.claim.id).expect("it is held");
             if !rules.breaks(Fault::StepKeepsAttempts) {
                 (job.attempts, job.last_error) = (1, None);
@@ -96,6 +104,7 @@ impl Work<'_> {
             .expect("it is stored");
         let job = self.state.jobs.get_mut(&claim.id).expect("it is held");
         wait.suspended_by = Some(claim.claims);
+        wait.suspended_at = Some(rules.now);
         rules.give_back(job, 0);
         job.attempts += i64::from(rules.breaks(Fault::SuspensionUsesAttempt));
         job.run_at = wait.deadline.unwrap_or(0).max(rules.now);
@@ -136,7 +145,10 @@ impl Work<'_> {
         self.state.jobs.get_mut(&id).expect("it is new").run_id = Some(run_id);
         self.state.begun.insert(id);
         let steps = self.state.steps.range_mut((run_id, 0)..=(run_id, i64::MAX));
-        steps.for_each(|(_, step)| step.suspended_by = None);
+        for (_, step) in steps {
+            step.suspended_by = None;
+            step.suspended_at = None;
+        }
     }
 
     pub(super) fn follow_runs(&mut self) {

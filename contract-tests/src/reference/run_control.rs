@@ -1,6 +1,6 @@
 //! Finding, cancelling and continuing workflows.
 
-use alkstore::engine::{CancelTarget, ClaimId, RunAddress, RunEnd, RunIds, Topic};
+use alkstore::engine::{CancelTarget, ClaimId, RequeuedJob, RunAddress, RunEnd, RunIds, Topic};
 use alkstore::{CancelOutcome, Headers, Job, JobState, Signal, Step, StepKind};
 
 use super::Fault;
@@ -31,10 +31,15 @@ impl Work<'_> {
         })
     }
 
-    pub(super) fn record_requeue(&mut self, ids: RunIds) {
-        self.requeue_run(ids.run_id, ids.job);
+    pub(super) fn record_requeue(&mut self, requeued: &RequeuedJob<'_>) {
+        let job = self.state.jobs.get_mut(&requeued.job).expect("it is new");
+        job.errors = requeued.errors.to_vec();
+        if !requeued.is_plain {
+            return;
+        }
+        self.requeue_run(requeued.run_id, requeued.job);
         if !self.rules.breaks(Fault::PlainRequeueBeginsRun) {
-            self.state.begun.remove(&ids.job);
+            self.state.begun.remove(&requeued.job);
         }
     }
 
@@ -115,6 +120,7 @@ impl Work<'_> {
                 job.run_at = rules.now;
                 job.attempts = 0;
                 job.last_error = None;
+                job.errors.clear();
                 job.progress = None;
                 let run_id = job.run_id.expect("it has begun");
                 self.clear_history(run_id);

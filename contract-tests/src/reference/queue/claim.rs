@@ -6,7 +6,7 @@ use alkstore::engine::{
     BoundedClaim, ClaimRequest, EXPIRED, LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED,
     MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM,
 };
-use alkstore::{Job, JobState};
+use alkstore::{Job, JobError, JobState};
 
 use super::{Fault, Rules, Work, to_usize};
 
@@ -59,6 +59,9 @@ impl Work<'_> {
             .iter()
             .filter_map(|id| self.state.jobs.get(id).cloned())
             .collect();
+        for job in &mut jobs {
+            job.errors.clear();
+        }
         self.charge(request.queue, &mut jobs);
         jobs
     }
@@ -100,6 +103,9 @@ impl Work<'_> {
             _ => to_usize(MAX_LAPSED_PER_CLAIM),
         });
         for job in lapsed {
+            if !rules.has_expired(job) {
+                rules.record_error(job, JobError::LEASE_EXPIRED);
+            }
             let exhausted = job.attempts >= job.max_attempts;
             match rules.fault {
                 // A job that has both lapsed and expired is dead as expired.

@@ -27,6 +27,9 @@ impl Work<'_> {
         if !rules.holds(job, &end.claim) {
             return false;
         }
+        if let Outcome::Retry { error, .. } | Outcome::Dead { error } = end.outcome {
+            rules.record_error(job, error);
+        }
         match end.outcome {
             Outcome::Done => match rules.fault {
                 Some(Fault::AckKeepsJob) => {}
