@@ -497,8 +497,9 @@ pub trait Operate: Backend {
     ///   is [`LEASE_EXPIRED`](crate::JobError::LEASE_EXPIRED).
     /// - A step with [`NewStep::error`](super::NewStep::error).
     ///
-    /// A job's own expiry adds no entry. The history stays with a dead, done, cancelled or requeued
-    /// job. Only replacing the job or continuing its workflow clears it.
+    /// A job's own expiry adds no entry, even if its lease has expired too. The history stays with
+    /// a dead, done, cancelled or requeued job. Only replacing the job or continuing its workflow
+    /// clears it.
     fn has_repairs(&self) -> bool {
         false
     }

@@ -221,7 +221,7 @@ pub struct NewStep<'a> {
     /// The fan-in of a join.
     pub fan_in: Option<i64>,
     /// Whether the job's row needs updating. `false` if the workflow has already begun, and the job
-    /// has one attempt and no error.
+    /// has one attempt and no error. Always `true` if `error` is set.
     pub changes_job: bool,
     /// For a failed try, the message to add to [`Job::errors`]. Don't add it if the step is already
     /// stored with this value, because the store repeats a save whose reply was lost.

@@ -69,7 +69,10 @@ impl<E: Engine> Queue<E> {
     ///
     /// Each job is deleted as by [`Queue::cancel_running`], so **workflows don't run their
     /// clean-up**. Jobs that are enqueued after the cancel starts are left alone, and so is a unique
-    /// job's rerun. Workers keep claiming meanwhile, unless you [pause](Queue::pause) the queue.
+    /// job's rerun. A replaced job isn't new, so it is cancelled if it still matches.
+    ///
+    /// Workers keep claiming meanwhile, and a job that keeps changing state can be missed.
+    /// [Pause](Queue::pause) the queue first to prevent that.
     ///
     /// ```
     /// # use alkstore::{Engine, Job, Queue, Result};
@@ -145,13 +148,15 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
     /// If the future is dropped, some of the jobs may have been cancelled.
     pub async fn run(mut self) -> Result<CancelCounts> {
         let last_id = self.start().await?;
-        for _ in 0..MAX_PASSES {
+        for pass in 1..=MAX_PASSES {
             if std::mem::take(&mut self.counts.skipped) > 0 {
                 tokio::time::sleep(WAIT_FOR_LOCKS).await;
             }
             let before = self.counts;
             self.pass(last_id, Action::Delete).await?;
-            if self.counts == before {
+            // A first pass that finds nothing proves little: the only match may have been retried
+            // just after we read the pending jobs.
+            if self.counts == before && pass > 1 {
                 break;
             }
         }
@@ -183,25 +188,31 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
             let mut after = None;
             while self.counts.cancelled < self.limit {
                 let page = queue.jobs_within(state, after, PAGE, PAGE_BYTES).await?;
-                let left = usize::try_from(self.limit - self.counts.cancelled);
-                let matches: Vec<_> = page
-                    .jobs
-                    .into_iter()
-                    .filter(|job| job.id <= last_id && (self.filter)(job))
-                    .take(left.unwrap_or(usize::MAX))
-                    .collect();
-                let cancelled = match action {
-                    Action::Count => matches.len(),
-                    Action::Delete => queue.cancel_unchanged(&matches).await?,
-                };
-                self.counts.cancelled += cancelled as u64;
-                self.counts.skipped += (matches.len() - cancelled) as u64;
+                let mut matches = page.jobs;
+                matches.retain(|job| job.id <= last_id && (self.filter)(job));
+                self.apply(action, &matches).await?;
                 (self.on_progress)(self.counts);
                 after = page.next;
                 if after.is_none() {
                     break;
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Takes jobs up to the limit. Skipped jobs don't count, so a locked job can't hide later ones.
+    async fn apply(&mut self, action: Action, mut jobs: &[Job]) -> Result<()> {
+        while !jobs.is_empty() && self.counts.cancelled < self.limit {
+            let left = usize::try_from(self.limit - self.counts.cancelled).unwrap_or(usize::MAX);
+            let (batch, rest) = jobs.split_at(left.min(jobs.len()));
+            let cancelled = match action {
+                Action::Count => batch.len(),
+                Action::Delete => self.queue.cancel_unchanged(batch).await?,
+            };
+            self.counts.cancelled += cancelled as u64;
+            self.counts.skipped += (batch.len() - cancelled) as u64;
+            jobs = rest;
         }
         Ok(())
     }

@@ -66,6 +66,8 @@ pub struct Restart<E> {
     job: Job,
     /// Never empty.
     steps: Vec<Step>,
+    /// Whether a step that we keep has already received a cancellation.
+    is_cleaning_up: bool,
     returns_signals: bool,
 }
 
@@ -106,10 +108,12 @@ impl<E: Engine> Workflow<E> {
             Ok(first) => first,
             Err(error) => return Ok(Err(error)),
         };
+        let forgotten = steps.split_off(first);
         let restart = Restart {
             queue: self.queue.clone(),
             job,
-            steps: steps.split_off(first),
+            steps: forgotten,
+            is_cleaning_up: steps.iter().any(|step| step.kind == StepKind::Cancelled),
             returns_signals: true,
         };
         Ok(restart.check().await?.map(|()| restart))
@@ -178,6 +182,10 @@ impl<E: Engine> Restart<E> {
     }
 
     async fn wait_needed_for_clean_up(&self) -> Result<Option<&Step>> {
+        // Waits ignore repeated requests during the clean-up.
+        if self.is_cleaning_up {
+            return Ok(None);
+        }
         let is_cancelled = |step: &&Step| step.kind == StepKind::Cancelled;
         if let Some(cancelled) = self.steps.iter().find(is_cancelled) {
             return Ok(Some(cancelled));

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use crate::engine::run::LACKS_RUN_CONTROL;
-use crate::engine::{Engine, JobState, MemberEnd, Record, Scope, Step, StepKind, locked};
+use crate::engine::{Engine, JobError, JobState, MemberEnd, Record, Scope, Step, StepKind, locked};
 use crate::error::{Error, Result};
 use crate::name;
 use crate::store::Store;
@@ -187,6 +187,9 @@ fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
         _ if !engine.imports(record) => {
             "the engine lacks support for this kind of record, see `Transfer::imports`"
         }
+        Record::Job(job) | Record::ExtendedJob(job) if !is_valid_history(&job.errors) => {
+            "`errors` can have at most 5 entries, with messages of at most 500 characters and no NUL"
+        }
         Record::DeathNotices(_) if !engine.has_death_notices() => {
             "the engine lacks dead job notices, see `Operate::has_death_notices`"
         }
@@ -272,6 +275,15 @@ fn needs_run_control(record: &Record) -> bool {
         Record::Signal(signal) => signal.number < 0,
         _ => false,
     }
+}
+
+fn is_valid_history(errors: &[JobError]) -> bool {
+    let is_valid = |error: &JobError| {
+        let mut texts = error.worker.iter().chain([&error.message]);
+        error.message.chars().count() <= JobError::MAX_CHARS
+            && texts.all(|text| !text.contains('\0'))
+    };
+    errors.len() <= JobError::MAX_ENTRIES && errors.iter().all(is_valid)
 }
 
 fn is_consistent(step: &Step) -> bool {

@@ -44,6 +44,7 @@ impl<E: Engine> WorkflowRunner<E> {
         let error = format!("step {name:?}, try {}: {error}", failed.tries);
         let mut new = self.new_step(&mut step, Some(&value), None);
         new.error = Some(&error);
+        new.changes_job = true;
         new.timeout_s = retry.delay_after(&failed);
         new.kind = new.timeout_s.map_or(StepKind::Failed, |_| StepKind::Retry);
         let saved = self.save_without_tx(&new).await?;
