@@ -212,8 +212,12 @@ async fn run_both<M: Harness, H: Harness>(
     let operations = operations
         .iter()
         .filter(|one| one.runs_on(model) && one.runs_on(tested));
+    let compares_errors =
+        model.has(crate::Extension::Repairs) && tested.has(crate::Extension::Repairs);
     let mut model = EngineUnderTest::new(model).await;
     let mut tested = EngineUnderTest::new(tested).await;
+    model.known.compares_errors = compares_errors;
+    tested.known.compares_errors = compares_errors;
     for operation in operations.chain([&Operation::ReadStoredData]) {
         let second = early_second(margin).await;
         let (expected, actual) = (model.run(operation).await, tested.run(operation).await);

@@ -22,7 +22,9 @@ mod wake;
 use std::time::Duration;
 
 use crate::support::job_of;
-use alkstore::{Engine, EnqueueOpts, Job, JobHandle, JobState, Queue, QueueOpts, Store, Swept};
+use alkstore::{
+    Engine, EnqueueOpts, Job, JobError, JobHandle, JobState, Queue, QueueOpts, Store, Swept,
+};
 
 use backlog::*;
 use builder::*;
@@ -275,10 +277,36 @@ fn ids<E: Engine>(claims: &[JobHandle<E>]) -> Vec<i64> {
     claims.iter().map(|claim| claim.id).collect()
 }
 
+/// Returns a job's error history, after checking that it has one entry per attempt and ends with
+/// the failure of `claim`. Engines without repairs needn't keep a history.
+#[track_caller]
+fn checked_history(
+    h: &impl crate::Harness,
+    job: &Job,
+    claim: &Job,
+    message: &str,
+) -> Vec<JobError> {
+    if h.has(crate::Extension::Repairs) {
+        let attempts = job.errors.iter().map(|error| error.attempt);
+        assert!(attempts.eq(1..=claim.attempts), "{job:?}");
+        let last = job.errors.last().unwrap();
+        assert_eq!((&last.worker, &*last.message), (&claim.worker_id, message));
+    }
+    job.errors.clone()
+}
+
 /// Asserts that a job is dead with this error, and otherwise unchanged.
 #[track_caller]
-fn assert_died(dead: &Job, before: &Job, error: &str) {
+fn assert_died(h: &impl crate::Harness, dead: &Job, before: &Job, error: &str) {
+    let errors = match error {
+        alkstore::engine::EXPIRED => before.errors.clone(),
+        alkstore::engine::MAX_ATTEMPTS_EXCEEDED => {
+            checked_history(h, dead, before, JobError::LEASE_EXPIRED)
+        }
+        _ => checked_history(h, dead, before, error),
+    };
     let expected = job_of! {
+        errors,
         state: JobState::Dead,
         last_error: Some(error.to_owned()),
         died_at: dead.died_at,

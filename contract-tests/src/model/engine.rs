@@ -26,6 +26,8 @@ pub(super) struct Known<E> {
     pub(super) locks: Vec<Lock<E>>,
     /// The tokens of each lock in the order of their acquisitions.
     pub(super) tokens: [Vec<i64>; 2],
+    /// Whether error histories are compared, which needs repairs in both engines.
+    pub(super) compares_errors: bool,
 }
 
 impl<E> Default for Known<E> {
@@ -35,6 +37,7 @@ impl<E> Default for Known<E> {
             handles: Vec::new(),
             locks: Vec::new(),
             tokens: [Vec::new(), Vec::new()],
+            compares_errors: false,
         }
     }
 }
@@ -91,6 +94,7 @@ impl<E: Engine> Known<E> {
             run_id: None,
             // An engine need not note lapses.
             last_error: job.last_error.as_ref().map(|error| error.replace(LAPSED_AFTER, "")),
+            errors: if self.compares_errors { job.errors.clone() } else { Vec::new() },
             ..job.clone()
         }
     }

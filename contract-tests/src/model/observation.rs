@@ -1,7 +1,7 @@
 //! Results of operations, in a form that is equal for both engines.
 
 use alkstore::engine::ScheduleSnapshot;
-use alkstore::{EnqueueOutcome, Error, Job, Schedule, StreamEvent, Swept};
+use alkstore::{EnqueueOutcome, Error, Job, RunNowOutcome, Schedule, StreamEvent, Swept};
 
 /// The result of an operation. Instead of ids and tokens it has their positions in the order in
 /// which they were created.
@@ -21,6 +21,8 @@ pub(super) enum Observation {
     Job(Option<Box<Job>>),
     /// Claimed jobs.
     Claimed(Vec<Job>),
+    /// The result of `run_now`.
+    RunNow(RunNowOutcome),
     /// The result of a sweep.
     Swept(Swept),
     /// The offsets of published events.

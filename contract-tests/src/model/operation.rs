@@ -7,6 +7,7 @@ use proptest::strategy::Union;
 use super::claim::{self, ClaimOperation};
 use super::lock::{self, LockOperation};
 use super::outbox::{self, OutboxOperation};
+use super::policy::PolicyOperation;
 use super::queue::{self, QueueOperation};
 use super::scheduler::{self, ScheduleOperation};
 use super::stream::{self, StreamOperation};
@@ -24,7 +25,7 @@ pub(super) enum Operation {
     Outbox(usize, OutboxOperation),
     Schedule(usize, ScheduleOperation),
     Tx(usize, TxOperation),
-    Policy(usize, super::policy::PolicyOperation),
+    Policy(usize, PolicyOperation),
     /// Moves the clock forwards.
     Advance(i64),
     /// Ends a process, with or without a close, and starts another.
@@ -41,6 +42,7 @@ impl Operation {
     pub(super) fn runs_on(&self, h: &impl Harness) -> bool {
         match self {
             Self::Stream(_, StreamOperation::Rewind(..)) => h.has(Extension::Rewind),
+            Self::Policy(_, PolicyOperation::RunNow(_)) => h.has(Extension::Repairs),
             Self::Queue(_, QueueOperation::EnqueueUnique(_, _, opts, (.., on_conflict)))
                 if *on_conflict != alkstore::OnConflict::Keep =>
             {

@@ -21,6 +21,7 @@ pub(super) enum PolicyOperation {
     Set(Policy),
     AckWith(usize),
     Wait(usize),
+    RunNow(usize),
     RequeueFirst,
     PurgeFirst,
     /// Its counts are not compared, because acks may have deleted any number of done jobs before.
@@ -34,6 +35,7 @@ pub(super) fn sequence() -> impl Strategy<Value = Vec<Operation>> {
         2 => policy().prop_map(Op::Set),
         4 => pick().prop_map(Op::AckWith),
         1 => pick().prop_map(Op::Wait),
+        3 => pick().prop_map(Op::RunNow),
         6 => select(vec![Op::RequeueFirst, Op::PurgeFirst, Op::List]),
     ];
     let of_queue = prop_oneof![3 => queue::operation(), 1 => queue::unique()];
@@ -118,6 +120,11 @@ impl<H: Harness> EngineUnderTest<'_, H> {
                 {
                     observed.push(self.known.found(Some(&job)));
                 }
+            }
+            PolicyOperation::RunNow(pick) => {
+                observed.push(Observation::RunNow(
+                    queue.run_now(self.known.id(pick)).await?,
+                ));
             }
             PolicyOperation::RequeueFirst => {
                 for dead in queue.jobs(JobState::Dead, None, 1).await?.jobs {

@@ -19,7 +19,7 @@ pub(super) async fn a_failed_job_is_dead_at_once<H: Harness>(h: &H) {
         let before = clock.now().await;
         assert!(claim.fail(said).await.unwrap());
         let dead = job(&queue, id).await;
-        assert_died(&dead, &claimed, shown);
+        assert_died(h, &dead, &claimed, shown);
         assert!((before..=clock.now().await).contains(&dead.died_at.unwrap()));
         assert_eq!(dead.attempts, 1);
         none_ready(&queue).await;

@@ -61,7 +61,7 @@ pub(super) async fn a_claim_moves_expired_jobs_to_dead<H: Harness>(h: &H) {
     h.advance(60);
     assert_eq!(take(&queue, "other").await.id, ready);
     for job_before in before.into_iter().flatten() {
-        assert_died(&job(&queue, job_before.id).await, &job_before, EXPIRED);
+        assert_died(h, &job(&queue, job_before.id).await, &job_before, EXPIRED);
     }
     assert!(!claim.ack().await.unwrap(), "the job is dead");
     assert_eq!(job(&queue, held).await.worker_id.as_deref(), Some("w"));
@@ -86,7 +86,7 @@ pub(super) async fn a_sweep_moves_expired_jobs_to_dead_and_counts_them<H: Harnes
     let swept = queue.sweep_expired().await.unwrap();
     assert_eq!((swept.expired, swept.purged), (3, 0));
     for job_before in before.into_iter().flatten() {
-        assert_died(&job(&queue, job_before.id).await, &job_before, EXPIRED);
+        assert_died(h, &job(&queue, job_before.id).await, &job_before, EXPIRED);
     }
     assert_eq!(jobs(&queue, &[longer, endless]).await, others);
     assert!(!claim.ack().await.unwrap(), "the job is dead");
@@ -150,8 +150,8 @@ pub(super) async fn a_lapsed_and_expired_job_dies_as_expired<H: Harness>(h: &H) 
     let claims = take_many(&queue, "w", 2).await;
     h.advance(302);
     none_ready(&queue).await;
-    assert_died(&job(&queue, again).await, claims[0].job(), EXPIRED);
-    assert_died(&job(&queue, last).await, claims[1].job(), EXPIRED);
+    assert_died(h, &job(&queue, again).await, claims[0].job(), EXPIRED);
+    assert_died(h, &job(&queue, last).await, claims[1].job(), EXPIRED);
 }
 
 /// A claim that returns fewer jobs than its limit moves up to 200 expired jobs to dead, the most

@@ -62,7 +62,9 @@ pub(super) async fn a_claim_lapses_after_its_deadline<H: Harness>(h: &H) {
             ..claim.job().clone()
         };
         assert_eq!(*taken.job(), expected);
-        assert_eq!(job(&queue, id).await, expected);
+        let stored = job(&queue, id).await;
+        let errors = checked_history(h, &stored, claim.job(), JobError::LEASE_EXPIRED);
+        assert_eq!(stored, job_of! { errors, ..expected });
         assert!(taken.ack().await.unwrap());
         return;
     }
@@ -84,6 +86,7 @@ pub(super) async fn a_lapsed_claim_stays_until_the_next_claim<H: Harness>(h: &H)
     assert_eq!(jobs(&queue, &[id, last]).await, before);
     assert_eq!(ids(&queue.claim_batch("w", 10).await.unwrap()), [id]);
     assert_died(
+        h,
         &job(&queue, last).await,
         &before[1].clone().unwrap(),
         EXCEEDED,
@@ -113,7 +116,7 @@ pub(super) async fn each_new_claim_uses_an_attempt<H: Harness>(h: &H) {
     let before = clock.now().await;
     none_ready(&queue).await;
     let dead = job(&queue, id).await;
-    assert_died(&dead, last.job(), EXCEEDED);
+    assert_died(h, &dead, last.job(), EXCEEDED);
     assert_eq!(dead.worker_id.as_deref(), Some("worker-3"));
     assert!((before..=clock.now().await).contains(&dead.died_at.unwrap()));
     none_ready(&queue).await;

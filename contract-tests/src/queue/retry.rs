@@ -123,7 +123,8 @@ pub(super) async fn a_retry_stores_its_error_and_releases_the_job<H: Harness>(h:
         worker_id: None,
         claim_expires_at: None,
         last_error: Some("no answer".to_owned()),
-        ..claimed
+        errors: checked_history(h, &pending, &claimed, "no answer"),
+        ..claimed.clone()
     };
     assert_eq!(pending, expected);
     let second = take(&queue, "w").await;
@@ -157,7 +158,7 @@ pub(super) async fn a_job_retried_without_attempts_left_is_dead<H: Harness>(h: &
         let last = take(&queue, "w").await;
         let before = last.job().clone();
         assert!(last.retry("second", delay).await.unwrap());
-        assert_died(&job(&queue, id).await, &before, "second");
+        assert_died(h, &job(&queue, id).await, &before, "second");
         none_ready(&queue).await;
     }
 }
