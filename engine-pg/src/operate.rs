@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use alkstore::engine::{
-    ActivityRow, AttemptCounts, ConsumerInfo, DeathNotices, HeldGroup, JobCounts, JobList,
-    JobPosition, LockInfo, Operate, PolicyCounts, PolicyList, ScheduleInfo, StreamInfo, Topic,
+    ActivityRow, AttemptCounts, ConsumerInfo, DeathNotices, ForgetSteps, HeldGroup, JobCounts,
+    JobList, JobPosition, LockInfo, Operate, PolicyCounts, PolicyList, RunNowOutcome, ScheduleInfo,
+    StreamInfo, SuspendedPage, Topic, UnexpectedSignal,
 };
-use alkstore::{Job, Result};
+use alkstore::{Job, Result, Step};
 use sqlx::postgres::PgRow;
 
 use crate::Postgres;
@@ -374,6 +375,46 @@ impl Operate for Postgres {
 
     async fn list_activity(&self, limit: i64) -> Result<Vec<ActivityRow>> {
         self.read_activity(limit).await
+    }
+
+    fn has_repairs(&self) -> bool {
+        true
+    }
+
+    async fn run_job_now(&self, queue: &str, id: i64) -> Result<RunNowOutcome> {
+        self.end_delay(queue, id).await
+    }
+
+    async fn cancel_unchanged(&self, queue: &str, jobs: &[Job]) -> Result<Vec<i64>> {
+        self.cancel_listed(queue, jobs).await
+    }
+
+    async fn forget_steps(&self, scope: Scope<'_>, steps: ForgetSteps<'_>) -> Result<()> {
+        self.delete_steps(scope, steps).await
+    }
+
+    async fn list_suspended(&self, page: SuspendedPage<'_>) -> Result<Vec<(Job, i64)>> {
+        self.read_suspended(page).await
+    }
+
+    async fn find_waits(&self, run_ids: &[i64]) -> Result<Vec<Step>> {
+        self.read_waits(run_ids).await
+    }
+
+    async fn list_unexpected_signals(
+        &self,
+        min_age_s: i64,
+        limit: i64,
+    ) -> Result<Vec<UnexpectedSignal>> {
+        self.read_unexpected_signals(min_age_s, limit).await
+    }
+
+    async fn list_live_members(&self, fan_in: i64, limit: i64) -> Result<Vec<i64>> {
+        self.read_live_members(fan_in, limit).await
+    }
+
+    async fn find_queue_of(&self, id: i64) -> Result<Option<String>> {
+        self.read_queue_of(id).await
     }
 }
 

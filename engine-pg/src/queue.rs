@@ -6,12 +6,14 @@
 pub(crate) mod check;
 mod claim;
 mod end;
+mod errors;
 mod fan_in;
 mod functions;
 mod insert;
 mod lease;
 mod list;
 mod policy;
+mod repair;
 pub(crate) mod row;
 #[cfg(test)]
 mod snapshots;
@@ -35,6 +37,7 @@ pub(crate) use functions::expand_placeholders;
 pub(crate) use insert::IDS_PER_BLOCK;
 pub(crate) use list::Page;
 pub(crate) use policy::KnownQueues;
+pub(crate) use workflow::suspensions;
 
 /// Payload byte budget for one step of a sweep or trim. A step always takes at least one row.
 pub(crate) const MAX_BYTES_PER_CHUNK: i64 = 8 << 20;
@@ -50,6 +53,7 @@ pub(crate) struct Statements {
     lists: list::Lists,
     policies: policy::Policies,
     workflows: workflow::Workflows,
+    repairs: repair::Repairs,
     survey: Statement,
 }
 
@@ -64,6 +68,7 @@ impl Statements {
             lists: list::Lists::new(schema),
             policies: policy::Policies::new(schema, channel),
             workflows: workflow::Workflows::new(schema, channel),
+            repairs: repair::Repairs::new(schema, channel),
             survey: watermark::survey(schema).allow_reserved(),
         }
     }

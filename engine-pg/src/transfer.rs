@@ -173,6 +173,9 @@ impl Postgres {
                 );
                 let values = Vec::from_iter(values.iter().map(Vec::as_slice));
                 self.import_entries(scope, &statements.steps, &steps, &values)
+                    .await?;
+                steps.retain(|step| step.suspended_by.is_some());
+                self.import_entries(scope, &statements.suspensions, &steps, &[])
                     .await
             }
             [Record::Signal(_), ..] => {

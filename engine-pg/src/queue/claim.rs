@@ -36,7 +36,7 @@ use alkstore::{Job, Result};
 use sqlx::postgres::PgRow;
 
 use super::policy::QueueKind;
-use super::row::job;
+use super::row::claimed_job;
 use super::watermark::{Origin, Scans, Watermarks};
 use crate::Postgres;
 use crate::error::may_have_committed;
@@ -133,7 +133,7 @@ fn claimed_jobs(rows: &[PgRow]) -> Result<Vec<Job>> {
     let mut jobs = Vec::with_capacity(rows.len());
     for row in rows {
         if get::<Option<i64>>(row, "id")?.is_some() {
-            jobs.push(job(row)?);
+            jobs.push(claimed_job(row)?);
         }
     }
     jobs.sort_unstable_by_key(claim_order);
@@ -306,7 +306,7 @@ impl Postgres {
         let claim = &self.sql().claims.gated;
         let queue = wanted.queue;
         let read = |row: &PgRow| {
-            let mut job = job(row)?;
+            let mut job = claimed_job(row)?;
             job.has_policy = get(row, "has_policy")?;
             job.is_limited = get(row, "is_limited")?;
             Ok(job)

@@ -23,8 +23,9 @@ use alkstore::engine::{ClaimId, EXPIRED, Results, Settlement, Topic, notices_que
 use alkstore::{FanIn, Result};
 use sqlx::postgres::PgRow;
 
+use super::errors;
 use super::lease::{GIVEN, ORDINAL, SETTLING, add_claims, held};
-use super::row::{IMMEDIATELY, IN_QUEUE, JOB_EXPIRED_AT, KEPT, NO_PLACE, lease_is_valid};
+use super::row::{COMMON, IMMEDIATELY, IN_QUEUE, JOB_EXPIRED_AT, KEPT, NO_PLACE, lease_is_valid};
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_if};
 use crate::queue::check::{CLEANUP_CHECK, NO_GROUP};
@@ -39,8 +40,13 @@ pub(super) use purge::purge_done;
 pub(super) enum End<'s> {
     /// Done. `$5` holds an output for each [`GIVEN`] claim, and `ended` gains an `ordinal` column.
     Done,
-    /// Dead. The job is only written to `dead_jobs` if `is_stored` is true.
-    Dead { error: &'s str, is_stored: &'s str },
+    /// Dead. The job is only written to `dead_jobs` if `is_stored` is true. `errors` is its
+    /// final error history, in terms of the columns of `ended`.
+    Dead {
+        error: &'s str,
+        errors: &'s str,
+        is_stored: &'s str,
+    },
     /// Done if `error` is null, and dead otherwise.
     DoneOrDead { error: &'s str },
     /// Cancelled.
@@ -57,7 +63,9 @@ pub(super) const WAKES: &str = "EXISTS (SELECT FROM ended WHERE wakes)";
 /// `ended`.
 pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
     let (error, is_stored) = match how {
-        End::Dead { error, is_stored } => (error, is_stored),
+        End::Dead {
+            error, is_stored, ..
+        } => (error, is_stored),
         End::DoneOrDead { error } => (error, "error IS NOT NULL"),
         End::Done | End::Cancelled => ("NULL", "false"),
     };
@@ -70,6 +78,12 @@ pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
     } else {
         "done"
     };
+    // A bulk cancel can delete many jobs from one group, which needs only one check.
+    let per_group = if matches!(how, End::Cancelled) {
+        " GROUP BY queue, group_key"
+    } else {
+        ""
+    };
     // `end_key` must run for every unique job. Postgres evaluates `wakes` even if nothing reads it,
     // and `greatest`, unlike `OR`, can't short-circuit the call.
     let mut text = format!(
@@ -81,7 +95,7 @@ pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
             ) AS wakes
         ), checks AS (
             INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in, first_place)
-            SELECT queue, group_key, {IMMEDIATELY}, {SAME_NOW}, NULL, {NO_PLACE} FROM ended WHERE group_key IS NOT NULL
+            SELECT queue, group_key, {IMMEDIATELY}, {SAME_NOW}, NULL, {NO_PLACE} FROM ended WHERE group_key IS NOT NULL{per_group}
             UNION ALL SELECT queue, {NO_GROUP}, {CLEANUP_CHECK}, {SAME_NOW}, fan_in, NULL FROM ended WHERE fan_in IS NOT NULL
             UNION ALL SELECT queue, group_key, due_at, since, fan_in, NULL FROM {schema}.check_members(
                 {SAME_NOW}, (SELECT array_agg(DISTINCT member_of) FROM ended WHERE member_of IS NOT NULL)
@@ -108,11 +122,15 @@ pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
         );
     }
     if matches!(how, End::Dead { .. } | End::DoneOrDead { .. }) {
+        let errors = match how {
+            End::Dead { errors, .. } => errors,
+            _ => &errors::append("error", SAME_NOW),
+        };
         let purge_at = saturating_add(SAME_NOW, "dead_letter_retention_s");
         text += &format!(
             ", stored_dead AS (
-                INSERT INTO {schema}.dead_jobs ({KEPT}, last_error, progress, fan_in, died_at, purge_at)
-                SELECT {KEPT}, error, progress, fan_in, {SAME_NOW}, {purge_at} FROM ended WHERE {is_stored}
+                INSERT INTO {schema}.dead_jobs ({COMMON}, errors, last_error, progress, fan_in, died_at, purge_at)
+                SELECT {COMMON}, {errors}, error, progress, fan_in, {SAME_NOW}, {purge_at} FROM ended WHERE {is_stored}
             )"
         );
     }
@@ -143,7 +161,15 @@ pub(super) fn expired(schema: &str, columns: &str, more: &str, limit: i64) -> St
 pub(super) fn expire(schema: &str, ids: &str, is_stored: &str) -> String {
     let which = format!("WHERE id = ANY (ARRAY({ids}))");
     let error = &literal(EXPIRED);
-    end(schema, &which, End::Dead { error, is_stored })
+    end(
+        schema,
+        &which,
+        End::Dead {
+            error,
+            errors: "errors",
+            is_stored,
+        },
+    )
 }
 
 /// Output columns for [`Postgres::run_waking`] that report `condition` and send a `NOTIFY` if it is

@@ -5,8 +5,8 @@
 use super::check::{BLOCKED_CHECK, CLEANUP_CHECK, NEW_CHECK, NO_GROUP};
 use super::claim::{ClaimStatus, candidates, expiring};
 use super::watermark::{JobIndex, Origin, Scans, Start};
-use super::workflow::control;
-use super::{end, policy, row};
+use super::workflow::{control, suspensions};
+use super::{end, errors, policy, row};
 use crate::old_snapshot::{AGE, HOLDERS};
 use crate::sql::replacing;
 
@@ -113,6 +113,9 @@ pub(crate) fn expand_placeholders(sql: &str) -> String {
         ("{first_opened}", scans.first(JobIndex::Opened, "id, priority, opened_at, turn", "true", "search_limit")),
         ("{cancel_requested_at}", control::cancel_requested_at(schema)),
         ("{keep_cancelled}", end::keep_cancelled(schema, "now")),
+        ("{errors_with_message}", errors::append("message", "now")),
+        ("{replace_suspension}", suspensions::replace_on_conflict()),
+        ("{is_ready_now}", candidates::is_ready_at("now")),
         ("{is_ready}", candidates::is_ready()),
     ];
     parts

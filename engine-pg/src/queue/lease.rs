@@ -9,23 +9,27 @@
 use std::iter::zip;
 use std::time::Duration;
 
-use alkstore::Result;
 use alkstore::engine::Scope::AutoCommit;
 use alkstore::engine::{
     ClaimId, EXPIRED, LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED, MAX_EXPIRED_PER_CLAIM,
     MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM, Outcome, Progress, Results, Settlement,
     log_deaths,
 };
+use alkstore::{JobError, Result};
 
 use const_format::formatcp;
 
 use super::end::{End, WAKES, end, expired, waking};
+use super::errors;
 use super::policy::QueueKind;
 use super::row::{CLAIMED, IN_QUEUE, JOB_EXPIRED_AT, LEASE_EXPIRED_AT, TO_PENDING, lease_is_valid};
+use super::workflow::suspensions;
 use crate::Postgres;
 use crate::error::was_blocked;
 use crate::execute::single_attempt;
-use crate::sql::{CLOCK, READ_NOW, SAME_NOW, changed, get, saturating_add, set_lock_timeout};
+use crate::sql::{
+    CLOCK, READ_NOW, SAME_NOW, changed, get, literal, saturating_add, set_lock_timeout,
+};
 use crate::statement::{Arguments, Scope, Statement, arguments};
 
 pub(super) const SETTLING: &str = "ending a claim";
@@ -343,6 +347,8 @@ fn settle(schema: &str, channel: &str) -> Statement {
     let error = &format!("$6[{ORDINAL}]");
     let which = "WHERE id = ANY (ARRAY(SELECT id FROM settled WHERE NOT stays_live))";
     let end = end(schema, which, End::DoneOrDead { error });
+    let errors = errors::append("error", SAME_NOW);
+    let resumed = suspensions::delete(schema, "freed");
     let run_at = saturating_add(SAME_NOW, "delay");
     let waking = waking(
         channel,
@@ -359,14 +365,15 @@ fn settle(schema: &str, channel: &str) -> Statement {
             SELECT id, {ORDINAL} AS ordinal, {delay} IS NOT NULL AS stays_live FROM {schema}.jobs WHERE {held} AND {lock_timeout}
             ORDER BY id FOR UPDATE
         ), {end}, freed AS (
-            UPDATE {schema}.jobs SET {TO_PENDING}, (last_error, attempts, released, run_at, created_at) = (
+            UPDATE {schema}.jobs SET {TO_PENDING}, (last_error, attempts, released, run_at, created_at, errors) = (
                 SELECT coalesce(error, last_error), attempts - (error IS NULL)::int, released + (error IS NULL)::int,
                     CASE WHEN error IS NULL AND delay = 0 THEN run_at ELSE {run_at} END,
-                    CASE WHEN error IS NULL AND delay > 0 THEN least(created_at, {SAME_NOW}) ELSE created_at END
+                    CASE WHEN error IS NULL AND delay > 0 THEN least(created_at, {SAME_NOW}) ELSE created_at END,
+                    CASE WHEN error IS NULL THEN errors ELSE {errors} END
                 FROM (SELECT {delay} AS delay, {error} AS error OFFSET 0) AS outcome
             )
-            WHERE id = ANY (ARRAY(SELECT id FROM settled WHERE stays_live))
-        )
+            WHERE id = ANY (ARRAY(SELECT id FROM settled WHERE stays_live)) RETURNING run_id
+        ), resumed AS ({resumed})
         SELECT ordinal, {waking} FROM settled"
     );
     Statement::waiting(SETTLING, text)
@@ -391,7 +398,18 @@ fn overdue(schema: &str, channel: &str, kind: QueueKind) -> Statement {
     );
     let which = "WHERE id = ANY (ARRAY(SELECT id FROM dying))";
     let is_stored = "true";
-    let end = end(schema, which, End::Dead { error, is_stored });
+    let with_expired_lease = errors::append(&literal(JobError::LEASE_EXPIRED), SAME_NOW);
+    let errors = &format!("CASE error WHEN '{EXPIRED}' THEN errors ELSE {with_expired_lease} END");
+    let resumed = suspensions::delete(schema, "freed");
+    let end = end(
+        schema,
+        which,
+        End::Dead {
+            error,
+            errors,
+            is_stored,
+        },
+    );
     let waking = waking(channel, WAKES, 3);
     let text = format!(
         "WITH {READ_NOW}, lapsed AS MATERIALIZED (
@@ -403,11 +421,11 @@ fn overdue(schema: &str, channel: &str, kind: QueueKind) -> Statement {
             UNION ALL SELECT id FROM lapsed WHERE dies
         ), {end}, freed AS (
             -- Naming run_at fires the trigger that counts late jobs.
-            UPDATE {schema}.jobs SET {TO_PENDING}, run_at = run_at,
+            UPDATE {schema}.jobs SET {TO_PENDING}, run_at = run_at, errors = {with_expired_lease},
                 last_error = CASE WHEN starts_with(last_error, '{LAPSED_AFTER}') THEN last_error
                     ELSE '{LAPSED_AFTER}' || last_error END
-            WHERE id = ANY (ARRAY(SELECT id FROM lapsed WHERE NOT dies))
-        )
+            WHERE id = ANY (ARRAY(SELECT id FROM lapsed WHERE NOT dies)) RETURNING run_id
+        ), resumed AS ({resumed})
         SELECT {waking}, id, attempts, error FROM ended"
     );
     Statement::new("sweeping", text)

@@ -21,7 +21,7 @@ use crate::sql::{NOW, within_bytes};
 use crate::statement::{Scope, Statement, arguments, reborrow};
 
 /// The [`Job::page_bytes`] of a live or a dead job.
-const SIZE: &str = "octet_length(payload) + coalesce(octet_length(last_error), 0)";
+pub(super) const SIZE: &str = "octet_length(payload) + coalesce(octet_length(last_error), 0)";
 
 #[derive(Debug)]
 pub(super) struct Lists {

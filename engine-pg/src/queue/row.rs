@@ -17,26 +17,33 @@ use alkstore::{Headers, Job, JobState, Result};
 use const_format::formatcp;
 use sqlx::postgres::PgRow;
 
+use super::errors;
 use crate::sql::{Columns, MAX, MIN, get};
 use crate::statement::{Arguments, arguments};
 
-/// The columns copied unchanged when a job moves to `dead_jobs` or `done_jobs`.
-pub(crate) const KEPT: &str = "id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, \
+/// The columns copied when a job moves to `dead_jobs` or `done_jobs`.
+pub(crate) const KEPT: &str = formatcp!("{COMMON}, errors");
+
+/// The columns that every select list for a job starts with.
+pub(super) const COMMON: &str = "id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, \
     claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s, \
     dead_letter_retention_s, headers, unique_key, group_key, place, run_id";
 
-/// The select lists that [`job`] expects for live and dead jobs.
-pub(crate) const LIVE: &str = formatcp!(
-    "{KEPT}, last_error, claim_expires_at, NULL::bigint AS died_at, progress, joined_at, member_of, fan_in"
+/// The select list that [`claimed_job`] expects.
+pub(super) const WITHOUT_ERRORS: &str = formatcp!(
+    "{COMMON}, last_error, claim_expires_at, NULL::bigint AS died_at, progress, joined_at, member_of, fan_in"
 );
+
+/// The select lists that [`job`] expects for live and dead jobs.
+pub(crate) const LIVE: &str = formatcp!("{WITHOUT_ERRORS}, errors::text");
 pub(super) const DEAD: &str = formatcp!(
-    "{KEPT}, last_error, NULL::bigint AS claim_expires_at, died_at, progress, NULL::bigint AS joined_at,
-    NULL::bigint AS member_of, fan_in"
+    "{COMMON}, last_error, NULL::bigint AS claim_expires_at, died_at, progress, NULL::bigint AS joined_at,
+    NULL::bigint AS member_of, fan_in, errors::text"
 );
 
 /// The columns of a done job for [`any_job`].
-pub(super) const DONE: &str = formatcp!("{KEPT}, last_error, NULL::bigint AS claim_expires_at, NULL::bigint AS died_at, NULL::bytea AS progress,
-    NULL::bigint AS joined_at, NULL::bigint AS member_of, NULL::bigint AS fan_in, output, done_at, kept_until, is_cancelled");
+pub(super) const DONE: &str = formatcp!("{COMMON}, last_error, NULL::bigint AS claim_expires_at, NULL::bigint AS died_at, NULL::bytea AS progress,
+    NULL::bigint AS joined_at, NULL::bigint AS member_of, NULL::bigint AS fan_in, errors::text, output, done_at, kept_until, is_cancelled");
 
 /// The [`JobSettings`] columns, shared by jobs and schedules. Rarely used ones come last.
 const COMMON_SETTINGS: &str =
@@ -53,7 +60,7 @@ pub(crate) const NEXT_RUN: &str = formatcp!("queue, {REPLACED}, group_key, place
 pub(crate) const NOT_IN_NEXT_RUN: &str = "0::bigint AS id, 0::bigint AS attempts, 0::bigint AS released,
     NULL::text AS worker_id, NULL::bigint AS claimed_at, NULL::text AS unique_key, NULL::text AS last_error,
     NULL::bigint AS claim_expires_at, NULL::bytea AS progress, NULL::bigint AS joined_at,
-    NULL::bigint AS member_of, NULL::bigint AS fan_in, NULL::bigint AS run_id";
+    NULL::bigint AS member_of, NULL::bigint AS fan_in, NULL::bigint AS run_id, NULL::jsonb AS errors";
 
 /// Sentinels in `claim_expires_at` for parked jobs. `i64::MAX` is left for leases that saturate.
 pub(crate) const WAITING: i64 = i64::MAX - 1;
@@ -228,6 +235,13 @@ pub(crate) fn settings(row: &PgRow) -> Result<JobSettings> {
 
 /// Decodes a job. The row must start with the [`LIVE`] or [`DEAD`] columns, in order.
 pub(crate) fn job(row: &PgRow) -> Result<Job> {
+    let mut job = claimed_job(row)?;
+    job.errors = errors::decode(get::<Option<String>>(row, "errors")?.as_deref());
+    Ok(job)
+}
+
+/// Decodes a job without its error history, which claims don't return.
+pub(super) fn claimed_job(row: &PgRow) -> Result<Job> {
     let mut columns = Columns::new(row);
     let id = columns.get("id")?;
     let queue = columns.get::<String>("queue")?;

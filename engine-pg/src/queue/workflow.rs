@@ -3,6 +3,7 @@
 //! Most of the logic is in `schema/functions.sql`. See `docs/decisions/workflows.md`.
 
 pub(super) mod control;
+pub(crate) mod suspensions;
 
 use alkstore::engine::{
     ClaimId, EXPORT_PAGE_BYTES, NewSignal, NewStep, Results, RunPage, SavedStep,
@@ -22,6 +23,7 @@ use crate::statement::{Arguments, Scope, Statement, arguments};
 pub(super) struct Workflows {
     begin: Statement,
     save: Statement,
+    save_failed_try: Statement,
     save_all: Statement,
     suspend: Statement,
     signal: Statement,
@@ -30,13 +32,14 @@ pub(super) struct Workflows {
     steps: Statement,
     signals: Statement,
     control: control::Control,
+    suspensions: suspensions::Suspensions,
 }
 
 impl Workflows {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
-        let page = |operation, table| {
+        let page = |operation, table, columns: &str| {
             let rows = format!(
-                "SELECT * FROM {schema}.{table} WHERE (run_id, number) > ($1, $2) AND run_id <= $3 ORDER BY run_id, number LIMIT $4"
+                "SELECT {columns} FROM {schema}.{table} WHERE (run_id, number) > ($1, $2) AND run_id <= $3 ORDER BY run_id, number LIMIT $4"
             );
             let bytes = EXPORT_PAGE_BYTES.to_string();
             Statement::reading(
@@ -62,6 +65,12 @@ impl Workflows {
             )
             UPDATE {schema}.jobs SET run_id = $1, has_begun = true WHERE id = $2"
         );
+        let step_columns = format!("*, {} AS suspended_at", suspensions::suspended_at(schema));
+        // Calling `record_failed_try` in an argument guarantees that it runs first.
+        let save_failed_try = format!(
+            "SELECT * FROM {schema}.save_step({NOW}, $2, $3,
+                CASE WHEN {schema}.record_failed_try({NOW}, $2, $3, $4, $5, $8, $12) THEN $4 END, $5, $6, $7, $8, $9, $10, $11)"
+        );
         Self {
             begin: Statement::new(
                 "starting a workflow",
@@ -75,14 +84,16 @@ impl Workflows {
                     "SELECT * FROM {schema}.save_step({NOW}, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)"
                 ),
             ).outliving_pool(),
+            save_failed_try: Statement::new("saving a step", save_failed_try).outliving_pool(),
             save_all: save_all(schema).outliving_pool(),
             suspend: Statement::new("suspending a workflow", if_true("suspend_run")).allow_reserved().outliving_pool(),
             signal: Statement::new("sending a signal", if_true("send_signal")),
             signal_live_or_dead: Statement::new("sending a signal", signal_live_or_dead),
             requeue: Statement::new("enqueueing", requeue).replanned(),
-            steps: page("reading steps", "steps"),
-            signals: page("reading signals", "signals"),
+            steps: page("reading steps", "steps", &step_columns),
+            signals: page("reading signals", "signals", "*"),
             control: control::Control::new(schema, channel),
+            suspensions: suspensions::Suspensions::new(schema),
         }
     }
 }
@@ -125,9 +136,17 @@ impl Postgres {
         scope: Scope<'_>,
         step: &NewStep<'_>,
     ) -> Result<SavedStep> {
+        let save = match step.error {
+            Some(_) => &self.sql().workflows.save_failed_try,
+            None => &self.sql().workflows.save,
+        };
         let arguments = || {
-            arguments![self.claim_arguments(&step.claim); step.number, step.name, step.kind.name(), step.value, step.timeout_s,
-                step.fan_in, step.changes_job]
+            let common = arguments![self.claim_arguments(&step.claim); step.number, step.name, step.kind.name(), step.value, step.timeout_s,
+                step.fan_in, step.changes_job];
+            match step.error {
+                Some(error) => common.add(error),
+                None => common,
+            }
         };
         let read = |row: &PgRow| {
             Ok(match &*get::<String>(row, "state")? {
@@ -138,10 +157,7 @@ impl Postgres {
                 _ => SavedStep::ClaimLost,
             })
         };
-        let mut saved = self
-            .inner()
-            .read(scope, &self.sql().workflows.save, arguments, read)
-            .await?;
+        let mut saved = self.inner().read(scope, save, arguments, read).await?;
         Ok(saved.pop().unwrap_or(SavedStep::ClaimLost))
     }
 
@@ -204,25 +220,12 @@ impl Postgres {
     }
 
     pub(super) async fn read_steps(&self, page: RunPage) -> Result<Vec<Step>> {
-        let read = |row: &PgRow| {
-            let mut step = Step::default();
-            step.run_id = get(row, "run_id")?;
-            step.number = get(row, "number")?;
-            step.name = get(row, "name")?;
-            step.value = get(row, "value")?;
-            step.kind = StepKind::named(&get::<String>(row, "kind")?);
-            step.deadline = get(row, "deadline")?;
-            step.ended_at = get(row, "ended_at")?;
-            step.fan_in = get(row, "fan_in")?;
-            step.suspended_by = get(row, "suspended_by")?;
-            Ok(step)
-        };
         self.inner()
             .read(
                 Scope::AutoCommit,
                 &self.sql().workflows.steps,
                 || page_arguments(page),
-                read,
+                step,
             )
             .await
     }
@@ -247,6 +250,21 @@ impl Postgres {
             )
             .await
     }
+}
+
+fn step(row: &PgRow) -> Result<Step> {
+    let mut step = Step::default();
+    step.run_id = get(row, "run_id")?;
+    step.number = get(row, "number")?;
+    step.name = get(row, "name")?;
+    step.value = get(row, "value")?;
+    step.kind = StepKind::named(&get::<String>(row, "kind")?);
+    step.deadline = get(row, "deadline")?;
+    step.ended_at = get(row, "ended_at")?;
+    step.fan_in = get(row, "fan_in")?;
+    step.suspended_by = get(row, "suspended_by")?;
+    step.suspended_at = get(row, "suspended_at")?;
+    Ok(step)
 }
 
 fn page_arguments(page: RunPage) -> Arguments {

@@ -372,7 +372,7 @@ BEGIN
         run.run_at := least(run.run_at, (SELECT run_at FROM {schema}.jobs WHERE id = of_job));
     ELSIF run.run_at <= now AND run.group_key = its_group THEN
         UPDATE {schema}.jobs SET ({replaced}) = (SELECT {replaced} FROM (SELECT run.*) AS given),
-            attempts = 0, released = released + attempts, last_error = NULL, claimed_at = NULL, progress = NULL,
+            attempts = 0, released = released + attempts, last_error = NULL, errors = NULL, claimed_at = NULL, progress = NULL,
             place = coalesce(place, id), joined_at = CASE WHEN place IS NULL THEN created_at ELSE joined_at END,
             replaced_by = pg_current_xact_id()
         WHERE id = of_job AND {is_replaceable}
@@ -381,7 +381,7 @@ BEGIN
     END IF;
     IF NOT stays_opened THEN
         UPDATE {schema}.jobs SET ({replaced}) = (SELECT {replaced} FROM (SELECT run.*) AS given),
-            attempts = 0, released = released + attempts, last_error = NULL, claimed_at = NULL, progress = NULL,
+            attempts = 0, released = released + attempts, last_error = NULL, errors = NULL, claimed_at = NULL, progress = NULL,
             claim_expires_at = NULL, group_key = NULL, joins_at = NULL, turn = NULL,
             place = coalesce(new_place, CASE group_key WHEN run.group_key THEN coalesce(place, id) END),
             joined_at = CASE WHEN new_place IS NOT NULL THEN run.created_at
@@ -1343,6 +1343,9 @@ BEGIN
         state := 'lost';
         RETURN;
     END IF;
+    IF its_kind <> 'step' THEN
+        DELETE FROM {schema}.suspensions WHERE run_id = workflow_id;
+    END IF;
     INSERT INTO {schema}.steps AS stored (run_id, number, deadline, ended_at, fan_in, name, kind, value)
     VALUES (workflow_id, nth, CASE WHEN timeout_s IS NOT NULL THEN now + least(timeout_s, 9223372036854775807 - greatest(now, 0)) END,
         CASE WHEN given IS NOT NULL AND its_kind <> 'retry' THEN now END, its_fan_in, its_name, its_kind, given)
@@ -1399,21 +1402,31 @@ END
 -- The job becomes a delayed job that is due now, which means moving `created_at` back if it was
 -- enqueued this second. It then sorts after the watermark for delayed jobs, so the `late_job`
 -- trigger doesn't have to invalidate the watermarks.
+--
+-- This function also adds the job to `suspensions`. If `suspend_run` did that, we would miss the
+-- calls that wait for an upgrade's table locks, because they continue with its previous body.
 CREATE OR REPLACE FUNCTION {schema}.wake_run(now bigint, this bigint, job bigint) RETURNS void LANGUAGE plpgsql AS {quote}
 DECLARE
-    suspension bigint := (
-        SELECT CASE WHEN coalesce(claim_expires_at, {waiting}) = {waiting} AND run_at > now THEN attempts + released END
-        FROM {schema}.jobs WHERE id = job
-    );
+    live record;
     wait record;
     woken record;
 BEGIN
-    IF suspension IS NULL THEN
+    SELECT queue, run_at, attempts + released AS claims INTO live FROM {schema}.jobs
+    WHERE id = job AND coalesce(claim_expires_at, {waiting}) = {waiting};
+    IF NOT FOUND THEN
         RETURN;
     END IF;
-    SELECT name, kind, fan_in, {cancel_requested_at} IS NOT NULL AS must_cancel
-    INTO wait FROM {schema}.steps WHERE run_id = this AND suspended_by = suspension
+    SELECT number, name, kind, fan_in, {cancel_requested_at} IS NOT NULL AS must_cancel
+    INTO wait FROM {schema}.steps WHERE run_id = this AND suspended_by = live.claims
     ORDER BY number DESC LIMIT 1;
+    IF NOT FOUND THEN
+        RETURN;
+    END IF;
+    INSERT INTO {schema}.suspensions AS stored VALUES (this, job, live.claims, wait.number, now, live.queue, wait.name)
+    {replace_suspension} WHERE (stored.job, stored.claims) <> (excluded.job, excluded.claims);
+    IF live.run_at <= now THEN
+        RETURN;
+    END IF;
     IF wait.must_cancel
         OR wait.kind = 'signal' AND EXISTS (SELECT FROM {schema}.signals WHERE run_id = this AND number > 0 AND name = wait.name)
         OR wait.kind = 'join' AND NOT {schema}.has_member(wait.fan_in)
@@ -1565,6 +1578,7 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp {generic
 DECLARE
     now bigint := floor(date_part('epoch', clock_timestamp()));
 BEGIN
+    DELETE FROM {schema}.suspensions WHERE run_id = old.run_id AND job = old.id;
     IF current_setting('transaction_isolation') = 'read committed' THEN
         PERFORM {schema}.forget_run(now, old.run_id);
     ELSE
@@ -1743,9 +1757,10 @@ DECLARE
 BEGIN
     WITH gone AS (DELETE FROM {schema}.steps WHERE run_id = workflow_id RETURNING fan_in)
     SELECT array_agg(fan_in) INTO joins FROM gone WHERE fan_in IS NOT NULL;
+    DELETE FROM {schema}.suspensions WHERE run_id = workflow_id;
     PERFORM {schema}.release_joins(now, joins), {schema}.require_run_control();
     UPDATE {schema}.jobs SET {to_pending}, payload = new_payload, headers = new_headers, run_at = now,
-        attempts = 0, released = released + attempts, last_error = NULL, progress = NULL
+        attempts = 0, released = released + attempts, last_error = NULL, errors = NULL, progress = NULL
     WHERE id = job;
 END
 {quote};
@@ -1769,6 +1784,120 @@ GRANT EXECUTE ON FUNCTION {schema}.require_run_control(), {schema}.release_joins
     {schema}.signal_live_or_dead(bigint, text, bigint, text, bytea, boolean), {schema}.end_cancelled(bigint, bigint),
     {schema}.cancel_unstarted(bigint, bigint), {schema}.request_cancel(bigint, text, bigint, boolean),
     {schema}.continue_run(bigint, bigint, bigint, bytea, text), {schema}.set_workflow_policy(text, bigint, boolean) TO PUBLIC;
+
+-- Repairs
+
+-- Adds a step's failed try to its job's error history, unless step `nth` already has the value
+-- `given`. Call it before `save_step`. Returns false if the claim was lost.
+CREATE OR REPLACE FUNCTION {schema}.record_failed_try(
+    now bigint, of_queue text, job bigint, claims bigint, nth bigint, given bytea, message text
+) RETURNS boolean LANGUAGE plpgsql {generic_planner} AS {quote}
+DECLARE
+    workflow_id bigint := {schema}.hold_run(now, of_queue, job, claims);
+BEGIN
+    IF workflow_id IS NULL THEN
+        RETURN false;
+    END IF;
+    UPDATE {schema}.jobs SET errors = {errors_with_message}
+    WHERE id = job AND NOT EXISTS (SELECT FROM {schema}.steps WHERE run_id = workflow_id AND number = nth AND value = given);
+    RETURN true;
+END
+{quote};
+
+-- Ends a job's delay, backoff or sleep. `address` is a job id or a workflow id. Returns `ready`,
+-- `not delayed`, `waiting` or `not found`, as described on `RunNowOutcome`.
+--
+-- Like `hold_run`, it polls a locked job for 500 ms and then fails. If it queued for the lock, the
+-- job could be claimed meanwhile, and we would be waiting for its handler's transaction.
+CREATE OR REPLACE FUNCTION {schema}.run_job_now(now bigint, of_queue text, address bigint)
+RETURNS text LANGUAGE plpgsql {generic_planner} AS {quote}
+DECLARE
+    live record;
+    wait record;
+    locked_job bigint;
+BEGIN
+    LOOP
+        SELECT id, run_id, group_key, attempts + released AS claims, joins_at IS NOT NULL AND NOT ({awaits_members}) AS joins_group,
+            coalesce(claim_expires_at, {waiting}) = {waiting} AND NOT {is_ready_now} AS is_delayed
+        INTO live FROM {schema}.jobs
+        WHERE id = coalesce((SELECT job FROM {schema}.requeued_runs WHERE id = address), address)
+            AND queue IS NOT DISTINCT FROM of_queue AND (expires_at <= now) IS NOT TRUE;
+        IF NOT FOUND THEN
+            RETURN 'not found';
+        ELSIF NOT live.is_delayed THEN
+            RETURN 'not delayed';
+        END IF;
+        EXIT WHEN locked_job = live.id;
+        SELECT id INTO locked_job FROM {schema}.jobs WHERE id = live.id FOR NO KEY UPDATE SKIP LOCKED;
+        IF FOUND THEN
+            -- The wait may be over already, with a check that no claim has processed yet.
+            PERFORM {schema}.wake_run(now, live.run_id, live.id);
+        ELSIF clock_timestamp() > statement_timestamp() + interval '500 ms' THEN
+            RAISE lock_not_available USING MESSAGE = format('another transaction has locked job %s', live.id);
+        ELSE
+            PERFORM pg_sleep(0.002);
+        END IF;
+    END LOOP;
+
+    SELECT number, kind INTO wait FROM {schema}.steps WHERE run_id = live.run_id AND suspended_by = live.claims
+    ORDER BY number DESC LIMIT 1;
+    IF wait.kind IN ('signal', 'join') THEN
+        RETURN 'waiting';
+    END IF;
+    UPDATE {schema}.steps SET deadline = now WHERE run_id = live.run_id AND number = wait.number;
+    -- The `late_job` trigger invalidates the watermarks if necessary. A job that is waiting for its
+    -- group must keep `run_at > created_at`, or a policy change or an import would reorder it.
+    UPDATE {schema}.jobs SET run_at = now, joins_at = CASE WHEN live.joins_group THEN least(joins_at, now) ELSE joins_at END,
+        created_at = CASE WHEN live.joins_group THEN least(created_at, now - 1) ELSE created_at END
+    WHERE id = live.id;
+    IF live.joins_group THEN
+        INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
+        VALUES (of_queue, live.group_key, {immediately}, now, {no_place});
+    END IF;
+    RETURN 'ready';
+END
+{quote};
+
+-- Deletes a workflow's steps from `first_step` on. The caller must have just requeued its job.
+--
+-- Returned signals are numbered from 1, which also puts them ahead of uncommitted signals that we
+-- can't see. An unconsumed signal is only renumbered if it is in the way, which happens after an
+-- import or an earlier restart. Renumbering the others could make them overtake an uncommitted one.
+CREATE OR REPLACE FUNCTION {schema}.forget_steps(now bigint, of_queue text, workflow_id bigint, first_step bigint, returns_signals boolean)
+RETURNS void LANGUAGE plpgsql {generic_planner} AS {quote}
+DECLARE
+    joins bigint[];
+    last_number bigint;
+BEGIN
+    WITH gone AS (
+        DELETE FROM {schema}.steps WHERE run_id = workflow_id AND number >= first_step
+        RETURNING number, ended_at, name, fan_in, CASE WHEN returns_signals AND kind = 'signal' THEN value END AS value
+    ), returned AS (
+        SELECT number, ended_at AS sent_at, name, value FROM gone WHERE value IS NOT NULL
+    ), displaced AS (
+        DELETE FROM {schema}.signals WHERE run_id = workflow_id AND number > 0 AND number <= (
+            SELECT max(number) FROM (
+                SELECT number, row_number() OVER (ORDER BY number) AS nth FROM {schema}.signals WHERE run_id = workflow_id AND number > 0
+            ) AS unconsumed WHERE number < nth + (SELECT count(*) FROM returned)
+        ) RETURNING number, sent_at, name, value
+    ), stored AS (
+        -- Aggregating `displaced` finishes its deletions before we reuse the numbers.
+        INSERT INTO {schema}.signals
+        SELECT workflow_id, row_number() OVER (ORDER BY is_displaced, number), sent_at, of_queue, name, value
+        FROM (SELECT *, false AS is_displaced FROM returned UNION ALL SELECT *, true FROM displaced) AS both_kinds
+        WHERE (SELECT count(*) FROM displaced) >= 0 RETURNING number
+    )
+    SELECT array_agg(fan_in), (SELECT max(number) FROM stored) INTO joins, last_number FROM gone WHERE fan_in IS NOT NULL;
+    PERFORM {schema}.release_joins(now, joins);
+    -- Later signals must get higher numbers. After an import, the sequence may still be too low.
+    WHILE pg_sequence_last_value({job_ids}) < last_number LOOP
+        PERFORM nextval({job_ids});
+    END LOOP;
+END
+{quote};
+
+GRANT EXECUTE ON FUNCTION {schema}.run_job_now(bigint, text, bigint), {schema}.forget_steps(bigint, text, bigint, bigint, boolean),
+    {schema}.record_failed_try(bigint, text, bigint, bigint, bigint, bytea, text) TO PUBLIC;
 
 -- Policies (see docs/decisions/groups.md)
 --

@@ -76,6 +76,8 @@ CREATE TABLE {schema}.jobs (
     run_id bigint,
     -- Set once the workflow has started. The job can't be replaced after that.
     has_begun boolean,
+    -- The first error and the last four. Null until an attempt fails.
+    errors jsonb,
     PRIMARY KEY (id)
 );
 -- Each kind of pending job has its own partial index, so that claims don't scan jobs that they
@@ -159,6 +161,7 @@ CREATE TABLE {schema}.dead_jobs (
     progress bytea,
     fan_in bigint,
     run_id bigint,
+    errors jsonb,
     PRIMARY KEY (id)
 );
 CREATE INDEX dead_jobs_queue ON {schema}.dead_jobs (queue, id);
@@ -198,6 +201,7 @@ CREATE TABLE {schema}.done_jobs (
     payload bytea NOT NULL,
     run_id bigint,
     is_cancelled boolean,
+    errors jsonb,
     PRIMARY KEY (id)
 ) WITH (vacuum_truncate = false);
 CREATE INDEX done_jobs_kept ON {schema}.done_jobs (queue, kept_until, id);
@@ -415,6 +419,23 @@ CREATE TABLE {schema}.steps (
     value bytea,
     PRIMARY KEY (run_id, number)
 ) WITH (vacuum_truncate = false);
+
+-- Suspended workflows, for lists and counts. See `queue/workflow/suspensions.rs`.
+CREATE TABLE {schema}.suspensions (
+    run_id bigint NOT NULL,
+    job bigint NOT NULL,
+    -- The row only applies while the job has this claim count.
+    claims bigint NOT NULL,
+    -- The wait's number in `steps`.
+    step bigint NOT NULL,
+    suspended_at bigint NOT NULL,
+    queue text COLLATE "C" NOT NULL,
+    name text COLLATE "C" NOT NULL,
+    PRIMARY KEY (run_id)
+) WITH (vacuum_truncate = false);
+-- The conditions are always true. A query selects one of these indexes by repeating its condition.
+CREATE INDEX suspensions_by_time ON {schema}.suspensions (queue, suspended_at, run_id) WHERE num_nonnulls(queue) = 1;
+CREATE INDEX suspensions_by_name ON {schema}.suspensions (queue, name, suspended_at, run_id) WHERE num_nonnulls(name) = 1;
 
 -- Signals that their workflow hasn't consumed yet. A negative number marks a cancellation request.
 CREATE TABLE {schema}.signals (

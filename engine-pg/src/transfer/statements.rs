@@ -7,6 +7,7 @@ use crate::queue::check::{NEW_CHECK, NO_GROUP};
 use crate::queue::row::{
     JOINS_AT, KEPT, LIVE, NEVER, NEXT_RUN, NOT_IN_NEXT_RUN, SETTINGS, WAITING,
 };
+use crate::queue::suspensions;
 use crate::queue::watermark::late_jobs;
 use crate::sql::{literal, names, replacing, saturating_add, within_bytes};
 use crate::statement::Statement;
@@ -16,7 +17,7 @@ const JOB: &str = "id bigint, queue text, priority bigint, run_at bigint, claims
     worker_id text, claimed_at bigint, claim_expires_at bigint, created_at bigint, expires_at bigint,
     stored_headers text, unique_key text, last_error text, died_at bigint,
     \"group\" text, place bigint, joined_at bigint, state text, done_at bigint, kept_until bigint, value bytea,
-    member_of bigint, fan_in bigint, run_id bigint, is_plain_requeue boolean";
+    member_of bigint, fan_in bigint, run_id bigint, is_plain_requeue boolean, errors jsonb";
 
 /// The sequences of job ids and of fencing tokens.
 const SEQUENCES: [&str; 2] = ["jobs_id_seq", "locks_token_seq"];
@@ -36,6 +37,7 @@ pub(crate) struct Statements {
     pub(super) ended_members: Statement,
     pub(super) requeued_runs: Statement,
     pub(super) steps: Statement,
+    pub(super) suspensions: Statement,
     pub(super) signals: Statement,
     pub(super) unique_keys: Statement,
     pub(super) next_runs: Statement,
@@ -222,6 +224,8 @@ impl Statements {
             fields: "run_id bigint, number bigint, queue text, name text, sent_at bigint",
             ..steps
         };
+        let wait =
+            "run_id bigint, number bigint, name text, suspended_by bigint, suspended_at bigint";
         let lock = "name text, owner text, token bigint, expires_at bigint";
         Self {
             last_ids: last_ids(schema),
@@ -237,6 +241,7 @@ impl Statements {
             ended_members: ended_members.import(schema),
             requeued_runs: requeued_runs.import(schema),
             steps: steps.import(schema),
+            suspensions: importing(suspensions::import(schema, &entries(wait, false))).replanned(),
             signals: with_checks(schema, &signals.import(schema), "run_id", "run_id"),
             unique_keys: unique_keys.import(schema),
             next_runs: next_runs.import(schema),
@@ -342,6 +347,7 @@ fn clear(schema: &str) -> Statement {
         "requeued_runs",
         "steps",
         "signals",
+        "suspensions",
         "rated_groups",
         "policies",
         "workflow_policies",

@@ -45,6 +45,7 @@ mod process;
 mod progress;
 mod quiet;
 mod relay;
+mod repairs;
 mod replica_role;
 mod replication;
 mod rights;

@@ -4,6 +4,7 @@ mod data;
 mod functions;
 mod grants;
 mod printed;
+mod suspensions;
 mod traffic;
 mod versions;
 

@@ -30,7 +30,7 @@ pub(in crate::queue) fn is_ready() -> String {
     is_ready_at(NOW)
 }
 
-pub(super) fn is_ready_at(now: &str) -> String {
+pub(in crate::queue) fn is_ready_at(now: &str) -> String {
     format!("(run_at <= {now} OR run_at <= created_at AND last_error IS NULL)")
 }
 

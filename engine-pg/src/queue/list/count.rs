@@ -13,6 +13,7 @@ use crate::queue::row::{
     CLAIMED, CLAIMED_FOREVER, DELAYED, IN_ROUND_ROBIN, LEASE_EXPIRED_AT, NOT_PENDING, OPENED,
     PENDING, READY, SAME_QUEUE_HASH, WAITING,
 };
+use crate::queue::suspensions;
 use crate::sql::{NOW, add_duration, get};
 use crate::statement::{Statement, arguments};
 
@@ -144,10 +145,11 @@ fn count_policy_jobs(schema: &str) -> Statement {
         "given.name",
         &format!("claim_expires_at = {WAITING}"),
     );
+    let suspended = suspensions::count(schema, "given.name", "$3");
     let policy = policy_of(schema, "name");
     let text = format!(
         "SELECT policies.*, least({opened} + due.jobs, $3) AS opened, {waiting} AS waiting,
-            {done} AS done, {cancelled} AS cancelled, {NOW} AS now,
+            {done} AS done, {cancelled} AS cancelled, {suspended} AS suspended, {NOW} AS now,
             least(due.ready_at, CASE WHEN group_limit IS NOT NULL THEN (SELECT min(ready_at) FROM ({rejoining}) AS workflows) END) AS ready_at,
             (SELECT opened_at FROM {schema}.jobs WHERE queue = name AND {IN_ROUND_ROBIN}
             ORDER BY priority DESC, turn LIMIT 1),
@@ -241,6 +243,7 @@ impl Postgres {
             counts.waiting = get(row, "waiting")?;
             counts.done = get(row, "done")?;
             counts.cancelled = get(row, "cancelled")?;
+            counts.suspended = get(row, "suspended")?;
             let unchecked = get::<Option<i64>>(row, "since")?.filter(|_| counts.waiting > 0);
             let since = [get(row, "opened_at")?, get(row, "ready_at")?, unchecked]
                 .into_iter()

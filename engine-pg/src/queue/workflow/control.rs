@@ -6,6 +6,7 @@ use sqlx::postgres::PgRow;
 
 use crate::Postgres;
 use crate::queue::end::{End, end, keep_cancelled, waking};
+use crate::queue::errors;
 use crate::queue::lease::SETTLING;
 use crate::queue::policy::QueueKind;
 use crate::queue::row::REPLACEABLE;
@@ -88,15 +89,19 @@ pub(in crate::queue) fn cancel_requested_at(schema: &str) -> String {
     )
 }
 
-/// Gives the jobs `$2` the workflow ids `$1`. The `jsonb` map avoids a join, which the planner might
-/// run by comparing every job with every id.
+/// Gives the jobs `$2` the workflow ids `$1`, where `$3` says that they are plain. `$4` maps job ids
+/// to error histories. The `jsonb` maps avoid a join, which the planner might run by comparing every
+/// job with every id.
 fn record_requeues(schema: &str) -> Statement {
     let text = format!(
         "WITH recorded AS (
-            INSERT INTO {schema}.requeued_runs (id, job, plain_job) SELECT * FROM unnest($1::bigint[], $2::bigint[], $2)
+            INSERT INTO {schema}.requeued_runs (id, job, plain_job)
+            SELECT id, job, job FROM unnest($1::bigint[], $2::bigint[], $3::boolean[]) AS given (id, job, is_plain) WHERE is_plain
             ON CONFLICT (id) DO UPDATE SET job = excluded.job, plain_job = excluded.job RETURNING id, job
         )
-        UPDATE {schema}.jobs SET run_id = ((SELECT jsonb_object_agg(job, id) FROM recorded) -> id::text)::bigint WHERE id = ANY ($2)"
+        UPDATE {schema}.jobs SET run_id = coalesce(((SELECT jsonb_object_agg(job, id) FROM recorded) -> id::text)::bigint, run_id),
+            errors = (SELECT $4::text::jsonb) -> id::text
+        WHERE id = ANY ($2)"
     );
     Statement::new("enqueueing", text).replanned()
 }
@@ -152,10 +157,13 @@ impl Postgres {
             return Ok(());
         }
         let record = &self.control().record_requeues;
+        let histories = errors::encode_by_job(jobs);
         let arguments = || {
             Arguments::default()
                 .add_column(jobs, |ids| ids.run_id)
                 .add_column(jobs, |ids| ids.job)
+                .add_column(jobs, |ids| ids.is_plain)
+                .add(&*histories)
         };
         self.inner().run(scope, record, arguments).await.map(drop)
     }

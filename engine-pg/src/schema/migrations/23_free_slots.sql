@@ -66,7 +66,35 @@ CREATE TABLE IF NOT EXISTS {schema}.workflow_policies (
     PRIMARY KEY (queue)
 ) WITH (vacuum_truncate = false);
 
--- A role that may use the jobs may use this table too.
+ALTER TABLE {schema}.jobs ADD COLUMN IF NOT EXISTS errors jsonb;
+ALTER TABLE {schema}.dead_jobs ADD COLUMN IF NOT EXISTS errors jsonb;
+ALTER TABLE {schema}.done_jobs ADD COLUMN IF NOT EXISTS errors jsonb;
+
+CREATE TABLE IF NOT EXISTS {schema}.suspensions (
+    run_id bigint NOT NULL,
+    job bigint NOT NULL,
+    -- The row only applies while the job has this claim count.
+    claims bigint NOT NULL,
+    -- The wait's number in `steps`.
+    step bigint NOT NULL,
+    suspended_at bigint NOT NULL,
+    queue text COLLATE "C" NOT NULL,
+    name text COLLATE "C" NOT NULL,
+    PRIMARY KEY (run_id)
+) WITH (vacuum_truncate = false);
+-- Earlier releases didn't record when a workflow was suspended, so estimate it.
+INSERT INTO {schema}.suspensions
+SELECT wait.run_id, jobs.id, suspended_by, number, coalesce((
+    SELECT ended_at FROM {schema}.steps WHERE run_id = wait.run_id AND ended_at IS NOT NULL ORDER BY number DESC LIMIT 1
+), created_at), queue, name
+FROM {schema}.steps AS wait LEFT JOIN {schema}.requeued_runs ON requeued_runs.id = wait.run_id
+    JOIN {schema}.jobs ON jobs.id = coalesce(requeued_runs.job, wait.run_id)
+WHERE suspended_by IS NOT NULL AND suspended_by = attempts + released
+ON CONFLICT DO NOTHING;
+CREATE INDEX IF NOT EXISTS suspensions_by_time ON {schema}.suspensions (queue, suspended_at, run_id) WHERE num_nonnulls(queue) = 1;
+CREATE INDEX IF NOT EXISTS suspensions_by_name ON {schema}.suspensions (queue, name, suspended_at, run_id) WHERE num_nonnulls(name) = 1;
+
+-- A role that may use the jobs may use these tables too.
 DO {quote}
 DECLARE
     granted record;
@@ -78,7 +106,7 @@ BEGIN
         WHERE relname = 'jobs'
             AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name})
     LOOP
-        EXECUTE format('GRANT %1$s ON %2$I.workflow_policies TO %3$s',
+        EXECUTE format('GRANT %1$s ON %2$I.workflow_policies, %2$I.suspensions TO %3$s',
             granted.privilege, {name}, granted.role);
     END LOOP;
 END
@@ -115,6 +143,8 @@ GRANT EXECUTE ON FUNCTION {schema}.fit_claim(bigint[], bigint, bigint) TO PUBLIC
 {function apply_note}
 {function hold_job}
 {function end_job}
+{function end_gated}
+{function wake_run}
 {function find_job}
 {function follow_fan_ins}
 {function register_by_key}

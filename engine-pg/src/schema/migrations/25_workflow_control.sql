@@ -62,9 +62,14 @@ GRANT EXECUTE ON FUNCTION {schema}.require_run_control(), {schema}.release_joins
 {function first_delayed}
 GRANT EXECUTE ON FUNCTION {schema}.first_delayed(text) TO PUBLIC;
 
+{function record_failed_try}
+{function run_job_now}
+{function forget_steps}
+GRANT EXECUTE ON FUNCTION {schema}.run_job_now(bigint, text, bigint), {schema}.forget_steps(bigint, text, bigint, bigint, boolean),
+    {schema}.record_failed_try(bigint, text, bigint, bigint, bigint, bytea, text) TO PUBLIC;
+
 {function hold_run}
 {function save_step}
-{function wake_run}
 {function suspend_run}
 {function send_signal}
 {function forget_run}

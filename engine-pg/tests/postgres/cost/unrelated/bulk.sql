@@ -20,6 +20,7 @@ CREATE PROCEDURE delete_work() LANGUAGE sql AS $$
     DELETE FROM alkstore.ended_members;
     DELETE FROM alkstore.steps;
     DELETE FROM alkstore.signals;
+    DELETE FROM alkstore.suspensions;
     DELETE FROM alkstore.requeued_runs;
     DELETE FROM alkstore.events;
     DELETE FROM alkstore.staged_events;
@@ -94,6 +95,7 @@ BEGIN
     INSERT INTO ended_members (fan_in, job, how, error) SELECT base, base + 20, 'dead', padding FROM numbers;
     INSERT INTO steps (run_id, number, name, kind, value)
     SELECT base + 1, 2, name, 'step', repeat(padding, CASE n % 100 WHEN 0 THEN 5000 ELSE 1 END)::bytea FROM numbers;
+    INSERT INTO suspensions SELECT base + 1, base + 1, 0, 2, n, 'flows', name || padding FROM numbers;
     INSERT INTO signals SELECT base + 1, base, n, 'flows', padding, '0' FROM numbers;
     INSERT INTO requeued_runs SELECT base + 40 + nth, base + 1 FROM numbers, generate_series(1, 3) AS nth;
 

@@ -7,7 +7,7 @@ use alkstore::testing::Clock;
 use alkstore::worker::StepRetry;
 use alkstore::{
     DAY, JobHandle, JobState, OnConflict, Policy, Rate, Result, SECOND, ScheduleOpts, SignalName,
-    Store, Tx, TypedQueue,
+    Store, Tx, TypedQueue, WaitFilter,
 };
 use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::Postgres;
@@ -35,6 +35,7 @@ pub(super) const OPERATIONS: &[(&str, Operation)] = operations![
     fan_ins,
     workflows,
     workflow_control,
+    repairs,
     streams,
     locks,
     schedules,
@@ -282,6 +283,37 @@ impl Client {
             .request_cancel()
             .await
             .map(drop)
+    }
+
+    /// Omits `unexpected_signals`, which has to read all signals.
+    async fn repairs(&self) -> Result<()> {
+        let flows = self.queue("flows");
+        let worker = self.store.worker("w", ());
+        let worker = worker.handle(flows.slots(1), async |mut run, _| {
+            run.signal::<i64>("go", DAY).await?;
+            run.sleep("nap", DAY).await
+        });
+        let id = flows
+            .job(&0)
+            .unique("stuck", OnConflict::Keep)
+            .send()
+            .await?
+            .id;
+        flows.signal(id, "go", &0).await?;
+        worker.drain_now().await?;
+        let all = WaitFilter::default();
+        flows.suspended(all, None, 1).await?;
+        let page = flows.suspended(all.name("nap"), None, 1).await?;
+        assert!(self.store.waits(&page.jobs).await?[0].is_some());
+        flows.run_now(id).await?;
+        claim(&flows).await?.fail(None).await?;
+        let restart = flows.workflow(id).plan_restart("go").await?.unwrap();
+        let new_id = restart.run().await?.unwrap();
+        let job = flows.get_job(new_id).await?.unwrap();
+        let engine = self.store.engine();
+        assert_eq!(engine.cancel_unchanged("flows", &[job]).await?, [new_id]);
+        engine.find_queue_of(id).await?;
+        engine.list_live_members(id, 10).await.map(drop)
     }
 
     async fn streams(&self) -> Result<()> {
