@@ -14,7 +14,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use alkstore::worker::{Failure, StepRetry};
 use alkstore::{
     BoxedEngine, BoxedStore, DAY, EnqueueOpts, EnqueueOutcome, ExportReader, MemberEnd, OnConflict,
-    QueueOpts, Result, Store, Tx, Waited,
+    QueueOpts, Result, Store, Tx, WaitFilter, Waited,
 };
 use alkstore_contract_tests::postgres_server::{Database, PostgresServer};
 use alkstore_postgres::PostgresOptions;
@@ -353,6 +353,41 @@ async fn check_replays(target: Target, id: i64) -> Result<()> {
     Ok(())
 }
 
+/// The workflow was suspended without a time, so its wait counts from its completed step.
+async fn check_suspended(target: Target, id: i64) -> Result<()> {
+    let store = target.open(NOW_AE310F8).await?;
+    let checkouts = store.queue("checkouts", QueueOpts::default())?;
+    let all = WaitFilter::default();
+    let short = Duration::from_secs(10);
+    for (filter, expected) in [
+        (all, vec![id]),
+        (all.name("paid").min_age(short), vec![id]),
+        (all.name("note"), vec![]),
+        (all.min_age(DAY), vec![]),
+    ] {
+        let jobs = checkouts.suspended(filter, None, 10).await?.jobs;
+        assert_eq!(
+            Vec::from_iter(jobs.iter().map(|job| job.id)),
+            expected,
+            "{filter:?}"
+        );
+    }
+    let job = checkouts.get_job(id).await?.expect("the workflow");
+    let steps = store.steps(&job).await?;
+    assert_eq!(steps[1].suspended_at, steps[0].ended_at);
+    assert_eq!(store.waits(&[job]).await?, [Some(steps[1].clone())]);
+    let signals = store.unexpected_signals(short, 10).await?;
+    let signals = signals
+        .iter()
+        .map(|signal| (signal.job, &*signal.name, &*signal.awaited));
+    assert_eq!(Vec::from_iter(signals), [(id, "note", "paid")]);
+
+    finish_workflow(&store).await?;
+    assert!(checkouts.suspended(all, None, 10).await?.jobs.is_empty());
+    store.close().await;
+    Ok(())
+}
+
 /// Completes a fan-in that has one done, one dead and one pending member.
 async fn finish_fan_in(store: &BoxedStore) -> Result<()> {
     let sums = store.queue("sums", QueueOpts::default())?;
@@ -513,4 +548,18 @@ async fn an_exported_workflow_finishes_on_both_engines() -> Result<()> {
         check_ae310f8(copies, &workflow_records()).await?;
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn stored_and_exported_suspended_workflows_are_listed_on_sqlite() -> Result<()> {
+    check_suspended(Target::sqlite().restore("sqlite-ae310f8.db"), 14).await?;
+    let imported = Target::sqlite().import("export-ae310f8.jsonl", NOW_AE310F8);
+    check_suspended(imported.await?, 14).await
+}
+
+#[tokio::test]
+async fn stored_and_exported_suspended_workflows_are_listed_on_postgres() -> Result<()> {
+    check_suspended(Target::postgres().restore("postgres-ae310f8.sql"), 22_001).await?;
+    let imported = Target::postgres().import("export-ae310f8.jsonl", NOW_AE310F8);
+    check_suspended(imported.await?, 14).await
 }

@@ -154,6 +154,26 @@ fn no_statement_of_a_run_scans_or_sorts() {
     }
 }
 
+/// SQLite copies the pages that a statement changes to a journal if the statement can abort halfway,
+/// even in a trigger that never fires.
+#[test]
+fn saving_a_plain_step_needs_no_statement_journal() -> rusqlite::Result<()> {
+    const ON_CONFLICT_ABORT: i64 = 2;
+    let connection = database();
+    let mut program = connection.prepare(&format!("EXPLAIN {}", workflow::SAVE))?;
+    let mut instructions = program.raw_query();
+    while let Some(instruction) = instructions.next()? {
+        let opcode: String = instruction.get("opcode")?;
+        let may_abort = match opcode.as_str() {
+            "Halt" | "HaltIfNull" => instruction.get::<_, i64>("p2")? == ON_CONFLICT_ABORT,
+            "Function" | "PureFunc" => true,
+            _ => false,
+        };
+        assert!(!may_abort, "{instruction:?}");
+    }
+    Ok(())
+}
+
 /// Inserts `jobs` jobs with these columns.
 fn fill(connection: &Connection, jobs: i64, columns: &str) {
     let sql = format!(

@@ -26,6 +26,7 @@ mod policy;
 mod process;
 mod quiet;
 mod reader;
+mod repairs;
 mod sql_producers;
 mod stop;
 mod stress;

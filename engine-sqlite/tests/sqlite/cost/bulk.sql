@@ -40,7 +40,8 @@ INSERT INTO job (id, queue, group_key, run_at) SELECT n, 'rated', 'g', later FRO
 
 -- # sleeping
 INSERT INTO job (id, queue, run_at, run_id) SELECT n, 'q', later, n FROM numbers;
-INSERT INTO __alkstore_steps SELECT n, 1, 'nap', 'sleep', later, NULL, NULL, 1, NULL FROM numbers;
+INSERT INTO __alkstore_steps SELECT n, 1, 'nap', 'sleep', later, NULL, NULL, 0, NULL FROM numbers;
+INSERT INTO __alkstore_suspensions SELECT n, 1, 0, n, 'q', 'nap', 1 FROM numbers;
 INSERT INTO __alkstore_signals SELECT n, 1, 'q', 'early', 1, x'31' FROM numbers;
 INSERT INTO __alkstore_requeued_runs SELECT 10000 + n, n FROM numbers;
 

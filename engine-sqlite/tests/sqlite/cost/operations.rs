@@ -9,8 +9,8 @@ use alkstore::engine::{
 use alkstore::testing::Clock;
 use alkstore::worker::StepRetry;
 use alkstore::{
-    CancelOutcome, HOUR, JobHandle, JobState, MINUTE, OnConflict, Policy, QueueOpts, ScheduleOpts,
-    SignalName, SignalOutcome, Store, TypedQueue,
+    CancelOutcome, HOUR, JobHandle, JobState, MINUTE, OnConflict, Policy, QueueOpts, RunNowOutcome,
+    ScheduleOpts, SignalName, SignalOutcome, Store, TypedQueue, WaitFilter,
 };
 use alkstore_sqlite::Sqlite;
 use sqlx::{Connection as _, Executor as _, SqliteConnection};
@@ -73,6 +73,7 @@ pub(super) async fn run(store: &Store<Sqlite>, clock: &Clock, meter: &Meter) -> 
     Box::pin(service.locks_and_schedules(q)).await?;
     Box::pin(service.workflows(q)).await?;
     Box::pin(service.workflow_control()).await?;
+    Box::pin(service.repairs(q)).await?;
     Ok(service.costs)
 }
 
@@ -448,6 +449,45 @@ impl Service<'_> {
         let unstarted = fair.workflow(fair.job(&1).send().await?);
         assert_eq!(unstarted.request_cancel().await?, CancelOutcome::Cancelled);
         self.record("cancel at once and purge");
+        Ok(())
+    }
+
+    /// Leaves out `unexpected_signals`, which has to read every unconsumed signal.
+    async fn repairs(&mut self, q: &Queue) -> Result {
+        let engine = self.store.engine();
+        let parts: Queue = self.store.queue("parts", QueueOpts::default())?.typed();
+        let worker = self.store.worker("w", parts.clone());
+        let worker = worker.handle(q.slots(1), async |mut run, _| {
+            run.sleep("pause", HOUR).await?;
+            run.signal::<i64>("go", HOUR).await?;
+            let parts = run.state.clone();
+            run.join("all", parts.each(&[1, 2]), HOUR).await.map(drop)
+        });
+        let id = q.job(&1).send().await?;
+        worker.drain_now().await?;
+        self.record("sleep");
+        let all = WaitFilter::default();
+        q.suspended(all, None, 1).await?;
+        q.suspended(all.min_age(HOUR * 1_000_000), None, 1).await?;
+        let jobs = q.suspended(all.name("pause"), None, 10).await?.jobs;
+        assert!(self.store.waits(&jobs).await?[0].is_some());
+        self.record("list suspended workflows");
+        assert_eq!(engine.find_queue_of(id).await?.as_deref(), Some("q"));
+        assert_eq!(q.run_now(id).await?, RunNowOutcome::Ready);
+        self.record("run now");
+        for value in [1, 2] {
+            assert!(q.signal(id, "go", &value).await?);
+        }
+        worker.drain_now().await?;
+        self.record("resume after a sleep");
+        let fan_in = engine.find_waits(&[id]).await?[0].fan_in.expect("a join");
+        assert_eq!(engine.list_live_members(fan_in, 1).await?.len(), 1);
+        self.record("list children");
+        assert_eq!(parts.cancel_where(|_| true).run().await?.cancelled, 2);
+        self.record("cancel in bulk");
+        assert!(claim(q).await?.fail(None).await?);
+        q.workflow(id).plan_restart("go").await??.run().await??;
+        self.record("restart");
         Ok(())
     }
 }
