@@ -46,21 +46,35 @@ pub(super) const READ: &str = formatcp!(
      ORDER BY id LIMIT ?3"
 );
 
-const READY_OF_PRIORITY: &str = formatcp!(
-    "SELECT {LIVE_COLUMNS} FROM {READY_JOBS} AND priority = ~?2 AND (run_at, id) > (?3, ?4) ORDER BY run_at, id LIMIT ?6"
+/// Builds a list's statements, one for each column of its cursor. With a single comparison of row
+/// values, SQLite would scan all jobs that differ from the cursor only in their id. A large batch
+/// has many of those, so paging through it would take quadratic time.
+macro_rules! live_jobs {
+    ($from:expr, $($range:literal),+) => {
+        &[$(formatcp!("SELECT {LIVE_COLUMNS} FROM {} AND {} LIMIT +?6", $from, formatcp!($range))),+]
+    };
+}
+const READY: &[&str] = live_jobs!(
+    READY_JOBS,
+    "priority = ~?2 AND run_at = ?3 AND id > ?4 ORDER BY id",
+    "priority = ~?2 AND run_at > ?3 ORDER BY run_at, id",
+    "priority < ~?2 ORDER BY priority DESC, run_at, id"
 );
-const READY_BELOW: &str = formatcp!(
-    "SELECT {LIVE_COLUMNS} FROM {READY_JOBS} AND priority < ~?2 ORDER BY priority DESC, run_at, id LIMIT ?6"
+const DELAYED: &[&str] = live_jobs!(
+    DUE_JOBS,
+    "run_at = ?2 AND priority = ?3 AND id > ?4 ORDER BY id",
+    "run_at = ?2 AND priority > ?3 ORDER BY priority, id",
+    "run_at > ?2 ORDER BY run_at, priority, id"
 );
-const DELAYED: &str = formatcp!(
-    "SELECT {LIVE_COLUMNS} FROM {DUE_JOBS} AND (run_at, priority, id) > (?2, ?3, ?4) ORDER BY run_at, priority, id LIMIT ?6"
+const EXPIRING: &[&str] = live_jobs!(
+    EXPIRING_JOBS,
+    "{PENDING} AND expires_at = ?3 AND id > ?4 ORDER BY id",
+    "{PENDING} AND expires_at > ?3 ORDER BY expires_at, id"
 );
-const EXPIRING: &str = formatcp!(
-    "SELECT {LIVE_COLUMNS} FROM {EXPIRING_JOBS} AND {PENDING} AND (expires_at, id) > (?3, ?4) ORDER BY expires_at, id LIMIT ?6"
-);
-const PROCESSING: &str = formatcp!(
-    "SELECT {LIVE_COLUMNS} FROM {NOT_PENDING_JOBS} AND {CLAIMED} AND (claim_expires_at, id) > (?3, ?4)
-     ORDER BY claim_expires_at, id LIMIT ?6"
+const PROCESSING: &[&str] = live_jobs!(
+    NOT_PENDING_JOBS,
+    "claim_expires_at = ?3 AND id > ?4 ORDER BY id",
+    "{CLAIMED} AND claim_expires_at > ?3 ORDER BY claim_expires_at, id"
 );
 const DEAD_JOBS: &str = formatcp!(
     "SELECT {DEAD_COLUMNS} FROM __alkstore_dead_jobs WHERE queue = ?1 AND id > ?4 ORDER BY id LIMIT ?6"
@@ -87,10 +101,10 @@ const CANCELLED_JOBS: &str =
 /// Returns the statements of a list, for [`page`].
 pub(crate) fn list_statements(list: JobList) -> &'static [&'static str] {
     match list {
-        JobList::Ready => &[READY_OF_PRIORITY, READY_BELOW],
-        JobList::Delayed => &[DELAYED],
-        JobList::Expiring => &[EXPIRING],
-        JobList::Processing => &[PROCESSING],
+        JobList::Ready => READY,
+        JobList::Delayed => DELAYED,
+        JobList::Expiring => EXPIRING,
+        JobList::Processing => PROCESSING,
         JobList::Dead => &[DEAD_JOBS],
     }
 }
