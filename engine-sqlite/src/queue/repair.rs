@@ -23,7 +23,10 @@ const CURRENT_WAIT: &str = "SELECT step.rowid, kind FROM __alkstore_jobs CROSS J
 const END_TIMER: &str = "UPDATE __alkstore_steps SET deadline = ?2 WHERE rowid = ?1";
 const END_DELAY: &str = "UPDATE __alkstore_jobs SET run_at = ?2 WHERE id = ?1";
 /// Lets a parked job join its group now, unless it is a follow-up that still has live members.
-const JOIN_GROUP: &str = "UPDATE __alkstore_jobs AS job SET joins_at = ?2
+///
+/// The job must keep `run_at > created_at`, even in the second of its enqueue. Otherwise an import or
+/// a policy change would park it as a job without a delay, and so reorder the group.
+const JOIN_GROUP: &str = "UPDATE __alkstore_jobs AS job SET joins_at = ?2, created_at = min(created_at, ?2 - 1)
     WHERE id = ?1 AND joins_at > ?2 AND NOT EXISTS (SELECT 1 FROM __alkstore_jobs WHERE member_of = job.fan_in)";
 
 /// A replacement keeps the job's id and claim count, so unique jobs are also compared by content.
