@@ -1,14 +1,15 @@
-//! The `doctor` command, which looks for problems and suggests a fix for each.
+//! The checks behind `doctor`, which look for problems and suggest a fix for each.
 
 mod fan_ins;
 mod queues;
+mod workflows;
 
-use alkstore::{BoxedStore, Stats, StreamStats};
+use alkstore::{BoxedStore, Job, Stats, StreamStats};
 use serde::Serialize;
 
-use crate::output::{Output, duration, now, table};
+use crate::Result;
+use crate::output::{duration, now, truncate};
 use crate::privacy::Privacy;
-use crate::{FINDINGS, Result, SUCCESS};
 
 /// A schedule is reported once it is overdue by more than this many seconds.
 const OVERDUE_SCHEDULE_S: i64 = 60;
@@ -18,35 +19,49 @@ const OLD_EVENT_S: i64 = 300;
 const HIGH_LAG: i64 = 10_000;
 
 /// A detected problem and its suggested fix.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(crate) struct Finding {
     pub(crate) subject: String,
     pub(crate) finding: String,
     pub(crate) advice: &'static str,
+    /// Whether a healthy service could cause this too. Hints don't affect the exit status or metrics.
+    pub(crate) is_hint: bool,
+    /// Up to [`MAX_NAMED`] of the jobs concerned.
+    pub(crate) jobs: Vec<NamedJob>,
 }
 
-pub(crate) async fn doctor(store: &BoxedStore, output: &Output) -> Result<u8> {
-    let findings = examine(store, Privacy::Shown).await?;
-    output.print(&findings, || {
-        let rows = findings.iter().map(|one| {
-            [
-                one.subject.clone(),
-                one.finding.clone(),
-                one.advice.to_owned(),
-            ]
-        });
-        table(
-            ["subject", "finding", "advice"],
-            &[],
-            rows.collect(),
-            "nothing found",
-        )
-    })?;
-    Ok(if findings.is_empty() {
-        SUCCESS
-    } else {
-        FINDINGS
-    })
+/// The most jobs that one finding names.
+const MAX_NAMED: usize = 3;
+
+#[derive(Debug, Serialize)]
+pub(crate) struct NamedJob {
+    pub(crate) id: i64,
+    key: Option<String>,
+}
+
+impl NamedJob {
+    fn new(job: &Job, privacy: Privacy) -> Self {
+        Self {
+            id: job.id,
+            key: job.unique_key.clone().filter(|_| !privacy.hides()),
+        }
+    }
+
+    fn without_key(id: i64) -> Self {
+        Self { id, key: None }
+    }
+
+    pub(crate) fn name(&self) -> String {
+        match &self.key {
+            Some(key) => format!("{} ({})", self.id, truncate(key, 40)),
+            None => self.id.to_string(),
+        }
+    }
+}
+
+/// Counts the findings that aren't hints.
+pub(crate) fn count_problems(findings: &[Finding]) -> usize {
+    findings.iter().filter(|one| !one.is_hint).count()
 }
 
 /// Runs all checks. Each backlogged queue with a concurrency or rate limit can add half a second.
@@ -67,9 +82,11 @@ pub(crate) async fn examine(store: &BoxedStore, privacy: Privacy) -> Result<Vec<
             subject: format!("schedule {}", schedule.name),
             finding: format!("{} late", duration(now.saturating_sub(schedule.next_at))),
             advice: "run a worker with `schedules()` enabled",
+            ..Finding::default()
         });
     }
     findings.extend(check_database(&stats));
+    findings.extend(workflows::examine(store, &stats.queues, now, privacy).await?);
     Ok(findings)
 }
 
@@ -83,6 +100,7 @@ async fn check_stream(store: &BoxedStore, stats: &StreamStats, now: i64) -> Resu
                 subject,
                 finding,
                 advice,
+                ..Finding::default()
             });
         };
         if trimmed > consumer.offset {
@@ -163,6 +181,7 @@ fn check_database(stats: &Stats) -> impl Iterator<Item = Finding> + '_ {
             subject: "database".to_owned(),
             finding: format!("{name} is {value}"),
             advice,
+            ..Finding::default()
         })
     })
 }

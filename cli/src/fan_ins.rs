@@ -1,13 +1,6 @@
-//! The `fan-ins` command.
+//! Looking up and describing fan-ins.
 
 use alkstore::{BoxedStore, FanIn, Job};
-use serde_json::json;
-
-use crate::output::{Output, table};
-use crate::{NOT_FOUND, Result, SUCCESS, label};
-
-/// Maximum number of fan-ins in a list.
-const PAGE_SIZE: usize = 100;
 
 /// Returns the fan-in that `job` belongs to, as a member or as the follow-up.
 pub(crate) async fn for_job(store: &BoxedStore, job: &Job) -> alkstore::Result<Option<FanIn>> {
@@ -35,63 +28,4 @@ pub(crate) fn progress(fan_in: &FanIn) -> String {
         fan_in.members,
         String::from_iter(outcomes)
     )
-}
-
-fn show(fan_ins: &[FanIn]) -> String {
-    let rows = fan_ins.iter().map(|fan_in| {
-        let [queue, members] =
-            [&fan_in.queue, &fan_in.member_queue].map(|queue| label::from_stored(queue));
-        [
-            fan_in.id.to_string(),
-            fan_in
-                .run_id
-                .map_or(fan_in.job.to_string(), |id| format!("workflow {id}")),
-            queue,
-            members,
-            progress(fan_in),
-        ]
-    });
-    table(
-        ["id", "follow-up", "in", "members in", "progress"],
-        &[0, 1],
-        rows.collect(),
-        "no fan-ins",
-    )
-}
-
-pub(crate) async fn list(store: &BoxedStore, after: i64, output: &Output) -> Result<u8> {
-    let fan_ins = store.fan_ins(after, PAGE_SIZE).await?;
-    output.print(&fan_ins, || match fan_ins.get(PAGE_SIZE - 1) {
-        Some(last) => format!("{}\n\nmore: --after {}", show(&fan_ins), last.id),
-        None => show(&fan_ins),
-    })?;
-    Ok(SUCCESS)
-}
-
-pub(crate) async fn cancel(store: &BoxedStore, id: i64, yes: bool, output: &Output) -> Result<u8> {
-    let Some(fan_in) = store.fan_in(id).await? else {
-        eprintln!(
-            "alkstore: there is no fan-in {id}; it is deleted once its members have finished and its follow-up is done, cancelled or purged"
-        );
-        return Ok(NOT_FOUND);
-    };
-    if !yes {
-        let shown = show(std::slice::from_ref(&fan_in));
-        output.print(&fan_in, || {
-            format!(
-                "{shown}\n\nthis would cancel the follow-up and its unfinished members: add --yes \
-             to do it"
-            )
-        })?;
-        return Ok(SUCCESS);
-    }
-    let cancelled = store.cancel_fan_in(id).await?;
-    output.print(&json!({ "cancelled": cancelled }), || {
-        if cancelled {
-            format!("cancelled fan-in {id}")
-        } else {
-            format!("fan-in {id} has no unfinished jobs")
-        }
-    })?;
-    Ok(SUCCESS)
 }

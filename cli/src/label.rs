@@ -47,15 +47,11 @@ fn label(name: &str, is_outbox: bool) -> String {
 
 /// Resolves a label to a queue handle.
 pub(crate) fn queue(store: &BoxedStore, label: &str) -> Result<Queue<BoxedEngine>> {
-    let decoded = |prefix| label.strip_prefix(prefix).map(decode);
-    if let Some(outbox) = decoded(ENCODED_OUTBOX)
-        .as_deref()
-        .or(label.strip_prefix(OUTBOX))
-    {
-        return Ok(store.outbox(outbox)?.queue().clone());
-    }
-    let name = decoded(ENCODED_QUEUE);
-    Ok(store.queue(name.as_deref().unwrap_or(label), QueueOpts::default())?)
+    let stored = to_stored(label);
+    Ok(match stored.strip_prefix(ENCODED_OUTBOX) {
+        Some(outbox) => store.outbox(outbox)?.queue().clone(),
+        None => store.queue(&stored, QueueOpts::default())?,
+    })
 }
 
 fn decode(name: &str) -> String {
@@ -63,4 +59,16 @@ fn decode(name: &str) -> String {
     form_urlencoded::parse(pair.as_bytes())
         .map(|(_, value)| value)
         .collect()
+}
+
+/// Returns the name under which the engine stores the queue with this label.
+pub(crate) fn to_stored(label: &str) -> String {
+    let decoded = |prefix| label.strip_prefix(prefix).map(decode);
+    match decoded(ENCODED_OUTBOX)
+        .as_deref()
+        .or(label.strip_prefix(OUTBOX))
+    {
+        Some(outbox) => format!("{ENCODED_OUTBOX}{outbox}"),
+        None => decoded(ENCODED_QUEUE).unwrap_or_else(|| label.to_owned()),
+    }
 }

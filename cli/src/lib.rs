@@ -22,119 +22,38 @@
 //! }
 //! ```
 //!
-//! This crate has no Cargo features.
+//! # Cargo features
+//!
+//! `cli` (on by default) builds the `alkstore` binary and the `run` function, which need clap and
+//! both engines. With `default-features = false` you get only the dashboard, which uses whichever
+//! engine your service opens.
 
 #![deny(missing_docs)]
 #![forbid(unsafe_code)]
-#![allow(
-    clippy::print_stdout,
-    clippy::print_stderr,
-    reason = "a command prints its answers and its errors"
-)]
 
-mod arguments;
-mod change;
-mod copy;
-mod deaths;
+mod children;
+#[cfg(feature = "cli")]
+mod commands;
 mod doctor;
-mod export;
 mod fan_ins;
 mod jobs;
 mod label;
-mod migrate;
-mod open;
 mod output;
+mod payload;
 mod policy;
 mod privacy;
-mod produce;
-mod request_cancel;
+mod repair;
 mod schedules;
+mod selection;
 pub mod serve;
-mod stats;
-mod streams;
+mod timeline;
+mod waits;
 mod workflows;
 
-use std::process::ExitCode;
-
-use clap::Parser as _;
-
-use crate::arguments::{Arguments, Command};
-use crate::output::Output;
+#[cfg(feature = "cli")]
+pub use commands::run;
 
 /// The CLI only prints errors, so it doesn't need their types.
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 type Result<T, E = BoxError> = std::result::Result<T, E>;
-
-const SUCCESS: u8 = 0;
-/// Exit status when `doctor` finds a problem.
-const FINDINGS: u8 = 3;
-/// Exit status if there is no such job, schedule or consumer.
-const NOT_FOUND: u8 = 4;
-
-/// Runs the CLI with the process's command-line arguments and returns the exit code.
-pub async fn run() -> ExitCode {
-    let arguments = Arguments::parse();
-    match execute(arguments).await {
-        Ok(status) => status.into(),
-        Err(error) if output::is_broken_pipe(&error) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("alkstore: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
-}
-
-async fn execute(arguments: Arguments) -> Result<u8> {
-    let output = Output::new(arguments.json);
-    let database = arguments.database;
-    // These commands open their own databases, which may not exist yet.
-    match arguments.command {
-        Command::Migrate(migrate) => return migrate::migrate(&database, &migrate, &output).await,
-        Command::Copy(copy) => return copy::copy(&database, &copy, &output).await,
-        Command::Import(import) => return export::import(&database, &import).await,
-        _ => {}
-    }
-    let store = open::existing(&database, database.url()?).await?;
-    let status = match arguments.command {
-        Command::Stats { watch } => stats::stats(&store, watch, &output).await,
-        Command::Queues => stats::queues(&store, &output).await,
-        Command::Schedules => schedules::list(&store, &output).await,
-        Command::Schedule { name, action } => {
-            schedules::schedule(&store, &name, action, &output).await
-        }
-        Command::Enqueue(new) => produce::enqueue(&store, &new, &output).await,
-        Command::Publish(new) => produce::publish(&store, &new, &output).await,
-        Command::Signal(new) => workflows::signal(&store, &new, &output).await,
-        Command::Policy(rules) => policy::policy(&store, &rules, &output).await,
-        Command::Locks => stats::locks(&store, &output).await,
-        Command::Jobs(list) => jobs::jobs(&store, &list, &output).await,
-        Command::Job(address) => jobs::job(&store, &address, &output).await,
-        Command::RequestCancel(request) => {
-            request_cancel::request_cancel(&store, &request, &output).await
-        }
-        Command::Requeue(selection) => change::requeue(&store, &selection, &output).await,
-        Command::Purge(selection) => change::purge(&store, &selection, &output).await,
-        Command::Cancel { queue, ids, yes } => {
-            change::cancel(&store, &queue, &ids, yes, &output).await
-        }
-        Command::Pause { queue } => change::pause(&store, &queue, &output).await,
-        Command::Resume { queue } => change::resume(&store, &queue, &output).await,
-        Command::Deaths { delete } => deaths::deaths(&store, delete.as_deref(), &output).await,
-        Command::FanIns {
-            cancel: Some(id),
-            yes,
-            ..
-        } => fan_ins::cancel(&store, id, yes, &output).await,
-        Command::FanIns { after, .. } => fan_ins::list(&store, after, &output).await,
-        Command::Consumers { stream } => streams::consumers(&store, stream, &output).await,
-        Command::Tail(tail) => streams::tail(&store, &tail, &output).await,
-        Command::Rewind(rewind) => streams::rewind(&store, &rewind, &output).await,
-        Command::Doctor => doctor::doctor(&store, &output).await,
-        Command::Export => export::export(&store).await,
-        Command::Serve(serve) => serve::serve(&store, serve).await,
-        Command::Migrate(_) | Command::Copy(_) | Command::Import(_) => Ok(SUCCESS),
-    };
-    store.close().await;
-    status
-}

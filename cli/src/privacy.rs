@@ -28,6 +28,9 @@ impl Privacy {
             job.headers = Headers::default();
             job.output = None;
             job.progress = None;
+            for error in &mut job.errors {
+                HIDDEN.clone_into(&mut error.message);
+            }
             for text in [&mut job.last_error, &mut job.unique_key, &mut job.group]
                 .into_iter()
                 .flatten()

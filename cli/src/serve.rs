@@ -2,10 +2,12 @@
 
 mod actions;
 mod activity;
+mod bulk_cancel;
 mod findings;
 mod guard;
 mod history;
 mod job;
+mod job_table;
 mod json;
 mod locks;
 mod metrics;
@@ -13,12 +15,14 @@ mod overview;
 mod page;
 mod queue;
 mod queues;
+mod restart;
+mod run_now;
 mod schedules;
 mod search;
 mod streams;
+mod timeline;
 mod workflow;
 
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use alkstore::BoxedStore;
@@ -26,12 +30,8 @@ use axum::http::header;
 use axum::middleware::from_fn_with_state;
 use axum::routing::{get, post};
 use axum::{Extension, Router};
-use tokio::net::TcpListener;
 
-use crate::arguments::Serve;
-use crate::output::print;
 use crate::privacy::Privacy;
-use crate::{Result, SUCCESS};
 
 use findings::Checks;
 use history::History;
@@ -50,7 +50,7 @@ pub struct PageOpts {
     privacy: Privacy,
     token: Option<String>,
     /// Whether the `Host` header must be `localhost` or a loopback address.
-    only_local: bool,
+    pub(crate) only_local: bool,
 }
 
 impl std::fmt::Debug for PageOpts {
@@ -65,8 +65,8 @@ impl std::fmt::Debug for PageOpts {
 }
 
 impl PageOpts {
-    /// Lets users requeue, cancel and purge jobs, signal workflows, pause queues, and pause and
-    /// trigger schedules. The dashboard is read-only by default.
+    /// Lets users run, requeue, cancel and purge jobs, signal and restart workflows, pause queues,
+    /// and pause and trigger schedules. The dashboard is read-only by default.
     #[must_use]
     pub fn allow_changes(mut self, allow: bool) -> Self {
         self.allow_changes = allow;
@@ -148,6 +148,12 @@ pub fn router(store: BoxedStore, opts: PageOpts) -> Router {
         .route("/cancel", post(actions::cancel))
         .route("/request-cancel", post(workflow::request_cancel))
         .route("/signal", post(workflow::signal))
+        .route("/run-now", post(run_now::run_now))
+        .route("/restart", get(restart::preview).post(restart::restart))
+        .route(
+            "/cancel-jobs",
+            get(bulk_cancel::preview).post(bulk_cancel::cancel),
+        )
         .route("/purge", post(actions::purge))
         .route("/pause", post(actions::pause))
         .route("/resume", post(actions::resume))
@@ -170,32 +176,4 @@ async fn file(
 ) -> ([(header::HeaderName, &'static str); 2], &'static str) {
     let caching = (header::CACHE_CONTROL, "max-age=3600");
     ([(header::CONTENT_TYPE, kind), caching], text)
-}
-
-/// Serves the dashboard until Ctrl-C.
-pub(crate) async fn serve(store: &BoxedStore, serve: Serve) -> Result<u8> {
-    let is_loopback = serve.listen.ip().is_loopback();
-    // An unset variable in a deployment's template often arrives as an empty string.
-    let token = serve.token.filter(|token| !token.is_empty());
-    if token.is_none() && !is_loopback {
-        return Err(
-            "this address is reachable from other hosts: set a token with --token or \
-             ALKSTORE_TOKEN"
-                .into(),
-        );
-    }
-    let opts = PageOpts {
-        allow_changes: serve.allow_changes,
-        only_local: token.is_none(),
-        token,
-        ..PageOpts::default().hide_data(serve.hide_data)
-    };
-    let listener = TcpListener::bind(serve.listen).await?;
-    let address: SocketAddr = listener.local_addr()?;
-    print(&format!("http://{address}"))?;
-    let interrupted = async { drop(tokio::signal::ctrl_c().await) };
-    axum::serve(listener, router(store.clone(), opts))
-        .with_graceful_shutdown(interrupted)
-        .await?;
-    Ok(SUCCESS)
 }

@@ -2,7 +2,7 @@
 
 use alkstore::{BoxedStore, JobState};
 
-use super::Finding;
+use super::{Finding, NamedJob};
 use crate::output::duration;
 use crate::{Result, fan_ins, label};
 
@@ -42,6 +42,8 @@ pub(super) async fn examine(store: &BoxedStore, now: i64) -> Result<Vec<Finding>
             subject,
             finding,
             advice,
+            is_hint: false,
+            jobs: vec![NamedJob::without_key(job.id)],
         });
     }
     Ok(findings)

@@ -5,10 +5,11 @@ use std::time::Duration;
 use alkstore::engine::Queues as _;
 use alkstore::{BoxedStore, Count, JobState, QueueStats};
 
-use super::Finding;
-use crate::output::{self, duration};
+use super::{Finding, MAX_NAMED, NamedJob};
+use crate::jobs::List;
+use crate::output::{duration, now};
 use crate::privacy::Privacy;
-use crate::{Result, label};
+use crate::{Result, label, output};
 
 /// A job that has been ready for this many seconds suggests that the queue is short of workers.
 const OLD_JOB_S: i64 = 300;
@@ -31,12 +32,39 @@ pub(super) async fn examine(
         if backlog_s.is_some() && queue.policy.is_limited() && is_throttled(store, queue).await? {
             backlog_s = None;
         }
-        findings.extend(check_queue(queue, backlog_s));
+        for (mut finding, state) in check_queue(queue, backlog_s) {
+            if let Some(state) = state {
+                finding.jobs = examples(store, queue, state, privacy).await?;
+            }
+            findings.push(finding);
+        }
         if queue.policy.hold_on_dead {
             findings.extend(check_groups(store, &label::from_stats(queue), privacy).await?);
         }
     }
     Ok(findings)
+}
+
+/// Names the first jobs that a finding about this state refers to.
+async fn examples(
+    store: &BoxedStore,
+    stats: &QueueStats,
+    state: JobState,
+    privacy: Privacy,
+) -> Result<Vec<NamedJob>> {
+    // Ready jobs are listed before delayed ones, and expired leases before valid ones.
+    let count = match state {
+        JobState::Pending => stats.ready,
+        JobState::Processing => stats.lapsed,
+        JobState::Waiting => stats.waiting,
+        _ => stats.dead,
+    };
+    let limit = usize::try_from(count.at_least)?.min(MAX_NAMED);
+    let queue = label::queue(store, &label::from_stats(stats))?;
+    let mut jobs = List::State(state).batch(&queue, None, limit).await?.jobs;
+    // A ready job with an expiry is the exception: it comes after the delayed jobs.
+    jobs.retain(|job| state != JobState::Pending || job.run_at <= now());
+    Ok(jobs.iter().map(|job| NamedJob::new(job, privacy)).collect())
 }
 
 /// Returns whether a backlog is explained by the queue's concurrency or rate limit, rather than by
@@ -53,6 +81,7 @@ async fn is_throttled(store: &BoxedStore, stats: &QueueStats) -> Result<bool> {
         return Ok(true);
     }
     let queue = label::queue(store, &label::from_stats(stats))?;
+    let stored = label::to_stored(&label::from_stats(stats));
     let mut first = None;
     for _ in 0..SAMPLES {
         let mut next = queue.jobs(JobState::Pending, None, 1).await?.jobs.pop();
@@ -60,7 +89,7 @@ async fn is_throttled(store: &BoxedStore, stats: &QueueStats) -> Result<bool> {
             next = queue.jobs(JobState::Waiting, None, 1).await?.jobs.pop();
         }
         let Some(next) = next else { return Ok(true) };
-        let is_due = store.engine().next_ready(&next.queue).await? == Some(Duration::ZERO);
+        let is_due = store.engine().next_ready(&stored).await? == Some(Duration::ZERO);
         if !is_due || *first.get_or_insert(next.id) != next.id {
             return Ok(true);
         }
@@ -81,30 +110,37 @@ async fn check_groups(store: &BoxedStore, name: &str, privacy: Privacy) -> Resul
         ),
         advice: "retry the job in its original position with `alkstore requeue`, or skip it \
              with `alkstore purge`",
+        is_hint: false,
+        jobs: vec![NamedJob::without_key(held.dead_job)],
     }));
     if held.len() > MAX_GROUPS {
         findings.push(Finding {
             subject: format!("queue {name}"),
             finding: format!("more than {MAX_GROUPS} groups are held up"),
             advice: "list the dead jobs with `alkstore jobs --dead`",
+            ..Finding::default()
         });
     }
     Ok(findings)
 }
 
-fn check_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<Finding> {
+/// Returns each finding with the state of the jobs that it is about, if any.
+fn check_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<(Finding, Option<JobState>)> {
     let mut findings = Vec::new();
-    let mut add = |finding, advice| {
-        findings.push(Finding {
+    let mut add = |finding, advice, state| {
+        let finding = Finding {
             subject: format!("queue {}", label::from_stats(queue)),
             finding,
             advice,
-        });
+            ..Finding::default()
+        };
+        findings.push((finding, state));
     };
     if queue.name.starts_with("__alkstore_import:") {
         add(
             "an import has not finished".to_owned(),
             "rerun the import with the same name",
+            None,
         );
         return findings;
     }
@@ -112,6 +148,7 @@ fn check_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<Finding> {
         add(
             "paused".to_owned(),
             "resume the queue with `alkstore resume`",
+            None,
         );
     } else if let Some(age) = backlog_s {
         let jobs = Count {
@@ -122,13 +159,22 @@ fn check_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<Finding> {
         add(
             waiting,
             "start a worker for this queue, or add more workers",
+            Some(if queue.ready.at_least > 0 {
+                JobState::Pending
+            } else {
+                JobState::Waiting
+            }),
         );
     }
     if queue.lapsed.at_least > 0 {
-        let finding = format!("{} claims have lapsed", queue.lapsed);
+        let finding = match queue.lapsed.at_least {
+            1 => "1 expired lease".to_owned(),
+            _ => format!("{} expired leases", queue.lapsed),
+        };
         add(
             finding,
-            "their workers crashed; the jobs will be recovered when a worker next polls this queue",
+            "a worker crashed; the jobs will be recovered when a worker next polls this queue",
+            Some(JobState::Processing),
         );
     }
     if queue.dead.at_least > 0 {
@@ -139,6 +185,7 @@ fn check_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<Finding> {
         add(
             dead,
             "see the errors with `alkstore jobs --dead`, then retry with `alkstore requeue`",
+            Some(JobState::Dead),
         );
     }
     findings

@@ -21,8 +21,14 @@ pub(crate) async fn by_id(store: &BoxedStore, queue: Option<&str>, id: i64) -> R
             return Ok(Some(job));
         }
     }
-    // Retained jobs and original ids can only be looked up within a queue, at the cost of a query
-    // each. Start with the queues that have retained jobs.
+    if store.engine().has_repairs() {
+        return match store.engine().find_queue_of(id).await? {
+            Some(stored) => in_queue(store, &label::from_stored(&stored), id).await,
+            None => Ok(None),
+        };
+    }
+    // Other engines can only look up retained jobs and original ids within a queue, at the cost of
+    // a query each. Start with the queues that have retained jobs.
     let queues = store.engine().list_queues(i64::MAX).await?;
     let queues = Vec::from_iter(queues.iter().map(String::as_str));
     let counts = store.engine().count_policy_jobs(&queues, 1).await?;
@@ -51,15 +57,7 @@ async fn in_queue(store: &BoxedStore, name: &str, id: i64) -> Result<Option<Job>
     Ok(found.map(|job| labelled(job, name.to_owned())))
 }
 
-pub(super) async fn by_key(store: &BoxedStore, queue: &str, key: &str) -> Result<Option<Job>> {
-    let found = label::queue(store, queue)?
-        .workflow_by_key(key)
-        .get()
-        .await?;
-    Ok(found.map(|job| labelled(job, queue.to_owned())))
-}
-
-fn labelled(mut job: Job, queue: String) -> Job {
+pub(crate) fn labelled(mut job: Job, queue: String) -> Job {
     job.queue = queue;
     job
 }

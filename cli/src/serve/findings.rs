@@ -10,7 +10,9 @@ use maud::{Markup, html};
 use tokio::task::{AbortHandle, JoinHandle};
 
 use super::Dashboard;
-use crate::doctor::{Finding, examine};
+use super::page::job_link;
+use crate::Result;
+use crate::doctor::{Finding, count_problems, examine};
 use crate::output::duration;
 
 /// A request starts a new check if the previous one started at least this long ago.
@@ -83,6 +85,7 @@ pub(super) fn show(report: Option<&Report>) -> Markup {
     let (expanded, collapsed) = findings.split_at(findings.len().min(MAX_EXPANDED));
     let (class, title) = match report.findings.as_deref() {
         Ok([]) => ("healthy", "No problems found".to_owned()),
+        Ok(all) if count_problems(all) == 0 => ("hints", "Worth a look".to_owned()),
         Ok([_]) => ("unhealthy", "1 finding".to_owned()),
         Ok(all) => ("unhealthy", format!("{} findings", all.len())),
         Err(error) => ("unhealthy", format!("The check failed: {error}")),
@@ -96,7 +99,11 @@ pub(super) fn show(report: Option<&Report>) -> Markup {
 
 fn list(findings: &[Finding]) -> Markup {
     html! { ul { @for one in findings { li {
-        span { strong { (one.subject) } ": " (one.finding) }
+        span {
+            @if one.is_hint { span.badge { "hint" } " " }
+            strong { (one.subject) } ": " (one.finding)
+            @for job in &one.jobs { " · " a href=(job_link(job.id)) { "job " (job.name()) } }
+        }
         span.note { @for (index, part) in one.advice.split('`').enumerate() {
             @if index % 2 == 1 { code { (part) } } @else { (part) }
         } }

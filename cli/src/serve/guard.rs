@@ -46,6 +46,7 @@ pub(super) async fn check(
             let response = next.run(request).await;
             // The change may have fixed or caused a problem.
             dashboard.checks().invalidate();
+            dashboard.history().invalidate();
             response
         }
         None => next.run(request).await,

@@ -1,8 +1,9 @@
-//! In-memory history of queue depths, for the backlog charts.
+//! In-memory history of queue depths, for the backlog charts. On a large database, pages also
+//! reuse the latest sample instead of counting jobs themselves.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, MutexGuard};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use alkstore::{QueueStats, Stats};
 use tokio::runtime::Handle;
@@ -15,14 +16,40 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// Number of samples: ten minutes.
 const SAMPLES: usize = 120;
 
-/// Recent samples, oldest first. Each maps queue labels to backlog sizes.
+/// Statistics that counted more jobs than this are too slow to collect for every request.
+const MAX_CHEAP_COUNT: u64 = 2000;
+
 #[derive(Debug, Default)]
-pub(super) struct History(VecDeque<BTreeMap<String, u64>>);
+pub(super) struct History {
+    /// Recent samples, oldest first. Each maps queue labels to backlog sizes.
+    depths: VecDeque<BTreeMap<String, u64>>,
+    /// The latest statistics, if they were expensive.
+    cached: Option<(Instant, Stats)>,
+}
 
 impl History {
+    pub(super) fn invalidate(&mut self) {
+        self.cached = None;
+    }
+
+    fn cache(&mut self, stats: &Stats) {
+        let counts = stats.queues.iter().flat_map(|queue| {
+            [
+                queue.ready,
+                queue.delayed,
+                queue.waiting,
+                queue.dead,
+                queue.done,
+            ]
+        });
+        let counted: u64 = counts.map(|count| count.at_least).sum();
+        self.cached = (counted > MAX_CHEAP_COUNT).then(|| (Instant::now(), stats.clone()));
+    }
+
     fn add(&mut self, stats: &Stats) {
-        if self.0.len() == SAMPLES {
-            self.0.pop_front();
+        self.cache(stats);
+        if self.depths.len() == SAMPLES {
+            self.depths.pop_front();
         }
         let depth = |queue: &QueueStats| {
             queue.ready.at_least + queue.lapsed.at_least + queue.waiting.at_least
@@ -31,13 +58,13 @@ impl History {
             .queues
             .iter()
             .map(|queue| (label::from_stats(queue), depth(queue)));
-        self.0.push_back(depths.collect());
+        self.depths.push_back(depths.collect());
     }
 
     /// Returns the samples of a queue, oldest first.
     pub(super) fn of(&self, queue: &str) -> Vec<u64> {
         let depths = self
-            .0
+            .depths
             .iter()
             .map(|sample| sample.get(queue).copied().unwrap_or(0));
         depths.collect()
@@ -45,6 +72,19 @@ impl History {
 }
 
 impl Dashboard {
+    /// Returns statistics, which may be a few seconds old if there are many jobs.
+    pub(super) async fn stats(&self) -> alkstore::Result<Stats> {
+        // The age limit lets errors show if sampling fails or hangs.
+        if let Some((at, stats)) = &self.history().cached
+            && at.elapsed() < 2 * INTERVAL
+        {
+            return Ok(stats.clone());
+        }
+        let stats = self.store.stats().await?;
+        self.history().cache(&stats);
+        Ok(stats)
+    }
+
     pub(super) fn history(&self) -> MutexGuard<'_, History> {
         alkstore::engine::locked(&self.history)
     }

@@ -7,10 +7,10 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::json::pretty;
-use super::page::{Page, RequestContext, link, or_error};
+use super::page::{Page, RequestContext, job_link, link, or_error};
 use crate::output::time;
-use crate::workflows::{self, Workflow};
-use crate::{fan_ins, jobs};
+use crate::workflows::Workflow;
+use crate::{children, fan_ins, jobs};
 
 #[derive(Deserialize)]
 pub(super) struct JobQuery {
@@ -37,7 +37,7 @@ pub(super) async fn show(
     let Some(job) = found.map(|job| dashboard.opts.privacy.job(job)) else {
         // A signal or cancellation often ends the workflow before the browser gets here.
         if query.done.is_some() {
-            let content = html! { (confirmation) p { "The workflow has finished." } };
+            let content = html! { (confirmation) p { "The job has finished." } };
             return Page::new(format!("Job {}", query.id), base, content);
         }
         let message = format!("There is no job {}: {}.", query.id, jobs::NOT_FOUND_HINT);
@@ -45,45 +45,40 @@ pub(super) async fn show(
     };
     let fan_in = or_error!(base, fan_ins::for_job(&dashboard.store, &job).await);
     let workflow = or_error!(base, Workflow::of(&dashboard.store, &job).await);
-    let steps = workflow.rows(dashboard.opts.privacy);
-    let optional = |at: Option<i64>| at.map_or("–".to_owned(), time);
-    let facts = [
-        ("Queue", job.queue.clone()),
-        ("State", job.state.to_string()),
-        ("Priority", job.priority.to_string()),
-        (
-            "Attempts",
-            format!("{} of {}", job.attempts, job.max_attempts),
-        ),
-        ("Enqueued", time(job.created_at)),
-        ("Ready", time(job.run_at)),
-        ("Expires", optional(job.expires_at)),
-        ("Worker", job.worker_id.clone().unwrap_or("–".to_owned())),
-        ("Claimed until", optional(job.claim_expires_at)),
-        ("Died", optional(job.died_at)),
-        (
-            "Unique key",
-            job.unique_key.clone().unwrap_or("–".to_owned()),
-        ),
-        (
-            "Last error",
-            jobs::last_error(&job).unwrap_or("–".to_owned()),
-        ),
-    ];
+    let joins = or_error!(base, children::of(&dashboard.store, &workflow).await);
+    let state = if workflow.wait(&job).is_some() {
+        format!("suspended ({})", job.state)
+    } else {
+        job.state.to_string()
+    };
     let id_label = if workflow.is_plain_requeue(&job) {
         "Original id"
     } else {
-        "Run"
+        "Workflow id"
     };
     let end_label = if job.state == JobState::Cancelled {
         "Cancelled"
     } else {
         "Done"
     };
-    let optional_fields = [
+    let fields = [
+        ("State", Some(state)),
+        ("Unique key", job.unique_key.clone()),
+        ("Waits for", workflow.waits_for(&job)),
+        ("Last error", jobs::last_error(&job)),
+        (
+            "Attempts",
+            Some(format!("{} of {}", job.attempts, job.max_attempts)),
+        ),
+        ("Priority", Some(job.priority.to_string())),
+        ("Enqueued", Some(time(job.created_at))),
+        ("Ready", Some(time(job.run_at))),
+        ("Expires", job.expires_at.map(time)),
+        ("Worker", job.worker_id.clone()),
+        ("Claimed until", job.claim_expires_at.map(time)),
+        ("Died", job.died_at.map(time)),
         ("Group", job.group.clone()),
         (id_label, job.run_id.map(|id| id.to_string())),
-        ("Waits for", workflow.waits_for(&job)),
         ("Progress", jobs::progress(&job)),
         (end_label, job.done_at.map(time)),
         ("Kept until", job.kept_until.map(time)),
@@ -91,13 +86,17 @@ pub(super) async fn show(
     let id = job.id.to_string();
     let content = html! {
         (confirmation)
-        @if query.done.is_some() { p { "Reload this page to see how the workflow responds." } }
+        @if query.done.is_some() { p { "Reload this page to see what happens next." } }
         @if dashboard.opts.allow_changes {
-            div.actions { (super::workflow::forms(&job, &workflow)) (action_form(&job.queue, &job)) }
+            div.actions {
+                (super::run_now::form(&dashboard, &job.queue, &job, workflow.wait(&job)))
+                (super::workflow::forms(&dashboard, &job, &workflow))
+                (action_form(&job.queue, &job, &workflow))
+            }
         }
         dl.details {
-            @for (name, value) in &facts { dt { (name) } dd { (value) } }
-            @for (name, value) in &optional_fields { @if let Some(value) = value { dt { (name) } dd { (value) } } }
+            dt { "Queue" } dd { a href=(link("queue", &[("name", &job.queue)])) { (job.queue) } }
+            @for (name, value) in &fields { @if let Some(value) = value { dt { (name) } dd { (value) } } }
             @for (name, value) in job.headers.iter() { dt { "Header " code { (name) } } dd { (value) } }
         }
         @if let Some(fan_in) = &fan_in {
@@ -105,19 +104,14 @@ pub(super) async fn show(
             div.live {
                 p { progress aria-label="Finished members" max=(fan_in.members.max(1)) value=(fan_in.ended()) {} " " (fan_ins::progress(fan_in)) "." }
                 @if let Some(run_id) = fan_in.run_id {
-                    p { "This job is a member. " a href=(link("job", &[("id", &run_id.to_string())])) { "Workflow " (run_id) } " collects the results." }
+                    p { "Parent: " a href=(job_link(run_id)) { "Workflow " (run_id) } " collects the results." }
                 } @else if fan_in.job != job.id {
                     p { "This job is a member. " a href=(link("job", &[("id", &fan_in.job.to_string())])) { "Job " (fan_in.job) } " follows." }
                 }
             }
         }
-        @if !steps.is_empty() {
-            h2 { "Steps" }
-            div.scroll { table {
-                thead { tr { @for heading in workflows::HEADINGS { th scope="col" { (heading[..1].to_uppercase()) (heading[1..]) } } } }
-                tbody { @for row in &steps { tr { @for cell in row { td { (cell) } } } } }
-            } }
-        }
+        (super::timeline::show(&dashboard, &job, &workflow))
+        (super::timeline::children(&joins))
         h2 { "Payload" }
         @if dashboard.opts.privacy.hides() { p.empty { "Job data is hidden on this dashboard." } }
         @else { (on_request(&id, "payload", &job.payload, query.payload.is_some())) }
@@ -141,11 +135,11 @@ fn on_request(id: &str, part: &str, json: &[u8], is_requested: bool) -> Markup {
 }
 
 /// Renders the button that requeues a dead job or deletes a live one.
-pub(super) fn action_form(queue: &str, job: &Job) -> Markup {
+pub(super) fn action_form(queue: &str, job: &Job, workflow: &Workflow) -> Markup {
     let (route, label, question) = match job.state {
         JobState::Done | JobState::Cancelled => return html! {},
-        JobState::Dead => ("requeue", "Run again", None),
-        _ if job.run_id.is_some() => (
+        JobState::Dead => ("requeue", "Requeue", None),
+        _ if job.run_id.is_some() && !workflow.is_plain_requeue(job) => (
             "cancel",
             "Delete without clean-up",
             Some(

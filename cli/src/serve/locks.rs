@@ -1,6 +1,5 @@
 //! The locks page.
 
-use axum::http::StatusCode;
 use maud::{Markup, html};
 
 use super::page::{Page, RequestContext, or_error};

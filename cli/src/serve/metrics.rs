@@ -15,7 +15,10 @@ pub(super) const PATH: &str = "/metrics";
 /// The name of a gauge without its prefix, and its help text.
 type Gauge = (&'static str, &'static str);
 
-const FINDINGS: Gauge = ("findings", "Findings of the last check by doctor.");
+const FINDINGS: Gauge = (
+    "findings",
+    "Findings of the last check by doctor, without hints.",
+);
 const JOBS: Gauge = ("queue_jobs", "Jobs by state, counted up to a limit.");
 const CAPPED: Gauge = (
     "queue_jobs_capped",
@@ -24,6 +27,10 @@ const CAPPED: Gauge = (
 const OLDEST: Gauge = (
     "queue_oldest_ready_seconds",
     "How long the oldest ready job has waited.",
+);
+const SUSPENDED: Gauge = (
+    "queue_suspended_workflows",
+    "Suspended workflows, counted up to a limit. They are also in alkstore_queue_jobs.",
 );
 const PAUSED: Gauge = ("queue_paused", "1 if the queue is paused.");
 const ATTEMPTS: Gauge = (
@@ -56,7 +63,7 @@ pub(super) async fn show(RequestContext { dashboard, .. }: RequestContext) -> Re
     };
     let mut samples = Samples::default();
     if let Some(Ok(findings)) = report.as_ref().map(|report| &report.findings) {
-        samples.add(FINDINGS, &[], findings.len());
+        samples.add(FINDINGS, &[], crate::doctor::count_problems(findings));
     }
     for (name, queue) in overview::join(&stats, &activity) {
         samples.add_queue(&name, &queue);
@@ -88,7 +95,9 @@ impl Samples {
         for (state, count) in counts {
             self.add(JOBS, &[label, ("state", state)], count.at_least);
         }
-        let is_capped = counts.iter().any(|(_, count)| count.is_more);
+        let suspended = queue.count(|jobs| jobs.suspended);
+        self.add(SUSPENDED, &[label], suspended.at_least);
+        let is_capped = suspended.is_more || counts.iter().any(|(_, count)| count.is_more);
         self.add(CAPPED, &[label], u8::from(is_capped));
         self.add(OLDEST, &[label], queue.oldest_ready_s().unwrap_or(0));
         self.add(PAUSED, &[label], u8::from(queue.is_paused()));

@@ -32,3 +32,20 @@ document.addEventListener("click", (event) => {
   const question = event.target.dataset.confirm;
   if (question && !confirm(question)) event.preventDefault();
 });
+
+// After a filter is edited, the cancel button would still apply the previous one.
+document.addEventListener("input", () => {
+  const button = document.querySelector("#previewed button");
+  if (!button) return;
+  button.disabled = true;
+  button.textContent = "Preview again to cancel";
+});
+
+// A bulk cancel takes many requests. Going back to its page must not resume it.
+const batch = document.getElementById("continue");
+if (batch && performance.getEntriesByType("navigation")[0]?.type === "navigate") {
+  batch.querySelector("button").hidden = true;
+  const timer = setTimeout(() => batch.submit(), 500);
+  batch.querySelector("a").addEventListener("click", () => clearTimeout(timer));
+  addEventListener("pagehide", () => clearTimeout(timer));
+}

@@ -9,6 +9,7 @@ use axum::response::{Html, IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
 
 use super::Dashboard;
+use crate::BoxError;
 use crate::output::truncate;
 
 /// Extractor for the dashboard's shared state and the request's base URL.
@@ -178,7 +179,7 @@ macro_rules! or_error {
             Ok(value) => value,
             Err(error) => {
                 return Page::error(
-                    StatusCode::SERVICE_UNAVAILABLE,
+                    axum::http::StatusCode::SERVICE_UNAVAILABLE,
                     $base,
                     &format!("{error:#}"),
                 );
@@ -187,6 +188,24 @@ macro_rules! or_error {
     };
 }
 pub(super) use or_error;
+
+pub(super) fn failed(base: String, error: &BoxError) -> Response {
+    let status = match error.downcast_ref() {
+        Some(alkstore::Error::Database(_) | alkstore::Error::Closed) => {
+            StatusCode::SERVICE_UNAVAILABLE
+        }
+        _ => StatusCode::BAD_REQUEST,
+    };
+    error_page(status, base, &format!("{error:#}"))
+}
+
+pub(super) fn error_page(status: StatusCode, base: String, message: &str) -> Response {
+    Page::error(status, base, message).into_response()
+}
+
+pub(super) fn job_link(id: i64) -> String {
+    format!("job?id={id}")
+}
 
 #[cfg(test)]
 mod tests {

@@ -1,29 +1,28 @@
 //! The queue details page, which lists jobs by state.
 
-use alkstore::{BoxedEngine, HeldGroup, Job, JobCursor, JobState, Queue};
+use std::time::Duration;
+
+use alkstore::engine::Operate as _;
+use alkstore::{HeldGroup, JobCursor, JobState};
 use axum::extract::Query;
-use axum::http::StatusCode;
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::job::action_form;
 use super::page::{Page, RequestContext, link, or_error, text};
-use super::{Dashboard, activity, search};
-use crate::output::{self, duration, now, time};
+use super::{Dashboard, activity, job_table, search};
+use crate::jobs::List;
 use crate::privacy::Privacy;
-use crate::{jobs, label, policy};
+use crate::{jobs, label, output, policy};
 
 /// Number of jobs on a page.
 pub(super) const PAGE_SIZE: usize = 50;
-/// Payload previews are truncated to this many characters.
-const MAX_PREVIEW_CHARS: usize = 200;
 /// Maximum number of blocked groups to show.
 const MAX_GROUPS: usize = 10;
 
 #[derive(Deserialize)]
 pub(super) struct QueueQuery {
     name: String,
-    state: Option<JobState>,
+    state: Option<Tab>,
     after: Option<String>,
     /// The action that was just applied to `count` jobs, for the confirmation message.
     done: Option<String>,
@@ -33,10 +32,55 @@ pub(super) struct QueueQuery {
     /// Id or text to search for.
     #[serde(default)]
     search: String,
+    /// On the suspended tab, the name of the wait.
+    #[serde(default)]
+    wait: String,
+    /// On the suspended tab, the minimum time waited in seconds.
+    #[serde(default)]
+    older_than: u64,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Tab {
+    Suspended,
+    #[serde(untagged)]
+    State(JobState),
+}
+
+const TABS: [&str; 7] = [
+    "Waiting",
+    "Pending",
+    "Suspended",
+    "Processing",
+    "Dead",
+    "Done",
+    "Cancelled",
+];
+
+/// The choices for `older_than`.
+const AGES: [(u64, &str); 6] = [
+    (0, "any time"),
+    (60, "1 minute"),
+    (600, "10 minutes"),
+    (3600, "1 hour"),
+    (86_400, "1 day"),
+    (604_800, "1 week"),
+];
+
 impl QueueQuery {
-    /// Links to another tab or page of this queue, keeping the search text.
+    fn list(&self) -> List<'_> {
+        match self.state {
+            None => List::State(JobState::Pending),
+            Some(Tab::State(state)) => List::State(state),
+            Some(Tab::Suspended) => List::suspended(
+                (!self.wait.is_empty()).then_some(&self.wait),
+                (self.older_than > 0).then(|| Duration::from_secs(self.older_than)),
+            ),
+        }
+    }
+
+    /// Links to another tab or page of this queue, keeping the search text and filters.
     fn link(&self, state: &str, after: &str) -> String {
         let mut query = vec![
             ("name", &*self.name),
@@ -44,27 +88,27 @@ impl QueueQuery {
             ("after", after),
             ("search", &self.search),
         ];
+        let older_than = self.older_than.to_string();
+        if state == "suspended" {
+            query.push(("wait", &self.wait));
+            query.extend((self.older_than > 0).then_some(("older_than", &*older_than)));
+        }
         query.retain(|(_, value)| !value.is_empty());
         link("queue", &query)
     }
 }
-
-/// The tabs, as `(state, query value, label)`.
-const TABS: [(JobState, &str, &str); 6] = [
-    (JobState::Waiting, "waiting", "Waiting"),
-    (JobState::Pending, "pending", "Pending"),
-    (JobState::Processing, "processing", "Processing"),
-    (JobState::Dead, "dead", "Dead"),
-    (JobState::Done, "done", "Done"),
-    (JobState::Cancelled, "cancelled", "Cancelled"),
-];
 
 pub(super) async fn show(
     RequestContext { dashboard, base }: RequestContext,
     Query(query): Query<QueueQuery>,
 ) -> Page {
     let queue = or_error!(base, label::queue(&dashboard.store, &query.name));
-    let state = query.state.unwrap_or(JobState::Pending);
+    let list = query.list();
+    let tab = match list {
+        List::State(state) => state.to_string(),
+        List::Suspended(_) => "suspended".to_owned(),
+    };
+    let has_repairs = dashboard.store.engine().has_repairs();
     let after = query
         .after
         .as_deref()
@@ -74,16 +118,17 @@ pub(super) async fn show(
     let privacy = dashboard.opts.privacy;
     let text = query.search.trim();
     let (found, page) = if text.is_empty() {
-        let page = jobs::read(&queue, state, after, PAGE_SIZE, |job| {
-            listed(privacy.job(job))
+        let page = jobs::read(&queue, list, after, PAGE_SIZE, |job| {
+            output::preview(privacy.job(job))
         });
         (None, or_error!(base, page.await))
     } else if privacy.hides() {
         return search::rejection(base);
     } else {
-        let found = or_error!(base, search::find(&queue, state, after, text).await);
+        let found = or_error!(base, search::find(&queue, list, after, text).await);
         (Some(found.summary()), found.page)
     };
+    let waits = or_error!(base, dashboard.store.waits(&page.jobs).await);
     let active = or_error!(base, dashboard.store.activity().await);
     let active = active
         .iter()
@@ -96,24 +141,30 @@ pub(super) async fn show(
         Vec::new()
     };
     let content = html! {
-        @if !privacy.hides() { (search::form(&query.name, state, text)) }
+        @if !privacy.hides() { (search::form(&query.name, &tab, text)) }
         (message(&query))
         // Searches are too expensive to auto-refresh.
         div.live[found.is_none()] {
             @if !policy.is_empty() { p { "Policy: " (policy::show(&policy)) } }
             @if !held.is_empty() { (held_groups(&held, privacy)) }
             @if let Some(active) = active { (activity::show(active)) }
-            nav.tabs aria-label="States" { @for (other, name, label) in TABS {
-                a href=(query.link(name, "")) aria-current=[(other == state).then_some("page")] { (label) }
+            nav.tabs aria-label="States" { @for label in TABS {
+                @let name = label.to_lowercase();
+                @if has_repairs || name != "suspended" {
+                    a href=(query.link(&name, "")) aria-current=[(name == tab).then_some("page")] { (label) }
+                }
             } }
+            @if query.state == Some(Tab::Suspended) { (wait_filter(&query)) }
             // Hide bulk actions during a search, where "Delete all" would appear to apply only to
             // the results.
             @if let Some(found) = &found { (found) }
-            @else if dashboard.opts.allow_changes { (queue_actions(&query.name, state, is_paused, privacy)) }
+            @else if dashboard.opts.allow_changes { (queue_actions(&dashboard, &query.name, list, is_paused)) }
             @else if is_paused { p { span.badge { "paused" } } }
-            @if found.is_none() || !page.jobs.is_empty() { (job_table(&dashboard, &queue, &query.name, state, &page.jobs)) }
+            @if !page.jobs.is_empty() { (job_table::show(&dashboard, Some(&query.name), &page.jobs, &waits)) }
+            @else if !query.wait.is_empty() || query.older_than > 0 { p.empty { "No workflows match this filter." } }
+            @else if found.is_none() { p.empty { "No " (tab) " jobs in " (queue.name()) "." } }
             @if let Some(next) = page.next {
-                p { a href=(query.link(&state.to_string(), &next.to_string())) {
+                p { a href=(query.link(&tab, &next.to_string())) {
                     @if found.is_some() { "Search further" } @else { "Next page" }
                 } }
             }
@@ -122,12 +173,22 @@ pub(super) async fn show(
     Page::new(query.name, base, content)
 }
 
-/// Drops the job's large fields, keeping a short preview of the payload.
-pub(super) fn listed(job: Job) -> Job {
-    let preview = output::truncate(&String::from_utf8_lossy(&job.payload), MAX_PREVIEW_CHARS);
-    let mut job = output::summary(job);
-    job.payload = preview.into_bytes();
-    job
+fn wait_filter(query: &QueueQuery) -> Markup {
+    html! { form.filter action="queue" {
+        input type="hidden" name="name" value=(query.name);
+        input type="hidden" name="state" value="suspended";
+        label { "Waiting for " input name="wait" value=(query.wait) placeholder="any signal or step"; }
+        label { "for at least " select name="older_than" {
+            @for (seconds, label) in AGES {
+                option value=(seconds) selected[seconds == query.older_than] { (label) }
+            }
+            @if AGES.iter().all(|(seconds, _)| *seconds != query.older_than) {
+                option value=(query.older_than) selected { (query.older_than) " seconds" }
+            }
+        } }
+        button { "Filter" }
+        span.note { "Longest wait first" }
+    } }
 }
 
 fn held_groups(held: &[HeldGroup], privacy: Privacy) -> Markup {
@@ -156,7 +217,8 @@ fn message(query: &QueueQuery) -> Markup {
     } }
 }
 
-fn queue_actions(name: &str, state: JobState, is_paused: bool, privacy: Privacy) -> Markup {
+fn queue_actions(dashboard: &Dashboard, name: &str, list: List<'_>, is_paused: bool) -> Markup {
+    let privacy = dashboard.opts.privacy;
     let (action, label) = if is_paused {
         ("resume", "Resume the queue")
     } else {
@@ -168,90 +230,20 @@ fn queue_actions(name: &str, state: JobState, is_paused: bool, privacy: Privacy)
                 input type="hidden" name="queue" value=(name);
                 button type="submit" { (label) }
             }
-            @if state == JobState::Dead {
+            @if let List::State(JobState::Waiting | JobState::Pending | JobState::Processing) = list {
+                @if dashboard.store.engine().has_repairs() {
+                    a href=(link("cancel-jobs", &[("queue", name)])) { "Cancel jobs in bulk…" }
+                }
+            }
+            @if let List::State(JobState::Dead) = list {
                 form method="post" {
                     input type="hidden" name="queue" value=(name);
                     @if !privacy.hides() { label { "Error contains " input name="error" placeholder="any error"; } }
-                    button type="submit" formaction="requeue" { "Run all again" }
+                    button type="submit" formaction="requeue" { "Requeue all" }
                     button.danger type="submit" formaction="purge"
                         data-confirm="Permanently delete these dead jobs?" { "Delete all" }
                 }
             }
-        }
-    }
-}
-
-fn job_table(
-    dashboard: &Dashboard,
-    queue: &Queue<BoxedEngine>,
-    name: &str,
-    state: JobState,
-    jobs: &[Job],
-) -> Markup {
-    if jobs.is_empty() {
-        return html! { p.empty { "No " (state) " jobs in " (queue.name()) "." } };
-    }
-    let now = now();
-    let detail = match state {
-        JobState::Dead => "Died",
-        JobState::Done => "Done",
-        JobState::Cancelled => "Cancelled",
-        JobState::Processing => "Worker",
-        _ => "Ready",
-    };
-    let has_actions =
-        dashboard.opts.allow_changes && !matches!(state, JobState::Done | JobState::Cancelled);
-    let has_payloads = !dashboard.opts.privacy.hides();
-    let has_groups = jobs.iter().any(|job| job.group.is_some());
-    let has_progress = jobs.iter().any(|job| job.progress.is_some());
-    html! {
-        div.scroll { table {
-            thead { tr {
-                th.number scope="col" { "Id" }
-                th.number scope="col" { "Attempts" }
-                th scope="col" { (detail) }
-                @if has_payloads { th scope="col" { "Payload" } }
-                @if has_groups { th scope="col" { "Group" } }
-                @if has_progress { th scope="col" { "Progress" } }
-                th scope="col" { "Last error" }
-                @if has_actions { th scope="col" { span.hidden { "Change" } } }
-            } }
-            tbody { @for job in jobs {
-                tr {
-                    td.number { a href=(link("job", &[("id", &job.id.to_string())])) { (job.id) } }
-                    td.number { (job.attempts) " of " (job.max_attempts) }
-                    td { (when(job, now)) }
-                    @if has_payloads { td { code { (text(&String::from_utf8_lossy(&job.payload))) } } }
-                    @if has_groups { td { (text(job.group.as_deref().unwrap_or("–"))) } }
-                    @if has_progress { td { (text(jobs::progress(job).as_deref().unwrap_or("–"))) } }
-                    td { (text(job.last_error.as_deref().unwrap_or("–"))) }
-                    @if has_actions { td { (action_form(name, job)) } }
-                }
-            } }
-        } }
-    }
-}
-
-fn when(job: &Job, now: i64) -> Markup {
-    let ago = |second: i64| format!("{} ago", duration(now.saturating_sub(second).max(0)));
-    match (job.died_at.or(job.done_at), job.claim_expires_at) {
-        (Some(ended), _) => html! { time datetime=(time(ended)) { (ago(ended)) } },
-        (None, Some(until)) => {
-            let left = until.saturating_sub(now);
-            let left = if left < 0 {
-                "lease expired".to_owned()
-            } else {
-                format!("{} left", duration(left))
-            };
-            html! { (job.worker_id.as_deref().unwrap_or_default()) ", " (left) }
-        }
-        _ if job.state == JobState::Waiting && job.fan_in.is_some() => {
-            html! { "after its members" }
-        }
-        _ if job.run_at <= now => html! { time datetime=(time(job.run_at)) { (ago(job.run_at)) } },
-        _ => {
-            let left = duration(job.run_at.saturating_sub(now));
-            html! { time datetime=(time(job.run_at)) { "in " (left) } }
         }
     }
 }

@@ -1,25 +1,35 @@
 //! The dashboard's home page, which lists all queues.
 
 use alkstore::QueueActivity;
-use axum::http::StatusCode;
+use alkstore::engine::Operate as _;
 use maud::{Markup, html};
 
 use super::overview::{self, Overview};
 use super::page::{Page, RequestContext, link, or_error, sparkline};
 use super::{Dashboard, activity, findings};
 use crate::output::{duration, fact};
-use crate::policy;
+use crate::{policy, waits};
+
+/// The optional columns that any queue needs.
+#[derive(Clone, Copy)]
+struct Columns {
+    policies: bool,
+    suspended: bool,
+}
 
 pub(super) async fn show(RequestContext { dashboard, base }: RequestContext) -> Page {
     let (report, stats, activity) = tokio::join!(
         dashboard.report(),
-        dashboard.store.stats(),
+        dashboard.stats(),
         dashboard.store.activity()
     );
     let stats = or_error!(base, stats);
     let activity = or_error!(base, activity);
     let queues = overview::join(&stats, &activity);
-    let has_policies = policy::is_used(&stats.queues);
+    let columns = Columns {
+        policies: policy::is_used(&stats.queues),
+        suspended: dashboard.store.engine().has_repairs() && waits::are_used(&stats.queues),
+    };
     let content = html! {
         @if !dashboard.opts.privacy.hides() {
             form.search role="search" action="job" {
@@ -31,8 +41,8 @@ pub(super) async fn show(RequestContext { dashboard, base }: RequestContext) -> 
             (findings::show(report.as_deref()))
             @if queues.is_empty() { p.empty { "No queues have jobs or were active in the last day." } } @else {
                 div.scroll { table.queues {
-                    (headings(has_policies))
-                    tbody { @for (name, queue) in &queues { (row(&dashboard, name, queue, has_policies)) } }
+                    (headings(columns))
+                    tbody { @for (name, queue) in &queues { (row(&dashboard, name, queue, columns)) } }
                 } }
             }
             h2 { "Database" }
@@ -44,25 +54,34 @@ pub(super) async fn show(RequestContext { dashboard, base }: RequestContext) -> 
     Page::new("Queues", base, content)
 }
 
-fn headings(has_policies: bool) -> Markup {
+fn headings(columns: Columns) -> Markup {
     html! { thead { tr {
         th scope="col" { "Queue" }
         th.chart scope="col" { "Last hour" }
         th.number scope="col" { "Done" br; "in 1 h" }
         th.number scope="col" { "Failed" br; "in 1 h" }
         th.chart scope="col" { "Backlog," br; "10 min" }
-        @for column in ["Ready", "Oldest", "Delayed", "Processing", "Lapsed", "Dead"] {
+        @for column in ["Ready", "Oldest", "Delayed"] {
             th.number scope="col" { (column) }
         }
-        @if has_policies {
+        @if columns.suspended { th.number scope="col" { "Suspended" } }
+        th.number scope="col" { "Processing" }
+        th.number scope="col" { "Lease" br; "expired" }
+        th.number scope="col" { "Dead" }
+        @if columns.policies {
             th.number scope="col" { "Waiting" }
             th.number scope="col" { "Done," br; "kept" }
         }
     } } }
 }
 
-fn row(dashboard: &Dashboard, name: &str, queue: &Overview<'_>, has_policies: bool) -> Markup {
+fn row(dashboard: &Dashboard, name: &str, queue: &Overview<'_>, columns: Columns) -> Markup {
     let to = |state| link("queue", &[("name", name), ("state", state)]);
+    let delayed = if columns.suspended {
+        queue.count(waits::only_delayed)
+    } else {
+        queue.count(|jobs| jobs.delayed)
+    };
     let history = dashboard.history().of(name);
     let hour = queue
         .activity
@@ -88,11 +107,14 @@ fn row(dashboard: &Dashboard, name: &str, queue: &Overview<'_>, has_policies: bo
             td.chart { (sparkline(&history)) }
             td.number { (queue.count(|jobs| jobs.ready)) }
             td.number { (queue.oldest_ready_s().map_or("–".to_owned(), duration)) }
-            td.number { (queue.count(|jobs| jobs.delayed)) }
+            td.number { (delayed) }
+            @if columns.suspended {
+                td.number { a href=(to("suspended")) { (queue.count(|jobs| jobs.suspended)) } }
+            }
             td.number { a href=(to("processing")) { (queue.count(|jobs| jobs.processing)) } }
             td.number.warn[lapsed.at_least > 0] { (lapsed) }
             td.number.bad[dead.at_least > 0] { a href=(to("dead")) { (dead) } }
-            @if has_policies {
+            @if columns.policies {
                 td.number { a href=(to("waiting")) { (queue.count(|jobs| jobs.waiting)) } }
                 td.number { a href=(to("done")) { (queue.count(|jobs| jobs.done)) } }
             }

@@ -6,8 +6,8 @@ use axum::http::StatusCode;
 use maud::{Markup, html};
 
 use super::page::{Page, link};
-use super::queue::{PAGE_SIZE, listed};
-use crate::jobs::PAGE_BYTES;
+use super::queue::PAGE_SIZE;
+use crate::jobs::List;
 use crate::output;
 
 /// A request stops after scanning this many jobs.
@@ -27,7 +27,7 @@ pub(super) struct SearchResult {
 
 pub(super) async fn find(
     queue: &Queue<BoxedEngine>,
-    state: JobState,
+    list: List<'_>,
     after: Option<JobCursor>,
     text: &str,
 ) -> alkstore::Result<SearchResult> {
@@ -40,9 +40,7 @@ pub(super) async fn find(
     let text = text.to_lowercase();
     page.next = after;
     loop {
-        let batch = queue
-            .jobs_within(state, page.next, PAGE_SIZE, PAGE_BYTES)
-            .await?;
+        let batch = list.batch(queue, page.next, PAGE_SIZE).await?;
         found.scanned += batch.jobs.len();
         bytes += batch.jobs.iter().map(Job::page_bytes).sum::<usize>();
         page.jobs.extend(
@@ -50,7 +48,7 @@ pub(super) async fn find(
                 .jobs
                 .into_iter()
                 .filter(|job| contains(job, &text))
-                .map(listed),
+                .map(output::preview),
         );
         page.next = batch.next;
         if page.next.is_none()
@@ -85,7 +83,7 @@ impl SearchResult {
     }
 }
 
-pub(super) fn form(queue: &str, state: JobState, text: &str) -> Markup {
+pub(super) fn form(queue: &str, state: &str, text: &str) -> Markup {
     html! { form.search role="search" action="queue" {
         input type="hidden" name="name" value=(queue);
         input type="hidden" name="state" value=(state);

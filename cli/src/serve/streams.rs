@@ -1,12 +1,11 @@
 //! The streams page, which also lists consumers.
 
-use axum::http::StatusCode;
 use maud::html;
 
 use super::page::{Page, RequestContext, or_error};
 
 pub(super) async fn show(RequestContext { dashboard, base }: RequestContext) -> Page {
-    let streams = or_error!(base, dashboard.store.stats().await).streams;
+    let streams = or_error!(base, dashboard.stats().await).streams;
     let content = html! { div.live {
         @if streams.is_empty() { p.empty { "No events have been published." } }
         @for stream in &streams {

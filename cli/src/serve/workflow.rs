@@ -1,15 +1,17 @@
 //! The workflow actions on a job's page: sending a signal and requesting cancellation.
 
-use alkstore::{CancelOutcome, Error, Job, JobState};
+use alkstore::engine::Queues as _;
+use alkstore::{CancelOutcome, Job, JobState, RunNowOutcome, SignalOutcome};
 use axum::Form;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::page::{Page, RequestContext, link};
-use crate::workflows::{self, Workflow};
-use crate::{BoxError, label, produce};
+use super::Dashboard;
+use super::page::{RequestContext, error_page, failed, link};
+use crate::workflows::Workflow;
+use crate::{label, payload, repair, workflows};
 
 const CONFIRM_SIGNAL: &str = "Send this signal? It can't be taken back, and a value of the wrong type will make the workflow fail.";
 
@@ -27,7 +29,7 @@ pub(super) struct CancelForm {
     id: i64,
 }
 
-pub(super) fn forms(job: &Job, workflow: &Workflow) -> Markup {
+pub(super) fn forms(dashboard: &Dashboard, job: &Job, workflow: &Workflow) -> Markup {
     // Unlike the job's id, the workflow's id is still valid if someone requeues it meanwhile.
     let Some(id) = job.run_id.filter(|_| !workflow.is_plain_requeue(job)) else {
         return html! {};
@@ -35,22 +37,25 @@ pub(super) fn forms(job: &Job, workflow: &Workflow) -> Markup {
     if matches!(job.state, JobState::Done | JobState::Cancelled) {
         return html! {};
     }
+    let has_run_control = dashboard.store.engine().has_run_control();
     let address = html! {
         input type="hidden" name="queue" value=(job.queue);
         input type="hidden" name="id" value=(id);
     };
     html! {
-        form method="post" action="request-cancel" {
-            (address)
-            button type="submit" data-confirm="Ask this workflow to clean up and stop?" { "Request cancellation" }
-        }
-        @if job.state != JobState::Dead {
+        @if has_run_control || job.state != JobState::Dead {
             form method="post" action="signal" {
                 (address)
                 label { "Signal " input name="name" value=[workflow.awaited_signal(job)] required; }
                 // There is no default, because a value of the wrong type would fail the workflow.
                 label { "JSON value " input name="value" required; }
                 button type="submit" data-confirm=(CONFIRM_SIGNAL) { "Send signal" }
+            }
+        }
+        @if has_run_control && workflow.cancel_requested_at.is_none() {
+            form method="post" action="request-cancel" {
+                (address)
+                button type="submit" data-confirm="Ask this workflow to clean up and stop?" { "Request cancellation" }
             }
         }
     }
@@ -60,6 +65,10 @@ pub(super) fn forms(job: &Job, workflow: &Workflow) -> Markup {
 pub(super) fn message(done: Option<&str>) -> Markup {
     let text = match done {
         Some("signalled") => "Sent the signal.",
+        Some("stored") => "Stored the signal. The workflow is dead, so requeue or restart it next.",
+        Some("restarted") => "Restarted the workflow.",
+        Some("due") => repair::run_now_message(RunNowOutcome::Ready),
+        Some("already-due") => repair::run_now_message(RunNowOutcome::NotDelayed),
         Some("requested") => {
             "Requested cancellation. It takes effect at the workflow's current or next wait."
         }
@@ -75,7 +84,7 @@ pub(super) async fn signal(
     RequestContext { dashboard, base }: RequestContext,
     Form(form): Form<SignalForm>,
 ) -> Response {
-    let value = match produce::argument(&form.value) {
+    let value = match payload::parse(&form.value) {
         Ok(value) => value,
         Err(error) => {
             return error_page(
@@ -87,11 +96,23 @@ pub(super) async fn signal(
     };
     let send = async {
         let queue = label::queue(&dashboard.store, &form.queue)?;
-        Ok(queue.signal(form.id, &form.name, &value).await?)
+        if dashboard.store.engine().has_run_control() {
+            return Ok(queue
+                .workflow(form.id)
+                .signal_untyped(&form.name, &value)
+                .await?);
+        }
+        let is_sent = queue.signal(form.id, &form.name, &value).await?;
+        Ok(if is_sent {
+            SignalOutcome::Live
+        } else {
+            SignalOutcome::NotFound
+        })
     };
     match send.await {
-        Ok(true) => to_job(&base, &form.queue, form.id, "signalled"),
-        Ok(false) => error_page(StatusCode::NOT_FOUND, base, workflows::SIGNAL_NOT_SENT),
+        Ok(SignalOutcome::Live) => to_job(&base, &form.queue, form.id, "signalled"),
+        Ok(SignalOutcome::Dead) => to_job(&base, &form.queue, form.id, "stored"),
+        Ok(_) => error_page(StatusCode::NOT_FOUND, base, workflows::SIGNAL_NOT_SENT),
         Err(error) => failed(base, &error),
     }
 }
@@ -124,22 +145,10 @@ pub(super) async fn request_cancel(
     }
 }
 
-fn to_job(base: &str, queue: &str, id: i64, done: &str) -> Response {
+pub(super) fn to_job(base: &str, queue: &str, id: i64, done: &str) -> Response {
     let page = link(
         "job",
         &[("id", &id.to_string()), ("queue", queue), ("done", done)],
     );
     Redirect::to(&format!("{base}{page}")).into_response()
-}
-
-fn failed(base: String, error: &BoxError) -> Response {
-    let status = match error.downcast_ref() {
-        Some(Error::Database(_) | Error::Closed) => StatusCode::SERVICE_UNAVAILABLE,
-        _ => StatusCode::BAD_REQUEST,
-    };
-    error_page(status, base, &format!("{error:#}"))
-}
-
-fn error_page(status: StatusCode, base: String, message: &str) -> Response {
-    Page::error(status, base, message).into_response()
 }

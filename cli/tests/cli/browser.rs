@@ -10,6 +10,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use serde_json::{Value, json};
 
+use crate::checkouts;
 use crate::support::Target;
 
 /// A process that ends with the test.
@@ -126,23 +127,53 @@ impl Browser {
         self.get(&format!("{element}/text")).await
     }
 
+    /// Returns a link's target. This uses a script, because a refresh could replace the element
+    /// between two commands.
+    async fn link(&self, xpath: &str) -> String {
+        self.find(xpath).await;
+        let script = "return document.evaluate(arguments[0], document).iterateNext().href";
+        let call = json!({ "script": script, "args": [xpath] });
+        let target = self.post("/execute/sync", &call).await;
+        target.as_str().expect("a URL").to_owned()
+    }
+
+    async fn fill(&self, name: &str, text: &str) {
+        let field = self.find(&format!("//input[@name='{name}']")).await;
+        self.post(&format!("{field}/value"), &json!({ "text": text }))
+            .await;
+    }
+
+    async fn confirm(&self, button: &str) {
+        self.click(&format!("//button[starts-with(., '{button}')]"))
+            .await;
+        self.post("/alert/accept", &json!({})).await;
+    }
+
+    async fn status(&self, text: &str) {
+        self.find(&format!("//*[@role='status'][contains(., '{text}')]"))
+            .await;
+    }
+
     async fn close(self) {
         self.send(Method::DELETE, "", Body::empty()).await;
     }
 }
 
-#[tokio::test]
-async fn jobs_are_requeued_signalled_and_cancelled_by_clicks() {
+async fn launch() -> Option<(Process, Browser)> {
     let mut driver = Command::new("chromedriver");
-    let Some((_driver, started)) = start(driver.arg("--port=0"), "started successfully") else {
+    let Some((driver, started)) = start(driver.arg("--port=0"), "started successfully") else {
         // Past the capture of the test harness.
         let skipped =
             "SKIPPED: the page was not tested in a browser, since chromedriver is missing";
         writeln!(std::io::stderr(), "{skipped}").ok();
-        return;
+        return None;
     };
     let port: String = started.chars().filter(char::is_ascii_digit).collect();
-    let target = Target::sqlite().seed();
+    Some((driver, Browser::start(&port).await))
+}
+
+/// Serves the dashboard and returns its address.
+fn serve(target: &Target) -> (Process, String) {
     let mut serve = Command::new(env!("CARGO_BIN_EXE_alkstore"));
     serve.args([
         "serve",
@@ -152,9 +183,83 @@ async fn jobs_are_requeued_signalled_and_cancelled_by_clicks() {
         "--url",
         &target.url(),
     ]);
-    let (site, address) = start(&mut serve, "http://").expect("the page is served");
+    start(&mut serve, "http://").expect("the page is served")
+}
 
-    let browser = Browser::start(&port).await;
+#[tokio::test]
+async fn three_of_300_checkouts_are_found_and_repaired_by_clicks() -> alkstore::Result<()> {
+    let Some((_driver, browser)) = launch().await else {
+        return Ok(());
+    };
+    let target = Target::sqlite();
+    let store = checkouts::fill(&target, 300).await?;
+    let (_site, address) = serve(&target);
+    browser.open(&address).await;
+    let mut links = Vec::new();
+    for text in ["1 dead job", "payed", "no signal"] {
+        links.push(
+            browser
+                .link(&format!(
+                    "//*[@aria-label='Findings']//li[contains(., '{text}')]//a"
+                ))
+                .await,
+        );
+    }
+
+    browser.open(&links[0]).await;
+    browser.find("//li[contains(., 'does not decode')]").await;
+    browser.click("//li[contains(., 'received')]/a").await;
+    browser.click("//input[@name='discard_signals']").await;
+    browser
+        .click("//button[text()='Restart the workflow']")
+        .await;
+    browser.status("Restarted").await;
+    checkouts::drain(&store).await?;
+    for link in &links {
+        browser.open(link).await;
+        browser.fill("value", "250").await;
+        browser.confirm("Send signal").await;
+        browser.status("Sent the signal").await;
+    }
+    checkouts::assert_repaired(&store).await?;
+
+    // This takes more than one request, and the page continues by itself.
+    let spam = store.queue("spam", alkstore::QueueOpts::default())?.typed();
+    spam.each(&vec![1; 5001]).send().await?;
+    browser
+        .open(&format!("{address}/cancel-jobs?queue=spam"))
+        .await;
+    browser.fill("limit", "5000").await;
+    browser.find("//button[@disabled]").await;
+    browser.click("//button[text()='Preview']").await;
+    browser.confirm("Cancel at least").await;
+    // Commands can fail while the page navigates by itself, so watch the database instead.
+    let finished = async {
+        while spam
+            .jobs(alkstore::JobState::Pending, None, 2)
+            .await?
+            .jobs
+            .len()
+            != 1
+        {
+            tokio::time::sleep(alkstore::SECOND / 10).await;
+        }
+        Ok::<_, alkstore::Error>(())
+    };
+    tokio::time::timeout(2 * alkstore::MINUTE, finished)
+        .await
+        .expect("the cancel finishes")?;
+    browser.close().await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn jobs_are_requeued_signalled_and_cancelled_by_clicks() {
+    let Some((_driver, browser)) = launch().await else {
+        return;
+    };
+    let target = Target::sqlite().seed();
+    let (site, address) = serve(&target);
     browser.open(&address).await;
     browser
         .find("//*[@aria-label='Findings']//li[contains(., '2 dead jobs')]")
@@ -170,9 +275,7 @@ async fn jobs_are_requeued_signalled_and_cancelled_by_clicks() {
     browser
         .find("//p[text()='Found the text in 1 of 2 jobs.']")
         .await;
-    browser
-        .click("//button[@aria-label='Run again job 6']")
-        .await;
+    browser.click("//button[@aria-label='Requeue job 6']").await;
     browser
         .find("//*[@role='status'][text()='Requeued 1 job.']")
         .await;

@@ -12,10 +12,14 @@
 )]
 
 mod browser;
+mod bulk_cancel;
+mod checkouts;
 mod commands;
 mod copy;
 mod files;
 mod health;
+#[path = "../releases/at_ae310f8/engine.rs"]
+mod old_engine;
 mod policies;
 mod produce;
 mod repairs;
@@ -24,4 +28,5 @@ mod search;
 mod site;
 #[cfg(target_os = "linux")]
 mod sizes;
+mod stuck_work;
 mod support;

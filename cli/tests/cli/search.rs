@@ -19,7 +19,7 @@ async fn jobs_are_found_by_id_or_text() {
         ("search=6", "Job 6</a> is dead", "job?id=1"),
         ("search=8", "in 0 of 3 jobs", "job?id=8"),
         ("state=dead&search=MailBox", "job?id=7", "job?id=6"),
-        ("state=dead&search=refused", "Run again job 6", "Delete all"),
+        ("state=dead&search=refused", "Requeue job 6", "Delete all"),
     ] {
         let (_, page) = get(&site, &format!("/queue?name=mail&{query}")).await;
         assert!(

@@ -62,6 +62,33 @@ pub(crate) async fn post(
     .status()
 }
 
+/// Returns a page that must load and contain all of `expected`.
+pub(crate) async fn shows(site: &Router, path: &str, expected: &[&str]) -> String {
+    let (status, page) = get(site, path).await;
+    assert_eq!(status, StatusCode::OK, "{path}: {page}");
+    for text in expected {
+        assert!(page.contains(text), "{path} lacks {text}: {page}");
+    }
+    page
+}
+
+/// Checks that an action needs `allow_changes`, the token and a request from the same site.
+pub(crate) async fn assert_guarded(store: &alkstore::BoxedStore, path: &str, form: &str) {
+    let open = PageOpts::default().allow_changes(true);
+    for (opts, origin, status) in [
+        (PageOpts::default(), "same-origin", 403),
+        (open.clone().token("secret"), "same-origin", 401),
+        (open, "cross-site", 403),
+    ] {
+        let site = router(store.clone(), opts);
+        assert_eq!(
+            post(&site, path, &[("sec-fetch-site", origin)], form).await,
+            status,
+            "{path}"
+        );
+    }
+}
+
 #[tokio::test]
 async fn pages_show_everything_and_escape_it() {
     let target = Target::sqlite().seed();
@@ -180,7 +207,7 @@ async fn a_token_guards_every_page() {
 }
 
 /// Returns the values of the attributes that follow `start`.
-fn values(page: &str, start: &str) -> Vec<String> {
+pub(crate) fn values(page: &str, start: &str) -> Vec<String> {
     let values = page
         .split(start)
         .skip(1)

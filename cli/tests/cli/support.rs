@@ -101,3 +101,13 @@ pub(crate) fn check(target: &Target, line: &str, status: i32, expected: &str) ->
     );
     text
 }
+
+/// Runs a command line with `--json` and parses its output.
+pub(crate) fn json(target: &Target, line: &str) -> serde_json::Value {
+    let output = run(
+        &target.url(),
+        &Vec::from_iter(line.split(' ').chain(["--json"])),
+        "",
+    );
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{line}: {output:?}"))
+}

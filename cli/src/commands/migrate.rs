@@ -4,9 +4,10 @@ use alkstore::Migration;
 use alkstore_sqlite::SqliteOptions;
 use serde_json::json;
 
-use crate::arguments::{Database, Migrate};
-use crate::output::Output;
-use crate::{Result, SUCCESS, open};
+use super::arguments::{Database, Migrate};
+use super::terminal::Output;
+use super::{SUCCESS, open};
+use crate::Result;
 
 pub(crate) async fn migrate(database: &Database, migrate: &Migrate, output: &Output) -> Result<u8> {
     let url = database.url()?;

@@ -3,11 +3,13 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use alkstore::JobState;
+use alkstore::{BoxedEngine, JobState, Queue};
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Parser, Subcommand};
 use jiff::{Span, SpanRelativeTo};
 
 use crate::Result;
+use crate::jobs::List;
 
 /// Inspect and manage the queues, streams, locks and schedules in an alkstore database.
 ///
@@ -55,7 +57,7 @@ pub(crate) enum Command {
     Queues,
     /// List the jobs in a queue
     Jobs(Jobs),
-    /// Show a job's details, payload, progress, output and workflow steps
+    /// Show a job's details, payload, progress, output, errors and workflow timeline
     Job(JobAddress),
     /// Enqueue one job, or an atomic batch from stdin
     Enqueue(Enqueue),
@@ -65,21 +67,16 @@ pub(crate) enum Command {
     Signal(NewSignal),
     /// Ask a workflow to clean up and stop
     RequestCancel(RequestCancel),
+    /// End a job's delay or backoff, or a workflow's sleep, early
+    RunNow(RunNow),
+    /// Requeue a dead workflow so that it repeats a step and all later ones
+    Restart(Restart),
     /// Retry dead jobs by enqueuing them again
     Requeue(Selection),
     /// Delete dead jobs
     Purge(Selection),
     /// Cancel and delete waiting, pending or running jobs, without workflow clean-up
-    Cancel {
-        /// Name of the queue, or `outbox:NAME`
-        queue: String,
-        /// Ids of the jobs
-        #[arg(required = true)]
-        ids: Vec<i64>,
-        /// Apply the change instead of previewing the affected jobs
-        #[arg(long)]
-        yes: bool,
-    },
+    Cancel(Cancel),
     /// Pause a queue, so that workers stop claiming its jobs
     Pause {
         /// Name of the queue, or `outbox:NAME`
@@ -91,7 +88,7 @@ pub(crate) enum Command {
         queue: String,
     },
     /// Show or update a queue's policy; settings you omit are unchanged
-    Policy(crate::policy::Rules),
+    Policy(super::policy::Rules),
     /// Show a stream's latest events
     Tail(Tail),
     /// List stream consumers with their offset and lag
@@ -213,6 +210,70 @@ pub(crate) struct RequestCancel {
     pub(crate) yes: bool,
 }
 
+/// Arguments for `run-now`.
+#[derive(Debug, Args)]
+pub(crate) struct RunNow {
+    /// Name of the queue, or `outbox:NAME`
+    pub(crate) queue: String,
+    #[command(flatten)]
+    pub(crate) job: WorkflowAddress,
+}
+
+/// Arguments for `restart`.
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("step").required(true))]
+pub(crate) struct Restart {
+    /// Name of the queue, or `outbox:NAME`
+    pub(crate) queue: String,
+    #[command(flatten)]
+    pub(crate) workflow: WorkflowAddress,
+    /// Name of the first step to repeat
+    #[arg(long, value_name = "STEP", group = "step")]
+    pub(crate) from: Option<String>,
+    /// Number of the first step to repeat, as shown by `alkstore job`
+    #[arg(long, value_name = "N", group = "step")]
+    pub(crate) from_number: Option<i64>,
+    /// Drop the signals that these steps consumed, instead of delivering them again
+    #[arg(long)]
+    pub(crate) discard_signals: bool,
+    /// Refuse unless the dead job still has this id, which the preview prints
+    #[arg(long, value_name = "ID")]
+    pub(crate) dead_job: Option<i64>,
+    /// Restart the workflow instead of previewing what will repeat
+    #[arg(long)]
+    pub(crate) yes: bool,
+}
+
+/// Arguments for `cancel`.
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("which").required(true).multiple(true))]
+pub(crate) struct Cancel {
+    /// Name of the queue, or `outbox:NAME`
+    pub(crate) queue: String,
+    /// Ids of the jobs, or their original ids if they were requeued
+    #[arg(group = "which", conflicts_with_all = ["all", "state", "group", "error", "limit"])]
+    pub(crate) ids: Vec<i64>,
+    /// Select all unfinished jobs in the queue
+    #[arg(long, group = "which")]
+    all: bool,
+    /// Select jobs in this state
+    #[arg(long, group = "which")]
+    pub(crate) state: Option<LiveState>,
+    /// Select jobs in this group
+    #[arg(long, group = "which")]
+    pub(crate) group: Option<String>,
+    /// Select jobs whose last error contains this text
+    // An unset shell variable must not select every job.
+    #[arg(long, group = "which", value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) error: Option<String>,
+    /// Maximum number of jobs
+    #[arg(long)]
+    pub(crate) limit: Option<u64>,
+    /// Apply the change instead of previewing the affected jobs
+    #[arg(long)]
+    pub(crate) yes: bool,
+}
+
 /// Selects one of a queue's workflows.
 #[derive(Debug, Args)]
 pub(crate) struct WorkflowAddress {
@@ -222,6 +283,15 @@ pub(crate) struct WorkflowAddress {
     /// Unique key of the job
     #[arg(long)]
     pub(crate) key: Option<String>,
+}
+
+impl WorkflowAddress {
+    pub(crate) fn in_queue(&self, queue: &Queue<BoxedEngine>) -> alkstore::Workflow<BoxedEngine> {
+        match &self.key {
+            Some(key) => queue.workflow_by_key(key),
+            None => queue.workflow(self.id.unwrap_or(0)),
+        }
+    }
 }
 
 /// Arguments for `job`.
@@ -270,6 +340,15 @@ pub(crate) struct Jobs {
     /// List cancelled jobs retained by the queue's policy instead of pending ones
     #[arg(long, group = "state")]
     cancelled: bool,
+    /// List suspended workflows, longest wait first
+    #[arg(long, conflicts_with = "state")]
+    suspended: bool,
+    /// List the workflows suspended at the signal, sleep, join or retried step with this name
+    #[arg(long, value_name = "NAME", conflicts_with = "state")]
+    wait: Option<String>,
+    /// List the workflows that have been suspended for at least this long, such as `10m`
+    #[arg(long, value_name = "TIME", value_parser = parse_delay, conflicts_with = "state")]
+    older_than: Option<Duration>,
     /// Maximum number of jobs
     #[arg(long, default_value_t = 50)]
     pub(crate) limit: usize,
@@ -279,6 +358,14 @@ pub(crate) struct Jobs {
 }
 
 impl Jobs {
+    pub(crate) fn list(&self) -> List<'_> {
+        if self.suspended || self.wait.is_some() || self.older_than.is_some() {
+            List::suspended(self.wait.as_deref(), self.older_than)
+        } else {
+            List::State(self.state())
+        }
+    }
+
     pub(crate) fn state(&self) -> JobState {
         match self {
             Self { dead: true, .. } => JobState::Dead,
@@ -296,7 +383,7 @@ impl Jobs {
 }
 
 /// The dead jobs that `requeue` or `purge` applies to.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 #[command(group = clap::ArgGroup::new("which").required(true).multiple(true))]
 pub(crate) struct Selection {
     /// Name of the queue, or `outbox:NAME`
@@ -373,7 +460,7 @@ pub(crate) struct Serve {
     /// Access token for the dashboard; required unless listening on a loopback address
     #[arg(long, env = "ALKSTORE_TOKEN", hide_env_values = true)]
     pub(crate) token: Option<String>,
-    /// Let users requeue, cancel and purge jobs, signal workflows, and control queues and schedules
+    /// Let users change jobs, workflows, queues and schedules
     #[arg(long)]
     pub(crate) allow_changes: bool,
     /// Hide job payloads, outputs, progress, errors, keys, groups and headers, and disable search
@@ -404,5 +491,26 @@ fn parse_delay(text: &str) -> Result<Duration, &'static str> {
     match text.parse::<u32>() {
         Ok(seconds) => Ok(Duration::from_secs(seconds.into())),
         Err(_) => parse_duration(text),
+    }
+}
+
+/// The state of a job that can be cancelled.
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+pub(crate) enum LiveState {
+    /// Waiting for its group or for fan-in members
+    Waiting,
+    /// Ready, delayed or suspended
+    Pending,
+    /// Claimed by a worker
+    Processing,
+}
+
+impl From<LiveState> for JobState {
+    fn from(state: LiveState) -> Self {
+        match state {
+            LiveState::Waiting => Self::Waiting,
+            LiveState::Pending => Self::Pending,
+            LiveState::Processing => Self::Processing,
+        }
     }
 }

@@ -8,9 +8,10 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
-use crate::arguments::{Copy, Database};
-use crate::output::{Output, without_secrets};
-use crate::{Result, SUCCESS, label, open};
+use super::arguments::{Copy, Database};
+use super::terminal::{Output, without_secrets};
+use super::{SUCCESS, open};
+use crate::{Result, label};
 
 /// How often `--follow` polls for new events.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);

@@ -7,8 +7,8 @@ use alkstore::{BoxedStore, Drivers, Migrate, Store};
 use alkstore_postgres::{Postgres, PostgresOptions};
 use alkstore_sqlite::{Sqlite, SqliteOptions};
 
+use super::arguments::Database;
 use crate::Result;
-use crate::arguments::Database;
 
 /// Opens an existing database without migrating it.
 pub(crate) async fn existing(database: &Database, url: &str) -> Result<BoxedStore> {

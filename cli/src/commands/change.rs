@@ -1,4 +1,4 @@
-//! The `requeue`, `purge`, `cancel`, `pause` and `resume` commands.
+//! The `requeue`, `purge`, `pause` and `resume` commands.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -6,9 +6,12 @@ use alkstore::{BoxedEngine, BoxedStore, Job, JobState, Queue};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
-use crate::arguments::Selection;
-use crate::output::{self, Output};
-use crate::{NOT_FOUND, Result, SUCCESS, jobs, label};
+use super::arguments::Selection;
+use super::jobs::job_table;
+use super::terminal::Output;
+use super::{NOT_FOUND, SUCCESS};
+use crate::jobs::List;
+use crate::{Result, jobs, label, output};
 
 /// Maximum number of jobs in a preview.
 const MAX_PREVIEW_JOBS: usize = 20;
@@ -45,27 +48,41 @@ pub(crate) async fn requeue(
     output: &Output,
 ) -> Result<u8> {
     let queue = label::queue(store, &selection.queue)?;
+    let given_ids = &selection.ids;
+    let selection = &with_current_ids(store, selection).await?;
     if !selection.yes {
         return preview(&queue, selection, "requeue", output).await;
     }
     // Requeue directly by id only if all the ids fit within the limit. Otherwise scan the dead jobs
     // in order, so that we pick the same ones as the preview.
     if (1..=selection.limit).contains(&(selection.ids.len() as u64)) {
-        return requeue_by_id(&queue, selection, output).await;
+        return requeue_by_id(&queue, selection, given_ids, output).await;
     }
     let filter = selection.filter(progress("requeued"));
     let requeued = queue.requeue_where(filter, selection.limit).await?;
     report("requeued", requeued, selection, output)
 }
 
+/// Replaces the original ids of requeued jobs with their current ones.
+async fn with_current_ids(store: &BoxedStore, selection: &Selection) -> Result<Selection> {
+    let mut current = selection.clone();
+    for id in &mut current.ids {
+        if let Some(job) = jobs::find::by_id(store, Some(&selection.queue), *id).await? {
+            *id = job.id;
+        }
+    }
+    Ok(current)
+}
+
 async fn requeue_by_id(
     queue: &Queue<BoxedEngine>,
     selection: &Selection,
+    given_ids: &[i64],
     output: &Output,
 ) -> Result<u8> {
     let mut new_ids = BTreeMap::new();
-    for &id in &selection.ids {
-        if let Some(new) = queue.requeue(id).await? {
+    for (&id, &current) in given_ids.iter().zip(&selection.ids) {
+        if let Some(new) = queue.requeue(current).await? {
             // Not on stdout, where scripts expect only the count.
             output.note(&format!("job {id} is now job {new}"));
             new_ids.insert(id, new);
@@ -106,8 +123,8 @@ async fn preview(
     let filter = selection.filter(ProgressBar::hidden());
     let mut after = None;
     while selected.len() < limit {
-        let page = queue
-            .jobs_within(JobState::Dead, after, 1000, jobs::PAGE_BYTES)
+        let page = List::State(JobState::Dead)
+            .batch(queue, after, 1000)
             .await?;
         selected.extend(
             page.jobs
@@ -126,13 +143,13 @@ async fn preview(
         let others = if is_complete { "" } else { " and others" };
         format!(
             "{}\n\nthis would {verb} these jobs{others}: add --yes to do it",
-            jobs::show(&selected, JobState::Dead)
+            job_table(&selected, &[], JobState::Dead)
         )
     })?;
     Ok(SUCCESS)
 }
 
-fn progress(verb: &'static str) -> ProgressBar {
+pub(super) fn progress(verb: &'static str) -> ProgressBar {
     let progress = ProgressBar::new_spinner();
     if let Ok(style) = ProgressStyle::with_template("{spinner} {pos} {msg}, {per_sec}") {
         progress.set_style(style);
@@ -145,46 +162,6 @@ fn report(verb: &'static str, count: u64, selection: &Selection, output: &Output
         format!("{verb} {}", output::jobs(count))
     })?;
     Ok(selection.exit_status(count))
-}
-
-pub(crate) async fn cancel(
-    store: &BoxedStore,
-    queue: &str,
-    ids: &[i64],
-    yes: bool,
-    output: &Output,
-) -> Result<u8> {
-    let queue = label::queue(store, queue)?;
-    let mut unfinished = Vec::new();
-    for id in ids {
-        let job = queue.get_job(*id).await?;
-        let job = job.filter(|job| {
-            !matches!(
-                job.state,
-                JobState::Dead | JobState::Done | JobState::Cancelled
-            )
-        });
-        unfinished.extend(job.map(|job| output.listed(job)));
-    }
-    let status = if unfinished.len() < ids.len() {
-        NOT_FOUND
-    } else {
-        SUCCESS
-    };
-    if !yes {
-        output.print(&unfinished, || {
-            let shown = jobs::show(&unfinished, JobState::Pending);
-            format!("{shown}\n\nthis would cancel these jobs: add --yes to do it")
-        })?;
-        return Ok(status);
-    }
-    let mut cancelled = 0;
-    for job in &unfinished {
-        cancelled += u64::from(queue.cancel_running(job.id).await?);
-    }
-    let text = || format!("cancelled {}", output::jobs(cancelled));
-    output.print(&json!({ "cancelled": cancelled }), text)?;
-    Ok(status)
 }
 
 pub(crate) async fn pause(store: &BoxedStore, name: &str, output: &Output) -> Result<u8> {

@@ -4,8 +4,9 @@ use alkstore::BoxedStore;
 use alkstore::engine::notices_queue;
 use serde_json::json;
 
-use crate::output::{Output, table};
-use crate::{Result, SUCCESS, label};
+use super::SUCCESS;
+use super::terminal::{Output, table};
+use crate::{Result, label};
 
 pub(crate) async fn deaths(
     store: &BoxedStore,

@@ -3,9 +3,11 @@
 use alkstore::{BoxedStore, CancelOutcome, JobState};
 use serde_json::json;
 
-use crate::arguments::RequestCancel;
-use crate::output::Output;
-use crate::{NOT_FOUND, Result, SUCCESS, jobs, label};
+use super::arguments::RequestCancel;
+use super::jobs::job_table;
+use super::terminal::Output;
+use super::{NOT_FOUND, SUCCESS};
+use crate::{Result, label};
 
 pub(crate) async fn request_cancel(
     store: &BoxedStore,
@@ -13,10 +15,7 @@ pub(crate) async fn request_cancel(
     output: &Output,
 ) -> Result<u8> {
     let queue = label::queue(store, &request.queue)?;
-    let workflow = match &request.workflow.key {
-        Some(key) => queue.workflow_by_key(key),
-        None => queue.workflow(request.workflow.id.unwrap_or(0)),
-    };
+    let workflow = request.workflow.in_queue(&queue);
     if !request.yes {
         let job = workflow.get().await?;
         let Some(job) =
@@ -26,8 +25,9 @@ pub(crate) async fn request_cancel(
         };
         let state = job.state;
         let selected = [output.listed(job)];
+        let waits = store.waits(&selected).await?;
         output.print(&selected, || {
-            let shown = jobs::show(&selected, state);
+            let shown = job_table(&selected, &waits, state);
             format!(
                 "{shown}\n\nthis would ask the workflow to clean up and stop, or cancel the job at once \
                  if it is unclaimed and has no steps: add --yes to do it"

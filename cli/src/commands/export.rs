@@ -6,10 +6,11 @@ use std::io::{stdin, stdout};
 use alkstore::{BoxedStore, ExportFileError, ExportReader, ExportWriter, Migrate, Record};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 
-use crate::arguments::{Database, Import};
-use crate::copy::progress;
-use crate::output::print;
-use crate::{BoxError, Result, SUCCESS, open};
+use super::arguments::{Database, Import};
+use super::copy::progress;
+use super::terminal::print;
+use super::{SUCCESS, open};
+use crate::{BoxError, Result};
 
 pub(crate) async fn export(store: &BoxedStore) -> Result<u8> {
     let mut export = store.export();

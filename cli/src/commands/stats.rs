@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use alkstore::{BoxedStore, Count, QueueStats, Stats};
 
-use crate::output::{Output, duration, fact, now, sparse_table, table};
-use crate::{Result, SUCCESS, label, policy, schedules};
+use super::SUCCESS;
+use super::terminal::{Output, sparse_table, table};
+use crate::output::{duration, fact, now};
+use crate::{Result, label, policy, waits};
 
 /// Refresh interval for `--watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
@@ -53,7 +55,7 @@ fn show(stats: &Stats) -> String {
     let parts = [
         show_queues(&stats.queues),
         streams,
-        schedules::show(&stats.schedules),
+        super::schedules::show(&stats.schedules),
         facts,
     ];
     parts.join("\n\n")
@@ -67,6 +69,7 @@ pub(crate) async fn queues(store: &BoxedStore, output: &Output) -> Result<u8> {
 
 fn show_queues(queues: &[QueueStats]) -> String {
     let has_policies = policy::is_used(queues);
+    let has_suspended = waits::are_used(queues);
     let optional = |count: Count| {
         if has_policies {
             count.to_string()
@@ -79,7 +82,12 @@ fn show_queues(queues: &[QueueStats]) -> String {
             label::from_stats(queue),
             queue.ready.to_string(),
             queue.oldest_ready_s.map_or("-".to_owned(), duration),
-            queue.delayed.to_string(),
+            waits::only_delayed(queue).to_string(),
+            if has_suspended {
+                queue.suspended.to_string()
+            } else {
+                String::new()
+            },
             queue.processing.to_string(),
             queue.lapsed.to_string(),
             queue.dead.to_string(),
@@ -94,8 +102,9 @@ fn show_queues(queues: &[QueueStats]) -> String {
         "ready",
         "oldest",
         "delayed",
+        "suspended",
         "processing",
-        "lapsed",
+        "lease expired",
         "dead",
         "waiting",
         "done",
@@ -104,8 +113,8 @@ fn show_queues(queues: &[QueueStats]) -> String {
     ];
     sparse_table(
         headings,
-        &[1, 2, 3, 4, 5, 6, 7, 8],
-        &[7, 8, 10],
+        &[1, 2, 3, 4, 5, 6, 7, 8, 9],
+        &[4, 8, 9, 11],
         rows.collect(),
         "no queues",
     )

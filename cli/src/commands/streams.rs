@@ -4,9 +4,11 @@ use alkstore::engine::Streams as _;
 use alkstore::{BoxedStore, StreamEvent};
 use serde_json::json;
 
-use crate::arguments::{Rewind, Tail};
-use crate::output::{Output, escape, table, time};
-use crate::{NOT_FOUND, Result, SUCCESS};
+use super::arguments::{Rewind, Tail};
+use super::terminal::{Output, escape, table};
+use super::{NOT_FOUND, SUCCESS};
+use crate::Result;
+use crate::output::time;
 
 /// Number of events that are read at a time.
 const PAGE_SIZE: i64 = 1000;

@@ -3,13 +3,13 @@
 use std::io::Read as _;
 
 use alkstore::BoxedStore;
-use alkstore::engine::check_payload;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use crate::arguments::{Enqueue, Publish};
-use crate::output::{self, Output};
-use crate::{Result, SUCCESS, export, label};
+use super::arguments::{Enqueue, Publish};
+use super::terminal::Output;
+use super::{SUCCESS, export};
+use crate::{Result, label, output, payload};
 
 /// Input from stdin is limited in size and payload count, because it is all held in memory for a
 /// single commit.
@@ -52,18 +52,10 @@ pub(crate) async fn publish(store: &BoxedStore, new: &Publish, output: &Output) 
     Ok(SUCCESS)
 }
 
-/// Parses a payload given on the command line.
-pub(crate) fn argument(text: &str) -> Result<Box<RawValue>> {
-    let invalid =
-        |error| format!("the payload is not JSON: {error}; strings need quotes, as in '\"ada\"'");
-    let payload = serde_json::from_str(text).map_err(|error| error.to_string());
-    Ok(payload.and_then(validate).map_err(invalid)?)
-}
-
 /// Parses the payload argument, or reads payloads from stdin if it is absent or `-`.
 fn payloads(argument: Option<&str>) -> Result<Vec<Box<RawValue>>> {
     if let Some(text) = argument.filter(|text| *text != "-") {
-        return Ok(vec![self::argument(text)?]);
+        return Ok(vec![payload::parse(text)?]);
     }
     let mut input = Vec::new();
     export::text_input()
@@ -106,12 +98,5 @@ fn take_payload(input: &mut &[u8]) -> Result<Box<RawValue>, String> {
     if !input.is_empty() && !after[..after.len() - input.len()].contains(&b'\n') {
         return Err("unexpected text after the payload".to_owned());
     }
-    validate(payload)
-}
-
-/// Checks that a handler can decode the payload. Returns the original text, because decoding and
-/// re-encoding it would round long numbers.
-fn validate(payload: Box<RawValue>) -> Result<Box<RawValue>, String> {
-    check_payload(payload.get()).map_err(|error| format!("{error:#}"))?;
-    Ok(payload)
+    payload::validate(payload)
 }

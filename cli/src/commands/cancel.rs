@@ -1,0 +1,125 @@
+//! The `cancel` command.
+
+use alkstore::{BoxedStore, JobState};
+use serde_json::json;
+
+use super::arguments::Cancel;
+use super::change::progress;
+use super::jobs::job_table;
+use super::terminal::Output;
+use super::{NOT_FOUND, SUCCESS};
+use crate::selection::{Filter, Matches};
+use crate::{Result, jobs, label, output};
+
+pub(crate) async fn cancel(store: &BoxedStore, request: &Cancel, output: &Output) -> Result<u8> {
+    if request.ids.is_empty() {
+        in_bulk(store, request, output).await
+    } else {
+        by_id(store, request, output).await
+    }
+}
+
+async fn in_bulk(store: &BoxedStore, request: &Cancel, output: &Output) -> Result<u8> {
+    let queue = label::queue(store, &request.queue)?;
+    let filter = Filter {
+        group: request.group.as_deref(),
+        error: request.error.as_deref(),
+    };
+    let progress = progress(if request.yes { "cancelled" } else { "found" });
+    let mut matches = Matches::default();
+    let limit = request.limit.unwrap_or(u64::MAX);
+    let mut seen = 0;
+    let mut cancel = queue
+        .cancel_where(|job| {
+            let is_match = filter.matches(job);
+            // The filter also sees the rest of the batch in which the limit is reached.
+            if is_match && seen < limit {
+                seen += 1;
+                matches.add(job);
+            }
+            is_match
+        })
+        .limit(limit)
+        .on_progress(move |counts| progress.set_position(counts.cancelled));
+    if let Some(state) = request.state {
+        cancel = cancel.state(state.into());
+    }
+    if request.yes {
+        let counts = cancel.run().await?;
+        output.print(&counts, || {
+            format!("cancelled {}", output::jobs(counts.cancelled))
+        })?;
+        if counts.skipped > 0 {
+            let skipped = output::jobs(counts.skipped);
+            return Err(format!(
+                "skipped {skipped} that stayed locked or kept changing: try again"
+            )
+            .into());
+        }
+        return Ok(SUCCESS);
+    }
+    let count = cancel.dry_run().await?.cancelled;
+    let waits = store.waits(&matches.examples).await?;
+    let ids = Vec::from_iter(matches.examples.iter().map(|job| job.id));
+    let answer = json!({ "matched": count, "workflows": matches.workflows, "first_ids": ids });
+    output.print(&answer, || {
+        let shown = job_table(&matches.examples, &waits, JobState::Pending);
+        format!(
+            "{shown}\n\nthis would cancel {}: add --yes to do it{}",
+            output::jobs(count),
+            warning(&matches)
+        )
+    })?;
+    Ok(SUCCESS)
+}
+
+fn warning(matches: &Matches) -> String {
+    matches
+        .warning()
+        .map(|text| format!("\n{text}"))
+        .unwrap_or_default()
+}
+
+async fn by_id(store: &BoxedStore, request: &Cancel, output: &Output) -> Result<u8> {
+    let queue = label::queue(store, &request.queue)?;
+    let mut unfinished = Vec::new();
+    for id in &request.ids {
+        let job = jobs::find::by_id(store, Some(&request.queue), *id).await?;
+        // This command's JSON has the queue's name, not its label.
+        let job = job.map(|job| jobs::find::labelled(job, queue.name().to_owned()));
+        let job = job.filter(|job| {
+            !matches!(
+                job.state,
+                JobState::Dead | JobState::Done | JobState::Cancelled
+            )
+        });
+        unfinished.extend(job.map(|job| output.listed(job)));
+    }
+    let status = if unfinished.len() < request.ids.len() {
+        NOT_FOUND
+    } else {
+        SUCCESS
+    };
+    if !request.yes {
+        let waits = store.waits(&unfinished).await?;
+        let mut matches = Matches::default();
+        for job in &unfinished {
+            matches.add(job);
+        }
+        output.print(&unfinished, || {
+            let shown = job_table(&unfinished, &waits, JobState::Pending);
+            format!(
+                "{shown}\n\nthis would cancel these jobs: add --yes to do it{}",
+                warning(&matches)
+            )
+        })?;
+        return Ok(status);
+    }
+    let mut cancelled = 0;
+    for job in &unfinished {
+        cancelled += u64::from(queue.cancel_running(job.id).await?);
+    }
+    let text = || format!("cancelled {}", output::jobs(cancelled));
+    output.print(&json!({ "cancelled": cancelled }), text)?;
+    Ok(status)
+}

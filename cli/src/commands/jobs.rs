@@ -1,0 +1,306 @@
+//! The `jobs` and `job` commands.
+
+use alkstore::{BoxedStore, Job, JobState, Step};
+use serde::Serialize;
+
+use super::arguments::{JobAddress, Jobs};
+use super::terminal::{Output, escape, sparse_table};
+use super::{NOT_FOUND, SUCCESS};
+use crate::children::Join;
+use crate::jobs::{NOT_FOUND_HINT, find, last_error, progress, read};
+use crate::output::{duration, now, time, truncate};
+use crate::privacy::Privacy;
+use crate::workflows::Workflow;
+use crate::{Result, children, fan_ins, label, timeline, waits};
+
+/// Errors and progress values in tables are truncated to this many characters.
+const MAX_CELL_CHARS: usize = 60;
+
+/// A page of jobs as JSON.
+#[derive(Serialize)]
+struct Page<'p> {
+    jobs: Vec<ListedJob<'p>>,
+    /// Argument of `--after` for the next page.
+    next: Option<String>,
+}
+
+#[derive(Serialize)]
+struct ListedJob<'p> {
+    #[serde(flatten)]
+    job: &'p Job,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    wait: &'p Option<Step>,
+}
+
+/// One job as JSON.
+#[derive(Serialize)]
+struct JobDetails<'s> {
+    #[serde(flatten)]
+    job: &'s Job,
+    #[serde(flatten)]
+    workflow: &'s Workflow,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    parent: Option<i64>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    joins: &'s [Join],
+}
+
+pub(crate) async fn jobs(store: &BoxedStore, list: &Jobs, output: &Output) -> Result<u8> {
+    let queue = label::queue(store, &list.queue)?;
+    let page = read(&queue, list.list(), list.after, list.limit, |job| {
+        output.listed(job)
+    })
+    .await?;
+    let waits = store.waits(&page.jobs).await?;
+    let next = page.next.map(|next| next.to_string());
+    let shown = Page {
+        jobs: std::iter::zip(&page.jobs, &waits)
+            .map(|(job, wait)| ListedJob { job, wait })
+            .collect(),
+        next: next.clone(),
+    };
+    output.print(&shown, || {
+        let shown = job_table(&page.jobs, &waits, list.state());
+        match next {
+            Some(next) => format!("{shown}\n\nmore: --after {next}"),
+            None => shown,
+        }
+    })?;
+    Ok(SUCCESS)
+}
+
+/// Formats jobs of one state. `waits` has each job's wait, or is empty if none is suspended.
+pub(crate) fn job_table(jobs: &[Job], waits: &[Option<Step>], state: JobState) -> String {
+    let now = now();
+    let rows = jobs.iter().enumerate().map(|(index, job)| {
+        let wait = waits.get(index).and_then(Option::as_ref);
+        let detail = match job.state {
+            JobState::Done | JobState::Cancelled => job.done_at.map_or(String::new(), time),
+            JobState::Waiting if job.fan_in.is_some() => "after its members".to_owned(),
+            JobState::Waiting if job.run_at <= now => "when its group has capacity".to_owned(),
+            JobState::Dead => job.died_at.map_or(String::new(), time),
+            JobState::Processing => {
+                let left = job.claim_expires_at.unwrap_or(now).saturating_sub(now);
+                let worker = job.worker_id.as_deref().unwrap_or_default();
+                match left {
+                    ..0 => format!("{worker}, lease expired"),
+                    left => format!("{worker}, {} left", duration(left)),
+                }
+            }
+            _ if job.run_at <= now => "ready".to_owned(),
+            _ => waits::due_in(job, wait, now),
+        };
+        let error = job.last_error.as_deref().unwrap_or_default();
+        [
+            job.id.to_string(),
+            job.priority.to_string(),
+            format!("{}/{}", job.attempts, job.max_attempts),
+            detail,
+            truncate(
+                job.unique_key.as_deref().unwrap_or_default(),
+                MAX_CELL_CHARS,
+            ),
+            wait.map(|wait| waits::describe(wait, now))
+                .unwrap_or_default(),
+            job.group.clone().unwrap_or_default(),
+            truncate(&progress(job).unwrap_or_default(), MAX_CELL_CHARS),
+            truncate(error, MAX_CELL_CHARS),
+        ]
+    });
+    let detail = match state {
+        JobState::Dead => "died",
+        JobState::Done => "done",
+        JobState::Cancelled => "cancelled",
+        JobState::Processing => "worker",
+        _ => "runs",
+    };
+    let headings = [
+        "id",
+        "priority",
+        "attempts",
+        detail,
+        "key",
+        "waits for",
+        "group",
+        "progress",
+        "last error",
+    ];
+    sparse_table(
+        headings,
+        &[0, 1, 2],
+        &[4, 5, 6, 7],
+        rows.collect(),
+        "no jobs",
+    )
+}
+
+pub(crate) async fn job(store: &BoxedStore, address: &JobAddress, output: &Output) -> Result<u8> {
+    let (found, wanted) = match address {
+        JobAddress {
+            queue: Some(queue),
+            key: Some(key),
+            ..
+        } => (
+            by_key(store, queue, key).await?,
+            "live or dead job with this key".to_owned(),
+        ),
+        JobAddress { id: Some(id), .. } => (
+            find::by_id(store, address.queue.as_deref(), *id).await?,
+            format!("job {id}; {NOT_FOUND_HINT}"),
+        ),
+        _ => return Err("pass a job id, or --queue and --key".into()),
+    };
+    let Some(job) = found else {
+        eprintln!("alkstore: there is no {wanted}");
+        return Ok(NOT_FOUND);
+    };
+    let fan_in = fan_ins::for_job(store, &job).await?;
+    let workflow = Workflow::of(store, &job).await?;
+    let details = match &fan_in {
+        Some(fan_in) => {
+            let role = if job.fan_in.is_some() {
+                "follows"
+            } else {
+                "member of"
+            };
+            format!(
+                "{}\n{role:<14} fan-in {}: {}",
+                details(&job, &workflow),
+                fan_in.id,
+                fan_ins::progress(fan_in)
+            )
+        }
+        None => details(&job, &workflow),
+    };
+    let joins = children::of(store, &workflow).await?;
+    let shown = JobDetails {
+        parent: fan_in.and_then(|fan_in| fan_in.run_id),
+        joins: &joins,
+        job: &job,
+        workflow: &workflow,
+    };
+    output.print(&shown, || details + &history(&shown))?;
+    Ok(SUCCESS)
+}
+
+async fn by_key(store: &BoxedStore, queue: &str, key: &str) -> Result<Option<Job>> {
+    let workflow = label::queue(store, queue)?.workflow_by_key(key);
+    Ok(workflow
+        .get()
+        .await?
+        .map(|job| find::labelled(job, queue.to_owned())))
+}
+
+/// Formats the job's current wait, parent, children and timeline.
+fn history(shown: &JobDetails<'_>) -> String {
+    let JobDetails { job, workflow, .. } = shown;
+    let line = |name: &str, text: String| format!("\n{name:<14} {}", escape(&text));
+    let mut text = String::from_iter(workflow.waits_for(job).map(|wait| line("waits for", wait)));
+    text.extend(shown.parent.map(|id| line("parent", id.to_string())));
+    for join in shown.joins {
+        let children = join
+            .children
+            .iter()
+            .map(|child| format!("{} ({})", child.id, child.state()));
+        let children = Vec::from_iter(children).join(", ");
+        let progress = fan_ins::progress(&join.fan_in);
+        text += &line(
+            "children",
+            format!("of \"{}\": {children}; {progress}", join.step),
+        );
+    }
+    let entries = timeline::of(job, workflow, Privacy::Shown);
+    if entries.is_empty() {
+        return text;
+    }
+    let rows = entries.into_iter().map(|entry| {
+        [
+            time(entry.at),
+            entry
+                .step
+                .map(|number| number.to_string())
+                .unwrap_or_default(),
+            entry.name,
+            entry.kind.to_owned(),
+            entry.state,
+            entry.value,
+        ]
+    });
+    let headings = ["time", "step", "name", "kind", "state", "value"];
+    let mut parts = vec![text, sparse_table(headings, &[1], &[1], rows.collect(), "")];
+    parts.extend(timeline::omissions(job, workflow));
+    parts.join("\n\n")
+}
+
+fn details(job: &Job, workflow: &Workflow) -> String {
+    let optional = |time_of: Option<i64>| time_of.map_or("-".to_owned(), time);
+    let text = |text: &Option<String>| escape(text.as_deref().unwrap_or("-"));
+    let headers: Vec<_> = job
+        .headers
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect();
+    let lines = [
+        ("queue", escape(&job.queue)),
+        ("state", job.state.to_string()),
+        ("priority", job.priority.to_string()),
+        (
+            "attempts",
+            format!("{} of {}", job.attempts, job.max_attempts),
+        ),
+        ("enqueued", time(job.created_at)),
+        ("ready", time(job.run_at)),
+        ("expires", optional(job.expires_at)),
+        ("worker", text(&job.worker_id)),
+        ("claimed until", optional(job.claim_expires_at)),
+        ("died", optional(job.died_at)),
+        ("unique key", text(&job.unique_key)),
+        ("headers", escape(&headers.join(", "))),
+        ("last error", text(&last_error(job))),
+        ("payload", escape(&String::from_utf8_lossy(&job.payload))),
+    ];
+    let output = job.output.as_deref().map(String::from_utf8_lossy);
+    let id_label = if workflow.is_plain_requeue(job) {
+        "original id"
+    } else {
+        "run"
+    };
+    let end_label = if job.state == JobState::Cancelled {
+        "cancelled"
+    } else {
+        "done"
+    };
+    let optional_fields = [
+        ("group", job.group.clone()),
+        (id_label, job.run_id.map(|id| id.to_string())),
+        ("progress", progress(job)),
+        (end_label, job.done_at.map(time)),
+        ("kept until", job.kept_until.map(time)),
+        ("output", output.map(String::from)),
+    ];
+    let optional_fields = optional_fields
+        .into_iter()
+        .filter_map(|(name, value)| Some((name, escape(&value?))));
+    let lines: Vec<_> = lines
+        .into_iter()
+        .chain(optional_fields)
+        .map(|(name, value)| format!("{name:<14} {value}"))
+        .collect();
+    format!("{:<14} {}\n{}", "id", job.id, lines.join("\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn details_say_that_a_lease_has_expired() {
+        let details = |job: &Job| details(job, &Workflow::default());
+        let mut job = Job::new(1, "work", Vec::new());
+        assert!(!details(&job).contains("expired"));
+        job.attempts = 1;
+        assert!(details(&job).contains("the lease expired"));
+        job.last_error = Some("max attempts exceeded".to_owned());
+        assert!(details(&job).contains("max attempts exceeded; the lease expired"));
+    }
+}

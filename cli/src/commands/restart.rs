@@ -1,0 +1,80 @@
+//! The `restart` command.
+
+use alkstore::{BoxedStore, RestartError, Step, StepRef};
+use serde_json::json;
+
+use super::arguments::Restart;
+use super::terminal::{Output, table};
+use super::{NOT_FOUND, SUCCESS};
+use crate::privacy::Privacy;
+use crate::{Result, label, repair, timeline};
+
+pub(crate) async fn restart(store: &BoxedStore, request: &Restart, output: &Output) -> Result<u8> {
+    let workflow = request
+        .workflow
+        .in_queue(&label::queue(store, &request.queue)?);
+    let from = match &request.from {
+        Some(name) => StepRef::Name(name),
+        None => StepRef::Number(request.from_number.unwrap_or(0)),
+    };
+    let mut plan = match workflow.plan_restart(from).await? {
+        Ok(plan) => plan,
+        Err(error) => return refused(error),
+    };
+    let id = plan.job().id;
+    if request.dead_job.is_some_and(|previewed| previewed != id) {
+        return Err(format!("the workflow is now dead job {id}: preview the restart again").into());
+    }
+    if !request.yes {
+        let answer = json!({ "dead_job": id, "steps": plan.steps() });
+        output.print(&answer, || preview(id, plan.steps(), request))?;
+        return Ok(SUCCESS);
+    }
+    if request.discard_signals {
+        plan = plan.discard_signals();
+    }
+    let new = match plan.run().await? {
+        Ok(new) => new,
+        Err(error) => return refused(error),
+    };
+    output.print(&json!({ "dead_job": id, "new_id": new }), || {
+        format!("restarted the workflow: job {id} is now job {new}")
+    })?;
+    Ok(SUCCESS)
+}
+
+fn preview(id: i64, steps: &[Step], request: &Restart) -> String {
+    let rows = steps.iter().map(|step| {
+        let effect = if request.discard_signals && repair::has_consumed_signal(step) {
+            "discards this signal and waits for another"
+        } else {
+            repair::restart_effect(step)
+        };
+        [
+            step.number.to_string(),
+            step.name.clone(),
+            effect.to_owned(),
+            timeline::value(step, Privacy::Shown),
+        ]
+    });
+    let headings = ["step", "name", "after the restart", "stored value"];
+    let mut parts = vec![
+        table(headings, &[0], rows.collect(), ""),
+        repair::RESTART_WARNING.to_owned(),
+    ];
+    if !request.discard_signals && steps.iter().any(repair::has_consumed_signal) {
+        parts.push("If a signal's value caused the failure, add --discard-signals.".to_owned());
+    }
+    parts.push(format!(
+        "this would restart the workflow: add --dead-job {id} --yes to do it"
+    ));
+    parts.join("\n\n")
+}
+
+fn refused(error: RestartError) -> Result<u8> {
+    if error != RestartError::NotDead {
+        return Err(error.into());
+    }
+    eprintln!("alkstore: {error}; if it is still retrying, `alkstore run-now` skips the backoff");
+    Ok(NOT_FOUND)
+}

@@ -1,0 +1,30 @@
+//! The `run-now` command.
+
+use alkstore::{BoxedStore, RunNowOutcome};
+use serde_json::json;
+
+use super::arguments::RunNow;
+use super::terminal::Output;
+use super::{NOT_FOUND, SUCCESS};
+use crate::{Result, label, repair};
+
+pub(crate) async fn run_now(store: &BoxedStore, request: &RunNow, output: &Output) -> Result<u8> {
+    let queue = label::queue(store, &request.queue)?;
+    let outcome = match request.job.in_queue(&queue).get().await? {
+        Some(job) => queue.run_now(job.id).await?,
+        None => RunNowOutcome::NotFound,
+    };
+    let message = repair::run_now_message(outcome);
+    match outcome {
+        RunNowOutcome::Ready | RunNowOutcome::NotDelayed => {
+            let changed = outcome == RunNowOutcome::Ready;
+            output.print(&json!({ "changed": changed }), || message.to_owned())?;
+            Ok(SUCCESS)
+        }
+        RunNowOutcome::NotFound => {
+            eprintln!("alkstore: {message}");
+            Ok(NOT_FOUND)
+        }
+        _ => Err(message.into()),
+    }
+}

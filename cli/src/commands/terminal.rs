@@ -1,0 +1,165 @@
+//! Printing tables and JSON.
+
+use std::io::{self, ErrorKind, Write as _, stdout};
+
+use alkstore::Job;
+use alkstore::engine::scheme;
+use comfy_table::{CellAlignment, ColumnConstraint, Table, presets};
+use serde::Serialize;
+
+use crate::output::summary;
+use crate::{BoxError, Result};
+
+/// Prints results as text or, with `--json`, as JSON.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Output {
+    json: bool,
+}
+
+impl Output {
+    pub(crate) fn new(json: bool) -> Self {
+        Self { json }
+    }
+
+    /// Drops a listed job's large fields, unless the output is JSON.
+    pub(crate) fn listed(self, job: Job) -> Job {
+        if self.json { job } else { summary(job) }
+    }
+
+    /// Prints a value as JSON, or as the text that `show` returns.
+    pub(crate) fn print(self, value: &impl Serialize, show: impl FnOnce() -> String) -> Result<()> {
+        let text = if self.json {
+            serde_json::to_string_pretty(value)?
+        } else {
+            show()
+        };
+        print(&text)
+    }
+
+    /// Prints a remark on stderr, unless the output is JSON.
+    pub(crate) fn note(self, text: &str) {
+        if !self.json {
+            // A closed stderr is no reason to stop halfway through a change.
+            writeln!(io::stderr(), "{text}").ok();
+        }
+    }
+
+    /// Like `print`, but keeps JSON on a single line for streaming output.
+    pub(crate) fn print_line(
+        self,
+        value: &impl Serialize,
+        show: impl FnOnce() -> String,
+    ) -> Result<()> {
+        let line = if self.json {
+            serde_json::to_string(value)?
+        } else {
+            show()
+        };
+        print(&line)
+    }
+}
+
+pub(crate) fn print(line: &str) -> Result<()> {
+    Ok(writeln!(stdout().lock(), "{line}")?)
+}
+
+/// Returns whether the error is a broken pipe, as when output is piped to `head`.
+pub(crate) fn is_broken_pipe(error: &BoxError) -> bool {
+    error
+        .downcast_ref::<io::Error>()
+        .is_some_and(|error| error.kind() == ErrorKind::BrokenPipe)
+}
+
+/// Formats a table, right-aligning the columns whose indexes are in `numbers`. Returns the `none`
+/// message if there are no rows.
+pub(crate) fn table<const N: usize>(
+    headings: [&str; N],
+    numbers: &[usize],
+    rows: Vec<[String; N]>,
+    none: &str,
+) -> String {
+    sparse_table(headings, numbers, &[], rows, none)
+}
+
+/// Like [`table`], but hides any `optional` column that is empty in every row.
+pub(crate) fn sparse_table<const N: usize>(
+    headings: [&str; N],
+    numbers: &[usize],
+    optional: &[usize],
+    rows: Vec<[String; N]>,
+    none: &str,
+) -> String {
+    if rows.is_empty() {
+        return none.to_owned();
+    }
+    let mut hidden = optional.to_vec();
+    hidden.retain(|column| rows.iter().all(|row| row[*column].is_empty()));
+    let mut table = Table::new();
+    table
+        .load_style(presets::NOTHING)
+        .set_header(headings.map(str::to_uppercase));
+    table.add_rows(rows.into_iter().map(|row| row.map(|cell| escape(&cell))));
+    for column in table.column_iter_mut().enumerate() {
+        let (index, column) = column;
+        column.set_padding((0, 2));
+        if hidden.contains(&index) {
+            column.set_constraint(ColumnConstraint::Hidden);
+        }
+        if numbers.contains(&index) {
+            column.set_cell_alignment(CellAlignment::Right);
+        }
+    }
+    let lines = table.to_string();
+    let lines: Vec<_> = lines.lines().map(str::trim_end).collect();
+    lines.join("\n")
+}
+
+/// Escapes control characters, so that stored data can't send commands to the terminal.
+pub(crate) fn escape(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for character in text.chars() {
+        match character {
+            '\n' => shown.push_str("\\n"),
+            control if control.is_control() => shown.extend(control.escape_default()),
+            other => shown.push(other),
+        }
+    }
+    shown
+}
+
+/// Returns a URL without its user, password and parameters.
+pub(crate) fn without_secrets(url: &str) -> String {
+    let url = url.split('?').next().unwrap_or(url);
+    match (scheme(url), url.rsplit_once('@')) {
+        ("", _) | (_, None) => url.to_owned(),
+        (scheme, Some((_, rest))) => format!("{scheme}://{rest}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    #[test]
+    fn tables_are_aligned_and_show_control_characters() {
+        let rows = vec![
+            ["a\u{1b}[2J".to_owned(), "7".to_owned()],
+            ["b".to_owned(), "10".to_owned()],
+        ];
+        let shown = table(["name", "jobs"], &[1], rows, "none");
+        assert_eq!(
+            shown,
+            "NAME        JOBS\na\\u{1b}[2J     7\nb             10"
+        );
+        assert_eq!(table(["name"], &[], Vec::new(), "none"), "none");
+    }
+
+    #[test]
+    fn urls_are_shown_without_passwords() {
+        let shown = without_secrets("postgres://app:p@ss@db:5432/app?password=secret");
+        assert_eq!(shown, "postgres://db:5432/app");
+        assert_eq!(
+            without_secrets("/var/lib/app@home.db"),
+            "/var/lib/app@home.db"
+        );
+    }
+}

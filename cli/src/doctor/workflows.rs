@@ -1,0 +1,213 @@
+//! Points out workflows whose signal may have been misspelled or lost.
+//!
+//! The database can't prove either: a signal may arrive early for a later wait, and one customer
+//! may be slow to pay. So these findings are only hints.
+
+use std::collections::{BTreeMap, HashSet};
+use std::time::Duration;
+
+use alkstore::engine::Operate as _;
+use alkstore::{BoxedStore, QueueActivity, QueueStats, StepKind, WaitFilter};
+
+use super::{Finding, MAX_NAMED, NamedJob};
+use crate::output::duration;
+use crate::privacy::Privacy;
+use crate::{Result, label, waits};
+
+/// Younger signals and waits are never reported.
+const MIN_AGE_S: i64 = 300;
+/// How many unexpected signals, and how many of each queue's longest waits, are examined.
+const MAX_EXAMINED: usize = 1000;
+/// The most hints about unexpected signals.
+const MAX_HINTS: usize = 10;
+/// A wait stands out if it is this many times as long as the median for its signal.
+const OUTLIER_FACTOR: i64 = 4;
+/// With fewer waits than this, the stuck ones may be the only ones, so the median says little.
+const FEW_WAITS: usize = 5;
+/// One of a few waits stands out if its queue has finished this many jobs in the meantime.
+const OVERTAKEN_BY: i64 = 20;
+
+pub(super) async fn examine(
+    store: &BoxedStore,
+    queues: &[QueueStats],
+    now: i64,
+    privacy: Privacy,
+) -> Result<Vec<Finding>> {
+    // An older engine that wraps one of ours counts suspended workflows, but can't list them.
+    if !store.engine().has_repairs() || !waits::are_used(queues) {
+        return Ok(Vec::new());
+    }
+    let mut findings = unexpected_signals(store, now, privacy).await?;
+    let reported: HashSet<_> = findings
+        .iter()
+        .flat_map(|one| &one.jobs)
+        .map(|job| job.id)
+        .collect();
+    let activity = store.activity().await?;
+    for queue in queues {
+        if queue.suspended.at_least == 0 {
+            continue;
+        }
+        let name = label::from_stats(queue);
+        let activity = activity
+            .iter()
+            .find(|one| label::from_activity(one) == name);
+        for (signal, mut waits) in longest_waits(store, &name, now, privacy).await? {
+            waits.retain(|wait| !reported.contains(&wait.job.id));
+            findings.extend(long_waits(&name, &signal, waits, |age_s| {
+                done_within(activity, age_s)
+            }));
+        }
+    }
+    Ok(findings)
+}
+
+async fn unexpected_signals(
+    store: &BoxedStore,
+    now: i64,
+    privacy: Privacy,
+) -> Result<Vec<Finding>> {
+    let min_age = Duration::from_secs(MIN_AGE_S.unsigned_abs());
+    let signals = store.unexpected_signals(min_age, MAX_EXAMINED).await?;
+    let mut alike = BTreeMap::<_, Vec<_>>::new();
+    for signal in &signals {
+        alike
+            .entry((&signal.queue, &signal.name, &signal.awaited))
+            .or_default()
+            .push(signal);
+    }
+    // Rarest first, so that signals which routinely arrive early don't hide a typo.
+    let mut alike = Vec::from_iter(alike.into_values());
+    alike.sort_by_key(Vec::len);
+    let mut findings = Vec::new();
+    for signals in alike.iter().take(MAX_HINTS) {
+        let first = signals[0];
+        let name = label::from_stored(&first.queue);
+        let queue = label::queue(store, &name)?;
+        let mut jobs = Vec::new();
+        for signal in signals.iter().take(MAX_NAMED) {
+            jobs.extend(
+                queue
+                    .get_job(signal.job)
+                    .await?
+                    .map(|job| NamedJob::new(&job, privacy)),
+            );
+        }
+        findings.push(Finding {
+            subject: subject(signals.len(), &name),
+            finding: format!(
+                "waiting for the signal \"{}\", but got \"{}\" {} ago",
+                first.awaited,
+                first.name,
+                duration(now.saturating_sub(first.sent_at))
+            ),
+            advice: "if the name is misspelled, send the right signal with `alkstore signal`",
+            is_hint: true,
+            jobs,
+        });
+    }
+    Ok(findings)
+}
+
+struct Wait {
+    job: NamedJob,
+    age_s: i64,
+}
+
+/// Returns a queue's signal waits by name, longest first.
+async fn longest_waits(
+    store: &BoxedStore,
+    name: &str,
+    now: i64,
+    privacy: Privacy,
+) -> Result<BTreeMap<String, Vec<Wait>>> {
+    let queue = label::queue(store, name)?;
+    let mut jobs = queue
+        .suspended(WaitFilter::default(), None, MAX_EXAMINED)
+        .await?
+        .jobs;
+    // A workflow that is due only needs a worker.
+    jobs.retain(|job| job.run_at > now);
+    let steps = store.waits(&jobs).await?;
+    let mut waits = BTreeMap::<_, Vec<_>>::new();
+    for (job, step) in jobs.iter().zip(steps) {
+        if let Some(step) = step.filter(|step| step.kind == StepKind::Signal) {
+            waits.entry(step.name).or_default().push(Wait {
+                job: NamedJob::new(job, privacy),
+                age_s: now.saturating_sub(step.suspended_at.unwrap_or(now)).max(0),
+            });
+        }
+    }
+    Ok(waits)
+}
+
+fn long_waits(
+    queue: &str,
+    signal: &str,
+    mut waits: Vec<Wait>,
+    done_within: impl Fn(i64) -> i64,
+) -> Option<Finding> {
+    let median_s = waits.get(waits.len() / 2)?.age_s;
+    let are_few = waits.len() < FEW_WAITS;
+    let is_outlier = |age_s| age_s / OUTLIER_FACTOR >= median_s;
+    let is_overtaken = |age_s| are_few && done_within(age_s) >= OVERTAKEN_BY;
+    waits.retain(|wait| {
+        wait.age_s >= MIN_AGE_S && (is_outlier(wait.age_s) || is_overtaken(wait.age_s))
+    });
+    let longest_s = waits.first()?.age_s;
+    let comparison = if is_outlier(longest_s) {
+        format!("most others have waited {} or less", duration(median_s))
+    } else {
+        format!("at least {} other jobs finished", done_within(longest_s))
+    };
+    Some(Finding {
+        subject: subject(waits.len(), queue),
+        finding: format!(
+            "no signal \"{signal}\" after {}, while {comparison}",
+            duration(longest_s)
+        ),
+        advice: "if the signal was lost, send it with `alkstore signal`",
+        is_hint: true,
+        jobs: waits
+            .into_iter()
+            .take(MAX_NAMED)
+            .map(|wait| wait.job)
+            .collect(),
+    })
+}
+
+/// Counts the jobs that finished in the last `age_s` seconds, looking back at most an hour.
+fn done_within(activity: Option<&QueueActivity>, age_s: i64) -> i64 {
+    let count = usize::try_from(age_s / 60 + 1).unwrap_or(usize::MAX);
+    let minutes = activity.iter().flat_map(|activity| &activity.minutes);
+    minutes.rev().take(count).map(|minute| minute.done).sum()
+}
+
+fn subject(count: usize, queue: &str) -> String {
+    match count {
+        1 => format!("workflow in {queue}"),
+        _ => format!("{count} workflows in {queue}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_waits_that_stand_out_are_reported() {
+        let reported = |ages: &[i64], done| {
+            let waits = ages.iter().map(|&age_s| Wait {
+                job: NamedJob::without_key(1),
+                age_s,
+            });
+            long_waits("q", "paid", waits.collect(), |_| done).map_or(0, |hint| hint.jobs.len())
+        };
+        assert_eq!(reported(&[9000, 8000, 60, 50, 40], 0), 2);
+        assert_eq!(reported(&[9000, 7000, 5000, 3000, 1000], 500), 0);
+        assert_eq!(reported(&[200, 1, 1], 500), 0);
+        assert_eq!(reported(&[9000], 0), 0);
+        assert_eq!(reported(&[9000], 500), 1);
+        assert_eq!(reported(&[], 500), 0);
+    }
+}

@@ -1,0 +1,107 @@
+//! Previewing and confirming a workflow's restart from a step.
+
+use alkstore::{BoxedEngine, BoxedStore, Job, Restart, RestartError};
+use axum::Form;
+use axum::extract::Query;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
+use maud::html;
+use serde::Deserialize;
+
+use super::page::{Page, RequestContext, error_page, failed, job_link, link, text};
+use super::workflow::to_job;
+use crate::{BoxError, Result, label, repair, timeline};
+
+#[derive(Deserialize)]
+pub(super) struct RestartForm {
+    queue: String,
+    /// The dead job's own id. If the workflow has run again since, the preview no longer applies.
+    id: i64,
+    /// The number of the first step to repeat.
+    step: i64,
+    #[serde(default)]
+    discard_signals: bool,
+}
+
+pub(super) fn preview_link(job: &Job, step: i64) -> String {
+    link(
+        "restart",
+        &[
+            ("queue", &job.queue),
+            ("id", &job.id.to_string()),
+            ("step", &step.to_string()),
+        ],
+    )
+}
+
+async fn plan(store: &BoxedStore, form: &RestartForm) -> Result<Restart<BoxedEngine>> {
+    let workflow = label::queue(store, &form.queue)?.workflow(form.id);
+    let plan = workflow.plan_restart(form.step).await??;
+    if plan.job().id != form.id {
+        return Err(RestartError::NotDead.into());
+    }
+    Ok(plan)
+}
+
+pub(super) async fn preview(
+    RequestContext { dashboard, base }: RequestContext,
+    Query(form): Query<RestartForm>,
+) -> Response {
+    let plan = match plan(&dashboard.store, &form).await {
+        Ok(plan) => plan,
+        Err(error) => return refused(base, &error),
+    };
+    let content = html! {
+        p { "The workflow will forget these steps and go through them again." }
+        ol.timeline { @for step in plan.steps() { li {
+            span { (step.number) ". " strong { (text(&step.name)) } }
+            div { (repair::restart_effect(step)) div { code { (timeline::value(step, dashboard.opts.privacy)) } } }
+        } } }
+        p { (repair::RESTART_WARNING) }
+        @if dashboard.opts.allow_changes { form.stacked method="post" action="restart" {
+            input type="hidden" name="queue" value=(form.queue);
+            input type="hidden" name="id" value=(form.id);
+            input type="hidden" name="step" value=(form.step);
+            @if plan.steps().iter().any(repair::has_consumed_signal) { label {
+                input type="checkbox" name="discard_signals" value="true";
+                " Discard the signals above and wait for new ones. Choose this if a signal's value caused the failure."
+            } }
+            div.actions { button.danger { "Restart the workflow" } a href=(job_link(form.id)) { "Back to the job" } }
+        } }
+    };
+    Page::new(format!("Restart job {}", form.id), base, content).into_response()
+}
+
+pub(super) async fn restart(
+    RequestContext { dashboard, base }: RequestContext,
+    Form(form): Form<RestartForm>,
+) -> Response {
+    let restart = async {
+        let mut plan = plan(&dashboard.store, &form).await?;
+        if form.discard_signals {
+            plan = plan.discard_signals();
+        }
+        Ok(plan.run().await??)
+    };
+    match restart.await {
+        Ok(new) => to_job(&base, &form.queue, new, "restarted"),
+        Err(error) => refused(base, &error),
+    }
+}
+
+fn refused(base: String, error: &BoxError) -> Response {
+    let (status, advice) = match error.downcast_ref() {
+        Some(RestartError::NotDead) => (
+            StatusCode::CONFLICT,
+            " Someone may have requeued it, so reload its page.",
+        ),
+        Some(RestartError::UnknownStep) => (StatusCode::BAD_REQUEST, ""),
+        Some(_) => (StatusCode::CONFLICT, ""),
+        None => return failed(base, error),
+    };
+    error_page(
+        status,
+        base,
+        &format!("Nothing was changed: {error}.{advice}"),
+    )
+}

@@ -1,0 +1,57 @@
+//! The "Run now" button.
+
+use alkstore::engine::Operate as _;
+use alkstore::{Job, JobState, RunNowOutcome, Step};
+use axum::Form;
+use axum::http::StatusCode;
+use axum::response::Response;
+use maud::{Markup, html};
+use serde::Deserialize;
+
+use super::Dashboard;
+use super::page::{RequestContext, error_page, failed};
+use super::workflow::to_job;
+use crate::output::now;
+use crate::{label, repair, waits};
+
+#[derive(Deserialize)]
+pub(super) struct RunNowForm {
+    queue: String,
+    id: i64,
+}
+
+/// Renders the button if the job has a delay that can be ended.
+pub(super) fn form(dashboard: &Dashboard, queue: &str, job: &Job, wait: Option<&Step>) -> Markup {
+    let is_delayed = matches!(job.state, JobState::Pending | JobState::Waiting)
+        && job.run_at > now()
+        && !wait.is_some_and(waits::can_time_out);
+    html! { @if is_delayed && dashboard.store.engine().has_repairs() {
+        form method="post" action="run-now" {
+            input type="hidden" name="queue" value=(queue);
+            input type="hidden" name="id" value=(job.id);
+            button data-confirm={ "Run this job now instead of " (waits::due_in(job, wait, now())) "?" }
+                aria-label={ "Run now: job " (job.id) } { "Run now" }
+        }
+    } }
+}
+
+pub(super) async fn run_now(
+    RequestContext { dashboard, base }: RequestContext,
+    Form(form): Form<RunNowForm>,
+) -> Response {
+    let run = async {
+        let queue = label::queue(&dashboard.store, &form.queue)?;
+        Ok(queue.run_now(form.id).await?)
+    };
+    let outcome = match run.await {
+        Ok(outcome) => outcome,
+        Err(error) => return failed(base, &error),
+    };
+    let message = repair::run_now_message(outcome);
+    match outcome {
+        RunNowOutcome::Ready => to_job(&base, &form.queue, form.id, "due"),
+        RunNowOutcome::NotDelayed => to_job(&base, &form.queue, form.id, "already-due"),
+        RunNowOutcome::NotFound => error_page(StatusCode::NOT_FOUND, base, message),
+        _ => error_page(StatusCode::CONFLICT, base, message),
+    }
+}

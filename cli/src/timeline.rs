@@ -1,0 +1,164 @@
+//! A job's steps, waits, signals and errors, merged in order of time.
+
+use alkstore::{Job, Step, StepKind};
+use serde::Deserialize;
+
+use crate::output::{time, truncate};
+use crate::privacy::Privacy;
+use crate::workflows::Workflow;
+
+/// Longest value in a table, in characters.
+const MAX_CELL_CHARS: usize = 100;
+
+/// A table shows at most this many of the latest steps, and this many of the oldest signals.
+const MAX_ROWS: usize = 200;
+
+/// What an entry describes. Times are whole seconds, so this order also breaks ties.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Source {
+    FinishedStep,
+    Error,
+    OpenWait,
+    Unconsumed,
+}
+
+pub(crate) struct Entry {
+    pub(crate) at: i64,
+    pub(crate) source: Source,
+    /// The step's number.
+    pub(crate) step: Option<i64>,
+    pub(crate) name: String,
+    pub(crate) kind: &'static str,
+    pub(crate) state: String,
+    pub(crate) value: String,
+}
+
+pub(crate) fn of(job: &Job, workflow: &Workflow, privacy: Privacy) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    let earlier = workflow.steps.len().saturating_sub(MAX_ROWS);
+    let mut previous = None;
+    for step in &workflow.steps[earlier..] {
+        // Steps stay in order even if one has no time, or the clock went backwards.
+        previous = previous.max(step.ended_at.or(step.suspended_at));
+        entries.push(Entry {
+            at: previous.unwrap_or(job.created_at),
+            source: if step.ended_at.is_some() {
+                Source::FinishedStep
+            } else {
+                Source::OpenWait
+            },
+            step: Some(step.number),
+            name: name(step),
+            kind: original_kind(step).name(),
+            state: state(step),
+            value: value(step, privacy),
+        });
+    }
+    entries.extend(job.errors.iter().map(|error| Entry {
+        at: error.at,
+        source: Source::Error,
+        step: None,
+        name: format!("attempt {}", error.attempt),
+        kind: "error",
+        state: match &error.worker {
+            Some(worker) => format!("on {worker}"),
+            None => String::new(),
+        },
+        value: privacy.text(&error.message).to_owned(),
+    }));
+    entries.extend(workflow.signals.iter().take(MAX_ROWS).map(|signal| Entry {
+        at: signal.sent_at,
+        source: Source::Unconsumed,
+        step: None,
+        name: format!("\"{}\"", signal.name),
+        kind: "signal",
+        state: "sent, not consumed".to_owned(),
+        value: cell(&signal.value, privacy),
+    }));
+    entries.extend(workflow.cancel_requested_at.map(|at| Entry {
+        at,
+        source: Source::Unconsumed,
+        step: None,
+        name: "cancellation".to_owned(),
+        kind: "request",
+        state: "pending until a wait receives it".to_owned(),
+        value: String::new(),
+    }));
+    entries.sort_by_key(|entry| (entry.at, entry.source));
+    entries
+}
+
+/// Says what the timeline may have left out.
+pub(crate) fn omissions(job: &Job, workflow: &Workflow) -> Vec<String> {
+    let notes = [
+        (workflow.steps.len() > MAX_ROWS)
+            .then(|| format!("Only the last {MAX_ROWS} steps are shown.")),
+        (workflow.signals.len() > MAX_ROWS)
+            .then(|| format!("Only the first {MAX_ROWS} unconsumed signals are shown.")),
+        (job.errors.len() >= alkstore::JobError::MAX_ENTRIES)
+            .then(|| "Only the first error and the last four are kept.".to_owned()),
+    ];
+    notes.into_iter().flatten().collect()
+}
+
+/// Summarizes a step's stored value.
+pub(crate) fn value(step: &Step, privacy: Privacy) -> String {
+    match (step.kind, step.fan_in) {
+        (_, Some(id)) => format!("fan-in {id}"),
+        (StepKind::Cancelled, None) => String::new(),
+        (StepKind::Retry | StepKind::Failed, None) => match step.value_as() {
+            Ok(Some(FailedTries { tries, error })) => {
+                format!("try {tries}: {}", cell(error.as_bytes(), privacy))
+            }
+            _ => String::new(),
+        },
+        _ => step
+            .value
+            .as_deref()
+            .map(|value| cell(value, privacy))
+            .unwrap_or_default(),
+    }
+}
+
+/// Signal names are quoted, which reveals stray spaces when comparing two of them.
+fn name(step: &Step) -> String {
+    match original_kind(step) {
+        StepKind::Signal => format!("\"{}\"", step.name),
+        _ => step.name.clone(),
+    }
+}
+
+fn cell(value: &[u8], privacy: Privacy) -> String {
+    truncate(
+        privacy.text(&String::from_utf8_lossy(value)),
+        MAX_CELL_CHARS,
+    )
+}
+
+fn state(step: &Step) -> String {
+    let deadline = step.deadline.map(time).unwrap_or_default();
+    match step.kind {
+        StepKind::Retry => format!("next try at {deadline}"),
+        StepKind::Failed | StepKind::Cancelled => step.kind.to_string(),
+        _ if step.ended_at.is_none() => format!("waiting until {deadline}"),
+        StepKind::Signal if step.value.is_none() => "timed out".to_owned(),
+        StepKind::Signal => "received".to_owned(),
+        _ => "ended".to_owned(),
+    }
+}
+
+/// The value of a step whose kind is `Retry` or `Failed`.
+#[derive(Deserialize)]
+struct FailedTries {
+    tries: i64,
+    error: String,
+}
+
+/// Returns the kind that a step had before it failed or was cancelled.
+fn original_kind(step: &Step) -> StepKind {
+    match step.kind {
+        StepKind::Retry | StepKind::Failed => StepKind::Step,
+        StepKind::Cancelled => step.value_as().ok().flatten().unwrap_or(step.kind),
+        kind => kind,
+    }
+}
