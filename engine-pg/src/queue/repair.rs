@@ -29,12 +29,13 @@ impl Repairs {
         let forget_steps = format!("SELECT FROM {schema}.forget_steps({NOW}, $2, $3, $4, $5)");
         let live_members =
             format!("SELECT id FROM {schema}.jobs WHERE member_of = $1 ORDER BY id + 0 LIMIT $2");
+        let queue_of = format!("SELECT {schema}.find_queue_of({NOW}, $2) AS queue");
         Self {
             run_now: Statement::new("running a job now", run_now),
             cancel_unchanged: cancel_unchanged(schema, channel),
             forget_steps: Statement::new("restarting a workflow", forget_steps),
             live_members: Statement::reading("listing jobs", live_members),
-            queue_of: queue_of(schema),
+            queue_of: Statement::reading("finding a job", queue_of),
         }
     }
 }
@@ -68,20 +69,6 @@ fn cancel_unchanged(schema: &str, channel: &str) -> Statement {
         SELECT id, {waking} FROM ended"
     );
     Statement::new("cancelling jobs", text)
-}
-
-/// Selects the queue of the job or workflow `$2`, or null. Ordering a range favours the primary key
-/// over another index that merely contains `id`.
-fn queue_of(schema: &str) -> Statement {
-    let by_id = "WHERE id BETWEEN job AND job ORDER BY id LIMIT 1";
-    let text = format!(
-        "SELECT coalesce(
-            (SELECT queue FROM {schema}.jobs WHERE id = job),
-            (SELECT queue FROM {schema}.dead_jobs {by_id}),
-            (SELECT CASE WHEN kept_until > {NOW} THEN queue END FROM {schema}.done_jobs {by_id})
-        ) AS queue FROM coalesce((SELECT job FROM {schema}.requeued_runs WHERE id = $2), $2) AS job"
-    );
-    Statement::reading("finding a job", text)
 }
 
 impl Postgres {

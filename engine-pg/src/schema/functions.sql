@@ -1896,8 +1896,25 @@ BEGIN
 END
 {quote};
 
+-- Returns the queue in which `find_run` would find `address`, or null.
+--
+-- Ordering a range while sorting is forbidden leaves only the primary keys. Otherwise a plan made
+-- for an emptied table could scan a smaller index that merely contains `id`.
+CREATE OR REPLACE FUNCTION {schema}.find_queue_of(now bigint, address bigint)
+RETURNS text LANGUAGE plpgsql STABLE {generic_planner} SET enable_sort = off AS {quote}
+DECLARE
+    job_id bigint := coalesce((SELECT job FROM {schema}.requeued_runs WHERE id = address), address);
+BEGIN
+    RETURN coalesce(
+        (SELECT queue FROM {schema}.jobs WHERE id = job_id),
+        (SELECT queue FROM {schema}.dead_jobs WHERE id BETWEEN job_id AND job_id ORDER BY id LIMIT 1),
+        (SELECT CASE WHEN kept_until > now THEN queue END FROM {schema}.done_jobs WHERE id BETWEEN job_id AND job_id ORDER BY id LIMIT 1)
+    );
+END
+{quote};
+
 GRANT EXECUTE ON FUNCTION {schema}.run_job_now(bigint, text, bigint), {schema}.forget_steps(bigint, text, bigint, bigint, boolean),
-    {schema}.record_failed_try(bigint, text, bigint, bigint, bigint, bytea, text) TO PUBLIC;
+    {schema}.record_failed_try(bigint, text, bigint, bigint, bigint, bytea, text), {schema}.find_queue_of(bigint, bigint) TO PUBLIC;
 
 -- Policies (see docs/decisions/groups.md)
 --

@@ -35,7 +35,7 @@ ended AS (
         ) IS NOT NULL
     RETURNING id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id,
         claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
-        dead_letter_retention_s, headers, unique_key, group_key, place, run_id, last_error,
+        dead_letter_retention_s, headers, unique_key, group_key, place, run_id, errors, last_error,
         progress, member_of, fan_in,
         $5[(
             (SELECT ordinals FROM given) -> concat_ws(' ', id, attempts + released, queue)
@@ -91,12 +91,13 @@ stored_done AS (
     INSERT INTO alkstore.done_jobs (
         id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id,
             claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
-            dead_letter_retention_s, headers, unique_key, group_key, place, run_id, last_error,
-            output, done_at, kept_until
+            dead_letter_retention_s, headers, unique_key, group_key, place, run_id, errors,
+            last_error, output, done_at, kept_until
     )
     SELECT id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id,
         claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
-        dead_letter_retention_s, headers, unique_key, group_key, place, run_id, last_error, output,
+        dead_letter_retention_s, headers, unique_key, group_key, place, run_id, errors, last_error,
+        output,
         (SELECT now FROM clock),
         (
             (SELECT now FROM clock) + least(

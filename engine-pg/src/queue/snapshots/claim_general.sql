@@ -213,7 +213,7 @@ ended AS (
     )
     RETURNING id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id,
         claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
-        dead_letter_retention_s, headers, unique_key, group_key, place, run_id, last_error,
+        dead_letter_retention_s, headers, unique_key, group_key, place, run_id, errors, last_error,
         progress, member_of, fan_in, NULL::bytea AS output, 'expired'::text AS error,
         greatest(
             CASE
@@ -262,13 +262,13 @@ stored_dead AS (
     INSERT INTO alkstore.dead_jobs (
         id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id,
             claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
-            dead_letter_retention_s, headers, unique_key, group_key, place, run_id, last_error,
-            progress, fan_in, died_at, purge_at
+            dead_letter_retention_s, headers, unique_key, group_key, place, run_id, errors,
+            last_error, progress, fan_in, died_at, purge_at
     )
     SELECT id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id,
         claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
-        dead_letter_retention_s, headers, unique_key, group_key, place, run_id, error, progress,
-        fan_in,
+        dead_letter_retention_s, headers, unique_key, group_key, place, run_id, errors, error,
+        progress, fan_in,
         (SELECT now FROM clock),
         CASE
             WHEN dead_letter_retention_s > 0

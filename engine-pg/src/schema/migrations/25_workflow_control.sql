@@ -65,8 +65,9 @@ GRANT EXECUTE ON FUNCTION {schema}.first_delayed(text) TO PUBLIC;
 {function record_failed_try}
 {function run_job_now}
 {function forget_steps}
+{function find_queue_of}
 GRANT EXECUTE ON FUNCTION {schema}.run_job_now(bigint, text, bigint), {schema}.forget_steps(bigint, text, bigint, bigint, boolean),
-    {schema}.record_failed_try(bigint, text, bigint, bigint, bigint, bytea, text) TO PUBLIC;
+    {schema}.record_failed_try(bigint, text, bigint, bigint, bigint, bytea, text), {schema}.find_queue_of(bigint, bigint) TO PUBLIC;
 
 {function hold_run}
 {function save_step}
