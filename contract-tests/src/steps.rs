@@ -11,6 +11,7 @@ mod handle;
 mod life;
 mod locks;
 mod remembered;
+mod repairs;
 mod support;
 mod time_limit;
 mod tries;
@@ -42,6 +43,7 @@ use handle::*;
 use life::*;
 use locks::*;
 use remembered::*;
+use repairs::*;
 use support::*;
 use time_limit::*;
 use tries::*;
@@ -113,6 +115,51 @@ alkstore_macros::cases! {
     a_plain_requeue_stays_plain_in_a_copy,
     an_import_refuses_workflow_state_that_it_cannot_keep,
     #[needs(RunControl)] the_explorer_reports_a_wait_inside_a_lock,
+
+    #[needs(Repairs)] run_now_ends_a_delay_or_backoff,
+    #[needs(Repairs)] run_now_leaves_other_jobs_unchanged,
+    #[needs(Repairs)] run_now_ends_one_sleep,
+    #[needs(Repairs)] run_now_does_not_fake_a_timeout,
+    #[needs(Repairs)] run_now_tells_a_backoff_from_a_wait,
+    #[needs(Repairs)] run_now_respects_pauses_limits_and_fan_ins,
+    #[needs(Repairs)] run_now_keeps_group_order,
+    #[needs(Repairs)] run_now_keeps_group_order_after_a_replacement,
+    #[needs(Repairs)] run_now_wakes_another_instance,
+    #[needs(Repairs)] a_restart_repeats_a_step_and_all_later_ones,
+    #[needs(Repairs)] a_restart_returns_or_discards_consumed_signals,
+    #[needs(Repairs)] a_refused_restart_changes_nothing,
+    #[needs(Repairs)] a_restart_keeps_its_place_in_a_held_group,
+    #[needs(Repairs)] a_restart_revives_a_workflow_that_expired_in_a_wait,
+    #[needs(Repairs)] a_restart_waits_for_the_children_of_forgotten_joins,
+    #[needs(Repairs)] a_restart_preserves_a_cancellation,
+    #[needs(Repairs)] a_bulk_cancel_deletes_all_live_jobs,
+    #[needs(Repairs)] a_bulk_cancel_takes_only_matching_jobs,
+    #[needs(Repairs)] a_bulk_cancel_reports_each_batch_and_stops_at_its_limit,
+    #[needs(Repairs)] a_bulk_cancel_spares_new_jobs_and_reruns,
+    #[needs(Repairs)] a_bulk_cancel_skips_jobs_that_have_changed,
+    #[needs(Repairs)] a_bulk_cancel_finds_a_job_that_moved_between_lists,
+    #[needs(Repairs)] a_bulk_cancel_does_not_wait_for_a_locked_job,
+    #[needs(Repairs)] a_bulk_cancel_interrupts_running_handlers,
+    #[needs(Repairs)] a_bulk_cancel_of_pending_jobs_spares_waiting_ones,
+    #[needs(Repairs)] the_history_has_the_first_error_and_the_last_four,
+    #[needs(Repairs)] the_history_stores_any_text_up_to_its_limit,
+    #[needs(Repairs)] the_history_records_expired_leases,
+    #[needs(Repairs)] only_failures_add_to_the_history,
+    #[needs(Repairs)] the_history_records_failed_tries,
+    #[needs(Repairs)] the_history_survives_requeues_and_completion,
+    #[needs(Repairs)] a_replacement_or_rerun_has_no_history,
+    #[needs(Repairs)] a_repeated_save_adds_one_error,
+    #[needs(Repairs)] suspended_workflows_are_told_apart_from_delayed_jobs,
+    #[needs(Repairs)] suspended_workflows_are_filtered_and_paged,
+    #[needs(Repairs)] a_page_of_suspended_workflows_is_bounded_in_bytes,
+    #[needs(Repairs)] a_workflow_is_listed_only_while_it_is_suspended,
+    #[needs(Repairs)] a_workflow_is_listed_under_its_latest_wait,
+    #[needs(Repairs)] unexpected_signals_are_reported_once_per_workflow,
+    #[needs(Repairs)] live_members_and_queues_are_found_by_id,
+    #[needs(Repairs)] histories_and_suspensions_survive_a_copy,
+    #[needs(Repairs)] a_suspension_without_a_time_is_still_listed,
+    an_import_refuses_only_an_invalid_history,
+    an_engine_without_repairs_refuses_them,
 
     // These wait in real time. They come last because the mutant tests try the cases in order.
     #[needs(Runs, StoppedClock)] a_late_attempt_asks_before_its_next_effect,

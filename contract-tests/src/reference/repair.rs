@@ -82,7 +82,12 @@ impl Work<'_> {
                 step.expect("it is stored").deadline = Some(rules.now);
             }
         }
-        self.state.jobs.get_mut(&id).expect("it is live").run_at = rules.now;
+        let job = self.state.jobs.get_mut(&id).expect("it is live");
+        job.run_at = rules.now;
+        if job.state == JobState::Waiting && !self.state.awaiting.contains(&id) {
+            // It must still count as delayed, or it would join its group by id instead of by time.
+            job.created_at = job.created_at.min(rules.now - 1);
+        }
         self.wakes.add(Topic::queue(queue));
         RunNowOutcome::Ready
     }

@@ -55,6 +55,17 @@ mod control {
     }
 }
 
+/// The cases on repairs, which follow those on workflow control.
+mod repairs {
+    pub(super) fn table<H: alkstore_contract_tests::Harness>()
+    -> Vec<(&'static str, super::CaseFn<H>)> {
+        let cases = super::steps::table::<H>().into_iter();
+        cases
+            .skip_while(|(name, _)| !name.contains("run_now"))
+            .collect()
+    }
+}
+
 macro_rules! mutants {
     ($($mechanisms:tt $($fault:ident)*;)*) => {
         $($(
@@ -169,6 +180,7 @@ mutants! {
         RunOutlastsJob ImportForgetsSteps;
     [control] PlainRequeueBeginsRun CancellationSkipsChildren CancellationEndsBackoff
         CancellationRepeats CancelledIsKeptAsDone ContinuationLosesSignals StepBackoffFreesGroup;
+    [repairs] RunNowKeepsDeadline RestartReordersSignals BulkCancelTakesChanged HistoryLosesFirstError;
     [transfer] ImportForgetsIds ImportForgetsAttempts;
 }
 

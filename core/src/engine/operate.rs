@@ -512,6 +512,9 @@ pub trait Operate: Backend {
     /// If the job is suspended at a sleep or a [retry](super::StepKind::Retry), move that step's
     /// deadline to now in the same commit. For the cases that change nothing, see
     /// [`RunNowOutcome`]. Don't wait for a claimed job's lock.
+    ///
+    /// A job that joins its group now must still count as delayed in an export. If its `created_at`
+    /// isn't before the new `run_at`, set it to one second before.
     fn run_job_now(
         &self,
         queue: &str,
