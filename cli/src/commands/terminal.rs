@@ -138,6 +138,7 @@ pub(crate) fn without_secrets(url: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
 
     #[test]
     fn tables_are_aligned_and_show_control_characters() {

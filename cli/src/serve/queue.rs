@@ -154,12 +154,12 @@ pub(super) async fn show(
                     a href=(query.link(&name, "")) aria-current=[(name == tab).then_some("page")] { (label) }
                 }
             } }
-            @if query.state == Some(Tab::Suspended) { (wait_filter(&query)) }
             // Hide bulk actions during a search, where "Delete all" would appear to apply only to
             // the results.
             @if let Some(found) = &found { (found) }
             @else if dashboard.opts.allow_changes { (queue_actions(&dashboard, &query.name, list, is_paused)) }
             @else if is_paused { p { span.badge { "paused" } } }
+            @if query.state == Some(Tab::Suspended) { (wait_filter(&query)) }
             @if !page.jobs.is_empty() { (job_table::show(&dashboard, Some(&query.name), &page.jobs, &waits)) }
             @else if !query.wait.is_empty() || query.older_than > 0 { p.empty { "No workflows match this filter." } }
             @else if found.is_none() { p.empty { "No " (tab) " jobs in " (queue.name()) "." } }

@@ -22,6 +22,9 @@ pub(super) fn show(dashboard: &Dashboard, job: &Job, workflow: &Workflow) -> Mar
         job.state == JobState::Pending && job.attempts > 0 && workflow.wait(job).is_none();
     html! {
         h2 { "Timeline" }
+        @if offers_restarts && job.state == JobState::Dead && !workflow.steps.is_empty() {
+            p { "A requeue reuses the values stored below. If one of them caused the failure, restart from its step instead." }
+        }
         ol.timeline { @for entry in &entries {
             li.failed[entry.source == Source::Error].open[entry.source == Source::OpenWait]
                 .unconsumed[entry.source == Source::Unconsumed] {
