@@ -1,7 +1,7 @@
-//! Command-line options of the bench `executor`.
+//! Command-line options for benches that don't use criterion.
 //!
 //! They are parsed by hand, because `cargo bench` passes the options of criterion to every bench,
-//! and this one ignores those that it does not have.
+//! and unknown options must be ignored.
 
 #![allow(
     clippy::expect_used,
@@ -97,6 +97,18 @@ impl Arguments {
     #[must_use]
     pub fn includes(&self, section: &str) -> bool {
         self.sections.is_empty() || self.sections.iter().any(|selected| selected == section)
+    }
+
+    /// Returns those of `names` that were selected, or all of them if none was.
+    #[must_use]
+    pub fn selected<'a>(&self, names: &[&'a str]) -> Vec<&'a str> {
+        let mut selected = names.to_vec();
+        selected.retain(|name| self.includes(name));
+        if selected.is_empty() {
+            names.to_vec()
+        } else {
+            selected
+        }
     }
 
     /// Returns the duration given by `--minutes`, or `default`.
