@@ -116,5 +116,9 @@ pub struct SendingJobsGuide;
 pub struct TroubleshootingGuide;
 
 #[cfg(doctest)]
+#[doc = include_str!("../guide/stuck-work.md")]
+pub struct StuckWorkGuide;
+
+#[cfg(doctest)]
 #[doc = include_str!("../guide/production-checklist.md")]
 pub struct ProductionChecklistGuide;
