@@ -119,6 +119,7 @@ alkstore_macros::cases! {
     #[needs(Repairs)] run_now_ends_a_delay_or_backoff,
     #[needs(Repairs)] run_now_leaves_other_jobs_unchanged,
     #[needs(Repairs)] run_now_ends_one_sleep,
+    #[needs(Repairs)] run_now_ends_an_endless_delay,
     #[needs(Repairs)] run_now_does_not_fake_a_timeout,
     #[needs(Repairs)] run_now_tells_a_backoff_from_a_wait,
     #[needs(Repairs)] run_now_respects_pauses_limits_and_fan_ins,

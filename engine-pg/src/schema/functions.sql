@@ -1817,7 +1817,10 @@ DECLARE
     locked_job bigint;
 BEGIN
     LOOP
-        SELECT id, run_id, group_key, attempts + released AS claims, joins_at IS NOT NULL AND NOT ({awaits_members}) AS joins_group,
+        -- A grouped job that is delayed forever has the same `joins_at` as a follow-up that awaits
+        -- its members. A follow-up gets its `place` once those have finished.
+        SELECT id, run_id, group_key, attempts + released AS claims,
+            joins_at IS NOT NULL AND NOT ({awaits_members} AND fan_in IS NOT NULL AND (place IS NULL OR {schema}.has_member(fan_in))) AS joins_group,
             coalesce(claim_expires_at, {waiting}) = {waiting} AND NOT {is_ready_now} AS is_delayed
         INTO live FROM {schema}.jobs
         WHERE id = coalesce((SELECT job FROM {schema}.requeued_runs WHERE id = address), address)

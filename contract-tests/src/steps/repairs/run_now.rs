@@ -248,3 +248,19 @@ pub(in crate::steps) async fn run_now_keeps_group_order_after_a_replacement<H: H
         copy.ack_only(id).await;
     }
 }
+
+/// An engine must not mistake the longest delay for a wait for a fan-in's members.
+// Guarantees: RP1
+pub(in crate::steps) async fn run_now_ends_an_endless_delay<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let endless = || runs.queue.job(&1).group("a").delay(Duration::MAX);
+    let grouped = endless().send().await.unwrap();
+    let children = runs.children();
+    let follow_up = children.each(&[1]).then(endless()).send().await.unwrap().id;
+    runs.finish_child().await;
+    for id in [grouped, follow_up] {
+        runs.claim_all(&[]).await;
+        runs.end_delay(id).await;
+        runs.ack_only(id).await;
+    }
+}
