@@ -66,7 +66,6 @@ pub(crate) fn expand_placeholders(sql: &str) -> String {
         ("{waiting}", row::WAITING.to_string()),
         ("{opened}", row::OPENED.to_string()),
         ("{is_replaceable}", row::REPLACEABLE.into()),
-        ("{is_delayed}", row::DELAYED.into()),
         ("{to_pending}", row::TO_PENDING.into()),
         ("{immediately}", row::IMMEDIATELY.into()),
         ("{joins_at}", row::JOINS_AT.into()),

@@ -88,12 +88,18 @@ pub(super) const AWAITS_MEMBERS: &str =
 pub(super) const PENDING: &str = "claim_expires_at IS NULL";
 pub(super) const READY: &str =
     formatcp!("{PENDING} AND expires_at IS NULL AND run_at <= created_at");
-pub(super) const DELAYED: &str =
-    formatcp!("{PENDING} AND expires_at IS NULL AND run_at > created_at");
+pub(super) const DELAYED: &str = formatcp!(
+    "{PENDING} AND expires_at IS NULL AND (run_at > created_at OR int8gt(run_at, created_at))"
+);
 pub(super) const READY_EXPIRING: &str =
     formatcp!("{PENDING} AND expires_at IS NOT NULL AND run_at <= created_at");
 pub(super) const DELAYED_EXPIRING: &str =
     formatcp!("{PENDING} AND expires_at IS NOT NULL AND run_at > created_at");
+
+/// Equivalent to [`DELAYED`], but matches the index in claim order instead of the one by `run_at`.
+pub(super) const DELAYED_IN_ORDER: &str = formatcp!(
+    "{PENDING} AND expires_at IS NULL AND (run_at > created_at OR int8lt(created_at, run_at))"
+);
 
 /// Equivalent to [`DELAYED_EXPIRING`], for the index by `run_at`. The planner can't see that, so it
 /// never uses one index in place of the other.

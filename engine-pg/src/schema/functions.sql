@@ -2949,18 +2949,3 @@ END
 {quote};
 
 GRANT EXECUTE ON FUNCTION {schema}.reserve_ids() TO PUBLIC;
-
--- Returns when the queue's first delayed job without an expiry is due, and whether it may be locked.
---
--- This is a function so that it can forbid sorting. Whenever `jobs_delayed` is smaller than
--- `jobs_due`, the planner could otherwise cache a plan that reads and sorts all delayed jobs.
-CREATE OR REPLACE FUNCTION {schema}.first_delayed(of_queue text)
-RETURNS TABLE (due_at bigint, may_be_locked boolean) LANGUAGE plpgsql STABLE ROWS 1 {generic_planner} SET enable_sort = off AS {quote}
-BEGIN
-    RETURN QUERY SELECT run_at, xmax <> 0 FROM {schema}.jobs
-    WHERE hashtextextended(queue, 0) = hashtextextended(of_queue COLLATE "C", 0) AND {is_delayed}
-    ORDER BY run_at, priority, id LIMIT 1;
-END
-{quote};
-
-GRANT EXECUTE ON FUNCTION {schema}.first_delayed(text) TO PUBLIC;

@@ -85,13 +85,15 @@ CREATE TABLE {schema}.jobs (
 CREATE INDEX jobs_ready
     ON {schema}.jobs (hashtextextended(queue, 0), priority DESC, run_at, id)
     WHERE claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at;
--- Delayed jobs, in claim order and by due time.
+-- Delayed jobs, in claim order and by due time. Both sides of each OR mean the same, but the planner
+-- can't see that, so a query that repeats one condition can only use that index. Otherwise it may
+-- scan all of whichever index was smaller at planning time. Releases up to 0.1.3 match the left side.
 CREATE INDEX jobs_delayed
     ON {schema}.jobs (hashtextextended(queue, 0), priority DESC, run_at, id)
-    WHERE claim_expires_at IS NULL AND expires_at IS NULL AND run_at > created_at;
+    WHERE claim_expires_at IS NULL AND expires_at IS NULL AND (run_at > created_at OR int8lt(created_at, run_at));
 CREATE INDEX jobs_due
     ON {schema}.jobs (hashtextextended(queue, 0), run_at, priority, id)
-    WHERE claim_expires_at IS NULL AND expires_at IS NULL AND run_at > created_at;
+    WHERE claim_expires_at IS NULL AND expires_at IS NULL AND (run_at > created_at OR int8gt(run_at, created_at));
 -- Pending jobs with an expiry. Among jobs with the same lifetime the expired ones sort first, so a
 -- claim can skip them. The bounds prevent overflow.
 CREATE INDEX jobs_ready_expiring

@@ -12,7 +12,8 @@
 //! See `docs/decisions/claims.md`.
 
 use crate::queue::row::{
-    DELAYED, DELAYED_EXPIRING_BY_TIME, READY, READY_EXPIRING_IN_ORDER, SAME_QUEUE_HASH,
+    DELAYED, DELAYED_EXPIRING_BY_TIME, DELAYED_IN_ORDER, READY, READY_EXPIRING_IN_ORDER,
+    SAME_QUEUE_HASH,
 };
 use crate::queue::watermark::{JobIndex, Scans, Start};
 use crate::sql::NOW;
@@ -110,13 +111,14 @@ pub(in crate::queue) fn candidates(scans: Scans<'_>, wanted: &str) -> String {
     let from_start = scans.start_bound("run_at", Start::Due);
     let ready = pending(schema, READY);
     let delayed = pending(schema, DELAYED);
+    let delayed_in_order = pending(schema, DELAYED_IN_ORDER);
     let is_ready = is_ready();
     let is_due = format!("run_at <= {NOW}");
     let limit = format!("least({wanted}, 1000000) + {SPARE_CANDIDATES}");
     let key = "priority, run_at, id";
     let first_delayed = |condition: &str| {
         format!(
-            "SELECT priority FROM {delayed} AND {condition}
+            "SELECT priority FROM {delayed_in_order} AND {condition}
              ORDER BY priority DESC, run_at, id LIMIT 1"
         )
     };
@@ -154,7 +156,7 @@ pub(in crate::queue) fn candidates(scans: Scans<'_>, wanted: &str) -> String {
     let from_first =
         format!("{is_ready} AND (run_at, id) >= (ready_priorities.run_at, ready_priorities.id)");
     let ready_top = top("ready_priorities", &ready, &from_first);
-    let delayed_top = top("delayed_priorities", &delayed, &is_due);
+    let delayed_top = top("delayed_priorities", &delayed_in_order, &is_due);
     let has_unexpired = has_unexpired(schema);
     format!(
         "{ready_priorities},

@@ -59,14 +59,7 @@ pub(super) fn next_ready(scans: Scans<'_>, kind: QueueKind) -> Statement {
         ),
     };
     let ready = scans.first(JobIndex::Ready, "run_at, last_error", "true", "1");
-    let first_delayed = if uses_watermarks {
-        let delayed = candidates::delayed(schema);
-        format!(
-            "SELECT run_at, xmax <> 0 FROM {delayed} {is_due} ORDER BY run_at, priority, id LIMIT 1"
-        )
-    } else {
-        format!("SELECT * FROM {schema}.first_delayed($2)")
-    };
+    let delayed = candidates::delayed(schema);
     let is_paused = is_paused(schema);
     let ready_expiring = candidates::first_ready_expiring(schema, "run_at, last_error");
     let delayed_expiring = candidates::delayed_unexpired(schema, NOW);
@@ -88,7 +81,7 @@ pub(super) fn next_ready(scans: Scans<'_>, kind: QueueKind) -> Statement {
          times (at, locked) AS (
              SELECT CASE WHEN last_error IS NULL THEN 0 ELSE run_at END::numeric, true FROM left_over
              UNION ALL
-             ({first_delayed})
+             (SELECT run_at, xmax <> 0 FROM {delayed} {is_due} ORDER BY run_at, priority, id LIMIT 1)
              UNION ALL
              -- A claim holds up to and including the second of its deadline.
              (SELECT claim_expires_at::numeric + 1, xmax <> 0 FROM {schema}.jobs

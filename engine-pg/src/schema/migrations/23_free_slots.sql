@@ -39,6 +39,13 @@ BEGIN
 END
 {quote};
 
+DROP INDEX IF EXISTS {schema}.jobs_delayed, {schema}.jobs_due;
+CREATE INDEX jobs_delayed
+    ON {schema}.jobs (hashtextextended(queue, 0), priority DESC, run_at, id)
+    WHERE claim_expires_at IS NULL AND expires_at IS NULL AND (run_at > created_at OR int8lt(created_at, run_at));
+CREATE INDEX jobs_due
+    ON {schema}.jobs (hashtextextended(queue, 0), run_at, priority, id)
+    WHERE claim_expires_at IS NULL AND expires_at IS NULL AND (run_at > created_at OR int8gt(run_at, created_at));
 CREATE INDEX IF NOT EXISTS jobs_due_expiring ON {schema}.jobs (hashtextextended(queue, 0), run_at, coalesce(expires_at, 0))
     WHERE claim_expires_at IS NULL AND CASE WHEN expires_at IS NOT NULL THEN run_at > created_at END;
 CREATE INDEX IF NOT EXISTS jobs_expiring_in_order

@@ -59,9 +59,6 @@ GRANT EXECUTE ON FUNCTION {schema}.require_run_control(), {schema}.release_joins
     {schema}.cancel_unstarted(bigint, bigint), {schema}.request_cancel(bigint, text, bigint, boolean),
     {schema}.continue_run(bigint, bigint, bigint, bytea, text), {schema}.set_workflow_policy(text, bigint, boolean) TO PUBLIC;
 
-{function first_delayed}
-GRANT EXECUTE ON FUNCTION {schema}.first_delayed(text) TO PUBLIC;
-
 {function record_failed_try}
 {function run_job_now}
 {function forget_steps}

@@ -13,7 +13,7 @@ use alkstore_postgres::PostgresOptions;
 use meter::{Costs, Meter};
 use operations::{Client, Connections, OPERATIONS};
 
-/// Defines the procedures `add_bulk`, `add_ready` and `delete_work`.
+/// Defines the procedures `add_bulk`, `add_ready`, `add_delayed` and `delete_work`.
 const BULK: &str = include_str!("unrelated/bulk.sql");
 
 /// With the application's settings, Postgres considers caching a statement's plan on its sixth
@@ -101,6 +101,55 @@ async fn unrelated_rows_at_most_double_the_cost_of_a_statement() {
         "{}",
         comparison.failures.join("\n")
     );
+}
+
+/// Two indexes over the same jobs split their pages at different times. If the planner expects one
+/// row, it then prefers the smaller index plus a sort, and keeps that plan when the queue grows.
+#[tokio::test]
+async fn polling_does_not_scan_a_smaller_index() {
+    use alkstore::engine::{ClaimRequest, Queues as _};
+
+    let Some(server) = PostgresServer::start_or_skip(&meter::server_options()) else {
+        return;
+    };
+    let mut meter = Meter::new(&server).await;
+    let mut failures = Vec::new();
+    for smaller in ["jobs_delayed", "jobs_due", "jobs_expiring"] {
+        let database = server.create_database();
+        let engine = super::options()
+            .pool(1)
+            .open(&database.url())
+            .await
+            .unwrap();
+        database.sql(BULK);
+        database.sql("CALL add_bulk(1, 300); CALL delete_work()");
+        // This also records that the table is empty.
+        database.sql(&format!("REINDEX INDEX alkstore.{smaller}"));
+        let claims = [ClaimRequest {
+            queue: "work",
+            worker: "w",
+            limit: 1,
+        }];
+        let poll = || {
+            Box::pin(async {
+                engine.claim_jobs(&claims).await?;
+                engine.next_ready("work").await.map(drop)
+            })
+        };
+        // The first call also reads the catalog and the deleted rows.
+        poll().await.unwrap();
+        let when_empty = meter.measure(poll()).await;
+
+        database.sql("CALL add_bulk(301, 800); CALL add_delayed(20000)");
+        poll().await.unwrap();
+        let excess = meter.measure(poll()).await.excess_over(&when_empty);
+        failures.extend(
+            excess
+                .into_values()
+                .map(|excess| format!("{smaller}: {excess}")),
+        );
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 async fn open_clients(database: &Database<'_>) -> Vec<Client> {

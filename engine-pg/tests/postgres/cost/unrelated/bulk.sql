@@ -8,6 +8,11 @@ CREATE PROCEDURE add_ready(jobs int) LANGUAGE sql AS $$
     SELECT 'other', 0, n, n, 3, 300, 5, '0' FROM generate_series(1, jobs) AS n;
 $$;
 
+CREATE PROCEDURE add_delayed(jobs int) LANGUAGE sql AS $$
+    INSERT INTO alkstore.jobs (queue, priority, run_at, created_at, max_attempts, visibility_timeout_s, backoff_base_s, payload)
+    SELECT 'work', 0, 90000000000, n, 3, 300, 5, '0' FROM generate_series(1, jobs) AS n;
+$$;
+
 -- Leaves tables with pages but no rows, which the planner costs differently from new ones.
 CREATE PROCEDURE delete_work() LANGUAGE sql AS $$
     DELETE FROM alkstore.jobs;
