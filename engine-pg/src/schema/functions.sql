@@ -1513,12 +1513,12 @@ END
 
 -- Deletes a workflow's steps and signals, and detaches its joins' fan-ins for later deletion. Does
 -- nothing and returns false if the job still exists, whether live, dead or done.
-CREATE OR REPLACE FUNCTION {schema}.forget_run(now bigint, this bigint) RETURNS boolean LANGUAGE plpgsql AS {quote}
+CREATE OR REPLACE FUNCTION {schema}.forget_run(now bigint, this bigint) RETURNS boolean LANGUAGE plpgsql SET enable_sort = off AS {quote}
 DECLARE
     joins bigint[];
 BEGIN
     -- Use one statement, because dying or being requeued moves the job between tables. Ordering a
-    -- range favours the primary key over another index that merely contains `id`.
+    -- range without sorting rules out any other index that merely contains `id`.
     IF (
         SELECT coalesce((SELECT true FROM {schema}.jobs WHERE id = job),
             (SELECT true FROM {schema}.dead_jobs WHERE id BETWEEN job AND job ORDER BY id LIMIT 1),
@@ -1541,7 +1541,7 @@ END
 -- Processes a workflow's check, resuming the job if its wait is over. If the job has no `run_id`
 -- yet, sets it so that deleting the job will delete the signals. If the job is gone, deletes the
 -- workflow. Returns false if the job is locked.
-CREATE OR REPLACE FUNCTION {schema}.follow_run(now bigint, this bigint) RETURNS boolean LANGUAGE plpgsql AS {quote}
+CREATE OR REPLACE FUNCTION {schema}.follow_run(now bigint, this bigint) RETURNS boolean LANGUAGE plpgsql SET enable_sort = off AS {quote}
 DECLARE
     its_job bigint := coalesce((SELECT job FROM {schema}.requeued_runs WHERE id = this), this);
     is_told boolean;
@@ -1620,7 +1620,7 @@ END
 -- See `forget_run` for the ranges.
 CREATE OR REPLACE FUNCTION {schema}.find_run(
     now bigint, of_queue text, address bigint, OUT workflow_id bigint, OUT job_id bigint, OUT state text
-) LANGUAGE plpgsql STABLE {generic_planner} AS {quote}
+) LANGUAGE plpgsql STABLE {generic_planner} SET enable_sort = off AS {quote}
 BEGIN
     job_id := coalesce((SELECT job FROM {schema}.requeued_runs WHERE id = address), address);
     SELECT coalesce(run_id, id), CASE WHEN expires_at <= now THEN 'dead' ELSE 'live' END INTO workflow_id, state
@@ -1658,7 +1658,7 @@ END
 
 -- Gives a dead job its `run_id`, so that a purge deletes its signals. A sender in a transaction
 -- leaves this to `follow_run`, because its lock would block a requeue.
-CREATE OR REPLACE FUNCTION {schema}.link_dead_job(job bigint) RETURNS void LANGUAGE plpgsql AS {quote}
+CREATE OR REPLACE FUNCTION {schema}.link_dead_job(job bigint) RETURNS void LANGUAGE plpgsql SET enable_sort = off AS {quote}
 BEGIN
     UPDATE {schema}.dead_jobs SET run_id = id
     WHERE ctid = (
