@@ -169,7 +169,7 @@ pub mod queues_and_jobs {
         RunNowOutcome, Swept,
     };
     pub use crate::headers::Headers;
-    pub use crate::operate::cancel::{BulkCancel, CancelCounts};
+    pub use crate::operate::cancel::{BulkCancel, CancelCounts, CancelCursor};
     pub use crate::options::{EnqueueOpts, QueueOpts};
     pub use crate::outbox::{Delivery, Outbox};
     pub use crate::policy::wait::Waited;

@@ -1,8 +1,8 @@
 //! Cancelling many jobs in short transactions.
 //!
-//! We page through the queue's lists and delete each page's matches. Workers keep moving jobs
-//! between those lists, so the lists are read in the order in which a job passes through them, and
-//! the pass is repeated to catch jobs that moved backwards or were locked.
+//! We page through the queue's lists and delete each page's matches.
+
+mod cursor;
 
 use std::fmt;
 use std::time::Duration;
@@ -13,19 +13,15 @@ use crate::engine::operate::repair::lacks_repairs;
 use crate::engine::{Engine, Job, JobState};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
+pub use cursor::CancelCursor;
+use cursor::LIVE_STATES;
 
 /// Jobs per transaction. On SQLite, other writers wait for at most one such batch.
 const PAGE: usize = 500;
 /// A page ends early once it reaches this size.
 const PAGE_BYTES: usize = 1 << 20;
-/// Bounds the work if a long transaction keeps a job locked.
-const MAX_PASSES: usize = 4;
 /// Long enough for a claim or an ack to release its row locks.
 const WAIT_FOR_LOCKS: Duration = Duration::from_millis(100);
-
-/// Waiting jobs come first, so that cancelling a group's head or a fan-in's members doesn't start
-/// the jobs behind them.
-const LIVE_STATES: [JobState; 3] = [JobState::Waiting, JobState::Pending, JobState::Processing];
 
 /// The progress or result of a [`BulkCancel`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
@@ -36,6 +32,19 @@ pub struct CancelCounts {
     /// Matching jobs that are left because they were locked or kept changing. Run the cancel again
     /// to get them.
     pub skipped: u64,
+    /// Where to continue, if the call stopped at [`BulkCancel::max_batches`].
+    #[serde(skip)]
+    pub next: Option<CancelCursor>,
+}
+
+impl CancelCounts {
+    fn at(cursor: &CancelCursor) -> Self {
+        Self {
+            cancelled: cursor.cancelled,
+            skipped: cursor.skipped,
+            next: None,
+        }
+    }
 }
 
 /// A prepared bulk cancel. See [`Queue::cancel_where`].
@@ -46,10 +55,11 @@ pub struct BulkCancel<'a, E> {
     on_progress: Box<dyn FnMut(CancelCounts) + Send + 'a>,
     state: Option<JobState>,
     limit: u64,
-    counts: CancelCounts,
+    max_batches: u64,
+    resume: Option<CancelCursor>,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Action {
     Count,
     Delete,
@@ -95,7 +105,8 @@ impl<E: Engine> Queue<E> {
             on_progress: Box::new(drop),
             state: None,
             limit: u64::MAX,
-            counts: CancelCounts::default(),
+            max_batches: u64::MAX,
+            resume: None,
         }
     }
 }
@@ -119,6 +130,20 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
         self
     }
 
+    /// Returns after this many batches, but at least one. Use this to spread the work over several
+    /// HTTP requests, for example.
+    pub fn max_batches(mut self, batches: u64) -> Self {
+        self.max_batches = batches.max(1);
+        self
+    }
+
+    /// Continues from the [`CancelCounts::next`] of an earlier call, if any. Use the same filter
+    /// and options, and don't resume a dry run as a real one. The counts include the earlier calls.
+    pub fn resume(mut self, cursor: Option<CancelCursor>) -> Self {
+        self.resume = cursor;
+        self
+    }
+
     /// Counts the matching jobs and changes nothing. The count is approximate while workers are
     /// running the queue.
     ///
@@ -129,10 +154,8 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
     /// # Cancel safety
     ///
     /// This method only reads, so it is cancel safe.
-    pub async fn dry_run(mut self) -> Result<CancelCounts> {
-        let last_id = self.start().await?;
-        self.pass(last_id, Action::Count).await?;
-        Ok(self.counts)
+    pub async fn dry_run(self) -> Result<CancelCounts> {
+        self.scan(Action::Count).await
     }
 
     /// Cancels the matching jobs, in one transaction per batch.
@@ -146,25 +169,43 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
     /// # Cancel safety
     ///
     /// If the future is dropped, some of the jobs may have been cancelled.
-    pub async fn run(mut self) -> Result<CancelCounts> {
-        let last_id = self.start().await?;
-        for pass in 1..=MAX_PASSES {
-            if std::mem::take(&mut self.counts.skipped) > 0 {
-                tokio::time::sleep(WAIT_FOR_LOCKS).await;
-            }
-            let before = self.counts;
-            self.pass(last_id, Action::Delete).await?;
-            // A first pass that finds nothing proves little: the only match may have been retried
-            // just after we read the pending jobs.
-            if self.counts == before && pass > 1 {
-                break;
-            }
-        }
-        Ok(self.counts)
+    pub async fn run(self) -> Result<CancelCounts> {
+        self.scan(Action::Delete).await
     }
 
-    /// Validates the request, and returns the highest job id so far.
-    async fn start(&mut self) -> Result<i64> {
+    async fn scan(mut self, action: Action) -> Result<CancelCounts> {
+        let mut cursor = self.start().await?;
+        let mut batches = 0;
+        while cursor.cancelled < self.limit {
+            match cursor.state() {
+                Some(state) if self.state.is_some_and(|wanted| wanted != state) => {
+                    cursor.advance(None)
+                }
+                Some(_) if batches == self.max_batches => {
+                    return Ok(CancelCounts {
+                        next: Some(cursor),
+                        ..CancelCounts::at(&cursor)
+                    });
+                }
+                Some(state) => {
+                    self.batch(action, state, &mut cursor).await?;
+                    batches += 1;
+                    (self.on_progress)(CancelCounts::at(&cursor));
+                }
+                None if action == Action::Delete && cursor.needs_another_pass() => {
+                    if cursor.skipped > 0 {
+                        tokio::time::sleep(WAIT_FOR_LOCKS).await;
+                    }
+                    cursor.start_pass();
+                }
+                None => break,
+            }
+        }
+        Ok(CancelCounts::at(&cursor))
+    }
+
+    /// Validates the request, and returns the position to start from.
+    async fn start(&mut self) -> Result<CancelCursor> {
         if let Some(state) = self.state.filter(|state| !LIVE_STATES.contains(state)) {
             return Err(Error::InvalidArgument {
                 argument: "state",
@@ -176,43 +217,39 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
         if !engine.has_repairs() {
             return Err(lacks_repairs());
         }
-        Ok(engine.last_ids().await?.job)
-    }
-
-    async fn pass(&mut self, last_id: i64, action: Action) -> Result<()> {
-        let queue = self.queue;
-        for state in LIVE_STATES {
-            if self.state.is_some_and(|wanted| wanted != state) {
-                continue;
-            }
-            let mut after = None;
-            while self.counts.cancelled < self.limit {
-                let page = queue.jobs_within(state, after, PAGE, PAGE_BYTES).await?;
-                let mut matches = page.jobs;
-                matches.retain(|job| job.id <= last_id && (self.filter)(job));
-                self.apply(action, &matches).await?;
-                (self.on_progress)(self.counts);
-                after = page.next;
-                if after.is_none() {
-                    break;
-                }
-            }
+        match self.resume {
+            Some(cursor) => Ok(cursor),
+            None => Ok(CancelCursor::new(engine.last_ids().await?.job)),
         }
-        Ok(())
     }
 
-    /// Takes jobs up to the limit. Skipped jobs don't count, so a locked job can't hide later ones.
-    async fn apply(&mut self, action: Action, mut jobs: &[Job]) -> Result<()> {
-        while !jobs.is_empty() && self.counts.cancelled < self.limit {
-            let left = usize::try_from(self.limit - self.counts.cancelled).unwrap_or(usize::MAX);
-            let (batch, rest) = jobs.split_at(left.min(jobs.len()));
+    async fn batch(
+        &mut self,
+        action: Action,
+        state: JobState,
+        cursor: &mut CancelCursor,
+    ) -> Result<()> {
+        let queue = self.queue;
+        let page = queue
+            .jobs_within(state, cursor.after, PAGE, PAGE_BYTES)
+            .await?;
+        cursor.advance(page.next);
+        let mut jobs = page.jobs.into_iter();
+        // Skipped jobs don't use up the limit, so that a locked job can't hide later ones.
+        while jobs.len() > 0 && cursor.cancelled < self.limit {
+            let left = usize::try_from(self.limit - cursor.cancelled).unwrap_or(usize::MAX);
+            let matches: Vec<_> = jobs
+                .by_ref()
+                .filter(|job| job.id <= cursor.last_id && (self.filter)(job))
+                .take(left)
+                .collect();
             let cancelled = match action {
-                Action::Count => batch.len(),
-                Action::Delete => self.queue.cancel_unchanged(batch).await?,
+                Action::Count => matches.len(),
+                Action::Delete => queue.cancel_unchanged(&matches).await?,
             };
-            self.counts.cancelled += cancelled as u64;
-            self.counts.skipped += (batch.len() - cancelled) as u64;
-            jobs = rest;
+            let skipped = matches.len() - cancelled;
+            cursor.cancelled += cancelled as u64;
+            cursor.skipped = cursor.skipped.saturating_add(skipped as u64);
         }
         Ok(())
     }
