@@ -73,7 +73,7 @@ async fn execute(arguments: Arguments) -> Result<u8> {
         Command::Queues => stats::queues(&store, &output).await,
         Command::Schedules => schedules::list(&store, &output).await,
         Command::Schedule { name, action } => {
-            schedules::schedule(&store, &name, action, &output).await
+            schedules::schedule(&store, &name, action.map(Into::into), &output).await
         }
         Command::Enqueue(new) => produce::enqueue(&store, &new, &output).await,
         Command::Publish(new) => produce::publish(&store, &new, &output).await,

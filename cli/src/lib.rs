@@ -22,36 +22,20 @@
 //! }
 //! ```
 //!
-//! # Cargo features
-//!
-//! `cli` (on by default) builds the `alkstore` binary and the `run` function, which need clap and
-//! both engines. With `default-features = false` you get only the dashboard, which uses whichever
-//! engine your service opens.
+//! The `alkstore-dashboard` crate has the same [`serve`] module without clap and the engines.
 
 #![deny(missing_docs)]
 #![forbid(unsafe_code)]
 
-mod children;
-#[cfg(feature = "cli")]
 mod commands;
-mod doctor;
-mod fan_ins;
-mod jobs;
-mod label;
-mod output;
-mod payload;
-mod policy;
-mod privacy;
-mod repair;
-mod schedules;
-mod selection;
-pub mod serve;
-mod timeline;
-mod waits;
-mod workflows;
 
-#[cfg(feature = "cli")]
+pub use alkstore_dashboard::serve;
 pub use commands::run;
+
+use alkstore_dashboard::{
+    children, doctor, fan_ins, jobs, label, output, payload, policy, privacy, repair, schedules,
+    selection, timeline, waits, workflows,
+};
 
 /// The CLI only prints errors, so it doesn't need their types.
 type BoxError = Box<dyn std::error::Error + Send + Sync>;

@@ -128,7 +128,7 @@ pub(crate) enum Command {
         /// Name of the schedule
         name: String,
         /// Action to take; omit to show the schedule
-        action: Option<crate::schedules::Action>,
+        action: Option<ScheduleAction>,
     },
     /// List locks that are held, or that expired without being released
     Locks,
@@ -511,6 +511,27 @@ impl From<LiveState> for JobState {
             LiveState::Waiting => Self::Waiting,
             LiveState::Pending => Self::Pending,
             LiveState::Processing => Self::Processing,
+        }
+    }
+}
+
+/// Mirrors the dashboard's type, which can't derive clap's traits.
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+pub(crate) enum ScheduleAction {
+    /// Stop enqueuing jobs until resumed
+    Pause,
+    /// Resume a paused schedule
+    Resume,
+    /// Enqueue the job now, without changing the scheduled times
+    Run,
+}
+
+impl From<ScheduleAction> for crate::schedules::Action {
+    fn from(action: ScheduleAction) -> Self {
+        match action {
+            ScheduleAction::Pause => Self::Pause,
+            ScheduleAction::Resume => Self::Resume,
+            ScheduleAction::Run => Self::Run,
         }
     }
 }

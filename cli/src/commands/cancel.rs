@@ -28,13 +28,10 @@ async fn in_bulk(store: &BoxedStore, request: &Cancel, output: &Output) -> Resul
     let progress = progress(if request.yes { "cancelled" } else { "found" });
     let mut matches = Matches::default();
     let limit = request.limit.unwrap_or(u64::MAX);
-    let mut seen = 0;
     let mut cancel = queue
         .cancel_where(|job| {
             let is_match = filter.matches(job);
-            // The filter also sees the rest of the batch in which the limit is reached.
-            if is_match && seen < limit {
-                seen += 1;
+            if is_match {
                 matches.add(job);
             }
             is_match

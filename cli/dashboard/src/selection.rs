@@ -8,14 +8,14 @@ use crate::output;
 const MAX_EXAMPLES: usize = 10;
 
 #[derive(Clone, Copy)]
-pub(crate) struct Filter<'a> {
-    pub(crate) group: Option<&'a str>,
+pub struct Filter<'a> {
+    pub group: Option<&'a str>,
     /// Text that the last error must contain.
-    pub(crate) error: Option<&'a str>,
+    pub error: Option<&'a str>,
 }
 
 impl Filter<'_> {
-    pub(crate) fn matches(self, job: &Job) -> bool {
+    pub fn matches(self, job: &Job) -> bool {
         let error = job.last_error.as_deref().unwrap_or_default();
         self.group
             .is_none_or(|group| job.group.as_deref() == Some(group))
@@ -25,21 +25,21 @@ impl Filter<'_> {
 
 /// What a dry run has found.
 #[derive(Default)]
-pub(crate) struct Matches {
+pub struct Matches {
     /// Includes requeued plain jobs, which look like workflows in a list.
-    pub(crate) workflows: u64,
-    pub(crate) examples: Vec<Job>,
+    pub workflows: u64,
+    pub examples: Vec<Job>,
 }
 
 impl Matches {
-    pub(crate) fn add(&mut self, job: &Job) {
+    pub fn add(&mut self, job: &Job) {
         self.workflows = self.workflows.saturating_add(job.run_id.is_some().into());
         if self.examples.len() < MAX_EXAMPLES {
             self.examples.push(output::preview(job.clone()));
         }
     }
 
-    pub(crate) fn warning(&self) -> Option<String> {
+    pub fn warning(&self) -> Option<String> {
         (self.workflows > 0).then(|| {
             format!(
                 "Workflows or requeued jobs among them: {}. A deleted workflow runs no clean-up, \

@@ -3,7 +3,7 @@
 use alkstore::{Policy, QueueStats, Rate};
 
 /// Formats a policy using the same names and values as the command-line flags.
-pub(crate) fn show(policy: &Policy) -> String {
+pub fn show(policy: &Policy) -> String {
     let rules = [
         policy.limit.map(|claims| format!("limit {claims}")),
         policy.rate.map(|rate| format!("rate {}", show_rate(rate))),
@@ -27,7 +27,7 @@ pub(crate) fn show(policy: &Policy) -> String {
 }
 
 /// Returns `true` if a list of queues needs the columns for waiting and done jobs.
-pub(crate) fn is_used(queues: &[QueueStats]) -> bool {
+pub fn is_used(queues: &[QueueStats]) -> bool {
     queues
         .iter()
         .any(|queue| !queue.policy.is_empty() || queue.waiting.at_least + queue.done.at_least > 0)

@@ -7,7 +7,7 @@ use crate::{Result, label};
 
 /// Finds a job by its id, or by its original id if it was requeued. Searches all queues unless one
 /// is given.
-pub(crate) async fn by_id(store: &BoxedStore, queue: Option<&str>, id: i64) -> Result<Option<Job>> {
+pub async fn by_id(store: &BoxedStore, queue: Option<&str>, id: i64) -> Result<Option<Job>> {
     if let Some(queue) = queue {
         return in_queue(store, queue, id).await;
     }
@@ -57,7 +57,7 @@ async fn in_queue(store: &BoxedStore, name: &str, id: i64) -> Result<Option<Job>
     Ok(found.map(|job| labelled(job, name.to_owned())))
 }
 
-pub(crate) fn labelled(mut job: Job, queue: String) -> Job {
+pub fn labelled(mut job: Job, queue: String) -> Job {
     job.queue = queue;
     job
 }

@@ -15,25 +15,25 @@ const MAX_ROWS: usize = 200;
 
 /// What an entry describes. Times are whole seconds, so this order also breaks ties.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Source {
+pub enum Source {
     FinishedStep,
     Error,
     OpenWait,
     Unconsumed,
 }
 
-pub(crate) struct Entry {
-    pub(crate) at: i64,
-    pub(crate) source: Source,
+pub struct Entry {
+    pub at: i64,
+    pub source: Source,
     /// The step's number.
-    pub(crate) step: Option<i64>,
-    pub(crate) name: String,
-    pub(crate) kind: &'static str,
-    pub(crate) state: String,
-    pub(crate) value: String,
+    pub step: Option<i64>,
+    pub name: String,
+    pub kind: &'static str,
+    pub state: String,
+    pub value: String,
 }
 
-pub(crate) fn of(job: &Job, workflow: &Workflow, privacy: Privacy) -> Vec<Entry> {
+pub fn of(job: &Job, workflow: &Workflow, privacy: Privacy) -> Vec<Entry> {
     let mut entries = Vec::new();
     let earlier = workflow.steps.len().saturating_sub(MAX_ROWS);
     let mut previous = None;
@@ -89,7 +89,7 @@ pub(crate) fn of(job: &Job, workflow: &Workflow, privacy: Privacy) -> Vec<Entry>
 }
 
 /// Says what the timeline may have left out.
-pub(crate) fn omissions(job: &Job, workflow: &Workflow) -> Vec<String> {
+pub fn omissions(job: &Job, workflow: &Workflow) -> Vec<String> {
     let notes = [
         (workflow.steps.len() > MAX_ROWS)
             .then(|| format!("Only the last {MAX_ROWS} steps are shown.")),
@@ -102,7 +102,7 @@ pub(crate) fn omissions(job: &Job, workflow: &Workflow) -> Vec<String> {
 }
 
 /// Summarizes a step's stored value.
-pub(crate) fn value(step: &Step, privacy: Privacy) -> String {
+pub fn value(step: &Step, privacy: Privacy) -> String {
     match (step.kind, step.fan_in) {
         (_, Some(id)) => format!("fan-in {id}"),
         (StepKind::Cancelled, None) => String::new(),

@@ -7,9 +7,8 @@ use crate::Result;
 
 /// A change to a schedule.
 #[derive(Debug, Clone, Copy, Deserialize)]
-#[cfg_attr(feature = "cli", derive(clap::ValueEnum))]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Action {
+pub enum Action {
     /// Stop enqueuing jobs until resumed
     Pause,
     /// Resume a paused schedule
@@ -19,7 +18,7 @@ pub(crate) enum Action {
 }
 
 /// The result of an [`Action`].
-pub(crate) enum Outcome {
+pub enum Outcome {
     NotFound,
     /// The schedule was paused or resumed.
     Updated,
@@ -29,7 +28,7 @@ pub(crate) enum Outcome {
 
 impl Action {
     /// Applies the action to the schedule `name`.
-    pub(crate) async fn apply(self, store: &BoxedStore, name: &str) -> Result<Outcome> {
+    pub async fn apply(self, store: &BoxedStore, name: &str) -> Result<Outcome> {
         let exists = match self {
             Self::Pause => store.pause_schedule(name).await?,
             Self::Resume => store.resume_schedule(name).await?,
@@ -47,14 +46,14 @@ impl Action {
 }
 
 /// Returns whether triggering the schedule may return an existing live job instead of a new one.
-pub(crate) async fn skips_while_live(store: &BoxedStore, name: &str) -> Result<bool> {
+pub async fn skips_while_live(store: &BoxedStore, name: &str) -> Result<bool> {
     let all = all(store).await?;
     Ok(all
         .iter()
         .any(|schedule| schedule.name == name && schedule.skips_while_live))
 }
 
-pub(crate) async fn all(store: &BoxedStore) -> Result<Vec<ScheduleInfo>> {
+pub async fn all(store: &BoxedStore) -> Result<Vec<ScheduleInfo>> {
     let mut all = Vec::<ScheduleInfo>::new();
     loop {
         let last = all.last().map_or("", |schedule| &schedule.name);
@@ -67,7 +66,7 @@ pub(crate) async fn all(store: &BoxedStore) -> Result<Vec<ScheduleInfo>> {
 }
 
 /// Formats the schedule's spec, time zone, and catch-up and overlap settings.
-pub(crate) fn spec(schedule: &ScheduleInfo) -> String {
+pub fn spec(schedule: &ScheduleInfo) -> String {
     let mut text = match &schedule.zone {
         Some(zone) => format!("{} in {zone}", schedule.spec),
         None => schedule.spec.clone(),

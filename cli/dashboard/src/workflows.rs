@@ -7,23 +7,23 @@ use serde::Serialize;
 use crate::output::{now, time};
 use crate::{Result, label};
 
-pub(crate) const SIGNAL_NOT_SENT: &str =
+pub const SIGNAL_NOT_SENT: &str =
     "no matching unfinished job in this queue; the signal was not sent";
 
 /// A job's workflow state. Empty for ordinary jobs.
 #[derive(Default, Serialize)]
-pub(crate) struct Workflow {
+pub struct Workflow {
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) steps: Vec<Step>,
+    pub steps: Vec<Step>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) signals: Vec<Signal>,
+    pub signals: Vec<Signal>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) cancel_requested_at: Option<i64>,
+    pub cancel_requested_at: Option<i64>,
 }
 
 impl Workflow {
     /// Reads the state of a job whose `queue` is a label.
-    pub(crate) async fn of(store: &BoxedStore, job: &Job) -> Result<Self> {
+    pub async fn of(store: &BoxedStore, job: &Job) -> Result<Self> {
         let cancel_requested_at = if store.engine().has_run_control() {
             let workflow = label::queue(store, &job.queue)?.workflow(job.id);
             workflow.cancel_requested_at().await?
@@ -39,25 +39,25 @@ impl Workflow {
 
     /// Returns `true` if a requeue is the only visible reason for the job's `run_id`.
     /// `Job::is_plain_requeue` won't do, because it isn't set on done or cancelled jobs.
-    pub(crate) fn is_plain_requeue(&self, job: &Job) -> bool {
+    pub fn is_plain_requeue(&self, job: &Job) -> bool {
         job.run_id.is_some_and(|id| id != job.id)
             && self.steps.is_empty()
             && self.signals.is_empty()
     }
 
     /// Returns the step that the job is suspended at.
-    pub(crate) fn wait(&self, job: &Job) -> Option<&Step> {
+    pub fn wait(&self, job: &Job) -> Option<&Step> {
         self.steps.iter().find(|step| step.suspends(job))
     }
 
     /// Returns the name of the signal that the job is suspended for, if any.
-    pub(crate) fn awaited_signal(&self, job: &Job) -> Option<&str> {
+    pub fn awaited_signal(&self, job: &Job) -> Option<&str> {
         let wait = self.wait(job)?;
         (wait.kind == StepKind::Signal).then_some(&wait.name)
     }
 
     /// Describes what the job is waiting for, if it is suspended.
-    pub(crate) fn waits_for(&self, job: &Job) -> Option<String> {
+    pub fn waits_for(&self, job: &Job) -> Option<String> {
         let wait = self.wait(job)?;
         if job.state == JobState::Waiting && job.run_at <= now() {
             return Some("room in its group".to_owned());

@@ -2,15 +2,15 @@
 
 use alkstore::{RunNowOutcome, Step, StepKind};
 
-pub(crate) const RESTART_WARNING: &str = "Nothing is undone first. Steps keep their step keys, so a service that checks the key can \
+pub const RESTART_WARNING: &str = "Nothing is undone first. Steps keep their step keys, so a service that checks the key can \
      ignore the repeat, but database writes happen again.";
 
-pub(crate) fn has_consumed_signal(step: &Step) -> bool {
+pub fn has_consumed_signal(step: &Step) -> bool {
     step.kind == StepKind::Signal && step.value.is_some()
 }
 
 /// Says what happens to a step that a restart forgets.
-pub(crate) fn restart_effect(step: &Step) -> &'static str {
+pub fn restart_effect(step: &Step) -> &'static str {
     match step.kind {
         _ if has_consumed_signal(step) => "receives the same signal again, unless you discard it",
         StepKind::Signal => "waits again, with a new timeout",
@@ -20,7 +20,7 @@ pub(crate) fn restart_effect(step: &Step) -> &'static str {
     }
 }
 
-pub(crate) fn run_now_message(outcome: RunNowOutcome) -> &'static str {
+pub fn run_now_message(outcome: RunNowOutcome) -> &'static str {
     match outcome {
         RunNowOutcome::Ready => "The job is due now. Pauses, limits and group order still apply.",
         RunNowOutcome::NotDelayed => "The job was already due or running.",

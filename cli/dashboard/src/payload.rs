@@ -6,7 +6,7 @@ use serde_json::value::RawValue;
 use crate::Result;
 
 /// Parses a payload from a command line or a form.
-pub(crate) fn parse(text: &str) -> Result<Box<RawValue>> {
+pub fn parse(text: &str) -> Result<Box<RawValue>> {
     let invalid =
         |error| format!("the payload is not JSON: {error}; strings need quotes, as in '\"ada\"'");
     let payload = serde_json::from_str(text).map_err(|error| error.to_string());
@@ -15,7 +15,7 @@ pub(crate) fn parse(text: &str) -> Result<Box<RawValue>> {
 
 /// Checks that a handler can decode the payload. Returns the original text, because decoding and
 /// re-encoding it would round long numbers.
-pub(crate) fn validate(payload: Box<RawValue>) -> Result<Box<RawValue>, String> {
+pub fn validate(payload: Box<RawValue>) -> Result<Box<RawValue>, String> {
     check_payload(payload.get()).map_err(|error| format!("{error:#}"))?;
     Ok(payload)
 }

@@ -6,23 +6,23 @@ const HIDDEN: &str = "(hidden)";
 
 /// Visibility of payloads, outputs, progress, errors, keys, groups and headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Privacy {
+pub enum Privacy {
     #[default]
     Shown,
     Hidden,
 }
 
 impl Privacy {
-    pub(crate) fn hides(self) -> bool {
+    pub fn hides(self) -> bool {
         self == Self::Hidden
     }
 
-    pub(crate) fn text(self, text: &str) -> &str {
+    pub fn text(self, text: &str) -> &str {
         if self.hides() { HIDDEN } else { text }
     }
 
     /// Redacts the job if data is hidden.
-    pub(crate) fn job(self, mut job: Job) -> Job {
+    pub fn job(self, mut job: Job) -> Job {
         if self.hides() {
             job.payload = Vec::new();
             job.headers = Headers::default();

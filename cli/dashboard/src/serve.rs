@@ -39,7 +39,7 @@ use history::History;
 /// Options for the dashboard.
 ///
 /// ```
-/// use alkstore_cli::serve::PageOpts;
+/// use alkstore_dashboard::serve::PageOpts;
 ///
 /// let opts = PageOpts::default().allow_changes(true).token("secret");
 /// ```
@@ -50,7 +50,8 @@ pub struct PageOpts {
     privacy: Privacy,
     token: Option<String>,
     /// Whether the `Host` header must be `localhost` or a loopback address.
-    pub(crate) only_local: bool,
+    #[doc(hidden)]
+    pub only_local: bool,
 }
 
 impl std::fmt::Debug for PageOpts {
@@ -79,7 +80,7 @@ impl PageOpts {
     /// queues, streams, consumers, schedules, locks and workers remain visible.
     ///
     /// ```
-    /// let opts = alkstore_cli::serve::PageOpts::default().hide_data(true);
+    /// let opts = alkstore_dashboard::serve::PageOpts::default().hide_data(true);
     /// ```
     #[doc(alias = "redact")]
     #[must_use]
@@ -120,7 +121,7 @@ struct Dashboard {
 ///
 /// ```
 /// use alkstore::BoxedStore;
-/// use alkstore_cli::serve::{PageOpts, router};
+/// use alkstore_dashboard::serve::{PageOpts, router};
 ///
 /// fn service(store: BoxedStore) -> axum::Router {
 ///     axum::Router::new().nest_service("/queues", router(store, PageOpts::default()))

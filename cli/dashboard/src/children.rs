@@ -15,26 +15,26 @@ const MAX_LISTED: u8 = 20;
 const MAX_EXAMINED: usize = 1000;
 
 #[derive(Serialize)]
-pub(crate) struct Join {
-    pub(crate) step: String,
-    pub(crate) fan_in: FanIn,
-    pub(crate) children: Vec<Child>,
+pub struct Join {
+    pub step: String,
+    pub fan_in: FanIn,
+    pub children: Vec<Child>,
 }
 
 #[derive(Serialize)]
-pub(crate) struct Child {
-    pub(crate) id: i64,
+pub struct Child {
+    pub id: i64,
     /// How the child finished, or `None` if it is live.
-    pub(crate) end: Option<MemberEnd>,
+    pub end: Option<MemberEnd>,
 }
 
 impl Child {
-    pub(crate) fn state(&self) -> &'static str {
+    pub fn state(&self) -> &'static str {
         self.end.map_or("live", MemberEnd::name)
     }
 }
 
-pub(crate) async fn of(store: &BoxedStore, workflow: &Workflow) -> Result<Vec<Join>> {
+pub async fn of(store: &BoxedStore, workflow: &Workflow) -> Result<Vec<Join>> {
     let mut joins = Vec::new();
     let steps = Vec::from_iter(
         workflow

@@ -20,22 +20,22 @@ const HIGH_LAG: i64 = 10_000;
 
 /// A detected problem and its suggested fix.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct Finding {
-    pub(crate) subject: String,
-    pub(crate) finding: String,
-    pub(crate) advice: &'static str,
+pub struct Finding {
+    pub subject: String,
+    pub finding: String,
+    pub advice: &'static str,
     /// Whether a healthy service could cause this too. Hints don't affect the exit status or metrics.
-    pub(crate) is_hint: bool,
+    pub is_hint: bool,
     /// Up to [`MAX_NAMED`] of the jobs concerned.
-    pub(crate) jobs: Vec<NamedJob>,
+    pub jobs: Vec<NamedJob>,
 }
 
 /// The most jobs that one finding names.
 const MAX_NAMED: usize = 3;
 
 #[derive(Debug, Serialize)]
-pub(crate) struct NamedJob {
-    pub(crate) id: i64,
+pub struct NamedJob {
+    pub id: i64,
     key: Option<String>,
 }
 
@@ -51,7 +51,7 @@ impl NamedJob {
         Self { id, key: None }
     }
 
-    pub(crate) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         match &self.key {
             Some(key) => format!("{} ({})", self.id, truncate(key, 40)),
             None => self.id.to_string(),
@@ -60,12 +60,12 @@ impl NamedJob {
 }
 
 /// Counts the findings that aren't hints.
-pub(crate) fn count_problems(findings: &[Finding]) -> usize {
+pub fn count_problems(findings: &[Finding]) -> usize {
     findings.iter().filter(|one| !one.is_hint).count()
 }
 
 /// Runs all checks. Each backlogged queue with a concurrency or rate limit can add half a second.
-pub(crate) async fn examine(store: &BoxedStore, privacy: Privacy) -> Result<Vec<Finding>> {
+pub async fn examine(store: &BoxedStore, privacy: Privacy) -> Result<Vec<Finding>> {
     store.ping().await?;
     let stats = store.stats().await?;
     // Schedules fire by the database server's clock, so correct for clock skew.

@@ -1,6 +1,6 @@
 //! Reading and describing jobs.
 
-pub(crate) mod find;
+pub mod find;
 
 use std::time::Duration;
 
@@ -13,25 +13,25 @@ const MAX_JOBS: usize = 1000;
 const PAGE_BYTES: usize = 1 << 20;
 
 /// Explanation for a job that is not found.
-pub(crate) const NOT_FOUND_HINT: &str = "completed jobs are deleted unless the queue's policy keeps them, and a requeued job is found \
+pub const NOT_FOUND_HINT: &str = "completed jobs are deleted unless the queue's policy keeps them, and a requeued job is found \
      only by its first and latest ids";
 
 /// One of a queue's job lists.
 #[derive(Clone, Copy)]
-pub(crate) enum List<'a> {
+pub enum List<'a> {
     State(JobState),
     Suspended(WaitFilter<'a>),
 }
 
 impl<'a> List<'a> {
-    pub(crate) fn suspended(wait: Option<&'a str>, min_age: Option<Duration>) -> Self {
+    pub fn suspended(wait: Option<&'a str>, min_age: Option<Duration>) -> Self {
         let filter = WaitFilter::default();
         let filter = wait.map_or(filter, |name| filter.name(name));
         Self::Suspended(min_age.map_or(filter, |age| filter.min_age(age)))
     }
 
     /// Reads one size-limited batch.
-    pub(crate) async fn batch(
+    pub async fn batch(
         self,
         queue: &Queue<BoxedEngine>,
         after: Option<JobCursor>,
@@ -46,7 +46,7 @@ impl<'a> List<'a> {
 
 /// Reads up to `limit` jobs in size-limited batches. Each job passes through `keep`, which can drop
 /// large fields before the next batch is read.
-pub(crate) async fn read(
+pub async fn read(
     queue: &Queue<BoxedEngine>,
     list: List<'_>,
     after: Option<JobCursor>,
@@ -68,14 +68,14 @@ pub(crate) async fn read(
 }
 
 /// Returns the progress of a job as text.
-pub(crate) fn progress(job: &Job) -> Option<String> {
+pub fn progress(job: &Job) -> Option<String> {
     job.progress
         .as_deref()
         .map(|progress| String::from_utf8_lossy(progress).into_owned())
 }
 
 /// Returns the job's last error, adding an explanation if its lease expired.
-pub(crate) fn last_error(job: &Job) -> Option<String> {
+pub fn last_error(job: &Job) -> Option<String> {
     const LEASE_EXPIRED: &str =
         "the lease expired: the worker crashed, hung, or could not reach the database";
     match &job.last_error {

@@ -13,16 +13,16 @@ const ENCODED_QUEUE: &str = "__alkstore_queue:";
 /// Prefix for an encoded outbox label. The stored name of an outbox's queue also starts with it.
 const ENCODED_OUTBOX: &str = "__alkstore_outbox:";
 
-pub(crate) fn from_stats(queue: &QueueStats) -> String {
+pub fn from_stats(queue: &QueueStats) -> String {
     label(&queue.name, queue.is_outbox)
 }
 
-pub(crate) fn from_activity(queue: &QueueActivity) -> String {
+pub fn from_activity(queue: &QueueActivity) -> String {
     label(&queue.name, queue.is_outbox)
 }
 
 /// Returns the label for the stored name of a queue.
-pub(crate) fn from_stored(queue: &str) -> String {
+pub fn from_stored(queue: &str) -> String {
     let outbox = queue.strip_prefix(ENCODED_OUTBOX);
     label(outbox.unwrap_or(queue), outbox.is_some())
 }
@@ -46,7 +46,7 @@ fn label(name: &str, is_outbox: bool) -> String {
 }
 
 /// Resolves a label to a queue handle.
-pub(crate) fn queue(store: &BoxedStore, label: &str) -> Result<Queue<BoxedEngine>> {
+pub fn queue(store: &BoxedStore, label: &str) -> Result<Queue<BoxedEngine>> {
     let stored = to_stored(label);
     Ok(match stored.strip_prefix(ENCODED_OUTBOX) {
         Some(outbox) => store.outbox(outbox)?.queue().clone(),
@@ -62,7 +62,7 @@ fn decode(name: &str) -> String {
 }
 
 /// Returns the name under which the engine stores the queue with this label.
-pub(crate) fn to_stored(label: &str) -> String {
+pub fn to_stored(label: &str) -> String {
     let decoded = |prefix| label.strip_prefix(prefix).map(decode);
     match decoded(ENCODED_OUTBOX)
         .as_deref()

@@ -5,7 +5,7 @@ use alkstore::{Count, Job, QueueStats, Step, StepKind};
 use crate::output::{duration, truncate};
 
 /// Says what a workflow is waiting for, and how long it has waited.
-pub(crate) fn describe(wait: &Step, now: i64) -> String {
+pub fn describe(wait: &Step, now: i64) -> String {
     let what = format!("{} \"{}\"", wait.kind, truncate(&wait.name, 60));
     match wait.suspended_at {
         Some(since) => format!(
@@ -17,12 +17,12 @@ pub(crate) fn describe(wait: &Step, now: i64) -> String {
 }
 
 /// Returns `true` if the wait's deadline is a timeout, rather than its normal end.
-pub(crate) fn can_time_out(wait: &Step) -> bool {
+pub fn can_time_out(wait: &Step) -> bool {
     matches!(wait.kind, StepKind::Signal | StepKind::Join)
 }
 
 /// Says when a job that isn't due yet will run.
-pub(crate) fn due_in(job: &Job, wait: Option<&Step>, now: i64) -> String {
+pub fn due_in(job: &Job, wait: Option<&Step>, now: i64) -> String {
     let left = duration(job.run_at.saturating_sub(now));
     if wait.is_some_and(can_time_out) {
         format!("times out in {left}")
@@ -33,7 +33,7 @@ pub(crate) fn due_in(job: &Job, wait: Option<&Step>, now: i64) -> String {
 
 /// Counts the delayed jobs that aren't suspended workflows. The result is a lower bound if some of
 /// the workflows may have been counted as ready or waiting instead.
-pub(crate) fn only_delayed(queue: &QueueStats) -> Count {
+pub fn only_delayed(queue: &QueueStats) -> Count {
     let delayed = queue.delayed.at_least;
     let suspended = queue.suspended.at_least;
     let elsewhere = queue.ready.at_least + queue.waiting.at_least;
@@ -44,6 +44,6 @@ pub(crate) fn only_delayed(queue: &QueueStats) -> Count {
 }
 
 /// Returns `true` if a list of queues needs the column for suspended workflows.
-pub(crate) fn are_used(queues: &[QueueStats]) -> bool {
+pub fn are_used(queues: &[QueueStats]) -> bool {
     queues.iter().any(|queue| queue.suspended.at_least > 0)
 }

@@ -3,7 +3,7 @@
 use alkstore::{BoxedStore, FanIn, Job};
 
 /// Returns the fan-in that `job` belongs to, as a member or as the follow-up.
-pub(crate) async fn for_job(store: &BoxedStore, job: &Job) -> alkstore::Result<Option<FanIn>> {
+pub async fn for_job(store: &BoxedStore, job: &Job) -> alkstore::Result<Option<FanIn>> {
     match job.fan_in.or(job.member_of) {
         Some(id) => store.fan_in(id).await,
         None => Ok(None),
@@ -11,7 +11,7 @@ pub(crate) async fn for_job(store: &BoxedStore, job: &Job) -> alkstore::Result<O
 }
 
 /// Summarizes how many members have finished, by outcome.
-pub(crate) fn progress(fan_in: &FanIn) -> String {
+pub fn progress(fan_in: &FanIn) -> String {
     let outcomes = [
         (fan_in.done, "done"),
         (fan_in.dead, "dead"),

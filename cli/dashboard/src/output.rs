@@ -4,7 +4,7 @@ use alkstore::Job;
 use jiff::Timestamp;
 
 /// Drops the large parts of a job, which no table shows.
-pub(crate) fn summary(mut job: Job) -> Job {
+pub fn summary(mut job: Job) -> Job {
     job.payload = Vec::new();
     job.output = None;
     job.errors = Vec::new();
@@ -16,7 +16,7 @@ pub(crate) fn summary(mut job: Job) -> Job {
 }
 
 /// Truncates `text` to `max` characters, adding an ellipsis if it was longer.
-pub(crate) fn truncate(text: &str, max: usize) -> String {
+pub fn truncate(text: &str, max: usize) -> String {
     match text.char_indices().nth(max) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),
@@ -24,7 +24,7 @@ pub(crate) fn truncate(text: &str, max: usize) -> String {
 }
 
 /// Formats a Unix timestamp given in seconds.
-pub(crate) fn time(second: i64) -> String {
+pub fn time(second: i64) -> String {
     match Timestamp::from_second(second) {
         Ok(time) => time.to_string(),
         Err(_) => "never".to_owned(),
@@ -32,7 +32,7 @@ pub(crate) fn time(second: i64) -> String {
 }
 
 /// Formats a duration in the largest unit that fits into it at least twice.
-pub(crate) fn duration(seconds: i64) -> String {
+pub fn duration(seconds: i64) -> String {
     match seconds {
         ..120 => format!("{seconds} s"),
         120..7200 => format!("{} min", seconds / 60),
@@ -42,7 +42,7 @@ pub(crate) fn duration(seconds: i64) -> String {
 }
 
 /// Formats a value from `Stats::facts`, as a size if its name ends in `_bytes`.
-pub(crate) fn fact(name: &str, value: i64) -> String {
+pub fn fact(name: &str, value: i64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     if !name.ends_with("_bytes") {
         return value.to_string();
@@ -57,12 +57,12 @@ pub(crate) fn fact(name: &str, value: i64) -> String {
 }
 
 /// Formats a number of jobs.
-pub(crate) fn jobs(count: u64) -> String {
+pub fn jobs(count: u64) -> String {
     format!("{count} job{}", if count == 1 { "" } else { "s" })
 }
 
 /// Returns the current Unix time in seconds.
-pub(crate) fn now() -> i64 {
+pub fn now() -> i64 {
     Timestamp::now().as_second()
 }
 
@@ -70,7 +70,7 @@ pub(crate) fn now() -> i64 {
 const MAX_PREVIEW_CHARS: usize = 200;
 
 /// Drops the job's large fields, keeping a short preview of the payload.
-pub(crate) fn preview(job: Job) -> Job {
+pub fn preview(job: Job) -> Job {
     let preview = truncate(&String::from_utf8_lossy(&job.payload), MAX_PREVIEW_CHARS);
     let mut job = summary(job);
     job.payload = preview.into_bytes();
