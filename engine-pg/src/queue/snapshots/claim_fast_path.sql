@@ -67,7 +67,7 @@ others AS MATERIALIZED (
         WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
             AND claim_expires_at IS NULL
             AND expires_at IS NULL
-            AND run_at > created_at
+            AND (run_at > created_at OR int8gt(run_at, created_at))
             AND run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
     )
         OR EXISTS (

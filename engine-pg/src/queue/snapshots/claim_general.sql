@@ -66,7 +66,7 @@ due AS MATERIALIZED (
     WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
         AND claim_expires_at IS NULL
         AND expires_at IS NULL
-        AND run_at > created_at
+        AND (run_at > created_at OR int8gt(run_at, created_at))
         AND run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
     ORDER BY run_at, priority, id
     LIMIT 256 + 1
@@ -78,7 +78,7 @@ delayed_priorities AS (
         WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
             AND claim_expires_at IS NULL
             AND expires_at IS NULL
-            AND run_at > created_at
+            AND (run_at > created_at OR int8lt(created_at, run_at))
             AND (SELECT count(*) FROM due) > 256
         ORDER BY priority DESC, run_at, id
         LIMIT 1
@@ -92,7 +92,7 @@ delayed_priorities AS (
         WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
             AND claim_expires_at IS NULL
             AND expires_at IS NULL
-            AND run_at > created_at
+            AND (run_at > created_at OR int8lt(created_at, run_at))
             AND priority < delayed_priorities.priority
         ORDER BY priority DESC, run_at, id
         LIMIT 1
@@ -107,7 +107,7 @@ first_delayed AS MATERIALIZED (
         WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
             AND claim_expires_at IS NULL
             AND expires_at IS NULL
-            AND run_at > created_at
+            AND (run_at > created_at OR int8lt(created_at, run_at))
             AND queue = $2
             AND priority = delayed_priorities.priority
             AND run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
@@ -132,7 +132,7 @@ from_delayed AS MATERIALIZED (
         WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
             AND claim_expires_at IS NULL
             AND expires_at IS NULL
-            AND run_at > created_at
+            AND (run_at > created_at OR int8gt(run_at, created_at))
             AND queue = $2
             AND run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
             AND (SELECT count(*) FROM due) > 256
