@@ -62,7 +62,10 @@ impl Statements {
         Self {
             activity: activity::Statements::new(schema),
             deaths: deaths::Statements::new(schema),
-            ping: Statement::reading("checking the database", "SELECT 1".to_owned()).with_any_planner(),
+            // A pool full of transactions mustn't look like an outage to a readiness probe.
+            ping: Statement::reading("checking the database", "SELECT 1".to_owned())
+                .with_any_planner()
+                .allow_reserved(),
             facts: facts(schema, name),
             is_stopped: Statement::reading(
                 "reading a queue's settings",

@@ -1,6 +1,6 @@
 //! The `restart` command.
 
-use alkstore::{BoxedStore, RestartError, Step, StepRef};
+use alkstore::{BoxedEngine, BoxedStore, RestartError, StepRef};
 use serde_json::json;
 
 use super::arguments::Restart;
@@ -27,11 +27,14 @@ pub(crate) async fn restart(store: &BoxedStore, request: &Restart, output: &Outp
     }
     if !request.yes {
         let answer = json!({ "dead_job": id, "steps": plan.steps() });
-        output.print(&answer, || preview(id, plan.steps(), request))?;
+        output.print(&answer, || preview(&plan, request))?;
         return Ok(SUCCESS);
     }
     if request.discard_signals {
         plan = plan.discard_signals();
+    }
+    if request.ignore_compensation {
+        plan = plan.ignore_compensation();
     }
     let new = match plan.run().await? {
         Ok(new) => new,
@@ -43,7 +46,9 @@ pub(crate) async fn restart(store: &BoxedStore, request: &Restart, output: &Outp
     Ok(SUCCESS)
 }
 
-fn preview(id: i64, steps: &[Step], request: &Restart) -> String {
+fn preview(plan: &alkstore::Restart<BoxedEngine>, request: &Restart) -> String {
+    let id = plan.job().id;
+    let steps = plan.steps();
     let rows = steps.iter().map(|step| {
         let effect = if request.discard_signals && repair::has_consumed_signal(step) {
             "discards this signal and waits for another"
@@ -64,6 +69,9 @@ fn preview(id: i64, steps: &[Step], request: &Restart) -> String {
     ];
     if !request.discard_signals && steps.iter().any(repair::has_consumed_signal) {
         parts.push("If a signal's value caused the failure, add --discard-signals.".to_owned());
+    }
+    if let Some(failed) = plan.compensated_step() {
+        parts.push(repair::compensation_warning(failed) + " If not, add --ignore-compensation.");
     }
     parts.push(format!(
         "this would restart the workflow: add --dead-job {id} --yes to do it"

@@ -36,6 +36,7 @@ fn seeded(target: Target) -> Target {
     for payload in ["1", "2"] {
         target.run(&["enqueue", "mail", payload, "--group", "<ada>"]);
     }
+    target.run(&["pause", "mail"]);
     target
 }
 

@@ -109,10 +109,25 @@ impl<E: Engine> Queue<E> {
             resume: None,
         }
     }
+
+    /// Whether claims would replace cancelled jobs in this state with the jobs behind them.
+    async fn refills(&self, state: JobState) -> Result<bool> {
+        let may_refill = match state {
+            JobState::Processing => true,
+            JobState::Pending => !self.jobs(JobState::Waiting, None, 1).await?.jobs.is_empty(),
+            _ => false,
+        };
+        Ok(may_refill && !self.is_paused().await?)
+    }
 }
 
 impl<'a, E: Engine> BulkCancel<'a, E> {
-    /// Only examines jobs in this state: waiting, pending or processing.
+    /// Only examines jobs in this state: waiting, pending or processing. Pending jobs include
+    /// suspended workflows and jobs that are waiting for a retry.
+    ///
+    /// Cancelling a job lets the next one take its slot or its place in a group, where it would be
+    /// cancelled too. So the queue must be [paused](Queue::pause) to cancel only processing jobs, or
+    /// only pending jobs while others are waiting.
     pub fn state(mut self, state: JobState) -> Self {
         self.state = Some(state);
         self
@@ -138,7 +153,7 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
     }
 
     /// Continues from the [`CancelCounts::next`] of an earlier call, if any. Use the same filter
-    /// and options, and don't resume a dry run as a real one. The counts include the earlier calls.
+    /// and options. The counts include the earlier calls.
     pub fn resume(mut self, cursor: Option<CancelCursor>) -> Self {
         self.resume = cursor;
         self
@@ -162,7 +177,8 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
     ///
     /// # Errors
     ///
-    /// - [`Error::InvalidArgument`] if the state isn't that of a live job.
+    /// - [`Error::InvalidArgument`] if the [state](Self::state) isn't that of a live job or needs
+    ///   a paused queue, or if a dry run and a real one share a cursor.
     /// - [`Error::Database`] if a database call fails or the engine doesn't support bulk cancels.
     ///   Earlier batches stay cancelled.
     ///
@@ -174,7 +190,7 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
     }
 
     async fn scan(mut self, action: Action) -> Result<CancelCounts> {
-        let mut cursor = self.start().await?;
+        let mut cursor = self.start(action).await?;
         let mut batches = 0;
         while cursor.cancelled < self.limit {
             match cursor.state() {
@@ -205,7 +221,7 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
     }
 
     /// Validates the request, and returns the position to start from.
-    async fn start(&mut self) -> Result<CancelCursor> {
+    async fn start(&mut self, action: Action) -> Result<CancelCursor> {
         if let Some(state) = self.state.filter(|state| !LIVE_STATES.contains(state)) {
             return Err(Error::InvalidArgument {
                 argument: "state",
@@ -217,9 +233,24 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
         if !engine.has_repairs() {
             return Err(lacks_repairs());
         }
+        let is_dry_run = action == Action::Count;
+        if let Some(state) = self.state.filter(|_| !is_dry_run)
+            && self.queue.refills(state).await?
+        {
+            return Err(Error::InvalidArgument {
+                argument: "state",
+                value: state.to_string(),
+                reason: "pause the queue first, or the jobs that move up into this state would be cancelled too".into(),
+            });
+        }
         match self.resume {
+            Some(cursor) if cursor.is_dry_run != is_dry_run => Err(Error::InvalidArgument {
+                argument: "cursor",
+                value: cursor.to_string(),
+                reason: "a dry run and a real cancel can't share a cursor".into(),
+            }),
             Some(cursor) => Ok(cursor),
-            None => Ok(CancelCursor::new(engine.last_ids().await?.job)),
+            None => Ok(CancelCursor::new(engine.last_ids().await?.job, is_dry_run)),
         }
     }
 

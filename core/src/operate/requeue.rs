@@ -182,8 +182,11 @@ impl<E: Engine> Queue<E> {
     ) -> Result<Requeued> {
         match self.requeue_with(ids, UniqueKeys::Keep, forget).await? {
             // The key's holder may be waiting behind this dead job in the same group. Refusing would
-            // then block the group forever, so requeue without the key.
-            Requeued::KeyIsTaken { is_grouped: true } if self.policy().await?.hold_on_dead => {
+            // then block the group forever, so requeue without the key. A restart repeats effects,
+            // which the holder may be about to have too, so there the operator must choose.
+            Requeued::KeyIsTaken { is_grouped: true }
+                if forget.is_none() && self.policy().await?.hold_on_dead =>
+            {
                 self.requeue_with(ids, UniqueKeys::Discard, forget).await
             }
             requeued => Ok(requeued),

@@ -3,14 +3,15 @@
 //! A restart is a requeue that also deletes steps. A dead job's steps never change, and a requeue
 //! gives the job a new id. So a plan stays accurate for as long as the dead job exists.
 
+mod children;
+
 use super::requeue::Requeued;
 use crate::engine::operate::repair::lacks_repairs;
-use crate::engine::{Engine, ForgetSteps, Job, JobState, MemberEnd, Step, StepKind};
+use crate::engine::{Engine, ForgetSteps, Job, JobState, Step, StepKind};
 use crate::error::Result;
-use crate::options::QueueOpts;
 use crate::queue::Queue;
 use crate::queue::workflow::Workflow;
-use crate::store::Store;
+use children::DeadChildren;
 
 /// Identifies a stored step. Converts from a name or a [number](Step::number).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,6 +54,11 @@ pub enum RestartError {
     /// steps that need cleaning up.
     #[error("the workflow is being cancelled; restart after {0:?}, so that it can clean up")]
     Cancelling(String),
+    /// See [`Restart::compensated_step`].
+    #[error(
+        "the steps after the failed step {0:?} may have undone earlier ones, which won't run again"
+    )]
+    Compensated(String),
     /// A live job has the workflow's unique key.
     #[error("another job has the workflow's unique key")]
     KeyIsTaken,
@@ -68,6 +74,9 @@ pub struct Restart<E> {
     steps: Vec<Step>,
     /// Whether a step that we keep has already received a cancellation.
     is_cleaning_up: bool,
+    /// Whether a step that we keep has effects that a later one could have undone.
+    keeps_effects: bool,
+    ignores_compensation: bool,
     returns_signals: bool,
 }
 
@@ -77,7 +86,10 @@ impl<E: Engine> Workflow<E> {
     ///
     /// The steps keep their [keys](crate::worker::Attempt::step_key), so an external service that
     /// still knows a key can ignore the repeat. **A `step_tx` repeats its writes, and a join sends
-    /// new children with new keys.** Sleeps and timeouts start over.
+    /// new children with new keys.** Its old dead children are deleted, so that nobody requeues
+    /// them as well. Sleeps and timeouts start over.
+    ///
+    /// Prefer a handle by id. A key finds the latest dead workflow even if a later one has succeeded.
     ///
     /// # Errors
     ///
@@ -85,10 +97,10 @@ impl<E: Engine> Workflow<E> {
     ///
     /// ```
     /// # use alkstore::{Engine, Queue};
-    /// # async fn example<E: Engine>(checkouts: Queue<E>) -> Result<(), Box<dyn std::error::Error>> {
-    /// let restart = checkouts.workflow_by_key("order 17").plan_restart("paid").await??;
+    /// # async fn example<E: Engine>(checkouts: Queue<E>, id: i64) -> Result<(), Box<dyn std::error::Error>> {
+    /// let restart = checkouts.workflow(id).plan_restart("paid").await??;
     /// for step in restart.steps() {
-    ///     println!("{} will run again", step.name);
+    ///     println!("the result of {} will be deleted", step.name);
     /// }
     /// let new_id = restart.discard_signals().run().await??;
     /// # Ok(()) }
@@ -114,9 +126,11 @@ impl<E: Engine> Workflow<E> {
             job,
             steps: forgotten,
             is_cleaning_up: steps.iter().any(|step| step.kind == StepKind::Cancelled),
+            keeps_effects: steps.iter().any(has_effects),
+            ignores_compensation: false,
             returns_signals: true,
         };
-        Ok(restart.check().await?.map(|()| restart))
+        Ok(restart.check().await?.map(|_| restart))
     }
 }
 
@@ -133,7 +147,27 @@ impl<E: Engine> Restart<E> {
         &self.steps
     }
 
-    /// Drops the signals that the forgotten waits consumed. By default the workflow receives them
+    /// Returns a failed `try_step` whose compensation this restart may forget.
+    ///
+    /// Suppose a workflow ran "debit", failed at "pay out" and ran "refund". After a restart from
+    /// "pay out", it would pay out money that it has refunded. Restart from "debit" instead.
+    ///
+    /// We can't tell what a step does, so this reports any forgotten failure with kept steps before
+    /// it and further steps after it. [`Restart::run`] then needs [`Restart::ignore_compensation`].
+    #[must_use]
+    pub fn compensated_step(&self) -> Option<&Step> {
+        let mut steps = self.steps.iter();
+        let failed = steps.find(|step| step.kind == StepKind::Failed)?;
+        (self.keeps_effects && steps.any(has_effects)).then_some(failed)
+    }
+
+    /// Confirms that the forgotten steps undid none of the kept ones.
+    pub fn ignore_compensation(mut self) -> Self {
+        self.ignores_compensation = true;
+        self
+    }
+
+    /// Drops the signals that *any* forgotten wait consumed. By default the workflow receives them
     /// again, in order and ahead of its unconsumed signals. Unconsumed signals are always kept.
     pub fn discard_signals(mut self) -> Self {
         self.returns_signals = false;
@@ -149,12 +183,20 @@ impl<E: Engine> Restart<E> {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the workflow is either restarted or unchanged.
+    /// If the future is dropped, the workflow is either restarted or unchanged. Its old dead
+    /// children may remain, because they are deleted after the commit.
     pub async fn run(self) -> Result<Result<i64, RestartError>> {
-        // Someone may have requeued a child or requested a cancellation since the plan was made.
-        if let Err(error) = self.check().await? {
-            return Ok(Err(error));
+        if let Some(failed) = self
+            .compensated_step()
+            .filter(|_| !self.ignores_compensation)
+        {
+            return Ok(Err(RestartError::Compensated(failed.name.clone())));
         }
+        // Someone may have requeued a child or requested a cancellation since the plan was made.
+        let dead_children = match self.check().await? {
+            Ok(children) => children,
+            Err(error) => return Ok(Err(error)),
+        };
         let forget = ForgetSteps {
             queue: self.queue.shared_name(),
             run_id: self.job.run_or_own_id(),
@@ -162,23 +204,32 @@ impl<E: Engine> Restart<E> {
             returns_signals: self.returns_signals,
         };
         let ids = [self.job.id];
-        Ok(match self.queue.requeue_dead(&ids, Some(forget)).await? {
+        let restarted = match self.queue.requeue_dead(&ids, Some(forget)).await? {
             Requeued::As(mut new) => new.pop().ok_or(RestartError::NotDead),
             Requeued::KeyIsTaken { .. } => Err(RestartError::KeyIsTaken),
-        })
+        };
+        if restarted.is_ok() {
+            for children in dead_children {
+                children.purge(self.queue.store()).await;
+            }
+        }
+        Ok(restarted)
     }
 
-    async fn check(&self) -> Result<Result<(), RestartError>> {
+    /// Checks what can change while the job is dead. Returns the forgotten joins' dead children.
+    async fn check(&self) -> Result<Result<Vec<DeadChildren>, RestartError>> {
         if let Some(wait) = self.wait_needed_for_clean_up().await? {
             return Ok(Err(RestartError::Cancelling(wait.name.clone())));
         }
+        let mut dead = Vec::new();
         for step in &self.steps {
             let Some(fan_in) = step.fan_in else { continue };
-            if has_live_children(self.queue.store(), fan_in).await? {
-                return Ok(Err(RestartError::LiveChildren(step.name.clone())));
+            match DeadChildren::unless_any_live(self.queue.store(), fan_in).await? {
+                Some(children) => dead.push(children),
+                None => return Ok(Err(RestartError::LiveChildren(step.name.clone()))),
             }
         }
-        Ok(Ok(()))
+        Ok(Ok(dead))
     }
 
     async fn wait_needed_for_clean_up(&self) -> Result<Option<&Step>> {
@@ -191,14 +242,16 @@ impl<E: Engine> Restart<E> {
             return Ok(Some(cancelled));
         }
         // A pending request ends the first forgotten wait. The handler would then clean up without
-        // knowing about the steps that once followed that wait.
+        // knowing about the effects from there on, including those of a join's own children.
         let is_wait = |step: &&Step| {
             matches!(
                 step.kind,
                 StepKind::Sleep | StepKind::Signal | StepKind::Join
             )
         };
-        let Some(wait) = self.steps.iter().rev().skip(1).find(is_wait) else {
+        let last_is_harmless = !self.steps.last().is_some_and(has_effects);
+        let mut latest_first = self.steps.iter().rev().skip(last_is_harmless.into());
+        let Some(wait) = latest_first.find(is_wait) else {
             return Ok(None);
         };
         let workflow = self.queue.workflow(self.job.id);
@@ -219,32 +272,6 @@ fn position(steps: &[Step], wanted: StepRef<'_>) -> Result<usize, RestartError> 
     Ok(first)
 }
 
-async fn has_live_children<E: Engine>(store: &Store<E>, id: i64) -> Result<bool> {
-    let Some(fan_in) = store.fan_in(id).await? else {
-        return Ok(false);
-    };
-    if !fan_in.is_over() {
-        return Ok(true);
-    }
-    if fan_in.dead + fan_in.expired == 0 {
-        return Ok(false);
-    }
-    // A dead child that was requeued has left the fan-in, but is still doing its work.
-    let queue = store.queue(&fan_in.member_queue, QueueOpts::default())?;
-    let mut after = 0;
-    loop {
-        let children = store.ended_members(id, after, usize::MAX).await?;
-        if children.is_empty() {
-            return Ok(false);
-        }
-        for child in children {
-            after = child.id;
-            if matches!(child.end, MemberEnd::Dead | MemberEnd::Expired) {
-                let job = queue.workflow(child.id).get().await?;
-                if job.is_some_and(|job| job.state != JobState::Dead && !job.state.is_kept()) {
-                    return Ok(true);
-                }
-            }
-        }
-    }
+fn has_effects(step: &Step) -> bool {
+    matches!(step.kind, StepKind::Step | StepKind::Join)
 }

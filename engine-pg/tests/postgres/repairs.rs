@@ -306,3 +306,12 @@ async fn errors_are_cut_between_characters_in_a_sql_ascii_database() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_ping_succeeds_while_transactions_fill_the_pool() {
+    let database = database();
+    let engine = PostgresOptions::new().pool(1).open(&database.url()).await;
+    let store = Store::new(engine.unwrap());
+    let _tx = store.begin_tx().await.unwrap();
+    soon(store.ping()).await.unwrap();
+}

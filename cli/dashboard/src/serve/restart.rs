@@ -21,6 +21,8 @@ pub(super) struct RestartForm {
     step: i64,
     #[serde(default)]
     discard_signals: bool,
+    #[serde(default)]
+    ignore_compensation: bool,
 }
 
 pub(super) fn preview_link(job: &Job, step: i64) -> String {
@@ -58,6 +60,7 @@ pub(super) async fn preview(
             div { (repair::restart_effect(step)) div { code { (timeline::value(step, dashboard.opts.privacy)) } } }
         } } }
         p { (repair::RESTART_WARNING) }
+        @if let Some(failed) = plan.compensated_step() { p.notice.bad { (repair::compensation_warning(failed)) } }
         @if dashboard.opts.allow_changes { form.stacked method="post" action="restart" {
             input type="hidden" name="queue" value=(form.queue);
             input type="hidden" name="id" value=(form.id);
@@ -65,6 +68,10 @@ pub(super) async fn preview(
             @if plan.steps().iter().any(repair::has_consumed_signal) { label {
                 input type="checkbox" name="discard_signals" value="true";
                 " Discard the signals above and wait for new ones. Choose this if a signal's value caused the failure."
+            } }
+            @if plan.compensated_step().is_some() { label {
+                input type="checkbox" name="ignore_compensation" value="true" required;
+                " The steps above undid none of the earlier ones."
             } }
             div.actions { button.danger { "Restart the workflow" } a href=(job_link(form.id)) { "Back to the job" } }
         } }
@@ -80,6 +87,9 @@ pub(super) async fn restart(
         let mut plan = plan(&dashboard.store, &form).await?;
         if form.discard_signals {
             plan = plan.discard_signals();
+        }
+        if form.ignore_compensation {
+            plan = plan.ignore_compensation();
         }
         Ok(plan.run().await??)
     };

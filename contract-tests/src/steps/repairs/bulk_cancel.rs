@@ -76,9 +76,11 @@ pub(in crate::steps) async fn a_bulk_cancel_takes_only_matching_jobs<H: Harness>
         runs.queue
             .cancel_where(|job| job.payload_as::<i64>().unwrap() % 2 == 0)
     };
+    runs.queue.pause().await.unwrap();
     assert_eq!(cancelled(even().state(JobState::Pending)).await, 0);
     assert_eq!(cancelled(even().state(JobState::Waiting)).await, 2);
     assert_eq!(cancelled(even().state(JobState::Processing)).await, 1);
+    runs.queue.resume().await.unwrap();
     runs.ack_only(sent.members[1]).await;
 
     let other = runs.queue.job(&0).group("b").send().await.unwrap();
@@ -229,9 +231,32 @@ pub(in crate::steps) async fn a_bulk_cancel_of_pending_jobs_spares_waiting_ones<
     runs.set_policy(Policy::default().group_limit(1)).await;
     let ids = runs.queue.each(&[1, 2, 3]).group("a").send().await.unwrap();
     runs.retry_only(ids[0], "busy", 3600).await;
+    for state in [JobState::Pending, JobState::Processing] {
+        let result = runs.queue.cancel_where(|_| true).state(state).run().await;
+        assert!(result.unwrap_err().to_string().contains("pause the queue"));
+    }
+    runs.queue.pause().await.unwrap();
     assert_eq!(
         cancelled(runs.queue.cancel_where(|_| true).state(JobState::Pending)).await,
         1
     );
+    runs.queue.resume().await.unwrap();
     runs.ack_only(ids[1]).await;
+}
+
+// Guarantees: RP6
+pub(in crate::steps) async fn a_bulk_cancel_resumes_from_its_own_cursor<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    runs.send_grouped(0).await;
+    runs.send(0).await;
+    let all = || runs.queue.cancel_where(|_| true);
+    let dry_run = all().max_batches(1).dry_run().await.unwrap();
+    all().resume(dry_run.next).run().await.unwrap_err();
+
+    let first = all().max_batches(1).run().await.unwrap();
+    assert_eq!(first.cancelled, 1);
+    let newer = runs.send(0).await;
+    let cursor = first.next.unwrap().to_string().parse().unwrap();
+    assert_eq!(cancelled(all().resume(Some(cursor))).await, 2);
+    runs.ack_only(newer).await;
 }

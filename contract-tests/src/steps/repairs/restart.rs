@@ -139,7 +139,7 @@ pub(in crate::steps) async fn a_refused_restart_changes_nothing<H: Harness>(h: &
     assert_ne!(first.unwrap().is_ok(), second.unwrap().is_ok());
 }
 
-/// Like a requeue, a restart unblocks a held group even if the next job has taken the key.
+/// Unlike a requeue, a restart never gives up its key to unblock a held group.
 // Guarantees: RP2
 pub(in crate::steps) async fn a_restart_keeps_its_place_in_a_held_group<H: Harness>(h: &H) {
     let runs = open(h).await;
@@ -148,7 +148,13 @@ pub(in crate::steps) async fn a_restart_keeps_its_place_in_a_held_group<H: Harne
     let job = || runs.queue.job(&1).group("a").unique(KEY, OnConflict::Keep);
     let id = job().send().await.unwrap().id;
     runs.drain(&runs.worker(charge_and_die), NOW).await;
-    let next = job().send().await.unwrap().id;
+    let holder = job().send().await.unwrap().id;
+    assert_eq!(
+        runs.restart(id, "charge").await,
+        Err(RestartError::KeyIsTaken)
+    );
+    assert!(runs.queue.cancel(holder).await.unwrap());
+    let next = runs.queue.job(&2).group("a").send().await.unwrap();
     let new_id = runs.restart(id, "charge").await.unwrap();
     assert_eq!(runs.kinds(id).await, []);
     runs.ack_only(new_id).await;
@@ -256,4 +262,55 @@ pub(in crate::steps) async fn a_restart_preserves_a_cancellation<H: Harness>(h: 
     runs.restart(id, "settle").await.unwrap();
     assert_eq!(runs.drain(&worker, NOW).await.cancelled, 1);
     runs.assert_tidy(h).await;
+}
+
+/// Restarting from "pay out" would spend a debit that has been refunded.
+// Guarantees: RP4
+pub(in crate::steps) async fn a_restart_does_not_silently_forget_a_compensation<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let id = runs.send(1).await;
+    let worker = runs.worker(async |run, _, log| {
+        log.step(&run, "debit").await?;
+        let paid = run.try_step("pay out", HOURLY, async || die()).await?;
+        log.step(&run, "refund").await?;
+        paid.map_err(Failure::permanent)
+    });
+    runs.drain(&worker, NOW).await;
+    assert_eq!(
+        runs.restart(id, "pay out").await,
+        Err(RestartError::Compensated("pay out".into()))
+    );
+    runs.restart(id, "debit").await.unwrap();
+    runs.drain(&worker, NOW).await;
+    let plan = runs.plan(id, "pay out".into()).await.unwrap();
+    plan.ignore_compensation().run().await.unwrap().unwrap();
+    assert_eq!(runs.names(runs.current(id).await.id).await, ["debit"]);
+}
+
+/// A child must not run both as a requeue and as a replacement, or be forgotten by a clean-up.
+// Guarantees: RP2, RP4
+pub(in crate::steps) async fn a_restart_accounts_for_finished_children<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let id = runs.send(1).await;
+    let children = runs.children();
+    let worker = runs.worker(async move |mut run, _, _| {
+        run.join("pay", children.each(&[7]), DAY).await?;
+        die()
+    });
+    runs.drain(&worker, NOW).await;
+    let child = runs.children().claim_one("w").await.unwrap().unwrap();
+    let child_id = child.id;
+    assert!(child.fail(None).await.unwrap());
+    runs.drain(&worker, NOW).await;
+    runs.restart(id, "pay").await.unwrap();
+    assert_eq!(runs.children().requeue(child_id).await.unwrap(), None);
+
+    runs.drain(&worker, NOW).await;
+    runs.finish_child().await;
+    runs.drain(&worker, NOW).await;
+    runs.cancel(id).await;
+    assert_eq!(
+        runs.restart(id, "pay").await,
+        Err(RestartError::Cancelling("pay".into()))
+    );
 }

@@ -22,6 +22,7 @@ pub(super) const LIVE_STATES: [JobState; 3] =
 /// See [`BulkCancel::resume`](super::BulkCancel::resume).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CancelCursor {
+    pub(super) is_dry_run: bool,
     /// The highest job id when the cancel started.
     pub(super) last_id: i64,
     pub(super) cancelled: u64,
@@ -35,8 +36,9 @@ pub struct CancelCursor {
 }
 
 impl CancelCursor {
-    pub(super) fn new(last_id: i64) -> Self {
+    pub(super) fn new(last_id: i64, is_dry_run: bool) -> Self {
         Self {
+            is_dry_run,
             last_id,
             cancelled: 0,
             skipped: 0,
@@ -78,6 +80,7 @@ impl CancelCursor {
 impl fmt::Display for CancelCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
+            is_dry_run,
             last_id,
             cancelled,
             skipped,
@@ -88,7 +91,7 @@ impl fmt::Display for CancelCursor {
         } = self;
         write!(
             f,
-            "{last_id}_{cancelled}_{skipped}_{cancelled_before_pass}_{pass}_{list}"
+            "{is_dry_run}_{last_id}_{cancelled}_{skipped}_{cancelled_before_pass}_{pass}_{list}"
         )?;
         after.map_or(Ok(()), |after| write!(f, "_{after}"))
     }
@@ -101,6 +104,7 @@ impl FromStr for CancelCursor {
         let parse = || {
             let mut parts = text.split('_');
             let cursor = Self {
+                is_dry_run: parts.next()?.parse().ok()?,
                 last_id: parts.next()?.parse().ok()?,
                 cancelled: parts.next()?.parse().ok()?,
                 skipped: parts.next()?.parse().ok()?,
