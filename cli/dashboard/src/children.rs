@@ -4,8 +4,8 @@ use alkstore::engine::Operate as _;
 use alkstore::{BoxedStore, FanIn, MemberEnd};
 use serde::Serialize;
 
-use crate::Result;
 use crate::workflows::Workflow;
+use crate::{Result, jobs, label};
 
 /// Each join costs a few queries, so only this many of the latest are read.
 const MAX_JOINS: usize = 10;
@@ -26,11 +26,18 @@ pub struct Child {
     pub id: i64,
     /// How the child finished, or `None` if it is live.
     pub end: Option<MemberEnd>,
+    /// For a child that died, whether it has since been requeued or deleted.
+    #[serde(skip)]
+    note: Option<String>,
 }
 
 impl Child {
-    pub fn state(&self) -> &'static str {
-        self.end.map_or("live", MemberEnd::name)
+    pub fn state(&self) -> String {
+        let state = self.end.map_or("live", MemberEnd::name);
+        match &self.note {
+            Some(note) => format!("{state} for this join; {note}"),
+            None => state.to_owned(),
+        }
     }
 }
 
@@ -53,16 +60,39 @@ pub async fn of(store: &BoxedStore, workflow: &Workflow) -> Result<Vec<Join>> {
         let mut ended = store.ended_members(id, 0, MAX_EXAMINED).await?;
         ended.sort_by_key(|child| child.end == MemberEnd::Done);
         ended.truncate(MAX_LISTED.into());
-        let live = live.into_iter().map(|id| Child { id, end: None });
-        let ended = ended.iter().map(|child| Child {
-            id: child.id,
-            end: Some(child.end),
-        });
+        let mut children = Vec::from_iter(live.into_iter().map(|id| Child {
+            id,
+            end: None,
+            note: None,
+        }));
+        let queue = label::from_stored(&fan_in.member_queue);
+        for child in ended {
+            let note = match child.end {
+                MemberEnd::Dead | MemberEnd::Expired => {
+                    since_death(store, &queue, child.id).await?
+                }
+                _ => None,
+            };
+            children.push(Child {
+                id: child.id,
+                end: Some(child.end),
+                note,
+            });
+        }
         joins.push(Join {
             step: step.name.clone(),
             fan_in,
-            children: live.chain(ended).collect(),
+            children,
         });
     }
     Ok(joins)
+}
+
+/// Says what became of a dead child. A join keeps the first outcome, whatever happens later.
+async fn since_death(store: &BoxedStore, queue: &str, id: i64) -> Result<Option<String>> {
+    Ok(match jobs::find::by_id(store, Some(queue), id).await? {
+        Some(job) if job.id == id => None,
+        Some(job) => Some(format!("requeued as job {}, now {}", job.id, job.state)),
+        None => Some("since deleted, or requeued and finished".to_owned()),
+    })
 }

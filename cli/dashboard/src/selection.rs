@@ -1,6 +1,6 @@
 //! Selecting and counting the jobs for a bulk cancel.
 
-use alkstore::Job;
+use alkstore::{BoxedEngine, Job, JobState, Queue};
 
 use crate::output;
 
@@ -48,4 +48,23 @@ impl Matches {
             )
         })
     }
+}
+
+/// Warns if [`alkstore::BulkCancel::state`] would require a pause, which a dry run doesn't check.
+pub async fn pause_warning(
+    queue: &Queue<BoxedEngine>,
+    state: Option<JobState>,
+) -> alkstore::Result<Option<&'static str>> {
+    const WARNING: &str = "Pause the queue first. Until then this cancel is refused, because it \
+         would also delete the jobs that move up into this state.";
+    let needs_pause = match state {
+        Some(JobState::Processing) => true,
+        Some(JobState::Pending) => !queue
+            .jobs(JobState::Waiting, None, 1)
+            .await?
+            .jobs
+            .is_empty(),
+        _ => false,
+    };
+    Ok((needs_pause && !queue.is_paused().await?).then_some(WARNING))
 }

@@ -212,11 +212,28 @@ pub(crate) struct RequestCancel {
 
 /// Arguments for `run-now`.
 #[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("which").required(true))]
 pub(crate) struct RunNow {
     /// Name of the queue, or `outbox:NAME`
     pub(crate) queue: String,
-    #[command(flatten)]
-    pub(crate) job: WorkflowAddress,
+    /// Job id or workflow id
+    #[arg(value_name = "ID", group = "which")]
+    job: Option<i64>,
+    /// The same id as a flag, as in `signal` and `restart`
+    #[arg(long, group = "which")]
+    id: Option<i64>,
+    /// Unique key of the job
+    #[arg(long, group = "which")]
+    key: Option<String>,
+}
+
+impl RunNow {
+    pub(crate) fn address(&self) -> WorkflowAddress {
+        WorkflowAddress {
+            id: self.job.or(self.id),
+            key: self.key.clone(),
+        }
+    }
 }
 
 /// Arguments for `restart`.

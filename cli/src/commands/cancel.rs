@@ -8,7 +8,7 @@ use super::change::progress;
 use super::jobs::job_table;
 use super::terminal::Output;
 use super::{NOT_FOUND, SUCCESS};
-use crate::selection::{Filter, Matches};
+use crate::selection::{Filter, Matches, pause_warning};
 use crate::{Result, jobs, label, output};
 
 pub(crate) async fn cancel(store: &BoxedStore, request: &Cancel, output: &Output) -> Result<u8> {
@@ -57,12 +57,14 @@ async fn in_bulk(store: &BoxedStore, request: &Cancel, output: &Output) -> Resul
     }
     let count = cancel.dry_run().await?.cancelled;
     let waits = store.waits(&matches.examples).await?;
+    let pause = pause_warning(&queue, request.state.map(Into::into)).await?;
     let ids = Vec::from_iter(matches.examples.iter().map(|job| job.id));
-    let answer = json!({ "matched": count, "workflows": matches.workflows, "first_ids": ids });
+    let answer = json!({ "matched": count, "workflows": matches.workflows, "first_ids": ids, "needs_pause": pause.is_some() });
     output.print(&answer, || {
         let shown = job_table(&matches.examples, &waits, JobState::Pending);
+        let pause = pause.map(|text| format!("\n{text}")).unwrap_or_default();
         format!(
-            "{shown}\n\nthis would cancel {}: add --yes to do it{}",
+            "{shown}\n\nthis would cancel {}: add --yes to do it{pause}{}",
             output::jobs(count),
             warning(&matches)
         )

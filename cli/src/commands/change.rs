@@ -101,6 +101,7 @@ pub(crate) async fn purge(
     output: &Output,
 ) -> Result<u8> {
     let queue = label::queue(store, &selection.queue)?;
+    let selection = &with_current_ids(store, selection).await?;
     if !selection.yes {
         return preview(&queue, selection, "delete", output).await;
     }

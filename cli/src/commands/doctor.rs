@@ -2,7 +2,7 @@
 
 use alkstore::BoxedStore;
 
-use super::terminal::{Output, sparse_table};
+use super::terminal::{Output, table};
 use super::{FINDINGS, SUCCESS};
 use crate::Result;
 use crate::doctor::{NamedJob, count_problems, examine};
@@ -16,12 +16,12 @@ pub(crate) async fn doctor(store: &BoxedStore, output: &Output) -> Result<u8> {
             [
                 one.subject.clone(),
                 format!("{prefix}{}", one.finding),
-                Vec::from_iter(one.jobs.iter().map(NamedJob::name)).join(", "),
                 one.advice.to_owned(),
+                Vec::from_iter(one.jobs.iter().map(NamedJob::name)).join(", "),
             ]
         });
-        let headings = ["subject", "finding", "jobs", "advice"];
-        sparse_table(headings, &[], &[2], rows.collect(), "nothing found")
+        let headings = ["subject", "finding", "advice", "jobs"];
+        table(headings, &[], rows.collect(), "nothing found")
     })?;
     Ok(if count_problems(&findings) == 0 {
         SUCCESS

@@ -83,7 +83,7 @@ pub(crate) fn job_table(jobs: &[Job], waits: &[Option<Step>], state: JobState) -
                 let left = job.claim_expires_at.unwrap_or(now).saturating_sub(now);
                 let worker = job.worker_id.as_deref().unwrap_or_default();
                 match left {
-                    ..0 => format!("{worker}, lease expired"),
+                    ..0 => format!("lapsed, was {worker}"),
                     left => format!("{worker}, {} left", duration(left)),
                 }
             }
@@ -96,15 +96,15 @@ pub(crate) fn job_table(jobs: &[Job], waits: &[Option<Step>], state: JobState) -
             job.priority.to_string(),
             format!("{}/{}", job.attempts, job.max_attempts),
             detail,
+            job.group.clone().unwrap_or_default(),
+            truncate(&progress(job).unwrap_or_default(), MAX_CELL_CHARS),
+            truncate(error, MAX_CELL_CHARS),
             truncate(
                 job.unique_key.as_deref().unwrap_or_default(),
                 MAX_CELL_CHARS,
             ),
             wait.map(|wait| waits::describe(wait, now))
                 .unwrap_or_default(),
-            job.group.clone().unwrap_or_default(),
-            truncate(&progress(job).unwrap_or_default(), MAX_CELL_CHARS),
-            truncate(error, MAX_CELL_CHARS),
         ]
     });
     let detail = match state {
@@ -119,19 +119,13 @@ pub(crate) fn job_table(jobs: &[Job], waits: &[Option<Step>], state: JobState) -
         "priority",
         "attempts",
         detail,
-        "key",
-        "waits for",
         "group",
         "progress",
         "last error",
+        "key",
+        "waits for",
     ];
-    sparse_table(
-        headings,
-        &[0, 1, 2],
-        &[4, 5, 6, 7],
-        rows.collect(),
-        "no jobs",
-    )
+    sparse_table(headings, &[0, 1, 2], &[4, 5], rows.collect(), "no jobs")
 }
 
 pub(crate) async fn job(store: &BoxedStore, address: &JobAddress, output: &Output) -> Result<u8> {
@@ -174,7 +168,10 @@ pub(crate) async fn job(store: &BoxedStore, address: &JobAddress, output: &Outpu
     };
     let joins = children::of(store, &workflow).await?;
     let shown = JobDetails {
-        parent: fan_in.and_then(|fan_in| fan_in.run_id),
+        parent: match fan_in {
+            Some(fan_in) => fan_in.run_id,
+            None => fan_ins::former_parent(store, &job).await?,
+        },
         joins: &joins,
         job: &job,
         workflow: &workflow,
@@ -227,7 +224,7 @@ fn history(shown: &JobDetails<'_>) -> String {
         ]
     });
     let headings = ["time", "step", "name", "kind", "state", "value"];
-    let mut parts = vec![text, sparse_table(headings, &[1], &[1], rows.collect(), "")];
+    let mut parts = vec![text, sparse_table(headings, &[1], &[], rows.collect(), "")];
     parts.extend(timeline::omissions(job, workflow));
     parts.join("\n\n")
 }

@@ -19,6 +19,17 @@ pub(crate) async fn restart(store: &BoxedStore, request: &Restart, output: &Outp
     };
     let mut plan = match workflow.plan_restart(from).await? {
         Ok(plan) => plan,
+        Err(error @ (RestartError::UnknownStep | RestartError::AmbiguousStep)) => {
+            let steps = match workflow.get().await? {
+                Some(job) => store.steps(&job).await?,
+                None => Vec::new(),
+            };
+            let rows = steps
+                .into_iter()
+                .map(|step| [step.number.to_string(), step.name]);
+            let steps = table(["step", "name"], &[0], rows.collect(), "no stored steps");
+            return Err(format!("{error}\n\n{steps}").into());
+        }
         Err(error) => return refused(error),
     };
     let id = plan.job().id;

@@ -10,7 +10,7 @@ use crate::{Result, label, repair};
 
 pub(crate) async fn run_now(store: &BoxedStore, request: &RunNow, output: &Output) -> Result<u8> {
     let queue = label::queue(store, &request.queue)?;
-    let outcome = match request.job.in_queue(&queue).get().await? {
+    let outcome = match request.address().in_queue(&queue).get().await? {
         Some(job) => queue.run_now(job.id).await?,
         None => RunNowOutcome::NotFound,
     };

@@ -53,7 +53,7 @@ pub(crate) async fn schedule(
             next_boundaries,
         },
         || {
-            let next = table(["next ticks"], &[], next, "no upcoming ticks");
+            let next = table(["next boundaries"], &[], next, "no upcoming ticks");
             format!("{}\n\n{next}", show(std::slice::from_ref(schedule)))
         },
     )?;

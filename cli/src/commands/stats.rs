@@ -17,12 +17,15 @@ const PAGE_SIZE: usize = 1000;
 pub(crate) async fn stats(store: &BoxedStore, watch: bool, output: &Output) -> Result<u8> {
     loop {
         let stats = store.stats().await?;
+        let delayed = waits::count_delayed(store, &stats.queues).await?;
         if !watch {
-            output.print(&stats, || show(&stats))?;
+            output.print(&stats, || show(&stats, &delayed))?;
             return Ok(SUCCESS);
         }
         // Clears the screen, as `watch` does.
-        output.print_line(&stats, || format!("\u{1b}[H\u{1b}[2J{}", show(&stats)))?;
+        output.print_line(&stats, || {
+            format!("\u{1b}[H\u{1b}[2J{}", show(&stats, &delayed))
+        })?;
         tokio::select! {
             () = tokio::time::sleep(WATCH_INTERVAL) => {}
             _ = tokio::signal::ctrl_c() => return Ok(SUCCESS),
@@ -30,7 +33,7 @@ pub(crate) async fn stats(store: &BoxedStore, watch: bool, output: &Output) -> R
     }
 }
 
-fn show(stats: &Stats) -> String {
+fn show(stats: &Stats, delayed: &[Count]) -> String {
     let streams = stats.streams.iter().map(|stream| {
         let lag = stream.consumers.iter().map(|consumer| consumer.lag).max();
         [
@@ -53,7 +56,7 @@ fn show(stats: &Stats) -> String {
         "",
     );
     let parts = [
-        show_queues(&stats.queues),
+        show_queues(&stats.queues, delayed),
         streams,
         super::schedules::show(&stats.schedules),
         facts,
@@ -63,13 +66,13 @@ fn show(stats: &Stats) -> String {
 
 pub(crate) async fn queues(store: &BoxedStore, output: &Output) -> Result<u8> {
     let queues = store.stats().await?.queues;
-    output.print(&queues, || show_queues(&queues))?;
+    let delayed = waits::count_delayed(store, &queues).await?;
+    output.print(&queues, || show_queues(&queues, &delayed))?;
     Ok(SUCCESS)
 }
 
-fn show_queues(queues: &[QueueStats]) -> String {
+fn show_queues(queues: &[QueueStats], delayed: &[Count]) -> String {
     let has_policies = policy::is_used(queues);
-    let has_suspended = waits::are_used(queues);
     let optional = |count: Count| {
         if has_policies {
             count.to_string()
@@ -77,17 +80,12 @@ fn show_queues(queues: &[QueueStats]) -> String {
             String::new()
         }
     };
-    let rows = queues.iter().map(|queue| {
+    let rows = queues.iter().zip(delayed).map(|(queue, delayed)| {
         [
             label::from_stats(queue),
             queue.ready.to_string(),
             queue.oldest_ready_s.map_or("-".to_owned(), duration),
-            waits::only_delayed(queue).to_string(),
-            if has_suspended {
-                queue.suspended.to_string()
-            } else {
-                String::new()
-            },
+            delayed.to_string(),
             queue.processing.to_string(),
             queue.lapsed.to_string(),
             queue.dead.to_string(),
@@ -95,6 +93,7 @@ fn show_queues(queues: &[QueueStats]) -> String {
             optional(queue.done),
             if queue.is_paused { "paused" } else { "" }.to_owned(),
             policy::show(&queue.policy),
+            queue.suspended.to_string(),
         ]
     });
     let headings = [
@@ -102,19 +101,19 @@ fn show_queues(queues: &[QueueStats]) -> String {
         "ready",
         "oldest",
         "delayed",
-        "suspended",
         "processing",
-        "lease expired",
+        "lapsed",
         "dead",
         "waiting",
         "done",
         "state",
         "policy",
+        "suspended",
     ];
     sparse_table(
         headings,
-        &[1, 2, 3, 4, 5, 6, 7, 8, 9],
-        &[4, 8, 9, 11],
+        &[1, 2, 3, 4, 5, 6, 7, 8, 11],
+        &[7, 8, 10],
         rows.collect(),
         "no queues",
     )

@@ -82,6 +82,8 @@ pub(crate) fn table<const N: usize>(
 }
 
 /// Like [`table`], but hides any `optional` column that is empty in every row.
+///
+/// Scripts parse these tables, so a new column goes last and is never optional.
 pub(crate) fn sparse_table<const N: usize>(
     headings: [&str; N],
     numbers: &[usize],

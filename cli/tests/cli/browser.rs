@@ -13,6 +13,18 @@ use serde_json::{Value, json};
 use crate::checkouts;
 use crate::support::Target;
 
+/// Returns whether a form is submitted at first, when repeated and after going back, and then
+/// whether refreshing is paused before and after an edit.
+const REPEAT_AND_EDIT: &str = "
+    const form = document.querySelector('form[method=post]');
+    const submit = () => form.dispatchEvent(new Event('submit', { bubbles: true, cancelable: true }));
+    const live = document.querySelector('.live');
+    const results = [submit(), submit()];
+    dispatchEvent(new PageTransitionEvent('pageshow', { persisted: true }));
+    results.push(submit(), isInUse(live));
+    live.querySelector('[name=wait]').value = 'paid';
+    return [...results, isInUse(live)];";
+
 /// A process that ends with the test.
 struct Process(Child);
 
@@ -222,6 +234,15 @@ async fn three_of_300_checkouts_are_found_and_repaired_by_clicks() -> alkstore::
         browser.status("Sent the signal").await;
     }
     checkouts::assert_repaired(&store).await?;
+
+    browser
+        .open(&format!("{address}/queue?name=checkouts&state=suspended"))
+        .await;
+    let call = json!({ "script": REPEAT_AND_EDIT, "args": [] });
+    assert_eq!(
+        browser.post("/execute/sync", &call).await,
+        json!([true, false, true, false, true])
+    );
 
     // This takes more than one request, and the page continues by itself.
     let spam = store.queue("spam", alkstore::QueueOpts::default())?.typed();

@@ -136,3 +136,26 @@ async fn a_large_cancel_takes_several_requests_and_spares_newer_jobs() -> Result
     assert_eq!(Vec::from_iter(left.iter().map(|job| job.id)), [newer]);
     Ok(())
 }
+
+#[tokio::test]
+async fn a_preview_keeps_the_state_and_asks_for_a_pause() {
+    let target = Target::sqlite().seed();
+    let site = router(target.open().await, PageOpts::default().allow_changes(true));
+    shows(
+        &site,
+        "/queue?name=mail&state=processing",
+        &["cancel-jobs?queue=mail&amp;state=processing"],
+    )
+    .await;
+    let warning = "Pause the queue first";
+    shows(
+        &site,
+        "/cancel-jobs?queue=mail&state=processing",
+        &[warning],
+    )
+    .await;
+    check(&target, "cancel mail --state processing", 0, warning);
+    assert!(!check(&target, "cancel mail --state pending", 0, "").contains(warning));
+    target.run(&["pause", "mail"]);
+    assert!(!check(&target, "cancel mail --state processing", 0, "").contains(warning));
+}

@@ -108,7 +108,11 @@ async fn commands_know_waiting_and_done_jobs_also_after_a_copy() {
                 0,
                 "#3 0 0/3 when its group has capacity <ada>",
             ),
-            ("jobs sync --done", 0, "DONE GROUP LAST ERROR #1 0 1/3"),
+            (
+                "jobs sync --done",
+                0,
+                "DONE GROUP LAST ERROR KEY WAITS FOR #1 0 1/3",
+            ),
             ("jobs sync --done --json", 0, "<receipt>"),
             ("jobs sync --done --dead", 2, "cannot be used"),
             ("job #1", 0, "output \"<receipt>\""),

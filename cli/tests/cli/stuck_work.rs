@@ -34,7 +34,7 @@ async fn the_cli_finds_and_repairs_three_of_300_checkouts() -> Result<()> {
                 assert!(jobs[1].is_null(), "{jobs}");
                 &jobs[0]["id"]
             });
-        ok("queues", "checkouts 0 - 0 299 0 0 1");
+        ok("queues", "checkouts 0 - 0 0 0 1 299");
         ok(
             "jobs checkouts --limit 300",
             "order-2 signal \"paid\", 24 h so far",
@@ -92,6 +92,7 @@ async fn a_restart_applies_only_to_the_dead_job_that_was_previewed() -> Result<(
     }
     for (flags, status, expected) in [
         ("--id 7 --from x --yes", 1, "no such stored step"),
+        ("--id 7 --from payed", 1, "1 reserve 2 paid"),
         ("--id 7 --yes", 2, "--from"),
         ("--id 1 --from paid --yes", 4, "no such dead workflow"),
         ("--key order-6 --from-number 1", 0, "reserve runs again"),
@@ -105,7 +106,7 @@ async fn a_restart_applies_only_to_the_dead_job_that_was_previewed() -> Result<(
     }
     check(&target, "run-now checkouts --id 1", 1, "Send the signal");
     assert_eq!(
-        post(&site, "/run-now", &[], "queue=checkouts&id=1").await,
+        post(&site, "/run-now", &[], "queue=checkouts&id=1&claims=1").await,
         409
     );
     assert_eq!(target.run(&["export"]), before);
@@ -206,7 +207,7 @@ async fn a_job_runs_early_and_keeps_its_first_error() -> Result<()> {
             .send()
             .await?
             .id;
-        let form = &format!("queue=mail&id={id}");
+        let form = &format!("queue=mail&id={id}&claims=0");
         let path = &format!("/job?id={id}");
         assert_guarded(&store, "/run-now", form).await;
         shows(&site, "/queue?name=mail", &["&lt;k&gt;", "Run now"]).await;
@@ -227,6 +228,7 @@ async fn a_job_runs_early_and_keeps_its_first_error() -> Result<()> {
             json(&target, &format!("job {id}"))["errors"][1]["message"],
             "rate limited"
         );
+        shows(&site, "/queue?name=mail&search=key+expired", &["in 1 of 1"]).await;
         let page = shows(&site, path, &["&lt;key expired&gt;", "rate limited"]).await;
         assert!(!page.contains("Delete without clean-up"));
         let page = shows(&hidden, path, &["attempt 1"]).await;
@@ -253,6 +255,8 @@ async fn a_parent_and_its_children_link_to_each_other() -> Result<()> {
         run.join("<resize>", photos.each(&[(), ()]), DAY).await?;
         Ok(())
     });
+    // Enough other joins that finding a dead child's parent takes a search.
+    albums.each(&[(); 50]).send().await?;
     worker.drain_now().await?;
     let children = json(&target, "jobs photos");
     let [live, cancelled] = [0, 1].map(|index| &children["jobs"][index]["id"]);
@@ -287,5 +291,93 @@ async fn a_parent_and_its_children_link_to_each_other() -> Result<()> {
         &[&format!("job?id={parent}")],
     )
     .await;
+
+    let photos = store.queue("photos", QueueOpts::default())?;
+    photos
+        .claim_one("w")
+        .await?
+        .expect("a child")
+        .fail(None)
+        .await?;
+    shows(
+        &site,
+        &format!("/job?id={live}"),
+        &[&format!("Workflow {parent}")],
+    )
+    .await;
+    let ok = |line: String, expected: &str| check(&target, &line, 0, expected);
+    let mut last = 0;
+    while let Some(child) = photos.claim_one("w").await? {
+        last = child.id;
+        child.fail(None).await?;
+    }
+    assert_eq!(json(&target, &format!("job {last}"))["parent"], parent + 50);
+    ok(format!("requeue photos {live} --yes"), "1 job");
+    ok(format!("job {live}"), &format!("parent {parent}"));
+    ok(
+        format!("job {parent}"),
+        "dead for this join; requeued as job",
+    );
+    photos
+        .claim_one("w")
+        .await?
+        .expect("a child")
+        .fail(None)
+        .await?;
+    ok(format!("purge photos {live} --yes"), "purged 1 job");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_stale_run_now_leaves_the_next_sleep_alone() -> Result<()> {
+    let target = Target::sqlite();
+    let store = target.open().await;
+    let [site, _] = dashboards(&store);
+    let queue = store.queue("trials", QueueOpts::default())?.typed();
+    queue.job(&()).send().await?;
+    let worker = store.worker("w", ());
+    let worker = worker.handle(queue.slots(1), async |mut run, ()| {
+        run.sleep("remind", DAY).await?;
+        run.sleep("charge", DAY).await?;
+        Ok(())
+    });
+    worker.drain_now().await?;
+    shows(&site, "/job?id=1", &[r#"name="claims" value="1""#]).await;
+    for status in [303, 409] {
+        assert_eq!(
+            post(&site, "/run-now", &[], "queue=trials&id=1&claims=1").await,
+            status
+        );
+        assert_eq!(worker.drain_now().await?.done, 0);
+    }
+    queue.job(&()).send().await?;
+    assert!(!check(&target, "queues", 0, "trials").contains('+'));
+    check(&target, "run-now trials 1", 0, "due now");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_misspelling_hint_ends_with_its_repair() -> Result<()> {
+    let target = Target::sqlite();
+    let store = checkouts::fill(&target, 7).await?;
+    check(&target, "doctor", 3, "payed");
+    check(
+        &target,
+        "signal checkouts paid 250 --key order-4",
+        0,
+        "sent",
+    );
+    let queue = store.queue("checkouts", QueueOpts::default())?.typed();
+    let worker = store.worker("w", ());
+    let worker = worker.handle(queue.slots(1), async |mut run, _: serde_json::Value| {
+        run.step("reserve", async || Ok(true)).await?;
+        for name in ["paid", "balance paid"] {
+            assert_eq!(run.signal(name, DAY).await?, Some(250));
+        }
+        Ok(())
+    });
+    worker.drain_now().await?;
+    check(&target, "jobs checkouts", 0, "balance paid");
+    assert!(!check(&target, "doctor", 3, "dead").contains("payed"));
     Ok(())
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 use alkstore::engine::Operate as _;
-use alkstore::{BoxedStore, QueueActivity, QueueStats, StepKind, WaitFilter};
+use alkstore::{BoxedStore, Job, QueueActivity, QueueStats, StepKind, WaitFilter};
 
 use super::{Finding, MAX_NAMED, NamedJob};
 use crate::output::duration;
@@ -22,9 +22,7 @@ const MAX_EXAMINED: usize = 1000;
 const MAX_HINTS: usize = 10;
 /// A wait stands out if it is this many times as long as the median for its signal.
 const OUTLIER_FACTOR: i64 = 4;
-/// With fewer waits than this, the stuck ones may be the only ones, so the median says little.
-const FEW_WAITS: usize = 5;
-/// One of a few waits stands out if its queue has finished this many jobs in the meantime.
+/// The fewest finished jobs that show that a queue is making progress.
 const OVERTAKEN_BY: i64 = 20;
 
 pub(super) async fn examine(
@@ -52,7 +50,10 @@ pub(super) async fn examine(
         let activity = activity
             .iter()
             .find(|one| label::from_activity(one) == name);
-        for (signal, mut waits) in longest_waits(store, &name, now, privacy).await? {
+        let (by_signal, is_complete) = longest_waits(store, &name, now, privacy).await?;
+        // Without the recent waits, any large and busy queue would look stuck.
+        let activity = activity.filter(|_| is_complete);
+        for (signal, mut waits) in by_signal {
             waits.retain(|wait| !reported.contains(&wait.job.id));
             findings.extend(long_waits(&name, &signal, waits, |age_s| {
                 done_within(activity, age_s)
@@ -80,21 +81,33 @@ async fn unexpected_signals(
     let mut alike = Vec::from_iter(alike.into_values());
     alike.sort_by_key(Vec::len);
     let mut findings = Vec::new();
-    for signals in alike.iter().take(MAX_HINTS) {
-        let first = signals[0];
-        let name = label::from_stored(&first.queue);
+    for signals in &alike {
+        if findings.len() == MAX_HINTS {
+            break;
+        }
+        let name = label::from_stored(&signals[0].queue);
         let queue = label::queue(store, &name)?;
         let mut jobs = Vec::new();
-        for signal in signals.iter().take(MAX_NAMED) {
-            jobs.extend(
-                queue
-                    .get_job(signal.job)
-                    .await?
-                    .map(|job| NamedJob::new(&job, privacy)),
-            );
+        let mut first = None;
+        let mut unchecked = signals.iter();
+        while jobs.len() < MAX_NAMED
+            && let Some(signal) = unchecked.next()
+        {
+            if let Some(job) = queue.get_job(signal.job).await?
+                && !has_moved_on(store, &job, signal.sent_at).await?
+            {
+                first.get_or_insert(signal);
+                jobs.push(NamedJob::new(&job, privacy));
+            }
         }
+        let Some(first) = first else { continue };
+        let at_least = if unchecked.next().is_some() {
+            "at least "
+        } else {
+            ""
+        };
         findings.push(Finding {
-            subject: subject(signals.len(), &name),
+            subject: format!("{at_least}{}", subject(jobs.len(), &name)),
             finding: format!(
                 "waiting for the signal \"{}\", but got \"{}\" {} ago",
                 first.awaited,
@@ -109,23 +122,32 @@ async fn unexpected_signals(
     Ok(findings)
 }
 
+/// Whether a signal wait has ended since `sent_at`. A misspelled signal stays stored after its
+/// repair, and advice to resend it would then fake the signal for an unrelated wait.
+async fn has_moved_on(store: &BoxedStore, job: &Job, sent_at: i64) -> Result<bool> {
+    let steps = store.steps(job).await?;
+    Ok(steps
+        .iter()
+        .any(|step| step.kind == StepKind::Signal && step.ended_at >= Some(sent_at)))
+}
+
 struct Wait {
     job: NamedJob,
     age_s: i64,
 }
 
-/// Returns a queue's signal waits by name, longest first.
+/// Returns a queue's signal waits by name, longest first, and whether those are all of them.
 async fn longest_waits(
     store: &BoxedStore,
     name: &str,
     now: i64,
     privacy: Privacy,
-) -> Result<BTreeMap<String, Vec<Wait>>> {
+) -> Result<(BTreeMap<String, Vec<Wait>>, bool)> {
     let queue = label::queue(store, name)?;
-    let mut jobs = queue
+    let page = queue
         .suspended(WaitFilter::default(), None, MAX_EXAMINED)
-        .await?
-        .jobs;
+        .await?;
+    let mut jobs = page.jobs;
     // A workflow that is due only needs a worker.
     jobs.retain(|job| job.run_at > now);
     let steps = store.waits(&jobs).await?;
@@ -138,7 +160,7 @@ async fn longest_waits(
             });
         }
     }
-    Ok(waits)
+    Ok((waits, page.next.is_none()))
 }
 
 fn long_waits(
@@ -148,9 +170,15 @@ fn long_waits(
     done_within: impl Fn(i64) -> i64,
 ) -> Option<Finding> {
     let median_s = waits.get(waits.len() / 2)?.age_s;
-    let are_few = waits.len() < FEW_WAITS;
+    let ages = Vec::from_iter(waits.iter().map(|wait| wait.age_s));
     let is_outlier = |age_s| age_s / OUTLIER_FACTOR >= median_s;
-    let is_overtaken = |age_s| are_few && done_within(age_s) >= OVERTAKEN_BY;
+    // If most waits are stuck, the median is too, so also compare with the jobs that finished. In a
+    // queue that is merely slow, about as many new waits pile up as jobs finish.
+    let is_overtaken = |age_s: i64| {
+        let recent = ages.len() - ages.partition_point(|&other| other >= age_s / 2);
+        let [all, recent] = [ages.len(), recent].map(|count| i64::try_from(count).unwrap_or(0));
+        done_within(age_s) >= OVERTAKEN_BY.max(all).max(recent * OUTLIER_FACTOR)
+    };
     waits.retain(|wait| {
         wait.age_s >= MIN_AGE_S && (is_outlier(wait.age_s) || is_overtaken(wait.age_s))
     });
@@ -204,7 +232,11 @@ mod tests {
             long_waits("q", "paid", waits.collect(), |_| done).map_or(0, |hint| hint.jobs.len())
         };
         assert_eq!(reported(&[9000, 8000, 60, 50, 40], 0), 2);
-        assert_eq!(reported(&[9000, 7000, 5000, 3000, 1000], 500), 0);
+        assert_eq!(reported(&[9000, 7000, 5000, 3000, 1000], 5), 0);
+        assert_eq!(reported(&[9000, 7000, 5000, 3000, 1000], 500), MAX_NAMED);
+        assert_eq!(reported(&[86_400; 5], 295), MAX_NAMED);
+        assert_eq!(reported(&[86_400; 100], 200), MAX_NAMED);
+        assert_eq!(reported(&[600; 270], 30), 0);
         assert_eq!(reported(&[200, 1, 1], 500), 0);
         assert_eq!(reported(&[9000], 0), 0);
         assert_eq!(reported(&[9000], 500), 1);

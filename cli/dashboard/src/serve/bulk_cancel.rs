@@ -10,8 +10,8 @@ use maud::{Markup, html};
 use self::scan::{Action, STATES, Scan};
 use super::page::{Page, RequestContext, failed, link};
 use super::{job_table, search};
-use crate::output;
 use crate::privacy::Privacy;
+use crate::{label, output, selection};
 
 pub(super) async fn preview(
     RequestContext { dashboard, base }: RequestContext,
@@ -26,9 +26,15 @@ pub(super) async fn preview(
             scan.last_id = Some(dashboard.store.engine().last_ids().await?.job);
         }
         let matches = scan.advance(&dashboard.store, Action::Count).await?;
-        Ok((dashboard.store.waits(&matches.examples).await?, matches))
+        let queue = label::queue(&dashboard.store, &scan.queue)?;
+        let pause = selection::pause_warning(&queue, scan.job_state()?).await?;
+        Ok((
+            dashboard.store.waits(&matches.examples).await?,
+            matches,
+            pause,
+        ))
     };
-    let (waits, matches) = match count.await {
+    let (waits, matches, pause) = match count.await {
         Ok(found) => found,
         Err(error) => return failed(base, &error),
     };
@@ -45,6 +51,7 @@ pub(super) async fn preview(
                 a href=(scan.resume_link()) { "Count further" }
             }
         }
+        @if let Some(pause) = pause { p.notice.bad { (pause) } }
         @if let Some(warning) = warning { p.notice.bad { (warning) } }
         @if dashboard.opts.allow_changes && (scan.count > 0 || !scan.is_finished()) {
             form #previewed.actions method="post" action=(scan.start_link()) {
@@ -66,7 +73,7 @@ fn filter_form(scan: &Scan, privacy: Privacy) -> Markup {
         } }
         @if !privacy.hides() {
             label { "Group " input name="group" value=(scan.group) placeholder="any group"; }
-            label { "Error contains " input name="error" value=(scan.error); }
+            label { "Last error contains " input name="error" value=(scan.error); }
         }
         label { "Limit " input type="number" min="1" name="limit" value=[scan.limit] placeholder="none"; }
         button { "Preview" }

@@ -45,6 +45,7 @@ pub(super) async fn show(
     };
     let fan_in = or_error!(base, fan_ins::for_job(&dashboard.store, &job).await);
     let workflow = or_error!(base, Workflow::of(&dashboard.store, &job).await);
+    let former_parent = or_error!(base, fan_ins::former_parent(&dashboard.store, &job).await);
     let joins = or_error!(base, children::of(&dashboard.store, &workflow).await);
     let state = if workflow.wait(&job).is_some() {
         format!("suspended ({})", job.state)
@@ -96,6 +97,7 @@ pub(super) async fn show(
         }
         dl.details {
             dt { "Queue" } dd { a href=(link("queue", &[("name", &job.queue)])) { (job.queue) } }
+            @if let Some(id) = former_parent { dt { "Parent" } dd { a href=(job_link(id)) { "Workflow " (id) } } }
             @for (name, value) in &fields { @if let Some(value) = value { dt { (name) } dd { (value) } } }
             @for (name, value) in job.headers.iter() { dt { "Header " code { (name) } } dd { (value) } }
         }

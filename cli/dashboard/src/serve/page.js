@@ -2,7 +2,10 @@
 const interval = 5000;
 
 const isInUse = (live) =>
-  (live.contains(document.activeElement) && !document.activeElement.matches("summary")) || !getSelection().isCollapsed;
+  (live.contains(document.activeElement) && !document.activeElement.matches("summary")) ||
+  !getSelection().isCollapsed ||
+  [...live.querySelectorAll("input")].some((field) => field.value !== field.defaultValue) ||
+  [...live.querySelectorAll("option[selected]")].some((option) => !option.selected);
 
 async function refresh() {
   const live = document.querySelector(".live");
@@ -28,7 +31,25 @@ function replace(live, next) {
 const repeat = () => setTimeout(() => refresh().finally(repeat), interval);
 repeat();
 
+// A double click must not repeat an action. The back button can restore the page with its variables,
+// and a navigation can be stopped, so both lift the block.
+let isSubmitting = false;
+document.addEventListener("submit", (event) => {
+  if (event.target.method !== "post") return;
+  if (isSubmitting) event.preventDefault();
+  isSubmitting = true;
+});
+addEventListener("pageshow", (event) => {
+  if (event.persisted) isSubmitting = false;
+});
+window.navigation?.addEventListener("navigateerror", () => (isSubmitting = false));
+
 document.addEventListener("click", (event) => {
+  // After a fast response, the second click lands on the next page, perhaps on another job's button.
+  if (event.target.form?.method === "post" && event.target.type === "submit" && (isSubmitting || event.detail > 1)) {
+    event.preventDefault();
+    return;
+  }
   const question = event.target.dataset.confirm;
   if (question && !confirm(question)) event.preventDefault();
 });

@@ -230,15 +230,15 @@ fn queue_actions(dashboard: &Dashboard, name: &str, list: List<'_>, is_paused: b
                 input type="hidden" name="queue" value=(name);
                 button type="submit" { (label) }
             }
-            @if let List::State(JobState::Waiting | JobState::Pending | JobState::Processing) = list {
+            @if let List::State(state @ (JobState::Waiting | JobState::Pending | JobState::Processing)) = list {
                 @if dashboard.store.engine().has_repairs() {
-                    a href=(link("cancel-jobs", &[("queue", name)])) { "Cancel jobs in bulk…" }
+                    a href=(link("cancel-jobs", &[("queue", name), ("state", &state.to_string())])) { "Cancel jobs in bulk…" }
                 }
             }
             @if let List::State(JobState::Dead) = list {
                 form method="post" {
                     input type="hidden" name="queue" value=(name);
-                    @if !privacy.hides() { label { "Error contains " input name="error" placeholder="any error"; } }
+                    @if !privacy.hides() { label { "Last error contains " input name="error" placeholder="any error"; } }
                     button type="submit" formaction="requeue" { "Requeue all" }
                     button.danger type="submit" formaction="purge"
                         data-confirm="Permanently delete these dead jobs?" { "Delete all" }

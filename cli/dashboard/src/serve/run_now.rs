@@ -11,13 +11,16 @@ use serde::Deserialize;
 use super::Dashboard;
 use super::page::{RequestContext, error_page, failed};
 use super::workflow::to_job;
-use crate::output::now;
+use crate::output::{duration, now};
 use crate::{label, repair, waits};
 
 #[derive(Deserialize)]
 pub(super) struct RunNowForm {
     queue: String,
     id: i64,
+    /// The job's claim count when the page was rendered. If it has changed, the job is at a later
+    /// sleep or backoff than the one that the operator saw.
+    claims: i64,
 }
 
 /// Renders the button if the job has a delay that can be ended.
@@ -29,7 +32,8 @@ pub(super) fn form(dashboard: &Dashboard, queue: &str, job: &Job, wait: Option<&
         form method="post" action="run-now" {
             input type="hidden" name="queue" value=(queue);
             input type="hidden" name="id" value=(job.id);
-            button data-confirm={ "Run this job now instead of " (waits::due_in(job, wait, now())) "?" }
+            input type="hidden" name="claims" value=(job.claims);
+            button data-confirm={ "This job is due in " (duration(job.run_at.saturating_sub(now()))) ". Run it now?" }
                 aria-label={ "Run now: job " (job.id) } { "Run now" }
         }
     } }
@@ -41,10 +45,18 @@ pub(super) async fn run_now(
 ) -> Response {
     let run = async {
         let queue = label::queue(&dashboard.store, &form.queue)?;
-        Ok(queue.run_now(form.id).await?)
+        let job = queue.get_job(form.id).await?;
+        if job.is_some_and(|job| job.died_at.is_none() && job.claims != form.claims) {
+            return Ok(None);
+        }
+        Ok(Some(queue.run_now(form.id).await?))
     };
     let outcome = match run.await {
-        Ok(outcome) => outcome,
+        Ok(Some(outcome)) => outcome,
+        Ok(None) => {
+            let message = "The job has run since you loaded the page, so nothing was changed.";
+            return error_page(StatusCode::CONFLICT, base, message);
+        }
         Err(error) => return failed(base, &error),
     };
     let message = repair::run_now_message(outcome);

@@ -68,6 +68,7 @@ fn contains(job: &Job, lowercase: &str) -> bool {
             .into_iter()
             .flatten()
             .any(|text| has(text))
+        || job.errors.iter().any(|error| has(&error.message))
         || job.headers.iter().any(|(_, value)| has(value))
 }
 

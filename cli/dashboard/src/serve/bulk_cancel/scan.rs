@@ -55,6 +55,16 @@ impl Scan {
         self.after.is_none()
     }
 
+    pub(super) fn job_state(&self) -> Result<Option<JobState>> {
+        let state = STATES
+            .into_iter()
+            .find(|state| state.to_string() == self.state);
+        if state.is_none() && !self.state.is_empty() {
+            return Err("Only waiting, pending and processing jobs can be cancelled.".into());
+        }
+        Ok(state)
+    }
+
     /// Does one request's share of the work.
     pub(super) async fn advance(&mut self, store: &BoxedStore, action: Action) -> Result<Matches> {
         let last_id = self
@@ -76,11 +86,8 @@ impl Scan {
             }
             is_match
         });
-        if !self.state.is_empty() {
-            let state = STATES.iter().find(|state| state.to_string() == self.state);
-            let state =
-                state.ok_or("Only waiting, pending and processing jobs can be cancelled.")?;
-            cancel = cancel.state(*state);
+        if let Some(state) = self.job_state()? {
+            cancel = cancel.state(state);
         }
         let cancel = cancel
             .limit(self.limit.unwrap_or(u64::MAX))
