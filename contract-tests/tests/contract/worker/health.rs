@@ -25,14 +25,18 @@ async fn health_follows_an_outage() {
 
         database.set_connectivity(outage);
         assert!(matches!(health.check().await, Err(Unhealthy::Database(_))));
+        database.set_connectivity(Connectivity::Up);
+        assert_eq!(health.check().await, Ok(()));
+
+        // The job becomes due while a transaction blocks claims, but not pings.
+        let tx = store.begin_tx().await.unwrap();
         sleep(MINUTE).await;
         let found = health.check().await;
         assert!(
             matches!(&found, Err(Unhealthy::Claims { queue, .. }) if queue == "work"),
             "{found:?}"
         );
-
-        database.set_connectivity(Connectivity::Up);
+        tx.rollback().await.unwrap();
         sleep(MINUTE).await;
         assert_eq!(health.check().await, Ok(()));
 
