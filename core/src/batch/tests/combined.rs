@@ -135,11 +135,11 @@ fn check(ledger: &Ledger, called: &[Called]) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn callers_that_return_together_share_the_next_batch() {
     const ROUNDS: u32 = 50;
     for plan in [Plan::on_tasks(), Plan::inline()] {
-        let ledgers = [1, 2].map(|seed| Ledger::new(Plan { seed, ..plan }));
+        let ledgers = [1, 2].map(|seed| Ledger::on_this_runtime(Plan { seed, ..plan }));
         let write = async |task: u32| {
             for round in 0..ROUNDS {
                 // All callers leave one lane and enter the other, which is empty.

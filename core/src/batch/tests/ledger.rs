@@ -98,9 +98,19 @@ impl Plan {
 
 impl Ledger {
     pub(super) fn new(plan: Plan) -> Self {
+        Self::with_lanes(plan, Lanes::default())
+    }
+
+    /// Uses no background thread, so that the operating system's scheduling can't affect batches.
+    pub(super) fn on_this_runtime(plan: Plan) -> Self {
+        let background = crate::background::Background::on(tokio::runtime::Handle::current());
+        Self::with_lanes(plan, Lanes::new(background))
+    }
+
+    fn with_lanes(plan: Plan, lanes: Lanes) -> Self {
         Self(Arc::new(Inner {
             plan,
-            lanes: Arc::default(),
+            lanes: Arc::new(lanes),
             writer: Arc::default(),
             applied: Mutex::new(Landed {
                 rng: Rng::with_seed(plan.seed),
