@@ -214,9 +214,11 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
                     }
                     cursor.start_pass();
                 }
-                None => break,
+                None => return Ok(CancelCounts::at(&cursor)),
             }
         }
+        // The limit was reached, so no skipped job is left to cancel.
+        cursor.skipped = 0;
         Ok(CancelCounts::at(&cursor))
     }
 
