@@ -1,5 +1,6 @@
 //! The Postgres schema that holds a store's tables: its name, migrations and statements.
 
+mod backfill;
 mod batches;
 mod functions;
 mod inspect;

@@ -39,6 +39,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for detecting whether the listener URL points to a transaction pooler.
 const LISTENER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// What the first connection found out about the database.
+struct Prepared {
+    settings: Settings,
+    can_listen: bool,
+    should_backfill: bool,
+}
+
 impl PostgresOptions {
     /// Connects to the database and migrates the schema.
     ///
@@ -87,12 +94,12 @@ impl PostgresOptions {
             disconnect(connection).await;
             prepared
         };
-        let (settings, can_listen) = self.with_timeout(opening).await?;
-        let connector = if settings.sessions == Sessions::Own {
+        let prepared = self.with_timeout(opening).await?;
+        let connector = if prepared.settings.sessions == Sessions::Own {
             let isolation = ("default_transaction_isolation", "read committed");
             let settings = PLANNER.into_iter().chain([isolation, LOCK_TIMEOUT]);
             Connector::dedicated(target.clone(), settings.collect())
-        } else if settings.sessions.keep_statements() {
+        } else if prepared.settings.sessions.keep_statements() {
             Connector::pooled(target.clone())
         } else {
             let mut connector = Connector::pooled(self.target(options.statement_cache_capacity(0)));
@@ -100,8 +107,7 @@ impl PostgresOptions {
             connector
         };
         let source = Source::Own(Arc::new(connector), self.pool as usize);
-        self.build(&schema, source, can_listen.then_some(target), settings)
-            .await
+        self.build(&schema, source, target, prepared).await
     }
 
     /// Opens the engine on your application's connection pool.
@@ -155,29 +161,24 @@ impl PostgresOptions {
             connection.close_on_drop();
             self.prepare(&mut connection, &schema, &target).await
         };
-        let (settings, can_listen) = self.with_timeout(opening).await?;
-        self.build(
-            &schema,
-            Source::Shared(pool),
-            can_listen.then_some(target),
-            settings,
-        )
-        .await
+        let prepared = self.with_timeout(opening).await?;
+        self.build(&schema, Source::Shared(pool), target, prepared)
+            .await
     }
 
     fn target(&self, options: PgConnectOptions) -> ConnectTarget {
         ConnectTarget::Url(Box::new(options), self.refresh.clone())
     }
 
-    /// Migrates the schema and detects poolers. Returns the settings and whether `LISTEN` works.
+    /// Migrates the schema and detects poolers.
     async fn prepare(
         &self,
         connection: &mut PgConnection,
         schema: &Schema,
         target: &ConnectTarget,
-    ) -> Result<(Settings, bool)> {
+    ) -> Result<Prepared> {
         let fail = |error| failed(OPENING, error);
-        schema
+        let should_backfill = schema
             .migrate(connection, self.migrate, self.operation_timeout)
             .await?;
         let found = Sessions::detect(connection, &Connector::pooled(target.clone()))
@@ -192,7 +193,11 @@ impl PostgresOptions {
         };
         let over_pool = matches!(target, ConnectTarget::Pool(_));
         let settings = self.settings(connection, schema, sessions, over_pool).await;
-        Ok((settings.map_err(fail)?, found == Sessions::Own))
+        Ok(Prepared {
+            settings: settings.map_err(fail)?,
+            can_listen: found == Sessions::Own,
+            should_backfill,
+        })
     }
 
     async fn settings(
@@ -265,12 +270,13 @@ impl PostgresOptions {
         self,
         schema: &Schema,
         source: Source,
-        listener: Option<ConnectTarget>,
-        mut settings: Settings,
+        target: ConnectTarget,
+        prepared: Prepared,
     ) -> Result<Postgres> {
+        let mut settings = prepared.settings;
         let listener = match &self.listener_url {
             Some(url) => self.listener_target(&url.0).await?,
-            None => listener,
+            None => prepared.can_listen.then_some(target),
         };
         let is_behind_pooler = self.listen && listener.is_none();
         if is_behind_pooler {
@@ -280,7 +286,7 @@ impl PostgresOptions {
         let background = Background::new();
         let sender = notifier.sender;
         let application_pool = source.shared().cloned();
-        Ok(Postgres(Arc::new(Inner {
+        let inner = Arc::new(Inner {
             pool: Pool::new(source, self.acquire_timeout, background.clone()),
             statements: schema.statements(),
             notifier,
@@ -303,7 +309,11 @@ impl PostgresOptions {
             watermarks: WatermarkCache::new(self.thresholds),
             old_snapshot: OldSnapshot::default(),
             closed: AtomicBool::new(false),
-        })))
+        });
+        if prepared.should_backfill {
+            Box::pin(schema.backfill(&inner)).await;
+        }
+        Ok(Postgres(inner))
     }
 
     /// Validates the options and returns the schema.

@@ -53,7 +53,7 @@ pub(super) struct SchemaState {
     pub(super) revision: i64,
     /// The version table lacks its primary key, and this role may add it.
     pub(super) lacks_key: bool,
-    /// `reserve_ids` exists and uses the schema's current name.
+    /// `reserve_ids` and `should_backfill` exist and use the schema's current name.
     pub(super) can_reserve: bool,
     /// The pending indexes or lock tokens still have their earliest layout, and need repair.
     pub(super) is_early: bool,
@@ -137,7 +137,8 @@ impl Schema {
             has_leftovers: false,
             has_altered_triggers: !self.trigger_repairs(connection).await?.is_empty(),
             lacks_key: version_table.owned && !version_table.has_key,
-            can_reserve: !functions.missing.contains(&"reserve_ids"),
+            can_reserve: !functions.missing.contains(&"reserve_ids")
+                && !functions.missing.contains(&"should_backfill"),
             is_early: OLD_PENDING_INDEXES.into_iter().any(exists) || !exists(TOKEN_SEQUENCE),
             functions: if version_table.owned && revision == NEWEST {
                 functions

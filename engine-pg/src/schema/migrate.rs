@@ -25,7 +25,8 @@ pub(super) const MIGRATING: &str = "migrating the schema";
 
 impl Schema {
     /// Migrates the schema to the newest revision, or only verifies it under [`Migrate::Check`].
-    /// Several processes can call this concurrently.
+    /// Several processes can call this concurrently. Returns whether the caller should run
+    /// [`Schema::backfill`].
     ///
     /// To work through a connection pooler, all statements are unnamed and run in transactions,
     /// which keeps their messages on one server session. A transaction is only left open if the
@@ -35,7 +36,7 @@ impl Schema {
         connection: &mut PgConnection,
         migrate: Migrate,
         limit: Duration,
-    ) -> Result<()> {
+    ) -> Result<bool> {
         check_server(connection.server_version_num())?;
         begin(connection).await?;
         let found = match check_encoding(connection).await {
@@ -87,9 +88,9 @@ impl Schema {
             self.repair_triggers(connection, migrate).await?;
         }
         if found.can_reserve || !is_current {
-            reserve::at_open(connection, &self.quoted()).await?;
+            return reserve::at_open(connection, &self.quoted()).await;
         }
-        Ok(())
+        Ok(false)
     }
 
     /// Takes the migration lock until the transaction ends, then inspects the schema.

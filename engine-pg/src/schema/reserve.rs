@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use alkstore::Result;
-use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
+use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Row as _};
 
 use crate::database::Inner;
 use crate::error::failed;
@@ -20,11 +20,20 @@ const RESERVING: &str = "reserving ids";
 pub(super) const RESERVED_IDS: i64 = 10_000_000_000_000;
 
 /// Advances the sequences if this database is a copy, and renews its reservations.
-pub(super) async fn at_open(connection: &mut PgConnection, schema: &str) -> Result<()> {
-    let text =
-        format!("SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SELECT {schema}.reserve_ids()");
-    let reserved = connection.execute(AssertSqlSafe(text)).await;
-    reserved.map(drop).map_err(|error| failed(RESERVING, error))
+///
+/// To save a round trip, this also returns whether to run the [`backfill`](super::backfill).
+pub(super) async fn at_open(connection: &mut PgConnection, schema: &str) -> Result<bool> {
+    let fail = |error| failed(RESERVING, error);
+    let text = format!(
+        "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SELECT {schema}.reserve_ids(), {schema}.should_backfill()"
+    );
+    let rows = connection
+        .fetch_all(AssertSqlSafe(text))
+        .await
+        .map_err(fail)?;
+    rows.first()
+        .map_or(Ok(false), |row| row.try_get(1))
+        .map_err(fail)
 }
 
 /// Renews the reservations in a long-running process.

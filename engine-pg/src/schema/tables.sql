@@ -439,6 +439,16 @@ CREATE TABLE {schema}.suspensions (
 CREATE INDEX suspensions_by_time ON {schema}.suspensions (queue, suspended_at, run_id) WHERE num_nonnulls(queue) = 1;
 CREATE INDEX suspensions_by_name ON {schema}.suspensions (queue, name, suspended_at, run_id) WHERE num_nonnulls(name) = 1;
 
+-- Has one row while an upgrade is still filling `suspensions`. See `schema/backfill.rs`.
+CREATE TABLE {schema}.suspension_backfill (
+    -- The workflow ids in (after_run, last_run] haven't been visited yet.
+    after_run bigint NOT NULL,
+    last_run bigint NOT NULL,
+    -- Workflows to visit again, because their jobs were locked.
+    skipped bigint[] NOT NULL,
+    PRIMARY KEY (last_run)
+) WITH (vacuum_truncate = false);
+
 -- Signals that their workflow hasn't consumed yet. A negative number marks a cancellation request.
 CREATE TABLE {schema}.signals (
     run_id bigint NOT NULL,

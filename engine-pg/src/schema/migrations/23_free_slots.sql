@@ -89,32 +89,57 @@ CREATE TABLE IF NOT EXISTS {schema}.suspensions (
     name text COLLATE "C" NOT NULL,
     PRIMARY KEY (run_id)
 ) WITH (vacuum_truncate = false);
--- Earlier releases didn't record when a workflow was suspended, so estimate it.
-INSERT INTO {schema}.suspensions
-SELECT wait.run_id, jobs.id, suspended_by, number, coalesce((
-    SELECT ended_at FROM {schema}.steps WHERE run_id = wait.run_id AND ended_at IS NOT NULL ORDER BY number DESC LIMIT 1
-), created_at), queue, name
-FROM {schema}.steps AS wait LEFT JOIN {schema}.requeued_runs ON requeued_runs.id = wait.run_id
-    JOIN {schema}.jobs ON jobs.id = coalesce(requeued_runs.job, wait.run_id)
-WHERE suspended_by IS NOT NULL AND suspended_by = attempts + released
-ON CONFLICT DO NOTHING;
 CREATE INDEX IF NOT EXISTS suspensions_by_time ON {schema}.suspensions (queue, suspended_at, run_id) WHERE num_nonnulls(queue) = 1;
 CREATE INDEX IF NOT EXISTS suspensions_by_name ON {schema}.suspensions (queue, name, suspended_at, run_id) WHERE num_nonnulls(name) = 1;
 
--- A role that may use the jobs may use these tables too.
+CREATE TABLE IF NOT EXISTS {schema}.suspension_backfill (
+    -- The workflow ids in (after_run, last_run] haven't been visited yet.
+    after_run bigint NOT NULL,
+    last_run bigint NOT NULL,
+    -- Workflows to visit again, because their jobs were locked.
+    skipped bigint[] NOT NULL,
+    PRIMARY KEY (last_run)
+) WITH (vacuum_truncate = false);
+INSERT INTO {schema}.suspension_backfill
+SELECT 0, run_id, ARRAY[]::bigint[] FROM {schema}.steps WHERE NOT EXISTS (SELECT FROM {schema}.suspension_backfill)
+ORDER BY run_id DESC LIMIT 1;
+{function should_backfill}
+{function backfill_suspensions}
+GRANT EXECUTE ON FUNCTION {schema}.should_backfill(), {schema}.backfill_suspensions() TO PUBLIC;
+-- Run only one batch while the tables are locked. Opening a store runs the rest.
+DO {quote}
+BEGIN
+    PERFORM {schema}.backfill_suspensions();
+END
+{quote};
+
+-- The new tables get the owner and the grants of `jobs`, even if a superuser runs the migration.
 DO {quote}
 DECLARE
+    jobs record;
+    added text;
     granted record;
 BEGIN
-    FOR granted IN
-        SELECT DISTINCT privilege_type AS privilege,
-            CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END AS role
-        FROM pg_class CROSS JOIN LATERAL aclexplode(relacl)
-        WHERE relname = 'jobs'
-            AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name})
-    LOOP
-        EXECUTE format('GRANT %1$s ON %2$I.workflow_policies, %2$I.suspensions TO %3$s',
-            granted.privilege, {name}, granted.role);
+    SELECT relowner::regrole AS owner, coalesce(relacl, acldefault('r', relowner)) AS acl INTO jobs
+    FROM pg_class WHERE oid = format('%I.jobs', {name})::regclass;
+    FOREACH added IN ARRAY ARRAY['workflow_policies', 'suspensions', 'suspension_backfill'] LOOP
+        BEGIN
+            EXECUTE format('ALTER TABLE %I.%I OWNER TO %s', {name}, added, jobs.owner);
+        EXCEPTION WHEN insufficient_privilege THEN
+            -- The grants below still give that role access.
+            NULL;
+        END;
+        FOR granted IN
+            SELECT DISTINCT privilege_type AS privilege,
+                CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END AS role
+            FROM aclexplode(jobs.acl)
+        LOOP
+            -- Workers insert and delete suspensions, even if they aren't allowed to enqueue jobs.
+            EXECUTE format('GRANT %s ON %I.%I TO %s', CASE
+                WHEN granted.privilege = 'UPDATE' AND added <> 'workflow_policies' THEN 'SELECT, INSERT, UPDATE, DELETE'
+                ELSE granted.privilege
+            END, {name}, added, granted.role);
+        END LOOP;
     END LOOP;
 END
 {quote};

@@ -120,7 +120,8 @@ CREATE INDEX __alkstore_suspensions_by_name ON __alkstore_suspensions (queue, na
 -- These two triggers maintain the entries for older releases. SQLite compiles them into the upsert
 -- that saves a step, so if they could abort, every step would pay for a statement journal. That rules
 -- out function calls (except for coalesce) and a direct INSERT, whose OR IGNORE the upsert would
--- override with ABORT. The override doesn't pass through a DELETE.
+-- override with ABORT. Triggers fired by a DELETE keep their own conflict policy, so we insert through
+-- the view's DELETE trigger.
 CREATE TRIGGER __alkstore_step_suspends AFTER UPDATE OF suspended_by ON __alkstore_steps
     WHEN new.suspended_by IS NOT NULL
         AND NOT EXISTS (SELECT 1 FROM __alkstore_suspensions WHERE run_id = new.run_id AND claims = new.suspended_by)
