@@ -81,6 +81,9 @@ pub enum Extension {
     /// Running a job now, restarts, bulk cancels, error histories and lists of waits. These cases
     /// also need everything that [`Extension::RunControl`] does.
     Repairs,
+    /// Jobs, events and steps can be stored by a command in the application's own transaction.
+    /// These cases also need everything that [`Extension::RunControl`] does.
+    Commands,
 }
 
 impl Extension {

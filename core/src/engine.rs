@@ -67,6 +67,7 @@
 //!   [`Operate::cancel_unchanged`], [`Operate::forget_steps`], [`Operate::list_suspended`],
 //!   [`Operate::find_waits`], [`Operate::list_unexpected_signals`],
 //!   [`Operate::list_live_members`], [`Operate::find_queue_of`].
+//! - **Commands** for other drivers (which need workflows): [`Queues::apply_statement`].
 //! - **Debouncing**: [`Queues::enqueue_keyed`].
 //! - **Cancelling in a transaction**: [`Queues::cancel_job_in`].
 //! - **Cancelling and signalling by unique key**: [`Queues::find_unique`].

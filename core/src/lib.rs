@@ -107,6 +107,7 @@ mod backoff;
 mod batch;
 mod boxed;
 mod clock;
+mod command;
 mod deprecated;
 mod drivers;
 pub mod engine;

@@ -64,6 +64,7 @@ mod steps;
 mod summary;
 
 pub use consumer::SkippedEvent;
+pub use context::checkpoint::Checkpoint;
 pub use context::{Attempt, AttemptBatch, Received, ReceivedBatch};
 #[allow(deprecated, reason = "former names")]
 pub use deprecated::{ConsumerOpts, TxHandler};

@@ -648,4 +648,26 @@ pub trait Queues: Backend {
     fn count_signals(&self, run_ids: &[i64]) -> impl Future<Output = Result<Vec<u64>>> + Send {
         async { Ok(vec![0; run_ids.len()]) }
     }
+
+    /// Returns an SQL statement whose only parameter is a command. Applications run it in their own
+    /// transactions, through any driver.
+    ///
+    /// **Optional** (commands, which need workflows). The default returns `None`.
+    ///
+    /// A command is a JSON object with `"version": 1` and exactly one of the keys below. Payloads,
+    /// headers and values are strings that contain JSON. For any other version or a malformed
+    /// command, raise an error and store nothing.
+    ///
+    /// - `jobs` or `events`: an array of objects with the named arguments of the SQL producers
+    ///   `enqueue` or `append`. Pass them on in order.
+    /// - `step`: an object with `queue`, `job`, `claims`, `worker`, `number`, `name` and `value`.
+    ///
+    /// For a step, lock the job until the commit. It must be processing with this claim count and
+    /// worker, but its lease may have expired, and no completed step may have this number. Otherwise
+    /// make the whole transaction fail, even if the caller ignores the error. Then store a plain step
+    /// as [`Queues::save_step`] does with `changes_job`, and renew the lease if less than half of it
+    /// remains. The store has already called [`Queues::begin_run`].
+    fn apply_statement(&self) -> Option<String> {
+        None
+    }
 }

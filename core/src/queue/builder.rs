@@ -329,12 +329,51 @@ impl<E: Engine, T: Serialize + Sync, R: Sent> JobBuilder<'_, E, T, R> {
         R::of(jobs.send_tx(tx).await?)
     }
 
+    /// Returns a command that enqueues the jobs through another driver or ORM. Pass it as the
+    /// parameter of the engine's [`APPLY`](Store::apply_sql) statement, in your own transaction.
+    ///
+    /// The text is opaque, and includes the handle's options and the current trace. Durations count
+    /// from when it is applied, on the database's real clock. Applying it twice enqueues twice.
+    ///
+    /// # Errors
+    ///
+    /// The validation errors of [`JobBuilder::send`]. Also fails for debouncing, an outbox, a header
+    /// with a NUL character, or an engine without commands.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, HOUR, Result, TypedQueue};
+    /// # fn example<E: Engine>(reminders: TypedQueue<E, u64>) -> Result<()> {
+    /// let command = reminders.job(&7).delay(HOUR).command()?;
+    /// // tx.execute(APPLY, &[&command]).await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn command(mut self) -> Result<String> {
+        let store = self.queue.store();
+        store.apply_sql()?;
+        // We can't read the database's clock here. The host's will do for checking the expiry.
+        let now = self
+            .options
+            .needs_clock()
+            .then(|| second_from(SystemTime::now()) - 1);
+        self.prepare_rounded(store, now, seconds_from_any_time)?
+            .command()
+    }
+
     /// Validates the options, converts times to whole seconds and encodes the jobs. `now` is the
     /// engine's Unix time, required only if [`Options::needs_clock`].
     pub(super) fn prepare(&mut self, store: &Store<E>, now: Option<i64>) -> Result<Prepared<'_>> {
+        self.prepare_rounded(store, now, |time| store.seconds_for(time))
+    }
+
+    fn prepare_rounded(
+        &mut self,
+        store: &Store<E>,
+        now: Option<i64>,
+        seconds_for: impl Fn(Duration) -> i64,
+    ) -> Result<Prepared<'_>> {
         let options = &mut self.options;
         let delay = options.checked_delay()?;
-        let delay_s = store.seconds_for(delay);
+        let delay_s = seconds_for(delay);
         let run_at = match options.run_at {
             Some(time) => RunAt::At(second_from(time)),
             None if delay_s == 0 => RunAt::Now,
@@ -348,7 +387,7 @@ impl<E: Engine, T: Serialize + Sync, R: Sent> JobBuilder<'_, E, T, R> {
                 .zip(options.run_at)
                 .is_some_and(|(expiry, ready)| expiry <= ready)
         };
-        let expires = options.expires.map(|time| match store.seconds_for(time) {
+        let expires = options.expires.map(|time| match seconds_for(time) {
             _ if time <= delay || is_too_late(time) => Err(refused(
                 "expires",
                 time,

@@ -7,6 +7,7 @@ use std::pin::pin;
 
 use tracing::Instrument as _;
 
+use crate::command::{Command, JobArguments};
 use crate::engine::policy::lacks_policies;
 use crate::engine::{
     Engine, Enqueue, EnqueueOutcome, Enqueued, JobSettings, KeyedEnqueue, OnConflict, Results,
@@ -135,6 +136,15 @@ impl Prepared<'_> {
         let keyed = unique.of(&jobs);
         let enqueued = tx.run(async |engine, scope| engine.enqueue_keyed(scope, &keyed).await);
         enqueued.instrument(span).await.map(Enqueues)
+    }
+
+    pub(super) fn command(&self) -> Result<String> {
+        let jobs = self.jobs();
+        let arguments: Result<_> = match &self.request.unique {
+            None => jobs.iter().map(JobArguments::plain).collect(),
+            Some(unique) => unique.of(&jobs).iter().map(JobArguments::unique).collect(),
+        };
+        Command::Jobs(arguments?).encode()
     }
 
     #[inline]

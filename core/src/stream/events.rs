@@ -5,6 +5,7 @@ use std::iter::once;
 use serde::Serialize;
 use tracing::Instrument as _;
 
+use crate::command::{Command, EventArguments};
 use crate::engine::{Engine, NewEvent, Results, Topic};
 use crate::error::Result;
 use crate::headers::Headers;
@@ -85,6 +86,11 @@ impl<'a> Events<'a> {
                 .await?;
         }
         Ok(())
+    }
+
+    pub(super) fn command(&self) -> Result<String> {
+        let arguments: Result<_> = self.all().iter().map(EventArguments::new).collect();
+        Command::Events(arguments?).encode()
     }
 
     fn all(&self) -> Results<NewEvent<'_>> {

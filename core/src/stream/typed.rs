@@ -142,6 +142,26 @@ impl<E: Engine, T: Serialize + Sync, R> EventBuilder<'_, E, T, R> {
         events.append_tx(tx).await
     }
 
+    /// Returns a command that appends the events through another driver or ORM. See
+    /// [`JobBuilder::command`](crate::JobBuilder::command).
+    ///
+    /// # Errors
+    ///
+    /// The validation errors of [`EventBuilder::send_tx`]. Also fails for a header with a NUL
+    /// character, or an engine without commands.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Result, TypedStream};
+    /// # fn example<E: Engine>(orders: TypedStream<E, u64>) -> Result<()> {
+    /// let command = orders.event(&7).key("ada").command()?;
+    /// # Ok(()) }
+    /// ```
+    pub fn command(mut self) -> Result<String> {
+        let store = self.stream.store();
+        store.apply_sql()?;
+        self.prepare(store)?.command()
+    }
+
     fn prepare(&mut self, store: &Store<E>) -> Result<Events<'_>> {
         let keys = std::mem::replace(&mut self.keys, Names::Same(None));
         Events::new(

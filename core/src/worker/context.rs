@@ -1,5 +1,6 @@
 //! The context that a handler receives along with its payload.
 
+pub(super) mod checkpoint;
 mod steps;
 mod waits;
 

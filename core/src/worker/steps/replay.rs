@@ -328,6 +328,13 @@ impl<'s> StepGuard<'s> {
         }
     }
 
+    /// Returns the number that the step will get. No other step can start until this one completes,
+    /// so a repeated call gets the same number, and only one call's checkpoint can commit.
+    pub(super) fn expected_number(&self) -> i64 {
+        self.number
+            .unwrap_or_else(|| locked(&self.replay.state).last_number + 1)
+    }
+
     /// Returns the step's number, assigning one if needed. The step may be saved from this point
     /// on, so its name is marked as used.
     pub(super) fn number(&mut self) -> i64 {

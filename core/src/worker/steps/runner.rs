@@ -3,6 +3,7 @@
 //! Database errors halt the attempt instead of being returned, so that the handler can't mistake an
 //! outage for a failed step.
 
+mod checkpoint;
 pub(super) mod children;
 mod transaction;
 mod tries;
@@ -20,6 +21,7 @@ use futures::future::{BoxFuture, OptionFuture};
 use super::continuation::Continuation;
 use super::replay::{Halt, Lookup, ReplayState, StepError, StepGuard, failure};
 use super::retry::StepRetry;
+use crate::command::StepAddress;
 use crate::engine::run::{lacks_run_control, lacks_runs};
 use crate::engine::{Engine, NewStep, SavedStep, Scope, StepKind};
 use crate::error::{Error, Result};
@@ -63,6 +65,16 @@ pub(crate) trait Runner: Any + Send + Sync {
         value: Option<&'s [u8]>,
         timeout: Option<Duration>,
     ) -> StepFuture<'s, Option<Vec<u8>>>;
+
+    /// Returns what a checkpoint needs to store this step. Fails if the engine lacks commands.
+    fn address_of(&self, step: &StepGuard<'_>) -> Result<StepAddress>;
+
+    /// Returns the value that a checkpoint has stored, given the result of the step's body.
+    fn read_checkpoint<'s>(
+        &'s self,
+        step: StepGuard<'s>,
+        result: Result<(), Failure>,
+    ) -> StepFuture<'s, Vec<u8>>;
 
     /// Fails if the engine can't retry steps or continue workflows.
     fn check_control(&self) -> Result<()>;
@@ -170,6 +182,18 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
                 .await?;
             self.apply_or_cancel(step, value, saved).await
         })
+    }
+
+    fn address_of(&self, step: &StepGuard<'_>) -> Result<StepAddress> {
+        self.checkpoint_address(step)
+    }
+
+    fn read_checkpoint<'s>(
+        &'s self,
+        step: StepGuard<'s>,
+        result: Result<(), Failure>,
+    ) -> StepFuture<'s, Vec<u8>> {
+        Box::pin(self.finish_checkpoint(step, result))
     }
 
     fn check_control(&self) -> Result<()> {

@@ -4,7 +4,7 @@
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::WorkflowRunner;
-use crate::engine::{Engine, NewStep, RunPage, SavedStep};
+use crate::engine::{Engine, NewStep, SavedStep};
 use crate::tx::{OwnClaim, Tx};
 use crate::worker::Failure;
 use crate::worker::jobs::executor::attempt::with_limit_paused;
@@ -77,18 +77,10 @@ impl<E: Engine> WorkflowRunner<E> {
         Ok(self.record_save(step.kind, saved, requested))
     }
 
-    /// Checks whether a commit whose reply was lost saved the step. That commit may still be in
-    /// progress, so we first call `begin_run`, whose write waits for it.
+    /// Checks whether a commit whose reply was lost saved the step.
     async fn is_stored(&self, step: &NewStep<'_>) -> bool {
-        let store = self.store();
-        let mut page = RunPage::of(&self.claimed.job);
-        page.after.1 = step.number - 1;
-        page.limit = 1;
-        let read = || async {
-            store.engine_if_open()?.begin_run(&step.claim).await?;
-            store.engine_if_open()?.list_steps(page).await
-        };
+        let read = || self.read_after_commit(step.number);
         let stored = self.tracker.retry_while_leased(&self.claimed, read).await;
-        stored.is_ok_and(|steps| !steps.is_empty())
+        stored.is_ok_and(|(_, step)| step.is_some())
     }
 }
