@@ -148,6 +148,19 @@ pub use crate::tx::PostgresTx;
 /// The database driver, re-exported for your own queries.
 pub use sqlx;
 
+/// The statement that applies a [command](alkstore::JobBuilder::command) in a transaction of your
+/// own driver or ORM. Bind the command as text.
+///
+/// Roles other than the schema's owner need `EXECUTE` on the function. For a
+/// [custom schema](PostgresOptions::schema), use [`Store::apply_sql`](alkstore::Store::apply_sql).
+///
+/// ```
+/// # async fn example(command: String, tx: &mut sqlx::PgConnection) -> sqlx::Result<()> {
+/// sqlx::query(alkstore_postgres::APPLY).bind(command).execute(tx).await?;
+/// # Ok(()) }
+/// ```
+pub const APPLY: &str = "SELECT alkstore.apply($1)";
+
 /// An open Postgres database. Clones share its connections.
 ///
 /// Pass it to [`Store::new`](alkstore::Store::new), or use [`Store::open`](alkstore::Store::open).

@@ -15,7 +15,7 @@ use alkstore::testing::Clock;
 use alkstore::{Migrate, Migration, Result};
 
 use crate::connect_options::{Refresh, RefreshError, Refreshed};
-use crate::schema::Schema;
+use crate::schema::{DEFAULT_NAME, Schema};
 use crate::thresholds::Thresholds;
 
 /// Lower bounds that keep polling from becoming a busy loop.
@@ -73,7 +73,7 @@ pub struct PostgresOptions {
 impl Default for PostgresOptions {
     fn default() -> Self {
         Self {
-            schema: "alkstore".into(),
+            schema: DEFAULT_NAME.into(),
             pool: 10,
             acquire_timeout: Duration::from_secs(10),
             operation_timeout: Duration::from_secs(30),

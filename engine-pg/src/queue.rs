@@ -310,6 +310,10 @@ impl Queues for Postgres {
         self.read_signal_counts(run_ids).await
     }
 
+    fn apply_statement(&self) -> Option<String> {
+        Some(self.inner().statements.apply.clone())
+    }
+
     async fn insert_jobs(&self, scope: Scope<'_>, jobs: &[NewJob<'_>]) -> Result<Results<i64>> {
         Adapter(self).insert_jobs(scope, jobs).await
     }

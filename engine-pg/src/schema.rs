@@ -17,6 +17,8 @@ use crate::{lock, notify, old_snapshot, operate, queue, scheduler, sql, stream, 
 
 pub(crate) use migrations::{NEWEST, STAGED_EVENTS};
 
+pub(crate) const DEFAULT_NAME: &str = "alkstore";
+
 /// Postgres truncates identifiers to this many bytes.
 pub(crate) const MAX_NAME: usize = 63;
 
@@ -30,6 +32,8 @@ pub(crate) struct Statements {
     pub(crate) schedule: scheduler::Statements,
     pub(crate) operate: operate::Statements,
     pub(crate) transfer: transfer::Statements,
+    /// [`APPLY`](crate::APPLY) for this schema.
+    pub(crate) apply: String,
     pub(crate) old_snapshot: Statement,
     pub(crate) renewal: reserve::Renewal,
 }
@@ -89,6 +93,11 @@ impl Schema {
             schedule: scheduler::Statements::new(schema, channel),
             operate: operate::Statements::new(schema, &self.name, channel),
             transfer: transfer::Statements::new(schema),
+            apply: if self.name == DEFAULT_NAME {
+                crate::APPLY.to_owned()
+            } else {
+                format!("SELECT {schema}.apply($1)")
+            },
             old_snapshot: old_snapshot::statement(),
             renewal: reserve::Renewal::new(schema),
         }

@@ -128,6 +128,19 @@ pub use crate::tx::SqliteTx;
 /// The version of sqlx that this engine uses, for running your own SQL.
 pub use sqlx;
 
+/// The statement that applies a [command](alkstore::JobBuilder::command) in a transaction of your
+/// own driver or ORM. Bind the command as text.
+///
+/// It reports no affected rows. Use your driver's statement cache, because preparing this statement
+/// takes much longer than running it.
+///
+/// ```
+/// # async fn example(command: String, tx: &mut sqlx::SqliteConnection) -> sqlx::Result<()> {
+/// sqlx::query(alkstore_sqlite::APPLY).bind(command).execute(tx).await?;
+/// # Ok(()) }
+/// ```
+pub const APPLY: &str = "INSERT INTO alkstore_apply VALUES (?)";
+
 /// An open SQLite database. Cheap to clone; dropping the last clone closes it.
 ///
 /// Pass it to [`Store::new`](alkstore::Store::new), or open both with

@@ -482,6 +482,10 @@ impl Queues for Sqlite {
         self.database().read("reading signals", count).await
     }
 
+    fn apply_statement(&self) -> Option<String> {
+        Some(crate::APPLY.to_owned())
+    }
+
     async fn insert_jobs(&self, scope: Scope<'_>, jobs: &[NewJob<'_>]) -> Result<Results<i64>> {
         Adapter(self).insert_jobs(scope, jobs).await
     }

@@ -102,6 +102,7 @@ pub(crate) fn expand_placeholders(sql: &str) -> String {
         ("{opened_jobs}", group_jobs(IS_OPENED, "")),
         ("{has_expiring}", candidates::has_expiring(schema)),
         ("{lease_is_fresh}", row::lease_is_fresh("now")),
+        ("{leased_until}", row::LEASED_UNTIL.into()),
         ("{microsecond}", "(date_part('epoch', clock_timestamp()) * 1000000)::bigint".into()),
         ("{no_place}", row::NO_PLACE.into()),
         ("{due}", candidates::due(scans)),

@@ -86,9 +86,12 @@ impl Role {
             include_str!("../../../docs/guide/postgres.md"),
             include_str!("../../../docs/guide/sql.md"),
         ];
+        // Older revisions lack this function.
+        let has_apply = database.sql("SELECT count(to_regproc('alkstore.apply'))") == "1";
         for line in guides.into_iter().flat_map(str::lines) {
             if let Some((grant, _)) = line.split_once(" TO ")
                 && grant.starts_with("GRANT ")
+                && (has_apply || !grant.ends_with("alkstore.apply"))
             {
                 database.sql(&format!("{grant} TO {role}"));
             }

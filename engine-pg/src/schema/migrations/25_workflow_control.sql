@@ -74,5 +74,9 @@ GRANT EXECUTE ON FUNCTION {schema}.run_job_now(bigint, text, bigint), {schema}.f
 {function follow_run}
 {function set_queue_policy}
 
+{function apply_step}
+{function apply}
+REVOKE ALL ON FUNCTION {schema}.apply(text) FROM PUBLIC;
+
 ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 25;
 UPDATE {schema}.schema_version SET revision = DEFAULT;

@@ -153,4 +153,107 @@ CREATE TRIGGER __alkstore_run_stays INSTEAD OF INSERT ON __alkstore_leave_run BE
     UPDATE __alkstore_cancelled_jobs SET run_id = new.run_id WHERE id = new.job;
 END;
 
+-- Commands, as specified by `Queues::apply_statement`. Like the SQL producers in migration 9, these
+-- triggers keep to old syntax and don't rely on conflict clauses.
+--
+-- A refused step raises ROLLBACK. After ABORT, a caller that ignored the error could still commit
+-- the step's other writes.
+CREATE VIEW alkstore_apply (command) AS SELECT NULL WHERE 0;
+CREATE TRIGGER __alkstore_apply_call INSTEAD OF INSERT ON alkstore_apply BEGIN
+    SELECT CASE
+        WHEN typeof(new.command) <> 'text' OR NOT json_valid(new.command) OR instr(CAST(new.command AS BLOB), x'00')
+            THEN RAISE(ABORT, 'alkstore: command must be JSON text')
+        WHEN json_type(new.command, '$.version') IS NOT 'integer' OR json_extract(new.command, '$.version') <> 1
+            THEN CASE WHEN json_type(new.command, '$.step') IS NULL
+                THEN RAISE(ABORT, 'alkstore: command must have version 1; if it is from a newer release, migrate the database')
+                ELSE RAISE(ROLLBACK, 'alkstore: command must have version 1; if it is from a newer release, migrate the database') END
+        WHEN NOT (SELECT count(*) = 2
+                AND max(type IS CASE key WHEN 'jobs' THEN 'array' WHEN 'events' THEN 'array' WHEN 'step' THEN 'object' END)
+            FROM json_each(new.command))
+            THEN CASE WHEN json_type(new.command, '$.step') IS NULL
+                THEN RAISE(ABORT, 'alkstore: command must have exactly one of jobs, events and step')
+                ELSE RAISE(ROLLBACK, 'alkstore: command must have exactly one of jobs, events and step') END
+    END;
+    INSERT INTO __alkstore_command
+    VALUES (json_extract(new.command, '$.jobs'), json_extract(new.command, '$.events'), json_extract(new.command, '$.step'));
+END;
+
+-- Exactly one column is set.
+CREATE VIEW __alkstore_command (jobs, events, step) AS SELECT NULL, NULL, NULL WHERE 0;
+
+CREATE TRIGGER __alkstore_command_jobs INSTEAD OF INSERT ON __alkstore_command WHEN new.jobs IS NOT NULL BEGIN
+    SELECT RAISE(ABORT, 'alkstore: command must have jobs with the arguments of enqueue') FROM json_each(new.jobs) AS job
+    WHERE CASE WHEN job.type <> 'object' THEN 1 ELSE EXISTS (
+        SELECT 1 FROM json_each(job.value) WHERE NOT CASE
+            WHEN instr(' queue payload headers unique_key on_conflict group_key ', ' ' || key || ' ')
+                THEN type IN ('text', 'null')
+            WHEN instr(' delay_s run_at priority expires_s max_attempts visibility_timeout_s backoff_base_s '
+                || 'backoff_max_s dead_letter_retention_s unique_for_s wake ', ' ' || key || ' ')
+                THEN typeof(value) IN ('integer', 'null')
+            ELSE 0 END
+    ) END;
+    INSERT INTO alkstore_enqueue (queue, payload, delay_s, run_at, priority, expires_s, max_attempts,
+        visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key,
+        on_conflict, unique_for_s, wake, group_key)
+    SELECT json_extract(value, '$.queue'), json_extract(value, '$.payload'), json_extract(value, '$.delay_s'),
+        json_extract(value, '$.run_at'), json_extract(value, '$.priority'), json_extract(value, '$.expires_s'),
+        json_extract(value, '$.max_attempts'), json_extract(value, '$.visibility_timeout_s'),
+        json_extract(value, '$.backoff_base_s'), json_extract(value, '$.backoff_max_s'),
+        json_extract(value, '$.dead_letter_retention_s'), json_extract(value, '$.headers'),
+        json_extract(value, '$.unique_key'), json_extract(value, '$.on_conflict'), json_extract(value, '$.unique_for_s'),
+        json_extract(value, '$.wake'), json_extract(value, '$.group_key')
+    FROM json_each(new.jobs);
+END;
+
+CREATE TRIGGER __alkstore_command_events INSTEAD OF INSERT ON __alkstore_command WHEN new.events IS NOT NULL BEGIN
+    SELECT RAISE(ABORT, 'alkstore: command must have events with the arguments of append') FROM json_each(new.events) AS event
+    WHERE CASE WHEN event.type <> 'object' THEN 1 ELSE EXISTS (
+        SELECT 1 FROM json_each(event.value)
+        WHERE key <> 'wake' AND NOT (instr(' stream payload key headers ', ' ' || key || ' ') AND type IN ('text', 'null'))
+    ) END;
+    INSERT INTO alkstore_append (stream, payload, key, headers, wake)
+    SELECT json_extract(value, '$.stream'), json_extract(value, '$.payload'), json_extract(value, '$.key'),
+        json_extract(value, '$.headers'), json_extract(value, '$.wake')
+    FROM json_each(new.events);
+END;
+
+CREATE TRIGGER __alkstore_command_step INSTEAD OF INSERT ON __alkstore_command WHEN new.step IS NOT NULL BEGIN
+    SELECT RAISE(ROLLBACK, 'alkstore: command must have a step with a valid queue, job, claims, worker, number, name and value')
+    WHERE (SELECT count(*) FROM json_each(new.step)) <> 7 OR 1 IS NOT (
+        json_type(new.step, '$.queue') = 'text' AND json_type(new.step, '$.worker') = 'text'
+        AND json_type(new.step, '$.job') = 'integer' AND json_type(new.step, '$.claims') = 'integer'
+        AND json_type(new.step, '$.number') = 'integer' AND json_extract(new.step, '$.number') BETWEEN 1 AND 9223372036854775807
+        AND json_type(new.step, '$.name') = 'text' AND length(CAST(json_extract(new.step, '$.name') AS BLOB)) BETWEEN 1 AND 255
+        AND json_type(new.step, '$.value') = 'text' AND json_valid(json_extract(new.step, '$.value')));
+    INSERT INTO __alkstore_check_text VALUES (json_extract(new.step, '$.name'));
+    -- An expired lease is accepted, because the caller's write lock blocks heartbeats.
+    INSERT INTO __alkstore_new_step VALUES (
+        (SELECT coalesce(run_id, id) FROM __alkstore_jobs
+        WHERE id = json_extract(new.step, '$.job') AND +queue = json_extract(new.step, '$.queue')
+            AND attempts + released = json_extract(new.step, '$.claims') AND worker_id = json_extract(new.step, '$.worker')
+            AND typeof(claim_expires_at) = 'integer'),
+        json_extract(new.step, '$.job'), json_extract(new.step, '$.number'), json_extract(new.step, '$.name'),
+        CAST(json_extract(new.step, '$.value') AS BLOB), CAST(strftime('%s', 'now') AS INTEGER));
+END;
+
+-- `run_id` is null if the claim was lost.
+CREATE VIEW __alkstore_new_step (run_id, job, number, name, value, now) AS SELECT NULL, NULL, NULL, NULL, NULL, NULL WHERE 0;
+CREATE TRIGGER __alkstore_new_step_call INSTEAD OF INSERT ON __alkstore_new_step BEGIN
+    SELECT CASE
+        WHEN new.run_id IS NULL
+            THEN RAISE(ROLLBACK, 'alkstore: the claim is lost: the job was cancelled, has finished or has gone to another attempt')
+        WHEN EXISTS (SELECT 1 FROM __alkstore_steps WHERE run_id = new.run_id AND number = new.number AND ended_at IS NOT NULL)
+            THEN RAISE(ROLLBACK, 'alkstore: the step is already stored')
+    END;
+    -- A step that is being retried already has a row.
+    DELETE FROM __alkstore_steps WHERE run_id = new.run_id AND number = new.number;
+    DELETE FROM __alkstore_suspensions WHERE run_id = new.run_id;
+    INSERT INTO __alkstore_steps (run_id, number, name, kind, ended_at, value)
+    VALUES (new.run_id, new.number, new.name, 'step', new.now, new.value);
+    UPDATE __alkstore_jobs SET run_id = new.run_id, has_begun = 1, released = released + attempts - 1, attempts = 1, last_error = NULL
+    WHERE id = new.job AND (has_begun IS NULL OR attempts > 1 OR last_error IS NOT NULL);
+    UPDATE __alkstore_jobs SET claim_expires_at = CAST(new.now + visibility_timeout_s AS INTEGER)
+    WHERE id = new.job AND claim_expires_at - new.now <= visibility_timeout_s / 2;
+END;
+
 INSERT OR REPLACE INTO __alkstore_meta (key, value) VALUES ('schema_revision', 19);
