@@ -286,6 +286,22 @@ impl<E: Engine> Tx<E> {
         self.store.with_fault_point(Write::Commit, commit).await
     }
 
+    /// Makes all later operations fail and [`Tx::commit`] roll back, with a transient error.
+    ///
+    /// This is for adapters built on [`Tx::connection`]. Call it when one of your operations was
+    /// interrupted, and you can't tell which writes the transaction now contains.
+    ///
+    /// ```
+    /// # async fn example<E: alkstore::Engine>(mut tx: alkstore::Tx<E>) {
+    /// tx.poison();
+    /// assert!(tx.commit().await.is_err());
+    /// # }
+    /// ```
+    #[doc(alias = "set_rollback_only")]
+    pub fn poison(&mut self) {
+        self.in_doubt = true;
+    }
+
     /// Returns `true` if the handler has cancelled one of its own jobs.
     pub(crate) fn has_own_cancel(&self) -> bool {
         self.own.iter().any(|own| own.cancel.is_some())
