@@ -113,36 +113,19 @@ END;
 
 CREATE VIEW __alkstore_command (jobs, events, step) AS SELECT NULL, NULL, NULL WHERE 0;
 
-CREATE TRIGGER __alkstore_command_jobs INSTEAD OF INSERT ON __alkstore_command WHEN new.jobs IS NOT NULL BEGIN
-    SELECT RAISE(ABORT, 'alkstore: command must have jobs with the arguments of enqueue') FROM json_each(new.jobs) AS job
-    WHERE CASE WHEN job.type <> 'object' THEN 1 ELSE EXISTS (
-        SELECT 1 FROM json_each(job.value) WHERE NOT CASE
-            WHEN instr(' queue payload headers unique_key on_conflict group_key ', ' ' || key || ' ')
-                THEN type IN ('text', 'null')
-            WHEN instr(' delay_s run_at priority expires_s max_attempts visibility_timeout_s backoff_base_s '
-                || 'backoff_max_s dead_letter_retention_s unique_for_s wake ', ' ' || key || ' ')
-                THEN typeof(value) IN ('integer', 'null')
-            ELSE 0 END
-    ) END;
-    INSERT INTO alkstore_enqueue (queue, payload, delay_s, run_at, priority, expires_s, max_attempts,
-        visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key,
-        on_conflict, unique_for_s, wake, group_key)
-    SELECT json_extract(value, '$.queue'), json_extract(value, '$.payload'), json_extract(value, '$.delay_s'),
-        json_extract(value, '$.run_at'), json_extract(value, '$.priority'), json_extract(value, '$.expires_s'),
-        json_extract(value, '$.max_attempts'), json_extract(value, '$.visibility_timeout_s'),
-        json_extract(value, '$.backoff_base_s'), json_extract(value, '$.backoff_max_s'),
-        json_extract(value, '$.dead_letter_retention_s'), json_extract(value, '$.headers'),
-        json_extract(value, '$.unique_key'), json_extract(value, '$.on_conflict'), json_extract(value, '$.unique_for_s'),
-        json_extract(value, '$.wake'), json_extract(value, '$.group_key')
-    FROM json_each(new.jobs);
+CREATE TRIGGER __alkstore_command_one_job INSTEAD OF INSERT ON __alkstore_command WHEN json_array_length(new.jobs) = 1 BEGIN
+    INSERT INTO __alkstore_command_job VALUES (CASE json_type(new.jobs, '$[0]') WHEN 'object' THEN json_extract(new.jobs, '$[0]') END);
+END;
+
+CREATE TRIGGER __alkstore_command_jobs INSTEAD OF INSERT ON __alkstore_command WHEN json_array_length(new.jobs) > 1 BEGIN
+    INSERT INTO __alkstore_command_job SELECT CASE type WHEN 'object' THEN value END FROM json_each(new.jobs);
 END;
 
 CREATE TRIGGER __alkstore_command_events INSTEAD OF INSERT ON __alkstore_command WHEN new.events IS NOT NULL BEGIN
-    SELECT RAISE(ABORT, 'alkstore: command must have events with the arguments of append') FROM json_each(new.events) AS event
-    WHERE CASE WHEN event.type <> 'object' THEN 1 ELSE EXISTS (
-        SELECT 1 FROM json_each(event.value)
-        WHERE key <> 'wake' AND NOT (instr(' stream payload key headers ', ' ' || key || ' ') AND type IN ('text', 'null'))
-    ) END;
+    SELECT RAISE(ABORT, 'alkstore: command must have events with the arguments of append') FROM json_each(new.events)
+    WHERE CASE WHEN type <> 'object' THEN 1
+        ELSE json_type(value, '$.stream') IS NOT 'text' OR json_type(value, '$.payload') IS NOT 'text'
+            OR json_remove(value, '$.stream', '$.payload', '$.key', '$.headers', '$.wake') <> '{}' END;
     INSERT INTO alkstore_append (stream, payload, key, headers, wake)
     SELECT json_extract(value, '$.stream'), json_extract(value, '$.payload'), json_extract(value, '$.key'),
         json_extract(value, '$.headers'), json_extract(value, '$.wake')
@@ -166,6 +149,26 @@ CREATE TRIGGER __alkstore_command_step INSTEAD OF INSERT ON __alkstore_command W
             AND typeof(claim_expires_at) = 'integer'),
         json_extract(new.step, '$.job'), json_extract(new.step, '$.number'), json_extract(new.step, '$.name'),
         CAST(json_extract(new.step, '$.value') AS BLOB), CAST(strftime('%s', 'now') AS INTEGER));
+END;
+
+CREATE VIEW __alkstore_command_job (job) AS SELECT NULL WHERE 0;
+
+CREATE TRIGGER __alkstore_command_job_call INSTEAD OF INSERT ON __alkstore_command_job BEGIN
+    SELECT RAISE(ABORT, 'alkstore: command must have jobs with the arguments of enqueue')
+    WHERE json_type(new.job, '$.queue') IS NOT 'text' OR json_type(new.job, '$.payload') IS NOT 'text'
+        OR json_remove(new.job, '$.queue', '$.payload', '$.headers', '$.delay_s', '$.run_at', '$.priority', '$.expires_s',
+            '$.group_key', '$.visibility_timeout_s', '$.max_attempts', '$.backoff_base_s', '$.backoff_max_s',
+            '$.dead_letter_retention_s', '$.unique_key', '$.on_conflict', '$.unique_for_s', '$.wake') <> '{}';
+    INSERT INTO alkstore_enqueue (queue, payload, delay_s, run_at, priority, expires_s, max_attempts,
+        visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key,
+        on_conflict, unique_for_s, wake, group_key)
+    VALUES (json_extract(new.job, '$.queue'), json_extract(new.job, '$.payload'), json_extract(new.job, '$.delay_s'),
+        json_extract(new.job, '$.run_at'), json_extract(new.job, '$.priority'), json_extract(new.job, '$.expires_s'),
+        json_extract(new.job, '$.max_attempts'), json_extract(new.job, '$.visibility_timeout_s'),
+        json_extract(new.job, '$.backoff_base_s'), json_extract(new.job, '$.backoff_max_s'),
+        json_extract(new.job, '$.dead_letter_retention_s'), json_extract(new.job, '$.headers'),
+        json_extract(new.job, '$.unique_key'), json_extract(new.job, '$.on_conflict'), json_extract(new.job, '$.unique_for_s'),
+        json_extract(new.job, '$.wake'), json_extract(new.job, '$.group_key'));
 END;
 
 CREATE TABLE __alkstore_dead_jobs (
