@@ -16,6 +16,7 @@ mod cancel;
 mod claim;
 mod clients;
 mod closed_pool;
+mod commands;
 mod cost;
 #[cfg(unix)]
 mod crash;

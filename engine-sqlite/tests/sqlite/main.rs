@@ -8,6 +8,7 @@
 
 mod cancel;
 mod clients;
+mod commands;
 mod cost;
 #[cfg(unix)]
 mod crash;
