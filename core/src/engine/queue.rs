@@ -659,14 +659,16 @@ pub trait Queues: Backend {
     /// command, raise an error and store nothing.
     ///
     /// - `jobs` or `events`: an array of objects with the named arguments of the SQL producers
-    ///   `enqueue` or `append`. Pass them on in order.
+    ///   `enqueue` or `append`. Pass them on in order, unless [`Queues::enqueue_keyed`] sorts
+    ///   unique keys to avoid deadlocks. In that case, sort them the same way.
     /// - `step`: an object with `queue`, `job`, `claims`, `worker`, `number`, `name` and `value`.
     ///
     /// For a step, lock the job until the commit. It must be processing with this claim count and
     /// worker, but its lease may have expired, and no completed step may have this number. Otherwise
     /// make the whole transaction fail, even if the caller ignores the error. Then store a plain step
     /// as [`Queues::save_step`] does with `changes_job`, and renew the lease if less than half of it
-    /// remains. The store has already called [`Queues::begin_run`].
+    /// remains. The store has already called [`Queues::begin_run`]. It calls that again before
+    /// reading the step, so it must wait for the job's lock or fail with [`Error::locked`].
     fn apply_statement(&self) -> Option<String> {
         None
     }

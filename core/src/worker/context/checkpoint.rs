@@ -2,13 +2,14 @@
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Attempt;
 use crate::command::{Command, StepAddress, as_text};
-use crate::engine::StepKind;
 use crate::error::Result;
 use crate::payload;
 use crate::queue::run::VALUE_LIMIT;
@@ -20,6 +21,8 @@ use crate::worker::steps::{Lookup, decode, failure};
 /// A checkpoint borrows nothing, so you can move it into `spawn_blocking`.
 pub struct Checkpoint<T> {
     address: StepAddress,
+    /// Whether the latest value couldn't be encoded. The body may replace that error with its own.
+    is_unstorable: Arc<AtomicBool>,
     value: PhantomData<fn(T)>,
 }
 
@@ -38,7 +41,10 @@ impl<T: Serialize + DeserializeOwned> Checkpoint<T> {
     /// [`Error::Codec`](crate::Error::Codec) if the value can't be encoded and decoded again, and
     /// [`Error::PayloadTooLarge`](crate::Error::PayloadTooLarge) if its JSON is 1 MiB or more.
     pub fn command(&self, value: &T) -> Result<String> {
-        let value = payload::encode(value, VALUE_LIMIT)?;
+        let encoded = payload::encode(value, VALUE_LIMIT);
+        self.is_unstorable
+            .store(encoded.is_err(), Ordering::Relaxed);
+        let value = encoded?;
         // Once committed, a value that doesn't decode would fail every replay.
         payload::decode::<T>(&value)?;
         Command::Step {
@@ -72,7 +78,8 @@ impl<S> Attempt<S> {
     /// # Cancel safety
     ///
     /// If the future is dropped, the writes and the step are both committed or both discarded, even
-    /// if another thread finishes the transaction later.
+    /// if another thread finishes the transaction later. You can call `step_sql` again with the
+    /// same name, and only one of the transactions will commit.
     ///
     /// ```
     /// # use alkstore::worker::{Attempt, Failure};
@@ -99,7 +106,7 @@ impl<S> Attempt<S> {
     {
         let step = async {
             let runner = self.steps.runner(name)?;
-            let running = match runner.find(name, StepKind::Step).await? {
+            let running = match runner.find_checkpoint(name).await? {
                 Lookup::Completed(value) => return Ok(decode(name, value.as_deref())?),
                 Lookup::Failed(failure) => return Err(failure.into()),
                 Lookup::Open(running) => running,
@@ -108,11 +115,16 @@ impl<S> Attempt<S> {
                 .address_of(&running)
                 .map_err(|error| failure(name, &error))?;
             runner.begin(name).await?;
-            let result = body(Checkpoint {
+            let is_unstorable = Arc::new(AtomicBool::new(false));
+            let mut result = body(Checkpoint {
                 address,
+                is_unstorable: Arc::clone(&is_unstorable),
                 value: PhantomData,
             })
             .await;
+            if is_unstorable.load(Ordering::Relaxed) {
+                result = result.map_err(Failure::permanent);
+            }
             let value = runner.read_checkpoint(running, result).await?;
             Ok(decode(name, Some(&value))?)
         };

@@ -46,6 +46,8 @@ struct State {
     /// Steps that were called but haven't completed. Only the first may run. Failures aren't
     /// stored, so that step might succeed on replay, and no other step may depend on its failure.
     unfinished: Vec<String>,
+    /// Whether the first unfinished step has handed out a checkpoint, which may commit at any time.
+    has_open_checkpoint: bool,
     last_number: i64,
     bytes: usize,
     halt: Option<Halt>,
@@ -209,6 +211,7 @@ impl ReplayState {
     pub(super) fn record_completion(&self, name: &str, bytes: usize) {
         let state = &mut *locked(&self.state);
         state.has_progressed = true;
+        state.has_open_checkpoint = false;
         state.blocking_failure = None;
         state.unfinished.retain(|other| other != name);
         state.bytes += bytes;
@@ -326,6 +329,21 @@ impl<'s> StepGuard<'s> {
             Ok(()) => Ok(Lookup::Open(self)),
             Err(reason) => refuse(&reason),
         }
+    }
+
+    pub(super) fn open_checkpoint(&self) {
+        locked(&self.replay.state).has_open_checkpoint = true;
+    }
+
+    /// Fails if an earlier `step_sql` call may still store this step. The engines accept a repeated
+    /// save, so any other kind of step would commit its effects on top of that call's.
+    pub(super) fn check_no_open_checkpoint(&self) -> Result<(), Failure> {
+        if locked(&self.replay.state).has_open_checkpoint {
+            let reason = "an earlier `step_sql` call with this name may still commit, so only \
+                `step_sql` can repeat it";
+            return Err(failure(self.name, &reason));
+        }
+        Ok(())
     }
 
     /// Returns the number that the step will get. No other step can start until this one completes,

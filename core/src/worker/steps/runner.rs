@@ -66,6 +66,9 @@ pub(crate) trait Runner: Any + Send + Sync {
         timeout: Option<Duration>,
     ) -> StepFuture<'s, Option<Vec<u8>>>;
 
+    /// Like [`Runner::find`], but may repeat a call whose checkpoint can still commit.
+    fn find_checkpoint<'s>(&'s self, name: &'s str) -> StepFuture<'s, Lookup<'s>>;
+
     /// Returns what a checkpoint needs to store this step. Fails if the engine lacks commands.
     fn address_of(&self, step: &StepGuard<'_>) -> Result<StepAddress>;
 
@@ -107,25 +110,9 @@ pub(crate) struct WorkflowRunner<E: Engine> {
 impl<E: Engine> Runner for WorkflowRunner<E> {
     fn find<'s>(&'s self, name: &'s str, kind: StepKind) -> StepFuture<'s, Lookup<'s>> {
         Box::pin(async move {
-            let store = self.store();
-            if !store.engine().has_runs() {
-                return Err(failure(name, &lacks_runs()).into());
-            }
-            let running = self.replay.start(
-                name,
-                kind,
-                store.fault_injector().map(|injector| &**injector),
-            )?;
-            self.load_steps().await?;
-            let step = match running.find()? {
-                Lookup::Open(step) => step,
-                stored => return Ok(stored),
-            };
-            // A step may complete in a single poll. Yield, so that concurrent steps overlap and
-            // are rejected consistently on every engine.
-            yield_once().await;
-            self.check_not_cancelled(name)?;
-            self.finish_backoff(step).map(Lookup::Open)
+            let running = self.start_step(name, kind)?;
+            running.check_no_open_checkpoint()?;
+            self.look_up(running).await
         })
     }
 
@@ -182,6 +169,10 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
                 .await?;
             self.apply_or_cancel(step, value, saved).await
         })
+    }
+
+    fn find_checkpoint<'s>(&'s self, name: &'s str) -> StepFuture<'s, Lookup<'s>> {
+        Box::pin(async move { self.look_up(self.start_step(name, StepKind::Step)?).await })
     }
 
     fn address_of(&self, step: &StepGuard<'_>) -> Result<StepAddress> {
@@ -308,6 +299,31 @@ impl<E: Engine> WorkflowRunner<E> {
                  group to run workflows one at a time"
             ));
         }
+    }
+
+    fn start_step<'s>(&'s self, name: &'s str, kind: StepKind) -> Result<StepGuard<'s>, StepError> {
+        let store = self.store();
+        if !store.engine().has_runs() {
+            return Err(failure(name, &lacks_runs()).into());
+        }
+        self.replay.start(
+            name,
+            kind,
+            store.fault_injector().map(|injector| &**injector),
+        )
+    }
+
+    async fn look_up<'s>(&'s self, running: StepGuard<'s>) -> Result<Lookup<'s>, StepError> {
+        self.load_steps().await?;
+        let step = match running.find()? {
+            Lookup::Open(step) => step,
+            stored => return Ok(stored),
+        };
+        // A step may complete in a single poll. Yield, so that concurrent steps overlap and
+        // are rejected consistently on every engine.
+        yield_once().await;
+        self.check_not_cancelled(step.name)?;
+        self.finish_backoff(step).map(Lookup::Open)
     }
 
     async fn load_steps(&self) -> Result<(), StepError> {

@@ -20,6 +20,7 @@ const NO_CHECKPOINT: &str = "the body returned `Ok` without committing its check
 impl<E: Engine> WorkflowRunner<E> {
     pub(super) fn checkpoint_address(&self, step: &StepGuard<'_>) -> Result<StepAddress> {
         self.store().apply_sql()?;
+        step.open_checkpoint();
         let claim = self.claimed.claim_id();
         Ok(StepAddress {
             queue: claim.queue.to_owned(),
@@ -65,10 +66,17 @@ impl<E: Engine> WorkflowRunner<E> {
     /// lost may still be in progress, so we first call `begin_run`, which needs the same job lock.
     pub(super) async fn read_after_commit(&self, number: i64) -> Result<(bool, Option<Step>)> {
         let engine = self.store().engine_if_open()?;
-        let is_claim_valid = engine.begin_run(&self.claimed.claim_id()).await?;
+        let claim = self.claimed.claim_id();
+        let is_claim_valid = engine.begin_run(&claim).await?;
         let mut page = RunPage::of(&self.claimed.job);
         page.after.1 = number - 1;
         page.limit = 1;
-        Ok((is_claim_valid, engine.list_steps(page).await?.pop()))
+        let step = engine.list_steps(page).await?.pop();
+        if is_claim_valid && step.is_none() {
+            // Between the two calls, the job may have been cancelled or finished by another worker.
+            // That deletes its steps, and mustn't be mistaken for a rollback.
+            return Ok((engine.begin_run(&claim).await?, None));
+        }
+        Ok((is_claim_valid, step))
     }
 }
