@@ -2793,6 +2793,13 @@ BEGIN
     IF parsed -> 'version' IS DISTINCT FROM '1' THEN
         PERFORM {schema}.refuse_argument('command', 'have version 1; if it is from a newer release, migrate the database');
     ELSIF jsonb_typeof(items) = 'array' AND parsed - 'jobs' = '{"version": 1}' THEN
+        -- Lock unique keys in the same order as the engine's own batches, so that they can't
+        -- deadlock. Grouped jobs keep the caller's order.
+        IF items -> 1 ->> 'unique_key' IS NOT NULL THEN
+            SELECT jsonb_agg(value ORDER BY CASE WHEN value ->> 'group_key' IS NOT NULL THEN ordinality END,
+                (value ->> 'queue') COLLATE "C", (value ->> 'unique_key') COLLATE "C", ordinality)
+            INTO items FROM jsonb_array_elements(items) WITH ORDINALITY;
+        END IF;
         FOR nth IN 0..jsonb_array_length(items) - 1 LOOP
             item := items -> nth;
             IF (CASE WHEN item @@ 'strict $.queue.type() == "string" && $.payload.type() == "string"' THEN
