@@ -85,6 +85,7 @@ struct Functions {
     new: fn() -> BoxFuture<'static, Erased>,
     insert_row: for<'a> fn(&'a mut AnyConn, &'a str) -> BoxFuture<'a, Result<()>>,
     count_rows: fn(&mut AnyConn) -> BoxFuture<'_, Result<i64>>,
+    apply_command: for<'a> fn(&'a mut AnyConn, &'a str, &'a str) -> BoxFuture<'a, Result<()>>,
     call_sql: for<'a> fn(&'a mut AnyConn, &'a SqlCall) -> BoxFuture<'a, Result<()>>,
 }
 
@@ -94,6 +95,9 @@ impl Functions {
             new: || Box::pin(async { Erased::of(H::new().await) }),
             insert_row: |connection, key| Box::pin(Boxed::<H>::insert_row(connection, key)),
             count_rows: |connection| Box::pin(Boxed::<H>::count_rows(connection)),
+            apply_command: |connection, statement, command| {
+                Box::pin(Boxed::<H>::apply_command(connection, statement, command))
+            },
             call_sql: |connection, call| Box::pin(Boxed::<H>::call_sql(connection, call)),
         }
     }
@@ -211,6 +215,10 @@ impl Harness for Erased {
 
     async fn count_rows(connection: &mut AnyConn) -> Result<i64> {
         (Functions::current().count_rows)(connection).await
+    }
+
+    async fn apply_command(connection: &mut AnyConn, statement: &str, command: &str) -> Result<()> {
+        (Functions::current().apply_command)(connection, statement, command).await
     }
 
     async fn call_sql(connection: &mut AnyConn, call: &SqlCall) -> Result<()> {

@@ -113,6 +113,22 @@ pub trait Harness: Sized + Send + Sync + 'static {
         }
     }
 
+    /// Runs `statement`, which comes from [`Store::apply_sql`], with `command` as its parameter in
+    /// the connection's transaction, for [`Extension::Commands`]. By default it fails.
+    fn apply_command(
+        connection: &mut Conn<Self>,
+        statement: &str,
+        command: &str,
+    ) -> impl Future<Output = Result<()>> + Send {
+        let _ = (connection, statement, command);
+        async {
+            Err(Error::database(
+                "running SQL failed",
+                "the harness lacks `apply_command`",
+            ))
+        }
+    }
+
     /// Returns the name and the number of rows of each table that must be empty while there are no
     /// unique, grouped or dead jobs and no unread events. By default there are none.
     fn bookkeeping(&self) -> impl Future<Output = Vec<(String, i64)>> + Send {
@@ -251,6 +267,14 @@ impl<H: Harness> Harness for Boxed<H> {
 
     fn has(&self, extension: Extension) -> bool {
         self.0.has(extension)
+    }
+
+    async fn apply_command(
+        connection: &mut (dyn Any + Send),
+        statement: &str,
+        command: &str,
+    ) -> Result<()> {
+        H::apply_command(Self::downcast(connection), statement, command).await
     }
 
     async fn call_sql(connection: &mut (dyn Any + Send), call: &SqlCall) -> Result<()> {

@@ -2,6 +2,7 @@
 
 mod calls;
 mod cancellation;
+mod checkpoints;
 mod continuation;
 mod copies;
 mod deploys;
@@ -34,6 +35,7 @@ use crate::Harness;
 use crate::support::{count_rows, error_of, eventually, within};
 use calls::*;
 use cancellation::*;
+use checkpoints::*;
 use continuation::*;
 use copies::*;
 use deploys::*;
@@ -164,6 +166,18 @@ alkstore_macros::cases! {
     #[needs(Repairs)] a_suspension_without_a_time_is_still_listed,
     an_import_refuses_only_an_invalid_history,
     an_engine_without_repairs_refuses_them,
+
+    #[needs(Commands)] a_checkpoint_commits_with_its_effects,
+    #[needs(Commands)] a_checkpoint_that_commits_late_overrides_an_error,
+    #[needs(Commands)] only_one_checkpoint_of_a_repeated_call_commits,
+    #[needs(Commands)] no_other_step_replaces_an_unfinished_checkpoint,
+    #[needs(Commands)] a_checkpoint_of_another_claim_fails_its_transaction,
+    #[needs(Commands)] a_checkpoint_fails_after_a_cancel_or_takeover,
+    #[needs(Commands)] a_checkpoint_renews_an_expired_lease,
+    #[needs(Commands)] returning_ok_without_the_checkpoint_kills_the_job,
+    #[needs(Commands)] a_checkpoint_replaces_a_failed_try,
+    #[needs(Commands)] a_checkpoint_refuses_a_value_that_cannot_be_replayed,
+    an_engine_without_commands_refuses_them,
 
     // These wait in real time. They come last because the mutant tests try the cases in order.
     #[needs(Runs, StoppedClock)] a_late_attempt_asks_before_its_next_effect,

@@ -1,5 +1,6 @@
 //! Helpers for the cases.
 
+mod application;
 mod clock;
 mod drops;
 mod wait;
@@ -15,6 +16,7 @@ use tokio::task::spawn_blocking;
 
 use crate::Harness;
 
+pub(crate) use application::Application;
 pub(crate) use clock::{Clock, attempts, since_epoch};
 pub(crate) use drops::{DropPoint, drop_when_woken};
 pub(crate) use wait::{despite_timeouts, eventually, never, within};

@@ -2,6 +2,8 @@
 
 mod ack;
 mod cancel;
+mod command_parity;
+mod commands;
 mod effects;
 mod joined;
 mod observer;
@@ -18,6 +20,8 @@ use crate::support::{error_of, find_job, numbers, offsets, read_all, within};
 
 use ack::*;
 use cancel::*;
+use command_parity::*;
+use commands::*;
 use effects::*;
 use joined::*;
 use outcome::*;
@@ -91,6 +95,11 @@ alkstore_macros::cases! {
     #[needs(SqlProducers)] sql_resolves_unique_keys_like_the_api,
     #[needs(SqlProducers)] sql_ends_an_expired_job_that_has_its_key,
     #[needs(SqlProducers)] sql_refuses_the_same_arguments_as_the_api,
+    #[needs(Commands)] a_command_commits_and_rolls_back_with_its_transaction,
+    #[needs(Commands)] a_command_counts_durations_from_when_it_is_applied,
+    #[needs(Commands)] a_command_refuses_invalid_and_unsupported_options,
+    #[needs(Commands)] a_malformed_command_stores_nothing,
+    #[needs(Commands)] a_command_stores_the_same_rows_as_send_tx,
 }
 
 /// Reads in a transaction return its own writes.

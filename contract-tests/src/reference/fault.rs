@@ -619,4 +619,12 @@ faults! {
     BulkCancelTakesChanged,
     /// A full error history drops its first entry.
     HistoryLosesFirstError,
+
+    // Commands.
+    /// An earlier attempt's checkpoint is accepted.
+    CheckpointIgnoresClaim,
+    /// A checkpoint is accepted although its step is already stored.
+    CheckpointRepeats,
+    /// A transaction can commit after its command has failed.
+    FailedCommandCommits,
 }

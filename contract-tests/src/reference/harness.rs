@@ -80,6 +80,10 @@ impl Harness for ReferenceHarness {
         connection.insert_row(key)
     }
 
+    async fn apply_command(connection: &mut ReferenceConn, _: &str, command: &str) -> Result<()> {
+        connection.apply_command(command).await
+    }
+
     async fn call_sql(connection: &mut ReferenceConn, call: &SqlCall) -> Result<()> {
         connection.call_sql(call).await
     }

@@ -354,6 +354,10 @@ impl Queues for Reference {
         true
     }
 
+    fn apply_statement(&self) -> Option<String> {
+        Some("APPLY ?".to_owned())
+    }
+
     async fn begin_run(&self, claim: &ClaimId<'_>) -> Result<bool> {
         self.write(Scope::AutoCommit, |work| work.hold_run(claim).is_some())
             .await

@@ -1,5 +1,6 @@
 //! Transactions: a copy of the state that replaces it at the commit.
 
+mod command;
 mod sql;
 
 use std::mem;
@@ -23,6 +24,8 @@ pub struct ReferenceConn {
     wakes: TopicSet,
     /// `true` if the engine began the transaction, and `false` if the application did.
     own: bool,
+    /// Set by a failed command, after which a commit stores nothing.
+    has_failed: bool,
 }
 
 /// A transaction of the engine or of the application. Dropping it rolls it back.
@@ -70,6 +73,9 @@ impl ReferenceConn {
     }
 
     fn commit(&mut self) {
+        if self.has_failed {
+            return;
+        }
         let mut state = self.state.clone();
         let mut committed = self.database.committed();
         match self.database.fault {
@@ -124,6 +130,7 @@ impl ReferenceTx {
             state,
             wakes,
             own: true,
+            has_failed: false,
         };
         Ok(Self {
             connection,

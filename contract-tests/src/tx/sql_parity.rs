@@ -59,12 +59,17 @@ impl<H: Harness> Pair<H> {
     }
 }
 
-/// Returns all records, without the second in which they were written.
-async fn stored<E: Engine>(store: &Store<E>) -> Vec<Record> {
+pub(super) async fn exported<E: Engine>(store: &Store<E>) -> Vec<Record> {
     let (mut export, mut records) = (store.export(), Vec::new());
     while let Some(page) = export.next().await.unwrap() {
         records.extend(page);
     }
+    records
+}
+
+/// Returns all records, without the second in which they were written.
+async fn stored<E: Engine>(store: &Store<E>) -> Vec<Record> {
+    let mut records = exported(store).await;
     for record in &mut records {
         match record {
             Record::Job(job) | Record::ExtendedJob(job) => make_relative(job),
@@ -106,7 +111,7 @@ fn make_relative(job: &mut Job) {
 }
 
 /// Returns the generator and the number of calls.
-fn seeded() -> (Rng, u64) {
+pub(super) fn seeded() -> (Rng, u64) {
     let number =
         |name, default| std::env::var(name).map_or(default, |n| n.parse().expect("a number"));
     (
@@ -115,7 +120,7 @@ fn seeded() -> (Rng, u64) {
     )
 }
 
-fn random_text(rng: &mut Rng) -> String {
+pub(super) fn random_text(rng: &mut Rng) -> String {
     let parts = [
         "a",
         "Z",

@@ -66,6 +66,16 @@ mod repairs {
     }
 }
 
+/// The cases on `step_sql`.
+mod checkpoints {
+    pub(super) fn table<H: alkstore_contract_tests::Harness>()
+    -> Vec<(&'static str, super::CaseFn<H>)> {
+        let mut cases = super::steps::table::<H>();
+        cases.retain(|(name, _)| name.contains("checkpoint"));
+        cases
+    }
+}
+
 macro_rules! mutants {
     ($($mechanisms:tt $($fault:ident)*;)*) => {
         $($(
@@ -181,6 +191,7 @@ mutants! {
     [control] PlainRequeueBeginsRun CancellationSkipsChildren CancellationEndsBackoff
         CancellationRepeats CancelledIsKeptAsDone ContinuationLosesSignals StepBackoffFreesGroup;
     [repairs] RunNowKeepsDeadline RestartReordersSignals BulkCancelTakesChanged HistoryLosesFirstError;
+    [checkpoints] CheckpointIgnoresClaim CheckpointRepeats FailedCommandCommits;
     [transfer] ImportForgetsIds ImportForgetsAttempts;
 }
 

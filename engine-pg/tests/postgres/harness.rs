@@ -190,6 +190,21 @@ impl Harness for PostgresHarness {
         Ok(())
     }
 
+    async fn apply_command(
+        connection: &mut PgConnection,
+        statement: &str,
+        command: &str,
+    ) -> Result<()> {
+        let apply = sqlx::query(sqlx::AssertSqlSafe(statement))
+            .persistent(false)
+            .bind(command);
+        apply
+            .execute(connection)
+            .await
+            .map(drop)
+            .map_err(Self::database)
+    }
+
     async fn call_sql(connection: &mut PgConnection, call: &SqlCall) -> Result<()> {
         let arguments = call.arguments.keys().zip(1..).map(|(name, n)| match *name {
             "headers" => format!("headers => ${n}::jsonb"),

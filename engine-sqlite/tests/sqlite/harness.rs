@@ -102,6 +102,15 @@ impl Harness for SqliteHarness {
             .map_err(failed)
     }
 
+    async fn apply_command(
+        connection: &mut SqliteConnection,
+        statement: &str,
+        command: &str,
+    ) -> Result<()> {
+        let apply = sqlx::query(sqlx::AssertSqlSafe(statement)).bind(command);
+        apply.execute(connection).await.map(drop).map_err(failed)
+    }
+
     async fn call_sql(connection: &mut SqliteConnection, call: &SqlCall) -> Result<()> {
         let names = Vec::from_iter(call.arguments.keys().copied());
         let text = format!(
