@@ -137,6 +137,7 @@ alkstore_macros::cases! {
     #[needs(Repairs)] a_restart_preserves_a_cancellation,
     #[needs(Repairs)] a_restart_does_not_silently_forget_a_compensation,
     #[needs(Repairs)] a_restart_accounts_for_finished_children,
+    #[needs(Repairs)] a_restart_warns_of_compensations_for_waits,
     #[needs(Repairs)] a_bulk_cancel_resumes_from_its_own_cursor,
     #[needs(Repairs)] a_bulk_cancel_deletes_all_live_jobs,
     #[needs(Repairs)] a_bulk_cancel_takes_only_matching_jobs,

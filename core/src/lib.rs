@@ -189,7 +189,7 @@ pub mod workflows_and_fan_ins {
     pub use crate::engine::{
         CancelOutcome, EndedMember, FanIn, MemberEnd, Signal, Step, StepKind, UnexpectedSignal,
     };
-    pub use crate::operate::restart::{Restart, RestartError, StepRef};
+    pub use crate::operate::restart::{Restart, RestartError, RestartRisk, StepRef};
     pub use crate::operate::waits::WaitFilter;
     pub use crate::queue::fan_in::send::{FanInBuilder, SentFanIn};
     pub use crate::queue::workflow::{SignalName, SignalOutcome, Workflow};

@@ -5,14 +5,6 @@ use alkstore::{RunNowOutcome, Step, StepKind};
 pub const RESTART_WARNING: &str = "Nothing is undone first. Steps keep their step keys, so a service that checks the key can \
      ignore the repeat, but database writes happen again.";
 
-pub fn compensation_warning(failed: &Step) -> String {
-    format!(
-        "The steps after the failed step {:?} may have undone earlier ones, for example with a \
-         refund. If so, restart from the earliest step that was undone.",
-        failed.name
-    )
-}
-
 pub fn has_consumed_signal(step: &Step) -> bool {
     step.kind == StepKind::Signal && step.value.is_some()
 }
@@ -23,9 +15,7 @@ pub fn restart_effect(step: &Step) -> &'static str {
         _ if has_consumed_signal(step) => "receives the same signal again, unless you discard it",
         StepKind::Signal => "waits again, with a new timeout",
         StepKind::Sleep => "sleeps again from the start",
-        StepKind::Join => {
-            "sends all its children again, with new step keys, and deletes the dead ones"
-        }
+        StepKind::Join => "sends all its children again, with new step keys",
         _ => "runs again and repeats its effects",
     }
 }

@@ -253,9 +253,9 @@ pub(crate) struct Restart {
     /// Drop the signals that these steps consumed, instead of delivering them again
     #[arg(long)]
     pub(crate) discard_signals: bool,
-    /// Confirm that the forgotten steps undid none of the earlier ones, if the preview asks
+    /// Confirm that you have checked the preview's warnings
     #[arg(long)]
-    pub(crate) ignore_compensation: bool,
+    pub(crate) accept_risks: bool,
     /// Refuse unless the dead job still has this id, which the preview prints
     #[arg(long, value_name = "ID")]
     pub(crate) dead_job: Option<i64>,

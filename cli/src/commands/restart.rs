@@ -44,8 +44,8 @@ pub(crate) async fn restart(store: &BoxedStore, request: &Restart, output: &Outp
     if request.discard_signals {
         plan = plan.discard_signals();
     }
-    if request.ignore_compensation {
-        plan = plan.ignore_compensation();
+    if request.accept_risks {
+        plan = plan.accept_risks();
     }
     let new = match plan.run().await? {
         Ok(new) => new,
@@ -81,8 +81,8 @@ fn preview(plan: &alkstore::Restart<BoxedEngine>, request: &Restart) -> String {
     if !request.discard_signals && steps.iter().any(repair::has_consumed_signal) {
         parts.push("If a signal's value caused the failure, add --discard-signals.".to_owned());
     }
-    if let Some(failed) = plan.compensated_step() {
-        parts.push(repair::compensation_warning(failed) + " If not, add --ignore-compensation.");
+    for risk in plan.risks() {
+        parts.push(format!("Warning: {risk}. To go ahead, add --accept-risks."));
     }
     parts.push(format!(
         "this would restart the workflow: add --dead-job {id} --yes to do it"

@@ -182,8 +182,8 @@ impl<E: Engine> Queue<E> {
     ) -> Result<Requeued> {
         match self.requeue_with(ids, UniqueKeys::Keep, forget).await? {
             // The key's holder may be waiting behind this dead job in the same group. Refusing would
-            // then block the group forever, so requeue without the key. A restart repeats effects,
-            // which the holder may be about to have too, so there the operator must choose.
+            // then block the group forever, so requeue without the key. We do refuse a restart,
+            // because the job that holds the key may do the same work.
             Requeued::KeyIsTaken { is_grouped: true }
                 if forget.is_none() && self.policy().await?.hold_on_dead =>
             {

@@ -3,7 +3,7 @@
 //! A restart is a requeue that also deletes steps. A dead job's steps never change, and a requeue
 //! gives the job a new id. So a plan stays accurate for as long as the dead job exists.
 
-mod children;
+mod risks;
 
 use super::requeue::Requeued;
 use crate::engine::operate::repair::lacks_repairs;
@@ -11,7 +11,8 @@ use crate::engine::{Engine, ForgetSteps, Job, JobState, Step, StepKind};
 use crate::error::Result;
 use crate::queue::Queue;
 use crate::queue::workflow::Workflow;
-use children::DeadChildren;
+pub use risks::RestartRisk;
+use risks::{Children, children, compensation, has_effects};
 
 /// Identifies a stored step. Converts from a name or a [number](Step::number).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,11 +55,9 @@ pub enum RestartError {
     /// steps that need cleaning up.
     #[error("the workflow is being cancelled; restart after {0:?}, so that it can clean up")]
     Cancelling(String),
-    /// See [`Restart::compensated_step`].
-    #[error(
-        "the steps after the failed step {0:?} may have undone earlier ones, which won't run again"
-    )]
-    Compensated(String),
+    /// The restart has [risks](Restart::risks) that weren't accepted. This is the first.
+    #[error("the restart must be confirmed, because {0}")]
+    Unconfirmed(RestartRisk),
     /// A live job has the workflow's unique key.
     #[error("another job has the workflow's unique key")]
     KeyIsTaken,
@@ -76,7 +75,8 @@ pub struct Restart<E> {
     is_cleaning_up: bool,
     /// Whether a step that we keep has effects that a later one could have undone.
     keeps_effects: bool,
-    ignores_compensation: bool,
+    risks: Vec<RestartRisk>,
+    accepts_risks: bool,
     returns_signals: bool,
 }
 
@@ -86,8 +86,7 @@ impl<E: Engine> Workflow<E> {
     ///
     /// The steps keep their [keys](crate::worker::Attempt::step_key), so an external service that
     /// still knows a key can ignore the repeat. **A `step_tx` repeats its writes, and a join sends
-    /// new children with new keys.** Its old dead children are deleted, so that nobody requeues
-    /// them as well. Sleeps and timeouts start over.
+    /// new children with new keys.** Sleeps and timeouts start over.
     ///
     /// Prefer a handle by id. A key finds the latest dead workflow even if a later one has succeeded.
     ///
@@ -127,10 +126,14 @@ impl<E: Engine> Workflow<E> {
             steps: forgotten,
             is_cleaning_up: steps.iter().any(|step| step.kind == StepKind::Cancelled),
             keeps_effects: steps.iter().any(has_effects),
-            ignores_compensation: false,
+            risks: Vec::new(),
+            accepts_risks: false,
             returns_signals: true,
         };
-        Ok(restart.check().await?.map(|_| restart))
+        Ok(restart
+            .check()
+            .await?
+            .map(|risks| Restart { risks, ..restart }))
     }
 }
 
@@ -147,23 +150,16 @@ impl<E: Engine> Restart<E> {
         &self.steps
     }
 
-    /// Returns a failed `try_step` whose compensation this restart may forget.
-    ///
-    /// Suppose a workflow ran "debit", failed at "pay out" and ran "refund". After a restart from
-    /// "pay out", it would pay out money that it has refunded. Restart from "debit" instead.
-    ///
-    /// We can't tell what a step does, so this reports any forgotten failure with kept steps before
-    /// it and further steps after it. [`Restart::run`] then needs [`Restart::ignore_compensation`].
+    /// Returns what an operator must check before the restart. If there is anything,
+    /// [`Restart::run`] needs [`Restart::accept_risks`].
     #[must_use]
-    pub fn compensated_step(&self) -> Option<&Step> {
-        let mut steps = self.steps.iter();
-        let failed = steps.find(|step| step.kind == StepKind::Failed)?;
-        (self.keeps_effects && steps.any(has_effects)).then_some(failed)
+    pub fn risks(&self) -> &[RestartRisk] {
+        &self.risks
     }
 
-    /// Confirms that the forgotten steps undid none of the kept ones.
-    pub fn ignore_compensation(mut self) -> Self {
-        self.ignores_compensation = true;
+    /// Confirms that you have checked the [risks](Restart::risks).
+    pub fn accept_risks(mut self) -> Self {
+        self.accepts_risks = true;
         self
     }
 
@@ -183,20 +179,16 @@ impl<E: Engine> Restart<E> {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the workflow is either restarted or unchanged. Its old dead
-    /// children may remain, because they are deleted after the commit.
+    /// If the future is dropped, the workflow is either restarted or unchanged.
     pub async fn run(self) -> Result<Result<i64, RestartError>> {
-        if let Some(failed) = self
-            .compensated_step()
-            .filter(|_| !self.ignores_compensation)
-        {
-            return Ok(Err(RestartError::Compensated(failed.name.clone())));
-        }
         // Someone may have requeued a child or requested a cancellation since the plan was made.
-        let dead_children = match self.check().await? {
-            Ok(children) => children,
+        match self.check().await?.map(|risks| risks.into_iter().next()) {
             Err(error) => return Ok(Err(error)),
-        };
+            Ok(Some(risk)) if !self.accepts_risks => {
+                return Ok(Err(RestartError::Unconfirmed(risk)));
+            }
+            Ok(_) => {}
+        }
         let forget = ForgetSteps {
             queue: self.queue.shared_name(),
             run_id: self.job.run_or_own_id(),
@@ -204,32 +196,27 @@ impl<E: Engine> Restart<E> {
             returns_signals: self.returns_signals,
         };
         let ids = [self.job.id];
-        let restarted = match self.queue.requeue_dead(&ids, Some(forget)).await? {
+        Ok(match self.queue.requeue_dead(&ids, Some(forget)).await? {
             Requeued::As(mut new) => new.pop().ok_or(RestartError::NotDead),
             Requeued::KeyIsTaken { .. } => Err(RestartError::KeyIsTaken),
-        };
-        if restarted.is_ok() {
-            for children in dead_children {
-                children.purge(self.queue.store()).await;
-            }
-        }
-        Ok(restarted)
+        })
     }
 
-    /// Checks what can change while the job is dead. Returns the forgotten joins' dead children.
-    async fn check(&self) -> Result<Result<Vec<DeadChildren>, RestartError>> {
+    async fn check(&self) -> Result<Result<Vec<RestartRisk>, RestartError>> {
         if let Some(wait) = self.wait_needed_for_clean_up().await? {
             return Ok(Err(RestartError::Cancelling(wait.name.clone())));
         }
-        let mut dead = Vec::new();
+        let mut risks = Vec::from_iter(compensation(&self.steps).filter(|_| self.keeps_effects));
         for step in &self.steps {
             let Some(fan_in) = step.fan_in else { continue };
-            match DeadChildren::unless_any_live(self.queue.store(), fan_in).await? {
-                Some(children) => dead.push(children),
-                None => return Ok(Err(RestartError::LiveChildren(step.name.clone()))),
+            let step = step.name.clone();
+            match children(self.queue.store(), fan_in).await? {
+                Children::Live => return Ok(Err(RestartError::LiveChildren(step))),
+                Children::Dead { first } => risks.push(RestartRisk::DeadChild { step, job: first }),
+                Children::Gone => {}
             }
         }
-        Ok(Ok(dead))
+        Ok(Ok(risks))
     }
 
     async fn wait_needed_for_clean_up(&self) -> Result<Option<&Step>> {
@@ -270,8 +257,4 @@ fn position(steps: &[Step], wanted: StepRef<'_>) -> Result<usize, RestartError> 
         return Err(RestartError::AmbiguousStep);
     }
     Ok(first)
-}
-
-fn has_effects(step: &Step) -> bool {
-    matches!(step.kind, StepKind::Step | StepKind::Join)
 }

@@ -22,7 +22,7 @@ pub(super) struct RestartForm {
     #[serde(default)]
     discard_signals: bool,
     #[serde(default)]
-    ignore_compensation: bool,
+    accept_risks: bool,
 }
 
 pub(super) fn preview_link(job: &Job, step: i64) -> String {
@@ -60,7 +60,7 @@ pub(super) async fn preview(
             div { (repair::restart_effect(step)) div { code { (timeline::value(step, dashboard.opts.privacy)) } } }
         } } }
         p { (repair::RESTART_WARNING) }
-        @if let Some(failed) = plan.compensated_step() { p.notice.bad { (repair::compensation_warning(failed)) } }
+        @for risk in plan.risks() { p.notice.bad { "Warning: " (risk) "." } }
         @if dashboard.opts.allow_changes { form.stacked method="post" action="restart" {
             input type="hidden" name="queue" value=(form.queue);
             input type="hidden" name="id" value=(form.id);
@@ -69,9 +69,9 @@ pub(super) async fn preview(
                 input type="checkbox" name="discard_signals" value="true";
                 " Discard the signals above and wait for new ones. Choose this if a signal's value caused the failure."
             } }
-            @if plan.compensated_step().is_some() { label {
-                input type="checkbox" name="ignore_compensation" value="true" required;
-                " The steps above undid none of the earlier ones."
+            @if !plan.risks().is_empty() { label {
+                input type="checkbox" name="accept_risks" value="true" required;
+                " I have checked the warnings above."
             } }
             div.actions { button.danger { "Restart the workflow" } a href=(job_link(form.id)) { "Back to the job" } }
         } }
@@ -88,8 +88,8 @@ pub(super) async fn restart(
         if form.discard_signals {
             plan = plan.discard_signals();
         }
-        if form.ignore_compensation {
-            plan = plan.ignore_compensation();
+        if form.accept_risks {
+            plan = plan.accept_risks();
         }
         Ok(plan.run().await??)
     };

@@ -1,5 +1,7 @@
 //! Restarting a dead workflow from a step.
 
+use alkstore::RestartRisk;
+
 use super::*;
 use crate::transfer::records;
 
@@ -278,12 +280,14 @@ pub(in crate::steps) async fn a_restart_does_not_silently_forget_a_compensation<
     runs.drain(&worker, NOW).await;
     assert_eq!(
         runs.restart(id, "pay out").await,
-        Err(RestartError::Compensated("pay out".into()))
+        Err(RestartError::Unconfirmed(RestartRisk::Compensation {
+            step: "pay out".into()
+        }))
     );
     runs.restart(id, "debit").await.unwrap();
     runs.drain(&worker, NOW).await;
     let plan = runs.plan(id, "pay out".into()).await.unwrap();
-    plan.ignore_compensation().run().await.unwrap().unwrap();
+    plan.accept_risks().run().await.unwrap().unwrap();
     assert_eq!(runs.names(runs.current(id).await.id).await, ["debit"]);
 }
 
@@ -302,8 +306,16 @@ pub(in crate::steps) async fn a_restart_accounts_for_finished_children<H: Harnes
     let child_id = child.id;
     assert!(child.fail(None).await.unwrap());
     runs.drain(&worker, NOW).await;
+    let risk = RestartRisk::DeadChild {
+        step: "pay".into(),
+        job: child_id,
+    };
+    assert_eq!(
+        runs.restart(id, "pay").await,
+        Err(RestartError::Unconfirmed(risk))
+    );
+    assert_eq!(runs.children().purge_dead(|_| true, 9).await.unwrap(), 1);
     runs.restart(id, "pay").await.unwrap();
-    assert_eq!(runs.children().requeue(child_id).await.unwrap(), None);
 
     runs.drain(&worker, NOW).await;
     runs.finish_child().await;
@@ -313,4 +325,35 @@ pub(in crate::steps) async fn a_restart_accounts_for_finished_children<H: Harnes
         runs.restart(id, "pay").await,
         Err(RestartError::Cancelling("pay".into()))
     );
+}
+
+// Guarantees: RP4
+pub(in crate::steps) async fn a_restart_warns_of_compensations_for_waits<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let ids = runs.queue.each(&[0, 1, 2]).send().await.unwrap();
+    let children = runs.children();
+    let worker = runs.worker(async move |mut run, payload, log| {
+        log.step(&run, "debit").await?;
+        match payload {
+            0 => drop(run.receive(PAID, NOW).await?),
+            1 => drop(run.join("paid", children.each(&[7]), DAY).await?),
+            _ => {
+                let _: Result<i64, _> = run.call("paid", children.job(&7), DAY).await?;
+            }
+        }
+        log.step(&run, "refund").await?;
+        die()
+    });
+    runs.drain(&worker, NOW).await;
+    runs.children().cancel_where(|_| true).run().await.unwrap();
+    runs.drain(&worker, NOW).await;
+    for id in ids {
+        let plan = runs.plan(id, "paid".into()).await.unwrap();
+        assert_eq!(
+            plan.risks(),
+            [RestartRisk::Compensation {
+                step: "paid".into()
+            }]
+        );
+    }
 }
