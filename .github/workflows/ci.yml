@@ -30,6 +30,8 @@ jobs:
             stages: format repository
           - name: checks
             stages: checks
+          - name: drivers
+            stages: drivers
           - name: tests
             stages: tests slow-tests pooler sessions snapshot crossings clients bank example features newest-postgres sqlite-versions
     steps:

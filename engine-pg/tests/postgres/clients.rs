@@ -32,15 +32,3 @@ async fn script_in_the_shell() {
 async fn script_in_python() {
     run(r#"/usr/bin/python3 with_psycopg.py "$1""#).await;
 }
-
-#[tokio::test]
-#[ignore = "run by .ci/clients"]
-async fn orm_diesel() {
-    run(r#"orms/target/debug/diesel "$1""#).await;
-}
-
-#[tokio::test]
-#[ignore = "run by .ci/clients"]
-async fn orm_sea() {
-    run(r#"orms/target/debug/sea_orm "$1""#).await;
-}

@@ -1,0 +1,21 @@
+//! The guide's page on drivers can't be a doctest, since the main workspace has no ORM.
+
+const PAGE: &str = include_str!("../../../../docs/guide/drivers.md");
+const SOURCES: [&str; 4] = [
+    include_str!("../../src/with_diesel.rs"),
+    include_str!("../../src/with_rusqlite.rs"),
+    include_str!("../../src/with_sea_orm.rs"),
+    include_str!("../../src/with_tokio_postgres.rs"),
+];
+
+#[test]
+fn every_example_is_copied_from_a_service() {
+    let unindented = |code: &str| String::from_iter(code.lines().map(str::trim));
+    let sources = unindented(&SOURCES.concat());
+    let blocks = PAGE.split("```").filter(|block| block.starts_with("rust"));
+    assert!(blocks.clone().count() >= SOURCES.len());
+    for block in blocks {
+        let (_, code) = block.split_once('\n').expect("a code block");
+        assert!(sources.contains(&unindented(code)), "{code}");
+    }
+}
