@@ -10,7 +10,7 @@ use crate::{Bill, COMMITTED, ROLLED_BACK, SCHEMA, bills, send_receipt};
 
 fn place_order(tx: &Transaction, id: i32, command: &str) -> rusqlite::Result<()> {
     tx.execute("INSERT INTO orders VALUES (?, 0)", [id])?;
-    tx.execute(APPLY, [command])?;
+    tx.prepare_cached(APPLY)?.execute([command])?;
     Ok(())
 }
 
