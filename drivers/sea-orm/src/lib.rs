@@ -24,6 +24,7 @@ mod session;
 use std::fmt::{self, Debug, Display};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use alkstore::Tx;
 use async_trait::async_trait;
@@ -32,10 +33,14 @@ use sea_orm::{
     Statement, TransactionError, TransactionOptions, TransactionSession, TransactionTrait,
 };
 use tokio::sync::{Mutex, MutexGuard};
+use tokio::time::timeout;
 
 pub use engine::OrmEngine;
 use engine::{exec_error, query_error};
 use session::{Savepoint, Session};
+
+/// A call can't wait for a nested transaction forever, because its own task may be holding that.
+const NESTED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A SeaORM connection that runs its queries in a [`Tx`].
 ///
@@ -44,9 +49,9 @@ use session::{Savepoint, Session};
 /// # Nested transactions
 ///
 /// [`begin`](TransactionTrait::begin) creates a savepoint and returns another `Orm`. Dropping that
-/// without a commit rolls back to the savepoint. While it is open, calls on the outer `Orm` fail,
-/// because the rollback would silently undo their writes too. A savepoint can't have its own
-/// isolation level or access mode.
+/// without a commit rolls back to the savepoint. While it is open, calls on the outer `Orm` wait,
+/// because the rollback would silently undo their writes too. They fail after five seconds. A
+/// savepoint can't have its own isolation level or access mode.
 ///
 /// Only the `Tx` can end the outermost transaction. On the `Orm` from [`Orm::new`], `commit` and
 /// `rollback` return an error, and `rollback` also [poisons](Tx::poison) the `Tx`.
@@ -74,6 +79,15 @@ impl<'t, E: OrmEngine> Orm<'t, E> {
 
     async fn lock(&self) -> Result<MutexGuard<'_, Session<'t, E>>, DbErr> {
         let mut session = self.session.lock().await;
+        // SeaORM opens savepoints by itself, so even two concurrent inserts can get here.
+        while let Some(mut nested) = session.nested_in(self.savepoint.as_ref()) {
+            drop(session);
+            let waited = timeout(NESTED_TIMEOUT, nested.changed()).await;
+            session = self.session.lock().await;
+            if waited.is_err() {
+                break;
+            }
+        }
         session.enter(self.savepoint.as_ref())?;
         Ok(session)
     }

@@ -11,16 +11,17 @@ use std::sync::{Arc, Weak};
 
 use alkstore::Tx;
 use sea_orm::DbErr;
+use tokio::sync::watch;
 
 use crate::engine::{OrmEngine, exec_error};
 
 /// Keeps a savepoint open. Dropping it needs no lock, which another future might be holding.
-pub(crate) struct Savepoint(Arc<()>);
+pub(crate) struct Savepoint(Arc<watch::Sender<()>>);
 
 pub(crate) struct Session<'t, E: OrmEngine> {
     tx: &'t mut Tx<E>,
     /// The open savepoints, outermost first.
-    savepoints: Vec<Weak<()>>,
+    savepoints: Vec<Weak<watch::Sender<()>>>,
     /// Set while a savepoint is created or released, and left set if that future is dropped.
     ///
     /// Rolling back isn't enough then. The savepoint may not exist, and because sqlx reuses names,
@@ -43,6 +44,15 @@ impl<'t, E: OrmEngine> Session<'t, E> {
 
     pub(crate) fn poison(&mut self) {
         self.in_doubt = true;
+    }
+
+    /// If a savepoint is open inside this one, returns a channel that closes when it ends.
+    pub(crate) fn nested_in(&self, savepoint: Option<&Savepoint>) -> Option<watch::Receiver<()>> {
+        let mut open = self.savepoints.iter();
+        if let Some(savepoint) = savepoint {
+            open.find(|other| other.as_ptr() == Arc::as_ptr(&savepoint.0))?;
+        }
+        Some(open.next()?.upgrade()?.subscribe())
     }
 
     /// Prepares for a statement in `savepoint`. Fails unless that is the innermost one.
@@ -69,7 +79,7 @@ impl<'t, E: OrmEngine> Session<'t, E> {
             .await
             .map_err(exec_error)?;
         self.in_doubt = false;
-        let savepoint = Savepoint(Arc::new(()));
+        let savepoint = Savepoint(Arc::new(watch::Sender::new(())));
         self.savepoints.push(Arc::downgrade(&savepoint.0));
         Ok(savepoint)
     }
@@ -91,7 +101,7 @@ impl<'t, E: OrmEngine> Session<'t, E> {
     }
 
     fn roll_back_dropped(&mut self) {
-        let is_dropped = |savepoint: &Weak<()>| savepoint.strong_count() == 0;
+        let is_dropped = |savepoint: &Weak<_>| savepoint.strong_count() == 0;
         if let Some(depth) = self.savepoints.iter().position(is_dropped) {
             self.roll_back_to(depth);
         }

@@ -78,7 +78,7 @@ pub async fn serve<E: OrmEngine>(store: &Store<E>, url: &str) -> Result<(), Fail
         if attempt.attempts == 1 {
             return Err("this rolls the update back, and the job is retried".into());
         }
-        attempt.state.cancel(); // A real service would stop on SIGTERM.
+        attempt.state.cancel(); // Stops the worker, as SIGTERM would in a real service.
         Ok(())
     });
     worker.run(stop).await?;

@@ -48,6 +48,7 @@ on_each_engine!(
     a_savepoint_cancelled_at_any_point_never_commits,
     a_constraint_violation_undoes_only_its_savepoint,
     only_the_innermost_transaction_is_usable,
+    concurrent_nested_transactions_wait_for_each_other,
     the_outermost_transaction_belongs_to_the_tx,
 );
 
@@ -221,5 +222,23 @@ async fn the_outermost_transaction_belongs_to_the_tx<E: OrmEngine>(store: &Store
     assert!(Orm::new(&mut tx).rollback().await.is_err());
     assert!(tx.commit().await.is_err());
     assert!(ids(store).await?.is_empty());
+    Ok(())
+}
+
+async fn concurrent_nested_transactions_wait_for_each_other<E: OrmEngine>(
+    store: &Store<E>,
+) -> Result {
+    let mut tx = store.begin_tx().await?;
+    let db = Orm::new(&mut tx);
+    let inserts = (1..=8).map(|id| {
+        order::ActiveModel::builder()
+            .set_id(id)
+            .set_billed(0)
+            .insert(&db)
+    });
+    futures::future::try_join_all(inserts).await?;
+    drop(db);
+    tx.commit().await?;
+    assert_eq!(ids(store).await?, Vec::from_iter(1..=8));
     Ok(())
 }
