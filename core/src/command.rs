@@ -79,11 +79,16 @@ impl Command<'_> {
 pub(crate) struct JobArguments<'a> {
     queue: &'a str,
     payload: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
     headers: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     delay_s: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     run_at: Option<i64>,
     priority: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
     expires_s: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     group_key: Option<&'a str>,
     #[serde(flatten)]
     settings: crate::engine::JobSettings,
@@ -156,7 +161,9 @@ impl<'a> JobArguments<'a> {
 pub(crate) struct EventArguments<'a> {
     stream: &'a str,
     payload: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     headers: Option<&'a str>,
 }
 
