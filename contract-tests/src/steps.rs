@@ -176,6 +176,7 @@ alkstore_macros::cases! {
     #[needs(Commands)] a_checkpoint_fails_after_a_cancel_or_takeover,
     #[needs(Commands)] a_checkpoint_renews_an_expired_lease,
     #[needs(Commands)] returning_ok_without_the_checkpoint_kills_the_job,
+    #[needs(Commands)] the_explorer_finds_writes_outside_a_checkpoint,
     #[needs(Commands)] a_checkpoint_replaces_a_failed_try,
     #[needs(Commands)] a_checkpoint_refuses_a_value_that_cannot_be_replayed,
     an_engine_without_commands_refuses_them,

@@ -30,6 +30,8 @@ pub(crate) enum Write<'a> {
     Signal,
     StartWorkflow,
     SaveStep,
+    /// A checkpoint in the application's own transaction, which we can only make fail.
+    Checkpoint,
     Suspend,
     Settle,
     Effect(&'a str),
@@ -47,6 +49,7 @@ impl fmt::Display for Write<'_> {
             Self::Signal => "the signal",
             Self::StartWorkflow => "the start of the run",
             Self::SaveStep => "the save",
+            Self::Checkpoint => "the checkpoint",
             Self::Suspend => "the suspension",
             Self::Settle => "the end of the attempt",
             Self::Effect(name) => return write!(f, "the effect {name:?}"),
@@ -61,6 +64,7 @@ pub(crate) enum FaultKind {
     CrashAfter,
     LostResponse,
     Pause,
+    Refusal,
 }
 
 /// A fault and the point at which to inject it.
@@ -77,6 +81,7 @@ impl fmt::Display for Fault {
             FaultKind::CrashAfter => "death after",
             FaultKind::LostResponse => "a lost answer to",
             FaultKind::Pause => "a pause before",
+            FaultKind::Refusal => "a refusal of",
         };
         write!(f, "{kind} {}", self.point)
     }
@@ -159,6 +164,11 @@ impl FaultInjector {
         std::mem::replace(restarts, restarts.saturating_sub(1)) > 0
     }
 
+    /// Returns `true` if the database should refuse the current step's checkpoint.
+    pub(crate) fn refuses_checkpoint(&self) -> bool {
+        self.visit_point(Write::Checkpoint).is_some()
+    }
+
     pub(crate) fn open_transaction(&self) -> Arc<()> {
         Arc::clone(&self.transactions)
     }
@@ -206,14 +216,18 @@ impl FaultInjector {
         if *times > 1 {
             point = format!("{point}, time {times}");
         }
-        let kinds = [
-            FaultKind::CrashBefore,
-            FaultKind::CrashAfter,
-            FaultKind::LostResponse,
-        ];
-        let kinds = kinds.into_iter().filter(|_| write != Write::Begin);
+        let kinds: &[_] = match write {
+            Write::Begin => &[],
+            Write::Checkpoint => &[FaultKind::Refusal],
+            _ => &[
+                FaultKind::CrashBefore,
+                FaultKind::CrashAfter,
+                FaultKind::LostResponse,
+            ],
+        };
+        let kinds = kinds.iter().copied();
         let in_transaction = Arc::strong_count(&self.transactions) > 1;
-        let pause = (!in_transaction).then_some(FaultKind::Pause);
+        let pause = (!in_transaction && write != Write::Checkpoint).then_some(FaultKind::Pause);
         state.possible.extend(kinds.chain(pause).map(|kind| Fault {
             kind,
             point: point.clone(),

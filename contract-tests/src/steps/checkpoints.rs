@@ -384,3 +384,39 @@ pub(super) async fn an_engine_without_commands_refuses_them<H: Harness>(h: &H) {
     let worker = runs.worker(async |run, _, _| run.step_sql("book", async |_| fail("ran")).await);
     assert_failed(&runs.drain(&worker, NOW).await, &["book", "lacks"]);
 }
+
+// Guarantees: CMD4
+pub(super) async fn the_explorer_finds_writes_outside_a_checkpoint<H: Harness>(_: &H) {
+    let explorer = alkstore::testing::Explorer::new().lasting(MINUTE);
+    let explored = explorer.explore(
+        async |clock, _| {
+            let database = H::new().await;
+            let runs = Runs::of(database.open_with_stopped_clock(&clock).await, &clock);
+            runs.send(1).await;
+            Ok((runs.store, (clock, Log::default(), database)))
+        },
+        |store, (clock, payments, _)| {
+            let store = store.clone();
+            let payments = payments.clone();
+            Ok(
+                Runs::of(store.clone(), clock).worker(async move |run, _, _| {
+                    let step = run.step_sql("pay", async move |checkpoint| {
+                        payments.add("outside the transaction");
+                        let mut tx = store.begin_tx().await?;
+                        let command = checkpoint.command(&())?;
+                        H::apply_command(tx.connection(), &store.apply_sql()?, &command).await?;
+                        Ok(tx.commit().await?)
+                    });
+                    step.await
+                }),
+            )
+        },
+        async |_, (_, payments, _)| match payments.all().len() {
+            0 | 1 => Ok(()),
+            _ => fail("paid twice"),
+        },
+    );
+    // The explorer's future isn't `Send`, so a case can't await it.
+    let finding = super::repairs::block_on(explored).unwrap_err().to_string();
+    assert!(finding.contains("a refusal of the checkpoint"), "{finding}");
+}

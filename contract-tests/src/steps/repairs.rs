@@ -22,7 +22,7 @@ fn die() -> Result<(), Failure> {
 }
 
 /// Runs a future where we can't await it, such as in a bulk cancel's filter.
-fn block_on<T>(call: impl Future<Output = T>) -> T {
+pub(super) fn block_on<T>(call: impl Future<Output = T>) -> T {
     tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(call))
 }
 

@@ -85,8 +85,8 @@ impl<E: Engine> Workflow<E> {
     /// run again. Nothing changes until you call [`Restart::run`].
     ///
     /// The steps keep their [keys](crate::worker::Attempt::step_key), so an external service that
-    /// still knows a key can ignore the repeat. **A `step_tx` repeats its writes, and a join sends
-    /// new children with new keys.** Sleeps and timeouts start over.
+    /// still knows a key can ignore the repeat. **A `step_tx` or `step_sql` repeats its writes, and
+    /// a join sends new children with new keys.** Sleeps and timeouts start over.
     ///
     /// Prefer a handle by id. A key finds the latest dead workflow even if a later one has succeeded.
     ///
@@ -151,7 +151,8 @@ impl<E: Engine> Restart<E> {
     }
 
     /// Returns what an operator must check before the restart. If there is anything,
-    /// [`Restart::run`] needs [`Restart::accept_risks`].
+    /// [`Restart::run`] needs [`Restart::accept_risks`]. A failure that a step returned as its value
+    /// isn't detected.
     #[must_use]
     pub fn risks(&self) -> &[RestartRisk] {
         &self.risks

@@ -26,7 +26,7 @@ pub enum RestartRisk {
     /// A forgotten join has dead children, which stay in their queue.
     #[error(
         "step {step:?} has dead children, such as job {job}; check what they did, and purge them \
-         so that nobody requeues them next to their replacements"
+         so that nobody requeues them and repeats the new children's work"
     )]
     DeadChild {
         /// The join's name.

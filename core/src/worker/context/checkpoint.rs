@@ -72,8 +72,14 @@ impl<S> Attempt<S> {
     /// Same as [`Attempt::step`], except that the step succeeds whenever it is stored. So a commit
     /// whose reply was lost isn't an error.
     ///
-    /// If `body` returns `Ok` and the step isn't stored, the call never returns and the job dies.
-    /// A retry could repeat writes that were committed without the checkpoint.
+    /// If `body` returns `Ok` and the step isn't stored, the handler is stopped and the job dies,
+    /// because a retry could repeat writes that were committed without the checkpoint.
+    ///
+    /// On Postgres above `READ COMMITTED`, the command fails if the lease was renewed during your
+    /// transaction, so make the lease many times longer than the transaction.
+    ///
+    /// On SQLite, a refused command ends the transaction by itself. sqlx before 0.9.1 doesn't
+    /// notice that, so close such a connection instead of returning it to its pool.
     ///
     /// # Cancel safety
     ///

@@ -21,7 +21,13 @@ impl<E: Engine> WorkflowRunner<E> {
     pub(super) fn checkpoint_address(&self, step: &StepGuard<'_>) -> Result<StepAddress> {
         self.store().apply_sql()?;
         step.open_checkpoint();
-        let claim = self.claimed.claim_id();
+        let mut claim = self.claimed.claim_id();
+        if let Some(injector) = self.store().fault_injector()
+            && injector.refuses_checkpoint()
+        {
+            // A stale claim exposes any write that the body commits separately from the checkpoint.
+            claim.claims -= 1;
+        }
         Ok(StepAddress {
             queue: claim.queue.to_owned(),
             job: claim.id,
