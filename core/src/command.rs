@@ -74,7 +74,8 @@ impl Command<'_> {
     }
 }
 
-/// The arguments of the SQL producer `enqueue`.
+/// The arguments of the SQL producer `enqueue`. Its defaults are omitted, which saves the database
+/// from parsing and validating them.
 #[derive(Serialize)]
 pub(crate) struct JobArguments<'a> {
     queue: &'a str,
@@ -85,15 +86,28 @@ pub(crate) struct JobArguments<'a> {
     delay_s: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     run_at: Option<i64>,
+    #[serde(skip_serializing_if = "equals::<0>")]
     priority: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_s: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     group_key: Option<&'a str>,
-    #[serde(flatten)]
-    settings: crate::engine::JobSettings,
+    #[serde(skip_serializing_if = "equals::<300>")]
+    visibility_timeout_s: i64,
+    #[serde(skip_serializing_if = "equals::<3>")]
+    max_attempts: i64,
+    #[serde(skip_serializing_if = "equals::<5>")]
+    backoff_base_s: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backoff_max_s: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dead_letter_retention_s: Option<i64>,
     #[serde(flatten)]
     unique: Option<UniqueArguments<'a>>,
+}
+
+fn equals<const DEFAULT: i64>(value: &i64) -> bool {
+    *value == DEFAULT
 }
 
 #[derive(Serialize)]
@@ -127,7 +141,11 @@ impl<'a> JobArguments<'a> {
             priority: job.priority,
             expires_s: job.expires,
             group_key: job.group,
-            settings: job.settings,
+            visibility_timeout_s: job.settings.visibility_timeout_s,
+            max_attempts: job.settings.max_attempts,
+            backoff_base_s: job.settings.backoff_base_s,
+            backoff_max_s: job.settings.backoff_max_s,
+            dead_letter_retention_s: job.settings.dead_letter_retention_s,
             unique: None,
         })
     }
