@@ -62,10 +62,8 @@ impl Statements {
         Self {
             activity: activity::Statements::new(schema),
             deaths: deaths::Statements::new(schema),
-            // A pool full of transactions mustn't look like an outage to a readiness probe.
-            ping: Statement::reading("checking the database", "SELECT 1".to_owned())
-                .with_any_planner()
-                .allow_reserved(),
+            // Must use the pool: a worker pings to wait for a free connection before a limited claim.
+            ping: Statement::reading("checking the database", "SELECT 1".to_owned()).with_any_planner(),
             facts: facts(schema, name),
             is_stopped: Statement::reading(
                 "reading a queue's settings",

@@ -26,7 +26,7 @@ pub struct Finding {
     pub advice: &'static str,
     /// Whether a healthy service could cause this too. Hints don't affect the exit status or metrics.
     pub is_hint: bool,
-    /// Up to [`MAX_NAMED`] of the jobs concerned.
+    /// Up to `MAX_NAMED` of the jobs concerned.
     pub jobs: Vec<NamedJob>,
 }
 

@@ -134,7 +134,11 @@ impl HealthGuard {
             queues: queues.collect(),
             ping: Box::new(move || {
                 let store = store.clone();
-                Box::pin(async move { store.ping().await })
+                // The background thread has a connection even while transactions fill the pool.
+                Box::pin(async move {
+                    let background = store.background().spawner()?;
+                    background.run(async move { store.ping().await }).await?
+                })
             }),
         });
     }

@@ -308,10 +308,13 @@ async fn errors_are_cut_between_characters_in_a_sql_ascii_database() {
 }
 
 #[tokio::test]
-async fn a_ping_succeeds_while_transactions_fill_the_pool() {
+async fn a_worker_is_healthy_while_transactions_fill_the_pool() {
     let database = database();
     let engine = PostgresOptions::new().pool(1).open(&database.url()).await;
     let store = Store::new(engine.unwrap());
+    let worker = store.worker("w", ()).sweep(DAY);
+    let health = worker.health();
     let _tx = store.begin_tx().await.unwrap();
-    soon(store.ping()).await.unwrap();
+    tokio::spawn(worker.run(alkstore::StopToken::new()));
+    crate::support::eventually(async || health.check().await.is_ok()).await;
 }
