@@ -101,6 +101,9 @@ fn make_relative(job: &mut Job) {
     }
     job.created_at = days_from_now(job.created_at);
     job.joined_at = job.joined_at.map(days_from_now);
+    for error in &mut job.errors {
+        error.at = days_from_now(error.at);
+    }
     for time in [
         &mut job.claimed_at,
         &mut job.claim_expires_at,
