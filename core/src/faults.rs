@@ -30,7 +30,8 @@ pub(crate) enum Write<'a> {
     Signal,
     StartWorkflow,
     SaveStep,
-    /// A checkpoint in the application's own transaction, which we can only make fail.
+    /// A `step_sql` checkpoint. The application commits it with its own driver, so we can't inject
+    /// a crash around that commit. The only fault is to make the database refuse the checkpoint.
     Checkpoint,
     Suspend,
     Settle,

@@ -20,6 +20,9 @@ use crate::store::Store;
 impl<E: Engine> Store<E> {
     /// Makes one round trip to the database, for a health check.
     ///
+    /// On Postgres, this waits for a pooled connection, so it can time out while transactions fill
+    /// the pool. If the process runs a worker, use [`Health`](crate::worker::Health) instead.
+    ///
     /// # Errors
     ///
     /// [`Error::Database`](crate::Error::Database) if the database can't be reached.

@@ -39,7 +39,8 @@ pub use engine::OrmEngine;
 use engine::{exec_error, query_error};
 use session::{Savepoint, Session};
 
-/// A call can't wait for a nested transaction forever, because its own task may be holding that.
+/// How long a call on an outer `Orm` waits for a nested transaction to end. If the calling task
+/// owns that transaction, waiting without a limit would deadlock.
 const NESTED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A SeaORM connection that runs its queries in a [`Tx`].

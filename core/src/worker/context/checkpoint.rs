@@ -78,8 +78,9 @@ impl<S> Attempt<S> {
     /// On Postgres above `READ COMMITTED`, the command fails if the lease was renewed during your
     /// transaction, so make the lease many times longer than the transaction.
     ///
-    /// On SQLite, a refused command ends the transaction by itself. sqlx before 0.9.1 doesn't
-    /// notice that, so close such a connection instead of returning it to its pool.
+    /// On SQLite, a refused command rolls the transaction back. sqlx before 0.9.1 doesn't notice
+    /// that, and can lose later commits on the connection. Don't use this method with those
+    /// versions on SQLite.
     ///
     /// # Cancel safety
     ///

@@ -25,7 +25,8 @@ impl<E: Engine> WorkflowRunner<E> {
         if let Some(injector) = self.store().fault_injector()
             && injector.refuses_checkpoint()
         {
-            // A stale claim exposes any write that the body commits separately from the checkpoint.
+            // The database refuses a stale claim, so the retry repeats whatever the body committed
+            // before the checkpoint. Writes after the checkpoint aren't reached, and go undetected.
             claim.claims -= 1;
         }
         Ok(StepAddress {
