@@ -69,9 +69,18 @@ pub(crate) fn add_duration(time: &str, duration: &str) -> String {
 /// It must be evaluated before any row is locked, so put it in the `WHERE` clause that selects the
 /// rows to lock or insert.
 pub(crate) fn set_lock_timeout(argument: usize) -> String {
+    format!("(SELECT {}) IS NOT NULL", lock_timeout_setter(argument))
+}
+
+/// Like [`set_lock_timeout`], but evaluated for each row. That is cheaper if there is only one.
+pub(crate) fn set_lock_timeout_per_row(argument: usize) -> String {
+    format!("{} IS NOT NULL", lock_timeout_setter(argument))
+}
+
+fn lock_timeout_setter(argument: usize) -> String {
     format!(
-        "(SELECT CASE WHEN ${argument}::bigint > 0 \
-         THEN set_config('lock_timeout', ${argument}::bigint::text, true) ELSE '' END) IS NOT NULL"
+        "CASE WHEN ${argument}::bigint > 0 \
+         THEN set_config('lock_timeout', ${argument}::bigint::text, true) ELSE '' END"
     )
 }
 

@@ -31,6 +31,7 @@ use crate::notify::{OperationWakes, notify_if};
 use crate::queue::check::{CLEANUP_CHECK, NO_GROUP};
 use crate::sql::{
     NOW, READ_NOW, SAME_NOW, add_duration, changed, get, literal, saturating_add, set_lock_timeout,
+    set_lock_timeout_per_row,
 };
 use crate::statement::{Arguments, Scope, Statement, arguments};
 pub(super) use purge::purge_done;
@@ -200,8 +201,14 @@ impl Ends {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
         let purge = purge_done(schema, "$3[1]", SAME_NOW, "$6");
         Self {
-            fast_ack: fast_ack(schema, "id = $2"),
-            fast_acks: fast_ack(schema, "id = ANY ($2::bigint[])"),
+            // A subquery is evaluated only once, but setting it up doesn't pay for a single job.
+            fast_ack: fast_ack(schema, "id = $2", NOW, &set_lock_timeout_per_row(5)),
+            fast_acks: fast_ack(
+                schema,
+                "id = ANY ($2::bigint[])",
+                &format!("(SELECT {NOW})"),
+                &set_lock_timeout(5),
+            ),
             ack: ack(schema, channel, ""),
             ack_and_purge: ack(schema, channel, &format!(", purged AS ({purge})")),
             ack_in_tx: end_one(
@@ -234,9 +241,8 @@ impl Ends {
 ///
 /// Acks don't lock their rows in id order. If one deadlocks with another statement settling the
 /// same claims, one of the two fails and is retried.
-fn fast_ack(schema: &str, jobs: &str) -> Statement {
-    let holds = lease_is_valid(&format!("(SELECT {NOW})"));
-    let lock_timeout = set_lock_timeout(5);
+fn fast_ack(schema: &str, jobs: &str, now: &str, lock_timeout: &str) -> Statement {
+    let holds = lease_is_valid(now);
     let text = format!(
         "DELETE FROM {schema}.jobs WHERE {jobs} AND {lock_timeout} AND queue = $3 AND attempts + released = $4 AND {holds}
         RETURNING id, CASE WHEN group_key IS NOT NULL OR (SELECT true FROM {schema}.policies WHERE policies.queue = $3)

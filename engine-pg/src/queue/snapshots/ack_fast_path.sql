@@ -10,15 +10,13 @@ PREPARE ack_fast_path (bigint, bigint, text, bigint, bigint) AS
 DELETE
 FROM alkstore.jobs
 WHERE id = $2
-    AND (
-        SELECT CASE
-            WHEN $5::bigint > 0 THEN set_config('lock_timeout', $5::bigint::text, true) ELSE ''
-        END
-    ) IS NOT NULL
+    AND CASE
+        WHEN $5::bigint > 0 THEN set_config('lock_timeout', $5::bigint::text, true) ELSE ''
+    END IS NOT NULL
     AND queue = $3
     AND attempts + released = $4
     AND coalesce(claim_expires_at, (-9223372036854775808)::bigint) >= (
-        SELECT (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
+        floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint
     )
     AND worker_id IS NOT NULL
 RETURNING id,
