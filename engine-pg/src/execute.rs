@@ -27,7 +27,7 @@ use tracing::Instrument as _;
 use crate::database::Inner;
 use crate::error::{self, failed};
 
-use crate::pool::{Checkout, Process, Route};
+use crate::pool::{Checkout, Process, Purpose, Route};
 use crate::statement::{Arguments, Scope, Statement};
 use crate::tx;
 
@@ -117,8 +117,8 @@ impl Inner {
         let attempt = async {
             let rows = self.fetch(connection, statement, arguments, None).await;
             match rows {
-                // This may be `tx::GUARD` rejecting a write after the application's SQL ended the
-                // transaction. If so, report that cause instead.
+                // This may be `tx::BEGIN_GUARDED` rejecting a write after the application's SQL
+                // ended the transaction. If so, report that cause instead.
                 Err(error) if error::is_read_only(&error) => {
                     Err(tx::ended(connection).await.unwrap_or(error))
                 }
@@ -283,7 +283,12 @@ impl Inner {
         if self.settings.overrides_planner && statement.needs_planner {
             Box::pin(self.pool.acquire_with_planner(route, statement.reads_only)).await
         } else {
-            self.pool.acquire(route, statement.reads_only).await
+            let purpose = if statement.reads_only {
+                Purpose::Read
+            } else {
+                Purpose::Write
+            };
+            self.pool.acquire(route, purpose).await
         }
     }
 

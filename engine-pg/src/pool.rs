@@ -9,6 +9,7 @@
 //!
 //! - A connection with an unfinished statement or transaction is never reused; see [`Checkout`].
 //! - An abandoned statement keeps its pool slot until it ends or cleanup times out; see [`cancel`].
+//! - A standalone statement never gets a session that is configured for transactions; see [`mode`].
 //! - The engine's connections are reused on the runtime that created them; see [`route`]. The one
 //!   exception is [`Pool::borrow_idle`], which first checks that the connection responds.
 //!
@@ -19,11 +20,11 @@ mod cancel;
 mod checkout;
 mod closed;
 mod idle;
+mod mode;
 mod planner;
 mod route;
 mod session;
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Once};
@@ -39,6 +40,7 @@ use session::Session;
 
 pub(crate) use cancel::{CANCEL_AFTER, MAX_PENDING_ERRORS, Process, drained};
 pub(crate) use checkout::Checkout;
+pub(crate) use mode::{LOCK_TIMEOUT, Purpose};
 pub(crate) use planner::PLANNER;
 pub(crate) use route::Route;
 pub(crate) use session::Connector;
@@ -131,15 +133,6 @@ impl Pool {
             statements: Arc::default(),
             transactions: Arc::default(),
         })
-    }
-
-    /// Returns SQL to append to `COMMIT` or `ROLLBACK` to reset the session. It is empty for an
-    /// application's pool.
-    pub(crate) fn reset(&self) -> Cow<'static, str> {
-        match &self.source {
-            Source::Own(connector, _) => connector.reset(),
-            Source::Shared(_) => "".into(),
-        }
     }
 
     /// Closes the idle connections. Those in use are closed when they are returned.

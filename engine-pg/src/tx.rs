@@ -3,7 +3,8 @@
 //! The application runs its own SQL in these transactions and can drop them at any point. That must
 //! neither lose writes silently nor affect the connection's next user:
 //!
-//! - Commit fails if the transaction was aborted or ended by SQL; see [`CHECK_OPEN`] and [`GUARD`].
+//! - Commit fails if the transaction was aborted or ended by SQL; see [`CHECK_OPEN`] and
+//!   [`BEGIN_GUARDED`].
 //! - Once started, a begin, commit or rollback runs to completion even if its future is dropped.
 //! - A dropped transaction is rolled back in the background. If that fails, its connection is
 //!   closed.
@@ -26,7 +27,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::database::{Inner, Settings};
 use crate::error::{self, failed, is_lost};
-use crate::pool::{CANCEL_AFTER, Checkout, MAX_PENDING_ERRORS, Process, Route, drained};
+use crate::pool::{CANCEL_AFTER, Checkout, MAX_PENDING_ERRORS, Process, Purpose, Route, drained};
 use crate::pooler::Sessions;
 use last_writes::LastWrites;
 
@@ -34,12 +35,13 @@ use last_writes::LastWrites;
 /// each statement to see all earlier commits, and the latest version of any row that it locks.
 pub(crate) const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
 
-/// Appended to [`BEGIN`] on the engine's dedicated sessions. If the application's SQL ends the
-/// transaction, this makes later writes fail instead of auto-committing.
+/// Replaces [`BEGIN`] on the engine's dedicated sessions, which default to `READ COMMITTED`. If the
+/// application's SQL ends the transaction, this makes later writes fail instead of auto-committing.
 ///
 /// It commits a read-only default, which lasts until the session is reset, and chains a new
-/// transaction that is still writable.
-pub(crate) const GUARD: &str = "; SET default_transaction_read_only = on; COMMIT AND CHAIN";
+/// transaction that is still writable. Unlike `BEGIN READ WRITE`, this respects a read-only database.
+pub(crate) const BEGIN_GUARDED: &str =
+    "BEGIN; SET default_transaction_read_only = on; COMMIT AND CHAIN";
 
 /// Fails if the transaction has ended or was aborted. `COMMIT` reports no error in either case.
 const CHECK_OPEN: &str = "SAVEPOINT alkstore_commit";
@@ -116,7 +118,7 @@ impl PostgresTx {
         let limit = inner.settings.operation_timeout;
         let deadline = Instant::now() + limit;
         loop {
-            let mut checkout = inner.pool.acquire(&route, false).await?;
+            let mut checkout = inner.pool.acquire(&route, Purpose::Transaction).await?;
             inner.check_accepting_work()?;
             let inner = Arc::clone(&inner);
             let runtime = route.runtime.clone();
@@ -168,16 +170,9 @@ impl PostgresTx {
     fn before_commit(&self, prepare: &str) -> String {
         let writes = &self.last_writes.sql;
         if !writes.is_empty() {
-            [
-                &self.inner.settings.restore_role,
-                prepare,
-                writes,
-                role::RESUME,
-                CHECK_OPEN,
-            ]
-            .concat()
+            [prepare, writes, CHECK_OPEN].concat()
         } else if self.has_switched_role {
-            role::RESUME.to_owned()
+            format!("SELECT {}", role::RESUME)
         } else if self.is_checked {
             String::new()
         } else {
@@ -308,7 +303,7 @@ impl Drop for PostgresTx {
 }
 
 async fn begin(checkout: &mut Checkout, settings: &Settings) -> sqlx::Result<()> {
-    let begin = AssertSqlSafe(Arc::clone(&settings.begin));
+    let begin = AssertSqlSafe(checkout.enter_transaction(&settings.begin));
     // A pooler may choose another server process for each transaction.
     checkout
         .process
@@ -352,7 +347,7 @@ async fn commit(
         send.execute(checkout.connection()).await?;
     }
     // Send everything as one message, so that it takes one round trip.
-    let text = before + "; COMMIT" + &checkout.pool.reset();
+    let text = before + "; COMMIT" + &checkout.reset();
     checkout
         .connection()
         .execute(AssertSqlSafe(text))
@@ -391,7 +386,7 @@ async fn send_rollback(checkout: &mut Checkout) -> sqlx::Result<()> {
         }
         return Ok(());
     }
-    let text: Arc<str> = ["ROLLBACK", &checkout.pool.reset()].concat().into();
+    let text: Arc<str> = ["ROLLBACK", &checkout.reset()].concat().into();
     let mut attempts = 0;
     loop {
         attempts += 1;

@@ -19,17 +19,13 @@ use crate::error::{self, failed};
 use crate::listener::{Config, Listener};
 use crate::notify::{Notifier, internal_channel};
 use crate::old_snapshot::OldSnapshot;
-use crate::pool::{Connector, PLANNER, Pool, Process, Source, disconnect};
+use crate::pool::{Connector, LOCK_TIMEOUT, PLANNER, Pool, Process, Source, disconnect};
 use crate::pooler::Sessions;
 use crate::queue::watermark::WatermarkCache;
 use crate::schema::Schema;
-use crate::tx::{BEGIN, GUARD, last_writes};
+use crate::tx::{BEGIN, BEGIN_GUARDED, last_writes};
 
 const OPENING: &str = "opening the database";
-
-/// The default lock timeout, after which a statement is retried. Even statements that set their own
-/// use this for table locks, which are taken before execution starts.
-const LOCK_TIMEOUT: (&str, &str) = ("lock_timeout", "20ms");
 
 /// The default re-read interval.
 const REREAD_INTERVAL: Duration = Duration::from_secs(5);
@@ -42,6 +38,7 @@ const LISTENER_TIMEOUT: Duration = Duration::from_secs(2);
 /// What the first connection found out about the database.
 struct Prepared {
     settings: Settings,
+    tx_lock_timeout_ms: i64,
     can_listen: bool,
     should_backfill: bool,
 }
@@ -96,9 +93,11 @@ impl PostgresOptions {
         };
         let prepared = self.with_timeout(opening).await?;
         let connector = if prepared.settings.sessions == Sessions::Own {
-            let isolation = ("default_transaction_isolation", "read committed");
-            let settings = PLANNER.into_iter().chain([isolation, LOCK_TIMEOUT]);
-            Connector::dedicated(target.clone(), settings.collect())
+            let settings = vec![
+                ("default_transaction_isolation", "read committed".to_owned()),
+                ("lock_timeout", prepared.tx_lock_timeout_ms.to_string()),
+            ];
+            Connector::dedicated(target.clone(), settings)
         } else if prepared.settings.sessions.keep_statements() {
             Connector::pooled(target.clone())
         } else {
@@ -192,9 +191,15 @@ impl PostgresOptions {
             }
         };
         let over_pool = matches!(target, ConnectTarget::Pool(_));
-        let settings = self.settings(connection, schema, sessions, over_pool).await;
+        let tx_lock_timeout_ms = tx_lock_timeout_ms(connection, self.operation_timeout)
+            .await
+            .map_err(fail)?;
+        let settings = self
+            .settings(connection, schema, sessions, over_pool, tx_lock_timeout_ms)
+            .await;
         Ok(Prepared {
             settings: settings.map_err(fail)?,
+            tx_lock_timeout_ms,
             can_listen: found == Sessions::Own,
             should_backfill,
         })
@@ -206,39 +211,29 @@ impl PostgresOptions {
         schema: &Schema,
         sessions: Sessions,
         over_pool: bool,
+        tx_lock_timeout_ms: i64,
     ) -> sqlx::Result<Settings> {
-        let limit = self.operation_timeout;
+        let begin = format!("{BEGIN}; SET LOCAL lock_timeout = {tx_lock_timeout_ms}");
+        let role = setting(connection, "role").await?;
         let is_own = sessions == Sessions::Own;
         let (begin, prepare_last_writes, implicit_commit) = if over_pool {
             let isolation = setting(connection, "default_transaction_isolation").await?;
-            (
-                begin(connection, BEGIN, limit).await?,
-                None,
-                is_own && isolation == "read committed",
-            )
+            (begin, None, is_own && isolation == "read committed")
         } else if is_own {
-            let prepare = last_writes::prepare(&schema.quoted(), &self.clock);
-            (
-                begin_dedicated(connection, limit).await?,
-                Some(prepare),
-                true,
-            )
+            let prepare = last_writes::prepare(&schema.quoted(), &role, &self.clock);
+            (BEGIN_GUARDED.to_owned(), Some(prepare), true)
         } else {
-            (
-                begin(connection, BEGIN, limit).await? + Process::SELECT,
-                None,
-                false,
-            )
+            (begin + Process::SELECT, None, false)
         };
         let set = |(name, value)| format!("; SET LOCAL {name} = '{value}'");
         let set: String = PLANNER.into_iter().chain([LOCK_TIMEOUT]).map(set).collect();
         Ok(Settings {
             reread_interval: self.reread_interval.unwrap_or(REREAD_INTERVAL),
-            operation_timeout: limit,
+            operation_timeout: self.operation_timeout,
             sessions,
             begin: begin.into(),
             prepare_last_writes,
-            restore_role: crate::tx::role::restore(&setting(connection, "role").await?),
+            restore_role: crate::tx::role::restore(&role),
             begin_statement: (!implicit_commit)
                 .then(|| [BEGIN, &set, Process::SELECT].concat().into()),
             overrides_planner: over_pool && implicit_commit,
@@ -343,14 +338,13 @@ impl PostgresOptions {
     }
 }
 
-/// Appends a lock timeout to the `begin` SQL. It is slightly below the operation timeout, so that
+/// Returns the lock timeout for transactions. It is slightly below the operation timeout, so that
 /// the server's more specific error arrives first. If the role or database already has a shorter
 /// lock timeout, that value is used.
-async fn begin(
+async fn tx_lock_timeout_ms(
     connection: &mut PgConnection,
-    begin: &str,
     operation_timeout: Duration,
-) -> sqlx::Result<String> {
+) -> sqlx::Result<i64> {
     let text = "SELECT setting::bigint FROM pg_settings WHERE name = 'lock_timeout'";
     let current: i64 = sqlx::raw_sql(text)
         .fetch_one(connection)
@@ -362,26 +356,11 @@ async fn begin(
             .unwrap_or(i32::MAX)
             .max(1),
     );
-    let timeout = if current > 0 {
+    Ok(if current > 0 {
         current.min(timeout)
     } else {
         timeout
-    };
-    Ok(format!("{begin}; SET LOCAL lock_timeout = {timeout}"))
-}
-
-/// Returns SQL that begins a transaction on the engine's dedicated sessions. It undoes [`PLANNER`]
-/// for the transaction, so that the application's queries are planned normally.
-async fn begin_dedicated(
-    connection: &mut PgConnection,
-    operation_timeout: Duration,
-) -> sqlx::Result<String> {
-    let mut begin = begin(connection, &[BEGIN, GUARD].concat(), operation_timeout).await?;
-    for (name, _) in PLANNER {
-        let value = crate::sql::literal(&setting(connection, name).await?);
-        begin.push_str(&format!("; SET LOCAL {name} = {value}"));
-    }
-    Ok(begin)
+    })
 }
 
 async fn setting(connection: &mut PgConnection, name: &str) -> sqlx::Result<String> {

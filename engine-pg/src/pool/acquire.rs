@@ -6,13 +6,14 @@ use std::time::Duration;
 use alkstore::engine::{NoPermit, Permit};
 use alkstore::{Error, Result};
 use sqlx::pool::PoolConnection;
-use sqlx::{Connection as _, PgPool};
+use sqlx::{Connection as _, Executor as _, PgPool};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::checkout::Connection;
+use super::mode::FOR_STATEMENTS;
 use super::session::{self, Connector, Session};
 
-use super::{Checkout, Pool, Source, cancel, locked};
+use super::{Checkout, Pool, Purpose, Source, cancel, locked};
 use crate::error::{self, failed};
 
 /// Timeout for a connection's health check.
@@ -29,11 +30,11 @@ const CHECKING: &str = "checking a connection from the application's pool";
 impl Pool {
     pub(super) async fn acquire_from_source(
         self: &Arc<Self>,
-        reads_only: bool,
+        purpose: Purpose,
     ) -> Result<Checkout> {
         match &self.source {
-            Source::Own(connector, _) => self.acquire_own(connector).await,
-            Source::Shared(pool) => Box::pin(self.acquire_shared(pool, reads_only)).await,
+            Source::Own(connector, _) => self.acquire_own(connector, purpose).await,
+            Source::Shared(pool) => Box::pin(self.acquire_shared(pool, purpose)).await,
         }
     }
 
@@ -54,12 +55,16 @@ impl Pool {
         })
     }
 
-    async fn acquire_own(self: &Arc<Self>, connector: &Connector) -> Result<Checkout> {
+    async fn acquire_own(
+        self: &Arc<Self>,
+        connector: &Connector,
+        purpose: Purpose,
+    ) -> Result<Checkout> {
         let permit = self.permit().await?;
-        match self.take_idle() {
-            Some((session, true)) => Ok(Checkout::own(self, session, permit)),
+        match self.take_idle(purpose) {
+            Some((session, true)) => Ok(Checkout::own(self, session, permit, purpose)),
             // Box the slow path, whose large future would otherwise inflate every operation's.
-            idle => Box::pin(self.find_or_connect(idle, connector, permit)).await,
+            idle => Box::pin(self.find_or_connect(idle, connector, permit, purpose)).await,
         }
     }
 
@@ -69,6 +74,7 @@ impl Pool {
         mut first: Option<(Session, bool)>,
         connector: &Connector,
         permit: Permit,
+        purpose: Purpose,
     ) -> Result<Checkout> {
         let deadline = Instant::now() + self.acquire_timeout;
         let mut pause = MIN_BACKOFF;
@@ -78,15 +84,15 @@ impl Pool {
             // gone too. Connecting is quicker than waiting for each check to time out.
             let checks_end = Instant::now() + CHECK_TIMEOUT;
             while Instant::now() < checks_end
-                && let Some((mut session, fresh)) = first.take().or_else(|| self.take_idle())
+                && let Some((mut session, fresh)) = first.take().or_else(|| self.take_idle(purpose))
             {
-                if fresh || self.is_usable(&mut session).await {
-                    return Ok(Checkout::own(self, session, permit));
+                if fresh || self.is_usable(&mut session, purpose).await {
+                    return Ok(Checkout::own(self, session, permit, purpose));
                 }
             }
             locked(&self.idle).truncate(self.permits.available());
             match connector.connect(self.acquire_timeout).await {
-                Ok(session) => return Ok(Checkout::own(self, session, permit)),
+                Ok(session) => return Ok(Checkout::own(self, session, permit, purpose)),
                 // The server is full. Back off, but retry early if a connection is returned to us.
                 Err(error) if error.server_full && Instant::now() + pause < deadline => {
                     timeout(pause, returned).await.ok();
@@ -99,7 +105,7 @@ impl Pool {
     }
 
     /// Returns a healthy idle connection from any runtime, to stand in for the reserved one.
-    pub(super) async fn borrow_idle(self: &Arc<Self>) -> Option<Checkout> {
+    pub(super) async fn borrow_idle(self: &Arc<Self>, purpose: Purpose) -> Option<Checkout> {
         if let Source::Shared(pool) = &self.source {
             let mut connection = pool.try_acquire()?;
             let pid = self.check_shared(&mut connection).await.ok()?;
@@ -112,21 +118,32 @@ impl Pool {
         }
         let permit = self.permits.try_acquire().ok()?;
         let mut session = locked(&self.idle).take_any()?;
-        self.is_usable(&mut session)
+        self.is_usable(&mut session, purpose)
             .await
-            .then(|| Checkout::own(self, session, permit))
+            .then(|| Checkout::own(self, session, permit, purpose))
     }
 
     /// Takes an idle session. This is a separate function so that the mutex guard is dropped before
     /// the caller awaits.
-    fn take_idle(&self) -> Option<(Session, bool)> {
-        locked(&self.idle).take()
+    fn take_idle(&self, purpose: Purpose) -> Option<(Session, bool)> {
+        locked(&self.idle).take(purpose)
     }
 
-    async fn is_usable(&self, session: &mut Session) -> bool {
+    /// Checks that a session responds, and switches its settings if `purpose` requires it.
+    async fn is_usable(&self, session: &mut Session, purpose: Purpose) -> bool {
         let checking = async {
+            let switches = session.streak.needs_switch(purpose);
+            if switches
+                && session
+                    .connection
+                    .execute(FOR_STATEMENTS.as_str())
+                    .await
+                    .is_err()
+            {
+                return false;
+            }
             if !locked(&self.idle).may_be_read_only(session) {
-                return session.connection.ping().await.is_ok();
+                return switches || session.connection.ping().await.is_ok();
             }
             let state = session::state(&mut session.connection).await;
             session.checked = std::time::Instant::now();
@@ -141,7 +158,7 @@ impl Pool {
 
     /// Acquires a connection from the application's pool. For a write, any connection left inside a
     /// transaction is closed and replaced, because a later rollback would undo the write.
-    async fn acquire_shared(self: &Arc<Self>, pool: &PgPool, reads_only: bool) -> Result<Checkout> {
+    async fn acquire_shared(self: &Arc<Self>, pool: &PgPool, purpose: Purpose) -> Result<Checkout> {
         let deadline = Instant::now() + self.acquire_timeout;
         let mut replaced = 0;
         loop {
@@ -149,7 +166,7 @@ impl Pool {
             let mut connection = connection
                 .map_err(|_| error::no_free_connection(ACQUIRING, self.acquire_timeout))?
                 .map_err(|error| session::connect_failed(&pool.connect_options(), error))?;
-            let pid = if reads_only {
+            let pid = if purpose == Purpose::Read {
                 Ok(None)
             } else {
                 self.check_shared(&mut connection).await.map(Some)

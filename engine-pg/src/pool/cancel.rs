@@ -15,7 +15,7 @@ use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _
 use tokio::time::timeout;
 
 use super::checkout::Connection;
-use super::{CLOSE_TIMEOUT, Pool, disconnect};
+use super::{CLOSE_TIMEOUT, Pool, Purpose, disconnect};
 use crate::error::{failed, is_lost};
 
 /// Grace period before an abandoned statement is cancelled. Most statements have a shorter lock
@@ -85,7 +85,7 @@ impl Pool {
         let pool = Arc::clone(self);
         let runtime = route.runtime.clone();
         let request = runtime.run(async move {
-            let mut checkout = pool.acquire(&route, true).await?;
+            let mut checkout = pool.acquire(&route, Purpose::Read).await?;
             let text = AssertSqlSafe(process.cancel());
             let sent = checkout.start().execute(text).await;
             sent.map(|_| checkout.finish())

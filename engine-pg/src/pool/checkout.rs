@@ -7,8 +7,9 @@ use sqlx::PgConnection;
 use sqlx::pool::PoolConnection;
 use tokio::runtime::Handle;
 
-use super::session::Session;
-use super::{Pool, Process, locked};
+use super::mode::{FOR_STATEMENTS, Streak};
+use super::session::{Connector, Session};
+use super::{Pool, Process, Purpose, Source, locked};
 
 use crate::error::is_lost;
 
@@ -54,7 +55,15 @@ impl Connection {
 }
 
 impl Checkout {
-    pub(super) fn own(pool: &Arc<Pool>, session: Session, permit: Permit) -> Self {
+    pub(super) fn own(
+        pool: &Arc<Pool>,
+        mut session: Session,
+        permit: Permit,
+        purpose: Purpose,
+    ) -> Self {
+        if purpose != Purpose::Transaction {
+            session.streak = Streak::default();
+        }
         let pid = session.pid;
         Self::new(pool, Connection::Own(session), pid, Some(permit))
     }
@@ -105,6 +114,45 @@ impl Checkout {
                 !std::mem::replace(&mut session.has_last_writes, true)
             }
             _ => false,
+        }
+    }
+
+    /// Counts a new transaction, and returns `begin` with any SQL that must configure the session
+    /// first; see [`mode`](super::mode).
+    pub(crate) fn enter_transaction(&mut self, begin: &Arc<str>) -> Arc<str> {
+        let Some((connector, streak)) = self.dedicated() else {
+            return Arc::clone(begin);
+        };
+        let is_configured = streak.is_long();
+        streak.extend();
+        if is_configured {
+            Arc::clone(begin)
+        } else {
+            [&*connector.reset(), begin].concat().into()
+        }
+    }
+
+    /// Returns SQL to append to `COMMIT` or `ROLLBACK`. On a dedicated session, it undoes the
+    /// settings and role changes that the transaction made without `LOCAL`.
+    pub(crate) fn reset(&mut self) -> String {
+        let Some((connector, streak)) = self.dedicated() else {
+            return String::new();
+        };
+        let switch = if streak.is_long() {
+            ""
+        } else {
+            FOR_STATEMENTS.as_str()
+        };
+        ["; RESET ROLE; ", &connector.reset(), switch].concat()
+    }
+
+    /// Returns `None` if the session belongs to the application's pool or to a transaction pooler.
+    fn dedicated(&mut self) -> Option<(&Connector, &mut Streak)> {
+        match (&self.pool.source, &mut self.connection) {
+            (Source::Own(connector, _), Some(Connection::Own(session))) if connector.dedicated => {
+                Some((connector, &mut session.streak))
+            }
+            _ => None,
         }
     }
 

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use sqlx::PgConnection;
 use tokio::runtime::Handle;
 
+use super::Purpose;
 use super::session::Session;
 
 /// Idle time after which a connection is checked before use.
@@ -26,17 +27,32 @@ pub(super) struct IdleSessions {
 }
 
 impl IdleSessions {
-    /// Takes the most recently used session, and says whether it can skip the health check. Ignores
-    /// sessions created by other runtimes, which only respond while their runtime is running.
-    pub(super) fn take(&mut self) -> Option<(Session, bool)> {
+    /// Takes the best session that is ready for `purpose`, and returns it with `true`. Failing that,
+    /// returns the most recently used one with `false`, and the caller must check it.
+    ///
+    /// Ignores sessions created by other runtimes, which only respond while their runtime is running.
+    pub(super) fn take(&mut self, purpose: Purpose) -> Option<(Session, bool)> {
         let runtime = Handle::try_current().ok()?.id();
-        let is_here = |(session, _): &(Session, Instant)| session.runtime == runtime;
-        let index = self.sessions.iter().rposition(is_here)?;
-        let (session, since) = self.sessions.remove(index);
-        let unsuspected = self.lost.is_none_or(|lost| since > lost);
-        let fresh =
-            unsuspected && since.elapsed() < CHECK_AFTER && !self.may_be_read_only(&session);
-        Some((session, fresh))
+        let now = Instant::now();
+        let is_ready = |session: &Session, since: Instant| {
+            now.duration_since(since) < CHECK_AFTER
+                && self.lost.is_none_or(|lost| since > lost)
+                && !self.may_be_read_only(session)
+                && !session.streak.needs_switch(purpose)
+        };
+        // Among equal ranks the highest index wins, so that spare sessions stay idle and expire.
+        let (rank, index) = self
+            .sessions
+            .iter()
+            .enumerate()
+            .filter(|(_, (session, _))| session.runtime == runtime)
+            .map(|(index, (session, since))| {
+                let rank = is_ready(session, *since).then(|| session.streak.rank(purpose));
+                (rank, index)
+            })
+            .max()?;
+        let (session, _) = self.sessions.remove(index);
+        Some((session, rank.is_some()))
     }
 
     /// Returns a session to the pool, and takes out those that have been idle for too long.

@@ -16,7 +16,7 @@ use sqlx::{AssertSqlSafe, Executor as _, Row as _};
 use tokio::time::timeout;
 
 use super::session::State;
-use super::{Checkout, Pool, Process, Route};
+use super::{Checkout, Pool, Process, Purpose, Route};
 use crate::error::{self, failed};
 use crate::sql::literal;
 
@@ -59,7 +59,7 @@ impl Pool {
         reads_only: bool,
     ) -> Result<Checkout> {
         // Skip the separate check, because changing the settings also reports the session's state.
-        let mut checkout = self.acquire(route, true).await?;
+        let mut checkout = self.acquire(route, Purpose::Read).await?;
         if let Ok(state) = checkout.override_planner().await
             && self.unusable_reason(&state, reads_only).is_none()
         {
@@ -68,7 +68,7 @@ impl Pool {
         checkout.lost = true;
         drop(checkout);
         // Other connections may be unusable too, and a checked acquisition replaces those.
-        let mut checkout = self.acquire(route, false).await?;
+        let mut checkout = self.acquire(route, Purpose::Write).await?;
         checkout.override_planner().await?;
         Ok(checkout)
     }

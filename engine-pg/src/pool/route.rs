@@ -25,7 +25,7 @@ use tokio::runtime::RuntimeFlavor;
 use tokio::time::sleep;
 
 use super::closed::DisconnectAfterClose;
-use super::{Checkout, Pool, Source};
+use super::{Checkout, Pool, Purpose, Source};
 use crate::connect_options::for_extra_connection;
 
 /// How long to wait for the reserved connection before borrowing an idle pooled one.
@@ -94,18 +94,18 @@ impl Pool {
     pub(crate) async fn acquire(
         self: &Arc<Self>,
         route: &Route,
-        reads_only: bool,
+        purpose: Purpose,
     ) -> Result<Checkout> {
         match self.reserve.as_ref().filter(|_| route.is_reserved) {
-            Some(reserve) => Box::pin(self.acquire_reserved(reserve, reads_only)).await,
-            None => self.acquire_from_source(reads_only).await,
+            Some(reserve) => Box::pin(self.acquire_reserved(reserve, purpose)).await,
+            None => self.acquire_from_source(purpose).await,
         }
     }
 
     async fn acquire_reserved(
         self: &Arc<Self>,
         reserve: &Arc<Self>,
-        reads_only: bool,
+        purpose: Purpose,
     ) -> Result<Checkout> {
         if let (Source::Shared(pool), Source::Shared(copy)) = (&self.source, &reserve.source) {
             // The password or a certificate may have changed.
@@ -115,7 +115,7 @@ impl Pool {
         let borrowed = async {
             loop {
                 sleep(BORROW_AFTER).await;
-                if let Some(checkout) = self.borrow_idle().await {
+                if let Some(checkout) = self.borrow_idle(purpose).await {
                     return checkout;
                 }
             }
@@ -125,13 +125,13 @@ impl Pool {
         let mut acquiring = Box::pin(async move {
             // Do this even if we are cancelled, which can leave a new connection idle in the pool.
             let _disconnect = DisconnectAfterClose(&pool);
-            reserve.acquire_from_source(reads_only).await
+            reserve.acquire_from_source(purpose).await
         });
         tokio::select! {
             biased;
             reserved = &mut acquiring => match reserved {
                 Ok(checkout) => Ok(checkout),
-                Err(error) => self.borrow_idle().await.ok_or(error),
+                Err(error) => self.borrow_idle(purpose).await.ok_or(error),
             },
             checkout = borrowed => {
                 // Finish connecting. Otherwise, where logins are slow, every call would start a

@@ -10,6 +10,7 @@ use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _
 use tokio::runtime::{Handle, Id};
 use tokio::time::timeout;
 
+use super::mode::{FOR_STATEMENTS, Streak, set};
 use crate::connect_options::ConnectTarget;
 use crate::error::{self, failed};
 use crate::pooler;
@@ -25,19 +26,20 @@ pub(crate) struct Session {
     pub(super) checked: Instant,
     /// Whether the [`last_writes`](crate::tx::last_writes) statements have been prepared.
     pub(super) has_last_writes: bool,
+    pub(super) streak: Streak,
 }
 
-/// Undoes settings and role changes that a transaction made without `LOCAL`. Startup parameters,
-/// including the engine's settings, are preserved.
-const RESET: &str = "; RESET ALL; RESET ROLE";
+/// Returns all settings to their values at login, which include the startup parameters.
+const RESET: &str = "RESET ALL; ";
 
 /// Opens new sessions.
 #[derive(Debug)]
 pub(crate) struct Connector {
     target: ConnectTarget,
-    settings: Vec<(&'static str, &'static str)>,
+    /// The settings for transactions; see [`mode`](super::mode).
+    settings: Vec<(&'static str, String)>,
     /// Whether each connection keeps the same backend.
-    dedicated: bool,
+    pub(super) dedicated: bool,
     /// Whether to call [`pooler::preload_types`], which is needed without a statement cache.
     pub(crate) preloads_types: bool,
     /// Whether to apply settings with `SET`, because a pooler rejected or ignored them at startup.
@@ -53,10 +55,7 @@ pub(crate) struct ConnectError {
 
 impl Connector {
     /// A connector for sessions that keep their backend, and can therefore keep `settings`.
-    pub(crate) fn dedicated(
-        target: ConnectTarget,
-        settings: Vec<(&'static str, &'static str)>,
-    ) -> Self {
+    pub(crate) fn dedicated(target: ConnectTarget, settings: Vec<(&'static str, String)>) -> Self {
         Self {
             dedicated: true,
             settings,
@@ -105,6 +104,7 @@ impl Connector {
             runtime: Handle::current().id(),
             checked: Instant::now(),
             has_last_writes: false,
+            streak: Streak::default(),
         })
     }
 
@@ -112,41 +112,46 @@ impl Connector {
     /// been rejected. Proxies have no common error for that.
     async fn log_in(&self, options: &PgConnectOptions) -> sqlx::Result<PgConnection> {
         if !self.settings.is_empty() && !self.set_later.load(Ordering::Acquire) {
-            let with_settings = options.clone().options(self.settings.iter().copied());
+            let with_settings = options.clone().options(self.settings.iter().cloned());
             match PgConnection::connect_with(&with_settings).await {
-                Err(error) if error::may_refuse_settings(&error) => {}
+                Err(error) if error::may_refuse_settings(&error) => {
+                    let connection = PgConnection::connect_with(options).await?;
+                    self.set_later.store(true, Ordering::Release);
+                    return Ok(connection);
+                }
                 connected => return connected,
             }
         }
         PgConnection::connect_with(options).await
     }
 
-    /// Verifies the settings, and applies them with `SET` if necessary. Returns the backend pid.
+    /// Makes sure that the startup settings took effect, and configures the session for the
+    /// engine's statements. Returns the backend pid.
     async fn apply_settings(&self, connection: &mut PgConnection) -> sqlx::Result<i32> {
-        let has =
-            |(name, value): &(&str, &str)| format!(" AND current_setting('{name}') = '{value}'");
+        // `set_config` returns the value as the server displays it, such as `2s` for `2000`.
+        let has = |(name, value): &(&str, String)| {
+            format!(" AND current_setting('{name}') = set_config('{name}', '{value}', true)")
+        };
         let has_all: String = self.settings.iter().map(has).collect();
-        let text = AssertSqlSafe(format!("SELECT pg_backend_pid(), true{has_all}"));
+        let switch = FOR_STATEMENTS.as_str();
+        let text = AssertSqlSafe(format!("SELECT pg_backend_pid(), true{has_all}; {switch}"));
         let row = sqlx::raw_sql(text).fetch_one(&mut *connection).await?;
         if !row.try_get::<bool, _>(1)? {
             self.set_later.store(true, Ordering::Release);
-            connection.execute(AssertSqlSafe(self.set())).await?;
+            connection
+                .execute(AssertSqlSafe(set(&self.settings) + switch))
+                .await?;
         }
         row.try_get(0)
     }
 
-    /// Returns SQL to append to `COMMIT` or `ROLLBACK` to restore the session's settings.
+    /// Returns SQL that gives a dedicated session the settings for transactions, and no others.
     pub(super) fn reset(&self) -> Cow<'static, str> {
-        match (self.dedicated, self.set_later.load(Ordering::Acquire)) {
-            (false, _) => "".into(),
-            (true, false) => RESET.into(),
-            (true, true) => [RESET, "; ", &self.set()].concat().into(),
+        if self.set_later.load(Ordering::Acquire) {
+            [RESET, &set(&self.settings)].concat().into()
+        } else {
+            RESET.into()
         }
-    }
-
-    fn set(&self) -> String {
-        let set = |(name, value): &(&str, &str)| format!("SET {name} = '{value}'; ");
-        self.settings.iter().map(set).collect()
     }
 }
 

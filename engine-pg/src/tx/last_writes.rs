@@ -5,33 +5,53 @@
 //!
 //! If the job's claim was lost, the transaction must not commit. Only an error stops the rest of
 //! the message, and plain SQL has no `RAISE`. So each statement forces an error by casting [`LOST`]
-//! to an integer, which [`is_claim_lost`] then recognizes.
+//! to a boolean, which [`is_claim_lost`] then recognizes.
 
 use alkstore::StepKind;
 use alkstore::engine::{ClaimId, NewStep};
 use alkstore::testing::Clock;
 
+use super::role;
 use crate::sql::{NOW, literal};
 
 const LOST: &str = "lost the claim of job ";
 
+/// Precedes each write. It can't be part of the write, because Postgres checks a statement's
+/// privileges before running it.
+const RESTORE_ROLE: &str = "EXECUTE alkstore_role";
+
 /// Returns SQL that prepares the statements in a session.
-pub(crate) fn prepare(schema: &str, clock: &Clock) -> String {
+pub(crate) fn prepare(schema: &str, store_role: &str, clock: &Clock) -> String {
+    let restore_role = role::restore(store_role);
+    let ack = statement(&format!(
+        "({schema}.end_job({NOW}, $3, $2, 'done', $4, gives_way => true)).has_ended"
+    ));
+    let step = statement(&format!(
+        "({schema}.save_step({NOW}, $3, $2, $4, $5, $6, 'step', $7, NULL, NULL, $8)).state IS DISTINCT FROM 'lost'"
+    ));
+    // Even preparing the writes requires access to the schema.
     let prepare = format!(
-        "PREPARE alkstore_ack (bigint, bigint, text, bigint) AS
-        SELECT ('{LOST}' || $2 + has_ended::int)::int
-        FROM {schema}.end_job({NOW}, $3, $2, 'done', $4, gives_way => true) WHERE NOT has_ended;
-        PREPARE alkstore_step (bigint, bigint, text, bigint, bigint, text, bytea, boolean) AS
-        SELECT ('{LOST}' || coalesce(until, $2))::int
-        FROM {schema}.save_step({NOW}, $3, $2, $4, $5, $6, 'step', $7, NULL, NULL, $8) WHERE state = 'lost'; "
+        "PREPARE alkstore_role AS {restore_role}{RESTORE_ROLE};
+        PREPARE alkstore_ack (bigint, bigint, text, bigint) AS {ack};
+        PREPARE alkstore_step (bigint, bigint, text, bigint, bigint, text, bytea, boolean) AS {step}; "
     );
     crate::clock::text(clock, prepare.into()).to_string()
+}
+
+/// Returns a statement that evaluates `write`, which must be true unless job `$2` has lost its
+/// claim, and then resumes the handler's role. `CASE` guarantees that order.
+fn statement(write: &str) -> String {
+    let write_or_fail = format!("CASE WHEN {write} THEN 'true' ELSE '{LOST}' || $2 END::boolean");
+    format!(
+        "SELECT WHERE CASE WHEN {write_or_fail} THEN {} END IS NOT NULL",
+        role::RESUME
+    )
 }
 
 /// Returns a write that acks a job, or raises an error if the claim was lost.
 pub(super) fn ack(clock_offset: i64, claim: &ClaimId<'_>) -> LastWrites {
     let sql = format!(
-        "EXECUTE alkstore_ack ({}); ",
+        "{RESTORE_ROLE}; EXECUTE alkstore_ack ({}); ",
         claim_arguments(clock_offset, claim)
     );
     LastWrites { sql, value: None }
@@ -46,7 +66,7 @@ pub(super) struct LastWrites {
 }
 
 /// Passes a bind parameter to the commit's message through a setting. Unlike saving the step
-/// directly, this works under any [`role`](super::role).
+/// directly, this works under any [`role`].
 pub(super) const SEND_VALUE: &str =
     "SELECT set_config('alkstore.step_value', encode($1, 'hex'), true) IS NULL";
 
@@ -67,7 +87,7 @@ pub(super) fn step(clock_offset: i64, step: &NewStep<'_>) -> Option<LastWrites> 
     let claim = claim_arguments(clock_offset, &step.claim);
     let name = literal(step.name);
     let sql = format!(
-        "EXECUTE alkstore_step ({claim}, {}, {name}, {argument}, {}); ",
+        "{RESTORE_ROLE}; EXECUTE alkstore_step ({claim}, {}, {name}, {argument}, {}); ",
         step.number, step.changes_job
     );
     Some(LastWrites { sql, value })

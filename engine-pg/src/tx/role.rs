@@ -11,12 +11,12 @@ use crate::sql::literal;
 pub(crate) fn restore(role: &str) -> String {
     let role = literal(role);
     format!(
-        "SELECT set_config('alkstore.handler_role', current_setting('role'), true), set_config('role', {role}, true)
-        WHERE current_setting('role') <> {role}; "
+        "SELECT WHERE CASE WHEN current_setting('role') <> {role}
+            THEN set_config('alkstore.handler_role', current_setting('role'), true) || set_config('role', {role}, true)
+        END IS NOT NULL; "
     )
 }
 
-/// Undoes [`restore`].
-pub(super) const RESUME: &str =
-    "SELECT set_config('role', current_setting('alkstore.handler_role', true), true)
-    WHERE current_setting('alkstore.handler_role', true) <> ''; ";
+/// An expression that undoes [`restore`]. It is null if there is nothing to undo.
+pub(super) const RESUME: &str = "CASE WHEN current_setting('alkstore.handler_role', true) <> ''
+    THEN set_config('role', current_setting('alkstore.handler_role', true), true) END";
