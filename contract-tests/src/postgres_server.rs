@@ -307,7 +307,14 @@ impl PostgresServer {
     ///
     /// Panics if the server is external, or does not start.
     pub fn restart(&self) {
-        self.cluster().run();
+        self.restart_under(&[]);
+    }
+
+    /// Like [`PostgresServer::restart`], but through a program such as `valgrind`, given with its
+    /// arguments. The server must keep that program's process id.
+    #[doc(hidden)]
+    pub fn restart_under(&self, wrapper: &[&str]) {
+        self.cluster().run(wrapper);
     }
 
     /// Runs SQL in a database as the superuser. Returns a line for each row, with `|` between

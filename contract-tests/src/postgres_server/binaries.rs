@@ -1,5 +1,6 @@
 //! The programs of a Postgres installation.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -42,7 +43,7 @@ impl Binaries {
 
     /// Returns the major version, or 0 if it is unknown.
     pub(super) fn version(&self) -> u32 {
-        let said = self.command("postgres").arg("--version").output();
+        let said = self.command(&[], "postgres").arg("--version").output();
         let said = said.map(|said| said.stdout).unwrap_or_default();
         let said = String::from_utf8_lossy(&said);
         let number = said
@@ -52,8 +53,12 @@ impl Binaries {
     }
 
     /// Creates a command without the user's environment, which could change the server's settings.
-    pub(super) fn command(&self, name: &str) -> Command {
-        let mut command = Command::new(self.0.join(name));
+    /// `wrapper`, which may be empty, is put in front of the command line.
+    pub(super) fn command(&self, wrapper: &[&str], name: &str) -> Command {
+        let mut words = Vec::from_iter(wrapper.iter().map(OsString::from));
+        words.push(self.0.join(name).into());
+        let mut command = Command::new(&words[0]);
+        command.args(&words[1..]);
         command.env_clear().env("LC_ALL", "C").stdin(Stdio::null());
         if let Some(path) = std::env::var_os("PATH") {
             command.env("PATH", path);

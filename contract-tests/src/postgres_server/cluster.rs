@@ -80,7 +80,7 @@ impl Cluster {
     pub(super) fn started(mut self) -> Self {
         for _ in 0..MAX_PORTS {
             self.port = free_port();
-            if self.try_run().is_ok() {
+            if self.try_run(&[]).is_ok() {
                 return self;
             }
         }
@@ -128,10 +128,10 @@ impl Cluster {
         &self.sockets
     }
 
-    /// Starts the stopped server.
-    pub(super) fn run(&self) {
+    /// Starts the stopped server, through the `wrapper` command unless that is empty.
+    pub(super) fn run(&self, wrapper: &[&str]) {
         let deadline = Instant::now() + TIMEOUT;
-        while let Err(error) = self.try_run() {
+        while let Err(error) = self.try_run(wrapper) {
             // The processes of a killed server may need a moment to end on a busy machine.
             let last = error.lines().rev().take(3);
             let is_in_use = last.filter(|line| line.contains("still in use")).count() > 0;
@@ -177,7 +177,7 @@ impl Cluster {
     }
 
     fn initialize(&self, options: &ServerOptions) {
-        let mut initdb = self.command("initdb");
+        let mut initdb = self.command(&[], "initdb");
         initdb.args([
             "-U",
             "postgres",
@@ -227,13 +227,13 @@ impl Cluster {
         fs::write(self.data().join(name), text).expect("the cluster's folder can be written");
     }
 
-    fn try_run(&self) -> Result<(), String> {
+    fn try_run(&self, wrapper: &[&str]) -> Result<(), String> {
         let log = fs::OpenOptions::new()
             .create(true)
             .append(true)
             .open(self.folder.join("log"));
         let log = log.expect("the cluster's folder can be written");
-        let mut postgres = self.command("postgres");
+        let mut postgres = self.command(wrapper, "postgres");
         postgres
             .arg("-D")
             .arg(self.data())
@@ -276,8 +276,8 @@ impl Cluster {
                 .is_some_and(|state| state.trim() == "ready")
     }
 
-    fn command(&self, name: &str) -> Command {
-        let mut command = self.binaries.command(name);
+    fn command(&self, wrapper: &[&str], name: &str) -> Command {
+        let mut command = self.binaries.command(wrapper, name);
         command.current_dir(&self.folder);
         if let Some(User { uid, gid }) = self.user {
             command.uid(uid).gid(gid);

@@ -1,0 +1,103 @@
+//! Stores and workers. Each has its own connections, so the server sees separate applications.
+
+use std::time::Duration;
+
+use alkstore::{QueueOpts, StopToken, Store, TypedQueue};
+use alkstore_postgres::{Postgres, PostgresOptions};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::Result;
+use crate::counter::TIMEOUT;
+use crate::workloads::{INSERT_ROW, Workload};
+
+/// Few, because each slot needs a connection, which takes seconds to warm up under callgrind.
+const TX_SLOTS: usize = 2;
+
+pub(crate) struct Client {
+    pub(crate) store: Store<Postgres>,
+    pub(crate) queue: TypedQueue<Postgres, u32>,
+}
+
+impl Client {
+    pub(crate) async fn open(url: &str, application: &str) -> Result<Self> {
+        Self::open_with(url, application, PostgresOptions::new()).await
+    }
+
+    async fn open_with(url: &str, application: &str, options: PostgresOptions) -> Result<Self> {
+        let options = options
+            .acquire_timeout(TIMEOUT)
+            .operation_timeout(TIMEOUT)
+            // A keepalive that times out on the slow server would make the listener reconnect.
+            .probe_interval(Duration::from_secs(3600));
+        let url = format!("{url}?application_name={application}");
+        let store = Store::new(options.open(&url).await?);
+        let queue = store.queue("work", QueueOpts::default())?.typed();
+        Ok(Self { store, queue })
+    }
+}
+
+/// Running workers that report each job they handle.
+pub(crate) struct Workers {
+    tasks: JoinSet<alkstore::Result<()>>,
+    stop: StopToken,
+    report: UnboundedSender<()>,
+    handled: UnboundedReceiver<()>,
+}
+
+impl Workers {
+    pub(crate) fn new() -> Self {
+        let (report, handled) = unbounded_channel();
+        Self {
+            tasks: JoinSet::new(),
+            stop: StopToken::new(),
+            report,
+            handled,
+        }
+    }
+
+    pub(crate) async fn add(&mut self, url: &str, workload: Workload) -> Result {
+        let is_lone = matches!(workload, Workload::Lone | Workload::LoneGrouped);
+        let mut options = PostgresOptions::new();
+        if is_lone {
+            // Further connections would be used too rarely to warm up.
+            options = options.pool(1);
+        }
+        let Client { store, queue } = Client::open_with(url, "worker", options).await?;
+        let worker = store.worker("bench", self.report.clone());
+        let worker = if workload == Workload::HandleTx {
+            worker.handle_tx(queue.slots(TX_SLOTS), async |tx, attempt, _| {
+                sqlx::query(INSERT_ROW).execute(tx.connection()).await?;
+                Ok(attempt.state.send(())?)
+            })
+        } else {
+            worker.handle(queue.slots(8), async |attempt, _| {
+                Ok(attempt.state.send(())?)
+            })
+        };
+        let running = worker.run(self.stop.clone());
+        self.tasks.spawn(async move {
+            running.await?;
+            store.close().await;
+            Ok(())
+        });
+        Ok(())
+    }
+
+    pub(crate) async fn wait_for(&mut self, jobs: u32) -> Result {
+        for _ in 0..jobs {
+            let handled = timeout(TIMEOUT, self.handled.recv()).await;
+            handled.map_err(|_| "no worker handled the job")?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn stop(self) -> Result {
+        self.stop.cancel();
+        for result in self.tasks.join_all().await {
+            result?;
+        }
+        Ok(())
+    }
+}

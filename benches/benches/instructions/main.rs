@@ -1,0 +1,77 @@
+//! Counts the instructions that Postgres executes per job, on a private server under callgrind.
+//!
+//! ```sh
+//! cargo bench -p alkstore-benches --bench instructions -- [WORKLOAD...]
+//! ```
+//!
+//! Unlike timings, the counts barely depend on the machine's load or on how the client was built,
+//! so `--profile dev` works too. They leave out the kernel, waiting for locks or the disk,
+//! background processes such as autovacuum, and the engine's occasional surveys of dead tuples.
+//! You need valgrind and the Postgres server binaries.
+
+mod clients;
+mod counter;
+mod workloads;
+
+use std::process::ExitCode;
+
+use alkstore_benches::table::print_header;
+use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions, Stop};
+use clap::{Parser, ValueEnum as _};
+
+use counter::Counter;
+use workloads::Workload;
+
+type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+/// Counts the instructions that Postgres executes per job.
+#[derive(Parser)]
+struct Arguments {
+    /// The workloads to run (default: all).
+    workloads: Vec<Workload>,
+    /// Passed by `cargo bench`.
+    #[arg(long = "bench", hide = true)]
+    _bench: bool,
+}
+
+#[tokio::main(worker_threads = 2)]
+#[allow(clippy::print_stderr, reason = "this is a command-line program")]
+async fn main() -> ExitCode {
+    let arguments = Arguments::parse();
+    let workloads = match arguments.workloads.as_slice() {
+        [] => Workload::value_variants(),
+        selected => selected,
+    };
+    if let Err(error) = run(workloads).await {
+        eprintln!("error: {error}");
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}
+
+async fn run(workloads: &[Workload]) -> Result {
+    counter::require_valgrind()?;
+    // Autovacuum would invalidate cached plans at unpredictable times.
+    let server = PostgresServer::start(&ServerOptions::new().setting("autovacuum", "off"));
+    let version = server.version();
+
+    // Migrations and backlogs come first, while the server still runs at full speed.
+    let mut databases = Vec::new();
+    for workload in workloads {
+        let database = server.create_database();
+        workload.prepare(&database).await?;
+        databases.push(database);
+    }
+
+    let counter = Counter::attach(&server).await?;
+    print_header(
+        &format!("Postgres {version}: thousands of server instructions per job"),
+        &["workload", "median", "lowest", "highest"],
+    );
+    for (workload, database) in workloads.iter().zip(&databases) {
+        workload.measure(&database.url(), &counter).await?;
+    }
+    // Saves dropping each database under callgrind.
+    server.stop(Stop::Immediate);
+    Ok(())
+}

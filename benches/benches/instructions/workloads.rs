@@ -1,0 +1,250 @@
+//! The workloads, which use only the public API.
+//!
+//! A worker sizes its claims by how fast the server responds, so callgrind changes its behaviour
+//! under load. Backlogs therefore use explicit claims and acks wherever the API has them.
+
+use alkstore::{Policy, TypedQueue};
+use alkstore_benches::table::print_row;
+use alkstore_contract_tests::postgres_server::Database;
+use alkstore_postgres::Postgres;
+use clap::ValueEnum;
+
+use crate::Result;
+use crate::clients::{Client, Workers};
+use crate::counter::{Count, Counter, SENDER};
+
+/// How a workload is sampled. Taking the median ignores rounds in which the store opened a
+/// connection, planned a statement for the first time or ran periodic maintenance.
+#[derive(Clone, Copy)]
+struct Rounds {
+    /// Jobs in each round.
+    jobs: u32,
+    warm_up: usize,
+    measured: usize,
+}
+
+const SINGLE: Rounds = Rounds {
+    jobs: 1,
+    warm_up: 10,
+    measured: 15,
+};
+const TX: Rounds = Rounds {
+    jobs: 5,
+    warm_up: 2,
+    measured: 5,
+};
+/// Large rounds, because the worker also pays for waking up and going idle in each.
+const TX_WORKER: Rounds = Rounds {
+    jobs: 40,
+    warm_up: 2,
+    measured: 3,
+};
+/// Large rounds, because a claim may prepare jobs for the following claims.
+const BACKLOG: Rounds = Rounds {
+    jobs: 128,
+    warm_up: 1,
+    measured: 3,
+};
+
+const GROUPS: u32 = 1000;
+const GROUP_SIZE: u32 = 10;
+/// Jobs per explicit claim, as for a worker with eight slots.
+const CLAIM_SIZE: u32 = 8;
+
+pub(crate) const INSERT_ROW: &str = "INSERT INTO business VALUES (1)";
+
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
+pub(crate) enum Workload {
+    /// Single jobs for an idle worker, and then for two workers in separate stores.
+    Lone,
+    /// Single jobs in an ordered group for an idle worker.
+    LoneGrouped,
+    /// A backlog, claimed and acked eight jobs at a time.
+    Backlog,
+    /// The same in 1,000 ordered groups whose jobs were sent round-robin.
+    GroupsInterleaved,
+    /// The same in 1,000 ordered groups that were each sent at once.
+    GroupsAtOnce,
+    /// An application row and a job in one transaction.
+    RowAndJob,
+    /// An application row and an ack in one transaction: `handle_tx` without the claim.
+    RowAndAck,
+    /// A worker that inserts a row per job with `handle_tx`, including its claims.
+    HandleTx,
+}
+
+impl Workload {
+    /// Creates the tables, the policy and the backlog.
+    pub(crate) async fn prepare(self, database: &Database<'_>) -> Result {
+        database.sql("CREATE TABLE business (v int)");
+        let Client { store, queue } = Client::open(&database.url(), SENDER).await?;
+        if matches!(
+            self,
+            Self::LoneGrouped | Self::GroupsInterleaved | Self::GroupsAtOnce
+        ) {
+            queue.set_policy(Policy::default().group_limit(1)).await?;
+        }
+        let payloads = Vec::from_iter(0..GROUPS * GROUP_SIZE);
+        let jobs = queue.each(&payloads);
+        let backlog = match self {
+            Self::Backlog | Self::RowAndAck => Some(jobs),
+            Self::GroupsInterleaved => Some(jobs.group_by(|n| (n % GROUPS).to_string())),
+            Self::GroupsAtOnce => Some(jobs.group_by(|n| (n / GROUP_SIZE).to_string())),
+            _ => None,
+        };
+        if let Some(backlog) = backlog {
+            backlog.send().await?;
+            // Otherwise we would mostly measure the first job of each interleaved group.
+            claim_and_ack(&queue, GROUPS).await?;
+        }
+        store.close().await;
+        Ok(())
+    }
+
+    /// Runs the workload and prints its rows.
+    pub(crate) async fn measure(self, url: &str, counter: &Counter) -> Result {
+        match self {
+            Self::Lone | Self::LoneGrouped => self.lone_jobs(url, counter).await,
+            Self::Backlog | Self::GroupsInterleaved | Self::GroupsAtOnce => {
+                self.backlog(url, counter).await
+            }
+            Self::RowAndJob => self.row_and_job(url, counter).await,
+            Self::RowAndAck => self.row_and_ack(url, counter).await,
+            Self::HandleTx => self.handle_tx(url, counter).await,
+        }
+    }
+
+    async fn lone_jobs(self, url: &str, counter: &Counter) -> Result {
+        let Client { store, queue } = Client::open(url, SENDER).await?;
+        let round = async |workers: &mut Workers| {
+            let mut job = queue.job(&0);
+            if self == Self::LoneGrouped {
+                job = job.group("group");
+            }
+            job.send().await?;
+            workers.wait_for(1).await
+        };
+        let mut workers = Workers::new();
+        workers.add(url, self).await?;
+        let counts = per_job(counter, SINGLE, async || round(&mut workers).await).await?;
+        self.print("send", &counts, |count| count.sender);
+        let one_worker = self.print("claim to ack", &counts, |count| count.workers);
+        self.print("send to ack", &counts, |count| count.sender + count.workers);
+        if self == Self::Lone {
+            workers.add(url, self).await?;
+            let counts = per_job(counter, SINGLE, async || round(&mut workers).await).await?;
+            self.print("another idle process", &counts, |count| {
+                count.workers - one_worker
+            });
+        }
+        store.close().await;
+        workers.stop().await
+    }
+
+    async fn backlog(self, url: &str, counter: &Counter) -> Result {
+        let Client { store, queue } = Client::open(url, "worker").await?;
+        let round = async || claim_and_ack(&queue, BACKLOG.jobs).await;
+        let counts = per_job(counter, BACKLOG, round).await?;
+        self.print("claim to ack", &counts, |count| count.workers);
+        store.close().await;
+        Ok(())
+    }
+
+    async fn row_and_job(self, url: &str, counter: &Counter) -> Result {
+        let Client { store, queue } = Client::open(url, SENDER).await?;
+        let round = async || {
+            for n in 0..TX.jobs {
+                let mut tx = store.begin_tx().await?;
+                sqlx::query(INSERT_ROW).execute(tx.connection()).await?;
+                queue.job(&n).send_tx(&mut tx).await?;
+                tx.commit().await?;
+            }
+            Ok(())
+        };
+        let counts = per_job(counter, TX, round).await?;
+        self.print("begin to commit", &counts, |count| count.sender);
+        store.close().await;
+        Ok(())
+    }
+
+    async fn row_and_ack(self, url: &str, counter: &Counter) -> Result {
+        let Client { store, queue } = Client::open(url, "worker").await?;
+        let round = async || {
+            let jobs = queue.claim_batch("bench", TX.jobs.into()).await?;
+            // Discards the claim's instructions.
+            counter.take().await?;
+            for job in &jobs {
+                let mut tx = store.begin_tx().await?;
+                sqlx::query(INSERT_ROW).execute(tx.connection()).await?;
+                if !tx.ack_tx(job).await? {
+                    return Err("a job's lease expired".into());
+                }
+                tx.commit().await?;
+            }
+            Ok(())
+        };
+        let counts = per_job(counter, TX, round).await?;
+        self.print("begin to commit", &counts, |count| count.workers);
+        store.close().await;
+        Ok(())
+    }
+
+    async fn handle_tx(self, url: &str, counter: &Counter) -> Result {
+        let Client { store, queue } = Client::open(url, SENDER).await?;
+        let mut workers = Workers::new();
+        workers.add(url, self).await?;
+        let payloads = Vec::from_iter(0..TX_WORKER.jobs);
+        let round = async || {
+            queue.each(&payloads).send().await?;
+            workers.wait_for(TX_WORKER.jobs).await
+        };
+        let counts = per_job(counter, TX_WORKER, round).await?;
+        self.print("claim to commit", &counts, |count| count.workers);
+        store.close().await;
+        workers.stop().await
+    }
+
+    /// Prints one row of the table and returns its median.
+    fn print(self, part: &str, counts: &[Count], select: impl Fn(&Count) -> i64) -> i64 {
+        let mut values = Vec::from_iter(counts.iter().map(select));
+        values.sort_unstable();
+        let median = values[values.len() / 2];
+        let name = self.to_possible_value().unwrap_or_default();
+        let mut row = vec![format!("{}: {part}", name.get_name())];
+        row.extend([median, values[0], values[values.len() - 1]].map(|n| (n / 1000).to_string()));
+        print_row(&row);
+        median
+    }
+}
+
+/// Returns the instructions per job for each measured round.
+async fn per_job(
+    counter: &Counter,
+    rounds: Rounds,
+    mut round: impl AsyncFnMut() -> Result,
+) -> Result<Vec<Count>> {
+    let mut counts = Vec::new();
+    for _ in 0..rounds.warm_up + rounds.measured {
+        round().await?;
+        let count = counter.take().await?;
+        counts.push(Count {
+            sender: count.sender / i64::from(rounds.jobs),
+            workers: count.workers / i64::from(rounds.jobs),
+        });
+    }
+    Ok(counts.split_off(rounds.warm_up))
+}
+
+async fn claim_and_ack(queue: &TypedQueue<Postgres, u32>, jobs: u32) -> Result {
+    let mut remaining = jobs;
+    while remaining > 0 {
+        let claimed = queue
+            .claim_batch("bench", remaining.min(CLAIM_SIZE).into())
+            .await?;
+        if claimed.is_empty() {
+            return Err("a claim from the backlog returned no jobs".into());
+        }
+        remaining -= u32::try_from(queue.ack_batch(&claimed).await?)?;
+    }
+    Ok(())
+}
