@@ -41,6 +41,7 @@ mod notify;
 mod old_snapshot;
 mod open;
 #[cfg(unix)]
+mod per_commit;
 mod policy;
 mod pooler;
 mod process;

@@ -8,6 +8,7 @@
 //! dies as expired. One that still succeeds commits, unless a claim or a sweep has moved the
 //! expired job to the dead jobs first, in which case the ack fails.
 
+use std::iter::zip;
 use std::slice::from_ref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +49,7 @@ pub(crate) async fn execute<E, C, T>(
     }
 }
 
-async fn call<E: Engine, C, T: DeserializeOwned>(
+pub(super) async fn call<E: Engine, C, T: DeserializeOwned>(
     tracker: Arc<Tracker<E>>,
     job: Arc<ClaimedJob>,
     context: C,
@@ -120,11 +121,14 @@ pub(super) async fn commit<E: Engine>(
     jobs: &[Arc<ClaimedJob>],
     tx: Tx<E>,
 ) -> Result<Results<bool>, Failure> {
-    let acks = Results::from_iter(jobs.iter().map(|job| Settlement {
+    // Copy the outputs instead of freezing them: if this commit fails, a rerun sets new ones.
+    let outputs = Results::from_iter(jobs.iter().map(|job| locked(&job.reports.output).clone()));
+    let acks = Results::from_iter(zip(jobs, &outputs).map(|(job, output)| Settlement {
+        output: output.as_deref(),
         // Whoever has locked the job may be waiting for the handler's rows. Back off, so that the
         // database doesn't pick a deadlock victim.
         gives_way: true,
-        ..job.settlement(engine::Outcome::Done)
+        ..Settlement::of(&job.reports.queue, &job.job, engine::Outcome::Done)
     }));
     let held = match tx.ack_and_commit(&acks).await {
         Ok(held) => held,

@@ -4,6 +4,7 @@
 mod claims;
 mod deadlines;
 mod search;
+mod sharing;
 mod world;
 
 use std::sync::LazyLock;
