@@ -127,6 +127,7 @@ struct Entry<J> {
     /// When the database last showed that the job may start.
     checked_at: Instant,
     is_last_attempt: bool,
+    may_have_run: bool,
     /// Whether the claim was counted against the queue's limit or rate.
     is_limited: bool,
 }

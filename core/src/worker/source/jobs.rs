@@ -153,8 +153,8 @@ impl<E, T> Slots<E, T> {
     /// is dropped without a cancellation signal, and the jobs are rerun in the same way. The source
     /// then stops sharing for ten seconds. This also resolves deadlocks between transactions.
     ///
-    /// A job runs alone if it has been claimed before, is on its last attempt, expires within a
-    /// minute, or its queue has a `limit` or a `rate`.
+    /// A job runs alone if it has failed or snoozed before, is on its last attempt, expires within
+    /// a minute, or its queue has a `limit` or a `rate`.
     ///
     /// # Middleware
     ///

@@ -148,7 +148,8 @@ where
         let call = Arc::clone(self).call(Arc::clone(tracker), Arc::clone(&job), chunk, sender);
         let call = call.boxed();
         attempts.running.push(Box::pin(async move {
-            let result = attempt::run(tracker, &job, call).await;
+            // Dropping a handler can panic too, and the slot would then only fail its first job.
+            let result = catch_panic(attempt::run(tracker, &job, call)).await;
             (job, result)
         }));
         succeeded
@@ -213,7 +214,7 @@ where
     async fn run_alone(self: &Arc<Self>, tracker: &Arc<Tracker<E>>, job: &Arc<ClaimedJob>) {
         if gate::pass(tracker, job).await {
             let call = Arc::clone(self).call_alone(Arc::clone(tracker), Arc::clone(job));
-            let result = attempt::run(tracker, job, call).await;
+            let result = catch_panic(attempt::run(tracker, job, call)).await;
             tracker.finish(job, Verdict::Returned(result));
         }
     }

@@ -23,8 +23,7 @@ impl<J: Clone> State<J> {
         let expires_soon = entry
             .expiry
             .is_some_and(|expiry| expiry.earliest < now + MIN_TIME_TO_EXPIRY);
-        // A job that was claimed before may have failed, snoozed or crashed its worker.
-        key.claims == 1
+        !entry.may_have_run
             && !entry.is_last_attempt
             && !entry.is_limited
             && !expires_soon

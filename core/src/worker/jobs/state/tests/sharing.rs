@@ -21,7 +21,7 @@ fn each_free_slot_is_left_a_job() {
 #[test]
 fn risky_jobs_run_alone() {
     let changes: [fn(&mut Arrival<Key>); 4] = [
-        |job| job.key.claims = 2,
+        |job| job.may_have_run = true,
         |job| job.is_last_attempt = true,
         |job| job.is_limited = true,
         |job| job.expiry = Some(expiry(60)),

@@ -344,6 +344,7 @@ impl World {
                 ..expiry(100)
             }),
             payload_bytes: 1,
+            may_have_run: false,
             is_last_attempt: self.scenario.has_last_attempts,
             is_limited,
         }
