@@ -41,15 +41,15 @@ const TX_WORKER: Rounds = Rounds {
 };
 /// Large rounds, because a claim may prepare jobs for the following claims.
 const BACKLOG: Rounds = Rounds {
-    jobs: 128,
+    jobs: 96,
     warm_up: 1,
     measured: 3,
 };
 
 const GROUPS: u32 = 1000;
 const GROUP_SIZE: u32 = 10;
-/// Jobs per explicit claim, as for a worker with eight slots.
-const CLAIM_SIZE: u32 = 8;
+/// Jobs per explicit claim, as for a busy worker that prefetches.
+const CLAIM_SIZE: u32 = 32;
 
 pub(crate) const INSERT_ROW: &str = "INSERT INTO business VALUES (1)";
 
@@ -59,7 +59,7 @@ pub(crate) enum Workload {
     Lone,
     /// Single jobs in an ordered group for an idle worker.
     LoneGrouped,
-    /// A backlog, claimed and acked eight jobs at a time.
+    /// A backlog, claimed and acked 32 jobs at a time.
     Backlog,
     /// The same in 1,000 ordered groups whose jobs were sent round-robin.
     GroupsInterleaved,
