@@ -109,6 +109,19 @@ impl Fresh {
         Ok(self)
     }
 
+    /// Enqueues one job for each group, `jobs` times over.
+    async fn fill_interleaved(self, groups: usize, jobs: usize) -> Result<Self> {
+        let queue = self.queue.clone().typed();
+        let payloads = vec![PAYLOAD.to_owned(); groups * jobs];
+        let mut position = 0;
+        let next_group = |_| {
+            position += 1;
+            (position % groups).to_string()
+        };
+        queue.each(&payloads).group_by(next_group).send().await?;
+        Ok(self)
+    }
+
     /// Returns the time in which a worker handles a number of jobs or events.
     async fn work(
         &self,
@@ -173,20 +186,34 @@ async fn claims(engine: &str) -> Result<()> {
 async fn throughput(engine: &str) -> Result<()> {
     print_header(
         &format!("{engine}: a worker, 10,000 jobs"),
-        &["slots", "plain, jobs/s", "1,000 groups", "kept", "limited"],
+        &[
+            "slots",
+            "plain, jobs/s",
+            "1,000 groups, each sent at once",
+            "1,000 groups, interleaved",
+            "kept",
+            "limited",
+        ],
     );
     let none = Policy::default();
+    // Each column's policy, and whether its groups are interleaved.
     let policies = [
-        none,
-        none.group_limit(1),
-        none.keep_done(Duration::from_secs(3600)),
-        none.limit(1000),
+        (none, false),
+        (none.group_limit(1), false),
+        (none.group_limit(1), true),
+        (none.keep_done(Duration::from_secs(3600)), false),
+        (none.limit(1000), false),
     ];
     for slots in [8, 64] {
         let mut times = policies.map(|_| Vec::new());
         for _ in 0..ROUNDS {
-            for (policy, times) in policies.iter().zip(&mut times) {
-                let fresh = Fresh::new(engine, *policy).await?.fill(1000, 10).await?;
+            for (&(policy, is_interleaved), times) in policies.iter().zip(&mut times) {
+                let fresh = Fresh::new(engine, policy).await?;
+                let fresh = if is_interleaved {
+                    fresh.fill_interleaved(1000, 10).await?
+                } else {
+                    fresh.fill(1000, 10).await?
+                };
                 let queue = fresh.queue.clone().typed::<String>();
                 times.push(
                     fresh
