@@ -19,10 +19,16 @@ const WORKLOADS: &[Workload] = &[
     Workload::ClaimWithReadyBehind,
     Workload::Worker,
     Workload::WorkerSleep,
-    Workload::WorkerStart,
+    Workload::Trickle,
 ];
 
-async fn handle(_payload: String, handler: Data<Handler>) -> Result<(), BoxDynError> {
+/// apalis registers workers by name, so each process needs its own.
+fn worker_name() -> String {
+    format!("worker-{}", std::process::id())
+}
+
+async fn handle(payload: String, handler: Data<Handler>) -> Result<(), BoxDynError> {
+    handler.report_start(payload);
     handler.run().await;
     Ok(())
 }

@@ -7,7 +7,7 @@ use peer_harness::{Caller, Handler, PAYLOAD, Peer, Result, Workers, Workload};
 use sqlx::PgPool;
 use sqlx::postgres::PgPoolOptions;
 
-use crate::{VERSION, WORKLOADS, handle};
+use crate::{VERSION, WORKLOADS, handle, worker_name};
 
 pub(crate) struct Apalis(PgPool);
 
@@ -39,7 +39,7 @@ impl Peer for Apalis {
         // By default, the name of the queue is the type of the payload.
         let config = Config::default().queue(std::any::type_name::<String>());
         let storage = PostgresStorage::<String>::new(&self.0).with_config(config);
-        let worker = WorkerBuilder::new("worker")
+        let worker = WorkerBuilder::new(worker_name())
             .backend(storage.with_pubsub())
             .data(handler)
             .concurrency(workers.slots)
@@ -58,6 +58,11 @@ impl Peer for Apalis {
 impl Caller for Task {
     async fn enqueue(&mut self) -> Result<()> {
         self.0.push(PAYLOAD.to_owned()).await?;
+        Ok(())
+    }
+
+    async fn enqueue_for_idle_worker(&mut self, payload: String) -> Result<()> {
+        self.0.push(payload).await?;
         Ok(())
     }
 

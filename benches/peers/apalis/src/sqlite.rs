@@ -9,7 +9,7 @@ use peer_harness::{Caller, Handler, PAYLOAD, Peer, Result, Workers, Workload};
 use sqlx::SqlitePool;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions, SqliteSynchronous};
 
-use crate::{VERSION, WORKLOADS, handle};
+use crate::{VERSION, WORKLOADS, handle, worker_name};
 
 /// Interval at which an idle worker checks for jobs. The library has no default: without a strategy,
 /// an idle worker checks only every 30 seconds.
@@ -52,7 +52,7 @@ impl Peer for Apalis {
         // By default, the name of the queue is the type of the payload.
         let config = Config::default().queue(std::any::type_name::<String>());
         let storage = SqliteStorage::<String>::new(&self.0).with_config(config);
-        let worker = WorkerBuilder::new("worker")
+        let worker = WorkerBuilder::new(worker_name())
             .backend(storage.poll_with_interval(POLL_INTERVAL))
             .data(handler)
             .concurrency(workers.slots)
@@ -71,6 +71,11 @@ impl Peer for Apalis {
 impl Caller for Task {
     async fn enqueue(&mut self) -> Result<()> {
         self.0.push(PAYLOAD.to_owned()).await?;
+        Ok(())
+    }
+
+    async fn enqueue_for_idle_worker(&mut self, payload: String) -> Result<()> {
+        self.0.push(payload).await?;
         Ok(())
     }
 

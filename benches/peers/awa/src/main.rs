@@ -57,7 +57,7 @@ impl Peer for Awa {
         Workload::ClaimWithReadyBehind,
         Workload::Worker,
         Workload::WorkerSleep,
-        Workload::WorkerStart,
+        Workload::Trickle,
         Workload::WorkerIdle,
     ];
     const CLAIMS_ONLY_IN_WORKERS: bool = true;
@@ -98,9 +98,10 @@ impl Peer for Awa {
             builder = builder.queue(name, config);
         }
         let client = builder
-            .register::<Mail, _, _>(move |_mail, _context| {
+            .register::<Mail, _, _>(move |mail: Mail, _context| {
                 let handler = handler.clone();
                 async move {
+                    handler.report_start(&mail.text);
                     handler.run().await;
                     Ok(JobResult::Completed)
                 }
@@ -134,6 +135,11 @@ fn options() -> InsertOpts {
 impl Caller for Task {
     async fn enqueue(&mut self) -> Result<()> {
         insert_with(&self.pool, &Mail::new(), options()).await?;
+        Ok(())
+    }
+
+    async fn enqueue_for_idle_worker(&mut self, text: String) -> Result<()> {
+        insert_with(&self.pool, &Mail { text }, options()).await?;
         Ok(())
     }
 

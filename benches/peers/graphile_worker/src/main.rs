@@ -37,6 +37,7 @@ impl TaskHandler for Mail {
     async fn run(self, context: WorkerContext) -> impl IntoTaskHandlerResult {
         match context.get_ext::<Handler>() {
             Some(handler) => {
+                handler.report_start(&self.text);
                 handler.run().await;
                 Ok(())
             }
@@ -67,7 +68,7 @@ impl Peer for Graphile {
         Workload::ClaimWithReadyBehind,
         Workload::Worker,
         Workload::WorkerSleep,
-        Workload::WorkerStart,
+        Workload::Trickle,
     ];
     const CLAIMS_ONLY_IN_WORKERS: bool = true;
 
@@ -109,6 +110,11 @@ impl Peer for Graphile {
 impl Caller for Task {
     async fn enqueue(&mut self) -> Result<()> {
         self.0.add_job(Mail::new(), JobSpec::default()).await?;
+        Ok(())
+    }
+
+    async fn enqueue_for_idle_worker(&mut self, text: String) -> Result<()> {
+        self.0.add_job(Mail { text }, JobSpec::default()).await?;
         Ok(())
     }
 

@@ -36,9 +36,18 @@ pub(crate) enum Command {
         /// Path or URL of the database.
         #[arg(long)]
         store: String,
-        /// Run a worker with this number of slots, and print the time of each start of a job.
+        /// Durability of commits.
+        #[arg(long, default_value = "normal")]
+        durability: Durability,
+    },
+    /// Run a worker process for the `trickle` workload.
+    Work {
+        /// Path or URL of the database.
+        #[arg(long)]
+        store: String,
+        /// Number of jobs that may run concurrently.
         #[arg(long, value_parser = parse_positive)]
-        slots: Option<usize>,
+        slots: usize,
         /// Durability of commits.
         #[arg(long, default_value = "normal")]
         durability: Durability,
@@ -59,6 +68,12 @@ pub(crate) struct Measurement {
     /// Number of concurrent tasks, or of a worker's slots.
     #[arg(long, default_value = "1", value_parser = parse_positive)]
     pub(crate) tasks: usize,
+    /// Number of worker processes in `trickle`.
+    #[arg(long, default_value = "1", value_parser = parse_positive)]
+    pub(crate) processes: usize,
+    /// Process id of the local Postgres server, whose CPU time `trickle` measures.
+    #[arg(long, value_name = "PID")]
+    pub(crate) server_pid: Option<u32>,
     /// Number of further ready jobs in `claim_with_ready_behind`, or of unclaimable jobs in
     /// `claim_with_..._in_front`.
     #[arg(long, value_name = "JOBS", default_value = "100000")]
@@ -152,9 +167,8 @@ impl Arguments {
     pub fn engine(&self) -> Engine {
         match (&self.command, &self.measurement) {
             (Some(Command::Workloads { engine }), _) => *engine,
-            (Some(Command::Listen { store, .. }), _) | (None, Some(Measurement { store, .. })) => {
-                Engine::of_store(store)
-            }
+            (Some(Command::Listen { store, .. } | Command::Work { store, .. }), _)
+            | (None, Some(Measurement { store, .. })) => Engine::of_store(store),
             (None, None) => Engine::Sqlite,
         }
     }

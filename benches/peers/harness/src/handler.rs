@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::{Peer, WakeReporter};
+use crate::{Peer, WakeReporter, trickle};
 
 /// Size of a library's worker.
 #[derive(Debug, Clone, Copy)]
@@ -38,42 +38,65 @@ struct State {
     permits: Semaphore,
     started: AtomicUsize,
     finished: AtomicUsize,
-    /// Receives the start of each job.
-    reporter: Option<WakeReporter>,
+    reporting: Reporting,
     runtime: Handle,
+}
+
+/// Which job starts a handler reports.
+#[derive(Debug)]
+enum Reporting {
+    Nothing,
+    /// The first, which shows that the worker is ready.
+    First(WakeReporter),
+    /// All of them, on standard output.
+    All,
 }
 
 impl Handler {
     /// Creates a handler whose jobs wait for permits, and then take some time.
     pub(crate) fn with_permits(time: Duration) -> Self {
-        Self::new(time, 0, None)
+        Self::new(time, 0, Reporting::Nothing)
     }
 
-    /// Creates a handler that does nothing but report the start of each job.
+    /// Creates a handler that does nothing but report that the worker is ready.
     pub(crate) fn with_reporter(reporter: WakeReporter) -> Self {
-        Self::new(Duration::ZERO, Semaphore::MAX_PERMITS, Some(reporter))
+        Self::new(
+            Duration::ZERO,
+            Semaphore::MAX_PERMITS,
+            Reporting::First(reporter),
+        )
     }
 
-    fn new(time: Duration, permits: usize, reporter: Option<WakeReporter>) -> Self {
+    /// Creates a handler that does nothing but print the start of each job.
+    pub(crate) fn printing_starts() -> Self {
+        Self::new(Duration::ZERO, Semaphore::MAX_PERMITS, Reporting::All)
+    }
+
+    fn new(time: Duration, permits: usize, reporting: Reporting) -> Self {
         Self(Arc::new(State {
             time,
             permits: Semaphore::new(permits),
             started: AtomicUsize::new(0),
             finished: AtomicUsize::new(0),
-            reporter,
+            reporting,
             runtime: Handle::current(),
         }))
     }
 
-    /// Runs a job. Call this first in the library's handler.
+    /// Reports a job's start, given its payload as text or JSON. A library that supports
+    /// [`Trickle`](crate::Workload::Trickle) calls this before [`Handler::run`].
+    pub fn report_start(&self, payload: impl AsRef<[u8]>) {
+        if matches!(self.0.reporting, Reporting::All) {
+            trickle::print_start(payload.as_ref());
+        }
+    }
+
+    /// Runs a job.
     pub async fn run(&self) {
         let state = &*self.0;
         let is_first = state.started.fetch_add(1, Ordering::Relaxed) == 0;
-        match &state.reporter {
-            // A worker that has run a job is ready.
-            Some(reporter) if is_first => reporter.ready(),
-            Some(reporter) => reporter.wake(),
-            None => {}
+        if is_first && let Reporting::First(reporter) = &state.reporting {
+            reporter.ready();
         }
         let permit = state.permits.acquire().await;
         permit.map(SemaphorePermit::forget).ok();

@@ -9,7 +9,7 @@ use crate::arguments::Measurement;
 use crate::handler::{Handler, Workers, start_workers};
 use crate::reports::WakeReporter;
 use crate::wake::start_listener;
-use crate::{Caller as _, Outcome, Peer, Result, Workload};
+use crate::{Caller as _, Outcome, Peer, Result, Workload, cpu};
 
 /// Number of queues of an idle worker.
 const QUEUES: usize = 20;
@@ -34,23 +34,10 @@ pub(crate) async fn measure<P: Peer>(peer: &Arc<P>, measurement: &Measurement) -
     }
     reports.wait_until_ready().await?;
     tokio::time::sleep(SETTLE_TIME).await;
+    let cpu_time = || cpu::of_threads(std::process::id());
     let (start, before) = (Instant::now(), cpu_time()?);
     tokio::time::sleep(measurement.time).await;
     let (elapsed, used) = (start.elapsed(), cpu_time()?.saturating_sub(before));
     let percent = 100.0 * used.as_secs_f64() / elapsed.as_secs_f64();
     Ok(Outcome::new(1, elapsed).with("cpu_percent", json!(percent)))
-}
-
-/// Returns the processor time of all threads of this process. Uses `schedstat`, because the other
-/// counters of the kernel have a resolution of only ten milliseconds.
-fn cpu_time() -> Result<Duration> {
-    let mut time = Duration::ZERO;
-    for thread in std::fs::read_dir("/proc/self/task")? {
-        // A thread may have ended in the meantime.
-        if let Ok(text) = std::fs::read_to_string(thread?.path().join("schedstat")) {
-            let nanoseconds = text.split_whitespace().next().ok_or("schedstat is empty")?;
-            time += Duration::from_nanos(nanoseconds.parse()?);
-        }
-    }
-    Ok(time)
 }

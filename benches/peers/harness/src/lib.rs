@@ -7,14 +7,15 @@
 //!   line of JSON. `--help` lists further options.
 //! - `peer workloads [sqlite|postgres]` lists the workloads that the peer supports on an engine,
 //!   one per line, and `full` if it supports `--durability full`.
-//! - `peer listen --store <path or URL>` prints the time of each wake, or with `--slots` the time at
-//!   which a worker starts each job.
+//! - `peer listen --store <path or URL>` prints the time of each wake.
+//! - `peer work --store <path or URL> --slots <n>` is a worker process of the `trickle` workload.
 
 #![deny(missing_docs)]
 #![forbid(unsafe_code)]
 
 mod arguments;
 mod cost;
+mod cpu;
 mod drain;
 mod drive;
 mod half_load;
@@ -24,6 +25,7 @@ mod pace;
 mod peer;
 mod prefill;
 mod reports;
+mod trickle;
 mod wake;
 mod workload;
 
@@ -98,13 +100,15 @@ fn run<P: Peer>(arguments: Arguments) -> Result<()> {
             list_workloads::<P>();
             Ok(())
         }
-        Some(Command::Listen {
+        Some(Command::Listen { store, durability }) => block_on_runtime::<P>(async {
+            wake::print_wakes(open::<P>(&store, 1, durability).await?).await
+        }),
+        Some(Command::Work {
             store,
             slots,
             durability,
         }) => block_on_runtime::<P>(async {
-            let peer = open::<P>(&store, slots.unwrap_or(1), durability).await?;
-            wake::print_wakes(peer, slots).await
+            trickle::work(open::<P>(&store, slots, durability).await?, slots).await
         }),
         None => {
             let measurement = arguments.measurement.ok_or("a workload is required")?;
@@ -165,9 +169,8 @@ async fn measure<P: Peer>(peer: P, measurement: &Measurement) -> Result<Outcome>
     let peer = Arc::new(peer);
     match measurement.workload {
         Workload::WakeSameProcess => wake::same_process(&peer, measurement).await,
-        Workload::WakeOtherProcess | Workload::WorkerStart => {
-            wake::other_process(&peer, measurement).await
-        }
+        Workload::WakeOtherProcess => wake::other_process(&peer, measurement).await,
+        Workload::Trickle => trickle::measure(&*peer, measurement).await,
         Workload::Idle | Workload::WorkerIdle => idle::measure(&peer, measurement).await,
         Workload::EnqueueAtHalfLoad => {
             half_load::measure(&*peer, measurement, Workload::Enqueue).await

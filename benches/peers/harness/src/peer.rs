@@ -69,9 +69,13 @@ pub trait Caller: Send + 'static {
         async { Err("the library does not enqueue jobs".into()) }
     }
 
-    /// Enqueues one job for an idle worker. A library may have better settings for this case.
-    fn enqueue_for_idle_worker(&mut self) -> impl Future<Output = Result<()>> + Send {
-        self.enqueue()
+    /// Enqueues one job for an idle worker, whose handler must pass the payload to
+    /// [`Handler::report_start`]. A library may have better settings for this case.
+    fn enqueue_for_idle_worker(
+        &mut self,
+        _payload: String,
+    ) -> impl Future<Output = Result<()>> + Send {
+        async { Err("the library has no workers in other processes".into()) }
     }
 
     /// Enqueues several jobs in one commit.

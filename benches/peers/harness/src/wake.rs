@@ -1,5 +1,4 @@
-//! Time from a commit until a listener receives the wake, in this process or in another, or until a
-//! worker in another process starts the job.
+//! Time from a commit until a listener receives the wake, in this process or in another.
 
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher as _;
@@ -11,9 +10,8 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use crate::arguments::Measurement;
-use crate::handler::{Handler, Workers, start_workers};
 use crate::reports::{Report, WakeReporter, WakeReports, unix_nanos};
-use crate::{Caller as _, Outcome, Peer, Result, Workload};
+use crate::{Caller as _, Outcome, Peer, Result};
 
 /// Pause between two commits, in microseconds: a minimum, and the range of a random addition.
 /// Without the addition, commits could be in phase with a library that polls.
@@ -32,16 +30,12 @@ pub(crate) async fn same_process<P: Peer>(
     measure(&**peer, reports, measurement).await
 }
 
-/// Measures with a listener or worker in a child process, which runs the same program.
+/// Measures with a listener in a child process, which runs the same program.
 pub(crate) async fn other_process<P: Peer>(
     peer: &Arc<P>,
     measurement: &Measurement,
 ) -> Result<Outcome> {
     let (reporter, reports) = WakeReporter::new();
-    if measurement.workload == Workload::WorkerStart {
-        // The worker is ready when it has run this job.
-        peer.caller(0).await?.enqueue().await?;
-    }
     let mut child = start_child(reporter, measurement)?;
     let outcome = measure(&**peer, reports, measurement).await;
     // The child exits when its standard input ends.
@@ -72,10 +66,7 @@ async fn measure<P: Peer>(
         tokio::time::sleep(Duration::from_micros(pause)).await;
         reports.clear()?;
         let sent = unix_nanos();
-        match measurement.workload {
-            Workload::WorkerStart => caller.enqueue_for_idle_worker().await?,
-            _ => caller.wake().await?,
-        }
+        caller.wake().await?;
         let returned = unix_nanos();
         match reports.next_wake(sent).await? {
             Some(received) => {
@@ -107,16 +98,13 @@ pub(crate) fn start_listener<P: Peer>(peer: &Arc<P>, reporter: WakeReporter) {
     reporter.spawn::<P>(async move { peer.listen(listener).await });
 }
 
-/// Starts this program again as a listener or worker on the same database, and forwards its output
+/// Starts this program again as a listener on the same database, and forwards its output
 /// as reports.
 fn start_child(reporter: WakeReporter, measurement: &Measurement) -> Result<Child> {
     let mut command = Command::new(std::env::current_exe()?);
     command
         .args(["listen", "--store", &measurement.store])
         .args(["--durability", measurement.durability.name()]);
-    if measurement.workload == Workload::WorkerStart {
-        command.args(["--slots", &measurement.tasks.to_string()]);
-    }
     let mut child = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -134,22 +122,20 @@ fn start_child(reporter: WakeReporter, measurement: &Measurement) -> Result<Chil
     Ok(child)
 }
 
-/// Prints the time of each wake, or of each start of a job if there are slots for jobs, until the
-/// standard input ends.
-pub(crate) async fn print_wakes<P: Peer>(peer: P, slots: Option<usize>) -> Result<()> {
+/// Makes a child process exit when its parent closes the pipe or dies.
+pub(crate) fn exit_at_end_of_input() {
     std::thread::spawn(|| {
         std::io::stdin().read_to_end(&mut Vec::new()).ok();
         std::process::exit(0);
     });
+}
+
+/// Prints the time of each wake, until the standard input ends.
+pub(crate) async fn print_wakes<P: Peer>(peer: P) -> Result<()> {
+    exit_at_end_of_input();
     let (reporter, mut reports) = WakeReporter::new();
     let peer = Arc::new(peer);
-    match slots {
-        None => start_listener(&peer, reporter),
-        Some(slots) => {
-            let (workers, handler) = (Workers { slots, queues: 1 }, reporter.clone());
-            start_workers(&peer, workers, Handler::with_reporter(handler), reporter);
-        }
-    }
+    start_listener(&peer, reporter);
     while let Some(report) = reports.next().await {
         match report {
             Report::Ready => println!("ready"),

@@ -33,8 +33,8 @@ pub enum Workload {
     Worker,
     /// [`Workload::Worker`] with a handler that sleeps for a millisecond.
     WorkerSleep,
-    /// Time from the enqueue of a job until an idle worker in another process starts it.
-    WorkerStart,
+    /// CPU time and latency of single jobs that arrive steadily at workers in other processes.
+    Trickle,
     /// Processor time of a worker with several queues that are empty.
     WorkerIdle,
     /// Durations of enqueues that come half as often as the library can take them.
@@ -77,7 +77,7 @@ impl Workload {
         Self::Idle,
         Self::Worker,
         Self::WorkerSleep,
-        Self::WorkerStart,
+        Self::Trickle,
         Self::WorkerIdle,
         Self::EnqueueAtHalfLoad,
         Self::ClaimAtHalfLoad,
@@ -104,7 +104,7 @@ impl Workload {
             Self::Idle => "idle",
             Self::Worker => "worker",
             Self::WorkerSleep => "worker_sleep",
-            Self::WorkerStart => "worker_start",
+            Self::Trickle => "trickle",
             Self::WorkerIdle => "worker_idle",
             Self::EnqueueAtHalfLoad => "enqueue_at_half_load",
             Self::ClaimAtHalfLoad => "claim_at_half_load",

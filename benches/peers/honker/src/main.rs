@@ -42,7 +42,7 @@ impl Peer for Honker {
         Workload::Idle,
         Workload::Worker,
         Workload::WorkerSleep,
-        Workload::WorkerStart,
+        Workload::Trickle,
     ];
     const IS_BLOCKING: bool = true;
     const SUPPORTS_FULL_DURABILITY: bool = true;
@@ -79,7 +79,8 @@ impl Peer for Honker {
             .map(|number| {
                 let queue = self.0.queue("mail", QueueOpts::default());
                 let handler = handler.clone();
-                std::thread::spawn(move || run_jobs(&queue, &format!("worker-{number}"), &handler))
+                let name = format!("worker-{}-{number}", std::process::id());
+                std::thread::spawn(move || run_jobs(&queue, &name, &handler))
             })
             .collect();
         for thread in threads {
@@ -111,6 +112,7 @@ impl Peer for Honker {
 fn run_jobs(queue: &Queue, worker: &str, handler: &Handler) -> Result<()> {
     let waker = queue.claim_waker();
     while let Some(job) = waker.next(worker)? {
+        handler.report_start(&job.payload);
         handler.run_blocking();
         if !job.ack()? {
             return Err("the ack returned `false`".into());
@@ -122,6 +124,11 @@ fn run_jobs(queue: &Queue, worker: &str, handler: &Handler) -> Result<()> {
 impl Caller for Task {
     async fn enqueue(&mut self) -> Result<()> {
         self.queue.enqueue(&PAYLOAD, EnqueueOpts::default())?;
+        Ok(())
+    }
+
+    async fn enqueue_for_idle_worker(&mut self, payload: String) -> Result<()> {
+        self.queue.enqueue(&payload, EnqueueOpts::default())?;
         Ok(())
     }
 

@@ -63,7 +63,8 @@ impl<E: Measured> Peer for Ours<E> {
         let mut worker = self.0.worker("bench", handler);
         for name in workers.queue_names(QUEUE) {
             let queue = self.0.queue(&name, QueueOpts::default())?.typed::<String>();
-            worker = worker.handle(queue.slots(workers.slots), async |attempt, _payload| {
+            worker = worker.handle(queue.slots(workers.slots), async |attempt, payload| {
+                attempt.state.report_start(payload);
                 attempt.state.run().await;
                 Ok(())
             });
@@ -92,6 +93,11 @@ impl<E: Measured> Peer for Ours<E> {
 impl<E: Measured> Caller for Task<E> {
     async fn enqueue(&mut self) -> Result<()> {
         self.queue.job(&self.payload).send().await?;
+        Ok(())
+    }
+
+    async fn enqueue_for_idle_worker(&mut self, payload: String) -> Result<()> {
+        self.queue.job(&payload).send().await?;
         Ok(())
     }
 

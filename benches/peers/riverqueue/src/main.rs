@@ -68,7 +68,7 @@ impl Peer for River {
         Workload::ClaimWithReadyBehind,
         Workload::Worker,
         Workload::WorkerSleep,
-        Workload::WorkerStart,
+        Workload::Trickle,
         Workload::WorkerIdle,
     ];
     const CLAIMS_ONLY_IN_WORKERS: bool = true;
@@ -110,9 +110,10 @@ impl Peer for River {
 
     async fn work(&self, workers: Workers, handler: Handler) -> Result<()> {
         let mut registered = riverqueue::Workers::new();
-        registered.add_fn(move |_context: WorkContext, _job: Job<Mail>| {
+        registered.add_fn(move |_context: WorkContext, job: Job<Mail>| {
             let handler = handler.clone();
             async move {
+                handler.report_start(&job.args.text);
                 handler.run().await;
                 Ok::<_, BoxError>(WorkOutcome::Complete)
             }
@@ -140,8 +141,8 @@ impl Caller for Task {
         Ok(())
     }
 
-    async fn enqueue_for_idle_worker(&mut self) -> Result<()> {
-        self.prompt_client.insert(Mail::new()).await?;
+    async fn enqueue_for_idle_worker(&mut self, text: String) -> Result<()> {
+        self.prompt_client.insert(Mail { text }).await?;
         Ok(())
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::options::Options;
 use crate::peers::Engine;
+use crate::results::Results;
 
 /// The unit of a result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,6 +18,8 @@ pub(crate) enum Metric {
     Tail,
     /// Per cent of a core; less is better.
     CpuShare,
+    /// Milliseconds of CPU time per job, in the server or else in all clients; less is better.
+    CpuTime,
     /// Bytes written to files for each job; less is better.
     Written,
 }
@@ -31,6 +34,8 @@ pub(crate) struct Case {
     pub(crate) workload: &'static str,
     pub(crate) metric: Metric,
     pub(crate) tasks: usize,
+    /// Number of worker processes that receive a trickle.
+    pub(crate) processes: usize,
     /// Maximum number of operations.
     pub(crate) operations: usize,
     /// Number of jobs behind the claimed ones, or in front of them.
@@ -42,14 +47,15 @@ pub(crate) struct Case {
     repeats: Repeats,
 }
 
-/// The rounds in which a case is measured.
+/// Who is measured again after the first round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Repeats {
-    /// All rounds.
-    Always,
-    /// All rounds for `ours` and `raw`, and the first round for the others, which take too long to
-    /// enqueue a large backlog.
+    /// `ours`, the best other library, and any that came close to it.
+    Contenders,
+    /// Only `ours`, because the others take too long to enqueue a large backlog.
     Ours,
+    /// Nobody, because the case is slow and doesn't measure speed.
+    Nobody,
 }
 
 /// Id, label, workload, tasks, maximum number of operations, and jobs behind or in front.
@@ -91,15 +97,19 @@ const CASES: &[Spec] = &[
     ("worker-8", "worker, 8 slots", "worker", 8, 150_000, 0),
     ("worker-64", "worker, 64 slots", "worker", 64, 200_000, 0),
     ("worker-sleep", "worker, 64 slots of 1 ms", "worker_sleep", 64, 100_000, 0),
-    ("worker-start", "enqueue to start, idle worker, other process", "worker_start", 8, 300, 0),
+    ("trickle-1", "trickle, 1 worker process", "trickle", 8, 250, 0),
+    ("trickle-8", "trickle, 8 worker processes", "trickle", 8, 250, 0),
     ("worker-idle", "idle worker, 20 queues, of one core", "worker_idle", 1, 1, 0),
     ("enqueue-tail", "enqueue, 16 tasks at half load, p99", "enqueue_at_half_load", 16, 120_000, 0),
     ("claim-tail", "claim + ack, 8 tasks at half load, p99", "claim_at_half_load", 8, 40_000, 0),
-    ("cost", "written to files, from enqueue to ack", "cost", 8, 3_000, 0),
+    ("cost", "written to files, from enqueue to ack", "cost", 8, 1_500, 0),
 ];
 
 /// Measured time of wakes, one about every ten milliseconds.
 const WAKE_TIME: Duration = Duration::from_millis(4500);
+
+/// Time limit for a trickle, whose jobs normally take five seconds to send.
+const TRICKLE_TIME: Duration = Duration::from_secs(10);
 
 /// Measured time of an idle listener or worker.
 const IDLE_TIME: Duration = Duration::from_secs(10);
@@ -121,11 +131,10 @@ impl Case {
     fn new(index: usize, spec: &Spec, options: &Options) -> Self {
         let (id, label, workload, tasks, operations, behind) = *spec;
         let (metric, time, repeats) = match id {
-            "idle" | "worker-idle" => (Metric::CpuShare, IDLE_TIME, Repeats::Ours),
-            "wake-same" | "wake-other" | "worker-start" => {
-                (Metric::Latency, WAKE_TIME, Repeats::Always)
-            }
-            "cost" => (Metric::Written, COST_TIME, Repeats::Ours),
+            "idle" | "worker-idle" => (Metric::CpuShare, IDLE_TIME, Repeats::Nobody),
+            "wake-same" | "wake-other" => (Metric::Latency, WAKE_TIME, Repeats::Contenders),
+            "trickle-1" | "trickle-8" => (Metric::CpuTime, TRICKLE_TIME, Repeats::Contenders),
+            "cost" => (Metric::Written, COST_TIME, Repeats::Nobody),
             _ => {
                 let time = Duration::from_secs_f64(options.seconds);
                 let metric = match workload {
@@ -135,7 +144,7 @@ impl Case {
                     _ => Metric::Throughput,
                 };
                 let repeats = match behind {
-                    0..=1_000 => Repeats::Always,
+                    0..=1_000 => Repeats::Contenders,
                     _ => Repeats::Ours,
                 };
                 (metric, time, repeats)
@@ -148,6 +157,7 @@ impl Case {
             workload,
             metric,
             tasks,
+            processes: if id == "trickle-8" { 8 } else { 1 },
             operations: scaled(operations, options.scale),
             behind: scaled(behind, options.scale),
             time: time.mul_f64(options.scale),
@@ -169,13 +179,13 @@ impl Case {
         !self.full || engine == Engine::Sqlite
     }
 
-    /// Returns `true` if a peer is measured in a round.
-    pub(crate) fn is_due(&self, round: u32, peer: &str) -> bool {
-        round == 1
-            || match self.repeats {
-                Repeats::Always => true,
-                Repeats::Ours => peer == "ours" || peer == "raw",
-            }
+    /// Returns `true` if a peer is measured again after the first round.
+    pub(crate) fn is_repeated(&self, engine: Engine, peer: &str, results: &Results) -> bool {
+        match self.repeats {
+            Repeats::Contenders => peer == "ours" || results.is_contender(engine, self.id, peer),
+            Repeats::Ours => peer == "ours",
+            Repeats::Nobody => false,
+        }
     }
 }
 
@@ -202,9 +212,11 @@ impl Metric {
             Self::Throughput if value >= 100_000.0 => format!("{:.0} k/s", value / 1000.0),
             Self::Throughput if value >= 1000.0 => format!("{:.1} k/s", value / 1000.0),
             Self::Throughput => format!("{value:.0} /s"),
-            Self::Latency | Self::Tail if value >= 100.0 => format!("{value:.0} ms"),
-            Self::Latency | Self::Tail if value >= 1.0 => format!("{value:.1} ms"),
-            Self::Latency | Self::Tail => format!("{value:.3} ms"),
+            Self::Latency | Self::Tail | Self::CpuTime if value >= 100.0 => {
+                format!("{value:.0} ms")
+            }
+            Self::Latency | Self::Tail | Self::CpuTime if value >= 1.0 => format!("{value:.1} ms"),
+            Self::Latency | Self::Tail | Self::CpuTime => format!("{value:.3} ms"),
             Self::CpuShare => format!("{value:.3} %"),
             Self::Written => format!("{:.1} kB", value / 1000.0),
         }
@@ -214,7 +226,9 @@ impl Metric {
     pub(crate) fn improvement(self, one: f64, other: f64) -> f64 {
         match self {
             Self::Throughput => one / other,
-            Self::Latency | Self::Tail | Self::CpuShare | Self::Written => other / one,
+            Self::Latency | Self::Tail | Self::CpuTime | Self::CpuShare | Self::Written => {
+                other / one
+            }
         }
     }
 }

@@ -86,7 +86,7 @@ fn run_on_server(
     let (port, name) = (proxy.port(), database.name());
     let before = counters(&database, &proxy)?;
     let url = format!("postgres://postgres@127.0.0.1:{port}/{name}");
-    let measurement = measure::run(peer, case, &url)?;
+    let measurement = measure::run(peer, case, &url, None)?;
     Ok((measurement, counters(&database, &proxy)? - before))
 }
 
@@ -94,13 +94,12 @@ fn run_on_server(
 fn counters(database: &Database<'_>, proxy: &Proxy) -> Result<Counters> {
     database.try_sql("CHECKPOINT")?;
     let wal = database.try_sql("SELECT (pg_current_wal_lsn() - '0/0')::bigint")?;
-    let file = database.try_sql("SELECT pg_read_file('postmaster.pid')")?;
-    let server = file.lines().next().ok_or("the server has no process id")?;
-    let mut total = written(server)?;
+    let server = measure::server_pid(database)?;
+    let mut total = written(&server)?;
     for entry in fs::read_dir("/proc")? {
         let name = entry?.file_name();
         let process = name.to_string_lossy();
-        if parent(&process).as_deref() == Some(server) {
+        if parent(&process).as_ref() == Some(&server) {
             // A process that has ended in the meantime counts for its parent.
             total += written(&process).unwrap_or(0);
         }

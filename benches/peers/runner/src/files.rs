@@ -10,7 +10,6 @@ use crate::options::Options;
 use crate::peers::Engine;
 use crate::plots;
 use crate::results::Results;
-use crate::targets::Verdict;
 
 /// Start of the file with the table.
 const HEADER: &str = "<!-- Written by benches/peers/runner. -->\n\n# Comparison: all figures\n\n";
@@ -19,12 +18,12 @@ const HEADER: &str = "<!-- Written by benches/peers/runner. -->\n\n# Comparison:
 pub(crate) fn write(
     folder: &Path,
     table: &str,
-    (results, verdicts): (&Results, &[Verdict]),
+    results: &Results,
     machine: &Machine,
     options: &Options,
 ) -> Result<()> {
     std::fs::create_dir_all(folder)?;
-    let json = serde_json::to_string_pretty(&json_report(results, verdicts, machine, options))?;
+    let json = serde_json::to_string_pretty(&json_report(results, machine, options))?;
     std::fs::write(folder.join("results.json"), json + "\n")?;
     std::fs::write(folder.join("table.md"), format!("{HEADER}{table}"))?;
     for engine in Engine::ALL {
@@ -45,35 +44,16 @@ pub(crate) fn write(
     Ok(())
 }
 
-/// Returns the medians and the targets, with the machine and the options.
-fn json_report(
-    results: &Results,
-    verdicts: &[Verdict],
-    machine: &Machine,
-    options: &Options,
-) -> Value {
+/// Returns the medians, with the machine and the options.
+fn json_report(results: &Results, machine: &Machine, options: &Options) -> Value {
     let lines: Vec<_> = results
         .iter()
         .flat_map(|(engine, case, rows)| rows.iter().map(move |row| row.json(engine, case)))
-        .collect();
-    let verdicts: Vec<_> = verdicts
-        .iter()
-        .map(|verdict| {
-            json!({
-                "engine": verdict.engine.name(),
-                "case": verdict.case,
-                "rule": format!("{:?}", verdict.rule),
-                "measured": verdict.measured.as_ref().ok(),
-                "why_not": verdict.measured.as_ref().err(),
-                "met": verdict.is_met(),
-            })
-        })
         .collect();
     json!({
         "machine": machine.json(),
         "rounds": options.rounds,
         "scale": options.scale,
-        "targets": verdicts,
         "results": lines,
     })
 }

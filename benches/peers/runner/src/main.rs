@@ -72,12 +72,15 @@ fn run(options: &Options) -> Result<()> {
     let machine = Machine::describe(server.as_ref())?;
 
     let results = measure_all(options, &peers, server.as_ref());
-    let verdicts = targets::check(&results);
-    let table = table::markdown(&results, &verdicts, &machine, options);
+    let table = table::markdown(&results, &machine, options);
     if let Some(out) = options.out(root.join("docs/benchmarks")) {
-        files::write(&out, &table, (&results, &verdicts), &machine, options)?;
+        files::write(&out, &table, &results, &machine, options)?;
     }
-    print!("{table}");
+    // Targets are for maintainers, so they stay out of the published files.
+    print!(
+        "{table}{}",
+        table::targets(&results, &targets::check(&results))?
+    );
     Ok(())
 }
 
@@ -122,6 +125,9 @@ fn measure_all(
     let mut results = Results::default();
     for (number, step) in steps.into_iter().enumerate() {
         let (engine, case, name) = (step.engine, step.case, step.package.name);
+        if step.round > 1 && !options.repeat_all && !case.is_repeated(engine, name, &results) {
+            continue;
+        }
         let (seconds, number, round) = (start.elapsed().as_secs(), number + 1, step.round);
         let (minutes, seconds) = (seconds / 60, seconds % 60);
         eprint!(
@@ -146,7 +152,7 @@ fn measure_all(
     results
 }
 
-/// Plans all measurements, in their order.
+/// Plans all measurements in order, including repeats that the first round may make unnecessary.
 fn plan<'a>(
     options: &Options,
     peers: &'a [(&'static Package, Built)],
@@ -163,7 +169,6 @@ fn plan<'a>(
                     if options.includes_engine(engine)
                         && package.runs_on(engine)
                         && case.is_for(engine)
-                        && case.is_due(round, package.name)
                         && (is_supported || has_failed)
                     {
                         steps.push(Step {

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use alkstore_contract_tests::postgres_server::PostgresServer;
+use alkstore_contract_tests::postgres_server::{Database, PostgresServer};
 use serde_json::Value;
 
 use crate::case::{Case, Metric};
@@ -37,13 +37,23 @@ pub(crate) fn measure(
         Engine::Sqlite => run_on_file(peer, case),
         Engine::Postgres => {
             let database = server.ok_or("there is no server")?.create_database();
-            let measured = run(peer, case, &database.url());
+            let measured = run(peer, case, &database.url(), Some(&server_pid(&database)?));
             // Writes remaining changes to disk now, so that they do not slow down the next
             // measurement.
             database.sql("CHECKPOINT");
             measured
         }
     }
+}
+
+/// Returns the id of the server's main process.
+pub(crate) fn server_pid(database: &Database<'_>) -> Result<String> {
+    let file = database.try_sql("SELECT pg_read_file('postmaster.pid')")?;
+    Ok(file
+        .lines()
+        .next()
+        .ok_or("the server has no process id")?
+        .to_owned())
 }
 
 /// Runs the peer's program on a new SQLite file.
@@ -53,11 +63,16 @@ pub(crate) fn run_on_file(peer: &Peer, case: &Case) -> Result<Measurement> {
     let file = file
         .to_str()
         .ok_or("the path of the temporary folder is not UTF-8")?;
-    run(peer, case, file)
+    run(peer, case, file, None)
 }
 
 /// Runs the peer's program and reads its output.
-pub(crate) fn run(peer: &Peer, case: &Case, store: &str) -> Result<Measurement> {
+pub(crate) fn run(
+    peer: &Peer,
+    case: &Case,
+    store: &str,
+    server_pid: Option<&str>,
+) -> Result<Measurement> {
     let folder = tempfile::tempdir()?;
     let (out, err) = (folder.path().join("out"), folder.path().join("err"));
     let mut command = peer.command();
@@ -65,6 +80,8 @@ pub(crate) fn run(peer: &Peer, case: &Case, store: &str) -> Result<Measurement> 
         .args([case.workload, "--store", store])
         .args(["--n", &case.operations.to_string()])
         .args(["--tasks", &case.tasks.to_string()])
+        .args(["--processes", &case.processes.to_string()])
+        .args(server_pid.map(|pid| format!("--server-pid={pid}")))
         .args(["--behind", &case.behind.to_string()])
         .args(["--seconds", &case.time.as_secs_f64().to_string()])
         .args(["--durability", if case.full { "full" } else { "normal" }])
@@ -82,6 +99,7 @@ pub(crate) fn run(peer: &Peer, case: &Case, store: &str) -> Result<Measurement> 
         Metric::Throughput => &["per_second"],
         Metric::Latency => &["median_ms", "ms_per_call"],
         Metric::Tail => &["p99_ms"],
+        Metric::CpuTime => &["server_cpu_ms", "client_cpu_ms"],
         Metric::CpuShare => &["cpu_percent"],
         // Measured from outside.
         Metric::Written => &["operations"],

@@ -13,12 +13,15 @@ pub(crate) struct Options {
     /// Number of rounds. The medians are kept.
     #[arg(long, value_name = "N", default_value = "3", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rounds: u32,
+    /// Measure every library in every round, instead of repeating only the closest competitors.
+    #[arg(long)]
+    pub(crate) repeat_all: bool,
     /// Factor on times, numbers of operations and sizes of backlogs.
     #[arg(long, default_value = "1", value_parser = parse_positive)]
     pub(crate) scale: f64,
     /// Maximum measured time of most measurements, in seconds.
     #[arg(long, default_value = "1", value_parser = parse_positive)]
-    #[arg(default_value_if("transactions", "true", "1.5"))]
+    #[arg(default_value_if("transactions", "true", "1.2"))]
     pub(crate) seconds: f64,
     /// Measure for a shorter time: one round with a quarter of the times and backlogs.
     #[arg(long, conflicts_with_all = ["rounds", "scale"])]
@@ -26,7 +29,7 @@ pub(crate) struct Options {
     /// Measure only work in transactions, beside the same work by hand.
     #[arg(long)]
     pub(crate) transactions: bool,
-    /// Checkout of an earlier release, for the column "before".
+    /// Checkout of release 0.1.3 or later to compare with. Its results are only printed.
     #[arg(long, value_name = "FOLDER", requires = "transactions")]
     pub(crate) before: Option<PathBuf>,
     /// Set-ups to measure, separated by commas.

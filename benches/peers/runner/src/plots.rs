@@ -91,7 +91,7 @@ fn panel(title: String, case: &Case, rows: &[Row]) -> Option<Panel> {
             bars.reverse();
             "per second, more is better"
         }
-        Metric::Latency | Metric::Tail => "milliseconds, less is better",
+        Metric::Latency | Metric::Tail | Metric::CpuTime => "milliseconds, less is better",
         Metric::Written => "bytes, less is better",
         Metric::CpuShare => "per cent, less is better",
     };

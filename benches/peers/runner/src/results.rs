@@ -8,6 +8,9 @@ use crate::case::Case;
 use crate::measure::Measurement;
 use crate::peers::Engine;
 
+/// A library within this factor of the best one could be the best in another round.
+const CONTENDER_FACTOR: f64 = 1.25;
+
 /// All results, by engine and case.
 #[derive(Debug, Default)]
 pub(crate) struct Results(BTreeMap<(Engine, Case), Vec<Row>>);
@@ -18,6 +21,8 @@ pub(crate) struct Row {
     pub(crate) peer: &'static str,
     /// Sorted by value.
     pub(crate) runs: Vec<Measurement>,
+    /// The earliest result, for comparisons with peers that are only measured once.
+    pub(crate) first: Option<f64>,
     pub(crate) error: Option<String>,
 }
 
@@ -29,7 +34,8 @@ impl Results {
         peer: &'static str,
         run: Measurement,
     ) {
-        let runs = &mut self.row(engine, case, peer).runs;
+        let Row { runs, first, .. } = self.row(engine, case, peer);
+        first.get_or_insert(run.value);
         let index = runs.partition_point(|other| other.value < run.value);
         runs.insert(index, run);
     }
@@ -51,6 +57,7 @@ impl Results {
             rows.push(Row {
                 peer,
                 runs: Vec::new(),
+                first: None,
                 error: None,
             });
             rows.len() - 1
@@ -75,10 +82,26 @@ impl Results {
     pub(crate) fn best_peer(&self, engine: Engine, id: &str) -> Result<f64, String> {
         let (case, rows) = self.case(engine, id).ok_or("the case was not measured")?;
         rows.iter()
-            .filter(|row| !["ours", "raw"].contains(&row.peer))
+            .filter(|row| row.is_other_library())
             .filter_map(|row| row.median().map(|run| run.value))
             .max_by(|one, other| case.metric.improvement(*one, *other).total_cmp(&1.0))
             .ok_or_else(|| "no other library was measured".to_owned())
+    }
+
+    /// Returns `true` if a peer's first result was close to the best of the other libraries.
+    pub(crate) fn is_contender(&self, engine: Engine, id: &str, peer: &str) -> bool {
+        let Some((case, rows)) = self.case(engine, id) else {
+            return false;
+        };
+        let others = || rows.iter().filter(|row| row.is_other_library());
+        let own = others()
+            .find(|row| row.peer == peer)
+            .and_then(|row| row.first);
+        own.is_some_and(|own| {
+            others()
+                .filter_map(|row| row.first)
+                .all(|other| case.metric.improvement(other, own) <= CONTENDER_FACTOR)
+        })
     }
 
     /// Returns the median of a peer in a case, or the reason why there is none.
@@ -96,6 +119,21 @@ impl Results {
 }
 
 impl Row {
+    fn is_other_library(&self) -> bool {
+        !["ours", "raw"].contains(&self.peer)
+    }
+
+    /// Returns the median of one output field over all runs.
+    pub(crate) fn median_of(&self, field: &str) -> Option<f64> {
+        let mut values = Vec::from_iter(
+            self.runs
+                .iter()
+                .filter_map(|run| run.output[field].as_f64()),
+        );
+        values.sort_by(f64::total_cmp);
+        Some(values[values.len().checked_sub(1)? / 2])
+    }
+
     /// Returns the median run. With an even number of runs, that is the smaller one of the middle
     /// two.
     pub(crate) fn median(&self) -> Option<&Measurement> {
@@ -142,13 +180,18 @@ mod tests {
             ("ours", 9.0),
             ("a", 1.0),
             ("b", 3.0),
-            ("c", 2.0),
+            ("c", 2.5),
             ("raw", 8.0),
         ] {
             let output = Value::Null;
             results.add(Engine::Sqlite, case, peer, Measurement { value, output });
         }
         assert_eq!(results.best_peer(Engine::Sqlite, case.id), Ok(3.0));
+        let is_contender = |peer| results.is_contender(Engine::Sqlite, case.id, peer);
+        assert_eq!(
+            ["a", "b", "c", "raw"].map(is_contender),
+            [false, true, true, false]
+        );
         assert!(results.best_peer(Engine::Postgres, case.id).is_err());
     }
 }

@@ -10,13 +10,14 @@ use crate::peers::Engine;
 use crate::results::{Results, Row};
 use crate::targets::{Rule, Verdict};
 
-/// Formats the machine, the targets, and a table for each engine.
-pub(crate) fn markdown(
-    results: &Results,
-    verdicts: &[Verdict],
-    machine: &Machine,
-    options: &Options,
-) -> String {
+const LEGEND: &str = "
+`ours` is this library, `raw` is plain SQL on minimal tables, and `published` is an unrelated crate that is also named alkstore.
+A library that was measured once is compared with our result from the first round.
+[The benchmark's README](../../benches/peers/README.md#workloads) describes the workloads.
+";
+
+/// Formats the published page: the machine and each engine's results.
+pub(crate) fn markdown(results: &Results, machine: &Machine, options: &Options) -> String {
     let scale = options.scale;
     let mut text = if (scale - 1.0).abs() > f64::EPSILON {
         format!("Reduced run: times and backlogs are multiplied by {scale}. ")
@@ -25,25 +26,27 @@ pub(crate) fn markdown(
     };
     // Writing to a string cannot fail.
     writeln!(text, "Measured on {machine}. Rounds: {}.", options.rounds).ok();
-    write_tables(&mut text, results, verdicts).ok();
+    text.push_str(LEGEND);
+    write_tables(&mut text, results).ok();
     text
 }
 
-fn write_tables(text: &mut String, results: &Results, verdicts: &[Verdict]) -> fmt::Result {
-    write_targets(text, results, verdicts)?;
+fn write_tables(text: &mut String, results: &Results) -> fmt::Result {
     for engine in Engine::ALL {
         if results.iter().any(|(other, ..)| other == *engine) {
             write_cases(text, results, *engine)?;
+            write_trickle(text, results, *engine)?;
             write_durability(text, results, *engine)?;
         }
     }
     Ok(())
 }
 
-/// Writes the targets, each with the measured value.
-fn write_targets(text: &mut String, results: &Results, verdicts: &[Verdict]) -> fmt::Result {
+/// Formats the targets, each with the measured value.
+pub(crate) fn targets(results: &Results, verdicts: &[Verdict]) -> Result<String, fmt::Error> {
+    let mut text = String::new();
     if verdicts.is_empty() {
-        return Ok(());
+        return Ok(text);
     }
     let met = verdicts
         .iter()
@@ -79,7 +82,7 @@ fn write_targets(text: &mut String, results: &Results, verdicts: &[Verdict]) -> 
             "| {engine} | {case} | {ours} | {measured} | {target} | {status} |"
         )?;
     }
-    Ok(())
+    Ok(text)
 }
 
 /// Formats the measured value and the target in the same way.
@@ -91,6 +94,7 @@ fn format_target(verdict: &Verdict, metric: Metric) -> (String, String) {
         }
         Rule::AtMostOneNth(peer, _) => format!("{peer} / {value:.2}"),
         Rule::Flat(_) => format!("{value:.2} × that with 1 k"),
+        Rule::StartsWithin(_) => format!("{} to start", Metric::Latency.format(value)),
         Rule::Below(_) => metric.format(value),
     };
     let (sign, bound) = match verdict.rule {
@@ -99,6 +103,7 @@ fn format_target(verdict: &Verdict, metric: Metric) -> (String, String) {
         Rule::AtMostOneNth(_, bound)
         | Rule::AtMost(bound, _)
         | Rule::Flat(bound)
+        | Rule::StartsWithin(bound)
         | Rule::Below(bound) => ("≤", bound),
     };
     let measured = match &verdict.measured {
@@ -117,7 +122,10 @@ fn write_cases(text: &mut String, results: &Results, engine: Engine) -> fmt::Res
          |---|---|---:|---:|---:|---|"
     )?;
     for (_, case, rows) in results.iter().filter(|(other, ..)| *other == engine) {
-        let ours = results.value(engine, case.id, "ours").ok();
+        if case.metric == Metric::CpuTime {
+            continue;
+        }
+        let ours = rows.iter().find(|row| row.peer == "ours");
         for row in rows {
             writeln!(
                 text,
@@ -130,8 +138,46 @@ fn write_cases(text: &mut String, results: &Results, engine: Engine) -> fmt::Res
     Ok(())
 }
 
+/// Writes the trickle's results, which have several figures each.
+fn write_trickle(text: &mut String, results: &Results, engine: Engine) -> fmt::Result {
+    let mut lines = String::new();
+    let cases = results
+        .iter()
+        .filter(|(other, case, _)| *other == engine && case.metric == Metric::CpuTime);
+    for (_, case, rows) in cases {
+        for row in rows {
+            write!(lines, "| {} | {} ", case.processes, row.peer)?;
+            for field in ["server_cpu_ms", "client_cpu_ms", "median_ms", "p99_ms"] {
+                let cell = row.median_of(field).map(|time| case.metric.format(time));
+                write!(lines, "| {} ", cell.as_deref().unwrap_or("–"))?;
+            }
+            let lost: u64 = row
+                .runs
+                .iter()
+                .filter_map(|run| run.output["lost"].as_u64())
+                .sum();
+            let note = match &row.error {
+                Some(error) => format!("failed: {}", escape(error)),
+                None if lost > 0 => format!("jobs not started in time: {lost}"),
+                None => String::new(),
+            };
+            writeln!(lines, "| {} | {note} |", row.runs.len())?;
+        }
+    }
+    if lines.is_empty() {
+        return Ok(());
+    }
+    write!(
+        text,
+        "\n### A trickle of 50 jobs a second on {engine}\n\n\
+         | worker processes | peer | server CPU per job | sender and worker CPU per job \
+         | send to start, median | p99 | rounds | |\n\
+         |---:|---|---:|---:|---:|---:|---:|---|\n{lines}"
+    )
+}
+
 /// Formats the cells of a peer's results.
-fn format_row(case: &Case, row: &Row, ours: Option<f64>) -> String {
+fn format_row(case: &Case, row: &Row, ours: Option<&Row>) -> String {
     let error = row.error.as_ref();
     let error = error.map_or_else(String::new, |error| format!("failed: {}", escape(error)));
     let (Some(median), Some(min), Some(max)) = (row.median(), row.runs.first(), row.runs.last())
@@ -139,6 +185,17 @@ fn format_row(case: &Case, row: &Row, ours: Option<f64>) -> String {
         return format!("– | | | {error}");
     };
     let metric = case.metric;
+    // The disk's speed drifts between rounds, so only results from the same rounds are comparable.
+    let (ours, range) = if row.runs.len() == 1 {
+        (ours.and_then(|ours| ours.first), "measured once".to_owned())
+    } else {
+        let range = format!(
+            "{} to {}",
+            metric.format(min.value),
+            metric.format(max.value)
+        );
+        (ours.and_then(Row::median).map(|run| run.value), range)
+    };
     let factor = match ours {
         Some(ours) if row.peer != "ours" => {
             format!("{:.2} ×", metric.improvement(ours, median.value))
@@ -148,10 +205,8 @@ fn format_row(case: &Case, row: &Row, ours: Option<f64>) -> String {
     let mut notes: Vec<_> = [note(case, row), error].into();
     notes.retain(|note| !note.is_empty());
     format!(
-        "{} | {} to {} | {factor} | {}",
+        "{} | {range} | {factor} | {}",
         metric.format(median.value),
-        metric.format(min.value),
-        metric.format(max.value),
         notes.join("; ")
     )
 }

@@ -22,9 +22,11 @@ pub(crate) enum Rule {
     Flat(f64),
     /// At most this value, in the unit of the case.
     Below(f64),
+    /// A median of at most this many milliseconds from send to start.
+    StartsWithin(f64),
 }
 
-use Rule::{AtLeast, AtLeastBest, AtMost, AtMostOneNth, Below, BetterThanBest, Flat};
+use Rule::{AtLeast, AtLeastBest, AtMost, AtMostOneNth, Below, BetterThanBest, Flat, StartsWithin};
 
 /// The case that [`Rule::Flat`] compares with: a thousand ready jobs.
 const BASE: &str = "behind-1k";
@@ -62,7 +64,9 @@ const TARGETS: &[(Engine, &str, Rule)] = &[
     (Sqlite, "worker-8", AtLeastBest(5.0)),
     (Sqlite, "worker-64", AtLeastBest(2.5)),
     (Sqlite, "worker-sleep", AtLeast(0.9, "raw")),
-    (Sqlite, "worker-start", Below(0.5)),
+    (Sqlite, "trickle-1", AtLeastBest(2.0)),
+    (Sqlite, "trickle-8", AtLeastBest(2.0)),
+    (Sqlite, "trickle-1", StartsWithin(0.5)),
     (Sqlite, "worker-idle", Below(0.02)),
     (Sqlite, "enqueue-tail", BetterThanBest),
     (Sqlite, "claim-tail", BetterThanBest),
@@ -94,7 +98,9 @@ const TARGETS: &[(Engine, &str, Rule)] = &[
     (Postgres, "worker-8", AtLeastBest(2.5)),
     (Postgres, "worker-64", AtLeastBest(1.8)),
     (Postgres, "worker-sleep", AtLeast(0.9, "raw")),
-    (Postgres, "worker-start", Below(1.5)),
+    (Postgres, "trickle-1", AtLeastBest(2.0)),
+    (Postgres, "trickle-8", AtLeastBest(2.0)),
+    (Postgres, "trickle-1", StartsWithin(1.5)),
     (Postgres, "worker-idle", Below(0.02)),
     (Postgres, "enqueue-tail", BetterThanBest),
     (Postgres, "claim-tail", BetterThanBest),
@@ -138,6 +144,12 @@ fn measured(results: &Results, engine: Engine, case: &str, rule: Rule) -> Result
         AtMostOneNth(peer, _) => theirs(peer)? / ours,
         Flat(_) => ours / results.value(engine, BASE, "ours")?,
         Below(_) => ours,
+        StartsWithin(_) => {
+            let (_, rows) = results.case(engine, case).ok_or("not measured")?;
+            let ours = rows.iter().find(|row| row.peer == "ours");
+            ours.and_then(|row| row.median_of("median_ms"))
+                .ok_or("not measured")?
+        }
     })
 }
 
@@ -148,7 +160,9 @@ impl Verdict {
         Some(match self.rule {
             AtLeast(times, _) | AtLeastBest(times) | AtMostOneNth(_, times) => measured >= times,
             BetterThanBest => measured > 1.0,
-            AtMost(times, _) | Flat(times) | Below(times) => measured <= times,
+            AtMost(times, _) | Flat(times) | Below(times) | StartsWithin(times) => {
+                measured <= times
+            }
         })
     }
 }

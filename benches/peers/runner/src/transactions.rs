@@ -64,17 +64,17 @@ pub(crate) fn run(folder: &Path, out: Option<&Path>, options: &Options) -> Resul
             eprintln!("{seconds:5.1} s, round {round}: {setup}: {run}: {text}");
         }
     }
-    let before = options.before.as_deref().and_then(programs::commit);
-    let before = before.map(|commit| format!(" \"Before\" is commit {commit}."));
     let text = format!(
-        "Measured on {machine}.\nThe databases are on {}. Rounds: {}, of {time:?} each. Rates follow a warm-up of up to {:.1?}.{}\n{}",
+        "Measured on {machine}.\nThe databases are on {}. Rounds: {}, of {time:?} each. Rates follow a warm-up of up to {:.1?}.\n{}",
         machine.file_system,
         options.rounds,
         warm_up(time),
-        before.unwrap_or_default(),
         table::markdown(&setups, &rows, &results)?
     );
-    print!("{text}");
+    print!("{text}{}", table::targets(&setups, &rows, &results)?);
+    if let Some(commit) = options.before.as_deref().and_then(programs::commit) {
+        println!("\n\"Before\" is commit {commit}.");
+    }
     if let Some(out) = out {
         std::fs::create_dir_all(out)?;
         std::fs::write(out.join("transactions.md"), format!("{HEADER}{text}"))?;

@@ -27,7 +27,7 @@ impl Peer for Sqlxmq {
         Workload::ClaimWithReadyBehind,
         Workload::Worker,
         Workload::WorkerSleep,
-        Workload::WorkerStart,
+        Workload::Trickle,
         Workload::WorkerIdle,
     ];
     const CLAIMS_ONLY_IN_WORKERS: bool = true;
@@ -53,6 +53,7 @@ impl Peer for Sqlxmq {
         let mut options = JobRunnerOptions::new(&self.0, move |mut job| {
             let handler = handler.clone();
             tokio::spawn(async move {
+                handler.report_start(job.raw_json().unwrap_or_default());
                 handler.run().await;
                 // A job that fails here is retried.
                 job.complete().await.ok();
@@ -89,6 +90,12 @@ impl Task {
 impl Caller for Task {
     async fn enqueue(&mut self) -> Result<()> {
         Self::add(&self.0).await
+    }
+
+    async fn enqueue_for_idle_worker(&mut self, payload: String) -> Result<()> {
+        let mut job = JobBuilder::new("mail");
+        job.set_json(&payload)?.spawn(&self.0).await?;
+        Ok(())
     }
 
     /// Enqueues the jobs one by one in a transaction. There is no call for a batch.

@@ -36,8 +36,9 @@ impl underway::Task for Mail {
     type Input = String;
     type Output = ();
 
-    async fn execute(&self, _tx: Transaction<'_, Postgres>, _input: String) -> TaskResult<()> {
+    async fn execute(&self, _tx: Transaction<'_, Postgres>, input: String) -> TaskResult<()> {
         if let Some(handler) = &self.0 {
+            handler.report_start(input);
             handler.run().await;
         }
         Ok(())
@@ -54,7 +55,7 @@ impl Peer for Underway {
         Workload::ClaimWithReadyBehind,
         Workload::Worker,
         Workload::WorkerSleep,
-        Workload::WorkerStart,
+        Workload::Trickle,
     ];
 
     type Caller = Task;
@@ -99,7 +100,10 @@ impl Peer for Underway {
 
 impl Caller for Task {
     async fn enqueue(&mut self) -> Result<()> {
-        let payload = PAYLOAD.to_owned();
+        self.enqueue_for_idle_worker(PAYLOAD.to_owned()).await
+    }
+
+    async fn enqueue_for_idle_worker(&mut self, payload: String) -> Result<()> {
         self.queue
             .enqueue(&self.pool, &Mail(None), &payload)
             .await?;

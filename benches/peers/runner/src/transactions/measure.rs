@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-use transactions_harness::{GROUP_SIZE, Kind};
+use transactions_harness::{GROUP_SIZE, GROUPS, Kind};
 
 use super::rows::Run;
 use super::setup::Store;
@@ -17,7 +17,6 @@ const MAX_BACKLOG: usize = 1_000_000;
 /// Size of a backlog, as a multiple of the items in the measured time. The warm-up may use a third of
 /// it, and a tenth stays. That is enough for a round that is a fifth faster than expected.
 const BACKLOG_FACTOR: f64 = 2.4;
-const GROUPS: usize = 1000;
 
 /// The results of one run in all rounds.
 #[derive(Debug, Default)]

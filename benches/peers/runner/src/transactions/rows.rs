@@ -11,22 +11,25 @@ use crate::case::Metric;
 /// The other libraries. They run on Postgres.
 pub(super) const PEERS: [&str; 3] = ["riverqueue", "graphile_worker", "pgmq"];
 
-/// All rows: group, id, label, workload, processes and tasks in each, and the targets for local and hosted databases.
+/// All rows: group, id, label, workload, processes and tasks in each, and the targets for SQLite, local and hosted Postgres.
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
-    row("enqueue", "enqueue-1", "row + job, 1 task", Enqueue, (1, 1), Some([0.9, 1.1])),
-    row("enqueue", "enqueue-10", "row + job, 10 tasks", Enqueue, (1, 10), Some([0.9, 1.25])),
-    row("enqueue", "join-10", "row + job by `join_tx`, 10 tasks", Join, (1, 10), Some([0.85; 2])),
-    row("enqueue", "enqueue-32", "row + job, 32 tasks in 4 processes", Enqueue, (4, 8), Some([0.9; 2])),
-    row("event", "event-10", "row + event, 10 tasks", Event, (1, 10), Some([0.9, 1.25])),
-    row("handle-tx", "handle-tx-default", "`handle_tx`, 8 slots", QueueTx, (1, 8), Some([0.9, 1.2])),
-    row("handle-tx", "handle-tx-groups", "`handle_tx`, 1,000 groups of 200", QueueTxGroups, (1, 8), Some([0.6, 1.0])),
-    row("handle-tx", "handle-tx-set", "`handle_tx`, `batches(100)`", QueueTxSet, (1, 8), Some([5.0; 2])),
+    row("enqueue", "enqueue-1", "row + job, 1 task", Enqueue, (1, 1), Some([0.9, 0.9, 1.1])),
+    row("enqueue", "enqueue-10", "row + job, 10 tasks", Enqueue, (1, 10), Some([0.9, 0.7, 1.1])),
+    row("enqueue", "join-10", "row + job by `join_tx`, 10 tasks", Join, (1, 10), Some([0.85; 3])),
+    row("enqueue", "enqueue-32", "row + job, 32 tasks in 4 processes", Enqueue, (4, 8), Some([0.9; 3])),
+    row("event", "event-10", "row + event, 10 tasks", Event, (1, 10), Some([0.9, 0.9, 1.25])),
+    row("handle-tx", "handle-tx-default", "`handle_tx`, 8 slots", QueueTx, (1, 8), Some([0.9, 0.75, 1.1])),
+    row("handle-tx", "handle-tx-groups", "`handle_tx`, 1,000 groups, each sent at once", QueueTxGroups, (1, 8), Some([0.4, 0.5, 0.9])),
+    row("handle-tx", "handle-tx-interleaved", "`handle_tx`, 1,000 groups, interleaved", QueueTxInterleaved, (1, 8), Some([0.4, 0.5, 0.9])),
+    row("handle-tx", "handle-tx-set", "`handle_tx`, `batches(100)`", QueueTxSet, (1, 8), Some([5.0; 3])),
     row("consumer", "consumer-default", "consumer", Consumer, (1, 1), None),
-    row("consumer", "consumer-batch", "consumer, `per_commit(50)`", ConsumerBatch, (1, 1), Some([0.95; 2])),
-    row("consumer", "consumer-set", "consumer, `batches(500)`", ConsumerSet, (1, 1), Some([10.0; 2])),
-    row("handle", "handle-default", "`handle`, 8 slots", Worker, (1, 8), Some([0.9; 2])),
-    row("handle", "handle-groups", "`handle`, 1,000 groups of 200", WorkerGroups, (1, 8), Some([0.3; 2])),
+    row("consumer", "consumer-batch", "consumer, `per_commit(50)`", ConsumerBatch, (1, 1), Some([0.95; 3])),
+    row("consumer", "consumer-set", "consumer, `batches(500)`", ConsumerSet, (1, 1), Some([10.0; 3])),
+    row("handle", "handle-default", "`handle`, 8 slots", Worker, (1, 8), None),
+    row("handle", "handle-groups", "`handle`, 1,000 groups, each sent at once", WorkerGroups, (1, 8), Some([0.15, 0.35, 0.4])),
+    row("handle", "handle-interleaved", "`handle`, 1,000 groups, interleaved", WorkerInterleaved, (1, 8), Some([0.15, 0.35, 0.4])),
+    row("handle", "handle-limit", "`handle`, under a limit it never reaches", WorkerLimit, (1, 8), Some([0.5; 3])),
     row("start", "start-begin", "commit to start, `begin_tx`", Start, (1, 8), None),
     row("start", "start-join", "commit to start, `join_tx`", StartJoin, (1, 8), None),
 ];
@@ -38,7 +41,7 @@ pub(super) struct Row {
     pub(super) id: &'static str,
     pub(super) label: &'static str,
     pub(super) ours: Run,
-    targets: Option<[f64; 2]>,
+    targets: Option<[f64; 3]>,
 }
 
 /// A workload with one library.
@@ -57,7 +60,7 @@ const fn row(
     label: &'static str,
     workload: Workload,
     (processes, tasks): (usize, usize),
-    targets: Option<[f64; 2]>,
+    targets: Option<[f64; 3]>,
 ) -> Row {
     let ours = Run {
         library: "ours",
@@ -77,7 +80,7 @@ const fn row(
 impl Row {
     /// Returns the minimum ratio to the baseline.
     pub(super) fn target(&self, setup: Setup) -> Option<f64> {
-        Some(self.targets?[usize::from(setup == Setup::Hosted)])
+        Some(self.targets?[setup as usize])
     }
 
     /// Returns the minimum ratio to the best other library.
@@ -95,18 +98,14 @@ impl Row {
             Kind::Writes => Some(self.with("sqlx", Enqueue)),
             Kind::TxJobs => Some(self.with("sqlx", QueueTx)),
             Kind::Events => Some(self.with("sqlx", ConsumerBatch)),
-            Kind::Jobs if self.ours.workload.has_groups() => Some(self.with("ours", Worker)),
-            Kind::Jobs => Some(self.with("ours", WorkerPrefetch)),
-            Kind::Latency => None,
+            Kind::Jobs if self.ours.workload != Worker => Some(self.with("ours", Worker)),
+            Kind::Jobs | Kind::Latency => None,
         }
     }
 
     /// Returns the run of an earlier release, unless the row needs a newer call.
     pub(super) fn before(&self) -> Option<Run> {
-        match self.ours.workload {
-            QueueTxSet => None,
-            workload => Some(self.with("before", workload)),
-        }
+        Some(self.with("before", self.ours.workload))
     }
 
     /// Returns the run of another library, if it can do the same work.

@@ -7,12 +7,12 @@ use super::rows::{PEERS, Row, Run};
 use super::{Results, Setup};
 
 const LEGEND: &str = "
-The figures are medians. The baseline is the same work by hand with sqlx. For `handle` it is a worker that always claims
-100 jobs ahead, and for `handle` with groups the row above. [The benchmark's README](../../benches/peers/README.md#transactions) has the command,
-the workloads and the set-ups.
+The figures are medians. The baseline is the same work written by hand with sqlx, on a minimal table without leases or notifications.
+For `handle` with groups or a limit, it is plain `handle`. [The benchmark's README](../../benches/peers/README.md#transactions)
+describes the command, workloads and setups.
 ";
 
-/// Formats the tables of all set-ups.
+/// Formats the published page.
 pub(super) fn markdown(
     setups: &[Setup],
     rows: &[&Row],
@@ -26,9 +26,25 @@ pub(super) fn markdown(
         section.write_peers(&mut text, rows)?;
     }
     for ((setup, run), series) in results {
-        if let Some(error) = &series.error {
+        if let Some(error) = &series.error
+            && run.library != "before"
+        {
             writeln!(text, "\n{setup}: {run}: {error}.")?;
         }
+    }
+    Ok(text)
+}
+
+/// Formats what only maintainers need: the targets, and the comparison with an earlier release.
+pub(super) fn targets(
+    setups: &[Setup],
+    rows: &[&Row],
+    results: &Results,
+) -> Result<String, fmt::Error> {
+    let mut text = String::new();
+    for &setup in setups {
+        writeln!(text, "\n## Targets: {setup}")?;
+        Section { setup, results }.write_targets(&mut text, rows)?;
     }
     Ok(text)
 }
@@ -42,25 +58,16 @@ struct Section<'a> {
 impl Section<'_> {
     fn write_baselines(&self, text: &mut String, rows: &[&Row]) -> fmt::Result {
         text.push_str(
-            "\n| workload | baseline | before | ours | ours, all rounds \
-             | before ÷ baseline | ours ÷ baseline | target |\n\
-             |---|---:|---:|---:|---:|---:|---:|---|\n",
+            "\n| workload | baseline | ours | ours, all rounds | ours ÷ baseline |\n\
+             |---|---:|---:|---:|---:|\n",
         );
         for row in rows {
-            let (baseline, before, ours) = (row.baseline(), row.before(), Some(row.ours));
-            let ratio = self.ratio(ours, baseline);
-            let target = row.target(self.setup).map(|target| {
-                let status = status(ratio.map(|ratio| ratio >= target));
-                format!("≥ {target}: {status}")
-            });
+            let ours = Some(row.ours);
             let cells = [
-                self.cell(baseline),
-                self.cell(before),
+                self.cell(row.baseline()),
                 self.cell(ours),
                 self.range(row.ours).unwrap_or_default(),
-                format_ratio(self.ratio(before, baseline)),
-                format_ratio(ratio),
-                target.unwrap_or_default(),
+                format_ratio(self.ratio(ours, row.baseline())),
             ];
             writeln!(text, "| {} | {} |", row.label, cells.join(" | "))?;
         }
@@ -69,36 +76,55 @@ impl Section<'_> {
 
     fn write_peers(&self, text: &mut String, rows: &[&Row]) -> fmt::Result {
         let mut lines = String::new();
-        for row in rows {
-            let (ours, peers) = (Some(row.ours), PEERS.map(|peer| row.peer(peer)));
-            let measured = peers.iter().filter(|run| self.series(**run).is_some());
-            // The best peer is unknown if one of them failed.
-            let Some(ratio) = measured
-                .map(|run| self.ratio(ours, *run))
-                .reduce(|one, other| Some(one?.min(other?)))
-            else {
-                continue;
-            };
+        for row in rows.iter().filter(|row| !self.peers(row).is_empty()) {
             writeln!(
                 lines,
-                "| {} | {} | {} | {} | ≥ {}: {} |",
+                "| {} | {} | {} | {} |",
                 row.label,
-                self.cell(ours),
-                peers.map(|run| self.cell(run)).join(" | "),
-                format_ratio(ratio),
-                row.peer_target(),
-                status(ratio.map(|ratio| ratio >= row.peer_target()))
+                self.cell(Some(row.ours)),
+                PEERS.map(|peer| self.cell(row.peer(peer))).join(" | "),
+                format_ratio(self.ratio_to_best_peer(row))
             )?;
         }
         if !lines.is_empty() {
             let peers = PEERS.join(" | ");
-            writeln!(
-                text,
-                "\n| workload | ours | {peers} | ours ÷ best | target |"
-            )?;
-            write!(text, "|---|---:|---:|---:|---:|---:|---|\n{lines}")?;
+            writeln!(text, "\n| workload | ours | {peers} | ours ÷ best |")?;
+            write!(text, "|---|---:|---:|---:|---:|---:|\n{lines}")?;
         }
         Ok(())
+    }
+
+    fn write_targets(&self, text: &mut String, rows: &[&Row]) -> fmt::Result {
+        text.push_str(
+            "\n| workload | before | ours ÷ before | ours ÷ baseline | ours ÷ best peer |\n\
+             |---|---:|---:|---|---|\n",
+        );
+        for row in rows {
+            let ours = Some(row.ours);
+            let cells = [
+                self.cell(row.before()),
+                format_ratio(self.ratio(ours, row.before())),
+                format_verdict(self.ratio(ours, row.baseline()), row.target(self.setup)),
+                format_verdict(self.ratio_to_best_peer(row), Some(row.peer_target())),
+            ];
+            writeln!(text, "| {} | {} |", row.label, cells.join(" | "))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the runs of the other libraries that were measured for a row.
+    fn peers(&self, row: &Row) -> Vec<Run> {
+        let runs = PEERS.into_iter().filter_map(|peer| row.peer(peer));
+        runs.filter(|run| self.series(Some(*run)).is_some())
+            .collect()
+    }
+
+    /// Returns `None` if a peer failed, because the best one is then unknown.
+    fn ratio_to_best_peer(&self, row: &Row) -> Option<f64> {
+        self.peers(row)
+            .into_iter()
+            .map(|run| self.ratio(Some(row.ours), Some(run)))
+            .reduce(|one, other| Some(one?.min(other?)))?
     }
 
     fn series(&self, run: Option<Run>) -> Option<&Series> {
@@ -128,10 +154,10 @@ fn format_ratio(ratio: Option<f64>) -> String {
     ratio.map_or_else(|| "–".to_owned(), |ratio| format!("{ratio:.2}"))
 }
 
-fn status(is_met: Option<bool>) -> &'static str {
-    match is_met {
-        Some(true) => "met",
-        Some(false) => "**missed**",
-        None => "not measured",
+fn format_verdict(ratio: Option<f64>, target: Option<f64>) -> String {
+    match ratio.zip(target) {
+        Some((ratio, target)) if ratio >= target => format!("{ratio:.2}, met {target}"),
+        Some((ratio, target)) => format!("{ratio:.2}, **missed** {target}"),
+        None => format_ratio(ratio),
     }
 }

@@ -33,6 +33,8 @@ pub const INSERT_ROW: &str = "INSERT INTO business (v) VALUES (1)";
 pub const COUNT_ROWS: &str = "SELECT count(*) FROM business";
 /// Number of jobs or events that [`Library::fill`] adds.
 pub const FILL: usize = 1000;
+/// Number of groups in a grouped backlog.
+pub const GROUPS: usize = 1000;
 /// Number of jobs in a group.
 pub const GROUP_SIZE: usize = 200;
 

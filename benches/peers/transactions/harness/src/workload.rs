@@ -2,6 +2,8 @@
 
 use std::str::FromStr;
 
+use crate::{GROUP_SIZE, GROUPS};
+
 /// A measured workload. Its name on the command line is that of its variant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Workload {
@@ -15,6 +17,8 @@ pub enum Workload {
     QueueTx,
     /// [`Self::QueueTx`] in groups that run one job at a time.
     QueueTxGroups,
+    /// [`Self::QueueTxGroups`] with jobs sent round-robin instead of group by group.
+    QueueTxInterleaved,
     /// [`Self::QueueTx`] with 100 jobs in a commit, and one statement for all rows.
     QueueTxSet,
     /// An event whose offset is saved in the transaction of its handler's row.
@@ -25,10 +29,12 @@ pub enum Workload {
     ConsumerSet,
     /// A job whose handler does nothing.
     Worker,
-    /// [`Self::Worker`] with `prefetch(100)`.
-    WorkerPrefetch,
+    /// [`Self::Worker`] under a concurrency limit that it never reaches.
+    WorkerLimit,
     /// [`Self::Worker`] in groups that run one job at a time.
     WorkerGroups,
+    /// [`Self::WorkerGroups`] with jobs sent round-robin instead of group by group.
+    WorkerInterleaved,
     /// Time from the commit of [`Self::Enqueue`] until an idle worker starts the job.
     Start,
     /// [`Self::Start`] with the transaction of [`Self::Join`].
@@ -56,17 +62,31 @@ impl Workload {
     pub fn kind(self) -> Kind {
         match self {
             Self::Enqueue | Self::Join | Self::Event => Kind::Writes,
-            Self::Worker | Self::WorkerPrefetch | Self::WorkerGroups => Kind::Jobs,
-            Self::QueueTx | Self::QueueTxGroups | Self::QueueTxSet => Kind::TxJobs,
+            Self::Worker | Self::WorkerLimit | Self::WorkerGroups | Self::WorkerInterleaved => {
+                Kind::Jobs
+            }
+            Self::QueueTx | Self::QueueTxGroups | Self::QueueTxInterleaved | Self::QueueTxSet => {
+                Kind::TxJobs
+            }
             Self::Consumer | Self::ConsumerBatch | Self::ConsumerSet => Kind::Events,
             Self::Start | Self::StartJoin => Kind::Latency,
         }
     }
 
-    /// Returns `true` if the backlog consists of groups of [`GROUP_SIZE`](crate::GROUP_SIZE) jobs.
+    /// Returns `true` if the backlog consists of [`GROUPS`] groups of [`GROUP_SIZE`] jobs.
     #[must_use]
     pub fn has_groups(self) -> bool {
-        matches!(self, Self::QueueTxGroups | Self::WorkerGroups)
+        self.group_of(0).is_some()
+    }
+
+    /// Returns the group of the job at this position in the backlog.
+    #[must_use]
+    pub fn group_of(self, position: usize) -> Option<usize> {
+        match self {
+            Self::QueueTxGroups | Self::WorkerGroups => Some(position / GROUP_SIZE),
+            Self::QueueTxInterleaved | Self::WorkerInterleaved => Some(position % GROUPS),
+            _ => None,
+        }
     }
 
     /// Returns the error of a library that cannot run this workload.
@@ -85,13 +105,15 @@ impl FromStr for Workload {
             "Event" => Self::Event,
             "QueueTx" => Self::QueueTx,
             "QueueTxGroups" => Self::QueueTxGroups,
+            "QueueTxInterleaved" => Self::QueueTxInterleaved,
             "QueueTxSet" => Self::QueueTxSet,
             "Consumer" => Self::Consumer,
             "ConsumerBatch" => Self::ConsumerBatch,
             "ConsumerSet" => Self::ConsumerSet,
             "Worker" => Self::Worker,
-            "WorkerPrefetch" => Self::WorkerPrefetch,
+            "WorkerLimit" => Self::WorkerLimit,
             "WorkerGroups" => Self::WorkerGroups,
+            "WorkerInterleaved" => Self::WorkerInterleaved,
             "Start" => Self::Start,
             "StartJoin" => Self::StartJoin,
             _ => return Err(format!("unknown workload {name}")),

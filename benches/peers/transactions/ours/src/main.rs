@@ -5,7 +5,6 @@
 mod by_hand;
 mod ours;
 mod pools;
-#[cfg_attr(not(feature = "sources"), path = "sources_before.rs")]
 mod sources;
 
 use alkstore_postgres::Postgres;

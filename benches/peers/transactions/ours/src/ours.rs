@@ -1,21 +1,15 @@
 //! The work with alkstore.
 
-#![allow(
-    deprecated,
-    reason = "release 2176618 has no builders, which take the same path"
-)]
-
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::SystemTime;
 
 use alkstore::worker::{Done, Failure};
-use alkstore::{Engine, EnqueueOpts, Policy, QueueOpts, StopToken, Store, Tx};
+use alkstore::{Engine, Policy, QueueOpts, StopToken, Store, Tx, TypedQueue, TypedStream};
 use alkstore_postgres::Postgres;
 use alkstore_sqlite::Sqlite;
 use sqlx::{Database, Pool, query, query_scalar};
 use transactions_harness::{
-    COUNT_ROWS, CREATE_ROWS, FILL, GROUP_SIZE, INSERT_ROW, Kind, Library, Result, Workload,
-    progress,
+    COUNT_ROWS, CREATE_ROWS, FILL, INSERT_ROW, Kind, Library, Result, Workload, progress,
 };
 
 use crate::{pools, sources};
@@ -23,6 +17,9 @@ use crate::{pools, sources};
 const QUEUE: &str = "mail";
 const STREAM: &str = "orders";
 pub(crate) const CONSUMER: &str = "billing";
+
+/// A concurrency limit far above the worker's slots.
+const LIMIT: i64 = 1000;
 
 const INSERT_ROWS: &str =
     "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < $1)
@@ -39,9 +36,11 @@ pub(crate) trait Business: Engine {
 
 pub(crate) struct Ours<E, D: Database> {
     store: Store<E>,
+    queue: TypedQueue<E, u8>,
+    stream: TypedStream<E, u8>,
     /// The application's own pool, for `join_tx`.
     pool: Pool<D>,
-    filled_groups: AtomicUsize,
+    filled_jobs: AtomicUsize,
 }
 
 /// Implements the workloads for one engine. Generic code would need a bound for each SQL type.
@@ -61,10 +60,13 @@ macro_rules! implement {
 
         impl Library for Ours<$engine, $driver> {
             async fn open(store: &str) -> Result<Self> {
+                let opened = Store::<$engine>::open(store).await?;
                 Ok(Self {
-                    store: Store::open(store).await?,
+                    queue: opened.queue(QUEUE, QueueOpts::default())?.typed(),
+                    stream: opened.stream(STREAM)?.typed(),
+                    store: opened,
                     pool: $pool(store)?,
-                    filled_groups: AtomicUsize::new(0),
+                    filled_jobs: AtomicUsize::new(0),
                 })
             }
 
@@ -74,36 +76,36 @@ macro_rules! implement {
             }
 
             async fn fill(&self, workload: Workload) -> Result<()> {
+                let payloads = [1; FILL];
                 if workload.kind() == Kind::Events {
-                    self.store
-                        .stream(STREAM)?
-                        .publish_batch(&[(None, 1u8); FILL])
+                    self.stream.each(&payloads).send().await?;
+                    return Ok(());
+                }
+                let mut jobs = self.queue.each(&payloads);
+                if workload.has_groups() {
+                    self.queue
+                        .set_policy(Policy::default().group_limit(1))
                         .await?;
-                } else if workload.has_groups() {
-                    let queue = self.store.queue(QUEUE, QueueOpts::default())?;
-                    queue.set_policy(Policy::default().group_limit(1)).await?;
-                    for _ in 0..FILL / GROUP_SIZE {
-                        let group = self.filled_groups.fetch_add(1, Ordering::Relaxed);
-                        let opts = EnqueueOpts::default().group(group.to_string());
-                        queue.enqueue_batch(&[1u8; GROUP_SIZE], opts).await?;
-                    }
-                } else {
-                    let queue = self.store.queue(QUEUE, QueueOpts::default())?;
-                    queue
-                        .enqueue_batch(&[1u8; FILL], EnqueueOpts::default())
+                    jobs = jobs.group_by(|_| {
+                        let position = self.filled_jobs.fetch_add(1, Ordering::Relaxed);
+                        workload.group_of(position).unwrap_or_default().to_string()
+                    });
+                } else if workload == Workload::WorkerLimit {
+                    self.queue
+                        .set_policy(Policy::default().limit(LIMIT))
                         .await?;
                 }
+                jobs.send().await?;
                 Ok(())
             }
 
             async fn write(&self, workload: Workload) -> Result<SystemTime> {
-                let opts = EnqueueOpts::default();
                 if matches!(workload, Workload::Join | Workload::StartJoin) {
                     let mut tx = self.pool.begin().await?;
                     query(INSERT_ROW).execute(&mut *tx).await?;
-                    self.store
-                        .join_tx(&mut tx)
-                        .enqueue_tx(QUEUE, opts, &1)
+                    self.queue
+                        .job(&1)
+                        .send_tx(&mut self.store.join_tx(&mut tx))
                         .await?;
                     let time = SystemTime::now();
                     tx.commit().await?;
@@ -113,9 +115,9 @@ macro_rules! implement {
                 query(INSERT_ROW).execute(tx.connection()).await?;
                 match workload {
                     Workload::Enqueue | Workload::Start => {
-                        tx.enqueue_tx(QUEUE, opts, &1).await?;
+                        self.queue.job(&1).send_tx(&mut tx).await?;
                     }
-                    Workload::Event => tx.append_tx(STREAM, None, &1).await?,
+                    Workload::Event => self.stream.event(&1).send_tx(&mut tx).await?,
                     other => return other.unsupported(),
                 }
                 let time = SystemTime::now();
@@ -124,17 +126,8 @@ macro_rules! implement {
             }
 
             async fn work(&'static self, workload: Workload, slots: usize) -> Result<()> {
-                let queue = self.store.queue(QUEUE, QueueOpts::default())?.typed::<u8>();
-                let (stream, worker) = (self.store.stream(STREAM)?, self.store.worker("bench", ()));
-                let worker = match workload {
-                    Workload::WorkerPrefetch => {
-                        worker.prefetch(100).queue(&queue, slots, async |_, _| {
-                            progress::add(1);
-                            Ok(Done)
-                        })
-                    }
-                    _ => sources::register(worker, (queue, stream), workload, slots)?,
-                };
+                let worker = self.store.worker("bench", ());
+                let worker = sources::register(worker, &self.queue, &self.stream, workload, slots)?;
                 worker.run(stop_token()).await?;
                 Ok(())
             }

@@ -1,7 +1,7 @@
 //! The sources that the guide teaches.
 
 use alkstore::worker::Worker;
-use alkstore::{Stream, TypedQueue};
+use alkstore::{TypedQueue, TypedStream};
 use transactions_harness::{Result, Workload, progress};
 
 use crate::ours::{Business, CONSUMER};
@@ -12,20 +12,24 @@ const JOBS: usize = 100;
 
 pub(crate) fn register<E: Business>(
     worker: Worker<E, ()>,
-    (queue, stream): (TypedQueue<E, u8>, Stream<E>),
+    queue: &TypedQueue<E, u8>,
+    stream: &TypedStream<E, u8>,
     workload: Workload,
     slots: usize,
 ) -> Result<Worker<E, ()>> {
-    let (jobs, events) = (queue.slots(slots), stream.typed::<u8>().consumer(CONSUMER));
+    let (jobs, events) = (queue.slots(slots), stream.consumer(CONSUMER));
     Ok(match workload {
-        Workload::QueueTx | Workload::QueueTxGroups => {
+        Workload::QueueTx | Workload::QueueTxGroups | Workload::QueueTxInterleaved => {
             worker.handle_tx(jobs, async |tx, _, _| E::insert_rows(tx, 1).await)
         }
         Workload::QueueTxSet => worker
             .handle_tx(queue.batches(JOBS).slots(slots), async |tx, _, all| {
                 E::insert_rows(tx, all.len()).await
             }),
-        Workload::Worker | Workload::WorkerGroups => worker.handle(jobs, async |_, _| {
+        Workload::Worker
+        | Workload::WorkerGroups
+        | Workload::WorkerInterleaved
+        | Workload::WorkerLimit => worker.handle(jobs, async |_, _| {
             progress::add(1);
             Ok(())
         }),
