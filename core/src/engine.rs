@@ -82,6 +82,7 @@
 //!   [`Streams::save_attempts`].
 //! - **Enforced ordering for by-key consumers**: [`Streams::register_consumer_by_key`].
 //! - **Rewinding consumers**: [`Streams::rewind_offset`].
+//! - **Index bloat**, for the CLI's `doctor`: [`Operate::list_bloated_indexes`].
 //! - **Activity statistics**: [`Operate::record_activity`], [`Operate::list_activity`].
 //! - **Prompt expiry**: [`Queues::expire_job`], [`Queues::clear_expired`].
 //! - **Lease correction after clock changes**: [`Operate::shorten_claims`].
@@ -170,7 +171,7 @@ pub use operate::repair::{
     ForgetSteps, JobError, RequeuedJob, RunNowOutcome, SuspendedPage, UnexpectedSignal,
 };
 pub use operate::{
-    ConsumerInfo, JobCounts, JobList, JobPosition, LockInfo, Operate, ScheduleInfo, StreamInfo,
+    BloatedIndex, ConsumerInfo, JobCounts, JobList, JobPosition, LockInfo, Operate, ScheduleInfo, StreamInfo,
 };
 pub use policy::{HeldGroup, POLICY_REREAD, Pace, PolicyCounts, PolicyList, Progress};
 pub use queue::{

@@ -1,13 +1,14 @@
 //! Administration: listings, pausing queues and database statistics.
 
 mod activity;
+mod bloat;
 mod deaths;
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use alkstore::engine::{
-    ActivityRow, AttemptCounts, ConsumerInfo, DeathNotices, ForgetSteps, HeldGroup, JobCounts,
+    ActivityRow, AttemptCounts, BloatedIndex, ConsumerInfo, DeathNotices, ForgetSteps, HeldGroup, JobCounts,
     JobList, JobPosition, LockInfo, Operate, PolicyCounts, PolicyList, RunNowOutcome, ScheduleInfo,
     StreamInfo, SuspendedPage, Topic, UnexpectedSignal,
 };
@@ -29,6 +30,7 @@ pub(crate) struct Statements {
     deaths: deaths::Statements,
     ping: Statement,
     facts: Statement,
+    large_indexes: Statement,
     /// Returns a row if a claimed job must not start, because its queue is paused or has a limit or
     /// rate that the claim wasn't checked against.
     is_stopped: Statement,
@@ -65,6 +67,7 @@ impl Statements {
             // Must use the pool: a worker pings to wait for a free connection before a limited claim.
             ping: Statement::reading("checking the database", "SELECT 1".to_owned()).with_any_planner(),
             facts: facts(schema, name),
+            large_indexes: bloat::large_indexes(name),
             is_stopped: Statement::reading(
                 "reading a queue's settings",
                 format!(
@@ -182,6 +185,10 @@ impl Operate for Postgres {
             }
         }
         Ok(facts)
+    }
+
+    async fn list_bloated_indexes(&self) -> Result<Vec<BloatedIndex>> {
+        self.find_bloated_indexes().await
     }
 
     async fn list_queues(&self, limit: i64) -> Result<Vec<String>> {

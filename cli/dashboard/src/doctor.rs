@@ -4,6 +4,7 @@ mod fan_ins;
 mod queues;
 mod workflows;
 
+use alkstore::engine::{BloatedIndex, Operate as _};
 use alkstore::{BoxedStore, Job, Stats, StreamStats};
 use serde::Serialize;
 
@@ -24,6 +25,9 @@ pub struct Finding {
     pub subject: String,
     pub finding: String,
     pub advice: &'static str,
+    /// A statement that carries out the advice.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sql: Option<String>,
     /// Whether a healthy service could cause this too. Hints don't affect the exit status or metrics.
     pub is_hint: bool,
     /// Up to `MAX_NAMED` of the jobs concerned.
@@ -87,7 +91,21 @@ pub async fn examine(store: &BoxedStore, privacy: Privacy) -> Result<Vec<Finding
     }
     findings.extend(check_database(&stats));
     findings.extend(workflows::examine(store, &stats.queues, now, privacy).await?);
+    let bloated = store.engine().list_bloated_indexes().await?;
+    findings.extend(bloated.into_iter().map(bloat_hint));
     Ok(findings)
+}
+
+/// Bloat is only a hint, because working off a large backlog also leaves indexes mostly empty.
+fn bloat_hint(index: BloatedIndex) -> Finding {
+    Finding {
+        subject: format!("index {}", index.name),
+        finding: format!("{} MiB, mostly bloat", index.bytes >> 20),
+        advice: "end any long transaction, then rebuild the index",
+        sql: Some(index.rebuild_sql),
+        is_hint: true,
+        jobs: Vec::new(),
+    }
 }
 
 async fn check_stream(store: &BoxedStore, stats: &StreamStats, now: i64) -> Result<Vec<Finding>> {

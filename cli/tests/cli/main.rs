@@ -11,6 +11,7 @@
     reason = "a test fails with a panic, in its helpers too"
 )]
 
+mod bloat;
 mod browser;
 mod bulk_cancel;
 mod checkouts;

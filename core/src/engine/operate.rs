@@ -138,6 +138,18 @@ pub struct LockInfo {
     pub expires_at: i64,
 }
 
+/// An index that is much larger than its live entries need.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct BloatedIndex {
+    /// The index's name, as it is written in SQL.
+    pub name: String,
+    /// The index's size on disk.
+    pub bytes: i64,
+    /// A statement that an operator can run to rebuild the index.
+    pub rebuild_sql: String,
+}
+
 /// A schedule. Times are unix seconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -609,5 +621,13 @@ pub trait Operate: Backend {
     fn find_queue_of(&self, id: i64) -> impl Future<Output = Result<Option<String>>> + Send {
         let _ = id;
         async { Err(lacks_repairs()) }
+    }
+
+    /// Returns the large indexes that a rebuild would shrink to a small fraction of their size,
+    /// largest first. This may be an estimate, and must be cheap even on large tables.
+    ///
+    /// **Optional** (index bloat). The default returns an empty list.
+    fn list_bloated_indexes(&self) -> impl Future<Output = Result<Vec<BloatedIndex>>> + Send {
+        async { Ok(Vec::new()) }
     }
 }

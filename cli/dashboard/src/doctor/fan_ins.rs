@@ -42,6 +42,7 @@ pub(super) async fn examine(store: &BoxedStore, now: i64) -> Result<Vec<Finding>
             subject,
             finding,
             advice,
+            sql: None,
             is_hint: false,
             jobs: vec![NamedJob::without_key(job.id)],
         });

@@ -110,6 +110,7 @@ async fn check_groups(store: &BoxedStore, name: &str, privacy: Privacy) -> Resul
         ),
         advice: "retry the job in its original position with `alkstore requeue`, or skip it \
              with `alkstore purge`",
+        sql: None,
         is_hint: false,
         jobs: vec![NamedJob::without_key(held.dead_job)],
     }));

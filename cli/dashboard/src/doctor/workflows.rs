@@ -115,6 +115,7 @@ async fn unexpected_signals(
                 duration(now.saturating_sub(first.sent_at))
             ),
             advice: "if the name is misspelled, send the right signal with `alkstore signal`",
+            sql: None,
             is_hint: true,
             jobs,
         });
@@ -195,6 +196,7 @@ fn long_waits(
             duration(longest_s)
         ),
         advice: "if the signal was lost, send it with `alkstore signal`",
+        sql: None,
         is_hint: true,
         jobs: waits
             .into_iter()

@@ -104,8 +104,11 @@ fn list(findings: &[Finding]) -> Markup {
             strong { (one.subject) } ": " (one.finding)
             @for job in &one.jobs { " · " a href=(job_link(job.id)) { "job " (job.name()) } }
         }
-        span.note { @for (index, part) in one.advice.split('`').enumerate() {
-            @if index % 2 == 1 { code { (part) } } @else { (part) }
-        } }
+        span.note {
+            @for (index, part) in one.advice.split('`').enumerate() {
+                @if index % 2 == 1 { code { (part) } } @else { (part) }
+            }
+            @if let Some(sql) = &one.sql { ": " code { (sql) } }
+        }
     } } } }
 }

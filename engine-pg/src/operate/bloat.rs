@@ -1,0 +1,118 @@
+//! Finding indexes that are much larger than their live entries need.
+//!
+//! Indexes grow while an old snapshot blocks vacuum, and vacuum never shrinks them. The usual
+//! estimates of bloat rely on planner statistics, which lag far behind a queue, so they would mistake
+//! a new backlog for bloat. We instead sample a fixed number of the table's pages, and add up the
+//! index entries that the live rows there need. That takes only the `SELECT` privilege.
+
+use alkstore::Result;
+use alkstore::engine::BloatedIndex;
+use sqlx::postgres::PgRow;
+
+use crate::Postgres;
+use crate::sql::{get, literal};
+use crate::statement::{Arguments, Scope, Statement, arguments};
+
+const OPERATION: &str = "checking indexes for bloat";
+
+/// Smaller indexes aren't worth rebuilding.
+const MIN_BYTES: i64 = 10 << 20;
+/// How many times larger than its live entries a bloated index is. Half-empty pages and rows that
+/// await the next vacuum can make a healthy index several times as large.
+const MIN_RATIO: i64 = 10;
+/// How much of the table is read for each index: about 1,000 pages.
+const SAMPLE_BYTES: i64 = 8 << 20;
+/// A sample can miss all the rows of an index that is tiny compared to its table. A healthy index
+/// of at least this size has rows on 1% of the table's pages, so about ten of those are sampled.
+const MIN_PERCENT_OF_TABLE: i64 = 2;
+/// A `ROW` has a 24-byte header, whereas an index entry's header and line pointer take 12 bytes.
+const EXCESS_HEADER_BYTES: i64 = 12;
+
+/// Lists the indexes in schema `name` that are large enough to examine, largest first.
+pub(super) fn large_indexes(name: &str) -> Statement {
+    let name = literal(name);
+    let text = format!(
+        "SELECT format('%I.%I', nspname, ix.relname) AS name, bytes,
+             format('%I.%I', nspname, heap.relname) AS table_name, table_bytes,
+             (SELECT string_agg(pg_get_indexdef(indexrelid, n, false), ', ' ORDER BY n)
+                 FROM generate_series(1, indnatts) AS n) AS columns,
+             coalesce(pg_get_expr(indpred, indrelid), 'true') AS predicate
+         FROM (
+             SELECT pg_class.oid, relname, nspname FROM pg_class
+             JOIN pg_namespace ON pg_namespace.oid = relnamespace
+             WHERE nspname = {name} AND relam = (SELECT oid FROM pg_am WHERE amname = 'btree')
+         ) AS ix
+         JOIN pg_index ON indexrelid = ix.oid
+         JOIN pg_class AS heap ON heap.oid = indrelid
+         -- Reading a size takes a lock, so it must never happen for another schema's relations.
+         CROSS JOIN pg_relation_size(CASE WHEN nspname = {name} THEN indexrelid END) AS bytes
+         CROSS JOIN pg_relation_size(CASE WHEN nspname = {name} THEN indrelid END) AS table_bytes
+         WHERE indisvalid AND bytes >= greatest({MIN_BYTES}, table_bytes * {MIN_PERCENT_OF_TABLE} / 100)
+             AND has_table_privilege(indrelid, 'SELECT') AND NOT row_security_active(indrelid)
+         ORDER BY bytes DESC, name"
+    );
+    Statement::reading(OPERATION, text)
+}
+
+/// A row of [`large_indexes`]. The strings are SQL, quoted by the server.
+struct LargeIndex {
+    name: String,
+    bytes: i64,
+    table_name: String,
+    table_bytes: i64,
+    columns: String,
+    predicate: String,
+}
+
+impl LargeIndex {
+    fn read(row: &PgRow) -> Result<Self> {
+        Ok(Self {
+            name: get(row, "name")?,
+            bytes: get(row, "bytes")?,
+            table_name: get(row, "table_name")?,
+            table_bytes: get(row, "table_bytes")?,
+            columns: get(row, "columns")?,
+            predicate: get(row, "predicate")?,
+        })
+    }
+
+    /// Returns a row if the index is bloated, given its size `$1` and the table's size `$2`.
+    fn bloat_check(&self) -> Statement {
+        let Self {
+            table_name,
+            columns,
+            predicate,
+            ..
+        } = self;
+        let fraction = format!("({SAMPLE_BYTES}::float8 / greatest($2, {SAMPLE_BYTES}))");
+        // The fixed seed gives an unchanged table the same result each time.
+        let text = format!(
+            "SELECT FROM {table_name} TABLESAMPLE SYSTEM (100 * {fraction}) REPEATABLE (0)
+             WHERE {predicate}
+             HAVING coalesce(sum(pg_column_size(ROW({columns})) - {EXCESS_HEADER_BYTES}), 0)
+                 / {fraction} * {MIN_RATIO} < $1"
+        );
+        Statement::reading(OPERATION, text)
+    }
+}
+
+impl Postgres {
+    pub(super) async fn find_bloated_indexes(&self) -> Result<Vec<BloatedIndex>> {
+        let inner = self.inner();
+        let list = &inner.statements.operate.large_indexes;
+        let large = inner.read(Scope::AutoCommit, list, Arguments::default, LargeIndex::read);
+        let mut bloated = Vec::new();
+        for index in large.await? {
+            let check = index.bloat_check();
+            let sizes = || arguments![index.bytes, index.table_bytes];
+            if inner.returns_row(Scope::AutoCommit, &check, sizes).await? {
+                let mut found = BloatedIndex::default();
+                found.rebuild_sql = format!("REINDEX INDEX CONCURRENTLY {};", index.name);
+                found.name = index.name;
+                found.bytes = index.bytes;
+                bloated.push(found);
+            }
+        }
+        Ok(bloated)
+    }
+}
