@@ -171,7 +171,8 @@ pub use operate::repair::{
     ForgetSteps, JobError, RequeuedJob, RunNowOutcome, SuspendedPage, UnexpectedSignal,
 };
 pub use operate::{
-    BloatedIndex, ConsumerInfo, JobCounts, JobList, JobPosition, LockInfo, Operate, ScheduleInfo, StreamInfo,
+    BloatedIndex, ConsumerInfo, JobCounts, JobList, JobPosition, LockInfo, Operate, ScheduleInfo,
+    StreamInfo,
 };
 pub use policy::{HeldGroup, POLICY_REREAD, Pace, PolicyCounts, PolicyList, Progress};
 pub use queue::{

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use alkstore::engine::{
-    ActivityRow, AttemptCounts, BloatedIndex, ConsumerInfo, DeathNotices, ForgetSteps, HeldGroup, JobCounts,
-    JobList, JobPosition, LockInfo, Operate, PolicyCounts, PolicyList, RunNowOutcome, ScheduleInfo,
-    StreamInfo, SuspendedPage, Topic, UnexpectedSignal,
+    ActivityRow, AttemptCounts, BloatedIndex, ConsumerInfo, DeathNotices, ForgetSteps, HeldGroup,
+    JobCounts, JobList, JobPosition, LockInfo, Operate, PolicyCounts, PolicyList, RunNowOutcome,
+    ScheduleInfo, StreamInfo, SuspendedPage, Topic, UnexpectedSignal,
 };
 use alkstore::{Job, Result, Step};
 use sqlx::postgres::PgRow;

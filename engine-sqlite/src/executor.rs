@@ -7,7 +7,7 @@
 //! Such a closure must await nothing but its statements. On rusqlite those never return `Pending`,
 //! so [`run_sync`] can run the whole operation in one poll. See `docs/decisions/sqlite.md`.
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
@@ -270,6 +270,21 @@ pub(crate) fn run_sync<T>(operation: impl Future<Output = SqlResult<T>>) -> SqlR
         Poll::Ready(result) => result,
         Poll::Pending => Err(SqlError::new("a synchronous operation had to wait")),
     }
+}
+
+/// Runs several statements in one round trip to the connection's thread, stopping at the first
+/// error. They share numbered parameters. Returns `true` if the last statement changed any rows.
+pub(crate) async fn update_with_script(
+    connection: &mut SqliteConnection,
+    sql: &'static str,
+    values: &[Value<'_>],
+) -> SqlResult<bool> {
+    let mut results = connection.execute_many(sqlx::query_with(sql, arguments(sql, values)?));
+    let mut changes = 0;
+    while let Some(result) = poll_fn(|cx| results.as_mut().poll_next(cx)).await {
+        changes = result?.rows_affected();
+    }
+    Ok(changes > 0)
 }
 
 /// Runs `operation` atomically in a savepoint. After a failure the caller's transaction is still

@@ -7,6 +7,7 @@ use std::time::SystemTime;
 
 use alkstore::engine::{Notify, Topic, TopicKind, TopicSet};
 use alkstore::{Result, WakeReceiver};
+use const_format::formatcp;
 
 use crate::Sqlite;
 use crate::error::{SqlError, SqlResult};
@@ -14,8 +15,12 @@ use crate::executor::{Executor, values};
 use crate::scope::{Scope, Statements};
 use crate::stale_rows::{self, RETENTION_S};
 
-const MARK_CHANGED: &str = "INSERT INTO __alkstore_topics (kind, name, version) VALUES (?1, ?2, ?3)
-     ON CONFLICT (kind, name) DO UPDATE SET version = max(version + 1, excluded.version)";
+/// Ends an insert into `__alkstore_topics`, so that an existing topic's version always rises.
+pub(crate) const OR_RAISE_VERSION: &str =
+    "ON CONFLICT (kind, name) DO UPDATE SET version = max(version + 1, excluded.version)";
+const MARK_CHANGED: &str = formatcp!(
+    "INSERT INTO __alkstore_topics (kind, name, version) VALUES (?1, ?2, ?3) {OR_RAISE_VERSION}"
+);
 
 /// Deletes the version rows of channels that haven't been notified recently.
 pub(crate) const OLD_CHANNELS: stale_rows::Statements = stale_rows::Statements {
@@ -84,7 +89,7 @@ pub(crate) fn oldest_version_in_use() -> i64 {
 }
 
 /// Returns the stored representation of a topic kind.
-pub(crate) fn kind_id(kind: TopicKind) -> i64 {
+pub(crate) const fn kind_id(kind: TopicKind) -> i64 {
     match kind {
         TopicKind::Channel => 1,
         TopicKind::Queue => 2,
@@ -94,7 +99,7 @@ pub(crate) fn kind_id(kind: TopicKind) -> i64 {
 }
 
 /// Returns the host's Unix time in microseconds. Versions ignore the test clock.
-fn unix_micros() -> i64 {
+pub(crate) fn unix_micros() -> i64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     since.map_or(0, |since| {
         i64::try_from(since.as_micros()).unwrap_or(i64::MAX)

@@ -20,9 +20,9 @@ use std::time::{Duration, Instant};
 
 use alkstore::engine::{
     Adapter, BoundedClaim, CancelTarget, ClaimId, ClaimRequest, Completion, Enqueue, KeyedEnqueue,
-    MAX_EXPIRED_PER_CLAIM, NewFanIn, NewJob, NewSignal, NewStep, Progress, Queues, RequeuedJob,
-    Results, RunAddress, RunEnd, RunIds, RunPage, SavedStep, Settlement, SweepStep, Topic,
-    UniqueJob,
+    MAX_EXPIRED_PER_CLAIM, NewFanIn, NewJob, NewSignal, NewStep, Outcome, Progress, Queues,
+    RequeuedJob, Results, RunAddress, RunEnd, RunIds, RunPage, SavedStep, Settlement, SweepStep,
+    Topic, UniqueJob,
 };
 use alkstore::{CancelOutcome, EndedMember, Enqueued, FanIn, Job, Policy, Result, Signal, Step};
 
@@ -106,11 +106,23 @@ impl Queues for Sqlite {
         if ends.is_empty() {
             return Ok(Results::new());
         }
+        let database = self.database();
+        let operation = "ending a claim";
+        if let [ack] = ends
+            && ack.is_only_grouped
+            && ack.outcome == Outcome::Done
+            && let Scope::InTx(connection) = scope
+        {
+            database.check_wal_for_tx();
+            let time = database.time(database.now());
+            let acked = Box::pin(end::grouped::ack(connection, time, ack)).await;
+            return acked.map_err(|failure| failure.into_tx_error(operation));
+        }
         let run = async |conn: &mut Executor<'_>, time, wakes: &mut _| {
             settle(conn, time, ends, wakes).await
         };
-        self.database()
-            .write_with_wakes(scope, lease::statements(ends), "ending a claim", run)
+        database
+            .write_with_wakes(scope, lease::statements(ends), operation, run)
             .await
     }
 

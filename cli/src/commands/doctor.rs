@@ -17,9 +17,9 @@ pub(crate) async fn doctor(store: &BoxedStore, output: &Output) -> Result<u8> {
                 one.subject.clone(),
                 format!("{prefix}{}", one.finding),
                 match &one.sql {
-Some(sql) => format!("{}: {sql}", one.advice),
-None => one.advice.to_owned(),
-},
+                    Some(sql) => format!("{}: {sql}", one.advice),
+                    None => one.advice.to_owned(),
+                },
                 Vec::from_iter(one.jobs.iter().map(NamedJob::name)).join(", "),
             ]
         });

@@ -21,7 +21,11 @@ async fn doctor_tells_bloat_from_a_backlog_and_its_sql_removes_the_bloat() -> Re
     sql("CREATE ROLE reader LOGIN PASSWORD 'secret' IN ROLE pg_read_all_data");
     let reader = server.url_of_role("reader", "secret", "postgres");
     let doctor = |flags: &[&str]| {
-        let output = run(&reader, &[&["doctor", "--schema", SCHEMA], flags].concat(), "");
+        let output = run(
+            &reader,
+            &[&["doctor", "--schema", SCHEMA], flags].concat(),
+            "",
+        );
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).expect("UTF-8")
     };

@@ -211,6 +211,7 @@ impl<E: Queues> Adapter<'_, E> {
             outcome: end.outcome,
             output: outputs.get(n).copied().flatten(),
             has_effects: end.unique,
+            is_only_grouped: false,
             gives_way: false,
         }));
         self.0.settle_claims(scope, &settlements).await

@@ -100,7 +100,12 @@ impl Postgres {
     pub(super) async fn find_bloated_indexes(&self) -> Result<Vec<BloatedIndex>> {
         let inner = self.inner();
         let list = &inner.statements.operate.large_indexes;
-        let large = inner.read(Scope::AutoCommit, list, Arguments::default, LargeIndex::read);
+        let large = inner.read(
+            Scope::AutoCommit,
+            list,
+            Arguments::default,
+            LargeIndex::read,
+        );
         let mut bloated = Vec::new();
         for index in large.await? {
             let check = index.bloat_check();

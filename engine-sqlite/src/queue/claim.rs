@@ -61,12 +61,16 @@ pub(super) const MANY_EXPIRED: &str = "SELECT 1 FROM __alkstore_jobs
 pub(super) const NEXT_UNPAUSED_EXPIRY: &str =
     formatcp!("SELECT * FROM ({NEXT_EXPIRY}) WHERE NOT {IS_PAUSED}");
 pub(super) const JOB: &str = formatcp!("SELECT {CLAIM_COLUMNS} FROM __alkstore_jobs WHERE id = ?1");
-/// Leases several jobs to one worker with the same deadline.
+/// Leases several jobs to one worker with the same deadline. `OR FAIL` lets a single row skip the
+/// statement journal, and is safe because an error rolls back the whole claim.
 pub(super) static CLAIM: LazyLock<[String; CHUNKS.len()]> = LazyLock::new(|| {
-    let head = "UPDATE __alkstore_jobs SET attempts = attempts + 1, worker_id = ?1, claimed_at = ?2, \
+    let head = "UPDATE OR FAIL __alkstore_jobs SET attempts = attempts + 1, worker_id = ?1, claimed_at = ?2, \
                 claim_expires_at = ?3, turn = NULL WHERE id IN (";
     chunked(head, |row| format!("?{}", row + 4), ")")
 });
+
+/// Roughly how many of the smallest jobs fit on a database page.
+const JOBS_PER_PAGE: u64 = 64;
 
 /// Under a per-group rate, retried jobs must wait in their groups again. A claim that finds one
 /// also returns later retries to their groups, in up to [`MAX_PARKING_ROUNDS`] batches of this size.
@@ -381,10 +385,15 @@ fn assign(now: i64, worker: &str, jobs: &mut [Job]) {
 
 /// Stores the claims. Adjacent jobs with the same worker and deadline share a statement.
 async fn save_claims(conn: &mut Executor<'_>, jobs: &[Job]) -> SqlResult<()> {
-    let is_same_claim = |one: &Job, next: &Job| {
-        one.claim_expires_at == next.claim_expires_at && one.worker_id == next.worker_id
+    let share_statement = |one: &Job, next: &Job| {
+        // Jobs from different groups may each be on their own page. A multi-row statement would
+        // copy all those pages to its journal, which spills to a temporary file.
+        let is_scattered = one.group != next.group && one.id.abs_diff(next.id) >= JOBS_PER_PAGE;
+        !is_scattered
+            && one.claim_expires_at == next.claim_expires_at
+            && one.worker_id == next.worker_id
     };
-    for mut jobs in jobs.chunk_by(is_same_claim) {
+    for mut jobs in jobs.chunk_by(share_statement) {
         while let [first, ..] = jobs {
             let (sql, size) = chunk(&CLAIM, jobs.len());
             let (batch, rest) = jobs.split_at(size);

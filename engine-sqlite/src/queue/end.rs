@@ -14,6 +14,7 @@
 //!
 //! See `docs/decisions/fan-ins.md` and `docs/decisions/deaths.md`.
 
+pub(super) mod grouped;
 pub(super) mod purge;
 
 use std::iter::zip;
@@ -327,7 +328,14 @@ pub(super) async fn ack(
     if acks.iter().any(|ack| ack.output.is_some()) {
         Box::pin(fan_in::store_outputs(conn, time, acks)).await?;
     }
-    for ack in ack_many(conn, &ACK_MANY, MIN_MULTI_ROW_ACKS, shared, acks, results).await? {
+    // Each group has its own index pages. A statement that changes more than 64 KiB of pages makes
+    // SQLite copy them to a temporary file, which costs more than acking the jobs one by one.
+    let single_acks = if acks.iter().all(|ack| ack.is_only_grouped) {
+        acks
+    } else {
+        ack_many(conn, &ACK_MANY, MIN_MULTI_ROW_ACKS, shared, acks, results).await?
+    };
+    for ack in single_acks {
         results.push(conn.update(ACK, &claim_values(&ack.claim, time)).await?);
     }
     if !results[start..].contains(&true) {

@@ -22,6 +22,7 @@ mod migrate;
 mod model;
 mod open;
 mod options;
+mod ordered_groups;
 #[cfg(unix)]
 mod policy;
 mod process;

@@ -197,6 +197,9 @@ pub struct Settlement<'a> {
     /// Whether finishing the job affects other rows, because it had a unique key, group, policy or
     /// fan-in when it was claimed.
     pub has_effects: bool,
+    /// Whether the job is known to have had a group, but no unique key or fan-in, when it was
+    /// claimed. Engines may use this to skip looking for those effects.
+    pub is_only_grouped: bool,
     /// Whether to fail with [`Error::locked`](crate::Error::locked) instead of waiting for another
     /// transaction. Set for the ack in a handler's transaction, where waiting could deadlock: the
     /// other transaction may need rows that the handler has locked.
@@ -217,6 +220,7 @@ impl<'a> Settlement<'a> {
                 || job.group.is_some()
                 || job.has_policy
                 || job.has_fan_in(),
+            is_only_grouped: job.group.is_some() && job.unique_key.is_none() && !job.has_fan_in(),
             gives_way: false,
         }
     }
@@ -229,6 +233,7 @@ impl<'a> Settlement<'a> {
             outcome: Outcome::Release { delay: 0 },
             output: None,
             has_effects: false,
+            is_only_grouped: false,
             gives_way: false,
         }
     }

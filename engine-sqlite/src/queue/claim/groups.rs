@@ -44,12 +44,25 @@ pub(crate) const RAISE_VERSION: &str =
 /// Sets an existing job's group, which fires the trigger that parks it.
 pub(crate) const JOIN: &str = "UPDATE __alkstore_jobs SET group_key = ?2 WHERE id = ?1";
 const DUE_CHECKS: &str =
-    "SELECT group_key FROM __alkstore_group_checks INDEXED BY __alkstore_group_checks_due
+    "FROM __alkstore_group_checks AS due INDEXED BY __alkstore_group_checks_due
     WHERE queue = ?1 AND due_at <= ?2 ORDER BY due_at, since LIMIT +?3";
-/// Deletes all of a group's checks, including future ones whose jobs may be gone. [`next_jobs`]
-/// reinserts the one that is still needed.
-const DELETE_CHECKS: &str =
-    "DELETE FROM __alkstore_group_checks WHERE queue = ?1 AND group_key = ?2";
+const DUE_GROUP_JOBS: &str = "FROM __alkstore_jobs INDEXED BY __alkstore_jobs_groups WHERE queue = ?1 AND group_key = due.group_key";
+/// Selects the fields of [`DueGroup`]. `?4` says whether groups run one job at a time without a
+/// rate, and `?5` is `hold_on_dead`. An open job has no `joins_at`, so it sorts first in its group.
+const DUE_GROUPS: &str = formatcp!(
+    "SELECT group_key, CASE
+        WHEN NOT ?4 OR EXISTS (SELECT 1 {DUE_GROUP_JOBS} AND joins_at > {IMMEDIATELY}) THEN NULL
+        WHEN ?5 AND EXISTS (SELECT 1 FROM __alkstore_dead_jobs INDEXED BY __alkstore_dead_jobs_groups
+            WHERE queue = ?1 AND group_key = due.group_key) THEN NULL
+        ELSE (SELECT CASE WHEN joins_at IS NOT NULL AND coalesce(place, id) = id THEN id END
+            {DUE_GROUP_JOBS} ORDER BY joins_at, coalesce(place, id) LIMIT 1)
+    END {DUE_CHECKS}"
+);
+/// Deletes all checks of the due groups, including future ones whose jobs may be gone.
+/// [`next_jobs`] reinserts those that are still needed.
+const DELETE_CHECKS: &str = formatcp!(
+    "DELETE FROM __alkstore_group_checks WHERE queue = ?1 AND group_key IN (SELECT group_key {DUE_CHECKS})"
+);
 
 /// Selects the group's free capacity under limit `?3`, whether a dead job is blocking the group,
 /// and when its next delayed job is due.
@@ -89,6 +102,24 @@ const CHECK_ALL: &str = formatcp!(
     WHERE queue = ?1 AND group_key IS NOT NULL GROUP BY group_key"
 );
 
+/// A group with a due check.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct DueGroup {
+    key: String,
+    /// The one job to open, in the common case of an idle ordered group with no delayed jobs whose
+    /// first job has never moved. Other groups need [`next_jobs`].
+    next_job: Option<i64>,
+}
+
+impl DueGroup {
+    fn from_row(row: &Row<'_>) -> SqlResult<Self> {
+        Ok(Self {
+            key: row.get(0)?,
+            next_job: row.get(1)?,
+        })
+    }
+}
+
 /// A waiting job. The derived ordering is the order in which a group opens its jobs.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Waiting {
@@ -113,31 +144,37 @@ pub(crate) async fn open(
     demand: i64,
 ) -> SqlResult<()> {
     let mut missing = demand.saturating_add(BATCH_SIZE);
+    let is_ordered = i64::from(policy.group_limit == Some(1) && rates.is_none());
+    let hold_on_dead = i64::from(policy.hold_on_dead);
     for _ in 0..MAX_ROUNDS {
-        let groups: Vec<String> = conn
-            .rows(DUE_CHECKS, &values![queue, now, BATCH_SIZE], |row| {
-                row.get(0)
-            })
+        let due = values![queue, now, BATCH_SIZE, is_ordered, hold_on_dead];
+        let mut groups = conn.rows(DUE_GROUPS, &due, DueGroup::from_row).await?;
+        let checks = groups.len();
+        if checks == 0 {
+            break;
+        }
+        conn.execute(DELETE_CHECKS, &values![queue, now, BATCH_SIZE])
             .await?;
+        // A group can have several due checks.
+        groups.sort_unstable();
+        groups.dedup();
         let mut round_robin = Vec::new();
         for group in &groups {
-            if conn
-                .update(DELETE_CHECKS, &values![queue, &**group])
-                .await?
-            {
-                let jobs = next_jobs(conn, queue, group, policy, rates, now).await?;
+            if let Some(id) = group.next_job {
+                round_robin.push((0, id, id));
+            } else {
+                let jobs = next_jobs(conn, queue, &group.key, policy, rates, now).await?;
                 round_robin.extend((0..).zip(jobs).map(|(nth, job)| (nth, job.place, job.id)));
             }
         }
         // Round-robin: every group's first job comes before any group's second.
         round_robin.sort_unstable();
-        round_robin.dedup();
         for (_, _, id) in &round_robin {
             conn.execute(OPEN, &values![*id, now]).await?;
             missing -= 1;
         }
         // Only a full round can have left due checks behind, or inserted new ones.
-        let round_size = groups.len().max(round_robin.len());
+        let round_size = checks.max(round_robin.len());
         let is_partial_round = i64::try_from(round_size).is_ok_and(|size| size < BATCH_SIZE);
         if missing <= 0 || is_partial_round {
             break;
