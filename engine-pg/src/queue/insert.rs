@@ -39,7 +39,7 @@ const IS_LATE: &str = "run_at < created_at OR expires_at <= created_at";
 /// The insert statements. The arrays are indexed by [`Width`].
 #[derive(Debug)]
 pub(super) struct Inserts {
-    one: [Statement; 2],
+    one: [Statement; 3],
     uniform: [Statement; 2],
     any: [Statement; 3],
     keyed: Statement,
@@ -50,8 +50,12 @@ impl Inserts {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
         use Width::{Common, Grouped, Rare};
         Self {
-            one: [Common, Rare]
-                .map(|width| one(schema, channel, width.copied()).with_any_planner()),
+            one: [
+                one(schema, channel, Common.copied()),
+                one(schema, channel, Rare.copied()),
+                one_grouped(schema, channel),
+            ]
+            .map(Statement::with_any_planner),
             uniform: [Common, Rare]
                 .map(|width| uniform(schema, channel, width.copied()).with_any_planner()),
             any: [Common, Rare, Grouped]
@@ -73,8 +77,9 @@ impl Postgres {
         };
         let inserts = &self.sql().inserts;
         let offset = self.inner().clock_offset();
+        let has_scalar_statement = jobs.len() == 1 || width < Width::Grouped;
         let as_scalars =
-            width < Width::Grouped && cannot_overflow(&jobs[0], offset) && Enqueue::are_alike(jobs);
+            has_scalar_statement && cannot_overflow(&jobs[0], offset) && Enqueue::are_alike(jobs);
         let statement = match jobs {
             [_] if as_scalars => &inserts.one[width as usize],
             _ if as_scalars => &inserts.uniform[width as usize],
@@ -157,7 +162,7 @@ impl Postgres {
     }
 }
 
-/// Returns whether the non-saturating additions in [`shared_values`] are safe for this job.
+/// Returns whether the non-saturating additions in [`shared_times`] are safe for this job.
 fn cannot_overflow(job: &Enqueue<'_>, offset: i64) -> bool {
     let plain = |seconds: i64| (-MAX_UNCHECKED_S..=MAX_UNCHECKED_S).contains(&seconds);
     let is_far = matches!(job.run_at, RunAt::After(delay) if !plain(delay));
@@ -174,10 +179,14 @@ fn enqueued(row: &PgRow) -> Result<Enqueued> {
     Ok(Enqueued::new(get(row, "id")?, outcome))
 }
 
+/// Values for [`TIMES`], when all jobs share them.
+fn shared_times(now: &str) -> String {
+    format!("CASE WHEN $4 THEN {now} + $5 ELSE $5 END, {now}, {now} + $6")
+}
+
 /// Values for [`TIMES`] and the `copied` columns, when all jobs share them.
 fn shared_values(now: &str, copied: &str) -> String {
-    let copied = parameters(7, copied);
-    format!("CASE WHEN $4 THEN {now} + $5 ELSE $5 END, {now}, {now} + $6, {copied}")
+    format!("{}, {}", shared_times(now), parameters(7, copied))
 }
 
 /// Inserts one job, which is the most frequent enqueue.
@@ -187,6 +196,28 @@ fn one(schema: &str, channel: &str, copied: &str) -> Statement {
     let late = count_late(schema, IS_LATE);
     let text = format!(
         "INSERT INTO {schema}.jobs (payload, {TIMES}, {copied}) VALUES ($3, {values}) RETURNING id, {notify}, {late}"
+    );
+    Statement::new(ENQUEUEING, text)
+}
+
+/// Like [`one`], but parks the job in its group and inserts a check.
+fn one_grouped(schema: &str, channel: &str) -> Statement {
+    let copied = Width::Grouped.copied();
+    let values = parameters(7, copied);
+    let times = shared_times(NOW);
+    let notify = notify_one(channel, "$2");
+    let late = count_late(schema, IS_LATE);
+    let text = format!(
+        "WITH inserted AS (
+            INSERT INTO {schema}.jobs (payload, {TIMES}, {copied}, claim_expires_at, joins_at)
+            SELECT $3, {TIMES}, {values}, {WAITING}, {JOINS_AT} FROM (SELECT {times} OFFSET 0) AS times ({TIMES})
+            RETURNING id, queue, group_key, place, joins_at, {TIMES}
+        ), checks AS (
+            INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
+            SELECT queue, group_key, joins_at, greatest(run_at, created_at), coalesce(place, id) FROM inserted
+            WHERE {schema}.require_policies()
+        )
+        SELECT id, {notify}, {late} FROM inserted"
     );
     Statement::new(ENQUEUEING, text)
 }
