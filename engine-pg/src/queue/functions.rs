@@ -24,6 +24,21 @@ const IS_OPENED: &str = "hashtextextended(coalesce(group_key, ''), hashtextexten
                     = hashtextextended(name COLLATE \"C\", hashtextextended(of_queue COLLATE \"C\", 0))
                     AND num_nonnulls(turn) = 1 AND (queue, group_key) IS NOT DISTINCT FROM (of_queue, name)";
 
+/// True if group `name` has a dead job, and null otherwise.
+const HAS_DEAD_JOB: &str = "(
+            SELECT true FROM {schema}.dead_jobs
+            WHERE hashtextextended(queue, 0) = hashtextextended(of_queue COLLATE \"C\", 0)
+                AND group_key = name AND queue IS NOT DISTINCT FROM of_queue LIMIT 1
+        )";
+
+/// True if a job is waiting in group `name`.
+const HAS_WAITING_JOB: &str = "EXISTS (SELECT FROM {schema}.jobs \
+    WHERE queue = of_queue AND group_key = name AND joins_at IS NOT NULL)";
+
+/// The assignments that lease a pending, opened or waiting job, except for its worker.
+const TO_CLAIMED: &str = "attempts = attempts + 1, turn = NULL, joins_at = NULL, claimed_at = now,
+            claim_expires_at = now + least(visibility_timeout_s, 9223372036854775807 - greatest(now, 0))";
+
 /// Selects a group's jobs that match `condition`. It scans from position `start`, with `bound` as
 /// the scan's final clauses, and looks up earlier jobs by the ids `listed` in the group's bookmark.
 fn group_jobs(condition: &str, bound: &str) -> String {
@@ -40,6 +55,7 @@ fn group_jobs(condition: &str, bound: &str) -> String {
 pub(crate) fn expand_placeholders(sql: &str) -> String {
     let schema = "{schema}";
     let scans = Scans::new(schema, Origin::Variables);
+    let from_start = Scans::new(schema, Origin::Beginning);
     let without_group = &format!("queue = of_queue AND group_key = {NO_GROUP}");
     let of_groups = format!(
         "{} AND num_nonnulls(fan_in, run_id) = 0",
@@ -111,6 +127,12 @@ pub(crate) fn expand_placeholders(sql: &str) -> String {
         ("{search_delayed_expiring}", expiring::search_delayed(schema)),
         ("{first_ready}", scans.first(JobIndex::Ready, "priority, run_at, id", "true", "search_limit")),
         ("{first_opened}", scans.first(JobIndex::Opened, "id, priority, opened_at, turn", "true", "search_limit")),
+        ("{first_ready_from_start}", from_start.first(JobIndex::Ready, "id", "true", "search_limit")),
+        ("{first_opened_from_start}", from_start.first(JobIndex::Opened, "id", "true", "search_limit")),
+        ("{has_dead_job}", HAS_DEAD_JOB.into()),
+        ("{has_waiting_job}", HAS_WAITING_JOB.into()),
+        ("{to_claimed}", TO_CLAIMED.into()),
+        ("{queue_lock}", "hashtextextended({name} || ' queue ' || of_queue, 0)".into()),
         ("{cancel_requested_at}", control::cancel_requested_at(schema)),
         ("{keep_cancelled}", end::keep_cancelled(schema, "now")),
         ("{errors_with_message}", errors::append("message", "now")),

@@ -937,8 +937,8 @@ GRANT EXECUTE ON FUNCTION {schema}.put_keyed_serializable({schema}.next_runs, bi
 --
 -- A grouped job waits until a claim "opens" it by giving it a round-robin position (`turn`). Any
 -- transaction that changes a group also inserts a "check", a row that asks the next claim to
--- re-examine the group. A claim deletes checks and reads their groups in the same snapshot, so a
--- change that it can't see keeps its check.
+-- re-examine the group. A claim only deletes checks that were visible when it read their groups, so
+-- a change that it can't see keeps its check.
 --
 -- While an old snapshot is held, a group may have a bookmark that lets scans skip dead tuples. It
 -- stores a position (`place`) and lists the open jobs before it. Every other job that is open, or
@@ -1041,11 +1041,7 @@ BEGIN
             ) AS newest ON true
         ), rooms AS MATERIALIZED (
             SELECT name, start, least(CASE
-                WHEN holds AND (
-                    SELECT true FROM {schema}.dead_jobs
-                    WHERE hashtextextended(queue, 0) = hashtextextended(of_queue COLLATE "C", 0)
-                        AND group_key = name AND queue IS NOT DISTINCT FROM of_queue LIMIT 1
-                ) THEN 0
+                WHEN holds AND {has_dead_job} THEN 0
                 WHEN most IS NULL THEN 128
                 ELSE least(128, greatest(0, most - (SELECT count(*) FROM ({open_jobs}) AS open_jobs)))
             END, CASE WHEN is_rated THEN greatest(0,
@@ -1120,6 +1116,77 @@ BEGIN
     END IF;
 END
 {quote};
+
+-- The fast path for `open_groups`, for groups that each admit at most one undelayed job. Deletes the
+-- `checks`, and locks and returns those jobs in claim order. The caller must claim or open all of
+-- them. If any of the groups needs `open_groups`, this changes nothing and returns NULL.
+--
+-- `checks` must be all of the queue's due checks. The queue must have no per-group rate or bookmarks.
+CREATE OR REPLACE FUNCTION {schema}.take_group_heads(
+    now bigint, of_queue text, most bigint, holds boolean, checks tid[], has_future_checks boolean
+) RETURNS bigint[] LANGUAGE plpgsql AS {quote}
+DECLARE
+    heads bigint[];
+BEGIN
+    IF holds OR has_future_checks THEN
+        PERFORM FROM (SELECT group_key AS name FROM {schema}.group_checks WHERE ctid = ANY (checks)) AS groups
+        WHERE holds AND {has_dead_job} OR has_future_checks AND (
+            SELECT true FROM {schema}.group_checks WHERE queue = of_queue AND group_key = name AND due_at > now LIMIT 1
+        ) LIMIT 1;
+        IF FOUND THEN
+            RETURN NULL;
+        END IF;
+    END IF;
+    -- In `jobs_groups`, a group's undelayed jobs come first, then its delayed ones, then its open
+    -- ones. The last entry therefore shows whether there are any of the other two kinds.
+    heads := ARRAY(
+        SELECT CASE WHEN tail.joins_at = {immediately} AND (most = 1 OR head.ctid = tail.ctid) AND (expires_at <= now) IS NOT TRUE
+            -- This fails if the job is locked, or has changed since the statement began.
+            AND head.ctid = (SELECT ctid FROM {schema}.jobs WHERE ctid = head.ctid FOR NO KEY UPDATE SKIP LOCKED)
+        THEN head.id END
+        FROM (SELECT DISTINCT group_key AS name FROM {schema}.group_checks WHERE ctid = ANY (checks)) AS groups
+        CROSS JOIN LATERAL (
+            SELECT ctid, joins_at FROM {schema}.jobs WHERE queue = of_queue AND group_key = name
+            ORDER BY joins_at DESC, coalesce(place, id) DESC LIMIT 1
+        ) AS tail CROSS JOIN LATERAL (
+            SELECT ctid, id, priority, expires_at, joins_at, coalesce(place, id) AS position FROM {schema}.jobs
+            WHERE queue = of_queue AND group_key = name ORDER BY joins_at, position LIMIT 1
+        ) AS head
+        -- Leave out the groups with no waiting job, and those that are full.
+        WHERE head.joins_at IS NOT NULL AND (tail.joins_at IS NULL AND most = 1) IS NOT TRUE
+        ORDER BY priority DESC, position
+    );
+    IF array_position(heads, NULL) IS NOT NULL THEN
+        RETURN NULL;
+    END IF;
+    DELETE FROM {schema}.group_checks WHERE ctid = ANY (checks);
+    RETURN heads;
+END
+{quote};
+
+-- Opens jobs that `take_group_heads` returned, in the given order.
+CREATE OR REPLACE FUNCTION {schema}.open_group_heads(now bigint, heads bigint[]) RETURNS void LANGUAGE plpgsql AS {quote}
+BEGIN
+    -- Both subqueries run once. The second saves copying the array for every row.
+    UPDATE {schema}.jobs SET claim_expires_at = {opened}, joins_at = NULL, opened_at = now,
+        turn = (ARRAY(SELECT nextval({job_ids}) FROM unnest(heads)))[array_position((SELECT heads[:]), id)]
+    WHERE id = ANY (heads);
+END
+{quote};
+
+-- Returns a queue's first opened jobs in claim order. `levels` are valid watermarks, or NULL.
+CREATE OR REPLACE FUNCTION {schema}.opened_candidates(search_limit bigint, of_queue text, levels bigint[])
+RETURNS bigint[] LANGUAGE plpgsql AS {quote}
+BEGIN
+    IF levels IS NULL THEN
+        RETURN ARRAY({first_opened_from_start});
+    END IF;
+    RETURN ARRAY(SELECT id FROM ({first_opened}) AS opened);
+END
+{quote};
+
+GRANT EXECUTE ON FUNCTION {schema}.take_group_heads(bigint, text, bigint, boolean, tid[], boolean),
+    {schema}.open_group_heads(bigint, bigint[]), {schema}.opened_candidates(bigint, text, bigint[]) TO PUBLIC;
 
 -- Inserts a check when a dead job is deleted, since the job may have been blocking its group.
 CREATE OR REPLACE FUNCTION {schema}.free_group() RETURNS trigger LANGUAGE plpgsql AS {quote}
@@ -2097,6 +2164,44 @@ BEGIN
 END
 {quote};
 
+-- Acks one job like `end_job`, but doesn't insert a check or ask for a wake if no job is waiting in
+-- its group. That saves a claim that would find nothing. It can take the queue's advisory lock, so it
+-- must never run in an application's transaction.
+CREATE OR REPLACE FUNCTION {schema}.ack_gated(
+    now bigint, of_queue text, job bigint, claims bigint, purges bigint, OUT has_ended boolean, OUT wakes boolean
+) LANGUAGE plpgsql {generic_planner} AS {quote}
+DECLARE
+    name text;
+    was_opened boolean;
+BEGIN
+    DELETE FROM {schema}.jobs WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND {lease_is_valid}
+        AND num_nonnulls(group_key) = 1 AND num_nonnulls(unique_key, member_of, fan_in, run_id) = 0
+        AND NOT EXISTS (SELECT FROM {schema}.policies WHERE queue = of_queue AND num_nonnulls(keep_done_s, claim_limit, interval_us) > 0)
+    RETURNING group_key, opened_at IS NOT NULL INTO name, was_opened;
+    has_ended := FOUND;
+    IF NOT has_ended THEN
+        SELECT * INTO has_ended, wakes FROM {schema}.end_job(now, of_queue, job, 'done', claims, NULL, purges);
+        RETURN;
+    END IF;
+    wakes := true;
+    -- An opened job suggests a backlog, where the lock would delay claims, or an old snapshot, under
+    -- which the search is slow.
+    IF NOT was_opened AND current_setting('transaction_isolation') = 'read committed' THEN
+        -- Before we commit, a job could arrive, and a claim could delete its check because the group
+        -- still looks full. So keep claims out, and then search again with a new snapshot.
+        IF (CASE WHEN NOT {has_waiting_job} THEN pg_try_advisory_xact_lock_shared({queue_lock}) END) THEN
+            wakes := {has_waiting_job};
+        END IF;
+    END IF;
+    IF wakes THEN
+        INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
+        VALUES (of_queue, name, {immediately}, now, {no_place});
+    END IF;
+END
+{quote};
+
+GRANT EXECUTE ON FUNCTION {schema}.ack_gated(bigint, text, bigint, bigint, bigint) TO PUBLIC;
+
 -- Returns claimable jobs with an expiry, unsorted. They include the first `most` in claim order.
 --
 -- This isn't part of the claim query, because Postgres would then set up all of these searches for
@@ -2149,8 +2254,14 @@ GRANT EXECUTE ON FUNCTION {schema}.fit_claim(bigint[], bigint, bigint) TO PUBLIC
 -- Called by `claim_bounded` and by earlier releases. `free_slots` arrives in a transaction-local
 -- setting, so that both functions keep the signatures that running processes use.
 CREATE OR REPLACE FUNCTION {schema}.fit_jobs(ids bigint[], max_bytes bigint) RETURNS bigint[] LANGUAGE plpgsql STABLE AS {quote}
+DECLARE
+    free_slots bigint := nullif(current_setting('alkstore.free_slots', true), '');
 BEGIN
-    RETURN {schema}.fit_claim(ids, max_bytes, nullif(current_setting('alkstore.free_slots', true), '')::bigint);
+    -- The first job always fits a free slot.
+    IF cardinality(ids) = 1 AND least(max_bytes, free_slots) > 0 THEN
+        RETURN ids;
+    END IF;
+    RETURN {schema}.fit_claim(ids, max_bytes, free_slots);
 END
 {quote};
 
@@ -2273,7 +2384,15 @@ DECLARE
     group_rate {schema}.group_rates;
     due_groups text[];
     may_open boolean := true;
+    -- All of the queue's due checks, if they are few, undelayed and for groups. Otherwise NULL.
+    checks tid[];
+    next_check_at bigint;
+    has_other_checks boolean;
+    -- Jobs that their groups have admitted, and that we have yet to claim or open.
+    heads bigint[];
     state record;
+    has_expiring boolean;
+    positions record;
     now bigint;
     now_us numeric;
     first_us numeric;
@@ -2289,7 +2408,7 @@ BEGIN
     -- before one, however long we take.
     LOCK TABLE {schema}.jobs IN ROW EXCLUSIVE MODE;
     locked_at := clock_timestamp();
-    PERFORM pg_advisory_xact_lock(hashtextextended({name} || ' queue ' || of_queue, 0));
+    PERFORM pg_advisory_xact_lock({queue_lock});
     -- Tests encode a stopped clock's time, in microseconds, as a very negative offset.
     now_us := CASE WHEN clock_offset < -4611686018427387904 THEN clock_offset + 9223372036854775807
         ELSE (extract(epoch FROM clock_timestamp()) + clock_offset) * 1000000 END;
@@ -2308,14 +2427,32 @@ BEGIN
         has_bookmarks := NOT {schema}.drop_bookmarks(bookmark);
     END IF;
     is_limited := coalesce(policy.claim_limit, policy.interval_us) IS NOT NULL;
-    IF NOT is_limited AND policy.group_limit IS NULL AND done < {claim_plain} THEN
+    IF NOT (has_bookmarks OR is_held) THEN
+        -- `open_groups` would stop after about this many, too.
+        search_limit := least(allowed, 1000) + 128;
+        SELECT ARRAY(
+            SELECT CASE WHEN queue = of_queue AND group_key <> {no_group} THEN ctid END FROM {schema}.group_checks
+            WHERE {same_queue_hash} AND (due_at, id) >= ({immediately}, first_check) AND due_at < {cleanup_check}
+            ORDER BY due_at, id LIMIT search_limit
+        ), (
+            SELECT due_at FROM {schema}.group_checks
+            WHERE {same_queue_hash} AND (due_at, id) >= ({cleanup_check}, first_check) ORDER BY due_at, id LIMIT 1
+        ) INTO checks, next_check_at;
+        IF next_check_at <= greatest(now, {cleanup_check}) OR cardinality(checks) = search_limit OR array_position(checks, NULL) IS NOT NULL THEN
+            checks := NULL;
+        END IF;
+    END IF;
+    IF NOT is_limited AND policy.group_limit IS NULL AND done < {claim_plain} AND coalesce(checks, '{}') = '{}' THEN
         IF NOT ({has_groups}) THEN
             step := {claim_plain};
             RETURN NEXT;
             RETURN;
         END IF;
     END IF;
-    IF EXISTS ({first_other_check}) THEN
+    IF checks IS NULL THEN
+        has_other_checks := EXISTS ({first_other_check});
+    END IF;
+    IF has_other_checks THEN
         PERFORM set_config('alkstore.jobs_locked_ms', floor(1000 * date_part('epoch', locked_at))::bigint::text, true);
         -- Open no grouped jobs while fan-in checks remain, since they could overtake a follow-up. Use
         -- the statement's time, as the scans below do, so that they find the jobs that become ready
@@ -2324,17 +2461,18 @@ BEGIN
         {validate_starts};
     END IF;
     SELECT EXISTS (SELECT FROM {schema}.paused_queues WHERE queue = of_queue) AS is_paused,
-        EXISTS (SELECT FROM {schema}.jobs WHERE {same_queue_hash} AND claim_expires_at < now {from_deadline})
-            OR EXISTS (SELECT FROM {schema}.jobs WHERE {same_queue_hash} AND expires_at <= now {from_expiry}) AS is_overdue,
-        {has_expiring} AS has_expiring,
+        EXISTS (SELECT FROM {schema}.jobs WHERE {same_queue_hash} AND claim_expires_at < now {from_deadline}) AS has_expired_lease,
+        (SELECT expires_at FROM {schema}.jobs WHERE {same_queue_hash} {from_expiry} ORDER BY expires_at, id LIMIT 1) AS first_expiry,
         ARRAY(SELECT id FROM {due} ORDER BY run_at, priority, id LIMIT 16) AS delayed
     INTO state;
     IF state.is_paused THEN
         RETURN;
-    ELSIF state.is_overdue AND done < {claim_overdue} THEN
+    ELSIF (state.has_expired_lease OR state.first_expiry <= now) AND done < {claim_overdue} THEN
         step := {claim_overdue};
         RETURN NEXT;
         RETURN;
+    ELSIF state.first_expiry IS NOT NULL THEN
+        has_expiring := {has_expiring};
     END IF;
 
     IF policy.claim_limit IS NOT NULL THEN
@@ -2365,8 +2503,16 @@ BEGIN
             due_groups := {schema}.check_rated_groups(now_us, group_rate, bookmark.rated_from);
         END IF;
     END IF;
+    IF checks IS NOT NULL AND group_rate.claims IS NULL THEN
+        IF checks = '{}' THEN
+            heads := '{}';
+        -- Under other limits, a busy queue's groups tend to admit several jobs, so don't even try.
+        ELSIF policy.group_limit = 1 OR cardinality(checks) = 1 THEN
+            heads := {schema}.take_group_heads(now, of_queue, policy.group_limit, policy.hold_on_dead, checks, next_check_at IS NOT NULL);
+        END IF;
+    END IF;
     -- With a per-group rate, the loop below opens the groups, after it has parked the retries.
-    IF may_open AND (group_rate.claims IS NULL OR allowed < 1) THEN
+    IF heads IS NULL AND may_open AND (group_rate.claims IS NULL OR allowed < 1) THEN
         PERFORM {schema}.open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed, first_check, has_bookmarks);
     END IF;
 
@@ -2374,7 +2520,7 @@ BEGIN
     search_limit := allowed + 2;
     WHILE cardinality(picked) < allowed AND search_limit < 8 * allowed + 100000 LOOP
         -- The query over all indexes has a high startup cost, so avoid it for just a few delayed jobs.
-        IF state.has_expiring OR cardinality(state.delayed) = 16 THEN
+        IF has_expiring OR cardinality(state.delayed) = 16 THEN
             pending_ids := ARRAY(WITH RECURSIVE {candidates} SELECT id FROM candidates LIMIT search_limit);
         ELSIF state.delayed <> '{}' THEN
             pending_ids := ARRAY(
@@ -2384,6 +2530,8 @@ BEGIN
                     SELECT priority, run_at, id FROM {schema}.jobs WHERE id = ANY (state.delayed) AND num_nulls(claim_expires_at) = 1
                 ) AS pending ORDER BY priority DESC, run_at, id LIMIT search_limit
             );
+        ELSIF levels IS NULL THEN
+            pending_ids := ARRAY({first_ready_from_start});
         ELSE
             pending_ids := ARRAY(SELECT id FROM ({first_ready}) AS ready);
         END IF;
@@ -2392,14 +2540,29 @@ BEGIN
                 PERFORM {schema}.open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed, first_check, has_bookmarks);
             END IF;
         END IF;
-        merged := ARRAY(
-            SELECT id FROM (
-                SELECT id, priority, run_at, 0 AS turn FROM {schema}.jobs
-                WHERE id = ANY (pending_ids) AND (group_rate.claims IS NULL OR group_key IS NULL)
-                UNION ALL
-                ({first_opened})
-            ) AS both_kinds ORDER BY priority DESC, run_at, turn, id
-        );
+        IF heads <> '{}' THEN
+            -- With no other job to compete with, the heads don't need round-robin positions.
+            IF pending_ids = '{}' AND {schema}.opened_candidates(1, of_queue, levels) = '{}' THEN
+                picked := heads[:allowed];
+                merged := picked;
+                EXIT;
+            END IF;
+            PERFORM {schema}.open_group_heads(now, heads);
+            heads := '{}';
+        END IF;
+        IF pending_ids = '{}' THEN
+            merged := {schema}.opened_candidates(search_limit, of_queue, levels);
+            EXIT WHEN merged = '{}';
+        ELSE
+            merged := ARRAY(
+                SELECT id FROM (
+                    SELECT id, priority, run_at, 0 AS turn FROM {schema}.jobs
+                    WHERE id = ANY (pending_ids) AND (group_rate.claims IS NULL OR group_key IS NULL)
+                    UNION ALL
+                    ({first_opened})
+                ) AS both_kinds ORDER BY priority DESC, run_at, turn, id
+            );
+        END IF;
         picked := ARRAY(
             SELECT candidate FROM unnest(merged) AS candidate CROSS JOIN LATERAL (
                 SELECT FROM {schema}.jobs
@@ -2415,20 +2578,25 @@ BEGIN
     IF merged[1] IS DISTINCT FROM picked[1] THEN
         PERFORM {schema}.mark_skipped(now, merged, picked, allowed);
     END IF;
-    IF max_bytes IS NOT NULL THEN
+    IF max_bytes IS NOT NULL AND picked <> '{}' THEN
         picked := {schema}.fit_jobs(picked, max_bytes);
     END IF;
-    IF picked <> '{}' THEN
-        RETURN QUERY WITH positions AS MATERIALIZED (
-            SELECT jsonb_object_agg(id, nth - 1) AS of_id FROM unnest(picked) WITH ORDINALITY AS pick (id, nth)
-        ), claimed AS (
-            UPDATE {schema}.jobs SET attempts = attempts + 1, turn = NULL, claimed_at = now,
-                claim_expires_at = now + least(visibility_timeout_s, 9223372036854775807 - greatest(now, 0)),
-                worker_id = workers[1 + width_bucket(((SELECT of_id FROM positions) -> id::text)::bigint, totals)]
-            WHERE id = ANY (picked) RETURNING jobs, id
+    IF cardinality(heads) > cardinality(picked) THEN
+        PERFORM {schema}.open_group_heads(now, heads[cardinality(picked) + 1:]);
+    END IF;
+    IF cardinality(picked) = 1 THEN
+        RETURN QUERY UPDATE {schema}.jobs SET {to_claimed}, worker_id = workers[1 + width_bucket(0::bigint, totals)]
+        WHERE id = picked[1] RETURNING jobs, {claim_finished}, has_policy, is_limited;
+    ELSIF picked <> '{}' THEN
+        -- `width_bucket` is a binary search, which finds each job's position in `picked`.
+        SELECT array_agg(id) AS ids, array_agg(nth - 1) AS numbers INTO positions
+        FROM (SELECT * FROM unnest(picked) WITH ORDINALITY AS pick (id, nth) ORDER BY id) AS sorted;
+        RETURN QUERY WITH claimed AS (
+            UPDATE {schema}.jobs SET {to_claimed},
+                worker_id = workers[1 + width_bucket(positions.numbers[width_bucket(id, positions.ids)], totals)]
+            WHERE id = ANY (positions.ids) RETURNING jobs, positions.numbers[width_bucket(id, positions.ids)] AS nth
         )
-        SELECT jobs, {claim_finished}, has_policy, is_limited FROM claimed
-        ORDER BY ((SELECT of_id FROM positions) -> id::text)::bigint;
+        SELECT jobs, {claim_finished}, has_policy, is_limited FROM claimed ORDER BY nth;
     END IF;
     IF group_rate.claims IS NOT NULL AND (picked <> '{}' OR due_groups IS NOT NULL) THEN
         PERFORM {schema}.charge_groups(now_us, group_rate, picked, due_groups);

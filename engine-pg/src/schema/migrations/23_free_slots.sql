@@ -146,6 +146,11 @@ END
 
 {function mark_groups}
 {function open_groups}
+{function take_group_heads}
+{function open_group_heads}
+{function opened_candidates}
+GRANT EXECUTE ON FUNCTION {schema}.take_group_heads(bigint, text, bigint, boolean, tid[], boolean),
+    {schema}.open_group_heads(bigint, bigint[]), {schema}.opened_candidates(bigint, text, bigint[]) TO PUBLIC;
 {function expiring_candidates}
 GRANT EXECUTE ON FUNCTION {schema}.expiring_candidates(bigint, text, bigint) TO PUBLIC;
 {function claim_bounded}
@@ -176,6 +181,8 @@ GRANT EXECUTE ON FUNCTION {schema}.fit_claim(bigint[], bigint, bigint) TO PUBLIC
 {function hold_job}
 {function end_job}
 {function end_gated}
+{function ack_gated}
+GRANT EXECUTE ON FUNCTION {schema}.ack_gated(bigint, text, bigint, bigint, bigint) TO PUBLIC;
 {function wake_run}
 {function find_job}
 {function follow_fan_ins}
