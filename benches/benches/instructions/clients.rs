@@ -12,9 +12,6 @@ use crate::Result;
 use crate::counter::TIMEOUT;
 use crate::workloads::{INSERT_ROW, Workload};
 
-/// Few, because each slot needs a connection, which takes seconds to warm up under callgrind.
-const TX_SLOTS: usize = 2;
-
 pub(crate) struct Client {
     pub(crate) store: Store<Postgres>,
     pub(crate) queue: TypedQueue<Postgres, u32>,
@@ -66,13 +63,25 @@ impl Workers {
         }
         let Client { store, queue } = Client::open_with(url, "worker", options).await?;
         let worker = store.worker("bench", self.report.clone());
-        let worker = if workload == Workload::HandleTx {
-            worker.handle_tx(queue.slots(TX_SLOTS), async |tx, attempt, _| {
-                sqlx::query(INSERT_ROW).execute(tx.connection()).await?;
+        let worker = if is_lone {
+            worker.handle(queue.slots(8), async |attempt, _| {
                 Ok(attempt.state.send(())?)
             })
+        } else if workload == Workload::Batches {
+            worker.handle_tx(queue.batches(10), async |tx, batch, jobs| {
+                for _ in jobs {
+                    sqlx::query(INSERT_ROW).execute(tx.connection()).await?;
+                    batch.state.send(())?;
+                }
+                Ok(())
+            })
         } else {
-            worker.handle(queue.slots(8), async |attempt, _| {
+            let mut source = queue.slots(1);
+            if workload == Workload::PerCommit {
+                source = source.per_commit(10);
+            }
+            worker.handle_tx(source, async |tx, attempt, _| {
+                sqlx::query(INSERT_ROW).execute(tx.connection()).await?;
                 Ok(attempt.state.send(())?)
             })
         };

@@ -4,7 +4,7 @@
 //! called. We have it do so before each reply and after each delivery of notifications. Once the
 //! sessions are idle, these dumps hold all of their work.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fs;
 use std::process::Command;
 use std::time::Duration;
@@ -31,7 +31,7 @@ const IS_BUSY: &str = "SELECT EXISTS (SELECT FROM pg_stat_get_activity(NULL)
     WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()
     AND (state <> 'idle' OR state_change > now() - $1))";
 
-const SESSIONS: &str = "SELECT pid::text, application_name FROM pg_stat_get_activity(NULL)
+const SESSIONS: &str = "SELECT pid, application_name FROM pg_stat_get_activity(NULL)
     WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()";
 
 /// The `application_name` of sessions that are counted in [`Count::sender`].
@@ -42,6 +42,8 @@ pub(crate) const SENDER: &str = "sender";
 pub(crate) struct Count {
     pub(crate) sender: i64,
     pub(crate) workers: i64,
+    /// The part of `workers` from each `BEGIN` to its `COMMIT`.
+    pub(crate) transactions: i64,
 }
 
 pub(crate) fn require_valgrind() -> Result {
@@ -102,27 +104,29 @@ impl Counter {
     pub(crate) async fn take(&self) -> Result<Count> {
         self.wait_until_idle().await?;
         let sessions = sqlx::query_as(SESSIONS).fetch_all(&self.monitor).await?;
-        let applications = HashMap::<String, String>::from_iter(sessions);
+        let applications = HashMap::<i32, String>::from_iter(sessions);
         let mut count = Count::default();
-        for entry in fs::read_dir(&self.folder)? {
-            let entry = entry?;
-            let name = entry.file_name().to_string_lossy().into_owned();
-            let ["callgrind", pid, _] = Vec::from_iter(name.split('.'))[..] else {
-                continue;
-            };
-            let dump = fs::read_to_string(entry.path())?;
-            // A dump without a total is still being written.
-            let Some((_, total)) = dump.rsplit_once("\ntotals: ") else {
-                continue;
-            };
-            fs::remove_file(entry.path())?;
-            if dump.contains(SURVEY_FUNCTION) {
+        let mut session_in_tx = None;
+        for ((pid, _), dump) in self.take_dumps()? {
+            if dump.calls(SURVEY_FUNCTION) {
                 continue;
             }
-            let instructions: i64 = total.trim().parse()?;
-            match applications.get(pid).map(String::as_str) {
-                Some(SENDER) => count.sender += instructions,
-                Some(_) => count.workers += instructions,
+            match applications.get(&pid).map(String::as_str) {
+                Some(SENDER) => count.sender += dump.instructions,
+                Some(_) => {
+                    count.workers += dump.instructions;
+                    // The round trip that begins a transaction may first commit session settings, so
+                    // only a later commit ends it.
+                    if session_in_tx == Some(pid) {
+                        count.transactions += dump.instructions;
+                        if dump.calls("EndTransactionBlock") {
+                            session_in_tx = None;
+                        }
+                    } else if dump.calls("BeginTransactionBlock") {
+                        count.transactions += dump.instructions;
+                        session_in_tx = Some(pid);
+                    }
+                }
                 // Our own monitor, or a session of the previous workload.
                 None => {}
             }
@@ -133,5 +137,37 @@ impl Counter {
             );
         }
         Ok(count)
+    }
+
+    /// Reads and deletes the complete dumps. They are ordered by process and then by time.
+    fn take_dumps(&self) -> Result<BTreeMap<(i32, u32), Dump>> {
+        let mut dumps = BTreeMap::new();
+        for entry in fs::read_dir(&self.folder)? {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let ["callgrind", pid, number] = Vec::from_iter(name.split('.'))[..] else {
+                continue;
+            };
+            let text = fs::read_to_string(entry.path())?;
+            // A dump without a total is still being written.
+            if let Some((_, total)) = text.rsplit_once("\ntotals: ") {
+                let instructions = total.trim().parse()?;
+                dumps.insert((pid.parse()?, number.parse()?), Dump { instructions, text });
+                fs::remove_file(entry.path())?;
+            }
+        }
+        Ok(dumps)
+    }
+}
+
+/// The profile of one round trip.
+struct Dump {
+    instructions: i64,
+    text: String,
+}
+
+impl Dump {
+    fn calls(&self, function: &str) -> bool {
+        self.text.contains(&format!(" {function}\n"))
     }
 }

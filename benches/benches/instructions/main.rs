@@ -4,10 +4,13 @@
 //! cargo bench -p alkstore-benches --bench instructions -- [WORKLOAD...]
 //! ```
 //!
-//! Unlike timings, the counts barely depend on the machine's load or on how the client was built,
-//! so `--profile dev` works too. They leave out the kernel, waiting for locks or the disk,
-//! background processes such as autovacuum, and the engine's occasional surveys of dead tuples.
-//! You need valgrind and the Postgres server binaries.
+//! The counts don't depend on how the client was built, so `--profile dev` works too. Most repeat
+//! within a few percent. The exceptions are `lone-grouped`, `per-commit` and the second idle
+//! process, where timing decides which statements a worker runs. Use a quiet machine for those.
+//!
+//! The counts leave out the kernel, waiting for locks or the disk, background processes such as
+//! autovacuum, and the engine's occasional surveys of dead tuples. You need valgrind and the
+//! Postgres server binaries.
 
 mod clients;
 mod counter;

@@ -1,7 +1,8 @@
 //! The workloads, which use only the public API.
 //!
 //! A worker sizes its claims by how fast the server responds, so callgrind changes its behaviour
-//! under load. Backlogs therefore use explicit claims and acks wherever the API has them.
+//! under load. Backlogs therefore use explicit claims and acks, and `handle_tx` is counted
+//! without its claims.
 
 use alkstore::{Policy, TypedQueue};
 use alkstore_benches::table::print_row;
@@ -33,17 +34,16 @@ const TX: Rounds = Rounds {
     warm_up: 2,
     measured: 5,
 };
-/// Large rounds, because the worker also pays for waking up and going idle in each.
+/// A long warm-up, because each session plans an ack five times before it caches the plan.
 const TX_WORKER: Rounds = Rounds {
-    jobs: 40,
-    warm_up: 2,
-    measured: 3,
+    jobs: 10,
+    warm_up: 14,
+    measured: 5,
 };
-/// Large rounds, because a claim may prepare jobs for the following claims.
 const BACKLOG: Rounds = Rounds {
-    jobs: 96,
-    warm_up: 1,
-    measured: 3,
+    jobs: 2 * CLAIM_SIZE,
+    warm_up: 2,
+    measured: 7,
 };
 
 const GROUPS: u32 = 1000;
@@ -52,6 +52,9 @@ const GROUP_SIZE: u32 = 10;
 const CLAIM_SIZE: u32 = 32;
 
 pub(crate) const INSERT_ROW: &str = "INSERT INTO business VALUES (1)";
+/// The average number of rows per transaction, among the latest `$1` rows.
+const JOBS_PER_COMMIT: &str = "SELECT count(*)::float8 / count(DISTINCT tx)
+    FROM (SELECT xmin::text AS tx FROM business ORDER BY ctid DESC LIMIT $1) AS latest";
 
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
 pub(crate) enum Workload {
@@ -67,10 +70,12 @@ pub(crate) enum Workload {
     GroupsAtOnce,
     /// An application row and a job in one transaction.
     RowAndJob,
-    /// An application row and an ack in one transaction: `handle_tx` without the claim.
-    RowAndAck,
-    /// A worker that inserts a row per job with `handle_tx`, including its claims.
+    /// A worker that inserts a row per job with `handle_tx`, without its claims.
     HandleTx,
+    /// The same with `per_commit(10)`. The slow server makes the worker commit before it has ten.
+    PerCommit,
+    /// The same with `batches(10)` and ten inserts, which shows the cost of a full commit.
+    Batches,
 }
 
 impl Workload {
@@ -87,7 +92,7 @@ impl Workload {
         let payloads = Vec::from_iter(0..GROUPS * GROUP_SIZE);
         let jobs = queue.each(&payloads);
         let backlog = match self {
-            Self::Backlog | Self::RowAndAck => Some(jobs),
+            Self::Backlog => Some(jobs),
             Self::GroupsInterleaved => Some(jobs.group_by(|n| (n % GROUPS).to_string())),
             Self::GroupsAtOnce => Some(jobs.group_by(|n| (n / GROUP_SIZE).to_string())),
             _ => None,
@@ -109,8 +114,7 @@ impl Workload {
                 self.backlog(url, counter).await
             }
             Self::RowAndJob => self.row_and_job(url, counter).await,
-            Self::RowAndAck => self.row_and_ack(url, counter).await,
-            Self::HandleTx => self.handle_tx(url, counter).await,
+            Self::HandleTx | Self::PerCommit | Self::Batches => self.handle_tx(url, counter).await,
         }
     }
 
@@ -167,28 +171,6 @@ impl Workload {
         Ok(())
     }
 
-    async fn row_and_ack(self, url: &str, counter: &Counter) -> Result {
-        let Client { store, queue } = Client::open(url, "worker").await?;
-        let round = async || {
-            let jobs = queue.claim_batch("bench", TX.jobs.into()).await?;
-            // Discards the claim's instructions.
-            counter.take().await?;
-            for job in &jobs {
-                let mut tx = store.begin_tx().await?;
-                sqlx::query(INSERT_ROW).execute(tx.connection()).await?;
-                if !tx.ack_tx(job).await? {
-                    return Err("a job's lease expired".into());
-                }
-                tx.commit().await?;
-            }
-            Ok(())
-        };
-        let counts = per_job(counter, TX, round).await?;
-        self.print("begin to commit", &counts, |count| count.workers);
-        store.close().await;
-        Ok(())
-    }
-
     async fn handle_tx(self, url: &str, counter: &Counter) -> Result {
         let Client { store, queue } = Client::open(url, SENDER).await?;
         let mut workers = Workers::new();
@@ -199,7 +181,15 @@ impl Workload {
             workers.wait_for(TX_WORKER.jobs).await
         };
         let counts = per_job(counter, TX_WORKER, round).await?;
-        self.print("claim to commit", &counts, |count| count.workers);
+        // A worker commits early if the server is slow, so show how much sharing we really got.
+        let mut tx = store.begin_tx().await?;
+        let sharing = sqlx::query_scalar::<_, f64>(JOBS_PER_COMMIT)
+            .bind(i64::from(TX_WORKER.jobs) * i64::try_from(TX_WORKER.measured)?)
+            .fetch_one(tx.connection())
+            .await?;
+        tx.rollback().await?;
+        let part = format!("begin to commit, {sharing:.1} jobs per commit");
+        self.print(&part, &counts, |count| count.transactions);
         store.close().await;
         workers.stop().await
     }
@@ -229,6 +219,7 @@ async fn per_job(
         let count = counter.take().await?;
         counts.push(Count {
             sender: count.sender / i64::from(rounds.jobs),
+            transactions: count.transactions / i64::from(rounds.jobs),
             workers: count.workers / i64::from(rounds.jobs),
         });
     }
