@@ -13,8 +13,8 @@ use crate::notify::Notifier;
 use crate::old_snapshot::OldSnapshot;
 use crate::pool::Pool;
 use crate::pooler::Sessions;
-use crate::queue::KnownQueues;
 use crate::queue::watermark::WatermarkCache;
+use crate::queue::{ClaimHistory, KnownQueues, SharedPoll};
 use crate::schema::Statements;
 use crate::statement::{Arguments, Scope, Statement};
 use crate::thresholds::Thresholds;
@@ -29,6 +29,8 @@ pub(crate) struct Inner {
     pub(crate) listener: Listener,
     pub(crate) watermarks: WatermarkCache,
     pub(crate) known_queues: KnownQueues,
+    pub(crate) claim_history: ClaimHistory,
+    pub(crate) shared_poll: SharedPoll,
     pub(crate) old_snapshot: OldSnapshot,
     pub(crate) closed: AtomicBool,
 }

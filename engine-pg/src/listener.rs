@@ -50,6 +50,8 @@ pub(crate) struct Config {
     pub(crate) connected: Arc<AtomicBool>,
     /// When a notification with any other sender last arrived on the internal channel.
     pub(crate) last_wake: Arc<Mutex<Option<std::time::Instant>>>,
+    /// When the timer that replaces `LISTEN` last woke the receivers.
+    pub(crate) last_timer: Arc<Mutex<Option<std::time::Instant>>>,
     /// The one-connection pool of the latest listening session.
     pub(crate) session_pool: Arc<Mutex<Option<PgPool>>>,
     pub(crate) background: Background,
@@ -116,6 +118,11 @@ impl Listener {
         let in_doubt = self.config.reread_interval + 2 * REMINDER_INTERVAL;
         self.is_connected()
             && locked(&self.config.last_wake).is_none_or(|at| at.elapsed() > in_doubt)
+    }
+
+    /// Returns whether the timer that replaces `LISTEN` has just woken the receivers.
+    pub(crate) fn timer_fired_within(&self, time: Duration) -> bool {
+        locked(&self.config.last_timer).is_some_and(|at| at.elapsed() < time)
     }
 
     /// Returns whether the store uses `LISTEN`, even if it isn't connected right now.
@@ -190,7 +197,7 @@ async fn run(config: Config, hub: WakeHub, requests: mpsc::UnboundedReceiver<Req
     let waking = async {
         match config.target.clone() {
             Some(target) => task::listen(config.clone(), target, hub.clone(), requests).await,
-            None => wake_at_intervals(config.reread_interval, hub.clone(), requests).await,
+            None => wake_at_intervals(&config, hub.clone(), requests).await,
         }
     };
     let pool_closed = OptionFuture::from(config.application_pool.as_ref().map(PgPool::close_event));
@@ -201,14 +208,14 @@ async fn run(config: Config, hub: WakeHub, requests: mpsc::UnboundedReceiver<Req
     config.disconnect().await;
 }
 
-/// The polling fallback: wakes every receiver once per `interval`.
+/// The polling fallback: wakes every receiver once per re-read interval.
 async fn wake_at_intervals(
-    interval: Duration,
+    config: &Config,
     hub: WakeHub,
     mut requests: mpsc::UnboundedReceiver<Request>,
 ) {
     loop {
-        let next = Instant::now() + interval;
+        let next = Instant::now() + config.reread_interval;
         // Nobody awaits replies in this mode. The channel closes when the engine is dropped.
         let engine_dropped = async { while requests.recv().await.is_some() {} };
         if timeout_at(next, engine_dropped).await.is_ok() {
@@ -217,6 +224,7 @@ async fn wake_at_intervals(
             }
             sleep_until(next).await;
         }
+        *locked(&config.last_timer) = Some(std::time::Instant::now());
         for (kind, name) in hub.topics() {
             hub.wake(Topic { kind, name: &name });
         }

@@ -32,6 +32,8 @@ use alkstore::{EndedMember, Enqueued, FanIn, Job, Policy, Result, Signal, Step};
 use crate::Postgres;
 use crate::sql::get;
 use crate::statement::{Arguments, Scope, Statement, arguments, reborrow};
+pub(crate) use claim::quiet::function as quiet_claim_function;
+pub(crate) use claim::{ClaimHistory, SharedPoll};
 pub(crate) use end::waking;
 pub(crate) use functions::expand_placeholders;
 pub(crate) use insert::IDS_PER_BLOCK;
@@ -127,6 +129,10 @@ impl Queues for Postgres {
 
     async fn next_ready(&self, queue: &str) -> Result<Option<Duration>> {
         self.find_next_ready(queue).await
+    }
+
+    fn idle_time(&self, queue: &str) -> Duration {
+        self.remaining_idle_time(queue)
     }
 
     async fn cancel_job(&self, queue: &str, id: i64) -> Result<bool> {

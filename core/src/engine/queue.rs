@@ -187,6 +187,19 @@ pub trait Queues: Backend {
     /// job, also wait for the lease, unless the job's expiry could free a limit or a group.
     fn next_ready(&self, queue: &str) -> impl Future<Output = Result<Option<Duration>>> + Send;
 
+    /// Returns how long a worker that has just claimed from `queue` can wait for a wake before it
+    /// has to call [`Queues::next_ready`].
+    ///
+    /// **Optional** (performance). The default returns zero.
+    ///
+    /// If your claims can cheaply see that nothing becomes ready soon, this saves a query for each
+    /// job that arrives alone. Answer from the most recently started claim that has returned. Later
+    /// changes needn't be reflected, because they wake the worker.
+    fn idle_time(&self, queue: &str) -> Duration {
+        let _ = queue;
+        Duration::ZERO
+    }
+
     /// Returns which of `queues` have no live jobs, so that a draining worker needn't query each
     /// one. The list may be incomplete.
     ///

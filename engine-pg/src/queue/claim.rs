@@ -1,8 +1,10 @@
 //! Claiming jobs.
 //!
 //! A claim has to handle priorities, delays, expiry, limits and groups. A query that covers all of
-//! them is slow to start, and most queues use none, so there are three statements:
+//! them is slow to start, and most queues use none, so there are four statements:
 //!
+//! - The [`quiet`] claim takes all ready jobs, if there are only a few and nothing else is due.
+//!   The other statements make up the *full claim*, which handles every case.
 //! - [`fast_path`] takes immediately ready jobs from the highest priority, and
 //!   returns a [`ClaimStatus`] saying whether more work is needed.
 //! - [`general`] searches all the pending indexes.
@@ -25,11 +27,14 @@
 
 pub(super) mod candidates;
 pub(super) mod expiring;
+mod history;
 mod next_ready;
+pub(super) mod quiet;
+mod shared_poll;
 mod statements;
 
 use std::cmp::Reverse;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use alkstore::engine::{BoundedClaim, EXPIRED, Scope, Topic, log_deaths};
 use alkstore::{Job, Result};
@@ -43,6 +48,9 @@ use crate::error::may_have_committed;
 use crate::notify::wake_deferred;
 use crate::sql::get;
 use crate::statement::{Arguments, Statement, arguments};
+pub(crate) use history::ClaimHistory;
+use history::{QueueHistory, Served};
+pub(crate) use shared_poll::SharedPoll;
 use statements::{fast_path, general};
 
 /// Maximum number of jobs that [`fast_path`] divides among several workers. It finds each job's
@@ -80,11 +88,13 @@ pub(super) struct Claims {
     pub(super) from_start: ScanStatements,
     from_watermarks: ScanStatements,
     pub(super) gated: Statement,
+    shared_poll: Statement,
 }
 
 /// The statements that exist both with and without watermarks.
 #[derive(Debug)]
 pub(super) struct ScanStatements {
+    quiet: Statement,
     pub(super) fast_path: Statement,
     pub(super) general: Statement,
     next_ready: Statement,
@@ -97,6 +107,7 @@ impl Claims {
             from_start: ScanStatements::new(schema, |_| Origin::Beginning),
             from_watermarks: ScanStatements::new(schema, Origin::Arguments),
             gated: statements::gated(schema).with_any_planner(),
+            shared_poll: shared_poll::statement(schema),
         }
     }
 
@@ -114,6 +125,7 @@ impl ScanStatements {
         let claim_scans = Scans::new(schema, origin(7));
         let next_ready_scans = Scans::new(schema, origin(3));
         Self {
+            quiet: quiet::statement(claim_scans),
             fast_path: fast_path(claim_scans),
             general: general(claim_scans),
             next_ready: next_ready::next_ready(next_ready_scans, QueueKind::Plain).allow_reserved(),
@@ -251,16 +263,58 @@ impl Postgres {
     }
 
     async fn claim_from(&self, wanted: &CombinedClaim<'_>) -> Result<Vec<Job>> {
-        let watermarks = self.watermarks_for_claim(wanted.queue).await;
+        let inner = self.inner();
+        let queue = wanted.queue;
+        let watermarks = self.watermarks_for_claim(queue).await;
+        let history = &inner.claim_history;
+        let polled_at = Instant::now();
+        if history.get(queue).was_empty && self.is_idle_by_shared_poll(queue).await {
+            let served = Served::Quiet(quiet::LOOKAHEAD);
+            history.update(queue, |history| history.record(polled_at, &[], served));
+            return Ok(Vec::new());
+        }
         let started = Instant::now();
-        let jobs = self.claim_at(wanted, watermarks.as_deref()).await?;
-        self.inner()
-            .watermarks
-            .record(wanted.queue, &jobs, started.elapsed());
+        let (jobs, served) = self.claim_cheapest(wanted, watermarks.as_deref()).await?;
+        inner.watermarks.record(queue, &jobs, started.elapsed());
+        history.update(queue, |history| history.record(started, &jobs, served));
         Ok(jobs)
     }
 
-    async fn claim_at(
+    pub(crate) fn remaining_idle_time(&self, queue: &str) -> Duration {
+        self.inner().claim_history.get(queue).idle_time()
+    }
+
+    async fn claim_cheapest(
+        &self,
+        wanted: &CombinedClaim<'_>,
+        watermarks: Option<&Watermarks>,
+    ) -> Result<(Vec<Job>, Served)> {
+        let inner = self.inner();
+        let queue = wanted.queue;
+        let history = inner.claim_history.get(queue);
+        if history.is_probably_quiet() && !inner.known_queues.is_gated(queue) {
+            let claim = self.claim_quiet(wanted, history.has_policy, watermarks);
+            if let Some(claim) = claim.await? {
+                return Ok((claim.jobs, Served::Quiet(claim.idle_time)));
+            }
+            inner
+                .claim_history
+                .update(queue, QueueHistory::record_not_quiet);
+        }
+        let jobs = self.claim_full(wanted, watermarks).await?;
+        let claimed = i64::try_from(jobs.len()).unwrap_or(i64::MAX);
+        let is_short = wanted.totals.last().is_some_and(|total| claimed < *total);
+        Ok((
+            jobs,
+            if is_short {
+                Served::Short
+            } else {
+                Served::Filled
+            },
+        ))
+    }
+
+    async fn claim_full(
         &self,
         wanted: &CombinedClaim<'_>,
         watermarks: Option<&Watermarks>,

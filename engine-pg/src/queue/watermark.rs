@@ -84,6 +84,13 @@ impl WatermarkCache {
         };
         tracker.record(jobs, took);
     }
+
+    /// Records a queue's share of the time that a poll of many queues took.
+    pub(super) fn record_poll(&self, queue: &str, took: Duration) {
+        if let Some(tracker) = self.trackers().get_mut(queue) {
+            tracker.record_poll(took);
+        }
+    }
 }
 
 impl Postgres {

@@ -36,6 +36,7 @@ pub(super) static FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
         .replace("{queue_wake}", &wake(Topic::queue("")))
         .replace("{stream_wake}", &wake(Topic::stream("")));
     functions
+        + &queue::quiet_claim_function()
         + "\n-- The remaining functions are only called by older releases.\n"
         + early_functions()
         + "\n"

@@ -48,6 +48,7 @@ mod pooler;
 mod process;
 mod progress;
 mod quiet;
+mod quiet_claims;
 mod relay;
 mod repairs;
 mod replica_role;

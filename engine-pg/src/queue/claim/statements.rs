@@ -13,10 +13,10 @@ use crate::queue::watermark::{JobIndex, Scans, Start};
 use crate::sql::{NOW, READ_NOW, add_duration};
 use crate::statement::Statement;
 
-const CLAIMING: &str = "claiming";
+pub(super) const CLAIMING: &str = "claiming";
 
 /// Matches policies that gate their queue, so that only `claim_bounded` may claim from it.
-const GATES: &str = "coalesce(claim_limit, interval_us, group_limit) IS NOT NULL";
+pub(super) const GATES: &str = "coalesce(claim_limit, interval_us, group_limit) IS NOT NULL";
 
 /// The last element of `$4`: the number of wanted jobs.
 const WANTED: &str = "($4::bigint[])[cardinality($4)]";

@@ -394,6 +394,13 @@ impl Tracker {
         self.note_priorities(jobs.iter().map(|job| job.priority));
     }
 
+    /// Unlike an empty claim, a poll counts as no job, so idle queues are rarely surveyed unless
+    /// their polls become slow.
+    pub(super) fn record_poll(&mut self, took: Duration) {
+        self.claim_time = self.claim_time.saturating_add(took);
+        self.claims_since_survey += 1;
+    }
+
     /// Records a survey's result, which is `None` if it failed.
     pub(super) fn end_survey(&mut self, number: u64, survey: Option<Survey>) {
         if let Some(full) = &mut self.full

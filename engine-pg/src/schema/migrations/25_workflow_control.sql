@@ -74,6 +74,9 @@ GRANT EXECUTE ON FUNCTION {schema}.run_job_now(bigint, text, bigint), {schema}.f
 {function follow_run}
 {function set_queue_policy}
 
+{function claim_quiet}
+GRANT EXECUTE ON FUNCTION {schema}.claim_quiet(bigint, text, text, bigint, bigint, boolean, bigint[], bigint[]) TO PUBLIC;
+
 {function apply_step}
 {function apply}
 REVOKE ALL ON FUNCTION {schema}.apply(text) FROM PUBLIC;

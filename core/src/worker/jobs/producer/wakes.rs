@@ -1,7 +1,8 @@
 //! Sleeping until the queue may have a ready job.
 //!
 //! An idle worker doesn't poll. It asks the engine once when the next job is due or the next lease
-//! expires, and sleeps until then or until a wake arrives.
+//! expires, and sleeps until then or until a wake arrives. It postpones that question while the
+//! engine knows that nothing is due, because a wake usually comes first.
 
 use std::future::pending;
 use std::time::Duration;
@@ -33,6 +34,8 @@ pub(super) struct Wakes<'a, E: Engine> {
     subscription: Subscription<'a>,
     /// When a wake ended the last idle period, for the latency metric.
     pub(super) woken_at: Option<Instant>,
+    /// Whether the last idle period ended because a job was due.
+    was_due: bool,
 }
 
 enum Subscription<'a> {
@@ -47,6 +50,7 @@ impl<'a, E: Engine> Wakes<'a, E> {
             tracker,
             subscription: Subscription::Connecting(Box::pin(subscribe(tracker, topic))),
             woken_at: None,
+            was_due: false,
         }
     }
 
@@ -65,23 +69,33 @@ impl<'a, E: Engine> Wakes<'a, E> {
 
     /// Waits for a wake, or until the next job is due.
     pub(super) async fn idle(&mut self) -> Result<()> {
-        if self.is_woken_by(Instant::now() + BUSY_WINDOW).await? {
-            return Ok(());
-        }
         let queue = &self.tracker.queue;
         let engine = queue.engine_if_open()?;
+        // A job that was due may have been locked, in which case only `next_ready` knows how soon
+        // to try again.
+        let idle_time = if std::mem::take(&mut self.was_due) {
+            Duration::ZERO
+        } else {
+            engine.idle_time(queue.shared_name())
+        };
+        let ask_in = idle_time.min(engine.reread_interval()).max(BUSY_WINDOW);
+        let mut poll_at = Instant::now() + BUSY_WINDOW + engine.reread_interval();
+        if self.is_woken_by(Instant::now() + ask_in).await? {
+            return Ok(());
+        }
         // Counting from the request makes the next claim reach the database just as the job is due.
         let asked_at = Instant::now();
         let due_in = catch_engine_panic(engine.next_ready(queue.shared_name())).await?;
         let due_at = asked_at + due_in.unwrap_or(MAX_SLEEP).min(MAX_SLEEP);
         loop {
-            let poll_at = Instant::now() + engine.reread_interval();
             let is_woken = self.is_woken_by(due_at.min(poll_at)).await?;
             let is_subscribed = matches!(self.subscription, Subscription::Active(_));
             let must_poll = !is_subscribed || !engine.hears_all_wakes();
-            if is_woken || must_poll || Instant::now() >= due_at {
+            self.was_due = Instant::now() >= due_at;
+            if is_woken || must_poll || self.was_due {
                 return Ok(());
             }
+            poll_at = Instant::now() + engine.reread_interval();
         }
     }
 
