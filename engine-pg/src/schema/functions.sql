@@ -860,6 +860,30 @@ BEGIN
 END
 {quote};
 
+-- Acks a job in its handler's transaction, and returns whether the claim was still valid. This is a
+-- fast path in front of `end_job`, for an unlocked job without a key, group, fan-in or policy.
+--
+-- If a heartbeat commits during the statement, the DELETE can't see the row version that was locked,
+-- and `end_job` deletes it instead.
+CREATE OR REPLACE FUNCTION {schema}.ack_handled(now bigint, of_queue text, job bigint, claims bigint)
+RETURNS boolean LANGUAGE plpgsql {planner} SET enable_tidscan = on AS {quote}
+BEGIN
+    DELETE FROM {schema}.jobs WHERE ctid = (
+        SELECT ctid FROM {schema}.jobs
+        WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND {lease_is_valid}
+            AND num_nonnulls(unique_key, group_key, member_of, fan_in) = 0
+            AND NOT EXISTS (SELECT FROM {schema}.policies WHERE queue = of_queue)
+        FOR UPDATE SKIP LOCKED
+    );
+    IF FOUND THEN
+        RETURN true;
+    END IF;
+    RETURN ({schema}.end_job(now, of_queue, job, 'done', claims, gives_way => true)).has_ended;
+END
+{quote};
+
+GRANT EXECUTE ON FUNCTION {schema}.ack_handled(bigint, text, bigint, bigint) TO PUBLIC;
+
 -- Acks the unlocked jobs that need only a DELETE: those without a key, group, fan-in or policy.
 -- Returns positions in `ids` rather than ids, because a batch can contain two claims of one job.
 CREATE OR REPLACE FUNCTION {schema}.ack_plain(now bigint, of_queue text, ids bigint[], numbers bigint[])

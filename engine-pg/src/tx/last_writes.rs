@@ -23,9 +23,7 @@ const RESTORE_ROLE: &str = "EXECUTE alkstore_role";
 /// Returns SQL that prepares the statements in a session.
 pub(crate) fn prepare(schema: &str, store_role: &str, clock: &Clock) -> String {
     let restore_role = role::restore(store_role);
-    let ack = statement(&format!(
-        "({schema}.end_job({NOW}, $3, $2, 'done', $4, gives_way => true)).has_ended"
-    ));
+    let ack = statement(&format!("{schema}.ack_handled({NOW}, $3, $2, $4)"));
     let step = statement(&format!(
         "({schema}.save_step({NOW}, $3, $2, $4, $5, $6, 'step', $7, NULL, NULL, $8)).state IS DISTINCT FROM 'lost'"
     ));

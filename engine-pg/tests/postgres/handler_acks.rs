@@ -54,3 +54,48 @@ async fn the_ack_never_scans_a_table() {
     let worker = worker.handle_tx(work.slots(1), async |_, _, ()| Ok(()));
     assert_eq!(worker.drain_now().await.unwrap().done, 8);
 }
+
+#[tokio::test]
+async fn the_fast_path_matches_the_general_ack_on_random_jobs() {
+    let database = database();
+    let store = open(&database).await;
+    let policy = Policy::default().keep_done(Duration::from_secs(600));
+    queue(&store, "kept").set_policy(policy).await.unwrap();
+    let work = queue(&store, "work").typed::<()>();
+    work.each(&[(); 300])
+        .then(work.job(&()))
+        .send()
+        .await
+        .unwrap();
+    database.sql(
+        "SELECT setseed(0.5);
+         UPDATE alkstore.jobs SET worker_id = 'w', attempts = 1, released = (random() < 0.1)::int,
+             claim_expires_at = 99 + floor(random() * 5),
+             queue = CASE WHEN random() < 0.2 THEN 'kept' ELSE queue END,
+             unique_key = CASE WHEN random() < 0.2 THEN id::text END,
+             group_key = CASE WHEN random() < 0.2 THEN id::text END,
+             member_of = CASE WHEN random() < 0.2 THEN member_of END",
+    );
+    let outcome = |ack: &str| {
+        // Fan-in checks read `xmax`, which a rollback leaves set, so start with new row versions.
+        database.sql("UPDATE alkstore.jobs SET attempts = attempts");
+        database.sql(&format!(
+            "BEGIN;
+             SELECT id, {ack} FROM (
+                 SELECT id, CASE WHEN id % 11 = 0 THEN 'wrong' ELSE queue END AS queue FROM alkstore.jobs ORDER BY id
+             ) AS claims;
+             SELECT id FROM alkstore.jobs ORDER BY id;
+             SELECT id FROM alkstore.done_jobs ORDER BY id;
+             SELECT * FROM alkstore.ended_members ORDER BY 2;
+             SELECT queue, group_key, fan_in FROM alkstore.group_checks ORDER BY 1, 2, 3;
+             ROLLBACK"
+        ))
+    };
+    let general =
+        outcome("(alkstore.end_job(100, queue, id, 'done', 1, gives_way => true)).has_ended");
+    assert!(
+        general.contains("|t") && general.contains("|f"),
+        "{general}"
+    );
+    assert_eq!(outcome("alkstore.ack_handled(100, queue, id, 1)"), general);
+}

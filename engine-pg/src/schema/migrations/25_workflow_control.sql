@@ -77,6 +77,9 @@ GRANT EXECUTE ON FUNCTION {schema}.run_job_now(bigint, text, bigint), {schema}.f
 {function claim_quiet}
 GRANT EXECUTE ON FUNCTION {schema}.claim_quiet(bigint, text, text, bigint, bigint, boolean, bigint[], bigint[]) TO PUBLIC;
 
+{function ack_handled}
+GRANT EXECUTE ON FUNCTION {schema}.ack_handled(bigint, text, bigint, bigint) TO PUBLIC;
+
 {function apply_step}
 {function apply}
 REVOKE ALL ON FUNCTION {schema}.apply(text) FROM PUBLIC;
