@@ -186,6 +186,7 @@ pub(super) struct Ends {
     fast_acks: Statement,
     pub(super) ack: Statement,
     ack_and_purge: Statement,
+    ack_gated: Statement,
     ack_in_tx: Statement,
     acks_in_tx: Statement,
     cancel: Statement,
@@ -211,6 +212,7 @@ impl Ends {
             ),
             ack: ack(schema, channel, ""),
             ack_and_purge: ack(schema, channel, &format!(", purged AS ({purge})")),
+            ack_gated: ack_gated(schema, channel),
             ack_in_tx: end_one(
                 SETTLING,
                 schema,
@@ -265,6 +267,20 @@ fn ack(schema: &str, channel: &str, purge: &str) -> Statement {
         .allow_reserved()
         .outliving_pool()
         .replanned()
+}
+
+/// Acks job `$2` in the gated queue `$3`, outside a transaction. Unlike [`ack`], it doesn't wake the
+/// queue for a group that is now empty. `$4` is the claim count and `$5` the purge quota.
+fn ack_gated(schema: &str, channel: &str) -> Statement {
+    let waking = waking(channel, "wakes", 6);
+    let lock_timeout = set_lock_timeout(7);
+    let text = format!(
+        "SELECT {waking} FROM {schema}.ack_gated(CASE WHEN {lock_timeout} THEN {NOW} END, $3, $2, $4, $5) WHERE has_ended"
+    );
+    Statement::waiting(SETTLING, text)
+        .allow_reserved()
+        .outliving_pool()
+        .with_any_planner()
 }
 
 /// Finishes job `$2` in queue `$3` by calling `end_job`, with `how` as its remaining arguments.
@@ -372,6 +388,18 @@ impl Postgres {
         let inner = self.inner();
         let ends = &self.sql().ends;
         let quota = self.purge_quota(acks[0].claim.queue, acks.len());
+        if let (Scope::AutoCommit, [ack]) = (&scope, acks)
+            && ack.output.is_none()
+            && !ack.gives_way
+            && inner.known_queues.is_gated(ack.claim.queue)
+        {
+            let ClaimId { queue, id, claims } = ack.claim;
+            let arguments = || arguments![inner.arguments(); id, queue, claims, quota];
+            let rows = self
+                .run_waking(scope, &ends.ack_gated, &[queue], arguments)
+                .await?;
+            return Ok([!rows.is_empty()].into());
+        }
         let statement = if acks[0].gives_way {
             &ends.acks_in_tx
         } else if quota > 0 {

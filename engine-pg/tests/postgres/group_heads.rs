@@ -109,6 +109,24 @@ async fn only_the_jobs_that_a_claim_leaves_are_opened() {
 }
 
 #[tokio::test]
+async fn the_last_ack_of_a_group_leaves_a_check_only_during_a_claim() {
+    let database = database();
+    let work = queue(&open(&database).await, "work").typed::<u8>();
+    let mut session = PgConnection::connect(&database.socket_url()).await.unwrap();
+    let claim = "BEGIN; SELECT FROM alkstore.claim_gated(0, 'work', '{w}', '{1}', 2)";
+    for (concurrently, checks) in [("SELECT", "0"), (claim, "1")] {
+        work.job(&0).group("a").send().await.unwrap();
+        let job = work.claim_one("w").await.unwrap().unwrap();
+        session.execute(concurrently).await.unwrap();
+        assert!(job.ack().await.unwrap());
+        assert_eq!(
+            database.sql("SELECT count(*) FROM alkstore.group_checks"),
+            checks
+        );
+    }
+}
+
+#[tokio::test]
 async fn a_job_that_arrives_during_the_last_ack_is_claimed() {
     let database = database();
     let work = queue(&open(&database).await, "work").typed::<u8>();
