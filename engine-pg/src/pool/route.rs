@@ -115,7 +115,11 @@ impl Pool {
         let borrowed = async {
             loop {
                 sleep(BORROW_AFTER).await;
-                if let Some(checkout) = self.borrow_idle(purpose).await {
+                // Check the connection in a task. The reserved one may become free meanwhile, and
+                // dropping the check would close a healthy connection along with its cached plans.
+                let pool = Arc::clone(self);
+                let borrowing = tokio::spawn(async move { pool.borrow_idle(purpose).await });
+                if let Ok(Some(checkout)) = borrowing.await {
                     return checkout;
                 }
             }

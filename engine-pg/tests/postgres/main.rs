@@ -11,6 +11,7 @@ mod batch;
 mod bookmarks;
 mod bouncer;
 mod busy_commits;
+mod borrowing;
 mod callers_session;
 mod cancel;
 mod claim;
