@@ -9,9 +9,9 @@
 
 mod batch;
 mod bookmarks;
+mod borrowing;
 mod bouncer;
 mod busy_commits;
-mod borrowing;
 mod callers_session;
 mod cancel;
 mod claim;
