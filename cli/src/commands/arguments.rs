@@ -415,7 +415,8 @@ pub(crate) struct Selection {
     #[arg(long, group = "which")]
     pub(crate) all: bool,
     /// Select dead jobs whose last error contains this text
-    #[arg(long, group = "which", value_name = "TEXT")]
+    // An unset shell variable must not select every job.
+    #[arg(long, group = "which", value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) error: Option<String>,
     /// Maximum number of jobs
     #[arg(long, default_value_t = u64::MAX, hide_default_value = true)]

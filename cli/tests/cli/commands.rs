@@ -99,6 +99,16 @@ fn dead_jobs_are_requeued_and_purged_after_a_yes() {
 }
 
 #[test]
+fn an_empty_error_filter_is_refused() {
+    let target = Target::sqlite().seed();
+    for command in ["requeue", "purge"] {
+        let line = format!("{command} mail --error= --yes");
+        check(&target, &line, 2, "a value is required");
+        check(&target, "jobs mail --dead", 0, "connection refused");
+    }
+}
+
+#[test]
 fn a_limit_applies_to_ids() {
     for (command, done) in [("requeue", "requeued 1 job"), ("purge", "purged 1 job")] {
         let target = Target::sqlite().seed();
