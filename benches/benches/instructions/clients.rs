@@ -76,10 +76,7 @@ impl Workers {
                 Ok(())
             })
         } else {
-            let mut source = queue.slots(1);
-            if workload == Workload::PerCommit {
-                source = source.per_commit(10);
-            }
+            let source = queue.slots(1);
             worker.handle_tx(source, async |tx, attempt, _| {
                 sqlx::query(INSERT_ROW).execute(tx.connection()).await?;
                 Ok(attempt.state.send(())?)

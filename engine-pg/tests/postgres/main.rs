@@ -43,7 +43,6 @@ mod notify;
 mod old_snapshot;
 mod open;
 #[cfg(unix)]
-mod per_commit;
 mod policy;
 mod pooler;
 mod process;
