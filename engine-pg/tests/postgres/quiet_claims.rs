@@ -148,6 +148,29 @@ async fn a_worker_runs_a_skipped_job_after_its_lock_is_rolled_back() {
 }
 
 #[tokio::test]
+async fn a_lease_starts_after_the_wait_for_a_table_lock() {
+    let database = database();
+    let store = open_with(&database, PostgresOptions::new().pool(1)).await;
+    let work = queue(&store, "work");
+    // The second claim prepares the quiet claim's statement.
+    for _ in 0..2 {
+        assert!(work.claim_one("w").await.unwrap().is_none());
+    }
+    enqueue(&work, 0).await;
+    let migrator = open(&database).await;
+    let mut tx = migrator.begin_tx().await.unwrap();
+    let lock = sqlx::query("LOCK alkstore.jobs IN SHARE MODE");
+    lock.execute(tx.connection()).await.unwrap();
+    let unlock = async {
+        sleep(2 * SECOND).await;
+        tx.commit().await.unwrap();
+    };
+    let (job, ()) = tokio::join!(work.claim_one("w"), unlock);
+    let job = job.unwrap().unwrap();
+    assert!(job.claimed_at.unwrap() >= job.created_at + 2);
+}
+
+#[tokio::test]
 async fn an_empty_queue_is_not_quiet_on_a_read_only_server() {
     let database = database();
     open(&database).await;

@@ -35,6 +35,8 @@ BEGIN
 
     IF cardinality(ready) BETWEEN 1 AND max_jobs AND num_nulls(VARIADIC ready) = 0
         AND (CASE WHEN has_policy THEN policy = 'plain' ELSE policy IS NULL END)
+        -- After a wait for the table lock, `now` is stale, and a lease based on it may have expired.
+        AND clock_timestamp() < statement_timestamp() + interval '100 ms'
     THEN
         -- The conditions catch a job that changes just before we lock it. They match no index.
         SELECT ARRAY(
