@@ -4,7 +4,7 @@
 //! them is slow to start, and most queues use none, so there are four statements:
 //!
 //! - The [`quiet`] claim takes all ready jobs, if there are only a few and nothing else is due.
-//!   The other statements make up the *full claim*, which handles every case.
+//!   The other statements make up the *regular claim*, which handles every case.
 //! - [`fast_path`] takes immediately ready jobs from the highest priority, and
 //!   returns a [`ClaimStatus`] saying whether more work is needed.
 //! - [`general`] searches all the pending indexes.
@@ -301,7 +301,7 @@ impl Postgres {
                 .claim_history
                 .update(queue, QueueHistory::record_not_quiet);
         }
-        let jobs = self.claim_full(wanted, watermarks).await?;
+        let jobs = self.claim_regular(wanted, watermarks).await?;
         let claimed = i64::try_from(jobs.len()).unwrap_or(i64::MAX);
         let is_short = wanted.totals.last().is_some_and(|total| claimed < *total);
         Ok((
@@ -314,7 +314,7 @@ impl Postgres {
         ))
     }
 
-    async fn claim_full(
+    async fn claim_regular(
         &self,
         wanted: &CombinedClaim<'_>,
         watermarks: Option<&Watermarks>,

@@ -2397,7 +2397,7 @@ CREATE OR REPLACE FUNCTION {schema}.claim_bounded(
     starts bigint[], levels bigint[], is_held boolean
 ) RETURNS TABLE (job {schema}.jobs, step int, has_policy boolean, is_limited boolean) LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
-SET lock_timeout = '100ms' AS {quote}
+SET enable_tidscan = on SET lock_timeout = '100ms' AS {quote}
 DECLARE
     policy record;
     bookmark {schema}.bookmarks;

@@ -79,9 +79,9 @@ async fn claim(store: &Store<Postgres>, queue: &str, mut random: Rng) -> Vec<Job
     jobs
 }
 
-/// A store's first claim on a queue is a full claim. After a short one, it tries the quiet claim.
+/// A store's first claim on a queue is a regular claim. After a short one, it tries the quiet claim.
 #[tokio::test]
-async fn the_quiet_claim_agrees_with_the_full_claim() {
+async fn the_quiet_claim_agrees_with_the_regular_claim() {
     let database = database();
     let clock = Clock::stopped();
     let producer = open_with(&database, PostgresOptions::new().clock(&clock)).await;
@@ -90,9 +90,9 @@ async fn the_quiet_claim_agrees_with_the_full_claim() {
     for seed in 0..300 {
         let mut random = Rng::with_seed(seed);
         let quiet = &format!("quiet {seed}");
-        let full = &format!("full {seed}");
+        let regular = &format!("regular {seed}");
         if one_in(&mut random, 4) {
-            for name in [quiet, full] {
+            for name in [quiet, regular] {
                 let policy = Policy::default().keep_done(SECOND);
                 queue(&producer, name).set_policy(policy).await.unwrap();
             }
@@ -103,13 +103,17 @@ async fn the_quiet_claim_agrees_with_the_full_claim() {
         }
         let jobs = random.fork();
         fill(&producer, quiet, jobs.clone()).await;
-        fill(&producer, full, jobs).await;
+        fill(&producer, regular, jobs).await;
         clock.advance(SECOND * random.u32(..4));
 
         let claimed = claim(&worker, quiet, random.clone()).await;
         let was_quiet = !worker.engine().idle_time(quiet).is_zero();
-        assert_eq!(claimed, claim(&worker, full, random).await, "seed {seed}");
-        assert_eq!(worker.engine().idle_time(full), Duration::ZERO);
+        assert_eq!(
+            claimed,
+            claim(&worker, regular, random).await,
+            "seed {seed}"
+        );
+        assert_eq!(worker.engine().idle_time(regular), Duration::ZERO);
         if was_quiet {
             quiet_jobs += claimed.len();
             let next = worker.engine().next_ready(quiet).await.unwrap();
@@ -150,7 +154,10 @@ async fn a_worker_runs_a_skipped_job_after_its_lock_is_rolled_back() {
 #[tokio::test]
 async fn a_lease_starts_after_the_wait_for_a_table_lock() {
     let database = database();
-    let store = open_with(&database, PostgresOptions::new().pool(1)).await;
+    // Unlike the store's own sessions, the application's have no lock timeout.
+    let pool = sqlx::postgres::PgPoolOptions::new().max_connections(1);
+    let pool = pool.connect_lazy(&database.url()).unwrap();
+    let store = Store::new(PostgresOptions::new().over_pool(pool).await.unwrap());
     let work = queue(&store, "work");
     // The second claim prepares the quiet claim's statement.
     for _ in 0..2 {

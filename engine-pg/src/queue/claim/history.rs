@@ -50,7 +50,7 @@ impl Default for QueueHistory {
 pub(super) enum Served {
     /// The queue was quiet, and will be for this long unless it is woken.
     Quiet(Duration),
-    /// The full claim returned fewer jobs than were wanted.
+    /// The regular claim returned fewer jobs than were wanted.
     Short,
     Filled,
 }

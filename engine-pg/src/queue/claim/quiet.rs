@@ -9,7 +9,7 @@
 //! - No job becomes due and no lease expires within a second.
 //!
 //! If so, the SQL function `claim_quiet` takes the ready jobs, and the worker needn't ask when the
-//! next job is due. Otherwise the function changes nothing and the full claim runs.
+//! next job is due. Otherwise the function changes nothing and the regular claim runs.
 
 use std::time::Duration;
 
@@ -25,16 +25,12 @@ use crate::queue::watermark::{JobIndex, Origin, Scans, Start, Watermarks};
 use crate::sql::{NOW, add_duration, get};
 use crate::statement::{Statement, arguments};
 
-/// With more jobs than this, the full claim's setup cost is small per job.
+/// With more jobs than this, the regular claim's setup cost is small per job.
 const MAX_JOBS: i64 = 32;
 
 /// How far ahead `claim_quiet` looks. This is also the shortest lease, so the leases that the claim
 /// itself creates can't expire sooner.
 pub(super) const LOOKAHEAD: Duration = Duration::from_secs(1);
-
-/// When to look again after skipping a locked job. Nearly always, another worker is claiming it. But
-/// the lock's transaction may also roll back, which sends no wake.
-const AFTER_SKIP: Duration = Duration::from_millis(250);
 
 /// The result of a claim that found the queue quiet.
 pub(super) struct QuietClaim {
@@ -72,7 +68,7 @@ fn inspect(scans: Scans<'_>) -> String {
     let from_due = scans.start_bound("run_at", Start::Due);
     let from_deadline = scans.start_bound("claim_expires_at", Start::Deadline);
     let from_expiry = scans.start_bound("expires_at", Start::Expiry);
-    // A unique job needs the full claim, which marks its key if it has to skip the job.
+    // A unique job needs the regular claim, which marks its key if it has to skip the job.
     let row = format!(
         "CASE WHEN queue = of_queue AND unique_key IS NULL AND {is_ready}
                 AND octet_length(payload) <= max_job_bytes THEN ctid END"
@@ -112,7 +108,7 @@ impl Postgres {
         watermarks: Option<&Watermarks>,
     ) -> Result<Option<QuietClaim>> {
         let inner = self.inner();
-        // Any jobs within these two limits also satisfy the bounds for prefetching.
+        // These two limits keep the claim within `free_slots` and `max_bytes`.
         let max_jobs = wanted.totals[0]
             .min(wanted.free_slots.unwrap_or(MAX_JOBS))
             .min(MAX_JOBS);
@@ -136,8 +132,13 @@ impl Postgres {
         for job in &mut jobs {
             job.has_policy = has_policy;
         }
+        // A rollback sends no wake, so a skipped job needs the polling in `next_ready`.
         let has_skipped = jobs.len() < rows.len();
-        let idle_time = if has_skipped { AFTER_SKIP } else { LOOKAHEAD };
+        let idle_time = if has_skipped {
+            Duration::ZERO
+        } else {
+            LOOKAHEAD
+        };
         Ok(Some(QuietClaim { jobs, idle_time }))
     }
 }

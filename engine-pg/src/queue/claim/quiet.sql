@@ -9,12 +9,12 @@
 CREATE OR REPLACE FUNCTION {schema}.claim_quiet(
     now bigint, of_queue text, worker text, max_jobs bigint, max_job_bytes bigint, has_policy boolean,
     starts bigint[], levels bigint[]
-) RETURNS SETOF {schema}.jobs LANGUAGE plpgsql AS {quote}
+) RETURNS SETOF {schema}.jobs LANGUAGE plpgsql SET enable_tidscan = on AS {quote}
 DECLARE
     queue_hash bigint := hashtextextended(of_queue COLLATE "C", 0);
     first_check uuid;
     policy text;
-    -- Null if the queue has other work. An element is null if that job needs the full claim.
+    -- Null if the queue has other work. An element is null if that job needs the regular claim.
     ready tid[];
     locked tid[];
     outcome {schema}.jobs;
@@ -27,7 +27,7 @@ BEGIN
         {validate_starts};
         {inspect_from_watermarks} INTO policy, ready;
     END IF;
-    -- Rates have timers of their own. On a read-only server, the full claim's error makes the engine
+    -- Rates have timers of their own. On a read-only server, the regular claim's error makes the engine
     -- reconnect.
     IF ready = '{}' AND policy IS DISTINCT FROM 'rated' AND current_setting('transaction_read_only') = 'off' THEN
         RETURN;

@@ -394,8 +394,8 @@ impl Tracker {
         self.note_priorities(jobs.iter().map(|job| job.priority));
     }
 
-    /// Unlike an empty claim, a poll counts as no job, so idle queues are rarely surveyed unless
-    /// their polls become slow.
+    /// Unlike an empty claim, a poll doesn't increase `jobs_since_survey`, so idle queues are rarely
+    /// surveyed unless their polls become slow.
     pub(super) fn record_poll(&mut self, took: Duration) {
         self.claim_time = self.claim_time.saturating_add(took);
         self.claims_since_survey += 1;
