@@ -14,6 +14,7 @@ mod keyed;
 mod kit;
 mod last_attempts;
 mod panics;
+mod per_commit;
 mod prefetch;
 mod restart;
 mod rules;
@@ -51,6 +52,7 @@ use keyed::*;
 use kit::*;
 use last_attempts::*;
 use panics::*;
+use per_commit::*;
 use prefetch::*;
 use restart::*;
 use rules::*;
@@ -188,6 +190,16 @@ alkstore_macros::cases! {
     #[needs(Policies)] a_batch_starts_behind_the_backlog_of_another_group,
     a_batch_timeout_kills_only_the_hanging_job,
     #[needs(Runs)] shutdown_releases_a_workflow_between_steps,
+
+    per_commit_shares_a_transaction_among_ready_jobs,
+    per_commit_charges_only_the_bad_job,
+    per_commit_reruns_a_job_that_timed_out,
+    #[needs(Policies, CancelInTx)] per_commit_drops_the_writes_of_a_cancelled_job,
+    #[needs(Policies, FanIns)] per_commit_completes_every_kind_of_job,
+    per_commit_does_not_block_jobs_that_wait_for_each_other,
+    per_commit_starts_no_job_during_shutdown,
+    #[needs(StoppedClock)] per_commit_survives_the_crash_explorer,
+    per_commit_is_refused_where_it_cannot_work,
 
     #[needs(Liveness)] an_idle_worker_wakes_for_every_job_that_becomes_ready,
     #[needs(Liveness)] an_idle_worker_wakes_for_every_expiry,

@@ -132,6 +132,7 @@ trait DynTransaction: Send {
     fn check_open(&self) -> Result<()>;
     fn ack_with_commit(&mut self, claim: &ClaimId<'_>) -> bool;
     fn step_with_commit(&mut self, step: &NewStep<'_>) -> bool;
+    fn hand_over(&mut self) -> BoxFuture<'_, Result<()>>;
     fn restore_role(&mut self) -> BoxFuture<'_, Result<()>>;
     fn commit(self: Box<Self>, wakes: TopicSet) -> BoxFuture<'static, Result<()>>;
     fn rollback(self: Box<Self>) -> BoxFuture<'static, Result<()>>;
@@ -155,6 +156,10 @@ impl<E: Backend> DynTransaction for Erased<E> {
 
     fn step_with_commit(&mut self, step: &NewStep<'_>) -> bool {
         self.0.step_with_commit(step)
+    }
+
+    fn hand_over(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(self.0.hand_over())
     }
 
     fn restore_role(&mut self) -> BoxFuture<'_, Result<()>> {
@@ -187,6 +192,10 @@ impl Transaction for BoxedTx {
 
     fn step_with_commit(&mut self, step: &NewStep<'_>) -> bool {
         self.0.step_with_commit(step)
+    }
+
+    async fn hand_over(&mut self) -> Result<()> {
+        self.0.hand_over().await
     }
 
     async fn restore_role(&mut self) -> Result<()> {

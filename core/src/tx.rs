@@ -231,6 +231,8 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     ///
     /// Don't run `COMMIT` or `ROLLBACK` on the connection; use the methods of `Tx`. If your SQL or
     /// the database itself ends the transaction, all later operations fail, including the commit.
+    /// On Postgres, your own `COMMIT` still takes effect, so a handler's retry repeats those writes.
+    /// Nor can alkstore always detect SQL that ends the transaction and begins another.
     ///
     /// ```
     /// # use alkstore::{BoxedStore, Result};
@@ -305,6 +307,15 @@ impl<E: Engine> Tx<E> {
     /// Returns `true` if the handler has cancelled one of its own jobs.
     pub(crate) fn has_own_cancel(&self) -> bool {
         self.own.iter().any(|own| own.cancel.is_some())
+    }
+
+    /// Prepares for one of several handler calls. See [`Transaction::hand_over`].
+    pub(crate) async fn hand_over(&mut self) -> Result<()> {
+        if self.in_doubt {
+            return Err(interrupted_error("the transaction can no longer be used"));
+        }
+        Transaction::check_open(&self.inner)?;
+        self.inner.hand_over().await
     }
 
     /// Prepares for the store's own writes after a handler. See [`Transaction::restore_role`].

@@ -18,6 +18,7 @@ use crate::queue::{ClaimHistory, KnownQueues, SharedPoll};
 use crate::schema::Statements;
 use crate::statement::{Arguments, Scope, Statement};
 use crate::thresholds::Thresholds;
+use crate::tx::sharing::DeferrableTriggers;
 
 /// State that all clones of an engine share.
 #[derive(Debug)]
@@ -32,6 +33,7 @@ pub(crate) struct Inner {
     pub(crate) claim_history: ClaimHistory,
     pub(crate) shared_poll: SharedPoll,
     pub(crate) old_snapshot: OldSnapshot,
+    pub(crate) deferrable_triggers: DeferrableTriggers,
     pub(crate) closed: AtomicBool,
 }
 

@@ -13,6 +13,7 @@
 
 pub(crate) mod last_writes;
 pub(crate) mod role;
+pub(crate) mod sharing;
 
 use std::fmt;
 use std::sync::Arc;
@@ -47,6 +48,7 @@ pub(crate) const BEGIN_GUARDED: &str =
 const CHECK_OPEN: &str = "SAVEPOINT alkstore_commit";
 
 const BEGINNING: &str = "beginning a transaction";
+const HANDING_OVER: &str = "passing a transaction to the next handler call";
 const COMMITTING: &str = "committing a transaction";
 const ROLLING_BACK: &str = "rolling back a transaction";
 
@@ -93,6 +95,8 @@ pub struct PostgresTx {
     is_checked: bool,
     /// Whether `restore_role` found that the handler had switched roles.
     has_switched_role: bool,
+    /// Whether `hand_over` has declared the [`sharing`] guard.
+    has_guard: bool,
     _counted: Arc<()>,
 }
 
@@ -135,6 +139,7 @@ impl PostgresTx {
                     last_writes: LastWrites::default(),
                     is_checked: false,
                     has_switched_role: false,
+                    has_guard: false,
                 })
             }));
             match beginning
@@ -169,7 +174,7 @@ impl PostgresTx {
     /// Returns the SQL that must succeed before `COMMIT`, which may be none.
     fn before_commit(&self, prepare: &str) -> String {
         let writes = &self.last_writes.sql;
-        if !writes.is_empty() {
+        let text = if !writes.is_empty() {
             [prepare, writes, CHECK_OPEN].concat()
         } else if self.has_switched_role {
             format!("SELECT {}", role::RESUME)
@@ -177,6 +182,11 @@ impl PostgresTx {
             String::new()
         } else {
             CHECK_OPEN.to_owned()
+        };
+        if self.has_guard {
+            [sharing::CLOSE_GUARD, &text].concat()
+        } else {
+            text
         }
     }
 
@@ -208,6 +218,16 @@ impl Transaction for PostgresTx {
 
     fn step_with_commit(&mut self, step: &NewStep<'_>) -> bool {
         self.with_commit(|clock_offset| last_writes::step(clock_offset, step))
+    }
+
+    async fn hand_over(&mut self) -> Result<()> {
+        let inner = Arc::clone(&self.inner);
+        let limit = inner.settings.operation_timeout;
+        let has_guard = std::mem::replace(&mut self.has_guard, true);
+        timeout(limit, sharing::hand_over(self.conn(), &inner, has_guard))
+            .await
+            .map_err(|_| error::timed_out_in_tx(HANDING_OVER, limit))?
+            .map_err(|error| failed(HANDING_OVER, error))
     }
 
     async fn restore_role(&mut self) -> Result<()> {

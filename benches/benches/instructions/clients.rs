@@ -76,7 +76,10 @@ impl Workers {
                 Ok(())
             })
         } else {
-            let source = queue.slots(1);
+            let mut source = queue.slots(1);
+            if workload == Workload::PerCommit {
+                source = source.per_commit(10);
+            }
             worker.handle_tx(source, async |tx, attempt, _| {
                 sqlx::query(INSERT_ROW).execute(tx.connection()).await?;
                 Ok(attempt.state.send(())?)

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The counts don't depend on how the client was built, so `--profile dev` works too. Most repeat
-//! within a few percent. The exceptions are `lone-grouped` and the second idle
+//! within a few percent. The exceptions are `lone-grouped`, `per-commit` and the second idle
 //! process, where timing decides which statements a worker runs. Use a quiet machine for those.
 //!
 //! The counts leave out the kernel, waiting for locks or the disk, background processes such as

@@ -29,10 +29,9 @@ const SINGLE: Rounds = Rounds {
     warm_up: 10,
     measured: 15,
 };
-/// The warm-up lasts until the session stays configured for transactions, as in a busy service.
 const TX: Rounds = Rounds {
     jobs: 5,
-    warm_up: 8,
+    warm_up: 2,
     measured: 5,
 };
 /// A long warm-up, because each session plans an ack five times before it caches the plan.
@@ -73,7 +72,9 @@ pub(crate) enum Workload {
     RowAndJob,
     /// A worker that inserts a row per job with `handle_tx`, without its claims.
     HandleTx,
-    /// The same with `batches(10)` and ten inserts.
+    /// The same with `per_commit(10)`. The slow server makes the worker commit before it has ten.
+    PerCommit,
+    /// The same with `batches(10)` and ten inserts, which shows the cost of a full commit.
     Batches,
 }
 
@@ -113,7 +114,7 @@ impl Workload {
                 self.backlog(url, counter).await
             }
             Self::RowAndJob => self.row_and_job(url, counter).await,
-            Self::HandleTx | Self::Batches => self.handle_tx(url, counter).await,
+            Self::HandleTx | Self::PerCommit | Self::Batches => self.handle_tx(url, counter).await,
         }
     }
 
@@ -180,7 +181,7 @@ impl Workload {
             workers.wait_for(TX_WORKER.jobs).await
         };
         let counts = per_job(counter, TX_WORKER, round).await?;
-        // A batch may not be full, so show how much sharing we really got.
+        // A worker commits early if the server is slow, so show how much sharing we really got.
         let mut tx = store.begin_tx().await?;
         let sharing = sqlx::query_scalar::<_, f64>(JOBS_PER_COMMIT)
             .bind(i64::from(TX_WORKER.jobs) * i64::try_from(TX_WORKER.measured)?)

@@ -104,6 +104,18 @@ pub trait Transaction: Send + Sized + 'static {
         false
     }
 
+    /// Prepares for a handler call that shares the transaction with other calls (`per_commit`).
+    ///
+    /// **Optional** (isolates the calls). The default does nothing, which is enough if the
+    /// application can't commit by itself and [`check_open`](Self::check_open) detects rollbacks.
+    ///
+    /// The store calls this between handler calls, and may call it before the first. From then on,
+    /// only [`commit`](Self::commit) may commit the transaction's writes, and it must fail if they
+    /// were rolled back. If this fails or is dropped, the store rolls back.
+    fn hand_over(&mut self) -> impl Future<Output = Result<()>> + Send {
+        async { Ok(()) }
+    }
+
     /// Regains the store's database privileges, in case a handler's SQL has switched roles.
     ///
     /// **Optional** (for databases with roles). The default does nothing.

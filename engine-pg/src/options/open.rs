@@ -306,6 +306,7 @@ impl PostgresOptions {
             shared_poll: crate::queue::SharedPoll::default(),
             watermarks: WatermarkCache::new(self.thresholds),
             old_snapshot: OldSnapshot::default(),
+            deferrable_triggers: crate::tx::sharing::DeferrableTriggers::default(),
             closed: AtomicBool::new(false),
         });
         if prepared.should_backfill {

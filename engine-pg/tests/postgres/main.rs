@@ -42,6 +42,7 @@ mod model;
 mod notify;
 mod old_snapshot;
 mod open;
+mod per_commit;
 #[cfg(unix)]
 mod policy;
 mod pooler;

@@ -112,6 +112,9 @@ pub(crate) async fn process<E: Engine, S: Clone, T: DeserializeOwned>(
     let mut event = chunk.event;
     let mut rest = chunk.rest.into_iter();
     loop {
+        if is_batch && let Some(tx) = &mut commit.tx {
+            tx.hand_over().await?;
+        }
         let offset = event.offset;
         let span = span_in_batch(shared, &event, is_batch);
         let call = || {

@@ -88,6 +88,9 @@ impl ClaimedJob {
             }
         });
         let lease = seconds(job.visibility_timeout_s);
+        // A snooze and the release of a prefetched job both refund the attempt, but only the snooze
+        // postpones the job.
+        let may_have_snoozed = job.claims > 1 && job.run_at > job.created_at;
         Arrival {
             key: self.key(),
             job: Arc::clone(self),
@@ -95,6 +98,7 @@ impl ClaimedJob {
             expiry,
             payload_bytes: job.payload.len(),
             is_last_attempt: self.is_last_attempt(),
+            may_have_run: job.attempts > 1 || may_have_snoozed,
             is_limited: job.is_limited,
         }
     }

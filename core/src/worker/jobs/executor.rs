@@ -2,12 +2,13 @@
 //!
 //! A slot's task keeps taking jobs until none is waiting, because spawning a task per job costs
 //! more than a quick handler. Each job passes the [`gate`], runs as an [`attempt`], and goes to the
-//! completer. The slot doesn't wait for that write. [`transaction`] and [`batch`] build on the same
-//! three steps.
+//! completer. The slot doesn't wait for that write. [`transaction`], [`batch`] and [`per_commit`]
+//! build on the same three steps.
 
 pub(crate) mod attempt;
 pub(crate) mod batch;
 pub(crate) mod gate;
+pub(crate) mod per_commit;
 pub(crate) mod transaction;
 
 use std::future::poll_fn;

@@ -62,12 +62,17 @@ const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long step 3 of shutdown waits for acks. Step 4 tries them once more.
 const LAST_ACKS_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A drain prefetches no more jobs for `per_commit` than a running worker would.
+const MAX_DRAIN_PREFETCH: usize = 200;
+
 /// The options of a job source. `None` means that the worker's option applies.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SourceOptions {
     pub(crate) slots: usize,
     pub(crate) batch_size: usize,
     pub(crate) batch_wait: Duration,
+    /// The most handler calls that share a transaction.
+    pub(crate) per_commit: usize,
     pub(crate) prefetch: Option<Prefetch>,
     pub(crate) run_limit: Option<Duration>,
 }
@@ -106,12 +111,16 @@ impl<E: Engine> QueuePart<E> {
     /// Claims once and runs those jobs to completion, for `Worker::drain_now` and similar calls.
     /// Returns whether there were any jobs.
     pub(crate) async fn run_one_claim(&self, leases: &Leases<E>) -> Result<bool> {
-        let (producer, verdicts) = Producer::new(self, leases, Prefetch::Jobs(0));
+        // Only prefetched jobs can share a transaction.
+        let per_commit = self.options.per_commit;
+        let prefetch = self.options.slots.saturating_mul(per_commit - 1);
+        let prefetch = Prefetch::Jobs(prefetch.min(MAX_DRAIN_PREFETCH));
+        let (producer, verdicts) = Producer::new(self, leases, prefetch);
         let tracker = &*producer.tracker;
         // The crash explorer, which installs the fault injector, needs the same order of writes on
         // every run, so only one slot is used.
         let max_jobs = match tracker.shared.store.fault_injector() {
-            Some(_) => self.options.batch_size,
+            Some(_) => self.options.batch_size.max(per_commit),
             None => usize::MAX,
         };
         let jobs = producer.claim(max_jobs, None).await;
@@ -165,6 +174,10 @@ impl<'a, E: Engine> Producer<'a, E> {
             batch_size: options.batch_size,
             batch_wait: options.batch_wait.min(LONGEST_WAIT),
         };
+        if options.per_commit > 1 && store.fault_injector().is_some() {
+            // The crash explorer claims several of these jobs at once, but must run them in order.
+            capacity.slots = 1;
+        }
         let mut min_work = Duration::ZERO;
         if part.in_tx {
             let permits = store.handler_limits().max_transactions();

@@ -29,6 +29,7 @@ mod deadlines;
 mod demand;
 mod lease;
 mod prefetch;
+mod sharing;
 mod slots;
 #[cfg(test)]
 mod tests;
@@ -126,6 +127,7 @@ struct Entry<J> {
     /// When the database last showed that the job may start.
     checked_at: Instant,
     is_last_attempt: bool,
+    may_have_run: bool,
     /// Whether the claim was counted against the queue's limit or rate.
     is_limited: bool,
 }
@@ -144,6 +146,8 @@ pub(crate) struct State<J> {
     has_seen_last_attempts: bool,
     /// Some job was cancelled elsewhere, and we have yet to ask the database if it is one of ours.
     is_cancel_check_due: bool,
+    /// Until this time, jobs don't share transactions.
+    sharing_resumes_at: Option<Instant>,
 
     /// The entries are boxed because the map shifts its values on every removal.
     jobs: BTreeMap<Key, Box<Entry<J>>>,
@@ -178,6 +182,7 @@ impl<J: Clone> State<J> {
             supply: Supply::Likely,
             has_seen_last_attempts: false,
             is_cancel_check_due: false,
+            sharing_resumes_at: None,
             jobs: BTreeMap::new(),
             arrived: VecDeque::new(),
             filling: VecDeque::new(),

@@ -10,6 +10,7 @@ use crate::worker::Worker;
 use crate::worker::consumer::ConsumerPart;
 use crate::worker::consumer::forward::ForwardPart;
 use crate::worker::jobs::QueuePart;
+use crate::worker::jobs::state::Prefetch;
 use crate::worker::run::Part;
 
 pub(crate) fn check<E: Engine, S>(worker: &Worker<E, S>) -> Result<()> {
@@ -51,6 +52,7 @@ fn check_queue<'p, E: Engine>(part: &'p QueuePart<E>, names: &mut HashSet<&'p st
             "the number of slots and the batch size must both be at least 1",
         ));
     }
+    check_per_commit(part)?;
     if !names.insert(&**part.queue.shared_name()) {
         return Err(Error::InvalidArgument {
             argument: "queue",
@@ -59,6 +61,18 @@ fn check_queue<'p, E: Engine>(part: &'p QueuePart<E>, names: &mut HashSet<&'p st
         });
     }
     Ok(())
+}
+
+fn check_per_commit<E: Engine>(part: &QueuePart<E>) -> Result<()> {
+    let reason = match part.options.per_commit {
+        0 => "a transaction needs at least one job",
+        2.. if !part.in_tx => "it needs `handle_tx`; `handle` already acks jobs together",
+        2.. if part.options.prefetch == Some(Prefetch::Jobs(0)) => {
+            "it needs prefetch, which `no_prefetch()` and `max_attempts(1)` turn off"
+        }
+        _ => return Ok(()),
+    };
+    Err(refused("per_commit", part.options.per_commit, reason))
 }
 
 fn check_consumer<E: Engine>(part: &ConsumerPart<E>) -> Result<()> {

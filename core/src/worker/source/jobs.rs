@@ -13,6 +13,7 @@ use crate::queue::Queue;
 use crate::queue::typed::TypedQueue;
 use crate::worker::handler::Handler;
 use crate::worker::jobs::executor::batch::BatchExecutor;
+use crate::worker::jobs::executor::per_commit::PerCommitExecutor;
 use crate::worker::jobs::executor::{Execute, transaction};
 use crate::worker::jobs::state::Prefetch;
 use crate::worker::jobs::{QueuePart, SourceOptions};
@@ -89,6 +90,7 @@ impl<E: Engine, T> TypedQueue<E, T> {
             slots,
             batch_size,
             batch_wait: Duration::ZERO,
+            per_commit: 1,
             prefetch: Some(prefetch),
             run_limit: None,
         };
@@ -117,6 +119,54 @@ impl<E, T> Slots<E, T> {
         self
     }
 
+    /// Shares one transaction among up to `jobs` calls of a [`Worker::handle_tx`] handler.
+    /// Defaults to 1.
+    ///
+    /// When the handler succeeds, its slot runs the next prefetched job in the same transaction.
+    /// It commits instead if no job is waiting for a slot, 100 milliseconds have passed, or
+    /// shutdown has begun. Each job's writes still commit exactly once, together with its ack.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Store, TypedQueue};
+    /// # fn example<E: Engine>(store: Store<E>, clicks: TypedQueue<E, i64>) {
+    /// let source = clicks.slots(4).per_commit(10);
+    /// let worker = store.worker("counter", ()).handle_tx(source, async |tx, _, page| {
+    ///     // sqlx::query("INSERT INTO clicks …").bind(page).execute(tx.connection()).await?;
+    ///     Ok(())
+    /// });
+    /// # }
+    /// ```
+    ///
+    /// A job sees the uncommitted writes of the jobs before it, and inherits their locks and
+    /// settings, including `SET LOCAL ROLE`.
+    ///
+    /// [`Worker::run`] fails if `jobs` is 0. Above 1, it also fails with [`Worker::handle`], with
+    /// [`Slots::no_prefetch`], or if the queue handle allows only one attempt.
+    ///
+    /// # Failures
+    ///
+    /// If any job doesn't succeed or the commit fails, the transaction rolls back and each of its
+    /// jobs is rerun alone. Only the rerun's result counts. A process crash uses an attempt of
+    /// every claimed job, as it does without this option.
+    ///
+    /// If a handler is still holding up earlier jobs half a second after the transaction began, it
+    /// is dropped without a cancellation signal, and the jobs are rerun in the same way. The source
+    /// then stops sharing for ten seconds. This also resolves deadlocks between transactions.
+    ///
+    /// A job runs alone if it has failed or snoozed before, is on its last attempt, expires within
+    /// a minute, or its queue has a `limit` or a `rate`.
+    ///
+    /// # Middleware
+    ///
+    /// Each call has its own span, [run limit](Slots::run_limit) and [`Worker::around`] wrapper.
+    /// Waiting for later jobs and the commit doesn't count towards the run limit. The wrapper gets
+    /// `Done` after the commit, or a snooze of zero if a successful call was rolled back.
+    #[doc(alias = "group_commit")]
+    pub fn per_commit(mut self, jobs: usize) -> Self {
+        self.options.per_commit = jobs;
+        self
+    }
+
     /// Claims jobs only for free slots, so that this worker never holds a waiting job that another
     /// worker could run.
     pub fn no_prefetch(mut self) -> Self {
@@ -139,25 +189,36 @@ where
         let in_tx = handler.is_in_tx();
         let state = worker.state.clone();
         let handler = Arc::new(handler);
-        let execute: Execute<E> = Arc::new(move |tracker, jobs| {
-            let job = &jobs[0];
-            let mut attempt = Attempt::of(state.clone(), job);
-            let handler = Arc::clone(&handler);
-            if in_tx {
-                return Box::pin(transaction::execute(tracker, job, attempt, handler));
-            }
-            let check_payload = |bytes: &[u8]| payload::decode::<T>(bytes).map(drop);
-            Box::pin(steps::execute(
-                tracker,
-                job,
-                check_payload,
-                |steps| async move {
-                    attempt.steps = steps;
-                    let payload = payload::decode(&attempt.payload)?;
-                    handler.call(None, attempt, payload).await
-                },
-            ))
-        });
+        let execute: Execute<E> = if self.options.per_commit > 1 {
+            let executor = Arc::new(PerCommitExecutor {
+                handler,
+                context: Box::new(move |job| Attempt::of(state.clone(), job)),
+                max_jobs: self.options.per_commit,
+            });
+            Arc::new(move |tracker, jobs| {
+                Box::pin(Arc::clone(&executor).execute(tracker, &jobs[0]))
+            })
+        } else {
+            Arc::new(move |tracker, jobs| {
+                let job = &jobs[0];
+                let mut attempt = Attempt::of(state.clone(), job);
+                let handler = Arc::clone(&handler);
+                if in_tx {
+                    return Box::pin(transaction::execute(tracker, job, attempt, handler));
+                }
+                let check_payload = |bytes: &[u8]| payload::decode::<T>(bytes).map(drop);
+                Box::pin(steps::execute(
+                    tracker,
+                    job,
+                    check_payload,
+                    |steps| async move {
+                        attempt.steps = steps;
+                        let payload = payload::decode(&attempt.payload)?;
+                        handler.call(None, attempt, payload).await
+                    },
+                ))
+            })
+        };
         worker.parts.push(Part::Queue(QueuePart {
             queue: self.queue,
             options: self.options,

@@ -20,6 +20,7 @@ pub(super) const ROWS: &[Row] = &[
     row("enqueue", "enqueue-32", "row + job, 32 tasks in 4 processes", Enqueue, (4, 8), Some([0.9; 3])),
     row("event", "event-10", "row + event, 10 tasks", Event, (1, 10), Some([0.9, 0.9, 1.25])),
     row("handle-tx", "handle-tx-default", "`handle_tx`, 8 slots", QueueTx, (1, 8), Some([0.9, 0.75, 1.1])),
+    row("handle-tx", "handle-tx-shared", "`handle_tx`, `per_commit(10)`", QueueTxShared, (1, 8), Some([1.5; 3])),
     row("handle-tx", "handle-tx-groups", "`handle_tx`, 1,000 groups, each sent at once", QueueTxGroups, (1, 8), Some([0.4, 0.5, 0.9])),
     row("handle-tx", "handle-tx-interleaved", "`handle_tx`, 1,000 groups, interleaved", QueueTxInterleaved, (1, 8), Some([0.4, 0.5, 0.9])),
     row("handle-tx", "handle-tx-set", "`handle_tx`, `batches(100)`", QueueTxSet, (1, 8), Some([5.0; 3])),
@@ -105,14 +106,17 @@ impl Row {
 
     /// Returns the run of an earlier release, unless the row needs a newer call.
     pub(super) fn before(&self) -> Option<Run> {
-        Some(self.with("before", self.ours.workload))
+        match self.ours.workload {
+            QueueTxShared => None,
+            workload => Some(self.with("before", workload)),
+        }
     }
 
     /// Returns the run of another library, if it can do the same work.
     pub(super) fn peer(&self, peer: &'static str) -> Option<Run> {
         match self.ours.workload {
             Enqueue | Join => Some(self.with(peer, Enqueue)),
-            QueueTx if peer != "graphile_worker" => Some(self.with(peer, QueueTx)),
+            QueueTx | QueueTxShared if peer != "graphile_worker" => Some(self.with(peer, QueueTx)),
             Worker => Some(self.with(peer, Worker)),
             _ => None,
         }

@@ -15,6 +15,8 @@ pub enum Workload {
     Event,
     /// A job that is completed in the transaction of its handler's row.
     QueueTx,
+    /// [`Self::QueueTx`] with up to 10 jobs in a commit.
+    QueueTxShared,
     /// [`Self::QueueTx`] in groups that run one job at a time.
     QueueTxGroups,
     /// [`Self::QueueTxGroups`] with jobs sent round-robin instead of group by group.
@@ -65,9 +67,11 @@ impl Workload {
             Self::Worker | Self::WorkerLimit | Self::WorkerGroups | Self::WorkerInterleaved => {
                 Kind::Jobs
             }
-            Self::QueueTx | Self::QueueTxGroups | Self::QueueTxInterleaved | Self::QueueTxSet => {
-                Kind::TxJobs
-            }
+            Self::QueueTx
+            | Self::QueueTxShared
+            | Self::QueueTxGroups
+            | Self::QueueTxInterleaved
+            | Self::QueueTxSet => Kind::TxJobs,
             Self::Consumer | Self::ConsumerBatch | Self::ConsumerSet => Kind::Events,
             Self::Start | Self::StartJoin => Kind::Latency,
         }
@@ -104,6 +108,7 @@ impl FromStr for Workload {
             "Join" => Self::Join,
             "Event" => Self::Event,
             "QueueTx" => Self::QueueTx,
+            "QueueTxShared" => Self::QueueTxShared,
             "QueueTxGroups" => Self::QueueTxGroups,
             "QueueTxInterleaved" => Self::QueueTxInterleaved,
             "QueueTxSet" => Self::QueueTxSet,

@@ -22,6 +22,10 @@ pub(crate) fn register<E: Business>(
         Workload::QueueTx | Workload::QueueTxGroups | Workload::QueueTxInterleaved => {
             worker.handle_tx(jobs, async |tx, _, _| E::insert_rows(tx, 1).await)
         }
+        #[cfg(feature = "new-api")]
+        Workload::QueueTxShared => worker.handle_tx(jobs.per_commit(10), async |tx, _, _| {
+            E::insert_rows(tx, 1).await
+        }),
         Workload::QueueTxSet => worker
             .handle_tx(queue.batches(JOBS).slots(slots), async |tx, _, all| {
                 E::insert_rows(tx, all.len()).await

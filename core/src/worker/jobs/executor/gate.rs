@@ -67,7 +67,7 @@ fn is_stale<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) -> bool {
     tracker.read(|state| state.is_stale(job.key(), now))
 }
 
-fn try_start<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) -> bool {
+pub(super) fn try_start<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) -> bool {
     tracker.update_checking_stop(|state| state.try_start(job.key()))
 }
 

@@ -49,7 +49,7 @@ pub(crate) async fn execute<E, C, T>(
     }
 }
 
-async fn call<E: Engine, C, T: DeserializeOwned>(
+pub(super) async fn call<E: Engine, C, T: DeserializeOwned>(
     tracker: Arc<Tracker<E>>,
     job: Arc<ClaimedJob>,
     context: C,

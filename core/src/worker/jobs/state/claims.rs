@@ -73,6 +73,8 @@ pub(crate) struct Arrival<J> {
     pub(crate) expiry: Option<Expiry>,
     pub(crate) payload_bytes: usize,
     pub(crate) is_last_attempt: bool,
+    /// Whether the job may have failed, snoozed or crashed a worker before.
+    pub(crate) may_have_run: bool,
     pub(crate) is_limited: bool,
 }
 
@@ -257,6 +259,7 @@ impl<J: Clone> State<J> {
             expiry: arrival.expiry,
             checked_at: claimed_at,
             is_last_attempt: arrival.is_last_attempt,
+            may_have_run: arrival.may_have_run,
             is_limited: arrival.is_limited,
         };
         self.jobs.insert(key, Box::new(entry));

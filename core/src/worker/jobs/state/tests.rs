@@ -4,6 +4,7 @@
 mod claims;
 mod deadlines;
 mod search;
+mod sharing;
 mod world;
 
 use std::sync::LazyLock;
@@ -45,6 +46,7 @@ fn arrival(id: i64) -> Arrival<Key> {
         expiry: None,
         payload_bytes: 1,
         is_last_attempt: false,
+        may_have_run: false,
         is_limited: false,
     }
 }

@@ -84,6 +84,11 @@ fn in_transactions() {
 }
 
 #[test]
+fn in_shared_transactions() {
+    search(Prefetch::Jobs(1), |scenario| scenario.shares_commits = true);
+}
+
+#[test]
 fn in_batches() {
     search(Prefetch::Jobs(0), |scenario| scenario.has_batches = true);
 }

@@ -21,6 +21,7 @@ const TICK: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Copy, Default, Hash)]
 pub(super) struct Scenario {
     pub(super) in_tx: bool,
+    pub(super) shares_commits: bool,
     pub(super) has_batches: bool,
     pub(super) has_last_attempts: bool,
     pub(super) ignores_free_slots: bool,
@@ -337,8 +338,13 @@ impl World {
             key,
             job: key,
             lease: Lease::new(TICK, self.now, 0.0),
-            expiry: (key.id == EXPIRING).then(|| expiry(1)),
+            expiry: (key.id == EXPIRING).then(|| Expiry {
+                second: 1,
+                // Far enough away by the local clock for the job to share a transaction.
+                ..expiry(100)
+            }),
             payload_bytes: 1,
+            may_have_run: false,
             is_last_attempt: self.scenario.has_last_attempts,
             is_limited,
         }
@@ -403,9 +409,20 @@ impl World {
     }
 
     fn end_handler(&mut self, index: usize, has_succeeded: bool) {
-        let Slot::InHandler(jobs) = std::mem::replace(&mut self.slots[index], Slot::Free) else {
+        let Slot::InHandler(mut jobs) = std::mem::replace(&mut self.slots[index], Slot::Free)
+        else {
             unreachable!("only a running handler has this event");
         };
+        if self.scenario.shares_commits
+            && has_succeeded
+            && let Some(next) = self.state.take_to_share(jobs[0], self.now)
+        {
+            if let Slot::InHandler(started) = self.pass_gate(vec![next]) {
+                jobs.extend(started);
+            }
+            self.slots[index] = Slot::InHandler(jobs);
+            return;
+        }
         for key in jobs {
             self.held(key).started_at = None;
             self.state.set_run_limit(key, None, TICK / 2);

@@ -1,0 +1,129 @@
+//! Jobs and events that share a transaction must not damage each other.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use alkstore::worker::Failure;
+use alkstore::{StopToken, Store, Tx};
+use alkstore_postgres::{Postgres, PostgresOptions};
+use rstest::rstest;
+use sqlx::{AssertSqlSafe, Executor as _, PgConnection, PgPool};
+
+use crate::support::{Role, database, open, queue, soon};
+
+/// Runs each statement as a job or an event of its own, all with one `per_commit`. A statement
+/// marked `/* once */` is left out of the rerun.
+async fn drain(url: &str, opened_by: &str, source: &str, statements: &[String]) {
+    async fn run(tx: &mut Tx<Postgres>, has_run: &AtomicBool, sql: String) -> Result<(), Failure> {
+        if sql.ends_with("/* once */") && has_run.swap(true, Ordering::Relaxed) {
+            return Ok(());
+        }
+        // A handler that ignores the error is the harder case.
+        tx.connection().execute(AssertSqlSafe(sql)).await.ok();
+        Ok(())
+    }
+
+    let options = PostgresOptions::new().statement_cache(opened_by != "pooler");
+    let engine = if opened_by == "pool" {
+        options.over_pool(PgPool::connect(url).await.unwrap()).await
+    } else {
+        options.open(url).await
+    };
+    let store = Store::new(engine.unwrap());
+    let worker = store.worker("w", Arc::<AtomicBool>::default());
+    let worker = if source == "jobs" {
+        let jobs = queue(&store, "work").typed::<String>();
+        jobs.each(statements).send().await.unwrap();
+        let source = jobs.slots(1).per_commit(10);
+        worker.handle_tx(source, async |tx, call, sql| {
+            run(tx, &call.state, sql).await
+        })
+    } else {
+        let events = store.stream("events").unwrap().typed::<String>();
+        events.each(statements).send().await.unwrap();
+        let source = events.consumer("c").per_commit(10);
+        worker.handle_tx(source, async |tx, call, sql| {
+            run(tx, &call.state, sql).await
+        })
+    };
+    assert_eq!(soon(worker.drain_now()).await.unwrap().failures, vec![]);
+}
+
+#[rstest]
+#[tokio::test]
+async fn ending_the_transaction_neither_loses_nor_repeats_other_writes(
+    #[values("url", "pool", "pooler")] opened_by: &str,
+    #[values("jobs", "events")] source: &str,
+    #[values("COMMIT", "ROLLBACK", "ROLLBACK AND CHAIN")] ending: &str,
+) {
+    let database = database();
+    database.sql("CREATE TABLE writes (n int)");
+    let write = |n| format!("INSERT INTO writes VALUES ({n})");
+    let statements = [write(1), write(2), format!("{ending} /* once */"), write(4)];
+    drain(&database.url(), opened_by, source, &statements).await;
+    assert_eq!(
+        database.sql("SELECT array_agg(n ORDER BY n) FROM writes"),
+        "{1,2,4}"
+    );
+}
+
+#[rstest]
+#[tokio::test]
+async fn deferred_triggers_run_as_the_tenant_that_wrote(
+    #[values("url", "pool")] opened_by: &str,
+    #[values("jobs", "events")] source: &str,
+) {
+    let database = database();
+    let tenants = [Role::new(&database), Role::new(&database)];
+    database.sql(
+        "CREATE TABLE writes (writer name); CREATE TABLE audit (is_writer bool, lines int);
+         GRANT ALL ON writes, audit TO PUBLIC;
+         CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN
+             INSERT INTO audit SELECT new.writer = current_user, count(*) FROM writes;
+             RETURN NULL;
+         END';
+         CREATE CONSTRAINT TRIGGER audited AFTER INSERT ON writes INITIALLY DEFERRED
+             FOR EACH ROW EXECUTE FUNCTION audit()",
+    );
+    let write = "INSERT INTO writes VALUES (current_user)";
+    let statements = [0, 1, 0].map(|n| format!("SET LOCAL ROLE {}; {write}; {write}", tenants[n]));
+    drain(&database.url(), opened_by, source, &statements).await;
+    assert_eq!(
+        database.sql("SELECT array_agg(lines ORDER BY lines) FROM audit WHERE is_writer"),
+        "{2,2,4,4,6,6}"
+    );
+}
+
+async fn lock(connection: &mut PgConnection, key: i64) -> sqlx::Result<()> {
+    // Keep the server from resolving the deadlock.
+    let sql = "SELECT set_config('deadlock_timeout', '1h', true), pg_advisory_xact_lock($1)";
+    sqlx::query(sql).bind(key).execute(connection).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_shared_transaction_backs_off_from_a_deadlock() {
+    let database = database();
+    let store = open(&database).await;
+    let work = queue(&store, "work").typed::<i64>();
+    work.each(&[1, 2]).send().await.unwrap();
+    let mut request = store.begin_tx().await.unwrap();
+    lock(request.connection(), 2).await.unwrap();
+
+    let second_started = StopToken::new();
+    let worker = store.worker("w", second_started.clone());
+    let worker = worker.handle_tx(work.slots(1).per_commit(2), async |tx, attempt, key| {
+        if key == 2 {
+            attempt.state.cancel();
+        }
+        Ok(lock(tx.connection(), key).await?)
+    });
+    let finish_request = async {
+        second_started.cancelled().await;
+        lock(request.connection(), 1).await.unwrap();
+        request.commit().await.unwrap();
+    };
+    let (drained, ()) = tokio::join!(worker.drain_now(), soon(finish_request));
+    let drained = drained.unwrap();
+    assert_eq!((drained.done, drained.retried), (2, 0));
+}
