@@ -156,7 +156,11 @@ fn check_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<(Finding, Opti
             at_least: queue.ready.at_least + queue.waiting.at_least,
             is_more: queue.ready.is_more || queue.waiting.is_more,
         };
-        let waiting = format!("{jobs} jobs wait, the oldest for {}", duration(age));
+        let waiting = if jobs.at_least == 1 && !jobs.is_more {
+            format!("1 job has waited for {}", duration(age))
+        } else {
+            format!("{jobs} jobs wait, the oldest for {}", duration(age))
+        };
         add(
             waiting,
             "start a worker for this queue, or add more workers",
