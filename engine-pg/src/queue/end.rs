@@ -184,6 +184,7 @@ pub(crate) fn waking(channel: &str, condition: &str, wakes: usize) -> String {
 pub(super) struct Ends {
     pub(super) fast_ack: Statement,
     fast_acks: Statement,
+    fast_acks_in_tx: Statement,
     pub(super) ack: Statement,
     ack_and_purge: Statement,
     ack_gated: Statement,
@@ -210,6 +211,7 @@ impl Ends {
                 &format!("(SELECT {NOW})"),
                 &set_lock_timeout(5),
             ),
+            fast_acks_in_tx: fast_acks_in_tx(schema),
             ack: ack(schema, channel, ""),
             ack_and_purge: ack(schema, channel, &format!(", purged AS ({purge})")),
             ack_gated: ack_gated(schema, channel),
@@ -254,6 +256,15 @@ fn fast_ack(schema: &str, jobs: &str, now: &str, lock_timeout: &str) -> Statemen
         .allow_reserved()
         .outliving_pool()
         .replanned()
+}
+
+/// Like [`fast_ack`] for the jobs `$2`, in a handler's transaction. It backs off if a job stays locked.
+fn fast_acks_in_tx(schema: &str) -> Statement {
+    let lock_timeout = set_lock_timeout(5);
+    let text = format!(
+        "SELECT {schema}.ack_all_handled(CASE WHEN {lock_timeout} THEN {NOW} END, $3, $2, $4) AS id"
+    );
+    Statement::waiting(SETTLING, text)
 }
 
 /// The general ack statement. `$2` to `$4` are the claims, `$5` the outputs, `$6` the purge quota,
@@ -347,9 +358,10 @@ impl Postgres {
         if let (Scope::InTx(_), [ack]) = (&scope, acks) {
             return Ok([Box::pin(self.ack_in_tx(scope, ack)).await?].into());
         }
+        let is_from_handler = acks[0].gives_way && matches!(scope, Scope::InTx(_));
         let fits_fast_path = |ack: &Settlement<'_>| {
             !ack.has_effects
-                && !ack.gives_way
+                && ack.gives_way == is_from_handler
                 && ack.output.is_none()
                 && (ack.claim.queue, ack.claim.claims) == (queue, claims)
         };
@@ -364,7 +376,12 @@ impl Postgres {
         }
         let arguments =
             || arguments![inner.arguments().add_column(acks, |ack| ack.claim.id); queue, claims];
-        let acked = inner.read(scope, &ends.fast_acks, arguments, |row| get(row, "id"));
+        let statement = if is_from_handler {
+            &ends.fast_acks_in_tx
+        } else {
+            &ends.fast_acks
+        };
+        let acked = inner.read(scope, statement, arguments, |row| get(row, "id"));
         let mut acked = HashSet::<i64>::from_iter(acked.await?);
         Ok(acks.iter().map(|ack| acked.remove(&ack.claim.id)).collect())
     }

@@ -53,6 +53,15 @@ async fn the_ack_never_scans_a_table() {
     let worker = store.worker("w", ());
     let worker = worker.handle_tx(work.slots(1), async |_, _, ()| Ok(()));
     assert_eq!(worker.drain_now().await.unwrap().done, 8);
+
+    work.each(&[(); 16]).send().await.unwrap();
+    let worker = store.worker("w", ());
+    let worker = worker.handle_tx(work.batches(2), async |_, _, jobs| {
+        assert_eq!(jobs.len(), 2, "a batch failed and was split");
+        Ok(())
+    });
+    let drained = worker.drain_now().await.unwrap();
+    assert_eq!((drained.done, drained.failures), (16, vec![]));
 }
 
 #[tokio::test]
@@ -98,4 +107,9 @@ async fn the_fast_path_matches_the_general_ack_on_random_jobs() {
         "{general}"
     );
     assert_eq!(outcome("alkstore.ack_handled(100, queue, id, 1)"), general);
+    // A repeated id also makes the batch fall back to `end_job`.
+    for ids in ["id", "id, id, -id"] {
+        let acked = format!("SELECT alkstore.ack_all_handled(100, queue, ARRAY[{ids}], 1)");
+        assert_eq!(outcome(&format!("ARRAY({acked}) = ARRAY[id]")), general);
+    }
 }

@@ -79,6 +79,8 @@ GRANT EXECUTE ON FUNCTION {schema}.claim_quiet(bigint, text, text, bigint, bigin
 
 {function ack_handled}
 GRANT EXECUTE ON FUNCTION {schema}.ack_handled(bigint, text, bigint, bigint) TO PUBLIC;
+{function ack_all_handled}
+GRANT EXECUTE ON FUNCTION {schema}.ack_all_handled(bigint, text, bigint[], bigint) TO PUBLIC;
 
 {function apply_step}
 {function apply}
