@@ -405,7 +405,10 @@ impl Postgres {
         let inner = self.inner();
         let ends = &self.sql().ends;
         let quota = self.purge_quota(acks[0].claim.queue, acks.len());
+        // `ack_gated` blocks the queue's claims until it commits. In an explicit transaction, a
+        // process that freezes would never send that commit.
         if let (Scope::AutoCommit, [ack]) = (&scope, acks)
+            && inner.settings.begin_statement.is_none()
             && ack.output.is_none()
             && !ack.gives_way
             && inner.known_queues.is_gated(ack.claim.queue)

@@ -4,7 +4,7 @@ use alkstore::{HOUR, JobHandle, Policy};
 use alkstore_postgres::Postgres;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _};
 
-use crate::support::{database, in_time, open, poll_sql, queue};
+use crate::support::{database, in_time, open, open_with, poll_sql, queue};
 
 /// Runs statements and returns the text in the first column of all their rows.
 async fn lines(connection: &mut PgConnection, sql: String) -> Vec<String> {
@@ -148,4 +148,27 @@ async fn a_job_that_arrives_during_the_last_ack_is_claimed() {
     };
     let (job, ()) = tokio::join!(in_time(async || work.claim_one("w").await), commit);
     assert_eq!(job.unwrap().id, second);
+}
+
+/// Behind a pooler the commit is a separate message, which a frozen process never sends.
+#[tokio::test]
+async fn an_ack_behind_a_pooler_takes_no_lock_that_blocks_claims() {
+    let database = database();
+    let options = alkstore_postgres::PostgresOptions::new().statement_cache(false);
+    let store = open_with(&database, options).await;
+    let work = queue(&store, "work").typed::<()>();
+    let policy = Policy::default().group_limit(1);
+    work.set_policy(policy).await.unwrap();
+    work.job(&()).group("g").send().await.unwrap();
+    let job = work.claim_one("w").await.unwrap().unwrap();
+    database.sql(
+        "CREATE FUNCTION check_locks() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+             ASSERT NOT EXISTS (SELECT FROM pg_locks
+                 WHERE pid = pg_backend_pid() AND locktype = 'advisory' AND mode = 'ShareLock');
+             RETURN NULL;
+         END $$;
+         CREATE CONSTRAINT TRIGGER checked AFTER DELETE ON alkstore.jobs INITIALLY DEFERRED
+             FOR EACH ROW EXECUTE FUNCTION check_locks()",
+    );
+    assert!(job.ack().await.unwrap());
 }
