@@ -22,6 +22,19 @@ impl Client {
         Self::open_with(url, application, PostgresOptions::new()).await
     }
 
+    /// Runs the ready jobs with `per_commit(10)`. A running worker would prefetch too few of them
+    /// from this slow server.
+    pub(crate) async fn drain_sharing(&self) -> Result {
+        let source = self.queue.slots(1).per_commit(10);
+        let worker = self.store.worker("bench", ());
+        let worker = worker.handle_tx(source, async |tx, _, _| {
+            sqlx::query(INSERT_ROW).execute(tx.connection()).await?;
+            Ok(())
+        });
+        worker.drain_now().await?;
+        Ok(())
+    }
+
     async fn open_with(url: &str, application: &str, options: PostgresOptions) -> Result<Self> {
         let options = options
             .acquire_timeout(TIMEOUT)
@@ -76,11 +89,7 @@ impl Workers {
                 Ok(())
             })
         } else {
-            let mut source = queue.slots(1);
-            if workload == Workload::PerCommit {
-                source = source.per_commit(10);
-            }
-            worker.handle_tx(source, async |tx, attempt, _| {
+            worker.handle_tx(queue.slots(1), async |tx, attempt, _| {
                 sqlx::query(INSERT_ROW).execute(tx.connection()).await?;
                 Ok(attempt.state.send(())?)
             })

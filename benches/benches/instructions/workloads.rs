@@ -174,11 +174,19 @@ impl Workload {
     async fn handle_tx(self, url: &str, counter: &Counter) -> Result {
         let Client { store, queue } = Client::open(url, SENDER).await?;
         let mut workers = Workers::new();
-        workers.add(url, self).await?;
+        let drainer = if self == Self::PerCommit {
+            Some(Client::open(url, "worker").await?)
+        } else {
+            workers.add(url, self).await?;
+            None
+        };
         let payloads = Vec::from_iter(0..TX_WORKER.jobs);
         let round = async || {
             queue.each(&payloads).send().await?;
-            workers.wait_for(TX_WORKER.jobs).await
+            match &drainer {
+                Some(drainer) => drainer.drain_sharing().await,
+                None => workers.wait_for(TX_WORKER.jobs).await,
+            }
         };
         let counts = per_job(counter, TX_WORKER, round).await?;
         // A worker commits early if the server is slow, so show how much sharing we really got.
@@ -190,6 +198,9 @@ impl Workload {
         tx.rollback().await?;
         let part = format!("begin to commit, {sharing:.1} jobs per commit");
         self.print(&part, &counts, |count| count.transactions);
+        if let Some(drainer) = drainer {
+            drainer.store.close().await;
+        }
         store.close().await;
         workers.stop().await
     }
