@@ -197,6 +197,8 @@ alkstore_macros::cases! {
     #[needs(Policies, CancelInTx)] per_commit_drops_the_writes_of_a_cancelled_job,
     #[needs(Policies, FanIns)] per_commit_completes_every_kind_of_job,
     per_commit_does_not_block_jobs_that_wait_for_each_other,
+    #[needs(Policies)] per_commit_frees_a_unique_key_before_the_next_call,
+    per_commit_stops_sharing_if_it_always_fails,
     per_commit_starts_no_job_during_shutdown,
     #[needs(StoppedClock)] per_commit_survives_the_crash_explorer,
     per_commit_is_refused_where_it_cannot_work,

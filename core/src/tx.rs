@@ -232,7 +232,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// Don't run `COMMIT` or `ROLLBACK` on the connection; use the methods of `Tx`. If your SQL or
     /// the database itself ends the transaction, all later operations fail, including the commit.
     /// On Postgres, your own `COMMIT` still takes effect, so a handler's retry repeats those writes.
-    /// Nor can alkstore always detect SQL that ends the transaction and begins another.
+    /// SQL such as `ROLLBACK AND CHAIN`, which also begins a new transaction, can go undetected.
     ///
     /// ```
     /// # use alkstore::{BoxedStore, Result};

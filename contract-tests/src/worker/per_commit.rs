@@ -167,6 +167,45 @@ pub(super) async fn per_commit_drops_the_writes_of_a_cancelled_job<H: Harness>(h
     }
 }
 
+/// A handler can enqueue the key of the job that ran just before it.
+// Guarantees: H7
+pub(super) async fn per_commit_frees_a_unique_key_before_the_next_call<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let queue = jobs(&store);
+    let first = queue.job(&1).unique("k", OnConflict::Keep);
+    first.send().await.unwrap();
+    put(&queue, 2..=2).await;
+    let worker = store.worker("w", queue.clone());
+    let worker = worker.handle_tx(queue.slots(1).per_commit(2), async |tx, attempt, n| {
+        if n == 2 {
+            let again = attempt.state.job(&3).unique("k", OnConflict::Keep);
+            again.send_tx(tx).await?;
+        }
+        Ok(())
+    });
+    assert_eq!(worker.drain_now().await.unwrap().done, 3);
+}
+
+/// If every shared transaction fails, only the first few jobs have to run twice.
+// Guarantees: H7
+pub(super) async fn per_commit_stops_sharing_if_it_always_fails<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let queue = jobs(&store);
+    put(&queue, 1..=40).await;
+    let calls = Calls::default();
+    let worker = store.worker("w", calls.clone());
+    let worker = worker.handle_tx(queue.slots(1).per_commit(40), async |_, attempt, n| {
+        attempt.state.add(&[n]);
+        Ok(if n % 2 == 0 {
+            Outcome::Snooze(HOUR)
+        } else {
+            Outcome::Done
+        })
+    });
+    assert_eq!(worker.drain_now().await.unwrap().done, 20);
+    assert!(calls.all().len() < 80, "{:?}", calls.all());
+}
+
 /// Shared acks advance groups in order, complete fan-ins and free unique keys.
 // Guarantees: H7
 pub(super) async fn per_commit_completes_every_kind_of_job<H: Harness>(h: &H) {

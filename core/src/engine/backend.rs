@@ -109,9 +109,9 @@ pub trait Transaction: Send + Sized + 'static {
     /// **Optional** (isolates the calls). The default does nothing, which is enough if the
     /// application can't commit by itself and [`check_open`](Self::check_open) detects rollbacks.
     ///
-    /// The store calls this between handler calls, and may call it before the first. From then on,
-    /// only [`commit`](Self::commit) may commit the transaction's writes, and it must fail if they
-    /// were rolled back. If this fails or is dropped, the store rolls back.
+    /// The store calls this between handler calls, and may call it before the first. Afterwards, the
+    /// engine must refuse a handler's own `COMMIT`, and fail [`commit`](Self::commit) after a
+    /// handler's `ROLLBACK`. The store rolls back if the handover fails or is dropped.
     fn hand_over(&mut self) -> impl Future<Output = Result<()>> + Send {
         async { Ok(()) }
     }

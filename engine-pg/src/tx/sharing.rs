@@ -16,7 +16,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use alkstore::engine::locked;
-use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
+use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Row as _};
 use tokio::time::Instant;
 
 use crate::database::Inner;
@@ -31,47 +31,61 @@ const CHECK_GUARD: &str = "MOVE 0 FROM alkstore_guard; ";
 
 pub(super) const CLOSE_GUARD: &str = "CLOSE alkstore_guard; ";
 
-/// Postgres can't restore the constraints' initial modes, so all are deferred afterwards.
-const FIRE_TRIGGERS: &str = "SET CONSTRAINTS ALL IMMEDIATE; SET CONSTRAINTS ALL DEFERRED; ";
-
-/// Returns a row if the application has a deferrable trigger. This excludes foreign keys, unique
-/// constraints and the triggers of any store, none of which depend on the role.
-const FIND_TRIGGERS: &str = "SELECT FROM pg_catalog.pg_trigger
+/// Returns the OIDs of the application's deferrable trigger constraints, or null. Foreign keys,
+/// unique constraints and any store's own triggers don't depend on the role, and can wait.
+const FIND_TRIGGERS: &str = "SELECT string_agg(tgconstraint::text, ',') FROM pg_catalog.pg_trigger
     JOIN pg_catalog.pg_proc function ON function.oid = tgfoid
-    WHERE tgdeferrable AND NOT tgisinternal AND NOT (
-        proname IN ('commit_notes', 'leave_run', 'raise_for_groups', 'raise_version', 'require_staged_events')
-        AND EXISTS (SELECT FROM pg_catalog.pg_proc
-            WHERE proname = 'fires_triggers' AND pronamespace = function.pronamespace))
-    LIMIT 1";
+    WHERE tgdeferrable AND pronamespace <> 'pg_catalog'::regnamespace AND NOT (
+            proname IN ('commit_notes', 'leave_run', 'raise_for_groups', 'raise_version', 'require_staged_events')
+            AND EXISTS (SELECT FROM pg_catalog.pg_proc
+                WHERE proname = 'fires_triggers' AND pronamespace = function.pronamespace))";
+
+/// Returns SQL that fires the given constraints' pending triggers and restores their initial modes.
+///
+/// It names them, because nothing can undo `SET CONSTRAINTS ALL`. Naming one fails without access
+/// to its schema, so such a constraint is skipped unless the session has written to its table.
+/// In that case the failure is wanted: the calls are rerun one by one.
+fn fire_triggers(oids: &str) -> String {
+    format!(
+        "DO $$ DECLARE fired text; deferred text; BEGIN
+            SELECT string_agg(name, ','), string_agg(name, ',') FILTER (WHERE condeferred) INTO fired, deferred
+            FROM pg_catalog.pg_constraint, format('%s.%I', connamespace::regnamespace, conname) AS name
+            WHERE oid = ANY ('{{{oids}}}') AND (has_schema_privilege(connamespace, 'USAGE')
+                OR pg_stat_get_xact_tuples_inserted(conrelid) + pg_stat_get_xact_tuples_updated(conrelid)
+                    + pg_stat_get_xact_tuples_deleted(conrelid) > 0);
+            EXECUTE concat('SET CONSTRAINTS ' || fired || ' IMMEDIATE;', 'SET CONSTRAINTS ' || deferred || ' DEFERRED');
+        END $$"
+    )
+}
 
 /// [`FIND_TRIGGERS`] reads four rows per foreign key, which is too much for every transaction.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Caches whether the application has deferrable triggers.
+/// Caches the result of [`FIND_TRIGGERS`].
 #[derive(Debug, Default)]
-pub(crate) struct DeferrableTriggers(Mutex<Option<(Instant, bool)>>);
+pub(crate) struct DeferrableTriggers(Mutex<Option<(Instant, Option<String>)>>);
 
 impl DeferrableTriggers {
-    async fn exist(&self, connection: &mut PgConnection) -> sqlx::Result<bool> {
+    async fn oids(&self, connection: &mut PgConnection) -> sqlx::Result<Option<String>> {
         let now = Instant::now();
-        if let Some((looked_up_at, exist)) = *locked(&self.0)
-            && now < looked_up_at + LOOKUP_INTERVAL
+        if let Some((looked_up_at, oids)) = &*locked(&self.0)
+            && now < *looked_up_at + LOOKUP_INTERVAL
         {
-            return Ok(exist);
+            return Ok(oids.clone());
         }
-        let exist = connection.execute(FIND_TRIGGERS).await?.rows_affected() > 0;
-        *locked(&self.0) = Some((now, exist));
-        Ok(exist)
+        let oids: Option<String> = connection.fetch_one(FIND_TRIGGERS).await?.try_get(0)?;
+        *locked(&self.0) = Some((now, oids.clone()));
+        Ok(oids)
     }
 }
 
-/// Prepares the transaction for another call, and declares the guard unless it `has_guard`.
+/// Prepares the transaction for another call. The first handover declares the guard.
 pub(super) async fn hand_over(
     connection: &mut PgConnection,
     inner: &Inner,
     has_guard: bool,
 ) -> sqlx::Result<()> {
-    // Such a session turns read-only after a rollback, so the check can wait until the commit.
+    // A dedicated session turns read-only after a rollback, so the check can wait until the commit.
     let is_dedicated = &*inner.settings.begin == super::BEGIN_GUARDED;
     let mut text = String::new();
     if !has_guard {
@@ -79,8 +93,8 @@ pub(super) async fn hand_over(
     } else if !is_dedicated {
         text += CHECK_GUARD;
     }
-    if inner.deferrable_triggers.exist(connection).await? {
-        text += FIRE_TRIGGERS;
+    if let Some(oids) = inner.deferrable_triggers.oids(connection).await? {
+        text += &fire_triggers(&oids);
     }
     if !text.is_empty() {
         connection.execute(AssertSqlSafe(text)).await?;

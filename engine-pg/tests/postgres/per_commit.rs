@@ -127,3 +127,32 @@ async fn a_shared_transaction_backs_off_from_a_deadlock() {
     let drained = drained.unwrap();
     assert_eq!((drained.done, drained.retried), (2, 0));
 }
+
+#[rstest]
+#[tokio::test]
+async fn immediate_triggers_stay_immediate(#[values("jobs", "events")] source: &str) {
+    let database = database();
+    let tenant = Role::new(&database);
+    // The tenant can't name the second trigger, which must not fail the handover.
+    database.sql(
+        "CREATE TABLE writes (is_checked bool DEFAULT false); CREATE TABLE seen (was_checked bool);
+         CREATE SEQUENCE calls; GRANT ALL ON writes, seen, calls TO PUBLIC;
+         CREATE FUNCTION mark() RETURNS trigger LANGUAGE plpgsql
+             AS 'BEGIN UPDATE writes SET is_checked = true; RETURN NULL; END';
+         CREATE CONSTRAINT TRIGGER marked AFTER INSERT ON writes DEFERRABLE
+             FOR EACH ROW EXECUTE FUNCTION mark();
+         CREATE SCHEMA other; CREATE TABLE other.writes ();
+         CREATE CONSTRAINT TRIGGER marked AFTER INSERT ON other.writes INITIALLY DEFERRED
+             FOR EACH ROW EXECUTE FUNCTION mark()",
+    );
+    let statement = format!(
+        "SET LOCAL ROLE {tenant}; SELECT nextval('calls'); INSERT INTO writes DEFAULT VALUES;
+         INSERT INTO seen SELECT bool_and(is_checked) FROM writes"
+    );
+    drain(&database.url(), "url", source, &vec![statement; 3]).await;
+    assert_eq!(
+        database.sql("SELECT array_agg(was_checked) FROM seen"),
+        "{t,t,t}"
+    );
+    assert_eq!(database.sql("SELECT last_value FROM calls"), "3");
+}

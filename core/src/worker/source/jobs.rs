@@ -123,8 +123,9 @@ impl<E, T> Slots<E, T> {
     /// Defaults to 1.
     ///
     /// When the handler succeeds, its slot runs the next prefetched job in the same transaction.
-    /// It commits instead if no job is waiting for a slot, 100 milliseconds have passed, or
-    /// shutdown has begun. Each job's writes still commit exactly once, together with its ack.
+    /// It commits instead if no job is waiting for a slot, 100 milliseconds have passed, the job
+    /// has a unique key, or shutdown has begun. Each job's writes still commit exactly once,
+    /// together with its ack.
     ///
     /// ```
     /// # use alkstore::{Engine, Store, TypedQueue};
@@ -152,6 +153,7 @@ impl<E, T> Slots<E, T> {
     /// If a handler is still holding up earlier jobs half a second after the transaction began, it
     /// is dropped without a cancellation signal, and the jobs are rerun in the same way. The source
     /// then stops sharing for ten seconds. This also resolves deadlocks between transactions.
+    /// Sharing also pauses after ten shared transactions in a row have failed.
     ///
     /// A job runs alone if it has failed or snoozed before, is on its last attempt, expires within
     /// a minute, or its queue has a `limit` or a `rate`.
@@ -159,8 +161,9 @@ impl<E, T> Slots<E, T> {
     /// # Middleware
     ///
     /// Each call has its own span, [run limit](Slots::run_limit) and [`Worker::around`] wrapper.
-    /// Waiting for later jobs and the commit doesn't count towards the run limit. The wrapper gets
-    /// `Done` after the commit, or a snooze of zero if a successful call was rolled back.
+    /// Waiting for later jobs and the commit doesn't count towards the run limit. The wrapper sees
+    /// `Done` only after the commit. If the call succeeded but was rolled back, the wrapper sees
+    /// `Snooze(Duration::ZERO)`.
     #[doc(alias = "group_commit")]
     pub fn per_commit(mut self, jobs: usize) -> Self {
         self.options.per_commit = jobs;
@@ -194,6 +197,7 @@ where
                 handler,
                 context: Box::new(move |job| Attempt::of(state.clone(), job)),
                 max_jobs: self.options.per_commit,
+                failures: 0.into(),
             });
             Arc::new(move |tracker, jobs| {
                 Box::pin(Arc::clone(&executor).execute(tracker, &jobs[0]))

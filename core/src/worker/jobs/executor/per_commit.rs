@@ -14,6 +14,7 @@ use std::mem::take;
 use std::pin::pin;
 use std::slice::from_ref;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
@@ -45,8 +46,12 @@ const COMMIT_AFTER: Duration = Duration::from_millis(100);
 /// might be a job that is running alone or one of the application's requests.
 const ROLL_BACK_AFTER: Duration = Duration::from_millis(500);
 
-/// Replaces both limits in the crash explorer, and starts anew for each job. Every trial must make
-/// the same commits, however busy the machine is.
+/// Sharing pauses after this many shared transactions in a row have failed, because every job is
+/// then running twice. Occasional bad jobs don't get this far.
+const MAX_FAILURES: u32 = 10;
+
+/// The time that each job gets in the crash explorer, which ignores the transaction's age. Every
+/// trial must make the same commits, however busy the machine is.
 const EXPLORER_TIME_LIMIT: Duration = Duration::from_secs(5);
 
 type MakeContext<C> = Box<dyn Fn(&ClaimedJob) -> C + Send + Sync>;
@@ -55,6 +60,8 @@ pub(crate) struct PerCommitExecutor<E: Engine, C, T> {
     pub(crate) handler: Arc<Handler<E, C, T, Outcome>>,
     pub(crate) context: MakeContext<C>,
     pub(crate) max_jobs: usize,
+    /// The number of consecutive shared transactions that have failed.
+    pub(crate) failures: AtomicU32,
 }
 
 impl<E, C, T> PerCommitExecutor<E, C, T>
@@ -85,6 +92,11 @@ where
 
         let results = attempts.finish().await;
         let added_jobs = results.len() - 1;
+        if !reruns.is_empty() {
+            self.count_failure(tracker, &results);
+        } else if added_jobs > 0 {
+            self.failures.store(0, Ordering::Relaxed);
+        }
         for (job, result) in results {
             if !reruns.iter().any(|rerun| rerun.key() == job.key()) {
                 tracker.finish(&job, Verdict::Returned(result));
@@ -100,6 +112,21 @@ where
         tracker.update(|state| state.shared_jobs_finished(added_jobs));
     }
 
+    fn count_failure(&self, tracker: &Tracker<E>, results: &[Finished]) {
+        if self.failures.fetch_add(1, Ordering::Relaxed) + 1 < MAX_FAILURES {
+            return;
+        }
+        self.failures.store(0, Ordering::Relaxed);
+        let failure = results.iter().find_map(|(_, result)| result.as_ref().err());
+        tracing::warn!(
+            queue = tracker.queue.name(),
+            cause = failure.as_ref().map(ToString::to_string),
+            "shared transactions keep failing, pausing `per_commit`"
+        );
+        let now = tracker.shared.now();
+        tracker.update(|state| state.sharing_stalled(now));
+    }
+
     /// Starts one attempt after another, until one doesn't succeed or it is time to commit.
     async fn fill<'a>(
         self: &Arc<Self>,
@@ -112,9 +139,12 @@ where
         let Ok(begun_at) = attempts.run_during(succeeded).await else {
             return;
         };
+        // A job keeps its unique key until the ack. If a later handler enqueued that key, the new
+        // job would be dropped in favour of one that has already run.
+        let mut holds_key = first.job.unique_key.is_some();
         for _ in 1..self.max_jobs {
             let remaining = time_left(tracker, begun_at, COMMIT_AFTER);
-            if remaining.is_zero() {
+            if holds_key || remaining.is_zero() {
                 return;
             }
             let now = if is_explored(tracker) {
@@ -124,6 +154,7 @@ where
             };
             let next = tracker.update_checking_stop(|state| state.take_to_share(first.key(), now));
             let Some(job) = next else { return };
+            holds_key = job.job.unique_key.is_some();
             // The slot's permit covers this job too.
             locked(&job.permit).take();
             let succeeded = self.start(tracker, job, chunk, attempts);
@@ -148,7 +179,7 @@ where
         let call = Arc::clone(self).call(Arc::clone(tracker), Arc::clone(&job), chunk, sender);
         let call = call.boxed();
         attempts.running.push(Box::pin(async move {
-            // Dropping a handler can panic too, and the slot would then only fail its first job.
+            // Dropping a handler can panic too. Catch that here, so that every job gets a result.
             let result = catch_panic(attempt::run(tracker, &job, call)).await;
             (job, result)
         }));
@@ -165,8 +196,8 @@ where
     ) -> AttemptResult {
         let mut chunk = chunk.lock().await;
         if chunk.has_ended {
-            // The slot has stopped waiting for this job's wrapper. If not even a second job got in,
-            // the transaction itself probably blocks the wrappers, and would do so every time.
+            // This job's wrapper took so long that the slot committed without it. If that happens
+            // to the second job, wrappers probably wait for the open transaction every time.
             if chunk.jobs.len() == 1 {
                 pause_sharing(&tracker, &job);
             }
@@ -185,7 +216,7 @@ where
         let Some(mut tx) = tx else { return NOT_RUN };
         chunk.jobs.push(Arc::clone(&job));
 
-        // Only this job is the handler's own. If it cancels an earlier one, that ack has to fail,
+        // A handler may cancel its own job and still commit. That must not extend to earlier jobs,
         // or a cancelled job's writes would commit.
         tx.own = [OwnClaim::of(&job.job)].into();
         let context = (self.context)(&job);

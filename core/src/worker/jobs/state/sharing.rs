@@ -47,8 +47,8 @@ impl<J: Clone> State<J> {
         self.set_phase(next, Phase::Running { batch })
     }
 
-    /// A slot has finished this many jobs from [`State::take_to_share`]. Their time is part of what
-    /// it is about to report to [`State::take_batch`].
+    /// A slot has finished this many jobs from [`State::take_to_share`]. They are counted without a
+    /// duration, because the slot reports the whole transaction's time to [`State::take_batch`].
     pub(crate) fn shared_jobs_finished(&mut self, jobs: usize) {
         for _ in 0..jobs {
             self.window.record_call(Duration::ZERO);
