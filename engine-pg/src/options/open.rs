@@ -227,6 +227,10 @@ impl PostgresOptions {
         };
         let set = |(name, value)| format!("; SET LOCAL {name} = '{value}'");
         let set: String = PLANNER.into_iter().chain([LOCK_TIMEOUT]).map(set).collect();
+        // A process that freezes before its `COMMIT` must not keep its locks forever. By this time,
+        // the call has timed out anyway.
+        let max_idle_ms = i32::try_from(self.operation_timeout.as_millis()).unwrap_or(i32::MAX);
+        let set = format!("{set}; SET LOCAL idle_in_transaction_session_timeout = {max_idle_ms}");
         Ok(Settings {
             reread_interval: self.reread_interval.unwrap_or(REREAD_INTERVAL),
             operation_timeout: self.operation_timeout,

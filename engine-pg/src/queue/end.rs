@@ -405,8 +405,8 @@ impl Postgres {
         let inner = self.inner();
         let ends = &self.sql().ends;
         let quota = self.purge_quota(acks[0].claim.queue, acks.len());
-        // `ack_gated` blocks the queue's claims until it commits. In an explicit transaction, a
-        // process that freezes would never send that commit.
+        // `ack_gated` blocks the queue's claims until it commits. Behind a pooler, the commit is a
+        // separate message, which a frozen process would never send.
         if let (Scope::AutoCommit, [ack]) = (&scope, acks)
             && inner.settings.begin_statement.is_none()
             && ack.output.is_none()

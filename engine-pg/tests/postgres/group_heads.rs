@@ -165,6 +165,7 @@ async fn an_ack_behind_a_pooler_takes_no_lock_that_blocks_claims() {
         "CREATE FUNCTION check_locks() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
              ASSERT NOT EXISTS (SELECT FROM pg_locks
                  WHERE pid = pg_backend_pid() AND locktype = 'advisory' AND mode = 'ShareLock');
+             ASSERT current_setting('idle_in_transaction_session_timeout') <> '0', 'the job would stay locked';
              RETURN NULL;
          END $$;
          CREATE CONSTRAINT TRIGGER checked AFTER DELETE ON alkstore.jobs INITIALLY DEFERRED
