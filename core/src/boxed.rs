@@ -132,7 +132,7 @@ trait DynTransaction: Send {
     fn check_open(&self) -> Result<()>;
     fn ack_with_commit(&mut self, claim: &ClaimId<'_>) -> bool;
     fn step_with_commit(&mut self, step: &NewStep<'_>) -> bool;
-    fn hand_over(&mut self) -> BoxFuture<'_, Result<()>>;
+    fn hand_over(&mut self) -> BoxFuture<'_, Result<bool>>;
     fn restore_role(&mut self) -> BoxFuture<'_, Result<()>>;
     fn commit(self: Box<Self>, wakes: TopicSet) -> BoxFuture<'static, Result<()>>;
     fn rollback(self: Box<Self>) -> BoxFuture<'static, Result<()>>;
@@ -158,7 +158,7 @@ impl<E: Backend> DynTransaction for Erased<E> {
         self.0.step_with_commit(step)
     }
 
-    fn hand_over(&mut self) -> BoxFuture<'_, Result<()>> {
+    fn hand_over(&mut self) -> BoxFuture<'_, Result<bool>> {
         Box::pin(self.0.hand_over())
     }
 
@@ -194,7 +194,7 @@ impl Transaction for BoxedTx {
         self.0.step_with_commit(step)
     }
 
-    async fn hand_over(&mut self) -> Result<()> {
+    async fn hand_over(&mut self) -> Result<bool> {
         self.0.hand_over().await
     }
 

@@ -309,8 +309,8 @@ impl<E: Engine> Tx<E> {
         self.own.iter().any(|own| own.cancel.is_some())
     }
 
-    /// Prepares for one of several handler calls. See [`Transaction::hand_over`].
-    pub(crate) async fn hand_over(&mut self) -> Result<()> {
+    /// Returns whether another handler call may follow. See [`Transaction::hand_over`].
+    pub(crate) async fn hand_over(&mut self) -> Result<bool> {
         if self.in_doubt {
             return Err(interrupted_error("the transaction can no longer be used"));
         }

@@ -220,7 +220,7 @@ impl Transaction for PostgresTx {
         self.with_commit(|clock_offset| last_writes::step(clock_offset, step))
     }
 
-    async fn hand_over(&mut self) -> Result<()> {
+    async fn hand_over(&mut self) -> Result<bool> {
         let inner = Arc::clone(&self.inner);
         let limit = inner.settings.operation_timeout;
         let has_guard = std::mem::replace(&mut self.has_guard, true);

@@ -104,16 +104,18 @@ pub trait Transaction: Send + Sized + 'static {
         false
     }
 
-    /// Prepares for a handler call that shares the transaction with other calls (`per_commit`).
+    /// Prepares to share the transaction with another handler call (`per_commit`). Returns `false`
+    /// if the earlier calls must commit first.
     ///
-    /// **Optional** (isolates the calls). The default does nothing, which is enough if the
+    /// **Optional** (isolates the calls). The default returns `true`, which is enough if the
     /// application can't commit by itself and [`check_open`](Self::check_open) detects rollbacks.
     ///
-    /// The store calls this between handler calls, and may call it before the first. Afterwards, the
-    /// engine must refuse a handler's own `COMMIT`, and fail [`commit`](Self::commit) after a
-    /// handler's `ROLLBACK`. The store rolls back if the handover fails or is dropped.
-    fn hand_over(&mut self) -> impl Future<Output = Result<()>> + Send {
-        async { Ok(()) }
+    /// The store calls this between handler calls, and before a consumer's first event. Once a
+    /// transaction has been handed over, the engine must refuse a handler's own `COMMIT`, and fail
+    /// [`commit`](Self::commit) after a handler's `ROLLBACK`. The store rolls back if the handover
+    /// fails or is dropped.
+    fn hand_over(&mut self) -> impl Future<Output = Result<bool>> + Send {
+        async { Ok(true) }
     }
 
     /// Regains the store's database privileges, in case a handler's SQL has switched roles.

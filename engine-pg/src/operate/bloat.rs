@@ -23,7 +23,7 @@ const MIN_RATIO: i64 = 10;
 /// How much of the table is read for each index: about 1,000 pages.
 const SAMPLE_BYTES: i64 = 8 << 20;
 /// A sample can miss all the rows of an index that is tiny compared to its table. We skip indexes
-/// below this percentage of the table's size. A healthy one above it covers about ten sampled pages.
+/// below this percentage of the table's size. A larger, healthy index has rows on about ten sampled pages.
 const MIN_PERCENT_OF_TABLE: i64 = 2;
 /// A `ROW` has a 24-byte header, whereas an index entry's header and line pointer take 12 bytes.
 const EXCESS_HEADER_BYTES: i64 = 12;

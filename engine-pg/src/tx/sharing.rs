@@ -1,6 +1,6 @@
 //! Protecting the handler calls that share a transaction (`per_commit`) from each other.
 //!
-//! Without these checks, one call could affect the others in three ways:
+//! One call could affect the others in three ways:
 //!
 //! - Its SQL commits. Earlier calls' writes would commit without their acks, and then be repeated.
 //! - Its SQL rolls back. Earlier calls could be acked without their writes, and later calls'
@@ -8,9 +8,12 @@
 //! - It switches to another tenant's role or settings. Earlier calls' deferred triggers would run
 //!   as that tenant, and a balance check under row-level security would see no rows.
 //!
-//! A [guard cursor](DECLARE_GUARD) handles the first two, and firing the triggers between calls
-//! handles the third. A round trip between calls can halve throughput, so we skip it on the engine's
-//! dedicated sessions unless the application has deferrable triggers.
+//! A [guard cursor](DECLARE_GUARD) prevents the first two. For the third, we commit after any call
+//! that may have queued a deferred trigger. Firing the trigger with `SET CONSTRAINTS` instead would
+//! change the order of triggers that fire each other, and the modes of other constraints.
+//!
+//! A round trip between calls can halve throughput, so we skip it on the engine's dedicated sessions
+//! unless the application has deferrable triggers.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -31,73 +34,66 @@ const CHECK_GUARD: &str = "MOVE 0 FROM alkstore_guard; ";
 
 pub(super) const CLOSE_GUARD: &str = "CLOSE alkstore_guard; ";
 
-/// Returns the OIDs of the application's deferrable trigger constraints, or null. Foreign keys,
-/// unique constraints and any store's own triggers don't depend on the role, and can wait.
-const FIND_TRIGGERS: &str = "SELECT string_agg(tgconstraint::text, ',') FROM pg_catalog.pg_trigger
+/// Sharing can cause deadlocks. This fails our side before the default `deadlock_timeout` of a
+/// second, when Postgres might abort one of the application's requests instead.
+const LIMIT_LOCK_WAITS: &str = "SET LOCAL lock_timeout = 500; ";
+
+/// Returns the OIDs of the tables on which the application has a deferrable trigger, or null.
+/// Built-in constraints and alkstore's own triggers are left out, since they work under any role.
+const FIND_TABLES: &str = "SELECT string_agg(DISTINCT tgrelid::text, ',') FROM pg_catalog.pg_trigger
     JOIN pg_catalog.pg_proc function ON function.oid = tgfoid
     WHERE tgdeferrable AND pronamespace <> 'pg_catalog'::regnamespace AND NOT (
-            proname IN ('commit_notes', 'leave_run', 'raise_for_groups', 'raise_version', 'require_staged_events')
-            AND EXISTS (SELECT FROM pg_catalog.pg_proc
-                WHERE proname = 'fires_triggers' AND pronamespace = function.pronamespace))";
+        proname IN ('commit_notes', 'leave_run', 'raise_for_groups', 'raise_version', 'require_staged_events')
+        AND EXISTS (SELECT FROM pg_catalog.pg_proc
+            WHERE proname = 'fires_triggers' AND pronamespace = function.pronamespace))";
 
-/// Returns SQL that fires the given constraints' pending triggers and restores their initial modes.
-///
-/// It names them, because nothing can undo `SET CONSTRAINTS ALL`. Naming one fails without access
-/// to its schema, so such a constraint is skipped unless the session has written to its table.
-/// In that case the failure is wanted: the calls are rerun one by one.
-fn fire_triggers(oids: &str) -> String {
-    format!(
-        "DO $$ DECLARE fired text; deferred text; BEGIN
-            SELECT string_agg(name, ','), string_agg(name, ',') FILTER (WHERE condeferred) INTO fired, deferred
-            FROM pg_catalog.pg_constraint, format('%s.%I', connamespace::regnamespace, conname) AS name
-            WHERE oid = ANY ('{{{oids}}}') AND (has_schema_privilege(connamespace, 'USAGE')
-                OR pg_stat_get_xact_tuples_inserted(conrelid) + pg_stat_get_xact_tuples_updated(conrelid)
-                    + pg_stat_get_xact_tuples_deleted(conrelid) > 0);
-            EXECUTE concat('SET CONSTRAINTS ' || fired || ' IMMEDIATE;', 'SET CONSTRAINTS ' || deferred || ' DEFERRED');
-        END $$"
-    )
-}
-
-/// [`FIND_TRIGGERS`] reads four rows per foreign key, which is too much for every transaction.
+/// [`FIND_TABLES`] reads four rows per foreign key, so it is too slow to run in each transaction.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Caches the result of [`FIND_TRIGGERS`].
+/// Caches the result of [`FIND_TABLES`].
 #[derive(Debug, Default)]
 pub(crate) struct DeferrableTriggers(Mutex<Option<(Instant, Option<String>)>>);
 
 impl DeferrableTriggers {
-    async fn oids(&self, connection: &mut PgConnection) -> sqlx::Result<Option<String>> {
+    async fn tables(&self, connection: &mut PgConnection) -> sqlx::Result<Option<String>> {
         let now = Instant::now();
-        if let Some((looked_up_at, oids)) = &*locked(&self.0)
+        if let Some((looked_up_at, tables)) = &*locked(&self.0)
             && now < *looked_up_at + LOOKUP_INTERVAL
         {
-            return Ok(oids.clone());
+            return Ok(tables.clone());
         }
-        let oids: Option<String> = connection.fetch_one(FIND_TRIGGERS).await?.try_get(0)?;
-        *locked(&self.0) = Some((now, oids.clone()));
-        Ok(oids)
+        let tables: Option<String> = connection.fetch_one(FIND_TABLES).await?.try_get(0)?;
+        *locked(&self.0) = Some((now, tables.clone()));
+        Ok(tables)
     }
 }
 
-/// Prepares the transaction for another call. The first handover declares the guard.
+/// Selects those of the tables that the transaction may have written. The counters can include the
+/// session's recent transactions, which only makes us commit early.
+fn select_written(tables: &str) -> String {
+    format!(
+        "SELECT FROM unnest('{{{tables}}}'::oid[]) AS id WHERE NOT current_setting('track_counts')::bool
+            OR pg_stat_get_xact_tuples_inserted(id) + pg_stat_get_xact_tuples_updated(id) + pg_stat_get_xact_tuples_deleted(id) > 0"
+    )
+}
+
+/// Returns whether another call may use the transaction. The first handover declares the guard.
 pub(super) async fn hand_over(
     connection: &mut PgConnection,
     inner: &Inner,
     has_guard: bool,
-) -> sqlx::Result<()> {
+) -> sqlx::Result<bool> {
     // A dedicated session turns read-only after a rollback, so the check can wait until the commit.
     let is_dedicated = &*inner.settings.begin == super::BEGIN_GUARDED;
     let mut text = String::new();
     if !has_guard {
         text += DECLARE_GUARD;
+        text += LIMIT_LOCK_WAITS;
     } else if !is_dedicated {
         text += CHECK_GUARD;
     }
-    if let Some(oids) = inner.deferrable_triggers.oids(connection).await? {
-        text += &fire_triggers(&oids);
+    if let Some(tables) = inner.deferrable_triggers.tables(connection).await? {
+        text += &select_written(&tables);
     }
-    if !text.is_empty() {
-        connection.execute(AssertSqlSafe(text)).await?;
-    }
-    Ok(())
+    Ok(text.is_empty() || connection.fetch_all(AssertSqlSafe(text)).await?.is_empty())
 }

@@ -101,23 +101,38 @@ async fn lock(connection: &mut PgConnection, key: i64) -> sqlx::Result<()> {
     Ok(())
 }
 
+#[rstest]
 #[tokio::test]
-async fn a_shared_transaction_backs_off_from_a_deadlock() {
+async fn a_shared_transaction_backs_off_from_a_deadlock(#[values("jobs", "events")] source: &str) {
+    async fn run(tx: &mut Tx<Postgres>, started: &StopToken, key: i64) -> Result<(), Failure> {
+        if key == 2 {
+            started.cancel();
+        }
+        Ok(lock(tx.connection(), key).await?)
+    }
+
     let database = database();
     let store = open(&database).await;
     let work = queue(&store, "work").typed::<i64>();
     work.each(&[1, 2]).send().await.unwrap();
+    let events = store.stream("events").unwrap().typed::<i64>();
+    events.each(&[1, 2]).send().await.unwrap();
     let mut request = store.begin_tx().await.unwrap();
     lock(request.connection(), 2).await.unwrap();
 
     let second_started = StopToken::new();
     let worker = store.worker("w", second_started.clone());
-    let worker = worker.handle_tx(work.slots(1).per_commit(2), async |tx, attempt, key| {
-        if key == 2 {
-            attempt.state.cancel();
-        }
-        Ok(lock(tx.connection(), key).await?)
-    });
+    let worker = if source == "jobs" {
+        let source = work.slots(1).per_commit(2);
+        worker.handle_tx(source, async |tx, call, key| {
+            run(tx, &call.state, key).await
+        })
+    } else {
+        let source = events.consumer("c").per_commit(2);
+        worker.handle_tx(source, async |tx, call, key| {
+            run(tx, &call.state, key).await
+        })
+    };
     let finish_request = async {
         second_started.cancelled().await;
         lock(request.connection(), 1).await.unwrap();
@@ -125,7 +140,7 @@ async fn a_shared_transaction_backs_off_from_a_deadlock() {
     };
     let (drained, ()) = tokio::join!(worker.drain_now(), soon(finish_request));
     let drained = drained.unwrap();
-    assert_eq!((drained.done, drained.retried), (2, 0));
+    assert_eq!(drained.failures, vec![]);
 }
 
 #[rstest]
@@ -133,7 +148,7 @@ async fn a_shared_transaction_backs_off_from_a_deadlock() {
 async fn immediate_triggers_stay_immediate(#[values("jobs", "events")] source: &str) {
     let database = database();
     let tenant = Role::new(&database);
-    // The tenant can't name the second trigger, which must not fail the handover.
+    // The second trigger is in a schema that the tenant can't use.
     database.sql(
         "CREATE TABLE writes (is_checked bool DEFAULT false); CREATE TABLE seen (was_checked bool);
          CREATE SEQUENCE calls; GRANT ALL ON writes, seen, calls TO PUBLIC;
@@ -155,4 +170,31 @@ async fn immediate_triggers_stay_immediate(#[values("jobs", "events")] source: &
         "{t,t,t}"
     );
     assert_eq!(database.sql("SELECT last_value FROM calls"), "3");
+}
+
+#[rstest]
+#[tokio::test]
+async fn a_deferred_trigger_waits_for_the_one_that_fires_it(
+    #[values("jobs", "events")] source: &str,
+) {
+    let database = database();
+    database.sql(
+        "CREATE TABLE orders (id int); CREATE TABLE legs (id int, cents int);
+         CREATE TABLE invoices (id int PRIMARY KEY, cents int);
+         CREATE FUNCTION post() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN
+             INSERT INTO legs VALUES (new.id, 100); INSERT INTO legs VALUES (new.id, 20); RETURN NULL;
+         END';
+         CREATE FUNCTION bill() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN
+             INSERT INTO invoices SELECT new.id, sum(cents) FROM legs WHERE id = new.id ON CONFLICT DO NOTHING;
+             RETURN NULL;
+         END';
+         CREATE CONSTRAINT TRIGGER post AFTER INSERT ON orders INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION post();
+         CREATE CONSTRAINT TRIGGER bill AFTER INSERT ON legs INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION bill()",
+    );
+    let statements = [1, 2, 3].map(|id| format!("INSERT INTO orders VALUES ({id})"));
+    drain(&database.url(), "url", source, &statements).await;
+    assert_eq!(
+        database.sql("SELECT array_agg(cents) FROM invoices"),
+        "{120,120,120}"
+    );
 }

@@ -66,7 +66,7 @@ pub(super) async fn advance<E: Engine>(
 /// The results of a chunk that don't count as a failed attempt.
 pub(crate) enum Processed {
     Committed {
-        /// Events left unprocessed because the batch ran out of time or shutdown began.
+        /// Events left unprocessed because the batch had to commit early.
         left: Vec<StreamEvent>,
     },
     /// Another instance has moved the saved offset, or the consumer was rewound or deleted.
@@ -111,10 +111,11 @@ pub(crate) async fn process<E: Engine, S: Clone, T: DeserializeOwned>(
     let is_batch = chunk.is_batch();
     let mut event = chunk.event;
     let mut rest = chunk.rest.into_iter();
+    if is_batch {
+        // Protects the offset that we have just written from the first call.
+        commit.hand_over().await?;
+    }
     loop {
-        if is_batch && let Some(tx) = &mut commit.tx {
-            tx.hand_over().await?;
-        }
         let offset = event.offset;
         let span = span_in_batch(shared, &event, is_batch);
         let call = || {
@@ -127,8 +128,11 @@ pub(crate) async fn process<E: Engine, S: Clone, T: DeserializeOwned>(
         let outcome = within_limit(part, span.in_scope(call)?)
             .instrument(span)
             .await?;
-        let should_continue =
-            outcome == Outcome::Done && Instant::now() < deadline && !shared.stop.is_cancelled();
+        let should_continue = outcome == Outcome::Done
+            && Instant::now() < deadline
+            && !shared.stop.is_cancelled()
+            && !rest.as_slice().is_empty()
+            && commit.hand_over().await?;
         let Some(next) = should_continue.then(|| rest.next()).flatten() else {
             return commit.end(outcome, offset, rest.collect()).await;
         };
@@ -238,6 +242,14 @@ impl<'p, E: Engine> Commit<'p, E> {
             .await
             .map_err(Processed::NotStarted)?
             .ok_or(Processed::Moved)
+    }
+
+    /// Returns whether another handler call may share this commit.
+    async fn hand_over(&mut self) -> Result<bool> {
+        match &mut self.tx {
+            Some(tx) => tx.hand_over().await,
+            None => Ok(true),
+        }
     }
 
     /// Commits `last` as the new offset if the handler succeeded, and otherwise rolls back.

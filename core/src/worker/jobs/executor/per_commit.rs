@@ -47,7 +47,7 @@ const COMMIT_AFTER: Duration = Duration::from_millis(100);
 const ROLL_BACK_AFTER: Duration = Duration::from_millis(500);
 
 /// Sharing pauses after this many shared transactions in a row have failed, because every job is
-/// then running twice. Occasional bad jobs don't get this far.
+/// then running twice. A success resets the count.
 const MAX_FAILURES: u32 = 10;
 
 /// The time that each job gets in the crash explorer, which ignores the transaction's age. Every
@@ -86,12 +86,12 @@ where
 
         let chunk = Arc::new(Mutex::new(Chunk::new()));
         let mut attempts = Attempts::default();
-        self.fill(tracker, first, &chunk, &mut attempts).await;
+        let left_out = self.fill(tracker, first, &chunk, &mut attempts).await;
         let ended = Box::pin(async { chunk.lock().await.end(tracker).await });
         let reruns = attempts.run_during(ended).await;
 
         let results = attempts.finish().await;
-        let added_jobs = results.len() - 1;
+        let added_jobs = results.len() - 1 + usize::from(left_out.is_some());
         if !reruns.is_empty() {
             self.count_failure(tracker, &results);
         } else if added_jobs > 0 {
@@ -103,7 +103,7 @@ where
             }
         }
         // A job that failed or stalled comes last, so the others don't wait for it again.
-        for job in reruns {
+        for job in reruns.into_iter().chain(left_out) {
             if let Some(limit) = &job.run_limit {
                 limit.replace_token(&job.interrupt);
             }
@@ -128,24 +128,23 @@ where
     }
 
     /// Starts one attempt after another, until one doesn't succeed or it is time to commit.
+    /// Returns the next job if the engine refused to add it, in which case it must run alone.
     async fn fill<'a>(
         self: &Arc<Self>,
         tracker: &'a Arc<Tracker<E>>,
         first: &Arc<ClaimedJob>,
         chunk: &Arc<Mutex<Chunk<E>>>,
         attempts: &mut Attempts<'a>,
-    ) {
+    ) -> Option<Arc<ClaimedJob>> {
         let succeeded = self.start(tracker, Arc::clone(first), chunk, attempts);
-        let Ok(begun_at) = attempts.run_during(succeeded).await else {
-            return;
-        };
+        let begun_at = attempts.run_during(succeeded).await.ok()?;
         // A job keeps its unique key until the ack. If a later handler enqueued that key, the new
         // job would be dropped in favour of one that has already run.
         let mut holds_key = first.job.unique_key.is_some();
         for _ in 1..self.max_jobs {
             let remaining = time_left(tracker, begun_at, COMMIT_AFTER);
             if holds_key || remaining.is_zero() {
-                return;
+                break;
             }
             let now = if is_explored(tracker) {
                 first.claimed_at
@@ -153,17 +152,22 @@ where
                 tracker.shared.now()
             };
             let next = tracker.update_checking_stop(|state| state.take_to_share(first.key(), now));
-            let Some(job) = next else { return };
+            let job = next?;
             holds_key = job.job.unique_key.is_some();
             // The slot's permit covers this job too.
             locked(&job.permit).take();
+            let handed_over = Box::pin(async { chunk.lock().await.hand_over().await });
+            if !attempts.run_during(handed_over).await {
+                return Some(job);
+            }
             let succeeded = self.start(tracker, job, chunk, attempts);
             // The job's wrapper may be waiting for our commit, for example to get SQLite's writer.
             let succeeded = attempts.run_during(timeout(remaining, succeeded)).await;
             if !matches!(succeeded, Ok(Ok(_))) {
-                return;
+                break;
             }
         }
+        None
     }
 
     /// Adds an attempt. If its handler succeeds, the receiver gets the transaction's start time.
@@ -220,12 +224,7 @@ where
         // or a cancelled job's writes would commit.
         tx.own = [OwnClaim::of(&job.job)].into();
         let context = (self.context)(&job);
-        let handler = async {
-            if !is_first {
-                tx.hand_over().await?;
-            }
-            self.handler.call(Some(&mut tx), context, payload).await
-        };
+        let handler = self.handler.call(Some(&mut tx), context, payload);
         let outcome = if is_first {
             handler.await?
         } else {
@@ -276,6 +275,8 @@ struct Chunk<E: Engine> {
     own: Results<OwnClaim>,
     /// The attempts that are waiting for the commit.
     replies: Vec<oneshot::Sender<AttemptResult>>,
+    /// Whether the slot has tried to add a second job. From then on, a failure causes reruns.
+    is_shared: bool,
     has_ended: bool,
 }
 
@@ -287,15 +288,25 @@ impl<E: Engine> Chunk<E> {
             jobs: Vec::new(),
             own: Results::new(),
             replies: Vec::new(),
+            is_shared: false,
             has_ended: false,
         }
+    }
+
+    /// Returns whether another job may use the transaction. Rolls back if it is no longer usable.
+    async fn hand_over(&mut self) -> bool {
+        self.is_shared = true;
+        let Some(tx) = &mut self.tx else { return false };
+        let may_share = tx.hand_over().await;
+        self.tx.take_if(|_| may_share.is_err());
+        may_share.unwrap_or(false)
     }
 
     /// Commits if every handler has succeeded. Returns the jobs that must be rerun alone.
     async fn end(&mut self, tracker: &Tracker<E>) -> Vec<Arc<ClaimedJob>> {
         self.has_ended = true;
         let result = catch_panic(self.commit(tracker)).await;
-        let must_rerun = self.jobs.len() > 1 && result != Ok(Outcome::Done);
+        let must_rerun = self.is_shared && result != Ok(Outcome::Done);
         let result = if must_rerun { NOT_RUN } else { result };
         for reply in self.replies.drain(..) {
             reply.send(result.clone()).ok();
@@ -317,7 +328,9 @@ impl<E: Engine> Chunk<E> {
             return NOT_RUN;
         };
         tx.own = take(&mut self.own);
-        if let [job] = &self.jobs[..] {
+        if let [job] = &self.jobs[..]
+            && !self.is_shared
+        {
             tracker.update(|state| state.committing(job.key()));
             return commit_one(tracker, job, tx).await;
         }
