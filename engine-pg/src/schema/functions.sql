@@ -1091,7 +1091,14 @@ BEGIN
                 WHEN holds AND {has_dead_job} THEN 0
                 WHEN most IS NULL THEN 128
                 ELSE least(128, greatest(0, most - (SELECT count(*) FROM ({open_jobs}) AS open_jobs)))
-            END, CASE WHEN is_rated THEN greatest(0,
+            END, CASE WHEN is_rated AND coalesce(
+                -- Only read the rate if a job is waiting. While a snapshot is held, that read visits
+                -- a dead row for each of the group's earlier claims.
+                (SELECT true FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at = {immediately}
+                    AND coalesce(place, id) >= start ORDER BY coalesce(place, id) LIMIT 1),
+                (SELECT true FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at > {immediately}
+                    ORDER BY joins_at, coalesce(place, id) LIMIT 1)
+            ) THEN greatest(0,
                 coalesce((SELECT allowed FROM {schema}.rated_groups WHERE queue = of_queue AND group_key = name), 1)
                     - (SELECT count(*) FROM ({opened_jobs}) AS opened_jobs)
             ) END) AS room
@@ -2318,7 +2325,8 @@ END
 -- time in `rated_groups`. After that time, a claim re-examines the group, and either charges it
 -- again or deletes the row. The arithmetic must match `Pace` in core.
 
--- Computes the allowance of up to 4096 due groups, inserts their checks and returns their names.
+-- Computes the allowance of up to 4096 due groups, inserts their checks and returns their rows'
+-- `ctid`s. Finding the rows again by name would visit all their dead versions.
 -- The scan starts at `rated_from`, before which no group is due.
 CREATE OR REPLACE FUNCTION {schema}.check_rated_groups(now_us numeric, rate {schema}.group_rates, rated_from numeric)
 RETURNS text[] LANGUAGE plpgsql AS {quote}
@@ -2338,12 +2346,12 @@ BEGIN
             WHERE hashtextextended(queue, 0) = hashtextextended(rate.queue, 0) AND next_claim_us <= now_us
                 AND next_claim_us >= coalesce(rated_from, {immediately}) AND queue IS NOT DISTINCT FROM rate.queue
             ORDER BY next_claim_us LIMIT 4096
-        )) RETURNING group_key
+        )) RETURNING group_key, ctid
     ), checks AS (
         INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
         SELECT rate.queue, group_key, {immediately}, div(now_us, 1000000), {no_place} FROM allowed
     )
-    SELECT array_agg(group_key) INTO due FROM allowed;
+    SELECT array_agg(ctid::text) INTO due FROM allowed;
     RETURN due;
 END
 {quote};
@@ -2369,6 +2377,7 @@ END
 {quote};
 
 -- Charges the claimed jobs to their groups' rates, and deletes the rows of the other `due` groups.
+-- `due` comes from `check_rated_groups`. Charging gives a row a new `ctid`, so it isn't deleted.
 CREATE OR REPLACE FUNCTION {schema}.charge_groups(now_us numeric, rate {schema}.group_rates, claimed bigint[], due text[])
 RETURNS void LANGUAGE plpgsql AS {quote}
 BEGIN
@@ -2378,10 +2387,7 @@ BEGIN
     ON CONFLICT (queue, group_key) DO UPDATE SET allowed = 0, next_claim_us = excluded.next_claim_us - now_us + greatest(
         known.next_claim_us, now_us - CASE WHEN now_us - known.next_claim_us > 5 * rate.tolerance_us THEN 0 ELSE rate.tolerance_us END
     );
-    DELETE FROM {schema}.rated_groups WHERE ctid = ANY (ARRAY(
-        SELECT (SELECT ctid FROM {schema}.rated_groups WHERE queue = rate.queue AND group_key = name AND allowed > 0)
-        FROM unnest(due) AS name
-    ));
+    DELETE FROM {schema}.rated_groups WHERE ctid = ANY (due::tid[]);
 END
 {quote};
 

@@ -188,6 +188,7 @@ GRANT EXECUTE ON FUNCTION {schema}.ack_gated(bigint, text, bigint, bigint, bigin
 {function follow_fan_ins}
 {function register_by_key}
 {function check_rated_groups}
+{function charge_groups}
 {function check_name_argument}
 {function lock_stream}
 {function move_staged}
