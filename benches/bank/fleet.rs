@@ -110,7 +110,11 @@ impl Fleet {
                     .notes
                     .iter()
                     .rfind(|note| matches!(note, Note::CallFailed(_)));
-                return Err(format!("timed out waiting for {what}; last error: {last:?}").into());
+                // This tells a hang from a machine that is too slow to clear the backlog.
+                let is_attempt = |note: &&Note| matches!(note, Note::Attempted(_));
+                let attempts = self.notes[from..].iter().filter(is_attempt).count();
+                let meanwhile = format!("{attempts} attempts ran meanwhile; last error: {last:?}");
+                return Err(format!("timed out waiting for {what}; {meanwhile}").into());
             }
             thread::sleep(Duration::from_millis(10));
             self.collect()?;
