@@ -29,9 +29,10 @@ const SINGLE: Rounds = Rounds {
     warm_up: 10,
     measured: 15,
 };
+/// The warm-up lasts until the session stays configured for transactions, as in a busy service.
 const TX: Rounds = Rounds {
     jobs: 5,
-    warm_up: 2,
+    warm_up: 8,
     measured: 5,
 };
 /// A long warm-up, because each session plans an ack five times before it caches the plan.
