@@ -73,7 +73,7 @@ pub(super) async fn per_commit_shares_a_transaction_among_ready_jobs<H: Harness>
     }
 }
 
-/// However the second job spoils the transaction, the others commit once, on their first attempt.
+/// If the second job causes a rollback, the other jobs still commit once, on their first attempt.
 // Guarantees: H7
 pub(super) async fn per_commit_charges_only_the_bad_job<H: Harness>(h: &H) {
     let store = h.open().await;
@@ -302,7 +302,7 @@ pub(super) async fn per_commit_survives_the_crash_explorer<H: Harness>(_: &H) {
     block_in_place(|| Handle::current().block_on(explored)).unwrap();
 }
 
-/// A worker doesn't start if `per_commit` could have no effect.
+/// A worker refuses to start if `per_commit` is combined with options that prevent sharing.
 // Guarantees: K7
 pub(super) async fn per_commit_is_refused_where_it_cannot_work<H: Harness>(h: &H) {
     let store = h.open().await;

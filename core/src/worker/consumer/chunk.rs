@@ -112,7 +112,7 @@ pub(crate) async fn process<E: Engine, S: Clone, T: DeserializeOwned>(
     let mut event = chunk.event;
     let mut rest = chunk.rest.into_iter();
     if is_batch {
-        // Protects the offset that we have just written from the first call.
+        // The offset is already written, so even the first call must not end the transaction.
         commit.hand_over().await?;
     }
     loop {

@@ -1,6 +1,6 @@
 //! Single jobs that share a transaction (`per_commit`).
 //!
-//! Each job is an attempt of its own, which calls the handler inside its span and `around` wrapper.
+//! Each job runs as a separate attempt, with its own tracing span and `around` wrapper.
 //! On success, the attempt hands the open transaction back to the slot and waits for the commit, so
 //! a wrapper never sees `Done` for writes that then roll back. The slot either starts the next
 //! prefetched job, or acks and commits all of them like a [batch](super::batch).
@@ -35,11 +35,11 @@ use crate::worker::jobs::claimed::{ClaimedJob, Verdict};
 use crate::worker::jobs::state::Revoked;
 use crate::worker::jobs::tracker::Tracker;
 
-/// A transaction this old commits instead of taking another job. By then, the commit is a small
-/// part of its cost.
+/// The age at which a transaction stops taking more jobs. By then, the commit is a small part of
+/// the total cost.
 const COMMIT_AFTER: Duration = Duration::from_millis(100);
 
-/// A shared transaction this old is rolled back if a handler is still running.
+/// The age at which a shared transaction is rolled back if a handler is still running.
 ///
 /// Sharing can deadlock handlers that never would alone. This is below Postgres's default
 /// `deadlock_timeout` of a second, so that we back off before the server picks a victim, which
