@@ -15,6 +15,7 @@ use crate::backoff::Backoff;
 use crate::begin::{BeginResult, PendingBegin};
 use crate::database::{Database, PoolOwner};
 use crate::error::{Busy, SqlResult};
+use crate::handover::Handovers;
 use crate::options::is_locked;
 use crate::session::Session;
 use crate::tx::SqliteTx;
@@ -70,6 +71,7 @@ impl Backend for Sqlite {
                         guard,
                         database: Arc::clone(database),
                         started: Instant::now(),
+                        handovers: Handovers::default(),
                     });
                 }
                 Some(Ok(None)) => {

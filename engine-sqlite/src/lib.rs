@@ -92,6 +92,7 @@ mod checkpoint;
 mod database;
 mod error;
 mod executor;
+mod handover;
 mod identity;
 mod library;
 mod location;

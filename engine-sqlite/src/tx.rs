@@ -10,6 +10,7 @@ use sqlx::SqliteConnection;
 
 use crate::database::Database;
 use crate::error::Busy;
+use crate::handover::Handovers;
 use crate::session::SessionGuard;
 use crate::writer_lock::WriterGuard;
 
@@ -41,6 +42,7 @@ pub struct SqliteTx {
     pub(crate) guard: WriterGuard,
     pub(crate) database: Arc<Database>,
     pub(crate) started: Instant,
+    pub(crate) handovers: Handovers,
 }
 
 impl Drop for SqliteTx {
@@ -80,9 +82,18 @@ impl Transaction for SqliteTx {
         open.map_err(|failure| failure.into_error("an operation in a transaction"))
     }
 
+    async fn hand_over(&mut self) -> Result<bool> {
+        const OPERATION: &str = "passing a transaction to the next handler call";
+        let recorded = self.handovers.record(&mut self.session).await;
+        recorded.map_err(|failure| failure.into_error(OPERATION))?;
+        Ok(true)
+    }
+
     // This works without a runtime, because it only waits for the connection's thread.
     async fn commit(mut self, wakes: TopicSet) -> Result<()> {
         const OPERATION: &str = "committing";
+        let verified = self.handovers.verify(&mut self.session).await;
+        verified.map_err(|failure| failure.into_error(OPERATION))?;
         self.guard.set_ending();
         let committed = self.session.commit().await;
         let location = &self.database.location;

@@ -107,13 +107,13 @@ pub trait Transaction: Send + Sized + 'static {
     /// Prepares to share the transaction with another handler call (`per_commit`). Returns `false`
     /// if the earlier calls must commit first.
     ///
-    /// **Optional** (isolates the calls). The default returns `true`, which is enough if the
-    /// application can't commit by itself and [`check_open`](Self::check_open) detects rollbacks.
+    /// **Optional** (isolates the calls). The default returns `true`, which is enough if handlers
+    /// can't commit or roll back by themselves.
     ///
     /// The store calls this between handler calls, and before a consumer's first event. Once a
-    /// transaction has been handed over, the engine must refuse a handler's own `COMMIT`, and fail
-    /// [`commit`](Self::commit) after a handler's `ROLLBACK`. The store rolls back if the handover
-    /// fails or is dropped.
+    /// transaction has been handed over, the engine must refuse a handler's own `COMMIT`.
+    /// [`commit`](Self::commit) must fail if a handler has rolled back, entirely or to an earlier
+    /// call's savepoint. The store rolls back if the handover fails or is dropped.
     fn hand_over(&mut self) -> impl Future<Output = Result<bool>> + Send {
         async { Ok(true) }
     }

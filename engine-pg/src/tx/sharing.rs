@@ -3,17 +3,15 @@
 //! One call could affect the others in three ways:
 //!
 //! - Its SQL commits. Earlier calls' writes would commit without their acks, and then be repeated.
-//! - Its SQL rolls back. Earlier calls could be acked without their writes, and later calls'
-//!   writes could auto-commit.
+//! - Its SQL rolls back, entirely or to a savepoint that an earlier call left open. Earlier calls
+//!   could be acked without their writes. sqlx does the latter by itself if a nested transaction's
+//!   commit is cancelled, because it reuses savepoint names.
 //! - It switches to another tenant's role or settings. Earlier calls' deferred triggers would run
 //!   as that tenant, and a balance check under row-level security would see no rows.
 //!
 //! A [guard cursor](DECLARE_GUARD) prevents the first two. For the third, we commit after any call
 //! that may have queued a deferred trigger. Firing the trigger with `SET CONSTRAINTS` instead would
 //! change the order of triggers that fire each other, and the modes of other constraints.
-//!
-//! A round trip between calls can halve throughput, so we skip it on the engine's dedicated sessions
-//! unless the application has deferrable triggers.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -28,9 +26,6 @@ use crate::database::Inner;
 /// until [`CLOSE_GUARD`]. A rollback destroys the cursor, and closing it then fails.
 const DECLARE_GUARD: &str = "DECLARE alkstore_guard CURSOR WITH HOLD FOR
     SELECT current_setting('alkstore: a handler must not end its transaction'); ";
-
-/// Fails if the cursor is gone, without running its query.
-const CHECK_GUARD: &str = "MOVE 0 FROM alkstore_guard; ";
 
 pub(super) const CLOSE_GUARD: &str = "CLOSE alkstore_guard; ";
 
@@ -77,23 +72,21 @@ fn select_written(tables: &str) -> String {
     )
 }
 
-/// Returns whether another call may use the transaction. The first handover declares the guard.
+/// Returns whether another call may use the transaction.
 pub(super) async fn hand_over(
     connection: &mut PgConnection,
     inner: &Inner,
     has_guard: bool,
 ) -> sqlx::Result<bool> {
-    // A dedicated session turns read-only after a rollback, so the check can wait until the commit.
-    let is_dedicated = &*inner.settings.begin == super::BEGIN_GUARDED;
-    let mut text = String::new();
-    if !has_guard {
-        text += DECLARE_GUARD;
-        text += LIMIT_LOCK_WAITS;
-    } else if !is_dedicated {
-        text += CHECK_GUARD;
-    }
+    // Rolling back to a savepoint only destroys cursors declared after it, so each call needs a
+    // new guard.
+    let mut text = if has_guard {
+        [CLOSE_GUARD, DECLARE_GUARD].concat()
+    } else {
+        [DECLARE_GUARD, LIMIT_LOCK_WAITS].concat()
+    };
     if let Some(tables) = inner.deferrable_triggers.tables(connection).await? {
         text += &select_written(&tables);
     }
-    Ok(text.is_empty() || connection.fetch_all(AssertSqlSafe(text)).await?.is_empty())
+    Ok(connection.fetch_all(AssertSqlSafe(text)).await?.is_empty())
 }

@@ -69,6 +69,41 @@ async fn ending_the_transaction_neither_loses_nor_repeats_other_writes(
 
 #[rstest]
 #[tokio::test]
+async fn rolling_back_to_an_earlier_calls_savepoint_loses_no_writes(
+    #[values("url", "pool")] opened_by: &str,
+    #[values("jobs", "events")] source: &str,
+    #[values(3, 4)] rolling_back_call: usize,
+) {
+    let database = database();
+    database.sql("CREATE TABLE writes (n int)");
+    let mut statements =
+        Vec::from([1, 2, 3, 4].map(|n| format!("INSERT INTO writes VALUES ({n})")));
+    statements[1].insert_str(0, "SAVEPOINT s; ");
+    let rollback = "ROLLBACK TO s; RELEASE s /* once */";
+    statements.insert(rolling_back_call, rollback.to_owned());
+    drain(&database.url(), opened_by, source, &statements).await;
+    assert_eq!(
+        database.sql("SELECT array_agg(n ORDER BY n) FROM writes"),
+        "{1,2,3,4}"
+    );
+}
+
+#[rstest]
+#[tokio::test]
+async fn a_calls_own_savepoints_cause_no_reruns(#[values("jobs", "events")] source: &str) {
+    let database = database();
+    database.sql("CREATE TABLE writes (call int); CREATE SEQUENCE calls");
+    let statement = "SAVEPOINT s; INSERT INTO writes VALUES (0); ROLLBACK TO s;
+        INSERT INTO writes VALUES (nextval('calls'))";
+    drain(&database.url(), "url", source, &vec![statement.into(); 3]).await;
+    assert_eq!(
+        database.sql("SELECT array_agg(call ORDER BY call) FROM writes"),
+        "{1,2,3}"
+    );
+}
+
+#[rstest]
+#[tokio::test]
 async fn deferred_triggers_run_as_the_tenant_that_wrote(
     #[values("url", "pool")] opened_by: &str,
     #[values("jobs", "events")] source: &str,

@@ -23,6 +23,7 @@ mod model;
 mod open;
 mod options;
 mod ordered_groups;
+mod per_commit;
 #[cfg(unix)]
 mod policy;
 mod process;

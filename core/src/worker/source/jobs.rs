@@ -139,9 +139,8 @@ impl<E, T> Slots<E, T> {
     /// ```
     ///
     /// A job sees the uncommitted writes of the jobs before it, and inherits their locks and
-    /// settings, including `SET LOCAL ROLE`. It also inherits unreleased savepoints: rolling back to
-    /// one discards earlier jobs' writes, although those jobs are still acked. On Postgres, a job
-    /// that writes to a table with a deferrable trigger is the last in its transaction.
+    /// settings, including `SET LOCAL ROLE`. On Postgres, a job that writes to a table with a
+    /// deferrable trigger is the last in its transaction.
     ///
     /// [`Worker::run`] fails if `jobs` is 0. Above 1, it also fails with [`Worker::handle`], with
     /// [`Slots::no_prefetch`], or if the queue handle allows only one attempt.
