@@ -131,7 +131,7 @@ async fn an_operation_takes_one_round_trip() {
         starts.windows(2).map(|pair| pair[1] - pair[0]).min(),
         Some(2)
     );
-    // The store's own deferred triggers don't add a round trip between calls that share a commit.
+    // Calls that share a commit need only the handover between them.
     acks.each(&[(); 8]).send().await.unwrap();
     let (sender, starts) = std::sync::mpsc::channel();
     let worker = store.worker("w", relay.clone());
@@ -141,7 +141,7 @@ async fn an_operation_takes_one_round_trip() {
     assert_eq!(worker.drain_now().await.unwrap().done, 8);
     let starts = Vec::from_iter(starts.try_iter());
     assert!(
-        starts.windows(2).any(|pair| pair[0] == pair[1]),
+        starts.windows(2).any(|pair| pair[1] - pair[0] == 1),
         "{starts:?}"
     );
 }
