@@ -115,8 +115,8 @@ impl Counter {
                 Some(SENDER) => count.sender += dump.instructions,
                 Some(_) => {
                     count.workers += dump.instructions;
-                    // The round trip that begins a transaction may first commit session settings, so
-                    // only a later commit ends it.
+                    // The engine begins a transaction with `COMMIT AND CHAIN`, so ignore a commit in
+                    // the first round trip.
                     if session_in_tx == Some(pid) {
                         count.transactions += dump.instructions;
                         if dump.calls("EndTransactionBlock") {

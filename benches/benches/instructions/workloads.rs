@@ -29,7 +29,7 @@ const SINGLE: Rounds = Rounds {
     warm_up: 10,
     measured: 15,
 };
-/// The warm-up lasts until the session stays configured for transactions, as in a busy service.
+/// A long warm-up, because the engine resets a session more cheaply after many transactions in a row.
 const TX: Rounds = Rounds {
     jobs: 5,
     warm_up: 8,
@@ -75,7 +75,7 @@ pub(crate) enum Workload {
     HandleTx,
     /// The same with `per_commit(10)`. The slow server makes the worker commit before it has ten.
     PerCommit,
-    /// The same with `batches(10)` and ten inserts, which shows the cost of a full commit.
+    /// The same with `batches(10)` and ten inserts, so that every commit has ten jobs.
     Batches,
 }
 

@@ -1,13 +1,13 @@
 //! apalis on Postgres.
 
 use apalis::layers::WorkerBuilderExt;
-use apalis::prelude::{ParallelizeExt, TaskSink, WorkerBuilder};
-use apalis_postgres::{Config, PostgresStorage};
+use apalis::prelude::{BackendExt, ParallelizeExt, TaskSink, WorkerBuilder};
+use apalis_postgres::{Config, PostgresStorage, Pubsub};
 use peer_harness::{Caller, Handler, PAYLOAD, Peer, Result, Workers, Workload};
 use sqlx::PgPool;
 use sqlx::postgres::PgPoolOptions;
 
-use crate::{VERSION, WORKLOADS, handle, worker_name};
+use crate::{VERSION, WORKLOADS, handle, rearmed, worker_name};
 
 pub(crate) struct Apalis(PgPool);
 
@@ -38,9 +38,10 @@ impl Peer for Apalis {
     async fn work(&self, workers: Workers, handler: Handler) -> Result<()> {
         // By default, the name of the queue is the type of the payload.
         let config = Config::default().queue(std::any::type_name::<String>());
+        let notifications = Pubsub::new(self.0.clone(), config.queue.to_string());
         let storage = PostgresStorage::<String>::new(&self.0).with_config(config);
         let worker = WorkerBuilder::new(worker_name())
-            .backend(storage.with_pubsub())
+            .backend(storage.poll_with_stream(rearmed(notifications)))
             .data(handler)
             .concurrency(workers.slots)
             .parallelize(tokio::spawn)

@@ -9,7 +9,7 @@ use peer_harness::{Caller, Handler, PAYLOAD, Peer, Result, Workers, Workload};
 use sqlx::SqlitePool;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions, SqliteSynchronous};
 
-use crate::{VERSION, WORKLOADS, handle, worker_name};
+use crate::{VERSION, WORKLOADS, handle, rearmed, worker_name};
 
 /// Interval at which an idle worker checks for jobs. The library has no default: without a strategy,
 /// an idle worker checks only every 30 seconds.
@@ -52,8 +52,11 @@ impl Peer for Apalis {
         // By default, the name of the queue is the type of the payload.
         let config = Config::default().queue(std::any::type_name::<String>());
         let storage = SqliteStorage::<String>::new(&self.0).with_config(config);
+        let mut interval = tokio::time::interval(POLL_INTERVAL);
+        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let ticks = futures::stream::poll_fn(move |context| interval.poll_tick(context).map(Some));
         let worker = WorkerBuilder::new(worker_name())
-            .backend(storage.poll_with_interval(POLL_INTERVAL))
+            .backend(storage.poll_with_stream(rearmed(ticks)))
             .data(handler)
             .concurrency(workers.slots)
             .parallelize(tokio::spawn)

@@ -88,15 +88,18 @@ impl Peer for Graphile {
         Ok(Task(self.options().init().await?.create_utils()))
     }
 
-    /// Runs the worker with its local queue, which fetches up to a hundred jobs at once. Without it,
-    /// each slot runs one job for each notification or second.
     async fn work(&self, workers: Workers, handler: Handler) -> Result<()> {
-        let options = self
+        let mut options = self
             .options()
             .concurrency(workers.slots)
-            .local_queue(LocalQueueConfig::default())
             .complete_job_batch_delay(COMPLETION_DELAY)
             .add_extension(handler);
+        // The local queue fetches a hundred jobs at once, which speeds up a backlog. But it polls
+        // in a tight loop when jobs are scarce, so a trickle's worker processes keep the default.
+        let is_trickle_worker = std::env::args().nth(1).as_deref() == Some("work");
+        if !is_trickle_worker {
+            options = options.local_queue(LocalQueueConfig::default());
+        }
         options.init().await?.run().await?;
         Err("the worker stopped".into())
     }

@@ -18,7 +18,7 @@ pub(crate) enum Metric {
     Tail,
     /// Per cent of a core; less is better.
     CpuShare,
-    /// Milliseconds of CPU time per job, in the server or else in all clients; less is better.
+    /// Milliseconds of CPU time per job: the server's on Postgres, and the clients' on SQLite.
     CpuTime,
     /// Bytes written to files for each job; less is better.
     Written,
@@ -50,6 +50,8 @@ pub(crate) struct Case {
 /// Who is measured again after the first round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Repeats {
+    /// Every library, because the case has several figures and no single ranking.
+    Everyone,
     /// `ours`, the best other library, and any that came close to it.
     Contenders,
     /// Only `ours`, because the others take too long to enqueue a large backlog.
@@ -133,7 +135,7 @@ impl Case {
         let (metric, time, repeats) = match id {
             "idle" | "worker-idle" => (Metric::CpuShare, IDLE_TIME, Repeats::Nobody),
             "wake-same" | "wake-other" => (Metric::Latency, WAKE_TIME, Repeats::Contenders),
-            "trickle-1" | "trickle-8" => (Metric::CpuTime, TRICKLE_TIME, Repeats::Contenders),
+            "trickle-1" | "trickle-8" => (Metric::CpuTime, TRICKLE_TIME, Repeats::Everyone),
             "cost" => (Metric::Written, COST_TIME, Repeats::Nobody),
             _ => {
                 let time = Duration::from_secs_f64(options.seconds);
@@ -182,6 +184,7 @@ impl Case {
     /// Returns `true` if a peer is measured again after the first round.
     pub(crate) fn is_repeated(&self, engine: Engine, peer: &str, results: &Results) -> bool {
         match self.repeats {
+            Repeats::Everyone => true,
             Repeats::Contenders => peer == "ours" || results.is_contender(engine, self.id, peer),
             Repeats::Ours => peer == "ours",
             Repeats::Nobody => false,

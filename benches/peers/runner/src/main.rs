@@ -81,6 +81,10 @@ fn run(options: &Options) -> Result<()> {
         "{table}{}",
         table::targets(&results, &targets::check(&results))?
     );
+    let mut rows = results.iter().flat_map(|(.., rows)| rows);
+    if rows.any(|row| row.error.is_some()) {
+        return Err("some measurements failed; see the table".into());
+    }
     Ok(())
 }
 

@@ -40,7 +40,7 @@ pub(crate) fn measure(
             let measured = run(peer, case, &database.url(), Some(&server_pid(&database)?));
             // Writes remaining changes to disk now, so that they do not slow down the next
             // measurement.
-            database.sql("CHECKPOINT");
+            database.try_sql("CHECKPOINT")?;
             measured
         }
     }
@@ -91,10 +91,17 @@ pub(crate) fn run(
         .stderr(File::create(&err)?);
     if !wait(&mut command)?.success() {
         let stderr = std::fs::read_to_string(&err)?;
+        eprint!("{stderr}");
         return Err(stderr.lines().last().unwrap_or("no error message").into());
     }
     let stdout = std::fs::read_to_string(&out)?;
     let output: Value = serde_json::from_str(stdout.lines().last().unwrap_or_default())?;
+    // A stalled worker uses little CPU time, and would otherwise rank first.
+    if case.metric == Metric::CpuTime
+        && let Some(jobs @ 1..) = output["lost"].as_u64()
+    {
+        return Err(format!("{jobs} jobs didn't start in time").into());
+    }
     let fields: &[&str] = match case.metric {
         Metric::Throughput => &["per_second"],
         Metric::Latency => &["median_ms", "ms_per_call"],

@@ -151,14 +151,10 @@ fn write_trickle(text: &mut String, results: &Results, engine: Engine) -> fmt::R
                 let cell = row.median_of(field).map(|time| case.metric.format(time));
                 write!(lines, "| {} ", cell.as_deref().unwrap_or("–"))?;
             }
-            let lost: u64 = row
-                .runs
-                .iter()
-                .filter_map(|run| run.output["lost"].as_u64())
-                .sum();
+            let rate = row.median_of("per_second").unwrap_or_default();
             let note = match &row.error {
                 Some(error) => format!("failed: {}", escape(error)),
-                None if lost > 0 => format!("jobs not started in time: {lost}"),
+                None if rate < 45.0 => format!("sent only {rate:.0} jobs a second"),
                 None => String::new(),
             };
             writeln!(lines, "| {} | {note} |", row.runs.len())?;
