@@ -234,6 +234,12 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// On Postgres, your own `COMMIT` still takes effect, so a handler's retry repeats those writes.
     /// SQL such as `ROLLBACK AND CHAIN`, which also begins a new transaction, can go undetected.
     ///
+    /// # Cancel safety
+    ///
+    /// Nested sqlx transactions aren't cancel safe. If one times out, return an error or call
+    /// [`poison`](Self::poison) instead of carrying on. A cancelled `begin` rolls back the enclosing
+    /// transaction. On Postgres, a cancelled `commit` can silently undo earlier writes.
+    ///
     /// ```
     /// # use alkstore::{BoxedStore, Result};
     /// # struct SqliteConnection;

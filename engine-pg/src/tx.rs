@@ -17,6 +17,7 @@ pub(crate) mod sharing;
 
 use std::fmt;
 use std::sync::Arc;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use alkstore::engine::{ClaimId, NewStep, Spawner, TopicSet, Transaction};
@@ -97,6 +98,8 @@ pub struct PostgresTx {
     has_switched_role: bool,
     /// Whether `hand_over` has declared the [`sharing`] guard.
     has_guard: bool,
+    /// Whether `conn` has found that sqlx rolled the transaction back; see [`block_writes`].
+    is_rolled_back: bool,
     _counted: Arc<()>,
 }
 
@@ -140,6 +143,7 @@ impl PostgresTx {
                     is_checked: false,
                     has_switched_role: false,
                     has_guard: false,
+                    is_rolled_back: false,
                 })
             }));
             match beginning
@@ -209,7 +213,21 @@ impl Transaction for PostgresTx {
         // Only `commit`, `rollback` and `drop` take the checkout, and they all consume `self`.
         #[allow(clippy::expect_used)]
         let checkout = self.checkout.as_mut().expect("the transaction is open");
+        if !checkout.connection().is_in_transaction() {
+            self.is_rolled_back = true;
+            block_writes(checkout);
+        }
         checkout.connection()
+    }
+
+    fn check_open(&self) -> Result<()> {
+        if self.is_rolled_back {
+            return Err(Error::database(
+                "the transaction was rolled back",
+                "sqlx does this when a nested `begin` fails or is cancelled",
+            ));
+        }
+        Ok(())
     }
 
     fn ack_with_commit(&mut self, claim: &ClaimId<'_>) -> bool {
@@ -248,6 +266,7 @@ impl Transaction for PostgresTx {
     }
 
     async fn commit(mut self, wakes: TopicSet) -> Result<()> {
+        self.check_open()?;
         let runtime = self.ending_runtime()?;
         let committing = async move {
             let inner = &self.inner;
@@ -319,6 +338,21 @@ impl Drop for PostgresTx {
                 runtime.spawn(async { drop(checkout) });
             }
         });
+    }
+}
+
+/// Keeps the application's next statements from auto-committing after sqlx has rolled back our
+/// transaction, which it does when a nested `begin` fails or is cancelled.
+fn block_writes(checkout: &mut Checkout) {
+    // sqlx may not know about the read-only transaction, so end it by closing the connection.
+    checkout.lost = true;
+    let read_only = Some("BEGIN READ ONLY".into_sql_str());
+    // Our caller can't await, but the first poll already queues the statement.
+    let mut begin = Box::pin(Manager::begin(checkout.connection(), read_only));
+    let mut context = Context::from_waker(Waker::noop());
+    if begin.as_mut().poll(&mut context).is_pending() {
+        // Dropping the future would queue another rollback, so leak this small allocation.
+        std::mem::forget(begin);
     }
 }
 

@@ -1,11 +1,10 @@
 //! Detects a handler call that undoes earlier calls' writes in a shared transaction (`per_commit`).
 //!
-//! A call can roll back to a savepoint that an earlier call left open. sqlx does this by itself if a
-//! nested transaction's commit is cancelled, because it reuses savepoint names. No SQLite hook
-//! reports such a rollback, so the earlier calls would be acked without their writes.
+//! A call can roll back to a savepoint that an earlier call left open. No SQLite hook reports such
+//! a rollback, so the earlier calls would be acked without their writes.
 //!
-//! We insert a marker row into a temporary table between calls. A rollback past a handover removes
-//! its marker, and we refuse to commit unless all markers are present.
+//! We insert a marker row into a temporary table whenever the transaction is handed over to the
+//! next call. Such a rollback removes at least one marker, and we then refuse to commit.
 
 use std::task::{Context, Waker};
 
@@ -28,8 +27,9 @@ impl Handovers {
         if self.0 == 1 {
             sqlx::query(FIRST_MARKER).execute(connection).await?;
         } else {
-            // Waiting for the connection's thread would take as long as a typical call. One poll
-            // queues the statement ahead of the next call's. If it doesn't run, `verify` fails.
+            // Awaiting this would cost a thread switch per handler call. Polling once queues the
+            // statement, unless sqlx's command buffer is full. In that case `verify` fails, and the
+            // calls are safely rerun.
             let insert = std::pin::pin!(sqlx::query(NEXT_MARKER).execute(connection));
             drop(insert.poll(&mut Context::from_waker(Waker::noop())));
         }

@@ -78,6 +78,7 @@ impl Phase {
 
     fn rolled_back(&self) {
         self.transition(Self::OPEN, Self::ABORTED);
+        self.transition(Self::COMMITTING, Self::ABORTED);
         self.transition(Self::ROLLING_BACK, Self::ROLLED_BACK);
     }
 }
@@ -146,6 +147,11 @@ impl Session {
             return Err(SqlError::new(TRANSACTION_ABORTED));
         }
         Manager::commit(&mut self.connection).await?;
+        // A rollback may have been queued ahead of us, for example by cancelling a nested `begin`.
+        // sqlx then skips the commit and reports success.
+        if self.phase.is(Phase::ABORTED) {
+            return Err(SqlError::new(TRANSACTION_ABORTED));
+        }
         // sqlx has finished all earlier commands by now, so the depth is up to date.
         if Manager::get_transaction_depth(&self.connection) > 0 {
             return Err(SqlError::new(

@@ -111,8 +111,8 @@ pub trait Transaction: Send + Sized + 'static {
     /// can't commit or roll back by themselves.
     ///
     /// The store calls this between handler calls, and before a consumer's first event. Once a
-    /// transaction has been handed over, the engine must refuse a handler's own `COMMIT`.
-    /// [`commit`](Self::commit) must fail if a handler has rolled back, entirely or to an earlier
+    /// transaction has been handed over, the engine must refuse a handler's own `COMMIT`. From then
+    /// on, [`commit`](Self::commit) must also fail if a handler rolls back, entirely or to an earlier
     /// call's savepoint. The store rolls back if the handover fails or is dropped.
     fn hand_over(&mut self) -> impl Future<Output = Result<bool>> + Send {
         async { Ok(true) }

@@ -2325,7 +2325,7 @@ END
 -- time in `rated_groups`. After that time, a claim re-examines the group, and either charges it
 -- again or deletes the row. The arithmetic must match `Pace` in core.
 
--- Computes the allowance of up to 4096 due groups, inserts their checks and returns their rows'
+-- Computes the allowance of up to 4096 due groups, inserts their checks and returns the groups'
 -- `ctid`s. Finding the rows again by name would visit all their dead versions.
 -- The scan starts at `rated_from`, before which no group is due.
 CREATE OR REPLACE FUNCTION {schema}.check_rated_groups(now_us numeric, rate {schema}.group_rates, rated_from numeric)
@@ -2377,7 +2377,7 @@ END
 {quote};
 
 -- Charges the claimed jobs to their groups' rates, and deletes the rows of the other `due` groups.
--- `due` comes from `check_rated_groups`. Charging gives a row a new `ctid`, so it isn't deleted.
+-- `due` holds `ctid`s from `check_rated_groups`. A charged row has a new one, so it isn't deleted.
 CREATE OR REPLACE FUNCTION {schema}.charge_groups(now_us numeric, rate {schema}.group_rates, claimed bigint[], due text[])
 RETURNS void LANGUAGE plpgsql AS {quote}
 BEGIN

@@ -4,8 +4,8 @@
 //!
 //! - Its SQL commits. Earlier calls' writes would commit without their acks, and then be repeated.
 //! - Its SQL rolls back, entirely or to a savepoint that an earlier call left open. Earlier calls
-//!   could be acked without their writes. sqlx does the latter by itself if a nested transaction's
-//!   commit is cancelled, because it reuses savepoint names.
+//!   could be acked without their writes. sqlx reuses savepoint names, so cancelling a nested
+//!   transaction's commit is enough to cause this.
 //! - It switches to another tenant's role or settings. Earlier calls' deferred triggers would run
 //!   as that tenant, and a balance check under row-level security would see no rows.
 //!
@@ -78,8 +78,8 @@ pub(super) async fn hand_over(
     inner: &Inner,
     has_guard: bool,
 ) -> sqlx::Result<bool> {
-    // Rolling back to a savepoint only destroys cursors declared after it, so each call needs a
-    // new guard.
+    // We notice a rollback because it destroys the guard. Declare a new one, so that it is newer
+    // than any savepoint that the previous call left open.
     let mut text = if has_guard {
         [CLOSE_GUARD, DECLARE_GUARD].concat()
     } else {

@@ -39,6 +39,7 @@ mod lost_claims;
 mod many_keys;
 mod migration;
 mod model;
+mod nested_tx;
 mod notify;
 mod old_snapshot;
 mod open;

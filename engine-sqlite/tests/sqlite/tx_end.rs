@@ -402,3 +402,30 @@ async fn a_store_works_after_a_commit_on_a_full_disk() {
     assert_nothing_stored(&store).await;
     assert_next_tx_works(&store).await;
 }
+
+#[tokio::test]
+async fn a_commit_fails_if_a_cancelled_nested_begin_rolls_back_first() {
+    const SLOW: &str =
+        "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 300000)
+        SELECT count(*) FROM n";
+    let files = Files::new();
+    let store = files.open().await;
+    create_business_table(&store).await;
+    let mut tx = store.begin_tx().await.unwrap();
+    write(&mut tx).await;
+
+    // Keep the connection's thread busy, so that sqlx's rollback is still queued when we commit.
+    polled(1, tx.connection().execute(SLOW)).await;
+    polled(1, tx.connection().begin()).await;
+    polled(
+        1,
+        tx.connection()
+            .execute("INSERT INTO business VALUES ('late')"),
+    )
+    .await;
+    let committed = tx.commit().await;
+
+    let count = sqlx::query_scalar("SELECT count(*) FROM business WHERE key <> 'taken'");
+    let rows: i64 = count.fetch_one(store.engine().pool()).await.unwrap();
+    assert_eq!(rows, if committed.is_ok() { 2 } else { 0 });
+}
