@@ -17,7 +17,7 @@ pub(crate) mod sharing;
 
 use std::fmt;
 use std::sync::Arc;
-use std::task::{Context, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use alkstore::engine::{ClaimId, NewStep, Spawner, TopicSet, Transaction};
@@ -341,18 +341,23 @@ impl Drop for PostgresTx {
     }
 }
 
-/// Keeps the application's next statements from auto-committing after sqlx has rolled back our
-/// transaction, which it does when a nested `begin` fails or is cancelled.
+/// Begins a read-only transaction after sqlx has rolled back ours, which it does when a nested
+/// `begin` fails or is cancelled. The application's next writes would otherwise auto-commit.
 fn block_writes(checkout: &mut Checkout) {
-    // sqlx may not know about the read-only transaction, so end it by closing the connection.
+    // sqlx's view of this connection is no longer reliable, so don't reuse it.
     checkout.lost = true;
-    let read_only = Some("BEGIN READ ONLY".into_sql_str());
-    // Our caller can't await, but the first poll already queues the statement.
-    let mut begin = Box::pin(Manager::begin(checkout.connection(), read_only));
     let mut context = Context::from_waker(Waker::noop());
-    if begin.as_mut().poll(&mut context).is_pending() {
-        // Dropping the future would queue another rollback, so leak this small allocation.
-        std::mem::forget(begin);
+    for _ in 0..MAX_PENDING_ERRORS {
+        let read_only = Some("BEGIN READ ONLY".into_sql_str());
+        let mut begin = Box::pin(Manager::begin(checkout.connection(), read_only));
+        // Our caller can't await, but the first poll already queues the statement.
+        match begin.as_mut().poll(&mut context) {
+            // Dropping the future would queue another rollback, so leak this small allocation.
+            Poll::Pending => return std::mem::forget(begin),
+            Poll::Ready(Ok(())) => return,
+            // We read an earlier statement's error, which made sqlx roll back again.
+            Poll::Ready(Err(_)) => {}
+        }
     }
 }
 

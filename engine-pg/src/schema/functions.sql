@@ -2377,7 +2377,7 @@ END
 {quote};
 
 -- Charges the claimed jobs to their groups' rates, and deletes the rows of the other `due` groups.
--- `due` holds `ctid`s from `check_rated_groups`. A charged row has a new one, so it isn't deleted.
+-- `due` holds `ctid`s from `check_rated_groups`. Charging changes a row's `ctid`, so it is kept.
 CREATE OR REPLACE FUNCTION {schema}.charge_groups(now_us numeric, rate {schema}.group_rates, claimed bigint[], due text[])
 RETURNS void LANGUAGE plpgsql AS {quote}
 BEGIN

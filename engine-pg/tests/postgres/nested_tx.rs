@@ -1,4 +1,4 @@
-//! sqlx rolls back the outer transaction when a nested `begin` is cancelled.
+//! sqlx rolls back the outer transaction when a nested `begin` fails or is cancelled.
 
 use std::time::Duration;
 
@@ -54,4 +54,24 @@ async fn nothing_commits_after_a_cancelled_nested_begin(
     tx.connection().execute(WRITE).await.unwrap();
     tx.commit().await.unwrap();
     assert_eq!(database.sql("SELECT count(*) FROM writes"), "1");
+}
+
+#[tokio::test]
+async fn nothing_commits_after_a_failed_nested_begin() {
+    let database = database();
+    database.sql("CREATE TABLE writes ()");
+    let pool = PgPool::connect(&database.url()).await.unwrap();
+    let store = Store::new(PostgresOptions::new().over_pool(pool).await.unwrap());
+    // The engine takes different paths depending on how soon the server's errors arrive.
+    for _ in 0..50 {
+        let mut tx = store.begin_tx().await.unwrap();
+        tx.connection().execute("SELECT 1 / 0").await.unwrap_err();
+        tx.connection().begin().await.unwrap_err();
+        for _ in 0..3 {
+            let write = tx.connection().execute("INSERT INTO writes DEFAULT VALUES");
+            write.await.unwrap_err();
+        }
+        tx.commit().await.unwrap_err();
+    }
+    assert_eq!(database.sql("SELECT count(*) FROM writes"), "0");
 }
