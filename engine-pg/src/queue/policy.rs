@@ -49,7 +49,10 @@ impl Policies {
             shift_rate: Statement::new(
                 "adjusting a rate limit",
                 format!(
-                    "WITH groups AS (UPDATE {schema}.rated_groups SET next_claim_us = next_claim_us - $2 WHERE queue = $1),
+                    "WITH groups AS (
+                        UPDATE {schema}.rated_groups SET next_claim_us = next_claim_us - $2, charged_until_us = charged_until_us - $2
+                        WHERE queue = $1
+                    ),
                     marked AS (
                         UPDATE {schema}.bookmarks SET next_claim_us = next_claim_us - $2, rated_from = rated_from - $2
                         WHERE queue = $1 AND group_key = {NO_GROUP}

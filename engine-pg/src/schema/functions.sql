@@ -1091,16 +1091,13 @@ BEGIN
                 WHEN holds AND {has_dead_job} THEN 0
                 WHEN most IS NULL THEN 128
                 ELSE least(128, greatest(0, most - (SELECT count(*) FROM ({open_jobs}) AS open_jobs)))
-            END, CASE WHEN is_rated AND coalesce(
-                -- Only read the rate if a job is waiting. While a snapshot is held, that read visits
-                -- a dead row for each of the group's earlier claims.
-                (SELECT true FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at = {immediately}
-                    AND coalesce(place, id) >= start ORDER BY coalesce(place, id) LIMIT 1),
-                (SELECT true FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at > {immediately}
-                    ORDER BY joins_at, coalesce(place, id) LIMIT 1)
-            ) THEN greatest(0,
-                coalesce((SELECT allowed FROM {schema}.rated_groups WHERE queue = of_queue AND group_key = name), 1)
-                    - (SELECT count(*) FROM ({opened_jobs}) AS opened_jobs)
+            END, CASE WHEN is_rated THEN greatest(0,
+                coalesce((
+                    -- See "Per-group rates" for why older rows don't matter.
+                    SELECT allowed FROM {schema}.rated_groups
+                    WHERE queue = of_queue AND group_key = name AND charged_until_us >= (now - 1) * 1000000::numeric
+                    ORDER BY charged_until_us DESC LIMIT 1
+                ), 1) - (SELECT count(*) FROM ({opened_jobs}) AS opened_jobs)
             ) END) AS room
             FROM groups
         ), next AS MATERIALIZED (
@@ -2324,6 +2321,10 @@ END
 -- A group opens only as many jobs as its rate allows. Claiming one stores the group's next allowed
 -- time in `rated_groups`. After that time, a claim re-examines the group, and either charges it
 -- again or deletes the row. The arithmetic must match `Pace` in core.
+--
+-- While a snapshot is held, each charge leaves a dead row. Lookups by group skip those with a lower
+-- bound on `charged_until_us`. The bound can also hide a live row, which is harmless: a group that has
+-- been due for over five tolerances (at most 0.1 s) gets one claim, exactly like a group without a row.
 
 -- Computes the allowance of up to 4096 due groups, inserts their checks and returns the groups'
 -- `ctid`s. Finding the rows again by name would visit all their dead versions.
@@ -2377,17 +2378,34 @@ END
 {quote};
 
 -- Charges the claimed jobs to their groups' rates, and deletes the rows of the other `due` groups.
--- `due` holds `ctid`s from `check_rated_groups`. Charging changes a row's `ctid`, so it is kept.
+-- `due` holds `ctid`s from `check_rated_groups`. The caller must hold the queue's advisory lock.
 CREATE OR REPLACE FUNCTION {schema}.charge_groups(now_us numeric, rate {schema}.group_rates, claimed bigint[], due text[])
 RETURNS void LANGUAGE plpgsql AS {quote}
+DECLARE
+    idle_before numeric := now_us - 5 * rate.tolerance_us;
+    -- We must delete a charged group's old row. Idle groups' rows are all in `due`, unless it is full.
+    search_from numeric := CASE WHEN cardinality(due) = 4096 THEN '-Infinity' ELSE idle_before END;
 BEGIN
-    INSERT INTO {schema}.rated_groups AS known (queue, group_key, next_claim_us)
-    SELECT rate.queue, group_key, now_us + count(group_key) * rate.interval_us
-    FROM (SELECT group_key FROM {schema}.jobs WHERE id = ANY (claimed) OFFSET 0) AS groups WHERE group_key IS NOT NULL GROUP BY group_key
-    ON CONFLICT (queue, group_key) DO UPDATE SET allowed = 0, next_claim_us = excluded.next_claim_us - now_us + greatest(
-        known.next_claim_us, now_us - CASE WHEN now_us - known.next_claim_us > 5 * rate.tolerance_us THEN 0 ELSE rate.tolerance_us END
-    );
-    DELETE FROM {schema}.rated_groups WHERE ctid = ANY (due::tid[]);
+    WITH charged AS MATERIALIZED (
+        SELECT group_key AS name, count(*) AS claims
+        FROM (SELECT group_key FROM {schema}.jobs WHERE id = ANY (claimed) OFFSET 0) AS groups WHERE group_key IS NOT NULL GROUP BY group_key
+    ), deleted AS (
+        DELETE FROM {schema}.rated_groups WHERE ctid = ANY (due::tid[] || ARRAY(
+            SELECT (
+                SELECT ctid FROM {schema}.rated_groups WHERE queue = rate.queue AND group_key = name AND charged_until_us >= search_from
+                ORDER BY charged_until_us DESC LIMIT 1
+            ) FROM charged
+        )) RETURNING group_key, next_claim_us
+    )
+    INSERT INTO {schema}.rated_groups (queue, group_key, next_claim_us, charged_until_us)
+    SELECT rate.queue, name, next_us, next_us FROM (
+        -- Group instead of joining, which a generic plan could do in quadratic time.
+        SELECT name, coalesce(max(start_us), now_us) + sum(claims) * rate.interval_us AS next_us FROM (
+            SELECT name, claims, NULL AS start_us FROM charged
+            UNION ALL
+            SELECT group_key, 0, greatest(next_claim_us, now_us - rate.tolerance_us) FROM deleted WHERE next_claim_us >= idle_before
+        ) AS old_and_new GROUP BY name HAVING sum(claims) > 0
+    ) AS charges;
 END
 {quote};
 

@@ -335,7 +335,11 @@ CREATE TABLE {schema}.rated_groups (
     next_claim_us numeric NOT NULL,
     queue text COLLATE "C" NOT NULL,
     group_key text COLLATE "C" NOT NULL,
-    PRIMARY KEY (queue, group_key)
+    -- An upper bound on `next_claim_us`, which lets lookups skip a group's dead rows. Putting `next_claim_us`
+    -- itself in the key would let the planner scan the whole key instead of `rated_groups_due`.
+    charged_until_us numeric NOT NULL DEFAULT 'Infinity',
+    -- `charge_groups` ensures that a group has only one row.
+    PRIMARY KEY (queue, group_key, charged_until_us)
 ) WITH (fillfactor = 50, vacuum_truncate = false);
 CREATE INDEX rated_groups_due ON {schema}.rated_groups (hashtextextended(queue, 0), next_claim_us);
 

@@ -52,6 +52,42 @@ async fn marked(database: &Database<'_>, policy: Policy) -> ([Store<Postgres>; 2
     (stores, snapshot)
 }
 
+/// Counts the entries read so far from the indexes whose names match `pattern`.
+async fn entries_read(database: &Database<'_>, queue: &Queue<Postgres>, pattern: &str) -> usize {
+    // A session reports its statistics when it ends.
+    database.terminate("application_name LIKE 'alkstore%'");
+    if database.server().version() < 15 {
+        tokio::time::sleep(Duration::from_millis(1200)).await;
+    }
+    eventually(async || queue.get_job(0).await.is_ok()).await;
+    let read = format!(
+        "SELECT sum(idx_tup_read) FROM pg_stat_user_indexes WHERE indexrelname LIKE '{pattern}'"
+    );
+    database.sql(&read).parse().unwrap()
+}
+
+#[tokio::test]
+async fn a_rated_group_does_not_read_its_earlier_charges() {
+    const EARLIER_CLAIMS: usize = 100;
+    let database = database();
+    let store = open_with(&database, options().pool(1)).await;
+    let _snapshot = hold_old_snapshot(&database).await;
+    let queue = queue(&store, "work");
+    let policy = Policy::default().group_rate(1000, SECOND);
+    queue.set_policy(policy).await.unwrap();
+    for _ in 0..EARLIER_CLAIMS {
+        work(&queue, 1, 1, false).await;
+    }
+    // Lookups may still read the charges from the last two seconds.
+    tokio::time::sleep(Duration::from_millis(2100)).await;
+    let before = entries_read(&database, &queue, "rated_groups_pkey").await;
+    work(&queue, 1, 1, false).await;
+    let read = entries_read(&database, &queue, "rated_groups_pkey").await - before;
+    assert!(read < EARLIER_CLAIMS / 10, "{read} entries");
+    let rows = database.sql("SELECT count(*) FROM alkstore.rated_groups");
+    assert_eq!(rows, "1", "the new charge must replace the old one");
+}
+
 /// Uses the default thresholds.
 #[rstest::rstest]
 #[case::limit(Policy::default().limit(1000), 0, false)]
@@ -78,16 +114,7 @@ async fn claims_do_not_pass_the_ended_jobs(
             store.engine().next_ready("work").await.unwrap();
         }
     };
-    // A session reports its statistics when it ends.
-    let entries = async || -> usize {
-        database.terminate("application_name LIKE 'alkstore%'");
-        if database.server().version() < 15 {
-            tokio::time::sleep(Duration::from_millis(1200)).await;
-        }
-        eventually(async || queue.get_job(0).await.is_ok()).await;
-        let read = "SELECT sum(idx_tup_read) FROM pg_stat_user_indexes";
-        database.sql(read).parse().unwrap()
-    };
+    let entries = async || entries_read(&database, &queue, "%").await;
     // This job stays open.
     let typed = queue.clone().typed();
     typed.job(&0).group("0").send().await.unwrap();

@@ -3,7 +3,7 @@ DO {quote}
 DECLARE
     deadlock_ms bigint := (SELECT setting FROM pg_settings WHERE name = 'deadlock_timeout');
     tables regclass[] := ARRAY(
-        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('dead_jobs death_notices done_jobs fan_ins group_checks group_rates jobs key_notes offsets policies requeued_runs schedules signals steps unique_keys', ' '))
+        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('dead_jobs death_notices done_jobs fan_ins group_checks group_rates jobs key_notes offsets policies rated_groups requeued_runs schedules signals steps unique_keys', ' '))
             AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name}) ORDER BY relname
     );
     altered regclass;
@@ -59,6 +59,8 @@ CREATE INDEX IF NOT EXISTS offsets_by_key ON {schema}.offsets (consumer) WHERE b
 DROP INDEX {schema}.group_checks_due;
 CREATE INDEX group_checks_due ON {schema}.group_checks (hashtextextended(queue, 0), due_at, id) INCLUDE (queue)
     WHERE hashtextextended(queue, 0) IS NOT NULL;
+ALTER TABLE {schema}.rated_groups ADD COLUMN IF NOT EXISTS charged_until_us numeric NOT NULL DEFAULT 'Infinity',
+    DROP CONSTRAINT rated_groups_pkey, ADD PRIMARY KEY (queue, group_key, charged_until_us);
 
 -- Migration 25 needs these. Adding them here means that an upgrade locks the job tables only once.
 ALTER TABLE {schema}.done_jobs ADD COLUMN IF NOT EXISTS is_cancelled boolean;
