@@ -2322,13 +2322,13 @@ END
 -- time in `rated_groups`. After that time, a claim re-examines the group, and either charges it
 -- again or deletes the row. The arithmetic must match `Pace` in core.
 --
--- While a snapshot is held, each charge leaves a dead row. Lookups by group skip those with a lower
--- bound on `charged_until_us`. The bound can also hide a live row, which is harmless: a group that has
--- been due for over five tolerances (at most 0.1 s) gets one claim, exactly like a group without a row.
+-- While a snapshot is held, each charge leaves a dead row. Lookups skip these by requiring a recent
+-- `charged_until_us`. They may also skip the live row of an *idle* group, meaning one that has been due
+-- for longer than `5 * tolerance_us`. That is harmless, because an idle group gets one claim, exactly
+-- like a group without a row. `tolerance_us` is at most 20 ms, so looking back one second is enough.
 
 -- Computes the allowance of up to 4096 due groups, inserts their checks and returns the groups'
--- `ctid`s. Finding the rows again by name would visit all their dead versions.
--- The scan starts at `rated_from`, before which no group is due.
+-- `ctid`s. The scan starts at `rated_from`, before which no group is due.
 CREATE OR REPLACE FUNCTION {schema}.check_rated_groups(now_us numeric, rate {schema}.group_rates, rated_from numeric)
 RETURNS text[] LANGUAGE plpgsql AS {quote}
 DECLARE
@@ -2383,9 +2383,14 @@ CREATE OR REPLACE FUNCTION {schema}.charge_groups(now_us numeric, rate {schema}.
 RETURNS void LANGUAGE plpgsql AS {quote}
 DECLARE
     idle_before numeric := now_us - 5 * rate.tolerance_us;
-    -- We must delete a charged group's old row. Idle groups' rows are all in `due`, unless it is full.
-    search_from numeric := CASE WHEN cardinality(due) = 4096 THEN '-Infinity' ELSE idle_before END;
+    search_from numeric := idle_before;
 BEGIN
+    -- We must delete each charged group's old row, because the primary key would allow a second one.
+    -- If `due` was cut off at its limit, some idle groups aren't in it, so search further back.
+    -- `due` has the earliest rows, so the time of any of them is early enough.
+    IF cardinality(due) = 4096 THEN
+        search_from := least(idle_before, (SELECT next_claim_us FROM {schema}.rated_groups WHERE ctid = due[4096]::tid));
+    END IF;
     WITH charged AS MATERIALIZED (
         SELECT group_key AS name, count(*) AS claims
         FROM (SELECT group_key FROM {schema}.jobs WHERE id = ANY (claimed) OFFSET 0) AS groups WHERE group_key IS NOT NULL GROUP BY group_key
@@ -2454,6 +2459,7 @@ DECLARE
     first_check uuid;
     group_rate {schema}.group_rates;
     due_groups text[];
+    first_due_us numeric;
     may_open boolean := true;
     -- All of the queue's due checks, if they are few, undelayed and for groups. Otherwise NULL.
     checks tid[];
@@ -2671,6 +2677,10 @@ BEGIN
     END IF;
     IF group_rate.claims IS NOT NULL AND (picked <> '{}' OR due_groups IS NOT NULL) THEN
         PERFORM {schema}.charge_groups(now_us, group_rate, picked, due_groups);
+        IF cardinality(due_groups) = 4096 THEN
+            SELECT next_claim_us INTO first_due_us FROM {schema}.rated_groups
+            WHERE {same_queue_hash} AND next_claim_us >= coalesce(bookmark.rated_from, {immediately}) ORDER BY next_claim_us LIMIT 1;
+        END IF;
     END IF;
     next_us := CASE WHEN picked <> '{}' OR first_us < policy.next_claim_us THEN first_us + cardinality(picked)::numeric * policy.interval_us END;
     IF is_held AND NOT has_bookmarks OR has_bookmarks AND (
@@ -2681,8 +2691,8 @@ BEGIN
         INSERT INTO {schema}.bookmarks (queue, group_key, number, policy_xmin, writers, jobs, next_claim_us, rated_from)
         VALUES (of_queue, {no_group}, greatest(bookmark.number + 1, {microsecond}), policy.xmin, writers,
             CASE WHEN writers IS NULL AND cardinality(claims) <= 1000 THEN claims || picked END, coalesce(next_us, policy.next_claim_us),
-            -- `charge_groups` has updated or deleted every due group, so later scans can start here.
-            CASE WHEN coalesce(cardinality(due_groups), 0) < 4096 THEN now_us - group_rate.tolerance_us END);
+            -- Later scans start at the first group that is still due, or else at the present.
+            least(first_due_us, now_us - group_rate.tolerance_us));
     ELSIF next_us IS NOT NULL THEN
         UPDATE {schema}.policies SET next_claim_us = next_us WHERE queue = of_queue;
     END IF;

@@ -88,6 +88,32 @@ async fn a_rated_group_does_not_read_its_earlier_charges() {
     assert_eq!(rows, "1", "the new charge must replace the old one");
 }
 
+/// One claim examines at most 4,096 due groups. The next one must resume where it stopped.
+#[tokio::test]
+async fn thousands_of_due_groups_do_not_restart_the_scan() {
+    let database = database();
+    let policy = Policy::default().group_rate(1000, SECOND);
+    let ([store, _], _snapshot) = marked(&database, policy).await;
+    let queue = queue(&store, "work");
+    database.sql(
+        "INSERT INTO alkstore.rated_groups (queue, group_key, next_claim_us, charged_until_us)
+        SELECT 'work', n, rated_from + n, rated_from + n
+        FROM alkstore.bookmarks, generate_series(1, 4200) AS n WHERE rated_from IS NOT NULL",
+    );
+    // Charge a group that is long overdue, but beyond the first claim's limit.
+    tokio::time::sleep(Duration::from_millis(2100)).await;
+    let typed = queue.clone().typed();
+    typed.job(&0).group("4200").send().await.unwrap();
+    let _claimed = queue.claim_one("w").await.unwrap().unwrap();
+
+    let rows = "SELECT count(*) FROM alkstore.rated_groups WHERE group_key = '4200'";
+    assert_eq!(database.sql(rows), "1");
+    assert_eq!(
+        database.sql("SELECT max(rated_from) FROM alkstore.bookmarks"),
+        database.sql("SELECT min(next_claim_us) FROM alkstore.rated_groups")
+    );
+}
+
 /// Uses the default thresholds.
 #[rstest::rstest]
 #[case::limit(Policy::default().limit(1000), 0, false)]
