@@ -29,7 +29,7 @@ jobs:
           - name: quick
             stages: format repository
           - name: checks
-            stages: checks
+            stages: interleavings checks
           - name: drivers
             stages: drivers
           - name: tests
