@@ -1093,7 +1093,7 @@ BEGIN
                 ELSE least(128, greatest(0, most - (SELECT count(*) FROM ({open_jobs}) AS open_jobs)))
             END, CASE WHEN is_rated THEN greatest(0,
                 coalesce((
-                    -- See "Per-group rates" for why older rows don't matter.
+                    -- Rows don't matter once they have been due for 0.1 s; see "Per-group rates".
                     SELECT allowed FROM {schema}.rated_groups
                     WHERE queue = of_queue AND group_key = name AND charged_until_us >= (now - 1) * 1000000::numeric
                     ORDER BY charged_until_us DESC LIMIT 1
@@ -2322,10 +2322,9 @@ END
 -- time in `rated_groups`. After that time, a claim re-examines the group, and either charges it
 -- again or deletes the row. The arithmetic must match `Pace` in core.
 --
--- While a snapshot is held, each charge leaves a dead row. Lookups skip these by requiring a recent
--- `charged_until_us`. They may also skip the live row of an *idle* group, meaning one that has been due
--- for longer than `5 * tolerance_us`. That is harmless, because an idle group gets one claim, exactly
--- like a group without a row. `tolerance_us` is at most 20 ms, so looking back one second is enough.
+-- While a snapshot is held, each charge leaves a dead row. To avoid reading those, lookups by group
+-- require a recent `charged_until_us`. This can also hide a live row that has been due for longer than
+-- `5 * tolerance_us`. That is harmless, because such a group gets one claim, exactly like a group without a row.
 
 -- Computes the allowance of up to 4096 due groups, inserts their checks and returns the groups'
 -- `ctid`s. The scan starts at `rated_from`, before which no group is due.
@@ -2385,9 +2384,8 @@ DECLARE
     idle_before numeric := now_us - 5 * rate.tolerance_us;
     search_from numeric := idle_before;
 BEGIN
-    -- We must delete each charged group's old row, because the primary key would allow a second one.
-    -- If `due` was cut off at its limit, some idle groups aren't in it, so search further back.
-    -- `due` has the earliest rows, so the time of any of them is early enough.
+    -- Overdue rows are normally all in `due`. If it was cut off at its limit, search back to one of
+    -- its rows, because the rows that didn't fit are at least as late.
     IF cardinality(due) = 4096 THEN
         search_from := least(idle_before, (SELECT next_claim_us FROM {schema}.rated_groups WHERE ctid = due[4096]::tid));
     END IF;
@@ -2395,6 +2393,7 @@ BEGIN
         SELECT group_key AS name, count(*) AS claims
         FROM (SELECT group_key FROM {schema}.jobs WHERE id = ANY (claimed) OFFSET 0) AS groups WHERE group_key IS NOT NULL GROUP BY group_key
     ), deleted AS (
+        -- This must find each charged group's old row, because the primary key would allow a second one.
         DELETE FROM {schema}.rated_groups WHERE ctid = ANY (due::tid[] || ARRAY(
             SELECT (
                 SELECT ctid FROM {schema}.rated_groups WHERE queue = rate.queue AND group_key = name AND charged_until_us >= search_from
@@ -2404,7 +2403,7 @@ BEGIN
     )
     INSERT INTO {schema}.rated_groups (queue, group_key, next_claim_us, charged_until_us)
     SELECT rate.queue, name, next_us, next_us FROM (
-        -- Group instead of joining, which a generic plan could do in quadratic time.
+        -- Use GROUP BY, because a generic plan for a join could take quadratic time.
         SELECT name, coalesce(max(start_us), now_us) + sum(claims) * rate.interval_us AS next_us FROM (
             SELECT name, claims, NULL AS start_us FROM charged
             UNION ALL

@@ -335,9 +335,9 @@ CREATE TABLE {schema}.rated_groups (
     next_claim_us numeric NOT NULL,
     queue text COLLATE "C" NOT NULL,
     group_key text COLLATE "C" NOT NULL,
-    -- The row's original `next_claim_us`, which stays as it is if the wait is shortened. Migrated rows have infinity.
-    -- Lookups use it to skip a group's dead rows. It is a separate column so that the search for due groups
-    -- can't choose the primary key's index instead of `rated_groups_due`.
+    -- Lets lookups skip a group's dead rows. It starts as a copy of `next_claim_us` (infinity in migrated rows),
+    -- and is never less. With `next_claim_us` itself in the primary key, the planner might use that index
+    -- instead of `rated_groups_due` to find due groups.
     charged_until_us numeric NOT NULL DEFAULT 'Infinity',
     -- `charge_groups` ensures that a group has only one row.
     PRIMARY KEY (queue, group_key, charged_until_us)

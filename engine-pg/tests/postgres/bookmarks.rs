@@ -100,7 +100,7 @@ async fn thousands_of_due_groups_do_not_restart_the_scan() {
         SELECT 'work', n, rated_from + n, rated_from + n
         FROM alkstore.bookmarks, generate_series(1, 4200) AS n WHERE rated_from IS NOT NULL",
     );
-    // Charge a group that is long overdue, but beyond the first claim's limit.
+    // Charge a group that is long overdue, but isn't among the first 4,096.
     tokio::time::sleep(Duration::from_millis(2100)).await;
     let typed = queue.clone().typed();
     typed.job(&0).group("4200").send().await.unwrap();
