@@ -88,6 +88,7 @@ alkstore_macros::cases! {
     #[needs(Cron)] a_handler_reads_its_boundary_in_each_attempt,
     #[needs(Cron)] two_runners_fire_each_cron_boundary_of_a_year_once,
     #[needs(Cron)] two_leaders_fire_a_cron_boundary_once,
+    #[needs(Cron)] a_stalled_runner_repeats_no_cron_tick,
     #[needs(Cron)] missed_cron_boundaries_fire_by_the_rule_of_their_schedule,
     #[needs(Cron)] a_stored_cron_boundary_fires_as_stored,
     #[needs(Cron)] a_cron_schedule_outlasts_a_clock_that_goes_back,

@@ -17,8 +17,8 @@ use crate::Postgres;
 use crate::notify::{OperationWakes, notify_all};
 use crate::queue::row::add_settings;
 use crate::sql::{
-    NOW, READ_NOW, SAME_NOW, SUBSEC_US, add_duration, changed, get, names, parameters, replacing,
-    saturating_add, set_lock_timeout,
+    CLOCK, NOW, READ_NOW, SAME_NOW, SUBSEC_US, add_duration, changed, get, names, parameters,
+    replacing, saturating_add, set_lock_timeout,
 };
 use crate::statement::{Arguments, Scope, Statement, arguments, reborrow};
 use row::{COLUMNS, FIRED};
@@ -67,8 +67,14 @@ fn upsert(schema: &str, channel: &str) -> Statement {
     let lock_timeout = set_lock_timeout(6 + names(FIRED).count());
     let values = parameters(6, FIRED);
     let replace = replacing(FIRED);
-    let kept = "CASE WHEN known.spec = excluded.spec
-         THEN least(known.next_at, known.masked_next_at, excluded.next_at) ELSE excluded.next_at END";
+    // Read the clock again once the row is locked. The leader may have advanced the schedule since
+    // the statement began, and a limit based on the earlier time would rewind it.
+    let one_away = add_duration("now", "$3");
+    let latest = format!("(SELECT {one_away} FROM (SELECT {CLOCK} AS now) AS after_lock)");
+    let kept = format!(
+        "CASE WHEN known.spec = excluded.spec
+         THEN least(known.next_at, known.masked_next_at, {latest}) ELSE excluded.next_at END"
+    );
     let text = format!(
         "WITH {READ_NOW},
          stored AS (
@@ -120,10 +126,13 @@ fn outlook(schema: &str) -> String {
 
 /// Resets ticks that are more than one interval away, as happens after the clock ran ahead. Skips
 /// locked schedules, because another operation is already setting their next tick.
+///
+/// This uses [`CLOCK`] because [`NOW`] is read before the statement's snapshot is taken. A tick
+/// stored in between could look too far away.
 fn reset(schema: &str) -> Statement {
     let one_away = add_duration("clock.now", "schedules.interval_s");
     let text = format!(
-        "WITH {READ_NOW},
+        "WITH clock AS MATERIALIZED (SELECT {CLOCK} AS now),
          distant AS MATERIALIZED (
              SELECT schedules.name, {one_away} AS next_at
              FROM {schema}.schedules, clock

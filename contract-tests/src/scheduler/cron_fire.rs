@@ -134,6 +134,37 @@ pub(super) async fn two_leaders_fire_a_cron_boundary_once<H: Harness>(h: &H) {
     }
 }
 
+/// A runner reads the clock, and then stalls for hours while another runner fires. When it resumes,
+/// it must not conclude that the clock was set back and rewind the schedule.
+// Guarantees: CR5
+pub(super) async fn a_stalled_runner_repeats_no_cron_tick<H: Harness>(h: &H) {
+    let store = open_at(h, MONDAY + 10).await;
+    let stalled = h.open().await;
+    let first = cron(&store, "s", "@hourly", All).await;
+    // Warm up its connections, so that it reaches the lock promptly below.
+    h.advance(HOUR);
+    assert_eq!(boundaries(&fire_now(h, &stalled, "s").await), [first]);
+    h.advance(HOUR);
+
+    let engine = store.engine();
+    let mut tx = store.begin_tx().await.unwrap();
+    let locked = engine.lock_schedule(Scope::InTx(tx.connection()), "s");
+    let mut schedule = locked.await.unwrap().unwrap();
+    let other_runner = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        h.advance(5 * HOUR);
+        schedule.fired_at = Some(first + 6 * HOUR);
+        schedule.planned_at = schedule.fired_at;
+        schedule.next_at = first + 7 * HOUR;
+        let stored = engine.put_schedule(Scope::InTx(tx.connection()), &schedule, true);
+        stored.await.unwrap();
+        tx.commit().await.unwrap();
+    };
+    let (jobs, ()) = tokio::join!(fire_now(h, &stalled, "s"), other_runner);
+    assert_eq!(boundaries(&jobs), [0; 0]);
+    assert_eq!(listed(&store, "s").await, schedule);
+}
+
 /// After a time without a runner, and after a pause, the rule of a schedule chooses the boundaries.
 // Guarantees: CR7
 pub(super) async fn missed_cron_boundaries_fire_by_the_rule_of_their_schedule<H: Harness>(h: &H) {

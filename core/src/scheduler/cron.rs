@@ -47,14 +47,19 @@ pub(super) async fn fire<E: Engine>(store: &Store<E>) -> Result<()> {
     let mut tx = store.begin_tx().await?;
     let (engine, conn, _) = tx.parts();
     let now = engine.read_clock(Scope::InTx(&mut *conn)).await?;
-    let due = engine
-        .lock_cron_schedules(Scope::InTx(conn), now, latest_plan(now), MAX_DUE)
+    let mut due = engine
+        .lock_cron_schedules(Scope::InTx(&mut *conn), now, latest_plan(now), MAX_DUE)
         .await?;
+    // We may have stalled since reading the clock, while another runner advanced these schedules.
+    // Judged by the old reading, they would look as if the clock had been set back. We would rewind
+    // them and fire their ticks again. So decide by a reading taken while they are locked.
+    let now = engine.read_clock(Scope::InTx(conn)).await?;
+    due.retain(|schedule| schedule.next_at <= now || schedule.planned_at > Some(latest_plan(now)));
     rules::fire(&mut tx, due, now, advance).await?;
     tx.commit().await
 }
 
-/// The [`rules::Step`] of a cron schedule.
+/// The [`rules::AdvanceFn`] of a cron schedule.
 fn advance(schedule: &mut ScheduleInfo, now: i64, max_ticks: usize) -> Vec<i64> {
     // Honour the stored tick, even if this build's time zone data would give a different one.
     let mut passed = vec![schedule.next_at];

@@ -72,7 +72,7 @@ async fn intervals<E: Engine>(store: &Store<E>) -> Result<()> {
     tx.commit().await
 }
 
-/// The [`rules::Step`] of an interval schedule.
+/// The [`rules::AdvanceFn`] of an interval schedule.
 fn advance(schedule: &mut ScheduleInfo, now: i64, max_ticks: usize) -> Vec<i64> {
     let first = schedule.next_at;
     let interval_s = schedule.interval_s.max(1);

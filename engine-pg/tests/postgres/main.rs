@@ -67,6 +67,7 @@ mod sql_producers;
 mod staged;
 mod staged_crash;
 mod staged_sessions;
+mod stalled_schedules;
 mod stream;
 mod stress;
 mod support;
