@@ -21,7 +21,7 @@ use crate::sql::{
     replacing, saturating_add, set_lock_timeout,
 };
 use crate::statement::{Arguments, Scope, Statement, arguments, reborrow};
-use row::{COLUMNS, FIRED};
+use row::{COLUMNS, FIRED, LIMIT_IDLE_TIME};
 
 #[derive(Debug)]
 pub(crate) struct Statements {
@@ -44,11 +44,14 @@ impl Statements {
             "DELETE FROM {schema}.schedules WHERE name = $1 AND {lock_timeout} RETURNING name"
         );
         let reading = "reading the schedules";
+        // Applications' transactions also run this, with a limit of 0, to read the clock. The
+        // condition is then never evaluated, so their idle time stays unlimited.
+        let lock_due = snapshot(schema, LIMIT_IDLE_TIME, "FOR UPDATE");
         Self {
             upsert: upsert(schema, channel),
             delete: Statement::waiting("deleting a schedule", delete),
-            read: Statement::reading(reading, snapshot(schema, "")),
-            read_in_tx: Statement::new(reading, snapshot(schema, "FOR UPDATE")).replanned(),
+            read: Statement::reading(reading, snapshot(schema, "true", "")),
+            read_in_tx: Statement::new(reading, lock_due).replanned(),
             reset: reset(schema),
             advance: advance(schema).replanned(),
             outlook: Statement::reading(reading, outlook(schema)),
@@ -67,13 +70,13 @@ fn upsert(schema: &str, channel: &str) -> Statement {
     let lock_timeout = set_lock_timeout(6 + names(FIRED).count());
     let values = parameters(6, FIRED);
     let replace = replacing(FIRED);
-    // Read the clock again once the row is locked. The leader may have advanced the schedule since
-    // the statement began, and a limit based on the earlier time would rewind it.
+    // A kept tick is capped at one interval from now. Read the clock for this after locking the row,
+    // because the leader may have advanced the schedule since the statement began.
     let one_away = add_duration("now", "$3");
-    let latest = format!("(SELECT {one_away} FROM (SELECT {CLOCK} AS now) AS after_lock)");
+    let cap = format!("(SELECT {one_away} FROM (SELECT {CLOCK} AS now) AS after_lock)");
     let kept = format!(
         "CASE WHEN known.spec = excluded.spec
-         THEN least(known.next_at, known.masked_next_at, {latest}) ELSE excluded.next_at END"
+         THEN least(known.next_at, known.masked_next_at, {cap}) ELSE excluded.next_at END"
     );
     let text = format!(
         "WITH {READ_NOW},
@@ -97,12 +100,12 @@ fn upsert(schema: &str, channel: &str) -> Statement {
 
 /// Reads the server's time, the earliest tick and up to `$2` due interval schedules. If none is
 /// due, it still returns one row with the times.
-fn snapshot(schema: &str, lock: &str) -> String {
+fn snapshot(schema: &str, condition: &str, lock: &str) -> String {
     format!(
         "WITH clock AS MATERIALIZED (SELECT {NOW} AS now, {SUBSEC_US} AS subsec_us),
          due AS MATERIALIZED (
              SELECT {COLUMNS} FROM {schema}.schedules
-             WHERE next_at <= (SELECT now FROM clock)
+             WHERE next_at <= (SELECT now FROM clock) AND {condition}
              ORDER BY next_at, name
              LIMIT $2
              {lock}
@@ -127,8 +130,8 @@ fn outlook(schema: &str) -> String {
 /// Resets ticks that are more than one interval away, as happens after the clock ran ahead. Skips
 /// locked schedules, because another operation is already setting their next tick.
 ///
-/// This uses [`CLOCK`] because [`NOW`] is read before the statement's snapshot is taken. A tick
-/// stored in between could look too far away.
+/// This compares with the current time ([`CLOCK`]), not the statement's start time ([`NOW`]).
+/// Otherwise a tick that another runner stored just after the start could look too far away.
 fn reset(schema: &str) -> Statement {
     let one_away = add_duration("clock.now", "schedules.interval_s");
     let text = format!(

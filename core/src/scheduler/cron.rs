@@ -51,8 +51,8 @@ pub(super) async fn fire<E: Engine>(store: &Store<E>) -> Result<()> {
         .lock_cron_schedules(Scope::InTx(&mut *conn), now, latest_plan(now), MAX_DUE)
         .await?;
     // We may have stalled since reading the clock, while another runner advanced these schedules.
-    // Judged by the old reading, they would look as if the clock had been set back. We would rewind
-    // them and fire their ticks again. So decide by a reading taken while they are locked.
+    // With the old time, we would conclude that the clock was set back, rewind them and repeat
+    // ticks. Read the clock again, and keep only the schedules that still need firing or rewinding.
     let now = engine.read_clock(Scope::InTx(conn)).await?;
     due.retain(|schedule| schedule.next_at <= now || schedule.planned_at > Some(latest_plan(now)));
     rules::fire(&mut tx, due, now, advance).await?;

@@ -141,6 +141,7 @@ impl<E: Engine> Runner<'_, E> {
         tracing::info!(owner, token, "became the scheduler leader");
         let mut failures = FailureStreak::new();
         loop {
+            let attempted_at = Instant::now();
             let next = match leadership.work(self.store).await {
                 Ok(until) => {
                     failures.reset();
@@ -151,7 +152,9 @@ impl<E: Engine> Runner<'_, E> {
                 Err(error) => {
                     // Cap the backoff, so that we make one last attempt as the lease expires.
                     let last = leadership.lease_expires_at.min(failures.since() + LEASE);
-                    if Instant::now() >= last {
+                    // Go by when the attempt began. If the process was frozen during it, the server
+                    // may have ended that session even though the database is healthy.
+                    if attempted_at >= last {
                         return Err(given_up(error));
                     }
                     let until = Instant::now() + failures.pause(&error);

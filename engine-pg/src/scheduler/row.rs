@@ -50,11 +50,20 @@ pub(super) fn cron_outlook(schema: &str) -> String {
     )
 }
 
+/// An always-true SQL condition that makes the server end the session if this transaction goes idle
+/// for as long as the scheduler's lease.
+///
+/// The leader waits for locked schedules. Without this limit, a process that freezes or loses its
+/// network while it has one locked would stop all schedules from firing.
+pub(super) const LIMIT_IDLE_TIME: &str =
+    "(SELECT set_config('idle_in_transaction_session_timeout', '15s', true)) IS NOT NULL";
+
 /// Locks the schedule `$1`.
 pub(super) fn lock(schema: &str) -> Statement {
     let lock_timeout = set_lock_timeout(2);
     let text = format!(
-        "SELECT {COLUMNS} FROM {schema}.schedules WHERE name = $1 AND {lock_timeout} FOR UPDATE"
+        "SELECT {COLUMNS} FROM {schema}.schedules
+         WHERE name = $1 AND {lock_timeout} AND {LIMIT_IDLE_TIME} FOR UPDATE"
     );
     Statement::waiting("locking a schedule", text)
 }
@@ -76,7 +85,8 @@ pub(super) fn lock_cron(schema: &str) -> [(Statement, i64); 2] {
                      ORDER BY masked_next_at, name LIMIT $3)
                  UNION ALL ({names} AND {planned} AND planned_at > (SELECT $2) AND planned_at <= (SELECT {MAX})
                      ORDER BY planned_at DESC LIMIT $3)
-             ) AND coalesce({IS_ACTIVE_CRON} AND {rows} AND (masked_next_at <= $1 OR planned_at > $2), false) AND {lock_timeout}
+             ) AND coalesce({IS_ACTIVE_CRON} AND {rows} AND (masked_next_at <= $1 OR planned_at > $2), false)
+                 AND {lock_timeout} AND {LIMIT_IDLE_TIME}
              ORDER BY masked_next_at, name LIMIT $3 FOR UPDATE"
         );
         let lock = Statement::waiting("locking cron schedules", text);
