@@ -73,7 +73,7 @@ pub(super) async fn a_schedule_continues_after_a_clock_jumps_ahead_and_back<H: H
     let store = h.open().await;
     let tick = queue(&store, "tick");
     let marker = queue(&store, "marker");
-    schedule(&store, "tick", "@every 10s").await;
+    schedule(&store, "tick", "@every 100s").await;
     schedule(&store, "marker", "@every 7h").await;
     let runner = Runner::start(&store);
     h.advance(8 * 3600);
@@ -83,7 +83,7 @@ pub(super) async fn a_schedule_continues_after_a_clock_jumps_ahead_and_back<H: H
     h.advance(-8 * 3600);
     wake_runners(&store).await;
     // The jobs are ready once their first boundary has passed.
-    h.advance(11);
+    h.advance(101);
     wake_runners(&store).await;
     for _ in 0..64 {
         within(h, next_job(&tick)).await;
@@ -91,7 +91,7 @@ pub(super) async fn a_schedule_continues_after_a_clock_jumps_ahead_and_back<H: H
     // From now on each interval fires one job.
     drain(h, &tick).await;
     for _ in 0..3 {
-        h.advance(10);
+        h.advance(100);
         wake_runners(&store).await;
         fired(h, &tick, 1).await;
     }

@@ -141,7 +141,7 @@ pub(super) async fn a_stalled_runner_repeats_no_cron_tick<H: Harness>(h: &H) {
     let store = open_at(h, MONDAY + 10).await;
     let stalled = h.open().await;
     let first = cron(&store, "s", "@hourly", All).await;
-    // Warm up its connections, so that it reaches the lock promptly below.
+    // Warm up the second store, so that its runner gets as far as the lock during the sleep below.
     h.advance(HOUR);
     assert_eq!(boundaries(&fire_now(h, &stalled, "s").await), [first]);
     h.advance(HOUR);

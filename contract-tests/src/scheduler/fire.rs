@@ -26,20 +26,23 @@ pub(super) async fn a_schedule_fires_in_the_second_of_its_boundary<H: Harness>(h
         let runner = Runner::start(&store);
         let fired = within(h, next_job(&due)).await;
         // The runner reads both schedules at the same time.
-        let too_early = tokio::time::timeout(h.quiet_period(), next_job(&early))
-            .await
-            .ok();
+        tokio::time::sleep(h.quiet_period()).await;
+        let too_early = early.claim_batch("w", 1).await.unwrap();
+        early.ack_batch(&too_early).await.unwrap();
         let exact = not_yet == boundary + 1 && clock.shows(boundary).await;
         runner.stop(h).await;
         if exact {
             assert_eq!((fired.created_at, fired.run_at), (boundary, boundary));
-            assert_eq!(too_early, None);
+            assert!(too_early.is_empty());
             return;
         }
         store.unschedule("due").await.unwrap();
         store.unschedule("early").await.unwrap();
-        while early.claim_one("w").await.unwrap().is_some() {}
-        while due.claim_one("w").await.unwrap().is_some() {}
+        // Ack the leftovers, or they would return in a later round when their leases expire.
+        for queue in [early, due] {
+            let leftovers = queue.claim_batch("w", 100).await.unwrap();
+            queue.ack_batch(&leftovers).await.unwrap();
+        }
     }
 }
 

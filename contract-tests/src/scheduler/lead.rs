@@ -9,7 +9,7 @@ use crate::support::never;
 // Guarantees: C6
 pub(super) async fn several_runners_fire_each_boundary_once<H: Harness>(h: &H) {
     let stores = [h.open().await, h.open().await];
-    schedule(&stores[0], "tick", "@every 8s").await;
+    let first = schedule(&stores[0], "tick", "@every 8s").await.next_at;
     h.advance(20 * 8 + 4);
     let tick = queue(&stores[0], "tick");
     let runners: Vec<_> = stores
@@ -17,18 +17,30 @@ pub(super) async fn several_runners_fire_each_boundary_once<H: Harness>(h: &H) {
         .flat_map(|store| [store; 3])
         .map(Runner::start)
         .collect();
-    fired(h, &tick, 20).await;
+    // Real time passes too, so a slow machine sees more ticks. Count them by the engine's clock.
+    let mut taken = 0;
+    let mut take_jobs_until = async |time: i64| {
+        while first + taken * 8 <= time {
+            within(h, next_job(&tick)).await;
+            taken += 1;
+        }
+    };
+    let engine = stores[0].engine();
+    let read = async || engine.read_schedules(Scope::AutoCommit, 0).await.unwrap();
+    take_jobs_until(read().await.now).await;
     for _ in 0..3 {
-        // Each step is shorter than any lease, so that the leader stays the same.
+        // The leader stays the same: each step is shorter than its lease, and it has time to renew.
+        tokio::time::sleep(h.quiet_period()).await;
         h.advance(8);
         wake_runners(&stores[1]).await;
-        fired(h, &tick, 1).await;
+        take_jobs_until(read().await.now).await;
     }
     runners.iter().for_each(|runner| runner.stop.cancel());
     // The runners lead one after another while they end.
     for ended in join_all(runners.into_iter().map(|runner| runner.end(h))).await {
         ended.expect("a stopped runner ends well");
     }
+    take_jobs_until(read().await.next_at.unwrap() - 1).await;
     fired(h, &tick, 0).await;
 }
 
