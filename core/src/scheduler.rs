@@ -158,8 +158,8 @@ impl<E: Engine> Store<E> {
     /// - [`Error::LeadershipLost`] if another scheduler has taken over from this one.
     /// - [`Error::Closed`] if the database is gone.
     /// - [`Error::Database`] if the store is closed, or if the leader's calls keep failing for the
-    ///   length of its lease. The last failure is the error's source. A standby retries transient
-    ///   errors indefinitely.
+    ///   length of its lease and a final attempt fails too. That failure is the error's source. A
+    ///   standby retries transient errors indefinitely.
     ///
     /// # Cancel safety
     ///
@@ -224,10 +224,22 @@ fn check_settings<E: Engine>(engine: &E, settings: JobSettings) -> Result<()> {
 }
 
 /// Fires a batch of due schedules. Returns zero if any were due, or else the time to the next tick.
+/// If every due schedule is locked, waits for up to the engine's operation timeout.
 pub(crate) async fn fire_due<E: Engine>(store: &Store<E>) -> Result<Option<Duration>> {
-    let outlook = store.engine_if_open()?.schedule_outlook().await?;
-    fire::due(store, &outlook).await?;
-    Ok(outlook.until_next())
+    let began = tokio::time::Instant::now();
+    loop {
+        let engine = store.engine_if_open()?;
+        let outlook = engine.schedule_outlook().await?;
+        let until_next = outlook.until_next();
+        if until_next != Some(Duration::ZERO) || fire::due(store, &outlook).await? {
+            return Ok(until_next);
+        }
+        if began.elapsed() >= engine.batching().timeout {
+            let reason = "another transaction has locked the schedule";
+            return Err(Error::transient("firing a schedule timed out", reason));
+        }
+        tokio::time::sleep(fire::LOCKED_RETRY_DELAY).await;
+    }
 }
 
 /// A stored schedule.

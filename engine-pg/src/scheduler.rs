@@ -44,9 +44,9 @@ impl Statements {
             "DELETE FROM {schema}.schedules WHERE name = $1 AND {lock_timeout} RETURNING name"
         );
         let reading = "reading the schedules";
-        // Applications' transactions also run this, with a limit of 0, to read the clock. The
-        // condition is then never evaluated, so their idle time stays unlimited.
-        let lock_due = snapshot(schema, LIMIT_IDLE_TIME, "FOR UPDATE");
+        // Applications' transactions also run this, with a limit of 0, to read the clock.
+        // `LIMIT_IDLE_TIME` is then never evaluated, so they keep their own idle timeout.
+        let lock_due = snapshot(schema, LIMIT_IDLE_TIME, "FOR UPDATE SKIP LOCKED");
         Self {
             upsert: upsert(schema, channel),
             delete: Statement::waiting("deleting a schedule", delete),
@@ -70,8 +70,8 @@ fn upsert(schema: &str, channel: &str) -> Statement {
     let lock_timeout = set_lock_timeout(6 + names(FIRED).count());
     let values = parameters(6, FIRED);
     let replace = replacing(FIRED);
-    // A kept tick is capped at one interval from now. Read the clock for this after locking the row,
-    // because the leader may have advanced the schedule since the statement began.
+    // The next tick may be at most one interval away. Read the clock for this cap after locking the
+    // row, because the leader may have advanced the schedule since the statement began.
     let one_away = add_duration("now", "$3");
     let cap = format!("(SELECT {one_away} FROM (SELECT {CLOCK} AS now) AS after_lock)");
     let kept = format!(

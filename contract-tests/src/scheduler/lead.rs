@@ -29,7 +29,7 @@ pub(super) async fn several_runners_fire_each_boundary_once<H: Harness>(h: &H) {
     let read = async || engine.read_schedules(Scope::AutoCommit, 0).await.unwrap();
     take_jobs_until(read().await.now).await;
     for _ in 0..3 {
-        // The leader stays the same: each step is shorter than its lease, and it has time to renew.
+        // Let the leader renew its lease, and then advance by less than a lease, so it stays leader.
         tokio::time::sleep(h.quiet_period()).await;
         h.advance(8);
         wake_runners(&stores[1]).await;
@@ -40,7 +40,8 @@ pub(super) async fn several_runners_fire_each_boundary_once<H: Harness>(h: &H) {
     for ended in join_all(runners.into_iter().map(|runner| runner.end(h))).await {
         ended.expect("a stopped runner ends well");
     }
-    take_jobs_until(read().await.next_at.unwrap() - 1).await;
+    let end = read().await;
+    take_jobs_until(end.now.min(end.next_at.unwrap() - 1)).await;
     fired(h, &tick, 0).await;
 }
 

@@ -204,7 +204,8 @@ pub trait Schedules: Backend {
     fn delete_schedule(&self, name: &str) -> impl Future<Output = Result<bool>> + Send;
 
     /// Returns the next tick and up to `limit` due schedules. `limit` may be 0. In a transaction,
-    /// also locks the due schedules until the transaction ends.
+    /// also locks the due schedules until the transaction ends, and may skip those that another
+    /// transaction has locked.
     ///
     /// **Required.**
     fn read_schedules(
@@ -311,7 +312,7 @@ pub trait Schedules: Backend {
     /// **Optional** (cron). The default returns an error.
     ///
     /// Order them by next tick. Schedules stored with [shifted times](ScheduleInfo::stored_times)
-    /// may come last.
+    /// may come last. Those that another transaction has locked may be skipped.
     fn lock_cron_schedules(
         &self,
         scope: Scope<'_, Self::Conn>,

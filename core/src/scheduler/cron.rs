@@ -43,7 +43,8 @@ pub(super) fn start(new: &mut ScheduleInfo, old: Option<&ScheduleInfo>, now: i64
 }
 
 /// Fires the most overdue cron schedules, locking them until their jobs and next ticks commit.
-pub(super) async fn fire<E: Engine>(store: &Store<E>) -> Result<()> {
+/// Returns whether it found any.
+pub(super) async fn fire<E: Engine>(store: &Store<E>) -> Result<bool> {
     let mut tx = store.begin_tx().await?;
     let (engine, conn, _) = tx.parts();
     let now = engine.read_clock(Scope::InTx(&mut *conn)).await?;
@@ -55,8 +56,9 @@ pub(super) async fn fire<E: Engine>(store: &Store<E>) -> Result<()> {
     // ticks. Read the clock again, and keep only the schedules that still need firing or rewinding.
     let now = engine.read_clock(Scope::InTx(conn)).await?;
     due.retain(|schedule| schedule.next_at <= now || schedule.planned_at > Some(latest_plan(now)));
+    let found_any = !due.is_empty();
     rules::fire(&mut tx, due, now, advance).await?;
-    tx.commit().await
+    tx.commit().await.map(|()| found_any)
 }
 
 /// The [`rules::AdvanceFn`] of a cron schedule.

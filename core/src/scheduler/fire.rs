@@ -19,24 +19,32 @@ pub(super) const MAX_DUE: i64 = 16;
 /// Limits the payload bytes per statement, since every missed tick adds a copy of the payload.
 const MAX_BYTES: usize = 16 << 20;
 
+/// How often to retry while every due schedule is locked. Nothing wakes us when a lock is released
+/// by a rollback.
+pub(super) const LOCKED_RETRY_DELAY: Duration = Duration::from_millis(100);
+
 /// Fires one batch of interval schedules and one of cron schedules, most overdue first.
-pub(super) async fn due<E: Engine>(store: &Store<E>, outlook: &ScheduleOutlook) -> Result<()> {
+///
+/// Returns `false` if it found none, because other transactions have locked or advanced them.
+pub(super) async fn due<E: Engine>(store: &Store<E>, outlook: &ScheduleOutlook) -> Result<bool> {
+    let mut found_any = false;
     if outlook.intervals.until_next() == Some(Duration::ZERO) {
-        intervals(store).await?;
+        found_any |= intervals(store).await?;
     }
     #[cfg(feature = "cron")]
     if outlook.is_cron_due() {
-        super::cron::fire(store).await?;
+        found_any |= super::cron::fire(store).await?;
     }
-    Ok(())
+    Ok(found_any)
 }
 
-async fn intervals<E: Engine>(store: &Store<E>) -> Result<()> {
+async fn intervals<E: Engine>(store: &Store<E>) -> Result<bool> {
     let mut tx = store.begin_tx().await?;
     let (engine, conn, wakes) = tx.parts();
     let (now, due) = engine
         .lock_due_intervals(Scope::InTx(&mut *conn), MAX_DUE)
         .await?;
+    let found_any = !due.is_empty();
     let (with_rules, plain): (Vec<_>, _) = due.into_iter().partition(ScheduleInfo::has_rules);
     let catch_ups = plain.iter().map(|due| (due, catch_up(due, now)));
     let catch_ups: Vec<_> = catch_ups.collect();
@@ -69,7 +77,7 @@ async fn intervals<E: Engine>(store: &Store<E>) -> Result<()> {
     }
     insert(engine, conn, &jobs).await?;
     rules::fire(&mut tx, with_rules, now, advance).await?;
-    tx.commit().await
+    tx.commit().await.map(|()| found_any)
 }
 
 /// The [`rules::AdvanceFn`] of an interval schedule.

@@ -130,7 +130,9 @@ impl<E: Engine> Runner<'_, E> {
         shorten_lease(engine).await?;
         #[cfg(feature = "cron")]
         while !self.stop.is_cancelled() && engine.schedule_outlook().await?.is_cron_overdue() {
-            super::cron::fire(self.store).await?;
+            if !super::cron::fire(self.store).await? {
+                break;
+            }
         }
         Ok(())
     }
@@ -152,8 +154,8 @@ impl<E: Engine> Runner<'_, E> {
                 Err(error) => {
                     // Cap the backoff, so that we make one last attempt as the lease expires.
                     let last = leadership.lease_expires_at.min(failures.since() + LEASE);
-                    // Go by when the attempt began. If the process was frozen during it, the server
-                    // may have ended that session even though the database is healthy.
+                    // An attempt that began earlier is retried, however late it failed. We may have
+                    // been frozen, and lost only that session while the database is healthy.
                     if attempted_at >= last {
                         return Err(given_up(error));
                     }
@@ -229,6 +231,9 @@ struct Leadership<E> {
     clock: i64,
     /// Whether we have already logged that this build can't fire cron schedules.
     has_reported_cron: bool,
+    /// When we first found every due schedule locked, or last warned about it. `None` once nothing
+    /// is due.
+    blocked_since: Option<Instant>,
 }
 
 impl<E: Engine> Leadership<E> {
@@ -239,6 +244,7 @@ impl<E: Engine> Leadership<E> {
             renew_at: sent_at,
             clock: i64::MIN,
             has_reported_cron: false,
+            blocked_since: None,
         }
     }
 
@@ -262,15 +268,31 @@ impl<E: Engine> Leadership<E> {
             store.engine_if_open()?.reset_boundaries().await?;
             return Ok(sent_at);
         }
-        match outlook.until_next() {
+        let until_next = outlook.until_next();
+        if until_next != Some(Duration::ZERO) {
+            self.blocked_since = None;
+        }
+        match until_next {
             None => Ok(self.renew_at),
             Some(Duration::ZERO) => {
-                fire::due(store, &outlook).await?;
-                Ok(sent_at)
+                if fire::due(store, &outlook).await? {
+                    return Ok(sent_at);
+                }
+                self.report_blocked();
+                Ok(Instant::now() + fire::LOCKED_RETRY_DELAY)
             }
             // Measure from when the request was sent. This cancels out the latency, so the next
             // request reaches the database just as the tick is due.
             Some(until_tick) => Ok(self.next_wakeup(sent_at + until_tick.min(MAX_SLEEP))),
+        }
+    }
+
+    /// Warns once per lease period while due schedules stay locked. Brief locks are routine.
+    fn report_blocked(&mut self) {
+        let since = self.blocked_since.get_or_insert_with(Instant::now);
+        if since.elapsed() >= LEASE {
+            *since = Instant::now();
+            tracing::warn!("a due schedule cannot fire: another transaction has locked it");
         }
     }
 

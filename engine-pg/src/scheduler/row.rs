@@ -53,10 +53,11 @@ pub(super) fn cron_outlook(schema: &str) -> String {
 /// An always-true SQL condition that makes the server end the session if this transaction goes idle
 /// for as long as the scheduler's lease.
 ///
-/// The leader waits for locked schedules. Without this limit, a process that freezes or loses its
-/// network while it has one locked would stop all schedules from firing.
-pub(super) const LIMIT_IDLE_TIME: &str =
-    "(SELECT set_config('idle_in_transaction_session_timeout', '15s', true)) IS NOT NULL";
+/// Otherwise a process that freezes or loses its network would keep its schedules locked, and they
+/// would never fire. A shorter timeout that is already in effect is kept.
+pub(super) const LIMIT_IDLE_TIME: &str = "(SELECT CASE
+     WHEN current_setting('idle_in_transaction_session_timeout')::interval BETWEEN '1ms' AND '15s' THEN true
+     ELSE set_config('idle_in_transaction_session_timeout', '15s', true) IS NOT NULL END)";
 
 /// Locks the schedule `$1`.
 pub(super) fn lock(schema: &str) -> Statement {
@@ -74,20 +75,25 @@ pub(super) fn lock(schema: &str) -> Statement {
 /// shift that the caller must apply to the time arguments.
 pub(super) fn lock_cron(schema: &str) -> [(Statement, i64); 2] {
     let lock_timeout = set_lock_timeout(4);
-    let names = format!("SELECT name FROM {schema}.schedules WHERE {IS_ACTIVE_CRON}");
+    let active = format!(
+        "SELECT {COLUMNS} FROM {schema}.schedules
+         WHERE {IS_ACTIVE_CRON} AND {lock_timeout} AND {LIMIT_IDLE_TIME}"
+    );
     [("true", "true", 0), (IS_SHIFTED, PLANNED_IS_SHIFTED, SHIFT)].map(|(rows, planned, shift)| {
         // Each range is read from its own index. With both bounds hidden in subqueries, the planner
-        // expects few rows whatever the statistics say. The outer condition rechecks a row after
-        // waiting for its lock, and `coalesce` keeps it from being used for a scan.
+        // expects few rows whatever the statistics say. `coalesce` keeps the second scan from using
+        // the first one's index.
         let text = format!(
-            "SELECT {COLUMNS} FROM {schema}.schedules WHERE name IN (
-                 ({names} AND {rows} AND masked_next_at BETWEEN (SELECT {MIN}) AND (SELECT $1)
-                     ORDER BY masked_next_at, name LIMIT $3)
-                 UNION ALL ({names} AND {planned} AND planned_at > (SELECT $2) AND planned_at <= (SELECT {MAX})
-                     ORDER BY planned_at DESC LIMIT $3)
-             ) AND coalesce({IS_ACTIVE_CRON} AND {rows} AND (masked_next_at <= $1 OR planned_at > $2), false)
-                 AND {lock_timeout} AND {LIMIT_IDLE_TIME}
-             ORDER BY masked_next_at, name LIMIT $3 FOR UPDATE"
+            "WITH due AS (
+                 {active} AND {rows} AND masked_next_at BETWEEN (SELECT {MIN}) AND (SELECT $1)
+                 ORDER BY masked_next_at, name LIMIT $3 FOR UPDATE SKIP LOCKED
+             ), planned_ahead AS (
+                 {active} AND {planned} AND planned_at > (SELECT $2) AND planned_at <= (SELECT {MAX})
+                     AND coalesce({rows} AND masked_next_at > $1, false)
+                 ORDER BY planned_at DESC LIMIT $3 FOR UPDATE SKIP LOCKED
+             )
+             SELECT * FROM due UNION ALL SELECT * FROM planned_ahead
+             ORDER BY masked_next_at, name LIMIT $3"
         );
         let lock = Statement::waiting("locking cron schedules", text);
         (lock.replanned(), shift)

@@ -7,16 +7,17 @@ use alkstore::testing::Clock;
 use alkstore::{ScheduleOpts, StopToken, Store};
 use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::{Postgres, PostgresOptions};
+use sqlx::Executor as _;
 
-use crate::support::{database, open, open_with, queue, within};
+use crate::support::{Warnings, database, eventually, open, open_with, poll_sql, queue, within};
 
 async fn register(store: &Store<Postgres>) -> i64 {
     let schedule = store.schedule("s", "@every 1s", "q", &1, ScheduleOpts::default());
     schedule.await.unwrap().next_at
 }
 
-/// Makes every update of the schedules sleep for two seconds. Sets the next tick to one interval
-/// after such a sleep, as if a leader had kept firing meanwhile, and returns that tick.
+/// Makes every update of the schedules sleep for two seconds, and returns a new next tick three
+/// seconds away. That is more than the one-second interval before the sleep, but not after it.
 fn stall_writes(database: &Database<'_>) -> i64 {
     let next_at = database.sql(
         "UPDATE alkstore.schedules SET next_at = floor(extract(epoch FROM now())) + 3 RETURNING next_at;
@@ -46,7 +47,88 @@ async fn a_stalled_clock_check_keeps_the_next_tick() {
     assert_eq!(store.schedules("", 1).await.unwrap()[0].next_at, next_at);
 }
 
-/// Each transaction stands for a process that froze, or whose host died, after locking a schedule.
+/// The runner's clock reading is five hours old by the time it sees what another runner has stored.
+#[tokio::test]
+async fn a_stalled_runner_keeps_the_next_cron_tick() {
+    let database = database();
+    let clock = Clock::stopped();
+    let store = open_with(&database, PostgresOptions::new().clock(&clock)).await;
+    let queue = queue(&store, "q").typed();
+    let hour = Duration::from_secs(3600);
+    queue.job(&1).cron("s", "@hourly", "UTC").await.unwrap();
+    clock.advance(hour);
+    let mut tx = store.begin_tx().await.unwrap();
+    let advance = "LOCK alkstore.schedules IN EXCLUSIVE MODE; UPDATE alkstore.schedules
+         SET masked_next_at = masked_next_at + 6 * 3600, planned_at = planned_at + 6 * 3600";
+    tx.connection().execute(advance).await.unwrap();
+    let other_runner = async {
+        let waiting = "SELECT count(*) FROM pg_stat_activity
+             WHERE datname = current_database() AND wait_event_type = 'Lock'";
+        poll_sql(&database, waiting, |count| count == "1").await;
+        clock.advance(5 * hour);
+        tx.commit().await.unwrap();
+    };
+    let worker = store.worker("w", ()).schedules();
+    tokio::join!(worker.drain_now(), other_runner).0.unwrap();
+    assert_eq!(database.sql("SELECT count(*) FROM alkstore.jobs"), "0");
+}
+
+#[tokio::test]
+async fn locked_schedules_do_not_delay_the_others() {
+    let database = database();
+    let log = Warnings::capture();
+    let clock = Clock::stopped();
+    let store = open_with(&database, PostgresOptions::new().clock(&clock)).await;
+    let queue = queue(&store, "q").typed();
+    let hour = Duration::from_secs(3600);
+    // More than one batch of each kind: intervals, plain cron, and cron that is stored shifted.
+    for n in 10..30 {
+        let name = |kind| format!("{n} {kind}");
+        queue.job(&1).every(&name("interval"), hour).await.unwrap();
+        for spec in ["@hourly", "0 0/1 * * ?"] {
+            queue.job(&1).cron(&name(spec), spec, "UTC").await.unwrap();
+        }
+    }
+    clock.advance(2 * hour);
+    let mut tx = store.begin_tx().await.unwrap();
+    let lock = "SELECT FROM alkstore.schedules WHERE name < '29' FOR UPDATE";
+    tx.connection().execute(lock).await.unwrap();
+    let jobs = "SELECT count(*) FROM alkstore.jobs";
+    let observe = async {
+        poll_sql(&database, jobs, |count| count == "3").await;
+        tokio::time::sleep(Duration::from_secs(14)).await;
+        eventually(async || log.count("another transaction has locked it") > 0).await;
+        tx.rollback().await.unwrap();
+        poll_sql(&database, jobs, |count| count == "60").await;
+    };
+    tokio::select! {
+        ended = store.run_schedules(StopToken::new()) => panic!("the leader stopped: {ended:?}"),
+        () = observe => {}
+    }
+}
+
+#[tokio::test]
+async fn locking_a_schedule_keeps_a_stricter_idle_timeout() {
+    let database = database();
+    let store = open(&database).await;
+    register(&store).await;
+    for (configured, expected) in [
+        ("0", "15s"),
+        ("14500ms", "14500ms"),
+        ("5min", "15s"),
+        ("24d", "15s"),
+    ] {
+        let mut tx = store.begin_tx().await.unwrap();
+        let set = sqlx::query("SELECT set_config('idle_in_transaction_session_timeout', $1, true)");
+        set.bind(configured).execute(tx.connection()).await.unwrap();
+        let locked = store.engine().lock_schedule(InTx(tx.connection()), "s");
+        locked.await.unwrap();
+        let show = sqlx::query_scalar::<_, String>("SHOW idle_in_transaction_session_timeout");
+        assert_eq!(show.fetch_one(tx.connection()).await.unwrap(), expected);
+    }
+}
+
+/// Three transactions lock a schedule each and go idle, as if their processes had frozen.
 #[tokio::test]
 async fn a_frozen_process_does_not_block_schedules_for_good() {
     let database = database();
@@ -60,7 +142,7 @@ async fn a_frozen_process_does_not_block_schedules_for_good() {
     queue.job(&3).every("edited", 2 * hour).await.unwrap();
     clock.advance(hour + Duration::from_secs(1));
 
-    // Reading the clock shares a statement with the scheduler, but must not limit this transaction.
+    // A transaction that only reads the clock must not get the idle timeout.
     let mut application = store.begin_tx().await.unwrap();
     let now = engine.read_clock(InTx(application.connection()));
     let now = now.await.unwrap();
