@@ -98,9 +98,19 @@ fn upsert(schema: &str, channel: &str) -> Statement {
     Statement::waiting("storing a schedule", text)
 }
 
+/// Selects the earliest tick of an unpaused interval schedule. Cron and paused schedules sort last,
+/// so we only check the first row. Filtering before the limit could read all of them.
+fn first_interval_tick(schema: &str) -> String {
+    format!(
+        "(SELECT CASE WHEN masked_next_at IS NULL THEN next_at END AS tick
+         FROM {schema}.schedules ORDER BY next_at LIMIT 1)"
+    )
+}
+
 /// Reads the server's time, the earliest tick and up to `$2` due interval schedules. If none is
 /// due, it still returns one row with the times.
 fn snapshot(schema: &str, condition: &str, lock: &str) -> String {
+    let first_at = first_interval_tick(schema);
     format!(
         "WITH clock AS MATERIALIZED (SELECT {NOW} AS now, {SUBSEC_US} AS subsec_us),
          due AS MATERIALIZED (
@@ -111,7 +121,7 @@ fn snapshot(schema: &str, condition: &str, lock: &str) -> String {
              {lock}
          )
          SELECT now, subsec_us, due.*,
-             (SELECT next_at FROM {schema}.schedules WHERE masked_next_at IS NULL ORDER BY 1 LIMIT 1) AS first_at
+             {first_at} AS first_at
          FROM clock LEFT JOIN due ON true
          ORDER BY due.next_at, due.name"
     )
@@ -119,10 +129,11 @@ fn snapshot(schema: &str, condition: &str, lock: &str) -> String {
 
 /// Reads the server's time and the earliest interval and cron ticks.
 fn outlook(schema: &str) -> String {
+    let first_at = first_interval_tick(schema);
     let cron = row::cron_outlook(schema);
     format!(
         "SELECT {NOW} AS now, {SUBSEC_US} AS subsec_us,
-             (SELECT next_at FROM {schema}.schedules WHERE masked_next_at IS NULL ORDER BY 1 LIMIT 1) AS first_at,
+             {first_at} AS first_at,
              {cron}"
     )
 }

@@ -1,4 +1,6 @@
-//! Cron schedules in the log, and as an earlier release sees them.
+//! Cron schedules in the log, in large numbers, and as an earlier release sees them.
+
+use alkstore::engine::{Schedules as _, Scope};
 
 use crate::support::{Warnings, database, open, queue};
 
@@ -39,4 +41,26 @@ async fn a_starred_step_beside_a_second_field_of_days_is_logged() {
             "{spec}"
         );
     }
+}
+
+#[tokio::test]
+async fn reading_the_clock_does_not_scan_the_cron_schedules() {
+    let database = database();
+    let store = open(&database).await;
+    let queue = queue(&store, "q").typed();
+    queue.job(&1).cron("s", "@hourly", "UTC").await.unwrap();
+    database.sql(
+        "INSERT INTO alkstore.schedules
+         SELECT copy.* FROM alkstore.schedules, generate_series(1, 5000) AS n,
+             jsonb_populate_record(schedules, jsonb_build_object('name', n)) AS copy;
+         ANALYZE alkstore.schedules",
+    );
+    let mut tx = store.begin_tx().await.unwrap();
+    let now = store.engine().read_clock(Scope::InTx(tx.connection()));
+    now.await.unwrap();
+    let rows_read = sqlx::query_scalar(
+        "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables WHERE relname = 'schedules'",
+    );
+    let rows_read: i64 = rows_read.fetch_one(tx.connection()).await.unwrap();
+    assert!(rows_read < 20, "{rows_read} rows");
 }
