@@ -25,7 +25,7 @@ pub(super) const LOCKED_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Fires one batch of interval schedules and one of cron schedules, most overdue first.
 ///
-/// Returns `false` if it found none, because other transactions have locked or advanced them.
+/// Returns `false` if other transactions have locked or already fired every due schedule.
 pub(super) async fn due<E: Engine>(store: &Store<E>, outlook: &ScheduleOutlook) -> Result<bool> {
     let mut found_any = false;
     if outlook.intervals.until_next() == Some(Duration::ZERO) {

@@ -154,8 +154,8 @@ impl<E: Engine> Runner<'_, E> {
                 Err(error) => {
                     // Cap the backoff, so that we make one last attempt as the lease expires.
                     let last = leadership.lease_expires_at.min(failures.since() + LEASE);
-                    // An attempt that began earlier is retried, however late it failed. We may have
-                    // been frozen, and lost only that session while the database is healthy.
+                    // Give up only if the attempt began after that deadline. If this process froze
+                    // during an earlier attempt, the database may be healthy and a retry will work.
                     if attempted_at >= last {
                         return Err(given_up(error));
                     }
@@ -231,8 +231,7 @@ struct Leadership<E> {
     clock: i64,
     /// Whether we have already logged that this build can't fire cron schedules.
     has_reported_cron: bool,
-    /// When we first found every due schedule locked, or last warned about it. `None` once nothing
-    /// is due.
+    /// Start of the current wait for locked schedules. Each warning restarts it.
     blocked_since: Option<Instant>,
 }
 

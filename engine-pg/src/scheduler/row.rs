@@ -81,8 +81,8 @@ pub(super) fn lock_cron(schema: &str) -> [(Statement, i64); 2] {
     );
     [("true", "true", 0), (IS_SHIFTED, PLANNED_IS_SHIFTED, SHIFT)].map(|(rows, planned, shift)| {
         // Each range is read from its own index. With both bounds hidden in subqueries, the planner
-        // expects few rows whatever the statistics say. `coalesce` keeps the second scan from using
-        // the first one's index.
+        // expects few rows whatever the statistics say. `coalesce` keeps `planned_ahead` from
+        // using the index on `masked_next_at`.
         let text = format!(
             "WITH due AS (
                  {active} AND {rows} AND masked_next_at BETWEEN (SELECT {MIN}) AND (SELECT $1)

@@ -16,8 +16,8 @@ async fn register(store: &Store<Postgres>) -> i64 {
     schedule.await.unwrap().next_at
 }
 
-/// Makes every update of the schedules sleep for two seconds, and returns a new next tick three
-/// seconds away. That is more than the one-second interval before the sleep, but not after it.
+/// Makes every update of the schedules sleep for two seconds. Also moves the next tick to three
+/// seconds from now, and returns it. It looks too far away only by a time read before the sleep.
 fn stall_writes(database: &Database<'_>) -> i64 {
     let next_at = database.sql(
         "UPDATE alkstore.schedules SET next_at = floor(extract(epoch FROM now())) + 3 RETURNING next_at;
@@ -47,7 +47,7 @@ async fn a_stalled_clock_check_keeps_the_next_tick() {
     assert_eq!(store.schedules("", 1).await.unwrap()[0].next_at, next_at);
 }
 
-/// The runner's clock reading is five hours old by the time it sees what another runner has stored.
+/// A runner stalls for five hours while another one fires. It must not fire those ticks again.
 #[tokio::test]
 async fn a_stalled_runner_keeps_the_next_cron_tick() {
     let database = database();
