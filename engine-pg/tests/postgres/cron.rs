@@ -1,4 +1,4 @@
-//! Cron schedules in the log, in large numbers, and as an earlier release sees them.
+//! Tests of cron warnings, query cost and compatibility with older releases.
 
 use alkstore::engine::{Schedules as _, Scope};
 
