@@ -5,6 +5,7 @@ use alkstore_cli::serve::{PageOpts, router};
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::http::Request;
+use rstest::rstest;
 
 use crate::site::{assert_guarded, get, post, send, shows, values};
 use crate::support::{SEED, Target, check, run};
@@ -40,74 +41,76 @@ fn seeded(target: Target) -> Target {
     target
 }
 
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
 #[tokio::test]
-async fn the_cli_cancels_only_the_selected_jobs() -> Result<()> {
-    for target in Target::both() {
-        let target = seeded(target);
-        for (flags, status, expected) in [
-            ("--yes", 2, "required"),
-            ("--limit 1 --yes", 2, "required"),
-            ("1 --all --yes", 2, "cannot be used"),
-            ("--error= --yes", 2, "value"),
-            ("--state dead --yes", 2, "invalid value"),
-            ("--all", 0, "would cancel 7 jobs"),
-            ("--error timed --yes", 0, "cancelled 1 job"),
-            ("--group <ada> --yes", 0, "cancelled 2 jobs"),
-            ("--state processing --yes", 0, "cancelled 2 jobs"),
-            ("--all --limit 1 --yes", 0, "cancelled 1 job"),
-            ("--all --yes --json", 0, "\"cancelled\": 1"),
-        ] {
-            check(&target, &format!("cancel mail {flags}"), status, expected);
-        }
+async fn the_cli_cancels_only_the_selected_jobs(#[case] target: Target) -> Result<()> {
+    let target = seeded(target);
+    for (flags, status, expected) in [
+        ("--yes", 2, "required"),
+        ("--limit 1 --yes", 2, "required"),
+        ("1 --all --yes", 2, "cannot be used"),
+        ("--error= --yes", 2, "value"),
+        ("--state dead --yes", 2, "invalid value"),
+        ("--all", 0, "would cancel 7 jobs"),
+        ("--error timed --yes", 0, "cancelled 1 job"),
+        ("--group <ada> --yes", 0, "cancelled 2 jobs"),
+        ("--state processing --yes", 0, "cancelled 2 jobs"),
+        ("--all --limit 1 --yes", 0, "cancelled 1 job"),
+        ("--all --yes --json", 0, "\"cancelled\": 1"),
+    ] {
+        check(&target, &format!("cancel mail {flags}"), status, expected);
     }
     Ok(())
 }
 
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
 #[tokio::test]
-async fn the_dashboard_cancels_only_the_selected_jobs() -> Result<()> {
-    for target in Target::both() {
-        let target = seeded(target);
-        let store = target.open().await;
-        let opts = PageOpts::default().allow_changes(true);
-        let site = router(store.clone(), opts.clone());
-        let hidden = router(store.clone(), opts.hide_data(true));
-        let path = "/cancel-jobs?queue=mail";
-        assert_guarded(&store, &format!("{path}&last_id=99"), "").await;
-        assert_eq!(
-            post(&site, path, &[], "").await,
-            400,
-            "there was no preview"
-        );
-        for (site, field, status) in [
-            (&site, "state=dead", 400),
-            (&site, "limit=-1", 400),
-            (&site, "grup=a", 400),
-            (&site, "after=x", 400),
-            (&hidden, "group=a", 403),
-            (&hidden, "error=a", 403),
-        ] {
-            let path = format!("{path}&last_id=99&{field}");
-            assert_eq!(get(site, &path).await.0, status, "{field}");
-            assert_eq!(post(site, &path, &[], "").await, status, "{field}");
-        }
-        shows(&site, &format!("{path}&error=refused"), &[">0 jobs"]).await;
-        for (fields, count) in [
-            ("group=%3Cada%3E", 2),
-            ("state=processing", 2),
-            ("error=timed", 1),
-            ("limit=1", 1),
-            ("state=&group=&error=&limit=", 1),
-        ] {
-            let page = shows(
-                &site,
-                &format!("{path}&{fields}"),
-                &[&format!("Cancel {count} job")],
-            )
-            .await;
-            assert!(!page.contains("<ada>"));
-            let (_, url) = confirm(&site, page).await;
-            assert!(url.ends_with(&format!("count={count}")), "{fields}: {url}");
-        }
+async fn the_dashboard_cancels_only_the_selected_jobs(#[case] target: Target) -> Result<()> {
+    let target = seeded(target);
+    let store = target.open().await;
+    let opts = PageOpts::default().allow_changes(true);
+    let site = router(store.clone(), opts.clone());
+    let hidden = router(store.clone(), opts.hide_data(true));
+    let path = "/cancel-jobs?queue=mail";
+    assert_guarded(&store, &format!("{path}&last_id=99"), "").await;
+    assert_eq!(
+        post(&site, path, &[], "").await,
+        400,
+        "there was no preview"
+    );
+    for (site, field, status) in [
+        (&site, "state=dead", 400),
+        (&site, "limit=-1", 400),
+        (&site, "grup=a", 400),
+        (&site, "after=x", 400),
+        (&hidden, "group=a", 403),
+        (&hidden, "error=a", 403),
+    ] {
+        let path = format!("{path}&last_id=99&{field}");
+        assert_eq!(get(site, &path).await.0, status, "{field}");
+        assert_eq!(post(site, &path, &[], "").await, status, "{field}");
+    }
+    shows(&site, &format!("{path}&error=refused"), &[">0 jobs"]).await;
+    for (fields, count) in [
+        ("group=%3Cada%3E", 2),
+        ("state=processing", 2),
+        ("error=timed", 1),
+        ("limit=1", 1),
+        ("state=&group=&error=&limit=", 1),
+    ] {
+        let page = shows(
+            &site,
+            &format!("{path}&{fields}"),
+            &[&format!("Cancel {count} job")],
+        )
+        .await;
+        assert!(!page.contains("<ada>"));
+        let (_, url) = confirm(&site, page).await;
+        assert!(url.ends_with(&format!("count={count}")), "{fields}: {url}");
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use rstest::rstest;
 use serde_json::Value;
 
 use crate::support::{SEED, Target, check, run};
@@ -27,31 +28,32 @@ fn without_ages(text: &str) -> String {
     lines.join("\n") + "\n"
 }
 
-/// Compares the output of a command on both engines with a file. If `ALKSTORE_UPDATE_GOLDEN` is set, the file is
-/// written instead.
-fn assert_golden(name: &str, arguments: &[&str]) {
+/// Compares a command's output with a file that both engines share. If `ALKSTORE_UPDATE_GOLDEN` is
+/// set, the file is written instead.
+fn assert_golden(target: Target, name: &str, arguments: &[&str]) {
     let file = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/cli/golden")
         .join(name);
-    for target in Target::both().map(Target::seed) {
-        let output = run(&target.url(), arguments, "");
-        let text = String::from_utf8(output.stdout).expect("the output is UTF-8");
-        // The facts are those of an engine.
-        let text = text.split("\nFACT").next().unwrap_or_default();
-        let shown = without_ages(text);
-        if std::env::var_os("ALKSTORE_UPDATE_GOLDEN").is_some() {
-            std::fs::write(&file, &shown).expect("the file is written");
-        }
-        let golden = std::fs::read_to_string(&file).unwrap_or_default();
-        assert_eq!(shown, golden, "{arguments:?} on {}", target.url());
+    let target = target.seed();
+    let output = run(&target.url(), arguments, "");
+    let text = String::from_utf8(output.stdout).expect("the output is UTF-8");
+    // The facts are those of an engine.
+    let text = text.split("\nFACT").next().unwrap_or_default();
+    let shown = without_ages(text);
+    if std::env::var_os("ALKSTORE_UPDATE_GOLDEN").is_some() {
+        std::fs::write(&file, &shown).expect("the file is written");
     }
+    let golden = std::fs::read_to_string(&file).unwrap_or_default();
+    assert_eq!(shown, golden, "{arguments:?} on {}", target.url());
 }
 
 macro_rules! golden {
     ($($name:ident: $arguments:expr;)*) => {$(
-        #[test]
-        fn $name() {
-            assert_golden(concat!(stringify!($name), ".txt"), &$arguments);
+        #[rstest]
+        #[case::sqlite(Target::sqlite())]
+        #[case::postgres(Target::postgres())]
+        fn $name(#[case] target: Target) {
+            assert_golden(target, concat!(stringify!($name), ".txt"), &$arguments);
         }
     )*};
 }
@@ -71,31 +73,32 @@ golden! {
     requeue_shows_the_jobs_first: ["requeue", "mail", "--all"];
 }
 
-#[test]
-fn dead_jobs_are_requeued_and_purged_after_a_yes() {
-    for target in Target::both().map(Target::seed) {
-        target.run(&["requeue", "mail", "6"]);
-        assert!(
-            target
-                .run(&["jobs", "mail", "--dead"])
-                .contains("connection refused")
-        );
-        assert_eq!(
-            target.run(&["requeue", "mail", "6", "--yes"]),
-            "requeued 1 job\n"
-        );
-        assert_eq!(
-            target.run(&["requeue", "outbox:invoices", "--error", "500", "--yes"]),
-            "requeued 1 job\n"
-        );
-        assert_eq!(
-            target.run(&["purge", "mail", "--all", "--yes"]),
-            "purged 1 job\n"
-        );
-        assert_eq!(target.run(&["jobs", "mail", "--dead"]), "no jobs\n");
-        let again = run(&target.url(), &["requeue", "mail", "6", "--yes"], "");
-        assert_eq!(again.status.code(), Some(4));
-    }
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
+fn dead_jobs_are_requeued_and_purged_after_a_yes(#[case] target: Target) {
+    let target = target.seed();
+    target.run(&["requeue", "mail", "6"]);
+    assert!(
+        target
+            .run(&["jobs", "mail", "--dead"])
+            .contains("connection refused")
+    );
+    assert_eq!(
+        target.run(&["requeue", "mail", "6", "--yes"]),
+        "requeued 1 job\n"
+    );
+    assert_eq!(
+        target.run(&["requeue", "outbox:invoices", "--error", "500", "--yes"]),
+        "requeued 1 job\n"
+    );
+    assert_eq!(
+        target.run(&["purge", "mail", "--all", "--yes"]),
+        "purged 1 job\n"
+    );
+    assert_eq!(target.run(&["jobs", "mail", "--dead"]), "no jobs\n");
+    let again = run(&target.url(), &["requeue", "mail", "6", "--yes"], "");
+    assert_eq!(again.status.code(), Some(4));
 }
 
 #[test]
@@ -122,48 +125,51 @@ fn a_limit_applies_to_ids() {
     }
 }
 
-#[test]
-fn a_queue_is_paused_and_resumed() {
-    for target in Target::both().map(Target::seed) {
-        assert_eq!(target.run(&["pause", "mail"]), "mail is paused\n");
-        assert_eq!(target.run(&["pause", "mail"]), "mail is paused already\n");
-        let queues: Value = serde_json::from_str(&target.run(&["queues", "--json"])).expect("JSON");
-        let mail = queues
-            .as_array()
-            .expect("a list")
-            .iter()
-            .find(|queue| queue["name"] == "mail");
-        assert_eq!(mail.expect("the queue is listed")["is_paused"], true);
-        assert_eq!(target.run(&["resume", "mail"]), "mail is running\n");
-    }
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
+fn a_queue_is_paused_and_resumed(#[case] target: Target) {
+    let target = target.seed();
+    assert_eq!(target.run(&["pause", "mail"]), "mail is paused\n");
+    assert_eq!(target.run(&["pause", "mail"]), "mail is paused already\n");
+    let queues: Value = serde_json::from_str(&target.run(&["queues", "--json"])).expect("JSON");
+    let mail = queues
+        .as_array()
+        .expect("a list")
+        .iter()
+        .find(|queue| queue["name"] == "mail");
+    assert_eq!(mail.expect("the queue is listed")["is_paused"], true);
+    assert_eq!(target.run(&["resume", "mail"]), "mail is running\n");
 }
 
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
 #[tokio::test]
-async fn a_consumer_is_rewound_after_a_yes() {
-    for target in Target::both().map(Target::seed) {
-        let orders = target.open().await.stream("orders").expect("a stream");
-        orders.save_offset("billing", 3).await.expect("it is saved");
-        orders.trim_to(1).await.expect("it is trimmed");
-        for (arguments, status, expected, offset) in [
-            ("billing 2", 0, "add --yes", 3),
-            ("biling 2 --yes", 4, "nothing to rewind", 3),
-            ("billing -1 --yes", 2, "-1", 3),
-            ("billing 2 --yes", 0, "from offset 3 to 2", 2),
-            ("billing 2 --yes", 0, "not past", 2),
-            ("billing 3 --yes", 1, "cannot rewind to a later offset", 2),
-            ("billing 0 --yes", 0, "up to offset 1 have been trimmed", 0),
-        ] {
-            check(
-                &target,
-                &format!("rewind orders {arguments}"),
-                status,
-                expected,
-            );
-            assert_eq!(
-                orders.get_offset("billing").await.expect("an offset"),
-                offset
-            );
-        }
+async fn a_consumer_is_rewound_after_a_yes(#[case] target: Target) {
+    let target = target.seed();
+    let orders = target.open().await.stream("orders").expect("a stream");
+    orders.save_offset("billing", 3).await.expect("it is saved");
+    orders.trim_to(1).await.expect("it is trimmed");
+    for (arguments, status, expected, offset) in [
+        ("billing 2", 0, "add --yes", 3),
+        ("biling 2 --yes", 4, "nothing to rewind", 3),
+        ("billing -1 --yes", 2, "-1", 3),
+        ("billing 2 --yes", 0, "from offset 3 to 2", 2),
+        ("billing 2 --yes", 0, "not past", 2),
+        ("billing 3 --yes", 1, "cannot rewind to a later offset", 2),
+        ("billing 0 --yes", 0, "up to offset 1 have been trimmed", 0),
+    ] {
+        check(
+            &target,
+            &format!("rewind orders {arguments}"),
+            status,
+            expected,
+        );
+        assert_eq!(
+            orders.get_offset("billing").await.expect("an offset"),
+            offset
+        );
     }
 }
 
@@ -189,7 +195,7 @@ pub(crate) fn entries(target: &Target) -> Vec<String> {
 }
 
 #[test]
-fn a_database_moves_to_the_other_engine_and_back() {
+fn a_database_moves_to_postgres_and_back() {
     let (sqlite, postgres, back) = (
         Target::sqlite().seed(),
         Target::postgres(),
@@ -213,7 +219,7 @@ fn a_database_moves_to_the_other_engine_and_back() {
 }
 
 #[test]
-fn a_service_moves_while_it_runs() {
+fn a_service_moves_to_postgres_while_it_runs() {
     let (sqlite, postgres) = (Target::sqlite().seed(), Target::postgres());
     // The end of the input is the word to switch, like Enter. One job is still claimed.
     sqlite.run(&["cancel", "mail", "4", "--yes"]);

@@ -1,5 +1,7 @@
 //! Imports of files that are cut off, too large, or saved by other programs.
 
+use rstest::rstest;
+
 use crate::commands::entries;
 use crate::support::{SEED, Target, run};
 
@@ -16,8 +18,10 @@ fn import(target: &Target, file: impl AsRef<[u8]>, status: i32) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-#[test]
-fn a_file_that_is_cut_off_fails_and_the_import_can_be_repeated() {
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
+fn a_file_that_is_cut_off_fails_and_the_import_can_be_repeated(#[case] target: Target) {
     let source = Target::sqlite();
     let locks = (10..1100).map(|n| {
         format!(
@@ -26,28 +30,30 @@ fn a_file_that_is_cut_off_fails_and_the_import_can_be_repeated() {
     });
     import(&source, String::from_iter(locks) + SEED, 0);
     let file = source.run(&["export"]);
-    for target in Target::both() {
-        for lines in [0, 5, 1050] {
-            assert!(import(&target, head(&file, lines), 1).contains("cut off"));
-        }
-        assert_eq!(import(&target, &file, 0), "");
-        assert_eq!(entries(&target), entries(&source));
+    for lines in [0, 5, 1050] {
+        assert!(import(&target, head(&file, lines), 1).contains("cut off"));
     }
+    assert_eq!(import(&target, &file, 0), "");
+    assert_eq!(entries(&target), entries(&source));
+}
+
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
+fn a_file_without_an_end_mark_is_checked_by_its_streams(#[case] target: Target) {
+    assert!(import(&target, head(FIRST_RELEASE, 12), 1).contains("cut off"));
+    let copy = Target::sqlite();
+    import(&copy, target.run(&["export"]), 0);
+    assert!(
+        copy.run(&["queues"]).contains("__alkstore_import"),
+        "it is partial too"
+    );
+    assert!(!import(&target, FIRST_RELEASE, 0).contains("cut off"));
+    assert_eq!(entries(&target).len(), 17);
 }
 
 #[test]
-fn a_file_without_an_end_mark_is_checked_by_its_streams() {
-    for target in Target::both() {
-        assert!(import(&target, head(FIRST_RELEASE, 12), 1).contains("cut off"));
-        let copy = Target::sqlite();
-        import(&copy, target.run(&["export"]), 0);
-        assert!(
-            copy.run(&["queues"]).contains("__alkstore_import"),
-            "it is partial too"
-        );
-        assert!(!import(&target, FIRST_RELEASE, 0).contains("cut off"));
-        assert_eq!(entries(&target).len(), 17);
-    }
+fn an_import_without_an_end_mark_warns_if_the_file_seems_cut_off() {
     assert!(import(&Target::sqlite(), head(FIRST_RELEASE, 9), 0).contains("seems cut off"));
 }
 
@@ -65,15 +71,15 @@ fn files_of_editors_and_shells_import_like_the_clean_one() {
     }
 }
 
-#[test]
-fn a_stored_key_above_the_limit_and_a_header_with_a_nul_are_imported() {
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
+fn a_stored_key_above_the_limit_and_a_header_with_a_nul_are_imported(#[case] target: Target) {
     let key = "k".repeat((1 << 20) + 1);
     let file = SEED.replace("customer-7", &key).replace("acme", r"a\u0000");
-    for target in Target::both() {
-        import(&target, &file, 0);
-        let exported = target.run(&["export"]);
-        assert!(exported.contains(&key) && exported.contains(r#""a\u0000""#));
-    }
+    import(&target, &file, 0);
+    let exported = target.run(&["export"]);
+    assert!(exported.contains(&key) && exported.contains(r#""a\u0000""#));
 }
 
 #[test]

@@ -5,36 +5,38 @@ use alkstore::{EnqueueOpts, QueueOpts, Result, StopToken};
 use alkstore_cli::serve::{PageOpts, router};
 use axum::body::Body;
 use axum::http::Request;
+use rstest::rstest;
 
 use crate::site::{get, post, send, wait_for};
 use crate::support::Target;
 
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
 #[tokio::test]
-async fn a_queue_that_keeps_up_is_shown_with_its_workers() -> Result<()> {
-    for target in Target::both() {
-        let (store, stop) = (target.open().await, StopToken::new());
-        let mail = store.queue("mail", QueueOpts::default())?.typed::<()>();
-        mail.enqueue(&(), EnqueueOpts::default()).await?;
-        let worker = store
-            .worker("<mailer>", stop.clone())
-            .queue(&mail, 1, async |attempt, ()| {
-                attempt.state.cancel();
-                Ok(Done)
-            });
-        worker.run(stop).await?;
-        let site = router(store, PageOpts::default());
-        for (path, expected) in [
-            ("/", "in the last hour: 1 done, 0 failed"),
-            ("/queue?name=mail", "&lt;mailer&gt;-"),
-            (
-                "/metrics",
-                r#"alkstore_queue_jobs{queue="mail",state="ready"} 0"#,
-            ),
-            ("/metrics", r#"alkstore_queue_idle_seconds{queue="mail"}"#),
-        ] {
-            let (_, page) = get(&site, path).await;
-            assert!(page.contains(expected), "{path}: {page}");
-        }
+async fn a_queue_that_keeps_up_is_shown_with_its_workers(#[case] target: Target) -> Result<()> {
+    let (store, stop) = (target.open().await, StopToken::new());
+    let mail = store.queue("mail", QueueOpts::default())?.typed::<()>();
+    mail.enqueue(&(), EnqueueOpts::default()).await?;
+    let worker = store
+        .worker("<mailer>", stop.clone())
+        .queue(&mail, 1, async |attempt, ()| {
+            attempt.state.cancel();
+            Ok(Done)
+        });
+    worker.run(stop).await?;
+    let site = router(store, PageOpts::default());
+    for (path, expected) in [
+        ("/", "in the last hour: 1 done, 0 failed"),
+        ("/queue?name=mail", "&lt;mailer&gt;-"),
+        (
+            "/metrics",
+            r#"alkstore_queue_jobs{queue="mail",state="ready"} 0"#,
+        ),
+        ("/metrics", r#"alkstore_queue_idle_seconds{queue="mail"}"#),
+    ] {
+        let (_, page) = get(&site, path).await;
+        assert!(page.contains(expected), "{path}: {page}");
     }
     Ok(())
 }

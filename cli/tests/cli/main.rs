@@ -1,4 +1,6 @@
 //! Tests of the command and its page, on both engines.
+//!
+//! A test has `postgres` in its name if and only if it needs a Postgres server.
 
 #![allow(
     deprecated,

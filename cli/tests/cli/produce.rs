@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use rstest::rstest;
 use serde_json::Value;
 
 use crate::support::{Target, run};
@@ -12,51 +13,53 @@ fn payloads(target: &Target) -> Vec<Value> {
     jobs.iter().map(|job| job["payload"].clone()).collect()
 }
 
-#[test]
-fn payloads_are_stored_as_they_were_written() {
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
+fn payloads_are_stored_as_they_were_written(#[case] target: Target) {
     let long = r#"{"b":123456789012345678901234567890,"a":1.10}"#;
-    for target in Target::both().map(Target::seed) {
-        target.run(&["enqueue", "new", "-5", "--priority", "-1"]);
-        let lines = format!("\u{feff}{long}\r\n\r\n\"ü\"");
-        let done = run(&target.url(), &["enqueue", "new"], lines);
-        assert_eq!(done.stdout, b"enqueued 2 jobs\n", "{done:?}");
-        assert_eq!(payloads(&target), [long, "\"ü\"", "-5"]);
-        target.run(&["publish", "new", long, "--key", "k"]);
-        assert!(
-            target
-                .run(&["tail", "new"])
-                .ends_with(&format!("[k] {long}\n"))
-        );
-    }
+    let target = target.seed();
+    target.run(&["enqueue", "new", "-5", "--priority", "-1"]);
+    let lines = format!("\u{feff}{long}\r\n\r\n\"ü\"");
+    let done = run(&target.url(), &["enqueue", "new"], lines);
+    assert_eq!(done.stdout, b"enqueued 2 jobs\n", "{done:?}");
+    assert_eq!(payloads(&target), [long, "\"ü\"", "-5"]);
+    target.run(&["publish", "new", long, "--key", "k"]);
+    assert!(
+        target
+            .run(&["tail", "new"])
+            .ends_with(&format!("[k] {long}\n"))
+    );
 }
 
-#[test]
-fn a_bad_line_is_named_and_nothing_is_stored() {
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
+fn a_bad_line_is_named_and_nothing_is_stored(#[case] target: Target) {
     let deep = "[".repeat(128) + &"]".repeat(128);
-    for target in Target::both().map(Target::seed) {
-        for command in ["enqueue", "publish"] {
-            for bad in [
-                b"{\"a\":",
-                &b"\"\xff\""[..],
-                deep.as_bytes(),
-                b"1 2",
-                b"[\n1e999]",
-            ] {
-                let refused = run(
-                    &target.url(),
-                    &[command, "new"],
-                    [b"1\n\n", bad, b"\n2"].concat(),
-                );
-                assert_eq!(refused.status.code(), Some(1));
-                assert!(
-                    refused.stderr.starts_with(b"alkstore: line 3: "),
-                    "{refused:?}"
-                );
-            }
+    let target = target.seed();
+    for command in ["enqueue", "publish"] {
+        for bad in [
+            b"{\"a\":",
+            &b"\"\xff\""[..],
+            deep.as_bytes(),
+            b"1 2",
+            b"[\n1e999]",
+        ] {
+            let refused = run(
+                &target.url(),
+                &[command, "new"],
+                [b"1\n\n", bad, b"\n2"].concat(),
+            );
+            assert_eq!(refused.status.code(), Some(1));
+            assert!(
+                refused.stderr.starts_with(b"alkstore: line 3: "),
+                "{refused:?}"
+            );
         }
-        assert!(payloads(&target).is_empty());
-        assert_eq!(target.run(&["tail", "new"]), "");
     }
+    assert!(payloads(&target).is_empty());
+    assert_eq!(target.run(&["tail", "new"]), "");
 }
 
 #[test]

@@ -5,6 +5,7 @@ use alkstore::{BoxedStore, DAY, OnConflict, QueueOpts, Result};
 use alkstore_cli::serve::{PageOpts, router};
 use axum::Router;
 use axum::http::StatusCode;
+use rstest::rstest;
 
 use crate::site::{get, post};
 use crate::support::{Target, check};
@@ -41,116 +42,120 @@ pub(crate) async fn start_checkouts(target: &Target) -> Result<(BoxedStore, [i64
     Ok((store, sent.map(|job| job.id)))
 }
 
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
 #[tokio::test]
-async fn the_cli_finds_and_cancels_a_workflow_by_key_or_original_id() -> Result<()> {
-    for target in Target::both() {
-        let (store, [ada, bob, cy]) = start_checkouts(&target).await?;
-        for (line, status, expected) in [
-            ("job --queue checkouts --key bob", 0, &*format!("id {bob} ")),
-            ("job --queue checkouts --key cy", 0, "state dead"),
-            ("job --queue checkouts --key dee", 4, "no live or dead job"),
-            (&format!("job {bob} --queue checkouts"), 0, "bob"),
-            (&format!("job {bob} --queue other"), 4, "no job"),
-            ("job --key bob", 2, "--queue"),
-            ("request-cancel checkouts --key ada", 0, "add --yes"),
-            ("request-cancel checkouts --id 0", 4, "no matching"),
-            ("request-cancel checkouts --id 0 --yes", 4, "no matching"),
-            ("request-cancel checkouts --key bob --yes", 0, "next wait"),
-            (
-                &format!("request-cancel checkouts --id {cy} --yes"),
-                0,
-                "after a requeue",
-            ),
-        ] {
-            check(&target, line, status, expected);
-        }
-        let requeued = check(
-            &target,
-            &format!("requeue checkouts {cy} --yes"),
+async fn the_cli_finds_and_cancels_a_workflow_by_key_or_original_id(
+    #[case] target: Target,
+) -> Result<()> {
+    let (store, [ada, bob, cy]) = start_checkouts(&target).await?;
+    for (line, status, expected) in [
+        ("job --queue checkouts --key bob", 0, &*format!("id {bob} ")),
+        ("job --queue checkouts --key cy", 0, "state dead"),
+        ("job --queue checkouts --key dee", 4, "no live or dead job"),
+        (&format!("job {bob} --queue checkouts"), 0, "bob"),
+        (&format!("job {bob} --queue other"), 4, "no job"),
+        ("job --key bob", 2, "--queue"),
+        ("request-cancel checkouts --key ada", 0, "add --yes"),
+        ("request-cancel checkouts --id 0", 4, "no matching"),
+        ("request-cancel checkouts --id 0 --yes", 4, "no matching"),
+        ("request-cancel checkouts --key bob --yes", 0, "next wait"),
+        (
+            &format!("request-cancel checkouts --id {cy} --yes"),
             0,
-            &format!("job {cy} is now job "),
-        );
-        let (_, id) = requeued.rsplit_once(' ').expect("the new id");
-        check(
-            &target,
-            &format!("job {cy}"),
-            0,
-            &format!("id {id} queue checkouts"),
-        );
-
-        assert_eq!(drain(&store).await?.cancelled, 2);
-        check(&target, &format!("job {ada}"), 0, "waits for the signal");
+            "after a requeue",
+        ),
+    ] {
+        check(&target, line, status, expected);
     }
+    let requeued = check(
+        &target,
+        &format!("requeue checkouts {cy} --yes"),
+        0,
+        &format!("job {cy} is now job "),
+    );
+    let (_, id) = requeued.rsplit_once(' ').expect("the new id");
+    check(
+        &target,
+        &format!("job {cy}"),
+        0,
+        &format!("id {id} queue checkouts"),
+    );
+
+    assert_eq!(drain(&store).await?.cancelled, 2);
+    check(&target, &format!("job {ada}"), 0, "waits for the signal");
     Ok(())
 }
 
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
 #[tokio::test]
-async fn the_dashboard_signals_and_cancels_workflows() -> Result<()> {
-    for target in Target::both() {
-        let (store, [ada, bob, _]) = start_checkouts(&target).await?;
-        let read_only = router(store.clone(), PageOpts::default());
-        let site = router(store.clone(), PageOpts::default().allow_changes(true));
-        let prefilled = r#"name="name" value="&lt;paid&gt;""#;
-        assert!(
-            get(&site, &format!("/job?id={ada}"))
-                .await
-                .1
-                .contains(prefilled)
-        );
-        assert!(
-            !get(&read_only, &format!("/job?id={ada}"))
-                .await
-                .1
-                .contains("<form")
-        );
+async fn the_dashboard_signals_and_cancels_workflows(#[case] target: Target) -> Result<()> {
+    let (store, [ada, bob, _]) = start_checkouts(&target).await?;
+    let read_only = router(store.clone(), PageOpts::default());
+    let site = router(store.clone(), PageOpts::default().allow_changes(true));
+    let prefilled = r#"name="name" value="&lt;paid&gt;""#;
+    assert!(
+        get(&site, &format!("/job?id={ada}"))
+            .await
+            .1
+            .contains(prefilled)
+    );
+    assert!(
+        !get(&read_only, &format!("/job?id={ada}"))
+            .await
+            .1
+            .contains("<form")
+    );
 
-        let pay = &format!("queue=checkouts&id={ada}&name=%3Cpaid%3E&value=250");
-        let actions = [
-            ("/signal", pay),
-            ("/request-cancel", &format!("queue=checkouts&id={bob}")),
-        ];
-        for (path, form) in actions {
-            let cross_site = [("sec-fetch-site", "cross-site")];
-            assert_eq!(
-                post(&site, path, &cross_site, form).await,
-                StatusCode::FORBIDDEN
-            );
-            assert_eq!(
-                post(&read_only, path, &[], form).await,
-                StatusCode::FORBIDDEN
-            );
-        }
-        for invalid in [
-            pay.replace("value=250", "value=x"),
-            pay.replace("%3Cpaid%3E", ""),
-        ] {
-            assert_eq!(
-                post(&site, "/signal", &[], &invalid).await,
-                StatusCode::BAD_REQUEST
-            );
-        }
-        let drained = drain(&store).await?;
+    let pay = &format!("queue=checkouts&id={ada}&name=%3Cpaid%3E&value=250");
+    let actions = [
+        ("/signal", pay),
+        ("/request-cancel", &format!("queue=checkouts&id={bob}")),
+    ];
+    for (path, form) in actions {
+        let cross_site = [("sec-fetch-site", "cross-site")];
         assert_eq!(
-            (drained.done, drained.cancelled, drained.retried),
-            (0, 0, 0)
+            post(&site, path, &cross_site, form).await,
+            StatusCode::FORBIDDEN
         );
-
-        for (path, form) in actions {
-            assert_eq!(post(&site, path, &[], form).await, StatusCode::SEE_OTHER);
-        }
-        let drained = drain(&store).await?;
-        assert_eq!((drained.done, drained.cancelled), (1, 1));
-        for (path, form) in actions {
-            assert_eq!(post(&site, path, &[], form).await, StatusCode::NOT_FOUND);
-        }
-
-        // A worker can finish the workflow before the browser follows the redirect.
-        let (status, page) = get(&site, &format!("/job?id={ada}&done=signalled")).await;
-        assert!(
-            status == StatusCode::OK && page.contains("Sent the signal"),
-            "{page}"
+        assert_eq!(
+            post(&read_only, path, &[], form).await,
+            StatusCode::FORBIDDEN
         );
     }
+    for invalid in [
+        pay.replace("value=250", "value=x"),
+        pay.replace("%3Cpaid%3E", ""),
+    ] {
+        assert_eq!(
+            post(&site, "/signal", &[], &invalid).await,
+            StatusCode::BAD_REQUEST
+        );
+    }
+    let drained = drain(&store).await?;
+    assert_eq!(
+        (drained.done, drained.cancelled, drained.retried),
+        (0, 0, 0)
+    );
+
+    for (path, form) in actions {
+        assert_eq!(post(&site, path, &[], form).await, StatusCode::SEE_OTHER);
+    }
+    let drained = drain(&store).await?;
+    assert_eq!((drained.done, drained.cancelled), (1, 1));
+    for (path, form) in actions {
+        assert_eq!(post(&site, path, &[], form).await, StatusCode::NOT_FOUND);
+    }
+
+    // A worker can finish the workflow before the browser follows the redirect.
+    let (status, page) = get(&site, &format!("/job?id={ada}&done=signalled")).await;
+    assert!(
+        status == StatusCode::OK && page.contains("Sent the signal"),
+        "{page}"
+    );
     Ok(())
 }
 

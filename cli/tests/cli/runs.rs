@@ -3,6 +3,7 @@
 use alkstore::worker::{Failure, StepRetry};
 use alkstore::{BoxedEngine, BoxedStore, DAY, OnConflict, QueueOpts, Tx, TypedQueue};
 use alkstore_cli::serve::{PageOpts, router};
+use rstest::rstest;
 
 use crate::site::get;
 use crate::support::{Target, check, run};
@@ -30,73 +31,73 @@ async fn drain(store: &BoxedStore, is_first: bool) -> u64 {
     drained.done
 }
 
+#[rstest]
+#[case::sqlite_to_sqlite(Target::sqlite(), Target::sqlite())]
+#[case::sqlite_to_postgres(Target::sqlite(), Target::postgres())]
+#[case::postgres_to_sqlite(Target::postgres(), Target::sqlite())]
 #[tokio::test]
-async fn a_run_is_shown_signalled_and_moved_to_the_other_engine() {
-    for (target, other) in Target::both()
-        .into_iter()
-        .zip(Target::both().into_iter().rev())
-    {
-        let store = target.open().await;
-        let queue = checkouts(&store);
-        let sent = queue
-            .job(&())
-            .unique("order", OnConflict::Keep)
-            .send()
-            .await;
-        let id = sent.expect("a job").id;
-        assert_eq!(drain(&store, true).await, 0);
-        check(&target, "signal checkouts rated --key order", 0, "sent");
-        check(
-            &target,
-            "signal checkouts rated --key other",
-            4,
-            "no matching unfinished job",
-        );
-        check(&target, "signal checkouts rated", 2, "--id");
-        check(
-            &target,
-            &format!("signal checkouts paid x --id {id}"),
-            1,
-            "not JSON",
-        );
-        let shown = check(
-            &target,
-            &format!("job {id}"),
-            0,
-            "waits for the signal \"paid\", until",
-        );
+async fn a_run_is_shown_signalled_and_moved_to_another_database(
+    #[case] target: Target,
+    #[case] other: Target,
+) {
+    let store = target.open().await;
+    let queue = checkouts(&store);
+    let sent = queue
+        .job(&())
+        .unique("order", OnConflict::Keep)
+        .send()
+        .await;
+    let id = sent.expect("a job").id;
+    assert_eq!(drain(&store, true).await, 0);
+    check(&target, "signal checkouts rated --key order", 0, "sent");
+    check(
+        &target,
+        "signal checkouts rated --key other",
+        4,
+        "no matching unfinished job",
+    );
+    check(&target, "signal checkouts rated", 2, "--id");
+    check(
+        &target,
+        &format!("signal checkouts paid x --id {id}"),
+        1,
+        "not JSON",
+    );
+    let shown = check(
+        &target,
+        &format!("job {id}"),
+        0,
+        "waits for the signal \"paid\", until",
+    );
+    assert!(
+        shown.contains("<secret>") && shown.contains("not consumed") && !shown.contains('\u{1b}'),
+        "{shown}"
+    );
+    check(
+        &target,
+        &format!("job {id} --json"),
+        0,
+        "\"kind\": \"signal\"",
+    );
+    for hides in [false, true] {
+        let site = router(store.clone(), PageOpts::default().hide_data(hides));
+        let (_, page) = get(&site, &format!("/job?id={id}")).await;
         assert!(
-            shown.contains("<secret>")
-                && shown.contains("not consumed")
-                && !shown.contains('\u{1b}'),
-            "{shown}"
+            page.contains("&lt;reserve&gt;") && page.contains("Waits for"),
+            "{page}"
         );
-        check(
-            &target,
-            &format!("job {id} --json"),
-            0,
-            "\"kind\": \"signal\"",
-        );
-        for hides in [false, true] {
-            let site = router(store.clone(), PageOpts::default().hide_data(hides));
-            let (_, page) = get(&site, &format!("/job?id={id}")).await;
-            assert!(
-                page.contains("&lt;reserve&gt;") && page.contains("Waits for"),
-                "{page}"
-            );
-            assert_eq!(page.contains("secret"), !hides, "{page}");
-        }
-
-        check(
-            &target,
-            &format!("signal checkouts paid -250 --id {id}"),
-            0,
-            "sent",
-        );
-        let imported = run(&other.url(), &["import"], target.run(&["export"]));
-        assert!(imported.status.success(), "{imported:?}");
-        assert_eq!(drain(&other.open().await, false).await, 1);
+        assert_eq!(page.contains("secret"), !hides, "{page}");
     }
+
+    check(
+        &target,
+        &format!("signal checkouts paid -250 --id {id}"),
+        0,
+        "sent",
+    );
+    let imported = run(&other.url(), &["import"], target.run(&["export"]));
+    assert!(imported.status.success(), "{imported:?}");
+    assert_eq!(drain(&other.open().await, false).await, 1);
 }
 
 /// Fails a step. The second job then waits to retry it, and the third dies before any step.

@@ -5,6 +5,7 @@ use alkstore_cli::serve::{PageOpts, router};
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
 use axum::{Router, response::Response};
+use rstest::rstest;
 use tower::ServiceExt as _;
 
 use crate::support::Target;
@@ -265,150 +266,157 @@ async fn links_and_redirects_work_behind_a_proxy_that_strips_a_prefix() {
     }
 }
 
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
 #[tokio::test]
-async fn queues_whose_names_look_alike_are_operated_separately() -> alkstore::Result<()> {
-    for target in Target::both() {
-        let store = target.open().await;
-        let site = router(store.clone(), PageOpts::default().allow_changes(true));
-        for name in ["x", "outbox:x", "x ", "x\n+", "x__alkstore_outbox:"] {
-            for queue in [
-                &store.queue(name, QueueOpts::default())?,
-                store.outbox(name)?.queue(),
-            ] {
-                let id = queue.enqueue(&1, EnqueueOpts::default()).await?;
-                let (_, page) = get(&site, &format!("/job?id={id}")).await;
-                let label = values(&page, "name=\"queue\" value=\"").concat();
-                assert!(!label.contains(char::is_whitespace), "{label:?}");
-                let label = String::from_iter(form_urlencoded::byte_serialize(label.as_bytes()));
-                assert!(get(&site, "/").await.1.contains(&format!("name={label}&")));
-                post(&site, "/cancel", &[], &format!("queue={label}&id={id}")).await;
-                assert_eq!(queue.get_job(id).await?, None, "{label}");
-            }
+async fn queues_whose_names_look_alike_are_operated_separately(
+    #[case] target: Target,
+) -> alkstore::Result<()> {
+    let store = target.open().await;
+    let site = router(store.clone(), PageOpts::default().allow_changes(true));
+    for name in ["x", "outbox:x", "x ", "x\n+", "x__alkstore_outbox:"] {
+        for queue in [
+            &store.queue(name, QueueOpts::default())?,
+            store.outbox(name)?.queue(),
+        ] {
+            let id = queue.enqueue(&1, EnqueueOpts::default()).await?;
+            let (_, page) = get(&site, &format!("/job?id={id}")).await;
+            let label = values(&page, "name=\"queue\" value=\"").concat();
+            assert!(!label.contains(char::is_whitespace), "{label:?}");
+            let label = String::from_iter(form_urlencoded::byte_serialize(label.as_bytes()));
+            assert!(get(&site, "/").await.1.contains(&format!("name={label}&")));
+            post(&site, "/cancel", &[], &format!("queue={label}&id={id}")).await;
+            assert_eq!(queue.get_job(id).await?, None, "{label}");
         }
-        target.run(&["pause", "__alkstore_queue:outbox:x"]);
-        assert!(
-            store
-                .queue("outbox:x", QueueOpts::default())?
-                .is_paused()
-                .await?
-        );
-        store.close().await;
     }
+    target.run(&["pause", "__alkstore_queue:outbox:x"]);
+    assert!(
+        store
+            .queue("outbox:x", QueueOpts::default())?
+            .is_paused()
+            .await?
+    );
+    store.close().await;
     Ok(())
 }
 
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
 #[tokio::test]
-async fn schedules_are_paused_resumed_and_run_by_the_page_and_the_command() -> alkstore::Result<()>
-{
-    for target in Target::both() {
-        let store = target.open().await;
-        let reports = store.queue("reports", QueueOpts::default())?.typed();
-        reports
-            .job(&())
-            .cron("report", "30 8 * * *", "Asia/Tokyo")
-            .await?;
-        assert_eq!(
-            target
-                .run(&["schedule", "report"])
-                .matches("T23:30:00Z")
-                .count(),
-            1 + 5
-        );
-        let site = router(store.clone(), PageOpts::default().allow_changes(true));
-        let path = "/schedules?name=report";
+async fn schedules_are_paused_resumed_and_run_by_the_page_and_the_command(
+    #[case] target: Target,
+) -> alkstore::Result<()> {
+    let store = target.open().await;
+    let reports = store.queue("reports", QueueOpts::default())?.typed();
+    reports
+        .job(&())
+        .cron("report", "30 8 * * *", "Asia/Tokyo")
+        .await?;
+    assert_eq!(
+        target
+            .run(&["schedule", "report"])
+            .matches("T23:30:00Z")
+            .count(),
+        1 + 5
+    );
+    let site = router(store.clone(), PageOpts::default().allow_changes(true));
+    let path = "/schedules?name=report";
 
-        assert!(
-            target
-                .run(&["schedule", "report", "pause"])
-                .contains("paused")
-        );
-        let (_, page) = get(&site, "/schedules").await;
-        assert!(
-            page.contains("Resume") && page.contains("in Asia/Tokyo"),
-            "{page}"
-        );
-        assert_eq!(
-            post(&site, path, &[], "change=resume").await,
-            StatusCode::SEE_OTHER
-        );
-        assert!(!target.run(&["schedules"]).contains("paused"));
-        post(&site, path, &[], "change=pause").await;
-        assert!(target.run(&["schedules"]).contains("paused"));
-        assert!(
-            !target
-                .run(&["schedule", "report", "resume"])
-                .contains("paused")
-        );
+    assert!(
+        target
+            .run(&["schedule", "report", "pause"])
+            .contains("paused")
+    );
+    let (_, page) = get(&site, "/schedules").await;
+    assert!(
+        page.contains("Resume") && page.contains("in Asia/Tokyo"),
+        "{page}"
+    );
+    assert_eq!(
+        post(&site, path, &[], "change=resume").await,
+        StatusCode::SEE_OTHER
+    );
+    assert!(!target.run(&["schedules"]).contains("paused"));
+    post(&site, path, &[], "change=pause").await;
+    assert!(target.run(&["schedules"]).contains("paused"));
+    assert!(
+        !target
+            .run(&["schedule", "report", "resume"])
+            .contains("paused")
+    );
 
-        let reads = router(store, PageOpts::default());
-        assert_eq!(
-            post(&reads, path, &[], "change=run").await,
-            StatusCode::FORBIDDEN
-        );
-        post(&site, path, &[], "change=run").await;
-        target.run(&["schedule", "report", "run"]);
-        assert_eq!(reports.claim_batch("w", 9).await?.len(), 2);
+    let reads = router(store, PageOpts::default());
+    assert_eq!(
+        post(&reads, path, &[], "change=run").await,
+        StatusCode::FORBIDDEN
+    );
+    post(&site, path, &[], "change=run").await;
+    target.run(&["schedule", "report", "run"]);
+    assert_eq!(reports.claim_batch("w", 9).await?.len(), 2);
 
-        assert_eq!(
-            post(&site, "/schedules?name=x", &[], "change=run").await,
-            StatusCode::NOT_FOUND
-        );
-        let missing = crate::support::run(&target.url(), &["schedule", "x", "run"], "");
-        assert_eq!(missing.status.code(), Some(4));
-    }
+    assert_eq!(
+        post(&site, "/schedules?name=x", &[], "change=run").await,
+        StatusCode::NOT_FOUND
+    );
+    let missing = crate::support::run(&target.url(), &["schedule", "x", "run"], "");
+    assert_eq!(missing.status.code(), Some(4));
     Ok(())
 }
 
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
 #[tokio::test]
-async fn the_command_shows_the_rules_of_a_schedule() -> alkstore::Result<()> {
-    for target in Target::both() {
-        let store = target.open().await;
-        let sweeps = store.queue("sweeps", QueueOpts::default())?.typed();
-        let sweep = sweeps.job(&()).every("sweep", alkstore::HOUR);
-        sweep
-            .catch_up(alkstore::CatchUp::All)
-            .skip_while_live()
-            .await?;
-        let shown = target.run(&["schedule", "sweep"]);
-        assert!(
-            shown.contains("@every 1h, catch-up all, no overlap"),
-            "{shown}"
-        );
-        let live = target.run(&["schedule", "sweep", "run"]);
-        assert!(live.contains("is queued or running"), "{live}");
-        assert_eq!(target.run(&["schedule", "sweep", "run"]), live);
-    }
+async fn the_command_shows_the_rules_of_a_schedule(#[case] target: Target) -> alkstore::Result<()> {
+    let store = target.open().await;
+    let sweeps = store.queue("sweeps", QueueOpts::default())?.typed();
+    let sweep = sweeps.job(&()).every("sweep", alkstore::HOUR);
+    sweep
+        .catch_up(alkstore::CatchUp::All)
+        .skip_while_live()
+        .await?;
+    let shown = target.run(&["schedule", "sweep"]);
+    assert!(
+        shown.contains("@every 1h, catch-up all, no overlap"),
+        "{shown}"
+    );
+    let live = target.run(&["schedule", "sweep", "run"]);
+    assert!(live.contains("is queued or running"), "{live}");
+    assert_eq!(target.run(&["schedule", "sweep", "run"]), live);
     Ok(())
 }
 
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
 #[tokio::test]
-async fn a_fan_in_shows_its_progress() {
-    for target in Target::both() {
-        let store = target.open().await;
-        let rows = store
-            .queue("rows", QueueOpts::default())
-            .expect("a queue")
-            .typed();
-        let sent = rows
-            .each(&[1, 2])
-            .then(rows.job(&0))
-            .send()
-            .await
-            .expect("a fan-in");
-        assert!(rows.cancel(sent.members[0]).await.expect("a cancel"));
-        let site = router(store, PageOpts::default());
-        let (_, follow_up) = get(&site, &format!("/job?id={}", sent.id)).await;
-        assert!(follow_up.contains("max=\"2\" value=\"1\""), "{follow_up}");
-        let (_, member) = get(&site, &format!("/job?id={}", sent.members[1])).await;
-        assert!(
-            member.contains("1 of 2 members have ended, 1 cancelled"),
-            "{member}"
-        );
-        assert!(
-            member.contains(&format!("Job {}</a> follows", sent.id)),
-            "{member}"
-        );
-        let (_, waiting) = get(&site, "/queue?name=rows&state=waiting").await;
-        assert!(waiting.contains("after its members"), "{waiting}");
-    }
+async fn a_fan_in_shows_its_progress(#[case] target: Target) {
+    let store = target.open().await;
+    let rows = store
+        .queue("rows", QueueOpts::default())
+        .expect("a queue")
+        .typed();
+    let sent = rows
+        .each(&[1, 2])
+        .then(rows.job(&0))
+        .send()
+        .await
+        .expect("a fan-in");
+    assert!(rows.cancel(sent.members[0]).await.expect("a cancel"));
+    let site = router(store, PageOpts::default());
+    let (_, follow_up) = get(&site, &format!("/job?id={}", sent.id)).await;
+    assert!(follow_up.contains("max=\"2\" value=\"1\""), "{follow_up}");
+    let (_, member) = get(&site, &format!("/job?id={}", sent.members[1])).await;
+    assert!(
+        member.contains("1 of 2 members have ended, 1 cancelled"),
+        "{member}"
+    );
+    assert!(
+        member.contains(&format!("Job {}</a> follows", sent.id)),
+        "{member}"
+    );
+    let (_, waiting) = get(&site, "/queue?name=rows&state=waiting").await;
+    assert!(waiting.contains("after its members"), "{waiting}");
 }

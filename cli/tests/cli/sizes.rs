@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use alkstore::{EnqueueOpts, Job, JobState, OnConflict, QueueOpts, Record, Result, StreamEvent};
+use rstest::rstest;
 
 use crate::support::Target;
 
@@ -200,26 +201,28 @@ async fn memory_is_bounded_on_postgres() -> Result<()> {
     compare(Target::postgres).await
 }
 
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
 #[tokio::test]
-async fn pages_of_one_byte_have_each_job_once() -> Result<()> {
-    for target in Target::both().map(Target::seed) {
-        let store = target.open().await;
-        let queue = store.queue("mail", QueueOpts::default())?;
-        let (opts, hour) = (EnqueueOpts::default, Duration::from_secs(3600));
-        for opts in [opts(), opts().delay(hour), opts().expires(hour)] {
-            queue.enqueue_batch(&[1, 2], opts).await?;
-        }
-        for state in [JobState::Pending, JobState::Processing, JobState::Dead] {
-            let mut after = None;
-            for job in queue.jobs(state, None, 100).await?.jobs {
-                let page = queue.jobs_within(state, after, 100, 1).await?;
-                assert_eq!(page.jobs, [job]);
-                after = page.next;
-            }
-            assert_eq!(queue.jobs_within(state, after, 100, 1).await?.next, None);
-        }
-        store.close().await;
+async fn pages_of_one_byte_have_each_job_once(#[case] target: Target) -> Result<()> {
+    let target = target.seed();
+    let store = target.open().await;
+    let queue = store.queue("mail", QueueOpts::default())?;
+    let (opts, hour) = (EnqueueOpts::default, Duration::from_secs(3600));
+    for opts in [opts(), opts().delay(hour), opts().expires(hour)] {
+        queue.enqueue_batch(&[1, 2], opts).await?;
     }
+    for state in [JobState::Pending, JobState::Processing, JobState::Dead] {
+        let mut after = None;
+        for job in queue.jobs(state, None, 100).await?.jobs {
+            let page = queue.jobs_within(state, after, 100, 1).await?;
+            assert_eq!(page.jobs, [job]);
+            after = page.next;
+        }
+        assert_eq!(queue.jobs_within(state, after, 100, 1).await?.next, None);
+    }
+    store.close().await;
     Ok(())
 }
 

@@ -4,6 +4,7 @@ use alkstore::worker::Failure;
 use alkstore::{BoxedStore, DAY, OnConflict, QueueOpts, Result};
 use alkstore_cli::serve::{PageOpts, router};
 use axum::Router;
+use rstest::rstest;
 
 use crate::checkouts;
 use crate::old_engine::Proxy;
@@ -15,57 +16,58 @@ fn dashboards(store: &BoxedStore) -> [Router; 2] {
     [false, true].map(|hide| router(store.clone(), opts.clone().hide_data(hide)))
 }
 
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
 #[tokio::test]
-async fn the_cli_finds_and_repairs_three_of_300_checkouts() -> Result<()> {
-    for target in Target::both() {
-        let store = checkouts::fill(&target, 300).await?;
-        let ok = |line: &str, expected: &str| check(&target, line, 0, expected);
-        check(&target, "doctor", 3, "(order-6)");
-        let findings = json(&target, "doctor");
-        let findings = findings.as_array().expect("a list");
-        let [dead, misspelled, lost] =
-            ["1 dead job", "got \"payed\"", "no signal \"paid\""].map(|text| {
-                let found = findings.iter().find(|one| {
-                    one["finding"]
-                        .as_str()
-                        .is_some_and(|all| all.contains(text))
-                });
-                let jobs = &found.expect(text)["jobs"];
-                assert!(jobs[1].is_null(), "{jobs}");
-                &jobs[0]["id"]
+async fn the_cli_finds_and_repairs_three_of_300_checkouts(#[case] target: Target) -> Result<()> {
+    let store = checkouts::fill(&target, 300).await?;
+    let ok = |line: &str, expected: &str| check(&target, line, 0, expected);
+    check(&target, "doctor", 3, "(order-6)");
+    let findings = json(&target, "doctor");
+    let findings = findings.as_array().expect("a list");
+    let [dead, misspelled, lost] =
+        ["1 dead job", "got \"payed\"", "no signal \"paid\""].map(|text| {
+            let found = findings.iter().find(|one| {
+                one["finding"]
+                    .as_str()
+                    .is_some_and(|all| all.contains(text))
             });
-        ok("queues", "checkouts 0 - 0 0 0 1 299");
-        ok(
-            "jobs checkouts --limit 300",
-            "order-2 signal \"paid\", 24 h so far",
-        );
-        ok("jobs checkouts --wait payed", "no jobs");
-        let old = &json(&target, "jobs checkouts --wait paid --older-than 12h")["jobs"];
-        assert!(
-            old[0]["id"] == *lost && old[0]["wait"]["name"] == "paid" && old[1].is_null(),
-            "{old}"
-        );
-        ok(
-            &format!("job {misspelled}"),
-            "\"payed\" signal sent, not consumed",
-        );
-        ok(&format!("job {dead}"), "attempt 1 error on shop");
+            let jobs = &found.expect(text)["jobs"];
+            assert!(jobs[1].is_null(), "{jobs}");
+            &jobs[0]["id"]
+        });
+    ok("queues", "checkouts 0 - 0 0 0 1 299");
+    ok(
+        "jobs checkouts --limit 300",
+        "order-2 signal \"paid\", 24 h so far",
+    );
+    ok("jobs checkouts --wait payed", "no jobs");
+    let old = &json(&target, "jobs checkouts --wait paid --older-than 12h")["jobs"];
+    assert!(
+        old[0]["id"] == *lost && old[0]["wait"]["name"] == "paid" && old[1].is_null(),
+        "{old}"
+    );
+    ok(
+        &format!("job {misspelled}"),
+        "\"payed\" signal sent, not consumed",
+    );
+    ok(&format!("job {dead}"), "attempt 1 error on shop");
 
-        let restart = format!("restart checkouts --id {dead} --from paid");
-        let confirmation = format!("--dead-job {dead} --yes");
-        ok(&restart, &confirmation);
-        ok(
-            &format!("{restart} --discard-signals {confirmation}"),
-            "restarted",
-        );
-        // Hints alone don't fail the check.
-        ok("doctor", "hint:");
-        for id in [dead, misspelled, lost] {
-            ok(&format!("signal checkouts paid 250 --id {id}"), "sent");
-        }
-        checkouts::assert_repaired(&store).await?;
-        ok("doctor", "nothing found");
+    let restart = format!("restart checkouts --id {dead} --from paid");
+    let confirmation = format!("--dead-job {dead} --yes");
+    ok(&restart, &confirmation);
+    ok(
+        &format!("{restart} --discard-signals {confirmation}"),
+        "restarted",
+    );
+    // Hints alone don't fail the check.
+    ok("doctor", "hint:");
+    for id in [dead, misspelled, lost] {
+        ok(&format!("signal checkouts paid 250 --id {id}"), "sent");
     }
+    checkouts::assert_repaired(&store).await?;
+    ok("doctor", "nothing found");
     Ok(())
 }
 
@@ -194,52 +196,53 @@ async fn suspended_workflows_are_listed_counted_and_redacted() -> Result<()> {
     Ok(())
 }
 
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
 #[tokio::test]
-async fn a_job_runs_early_and_keeps_its_first_error() -> Result<()> {
-    for target in Target::both() {
-        let store = target.open().await;
-        let [site, hidden] = dashboards(&store);
-        let queue = store.queue("mail", QueueOpts::default())?.typed();
-        let id = queue
-            .job(&())
-            .delay(DAY)
-            .unique("<k>", OnConflict::Keep)
-            .send()
-            .await?
-            .id;
-        let form = &format!("queue=mail&id={id}&claims=0");
-        let path = &format!("/job?id={id}");
-        assert_guarded(&store, "/run-now", form).await;
-        shows(&site, "/queue?name=mail", &["&lt;k&gt;", "Run now"]).await;
-        assert_eq!(post(&site, "/run-now", &[], form).await, 303);
-        check(&target, "run-now mail --key <k>", 0, "already due");
-        for error in ["<key expired>\u{1b}", "rate limited"] {
-            let worker = store.worker("w", ());
-            let worker = worker.handle(queue.slots(1), async move |_, ()| {
-                Err::<(), _>(Failure::permanent(error))
-            });
-            assert_eq!(worker.drain_now().await?.dead, 1);
-            check(&target, "run-now mail --key <k>", 4, "requeue it");
-            assert_eq!(post(&site, "/run-now", &[], form).await, 404);
-            check(&target, &format!("requeue mail {id} --yes"), 0, "1 job");
-        }
-        check(&target, &format!("job {id}"), 0, r"<key expired>\u{1b}");
-        assert_eq!(
-            json(&target, &format!("job {id}"))["errors"][1]["message"],
-            "rate limited"
-        );
-        shows(&site, "/queue?name=mail&search=key+expired", &["in 1 of 1"]).await;
-        let page = shows(&site, path, &["&lt;key expired&gt;", "rate limited"]).await;
-        assert!(!page.contains("Delete without clean-up"));
-        let page = shows(&hidden, path, &["attempt 1"]).await;
-        assert!(!page.contains("key expired") && !page.contains("rate limited"));
-
-        let id = queue.job(&()).delay(DAY).send().await?;
-        assert_eq!(
-            json(&target, &format!("run-now mail --id {id}"))["changed"],
-            true
-        );
+async fn a_job_runs_early_and_keeps_its_first_error(#[case] target: Target) -> Result<()> {
+    let store = target.open().await;
+    let [site, hidden] = dashboards(&store);
+    let queue = store.queue("mail", QueueOpts::default())?.typed();
+    let id = queue
+        .job(&())
+        .delay(DAY)
+        .unique("<k>", OnConflict::Keep)
+        .send()
+        .await?
+        .id;
+    let form = &format!("queue=mail&id={id}&claims=0");
+    let path = &format!("/job?id={id}");
+    assert_guarded(&store, "/run-now", form).await;
+    shows(&site, "/queue?name=mail", &["&lt;k&gt;", "Run now"]).await;
+    assert_eq!(post(&site, "/run-now", &[], form).await, 303);
+    check(&target, "run-now mail --key <k>", 0, "already due");
+    for error in ["<key expired>\u{1b}", "rate limited"] {
+        let worker = store.worker("w", ());
+        let worker = worker.handle(queue.slots(1), async move |_, ()| {
+            Err::<(), _>(Failure::permanent(error))
+        });
+        assert_eq!(worker.drain_now().await?.dead, 1);
+        check(&target, "run-now mail --key <k>", 4, "requeue it");
+        assert_eq!(post(&site, "/run-now", &[], form).await, 404);
+        check(&target, &format!("requeue mail {id} --yes"), 0, "1 job");
     }
+    check(&target, &format!("job {id}"), 0, r"<key expired>\u{1b}");
+    assert_eq!(
+        json(&target, &format!("job {id}"))["errors"][1]["message"],
+        "rate limited"
+    );
+    shows(&site, "/queue?name=mail&search=key+expired", &["in 1 of 1"]).await;
+    let page = shows(&site, path, &["&lt;key expired&gt;", "rate limited"]).await;
+    assert!(!page.contains("Delete without clean-up"));
+    let page = shows(&hidden, path, &["attempt 1"]).await;
+    assert!(!page.contains("key expired") && !page.contains("rate limited"));
+
+    let id = queue.job(&()).delay(DAY).send().await?;
+    assert_eq!(
+        json(&target, &format!("run-now mail --id {id}"))["changed"],
+        true
+    );
     Ok(())
 }
 

@@ -27,11 +27,6 @@ impl Target {
         Self::Postgres(PostgresServer::shared().create_database())
     }
 
-    /// Returns an empty database of each engine.
-    pub(crate) fn both() -> [Self; 2] {
-        [Self::sqlite(), Self::postgres()]
-    }
-
     pub(crate) fn url(&self) -> String {
         match self {
             Self::Sqlite(folder) => path(folder.path()),

@@ -40,7 +40,7 @@ fn the_program_for_any_engine_runs_on_sqlite() {
 }
 
 #[test]
-fn a_job_commits_over_the_applications_pool() {
+fn a_job_commits_over_the_applications_postgres_pool() {
     let database = PostgresServer::shared().create_database();
     let output = output(env!("CARGO_BIN_EXE_shared-pool"), &database.url());
     assert_eq!(output, "welcome, ada\n");
