@@ -4,6 +4,7 @@ use crate::reference::{Database, Fault};
 
 impl Database {
     /// Former name of [`Database::remove`].
+    #[doc(hidden)]
     #[deprecated(note = "use `Database::remove`")]
     pub fn remove_source(&self) {
         self.remove();
@@ -15,6 +16,7 @@ macro_rules! renamed_faults {
         #[allow(non_upper_case_globals, reason = "former variants")]
         impl Fault {$(
             #[doc = concat!("Former name of [`Fault::", stringify!($new), "`].")]
+            #[doc(hidden)]
             #[deprecated(note = "use the variant that the documentation names")]
             pub const $old: Self = Self::$new;
         )*}

@@ -164,24 +164,28 @@ pub trait Harness: Sized + Send + Sync + 'static {
     }
 
     /// Former name of [`Self::open_with_short_timeout`], and its default.
+    #[doc(hidden)]
     #[deprecated(note = "use `open_with_short_timeout`")]
     fn open_impatient(&self) -> impl Future<Output = Store<Self::Engine>> + Send {
         self.open()
     }
 
     /// Former name of [`Self::event_timeout`], and its default.
+    #[doc(hidden)]
     #[deprecated(note = "use `event_timeout`")]
     fn patience(&self) -> Duration {
         Duration::from_secs(10)
     }
 
     /// Former name of [`Self::quiet_period`], and its default.
+    #[doc(hidden)]
     #[deprecated(note = "use `quiet_period`")]
     fn quiet(&self) -> Duration {
         Duration::from_millis(50)
     }
 
     /// Former name of [`Self::with_application_tx`].
+    #[doc(hidden)]
     #[deprecated(note = "use `with_application_tx`")]
     fn with_own_tx(
         &self,
@@ -192,6 +196,7 @@ pub trait Harness: Sized + Send + Sync + 'static {
     }
 
     /// Former name of [`Self::remove_database`].
+    #[doc(hidden)]
     #[deprecated(note = "use `remove_database`")]
     fn remove_source(&self) -> impl Future<Output = bool> + Send {
         self.remove_database()

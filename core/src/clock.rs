@@ -83,8 +83,7 @@ impl Clock {
         });
     }
 
-    /// Returns the shared count of whole seconds that the clock has been advanced, for use as
-    /// `clock_offset` in an engine's options.
+    /// Returns the shared count of whole seconds that the clock has been advanced.
     #[must_use]
     pub fn offset(&self) -> Arc<AtomicI64> {
         Arc::clone(&self.0.offset)

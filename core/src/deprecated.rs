@@ -15,6 +15,7 @@ use crate::store::Store;
 use crate::tx::{HasConnection, Tx};
 
 /// Former name of [`HasConnection`], for bounds and calls.
+#[doc(hidden)]
 #[deprecated(note = "use `HasConnection`")]
 pub trait OnConnection<C: ?Sized>: HasConnection<C> {
     /// Returns the driver's connection.
@@ -27,6 +28,7 @@ impl<C: ?Sized, T: HasConnection<C> + ?Sized> OnConnection<C> for T {}
 
 impl<E: Engine> Outbox<E> {
     /// Enqueues a message in a transaction, with this outbox's options.
+    #[doc(hidden)]
     #[deprecated(note = "use `typed().job(…).send_tx(tx)`")]
     pub async fn enqueue_tx<P, T>(
         &self,
@@ -44,6 +46,7 @@ impl<E: Engine> Outbox<E> {
 
 impl<E: Engine> Store<E> {
     /// Runs `body` under a lock with a lease of `ttl` seconds.
+    #[doc(hidden)]
     #[deprecated(note = "use `run_locked`, which takes a `Duration`")]
     pub async fn with_lock<T, X, F>(&self, name: &str, ttl: i64, body: F) -> Result<Option<T>, X>
     where
@@ -56,6 +59,7 @@ impl<E: Engine> Store<E> {
 
 impl QueueOpts {
     /// Sets the lease of a claim.
+    #[doc(hidden)]
     #[deprecated(note = "use `lease`")]
     #[must_use]
     pub fn visibility_timeout(self, timeout: Duration) -> Self {
@@ -65,6 +69,7 @@ impl QueueOpts {
 
 impl EnqueueOpts {
     /// Keeps a unique key reserved for `time` after the job finishes, rounded up to whole seconds.
+    #[doc(hidden)]
     #[deprecated(note = "use `JobBuilder::unique_for`")]
     #[must_use]
     pub fn unique_for(mut self, time: Duration) -> Self {

@@ -39,11 +39,9 @@
 //! | [`Queues::insert_unique`] | [`Queues::enqueue_keyed`] | debouncing, not waiting for locks |
 //! | [`Queues::claim_jobs`] | [`Queues::claim_bounded`] | limits on prefetching |
 //! | [`Queues::complete_claims`] | [`Queues::settle_claims`] | outputs, not waiting for locks |
-//! | [`Queues::ack_with_outputs`] | [`Queues::settle_claims`] | one method for all outcomes |
 //!
-//! In a new engine, put your logic in the replacements and forward the older methods to them with
-//! [`Adapter`]. All but `ack_with_outputs` still need a body. Likewise, read batches with
-//! [`Batch::take`] instead of [`Batch::begin`].
+//! The older methods still need a body. In a new engine, put your logic in the replacements and
+//! forward the older methods to them with [`Adapter`].
 //!
 //! ## Optional features
 //!
@@ -160,6 +158,7 @@ pub use backend::{
 pub use batch::{Batch, BatchError, Batches, Batching, Sharing, Writes, Written};
 pub(crate) use batch::{Calls, Change};
 pub use deaths::{DeathNotices, notices_queue};
+#[doc(hidden)]
 pub use deprecated::*;
 pub use fan_in::{EndedMember, FanIn, MemberEnd, NewFanIn};
 pub use job::{Job, JobState};

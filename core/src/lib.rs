@@ -92,6 +92,8 @@
 //! - Payloads are JSON. Finite floats round-trip exactly. NaN and infinity are stored as `null`,
 //!   which can't be decoded as a float.
 //! - Losing a race, for example for a job or a lock, returns `None` or `false`, never an error.
+//! - Deprecated items still work, but are left out of this documentation. The compiler's warning
+//!   names the replacement.
 //!
 //! To support another database, see [`engine`].
 //!
@@ -140,12 +142,14 @@ mod wake;
 pub mod worker;
 
 #[allow(deprecated, reason = "a former name")]
+#[doc(hidden)]
 pub use deprecated::OnConnection;
 pub use error::{Error, Result};
 #[cfg(all(fuzzing, feature = "cron"))]
 pub use scheduler::cron::fuzz_spec;
 #[cfg(feature = "cron")]
 #[allow(deprecated, reason = "a former name")]
+#[doc(hidden)]
 pub use scheduler::deprecated::CronOpts;
 pub use stop::StopToken;
 pub use store::Store;

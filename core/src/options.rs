@@ -191,6 +191,7 @@ pub struct EnqueueOpts {
     pub headers: Headers,
     /// How long a unique key stays reserved after the job finishes, in seconds. Only valid with the
     /// deprecated methods that take a key.
+    #[doc(hidden)]
     pub unique_for: Option<i64>,
     /// Group of the job within its queue.
     pub group: Option<String>,

@@ -298,6 +298,7 @@ impl PostgresOptions {
 
     /// Adds an offset in seconds to the server's clock, for tests. This overrides an earlier call
     /// to [`PostgresOptions::clock`].
+    #[doc(hidden)]
     pub fn clock_offset(mut self, seconds: Arc<AtomicI64>) -> Self {
         self.clock = Clock::from_offset(seconds);
         self

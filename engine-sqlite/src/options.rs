@@ -173,6 +173,7 @@ impl SqliteOptions {
 
     /// Shifts the host's clock by `offset` seconds, for tests. Replaces any clock set with
     /// [`SqliteOptions::clock`].
+    #[doc(hidden)]
     pub fn clock_offset(mut self, offset: Arc<AtomicI64>) -> Self {
         self.settings.clock = Clock::from_offset(offset);
         self

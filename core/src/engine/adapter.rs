@@ -198,8 +198,8 @@ impl<E: Queues> Adapter<'_, E> {
         self.0.claim_bounded(&claims).await
     }
 
-    /// Implements [`Queues::ack_with_outputs`] by calling [`Queues::settle_claims`]. With empty
-    /// `outputs`, it implements [`Queues::complete_claims`].
+    /// Implements [`Queues::complete_claims`] by calling [`Queues::settle_claims`]. `outputs` has
+    /// the output of each completion, and is empty if there are none.
     pub async fn complete_claims(
         self,
         scope: Scope<'_, E::Conn>,
@@ -292,17 +292,9 @@ impl<'b> Batch<'b> {
     /// Selects the batch's calls and returns their writes. New engines should use [`Batch::take`],
     /// which also provides claim bounds and workflow steps.
     ///
-    /// The batch starts with the lane's longest-waiting call. Another call joins if `can_share`
-    /// accepts each of its writes together with the batch's first write. Calls that have already
-    /// been dropped are left out, so the result can be empty, in which case there is nothing to do.
-    ///
-    /// ```
-    /// # use alkstore::engine::{Batch, BatchError, Written};
-    /// # async fn example(batch: &mut Batch<'_>) -> Result<Vec<Written>, BatchError> {
-    /// let writes = batch.begin(|_first, _write| true);
-    /// println!("{} writes share a commit", writes.len());
-    /// # Ok(Vec::new()) }
-    /// ```
+    /// Calls are selected as in [`Batch::take`], except that a call joins if `can_share` accepts
+    /// each of its writes together with the batch's first write.
+    #[doc(hidden)]
     pub fn begin(&mut self, can_share: impl Fn(&Write<'_>, &Write<'_>) -> bool) -> Vec<Write<'_>> {
         self.0.calls.begin(&|first, other| {
             first.with_write(|first| other.with_write(|other| can_share(first, other)))

@@ -163,7 +163,11 @@ impl<'b> Batch<'b> {
         Self(Selection { calls, packed })
     }
 
-    /// Selects the calls of the batch as [`Batch::begin`] does, and returns their writes by kind.
+    /// Selects the batch's calls and returns their writes by kind.
+    ///
+    /// The batch starts with the lane's longest-waiting call, and other calls join it as `sharing`
+    /// allows. Calls that have already been dropped are left out, so the result can be empty, in
+    /// which case there is nothing to do.
     ///
     /// ```
     /// # use alkstore::engine::{Batch, Sharing};
@@ -200,7 +204,7 @@ impl<'b> Batch<'b> {
     }
 
     /// Returns the latest deadline among the batch's calls. Returns `None` if no calls have been
-    /// selected by [`Batch::take`] or [`Batch::begin`], or if none are left.
+    /// selected by [`Batch::take`], or if none are left.
     ///
     /// ```
     /// # fn example(batch: &alkstore::engine::Batch<'_>) {
@@ -257,8 +261,8 @@ pub trait Batches: Backend {
     /// **Required.**
     ///
     /// First acquire everything you need to wait for, such as a connection or the write lock. Then
-    /// call [`Batch::take`] or [`Batch::begin`], which selects the batch's calls. An error returned
-    /// before that point applies to all calls waiting in the lane.
+    /// call [`Batch::take`], which selects the batch's calls. An error returned before that point
+    /// applies to all calls waiting in the lane.
     ///
     /// # Cancel safety
     ///

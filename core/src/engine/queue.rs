@@ -53,9 +53,10 @@ pub trait Queues: Backend {
     }
 
     /// Records the outcomes of attempts, following the rules documented on
-    /// [`Queues::complete_claims`] and [`Queues::ack_with_outputs`].
+    /// [`Queues::complete_claims`]. Stores an ack's [output](Settlement::output) if the done job is
+    /// kept.
     ///
-    /// **Optional** (recommended). The default calls those two superseded methods.
+    /// **Optional** (recommended; enables outputs). The default calls that superseded method.
     fn settle_claims(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -350,6 +351,7 @@ pub trait Queues: Backend {
     ///
     /// **Superseded** by [`Queues::settle_claims`]. Only needed if you support outputs without
     /// overriding the replacement. The default returns an error.
+    #[doc(hidden)]
     fn ack_with_outputs(
         &self,
         scope: Scope<'_, Self::Conn>,

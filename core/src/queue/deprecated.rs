@@ -18,6 +18,7 @@ use crate::tx::{HasConnection, Tx};
 
 impl<E: Engine> Queue<E> {
     /// Enqueues a job in a transaction, with this queue's options.
+    #[doc(hidden)]
     #[deprecated(note = "use `job(…).send_tx(tx)` of a typed queue")]
     pub async fn enqueue_tx<P, T>(
         &self,
@@ -33,6 +34,7 @@ impl<E: Engine> Queue<E> {
     }
 
     /// Enqueues jobs with the same options in one commit.
+    #[doc(hidden)]
     #[deprecated(note = "use `each(…).send()` of a typed queue")]
     pub async fn enqueue_batch<P>(&self, payloads: &[P], opts: EnqueueOpts) -> Result<Vec<i64>>
     where
@@ -45,6 +47,7 @@ impl<E: Engine> Queue<E> {
     }
 
     /// Enqueues a job unless its key is taken.
+    #[doc(hidden)]
     #[deprecated(note = "use `job(…).unique(key, on_conflict).send()` of a typed queue")]
     pub async fn enqueue_unique<P>(
         &self,
@@ -61,6 +64,7 @@ impl<E: Engine> Queue<E> {
     }
 
     /// Enqueues jobs with keys in one commit.
+    #[doc(hidden)]
     #[deprecated(note = "use `each(…).unique_by(key, on_conflict).send()` of a typed queue")]
     pub async fn enqueue_unique_batch<P>(
         &self,
@@ -82,6 +86,7 @@ impl<E: Engine> Queue<E> {
     }
 
     /// Enqueues a job with a key in a transaction.
+    #[doc(hidden)]
     #[deprecated(note = "use `job(…).unique(key, on_conflict).send_tx(tx)` of a typed queue")]
     pub async fn enqueue_unique_tx<P, T>(
         &self,
@@ -119,18 +124,21 @@ impl<E: Engine> Queue<E> {
 
 impl<E: Engine, T: Serialize + Sync> TypedQueue<E, T> {
     /// Enqueues a job.
+    #[doc(hidden)]
     #[deprecated(note = "use `job(…).send()`")]
     pub async fn enqueue(&self, payload: &T, opts: EnqueueOpts) -> Result<i64> {
         Queue::enqueue(self, payload, opts).await
     }
 
     /// Enqueues jobs in one commit.
+    #[doc(hidden)]
     #[deprecated(note = "use `each(…).send()`")]
     pub async fn enqueue_batch(&self, payloads: &[T], opts: EnqueueOpts) -> Result<Vec<i64>> {
         Queue::enqueue_batch(self, payloads, opts).await
     }
 
     /// Enqueues a job with a key.
+    #[doc(hidden)]
     #[deprecated(note = "use `job(…).unique(key, on_conflict).send()`")]
     pub async fn enqueue_unique(
         &self,
@@ -143,6 +151,7 @@ impl<E: Engine, T: Serialize + Sync> TypedQueue<E, T> {
     }
 
     /// Enqueues a job in a transaction.
+    #[doc(hidden)]
     #[deprecated(note = "use `job(…).send_tx(tx)`")]
     pub async fn enqueue_tx<C: HasConnection<E::Conn>>(
         &self,
@@ -154,6 +163,7 @@ impl<E: Engine, T: Serialize + Sync> TypedQueue<E, T> {
     }
 
     /// Enqueues a job with a key in a transaction.
+    #[doc(hidden)]
     #[deprecated(note = "use `job(…).unique(key, on_conflict).send_tx(tx)`")]
     pub async fn enqueue_unique_tx<C: HasConnection<E::Conn>>(
         &self,
@@ -169,6 +179,7 @@ impl<E: Engine, T: Serialize + Sync> TypedQueue<E, T> {
 
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// Deletes a live job as part of this transaction.
+    #[doc(hidden)]
     #[deprecated(note = "use `Queue::cancel_tx`")]
     pub async fn cancel_tx(&mut self, queue: &str, id: i64) -> Result<bool> {
         name::check_shared(queue)?;
@@ -176,6 +187,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     }
 
     /// Deletes the live job with this unique key as part of this transaction.
+    #[doc(hidden)]
     #[deprecated(note = "use `Queue::cancel_unique_tx`")]
     pub async fn cancel_unique_tx(&mut self, queue: &str, key: &str) -> Result<bool> {
         name::check_shared(queue)?;

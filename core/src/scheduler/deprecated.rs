@@ -15,6 +15,7 @@ use crate::store::Store;
 
 impl<E: Engine> Store<E> {
     /// Inserts or replaces a cron schedule, as [`JobBuilder::cron`](crate::JobBuilder::cron) does.
+    #[doc(hidden)]
     #[deprecated(note = "use `job(…).cron(name, spec, zone)` of a typed queue")]
     pub async fn schedule_cron<P>(
         &self,
@@ -38,6 +39,7 @@ impl<E: Engine> Store<E> {
 }
 
 /// Options of a cron schedule. Attempts, lease and back-off come from the queue's handle.
+#[doc(hidden)]
 #[deprecated(note = "use the methods of `JobBuilder` and `ScheduleBuilder`")]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]

@@ -14,6 +14,7 @@ use crate::tx::{HasConnection, Tx};
 
 impl<E: Engine> Stream<E> {
     /// Publishes an event with headers and an optional key.
+    #[doc(hidden)]
     #[deprecated(note = "use `event(…).header(…).send()` of a typed stream")]
     pub async fn publish_with_headers<P>(
         &self,
@@ -29,6 +30,7 @@ impl<E: Engine> Stream<E> {
     }
 
     /// Publishes events, each with an optional key, in one commit.
+    #[doc(hidden)]
     #[deprecated(note = "use `each(…).send()` of a typed stream")]
     pub async fn publish_batch<P>(&self, events: &[(Option<&str>, P)]) -> Result<Vec<i64>>
     where
@@ -48,6 +50,7 @@ impl<E: Engine> Stream<E> {
 
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// Publishes an event with headers and an optional key.
+    #[doc(hidden)]
     #[deprecated(note = "use `event(…).header(…).send_tx(tx)` of a typed stream")]
     pub async fn publish_with_headers_tx<P>(
         &mut self,
@@ -64,6 +67,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     }
 
     /// Appends an event, which gets its offset after the commit.
+    #[doc(hidden)]
     #[deprecated(note = "use `event(…).send_tx(tx)` of a typed stream")]
     pub async fn append_tx<P>(&mut self, stream: &str, key: Option<&str>, payload: &P) -> Result<()>
     where
@@ -74,6 +78,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     }
 
     /// Appends an event with headers.
+    #[doc(hidden)]
     #[deprecated(note = "use `event(…).header(…).send_tx(tx)` of a typed stream")]
     pub async fn append_with_headers_tx<P>(
         &mut self,

@@ -30,6 +30,7 @@ use crate::tx::Tx;
 
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// Runs the jobs of a queue, up to `slots` at the same time.
+    #[doc(hidden)]
     #[deprecated(note = "use `handle(queue.slots(n), handler)`")]
     pub fn queue<T, F, Fut, O>(self, queue: &TypedQueue<E, T>, slots: usize, handler: F) -> Self
     where
@@ -42,6 +43,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     }
 
     /// Delivers the messages of an outbox, up to `slots` at the same time.
+    #[doc(hidden)]
     #[deprecated(note = "use `handle(outbox.typed().slots(n), handler)`")]
     pub fn outbox<T, F, Fut, O>(self, outbox: &Outbox<E>, slots: usize, handler: F) -> Self
     where
@@ -54,6 +56,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     }
 
     /// Runs the jobs of a queue in transactions.
+    #[doc(hidden)]
     #[deprecated(note = "use `handle_tx(queue.slots(n), handler)`")]
     pub fn queue_tx<T, H>(self, queue: &TypedQueue<E, T>, slots: usize, handler: H) -> Self
     where
@@ -66,6 +69,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     }
 
     /// Like [`Worker::queue_tx`], but infers a closure's argument types.
+    #[doc(hidden)]
     #[deprecated(note = "use `handle_tx(queue.slots(n), handler)`")]
     pub fn queue_tx_fn<T, H, O>(self, queue: &TypedQueue<E, T>, slots: usize, handler: H) -> Self
     where
@@ -77,6 +81,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     }
 
     /// Runs up to `n` jobs of a queue in one call of the handler, which returns a result for each.
+    #[doc(hidden)]
     #[deprecated(note = "use `handle(queue.batches(n), handler)`")]
     pub fn batch<T, F, Fut, O>(self, queue: &TypedQueue<E, T>, n: usize, handler: F) -> Self
     where
@@ -94,6 +99,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     }
 
     /// Processes the events of a stream in order, each in a transaction.
+    #[doc(hidden)]
     #[deprecated(note = "use `handle_tx(stream.consumer(name), handler)`")]
     pub fn stream<T, H>(self, stream: &Stream<E>, consumer: &str, handler: H) -> Self
     where
@@ -104,6 +110,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     }
 
     /// Like [`Worker::stream`], but a closure only needs to annotate its payload type.
+    #[doc(hidden)]
     #[deprecated(note = "use `handle_tx(stream.consumer(name), handler)`")]
     pub fn stream_fn<T, H, O>(self, stream: &Stream<E>, consumer: &str, handler: H) -> Self
     where
@@ -115,6 +122,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     }
 
     /// Like [`Worker::stream`], with options.
+    #[doc(hidden)]
     #[deprecated(
         note = "use `handle_tx(stream.consumer(name), handler)`, with the settings of `Consumer`"
     )]
@@ -134,6 +142,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     }
 
     /// Like [`Worker::stream_with`], but calls the handler once per batch.
+    #[doc(hidden)]
     #[deprecated(note = "use `handle_tx(stream.consumer(name).batches(n), handler)`")]
     pub fn stream_batch<T, H>(
         mut self,
@@ -160,6 +169,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     }
 
     /// Processes a stream's events concurrently, keeping each key's events in order.
+    #[doc(hidden)]
     #[deprecated(note = "use `handle(stream.by_key(queue.slots(n)), handler)`")]
     pub fn stream_by_key<T, F, Fut, O>(
         self,
@@ -178,6 +188,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     }
 
     /// Like [`Worker::stream_by_key`], but runs the handler in a transaction.
+    #[doc(hidden)]
     #[deprecated(note = "use `handle_tx(stream.by_key(queue.slots(n)), handler)`")]
     pub fn stream_by_key_tx<T, H>(
         self,
@@ -195,6 +206,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     }
 
     /// Sets the backlog limit for by-key consumers that don't set their own.
+    #[doc(hidden)]
     #[deprecated(note = "use `ByKey::max_backlog`")]
     pub fn max_backlog(mut self, jobs: u32) -> Self {
         self.max_backlog = jobs;
@@ -202,6 +214,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     }
 
     /// Sets the timeout for job attempts, for sources that don't set their own.
+    #[doc(hidden)]
     #[deprecated(note = "use `run_limit` of the source, as in `queue.slots(n).run_limit(limit)`")]
     pub fn run_limit(mut self, limit: Duration) -> Self {
         self.limits.attempt = Some(limit);
@@ -209,6 +222,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     }
 
     /// Prefetches up to this many jobs per queue registered with a deprecated method. Default 0.
+    #[doc(hidden)]
     #[deprecated(note = "workers prefetch jobs automatically")]
     pub fn prefetch(mut self, jobs: usize) -> Self {
         self.prefetch = Prefetch::Jobs(jobs);
@@ -217,6 +231,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
 
     /// Enables adaptive prefetch, as in [`TypedQueue::slots`], for queues registered with a
     /// deprecated method.
+    #[doc(hidden)]
     #[deprecated(note = "workers prefetch jobs automatically")]
     pub fn prefetch_auto(mut self) -> Self {
         self.prefetch = Prefetch::Auto;
@@ -285,6 +300,7 @@ fn shared<C, I, R>(handler: impl Fn(C, I) -> R) -> impl Fn(C, I) -> R + Clone {
 }
 
 /// Options of [`Worker::stream_with`] and [`Worker::stream_batch`].
+#[doc(hidden)]
 #[deprecated(note = "use the settings of `Consumer`")]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -352,6 +368,7 @@ impl ConsumerOpts {
 
 /// A handler that runs in a transaction. Implemented for functions and async closures with these
 /// arguments: the transaction, the [`Attempt`] or [`Received`] event, and the payload.
+#[doc(hidden)]
 #[deprecated(note = "`Worker::handle_tx` takes functions and closures")]
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a transactional handler",
@@ -395,6 +412,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// # Cancel safety
     ///
     /// Same as for [`Worker::drain_now`].
+    #[doc(hidden)]
     #[deprecated(note = "use `drain_now`")]
     pub async fn drain(&self) -> Result<Summary> {
         self.drain_through(&Clock::new(), Duration::ZERO).await
@@ -412,6 +430,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// # Cancel safety
     ///
     /// Same as for [`Worker::drain_for`].
+    #[doc(hidden)]
     #[deprecated(note = "use `drain_for`")]
     pub async fn drain_through(&self, clock: &Clock, time: Duration) -> Result<Summary> {
         Ok(self

@@ -65,6 +65,7 @@ where
 }
 
 /// Like [`service_handler`], but the returned handler isn't `Clone`.
+#[doc(hidden)]
 #[deprecated(note = "use `service_handler`, whose result `Worker::handle` takes")]
 pub fn service<S, T, V>(
     service: V,

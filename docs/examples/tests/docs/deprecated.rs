@@ -1,20 +1,35 @@
-//! Checks that the guide names a successor for exactly the deprecated items.
+//! Checks that deprecated items are hidden from rustdoc, and that the guide names their successors.
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::architecture::sources;
 
 const PAGE: &str = include_str!("../../../guide/contract.md");
-const CRATES: [&str; 6] = [
+const CRATES: [&str; 8] = [
     "core",
     "engine-sqlite",
     "engine-pg",
     "macros",
     "cli",
+    "cli/dashboard",
     "contract-tests",
+    "drivers/sea-orm",
 ];
+
+/// Returns the path and text of each source file in the published crates.
+fn files() -> impl Iterator<Item = (PathBuf, String)> {
+    let paths = CRATES.map(|name| sources(&Path::new("../..").join(name).join("src")));
+    paths.into_iter().flatten().map(|path| {
+        let text = fs::read_to_string(&path).expect("a source file");
+        (path, text)
+    })
+}
+
+fn is_deprecation(line: &str) -> bool {
+    line.trim().starts_with("#[deprecated")
+}
 
 fn words(line: &str) -> impl Iterator<Item = &str> {
     line.split(|c: char| !c.is_alphanumeric() && !"_$".contains(c))
@@ -48,7 +63,7 @@ fn deprecated(text: &str) -> Vec<String> {
     let (mut names, mut within) = (Vec::new(), "");
     for (number, line) in text.lines().enumerate() {
         within = owner(line).unwrap_or(within);
-        if !line.trim().starts_with("#[deprecated") {
+        if !is_deprecation(line) {
             continue;
         }
         match text
@@ -74,12 +89,7 @@ fn deprecated(text: &str) -> Vec<String> {
 
 #[test]
 fn the_table_has_exactly_the_deprecated_names() {
-    let files = CRATES.map(|name| sources(&Path::new("../..").join(name).join("src")));
-    let found: BTreeSet<_> = files
-        .iter()
-        .flatten()
-        .flat_map(|file| deprecated(&fs::read_to_string(file).expect("a source file")))
-        .collect();
+    let found: BTreeSet<_> = files().flat_map(|(_, text)| deprecated(&text)).collect();
     let (_, table) = PAGE.split_once("## Deprecated names").expect("the heading");
     let listed: BTreeSet<_> = table
         .lines()
@@ -91,5 +101,26 @@ fn the_table_has_exactly_the_deprecated_names() {
     assert!(
         !found.is_empty() && missing.is_empty() && unknown.is_empty(),
         "not in the table: {missing:?}; not deprecated: {unknown:?}"
+    );
+}
+
+#[test]
+fn every_deprecated_item_is_hidden() {
+    let (mut hidden, mut visible) = (0, Vec::new());
+    for (path, text) in files() {
+        let mut previous = "";
+        for (number, line) in (1..).zip(text.lines()) {
+            if is_deprecation(line) {
+                match previous.trim() {
+                    "#[doc(hidden)]" => hidden += 1,
+                    _ => visible.push(format!("{}:{number}", path.display())),
+                }
+            }
+            previous = line;
+        }
+    }
+    assert!(
+        hidden > 0 && visible.is_empty(),
+        "put `#[doc(hidden)]` on the line before `#[deprecated]` at {visible:#?}"
     );
 }
