@@ -1,7 +1,7 @@
 //! Job queues on Postgres, with one module for each stage of a job's life.
 //!
 //! Start with `row.rs`, which explains how jobs and their states are stored. The logic for unique
-//! jobs, groups, fan-ins and workflows is mostly in `schema/functions.sql`.
+//! jobs, groups, fan-ins and workflows is mostly in `schema/functions/`.
 
 pub(crate) mod check;
 mod claim;

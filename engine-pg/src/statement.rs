@@ -8,7 +8,7 @@ use sqlx::error::BoxDynError;
 use sqlx::postgres::PgArguments;
 use sqlx::{PgConnection, Type};
 
-/// Ends every statement, so that `fires_triggers` in `schema/functions.sql` can tell our writes from
+/// Ends every statement, so that the SQL function `fires_triggers` can tell our writes from
 /// those of a replication tool. It must stay the same across releases.
 pub(crate) const TAG: &str = "/* alkstore */";
 

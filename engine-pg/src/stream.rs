@@ -55,7 +55,7 @@ impl Statements {
     }
 }
 
-/// Fills in the placeholders in `schema/functions.sql` for SQL shared with this module.
+/// Fills in the placeholders in `schema/functions/` for SQL shared with this module.
 pub(crate) fn expand_placeholders(sql: &str) -> String {
     let read = read::select("{schema}", "wanted", "after", "max_rows");
     let take = publish::take_offsets("{schema}", "wanted", "events", "guarded");

@@ -9,7 +9,7 @@
 //!    notices.
 //! 4. Reports whether the queue must be woken.
 //!
-//! `end_job` in `schema/functions.sql` does the same for a single job, and the two must stay in
+//! `end_job` in `schema/functions/end_jobs.sql` does the same for a single job, and the two must stay in
 //! sync. It handles cancels, acks in a transaction, and enqueues that find their key's job expired.
 //! Acks that need none of these effects use [`fast_ack`].
 //!

@@ -1,4 +1,4 @@
-//! Reading fan-ins. The logic that completes them is in `schema/functions.sql`.
+//! Reading fan-ins. The logic that completes them is in `schema/functions/fan_ins.sql`.
 
 use alkstore::engine::EXPORT_PAGE_BYTES;
 use alkstore::{EndedMember, FanIn, MemberEnd, Result};

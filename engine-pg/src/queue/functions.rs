@@ -1,4 +1,4 @@
-//! SQL fragments for the queue placeholders in `schema/functions.sql`.
+//! SQL fragments for the queue placeholders in `schema/functions/`.
 //!
 //! These become part of the stored function bodies, so changing one requires a migration.
 
@@ -51,7 +51,7 @@ fn group_jobs(condition: &str, bound: &str) -> String {
     )
 }
 
-/// Fills in the parts that `schema/functions.sql` shares with the engine's statements.
+/// Fills in the parts that the files in `schema/functions/` share with the engine's statements.
 pub(crate) fn expand_placeholders(sql: &str) -> String {
     let schema = "{schema}";
     let scans = Scans::new(schema, Origin::Variables);

@@ -354,7 +354,7 @@ fn fan_in(schema: &str, channel: &str) -> Statement {
     Statement::new(ENQUEUEING, text)
 }
 
-/// Inserts unique jobs by calling `put_keyed` for each. See `schema/functions.sql` for the modes.
+/// Inserts unique jobs by calling `put_keyed` for each.
 fn keyed(schema: &str, channel: &str) -> Statement {
     let columns = format!(
         "{}, key, unique_for_s, policy, longest_s",

@@ -1,6 +1,6 @@
 //! An operator's repairs: running a job now, cancelling in bulk and restarting a workflow.
 //!
-//! See `run_job_now` and `forget_steps` in `schema/functions.sql`.
+//! See `run_job_now` and `forget_steps` in `schema/functions/repairs.sql`.
 
 use alkstore::engine::Scope::AutoCommit;
 use alkstore::engine::{ForgetSteps, RunNowOutcome};

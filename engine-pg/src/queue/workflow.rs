@@ -1,6 +1,6 @@
 //! Statements for workflows, which the schema and the engine traits call *runs*.
 //!
-//! Most of the logic is in `schema/functions.sql`. See `docs/decisions/workflows.md`.
+//! Most of the logic is in `schema/functions/workflows.sql`. See `docs/decisions/workflows.md`.
 
 pub(super) mod control;
 pub(crate) mod suspensions;

@@ -1,4 +1,16 @@
-//! Reading `functions.sql`, and verifying the installed functions against it.
+//! Assembling the SQL functions in `functions/`, and verifying the installed ones against them.
+//!
+//! # Changing a function
+//!
+//! Any change to a function needs a migration, even if it only affects a comment in the body or an
+//! SQL fragment that the function shares with the engine. See "Adding a migration" in
+//! `docs/decisions/compatibility.md`. Parameters keep their released names, which
+//! `CREATE OR REPLACE` can't change.
+//!
+//! Names in braces are placeholders, filled in by `queue/functions.rs`, `stream.rs`, [`FUNCTIONS`]
+//! and [`Schema::text`].
+//!
+//! # Verification
 //!
 //! The schema's revision doesn't prove that its functions are right. Their bodies contain the
 //! schema's name, so a rename breaks them, and a copy of the tables may not include them. An older
@@ -18,6 +30,32 @@ use crate::queue::watermark::TOOK_LONG;
 use crate::sql::literal;
 use crate::{queue, statement, stream};
 
+/// The files in the order in which they run. A `GRANT` must come after the functions that it names.
+/// `claim_quiet` is defined next to its caller, in `queue/claim/quiet.sql`.
+const FILES: &[&str] = &[
+    include_str!("functions/triggers_and_versions.sql"),
+    include_str!("functions/unique_jobs.sql"),
+    include_str!("functions/end_jobs.sql"),
+    include_str!("functions/find_jobs.sql"),
+    include_str!("functions/groups.sql"),
+    include_str!("functions/fan_ins.sql"),
+    include_str!("functions/workflows.sql"),
+    include_str!("functions/suspension_backfill.sql"),
+    include_str!("functions/workflow_control.sql"),
+    include_str!("functions/repairs.sql"),
+    include_str!("functions/policies.sql"),
+    include_str!("functions/gated_acks.sql"),
+    include_str!("functions/claim_helpers.sql"),
+    include_str!("functions/group_rates.sql"),
+    include_str!("functions/gated_claims.sql"),
+    include_str!("functions/death_notices.sql"),
+    include_str!("functions/sql_producers.sql"),
+    include_str!("functions/commands.sql"),
+    include_str!("functions/staged_events.sql"),
+    include_str!("functions/streams.sql"),
+    include_str!("functions/reserved_ids.sql"),
+];
+
 const TRIGGERS: &str = include_str!("triggers.sql");
 const APPEND_TRIGGER: &str = include_str!("append_trigger.sql");
 
@@ -27,7 +65,7 @@ const CREATE: &str = "CREATE OR REPLACE FUNCTION {schema}.";
 /// placeholders for [`Schema::text`].
 pub(super) static FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
     let wake = |topic| literal(&encode(NO_SENDER, topic));
-    let functions = queue::expand_placeholders(include_str!("functions.sql"));
+    let functions = queue::expand_placeholders(&FILES.join("\n"));
     let functions = stream::expand_placeholders(&functions)
         .replace("{reserved_ids}", &RESERVED_IDS.to_string())
         .replace("{statement_tag}", statement::TAG)

@@ -3,7 +3,7 @@
 //! A signal or a fan-in's last member only inserts a check, and the queue's next claim updates the
 //! job. While workers are down there is no such claim, and that is when statistics matter most. So
 //! reads work out what the checks will do, without writing. The conditions must match
-//! `follow_fan_ins` and `wake_run` in `schema/functions.sql`.
+//! the SQL functions `follow_fan_ins` and `wake_run`.
 
 use crate::queue::check::NO_GROUP;
 use crate::queue::fan_in::has_member;
