@@ -6,7 +6,7 @@ use alkstore::worker::{
     Attempt, AttemptBatch, AttemptResult, Failure, Outcome, Received, ReceivedBatch, TrimOpts,
     Worker,
 };
-use alkstore::{BoxedEngine, DAY};
+use alkstore::{BoxedEngine, DAY, SignalName};
 
 use crate::bank::{Bank, KEPT_EVENTS, queue_opts};
 use crate::books::{Entry, Kind, Tx};
@@ -15,6 +15,8 @@ use crate::journal::{Note, SECOND, now};
 use crate::load::Load;
 use crate::teller::new_id;
 use crate::{Result, saga};
+
+const CLEARED: SignalName<i64> = SignalName::new("cleared");
 
 pub(crate) fn worker(bank: &Bank) -> Result<Worker<BoxedEngine, Load>> {
     let (transfers, published) = (bank.stream(Kind::Transfer)?, bank.stream(Kind::Published)?);
@@ -53,10 +55,8 @@ pub(crate) fn worker(bank: &Bank) -> Result<Worker<BoxedEngine, Load>> {
         )
         .handle(slots(Kind::Debit)?.no_prefetch(), wire)
         .handle_tx(slots(Kind::Fee)?, async move |tx, attempt, entry| {
-            let key = entry.id.to_string();
-            wires
-                .signal_unique_tx(tx, &key, "cleared", &entry.value)
-                .await?;
+            let workflow = wires.workflow_by_key(&entry.id.to_string());
+            workflow.signal_tx(tx, CLEARED, &entry.value).await?;
             book_job(tx, attempt, entry).await
         });
     for kind in [
@@ -129,7 +129,7 @@ async fn wire(mut run: Attempt<Load>, entry: Entry) -> AttemptResult {
         .await
     };
     book(&run, entry, Kind::Debit).await?;
-    let value = run.signal("cleared", DAY).await?.ok_or("no signal")?;
+    let value = run.receive(CLEARED, DAY).await?.ok_or("no signal")?;
     if load.once_in(50) {
         return Ok(death());
     }

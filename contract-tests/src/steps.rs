@@ -243,6 +243,8 @@ impl<E: Engine> Runs<E> {
         self.queue.get_job(id).await.unwrap().unwrap()
     }
 
+    /// Signals a live job. Cases that need `RunControl` use [`Runs::signal_live`] instead.
+    #[expect(deprecated, reason = "also runs on engines without `RunControl`")]
     async fn signal(&self, id: i64, name: &str, value: i64) -> bool {
         self.queue.signal(id, name, &value).await.unwrap()
     }

@@ -12,6 +12,10 @@ use crate::{Result, label, payload};
 pub(crate) async fn signal(store: &BoxedStore, new: &NewSignal, output: &Output) -> Result<u8> {
     let queue = label::queue(store, &new.queue)?;
     let value = payload::parse(&new.value)?;
+    #[expect(
+        deprecated,
+        reason = "the handle would signal a dead workflow, and needs workflow control"
+    )]
     let is_sent = match (&new.workflow.key, new.workflow.id) {
         (Some(key), _) => queue.signal_unique(key, &new.name, &value).await?,
         (None, id) => queue.signal(id.unwrap_or(0), &new.name, &value).await?,

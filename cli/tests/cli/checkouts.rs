@@ -39,8 +39,11 @@ pub(crate) async fn fill(target: &Target, count: u32) -> Result<BoxedStore> {
         );
     }
     drain(&store).await?;
-    queue.signal(ids[4], "payed", &250).await?;
-    queue.signal(ids[6], "paid", &"<b>250</b>").await?;
+    queue.workflow(ids[4]).signal_untyped("payed", &250).await?;
+    queue
+        .workflow(ids[6])
+        .signal_untyped("paid", &"<b>250</b>")
+        .await?;
     assert_eq!(drain(&store).await?.dead, 1);
     store.close().await;
 

@@ -56,10 +56,10 @@ pub(super) async fn a_signal_named_cancel_cancels_nothing<H: Harness>(h: &H) {
     let id = runs.send(1).await;
     let worker = runs.worker(async |mut run, _, _| {
         run.sleep("pause", HOUR).await?;
-        run.signal::<()>("cancel", DAY).await.map(drop)
+        run.signal::<i64>("cancel", DAY).await.map(drop)
     });
     runs.done(&worker, NOW).await;
-    assert!(runs.queue.signal(id, "cancel", &()).await.unwrap());
+    runs.signal_live(id, "cancel", 1).await;
     let drained = runs.drain(&worker, HOUR).await;
     assert_eq!((drained.snoozed, drained.done), (0, 1));
 }

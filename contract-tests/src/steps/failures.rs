@@ -90,6 +90,7 @@ pub(super) async fn steps_outside_of_the_handlers_flow_do_no_harm<H: Harness>(h:
 
 /// A step beyond a limit does not run, and those before it are read in pages.
 // Guarantees: RU3
+#[expect(deprecated, reason = "also runs on engines without `RunControl`")]
 pub(super) async fn a_run_has_limits<H: Harness>(h: &H) {
     let runs = open(h).await;
     let large = format!("{:?}", "x".repeat((1 << 20) - 3));
@@ -138,6 +139,7 @@ pub(super) async fn a_run_has_limits<H: Harness>(h: &H) {
 
 /// In `handle_tx`, inside another step and with another engine a step fails, and does not hang. So it does if the engine lacks runs.
 // Guarantees: RU3
+#[expect(deprecated, reason = "also runs on engines without `RunControl`")]
 pub(super) async fn steps_are_refused_where_they_cannot_work<H: Harness>(h: &H) {
     let runs = Runs::of(h.open().await, &h.clock());
     let id = runs.send(0).await;

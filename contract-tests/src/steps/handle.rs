@@ -169,7 +169,9 @@ pub(super) async fn no_signal_is_dropped_silently<H: Harness>(h: &H) {
     let runs = open(h).await;
     let worker = runs.worker(await_payment);
     let ids = runs.queue.each(&[1, 2]).send().await.unwrap();
-    assert!(runs.queue.signal(ids[0], "paid", "five").await.unwrap());
+    let first = runs.queue.workflow(ids[0]);
+    let outcome = first.signal_untyped("paid", "five").await.unwrap();
+    assert_eq!(outcome, SignalOutcome::Live);
     for id in ids.repeat(3) {
         runs.pay(id, 5).await;
     }

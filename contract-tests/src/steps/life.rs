@@ -212,6 +212,7 @@ pub(super) async fn a_run_goes_with_the_last_trace_of_its_job<H: Harness>(h: &H)
 
 /// A run moves to this engine and back in the middle of its steps, and repeats none.
 // Guarantees: RU8
+#[expect(deprecated, reason = "also runs on engines without `RunControl`")]
 pub(super) async fn runs_are_copied_or_refused<H: Harness>(h: &H) {
     fn worker<E: Engine>(runs: &Runs<E>, log: &Log) -> Worker<E, ()> {
         let (children, log) = (runs.queue.clone(), log.clone());

@@ -79,6 +79,13 @@ impl<E: Engine> Runs<E> {
             .unwrap()
     }
 
+    /// Sends a signal through the handle, and asserts that the workflow is live.
+    pub(super) async fn signal_live(&self, workflow: i64, name: &str, value: i64) {
+        let workflow = self.queue.workflow(workflow);
+        let outcome = workflow.signal_untyped(name, &value).await.unwrap();
+        assert_eq!(outcome, SignalOutcome::Live);
+    }
+
     pub(super) async fn cancel(&self, workflow: i64) -> CancelOutcome {
         self.queue
             .workflow(workflow)

@@ -25,7 +25,7 @@ pub(super) async fn a_final_failure_is_stored_for_every_replay<H: Harness>(h: &H
         let value: serde_json::Value = steps[0].value_as().unwrap().unwrap();
         assert_eq!(value["tries"], tries);
         // Not even a signal with the step's name shortens the backoff.
-        assert!(runs.signal(id, "flight", 1).await);
+        runs.signal_live(id, "flight", 1).await;
     }
     for _ in 0..2 {
         assert_failed(

@@ -48,6 +48,7 @@ pub(super) async fn a_sleep_costs_no_attempt_and_has_one_deadline<H: Harness>(h:
 /// Signals come before the start, during the attempt, and after the suspension. Each attempt gets the same results, also for a
 /// timeout that a signal has followed.
 // Guarantees: RU5
+#[expect(deprecated, reason = "covers `Queue::signal` and its variants")]
 pub(super) async fn a_signal_is_consumed_once_whenever_it_comes<H: Harness>(h: &H) {
     let runs = open(h).await;
     let job = runs.queue.job(&1).unique("order", OnConflict::Keep);
@@ -95,6 +96,7 @@ pub(super) async fn a_signal_is_consumed_once_whenever_it_comes<H: Harness>(h: &
 
 /// An idle worker resumes a run at the commit of a signal, and at the end of a child, in another instance.
 // Guarantees: RU5
+#[expect(deprecated, reason = "also runs on engines without `RunControl`")]
 pub(super) async fn a_signal_wakes_another_instance<H: Harness>(h: &H) {
     let [runs, sender] = [h.open().await, h.open().await].map(|store| Runs::of(store, &h.clock()));
     let [children, claimed] = [&runs, &sender].map(|of| {
@@ -178,6 +180,7 @@ pub(super) async fn a_signal_shortens_no_backoff<H: Harness>(h: &H) {
 
 /// While a transaction that has sent a signal is open, the run is suspended, times out or ends.
 // Guarantees: RU5
+#[expect(deprecated, reason = "also runs on engines without `RunControl`")]
 pub(super) async fn a_signal_in_an_open_transaction_holds_up_nothing<H: Harness>(h: &H) {
     if !h.concurrent_writers() {
         return;

@@ -1,17 +1,21 @@
-//! Deprecated enqueue and cancel methods. Each has the same errors and cancel safety as its
+//! Deprecated enqueue, signal and cancel methods. Each has the same errors and cancel safety as its
 //! replacement, but rounds times as described on [`EnqueueOpts`].
 
 #![allow(deprecated, reason = "this module defines the deprecated names")]
 
 use std::iter::once;
+use std::pin::pin;
 
 use serde::Serialize;
 
 use super::Queue;
 use super::request::{Prepared, Request, Sent, Unique};
+use super::run::encode_signal;
 use super::typed::TypedQueue;
-use crate::engine::{Engine, Enqueued, OnConflict};
+use crate::engine::run::lacks_runs;
+use crate::engine::{Engine, Enqueued, NewSignal, OnConflict, RunAddress, Scope, Topic};
 use crate::error::Result;
+use crate::faults::Write;
 use crate::name::{self, Names};
 use crate::options::EnqueueOpts;
 use crate::tx::{HasConnection, Tx};
@@ -119,6 +123,126 @@ impl<E: Engine> Queue<E> {
             longest_s: None,
         });
         request.prepare(&self.store, payloads)
+    }
+}
+
+impl<E: Engine> Queue<E> {
+    /// Sends a signal to the live job with this id or [workflow id](crate::Job::run_id). If there
+    /// is none, this stores nothing and returns `false`.
+    ///
+    /// Unlike the workflow handle, this never signals a dead or expired workflow, and it works on
+    /// engines that lack workflow control.
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.5", note = "use `workflow(id).signal(…)`")]
+    pub async fn signal<V>(&self, id: i64, name: &str, value: &V) -> Result<bool>
+    where
+        V: Serialize + Sync + ?Sized,
+    {
+        self.send_signal(RunAddress::Id(id), name, &encode_signal(name, value)?)
+            .await
+    }
+
+    /// Like [`Queue::signal`], but finds the live job by its unique key.
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.5", note = "use `workflow_by_key(key).signal(…)`")]
+    pub async fn signal_unique<V>(&self, key: &str, name: &str, value: &V) -> Result<bool>
+    where
+        V: Serialize + Sync + ?Sized,
+    {
+        name::check_local(key)?;
+        self.send_signal(RunAddress::Key(key), name, &encode_signal(name, value)?)
+            .await
+    }
+
+    /// Like [`Queue::signal`], but as part of a transaction.
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.5", note = "use `workflow(id).signal_tx(…)`")]
+    pub async fn signal_tx<C, V>(
+        &self,
+        tx: &mut Tx<E, C>,
+        id: i64,
+        name: &str,
+        value: &V,
+    ) -> Result<bool>
+    where
+        C: HasConnection<E::Conn>,
+        V: Serialize + Sync + ?Sized,
+    {
+        self.send_signal_tx(tx, RunAddress::Id(id), name, &encode_signal(name, value)?)
+            .await
+    }
+
+    /// Like [`Queue::signal_unique`], but as part of a transaction.
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.5", note = "use `workflow_by_key(key).signal_tx(…)`")]
+    pub async fn signal_unique_tx<C, V>(
+        &self,
+        tx: &mut Tx<E, C>,
+        key: &str,
+        name: &str,
+        value: &V,
+    ) -> Result<bool>
+    where
+        C: HasConnection<E::Conn>,
+        V: Serialize + Sync + ?Sized,
+    {
+        name::check_local(key)?;
+        self.send_signal_tx(tx, RunAddress::Key(key), name, &encode_signal(name, value)?)
+            .await
+    }
+
+    async fn send_signal(&self, to: RunAddress<'_>, name: &str, value: &[u8]) -> Result<bool> {
+        let call = pin!(self.signal_in(self.engine_if_open()?, Scope::AutoCommit, to, name, value));
+        self.store.with_fault_point(Write::Signal, call).await
+    }
+
+    async fn send_signal_tx<C: HasConnection<E::Conn>>(
+        &self,
+        tx: &mut Tx<E, C>,
+        to: RunAddress<'_>,
+        name: &str,
+        value: &[u8],
+    ) -> Result<bool> {
+        tx.wakes.add(Topic::queue(&self.name));
+        tx.run(async |engine, scope| self.signal_in(engine, scope, to, name, value).await)
+            .await
+    }
+
+    async fn signal_in(
+        &self,
+        engine: &E,
+        mut scope: Scope<'_, E::Conn>,
+        to: RunAddress<'_>,
+        name: &str,
+        value: &[u8],
+    ) -> Result<bool> {
+        if !engine.has_runs() {
+            return Err(lacks_runs());
+        }
+        let queue = &*self.name;
+        let mut tried = None;
+        // The job may finish between the lookup and the send, passing its key to a rerun. In that
+        // case, look the key up again and signal the new job.
+        loop {
+            let found = match to {
+                RunAddress::Id(id) => Some(id),
+                RunAddress::Key(key) => engine.find_unique(scope.reborrow(), queue, key).await?,
+            };
+            let Some(id) = found.filter(|id| Some(*id) != tried) else {
+                return Ok(false);
+            };
+            let signal = NewSignal {
+                queue,
+                id,
+                name,
+                value,
+                reaches_dead: false,
+            };
+            if engine.send_signal(scope.reborrow(), &signal).await? {
+                return Ok(true);
+            }
+            tried = Some(id);
+        }
     }
 }
 

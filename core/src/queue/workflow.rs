@@ -235,9 +235,27 @@ impl<E: Engine> Workflow<E> {
         C: HasConnection<E::Conn>,
         V: Serialize + Sync,
     {
-        let value = encode_signal(name.name, value)?;
+        self.signal_untyped_tx(tx, name.name, value).await
+    }
+
+    /// Like [`Workflow::signal_untyped`], but as part of a transaction.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Workflow::signal`].
+    pub async fn signal_untyped_tx<C, V>(
+        &self,
+        tx: &mut Tx<E, C>,
+        name: &str,
+        value: &V,
+    ) -> Result<SignalOutcome>
+    where
+        C: HasConnection<E::Conn>,
+        V: Serialize + Sync + ?Sized,
+    {
+        let value = encode_signal(name, value)?;
         tx.wakes.add(Topic::queue(&self.queue.name));
-        tx.run(async |engine, scope| self.signal_in(engine, scope, name.name, &value).await)
+        tx.run(async |engine, scope| self.signal_in(engine, scope, name, &value).await)
             .await
     }
 

@@ -38,7 +38,11 @@ pub(crate) async fn use_feature(
             .send_tx(tx)
             .await
             .map(drop),
-        _ => work.signal_tx(tx, job, "paid", &()).await.map(drop),
+        _ => work
+            .workflow(job)
+            .signal_untyped_tx(tx, "paid", &())
+            .await
+            .map(drop),
     };
     used.unwrap();
 }

@@ -14,7 +14,10 @@ async fn the_ack_sees_a_signal_or_policy_that_arrived_after_the_claim() {
     let work = queue(&store, "work").typed::<bool>();
     let worker = store.worker("w", work.clone());
     let worker = worker.handle_tx(work.slots(1), async |_, job, sets_policy| {
-        job.state.signal(job.id, "late", &()).await?;
+        job.state
+            .workflow(job.id)
+            .signal_untyped("late", &())
+            .await?;
         if sets_policy {
             let policy = Policy::default().keep_done(Duration::from_secs(600));
             job.state.set_policy(policy).await?;

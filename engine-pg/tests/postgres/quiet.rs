@@ -158,7 +158,10 @@ impl Service {
             Feature::Group => _ = job.group("group").send().await?,
             Feature::Result => _ = jobs.wait(job.send().await?, HOUR).await?,
             Feature::FanIn => _ = jobs.each(&[false; 2]).then(job).send().await?,
-            Feature::Workflow => _ = jobs.signal(job.send().await?, "go", &()).await?,
+            Feature::Workflow => {
+                let workflow = jobs.workflow(job.send().await?);
+                workflow.signal_untyped("go", &()).await?;
+            }
             Feature::Publish | Feature::ByKey => _ = events.event(&true).key("key").send().await?,
             Feature::Transaction => {
                 let mut tx = store.begin_tx().await?;

@@ -133,7 +133,12 @@ async fn run_now_neither_waits_for_nor_loses_an_uncommitted_signal() {
     let fixture = Fixture::new().await;
     let id = fixture.suspend(1).await;
     let mut tx = fixture.store.begin_tx().await.unwrap();
-    fixture.jobs.signal_tx(&mut tx, id, "go", &7).await.unwrap();
+    fixture
+        .jobs
+        .workflow(id)
+        .signal_untyped_tx(&mut tx, "go", &7)
+        .await
+        .unwrap();
     assert_eq!(fixture.run_now(id).await, RunNowOutcome::Waiting);
     tx.commit().await.unwrap();
     assert_eq!(fixture.run_now(id).await, RunNowOutcome::NotDelayed);
@@ -213,12 +218,18 @@ async fn a_restart_returns_signals_ahead_of_an_uncommitted_one() {
     let jobs = &fixture.jobs;
     let id = fixture.suspend(2).await;
     for value in [1, 2] {
-        jobs.signal(id, "go", &value).await.unwrap();
+        jobs.workflow(id)
+            .signal_untyped("go", &value)
+            .await
+            .unwrap();
     }
     fixture.drain().await;
     let mut tx = fixture.store.begin_tx().await.unwrap();
-    jobs.signal_tx(&mut tx, id, "go", &3).await.unwrap();
-    jobs.signal(id, "go", &4).await.unwrap();
+    jobs.workflow(id)
+        .signal_untyped_tx(&mut tx, "go", &3)
+        .await
+        .unwrap();
+    jobs.workflow(id).signal_untyped("go", &4).await.unwrap();
     fixture.kill_and_restart(id, 2).await;
     assert_eq!(fixture.signals(), "2 4");
 

@@ -20,7 +20,7 @@ async fn fail_a_workflow(database: &Database<'_>, store: &Store<Postgres>) -> i6
     database.sql(ENABLE_NOTICES);
     let work = queue(store, "work").typed::<i64>();
     let id = work.job(&1).group("g").send().await.unwrap();
-    work.signal(id, "paid", &()).await.unwrap();
+    work.workflow(id).signal_untyped("paid", &()).await.unwrap();
     let job = work.claim_one("w").await.unwrap().unwrap();
     assert!(job.fail(None).await.unwrap());
     id

@@ -5,7 +5,9 @@
 use std::sync::Arc;
 
 use alkstore::worker::Worker;
-use alkstore::{DAY, JobHandle, OnConflict, Policy, SECOND, StopToken, Store, Tx, TypedQueue};
+use alkstore::{
+    DAY, JobHandle, OnConflict, Policy, SECOND, SignalOutcome, StopToken, Store, Tx, TypedQueue,
+};
 use alkstore_contract_tests::postgres_server::{Database, Mode, Proxy, skip};
 use alkstore_postgres::Postgres;
 use sqlx::{AssertSqlSafe, Executor as _};
@@ -63,9 +65,15 @@ impl Runs {
         tx
     }
 
+    async fn pay(&self, id: i64) {
+        let workflow = self.queue.workflow(id);
+        let outcome = workflow.signal_untyped("paid", &()).await.unwrap();
+        assert_eq!(outcome, SignalOutcome::Live);
+    }
+
     /// Sends a signal and claims. Neither waits, and no job is ready.
     async fn signal_and_claim(&self, id: i64) {
-        assert!(soon(self.queue.signal(id, "paid", &())).await.unwrap());
+        soon(self.pay(id)).await;
         self.claim_nothing().await;
     }
 
@@ -357,7 +365,7 @@ async fn a_claim_that_crosses_a_second_takes_the_run_that_it_resumes() {
     let runs = Runs::new().await;
     let id = runs.queue.job(&()).send().await.unwrap();
     assert_eq!(runs.worker().drain_now().await.unwrap().snoozed, 1);
-    assert!(runs.queue.signal(id, "paid", &()).await.unwrap());
+    runs.pay(id).await;
     let claim = "SELECT (job).id FROM alkstore.claim_bounded((SELECT 0 FROM pg_sleep(1)), 'runs', '{w}', '{1}', NULL, 2, NULL, NULL, false)";
     assert_eq!(runs.database.sql(claim), id.to_string());
 }
@@ -368,7 +376,7 @@ async fn a_slow_claim_does_not_make_the_runs_late_that_it_resumes() {
     let runs = Runs::new().await;
     let id = runs.queue.job(&()).send().await.unwrap();
     assert_eq!(runs.worker().drain_now().await.unwrap().snoozed, 1);
-    assert!(runs.queue.signal(id, "paid", &()).await.unwrap());
+    runs.pay(id).await;
     let count = "SELECT pg_sequence_last_value('alkstore.late_jobs_seq')";
     let before = runs.database.sql(count);
     // The claim begins early in a second.
@@ -393,7 +401,7 @@ async fn a_resume_is_no_late_job() {
     for _ in 0..20 {
         let id = runs.queue.job(&()).send().await.unwrap();
         assert_eq!(runs.worker().drain_now().await.unwrap().snoozed, 1);
-        assert!(runs.queue.signal(id, "paid", &()).await.unwrap());
+        runs.pay(id).await;
         assert_eq!(runs.worker().drain_now().await.unwrap().done, 1);
     }
     assert!(late() - before < 10);
@@ -410,7 +418,7 @@ async fn the_first_signal_or_step_raises_the_version() {
         let id = runs.queue.job(&()).send().await.unwrap();
         assert_eq!(version(), "4");
         match signals {
-            true => assert!(runs.queue.signal(id, "paid", &()).await.unwrap()),
+            true => runs.pay(id).await,
             false => assert_eq!(runs.worker().drain_now().await.unwrap().snoozed, 1),
         }
         assert_eq!(version(), "21");

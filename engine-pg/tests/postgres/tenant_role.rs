@@ -33,7 +33,10 @@ async fn every_deferred_trigger_commits_under_another_role() {
         .send_tx(&mut tx)
         .await
         .unwrap();
-    work.signal_tx(&mut tx, running, "paid", &()).await.unwrap();
+    work.workflow(running)
+        .signal_untyped_tx(&mut tx, "paid", &())
+        .await
+        .unwrap();
     rerun().send_tx(&mut tx).await.unwrap();
     work.cancel_tx(&mut tx, workflow).await.unwrap();
     run(tx.connection(), &format!("SET LOCAL ROLE {tenant}")).await;

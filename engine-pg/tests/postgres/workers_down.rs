@@ -35,17 +35,25 @@ async fn a_workflow_counts_as_ready_once_its_wait_is_over() {
     ] {
         let id = job.send().await.unwrap();
         worker.drain_now().await.unwrap();
-        flows.signal(id, "another", &0).await.unwrap();
+        flows
+            .workflow(id)
+            .signal_untyped("another", &0)
+            .await
+            .unwrap();
         clock.advance(MINUTE);
         assert_eq!(stats(&store, "flows").await, ([0, 1, 0], None));
         for _ in 0..2 {
-            flows.signal(id, "paid", &0).await.unwrap();
+            flows.workflow(id).signal_untyped("paid", &0).await.unwrap();
             clock.advance(5 * MINUTE);
         }
         assert_eq!(stats(&store, "flows").await, ([1, 0, 0], Some(600)));
 
         worker.drain_now().await.unwrap();
-        flows.signal(id, "another", &0).await.unwrap();
+        flows
+            .workflow(id)
+            .signal_untyped("another", &0)
+            .await
+            .unwrap();
         clock.advance(MINUTE);
         assert_eq!(stats(&store, "flows").await, ([0, 1, 0], None));
         let child = children.claim_one("w").await.unwrap().unwrap();
@@ -68,7 +76,10 @@ async fn a_follow_up_is_pending_once_its_members_have_finished() {
     let sums = queue(&store, "sums").typed::<i64>();
     let due = rows.each(&[0]).then(sums.job(&0)).send().await.unwrap().id;
     let waiting = rows.each(&[0]).then(sums.job(&0)).send().await.unwrap().id;
-    sums.signal(waiting, "early", &0).await.unwrap();
+    sums.workflow(waiting)
+        .signal_untyped("early", &0)
+        .await
+        .unwrap();
     clock.advance(MINUTE);
     assert_eq!(stats(&store, "sums").await, ([0, 0, 2], None));
 

@@ -102,6 +102,7 @@ pub(super) async fn signal(
                 .signal_untyped(&form.name, &value)
                 .await?);
         }
+        #[expect(deprecated, reason = "the handle needs workflow control")]
         let is_sent = queue.signal(form.id, &form.name, &value).await?;
         Ok(if is_sent {
             SignalOutcome::Live

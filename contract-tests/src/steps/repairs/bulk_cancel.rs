@@ -20,7 +20,7 @@ pub(in crate::steps) async fn a_bulk_cancel_deletes_all_live_jobs<H: Harness>(h:
     runs.kill_next().await;
     let suspended = runs.queue.each(&[0, 1, 2, 3]).send().await.unwrap();
     runs.done(&runs.suspending_worker(), NOW).await;
-    runs.signal(suspended[2], "payed", 5).await;
+    runs.signal_live(suspended[2], "payed", 5).await;
     let claim = runs.claim_only(runs.send(0).await).await;
     runs.send_keyed(0).await;
     runs.send_grouped(0).await;

@@ -188,8 +188,8 @@ pub(in crate::steps) async fn unexpected_signals_are_reported_once_per_workflow<
     let unstarted = runs.send(2).await;
     let sent_at = runs.now().await;
     for id in [misspelled, original, corrected, sleeping, unstarted] {
-        assert!(runs.signal(id, "payed", 5).await);
-        assert!(runs.signal(id, "Paid", 5).await);
+        runs.signal_live(id, "payed", 5).await;
+        runs.signal_live(id, "Paid", 5).await;
     }
     runs.cancel(cancelled).await;
     runs.clock.advance(HOUR);

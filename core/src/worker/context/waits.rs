@@ -104,8 +104,8 @@ impl<S> Attempt<S> {
         self.signal(name.name(), timeout).await
     }
 
-    /// Waits for a [signal](crate::Queue::signal) with this name, or returns `None` after
-    /// `timeout`.
+    /// Waits for a [signal](crate::Workflow::signal_untyped) with this name, or returns `None`
+    /// after `timeout`.
     ///
     /// Each call consumes the oldest matching signal, and returns the same result on replay. If
     /// there is no signal yet, the workflow is suspended as in [`Attempt::sleep`]. You can wait for

@@ -267,7 +267,8 @@ impl Service<'_> {
             .send_tx(&mut tx)
             .await?
             .id;
-        assert!(q.signal_tx(&mut tx, id, "go", &1).await?);
+        let outcome = q.workflow(id).signal_untyped_tx(&mut tx, "go", &1).await?;
+        assert_eq!(outcome, SignalOutcome::Live);
         assert!(q.cancel_tx(&mut tx, id).await?);
         self.record("joined send, signal and cancel");
         tx.publish_tx("s", &1).await?;
@@ -372,7 +373,8 @@ impl Service<'_> {
         let id = q.job(&1).send().await?;
         worker.drain_now().await?;
         self.record("step and suspend");
-        assert!(q.signal(id, "go", &1).await?);
+        let outcome = q.workflow(id).signal_untyped("go", &1).await?;
+        assert_eq!(outcome, SignalOutcome::Live);
         self.record("signal");
         let job = q.get_job(id).await?.expect("a workflow");
         self.store.steps(&job).await?;
@@ -476,7 +478,8 @@ impl Service<'_> {
         assert_eq!(q.run_now(id).await?, RunNowOutcome::Ready);
         self.record("run now");
         for value in [1, 2] {
-            assert!(q.signal(id, "go", &value).await?);
+            let outcome = q.workflow(id).signal_untyped("go", &value).await?;
+            assert_eq!(outcome, SignalOutcome::Live);
         }
         worker.drain_now().await?;
         self.record("resume after a sleep");

@@ -133,6 +133,7 @@ impl Runs {
             queue(store, RUNS)?,
             round.patiently(async || store.begin_tx().await).await?,
         );
+        #[expect(deprecated, reason = "also runs on engines without `RunControl`")]
         let is_sent = match rng.bool() {
             true => queue.signal_tx(&mut tx, id, "next", &signals).await?,
             false => {

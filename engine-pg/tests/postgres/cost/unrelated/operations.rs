@@ -233,7 +233,7 @@ impl Client {
         let worker = worker.handle_tx(children.batches(2), async |_, _, _| Ok(()));
         let id = flows.job(&0).send().await?;
         worker.drain_now().await?;
-        flows.signal(id, "go", &0).await?;
+        flows.workflow(id).signal_untyped("go", &0).await?;
         let job = flows.get_job(id).await?.unwrap();
         self.store.steps(&job).await?;
         self.store.signals(&job).await?;
@@ -299,7 +299,7 @@ impl Client {
             .send()
             .await?
             .id;
-        flows.signal(id, "go", &0).await?;
+        flows.workflow(id).signal_untyped("go", &0).await?;
         worker.drain_now().await?;
         let all = WaitFilter::default();
         flows.suspended(all, None, 1).await?;
@@ -394,7 +394,7 @@ impl Client {
             work.cancel_unique_tx(tx, "running").await?;
             let id = work.job(&0).group("a").send_tx(tx).await?;
             tx.get_job_tx("work", id).await?;
-            work.signal_tx(tx, id, "go", &0).await?;
+            work.workflow(id).signal_untyped_tx(tx, "go", &0).await?;
             work.cancel_tx(tx, id).await?;
             let id = work.each(&[0]).then(work.job(&0)).send_tx(tx).await?.id;
             tx.get_job_tx("work", id).await?;
@@ -423,7 +423,7 @@ impl Client {
         let quiet = self.queue("quiet");
         let id = quiet.each(&[0]).then(quiet.job(&0)).send().await?.id;
         self.store.cancel_members(id).await?;
-        quiet.signal(id, "go", &0).await?;
+        quiet.workflow(id).signal_untyped("go", &0).await?;
         let mut ordered = Policy::default();
         ordered.group_limit = Some(1);
         ordered.hold_on_dead = true;
