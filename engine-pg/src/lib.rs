@@ -1,16 +1,21 @@
 //! The Postgres engine for `alkstore`, for services that run on multiple hosts.
 //!
 //! ```no_run
-//! use alkstore::{EnqueueOpts, QueueOpts, Store};
+//! use alkstore::{QueueOpts, Result, StopToken, Store};
 //! use alkstore_postgres::Postgres;
 //!
-//! #[tokio::main(flavor = "current_thread")]
-//! async fn main() -> alkstore::Result<()> {
+//! async fn send_mail(stop: StopToken) -> Result<()> {
 //!     let store = Store::<Postgres>::open("postgres://app@localhost/app").await?;
-//!     let mail = store.queue("mail", QueueOpts::default())?;
-//!     mail.enqueue(&"hello", EnqueueOpts::default()).await?;
-//!     let job = mail.claim_one("worker-1").await?.expect("a job is ready");
-//!     assert!(job.ack().await?);
+//!     let mail = store.queue("mail", QueueOpts::default())?.typed::<String>();
+//!     mail.job(&"ada@example.com".to_owned()).send().await?;
+//!
+//!     // Runs up to 8 jobs at once, until `stop` is cancelled.
+//!     let worker = store.worker("mailer", ()).handle(mail.slots(8), async |_attempt, to| {
+//!         println!("sending a mail to {to}");
+//!         Ok(())
+//!     });
+//!     worker.run(stop).await?;
+//!     store.close().await;
 //!     Ok(())
 //! }
 //! ```
@@ -181,6 +186,17 @@ impl Open for Postgres {
     async fn open(target: &str) -> Result<Self> {
         PostgresOptions::new().open(target).await
     }
+}
+
+/// Never called. Its code is what debug builds of applications would otherwise compile after
+/// every edit. Optimized builds don't reuse a dependency's generic code.
+#[cfg(debug_assertions)]
+#[doc(hidden)]
+pub fn __precompile(pool: sqlx::PgPool) -> std::pin::Pin<Box<dyn Future<Output = ()>>> {
+    Box::pin(async {
+        PostgresOptions::new().over_pool(pool).await.ok();
+        alkstore::__precompile::<Postgres>().await.ok();
+    })
 }
 
 /// Parses a URL, for `benches/fuzz`.

@@ -1,20 +1,21 @@
 //! The SQLite engine for `alkstore`. It stores everything in one database file, which processes on
 //! the same host can share.
 //!
-//! ```
-//! use alkstore::{EnqueueOpts, QueueOpts, Store};
+//! ```no_run
+//! use alkstore::{QueueOpts, Result, StopToken, Store};
 //! use alkstore_sqlite::Sqlite;
 //!
-//! #[tokio::main(flavor = "current_thread")]
-//! async fn main() -> alkstore::Result<()> {
-//!     let folder = tempfile::tempdir().expect("create a temporary folder");
-//!     let path = folder.path().join("app.db");
-//!     let path = path.to_str().expect("the path is UTF-8");
-//!     let store = Store::<Sqlite>::open(path).await?;
-//!     let mail = store.queue("mail", QueueOpts::default())?;
-//!     mail.enqueue(&"hello", EnqueueOpts::default()).await?;
-//!     let job = mail.claim_one("worker-1").await?.expect("a job is ready");
-//!     assert!(job.ack().await?);
+//! async fn send_mail(stop: StopToken) -> Result<()> {
+//!     let store = Store::<Sqlite>::open("app.db").await?;
+//!     let mail = store.queue("mail", QueueOpts::default())?.typed::<String>();
+//!     mail.job(&"ada@example.com".to_owned()).send().await?;
+//!
+//!     // Runs up to 8 jobs at once, until `stop` is cancelled.
+//!     let worker = store.worker("mailer", ()).handle(mail.slots(8), async |_attempt, to| {
+//!         println!("sending a mail to {to}");
+//!         Ok(())
+//!     });
+//!     worker.run(stop).await?;
 //!     store.close().await;
 //!     Ok(())
 //! }
@@ -183,6 +184,17 @@ impl Open for Sqlite {
     async fn open(target: &str) -> Result<Self> {
         SqliteOptions::new().open(target).await
     }
+}
+
+/// Never called. Its code is what debug builds of applications would otherwise compile after
+/// every edit. Optimized builds don't reuse a dependency's generic code.
+#[cfg(debug_assertions)]
+#[doc(hidden)]
+pub fn __precompile(pool: SqlitePool) -> std::pin::Pin<Box<dyn Future<Output = ()>>> {
+    Box::pin(async {
+        SqliteOptions::new().over_pool(pool).await.ok();
+        alkstore::__precompile::<Sqlite>().await.ok();
+    })
 }
 
 /// Parses a path or URL, for `benches/fuzz`.
