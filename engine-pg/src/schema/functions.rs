@@ -116,8 +116,8 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
     definitions().map(|function| function.name)
 }
 
-/// Replaces each `{function name}` line in a migration with that function's definition, and
-/// `{triggers}` and `{append_trigger}` with those files.
+/// Replaces each `{function name}` line in an unreleased migration with that function's definition,
+/// and `{triggers}` and `{append_trigger}` with those files.
 pub(super) fn with_definitions(migration: &str) -> String {
     let expand = |line: &str| {
         let (name, rest) = line.strip_prefix("{function ")?.split_once('}')?;
@@ -167,5 +167,35 @@ impl Schema {
             }
         }
         Ok(functions)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_migration_can_refer_to_any_function() {
+        assert_eq!(names().count(), FUNCTIONS.matches(CREATE).count());
+        for name in names() {
+            let expanded = with_definitions(&format!("{{function {name}}}\nSELECT 1;\n"));
+            let statement = expanded
+                .strip_suffix("\nSELECT 1;\n")
+                .expect("the next line is kept");
+            assert!(
+                statement.starts_with(&format!("{CREATE}{name}(")),
+                "{statement}"
+            );
+            assert!(statement.ends_with("{quote};"), "{statement}");
+            assert!(FUNCTIONS.contains(statement), "{statement}");
+        }
+    }
+
+    #[test]
+    fn a_migration_can_refer_to_the_triggers() {
+        assert_eq!(
+            with_definitions("{append_trigger}\n{triggers}\nSELECT 1;\n"),
+            format!("{APPEND_TRIGGER}\n{TRIGGERS}\nSELECT 1;\n")
+        );
     }
 }

@@ -1,6 +1,8 @@
 //! The SQL that installs a new schema, and the migrations that upgrade an existing one.
 //!
-//! A released migration's output never changes, because migration tools verify checksums.
+//! A released migration's output never changes, because migration tools verify checksums. Only
+//! an unreleased one may therefore refer to the current functions and triggers. Before a release,
+//! `.ci/freeze-migrations` replaces those references with the definitions.
 //!
 //! The *revision* of a schema is its last migration. Its *version* is the last migration that a
 //! release must know to open it.
@@ -13,8 +15,8 @@ use crate::notify::internal_channel;
 use crate::queue::watermark::late_jobs;
 use crate::sql::literal;
 
-/// The migrations, numbered from 1. They are SQL with placeholders for [`with_definitions`] and
-/// [`Schema::text`].
+/// The migrations, numbered from 1. They are SQL with placeholders for [`Schema::text`] and, until
+/// they are released, for [`with_definitions`].
 const MIGRATIONS: &[&str] = &[
     include_str!("migrations/01_tables.sql"),
     include_str!("migrations/02_unique_jobs.sql"),
@@ -91,7 +93,8 @@ impl Schema {
         (1..).zip(after(0)).map(migration).collect()
     }
 
-    /// Fills in the placeholders that depend on the schema's name.
+    /// Fills in the placeholders that depend on the schema's name. Released migrations use them, so
+    /// their values must never change.
     pub(super) fn text(&self, sql: &str) -> String {
         let schema = self.quoted();
         let value = |placeholder: &str| {
@@ -132,4 +135,36 @@ pub(super) fn early_repairs() -> &'static str {
 pub(super) fn early_functions() -> &'static str {
     let parts = MIGRATIONS[3].split_once("SET version = 4;");
     parts.unwrap_or_default().1
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The version in development, and the number of migrations that were released before it. Once
+    /// the crate has another version, all migrations count as released.
+    const IN_DEVELOPMENT: (&str, usize) = ("0.1.5", 25);
+
+    #[test]
+    fn released_migrations_do_not_refer_to_current_definitions() {
+        let released = match IN_DEVELOPMENT {
+            (version, count) if version == env!("CARGO_PKG_VERSION") => &MIGRATIONS[..count],
+            _ => MIGRATIONS,
+        };
+        for (number, sql) in (1..).zip(released) {
+            assert!(
+                with_definitions(sql) == *sql,
+                "migration {number} refers to a definition that may change: run \
+                 .ci/freeze-migrations if it is released, or else update IN_DEVELOPMENT"
+            );
+        }
+    }
+
+    #[test]
+    fn migrations_only_refer_to_functions_that_exist() {
+        for (number, sql) in (1..).zip(after(0)) {
+            let unknown = sql.lines().find(|line| line.contains("{function "));
+            assert_eq!(unknown, None, "in migration {number}");
+        }
+    }
 }
