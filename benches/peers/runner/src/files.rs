@@ -14,7 +14,8 @@ use crate::results::Results;
 /// Start of the file with the table.
 const HEADER: &str = "<!-- Written by benches/peers/runner. -->\n\n# Comparison: all figures\n\n";
 
-/// Writes all files to a folder.
+/// Writes the table and the plots to a folder. The JSON report isn't published, so it goes to
+/// `benches/peers/target` unless `--out` is given.
 pub(crate) fn write(
     folder: &Path,
     table: &str,
@@ -23,8 +24,6 @@ pub(crate) fn write(
     options: &Options,
 ) -> Result<()> {
     std::fs::create_dir_all(folder)?;
-    let json = serde_json::to_string_pretty(&json_report(results, machine, options))?;
-    std::fs::write(folder.join("results.json"), json + "\n")?;
     std::fs::write(folder.join("table.md"), format!("{HEADER}{table}"))?;
     for engine in Engine::ALL {
         let plots = [
@@ -41,6 +40,12 @@ pub(crate) fn write(
         std::fs::write(folder.join("wake.svg"), plot)?;
     }
     eprintln!("wrote {}", folder.display());
+    let target = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("target");
+    if let Some(folder) = options.out(target) {
+        std::fs::create_dir_all(&folder)?;
+        let json = serde_json::to_string_pretty(&json_report(results, machine, options))?;
+        std::fs::write(folder.join("results.json"), json + "\n")?;
+    }
     Ok(())
 }
 
