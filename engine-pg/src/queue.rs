@@ -17,6 +17,7 @@ mod repair;
 pub(crate) mod row;
 #[cfg(test)]
 mod snapshots;
+mod wake;
 pub(crate) mod watermark;
 mod workflow;
 
@@ -34,11 +35,11 @@ use crate::sql::get;
 use crate::statement::{Arguments, Scope, Statement, arguments, reborrow};
 pub(crate) use claim::quiet::function as quiet_claim_function;
 pub(crate) use claim::{ClaimHistory, SharedPoll};
-pub(crate) use end::waking;
 pub(crate) use functions::expand_placeholders;
 pub(crate) use insert::IDS_PER_BLOCK;
 pub(crate) use list::Page;
 pub(crate) use policy::KnownQueues;
+pub(crate) use wake::waking;
 pub(crate) use workflow::suspensions;
 
 /// Payload byte budget for one step of a sweep or trim. A step always takes at least one row.
@@ -50,7 +51,9 @@ pub(crate) struct Statements {
     inserts: insert::Inserts,
     claims: claim::Claims,
     leases: lease::Leases,
-    ends: end::Ends,
+    acks: end::ack::Acks,
+    cancels: end::cancel::Cancels,
+    purges: end::purge::Purges,
     fan_ins: fan_in::FanIns,
     lists: list::Lists,
     policies: policy::Policies,
@@ -65,7 +68,9 @@ impl Statements {
             inserts: insert::Inserts::new(schema, channel),
             claims: claim::Claims::new(schema),
             leases: lease::Leases::new(schema, channel),
-            ends: end::Ends::new(schema, channel),
+            acks: end::ack::Acks::new(schema, channel),
+            cancels: end::cancel::Cancels::new(schema, channel),
+            purges: end::purge::Purges::new(schema, channel),
             fan_ins: fan_in::FanIns::new(schema),
             lists: list::Lists::new(schema),
             policies: policy::Policies::new(schema, channel),

@@ -14,7 +14,8 @@
 //!   concurrently.
 //!
 //! A process remembers which queues are gated and goes straight to `claim_bounded` for them. That
-//! is only a hint, since each statement reads the policy itself. See `docs/decisions/claims.md`.
+//! is only a hint, since each statement reads the policy itself. `docs/decisions/claims.md` has a
+//! table of which statement runs when.
 //!
 //! The assembled SQL is in the `snapshots` folder.
 //!

@@ -15,7 +15,7 @@ use alkstore::engine::{Enqueue, KeyedEnqueue, NewFanIn, OnConflict, Results, Run
 use alkstore::{EnqueueOutcome, Enqueued, Result};
 use sqlx::postgres::PgRow;
 
-use super::row::{JOINS_AT, NEVER, WAITING, Width};
+use super::row::{Binding, JOINS_AT, NEVER, WAITING, Width};
 use super::watermark::count_late;
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_all, notify_if, notify_one};
@@ -78,28 +78,40 @@ impl Postgres {
         let inserts = &self.sql().inserts;
         let offset = self.inner().clock_offset();
         let has_scalar_statement = jobs.len() == 1 || width < Width::Grouped;
-        let as_scalars =
+        let can_share_options =
             has_scalar_statement && cannot_overflow(&jobs[0], offset) && Enqueue::are_alike(jobs);
-        let statement = match jobs {
-            [_] if as_scalars => &inserts.one[width as usize],
-            _ if as_scalars => &inserts.uniform[width as usize],
-            _ => &inserts.any[width as usize],
+        let binding = if can_share_options {
+            Binding::Scalars
+        } else {
+            Binding::Arrays
+        };
+        let statement = match (binding, jobs) {
+            (Binding::Scalars, [_]) => &inserts.one[width as usize],
+            (Binding::Scalars, _) => &inserts.uniform[width as usize],
+            (Binding::Arrays, _) => &inserts.any[width as usize],
         };
         let arguments = |wakes: &[String]| {
             let wake = wakes.first().map_or("", String::as_str);
-            let first = match jobs {
-                [job] if as_scalars => arguments![offset, wake, job.payload],
-                _ if as_scalars => arguments![offset, wake].add_column(jobs, |job| job.payload),
-                _ => arguments![offset, wakes].add_column(jobs, |job| job.payload),
+            let first = match (binding, jobs) {
+                (Binding::Scalars, [job]) => arguments![offset, wake, job.payload],
+                (Binding::Scalars, _) => {
+                    arguments![offset, wake].add_column(jobs, |job| job.payload)
+                }
+                (Binding::Arrays, _) => {
+                    arguments![offset, wakes].add_column(jobs, |job| job.payload)
+                }
             };
-            width.add(first, jobs, as_scalars)
+            width.add(first, jobs, binding)
         };
-        let topics = if as_scalars { &jobs[..1] } else { jobs };
+        let (topics, ids_per_row) = match binding {
+            Binding::Scalars => (&jobs[..1], IDS_PER_BLOCK),
+            Binding::Arrays => (jobs, 1),
+        };
         let topics = topics.iter().map(|job| Topic::queue(job.queue));
         let wakes = OperationWakes::new(self.inner(), &scope, topics);
         let rows = wakes.run(scope, &[statement], arguments).await?;
         let mut ids = Results::with_capacity(jobs.len());
-        let blocks = jobs.chunks(if as_scalars { IDS_PER_BLOCK } else { 1 });
+        let blocks = jobs.chunks(ids_per_row);
         for (row, block) in rows.iter().zip(blocks) {
             ids.extend((get::<i64>(row, "id")?..=i64::MAX).take(block.len()));
         }
@@ -118,7 +130,7 @@ impl Postgres {
                 .arguments()
                 .add(wakes)
                 .add_column(&jobs, |job| job.payload);
-            arguments![Width::Grouped.add(first, &jobs, false); new.member_queue, new.requeued, new.run_id]
+            arguments![Width::Grouped.add(first, &jobs, Binding::Arrays); new.member_queue, new.requeued, new.run_id]
         };
         let topics = [new.follow_up.queue, new.member_queue].map(Topic::queue);
         let wakes = OperationWakes::new(inner, &scope, topics);
@@ -141,16 +153,14 @@ impl Postgres {
         let arguments = |wakes: &[String]| {
             let first = inner.arguments().add(wakes);
             Width::Grouped
-                .add(first.add_column(&jobs, |job| job.payload), &jobs, false)
+                .add(
+                    first.add_column(&jobs, |job| job.payload),
+                    &jobs,
+                    Binding::Arrays,
+                )
                 .add_column(keyed, |job| job.key)
                 .add_column(keyed, |job| job.unique_for_s)
-                .add_column(keyed, |job| match job.on_conflict {
-                    OnConflict::Keep if job.gives_way => "try",
-                    OnConflict::Keep if in_tx => "hold",
-                    OnConflict::Keep => "keep",
-                    OnConflict::Replace => "replace",
-                    OnConflict::RunAgain => "run_again",
-                })
+                .add_column(keyed, |job| conflict_policy(job, in_tx))
                 .add_column(keyed, |job| job.longest_s)
                 .add(in_tx)
         };
@@ -159,6 +169,18 @@ impl Postgres {
         let insert = [&self.sql().inserts.keyed];
         let rows = wakes.run(scope, &insert, arguments).await?;
         rows.iter().map(enqueued).collect()
+    }
+}
+
+/// Returns the `policy` argument of `put_keyed`, which `schema/functions/unique_jobs.sql` explains.
+fn conflict_policy(job: &KeyedEnqueue<'_>, in_tx: bool) -> &'static str {
+    let backs_off_if_locked = job.gives_way;
+    match job.on_conflict {
+        OnConflict::Keep if backs_off_if_locked => "try",
+        OnConflict::Keep if in_tx => "hold",
+        OnConflict::Keep => "keep",
+        OnConflict::Replace => "replace",
+        OnConflict::RunAgain => "run_again",
     }
 }
 

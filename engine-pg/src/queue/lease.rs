@@ -19,10 +19,11 @@ use alkstore::{JobError, Result};
 
 use const_format::formatcp;
 
-use super::end::{End, WAKES, end, expired, waking};
+use super::end::{End, WAKES, end, expired};
 use super::errors;
 use super::policy::QueueKind;
 use super::row::{CLAIMED, IN_QUEUE, JOB_EXPIRED_AT, LEASE_EXPIRED_AT, TO_PENDING, lease_is_valid};
+use super::wake::waking;
 use super::workflow::suspensions;
 use crate::Postgres;
 use crate::error::was_blocked;

@@ -247,13 +247,13 @@ impl Postgres {
 
     pub(crate) async fn all_jobs(
         &self,
-        dead: bool,
+        wants_dead: bool,
         after: i64,
         limit: i64,
         bytes: i64,
     ) -> Result<Vec<Job>> {
         let lists = &self.sql().lists;
-        let all = if dead {
+        let all = if wants_dead {
             &lists.all_dead
         } else {
             &lists.all_live

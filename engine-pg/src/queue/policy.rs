@@ -10,8 +10,8 @@ use alkstore::engine::{Pace, locked};
 use alkstore::{Policy, Rate, Result};
 use sqlx::postgres::PgRow;
 
-use super::end::waking;
 use super::row::{CLAIMED, CLAIMED_FOREVER, OPENED, SAME_QUEUE_HASH, WAITING};
+use super::wake::waking;
 use super::watermark::{JobIndex, Origin, Scans};
 use crate::Postgres;
 use crate::queue::check::NO_GROUP;
@@ -151,7 +151,7 @@ pub(crate) struct KnownQueues(Mutex<HashMap<String, Known>>);
 struct Known {
     is_gated: bool,
     /// When an ack last purged done jobs.
-    purged: Option<Instant>,
+    purged_at: Option<Instant>,
     /// Acks since that purge.
     acks: i64,
 }
@@ -186,10 +186,10 @@ impl Postgres {
             return 0;
         };
         known.acks = known.acks.saturating_add_unsigned(acks as u64);
-        if known.purged.is_some_and(|at| at.elapsed() < interval) {
+        if known.purged_at.is_some_and(|at| at.elapsed() < interval) {
             return 0;
         }
-        known.purged = Some(Instant::now());
+        known.purged_at = Some(Instant::now());
         2 * std::mem::take(&mut known.acks)
     }
 

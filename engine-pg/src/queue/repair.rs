@@ -7,7 +7,8 @@ use alkstore::engine::{ForgetSteps, RunNowOutcome};
 use alkstore::{Job, Result};
 use sqlx::postgres::PgRow;
 
-use super::end::{End, WAKES, end, waking};
+use super::end::{End, WAKES, end};
+use super::wake::waking;
 use crate::Postgres;
 use crate::sql::{NOW, READ_NOW, get};
 use crate::statement::{Scope, Statement, arguments};

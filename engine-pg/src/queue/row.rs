@@ -164,6 +164,15 @@ pub(super) fn lease_is_fresh(now: &str) -> String {
     format!("coalesce(claim_expires_at - {now} > visibility_timeout_s / 2, false)")
 }
 
+/// How an insert sends its jobs' options.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Binding {
+    /// One value per option, which all the jobs share.
+    Scalars,
+    /// One array per option, with an element for each job.
+    Arrays,
+}
+
 /// Which columns an insert sends. Narrower inserts are faster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Width {
@@ -193,18 +202,17 @@ impl Width {
         }
     }
 
-    /// Binds `is_relative`, `run_at`, `expires` and the [copied](Self::copied) columns as arrays.
-    /// With `as_scalars`, binds only the first job's values, as scalars.
+    /// Binds `is_relative`, `run_at`, `expires` and the [copied](Self::copied) columns.
     pub(super) fn add(
         self,
         mut all: Arguments,
         jobs: &[Enqueue<'_>],
-        as_scalars: bool,
+        binding: Binding,
     ) -> Arguments {
         macro_rules! add {
             ($job:ident => $($value:expr),*) => {$(
-                all = match jobs {
-                    [$job, ..] if as_scalars => all.add($value),
+                all = match (binding, jobs) {
+                    (Binding::Scalars, [$job, ..]) => all.add($value),
                     _ => all.add_column(jobs, |$job| $value),
                 };
             )*};

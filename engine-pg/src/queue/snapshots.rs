@@ -69,7 +69,7 @@ fn claim_statements_match_their_snapshots() {
 
 #[test]
 fn ack_statements_match_their_snapshots() {
-    let ends = statements().ends;
+    let acks = statements().acks;
     let parameters = [
         parameter("clock offset in seconds", "bigint", "0"),
         parameter("id of a claimed job", "bigint", "1"),
@@ -77,7 +77,7 @@ fn ack_statements_match_their_snapshots() {
         parameter("claim count", "bigint", "1"),
         parameter("lock timeout in milliseconds", "bigint", "100"),
     ];
-    check("ack_fast_path", &ends.fast_ack, &parameters);
+    check("ack_fast_path", &acks.fast, &parameters);
     let parameters = [
         parameter("clock offset in seconds", "bigint", "0"),
         parameter("ids of claimed jobs", "bigint[]", "'{1}'"),
@@ -88,7 +88,7 @@ fn ack_statements_match_their_snapshots() {
         parameter("notification payloads", "text[]", "'{}'"),
         parameter("lock timeout in milliseconds", "bigint", "100"),
     ];
-    check("ack_general", &ends.ack, &parameters);
+    check("ack_general", &acks.general, &parameters);
 }
 
 fn check(name: &str, statement: &Statement, parameters: &[Parameter]) {

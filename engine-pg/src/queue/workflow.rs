@@ -11,10 +11,10 @@ use alkstore::engine::{
 use alkstore::{Result, Signal, Step, StepKind};
 use sqlx::postgres::PgRow;
 
-use super::end::waking;
 use super::lease::{GIVEN, ORDINAL, add_claims, held};
 use super::policy::QueueKind;
 use super::row::lease_is_fresh;
+use super::wake::waking;
 use crate::Postgres;
 use crate::sql::{NOW, SAME_NOW, changed, get, within_bytes};
 use crate::statement::{Arguments, Scope, Statement, arguments};

@@ -9,7 +9,7 @@ use alkstore::{Job, Result, Swept};
 use const_format::formatcp;
 use sqlx::postgres::PgRow;
 
-use super::{WAKES, expire, expired, waking};
+use super::{WAKES, expire, expired};
 use crate::Postgres;
 use crate::notify::wake_deferred;
 use crate::queue::MAX_BYTES_PER_CHUNK;
@@ -18,8 +18,30 @@ use crate::queue::policy::is_paused;
 use crate::queue::row::{
     AWAITS_MEMBERS, DEAD, LEASED_UNTIL, SAME_QUEUE_HASH, WAITING, is_plain_requeue, job_with_origin,
 };
+use crate::queue::wake::waking;
 use crate::sql::{MAX, NOW, READ_NOW, SAME_NOW, count, get};
 use crate::statement::{Scope, Statement, arguments};
+
+#[derive(Debug)]
+pub(in crate::queue) struct Purges {
+    expire_one: Statement,
+    until_expiry: Statement,
+    expire_batch: Statement,
+    sweep: Statement,
+    take_dead: Statement,
+}
+
+impl Purges {
+    pub(in crate::queue) fn new(schema: &str, channel: &str) -> Self {
+        Self {
+            expire_one: expire_one(schema, channel),
+            until_expiry: until_expiry(schema),
+            expire_batch: expire_batch(schema, channel),
+            sweep: sweep(schema, channel),
+            take_dead: take_dead(schema),
+        }
+    }
+}
 
 /// One bounded step of a sweep of queue `$2`. The statement:
 ///
@@ -34,7 +56,7 @@ use crate::statement::{Scope, Statement, arguments};
 /// An expired job with zero retention is deleted outright, because a statement can't see or purge
 /// rows that it inserts. Follow-ups and jobs that need a notice are still stored, so that the
 /// triggers on `dead_jobs` fire, and the next step purges them.
-pub(super) fn sweep(schema: &str, channel: &str) -> Statement {
+fn sweep(schema: &str, channel: &str) -> Statement {
     let size = "pg_column_size(payload)::bigint AS size";
     let expired = expired(
         schema,
@@ -131,7 +153,7 @@ pub(in crate::queue) fn purge_done(schema: &str, queue: &str, now: &str, limit: 
 ///
 /// `signalled` gives the workflow id of a job that has signals. The job's own `run_id` may still be
 /// null if no claim has processed the signal's check yet.
-pub(super) fn take_dead(schema: &str) -> Statement {
+fn take_dead(schema: &str) -> Statement {
     // Only the primary keys may match, or a plan made for small tables reads the whole queue's rows.
     let given = "id = ANY ($2) AND queue IS NOT DISTINCT FROM $1";
     let is_plain_requeue = is_plain_requeue(schema);
@@ -158,7 +180,7 @@ pub(super) fn take_dead(schema: &str) -> Statement {
 }
 
 /// Moves job `$3` in queue `$2` to `dead_jobs` if it has expired and isn't locked.
-pub(super) fn expire_one(schema: &str, channel: &str) -> Statement {
+fn expire_one(schema: &str, channel: &str) -> Statement {
     let end = expire(schema, &expired(schema, "id", "AND id = $3", 1), "true");
     let waking = waking(channel, WAKES, 4);
     Statement::new(
@@ -188,7 +210,7 @@ pub(in crate::queue) fn next_expiry(expiring: &str) -> String {
 }
 
 /// Selects the seconds until [`next_expiry`] in queue `$2`, unless the queue is paused.
-pub(super) fn until_expiry(schema: &str) -> Statement {
+fn until_expiry(schema: &str) -> Statement {
     let is_paused = is_paused(schema);
     let next = next_expiry(&format!(
         "{schema}.jobs WHERE {SAME_QUEUE_HASH} AND expires_at IS NOT NULL"
@@ -200,7 +222,7 @@ pub(super) fn until_expiry(schema: &str) -> Statement {
 }
 
 /// Moves a bounded number of expired jobs of queue `$2` to `dead_jobs`, except leased ones.
-pub(super) fn expire_batch(schema: &str, channel: &str) -> Statement {
+fn expire_batch(schema: &str, channel: &str) -> Statement {
     let expired = expired(
         schema,
         "id",
@@ -215,19 +237,19 @@ pub(super) fn expire_batch(schema: &str, channel: &str) -> Statement {
 
 impl Postgres {
     pub(crate) async fn expire_batch(&self, queue: &str) -> Result<Option<Duration>> {
-        let ends = &self.sql().ends;
+        let purges = &self.sql().purges;
         let arguments = || self.inner().arguments().add(queue);
         let seconds = |row: &PgRow| count(row, "seconds").map(Duration::from_secs);
         let read = self
             .inner()
-            .read(Scope::AutoCommit, &ends.until_expiry, arguments, seconds);
+            .read(Scope::AutoCommit, &purges.until_expiry, arguments, seconds);
         let next = read.await?.pop();
         if next != Some(Duration::ZERO) {
             return Ok(next);
         }
 
         let died = self
-            .run_waking(Scope::AutoCommit, &ends.expire_batch, &[queue], arguments)
+            .run_waking(Scope::AutoCommit, &purges.expire_batch, &[queue], arguments)
             .await?;
         if died.is_empty() {
             // Another transaction has the expired jobs locked.
@@ -241,7 +263,7 @@ impl Postgres {
 
     pub(crate) async fn expire(&self, queue: &str, id: i64) -> Result<()> {
         let arguments = || self.inner().arguments().add(queue).add(id);
-        let expire = &self.sql().ends.expire_one;
+        let expire = &self.sql().purges.expire_one;
         for row in self
             .run_waking(Scope::AutoCommit, expire, &[queue], arguments)
             .await?
@@ -253,7 +275,7 @@ impl Postgres {
     }
 
     pub(crate) async fn sweep(&self, queue: &str) -> Result<SweepStep> {
-        let sweep = &self.sql().ends.sweep;
+        let sweep = &self.sql().purges.sweep;
         let arguments = || self.inner().arguments().add(queue);
         let rows = self
             .run_waking(Scope::AutoCommit, sweep, &[queue], arguments)
@@ -275,16 +297,22 @@ impl Postgres {
         ids: &[i64],
     ) -> Result<Vec<Job>> {
         let inner = self.inner();
-        let take = &self.sql().ends.take_dead;
+        let take = &self.sql().purges.take_dead;
         // In a transaction this is part of a requeue, whose enqueue will wake the queue.
         let is_purge = matches!(scope, Scope::AutoCommit);
+        let locks_keys_first = !is_purge;
         let read = |row: &PgRow| {
             let mut job = job_with_origin(row)?;
             job.run_id = job.run_id.or(get(row, "signalled")?);
             Ok(job)
         };
         let jobs = inner
-            .read(scope, take, || arguments![queue, ids, !is_purge], read)
+            .read(
+                scope,
+                take,
+                || arguments![queue, ids, locks_keys_first],
+                read,
+            )
             .await?;
         if is_purge && jobs.iter().any(|job| job.group.is_some()) {
             wake_deferred(inner, Topic::queue(queue));

@@ -85,7 +85,7 @@ pub(super) struct Survey {
     /// The round-robin position of each priority's first claimable grouped job.
     opened_heads: BTreeMap<i64, i64>,
     /// Whether the trigger that counts late jobs is enabled. Watermarks are unsafe without it.
-    counts_late: bool,
+    detects_late_jobs: bool,
     /// The age of the oldest snapshot, in transactions.
     oldest_snapshot: i64,
     /// The server's estimate of dead tuples in the jobs table.
@@ -118,7 +118,7 @@ impl Survey {
             first_check: get(row, "check_id")?,
             ready_heads: zip(priorities, positions).collect(),
             opened_heads: zip(opened_priorities, opened_positions).collect(),
-            counts_late: get(row, "counts_late")?,
+            detects_late_jobs: get(row, "counts_late")?,
             oldest_snapshot: get(row, "oldest_snapshot")?,
             dead_tuples: get(row, "deleted")?,
         })
@@ -340,7 +340,7 @@ impl Tracker {
         let is_current = |other: &Mark| {
             (other.late_jobs, other.server_started_ms) == (mark.late_jobs, mark.server_started_ms)
         };
-        if !survey.counts_late || !self.last_mark.as_ref().is_none_or(is_current) {
+        if !survey.detects_late_jobs || !self.last_mark.as_ref().is_none_or(is_current) {
             self.last_mark = None;
             self.pending_mark = None;
             self.safe_mark = None;
@@ -382,7 +382,7 @@ impl Tracker {
                 self.pending_mark = Some((last_mark, survey.writers))
             }
         }
-        self.last_mark = survey.counts_late.then_some(mark);
+        self.last_mark = survey.detects_late_jobs.then_some(mark);
     }
 
     /// Counts a claim towards the next survey.
@@ -462,7 +462,7 @@ mod tests {
             first_check: None,
             ready_heads: BTreeMap::new(),
             opened_heads: BTreeMap::new(),
-            counts_late: true,
+            detects_late_jobs: true,
             oldest_snapshot: i64::MAX,
             dead_tuples: 0,
         }

@@ -5,11 +5,12 @@ use alkstore::{CancelOutcome, Result};
 use sqlx::postgres::PgRow;
 
 use crate::Postgres;
-use crate::queue::end::{End, end, keep_cancelled, waking};
+use crate::queue::end::{End, end, keep_cancelled};
 use crate::queue::errors;
 use crate::queue::lease::SETTLING;
 use crate::queue::policy::QueueKind;
 use crate::queue::row::REPLACEABLE;
+use crate::queue::wake::waking;
 use crate::sql::{NOW, READ_NOW, SAME_NOW, count, get};
 use crate::statement::{Arguments, Scope, Statement, arguments, reborrow};
 
