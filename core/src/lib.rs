@@ -126,6 +126,7 @@ mod outbox;
 mod payload;
 mod permits;
 mod policy;
+mod precompile;
 mod queue;
 mod runtime;
 mod scheduler;
@@ -145,6 +146,8 @@ pub mod worker;
 #[doc(hidden)]
 pub use deprecated::OnConnection;
 pub use error::{Error, Result};
+#[doc(hidden)]
+pub use precompile::precompile as __precompile;
 #[cfg(all(fuzzing, feature = "cron"))]
 pub use scheduler::cron::fuzz_spec;
 #[cfg(feature = "cron")]

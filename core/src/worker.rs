@@ -62,11 +62,13 @@ mod shared;
 mod source;
 mod steps;
 mod summary;
+mod untyped;
 
 pub use consumer::SkippedEvent;
 pub use context::checkpoint::Checkpoint;
 pub use context::{Attempt, AttemptBatch, Received, ReceivedBatch};
 #[allow(deprecated, reason = "former names")]
+#[doc(hidden)]
 pub use deprecated::{ConsumerOpts, TxHandler};
 pub use drain::drained::{Drained, FailedAttempt};
 pub use failure::Failure;
@@ -76,7 +78,10 @@ pub use maintenance::trim::TrimOpts;
 pub use registration::Worker;
 #[cfg(feature = "tower")]
 #[allow(deprecated, reason = "a former name")]
-pub use registration::tower::{service, service_handler};
+#[doc(hidden)]
+pub use registration::tower::service;
+#[cfg(feature = "tower")]
+pub use registration::tower::service_handler;
 pub use source::Source;
 pub use source::deaths::Deaths;
 pub use source::events::{ByKey, Consumer, InBatches, OneByOne};

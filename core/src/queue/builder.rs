@@ -299,16 +299,7 @@ impl<E: Engine, T: Serialize + Sync, R: Sent> JobBuilder<'_, E, T, R> {
     #[doc(alias = "enqueue")]
     pub async fn send(mut self) -> Result<R> {
         let store = self.queue.store();
-        let now = if self.options.needs_clock() {
-            Some(
-                store
-                    .engine_if_open()?
-                    .read_clock(Scope::AutoCommit)
-                    .await?,
-            )
-        } else {
-            None
-        };
+        let now = self.options.clock(store).await?;
         R::of(self.prepare(store, now)?.send(store).await?)
     }
 
@@ -355,26 +346,53 @@ impl<E: Engine, T: Serialize + Sync, R: Sent> JobBuilder<'_, E, T, R> {
             .options
             .needs_clock()
             .then(|| second_from(SystemTime::now()) - 1);
-        self.prepare_rounded(store, now, seconds_from_any_time)?
+        self.prepare_rounded(store, now, Rounding::FromAnyTime)?
             .command()
     }
 
     /// Validates the options, converts times to whole seconds and encodes the jobs. `now` is the
     /// engine's Unix time, required only if [`Options::needs_clock`].
     pub(super) fn prepare(&mut self, store: &Store<E>, now: Option<i64>) -> Result<Prepared<'_>> {
-        self.prepare_rounded(store, now, |time| store.seconds_for(time))
+        self.prepare_rounded(store, now, Rounding::FromNow)
     }
 
     fn prepare_rounded(
         &mut self,
         store: &Store<E>,
         now: Option<i64>,
-        seconds_for: impl Fn(Duration) -> i64,
+        rounding: Rounding,
     ) -> Result<Prepared<'_>> {
-        let options = &mut self.options;
-        let delay = options.checked_delay()?;
+        let queue = self.queue.shared_name();
+        let request = self.options.request(queue, store, now, rounding)?;
+        request.prepare(store, self.payloads.iter().copied())
+    }
+}
+
+/// The moment from which a job's durations count, which decides how they are rounded up.
+#[derive(Clone, Copy)]
+enum Rounding {
+    FromNow,
+    /// A command is applied later, at an unknown point in a second.
+    FromAnyTime,
+}
+
+impl Options<'_> {
+    /// Validates the options and converts times to whole seconds. This isn't a method of the
+    /// builder, which would be compiled for each payload type.
+    fn request<'r, E: Engine>(
+        &'r mut self,
+        queue: &'r str,
+        store: &Store<E>,
+        now: Option<i64>,
+        rounding: Rounding,
+    ) -> Result<Request<'r>> {
+        let seconds_for = |time| match rounding {
+            Rounding::FromNow => store.seconds_for(time),
+            Rounding::FromAnyTime => seconds_from_any_time(time),
+        };
+        let delay = self.checked_delay()?;
         let delay_s = seconds_for(delay);
-        let run_at = match options.run_at {
+        let run_at = match self.run_at {
             Some(time) => RunAt::At(second_from(time)),
             None if delay_s == 0 => RunAt::Now,
             None => RunAt::After(delay_s),
@@ -384,10 +402,10 @@ impl<E: Engine, T: Serialize + Sync, R: Sent> JobBuilder<'_, E, T, R> {
             let left = expires.saturating_add(store.engine().clock_subsec().unwrap_or(SECOND));
             let expiry = now.and_then(|now| system_time(now).checked_add(left));
             expiry
-                .zip(options.run_at)
+                .zip(self.run_at)
                 .is_some_and(|(expiry, ready)| expiry <= ready)
         };
-        let expires = options.expires.map(|time| match seconds_for(time) {
+        let expires = self.expires.map(|time| match seconds_for(time) {
             _ if time <= delay || is_too_late(time) => Err(refused(
                 "expires",
                 time,
@@ -403,30 +421,36 @@ impl<E: Engine, T: Serialize + Sync, R: Sent> JobBuilder<'_, E, T, R> {
                 .unwrap_or(i64::MAX)
                 .max(seconds_from_any_time(quiet))
         };
-        let unique = options.keys.take().map(|(keys, on_conflict)| Unique {
+        let unique = self.keys.take().map(|(keys, on_conflict)| Unique {
             keys,
             on_conflict,
             // Measured from the second in which the job finishes, which may be nearly over.
-            unique_for_s: options.unique_for.map_or(0, seconds_from_any_time),
-            longest_s: options.debounce.map(longest),
+            unique_for_s: self.unique_for.map_or(0, seconds_from_any_time),
+            longest_s: self.debounce.map(longest),
         });
-        let request = Request {
-            queue: self.queue.shared_name(),
-            settings: options.settings,
+        Ok(Request {
+            queue,
+            settings: self.settings,
             run_at,
-            priority: options.priority,
+            priority: self.priority,
             expires: expires.transpose()?,
-            groups: std::mem::replace(&mut options.groups, Names::Same(None)),
-            headers: &options.headers,
+            groups: std::mem::replace(&mut self.groups, Names::Same(None)),
+            headers: &self.headers,
             unique,
-        };
-        request.prepare(store, self.payloads.iter().copied())
+        })
     }
-}
 
-impl Options<'_> {
     pub(super) fn needs_clock(&self) -> bool {
         self.run_at.is_some() && self.expires.is_some()
+    }
+
+    /// Reads the engine's clock, if the options need it.
+    async fn clock<E: Engine>(&self, store: &Store<E>) -> Result<Option<i64>> {
+        if !self.needs_clock() {
+            return Ok(None);
+        }
+        let now = store.engine_if_open()?.read_clock(Scope::AutoCommit);
+        now.await.map(Some)
     }
 
     /// Reads the engine's Unix time in `tx`, if the options need it.

@@ -70,10 +70,21 @@ impl<'a> Request<'a> {
         store: &Store<E>,
         payloads: impl ExactSizeIterator<Item = &'p P>,
     ) -> Result<Prepared<'a>> {
-        if let Some(unique) = &self.unique {
-            unique.keys.check(name::check_local)?;
-        }
+        self.check_keys()?;
         let payloads = Encoded::new(payloads, store.payload_limit())?;
+        self.with_payloads(store, payloads)
+    }
+
+    // These two are separate from `prepare`, which is compiled for each payload type.
+    #[inline]
+    fn check_keys(&self) -> Result<()> {
+        match &self.unique {
+            Some(unique) => unique.keys.check(name::check_local),
+            None => Ok(()),
+        }
+    }
+
+    fn with_payloads<E: Engine>(self, store: &Store<E>, payloads: Encoded) -> Result<Prepared<'a>> {
         let headers = store.headers(self.headers)?;
         self.groups.check(name::check_local)?;
         if !self.groups.is_none() && !store.engine().has_policies() {

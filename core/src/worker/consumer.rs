@@ -41,7 +41,7 @@ use chunk::Chunk;
 use count::AttemptCount;
 use retry::Handled;
 
-pub(crate) use chunk::{Process, process, process_batch};
+pub(crate) use chunk::{Process, for_batches, for_events};
 pub(crate) use options::Rules;
 pub use options::SkippedEvent;
 

@@ -32,6 +32,25 @@ pub struct Attempt<S> {
     pub(crate) steps: Steps,
 }
 
+impl Attempt<()> {
+    pub(crate) fn of(claimed: &ClaimedJob) -> Self {
+        // Discard an output from an earlier call, if the job is rerun after its batch failed.
+        locked(&claimed.reports.output).take();
+        let job = Arc::clone(&claimed.job);
+        Self::new((), claimed.token(), job, Arc::clone(&claimed.reports))
+    }
+
+    pub(crate) fn with_state<S>(self, state: S) -> Attempt<S> {
+        Attempt {
+            state,
+            cancel: self.cancel,
+            job: self.job,
+            reports: self.reports,
+            steps: self.steps,
+        }
+    }
+}
+
 impl<S> Attempt<S> {
     pub(crate) fn new(state: S, cancel: StopToken, job: Arc<Job>, reports: Arc<Reports>) -> Self {
         Self {
@@ -41,13 +60,6 @@ impl<S> Attempt<S> {
             reports,
             steps: Steps::default(),
         }
-    }
-
-    pub(crate) fn of(state: S, claimed: &ClaimedJob) -> Self {
-        // Discard an output from an earlier call, if the job is rerun after its batch failed.
-        locked(&claimed.reports.output).take();
-        let job = Arc::clone(&claimed.job);
-        Self::new(state, claimed.token(), job, Arc::clone(&claimed.reports))
     }
 
     /// Returns the job as it was claimed.
@@ -119,6 +131,16 @@ pub struct AttemptBatch<S> {
     /// The application state passed to [`Store::worker`](crate::Store::worker).
     pub state: S,
     pub(crate) attempts: Vec<Attempt<S>>,
+}
+
+impl<S: Clone> AttemptBatch<S> {
+    pub(crate) fn new(state: &S, attempts: Vec<Attempt<()>>) -> Self {
+        let with_state = |attempt: Attempt<()>| attempt.with_state(state.clone());
+        Self {
+            state: state.clone(),
+            attempts: attempts.into_iter().map(with_state).collect(),
+        }
+    }
 }
 
 impl<S> Deref for AttemptBatch<S> {

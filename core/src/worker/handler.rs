@@ -1,4 +1,4 @@
-//! Type-erased handlers, and what they return.
+//! Boxed handlers, and what they return.
 
 use std::time::Duration;
 
@@ -104,7 +104,7 @@ impl<O: Into<Outcome>> From<Vec<Result<O, Failure>>> for Outcomes {
     }
 }
 
-/// A type-erased handler with context `C`, input `I` and output `A`. Only this crate can name it.
+/// A boxed handler with context `C`, input `I` and output `A`. Only this crate can name it.
 #[allow(missing_debug_implementations, reason = "it is no part of the API")]
 pub enum Handler<E: Engine, C, I, A> {
     /// Registered with `handle`.
@@ -114,30 +114,24 @@ pub enum Handler<E: Engine, C, I, A> {
 }
 
 type TxCall<E, C, I, A> = dyn for<'t> Fn(&'t mut Tx<E>, C, I) -> HandlerFuture<'t, A> + Send + Sync;
-type HandlerFuture<'t, A> = BoxFuture<'t, Result<A, Failure>>;
+pub(crate) type HandlerFuture<'t, A> = BoxFuture<'t, Result<A, Failure>>;
 
 impl<E: Engine, C, I, A> Handler<E, C, I, A> {
     pub(crate) fn is_in_tx(&self) -> bool {
         matches!(self, Self::InTx(_))
     }
 
-    /// Calls the handler. `tx` must be `Some` for a transactional handler.
+    /// Calls the handler. Returns `None` if it needs a transaction and `tx` is `None`.
     pub(crate) fn call<'t>(
         &self,
         tx: Option<&'t mut Tx<E>>,
         context: C,
         input: I,
-    ) -> HandlerFuture<'t, A>
-    where
-        A: 't,
-    {
-        match (self, tx) {
-            (Self::Plain(call), _) => call(context, input),
-            (Self::InTx(call), Some(tx)) => call(tx, context, input),
-            (Self::InTx(_), None) => {
-                Box::pin(async { Err("the handler has no transaction".into()) })
-            }
-        }
+    ) -> Option<HandlerFuture<'t, A>> {
+        Some(match self {
+            Self::Plain(call) => call(context, input),
+            Self::InTx(call) => call(tx?, context, input),
+        })
     }
 }
 

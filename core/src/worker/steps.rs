@@ -27,37 +27,39 @@ use std::sync::{Arc, Weak};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::Failure;
-use super::handler::AttemptResult;
 use super::jobs::claimed::ClaimedJob;
 use super::jobs::executor::{attempt, gate};
 use super::jobs::tracker::Tracker;
+use super::untyped::JobHandler;
+use super::{Attempt, Failure};
 use crate::engine::Engine;
 use crate::payload;
 use crate::queue::run::VALUE_LIMIT;
 pub(crate) use replay::{Lookup, StepError, failure, in_step};
 pub use retry::StepRetry;
 pub(crate) use runner::Runner;
+use runner::WorkflowRunner;
 pub use runner::children::CallError;
 pub(crate) use runner::children::JoinValue;
-use runner::{CheckPayload, WorkflowRunner};
 
 const ENDED: &str = "the attempt has ended";
 
 /// Runs a single job outside a transaction. Any such handler may use steps.
-pub(crate) async fn execute<E: Engine, F>(
+pub(crate) async fn execute<E: Engine>(
     tracker: &Arc<Tracker<E>>,
     job: &Arc<ClaimedJob>,
-    check_payload: CheckPayload,
-    handler: impl FnOnce(Steps) -> F,
-) where
-    F: Future<Output = AttemptResult> + Send + 'static,
-{
+    handler: Arc<JobHandler<E>>,
+) {
     if !gate::pass(tracker, job).await {
         return;
     }
-    let workflow = Arc::new(WorkflowRunner::new(tracker, job, check_payload));
-    let handler = handler(Steps(Some(Arc::<WorkflowRunner<E>>::downgrade(&workflow))));
+    let workflow = Arc::new(WorkflowRunner::new(tracker, job, handler.decode));
+    let mut context = Attempt::of(job);
+    context.steps = Steps(Some(Arc::<WorkflowRunner<E>>::downgrade(&workflow)));
+    let handler = async move {
+        let payload = (handler.decode)(&context.payload)?;
+        handler.call(None, context, payload).await
+    };
     let running = Arc::clone(&workflow);
     // Boxed, because each layer around this future would hold another copy of it.
     let handler = Box::pin(async move { running.run(handler).await });

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use serde::de::DeserializeOwned;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout};
 use tracing::{Instrument as _, Span};
@@ -13,10 +12,9 @@ use tracing::{Instrument as _, Span};
 use super::ConsumerPart;
 use crate::engine::{Engine, StreamEvent};
 use crate::error::{Error, Result};
-use crate::payload;
 use crate::tx::Tx;
-use crate::worker::handler::Handler;
-use crate::worker::{Failure, Outcome, Received, ReceivedBatch, Shared};
+use crate::worker::untyped::{EventBatchHandler, EventHandler};
+use crate::worker::{Failure, Outcome, Shared};
 
 /// After this long, a `per_commit` batch commits instead of starting another event.
 const MAX_TIME: Duration = Duration::from_millis(200);
@@ -88,19 +86,32 @@ pub(crate) type Process<E> = Box<
         + Sync,
 >;
 
+pub(crate) fn for_events<E: Engine>(handler: EventHandler<E>) -> Process<E> {
+    let handler = Arc::new(handler);
+    Box::new(move |part, shared, chunk| {
+        Box::pin(process(part, shared, chunk, Arc::clone(&handler)))
+    })
+}
+
+pub(crate) fn for_batches<E: Engine>(handler: EventBatchHandler<E>) -> Process<E> {
+    let handler = Arc::new(handler);
+    Box::new(move |part, shared, chunk| {
+        Box::pin(process_batch(part, shared, chunk, Arc::clone(&handler)))
+    })
+}
+
 /// Processes a chunk, calling the handler once per event.
 ///
 /// For a single event, every `Err` counts as an attempt. That includes a transient error from
 /// committing the handler's transaction, because the handler may cause it every time.
-pub(crate) async fn process<E: Engine, S: Clone, T: DeserializeOwned>(
+async fn process<E: Engine>(
     part: &ConsumerPart<E>,
     shared: &Shared<E>,
     chunk: Chunk,
-    state: S,
-    handler: Arc<Handler<E, Received<S>, T, Outcome>>,
+    handler: Arc<EventHandler<E>>,
 ) -> Result<Processed, Failure> {
     // Hold back a decoding error until we know that the event is still the consumer's next one.
-    let mut payload = payload::decode(&chunk.event.payload);
+    let mut payload = (handler.decode)(&chunk.event.payload);
     // Advance past the first event only. The batch may end early, and a later save can't move the
     // offset back.
     let mut commit = match Commit::begin(part, shared, chunk.after, chunk.event.offset).await {
@@ -118,13 +129,7 @@ pub(crate) async fn process<E: Engine, S: Clone, T: DeserializeOwned>(
     loop {
         let offset = event.offset;
         let span = span_in_batch(shared, &event, is_batch);
-        let call = || {
-            Ok::<_, Error>(handler.call(
-                commit.tx.as_mut(),
-                Received::new(state.clone(), event),
-                payload?,
-            ))
-        };
+        let call = || Ok::<_, Error>(handler.call(commit.tx.as_mut(), event, payload?));
         let outcome = within_limit(part, span.in_scope(call)?)
             .instrument(span)
             .await?;
@@ -136,32 +141,28 @@ pub(crate) async fn process<E: Engine, S: Clone, T: DeserializeOwned>(
         let Some(next) = should_continue.then(|| rest.next()).flatten() else {
             return commit.end(outcome, offset, rest.collect()).await;
         };
-        payload = payload::decode(&next.payload);
+        payload = (handler.decode)(&next.payload);
         event = next;
     }
 }
 
 /// Like [`process`], but passes all events to the handler in one call.
-pub(crate) async fn process_batch<E: Engine, S, T: DeserializeOwned>(
+async fn process_batch<E: Engine>(
     part: &ConsumerPart<E>,
     shared: &Shared<E>,
     chunk: Chunk,
-    state: S,
-    handler: Arc<Handler<E, ReceivedBatch<S>, Vec<T>, Outcome>>,
+    handler: Arc<EventBatchHandler<E>>,
 ) -> Result<Processed, Failure> {
     let last = chunk.last();
     let span = span_in_batch(shared, &chunk.event, chunk.is_batch());
     let events = Vec::from_iter(once(chunk.event).chain(chunk.rest));
-    let payloads: Result<Vec<T>> = events.iter().map(StreamEvent::payload_as).collect();
+    let payloads = events.iter().map(|event| (handler.decode)(&event.payload));
+    let payloads: Result<Vec<_>> = payloads.collect();
     let mut commit = match Commit::begin(part, shared, chunk.after, last).await {
         Ok(commit) => commit,
         Err(processed) => return Ok(processed),
     };
-    let call = handler.call(
-        commit.tx.as_mut(),
-        ReceivedBatch { state, events },
-        payloads?,
-    );
+    let call = handler.call(commit.tx.as_mut(), events, payloads?);
     let outcome = within_limit(part, call).instrument(span).await?;
     commit.end(outcome, last, Vec::new()).await
 }

@@ -6,9 +6,9 @@
 //! build on the same three steps.
 
 pub(crate) mod attempt;
-pub(crate) mod batch;
+mod batch;
 pub(crate) mod gate;
-pub(crate) mod per_commit;
+mod per_commit;
 pub(crate) mod transaction;
 
 use std::future::poll_fn;
@@ -24,6 +24,10 @@ use super::claimed::{ClaimedJob, Verdict};
 use super::tracker::Tracker;
 use crate::engine::Engine;
 use crate::worker::failure::catch_panic;
+use crate::worker::steps;
+use crate::worker::untyped::{JobBatchHandler, JobHandler};
+use batch::BatchExecutor;
+use per_commit::PerCommitExecutor;
 
 /// Handlers that never await would starve the other tasks on their thread, so a slot yields after
 /// this long. Yielding after every job would cost more than such a handler does.
@@ -34,6 +38,42 @@ const TIME_SLICE: Duration = Duration::from_micros(200);
 pub(crate) type Execute<E> = Arc<
     dyn for<'a> Fn(&'a Arc<Tracker<E>>, &'a [Arc<ClaimedJob>]) -> BoxFuture<'a, ()> + Send + Sync,
 >;
+
+/// Returns the executor for a handler that takes one job at a time.
+pub(crate) fn for_jobs<E: Engine>(handler: JobHandler<E>, per_commit: usize) -> Execute<E> {
+    let handler = Arc::new(handler);
+    if per_commit > 1 {
+        let executor = Arc::new(PerCommitExecutor::new(handler, per_commit));
+        Arc::new(move |tracker, jobs| Box::pin(Arc::clone(&executor).execute(tracker, &jobs[0])))
+    } else if handler.in_tx {
+        Arc::new(move |tracker, jobs| {
+            Box::pin(transaction::execute(
+                tracker,
+                &jobs[0],
+                Arc::clone(&handler),
+            ))
+        })
+    } else {
+        Arc::new(move |tracker, jobs| {
+            Box::pin(steps::execute(tracker, &jobs[0], Arc::clone(&handler)))
+        })
+    }
+}
+
+/// Returns the executor for a handler that takes several jobs.
+pub(crate) fn for_batches<E: Engine>(
+    handler: JobBatchHandler<E>,
+    waits_to_fill: bool,
+) -> Execute<E> {
+    let executor = Arc::new(BatchExecutor {
+        handler,
+        waits_to_fill,
+    });
+    Arc::new(move |tracker, jobs| {
+        let executor = Arc::clone(&executor);
+        Box::pin(async move { executor.execute(tracker, jobs).await })
+    })
+}
 
 pub(super) async fn run_slot<E: Engine>(tracker: Arc<Tracker<E>>, execute: Execute<E>) {
     let mut previous = None;
@@ -67,7 +107,7 @@ async fn execute_or_fail<E: Engine>(
     execute: &Execute<E>,
     jobs: Vec<Arc<ClaimedJob>>,
 ) {
-    // Attempts catch their own panics. This catches the rest, such as one in the state's `Clone`.
+    // Attempts catch their own panics. This catches the rest, such as one in a handler's `Drop`.
     let result = catch_panic(async {
         execute(tracker, &jobs).await;
         Ok(())

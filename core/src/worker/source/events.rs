@@ -1,7 +1,6 @@
 //! Sources that deliver a stream's events.
 
 use std::marker::PhantomData;
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
@@ -15,9 +14,10 @@ use crate::queue::typed::TypedQueue;
 use crate::stream::Stream;
 use crate::stream::typed::TypedStream;
 use crate::worker::consumer::forward::ForwardPart;
-use crate::worker::consumer::{ConsumerPart, Process, Rules, process, process_batch};
+use crate::worker::consumer::{ConsumerPart, Process, Rules, for_batches, for_events};
 use crate::worker::handler::Handler;
 use crate::worker::run::Part;
+use crate::worker::untyped::{EventBatchHandler, EventHandler};
 use crate::worker::{Attempt, Outcome, Received, ReceivedBatch, SkippedEvent, Worker};
 
 impl<E: Engine, T> TypedStream<E, T> {
@@ -220,19 +220,8 @@ where
     type Answer = Outcome;
 
     fn add_to(self, worker: &mut Worker<E, S>, handler: Handler<E, Received<S>, T, Outcome>) {
-        let in_tx = handler.is_in_tx();
-        let state = worker.state.clone();
-        let handler = Arc::new(handler);
-        let process: Process<E> = Box::new(move |part, shared, chunk| {
-            Box::pin(process(
-                part,
-                shared,
-                chunk,
-                state.clone(),
-                Arc::clone(&handler),
-            ))
-        });
-        self.add(worker, in_tx, process);
+        let handler = EventHandler::new(handler, worker.state.clone());
+        self.add(worker, handler.in_tx, for_events(handler));
     }
 }
 
@@ -251,19 +240,8 @@ where
         worker: &mut Worker<E, S>,
         handler: Handler<E, ReceivedBatch<S>, Vec<T>, Outcome>,
     ) {
-        let in_tx = handler.is_in_tx();
-        let state = worker.state.clone();
-        let handler = Arc::new(handler);
-        let process: Process<E> = Box::new(move |part, shared, chunk| {
-            Box::pin(process_batch(
-                part,
-                shared,
-                chunk,
-                state.clone(),
-                Arc::clone(&handler),
-            ))
-        });
-        self.add(worker, in_tx, process);
+        let handler = EventBatchHandler::new(handler, worker.state.clone());
+        self.add(worker, handler.in_tx, for_batches(handler));
     }
 }
 

@@ -1,24 +1,21 @@
 //! Sources that deliver a queue's jobs, singly or in batches.
 
 use std::marker::PhantomData;
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 
 use super::Source;
 use crate::engine::Engine;
-use crate::payload;
 use crate::queue::Queue;
 use crate::queue::typed::TypedQueue;
 use crate::worker::handler::Handler;
-use crate::worker::jobs::executor::batch::BatchExecutor;
-use crate::worker::jobs::executor::per_commit::PerCommitExecutor;
-use crate::worker::jobs::executor::{Execute, transaction};
+use crate::worker::jobs::executor;
 use crate::worker::jobs::state::Prefetch;
 use crate::worker::jobs::{QueuePart, SourceOptions};
 use crate::worker::run::Part;
-use crate::worker::{Attempt, AttemptBatch, Outcome, Outcomes, Worker, steps};
+use crate::worker::untyped::{JobBatchHandler, JobHandler};
+use crate::worker::{Attempt, AttemptBatch, Outcome, Outcomes, Worker};
 
 impl<E: Engine, T> TypedQueue<E, T> {
     /// Returns a source that runs up to `slots` of this queue's jobs concurrently. [`Worker::run`]
@@ -190,45 +187,12 @@ where
     type Answer = Outcome;
 
     fn add_to(self, worker: &mut Worker<E, S>, handler: Handler<E, Attempt<S>, T, Outcome>) {
-        let in_tx = handler.is_in_tx();
-        let state = worker.state.clone();
-        let handler = Arc::new(handler);
-        let execute: Execute<E> = if self.options.per_commit > 1 {
-            let executor = Arc::new(PerCommitExecutor {
-                handler,
-                context: Box::new(move |job| Attempt::of(state.clone(), job)),
-                max_jobs: self.options.per_commit,
-                failures: 0.into(),
-            });
-            Arc::new(move |tracker, jobs| {
-                Box::pin(Arc::clone(&executor).execute(tracker, &jobs[0]))
-            })
-        } else {
-            Arc::new(move |tracker, jobs| {
-                let job = &jobs[0];
-                let mut attempt = Attempt::of(state.clone(), job);
-                let handler = Arc::clone(&handler);
-                if in_tx {
-                    return Box::pin(transaction::execute(tracker, job, attempt, handler));
-                }
-                let check_payload = |bytes: &[u8]| payload::decode::<T>(bytes).map(drop);
-                Box::pin(steps::execute(
-                    tracker,
-                    job,
-                    check_payload,
-                    |steps| async move {
-                        attempt.steps = steps;
-                        let payload = payload::decode(&attempt.payload)?;
-                        handler.call(None, attempt, payload).await
-                    },
-                ))
-            })
-        };
+        let handler = JobHandler::new(handler, worker.state.clone());
         worker.parts.push(Part::Queue(QueuePart {
+            in_tx: handler.in_tx,
+            execute: executor::for_jobs(handler, self.options.per_commit),
             queue: self.queue,
             options: self.options,
-            in_tx,
-            execute,
         }));
     }
 }
@@ -298,25 +262,12 @@ where
         worker: &mut Worker<E, S>,
         handler: Handler<E, AttemptBatch<S>, Vec<T>, Outcomes>,
     ) {
-        let in_tx = handler.is_in_tx();
-        let state = worker.state.clone();
-        let executor = Arc::new(BatchExecutor {
-            handler,
-            context: Box::new(move |jobs| AttemptBatch {
-                state: state.clone(),
-                attempts: Vec::from_iter(jobs.iter().map(|job| Attempt::of(state.clone(), job))),
-            }),
-            waits_to_fill: !self.options.batch_wait.is_zero(),
-        });
-        let execute: Execute<E> = Arc::new(move |tracker, jobs| {
-            let executor = Arc::clone(&executor);
-            Box::pin(async move { executor.execute(tracker, jobs).await })
-        });
+        let handler = JobBatchHandler::new(handler, worker.state.clone());
         worker.parts.push(Part::Queue(QueuePart {
+            in_tx: handler.in_tx,
+            execute: executor::for_batches(handler, !self.options.batch_wait.is_zero()),
             queue: self.queue,
             options: self.options,
-            in_tx,
-            execute,
         }));
     }
 }

@@ -31,6 +31,7 @@ use crate::store::Store;
 use crate::telemetry;
 use crate::worker::jobs::claimed::{CLAIM_LOST, ClaimedJob};
 use crate::worker::jobs::tracker::Tracker;
+use crate::worker::untyped::Decode;
 use crate::worker::{AttemptResult, Failure, Outcome};
 
 /// How long after a successful write a step may start without rechecking the claim. We can't rely
@@ -38,9 +39,6 @@ use crate::worker::{AttemptResult, Failure, Outcome};
 const CONFIRMED_FOR: Duration = Duration::from_secs(1);
 
 type StepFuture<'s, T> = BoxFuture<'s, Result<T, StepError>>;
-
-/// Fails unless the handler can decode these bytes as its payload.
-pub(super) type CheckPayload = fn(&[u8]) -> Result<()>;
 
 /// A type-erased [`WorkflowRunner`], so that `Attempt` needn't be generic over the engine.
 pub(crate) trait Runner: Any + Send + Sync {
@@ -104,7 +102,8 @@ pub(crate) struct WorkflowRunner<E: Engine> {
     tracker: Arc<Tracker<E>>,
     claimed: Arc<ClaimedJob>,
     replay: ReplayState,
-    check_payload: CheckPayload,
+    /// Checks that the handler could decode a continuation's payload.
+    decode: Decode,
 }
 
 impl<E: Engine> Runner for WorkflowRunner<E> {
@@ -227,7 +226,7 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
     fn continue_with(&self, payload: Vec<u8>) -> StepFuture<'_, ()> {
         Box::pin(async move {
             self.check_control()?;
-            (self.check_payload)(&payload)?;
+            (self.decode)(&payload)?;
             let next = Continuation::new(&self.claimed.job, payload)?;
             self.load_steps().await?;
             self.replay.check_can_continue()?;
@@ -245,13 +244,13 @@ impl<E: Engine> WorkflowRunner<E> {
     pub(super) fn new(
         tracker: &Arc<Tracker<E>>,
         claimed: &Arc<ClaimedJob>,
-        check_payload: CheckPayload,
+        decode: Decode,
     ) -> Self {
         Self {
             tracker: Arc::clone(tracker),
             claimed: Arc::clone(claimed),
             replay: ReplayState::default(),
-            check_payload,
+            decode,
         }
     }
 

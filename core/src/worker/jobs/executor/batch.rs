@@ -19,20 +19,19 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::join_all;
-use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
 use super::transaction::{NOT_RUN, acquire_permit, begin, commit};
 use super::{attempt, gate};
 use crate::engine::Engine;
-use crate::payload;
+use crate::worker::Attempt;
 use crate::worker::failure::{Failure, catch_panic};
-use crate::worker::handler::{AttemptResult, Handler, Outcome, Outcomes};
+use crate::worker::handler::{AttemptResult, Outcome, Outcomes};
 use crate::worker::jobs::claimed::{CLAIM_LOST, ClaimedJob, Verdict};
 use crate::worker::jobs::tracker::Tracker;
+use crate::worker::untyped::{Decode, Decoded, JobBatchHandler};
 
 type Jobs = Vec<Arc<ClaimedJob>>;
-type MakeContext<C> = Box<dyn Fn(&[Arc<ClaimedJob>]) -> C + Send + Sync>;
 
 /// What happens to a job after a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,15 +42,14 @@ enum Then {
     RerunAlone,
 }
 
-pub(crate) struct BatchExecutor<E: Engine, C, T> {
-    pub(crate) handler: Handler<E, C, Vec<T>, Outcomes>,
-    pub(crate) context: MakeContext<C>,
+pub(super) struct BatchExecutor<E: Engine> {
+    pub(super) handler: JobBatchHandler<E>,
     /// Whether the source has a `wait`.
-    pub(crate) waits_to_fill: bool,
+    pub(super) waits_to_fill: bool,
 }
 
-impl<E: Engine, C, T: DeserializeOwned> BatchExecutor<E, C, T> {
-    pub(crate) async fn execute(&self, tracker: &Tracker<E>, jobs: &[Arc<ClaimedJob>]) {
+impl<E: Engine> BatchExecutor<E> {
+    pub(super) async fn execute(&self, tracker: &Tracker<E>, jobs: &[Arc<ClaimedJob>]) {
         // A job that has failed every time so far is likely to spoil this call too.
         let keeps_failing = |job: &Arc<ClaimedJob>| job.is_last_attempt() && job.attempts() > 1;
         let (alone, together): (Jobs, Jobs) = jobs.iter().cloned().partition(keeps_failing);
@@ -61,17 +59,17 @@ impl<E: Engine, C, T: DeserializeOwned> BatchExecutor<E, C, T> {
         while let Some(jobs) = calls.pop_front() {
             let Some(first) = jobs.first() else { continue };
             let mut permit = None;
-            if self.handler.is_in_tx() {
+            if self.handler.in_tx {
                 permit = acquire_permit(tracker, first).await;
             }
             let jobs = gate::pass_batch(tracker, jobs, self.waits_to_fill).await;
-            if self.handler.is_in_tx() && permit.is_none() {
+            if self.handler.in_tx && permit.is_none() {
                 // The gate has removed the first job. The others wait for a permit again.
                 calls.push_front(jobs);
                 continue;
             }
 
-            let (jobs, payloads) = decode(tracker, jobs).await;
+            let (jobs, payloads) = decode_all(tracker, jobs, self.handler.decode).await;
             let results = Box::pin(self.run_attempts(tracker, &jobs, payloads)).await;
             let had_neighbours = jobs.len() > 1;
             let mut together = Vec::new();
@@ -98,7 +96,7 @@ impl<E: Engine, C, T: DeserializeOwned> BatchExecutor<E, C, T> {
         &self,
         tracker: &Tracker<E>,
         jobs: &[Arc<ClaimedJob>],
-        payloads: Vec<T>,
+        payloads: Vec<Decoded>,
     ) -> Vec<(AttemptResult, Then)> {
         let mut senders = Vec::new();
         let mut attempts = Vec::new();
@@ -147,13 +145,13 @@ impl<E: Engine, C, T: DeserializeOwned> BatchExecutor<E, C, T> {
         &self,
         tracker: &Tracker<E>,
         jobs: &[Arc<ClaimedJob>],
-        payloads: Vec<T>,
+        payloads: Vec<Decoded>,
     ) -> Result<Vec<(AttemptResult, Then)>, Failure> {
         if jobs.is_empty() {
             return Ok(Vec::new());
         }
         let mut tx = None;
-        if self.handler.is_in_tx() {
+        if self.handler.in_tx {
             match begin(tracker, jobs).await {
                 Ok(Some(begun)) => tx = Some(begun),
                 Ok(None) => return Ok(vec![(NOT_RUN, Then::RerunTogether); jobs.len()]),
@@ -161,9 +159,8 @@ impl<E: Engine, C, T: DeserializeOwned> BatchExecutor<E, C, T> {
             }
         }
 
-        let call = self
-            .handler
-            .call(tx.as_mut(), (self.context)(jobs), payloads);
+        let attempts = jobs.iter().map(|job| Attempt::of(job)).collect();
+        let call = self.handler.call(tx.as_mut(), attempts, payloads);
         let mut results = match call.await? {
             Outcomes::All(outcome) => vec![Ok(outcome); jobs.len()],
             Outcomes::Each(results) => results,
@@ -186,7 +183,7 @@ impl<E: Engine, C, T: DeserializeOwned> BatchExecutor<E, C, T> {
                 tx.rollback().await.ok();
             }
         }
-        let is_rolled_back = self.handler.is_in_tx() && !results.iter().all(is_done);
+        let is_rolled_back = self.handler.in_tx && !results.iter().all(is_done);
         let with_next_step = |result| {
             if is_rolled_back && is_done(&result) {
                 (NOT_RUN, Then::RerunTogether)
@@ -213,14 +210,15 @@ fn after_cancel(job: &ClaimedJob, result: &AttemptResult, had_neighbours: bool) 
 }
 
 /// Returns the jobs whose payloads decode, and fails the others.
-async fn decode<E: Engine, T: DeserializeOwned>(
+async fn decode_all<E: Engine>(
     tracker: &Tracker<E>,
     jobs: Jobs,
-) -> (Jobs, Vec<T>) {
+    decode: Decode,
+) -> (Jobs, Vec<Decoded>) {
     let mut decoded = (Vec::new(), Vec::new());
     let mut failures = Vec::new();
     for job in jobs {
-        match catch_panic(async { Ok(payload::decode::<T>(&job.job.payload)?) }).await {
+        match catch_panic(async { Ok(decode(&job.job.payload)?) }).await {
             Ok(payload) => decoded.extend([(job, payload)]),
             // Run as an attempt, so that the wrapper and the span see the failure.
             Err(failure) => failures.push(async move {

@@ -20,20 +20,20 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use serde::de::DeserializeOwned;
 use tokio::sync::{Mutex, oneshot};
 use tokio::time::timeout;
 
 use super::transaction::{self, NOT_RUN, acquire_permit, begin, commit, commit_one};
 use super::{attempt, gate};
 use crate::engine::{Engine, Results, locked};
-use crate::payload;
 use crate::tx::{OwnClaim, Tx};
+use crate::worker::Attempt;
 use crate::worker::failure::catch_panic;
-use crate::worker::handler::{AttemptResult, Handler, Outcome};
+use crate::worker::handler::{AttemptResult, Outcome};
 use crate::worker::jobs::claimed::{ClaimedJob, Verdict};
 use crate::worker::jobs::state::Revoked;
 use crate::worker::jobs::tracker::Tracker;
+use crate::worker::untyped::JobHandler;
 
 /// The age at which a transaction stops taking more jobs. By then, the commit is a small part of
 /// the total cost.
@@ -54,23 +54,23 @@ const MAX_FAILURES: u32 = 10;
 /// trial must make the same commits, however busy the machine is.
 const EXPLORER_TIME_LIMIT: Duration = Duration::from_secs(5);
 
-type MakeContext<C> = Box<dyn Fn(&ClaimedJob) -> C + Send + Sync>;
-
-pub(crate) struct PerCommitExecutor<E: Engine, C, T> {
-    pub(crate) handler: Arc<Handler<E, C, T, Outcome>>,
-    pub(crate) context: MakeContext<C>,
-    pub(crate) max_jobs: usize,
+pub(super) struct PerCommitExecutor<E: Engine> {
+    handler: Arc<JobHandler<E>>,
+    max_jobs: usize,
     /// The number of consecutive shared transactions that have failed.
-    pub(crate) failures: AtomicU32,
+    failures: AtomicU32,
 }
 
-impl<E, C, T> PerCommitExecutor<E, C, T>
-where
-    E: Engine,
-    C: Send + 'static,
-    T: DeserializeOwned + Send + 'static,
-{
-    pub(crate) async fn execute(
+impl<E: Engine> PerCommitExecutor<E> {
+    pub(super) fn new(handler: Arc<JobHandler<E>>, max_jobs: usize) -> Self {
+        Self {
+            handler,
+            max_jobs,
+            failures: AtomicU32::new(0),
+        }
+    }
+
+    pub(super) async fn execute(
         self: Arc<Self>,
         tracker: &Arc<Tracker<E>>,
         first: &Arc<ClaimedJob>,
@@ -208,7 +208,7 @@ where
             drop(chunk);
             return self.call_alone(tracker, job).await;
         }
-        let payload = payload::decode(&job.job.payload)?;
+        let payload = (self.handler.decode)(&job.job.payload)?;
         let is_first = chunk.jobs.is_empty();
         let tx = if is_first {
             let tx = begin(&tracker, from_ref(&job)).await?;
@@ -223,8 +223,7 @@ where
         // A handler may cancel its own job and still commit. That must not extend to earlier jobs,
         // or a cancelled job's writes would commit.
         tx.own = [OwnClaim::of(&job.job)].into();
-        let context = (self.context)(&job);
-        let handler = self.handler.call(Some(&mut tx), context, payload);
+        let handler = self.handler.call(Some(&mut tx), Attempt::of(&job), payload);
         let outcome = if is_first {
             handler.await?
         } else {
@@ -245,23 +244,20 @@ where
         result.unwrap_or(NOT_RUN)
     }
 
-    async fn run_alone(self: &Arc<Self>, tracker: &Arc<Tracker<E>>, job: &Arc<ClaimedJob>) {
+    async fn run_alone(&self, tracker: &Arc<Tracker<E>>, job: &Arc<ClaimedJob>) {
         if gate::pass(tracker, job).await {
-            let call = Arc::clone(self).call_alone(Arc::clone(tracker), Arc::clone(job));
+            let call = self.call_alone(Arc::clone(tracker), Arc::clone(job));
             let result = catch_panic(attempt::run(tracker, job, call)).await;
             tracker.finish(job, Verdict::Returned(result));
         }
     }
 
     fn call_alone(
-        self: Arc<Self>,
+        &self,
         tracker: Arc<Tracker<E>>,
         job: Arc<ClaimedJob>,
     ) -> BoxFuture<'static, AttemptResult> {
-        Box::pin(async move {
-            let context = (self.context)(&job);
-            transaction::call(tracker, job, context, Arc::clone(&self.handler)).await
-        })
+        Box::pin(transaction::call(tracker, job, Arc::clone(&self.handler)))
     }
 }
 

@@ -13,49 +13,43 @@ use std::slice::from_ref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::de::DeserializeOwned;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{attempt, gate};
 use crate::engine::{self, Engine, Results, Settlement, locked};
-use crate::payload;
 use crate::tx::{OwnClaim, Tx};
-use crate::worker::Failure;
-use crate::worker::handler::{AttemptResult, Handler, Outcome};
+use crate::worker::handler::{AttemptResult, Outcome};
 use crate::worker::jobs::claimed::{CLAIM_LOST, ClaimedJob, Verdict};
 use crate::worker::jobs::state::Revoked;
 use crate::worker::jobs::tracker::Tracker;
 use crate::worker::summary::End;
+use crate::worker::untyped::JobHandler;
+use crate::worker::{Attempt, Failure};
 
 /// What the `around` wrapper sees for a job that will run later without having used an attempt.
 pub(crate) const NOT_RUN: AttemptResult = Ok(Outcome::Snooze(Duration::ZERO));
 
-pub(crate) async fn execute<E, C, T>(
+pub(super) async fn execute<E: Engine>(
     tracker: &Arc<Tracker<E>>,
     job: &Arc<ClaimedJob>,
-    context: C,
-    handler: Arc<Handler<E, C, T, Outcome>>,
-) where
-    E: Engine,
-    C: Send + 'static,
-    T: DeserializeOwned + Send + 'static,
-{
+    handler: Arc<JobHandler<E>>,
+) {
     let _permit = acquire_permit(tracker, job).await;
     if gate::pass(tracker, job).await {
         // This future is large, and each layer around it would hold another copy.
-        let call = Box::pin(call(Arc::clone(tracker), Arc::clone(job), context, handler));
+        let call = Box::pin(call(Arc::clone(tracker), Arc::clone(job), handler));
         let result = attempt::run(tracker, job, call).await;
         tracker.finish(job, Verdict::Returned(result));
     }
 }
 
-pub(super) async fn call<E: Engine, C, T: DeserializeOwned>(
+pub(super) async fn call<E: Engine>(
     tracker: Arc<Tracker<E>>,
     job: Arc<ClaimedJob>,
-    context: C,
-    handler: Arc<Handler<E, C, T, Outcome>>,
+    handler: Arc<JobHandler<E>>,
 ) -> AttemptResult {
-    let payload = payload::decode(&job.job.payload)?;
+    let context = Attempt::of(&job);
+    let payload = (handler.decode)(&job.job.payload)?;
     let Some(mut tx) = begin(&tracker, from_ref(&job)).await? else {
         return NOT_RUN;
     };

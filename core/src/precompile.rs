@@ -1,0 +1,53 @@
+//! Compiling an engine's share of the library once, in the engine's crate.
+//!
+//! Generic and async functions become machine code in the crate that uses them. Left alone, an
+//! application would compile the worker and the whole engine again after each of its edits.
+//! Unoptimized builds reuse the instances that their dependencies contain, however. An engine
+//! therefore mentions [`precompile`] in its debug builds, and the linker discards what the
+//! application doesn't use.
+
+use std::time::Duration;
+
+use futures::future::LocalBoxFuture;
+
+use crate::engine::Open;
+use crate::worker::Attempt;
+use crate::{Drivers, QueueOpts, StopToken, Store};
+
+/// Uses the calls that most applications make. It only needs to be compiled: never await it.
+pub fn precompile<E: Open>() -> LocalBoxFuture<'static, Result<(), Box<dyn std::error::Error>>> {
+    Box::pin(async {
+        // Boxing reaches every method of the engine.
+        Drivers::new().with::<E>().open("").await?;
+        let store = Store::<E>::open("").await?;
+        let queue = store.queue("", QueueOpts::default())?.typed::<()>();
+        let stream = store.stream("")?.typed::<()>();
+
+        queue.job(&()).send().await?;
+        stream.event(&()).send().await?;
+        let mut tx = store.begin_tx().await?;
+        queue.job(&()).send_tx(&mut tx).await?;
+        stream.event(&()).send_tx(&mut tx).await?;
+        let mut joined = store.join_tx(tx.connection());
+        queue.job(&()).send_tx(&mut joined).await?;
+        tx.commit().await?;
+
+        let children = queue.clone();
+        let workflow = async move |mut run: Attempt<()>, ()| {
+            run.step_tx::<E, _, _>("", async |_| Ok(())).await?;
+            run.call::<()>("", children.job(&()), Duration::ZERO)
+                .await??;
+            Ok(())
+        };
+        let worker = store
+            .worker("", ())
+            .handle(queue.slots(1), workflow)
+            .handle(queue.batches(1), async |_, _| Ok(()))
+            .handle_tx(stream.consumer(""), async |_, _, ()| Ok(()))
+            .handle(stream.consumer("").batches(1), async |_, _| Ok(()));
+        worker.drain_now().await?;
+        worker.run(StopToken::new()).await?;
+        store.close().await;
+        Ok(())
+    })
+}
