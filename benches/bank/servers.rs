@@ -1,6 +1,6 @@
 //! A Postgres primary with a synchronous standby, behind a proxy.
 
-use alkstore_contract_tests::postgres_server::{Mode, PostgresServer, Proxy, ServerOptions, Stop};
+use alkstore_test_postgres::{Mode, PostgresServer, Proxy, ServerOptions, Stop};
 
 use crate::Result;
 

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use alkstore::{DAY, Policy, Queue, QueueOpts, SECOND, StopToken, Store};
 use alkstore_benches::table::{micros, print_header, print_row, quantile};
-use alkstore_contract_tests::postgres_server::{Database, PostgresServer, ServerOptions};
 use alkstore_postgres::Postgres;
+use alkstore_test_postgres::{Database, PostgresServer, ServerOptions};
 use sqlx::{Connection as _, Executor as _, PgConnection};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
@@ -122,7 +122,8 @@ impl<'s> Fresh<'s> {
                 self.await_runs(jobs).await;
                 let mut tx = self.store.begin_tx().await?;
                 for id in ids {
-                    typed.signal_tx(&mut tx, id, "signal", &()).await?;
+                    let workflow = typed.workflow(id);
+                    workflow.signal_untyped_tx(&mut tx, "signal", &()).await?;
                 }
                 tx.commit().await?;
                 self.await_runs(jobs).await;

@@ -11,8 +11,8 @@ use std::time::Instant;
 
 use alkstore::{Engine, EnqueueOpts, Store};
 use alkstore_benches::{Bench, BenchContext, PAYLOAD, TASKS, on_each_engine};
-use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
 use alkstore_postgres::PostgresOptions;
+use alkstore_test_postgres::{PostgresServer, ServerOptions};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use sqlx::{PgConnection, SqliteConnection};
 use tokio::task::JoinSet;

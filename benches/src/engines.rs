@@ -6,9 +6,9 @@
 )]
 
 use alkstore::{Engine, Store};
-use alkstore_contract_tests::postgres_server::PostgresServer;
 use alkstore_postgres::Postgres;
 use alkstore_sqlite::Sqlite;
+use alkstore_test_postgres::PostgresServer;
 use criterion::Criterion;
 use tokio::runtime::Runtime;
 

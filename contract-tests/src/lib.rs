@@ -87,9 +87,10 @@
 //! contract! { my_engine: MyHarness, skip: { notify::a_case = "the reason" } }
 //! ```
 //!
-//! The cases of an [`Extension`] run only if [`Harness::has`] says that the engine has it. List the
-//! same ones in `extensions: [Upkeep, Cron]` to have the other cases reported as ignored. Without a
-//! list, those cases print `skipped` and count as passed.
+//! Optional features are called extensions, and come in eight [groups](ExtensionGroup). Their cases
+//! run only if [`Harness::has`] says that the engine has them. List the same groups, as in
+//! `extensions: [Workers, Schedules]`, to have the other cases reported as ignored. Without a list,
+//! those cases print `skipped` and count as passed.
 //!
 //! [`mod@reference`] is that engine: the contract as a program, in memory. Its mutants, which each
 //! break one rule, test the suite itself. [`model`] compares an engine with it over random
@@ -97,8 +98,8 @@
 //!
 //! # Cargo features
 //!
-//! - `postgres-server` (default): the `postgres_server` module, which runs Postgres servers for
-//!   tests (Unix only). Disable it if your engine doesn't use Postgres.
+//! - `postgres-server` (default): re-exports `alkstore-test-postgres` as `postgres_server`. It runs
+//!   Postgres servers for tests (Unix only). Disable it if your engine doesn't use Postgres.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![deny(missing_docs)]
@@ -118,8 +119,6 @@ mod extension;
 pub mod harness;
 pub mod healthy;
 pub mod model;
-#[cfg(all(unix, feature = "postgres-server"))]
-pub mod postgres_server;
 pub mod reference;
 mod run;
 pub mod sql;
@@ -148,9 +147,11 @@ pub mod worker;
 #[doc(hidden)]
 pub use alkstore_macros::__contract_tests;
 pub use alkstore_macros::contract;
+#[cfg(all(unix, feature = "postgres-server"))]
+pub use alkstore_test_postgres as postgres_server;
 
 pub use erased::Erased;
-pub use extension::Extension;
+pub use extension::{Extension, ExtensionGroup};
 pub use harness::{Body, Boxed, Conn, Harness};
 pub use run::{CaseFn, run, run_on};
 

@@ -9,7 +9,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use alkstore_contract_tests::postgres_server::{PostgresServer, Stop};
+use alkstore_test_postgres::{PostgresServer, Stop};
 use sqlx::PgPool;
 use sqlx::postgres::PgPoolOptions;
 use tokio::time::{sleep, timeout};

@@ -19,7 +19,7 @@ mod workloads;
 use std::process::ExitCode;
 
 use alkstore_benches::table::print_header;
-use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions, Stop};
+use alkstore_test_postgres::{PostgresServer, ServerOptions, Stop};
 use clap::{Parser, ValueEnum as _};
 
 use counter::Counter;

@@ -6,8 +6,8 @@
 
 use alkstore::{Policy, TypedQueue};
 use alkstore_benches::table::print_row;
-use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::Postgres;
+use alkstore_test_postgres::Database;
 use clap::ValueEnum;
 
 use crate::Result;

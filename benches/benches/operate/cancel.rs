@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use alkstore::{BoxedStore, JobState, QueueOpts, SECOND, StopToken};
 use alkstore_benches::table::{micros, millis, print_header, print_row, quantile};
-use alkstore_contract_tests::postgres_server::PostgresServer;
+use alkstore_test_postgres::PostgresServer;
 use serde::{Deserialize, Serialize};
 
 use crate::Result;

@@ -3,9 +3,9 @@
 use alkstore::engine::LastIds;
 use alkstore::{BoxedStore, Job, QueueOpts, Record, Step, StepKind, Store};
 use alkstore_benches::PAYLOAD;
-use alkstore_contract_tests::postgres_server::{Database, PostgresServer};
 use alkstore_postgres::Postgres;
 use alkstore_sqlite::Sqlite;
+use alkstore_test_postgres::{Database, PostgresServer};
 
 use crate::Result;
 

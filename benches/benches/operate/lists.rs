@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use alkstore_benches::PAYLOAD;
 use alkstore_benches::table::{millis, print_header, print_row, quantile};
-use alkstore_contract_tests::postgres_server::PostgresServer;
 use alkstore_dashboard::serve::{PageOpts, router};
+use alkstore_test_postgres::PostgresServer;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::http::Request;

@@ -10,7 +10,7 @@ mod fixture;
 mod lists;
 
 use alkstore_benches::Arguments;
-use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
+use alkstore_test_postgres::{PostgresServer, ServerOptions};
 
 use crate::fixture::Backlog;
 

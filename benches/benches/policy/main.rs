@@ -17,9 +17,9 @@ use alkstore::worker::{Done, Failure, Worker};
 use alkstore::{BoxedEngine, BoxedStore, Policy, Queue, QueueOpts, Result, StopToken, Store};
 use alkstore_benches::PAYLOAD;
 use alkstore_benches::table::{micros, print_header, print_row, quantile};
-use alkstore_contract_tests::postgres_server::PostgresServer;
 use alkstore_postgres::Postgres;
 use alkstore_sqlite::Sqlite;
+use alkstore_test_postgres::PostgresServer;
 
 const ROUNDS: usize = 5;
 

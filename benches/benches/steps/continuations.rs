@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use alkstore::worker::Summary;
 use alkstore::{Open, StopToken};
 use alkstore_benches::table::{print_header, print_row, quantile};
-use alkstore_contract_tests::postgres_server::PostgresServer;
+use alkstore_test_postgres::PostgresServer;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 

@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use alkstore::worker::{Failure, Worker};
-use alkstore::{DAY, Engine, QueueOpts, Record, StopToken, Store, Tx, TypedQueue};
+use alkstore::{DAY, Engine, QueueOpts, Record, SignalOutcome, StopToken, Store, Tx, TypedQueue};
 use alkstore_benches::table::{micros, print_header, print_row, quantile};
-use alkstore_contract_tests::postgres_server::{Database, PostgresServer, ServerOptions};
 use alkstore_postgres::Postgres;
 use alkstore_sqlite::Sqlite;
+use alkstore_test_postgres::{Database, PostgresServer, ServerOptions};
 use sqlx::pool::PoolOptions;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteSynchronous};
 use sqlx::{query, query_scalar};
@@ -279,7 +279,8 @@ async fn signals<E: alkstore::Open>(engine: &str, server: Option<&PostgresServer
         sends.push(arrivals.recv().await.ok_or("the worker has ended")? - begun);
         tokio::time::sleep(PAUSE).await;
         let begun = Instant::now();
-        assert!(fresh.queue.signal(id, "paid", &5).await?);
+        let outcome = fresh.queue.workflow(id).signal_untyped("paid", &5).await?;
+        assert_eq!(outcome, SignalOutcome::Live);
         signals.push(arrivals.recv().await.ok_or("the worker has ended")? - begun);
     }
     stop.cancel();

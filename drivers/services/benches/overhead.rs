@@ -7,20 +7,14 @@
 //! One task runs one transaction at a time. The databases are local and commits don't wait for the
 //! disk, since either delay would hide the overhead.
 
-#[allow(dead_code, unused_imports, reason = "shared with the tests")]
-#[path = "../../../contract-tests/src"]
-mod shared {
-    pub mod postgres_server;
-}
-
 use std::time::{Duration, Instant};
 
 use alkstore::{Engine, QueueOpts, Store, TypedQueue};
 use alkstore_postgres::Postgres;
 use alkstore_sea_orm::Orm;
 use alkstore_sqlite::{SqliteOptions, Synchronous};
+use alkstore_test_postgres::{PostgresServer, Proxy, ServerOptions};
 use sea_orm::{ConnectionTrait, DatabaseConnection, EntityTrait as _, Set, TransactionTrait as _};
-use shared::postgres_server::{PostgresServer, Proxy, ServerOptions};
 use sqlx::Connection as _;
 use sqlx::pool::PoolOptions;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteSynchronous};

@@ -4,7 +4,7 @@
 use std::fs;
 use std::ops::Sub;
 
-use alkstore_contract_tests::postgres_server::{Database, PostgresServer, Proxy};
+use alkstore_test_postgres::{Database, PostgresServer, Proxy};
 use serde_json::json;
 
 use crate::Result;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::Path;
 use std::process::Command;
 
-use alkstore_contract_tests::postgres_server::PostgresServer;
+use alkstore_test_postgres::PostgresServer;
 use serde_json::{Value, json};
 
 use crate::Result;

@@ -30,7 +30,7 @@ mod transactions;
 use std::path::Path;
 use std::time::Instant;
 
-use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
+use alkstore_test_postgres::{PostgresServer, ServerOptions};
 
 use case::Case;
 use machine::Machine;

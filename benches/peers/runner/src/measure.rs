@@ -4,7 +4,7 @@ use std::fs::File;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use alkstore_contract_tests::postgres_server::{Database, PostgresServer};
+use alkstore_test_postgres::{Database, PostgresServer};
 use serde_json::Value;
 
 use crate::case::{Case, Metric};

@@ -10,7 +10,7 @@ use alkstore_sea_orm::{Orm, OrmEngine};
 use alkstore_sqlite::Sqlite;
 use sea_orm::{EntityTrait, QueryOrder};
 
-use crate::postgres_server::PostgresServer;
+use alkstore_test_postgres::PostgresServer;
 
 pub type Result<T = ()> = std::result::Result<T, Failure>;
 

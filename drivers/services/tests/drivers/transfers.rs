@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use crate::postgres_server::{PostgresServer, ServerOptions};
+use alkstore_test_postgres::{PostgresServer, ServerOptions};
 use bank::Bank;
 use process::Fleet;
 use worker::Point;

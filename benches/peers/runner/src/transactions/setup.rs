@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use alkstore_contract_tests::postgres_server::{Database, PostgresServer, ServerOptions};
+use alkstore_test_postgres::{Database, PostgresServer, ServerOptions};
 use clap::ValueEnum;
 use tempfile::TempDir;
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
+use alkstore_test_postgres::{PostgresServer, ServerOptions};
 
 use crate::{Result, cargo};
 

@@ -3,7 +3,7 @@
 use tempfile::TempDir;
 
 use super::{Handler, TIMEOUT, wait_until};
-use crate::postgres_server::{Database, PostgresServer, Proxy};
+use alkstore_test_postgres::{Database, PostgresServer, Proxy};
 
 const LEDGER: &str = "CREATE TABLE ledger (job bigint, amount bigint, worker bigint)";
 

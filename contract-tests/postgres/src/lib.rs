@@ -14,13 +14,23 @@
 //! see [`PostgresServer::start_or_skip`].
 //!
 //! ```no_run
-//! use alkstore_contract_tests::postgres_server::PostgresServer;
+//! use alkstore_test_postgres::PostgresServer;
 //!
 //! let server = PostgresServer::shared();
 //! let database = server.create_database();
 //! assert_eq!(database.sql("SELECT 1 + 1"), "2");
 //! println!("connect to {}", database.url());
 //! ```
+
+#![cfg(unix)]
+#![deny(missing_docs)]
+#![forbid(unsafe_code)]
+#![allow(
+    clippy::expect_used,
+    clippy::panic,
+    clippy::unwrap_used,
+    reason = "a test can't go on without its server"
+)]
 
 mod binaries;
 mod cleanup;
@@ -77,7 +87,7 @@ impl ServerOptions {
     /// Creates options for a server that does not flush to disk, with its defaults otherwise.
     ///
     /// ```
-    /// use alkstore_contract_tests::postgres_server::ServerOptions;
+    /// use alkstore_test_postgres::ServerOptions;
     ///
     /// let options = ServerOptions::new().durable(true).setting("max_connections", "20");
     /// ```
@@ -114,7 +124,7 @@ impl PostgresServer {
     /// Panics if the server does not start. Without binaries, the message says what to install.
     ///
     /// ```no_run
-    /// use alkstore_contract_tests::postgres_server::PostgresServer;
+    /// use alkstore_test_postgres::PostgresServer;
     ///
     /// let database = PostgresServer::shared().create_database();
     /// ```
@@ -134,7 +144,7 @@ impl PostgresServer {
     /// Panics if the server does not start. Without binaries, the message says what to install.
     ///
     /// ```no_run
-    /// use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions, Stop};
+    /// use alkstore_test_postgres::{PostgresServer, ServerOptions, Stop};
     ///
     /// let server = PostgresServer::start(&ServerOptions::new());
     /// server.stop(Stop::Immediate);
@@ -155,7 +165,7 @@ impl PostgresServer {
     /// server.
     ///
     /// ```no_run
-    /// use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
+    /// use alkstore_test_postgres::{PostgresServer, ServerOptions};
     ///
     /// let Some(server) = PostgresServer::start_or_skip(&ServerOptions::new()) else {
     ///     return;
@@ -187,7 +197,7 @@ impl PostgresServer {
     /// Panics if this server is external, or the standby does not start.
     ///
     /// ```no_run
-    /// use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
+    /// use alkstore_test_postgres::{PostgresServer, ServerOptions};
     ///
     /// let primary = PostgresServer::start(&ServerOptions::new());
     /// let standby = primary.start_standby();
@@ -214,7 +224,7 @@ impl PostgresServer {
     /// Panics if the server does not create it.
     ///
     /// ```no_run
-    /// use alkstore_contract_tests::postgres_server::PostgresServer;
+    /// use alkstore_test_postgres::PostgresServer;
     ///
     /// let database = PostgresServer::shared().create_database();
     /// assert_eq!(database.sql("SELECT current_database()"), database.name());
@@ -231,7 +241,7 @@ impl PostgresServer {
     /// Panics if the server does not create it.
     ///
     /// ```no_run
-    /// use alkstore_contract_tests::postgres_server::PostgresServer;
+    /// use alkstore_test_postgres::PostgresServer;
     ///
     /// let server = PostgresServer::shared();
     /// let database = server.create_database_with("ENCODING 'LATIN1' LOCALE 'C'");
@@ -325,7 +335,7 @@ impl PostgresServer {
     /// Panics if the SQL fails.
     ///
     /// ```no_run
-    /// use alkstore_contract_tests::postgres_server::PostgresServer;
+    /// use alkstore_test_postgres::PostgresServer;
     ///
     /// assert_eq!(PostgresServer::shared().sql("postgres", "SELECT 1, 'a'"), "1|a");
     /// ```
@@ -368,7 +378,7 @@ impl PostgresServer {
 /// test.
 ///
 /// ```
-/// use alkstore_contract_tests::postgres_server::skip;
+/// use alkstore_test_postgres::skip;
 ///
 /// skip("it needs a server of version 17 or newer");
 /// ```

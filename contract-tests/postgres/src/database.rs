@@ -93,7 +93,7 @@ impl<'s> Database<'s> {
     /// number.
     ///
     /// ```no_run
-    /// use alkstore_contract_tests::postgres_server::PostgresServer;
+    /// use alkstore_test_postgres::PostgresServer;
     ///
     /// let database = PostgresServer::shared().create_database();
     /// let listeners = database.terminate("query LIKE 'LISTEN%'");

@@ -22,7 +22,7 @@ pub enum Mode {
 /// A proxy on a port of the loopback interface. Dropping it closes its connections.
 ///
 /// ```no_run
-/// use alkstore_contract_tests::postgres_server::{Mode, PostgresServer, Proxy, ServerOptions};
+/// use alkstore_test_postgres::{Mode, PostgresServer, Proxy, ServerOptions};
 ///
 /// let server = PostgresServer::start(&ServerOptions::new());
 /// let proxy = Proxy::to(server.address());
@@ -125,7 +125,7 @@ impl Proxy {
     /// Drops the next read from the server that contains `bytes`, and closes its connection.
     ///
     /// ```no_run
-    /// use alkstore_contract_tests::postgres_server::{PostgresServer, Proxy, ServerOptions};
+    /// use alkstore_test_postgres::{PostgresServer, Proxy, ServerOptions};
     ///
     /// let server = PostgresServer::start(&ServerOptions::new());
     /// Proxy::to(server.address()).lose_answer(b"COMMIT\0");
@@ -149,7 +149,7 @@ impl Proxy {
     /// Returns the number of round trips so far: how often a client has sent data after an answer.
     ///
     /// ```no_run
-    /// use alkstore_contract_tests::postgres_server::{PostgresServer, Proxy, ServerOptions};
+    /// use alkstore_test_postgres::{PostgresServer, Proxy, ServerOptions};
     ///
     /// let server = PostgresServer::start(&ServerOptions::new());
     /// assert_eq!(Proxy::to(server.address()).round_trips(), 0);
