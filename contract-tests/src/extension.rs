@@ -4,15 +4,58 @@ use std::io::Write;
 
 use crate::Harness;
 
-/// An optional part of the contract. Its cases run only if [`Harness::has`] returns `true` for it.
+/// The extensions of one feature. An engine usually implements a whole group, and says so in
+/// [`Harness::has`] and in [`contract!`](crate::contract):
 ///
 /// ```
-/// use alkstore_contract_tests::Extension;
+/// use alkstore_contract_tests::{Extension, ExtensionGroup};
 ///
 /// # struct MyHarness;
 /// # impl MyHarness {
 /// fn has(&self, extension: Extension) -> bool {
-///     matches!(extension, Extension::Upkeep)
+///     matches!(extension.group(), ExtensionGroup::Workers | ExtensionGroup::Schedules)
+/// }
+/// # }
+/// # assert!(MyHarness.has(Extension::Cron) && !MyHarness.has(Extension::Runs));
+/// // contract!(mine: MyHarness, extensions: [Workers, Schedules]);
+/// ```
+///
+/// A group never gains members. New extensions come in new groups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ExtensionGroup {
+    /// Leases that survive long transactions and clock changes, bounded prefetching, and the
+    /// stopped test clock.
+    Workers,
+    /// Cancelling in a transaction, debouncing and dead job notices.
+    Jobs,
+    /// Stored consumer state, appends that don't block each other, and rewinds.
+    Streams,
+    /// Cron, and the rules and controls of schedules.
+    Schedules,
+    /// Limits, rates, ordered groups, results, progress and consumers by key.
+    QueuePolicies,
+    /// Fan-ins and durable workflows. Also needs `Workers`, `Jobs` and `QueuePolicies`.
+    Workflows,
+    /// Worker activity, restarts, bulk cancels and other repairs. Also needs `Workflows`.
+    Operations,
+    /// Jobs, events and steps that are stored through plain SQL or another driver. Also needs
+    /// `Workflows`.
+    Sql,
+}
+
+/// An optional part of the contract. Its cases run only if [`Harness::has`] returns `true` for it.
+///
+/// Most engines enable extensions by [group](ExtensionGroup). Name single ones if yours implements
+/// only part of a group.
+///
+/// ```
+/// use alkstore_contract_tests::{Extension, ExtensionGroup};
+///
+/// # struct MyHarness;
+/// # impl MyHarness {
+/// fn has(&self, extension: Extension) -> bool {
+///     extension.group() == ExtensionGroup::Workers || extension == Extension::Cron
 /// }
 /// # }
 /// ```
@@ -87,6 +130,12 @@ pub enum Extension {
 }
 
 impl Extension {
+    /// Returns the group that this extension belongs to.
+    #[must_use]
+    pub fn group(self) -> ExtensionGroup {
+        alkstore_macros::__extension_group!(self)
+    }
+
     /// Returns `true` if the engine lacks this extension, and then reports the running case as
     /// skipped on standard error. [`contract!`](crate::contract) calls this before each case that
     /// needs an extension.

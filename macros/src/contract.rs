@@ -10,6 +10,7 @@
 //! - The generated macro forwards the names to [`tests`], which emits the test functions.
 
 mod expand;
+mod groups;
 mod parse;
 
 use proc_macro2::{Ident, TokenStream};
@@ -17,6 +18,7 @@ use quote::quote;
 use syn::Error;
 
 use crate::errors::Errors;
+pub(crate) use groups::group_of;
 use parse::{CaseList, Contract, MechanismTests};
 
 /// The feature areas that the contract covers, in dependency order.

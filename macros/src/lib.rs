@@ -144,13 +144,14 @@ pub fn cases(input: TokenStream) -> TokenStream {
 /// [`cases!`] module for each mechanism, the `Harness` trait, and two functions: `run` runs a case
 /// on a fresh harness, and `Erased::run` does the same with a boxed store.
 ///
-/// Add `only: boxed` after `crate` and before `skip` to omit the statically dispatched tests. They
-/// account for most of the build time, because they are compiled separately for each engine.
+/// The statically dispatched tests account for most of the build time, because they are compiled
+/// separately for each engine. After `crate`, add `static_dispatch: sample` to keep only a few of
+/// them for each feature, or `only: boxed` to omit them all.
 ///
-/// If the engine implements only some extensions, list them just before `skip`:
-/// `extensions: [Upkeep, Cron]`. Cases that need any other are then reported as ignored. Without
-/// the list, they print `skipped` and count as passed. A generated test fails if the list
-/// disagrees with `Harness::has`.
+/// If the engine implements only some extensions, list their groups just before `skip`:
+/// `extensions: [Workers, Schedules]`. The list also accepts single extensions, such as `Cron`.
+/// Cases that need any other are then reported as ignored. Without the list, they print `skipped`
+/// and count as passed. A generated test fails if the list disagrees with `Harness::has`.
 ///
 /// # Example
 ///
@@ -182,4 +183,11 @@ pub fn contract(input: TokenStream) -> TokenStream {
 #[proc_macro]
 pub fn __contract_tests(input: TokenStream) -> TokenStream {
     contract::tests(input.into()).into()
+}
+
+/// Finds the `ExtensionGroup` of an `Extension`. Both types must be in scope.
+#[doc(hidden)]
+#[proc_macro]
+pub fn __extension_group(input: TokenStream) -> TokenStream {
+    contract::group_of(&input.into()).into()
 }

@@ -79,6 +79,37 @@ fn a_case_is_ignored_if_its_extension_is_not_listed() {
     check("extensions", expansion);
 }
 
+/// Returns the functions in an expansion of `__contract_tests!` that aren't ignored.
+fn enabled_tests(input: TokenStream) -> Vec<String> {
+    let module: syn::ItemMod = syn::parse2(contract::tests(input)).unwrap();
+    let items = module.content.unwrap().1.into_iter();
+    let is_ignore = |attribute: &syn::Attribute| attribute.path().is_ident("ignore");
+    Vec::from_iter(items.filter_map(|item| match item {
+        syn::Item::Fn(test) if !test.attrs.iter().any(is_ignore) => {
+            Some(test.sig.ident.to_string())
+        }
+        _ => None,
+    }))
+}
+
+#[test]
+fn a_group_enables_its_extensions() {
+    let tests = enabled_tests(quote! {
+        [queue: #[needs(Cron, ScheduleRules)] a, #[needs(Cron, Runs)] b, #[needs(Cron, Rewind)] c]
+        static_dispatch {} [Schedules, Rewind]
+    });
+    assert_eq!(tests, ["a", "c"]);
+}
+
+#[test]
+fn a_sample_has_a_case_for_each_set_of_extensions() {
+    let tests = enabled_tests(quote! {
+        [queue: a, b, #[needs(Cron)] c, #[needs(Cron)] d, #[needs(Cron, Runs)] e, #[needs(Runs, Cron)] f]
+        sample {}
+    });
+    assert_eq!(tests, ["a", "c", "e"]);
+}
+
 #[test]
 fn the_name_of_a_renamed_dependency_is_used_everywhere() {
     let calls = contract::contract(quote! {

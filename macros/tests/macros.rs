@@ -33,6 +33,8 @@ impl<T: Send + Sync> Harness for Suite<T> {}
 
 contract! { mock: self::Suite<u8> }
 
+contract! { sampled: crate::Suite<u64>, static_dispatch: sample }
+
 contract! {
     skipping: crate::Suite<u16>,
     skip: {

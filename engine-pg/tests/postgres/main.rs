@@ -87,4 +87,5 @@ use harness::PostgresHarness;
 
 contract! {
     postgres: PostgresHarness,
+    static_dispatch: sample,
 }

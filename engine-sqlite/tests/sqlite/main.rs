@@ -44,4 +44,5 @@ mod wake;
 mod worker;
 mod workflow_control;
 
-alkstore_contract_tests::contract!(sqlite: crate::harness::SqliteHarness);
+// `tests/static_matrix.rs` has the other statically dispatched cases.
+alkstore_contract_tests::contract!(sqlite: crate::harness::SqliteHarness, static_dispatch: sample);

@@ -7,7 +7,9 @@ use quote::{ToTokens, format_ident, quote};
 use syn::ext::IdentExt;
 
 use super::MECHANISMS;
-use super::parse::{Case, CaseList, Contract, Extensions, MechanismTests, Skip, default_path};
+use super::parse::{
+    Case, CaseList, Contract, Extensions, MechanismTests, Skip, StaticCases, default_path,
+};
 
 /// Generates a public wrapper for each listed case. A case that is not listed stays private, so the
 /// compiler reports it as unused.
@@ -63,8 +65,17 @@ pub(super) fn contract(contract: &Contract) -> TokenStream {
         engine, harness, ..
     } = contract;
     let alias = format_ident!("{}UnderTest", camel_case(engine));
-    let unboxed = (!contract.only_boxed).then(|| variant(contract, &alias, "static_dispatch"));
-    let boxed = variant(contract, &alias, "boxed");
+    let unboxed = match contract.static_cases {
+        StaticCases::All => Some(variant(
+            contract,
+            &alias,
+            "static_dispatch",
+            "static_dispatch",
+        )),
+        StaticCases::Sample => Some(variant(contract, &alias, "static_dispatch", "sample")),
+        StaticCases::None => None,
+    };
+    let boxed = variant(contract, &alias, "boxed", "boxed");
     // Naming the variants makes a misspelled extension a compile error.
     let extensions = contract.extensions.as_ref().map(|Extensions(names)| {
         let path = contract.path.clone().unwrap_or_else(default_path);
@@ -84,7 +95,8 @@ pub(super) fn contract(contract: &Contract) -> TokenStream {
 }
 
 /// Generates the `static_dispatch` or `boxed` module, which calls each mechanism's macro.
-fn variant(contract: &Contract, alias: &Ident, variant: &str) -> TokenStream {
+fn variant(contract: &Contract, alias: &Ident, module: &str, variant: &str) -> TokenStream {
+    let module = format_ident!("{module}");
     let variant = format_ident!("{variant}");
     let extensions = &contract.extensions;
     let given = &contract.path;
@@ -98,7 +110,7 @@ fn variant(contract: &Contract, alias: &Ident, variant: &str) -> TokenStream {
         }
     });
     quote! {
-        mod #variant {
+        mod #module {
             type Harness = super::super::#alias;
             #(#calls)*
         }
@@ -107,14 +119,14 @@ fn variant(contract: &Contract, alias: &Ident, variant: &str) -> TokenStream {
 
 /// Generates a module with a test for each case of one mechanism.
 pub(super) fn tests(tests: &MechanismTests) -> TokenStream {
-    let CaseList { mechanism, cases } = &tests.list;
+    let mechanism = &tests.list.mechanism;
     let crate_path = &tests.path;
     let run = if tests.is_boxed() {
         quote! { #crate_path::Erased::run }
     } else {
         quote! { #crate_path::run }
     };
-    let cases = cases.iter().map(|case| {
+    let cases = tests.cases().map(|case| {
         let ignore = tests
             .skip_reason(case)
             .map(|reason| quote! { #[ignore = #reason] });

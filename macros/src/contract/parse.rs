@@ -1,5 +1,7 @@
 //! Parsing and validation of the input of the contract macros.
 
+use std::collections::BTreeSet;
+
 use proc_macro2::Ident;
 use syn::parse::{Parse, ParseStream};
 use syn::punctuated::Punctuated;
@@ -7,6 +9,7 @@ use syn::{
     LitStr, Path, Result, Token, Type, braced, bracketed, parenthesized, parse_quote, token,
 };
 
+use super::groups::extensions_of;
 use crate::errors::Errors;
 
 mod keyword {
@@ -14,7 +17,9 @@ mod keyword {
     syn::custom_keyword!(extensions);
     syn::custom_keyword!(needs);
     syn::custom_keyword!(only);
+    syn::custom_keyword!(sample);
     syn::custom_keyword!(skip);
+    syn::custom_keyword!(static_dispatch);
 }
 
 /// `queue: a_case, another_case`
@@ -46,7 +51,7 @@ impl Parse for Case {
     }
 }
 
-/// `[Policies, Cron]`: the extensions that an engine implements.
+/// `[Workers, Cron]`: the extensions that an engine implements, with groups replaced by their members.
 pub(super) struct Extensions(pub(super) Vec<Ident>);
 
 impl Parse for Extensions {
@@ -54,7 +59,7 @@ impl Parse for Extensions {
         let list;
         bracketed!(list in input);
         let names = list.parse_terminated(Ident::parse, Token![,])?;
-        Ok(Self(names.into_iter().collect()))
+        Ok(Self(names.into_iter().flat_map(extensions_of).collect()))
     }
 }
 
@@ -91,9 +96,33 @@ pub(super) struct Contract {
     pub(super) harness: Type,
     /// Path of the crate with the cases, if not the default.
     pub(super) path: Option<Path>,
-    pub(super) only_boxed: bool,
+    pub(super) static_cases: StaticCases,
     pub(super) extensions: Option<Extensions>,
     pub(super) skips: Vec<Skip>,
+}
+
+/// The cases that also run with static dispatch.
+#[derive(Clone, Copy)]
+pub(super) enum StaticCases {
+    All,
+    /// `static_dispatch: sample`
+    Sample,
+    /// `only: boxed`
+    None,
+}
+
+impl Parse for StaticCases {
+    fn parse(input: ParseStream) -> Result<Self> {
+        if input.parse::<Option<keyword::only>>()?.is_some() {
+            input.parse::<Token![:]>()?;
+            input.parse::<keyword::boxed>()?;
+            return Ok(Self::None);
+        }
+        input.parse::<keyword::static_dispatch>()?;
+        input.parse::<Token![:]>()?;
+        input.parse::<keyword::sample>()?;
+        Ok(Self::Sample)
+    }
 }
 
 /// `notify::a_case = "reason"`
@@ -119,11 +148,9 @@ impl Parse for Contract {
             path = Some(input.call(Path::parse_mod_style)?);
             more = input.parse::<Option<Token![,]>>()?.is_some();
         }
-        let only_boxed = more && input.peek(keyword::only);
-        if only_boxed {
-            input.parse::<keyword::only>()?;
-            input.parse::<Token![:]>()?;
-            input.parse::<keyword::boxed>()?;
+        let mut static_cases = StaticCases::All;
+        if more && (input.peek(keyword::only) || input.peek(keyword::static_dispatch)) {
+            static_cases = input.parse()?;
             more = input.parse::<Option<Token![,]>>()?.is_some();
         }
         let mut extensions = None;
@@ -144,7 +171,7 @@ impl Parse for Contract {
             engine,
             harness,
             path,
-            only_boxed,
+            static_cases,
             extensions,
             skips,
         })
@@ -232,6 +259,17 @@ impl MechanismTests {
     /// Returns `true` for the tests on the boxed store.
     pub(super) fn is_boxed(&self) -> bool {
         self.variant == "boxed"
+    }
+
+    /// Returns the cases that become tests.
+    ///
+    /// A sample has the mechanism's first case for each set of extensions that its cases need,
+    /// including the empty set. It thus touches every feature without a list to maintain.
+    pub(super) fn cases(&self) -> impl Iterator<Item = &Case> {
+        let mut sampled = BTreeSet::new();
+        self.list.cases.iter().filter(move |case| {
+            self.variant != "sample" || sampled.insert(BTreeSet::from_iter(&case.needs))
+        })
     }
 
     /// Returns the reason if a case is skipped.
