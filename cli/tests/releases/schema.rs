@@ -28,6 +28,8 @@ const SQLITE: &[u64] = &[
     0x92c4e8bffded8ddb,
     0x9d1d201b02a6e457,
     0x7772eaa830b8b5d3,
+    0x671eabcc42f91fd5,
+    0xeffe7a4c0709df6c,
 ];
 const POSTGRES: &[u64] = &[
     0xb385b7ff14d6516f,
@@ -52,6 +54,9 @@ const POSTGRES: &[u64] = &[
     0xa878616925a52fa6,
     0xacab2744b1395e5d,
     0x164acfe983d8d8fb,
+    0xc523ba5e10332d89,
+    0xfe8643901c02f3cf,
+    0xac48660e521e512c,
 ];
 
 const HEADER: &str =
@@ -174,7 +179,7 @@ async fn new_and_upgraded_postgres_databases_have_the_current_schema() -> Result
 
 /// A function that changed without a migration would differ between databases.
 #[tokio::test]
-async fn the_migrations_create_the_functions_that_a_repair_does() -> Result<()> {
+async fn the_postgres_migrations_create_the_functions_that_a_repair_does() -> Result<()> {
     let target = Target::postgres();
     let Target::Postgres(database) = &target else {
         panic!("it is a Postgres database")
@@ -197,7 +202,7 @@ async fn the_migrations_create_the_functions_that_a_repair_does() -> Result<()> 
 }
 
 #[tokio::test]
-async fn an_install_and_the_migrations_agree_under_default_privileges() -> Result<()> {
+async fn a_postgres_install_and_the_migrations_agree_under_default_privileges() -> Result<()> {
     let options = PostgresOptions::new();
     let migrations = String::from_iter(options.migrations()?.into_iter().map(|one| one.sql));
     let target = Target::postgres();

@@ -1,10 +1,28 @@
 //! The records that each stored database must contain.
 
-use super::*;
+use serde_json::Value;
 
-pub(super) fn records(file: &str) -> Vec<Value> {
+use super::target::read;
+
+/// The cron schedule's next tick in the files of 2176618 and ae310f8.
+const BOUNDARY: i64 = 1_798_443_000;
+
+pub(super) fn parse_lines(export: &str) -> Vec<Value> {
     let parse = |line| serde_json::from_str(line).expect("JSON");
-    read(file).lines().map(parse).collect()
+    export.lines().map(parse).collect()
+}
+
+/// Returns an export's records without its end mark.
+pub(super) fn records(file: &str) -> Vec<Value> {
+    let mut records = parse_lines(&read(file));
+    records.retain(|record| record.get("end_after").is_none());
+    records
+}
+
+/// Returns the id of the job that has this unique key.
+pub(super) fn job_with_key(records: &[Value], key: &str) -> i64 {
+    let job = records.iter().find(|record| record["unique_key"] == key);
+    job.and_then(|job| job["id"].as_i64()).expect("the job")
 }
 
 /// Returns the export's records for a database that was filled `later_s` seconds later, with job ids
@@ -26,11 +44,8 @@ pub(super) fn plain_records(later_s: i64, id_step: i64, token: i64) -> Vec<Value
     records
 }
 
-/// Returns the records of `export-2176618.jsonl` without its end mark.
 pub(super) fn policy_records() -> Vec<Value> {
-    let mut records = records("export-2176618.jsonl");
-    records.pop();
-    records
+    records("export-2176618.jsonl")
 }
 
 /// Returns [`policy_records`] with the ids, times and names of `postgres-2176618.sql`.
@@ -59,11 +74,8 @@ pub(super) fn postgres_policy_records() -> Vec<Value> {
     records
 }
 
-/// Returns the records of `export-ae310f8.jsonl` without its end mark.
 pub(super) fn workflow_records() -> Vec<Value> {
-    let mut records = records("export-ae310f8.jsonl");
-    records.pop();
-    records
+    records("export-ae310f8.jsonl")
 }
 
 /// Returns [`workflow_records`] with the ids, times and names of `postgres-ae310f8.sql`.
