@@ -13,3 +13,13 @@ contract! {
 }
 // Earlier releases had no `extensions` list, so this call checks that it stays optional.
 contract!(at_ae310f8: crate::at_ae310f8::harness::ProxyHarness, only: boxed);
+contract! {
+    at_c3c0658: crate::at_c3c0658::harness::RelayHarness,
+    only: boxed,
+    extensions: [
+        Upkeep, ConsumerState, ScheduleBackoff, LeaseCorrection, StagedEvents, CancelInTx,
+        SqlProducers, Cron, Policies, Rewind, Activity, DeadProgress, ExpiryEndsWaits, RateShift,
+        ConsumerOrder, JoinTimes, Debounce, StoppedClock, ScheduleRules, BoundedClaims,
+        DeathNotices, FanIns, GroupRates, Runs, FreeSlots, Liveness, RunControl, Repairs, Commands,
+    ],
+}

@@ -2,6 +2,8 @@
 //!
 //! The folders `at_<commit>` and the data files in `stored` are frozen. If one of their tests fails,
 //! change the library.
+//!
+//! A test has `postgres` in its name if and only if it needs a Postgres server.
 
 #![forbid(unsafe_code)]
 #![allow(deprecated, reason = "old programs use old names")]
@@ -33,6 +35,14 @@ mod at_ae310f8 {
     mod engine;
     pub(crate) mod harness;
     mod service;
+    mod types;
+}
+mod at_c3c0658 {
+    mod command;
+    mod engine;
+    pub(crate) mod harness;
+    mod service;
+    mod test_kit;
     mod types;
 }
 mod contract;
