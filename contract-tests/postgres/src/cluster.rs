@@ -34,7 +34,7 @@ pub(super) struct Cluster {
     port: u16,
     user: Option<User>,
     server: Mutex<Option<Child>>,
-    /// Stops the server and removes the folder. Dropped before the wait for the server.
+    /// Stops the server and removes the folder.
     cleanup: Option<Cleanup>,
     is_durable: bool,
 }
@@ -296,14 +296,15 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        drop(self.cleanup.take());
         let server = self
             .server
             .get_mut()
             .unwrap_or_else(PoisonError::into_inner);
-        if let Some(child) = server {
-            child.wait().ok();
-        }
+        // The cleanup waits for the server's process to disappear, so reap it meanwhile.
+        std::thread::scope(|scope| {
+            scope.spawn(|| server.as_mut().map(Child::wait));
+            drop(self.cleanup.take());
+        });
     }
 }
 
