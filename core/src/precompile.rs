@@ -10,9 +10,12 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 
+use crate::drivers::Drivers;
 use crate::engine::Open;
+use crate::options::QueueOpts;
+use crate::stop::StopToken;
+use crate::store::Store;
 use crate::worker::Attempt;
-use crate::{Drivers, QueueOpts, StopToken, Store};
 
 /// Uses the calls that most applications make. It only needs to be compiled: never await it.
 pub fn precompile<E: Open>() -> LocalBoxFuture<'static, Result<(), Box<dyn std::error::Error>>> {

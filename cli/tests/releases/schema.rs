@@ -196,7 +196,12 @@ async fn the_postgres_migrations_create_the_functions_that_a_repair_does() -> Re
          WHERE pronamespace = 'alkstore'::regnamespace",
     );
     database.sql(&format!("DROP FUNCTION {functions} CASCADE"));
-    assert_same(&target, &opened(&target).await?, &migrated, "functions.sql");
+    assert_same(
+        &target,
+        &opened(&target).await?,
+        &migrated,
+        "schema/functions",
+    );
     assert_eq!(database.sql(public), granted);
     Ok(())
 }

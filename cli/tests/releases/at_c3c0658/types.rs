@@ -39,6 +39,7 @@ const _: fn(CancelTarget<'_>) -> (&str, i64) = |target| match target {
     CancelTarget::Run { queue, id } => (queue, id),
     CancelTarget::Members { queue, fan_in } => (queue, fan_in),
 };
+#[allow(clippy::type_complexity, reason = "it spells out the released fields")]
 const _: fn(RunEnd<'_>) -> Option<(&[u8], &str)> = |end| match end {
     RunEnd::Cancelled => None,
     RunEnd::Continue { payload, headers } => Some((payload, headers)),
