@@ -1,5 +1,6 @@
 //! The names of bb61c16 that are deprecated aliases.
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::Duration;
 
 use alkstore::engine::{
@@ -13,6 +14,10 @@ use alkstore_contract_tests::reference::{Database, Fault, Reference, ReferenceHa
 const _: fn(Stamps) -> JobSettings = |same| same;
 const _: fn(Agenda) -> ScheduleSnapshot = |same| same;
 const _: fn(ClaimEnd<'_>) -> Completion<'_> = |same| same;
+
+// The API listing lacks the auto traits of hidden types.
+const fn has_auto_traits<T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe>() {}
+const _: () = has_auto_traits::<(alkstore::CronOpts, alkstore::worker::ConsumerOpts)>();
 
 async fn publish<E: Engine, T: OnConnection<E::Conn>>(tx: &mut Tx<E, T>) -> Result<i64> {
     tx.publish_tx("orders", &1).await
