@@ -12,43 +12,43 @@ impl Database {
 }
 
 macro_rules! renamed_faults {
-    ($($old:ident => $new:ident,)*) => {
+    ($($old:ident => $new:ident: $note:literal,)*) => {
         #[allow(non_upper_case_globals, reason = "former variants")]
         impl Fault {$(
             #[doc = concat!("Former name of [`Fault::", stringify!($new), "`].")]
             #[doc(hidden)]
-            #[deprecated(note = "use the variant that the documentation names")]
+            #[deprecated(note = $note)]
             pub const $old: Self = Self::$new;
         )*}
     };
 }
 
 renamed_faults! {
-    PayloadCut => PayloadTruncated,
-    StoresSeeOnlyThemselves => StoresShareNothing,
-    RemovedSourceLeavesReceivers => RemovalLeavesReceivers,
-    ListenHearsThePast => ListenGetsEarlierWakes,
-    LongChannelsAreCut => LongChannelsAreTruncated,
-    OffsetsHaveHoles => OffsetsHaveGaps,
-    KeyBlank => MissingKeyIsEmpty,
-    SaveStopsAtHead => SaveStopsAtLastEvent,
-    ClaimTakesHeld => ClaimTakesClaimed,
-    ClaimBuriesOneExpired => ClaimMovesOneExpired,
-    ExpiredDiesUnsaid => ExpiredHasWrongError,
-    ExhaustedIsHandedOut => ExhaustedIsClaimed,
-    ExhaustedStaysAlive => ExhaustedStaysLive,
-    ExhaustedDiesUnsaid => ExhaustedHasWrongError,
-    AckBuries => AckMovesToDead,
-    HeartbeatRevives => HeartbeatRenewsLapsed,
-    CancelMissesHeld => CancelIgnoresClaimed,
-    SweepMissesHeld => SweepIgnoresClaimed,
-    SweepPurgesUnstamped => SweepPurgesWithoutRetention,
-    ReaskLengthens => RelockExtends,
-    ReaskChangesToken => RelockChangesToken,
-    RenewRevives => RenewsLapsedLock,
-    DeleteDenied => DeleteReturnsFalse,
-    AgendaExclusive => SnapshotExclusive,
-    AgendaHidesDue => SnapshotHidesDue,
-    AgendaForgetsNext => SnapshotForgetsNext,
-    ScheduleStampsForgotten => ScheduleOptionsForgotten,
+    PayloadCut => PayloadTruncated: "use `Fault::PayloadTruncated`",
+    StoresSeeOnlyThemselves => StoresShareNothing: "use `Fault::StoresShareNothing`",
+    RemovedSourceLeavesReceivers => RemovalLeavesReceivers: "use `Fault::RemovalLeavesReceivers`",
+    ListenHearsThePast => ListenGetsEarlierWakes: "use `Fault::ListenGetsEarlierWakes`",
+    LongChannelsAreCut => LongChannelsAreTruncated: "use `Fault::LongChannelsAreTruncated`",
+    OffsetsHaveHoles => OffsetsHaveGaps: "use `Fault::OffsetsHaveGaps`",
+    KeyBlank => MissingKeyIsEmpty: "use `Fault::MissingKeyIsEmpty`",
+    SaveStopsAtHead => SaveStopsAtLastEvent: "use `Fault::SaveStopsAtLastEvent`",
+    ClaimTakesHeld => ClaimTakesClaimed: "use `Fault::ClaimTakesClaimed`",
+    ClaimBuriesOneExpired => ClaimMovesOneExpired: "use `Fault::ClaimMovesOneExpired`",
+    ExpiredDiesUnsaid => ExpiredHasWrongError: "use `Fault::ExpiredHasWrongError`",
+    ExhaustedIsHandedOut => ExhaustedIsClaimed: "use `Fault::ExhaustedIsClaimed`",
+    ExhaustedStaysAlive => ExhaustedStaysLive: "use `Fault::ExhaustedStaysLive`",
+    ExhaustedDiesUnsaid => ExhaustedHasWrongError: "use `Fault::ExhaustedHasWrongError`",
+    AckBuries => AckMovesToDead: "use `Fault::AckMovesToDead`",
+    HeartbeatRevives => HeartbeatRenewsLapsed: "use `Fault::HeartbeatRenewsLapsed`",
+    CancelMissesHeld => CancelIgnoresClaimed: "use `Fault::CancelIgnoresClaimed`",
+    SweepMissesHeld => SweepIgnoresClaimed: "use `Fault::SweepIgnoresClaimed`",
+    SweepPurgesUnstamped => SweepPurgesWithoutRetention: "use `Fault::SweepPurgesWithoutRetention`",
+    ReaskLengthens => RelockExtends: "use `Fault::RelockExtends`",
+    ReaskChangesToken => RelockChangesToken: "use `Fault::RelockChangesToken`",
+    RenewRevives => RenewsLapsedLock: "use `Fault::RenewsLapsedLock`",
+    DeleteDenied => DeleteReturnsFalse: "use `Fault::DeleteReturnsFalse`",
+    AgendaExclusive => SnapshotExclusive: "use `Fault::SnapshotExclusive`",
+    AgendaHidesDue => SnapshotHidesDue: "use `Fault::SnapshotHidesDue`",
+    AgendaForgetsNext => SnapshotForgetsNext: "use `Fault::SnapshotForgetsNext`",
+    ScheduleStampsForgotten => ScheduleOptionsForgotten: "use `Fault::ScheduleOptionsForgotten`",
 }

@@ -1,10 +1,10 @@
-//! Compiling an engine's share of the library once, in the engine's crate.
+//! Lets an engine's crate compile the worker, so that applications don't have to.
 //!
 //! Generic and async functions become machine code in the crate that uses them. Left alone, an
 //! application would compile the worker and the whole engine again after each of its edits.
-//! Unoptimized builds reuse the instances that their dependencies contain, however. An engine
-//! therefore mentions [`precompile`] in its debug builds, and the linker discards what the
-//! application doesn't use.
+//! Unoptimized builds reuse the instances that their dependencies contain, however. In debug builds,
+//! each engine therefore has an unused function that calls [`precompile`]. The linker discards
+//! whatever the application doesn't need.
 
 use std::time::Duration;
 

@@ -188,8 +188,8 @@ impl Open for Postgres {
     }
 }
 
-/// Never called. Its code is what debug builds of applications would otherwise compile after
-/// every edit. Optimized builds don't reuse a dependency's generic code.
+/// Never called. It makes this crate compile the worker, which an application's debug build then
+/// reuses instead of compiling it after every edit.
 #[cfg(debug_assertions)]
 #[doc(hidden)]
 pub fn __precompile(pool: sqlx::PgPool) -> std::pin::Pin<Box<dyn Future<Output = ()>>> {

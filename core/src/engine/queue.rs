@@ -42,7 +42,7 @@ pub trait Queues: Backend {
 
     /// Enqueues unique jobs, following the rules documented on [`Queues::insert_unique`].
     ///
-    /// **Optional** (recommended; enables debouncing). The default calls that superseded method,
+    /// **Optional** (recommended; enables debouncing). The default calls `insert_unique`,
     /// and returns an error if [`KeyedEnqueue::longest_s`] is set.
     fn enqueue_keyed(
         &self,
@@ -56,7 +56,7 @@ pub trait Queues: Backend {
     /// [`Queues::complete_claims`]. Stores an ack's [output](Settlement::output) if the done job is
     /// kept.
     ///
-    /// **Optional** (recommended; enables outputs). The default calls that superseded method.
+    /// **Optional** (recommended; enables outputs). The default calls `complete_claims`.
     fn settle_claims(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -143,7 +143,7 @@ pub trait Queues: Backend {
     /// Claims jobs within each [`BoundedClaim`]'s bounds, following the rules documented on
     /// [`Queues::claim_jobs`].
     ///
-    /// **Optional** (recommended; limits prefetching). The default calls that superseded method and
+    /// **Optional** (recommended; limits prefetching). The default calls `claim_jobs` and
     /// ignores the bounds.
     fn claim_bounded(
         &self,

@@ -133,7 +133,7 @@ impl<E: Engine> Queue<E> {
     /// Unlike the workflow handle, this never signals a dead or expired workflow, and it works on
     /// engines that lack workflow control.
     #[doc(hidden)]
-    #[deprecated(since = "0.1.5", note = "use `workflow(id).signal(…)`")]
+    #[deprecated(since = "0.1.5", note = "use `workflow(id).signal_untyped(…)`")]
     pub async fn signal<V>(&self, id: i64, name: &str, value: &V) -> Result<bool>
     where
         V: Serialize + Sync + ?Sized,
@@ -144,7 +144,7 @@ impl<E: Engine> Queue<E> {
 
     /// Like [`Queue::signal`], but finds the live job by its unique key.
     #[doc(hidden)]
-    #[deprecated(since = "0.1.5", note = "use `workflow_by_key(key).signal(…)`")]
+    #[deprecated(since = "0.1.5", note = "use `workflow_by_key(key).signal_untyped(…)`")]
     pub async fn signal_unique<V>(&self, key: &str, name: &str, value: &V) -> Result<bool>
     where
         V: Serialize + Sync + ?Sized,
@@ -156,7 +156,7 @@ impl<E: Engine> Queue<E> {
 
     /// Like [`Queue::signal`], but as part of a transaction.
     #[doc(hidden)]
-    #[deprecated(since = "0.1.5", note = "use `workflow(id).signal_tx(…)`")]
+    #[deprecated(since = "0.1.5", note = "use `workflow(id).signal_untyped_tx(…)`")]
     pub async fn signal_tx<C, V>(
         &self,
         tx: &mut Tx<E, C>,
@@ -174,7 +174,10 @@ impl<E: Engine> Queue<E> {
 
     /// Like [`Queue::signal_unique`], but as part of a transaction.
     #[doc(hidden)]
-    #[deprecated(since = "0.1.5", note = "use `workflow_by_key(key).signal_tx(…)`")]
+    #[deprecated(
+        since = "0.1.5",
+        note = "use `workflow_by_key(key).signal_untyped_tx(…)`"
+    )]
     pub async fn signal_unique_tx<C, V>(
         &self,
         tx: &mut Tx<E, C>,

@@ -141,14 +141,14 @@ pub(super) fn early_functions() -> &'static str {
 mod tests {
     use super::*;
 
-    /// The version in development, and the number of migrations that were released before it. Once
-    /// the crate has another version, all migrations count as released.
+    /// The version in development, and the number of migrations that were released before it. After
+    /// the next version bump, the test checks every migration until someone updates this constant.
     const IN_DEVELOPMENT: (&str, usize) = ("0.1.5", 25);
 
     #[test]
     fn released_migrations_do_not_refer_to_current_definitions() {
         let released = match IN_DEVELOPMENT {
-            (version, count) if version == env!("CARGO_PKG_VERSION") => &MIGRATIONS[..count],
+            (env!("CARGO_PKG_VERSION"), count) => &MIGRATIONS[..count],
             _ => MIGRATIONS,
         };
         for (number, sql) in (1..).zip(released) {

@@ -162,6 +162,12 @@ impl Parse for Contract {
         }
         let mut skips = Vec::new();
         if more && !input.is_empty() {
+            if !input.peek(keyword::skip) {
+                return Err(input.error(
+                    "expected an option; their order is `crate`, `only` or `static_dispatch`, \
+                     `extensions`, `skip`",
+                ));
+            }
             input.parse::<keyword::skip>()?;
             input.parse::<Token![:]>()?;
             skips = parse_skips(input)?;
