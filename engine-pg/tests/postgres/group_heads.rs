@@ -173,3 +173,29 @@ async fn an_ack_behind_a_pooler_takes_no_lock_that_blocks_claims() {
     );
     assert!(job.ack().await.unwrap());
 }
+
+#[tokio::test]
+async fn a_job_that_dies_during_a_claim_holds_its_group() {
+    let database = database();
+    let store = open(&database).await;
+    let work = queue(&store, "work").typed::<u8>();
+    let policy = Policy::default().group_limit(1).hold_on_dead();
+    work.set_policy(policy).await.unwrap();
+    work.job(&1).group("g").send().await.unwrap();
+    let first = work.claim_one("w").await.unwrap().unwrap();
+    work.job(&2).group("g").send().await.unwrap();
+
+    // Pause the claim just before it looks for the groups' heads.
+    let function = database.sql("SELECT pg_get_functiondef('alkstore.take_group_heads'::regproc)");
+    let search = "heads := ARRAY(";
+    assert!(function.contains(search));
+    database.sql(&function.replace(search, &format!("PERFORM pg_sleep(2); {search}")));
+    let die = async {
+        let paused = "SELECT count(*) FROM pg_stat_activity
+             WHERE datname = current_database() AND wait_event = 'PgSleep'";
+        poll_sql(&database, paused, |count| count == "1").await;
+        assert!(first.fail(None).await.unwrap());
+    };
+    let (claimed, ()) = tokio::join!(work.claim_one("w"), die);
+    assert!(claimed.unwrap().is_none(), "the second job has overtaken");
+}

@@ -197,9 +197,9 @@ CREATE OR REPLACE FUNCTION {schema}.take_group_heads(
 DECLARE
     heads bigint[];
 BEGIN
-    IF holds OR has_future_checks THEN
+    IF has_future_checks THEN
         PERFORM FROM (SELECT group_key AS name FROM {schema}.group_checks WHERE ctid = ANY (checks)) AS groups
-        WHERE holds AND {has_dead_job} OR has_future_checks AND (
+        WHERE (
             SELECT true FROM {schema}.group_checks WHERE queue = of_queue AND group_key = name AND due_at > now LIMIT 1
         ) LIMIT 1;
         IF FOUND THEN
@@ -210,6 +210,8 @@ BEGIN
     -- ones. The last entry therefore shows whether there are any of the other two kinds.
     heads := ARRAY(
         SELECT CASE WHEN tail.joins_at = {immediately} AND (most = 1 OR head.ctid = tail.ctid) AND (expires_at <= now) IS NOT TRUE
+            -- In a separate statement, this would miss a job that dies or is requeued in between.
+            AND (holds AND {has_dead_job}) IS NOT TRUE
             -- This fails if the job is locked, or has changed since the statement began.
             AND head.ctid = (SELECT ctid FROM {schema}.jobs WHERE ctid = head.ctid FOR NO KEY UPDATE SKIP LOCKED)
         THEN head.id END
