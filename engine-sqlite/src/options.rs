@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 #[cfg(doc)]
 use alkstore::Error;
@@ -18,7 +18,7 @@ use crate::backoff::Backoff;
 use crate::database::{Database, PoolOwner, Settings};
 use crate::error::{SqlError, SqlResult};
 use crate::location::{Location, Role};
-use crate::schema::{self, Schema};
+use crate::schema::{self, Marker, Schema};
 use crate::{library, stale_rows, statistics};
 
 /// Longest busy timeout that SQLite takes: 31 bits of milliseconds.
@@ -49,6 +49,10 @@ impl Synchronous {
         }
     }
 }
+
+/// How long opening waits for another process's migration, so that a frozen one can't block it forever.
+const MAX_MIGRATION_WAIT: Duration = Duration::from_secs(600);
+const MIGRATION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Options for opening a [`Sqlite`].
 ///
@@ -131,7 +135,8 @@ impl SqliteOptions {
     /// Sets how long an operation waits for another writer or for a free connection. Defaults to 5
     /// seconds.
     ///
-    /// The timeout also applies to opening the database. Zero disables waiting. For connections in
+    /// The timeout also applies to opening the database, except that opening waits up to ten minutes
+    /// for another process's migration. Zero disables all waiting. For connections in
     /// the engine's sqlx pool, it is capped at SQLite's maximum of about 24 days.
     pub fn busy_timeout(mut self, timeout: Duration) -> Self {
         self.settings.busy_timeout = timeout;
@@ -284,10 +289,25 @@ impl SqliteOptions {
         }
         let operation = format!("opening the database {:?}", location.display_name());
         let mut backoff = Backoff::new(self.settings.busy_timeout);
+        let started_at = Instant::now();
+        let is_migrating = |marker: &Marker| {
+            !self.settings.busy_timeout.is_zero()
+                && started_at.elapsed() < MAX_MIGRATION_WAIT
+                && marker.is_set()
+        };
+        let mut marker = None;
+        let mut has_waited = false;
         loop {
             // Another process may be preparing the same database, so each retry starts from
             // scratch.
-            match self.try_prepare(location) {
+            match self.try_prepare(location, &mut marker) {
+                Err(failure) if failure.is_busy() && marker.as_ref().is_some_and(is_migrating) => {
+                    if !std::mem::replace(&mut has_waited, true) {
+                        tracing::info!("waiting for another process to migrate the database");
+                    }
+                    tokio::time::sleep(MIGRATION_POLL_INTERVAL).await;
+                    backoff = Backoff::new(self.settings.busy_timeout);
+                }
                 Err(failure) if failure.is_busy() => {
                     backoff.wait(&operation, location.lock_holder()).await?;
                 }
@@ -296,8 +316,14 @@ impl SqliteOptions {
         }
     }
 
-    fn try_prepare(&self, location: &mut Location) -> SqlResult<Connection> {
+    /// Sets `marker` as soon as the database's path is known.
+    fn try_prepare(
+        &self,
+        location: &mut Location,
+        marker: &mut Option<Marker>,
+    ) -> SqlResult<Connection> {
         let mut connection = location.connect(Role::Writer)?;
+        *marker = Marker::of(&connection).filter(|_| !location.memory);
         let schema = schema::read(&connection)?;
         check_version(schema)?;
         if let (Schema::Older(found), Migrate::Check) = (schema, self.migrate) {
@@ -315,7 +341,7 @@ impl SqliteOptions {
         // because small writes don't use them.
         location.provide_temp_folder(&connection).ok();
         match schema {
-            Schema::Older(_) => check_version(schema::migrate(&mut connection)?)?,
+            Schema::Older(_) => check_version(schema::migrate(&mut connection, marker.as_ref())?)?,
             _ => check_writable(&connection)?,
         }
         schema::restore_rows(&mut connection)?;

@@ -3,11 +3,13 @@
 //! A schema's *revision* is the last migration applied. Its *version* is the last migration that a
 //! release must understand to open it. See `docs/decisions/compatibility.md`.
 
+mod marker;
 mod restore;
 
 use alkstore::Migration;
 use rusqlite::{Connection, OptionalExtension as _, TransactionBehavior};
 
+pub(crate) use self::marker::Marker;
 pub(crate) use self::restore::restore_rows;
 use crate::error::SqlResult;
 
@@ -85,24 +87,25 @@ pub(crate) fn migrations() -> impl Iterator<Item = Migration> {
 }
 
 /// Migrates the schema in one transaction. Several processes can do this at once.
-pub(crate) fn migrate(connection: &mut Connection) -> SqlResult<Schema> {
+pub(crate) fn migrate(connection: &mut Connection, marker: Option<&Marker>) -> SqlResult<Schema> {
     // With foreign keys on, rebuilding a table would cascade into application rows that refer to
     // it. The setting can only change outside a transaction.
     const PRAGMA: &str = "foreign_keys";
     let were_on: bool = connection.pragma_query_value(None, PRAGMA, |row| row.get(0))?;
     connection.pragma_update(None, PRAGMA, false)?;
-    let migrated = apply_migrations(connection);
+    let migrated = apply_migrations(connection, marker);
     connection.pragma_update(None, PRAGMA, were_on)?;
     migrated
 }
 
-fn apply_migrations(connection: &mut Connection) -> SqlResult<Schema> {
+fn apply_migrations(connection: &mut Connection, marker: Option<&Marker>) -> SqlResult<Schema> {
     let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
     // Another process may have migrated it meanwhile.
     let from = match read(&transaction)? {
         Schema::Older(from) => from,
         other => return Ok(other),
     };
+    let _migrating = marker.and_then(Marker::set);
     if from == 0 {
         restore::drop_views(&transaction)?;
         transaction.execute_batch(CURRENT)?;

@@ -119,7 +119,7 @@ mod tests {
     fn check_that_only_stale_rows_are_deleted(statements: Statements, insert: &str, left: &str) {
         let location = Location::parse(":memory:").expect("a location");
         let connection = &mut location.connect(Role::Writer).expect("it opens");
-        schema::migrate(connection).expect("the schema");
+        schema::migrate(connection, None).expect("the schema");
         let stale_rows = StaleRows::new(statements);
         let mut write = |name: String, last_use: i64| {
             connection.execute(insert, (name, last_use)).expect("a row");

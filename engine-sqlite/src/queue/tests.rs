@@ -37,7 +37,7 @@ const RERUN_KEY: &str = "(queue=? AND unique_key=?)";
 fn database() -> Connection {
     let location = Location::parse(":memory:").expect("a location");
     let mut connection = location.connect(Role::Writer).expect("it opens");
-    let schema = schema::migrate(&mut connection).expect("the schema");
+    let schema = schema::migrate(&mut connection, None).expect("the schema");
     assert_eq!(schema, Schema::Current);
     connection
 }

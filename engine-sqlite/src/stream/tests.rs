@@ -14,7 +14,7 @@ const EVENTS: i64 = 20_000;
 fn database() -> rusqlite::Connection {
     let location = Location::parse(":memory:").expect("a location");
     let mut connection = location.connect(Role::Writer).expect("it opens");
-    schema::migrate(&mut connection).expect("the schema");
+    schema::migrate(&mut connection, None).expect("the schema");
     connection
 }
 
