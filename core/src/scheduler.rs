@@ -235,7 +235,10 @@ pub(crate) async fn fire_due<E: Engine>(store: &Store<E>) -> Result<Option<Durat
             return Ok(until_next);
         }
         if began.elapsed() >= engine.batching().timeout {
-            let reason = "another transaction has locked the schedule";
+            let reason = match fire::name_of_due(store, &outlook).await {
+                Some(name) => format!("another transaction has locked the schedule {name:?}"),
+                None => "another transaction has locked the schedule".to_owned(),
+            };
             return Err(Error::transient("firing a schedule timed out", reason));
         }
         tokio::time::sleep(fire::LOCKED_RETRY_DELAY).await;

@@ -38,6 +38,29 @@ pub(super) async fn due<E: Engine>(store: &Store<E>, outlook: &ScheduleOutlook) 
     Ok(found_any)
 }
 
+/// Returns the name of a due schedule, for reporting that [`due`] found all of them locked.
+///
+/// This is best effort: it gives up on an error, and doesn't read a very long list to its end.
+pub(super) async fn name_of_due<E: Engine>(
+    store: &Store<E>,
+    outlook: &ScheduleOutlook,
+) -> Option<String> {
+    const PAGE: i64 = 100;
+    const MAX_PAGES: usize = 20;
+    let engine = store.engine_if_open().ok()?;
+    let is_due =
+        |schedule: &&ScheduleInfo| !schedule.is_paused && schedule.next_at <= outlook.intervals.now;
+    let mut after = String::new();
+    for _ in 0..MAX_PAGES {
+        let mut page = engine.list_schedules(&after, PAGE).await.ok()?;
+        if let Some(schedule) = page.iter().find(is_due) {
+            return Some(schedule.name.clone());
+        }
+        after = page.pop()?.name;
+    }
+    None
+}
+
 async fn intervals<E: Engine>(store: &Store<E>) -> Result<bool> {
     let mut tx = store.begin_tx().await?;
     let (engine, conn, wakes) = tx.parts();

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::fire;
 use crate::backoff::Backoff;
-use crate::engine::{Engine, Scope, Topic};
+use crate::engine::{Engine, ScheduleOutlook, Scope, Topic};
 use crate::error::{Error, Result};
 use crate::lock::Lock;
 use crate::name::SCHEDULER_LOCK;
@@ -277,7 +277,7 @@ impl<E: Engine> Leadership<E> {
                 if fire::due(store, &outlook).await? {
                     return Ok(sent_at);
                 }
-                self.report_blocked();
+                self.report_blocked(store, &outlook).await;
                 Ok(Instant::now() + fire::LOCKED_RETRY_DELAY)
             }
             // Measure from when the request was sent. This cancels out the latency, so the next
@@ -287,11 +287,15 @@ impl<E: Engine> Leadership<E> {
     }
 
     /// Warns once per lease period while due schedules stay locked. Brief locks are routine.
-    fn report_blocked(&mut self) {
+    async fn report_blocked(&mut self, store: &Store<E>, outlook: &ScheduleOutlook) {
         let since = self.blocked_since.get_or_insert_with(Instant::now);
         if since.elapsed() >= LEASE {
             *since = Instant::now();
-            tracing::warn!("a due schedule cannot fire: another transaction has locked it");
+            let schedule = Box::pin(fire::name_of_due(store, outlook)).await;
+            tracing::warn!(
+                schedule,
+                "a due schedule cannot fire: another transaction has locked it"
+            );
         }
     }
 

@@ -1,16 +1,16 @@
-//! Drains beside jobs that a transaction has locked.
+//! Drains beside jobs and schedules that a transaction has locked.
 
 use std::time::Duration;
 
 use alkstore::testing::Clock;
 use alkstore::worker::Done;
-use alkstore::{Policy, SECOND, Store};
+use alkstore::{HOUR, Policy, SECOND, Store};
 use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
 use alkstore_postgres::PostgresOptions;
 use rstest::rstest;
 
 use crate::relay::Relay;
-use crate::support::{database, open_with, queue};
+use crate::support::{database, eventually, open_migrated, open_with, queue};
 
 /// At the higher rates, the next claim is due just after one of the pauses for the locked job.
 #[rstest]
@@ -90,4 +90,31 @@ async fn a_delayed_job_runs_at_its_time_beside_a_locked_one() {
     });
     let drained = worker.drain_for(&clock, SECOND).await.unwrap();
     assert_eq!((drained.done, drained.failures), (1, vec![]));
+}
+
+#[rstest]
+#[tokio::test]
+async fn a_drain_names_the_locked_schedule(#[values(true, false)] is_cron: bool) {
+    let (database, clock) = (database(), Clock::stopped());
+    let options = PostgresOptions::new().clock(&clock);
+    let store = open_with(&database, options.clone()).await;
+    let work = queue(&store, "work").typed();
+    work.job(&1).every("a later one", 100 * HOUR).await.unwrap();
+    let schedule = match is_cron {
+        true => work.job(&1).cron("report", "@hourly", "UTC"),
+        false => work.job(&1).every("report", HOUR),
+    };
+    schedule.await.unwrap();
+    clock.advance(2 * HOUR);
+    let mut tx = store.begin_tx().await.unwrap();
+    let lock = sqlx::query("SELECT FROM alkstore.schedules FOR UPDATE");
+    lock.execute(tx.connection()).await.unwrap();
+    let impatient = open_migrated(&database, options.operation_timeout(SECOND)).await;
+    let worker = impatient.worker("w", ()).schedules();
+    // On a busy machine, a single statement can time out first.
+    eventually(async || {
+        let error = worker.drain_now().await.unwrap_err();
+        format!("{error:#}").contains(r#"locked the schedule "report""#)
+    })
+    .await;
 }
