@@ -24,6 +24,9 @@ pub const SCHEDULER_LOCK: &str = "__alkstore_scheduler";
 /// Markers are never committed.
 pub(crate) const OWN_CANCELS: &str = "__alkstore_own_cancels";
 
+/// A lock that is never acquired. Health checks renew it to see whether the database accepts writes.
+pub(crate) const HEALTH_LOCK: &str = "__alkstore_health";
+
 /// Prefix of the queues behind outboxes.
 const OUTBOX_PREFIX: &str = "__alkstore_outbox:";
 

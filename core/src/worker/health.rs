@@ -2,7 +2,8 @@
 //!
 //! An idle worker makes no queries, so a check pings the database. A ping alone isn't enough: it
 //! also succeeds on a read-only database, or for a role that may not claim jobs. So each queue
-//! records how its claims went.
+//! records how its claims went. A worker without queues may not write for a long time, so its check
+//! also tries a write that changes nothing.
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -12,7 +13,8 @@ use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout};
 
 use crate::engine::{Engine, locked};
-use crate::error::Result;
+use crate::error::{Error, Result};
+use crate::name::HEALTH_LOCK;
 use crate::stop::StopToken;
 use crate::store::Store;
 use crate::telemetry;
@@ -20,6 +22,8 @@ use crate::telemetry;
 /// How long claims may fail or hang. One dropped connection mustn't take a service out of rotation.
 const CLAIM_TOLERANCE: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
+/// A read-only database refuses a write at once, so a write that takes longer isn't reported.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a worker isn't healthy. See [`Health::check`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -42,6 +46,9 @@ pub enum Unhealthy {
     /// A ping failed with this error, or took more than five seconds.
     #[error("cannot reach the database: {0}")]
     Database(String),
+    /// The database refused a write with this error, for example because it is read-only.
+    #[error("cannot write to the database: {0}")]
+    Writes(String),
 }
 
 /// A cheaply cloned handle for checking a worker. See [`Worker::health`](super::Worker::health).
@@ -58,7 +65,7 @@ struct Running {
     stop: StopToken,
     queues: Vec<Arc<ClaimHealth>>,
     /// Hides the engine's type.
-    ping: Box<dyn Fn() -> BoxFuture<'static, Result<()>> + Send>,
+    probe: Box<dyn Fn() -> BoxFuture<'static, Result<(), Unhealthy>> + Send>,
 }
 
 impl fmt::Debug for Health {
@@ -73,7 +80,8 @@ impl Health {
     }
 
     /// Checks that the worker is running, that its claims succeed, and that the database answers a
-    /// ping. Takes at most five seconds.
+    /// ping. If the worker has only consumers or schedules, also checks that the server accepts writes. Takes at most
+    /// five seconds.
     ///
     /// A backlog, busy slots, a paused queue, failing handlers and a consumer that has stopped at a
     /// bad event don't make a worker unhealthy. They would affect all instances alike.
@@ -84,20 +92,18 @@ impl Health {
     ///
     /// # Cancel safety
     ///
-    /// This method only reads, so it is cancel safe.
+    /// This method changes nothing, so it is cancel safe.
     pub async fn check(&self) -> Result<(), Unhealthy> {
-        let ping = match &*locked(&self.0) {
+        let probe = match &*locked(&self.0) {
             Phase::NotStarted => return Err(Unhealthy::Starting),
             Phase::Running(running) if !running.stop.is_cancelled() => {
                 running.queues.iter().try_for_each(|queue| queue.check())?;
-                (running.ping)()
+                (running.probe)()
             }
             Phase::Running(_) | Phase::Stopped => return Err(Unhealthy::Stopped),
         };
-        match timeout(PING_TIMEOUT, ping).await {
-            Ok(result) => result.map_err(|error| Unhealthy::Database(format!("{error:#}"))),
-            Err(_) => Err(Unhealthy::Database("the ping timed out".to_owned())),
-        }
+        let result = timeout(PING_TIMEOUT, probe).await;
+        result.unwrap_or_else(|_| Err(Unhealthy::Database("the ping timed out".to_owned())))
     }
 
     /// Returns the queue's record, or `None` during a drain.
@@ -117,11 +123,13 @@ impl Health {
 pub(super) struct HealthGuard(pub(super) Health);
 
 impl HealthGuard {
+    /// `has_other_writers` says whether the worker has consumers or schedules.
     pub(super) fn start<'q, E: Engine>(
         &self,
         store: Store<E>,
         stop: StopToken,
         queues: impl Iterator<Item = &'q Arc<str>>,
+        has_other_writers: bool,
     ) {
         let queues = queues.map(|queue| {
             Arc::new(ClaimHealth {
@@ -129,18 +137,41 @@ impl HealthGuard {
                 claims: Mutex::default(),
             })
         });
+        let queues = Vec::from_iter(queues);
+        // An engine that writes on the calling thread has no server that could fail over, and the
+        // probe would only wait behind its handlers' transactions.
+        let tries_write =
+            queues.is_empty() && has_other_writers && !store.engine().batching().inline;
         *locked(&self.0.0) = Phase::Running(Running {
             stop,
-            queues: queues.collect(),
-            ping: Box::new(move || {
-                let store = store.clone();
-                // The background thread has a connection even while transactions fill the pool.
-                Box::pin(async move {
-                    let background = store.background().spawner()?;
-                    background.run(async move { store.ping().await }).await?
-                })
-            }),
+            queues,
+            probe: Box::new(move || Box::pin(probe(store.clone(), tries_write))),
         });
+    }
+}
+
+async fn probe<E: Engine>(store: Store<E>, tries_write: bool) -> Result<(), Unhealthy> {
+    let unreachable = |error: Error| Unhealthy::Database(format!("{error:#}"));
+    // The background thread has a connection even while transactions fill the pool.
+    let background = store.background().spawner().map_err(unreachable)?;
+    let probe = background.run(async move {
+        store.ping().await.map_err(unreachable)?;
+        if !tries_write {
+            return Ok(());
+        }
+        let written = try_write(&store).await;
+        written.map_err(|error| Unhealthy::Writes(format!("{error:#}")))
+    });
+    probe.await.map_err(unreachable)?
+}
+
+/// Renews a lock that nobody holds. Having to wait for another writer isn't a failure.
+async fn try_write<E: Engine>(store: &Store<E>) -> Result<()> {
+    let engine = store.engine_if_open()?;
+    let started_at = Instant::now();
+    match timeout(WRITE_TIMEOUT, engine.renew_lock(HEALTH_LOCK, 0, 1)).await {
+        Ok(Err(error)) if started_at.elapsed() < engine.batching().timeout => Err(error),
+        _ => Ok(()),
     }
 }
 

@@ -231,7 +231,14 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         }
         let shared = self.shared(&stop)?;
         let names = queues(&self.parts).map(Queue::shared_name);
-        health.start(self.store.clone(), shared.stop.clone(), names);
+        let writes = |part: &Part<E>| matches!(part, Part::Consumer(_) | Part::Schedules);
+        let has_other_writers = self.parts.iter().any(writes);
+        health.start(
+            self.store.clone(),
+            shared.stop.clone(),
+            names,
+            has_other_writers,
+        );
         run(Arc::new(shared), self.parts).await
     }
 
