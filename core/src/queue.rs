@@ -28,6 +28,7 @@ use crate::options::{EnqueueOpts, QueueOpts};
 use crate::queue::handle::JobHandle;
 use crate::queue::request::{Request, Sent};
 use crate::queue::sweep::Sweep;
+use crate::runtime::yield_between_chunks;
 use crate::store::Store;
 use crate::wake::WakeReceiver;
 
@@ -288,7 +289,7 @@ impl<E: Engine> Queue<E> {
             .await?;
         let mut sweep = Sweep::new(self);
         while sweep.step().await? {
-            tokio::task::yield_now().await;
+            yield_between_chunks().await;
         }
         Ok(sweep.swept)
     }

@@ -66,6 +66,14 @@ pub fn current_runtime(operation: &str) -> Result<Handle> {
     })
 }
 
+/// Lets other tasks and timers run during a bulk operation.
+///
+/// An engine may run its statements on the calling thread, as SQLite does. Tokio's cooperative
+/// budget would then only yield after dozens of chunks, each of which takes milliseconds.
+pub(crate) async fn yield_between_chunks() {
+    tokio::task::yield_now().await;
+}
+
 #[cfg(test)]
 mod tests {
     use std::error::Error as _;

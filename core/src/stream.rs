@@ -17,6 +17,7 @@ use crate::error::Result;
 use crate::faults::Write;
 use crate::headers::Headers;
 use crate::name;
+use crate::runtime::yield_between_chunks;
 use crate::store::Store;
 use crate::wake::WakeReceiver;
 use events::Events;
@@ -276,7 +277,7 @@ impl<E: Engine> Stream<E> {
                 Some(next) if next < up_to => after = next,
                 _ => return Ok(trimmed),
             }
-            tokio::task::yield_now().await;
+            yield_between_chunks().await;
         }
     }
 

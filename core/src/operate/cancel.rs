@@ -13,6 +13,7 @@ use crate::engine::operate::repair::lacks_repairs;
 use crate::engine::{Engine, Job, JobState};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
+use crate::runtime::yield_between_chunks;
 pub use cursor::CancelCursor;
 use cursor::LIVE_STATES;
 
@@ -204,6 +205,7 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
                     });
                 }
                 Some(state) => {
+                    yield_between_chunks().await;
                     self.batch(action, state, &mut cursor).await?;
                     batches += 1;
                     (self.on_progress)(CancelCounts::at(&cursor));

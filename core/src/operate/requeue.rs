@@ -10,6 +10,7 @@ use crate::engine::{
 };
 use crate::error::Result;
 use crate::queue::Queue;
+use crate::runtime::yield_between_chunks;
 use crate::tx::Tx;
 
 /// Maximum number of dead jobs per read, and therefore per commit.
@@ -119,6 +120,7 @@ impl<E: Engine> Queue<E> {
                 break;
             }
             after = next;
+            yield_between_chunks().await;
         }
         Ok(requeued)
     }
@@ -167,6 +169,7 @@ impl<E: Engine> Queue<E> {
             if after.is_none() {
                 break;
             }
+            yield_between_chunks().await;
         }
         Ok(purged)
     }

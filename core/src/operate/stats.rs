@@ -9,6 +9,7 @@ use crate::engine::policy::Policy;
 use crate::engine::{ConsumerInfo, Engine, JobCounts, PolicyCounts, ScheduleInfo};
 use crate::error::Result;
 use crate::name;
+use crate::runtime::yield_between_chunks;
 use crate::store::Store;
 
 /// Caps on job counts, as `(maximum number of queues, cap)`. The cap shrinks as queues are added,
@@ -219,6 +220,7 @@ async fn consumers<E: Engine>(engine: &E) -> Result<Vec<ConsumerInfo>> {
         if is_last || all.len() >= MAX_CONSUMERS {
             return Ok(all);
         }
+        yield_between_chunks().await;
     }
 }
 

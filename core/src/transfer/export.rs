@@ -13,6 +13,7 @@ use crate::engine::{
 };
 use crate::error::Result;
 use crate::name::RESERVED_PREFIX;
+use crate::runtime::yield_between_chunks;
 use crate::store::Store;
 
 /// Maximum number of records in a page.
@@ -139,6 +140,7 @@ impl<E: Engine> Export<E> {
     /// This method is cancel safe. If the future is dropped, the next call reads the same page.
     pub async fn next(&mut self) -> Result<Option<Vec<Record>>> {
         while !matches!(self.next, Cursor::End) {
+            yield_between_chunks().await;
             let (records, next) = self.page().await?;
             self.next = next;
             if !records.is_empty() {

@@ -13,6 +13,7 @@ use crate::engine::run::LACKS_RUN_CONTROL;
 use crate::engine::{Engine, JobError, JobState, MemberEnd, Record, Scope, Step, StepKind, locked};
 use crate::error::{Error, Result};
 use crate::name;
+use crate::runtime::yield_between_chunks;
 use crate::store::Store;
 
 /// Prefix of the paused queue that marks a database whose import has not finished.
@@ -330,6 +331,7 @@ impl<E: Engine> Import<E> {
             check_names(record)?;
             check_storable(self.store.engine(), record)?;
         }
+        yield_between_chunks().await;
         self.store
             .engine_if_open()?
             .import(Scope::AutoCommit, records)
@@ -376,6 +378,7 @@ impl<E: Engine> Import<E> {
                 return Ok(heads);
             }
             heads.extend(page.into_iter().map(|stream| (stream.name, stream.head)));
+            yield_between_chunks().await;
         }
     }
 }

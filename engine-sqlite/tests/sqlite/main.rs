@@ -30,6 +30,7 @@ mod process;
 mod quiet;
 mod reader;
 mod repairs;
+mod slow_migration;
 mod sql_producers;
 mod stop;
 mod stress;
@@ -43,6 +44,7 @@ mod unique;
 mod wake;
 mod worker;
 mod workflow_control;
+mod yielding;
 
 // `tests/static_matrix.rs` has the other statically dispatched cases.
 alkstore_contract_tests::contract!(sqlite: crate::harness::SqliteHarness, static_dispatch: sample);

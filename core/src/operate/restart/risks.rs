@@ -5,6 +5,7 @@ use serde::de::IgnoredAny;
 use crate::engine::{Engine, FanIn, JobState, MemberEnd, Step, StepKind};
 use crate::error::Result;
 use crate::options::QueueOpts;
+use crate::runtime::yield_between_chunks;
 use crate::store::Store;
 
 /// Something to check before a restart. We can't tell what a step does, so it may be harmless.
@@ -98,5 +99,6 @@ pub(super) async fn children<E: Engine>(store: &Store<E>, id: i64) -> Result<Chi
                 }
             }
         }
+        yield_between_chunks().await;
     }
 }

@@ -4,6 +4,7 @@ mod options;
 
 use crate::engine::{Engine, MAX_PER_STEP, Scope, StreamInfo};
 use crate::error::Result;
+use crate::runtime::yield_between_chunks;
 use crate::stream::Stream;
 use crate::worker::run::Part;
 use crate::worker::{Shared, Worker};
@@ -84,7 +85,7 @@ impl<E: Engine> TrimPart<E> {
                 .engine_if_open()?
                 .trim_events(self.stream.name(), after, up_to);
             after = step.await?.next.unwrap_or(up_to);
-            tokio::task::yield_now().await;
+            yield_between_chunks().await;
         }
         Ok(())
     }
