@@ -12,6 +12,7 @@ const SERIALIZATION_FAILURE: &str = "40001";
 const DEADLOCK: &str = "40P01";
 const CONFLICTS: [&str; 2] = [SERIALIZATION_FAILURE, DEADLOCK];
 const LOCK_NOT_AVAILABLE: &str = "55P03";
+const INSUFFICIENT_PRIVILEGE: &str = "42501";
 const QUERY_CANCELED: &str = "57014";
 const READ_ONLY_TRANSACTION: &str = "25006";
 const NO_TRANSACTION: &str = "25P01";
@@ -206,6 +207,11 @@ pub(crate) fn was_blocked(error: &Error) -> bool {
     })
 }
 
+/// Returns whether an operation failed because the role lacks a grant.
+pub(crate) fn lacks_privilege(error: &Error) -> bool {
+    server_error_in(error).is_some_and(|server| server.code() == INSUFFICIENT_PRIVILEGE)
+}
+
 /// Returns whether a failed auto-commit statement may have taken effect. Only an ordinary error
 /// from the server proves a rollback: a fatal one can arrive after the commit.
 pub(crate) fn may_have_committed(error: &Error) -> bool {
@@ -251,7 +257,7 @@ fn hint(error: &sqlx::Error) -> Option<&'static str> {
     }
     Some(match code(error)? {
         "3D000" => "the database does not exist",
-        "42501" => {
+        INSUFFICIENT_PRIVILEGE => {
             "the role lacks privileges: see the alkstore-postgres documentation for what to grant"
         }
         READ_ONLY_TRANSACTION => "the server or the transaction is read-only",

@@ -187,6 +187,9 @@ impl PostgresOptions {
     ///
     /// A [`Tx`](alkstore::Tx) also gets a slightly shorter `lock_timeout`, which applies to your
     /// own queries too.
+    ///
+    /// Opening the store has the same timeout, and a migration keeps trying to lock its tables
+    /// until then. Each try can block other clients for up to a quarter of the timeout.
     pub fn operation_timeout(mut self, timeout: Duration) -> Self {
         self.operation_timeout = timeout.min(LONGEST_WAIT);
         self

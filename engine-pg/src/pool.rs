@@ -10,6 +10,7 @@
 //! - A connection with an unfinished statement or transaction is never reused; see [`Checkout`].
 //! - An abandoned statement keeps its pool slot until it ends or cleanup times out; see [`cancel`].
 //! - A standalone statement never gets a session that is configured for transactions; see [`mode`].
+//! - A read-only session doesn't outlive a brief failover; see [`read_only`].
 //! - The engine's connections are reused on the runtime that created them; see [`route`]. The one
 //!   exception is [`Pool::borrow_idle`], which first checks that the connection responds.
 //!
@@ -22,6 +23,7 @@ mod closed;
 mod idle;
 mod mode;
 mod planner;
+pub(crate) mod read_only;
 mod route;
 mod session;
 
@@ -54,6 +56,8 @@ pub(crate) struct Pool {
     permits: Permits,
     pub(crate) max_connections: usize,
     acquire_timeout: Duration,
+    /// Whether the server accepted writes when the store was opened; see [`read_only`].
+    expects_writes: bool,
     idle: Mutex<IdleSessions>,
     /// Notified when a connection is returned.
     returned: Notify,
@@ -92,6 +96,7 @@ impl Pool {
     pub(crate) fn new(
         source: Source,
         acquire_timeout: Duration,
+        expects_writes: bool,
         background: Background,
     ) -> Arc<Self> {
         let reserved = match &source {
@@ -102,13 +107,26 @@ impl Pool {
                 Source::Shared(options.connect_lazy_with(pool.connect_options().as_ref().clone()))
             }
         };
-        let reserve = Self::with_reserve(reserved, acquire_timeout, background.clone(), None);
-        Self::with_reserve(source, acquire_timeout, background, Some(reserve))
+        let reserve = Self::with_reserve(
+            reserved,
+            acquire_timeout,
+            expects_writes,
+            background.clone(),
+            None,
+        );
+        Self::with_reserve(
+            source,
+            acquire_timeout,
+            expects_writes,
+            background,
+            Some(reserve),
+        )
     }
 
     fn with_reserve(
         source: Source,
         acquire_timeout: Duration,
+        expects_writes: bool,
         background: Background,
         reserve: Option<Arc<Self>>,
     ) -> Arc<Self> {
@@ -124,6 +142,7 @@ impl Pool {
             permits: Permits::new(permits),
             max_connections,
             acquire_timeout,
+            expects_writes,
             idle: Mutex::default(),
             returned: Notify::new(),
             background,

@@ -4,6 +4,7 @@ mod backfill;
 mod batches;
 mod functions;
 mod inspect;
+mod locking;
 mod migrate;
 mod migrations;
 mod reserve;
@@ -36,6 +37,7 @@ pub(crate) struct Statements {
     pub(crate) apply: String,
     pub(crate) old_snapshot: Statement,
     pub(crate) renewal: reserve::Renewal,
+    backfill: backfill::Statements,
 }
 
 /// A validated schema name.
@@ -100,6 +102,7 @@ impl Schema {
             },
             old_snapshot: old_snapshot::statement(),
             renewal: reserve::Renewal::new(schema),
+            backfill: backfill::Statements::new(schema),
         }
     }
 }

@@ -29,7 +29,9 @@ use tokio::time::{Instant, timeout};
 
 use crate::database::{Inner, Settings};
 use crate::error::{self, failed, is_lost};
-use crate::pool::{CANCEL_AFTER, Checkout, MAX_PENDING_ERRORS, Process, Purpose, Route, drained};
+use crate::pool::{
+    CANCEL_AFTER, Checkout, MAX_PENDING_ERRORS, Process, Purpose, Route, drained, read_only,
+};
 use crate::pooler::Sessions;
 use last_writes::LastWrites;
 
@@ -429,13 +431,18 @@ async fn roll_back(checkout: &mut Checkout, limit: Duration) -> Result<()> {
     checkout.lost |= is_cancelled;
     let rolled_back = rolled_back.map_err(|_| error::timed_out(ROLLING_BACK, limit))?;
     match &rolled_back {
-        Ok(()) => checkout.finish(),
+        Ok(true) => checkout.finish_read_only(),
+        Ok(false) => checkout.finish(),
         Err(error) => checkout.note_error(error),
     }
-    rolled_back.map_err(|error| failed(ROLLING_BACK, error))
+    rolled_back
+        .map(drop)
+        .map_err(|error| failed(ROLLING_BACK, error))
 }
 
-async fn send_rollback(checkout: &mut Checkout) -> sqlx::Result<()> {
+/// Returns whether the transaction may have failed because its session is [`read_only`].
+async fn send_rollback(checkout: &mut Checkout) -> sqlx::Result<bool> {
+    let may_need_writes = checkout.may_need_writes().await;
     if checkout.is_shared() {
         let connection = checkout.connection();
         // sqlx's rollback fails if an earlier statement's response is still unread.
@@ -443,9 +450,11 @@ async fn send_rollback(checkout: &mut Checkout) -> sqlx::Result<()> {
         while connection.is_in_transaction() {
             Manager::rollback(connection).await?;
         }
-        return Ok(());
+        return Ok(may_need_writes && checkout.is_read_only);
     }
-    let text: Arc<str> = ["ROLLBACK", &checkout.reset()].concat().into();
+    let text: Arc<str> = ["ROLLBACK", &checkout.reset(), read_only::CHECK]
+        .concat()
+        .into();
     let mut attempts = 0;
     loop {
         attempts += 1;
@@ -456,7 +465,7 @@ async fn send_rollback(checkout: &mut Checkout) -> sqlx::Result<()> {
         {
             // The error belongs to an earlier, abandoned statement, so try again.
             Err(error) if !is_lost(&error) && attempts < MAX_PENDING_ERRORS => {}
-            result => return result.map(drop),
+            result => return result.map(|checked| may_need_writes && checked.rows_affected() > 0),
         }
     }
 }

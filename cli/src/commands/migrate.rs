@@ -1,6 +1,6 @@
 //! The `migrate` command.
 
-use alkstore::Migration;
+use alkstore::{Migration, Store};
 use alkstore_sqlite::SqliteOptions;
 use serde_json::json;
 
@@ -40,7 +40,27 @@ pub(crate) async fn migrate(database: &Database, migrate: &Migrate, output: &Out
     } else {
         alkstore::Migrate::Apply
     };
-    open::open(database, url, mode).await?.close().await;
+    if open::is_postgres(url) {
+        let mut options = open::postgres_options(database).migrate(mode);
+        if let Some(timeout) = migrate.timeout {
+            options = options.operation_timeout(timeout);
+        }
+        let engine = options.open(url).await?;
+        // Opening only warns about an unfinished backfill, so that services can start.
+        let backfilled = if migrate.dry_run {
+            engine.check_backfill().await
+        } else {
+            engine.finish_backfill().await
+        };
+        Store::new(engine).boxed().close().await;
+        backfilled?;
+    } else {
+        let mut options = SqliteOptions::new().migrate(mode);
+        if let Some(timeout) = migrate.timeout {
+            options = options.busy_timeout(timeout);
+        }
+        open::sqlite(url, options).await?.close().await;
+    }
     let answer = json!({ "up_to_date": true });
     output.print(&answer, || "the schema is up to date".to_owned())?;
     Ok(SUCCESS)

@@ -26,12 +26,17 @@ pub(crate) async fn open(database: &Database, url: &str, migrate: Migrate) -> Re
             .await?;
         return Ok(Store::new(engine).boxed());
     }
+    sqlite(url, SqliteOptions::new().migrate(migrate)).await
+}
+
+/// Opens a URL that isn't for Postgres.
+pub(crate) async fn sqlite(url: &str, options: SqliteOptions) -> Result<BoxedStore> {
     if !is_sqlite(url) {
         // Let `Drivers` reject the URL, because its error lists the supported schemes.
         let drivers = Drivers::new().with::<Sqlite>().with::<Postgres>();
         return Ok(drivers.open(url).await?);
     }
-    let engine = SqliteOptions::new().migrate(migrate).open(url).await?;
+    let engine = options.open(url).await?;
     Ok(Store::new(engine).boxed())
 }
 

@@ -21,6 +21,8 @@ mod commands;
 mod copy;
 mod files;
 mod health;
+mod migrate;
+mod migrate_timeout;
 #[path = "../releases/at_ae310f8/engine.rs"]
 mod old_engine;
 mod policies;

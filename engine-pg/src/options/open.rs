@@ -40,6 +40,7 @@ struct Prepared {
     settings: Settings,
     tx_lock_timeout_ms: i64,
     can_listen: bool,
+    is_writable: bool,
     should_backfill: bool,
 }
 
@@ -58,6 +59,7 @@ impl PostgresOptions {
     /// - connecting or authenticating fails, or the role lacks privileges;
     /// - the server is older than version 14;
     /// - the server is read-only and the schema needs a migration;
+    /// - other transactions block a migration until the [timeout](Self::operation_timeout);
     /// - the database encoding is neither `UTF8` nor `SQL_ASCII`;
     /// - the schema's triggers are disabled for this session and can't be enabled;
     /// - the schema is too new for this library; or
@@ -194,6 +196,9 @@ impl PostgresOptions {
         let tx_lock_timeout_ms = tx_lock_timeout_ms(connection, self.operation_timeout)
             .await
             .map_err(fail)?;
+        let read_only = setting(connection, "transaction_read_only")
+            .await
+            .map_err(fail)?;
         let settings = self
             .settings(connection, schema, sessions, over_pool, tx_lock_timeout_ms)
             .await;
@@ -201,6 +206,7 @@ impl PostgresOptions {
             settings: settings.map_err(fail)?,
             tx_lock_timeout_ms,
             can_listen: found == Sessions::Own,
+            is_writable: read_only == "off",
             should_backfill,
         })
     }
@@ -286,7 +292,12 @@ impl PostgresOptions {
         let sender = notifier.sender;
         let application_pool = source.shared().cloned();
         let inner = Arc::new(Inner {
-            pool: Pool::new(source, self.acquire_timeout, background.clone()),
+            pool: Pool::new(
+                source,
+                self.acquire_timeout,
+                prepared.is_writable,
+                background.clone(),
+            ),
             statements: schema.statements(),
             notifier,
             listener: Listener::new(Config {

@@ -9,11 +9,10 @@ use sqlx::pool::PoolConnection;
 use sqlx::{Connection as _, Executor as _, PgPool};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::checkout::Connection;
 use super::mode::FOR_STATEMENTS;
-use super::session::{self, Connector, Session};
+use super::session::{self, Connector, Session, State};
 
-use super::{Checkout, Pool, Purpose, Source, cancel, locked};
+use super::{Checkout, Pool, Purpose, Source, cancel, disconnect, locked};
 use crate::error::{self, failed};
 
 /// Timeout for a connection's health check.
@@ -23,6 +22,9 @@ const MAX_REPLACED: u32 = 10;
 /// Initial and maximum backoff when the server has reached its connection limit.
 const MIN_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
+/// How long an expired session stays in use after its replacement failed to log in. This keeps the
+/// failed logins rare.
+const AGE_EXTENSION: Duration = Duration::from_secs(60);
 
 const ACQUIRING: &str = "acquiring a connection";
 const CHECKING: &str = "checking a connection from the application's pool";
@@ -86,13 +88,20 @@ impl Pool {
             while Instant::now() < checks_end
                 && let Some((mut session, fresh)) = first.take().or_else(|| self.take_idle(purpose))
             {
-                if fresh || self.is_usable(&mut session, purpose).await {
+                if session.expires <= std::time::Instant::now() {
+                    if let Some(session) = self.replace_expired(session, connector, purpose).await {
+                        return Ok(Checkout::own(self, session, permit, purpose));
+                    }
+                } else if fresh || self.is_usable(&mut session, purpose).await {
                     return Ok(Checkout::own(self, session, permit, purpose));
                 }
             }
             locked(&self.idle).truncate(self.permits.available());
             match connector.connect(self.acquire_timeout).await {
-                Ok(session) => return Ok(Checkout::own(self, session, permit, purpose)),
+                Ok(mut session) => {
+                    self.limit_if_read_only(&mut session);
+                    return Ok(Checkout::own(self, session, permit, purpose));
+                }
                 // The server is full. Back off, but retry early if a connection is returned to us.
                 Err(error) if error.server_full && Instant::now() + pause < deadline => {
                     timeout(pause, returned).await.ok();
@@ -104,17 +113,40 @@ impl Pool {
         }
     }
 
+    /// Returns a new session in place of `old`, or `old` itself if the login fails and it still works.
+    /// Otherwise an expired token or a rotated password would eventually cost us every session.
+    async fn replace_expired(
+        &self,
+        mut old: Session,
+        connector: &Connector,
+        purpose: Purpose,
+    ) -> Option<Session> {
+        if self.is_unexpectedly_read_only(&old) {
+            disconnect(old.connection).await;
+            return None;
+        }
+        // The caller could be using the old session, so don't keep it waiting for a slow login.
+        let limit = self.acquire_timeout.min(CHECK_TIMEOUT);
+        match connector.connect(limit).await {
+            Ok(mut new) => {
+                self.background.spawn(disconnect(old.connection));
+                self.limit_if_read_only(&mut new);
+                Some(new)
+            }
+            Err(failure) => {
+                tracing::warn!(error = %format_args!("{:#}", failure.error), "could not replace an old connection");
+                old.expires = std::time::Instant::now() + AGE_EXTENSION;
+                self.is_usable(&mut old, purpose).await.then_some(old)
+            }
+        }
+    }
+
     /// Returns a healthy idle connection from any runtime, to stand in for the reserved one.
     pub(super) async fn borrow_idle(self: &Arc<Self>, purpose: Purpose) -> Option<Checkout> {
         if let Source::Shared(pool) = &self.source {
             let mut connection = pool.try_acquire()?;
-            let pid = self.check_shared(&mut connection).await.ok()?;
-            return Some(Checkout::new(
-                self,
-                Connection::Shared(connection),
-                Some(pid),
-                None,
-            ));
+            let state = self.check_shared(&mut connection).await.ok()?;
+            return Some(Checkout::shared(self, connection, Some(&state)));
         }
         let permit = self.permits.try_acquire().ok()?;
         let mut session = locked(&self.idle).take_any()?;
@@ -166,16 +198,13 @@ impl Pool {
             let mut connection = connection
                 .map_err(|_| error::no_free_connection(ACQUIRING, self.acquire_timeout))?
                 .map_err(|error| session::connect_failed(&pool.connect_options(), error))?;
-            let pid = if purpose == Purpose::Read {
+            let state = if purpose == Purpose::Read {
                 Ok(None)
             } else {
                 self.check_shared(&mut connection).await.map(Some)
             };
-            match pid {
-                Ok(pid) => {
-                    let connection = Connection::Shared(connection);
-                    return Ok(Checkout::new(self, connection, pid, None));
-                }
+            match state {
+                Ok(state) => return Ok(Checkout::shared(self, connection, state.as_ref())),
                 Err(error) => {
                     cancel::close(connection).await;
                     if replaced == MAX_REPLACED {
@@ -187,24 +216,20 @@ impl Pool {
         }
     }
 
-    /// Returns the session's backend pid, or an error if the session is unusable.
-    async fn check_shared(&self, connection: &mut PoolConnection<sqlx::Postgres>) -> Result<i32> {
+    /// Returns the session's state, or an error if the session is unusable.
+    async fn check_shared(&self, connection: &mut PoolConnection<sqlx::Postgres>) -> Result<State> {
         let state = timeout(CHECK_TIMEOUT, session::state(connection)).await;
         let state = state
             .map_err(|_| error::timed_out(CHECKING, CHECK_TIMEOUT))?
             .map_err(|error| failed(CHECKING, error))?;
         match self.unusable_reason(&state, false) {
             Some(reason) => Err(Error::transient(CHECKING, reason)),
-            None => Ok(state.pid),
+            None => Ok(state),
         }
     }
 
     /// Returns why a session of the application's pool must be replaced, if it must.
-    pub(super) fn unusable_reason(
-        &self,
-        state: &session::State,
-        reads_only: bool,
-    ) -> Option<&'static str> {
+    pub(super) fn unusable_reason(&self, state: &State, reads_only: bool) -> Option<&'static str> {
         if state.in_transaction {
             Some("the application returned it inside a transaction")
         } else if state.is_read_only && !reads_only && locked(&self.idle).found_read_only_lately() {

@@ -8,7 +8,7 @@ use sqlx::pool::PoolConnection;
 use tokio::runtime::Handle;
 
 use super::mode::{FOR_STATEMENTS, Streak};
-use super::session::{Connector, Session};
+use super::session::{Connector, Session, State};
 use super::{Pool, Process, Purpose, Source, locked};
 
 use crate::error::is_lost;
@@ -23,6 +23,8 @@ pub(crate) struct Checkout {
     busy: bool,
     /// The connection must not be used again.
     pub(crate) lost: bool,
+    /// The connection is from the application's pool, and was read-only when we checked it.
+    pub(crate) is_read_only: bool,
     /// The backend to cancel if the statement is abandoned, if known.
     pub(crate) process: Option<Process>,
     /// SQL that restores the application's settings; see [`planner`](super::planner).
@@ -68,7 +70,19 @@ impl Checkout {
         Self::new(pool, Connection::Own(session), pid, Some(permit))
     }
 
-    pub(super) fn new(
+    /// Wraps a connection from the application's pool, with its `state` if that was checked.
+    pub(super) fn shared(
+        pool: &Arc<Pool>,
+        connection: PoolConnection<sqlx::Postgres>,
+        state: Option<&State>,
+    ) -> Self {
+        let pid = state.map(|state| state.pid);
+        let mut checkout = Self::new(pool, Connection::Shared(connection), pid, None);
+        checkout.is_read_only = state.is_some_and(|state| state.is_read_only);
+        checkout
+    }
+
+    fn new(
         pool: &Arc<Pool>,
         connection: Connection,
         pid: Option<i32>,
@@ -78,6 +92,7 @@ impl Checkout {
             connection: Some(connection),
             busy: false,
             lost: false,
+            is_read_only: false,
             restore: None,
             process: pid.map(Process::of_session),
             pool: Arc::clone(pool),
@@ -152,6 +167,14 @@ impl Checkout {
             (Source::Own(connector, _), Some(Connection::Own(session))) if connector.dedicated => {
                 Some((connector, &mut session.streak))
             }
+            _ => None,
+        }
+    }
+
+    /// Returns `None` if the connection belongs to the application's pool.
+    pub(super) fn own_session(&self) -> Option<&Session> {
+        match &self.connection {
+            Some(Connection::Own(session)) => Some(session),
             _ => None,
         }
     }

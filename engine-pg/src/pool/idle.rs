@@ -36,6 +36,7 @@ impl IdleSessions {
         let now = Instant::now();
         let is_ready = |session: &Session, since: Instant| {
             now.duration_since(since) < CHECK_AFTER
+                && now < session.expires
                 && self.lost.is_none_or(|lost| since > lost)
                 && !self.may_be_read_only(session)
                 && !session.streak.needs_switch(purpose)

@@ -24,10 +24,18 @@ pub(crate) struct Session {
     pub(super) runtime: Id,
     /// Time of the last check that the server accepts writes.
     pub(super) checked: Instant,
+    /// Whether a dedicated session was read-only at login.
+    pub(super) began_read_only: bool,
+    /// When the pool next tries to replace the session.
+    pub(super) expires: Instant,
     /// Whether the [`last_writes`](crate::tx::last_writes) statements have been prepared.
     pub(super) has_last_writes: bool,
     pub(super) streak: Streak,
 }
+
+/// Sessions are replaced after this long, so that they follow changes to DNS and to the role's or
+/// database's settings. It is also the default of sqlx's pool.
+const MAX_AGE: Duration = Duration::from_secs(30 * 60);
 
 /// Returns all settings to their values at login, which include the startup parameters.
 const RESET: &str = "RESET ALL; ";
@@ -90,10 +98,11 @@ impl Connector {
 
     async fn establish(&self, options: &PgConnectOptions) -> sqlx::Result<Session> {
         let mut connection = self.log_in(options).await?;
-        let pid = if self.dedicated {
-            Some(self.apply_settings(&mut connection).await?)
+        let (pid, began_read_only) = if self.dedicated {
+            let (pid, is_read_only) = self.apply_settings(&mut connection).await?;
+            (Some(pid), is_read_only)
         } else {
-            None
+            (None, false)
         };
         if self.preloads_types {
             pooler::preload_types(&mut connection).await?;
@@ -103,6 +112,9 @@ impl Connector {
             pid,
             runtime: Handle::current().id(),
             checked: Instant::now(),
+            began_read_only,
+            // The jitter keeps sessions that were opened together from reconnecting together.
+            expires: Instant::now() + MAX_AGE.mul_f32(1.0 - fastrand::f32() / 6.0),
             has_last_writes: false,
             streak: Streak::default(),
         })
@@ -126,15 +138,17 @@ impl Connector {
     }
 
     /// Makes sure that the startup settings took effect, and configures the session for the
-    /// engine's statements. Returns the backend pid.
-    async fn apply_settings(&self, connection: &mut PgConnection) -> sqlx::Result<i32> {
+    /// engine's statements. Returns the backend pid, and whether the session is read-only.
+    async fn apply_settings(&self, connection: &mut PgConnection) -> sqlx::Result<(i32, bool)> {
         // `set_config` returns the value as the server displays it, such as `2s` for `2000`.
         let has = |(name, value): &(&str, String)| {
             format!(" AND current_setting('{name}') = set_config('{name}', '{value}', true)")
         };
         let has_all: String = self.settings.iter().map(has).collect();
         let switch = FOR_STATEMENTS.as_str();
-        let text = AssertSqlSafe(format!("SELECT pg_backend_pid(), true{has_all}; {switch}"));
+        let text = AssertSqlSafe(format!(
+            "SELECT pg_backend_pid(), true{has_all}, current_setting('transaction_read_only')::bool; {switch}"
+        ));
         let row = sqlx::raw_sql(text).fetch_one(&mut *connection).await?;
         if !row.try_get::<bool, _>(1)? {
             self.set_later.store(true, Ordering::Release);
@@ -142,7 +156,7 @@ impl Connector {
                 .execute(AssertSqlSafe(set(&self.settings) + switch))
                 .await?;
         }
-        row.try_get(0)
+        Ok((row.try_get(0)?, row.try_get(2)?))
     }
 
     /// Returns SQL that gives a dedicated session the settings for transactions, and no others.

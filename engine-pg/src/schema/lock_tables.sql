@@ -6,6 +6,10 @@ DECLARE
         SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('{tables}', ' '))
             AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name}) ORDER BY relname
     );
+    -- Optional limits on the wait for each attempt's first exclusive lock, and on all attempts together.
+    wait_ms bigint := coalesce(nullif(current_setting('alkstore.lock_wait_ms', true), '')::bigint, 1000);
+    total_ms bigint := nullif(current_setting('alkstore.lock_total_ms', true), '')::bigint;
+    end_time timestamptz;
     altered regclass;
     began timestamptz;
     left_ms bigint;
@@ -17,9 +21,11 @@ BEGIN
     END LOOP;
     -- They do wait behind the next locks, so those have short timeouts. While the migration holds one, it gives
     -- all of them up before the server would end a business transaction as a deadlock.
-    PERFORM set_config('lock_timeout', '1s', true);
+    end_time := clock_timestamp() + total_ms * interval '1 millisecond';
     FOR attempt IN 1..20 LOOP
         began := clock_timestamp();
+        left_ms := 1000 * date_part('epoch', end_time - began);
+        PERFORM set_config('lock_timeout', greatest(least(wait_ms, left_ms), 1)::text, true);
         BEGIN
             FOREACH altered IN ARRAY tables LOOP
                 EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', altered);
@@ -29,7 +35,7 @@ BEGIN
             END LOOP;
             EXIT;
         EXCEPTION WHEN lock_not_available THEN
-            IF altered = tables[1] OR attempt = 20 THEN
+            IF altered = tables[1] OR attempt = 20 OR clock_timestamp() >= end_time THEN
                 RAISE;
             END IF;
             tables := altered || array_remove(tables, altered);

@@ -13,6 +13,7 @@ use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
 use super::batches::batches;
 use super::functions::FUNCTIONS;
 use super::inspect::{MARK, SchemaState, VERSION_TABLE, check_encoding, check_server};
+use super::locking::{Deadline, lock_tables};
 use super::migrations::{self, NEWEST, early_repairs};
 use super::{Schema, reserve};
 use crate::error::failed;
@@ -20,6 +21,10 @@ use crate::tx::BEGIN;
 
 /// Lock timeout for adding the primary key of the version table. The next open tries again.
 const KEY_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '500ms'";
+
+/// Ends the session of a frozen process that holds the migration lock, which would block every other
+/// start. It is long enough for a slow client, and leaves the others half of their default timeout.
+const IDLE_TIMEOUT: &str = "SET LOCAL idle_in_transaction_session_timeout = '15s'";
 
 pub(super) const MIGRATING: &str = "migrating the schema";
 
@@ -37,6 +42,7 @@ impl Schema {
         migrate: Migrate,
         limit: Duration,
     ) -> Result<bool> {
+        let deadline = Deadline::after(limit);
         check_server(connection.server_version_num())?;
         begin(connection).await?;
         let found = match check_encoding(connection).await {
@@ -47,7 +53,7 @@ impl Schema {
         // Revoke first, so that the schema is protected even if the check or migration fails.
         if !found.revocations.is_empty() {
             begin(connection).await?;
-            let revoked = self.revoke_defaults(connection, limit).await;
+            let revoked = self.revoke_defaults(connection, deadline).await;
             end(connection, revoked).await?;
         }
         let is_current =
@@ -62,12 +68,12 @@ impl Schema {
         let mut replacements = found.functions.replacements;
         if found.revision == migrations::UPGRADES_IN_TWO_STEPS && !found.is_early {
             begin(connection).await?;
-            let migrated = self.apply_next(connection, found.revision, limit).await;
+            let migrated = self.apply_next(connection, found.revision, deadline).await;
             end(connection, migrated).await?;
         }
         if !is_current {
             begin(connection).await?;
-            let migrated = self.migrate_under_lock(connection, limit).await;
+            let migrated = self.migrate_under_lock(connection, deadline).await;
             replacements = end(connection, migrated).await?;
         }
         if !replacements.is_empty() {
@@ -78,7 +84,7 @@ impl Schema {
         }
         if !replacements.is_empty() && migrate == Migrate::Apply {
             begin(connection).await?;
-            let replaced = self.replace_functions(connection, limit).await;
+            let replaced = self.replace_functions(connection, deadline).await;
             // Not fatal: the existing functions have worked so far, and this role may not own them.
             if let Err(error) = end(connection, replaced).await {
                 tracing::warn!(schema = self.name, error = %format_args!("{error:#}"), "could not replace the schema's functions");
@@ -94,18 +100,20 @@ impl Schema {
     }
 
     /// Takes the migration lock until the transaction ends, then inspects the schema.
-    async fn lock(&self, connection: &mut PgConnection, limit: Duration) -> Result<SchemaState> {
+    async fn lock(&self, connection: &mut PgConnection, deadline: Deadline) -> Result<SchemaState> {
         let fail = |error| failed(MIGRATING, error);
+        // The lock's holder may be waiting for tables, so the role's lock timeout could be too short.
+        let limits = format!(
+            "{}; SET LOCAL lock_timeout = 0; {IDLE_TIMEOUT}",
+            deadline.statement_timeout()
+        );
+        let limited = connection.execute(AssertSqlSafe(limits)).await;
+        limited.map_err(fail)?;
         // Unlike session locks, transaction locks work through a pooler.
         let lock = sqlx::query("SELECT pg_advisory_xact_lock($1)")
             .persistent(false)
             .bind(self.lock_key());
         lock.execute(&mut *connection).await.map_err(fail)?;
-        // Don't let the server keep working after the caller has timed out.
-        let limit = i32::try_from(limit.as_millis()).unwrap_or(i32::MAX);
-        let limits = format!("SET LOCAL statement_timeout = {limit}");
-        let limited = connection.execute(AssertSqlSafe(limits)).await;
-        limited.map_err(fail)?;
         self.inspect(connection).await
     }
 
@@ -114,9 +122,9 @@ impl Schema {
     async fn migrate_under_lock(
         &self,
         connection: &mut PgConnection,
-        limit: Duration,
+        deadline: Deadline,
     ) -> Result<String> {
-        let found = self.lock(connection, limit).await?;
+        let found = self.lock(connection, deadline).await?;
         // Functions that outlived their tables may be from any release, and only the migrations
         // remove the obsolete ones.
         if found.revision == 0 && !found.has_leftovers {
@@ -130,15 +138,19 @@ impl Schema {
                 .replace("CREATE FUNCTION {", "CREATE OR REPLACE FUNCTION {")
                 .replace("CREATE SEQUENCE {", "CREATE SEQUENCE IF NOT EXISTS {");
         }
-        self.apply(connection, &sql).await?;
+        self.apply_with_retries(connection, &sql, deadline).await?;
         let functions = self.inspect(connection).await?.functions;
         if functions.missing.is_empty() {
-            Ok(functions.replacements)
-        } else {
-            self.apply(connection, &FUNCTIONS)
-                .await
-                .map(|()| String::new())
+            return Ok(functions.replacements);
         }
+        if sql.is_empty() {
+            self.apply_with_retries(connection, &FUNCTIONS, deadline)
+                .await?;
+        } else {
+            // We hold the migrations' table locks, so retrying would keep clients waiting.
+            self.apply(connection, &FUNCTIONS).await?;
+        }
+        Ok(String::new())
     }
 
     /// Applies only the migration after `revision`, unless another process already has.
@@ -146,26 +158,30 @@ impl Schema {
         &self,
         connection: &mut PgConnection,
         revision: i64,
-        limit: Duration,
+        deadline: Deadline,
     ) -> Result<()> {
-        if self.lock(connection, limit).await?.revision != revision {
+        if self.lock(connection, deadline).await?.revision != revision {
             return Ok(());
         }
         let sql = String::from_iter(migrations::after(revision).take(1));
-        self.apply(connection, &sql).await
+        self.apply_with_retries(connection, &sql, deadline).await
     }
 
     async fn replace_functions(
         &self,
         connection: &mut PgConnection,
-        limit: Duration,
+        deadline: Deadline,
     ) -> Result<()> {
-        let found = self.lock(connection, limit).await?;
+        let found = self.lock(connection, deadline).await?;
         self.apply(connection, &found.functions.replacements).await
     }
 
-    async fn revoke_defaults(&self, connection: &mut PgConnection, limit: Duration) -> Result<()> {
-        let revocations = self.lock(connection, limit).await?.revocations;
+    async fn revoke_defaults(
+        &self,
+        connection: &mut PgConnection,
+        deadline: Deadline,
+    ) -> Result<()> {
+        let revocations = self.lock(connection, deadline).await?.revocations;
         if !revocations.is_empty() {
             tracing::warn!(
                 schema = self.name,
@@ -178,7 +194,7 @@ impl Schema {
         Ok(())
     }
 
-    async fn apply(&self, connection: &mut PgConnection, sql: &str) -> Result<()> {
+    pub(super) async fn apply(&self, connection: &mut PgConnection, sql: &str) -> Result<()> {
         // The locks go first and alone, because they are the most likely to be logged as slow.
         let locks = lock_tables(sql);
         for batch in [locks.as_str()].into_iter().chain(batches(sql)) {
@@ -207,19 +223,6 @@ impl Schema {
         }
         Ok(())
     }
-}
-
-/// Returns a statement that locks every table that `sql` alters. `sql` may combine several
-/// migrations, each of which only locks the tables it needs.
-fn lock_tables(sql: &str) -> String {
-    let altered = ["ALTER TABLE {schema}.", " ON {schema}."].into_iter();
-    let mut tables: Vec<_> = altered
-        .flat_map(|prefix| sql.split(prefix).skip(1))
-        .filter_map(|rest| rest.split([' ', '\r', '\n', '(', ';']).next())
-        .collect();
-    tables.sort_unstable();
-    tables.dedup();
-    include_str!("lock_tables.sql").replace("{tables}", &tables.join(" "))
 }
 
 pub(super) async fn begin(connection: &mut PgConnection) -> Result<()> {

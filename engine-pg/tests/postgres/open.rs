@@ -1,6 +1,7 @@
 //! Opening: schema names, rights, concurrent opens, and errors.
 
 use std::error::Error as _;
+use std::time::Duration;
 
 use alkstore::{EnqueueOpts, Error, Store};
 use alkstore_contract_tests::postgres_server::Database;
@@ -9,7 +10,7 @@ use futures::future::join_all;
 use sqlx::{Connection as _, Executor as _, PgConnection, PgPool};
 
 use crate::support::{
-    Warnings, assert_works, empty_database, enqueue, open, open_with, queue, soon,
+    Warnings, assert_works, empty_database, enqueue, eventually, open, open_with, queue,
 };
 
 async fn refused(database: &Database<'_>, url: &str) -> Error {
@@ -382,9 +383,8 @@ async fn a_database_closed_to_connections_is_a_transient_error() {
     assert_works(&store).await;
 }
 
-/// Otherwise all later users of the table would wait behind it.
 #[tokio::test]
-async fn a_migration_gives_up_soon_on_a_locked_table() {
+async fn a_migration_that_times_out_names_the_session_that_blocked_it() {
     let database = empty_database();
     let store = open(&database).await;
     store.try_lock("lock", "me", 9).await.unwrap().unwrap();
@@ -394,8 +394,16 @@ async fn a_migration_gives_up_soon_on_a_locked_table() {
     let mut reader = PgConnection::connect(&database.url()).await.unwrap();
     let read = "BEGIN; SELECT FROM alkstore.locks";
     reader.execute(read).await.unwrap();
-    let error = soon(refused(&database, &database.url())).await;
-    assert!(error.is_transient(), "{error}");
+    let pid = sqlx::query_scalar::<_, i32>("SELECT pg_backend_pid()");
+    let pid = pid.fetch_one(&mut reader).await.unwrap().to_string();
+    // On a busy machine, the timeout can pass before the migration has found its blockers.
+    eventually(async || {
+        let options = PostgresOptions::new().operation_timeout(Duration::from_secs(3));
+        let error = options.open(&database.url()).await.unwrap_err();
+        assert!(error.is_transient(), "{error}");
+        error.to_string().contains(&pid)
+    })
+    .await;
     let waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted
          AND relation = 'alkstore.locks'::regclass";
     assert_eq!(database.sql(waiting), "0");

@@ -121,3 +121,17 @@ async fn the_documented_grants_allow_exports_and_imports() {
     let lock = target.try_lock("lock", "me", 60).await.unwrap().unwrap();
     assert!(lock.token() > token);
 }
+
+#[tokio::test]
+async fn the_backfill_check_passes_for_a_role_that_cannot_read_its_progress() {
+    let database = empty_database();
+    open(&database).await.close().await;
+    let role = Role::with_documented_grants(&database);
+    database.sql(&format!(
+        "REVOKE ALL ON alkstore.suspension_backfill FROM {role}"
+    ));
+    let engine = PostgresOptions::new().open(&role.url).await.unwrap();
+    engine.check_backfill().await.unwrap();
+    engine.finish_backfill().await.unwrap();
+    Store::new(engine).close().await;
+}

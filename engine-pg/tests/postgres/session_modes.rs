@@ -98,7 +98,10 @@ async fn a_session_for_transactions_follows_the_servers_read_only_setting() {
         database.sql("SELECT pg_reload_conf()");
         eventually(async || {
             let mut tx = store.begin_tx().await.unwrap();
-            select(&mut tx, "current_setting('transaction_read_only')").await == value
+            let read_only = select(&mut tx, "current_setting('transaction_read_only')").await;
+            // A rollback would replace the session while it is read-only.
+            tx.commit().await.unwrap();
+            read_only == value
         })
         .await;
     }

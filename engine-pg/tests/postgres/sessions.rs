@@ -92,14 +92,16 @@ async fn sessions_of_a_read_only_server_are_replaced_when_it_accepts_writes() {
         if let Ok(mut tx) = begun {
             let error = tx.publish_tx("stream", &n).await.unwrap_err();
             assert!(error.is_transient(), "{error}");
-            drop(tx);
+            tx.rollback().await.unwrap();
         }
     }
     assert!(work.get_job(1).await.unwrap().is_some());
     read_only("off");
-    // The first write finds the sessions that were made in the meantime.
+    // The first write can still get a session that was made in the meantime, unless that has expired.
     let mut tx = store.begin_tx().await.unwrap();
-    tx.publish_tx("stream", &1).await.unwrap_err();
+    if let Err(error) = tx.publish_tx("stream", &1).await {
+        assert!(error.is_transient(), "{error}");
+    }
     tx.rollback().await.unwrap();
     let mut tx = store.begin_tx().await.unwrap();
     let other = store.begin_tx().await.unwrap();

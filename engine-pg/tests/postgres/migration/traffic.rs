@@ -1,11 +1,16 @@
 //! Migrating while other sessions use the tables.
 
+use std::cell::Cell;
+use std::time::Duration;
+
 use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
 use alkstore_postgres::PostgresOptions;
+use futures::future::join_all;
+use tokio::time::sleep;
 
 use super::create_revision;
 use crate::staged_sessions::{begin, run};
-use crate::support::{assert_works, empty_database, eventually, open};
+use crate::support::{assert_works, empty_database, eventually, open, poll_sql};
 
 #[tokio::test]
 async fn a_migration_outwaits_autovacuum() {
@@ -72,16 +77,67 @@ async fn an_upgrade_never_needs_the_job_and_append_tables_at_once() {
 
     let mut appending = begin(&url, "").await;
     run(&mut appending, "SELECT alkstore.append('events', 1)").await;
-    let error = PostgresOptions::new().open(&url).await.unwrap_err();
-    assert!(error.is_transient(), "{error:#}");
-    assert_eq!(database.sql(revision), "23");
-
     let mut enqueueing = begin(&url, "").await;
-    run(&mut enqueueing, "SELECT alkstore.enqueue('work', 1)").await;
-    run(&mut appending, "COMMIT").await;
-    let store = open(&database).await;
+    let (store, ()) = tokio::join!(open(&database), async {
+        poll_sql(&database, revision, |revision| revision == "23").await;
+        run(&mut enqueueing, "SELECT alkstore.enqueue('work', 1)").await;
+        run(&mut appending, "COMMIT").await;
+    });
     run(&mut enqueueing, "COMMIT").await;
     assert_works(&store).await;
+}
+
+#[tokio::test]
+async fn an_upgrade_outwaits_a_reader_without_blocking_clients() {
+    let database = empty_database();
+    create_revision(&database, 22);
+    let mut reader = begin(&database.url(), "").await;
+    run(&mut reader, "SELECT FROM alkstore.jobs").await;
+    let mut client = begin(&database.url(), "").await;
+    let (store, ()) = tokio::join!(open(&database), async {
+        // The migration's first try has failed once it polls for the reader.
+        let polling = "SELECT count(*) FROM pg_stat_activity
+            WHERE datname = current_database() AND pid <> pg_backend_pid() AND query LIKE '%virtualtransaction%'";
+        poll_sql(&database, polling, |count| count != "0").await;
+        for _ in 0..8 {
+            let enqueue = "LOCK alkstore.jobs IN ROW EXCLUSIVE MODE NOWAIT; SELECT alkstore.enqueue('other', 1); COMMIT AND CHAIN";
+            run(&mut client, enqueue).await;
+            sleep(Duration::from_millis(100)).await;
+        }
+        run(&mut reader, "COMMIT").await;
+    });
+    run(&mut client, "COMMIT").await;
+    assert_works(&store).await;
+}
+
+/// Some transaction always has over a second left, so repeating a short wait wouldn't help.
+#[tokio::test]
+async fn an_upgrade_succeeds_while_clients_enqueue_in_overlapping_transactions() {
+    let database = empty_database();
+    create_revision(&database, 22);
+    let url = database.url();
+    let is_upgraded = Cell::new(false);
+    let sent = Cell::new(0);
+    let client = async |delay_ms: u64| {
+        let mut connection = begin(&url, "").await;
+        sleep(Duration::from_millis(delay_ms)).await;
+        while !is_upgraded.get() {
+            run(&mut connection, "SELECT alkstore.enqueue('work', 1)").await;
+            sent.set(sent.get() + 1);
+            run(&mut connection, "SELECT pg_sleep(2); COMMIT AND CHAIN").await;
+        }
+    };
+    let upgrade = async {
+        eventually(async || sent.get() >= 3).await;
+        let store = open(&database).await;
+        is_upgraded.set(true);
+        store.close().await;
+    };
+    tokio::join!(join_all([client(0), client(650), client(1300)]), upgrade);
+    assert_eq!(
+        database.sql("SELECT count(*) FROM alkstore.jobs"),
+        sent.get().to_string()
+    );
 }
 
 /// Overloads the `format` call that builds each `LOCK TABLE`. It delays a transaction's first

@@ -1,0 +1,180 @@
+//! Getting a migration's table locks on a busy database.
+//!
+//! While a migration waits for an exclusive lock, all new users of that table queue behind it. A
+//! long wait would therefore stall clients behind a `pg_dump` or a forgotten transaction. But if
+//! transactions overlap, short waits never succeed.
+//!
+//! So the first try is short. If it fails, we release the tables and poll until the transactions
+//! that were using them have ended, which blocks nobody. Each further try waits twice as
+//! long as the previous one, until it outlasts the overlapping transactions.
+//!
+//! Each try is a savepoint in the transaction that holds the migration lock. Other starting
+//! processes therefore wait for us, instead of taking turns to stall the clients.
+
+use std::time::Duration;
+
+use alkstore::{Error, Result};
+use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
+use tokio::time::{Instant, sleep};
+
+use super::Schema;
+use super::migrate::MIGRATING;
+use crate::error::{failed, was_blocked};
+
+/// The first try's lock timeout, which is also what the printed migrations use.
+const FIRST_WAIT: Duration = Duration::from_secs(1);
+
+/// How often we check whether the blocking transactions have ended. We sleep this long at least once
+/// between tries, which exceeds a blocked statement's backoff, so waiting clients get to run.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Selects the transactions that use the given tables. It omits vacuums, which `lock_tables.sql`
+/// waits for without blocking clients, and predicate locks, which block nothing.
+const HOLDERS: &str = "SELECT DISTINCT virtualtransaction, pid FROM pg_locks JOIN pg_class ON pg_class.oid = relation
+    WHERE database = (SELECT oid FROM pg_database WHERE datname = current_database())
+        AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = $1) AND relkind = 'r' AND relname::text = ANY ($2)
+        AND granted AND mode NOT IN ('ShareUpdateExclusiveLock', 'SIReadLock') AND pid IS DISTINCT FROM pg_backend_pid()";
+
+/// A virtual transaction id and its backend's pid. A prepared transaction has no pid.
+type Holder = (String, Option<i32>);
+
+/// The time limit for opening the store.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Deadline {
+    end: Instant,
+    limit: Duration,
+}
+
+impl Deadline {
+    pub(super) fn after(limit: Duration) -> Self {
+        Self {
+            end: Instant::now() + limit,
+            limit,
+        }
+    }
+
+    /// Returns SQL that keeps the server from working on after the caller has timed out.
+    pub(super) fn statement_timeout(self) -> String {
+        let left = self.end.saturating_duration_since(Instant::now());
+        format!("SET LOCAL statement_timeout = {}", timeout_ms(left))
+    }
+
+    /// Returns the time left to wait for locks. The last tenth is kept for running the migration, or
+    /// for reporting what blocked it.
+    fn left_for_locks(self) -> Duration {
+        (self.end - self.limit / 10).saturating_duration_since(Instant::now())
+    }
+
+    /// Returns how long one try may wait for all of its locks. The default of 7.5 seconds is less
+    /// than the time that clients wait for a pooled connection.
+    fn longest_wait(self) -> Duration {
+        (self.limit / 4).max(FIRST_WAIT)
+    }
+}
+
+impl Schema {
+    /// Like [`Schema::apply`], but tries again if other transactions block it.
+    pub(super) async fn apply_with_retries(
+        &self,
+        connection: &mut PgConnection,
+        sql: &str,
+        deadline: Deadline,
+    ) -> Result<()> {
+        let tables = altered_tables(sql);
+        let mut wait = FIRST_WAIT;
+        loop {
+            let start = format!(
+                "SAVEPOINT migration; {}; SET LOCAL alkstore.lock_wait_ms = {}; SET LOCAL alkstore.lock_total_ms = {}",
+                deadline.statement_timeout(),
+                timeout_ms(wait),
+                timeout_ms(deadline.longest_wait().min(deadline.left_for_locks()))
+            );
+            execute(connection, start).await?;
+            let blocked = match self.apply(connection, sql).await {
+                Err(error) if was_blocked(&error) => error,
+                result => return result,
+            };
+            let undo = "ROLLBACK TO migration; RELEASE migration";
+            execute(connection, undo.to_owned()).await?;
+            let mut holders = self.holders(connection, &tables).await?;
+            tracing::info!(
+                schema = self.name,
+                pids = pids(&holders),
+                "the migration is waiting for other transactions"
+            );
+            loop {
+                if deadline.left_for_locks() <= POLL_INTERVAL {
+                    return Err(gave_up(&holders, blocked));
+                }
+                sleep(POLL_INTERVAL).await;
+                let current = self.holders(connection, &tables).await?;
+                holders.retain(|holder| current.contains(holder));
+                if holders.is_empty() {
+                    break;
+                }
+            }
+            wait = (wait * 2).min(deadline.longest_wait());
+        }
+    }
+
+    async fn holders(
+        &self,
+        connection: &mut PgConnection,
+        tables: &[String],
+    ) -> Result<Vec<Holder>> {
+        let query = sqlx::query_as::<_, Holder>(HOLDERS)
+            .bind(&self.name)
+            .bind(tables);
+        let holders = query.persistent(false).fetch_all(connection).await;
+        holders.map_err(|error| failed(MIGRATING, error))
+    }
+}
+
+/// Returns a statement that locks every table that `sql` alters. `sql` may combine several
+/// migrations, each of which only locks the tables it needs.
+pub(super) fn lock_tables(sql: &str) -> String {
+    include_str!("lock_tables.sql").replace("{tables}", &altered_tables(sql).join(" "))
+}
+
+fn altered_tables(sql: &str) -> Vec<String> {
+    let altered = ["ALTER TABLE {schema}.", " ON {schema}."].into_iter();
+    let mut tables: Vec<_> = altered
+        .flat_map(|prefix| sql.split(prefix).skip(1))
+        .filter_map(|rest| rest.split([' ', '\r', '\n', '(', ';']).next())
+        .map(str::to_owned)
+        .collect();
+    tables.sort_unstable();
+    tables.dedup();
+    tables
+}
+
+async fn execute(connection: &mut PgConnection, sql: String) -> Result<()> {
+    let executed = connection.execute(AssertSqlSafe(sql)).await;
+    executed.map(drop).map_err(|error| failed(MIGRATING, error))
+}
+
+/// Converts a timeout to a setting's value, in which zero would mean no limit.
+fn timeout_ms(timeout: Duration) -> i32 {
+    i32::try_from(timeout.as_millis())
+        .unwrap_or(i32::MAX)
+        .max(1)
+}
+
+fn pids(holders: &[Holder]) -> String {
+    let pids = holders.iter().filter_map(|(_, pid)| *pid);
+    Vec::from_iter(pids.map(|pid| pid.to_string())).join(", ")
+}
+
+fn gave_up(holders: &[Holder], blocked: Error) -> Error {
+    let pids = pids(holders);
+    let which = if pids.is_empty() {
+        String::new()
+    } else {
+        format!(" (pid {pids})")
+    };
+    let context = format!(
+        "{MIGRATING} timed out waiting for other transactions{which}: end them, or allow more time \
+         with `operation_timeout` or `alkstore migrate --timeout`"
+    );
+    Error::locked(context, blocked)
+}

@@ -1,0 +1,163 @@
+//! Read-only sessions in a process that only runs transactions.
+
+use std::time::Duration;
+
+use alkstore::Store;
+use alkstore_contract_tests::postgres_server::Database;
+use alkstore_postgres::{Postgres, PostgresOptions};
+use rstest::rstest;
+use sqlx::Executor as _;
+use sqlx::postgres::PgPoolOptions;
+
+use crate::support::{database, eventually, open, open_with, queue};
+
+#[derive(Debug, Clone, Copy)]
+enum Connections {
+    Dedicated,
+    /// No session state, as behind a transaction pooler.
+    Stateless,
+    ApplicationPool,
+}
+
+async fn open_on(database: &Database<'_>, connections: Connections, size: u32) -> Store<Postgres> {
+    let options = PostgresOptions::new().pool(size).listen(false);
+    match connections {
+        Connections::Dedicated => open_with(database, options).await,
+        Connections::Stateless => open_with(database, options.statement_cache(false)).await,
+        Connections::ApplicationPool => {
+            let pool = PgPoolOptions::new().max_connections(size);
+            let pool = pool.connect_lazy(&database.url()).unwrap();
+            Store::new(options.over_pool(pool).await.unwrap())
+        }
+    }
+}
+
+async fn shop() -> Database<'static> {
+    let database = database();
+    open(&database).await.close().await;
+    database.sql("CREATE TABLE orders (id int)");
+    database
+}
+
+/// Only affects sessions that log in afterwards.
+fn set_read_only(database: &Database<'_>, is_read_only: bool) {
+    let name = database.name();
+    let set = format!("ALTER DATABASE {name} SET default_transaction_read_only = {is_read_only}");
+    database.server().sql("postgres", &set);
+}
+
+/// On a read-only session, this fails before it runs any of alkstore's statements.
+async fn place_order(store: &Store<Postgres>) -> Result<(), Box<dyn std::error::Error>> {
+    let receipts = queue(store, "receipts").typed::<i64>();
+    store
+        .with_tx(async |tx| {
+            tx.connection()
+                .execute("INSERT INTO orders VALUES (1)")
+                .await?;
+            receipts.job(&1).send_tx(tx).await?;
+            Ok(())
+        })
+        .await
+}
+
+#[rstest]
+#[tokio::test]
+async fn requests_recover_after_connecting_to_a_read_only_server(
+    #[values(
+        Connections::Dedicated,
+        Connections::Stateless,
+        Connections::ApplicationPool
+    )]
+    connections: Connections,
+    #[values(false, true)] opened_read_only: bool,
+) {
+    const POOL: u32 = 3;
+    let database = shop().await;
+    set_read_only(&database, opened_read_only);
+    let store = open_on(&database, connections, POOL).await;
+    set_read_only(&database, true);
+    let mut transactions = Vec::new();
+    for _ in 0..POOL {
+        transactions.push(store.begin_tx().await.unwrap());
+    }
+    for tx in transactions {
+        tx.commit().await.unwrap();
+    }
+    set_read_only(&database, false);
+
+    // Dedicated sessions that are unexpectedly read-only are replaced by age, not by their errors.
+    let expire = matches!(connections, Connections::Dedicated) && !opened_read_only;
+    if expire {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+
+    let mut errors = Vec::new();
+    for _ in 0..20 {
+        errors.extend(place_order(&store).await.err());
+    }
+    // No session fails twice.
+    let max_errors = if expire { 0 } else { POOL as usize };
+    assert!(errors.len() <= max_errors, "{errors:?}");
+    assert_eq!(
+        database.sql("SELECT count(*) FROM alkstore.jobs"),
+        (20 - errors.len()).to_string()
+    );
+}
+
+#[tokio::test]
+async fn a_session_that_logged_in_read_only_expires_without_any_error() {
+    let database = shop().await;
+    let store = open_on(&database, Connections::Dedicated, 1).await;
+    let is_read_only = async || {
+        let mut tx = store.begin_tx().await.unwrap();
+        let query =
+            sqlx::query_scalar::<_, bool>("SELECT current_setting('transaction_read_only')::bool");
+        let is_read_only = query.fetch_one(tx.connection()).await.unwrap();
+        tx.commit().await.unwrap();
+        is_read_only
+    };
+    set_read_only(&database, true);
+    assert!(is_read_only().await);
+    set_read_only(&database, false);
+    eventually(async || !is_read_only().await).await;
+}
+
+#[rstest]
+#[tokio::test]
+async fn a_rollback_keeps_a_session_that_is_as_writable_as_at_open(
+    #[values(
+        Connections::Dedicated,
+        Connections::Stateless,
+        Connections::ApplicationPool
+    )]
+    connections: Connections,
+    #[values(false, true)] is_read_only: bool,
+) {
+    let database = shop().await;
+    set_read_only(&database, is_read_only);
+    let store = open_on(&database, connections, 1).await;
+    eventually(async || rollbacks_keep_the_session(&store).await).await;
+}
+
+#[tokio::test]
+async fn rollbacks_during_read_only_maintenance_do_not_each_cost_a_login() {
+    let database = shop().await;
+    let store = open_on(&database, Connections::Dedicated, 1).await;
+    set_read_only(&database, true);
+    eventually(async || rollbacks_keep_the_session(&store).await).await;
+}
+
+/// Callers retry this, because a slow rollback is cancelled, which also closes the session.
+async fn rollbacks_keep_the_session(store: &Store<Postgres>) -> bool {
+    let mut pids = Vec::new();
+    for _ in 0..3 {
+        let mut tx = store.begin_tx().await.unwrap();
+        let query = sqlx::query_scalar::<_, i32>("SELECT pg_backend_pid()").persistent(false);
+        pids.push(query.fetch_one(tx.connection()).await.unwrap());
+        if let Err(error) = tx.rollback().await {
+            assert!(error.is_transient(), "{error}");
+            return false;
+        }
+    }
+    pids == [pids[0]; 3]
+}
