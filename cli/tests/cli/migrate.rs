@@ -67,7 +67,7 @@ async fn migrate_says_what_a_postgres_backfill_has_left() {
 }
 
 #[tokio::test]
-async fn migrate_waits_for_another_process_and_then_finishes_the_backfill() {
+async fn migrate_waits_for_another_process_to_finish_a_postgres_backfill() {
     let target = upgraded(SUSPENDED, usize::MAX);
     // The server rolls this batch back while `migrate` is waiting for it.
     let batch =
