@@ -42,6 +42,8 @@ pub enum ExtensionGroup {
     /// Jobs, events and steps that are stored through plain SQL or another driver. Also needs
     /// `Workflows`.
     Sql,
+    /// Savepoints.
+    Transactions,
 }
 
 /// An optional part of the contract. Its cases run only if [`Harness::has`] returns `true` for it.
@@ -127,6 +129,9 @@ pub enum Extension {
     /// Jobs, events and steps can be stored by a command in the application's own transaction.
     /// These cases also need everything that [`Extension::RunControl`] does.
     Commands,
+    /// Part of a transaction can be undone with `Tx::savepoint`. These cases also use workflows and
+    /// [`Extension::CancelInTx`].
+    Savepoints,
 }
 
 impl Extension {

@@ -18,7 +18,9 @@ use crate::engine::queue::queues_dyn::DynQueues;
 use crate::engine::scheduler::schedules_dyn::DynSchedules;
 use crate::engine::stream::streams_dyn::DynStreams;
 use crate::engine::transfer::transfer_dyn::DynTransfer;
-use crate::engine::{Backend, Background, ClaimId, Engine, NewStep, TopicSet, Transaction};
+use crate::engine::{
+    Backend, Background, ClaimId, Engine, NewStep, SavepointAction, TopicSet, Transaction, TxOwner,
+};
 use crate::error::{Error, Result};
 
 /// A type-erased engine.
@@ -79,7 +81,7 @@ impl<E: Engine> DynEngine for E {}
 
 /// Object-safe variant of [`Backend`].
 pub(crate) trait DynBackend: Send + Sync {
-    fn begin(&self) -> BoxFuture<'_, Result<BoxedTx>>;
+    fn begin_for(&self, owner: TxOwner) -> BoxFuture<'_, Result<BoxedTx>>;
     fn hears_all_wakes(&self) -> bool;
     fn background(&self) -> Option<Background>;
     fn max_transactions(&self) -> Option<usize>;
@@ -90,9 +92,9 @@ pub(crate) trait DynBackend: Send + Sync {
 }
 
 impl<E: Backend> DynBackend for E {
-    fn begin(&self) -> BoxFuture<'_, Result<BoxedTx>> {
+    fn begin_for(&self, owner: TxOwner) -> BoxFuture<'_, Result<BoxedTx>> {
         Box::pin(async move {
-            let tx = Backend::begin(self).await?;
+            let tx = Backend::begin_for(self, owner).await?;
             Ok(BoxedTx(Box::new(Erased::<E>(tx))))
         })
     }
@@ -130,6 +132,7 @@ impl<E: Backend> DynBackend for E {
 trait DynTransaction: Send {
     fn conn(&mut self) -> &mut (dyn Any + Send);
     fn check_open(&self) -> Result<()>;
+    fn savepoint(&mut self, action: SavepointAction) -> BoxFuture<'_, Result<()>>;
     fn ack_with_commit(&mut self, claim: &ClaimId<'_>) -> bool;
     fn step_with_commit(&mut self, step: &NewStep<'_>) -> bool;
     fn hand_over(&mut self) -> BoxFuture<'_, Result<bool>>;
@@ -156,6 +159,10 @@ impl<E: Backend> DynTransaction for Erased<E> {
 
     fn step_with_commit(&mut self, step: &NewStep<'_>) -> bool {
         self.0.step_with_commit(step)
+    }
+
+    fn savepoint(&mut self, action: SavepointAction) -> BoxFuture<'_, Result<()>> {
+        Box::pin(self.0.savepoint(action))
     }
 
     fn hand_over(&mut self) -> BoxFuture<'_, Result<bool>> {
@@ -194,6 +201,10 @@ impl Transaction for BoxedTx {
         self.0.step_with_commit(step)
     }
 
+    async fn savepoint(&mut self, action: SavepointAction) -> Result<()> {
+        self.0.savepoint(action).await
+    }
+
     async fn hand_over(&mut self) -> Result<bool> {
         self.0.hand_over().await
     }
@@ -216,7 +227,11 @@ impl Backend for BoxedEngine {
     type Tx = BoxedTx;
 
     async fn begin(&self) -> Result<BoxedTx> {
-        DynBackend::begin(&*self.0).await
+        Backend::begin_for(self, TxOwner::Application).await
+    }
+
+    async fn begin_for(&self, owner: TxOwner) -> Result<BoxedTx> {
+        DynBackend::begin_for(&*self.0, owner).await
     }
 
     fn downcast(connection: &mut (dyn Any + Send)) -> Option<&mut Self::Conn> {

@@ -66,6 +66,7 @@
 //!   [`Operate::find_waits`], [`Operate::list_unexpected_signals`],
 //!   [`Operate::list_live_members`], [`Operate::find_queue_of`].
 //! - **Commands** for other drivers (which need workflows): [`Queues::apply_statement`].
+//! - **Savepoints**: [`Transaction::savepoint`].
 //! - **Debouncing**: [`Queues::enqueue_keyed`].
 //! - **Cancelling in a transaction**: [`Queues::cancel_job_in`].
 //! - **Cancelling and signalling by unique key**: [`Queues::find_unique`].
@@ -89,7 +90,7 @@
 //!
 //! The remaining optional methods improve performance, or adapt the store to the database:
 //!
-//! - With concurrent writers, override [`Queues::try_settle_claims`],
+//! - With concurrent writers, override [`Backend::begin_for`], [`Queues::try_settle_claims`],
 //!   [`Queues::try_extend_claims`], [`Streams::stage_event`] and [`Streams::publish_staged`].
 //! - With a single writer, override [`Backend::max_transactions`] and
 //!   [`Backend::leases_are_paused`].
@@ -152,8 +153,8 @@ pub use activity::{ActivityRow, AttemptCounts};
 pub use adapter::{Adapter, Completion, NewGroup, NewJob, UniqueJob, Write};
 pub(crate) use backend::only;
 pub use backend::{
-    Backend, EXPORT_PAGE_BYTES, MAX_PER_STEP, Open, Results, Scope, Transaction, scheme,
-    without_login,
+    Backend, EXPORT_PAGE_BYTES, MAX_PER_STEP, Open, Results, SavepointAction, Scope, Transaction,
+    TxOwner, scheme, without_login,
 };
 pub use batch::{Batch, BatchError, Batches, Batching, Sharing, Writes, Written};
 pub(crate) use batch::{Calls, Change};

@@ -4,6 +4,8 @@
 //! [`Tx::run`] sets a flag for the duration of each operation. If the flag is still set afterwards,
 //! further operations fail and [`Tx::commit`] rolls back.
 
+mod savepoint;
+
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -11,6 +13,7 @@ use tracing::Instrument as _;
 
 use crate::engine::{
     Backend, Engine, Job, NewStep, Results, SavedStep, Scope, Settlement, TopicSet, Transaction,
+    TxOwner,
 };
 use crate::error::{Error, Result};
 use crate::faults::Write;
@@ -45,9 +48,17 @@ impl<E: Engine> Store<E> {
     /// # Ok(()) }
     /// ```
     pub async fn begin_tx(&self) -> Result<Tx<E>> {
-        let tx = self
-            .with_fault_point(Write::Begin, pin!(self.engine_if_open()?.begin()))
-            .await?;
+        self.begin_tx_for(TxOwner::Application).await
+    }
+
+    /// Begins a transaction in which no application code runs.
+    pub(crate) fn begin_store_tx(&self) -> impl Future<Output = Result<Tx<E>>> + Send {
+        self.begin_tx_for(TxOwner::Store)
+    }
+
+    pub(crate) async fn begin_tx_for(&self, owner: TxOwner) -> Result<Tx<E>> {
+        let begin = pin!(self.engine_if_open()?.begin_for(owner));
+        let tx = self.with_fault_point(Write::Begin, begin).await?;
         Ok(Tx::new(self.clone(), tx))
     }
 
@@ -136,6 +147,8 @@ pub struct Tx<E: Engine, T = <E as Backend>::Tx> {
     pub(crate) own: Results<OwnClaim>,
     /// Set during each operation, and left set if the operation's future is dropped.
     in_doubt: bool,
+    /// The open savepoints, outermost first.
+    savepoints: Vec<savepoint::Snapshot>,
     /// Tells the crash explorer that the transaction is open.
     _open: Option<Arc<()>>,
 }
@@ -206,7 +219,15 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             wakes: TopicSet::default(),
             own: Results::new(),
             in_doubt: false,
+            savepoints: Vec::new(),
         }
+    }
+
+    fn check_not_in_doubt(&self) -> Result<()> {
+        if self.in_doubt {
+            return Err(interrupted_error("the transaction can no longer be used"));
+        }
+        Ok(())
     }
 
     /// Runs an operation in the transaction. Dropping the future midway poisons the transaction, so
@@ -215,9 +236,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         &mut self,
         operation: impl AsyncFnOnce(&E, Scope<'_, E::Conn>) -> Result<R>,
     ) -> Result<R> {
-        if self.in_doubt {
-            return Err(interrupted_error("the transaction can no longer be used"));
-        }
+        self.check_not_in_doubt()?;
         let engine = self.store.engine_if_open()?;
         self.inner.check_open()?;
         self.in_doubt = true;
@@ -236,9 +255,9 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     ///
     /// # Cancel safety
     ///
-    /// Nested sqlx transactions aren't cancel safe. If one times out, return an error or call
-    /// [`poison`](Self::poison) instead of carrying on. A cancelled `begin` rolls back the enclosing
-    /// transaction. On Postgres, a cancelled `commit` can silently undo earlier writes.
+    /// Use [`Tx::savepoint`] instead of sqlx's nested transactions. If sqlx's `begin` fails or is
+    /// cancelled, the whole `Tx` can no longer commit. On Postgres, cancelling sqlx's `commit` can
+    /// silently undo the writes of earlier nested transactions.
     ///
     /// ```
     /// # use alkstore::{BoxedStore, Result};
@@ -286,7 +305,8 @@ impl<E: Engine> Tx<E> {
     /// # Ok(()) }
     /// ```
     pub async fn commit(self) -> Result<()> {
-        if self.in_doubt {
+        // A savepoint is only open here if its future was leaked.
+        if self.in_doubt || !self.savepoints.is_empty() {
             self.inner.rollback().await?;
             return Err(interrupted_error("the transaction was rolled back"));
         }
@@ -317,9 +337,7 @@ impl<E: Engine> Tx<E> {
 
     /// Returns whether another handler call may follow. See [`Transaction::hand_over`].
     pub(crate) async fn hand_over(&mut self) -> Result<bool> {
-        if self.in_doubt {
-            return Err(interrupted_error("the transaction can no longer be used"));
-        }
+        self.check_not_in_doubt()?;
         Transaction::check_open(&self.inner)?;
         self.inner.hand_over().await
     }

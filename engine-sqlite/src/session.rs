@@ -12,10 +12,10 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use alkstore::engine::locked;
+use alkstore::engine::{SavepointAction, locked};
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, SqlSafeStr as _, Sqlite};
 use sqlx::{Database, SqliteConnection};
-use sqlx_core::transaction::TransactionManager;
+use sqlx_core::transaction::{TransactionManager, commit_ansi_transaction_sql};
 use tokio::time::timeout;
 
 use crate::error::{SqlError, SqlResult, TRANSACTION_ABORTED};
@@ -89,6 +89,8 @@ pub(crate) struct Session {
     connection: SqliteConnection,
     phase: Arc<Phase>,
     begin: Arc<str>,
+    /// The number of open savepoints from [`Session::savepoint`].
+    savepoints: usize,
 }
 
 impl Session {
@@ -126,6 +128,7 @@ impl Session {
             connection,
             phase,
             begin,
+            savepoints: 0,
         })
     }
 
@@ -138,6 +141,40 @@ impl Session {
         let begin = Some(AssertSqlSafe(Arc::clone(&self.begin)).into_sql_str());
         Manager::begin(&mut self.connection, begin).await?;
         self.phase.set(Phase::OPEN);
+        Ok(())
+    }
+
+    /// Creates or ends a savepoint. This goes through sqlx, which can queue a rollback without waiting.
+    pub(crate) async fn savepoint(&mut self, action: SavepointAction) -> SqlResult<()> {
+        let depth = 1 + self.savepoints;
+        if action != SavepointAction::QueueRollBack {
+            // sqlx lowers its depth once too often when a nested `begin` is cancelled, and would then
+            // pick the wrong savepoint. The ping waits for any rollbacks that it has queued.
+            self.connection.ping().await?;
+            if !self.phase.is(Phase::OPEN)
+                || Manager::get_transaction_depth(&self.connection) != depth
+            {
+                return Err(SqlError::new(TRANSACTION_ABORTED));
+            }
+        }
+        let connection = &mut self.connection;
+        match action {
+            SavepointAction::Create => {
+                // Count it first, so that the session isn't reused if this future is dropped.
+                self.savepoints += 1;
+                return Ok(Manager::begin(connection, None).await?);
+            }
+            SavepointAction::Release => Manager::commit(connection).await?,
+            SavepointAction::RollBack => {
+                Manager::rollback(connection).await?;
+                // sqlx leaves the savepoint open, and each open one slows down later writes.
+                connection
+                    .execute(commit_ansi_transaction_sql(depth))
+                    .await?;
+            }
+            SavepointAction::QueueRollBack => Manager::start_rollback(connection),
+        }
+        self.savepoints -= 1;
         Ok(())
     }
 
@@ -167,6 +204,9 @@ impl Session {
         if !self.phase.transition(Phase::OPEN, Phase::ROLLING_BACK) {
             return Err(SqlError::new(TRANSACTION_ABORTED));
         }
+        if self.savepoints > 0 {
+            return Ok(self.connection.execute("ROLLBACK").await.map(drop)?);
+        }
         Manager::rollback(&mut self.connection).await?;
         if Manager::get_transaction_depth(&self.connection) > 0 {
             return Err(SqlError::new("a nested transaction is still open"));
@@ -182,6 +222,10 @@ impl Session {
             return None;
         }
         self.phase.transition(Phase::OPEN, Phase::ROLLING_BACK);
+        if self.savepoints > 0 {
+            // sqlx's depth is unknown. Closing the connection rolls back every level.
+            return None;
+        }
         // A broken connection is detected when the next transaction begins.
         Manager::start_rollback(&mut self.connection);
         Some(self)
@@ -277,7 +321,8 @@ impl SessionGuard {
     fn finish(&mut self, result: SqlResult<()>) -> SqlResult<()> {
         let session = self.session.take();
         result?;
-        if let Some(session) = session {
+        // sqlx's depth may be wrong after a savepoint was left open.
+        if let Some(session) = session.filter(|session| session.savepoints == 0) {
             self.sessions.put_back(session);
         }
         Ok(())

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use alkstore::Result;
-use alkstore::engine::{TopicSet, Transaction};
+use alkstore::engine::{SavepointAction, TopicSet, Transaction};
 use sqlx::SqliteConnection;
 
 use crate::database::Database;
@@ -80,6 +80,11 @@ impl Transaction for SqliteTx {
     fn check_open(&self) -> Result<()> {
         let open = self.session.check_open();
         open.map_err(|failure| failure.into_error("an operation in a transaction"))
+    }
+
+    async fn savepoint(&mut self, action: SavepointAction) -> Result<()> {
+        let applied = async { self.session.get_mut()?.savepoint(action).await }.await;
+        applied.map_err(|failure| failure.into_tx_error("using a savepoint"))
     }
 
     async fn hand_over(&mut self) -> Result<bool> {

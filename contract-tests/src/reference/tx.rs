@@ -8,7 +8,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
-use alkstore::engine::{TopicSet, Transaction};
+use alkstore::engine::{SavepointAction, TopicSet, Transaction};
 use alkstore::{Error, Result};
 
 use super::database::{State, Work};
@@ -34,6 +34,8 @@ pub struct ReferenceTx {
     connection: ReferenceConn,
     /// The state before the transaction, for faults that restore it.
     before: Option<State>,
+    /// The connection's contents at each open savepoint, outermost first.
+    savepoints: Vec<(State, TopicSet, bool)>,
     /// The writer, until the transaction ends.
     writer: Option<WriterGuard>,
 }
@@ -135,6 +137,7 @@ impl ReferenceTx {
         Ok(Self {
             connection,
             before,
+            savepoints: Vec::new(),
             writer: Some(writer),
         })
     }
@@ -196,6 +199,28 @@ impl Transaction for ReferenceTx {
 
     fn conn(&mut self) -> &mut ReferenceConn {
         &mut self.connection
+    }
+
+    async fn savepoint(&mut self, action: SavepointAction) -> Result<()> {
+        let ReferenceConn {
+            state,
+            wakes,
+            has_failed,
+            ..
+        } = &mut self.connection;
+        match action {
+            SavepointAction::Create => {
+                self.savepoints
+                    .push((state.clone(), wakes.clone(), *has_failed))
+            }
+            SavepointAction::Release => drop(self.savepoints.pop()),
+            SavepointAction::RollBack | SavepointAction::QueueRollBack => {
+                if let Some(saved) = self.savepoints.pop() {
+                    (*state, *wakes, *has_failed) = saved;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// The database itself knows which topics to wake.

@@ -61,6 +61,35 @@ impl<C: ?Sized> Scope<'_, C> {
     }
 }
 
+/// Whose code runs in a transaction. See [`Backend::begin_for`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TxOwner {
+    /// The application, which may keep the transaction open for as long as it likes.
+    Application,
+    /// A worker's handler, which may keep the transaction open while its process is responsive.
+    Handler {
+        /// How long the process may be unresponsive before its work moves to another instance.
+        lease: Duration,
+    },
+    /// The store, which only calls the engine and never pauses in between.
+    Store,
+}
+
+/// What [`Transaction::savepoint`] should do. All but `Create` apply to the innermost savepoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SavepointAction {
+    /// Creates a savepoint.
+    Create,
+    /// Ends the savepoint and keeps its writes. After an error, the savepoint must still be open.
+    Release,
+    /// Ends the savepoint and undoes its writes.
+    RollBack,
+    /// Like `RollBack`, for callers that can't wait. The future must be ready on its first poll, and
+    /// the rollback must happen before anything else on the connection.
+    QueueRollBack,
+}
+
 /// A transaction that the engine began. Dropping it rolls it back.
 pub trait Transaction: Send + Sized + 'static {
     /// The driver's connection.
@@ -81,6 +110,21 @@ pub trait Transaction: Send + Sized + 'static {
     /// [`Error::Database`](crate::Error::Database) with the reason.
     fn check_open(&self) -> Result<()> {
         Ok(())
+    }
+
+    /// Creates or ends a savepoint, for [`Tx::savepoint`](crate::Tx::savepoint).
+    ///
+    /// **Optional** (savepoints). The default fails.
+    ///
+    /// If the future is dropped, or any action but `Release` fails, the store only rolls back the
+    /// whole transaction afterwards.
+    fn savepoint(&mut self, _action: SavepointAction) -> impl Future<Output = Result<()>> + Send {
+        async {
+            Err(Error::database(
+                "creating a savepoint failed",
+                "the engine doesn't support savepoints",
+            ))
+        }
     }
 
     /// Defers a job's ack so that it is sent with the commit. Only used for jobs without a unique
@@ -153,6 +197,16 @@ pub trait Backend: Clone + Send + Sync + 'static {
     ///
     /// **Required.**
     fn begin(&self) -> impl Future<Output = Result<Self::Tx>> + Send;
+
+    /// Like [`Backend::begin`], but says who will use the transaction. The store only calls this method.
+    ///
+    /// **Optional** (recovery from frozen processes). The default calls `begin`.
+    ///
+    /// If the process stops responding, the transaction should be rolled back so that other instances
+    /// can continue, unless it is the application's.
+    fn begin_for(&self, _owner: TxOwner) -> impl Future<Output = Result<Self::Tx>> + Send {
+        self.begin()
+    }
 
     /// Recovers the connection from a value that the application passed to a boxed store. Accept
     /// the driver's connection, transaction and pooled connection types.

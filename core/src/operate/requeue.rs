@@ -206,7 +206,7 @@ impl<E: Engine> Queue<E> {
             return Ok(Requeued::As(Vec::new()));
         }
         let queue = self.shared_name();
-        let mut tx = self.store().begin_tx().await?;
+        let mut tx = self.store().begin_store_tx().await?;
         let dead = tx.run(async |engine, scope| engine.take_dead(scope, queue, ids).await);
         let dead = dead.await?;
         let headers = dead.iter().map(|job| job.headers.encode());

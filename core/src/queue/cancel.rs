@@ -164,7 +164,7 @@ impl<E: Engine> Queue<E> {
     /// # Ok(()) }
     /// ```
     pub async fn cancel_unique(&self, key: &str) -> Result<bool> {
-        let mut tx = self.store.begin_tx().await?;
+        let mut tx = self.store.begin_store_tx().await?;
         let was_live = tx.cancel_key(&self.name, key).await?;
         tx.commit().await.map(|()| was_live)
     }

@@ -134,7 +134,7 @@ impl<E: Engine> Store<E> {
     /// # Ok(()) }
     /// ```
     pub async fn cancel_fan_in(&self, id: i64) -> Result<bool> {
-        let mut tx = self.begin_tx().await?;
+        let mut tx = self.begin_store_tx().await?;
         let was_live = tx.cancel_fan_in_tx(id).await?;
         tx.commit().await.map(|()| was_live)
     }
@@ -159,7 +159,7 @@ impl<E: Engine> Store<E> {
     /// # Ok(()) }
     /// ```
     pub async fn cancel_members(&self, id: i64) -> Result<bool> {
-        let mut tx = self.begin_tx().await?;
+        let mut tx = self.begin_store_tx().await?;
         let was_live = tx.cancel_members_tx(id).await?;
         tx.commit().await.map(|()| was_live)
     }

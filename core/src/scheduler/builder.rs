@@ -226,7 +226,7 @@ pub(super) async fn register<E: Engine>(
 /// Returns `false` if a concurrent call inserted the schedule first. That schedule may already have
 /// fired, so the caller must retry to pick up its state.
 async fn try_register<E: Engine>(store: &Store<E>, new: &mut ScheduleInfo) -> Result<bool> {
-    let mut tx = store.begin_tx().await?;
+    let mut tx = store.begin_store_tx().await?;
     let (engine, conn, wakes) = tx.parts();
     let old = engine
         .lock_schedule(Scope::InTx(&mut *conn), &new.name)

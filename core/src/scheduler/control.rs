@@ -111,7 +111,7 @@ impl<E: Engine> Store<E> {
     }
 
     async fn try_run_schedule(&self, name: &str) -> Result<Option<i64>> {
-        let mut tx = self.begin_tx().await?;
+        let mut tx = self.begin_store_tx().await?;
         let (engine, conn, wakes) = tx.parts();
         let Some(schedule) = engine.lock_schedule(Scope::InTx(&mut *conn), name).await? else {
             return tx.rollback().await.map(|()| None);
@@ -129,7 +129,7 @@ impl<E: Engine> Store<E> {
 
     async fn set_schedule_paused(&self, name: &str, is_paused: bool) -> Result<bool> {
         name::check_shared(name)?;
-        let mut tx = self.begin_tx().await?;
+        let mut tx = self.begin_store_tx().await?;
         let (engine, conn, wakes) = tx.parts();
         let Some(mut schedule) = engine.lock_schedule(Scope::InTx(&mut *conn), name).await? else {
             return tx.rollback().await.map(|()| false);

@@ -45,7 +45,7 @@ pub(super) fn start(new: &mut ScheduleInfo, old: Option<&ScheduleInfo>, now: i64
 /// Fires the most overdue cron schedules, locking them until their jobs and next ticks commit.
 /// Returns whether it found any.
 pub(super) async fn fire<E: Engine>(store: &Store<E>) -> Result<bool> {
-    let mut tx = store.begin_tx().await?;
+    let mut tx = store.begin_store_tx().await?;
     let (engine, conn, _) = tx.parts();
     let now = engine.read_clock(Scope::InTx(&mut *conn)).await?;
     let mut due = engine

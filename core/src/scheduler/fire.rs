@@ -62,7 +62,7 @@ pub(super) async fn name_of_due<E: Engine>(
 }
 
 async fn intervals<E: Engine>(store: &Store<E>) -> Result<bool> {
-    let mut tx = store.begin_tx().await?;
+    let mut tx = store.begin_store_tx().await?;
     let (engine, conn, wakes) = tx.parts();
     let (now, due) = engine
         .lock_due_intervals(Scope::InTx(&mut *conn), MAX_DUE)

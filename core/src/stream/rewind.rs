@@ -39,7 +39,7 @@ impl<E: Engine> Stream<E> {
         name::check_local(consumer)?;
         at_least("offset", offset, 0)?;
         let stream = self.name();
-        let mut tx = self.store.begin_tx().await?;
+        let mut tx = self.store.begin_store_tx().await?;
         let moved = tx
             .run(async |engine, scope| engine.rewind_offset(scope, stream, consumer, offset).await);
         if !moved.await? {

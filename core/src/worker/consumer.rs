@@ -50,7 +50,8 @@ const MIN_RETRY_DELAY: Duration = Duration::from_millis(500);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// How long shutdown waits to refund an interrupted attempt, and then to release the lock.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Lease on the lock that elects the active instance of a non-transactional consumer.
+/// How long an instance may be unresponsive before another takes over. This is the lease of a
+/// handler's transaction, or of the lock that elects a non-transactional consumer's active instance.
 const LEASE_S: i64 = 15;
 /// How often standby instances try to take the lock.
 const STANDBY_INTERVAL: Duration = Duration::from_millis(900);

@@ -5,8 +5,7 @@ use sea_orm::sea_query::Values;
 use sea_orm::{DbBackend, DbErr, ExecResult, QueryResult, RuntimeErr, Statement};
 use sea_query_sqlx::SqlxValues;
 use sqlx::query::Query;
-use sqlx::{AssertSqlSafe, Connection as _, Database, Executor as _, IntoArguments, Result};
-use sqlx_core::transaction::TransactionManager as _;
+use sqlx::{AssertSqlSafe, Database, Executor as _, IntoArguments, Result};
 
 /// An engine that [`Orm`](crate::Orm) supports: `Postgres` or `Sqlite`, with the matching feature.
 ///
@@ -36,19 +35,7 @@ pub trait Driver: Engine {
         conn: &mut Self::Conn,
         statement: Statement,
     ) -> impl Future<Output = Result<Vec<QueryResult>>> + Send;
-
-    fn create_savepoint(conn: &mut Self::Conn) -> impl Future<Output = Result<()>> + Send;
-
-    fn release_savepoint(conn: &mut Self::Conn) -> impl Future<Output = Result<()>> + Send;
-
-    /// Rolls back to the innermost savepoint before the connection's next statement.
-    fn queue_rollback(conn: &mut Self::Conn);
-
-    /// Waits until the queued rollbacks have run.
-    fn flush_queued(conn: &mut Self::Conn) -> impl Future<Output = Result<()>> + Send;
 }
-
-type Manager<D> = <D as Database>::TransactionManager;
 
 // A generic implementation would need sqlx's higher-ranked `Executor` bound, which every generic
 // caller would then have to repeat.
@@ -80,22 +67,6 @@ macro_rules! impl_engine {
             ) -> Result<Vec<QueryResult>> {
                 let rows = conn.fetch_all(query(statement)).await?;
                 Ok(rows.into_iter().map(Into::into).collect())
-            }
-
-            async fn create_savepoint(conn: &mut Self::Conn) -> Result<()> {
-                Manager::<sqlx::$database>::begin(conn, None).await
-            }
-
-            async fn release_savepoint(conn: &mut Self::Conn) -> Result<()> {
-                Manager::<sqlx::$database>::commit(conn).await
-            }
-
-            fn queue_rollback(conn: &mut Self::Conn) {
-                Manager::<sqlx::$database>::start_rollback(conn);
-            }
-
-            async fn flush_queued(conn: &mut Self::Conn) -> Result<()> {
-                conn.ping().await
             }
         }
     };

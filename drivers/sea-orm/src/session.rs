@@ -1,8 +1,8 @@
 //! The stack of savepoints that an `Orm` shares with its nested transactions.
 //!
 //! A handler can drop a nested transaction and return `Ok` straight away. The rollback must then
-//! reach the database before the worker's commit, although a destructor can't await. So we create
-//! savepoints through sqlx's transaction manager, which can queue a rollback synchronously.
+//! reach the database before the worker's commit, although a destructor can't await. So the `Tx`
+//! only queues it.
 //!
 //! The session borrows the `Tx` exclusively. It is therefore enough to queue those rollbacks before
 //! each of our own statements, and when the session is dropped.
@@ -10,10 +10,10 @@
 use std::sync::{Arc, Weak};
 
 use alkstore::Tx;
-use sea_orm::DbErr;
+use sea_orm::{DbErr, RuntimeErr};
 use tokio::sync::watch;
 
-use crate::engine::{OrmEngine, exec_error};
+use crate::engine::OrmEngine;
 
 /// Keeps a savepoint open. Dropping it needs no lock, which another future might be holding.
 pub(crate) struct Savepoint(Arc<watch::Sender<()>>);
@@ -22,11 +22,6 @@ pub(crate) struct Session<'t, E: OrmEngine> {
     tx: &'t mut Tx<E>,
     /// The open savepoints, outermost first.
     savepoints: Vec<Weak<watch::Sender<()>>>,
-    /// Set while a savepoint is created or released, and left set if that future is dropped.
-    ///
-    /// Rolling back isn't enough then. The savepoint may not exist, and because sqlx reuses names,
-    /// the rollback could reach an older savepoint and silently undo unrelated writes.
-    in_doubt: bool,
 }
 
 impl<'t, E: OrmEngine> Session<'t, E> {
@@ -34,7 +29,6 @@ impl<'t, E: OrmEngine> Session<'t, E> {
         Self {
             tx,
             savepoints: Vec::new(),
-            in_doubt: false,
         }
     }
 
@@ -43,7 +37,7 @@ impl<'t, E: OrmEngine> Session<'t, E> {
     }
 
     pub(crate) fn poison(&mut self) {
-        self.in_doubt = true;
+        self.tx.poison();
     }
 
     /// If a savepoint is open inside this one, returns a channel that closes when it ends.
@@ -60,7 +54,7 @@ impl<'t, E: OrmEngine> Session<'t, E> {
         self.roll_back_dropped();
         let caller = savepoint.map(|savepoint| Arc::as_ptr(&savepoint.0));
         let mut open = self.savepoints.iter().map(Weak::as_ptr);
-        let problem = if self.in_doubt {
+        let problem = if self.tx.__is_poisoned() {
             "the transaction can only be rolled back, because a savepoint operation didn't complete"
         } else if caller == open.next_back() {
             return Ok(());
@@ -73,12 +67,7 @@ impl<'t, E: OrmEngine> Session<'t, E> {
     }
 
     pub(crate) async fn begin(&mut self) -> Result<Savepoint, DbErr> {
-        // This stays set after an error too, since sqlx then rolls back to the name it tried.
-        self.in_doubt = true;
-        E::create_savepoint(self.connection())
-            .await
-            .map_err(exec_error)?;
-        self.in_doubt = false;
+        self.tx.__create_savepoint().await.map_err(db_error)?;
         let savepoint = Savepoint(Arc::new(watch::Sender::new(())));
         self.savepoints.push(Arc::downgrade(&savepoint.0));
         Ok(savepoint)
@@ -86,40 +75,46 @@ impl<'t, E: OrmEngine> Session<'t, E> {
 
     /// Releases the innermost savepoint. After an error it stays open, to be rolled back on drop.
     pub(crate) async fn release(&mut self) -> Result<(), DbErr> {
-        self.in_doubt = true;
-        let released = E::release_savepoint(self.connection()).await;
-        self.in_doubt = false;
-        released.map_err(exec_error)?;
+        self.tx.__release_savepoint().await.map_err(db_error)?;
         self.savepoints.pop();
         Ok(())
     }
 
     pub(crate) async fn roll_back(&mut self, savepoint: Savepoint) -> Result<(), DbErr> {
         drop(savepoint);
-        self.roll_back_dropped();
-        E::flush_queued(self.connection()).await.map_err(exec_error)
+        // Any savepoints inside the outermost dropped one end with it.
+        let Some(depth) = self.outermost_dropped() else {
+            return Ok(());
+        };
+        self.roll_back_to(depth + 1);
+        self.savepoints.pop();
+        self.tx.__roll_back_savepoint().await.map_err(db_error)
+    }
+
+    fn outermost_dropped(&self) -> Option<usize> {
+        let is_dropped = |savepoint: &Weak<_>| savepoint.strong_count() == 0;
+        self.savepoints.iter().position(is_dropped)
     }
 
     fn roll_back_dropped(&mut self) {
-        let is_dropped = |savepoint: &Weak<_>| savepoint.strong_count() == 0;
-        if let Some(depth) = self.savepoints.iter().position(is_dropped) {
+        if let Some(depth) = self.outermost_dropped() {
             self.roll_back_to(depth);
         }
     }
 
     fn roll_back_to(&mut self, depth: usize) {
         for _ in self.savepoints.drain(depth..) {
-            E::queue_rollback(self.tx.connection());
+            self.tx.__abandon_savepoint();
         }
     }
 }
 
 impl<E: OrmEngine> Drop for Session<'_, E> {
     fn drop(&mut self) {
-        // Even a poisoned transaction needs this, to restore sqlx's depth for the next one.
         self.roll_back_to(0);
-        if self.in_doubt {
-            self.tx.poison();
-        }
     }
+}
+
+fn db_error(error: alkstore::Error) -> DbErr {
+    DbErr::Exec(RuntimeErr::Internal(format!("{error:#}")))
 }

@@ -7,7 +7,7 @@ use quote::{format_ident, quote};
 
 /// A released group never gains a member, because the engines that list it would start to fail.
 #[rustfmt::skip]
-const GROUPS: [(&str, &[&str]); 8] = [
+const GROUPS: [(&str, &[&str]); 9] = [
     ("Workers", &["Upkeep", "LeaseCorrection", "BoundedClaims", "FreeSlots", "StoppedClock"]),
     ("Jobs", &["CancelInTx", "Debounce", "DeathNotices"]),
     ("Streams", &["ConsumerState", "StagedEvents", "Rewind"]),
@@ -19,6 +19,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Workflows", &["FanIns", "Runs", "Liveness", "RunControl"]),
     ("Operations", &["Activity", "Repairs"]),
     ("Sql", &["SqlProducers", "Commands"]),
+    ("Transactions", &["Savepoints"]),
 ];
 
 /// Returns the members if `name` is a group, and otherwise `name` itself.

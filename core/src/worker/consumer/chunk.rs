@@ -9,8 +9,8 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout};
 use tracing::{Instrument as _, Span};
 
-use super::ConsumerPart;
-use crate::engine::{Engine, StreamEvent};
+use super::{ConsumerPart, LEASE_S};
+use crate::engine::{Engine, StreamEvent, TxOwner};
 use crate::error::{Error, Result};
 use crate::tx::Tx;
 use crate::worker::untyped::{EventBatchHandler, EventHandler};
@@ -44,11 +44,12 @@ impl Chunk {
 /// offset is no longer `from`.
 pub(super) async fn advance<E: Engine>(
     shared: &Shared<E>,
+    owner: TxOwner,
     (stream, consumer): (&str, &str),
     from: i64,
     to: i64,
 ) -> Result<Option<Tx<E>>> {
-    let mut tx = shared.store.begin_tx().await?;
+    let mut tx = shared.store.begin_tx_for(owner).await?;
     let advanced = tx.run(async |engine, scope| {
         engine
             .advance_offset(scope, stream, consumer, from, to)
@@ -239,7 +240,13 @@ impl<'p, E: Engine> Commit<'p, E> {
             .await;
         let names = (self.part.stream.name(), &*self.part.consumer);
         let from = std::mem::replace(&mut self.offset, to);
-        advance(self.shared, names, from, to)
+        let lease = Duration::from_secs(LEASE_S.unsigned_abs());
+        let owner = if self.part.in_tx {
+            TxOwner::Handler { lease }
+        } else {
+            TxOwner::Store
+        };
+        advance(self.shared, owner, names, from, to)
             .await
             .map_err(Processed::NotStarted)?
             .ok_or(Processed::Moved)

@@ -125,7 +125,7 @@ impl<E: Engine> Instance<'_, E> {
     /// the offset has changed.
     async fn lock_count(&self) -> Result<Option<(Tx<E>, Option<i64>)>> {
         let (stream, consumer) = self.names();
-        let mut tx = self.shared.store.begin_tx().await?;
+        let mut tx = self.shared.store.begin_store_tx().await?;
         if tx.get_offset_tx(stream, consumer).await? != self.offset {
             return tx.rollback().await.map(|()| None);
         }

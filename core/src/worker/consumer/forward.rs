@@ -20,7 +20,7 @@ use tracing::Instrument as _;
 
 use super::chunk::advance;
 use super::warn_trimmed;
-use crate::engine::{Backoff, Engine, Enqueue, LONGEST_WAIT, StreamEvent, Topic};
+use crate::engine::{Backoff, Engine, Enqueue, LONGEST_WAIT, StreamEvent, Topic, TxOwner};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
 use crate::stream::Stream;
@@ -212,7 +212,8 @@ impl<E: Engine> ForwardPart<E> {
             })
             .collect();
         let _permit = shared.store.handler_limits().transaction_permit().await;
-        let Some(mut tx) = advance(shared, (stream, consumer), after, last).await? else {
+        let Some(mut tx) = advance(shared, TxOwner::Store, (stream, consumer), after, last).await?
+        else {
             return Ok(false);
         };
         tx.wakes.add(Topic::queue(queue));

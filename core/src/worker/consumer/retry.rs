@@ -8,7 +8,7 @@ use tracing::Instrument as _;
 use super::chunk::{Chunk, Processed, advance};
 use super::count::AttemptDecision;
 use super::{Instance, SkippedEvent};
-use crate::engine::{Engine, JobSettings};
+use crate::engine::{Engine, JobSettings, TxOwner};
 use crate::error::Result;
 use crate::options::EnqueueOpts;
 use crate::worker::failure::catch_panic;
@@ -206,8 +206,14 @@ impl<E: Engine> Instance<'_, E> {
             error: error.to_owned(),
             event: Some(chunk.event.clone()),
         };
-        let Some(mut tx) = advance(self.shared, self.names(), chunk.after, chunk.last()).await?
-        else {
+        let advanced = advance(
+            self.shared,
+            TxOwner::Store,
+            self.names(),
+            chunk.after,
+            chunk.last(),
+        );
+        let Some(mut tx) = advanced.await? else {
             return Ok(false);
         };
         // Lift the payload limit, or a large event could never be skipped.

@@ -87,20 +87,23 @@ impl ClaimedJob {
                 latest: replied_at + remaining,
             }
         });
-        let lease = seconds(job.visibility_timeout_s);
         // A snooze and the release of a prefetched job both refund the attempt, but only the snooze
         // postpones the job.
         let may_have_snoozed = job.claims > 1 && job.run_at > job.created_at;
         Arrival {
             key: self.key(),
             job: Arc::clone(self),
-            lease: Lease::new(lease, self.claimed_at, fastrand::f64()),
+            lease: Lease::new(self.lease(), self.claimed_at, fastrand::f64()),
             expiry,
             payload_bytes: job.payload.len(),
             is_last_attempt: self.is_last_attempt(),
             may_have_run: job.attempts > 1 || may_have_snoozed,
             is_limited: job.is_limited,
         }
+    }
+
+    pub(crate) fn lease(&self) -> Duration {
+        seconds(self.job.visibility_timeout_s)
     }
 
     pub(crate) fn key(&self) -> Key {

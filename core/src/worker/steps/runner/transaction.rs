@@ -4,7 +4,7 @@
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::WorkflowRunner;
-use crate::engine::{Engine, NewStep, SavedStep};
+use crate::engine::{Engine, NewStep, SavedStep, TxOwner};
 use crate::tx::{OwnClaim, Tx};
 use crate::worker::Failure;
 use crate::worker::jobs::executor::attempt::with_limit_paused;
@@ -28,7 +28,8 @@ impl<E: Engine> WorkflowRunner<E> {
                 () = self.tracker.shared.stop.cancelled() => None,
             };
             self.check_can_run(name)?;
-            Ok::<_, StepError>((store.begin_tx().await, permit))
+            let lease = self.claimed.lease();
+            Ok::<_, StepError>((store.begin_tx_for(TxOwner::Handler { lease }).await, permit))
         });
         let (begun, permit) = begin.await?;
         let mut tx = begun.map_err(|error| self.end_with(Failure::interrupted(&error)))?;
