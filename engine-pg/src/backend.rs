@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use alkstore::Result;
-use alkstore::engine::{Backend, Background};
+use alkstore::engine::{Backend, Background, TxOwner};
 use sqlx::pool::PoolConnection;
 use sqlx::{PgConnection, PgTransaction};
 use tokio::time::timeout;
@@ -22,7 +22,11 @@ impl Backend for Postgres {
     type Tx = PostgresTx;
 
     async fn begin(&self) -> Result<PostgresTx> {
-        PostgresTx::begin(self.inner()).await
+        self.begin_for(TxOwner::Application).await
+    }
+
+    async fn begin_for(&self, owner: TxOwner) -> Result<PostgresTx> {
+        PostgresTx::begin(self.inner(), owner).await
     }
 
     fn downcast(connection: &mut (dyn Any + Send)) -> Option<&mut PgConnection> {
@@ -66,6 +70,7 @@ impl Backend for Postgres {
         drop(closing);
         let inner = self.inner();
         let closing = async {
+            inner.watchdog.stop().await;
             inner.listener.stop().await;
             inner.pool.close().await;
         };

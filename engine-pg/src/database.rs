@@ -8,6 +8,7 @@ use alkstore::engine::WakeHub;
 use alkstore::testing::Clock;
 use alkstore::{Error, Result};
 
+use crate::frozen::Watchdog;
 use crate::listener::Listener;
 use crate::notify::Notifier;
 use crate::old_snapshot::OldSnapshot;
@@ -34,6 +35,7 @@ pub(crate) struct Inner {
     pub(crate) shared_poll: SharedPoll,
     pub(crate) old_snapshot: OldSnapshot,
     pub(crate) deferrable_triggers: DeferrableTriggers,
+    pub(crate) watchdog: Watchdog,
     pub(crate) closed: AtomicBool,
 }
 
@@ -43,8 +45,12 @@ pub(crate) struct Settings {
     pub(crate) reread_interval: Duration,
     pub(crate) operation_timeout: Duration,
     pub(crate) sessions: Sessions,
-    /// SQL that begins a transaction.
-    pub(crate) begin: Arc<str>,
+    /// SQL to append to `BEGIN`, on sessions that don't log in with the settings for transactions.
+    pub(crate) local_settings: String,
+    /// How long the store's own transactions may wait for this process, in case it has frozen.
+    pub(crate) idle_limit: Duration,
+    /// SQL to append to `BEGIN`, which makes the server enforce `idle_limit`.
+    pub(crate) limit_idle_time: String,
     /// SQL that prepares the [`last_writes`](crate::tx::last_writes) statements. `None` with an
     /// application's pool or a transaction pooler.
     pub(crate) prepare_last_writes: Option<String>,

@@ -117,7 +117,7 @@ impl Inner {
         let attempt = async {
             let rows = self.fetch(connection, statement, arguments, None).await;
             match rows {
-                // This may be `tx::BEGIN_GUARDED` rejecting a write after the application's SQL
+                // This may be the read-only default rejecting a write after the application's SQL
                 // ended the transaction. If so, report that cause instead.
                 Err(error) if error::is_read_only(&error) => {
                     Err(tx::ended(connection).await.unwrap_or(error))
@@ -360,7 +360,7 @@ impl Inner {
     }
 
     /// Tells the pool to check its sessions if the server may have become read-only.
-    fn note_error(&self, error: &sqlx::Error) {
+    pub(crate) fn note_error(&self, error: &sqlx::Error) {
         if error::is_read_only(error) {
             self.pool.suspect_read_only();
         }

@@ -67,8 +67,8 @@
 //!   `READ COMMITTED`. If the enqueue keeps an existing pending job, that job is normally not
 //!   claimed until after the commit.
 //! - End a `Tx` with its `commit` or `rollback` method. If you end it with SQL, `commit` fails, as
-//!   do later writes on its connection. With an application's pool or a transaction pooler, those
-//!   writes auto-commit instead.
+//!   do later writes on its connection. Behind a transaction pooler, those writes auto-commit
+//!   instead.
 //! - When a `Tx` ends, any changes to settings or the role are reset, even if made without `LOCAL`.
 //!   Sessions from an application's pool aren't reset. Session locks and temporary tables survive
 //!   in either case.
@@ -123,6 +123,7 @@ mod connect_options;
 mod database;
 mod error;
 mod execute;
+mod frozen;
 mod listener;
 mod lock;
 mod notify;

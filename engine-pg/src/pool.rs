@@ -43,7 +43,7 @@ use session::Session;
 pub(crate) use cancel::{CANCEL_AFTER, MAX_PENDING_ERRORS, Process, drained};
 pub(crate) use checkout::Checkout;
 pub(crate) use mode::{LOCK_TIMEOUT, Purpose};
-pub(crate) use planner::PLANNER;
+pub(crate) use planner::{PLANNER, restoring};
 pub(crate) use route::Route;
 pub(crate) use session::Connector;
 

@@ -3,62 +3,53 @@
 //! The application runs its own SQL in these transactions and can drop them at any point. That must
 //! neither lose writes silently nor affect the connection's next user:
 //!
-//! - Commit fails if the transaction was aborted or ended by SQL; see [`CHECK_OPEN`] and
-//!   [`BEGIN_GUARDED`].
+//! - Commit fails if the transaction was aborted or ended by SQL or by sqlx; see [`CHECK_OPEN`],
+//!   [`boundaries`] and [`nesting`].
 //! - Once started, a begin, commit or rollback runs to completion even if its future is dropped.
 //! - A dropped transaction is rolled back in the background. If that fails, its connection is
 //!   closed.
+//! - If the process freezes, another instance ends the transaction; see [`frozen`](crate::frozen).
 //!
 //! See `docs/decisions/postgres-connections.md`.
 
+mod boundaries;
 pub(crate) mod last_writes;
+mod nesting;
 pub(crate) mod role;
 pub(crate) mod sharing;
 
 use std::fmt;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use alkstore::engine::{ClaimId, NewStep, Spawner, TopicSet, Transaction};
+use alkstore::engine::{
+    ClaimId, NewStep, SavepointAction, Spawner, TopicSet, Transaction, TxOwner,
+};
 use alkstore::{Error, Result};
-use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, SqlSafeStr as _};
-use sqlx_core::transaction::TransactionManager as _;
+use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
 use tokio::runtime::RuntimeFlavor;
 use tokio::time::{Instant, timeout};
 
 use crate::database::{Inner, Settings};
 use crate::error::{self, failed, is_lost};
-use crate::pool::{
-    CANCEL_AFTER, Checkout, MAX_PENDING_ERRORS, Process, Purpose, Route, drained, read_only,
-};
+use crate::pool::{CANCEL_AFTER, Checkout, Purpose, Route};
 use crate::pooler::Sessions;
+use boundaries::Begun;
 use last_writes::LastWrites;
 
-/// Sets the isolation level explicitly, because the server's default may differ. The engine needs
-/// each statement to see all earlier commits, and the latest version of any row that it locks.
-pub(crate) const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
-
-/// Replaces [`BEGIN`] on the engine's dedicated sessions, which default to `READ COMMITTED`. If the
-/// application's SQL ends the transaction, this makes later writes fail instead of auto-committing.
-///
-/// It commits a read-only default, which lasts until the session is reset, and chains a new
-/// transaction that is still writable. Unlike `BEGIN READ WRITE`, this respects a read-only database.
-pub(crate) const BEGIN_GUARDED: &str =
-    "BEGIN; SET default_transaction_read_only = on; COMMIT AND CHAIN";
+pub(crate) use boundaries::BEGIN;
 
 /// Fails if the transaction has ended or was aborted. `COMMIT` reports no error in either case.
 const CHECK_OPEN: &str = "SAVEPOINT alkstore_commit";
 
 const BEGINNING: &str = "beginning a transaction";
 const HANDING_OVER: &str = "passing a transaction to the next handler call";
+const USING_SAVEPOINT: &str = "using a savepoint";
 const COMMITTING: &str = "committing a transaction";
 const ROLLING_BACK: &str = "rolling back a transaction";
 
 /// Timeout for rolling back a dropped transaction, after which its connection is closed.
 const DROP_TIMEOUT: Duration = Duration::from_secs(2);
-
-type Manager = <sqlx::Postgres as sqlx::Database>::TransactionManager;
 
 /// Returns the server's "no active transaction" error if the transaction has ended.
 pub(crate) async fn ended(connection: &mut PgConnection) -> Option<sqlx::Error> {
@@ -69,15 +60,12 @@ pub(crate) async fn ended(connection: &mut PgConnection) -> Option<sqlx::Error> 
 /// Rolls back and restarts a transaction from [`PostgresTx::begin`], so that it has run no queries
 /// and its isolation level can still be set.
 pub(crate) async fn restart(connection: &mut PgConnection, settings: &Settings) -> Result<()> {
-    let set = settings
-        .begin
-        .find("; SET LOCAL")
-        .map_or("", |at| &settings.begin[at..]);
-    // Behind a pooler, beginning always runs a query, so restarting wouldn't help. It would also
-    // change the start time that identifies the transaction for cancellation.
-    if set.ends_with(Process::SELECT) {
+    // Behind a pooler, the isolation level can't be set anyway. Restarting would also remove the
+    // transaction's guards.
+    if settings.sessions != Sessions::Own {
         return Ok(());
     }
+    let set = &settings.local_settings;
     let restarted = connection
         .execute(AssertSqlSafe(format!("ROLLBACK AND CHAIN{set}")))
         .await;
@@ -89,7 +77,8 @@ pub(crate) async fn restart(connection: &mut PgConnection, settings: &Settings) 
 /// The Postgres transaction behind a [`Tx`](alkstore::Tx). Dropping it rolls back and returns the
 /// connection to the pool.
 pub struct PostgresTx {
-    checkout: Option<Checkout>,
+    /// `None` once the transaction is being ended.
+    open: Option<Open>,
     /// The runtime that drives the connection.
     runtime: Spawner,
     inner: Arc<Inner>,
@@ -100,9 +89,17 @@ pub struct PostgresTx {
     has_switched_role: bool,
     /// Whether `hand_over` has declared the [`sharing`] guard.
     has_guard: bool,
-    /// Whether `conn` has found that sqlx rolled the transaction back; see [`block_writes`].
-    is_rolled_back: bool,
+    /// The number of open savepoints from [`Transaction::savepoint`].
+    savepoints: usize,
+    /// Whether `conn` has found that sqlx miscounted its depth; see [`nesting`].
+    is_miscounted: bool,
     _counted: Arc<()>,
+}
+
+struct Open {
+    // Declared first, so that its lease ends before the connection is reused.
+    begun: Begun,
+    checkout: Checkout,
 }
 
 impl fmt::Debug for PostgresTx {
@@ -112,10 +109,10 @@ impl fmt::Debug for PostgresTx {
 }
 
 impl PostgresTx {
-    pub(crate) async fn begin(inner: &Arc<Inner>) -> Result<Self> {
+    pub(crate) async fn begin(inner: &Arc<Inner>, owner: TxOwner) -> Result<Self> {
         let route = inner.pool.route(BEGINNING, false)?;
         let runtime = route.runtime.clone();
-        let beginning = Self::begin_on(Arc::clone(inner), route);
+        let beginning = Self::begin_on(Arc::clone(inner), route, owner);
         if runtime.is_current() {
             Box::pin(beginning).await
         } else {
@@ -123,7 +120,7 @@ impl PostgresTx {
         }
     }
 
-    async fn begin_on(inner: Arc<Inner>, route: Route) -> Result<Self> {
+    async fn begin_on(inner: Arc<Inner>, route: Route, owner: TxOwner) -> Result<Self> {
         let limit = inner.settings.operation_timeout;
         let deadline = Instant::now() + limit;
         loop {
@@ -134,18 +131,19 @@ impl PostgresTx {
             // If the caller is dropped, finish beginning and then roll back. Stopping halfway would
             // force us to close the connection.
             let beginning = route.runtime.run_to_end(timeout(limit, async move {
-                let begun = begin(&mut checkout, &inner.settings).await;
-                begun.inspect_err(|error| checkout.note_error(error))?;
+                let begun = boundaries::begin(&mut checkout, &inner, owner).await;
+                let begun = begun.inspect_err(|error| checkout.note_error(error))?;
                 Ok(Self {
                     _counted: Arc::clone(&checkout.pool.transactions),
-                    checkout: Some(checkout),
+                    open: Some(Open { begun, checkout }),
                     runtime,
                     inner,
                     last_writes: LastWrites::default(),
                     is_checked: false,
                     has_switched_role: false,
                     has_guard: false,
-                    is_rolled_back: false,
+                    savepoints: 0,
+                    is_miscounted: false,
                 })
             }));
             match beginning
@@ -160,6 +158,14 @@ impl PostgresTx {
                 Err(error) => return Err(failed(BEGINNING, error)),
             }
         }
+    }
+
+    /// Returns whether sqlx's depth is too low; see [`nesting`].
+    fn has_lost_depth(&self) -> bool {
+        self.is_miscounted
+            || self.open.as_ref().is_some_and(|open| {
+                nesting::depth(open.checkout.connection_ref()) < open.begun.depth + self.savepoints
+            })
     }
 
     /// Queues a write to be sent with `COMMIT`. Returns `false` if the session or the write doesn't
@@ -212,22 +218,56 @@ impl Transaction for PostgresTx {
     type Conn = PgConnection;
 
     fn conn(&mut self) -> &mut PgConnection {
-        // Only `commit`, `rollback` and `drop` take the checkout, and they all consume `self`.
+        // Remember this, because a later `begin` could raise the depth again.
+        self.is_miscounted = self.has_lost_depth();
+        // Only `commit`, `rollback` and `drop` take this, and they all consume `self`.
         #[allow(clippy::expect_used)]
-        let checkout = self.checkout.as_mut().expect("the transaction is open");
-        if !checkout.connection().is_in_transaction() {
-            self.is_rolled_back = true;
-            block_writes(checkout);
+        let open = self.open.as_mut().expect("the transaction is open");
+        if self.is_miscounted {
+            open.checkout.lost = true;
+            if self.inner.settings.sessions != Sessions::Own {
+                nesting::fail_fast(open.checkout.connection());
+            }
         }
-        checkout.connection()
+        open.checkout.connection()
     }
 
     fn check_open(&self) -> Result<()> {
-        if self.is_rolled_back {
+        if self.has_lost_depth() {
             return Err(Error::database(
                 "the transaction was rolled back",
-                "sqlx does this when a nested `begin` fails or is cancelled",
+                "sqlx does this when a nested `begin` fails or is cancelled; use `Tx::savepoint`",
             ));
+        }
+        Ok(())
+    }
+
+    async fn savepoint(&mut self, action: SavepointAction) -> Result<()> {
+        self.check_open()?;
+        let limit = self.inner.settings.operation_timeout;
+        let connection = self.conn();
+        let applied = match action {
+            SavepointAction::Create => timeout(limit, nesting::create_savepoint(connection)).await,
+            SavepointAction::Release => {
+                timeout(limit, nesting::release_savepoint(connection)).await
+            }
+            SavepointAction::RollBack => {
+                timeout(limit, nesting::roll_back_savepoint(connection)).await
+            }
+            SavepointAction::QueueRollBack => {
+                nesting::queue_rollback(connection);
+                Ok(Ok(()))
+            }
+        };
+        // A late release would make the store's rollback pick an older savepoint.
+        self.is_miscounted |= applied.is_err();
+        applied
+            .map_err(|_| error::timed_out_in_tx(USING_SAVEPOINT, limit))?
+            .map_err(|error| failed(USING_SAVEPOINT, error))?;
+        if action == SavepointAction::Create {
+            self.savepoints += 1;
+        } else {
+            self.savepoints = self.savepoints.saturating_sub(1);
         }
         Ok(())
     }
@@ -273,12 +313,12 @@ impl Transaction for PostgresTx {
         let committing = async move {
             let inner = &self.inner;
             let limit = self.inner.settings.operation_timeout;
-            let Some(mut checkout) = self.checkout.take() else {
+            let Some(mut open) = self.open.take() else {
                 return Ok(());
             };
             let prepare = match &inner.settings.prepare_last_writes {
                 Some(prepare)
-                    if !self.last_writes.sql.is_empty() && checkout.lacks_last_writes() =>
+                    if !self.last_writes.sql.is_empty() && open.checkout.lacks_last_writes() =>
                 {
                     prepare
                 }
@@ -286,14 +326,14 @@ impl Transaction for PostgresTx {
             };
             let before = self.before_commit(prepare);
             let value = self.last_writes.value.as_deref();
-            let committed = timeout(limit, commit(&mut checkout, value, before)).await;
+            let committed = timeout(limit, open.commit(inner, value, before)).await;
             if let Err(error) = committed.map_err(|_| error::timed_out(COMMITTING, limit))? {
-                checkout.note_error(&error);
-                if !checkout.lost {
-                    roll_back(&mut checkout, limit).await.ok();
+                open.checkout.note_error(&error);
+                if !open.checkout.lost {
+                    open.roll_back(inner, limit).await.ok();
                 }
                 // Discard the connection if its `last_writes` statements may not be prepared.
-                checkout.lost |= !prepare.is_empty() || error::is_stale(&error);
+                open.checkout.lost |= !prepare.is_empty() || error::is_stale(&error);
                 return Err(if last_writes::is_claim_lost(&error) {
                     Error::database(
                         "the claim is lost",
@@ -303,7 +343,7 @@ impl Transaction for PostgresTx {
                     failed(COMMITTING, error)
                 });
             }
-            checkout.finish();
+            open.checkout.finish();
             // With a listener, local receivers are woken by the server's notification instead.
             if !inner.listener.is_enabled() {
                 wakes.iter().for_each(|topic| inner.hub().wake(topic));
@@ -316,156 +356,68 @@ impl Transaction for PostgresTx {
     async fn rollback(mut self) -> Result<()> {
         let runtime = self.ending_runtime()?;
         let limit = self.inner.settings.operation_timeout;
-        match self.checkout.take() {
-            Some(mut checkout) => {
-                runtime
-                    .run_to_end(async move { roll_back(&mut checkout, limit).await })
-                    .await?
-            }
-            None => Ok(()),
-        }
+        let Some(mut open) = self.open.take() else {
+            return Ok(());
+        };
+        let inner = Arc::clone(&self.inner);
+        let rolled_back = runtime.run_to_end(async move { open.roll_back(&inner, limit).await });
+        rolled_back.await?
     }
 }
 
 impl Drop for PostgresTx {
     fn drop(&mut self) {
-        let Some(mut checkout) = self.checkout.take() else {
+        let Some(mut open) = self.open.take() else {
             return;
         };
         let runtime = self.runtime.clone();
+        let inner = Arc::clone(&self.inner);
         self.inner.pool.background.clean_up(async move {
-            if roll_back(&mut checkout, DROP_TIMEOUT).await.is_ok() && checkout.is_shared() {
+            if open.roll_back(&inner, DROP_TIMEOUT).await.is_ok() && open.checkout.is_shared() {
                 // Drop it on its own runtime, so that the connection only returns to the
                 // application's pool if that runtime is still being driven.
-                runtime.spawn(async { drop(checkout) });
+                runtime.spawn(async { drop(open) });
             }
         });
     }
 }
 
-/// Begins a read-only transaction after sqlx has rolled back ours, which it does when a nested
-/// `begin` fails or is cancelled. The application's next writes would otherwise auto-commit.
-fn block_writes(checkout: &mut Checkout) {
-    // sqlx's view of this connection is no longer reliable, so don't reuse it.
-    checkout.lost = true;
-    let mut context = Context::from_waker(Waker::noop());
-    for _ in 0..MAX_PENDING_ERRORS {
-        let read_only = Some("BEGIN READ ONLY".into_sql_str());
-        let mut begin = Box::pin(Manager::begin(checkout.connection(), read_only));
-        // Our caller can't await, but the first poll already queues the statement.
-        match begin.as_mut().poll(&mut context) {
-            // Dropping the future would queue another rollback, so leak this small allocation.
-            Poll::Pending => return std::mem::forget(begin),
-            Poll::Ready(Ok(())) => return,
-            // We read an earlier statement's error, which made sqlx roll back again.
-            Poll::Ready(Err(_)) => {}
+impl Open {
+    async fn commit(
+        &mut self,
+        inner: &Inner,
+        step_value: Option<&[u8]>,
+        before: String,
+    ) -> sqlx::Result<()> {
+        if let Some(value) = step_value {
+            let send = sqlx::query(last_writes::SEND_VALUE).bind(value);
+            send.execute(self.checkout.connection()).await?;
         }
+        self.begun.commit(&mut self.checkout, inner, before).await
     }
-}
 
-async fn begin(checkout: &mut Checkout, settings: &Settings) -> sqlx::Result<()> {
-    let begin = AssertSqlSafe(checkout.enter_transaction(&settings.begin));
-    // A pooler may choose another server process for each transaction.
-    checkout
-        .process
-        .take_if(|_| settings.sessions != Sessions::Own);
-    let is_shared = checkout.is_shared();
-    let knows_pid = checkout.process.is_some();
-    let connection = checkout.start();
-    // sqlx must know about this transaction in order to turn the application's nested ones into
-    // savepoints. On the engine's own connections we end transactions with raw SQL, so sqlx's depth
-    // stays at one and only the first begin has to go through it.
-    if is_shared || !connection.is_in_transaction() {
-        Manager::begin(connection, Some(begin.into_sql_str())).await?;
-        if !is_shared && !knows_pid {
-            checkout.process = Some(Process::select(connection, Process::SELECT).await?);
+    /// Rolls back, cancelling any earlier statement that delays the rollback.
+    async fn roll_back(&mut self, inner: &Inner, limit: Duration) -> Result<()> {
+        let Self { begun, checkout } = self;
+        let pool = Arc::clone(&checkout.pool);
+        let process = checkout.process;
+        let mut rollback = Box::pin(begun.roll_back(checkout, inner));
+        let mut rolled_back = timeout(CANCEL_AFTER, &mut rollback).await;
+        let is_cancelled = rolled_back.is_err();
+        if is_cancelled {
+            pool.cancel(process).await;
+            rolled_back = timeout(limit, &mut rollback).await;
         }
-    } else if knows_pid {
-        connection.execute(begin).await?;
-    } else {
-        checkout.process = Some(Process::select(connection, begin).await?);
-    }
-    Ok(())
-}
-
-async fn commit(
-    checkout: &mut Checkout,
-    step_value: Option<&[u8]>,
-    before: String,
-) -> sqlx::Result<()> {
-    if checkout.is_shared() {
-        let connection = checkout.connection();
-        if !before.is_empty() {
-            connection.execute(AssertSqlSafe(before)).await?;
+        drop(rollback);
+        checkout.lost |= is_cancelled;
+        let rolled_back = rolled_back.map_err(|_| error::timed_out(ROLLING_BACK, limit))?;
+        match &rolled_back {
+            Ok(true) => checkout.finish_read_only(),
+            Ok(false) => checkout.finish(),
+            Err(error) => checkout.note_error(error),
         }
-        while connection.is_in_transaction() {
-            Manager::commit(connection).await?;
-        }
-        return Ok(());
-    }
-    if let Some(value) = step_value {
-        let send = sqlx::query(last_writes::SEND_VALUE).bind(value);
-        send.execute(checkout.connection()).await?;
-    }
-    // Send everything as one message, so that it takes one round trip.
-    let text = before + "; COMMIT" + &checkout.reset();
-    checkout
-        .connection()
-        .execute(AssertSqlSafe(text))
-        .await
-        .map(drop)
-}
-
-/// Rolls back, cancelling any earlier statement that delays the rollback.
-async fn roll_back(checkout: &mut Checkout, limit: Duration) -> Result<()> {
-    let pool = Arc::clone(&checkout.pool);
-    let process = checkout.process;
-    let mut rollback = Box::pin(send_rollback(checkout));
-    let mut rolled_back = timeout(CANCEL_AFTER, &mut rollback).await;
-    let is_cancelled = rolled_back.is_err();
-    if is_cancelled {
-        pool.cancel(process).await;
-        rolled_back = timeout(limit, &mut rollback).await;
-    }
-    drop(rollback);
-    checkout.lost |= is_cancelled;
-    let rolled_back = rolled_back.map_err(|_| error::timed_out(ROLLING_BACK, limit))?;
-    match &rolled_back {
-        Ok(true) => checkout.finish_read_only(),
-        Ok(false) => checkout.finish(),
-        Err(error) => checkout.note_error(error),
-    }
-    rolled_back
-        .map(drop)
-        .map_err(|error| failed(ROLLING_BACK, error))
-}
-
-/// Returns whether the transaction may have failed because its session is [`read_only`].
-async fn send_rollback(checkout: &mut Checkout) -> sqlx::Result<bool> {
-    let may_need_writes = checkout.may_need_writes().await;
-    if checkout.is_shared() {
-        let connection = checkout.connection();
-        // sqlx's rollback fails if an earlier statement's response is still unread.
-        drained(connection).await;
-        while connection.is_in_transaction() {
-            Manager::rollback(connection).await?;
-        }
-        return Ok(may_need_writes && checkout.is_read_only);
-    }
-    let text: Arc<str> = ["ROLLBACK", &checkout.reset(), read_only::CHECK]
-        .concat()
-        .into();
-    let mut attempts = 0;
-    loop {
-        attempts += 1;
-        match checkout
-            .connection()
-            .execute(AssertSqlSafe(Arc::clone(&text)))
-            .await
-        {
-            // The error belongs to an earlier, abandoned statement, so try again.
-            Err(error) if !is_lost(&error) && attempts < MAX_PENDING_ERRORS => {}
-            result => return result.map(|checked| may_need_writes && checked.rows_affected() > 0),
-        }
+        rolled_back
+            .map(drop)
+            .map_err(|error| failed(ROLLING_BACK, error))
     }
 }

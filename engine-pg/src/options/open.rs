@@ -16,6 +16,7 @@ use crate::Postgres;
 use crate::connect_options::ConnectTarget;
 use crate::database::{Inner, Settings};
 use crate::error::{self, failed};
+use crate::frozen::Watchdog;
 use crate::listener::{Config, Listener};
 use crate::notify::{Notifier, internal_channel};
 use crate::old_snapshot::OldSnapshot;
@@ -23,7 +24,7 @@ use crate::pool::{Connector, LOCK_TIMEOUT, PLANNER, Pool, Process, Source, disco
 use crate::pooler::Sessions;
 use crate::queue::watermark::WatermarkCache;
 use crate::schema::Schema;
-use crate::tx::{BEGIN, BEGIN_GUARDED, last_writes};
+use crate::tx::{BEGIN, last_writes};
 
 const OPENING: &str = "opening the database";
 
@@ -35,10 +36,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for detecting whether the listener URL points to a transaction pooler.
 const LISTENER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long the server lets the store's own transactions idle. They only do so if the process has
+/// frozen or its runtime is blocked.
+const IDLE_LIMIT: Duration = Duration::from_secs(10);
+
+/// These make the server close a session 25 seconds after its host has vanished. The application's
+/// own transactions have no lease, so nothing else would end them.
+const KEEPALIVES: [(&str, &str); 3] = [
+    ("tcp_keepalives_idle", "10"),
+    ("tcp_keepalives_interval", "5"),
+    ("tcp_keepalives_count", "3"),
+];
+
 /// What the first connection found out about the database.
 struct Prepared {
     settings: Settings,
     tx_lock_timeout_ms: i64,
+    keepalives: Vec<(&'static str, String)>,
     can_listen: bool,
     is_writable: bool,
     should_backfill: bool,
@@ -95,10 +109,11 @@ impl PostgresOptions {
         };
         let prepared = self.with_timeout(opening).await?;
         let connector = if prepared.settings.sessions == Sessions::Own {
-            let settings = vec![
+            let mut settings = vec![
                 ("default_transaction_isolation", "read committed".to_owned()),
                 ("lock_timeout", prepared.tx_lock_timeout_ms.to_string()),
             ];
+            settings.extend(prepared.keepalives.iter().cloned());
             Connector::dedicated(target.clone(), settings)
         } else if prepared.settings.sessions.keep_statements() {
             Connector::pooled(target.clone())
@@ -205,6 +220,7 @@ impl PostgresOptions {
         Ok(Prepared {
             settings: settings.map_err(fail)?,
             tx_lock_timeout_ms,
+            keepalives: keepalives(connection).await.map_err(fail)?,
             can_listen: found == Sessions::Own,
             is_writable: read_only == "off",
             should_backfill,
@@ -219,29 +235,35 @@ impl PostgresOptions {
         over_pool: bool,
         tx_lock_timeout_ms: i64,
     ) -> sqlx::Result<Settings> {
-        let begin = format!("{BEGIN}; SET LOCAL lock_timeout = {tx_lock_timeout_ms}");
+        let local = format!("; SET LOCAL lock_timeout = {tx_lock_timeout_ms}");
         let role = setting(connection, "role").await?;
         let is_own = sessions == Sessions::Own;
-        let (begin, prepare_last_writes, implicit_commit) = if over_pool {
+        let (local_settings, prepare_last_writes, implicit_commit) = if over_pool {
             let isolation = setting(connection, "default_transaction_isolation").await?;
-            (begin, None, is_own && isolation == "read committed")
+            (local, None, is_own && isolation == "read committed")
         } else if is_own {
             let prepare = last_writes::prepare(&schema.quoted(), &role, &self.clock);
-            (BEGIN_GUARDED.to_owned(), Some(prepare), true)
+            (String::new(), Some(prepare), true)
         } else {
-            (begin + Process::SELECT, None, false)
+            (local, None, false)
         };
         let set = |(name, value)| format!("; SET LOCAL {name} = '{value}'");
         let set: String = PLANNER.into_iter().chain([LOCK_TIMEOUT]).map(set).collect();
-        // A process that freezes before its `COMMIT` must not keep its locks forever. By this time,
-        // the call has timed out anyway.
-        let max_idle_ms = i32::try_from(self.operation_timeout.as_millis()).unwrap_or(i32::MAX);
-        let set = format!("{set}; SET LOCAL idle_in_transaction_session_timeout = {max_idle_ms}");
+        // A longer operation timeout suggests large payloads, whose upload counts as idle time.
+        let idle_limit = IDLE_LIMIT.max(self.operation_timeout / 3);
+        let limit_idle_time = |limit: Duration| {
+            let millis = i32::try_from(limit.as_millis()).unwrap_or(i32::MAX);
+            format!("; SET LOCAL idle_in_transaction_session_timeout = {millis}")
+        };
+        // A single statement's call has failed by the operation timeout anyway.
+        let set = set + &limit_idle_time(idle_limit.min(self.operation_timeout));
         Ok(Settings {
             reread_interval: self.reread_interval.unwrap_or(REREAD_INTERVAL),
             operation_timeout: self.operation_timeout,
             sessions,
-            begin: begin.into(),
+            local_settings,
+            idle_limit,
+            limit_idle_time: limit_idle_time(idle_limit),
             prepare_last_writes,
             restore_role: crate::tx::role::restore(&role),
             begin_statement: (!implicit_commit)
@@ -322,6 +344,7 @@ impl PostgresOptions {
             watermarks: WatermarkCache::new(self.thresholds),
             old_snapshot: OldSnapshot::default(),
             deferrable_triggers: crate::tx::sharing::DeferrableTriggers::default(),
+            watchdog: Watchdog::new(schema),
             closed: AtomicBool::new(false),
         });
         if prepared.should_backfill {
@@ -380,6 +403,22 @@ async fn tx_lock_timeout_ms(
     } else {
         timeout
     })
+}
+
+/// Returns the [`KEEPALIVES`], unless the operator has configured any of them. Behind a session
+/// pooler they would only watch the pooler's connection, so there are none either.
+async fn keepalives(connection: &mut PgConnection) -> sqlx::Result<Vec<(&'static str, String)>> {
+    let text =
+        "SELECT bool_and(source = CASE name WHEN 'DateStyle' THEN 'client' ELSE 'default' END)
+        FROM pg_settings WHERE name = 'DateStyle' OR starts_with(name, 'tcp_keepalives_')";
+    let are_useful: bool = sqlx::raw_sql(text)
+        .fetch_one(connection)
+        .await?
+        .try_get(0)?;
+    let settings = KEEPALIVES.into_iter().filter(|_| are_useful);
+    Ok(settings
+        .map(|(name, value)| (name, value.to_owned()))
+        .collect())
 }
 
 async fn setting(connection: &mut PgConnection, name: &str) -> sqlx::Result<String> {

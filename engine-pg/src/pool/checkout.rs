@@ -12,6 +12,7 @@ use super::session::{Connector, Session, State};
 use super::{Pool, Process, Purpose, Source, locked};
 
 use crate::error::is_lost;
+use crate::frozen::lease::Mark;
 
 /// A connection checked out of the pool, and returned on drop.
 ///
@@ -132,19 +133,34 @@ impl Checkout {
         }
     }
 
-    /// Counts a new transaction, and returns `begin` with any SQL that must configure the session
-    /// first; see [`mode`](super::mode).
-    pub(crate) fn enter_transaction(&mut self, begin: &Arc<str>) -> Arc<str> {
+    /// Counts a new transaction, and returns any SQL that must configure the session before `BEGIN`;
+    /// see [`mode`](super::mode).
+    pub(crate) fn enter_transaction(&mut self) -> String {
         let Some((connector, streak)) = self.dedicated() else {
-            return Arc::clone(begin);
+            return String::new();
         };
         let is_configured = streak.is_long();
         streak.extend();
         if is_configured {
-            Arc::clone(begin)
+            String::new()
         } else {
-            [&*connector.reset(), begin].concat().into()
+            connector.reset().into_owned()
         }
+    }
+
+    /// Returns the lease mark that the session has kept from an earlier transaction.
+    pub(crate) fn mark(&self) -> Option<Mark> {
+        self.own_session()?.mark
+    }
+
+    pub(crate) fn set_mark(&mut self, mark: Option<Mark>) {
+        if let Some(Connection::Own(session)) = &mut self.connection {
+            session.mark = mark;
+        }
+    }
+
+    pub(crate) fn is_dedicated(&mut self) -> bool {
+        self.dedicated().is_some()
     }
 
     /// Returns SQL to append to `COMMIT` or `ROLLBACK`. On a dedicated session, it undoes the
@@ -190,6 +206,14 @@ impl Checkout {
         #[allow(clippy::expect_used)]
         let connection = self.connection.as_mut().expect("the connection is there");
         connection.get()
+    }
+
+    pub(crate) fn connection_ref(&self) -> &PgConnection {
+        #[allow(clippy::expect_used)]
+        match self.connection.as_ref().expect("the connection is there") {
+            Connection::Own(session) => &session.connection,
+            Connection::Shared(connection) => connection,
+        }
     }
 }
 

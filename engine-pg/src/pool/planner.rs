@@ -113,7 +113,7 @@ impl Checkout {
 
 /// An expression that gives a setting its `previous` value again. It tries a reset first, so that a
 /// setting which the application never changed keeps following the server's configuration.
-fn restoring(name: &str, previous: &str) -> String {
+pub(crate) fn restoring(name: &str, previous: &str) -> String {
     let previous = literal(previous);
     format!(
         "CASE WHEN set_config('{name}', NULL, false) <> {previous} THEN set_config('{name}', {previous}, false) END"

@@ -23,7 +23,7 @@ const MAX_AGE: Duration = Duration::from_secs(1);
 
 /// A suffix for the rollback message, which returns a row if the session is read-only.
 ///
-/// [`BEGIN_GUARDED`](crate::tx::BEGIN_GUARDED) makes the session read-only by default, and the same
+/// A transaction makes the session read-only by default, and the same
 /// message undoes that. `transaction_read_only` would still show the old default, so we read
 /// `default_transaction_read_only` instead.
 pub(crate) const CHECK: &str =

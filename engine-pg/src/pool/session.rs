@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use super::mode::{FOR_STATEMENTS, Streak, set};
 use crate::connect_options::ConnectTarget;
 use crate::error::{self, failed};
+use crate::frozen::lease::Mark;
 use crate::pooler;
 
 #[derive(Debug)]
@@ -31,6 +32,8 @@ pub(crate) struct Session {
     /// Whether the [`last_writes`](crate::tx::last_writes) statements have been prepared.
     pub(super) has_last_writes: bool,
     pub(super) streak: Streak,
+    /// The lease mark that a dedicated session still holds from an earlier transaction.
+    pub(super) mark: Option<Mark>,
 }
 
 /// Sessions are replaced after this long, so that they follow changes to DNS and to the role's or
@@ -117,6 +120,7 @@ impl Connector {
             expires: Instant::now() + MAX_AGE.mul_f32(1.0 - fastrand::f32() / 6.0),
             has_last_writes: false,
             streak: Streak::default(),
+            mark: None,
         })
     }
 

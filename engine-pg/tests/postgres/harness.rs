@@ -232,10 +232,12 @@ impl Harness for PostgresHarness {
     }
 
     async fn bookkeeping(&self) -> Vec<(String, i64)> {
-        // A kept job needs its row in `requeued_runs`, so that its original id still finds it.
+        // A kept job needs its row in `requeued_runs`, so that its original id still finds it. A slow
+        // transaction's lease leaves a row in `locks` for a minute.
         let counts = "SELECT tablename::text, (xpath('//count/text()', query_to_xml(
                 format('SELECT count(*) FROM alkstore.%I %s', tablename, CASE tablename
-                    WHEN 'requeued_runs' THEN 'WHERE job NOT IN (SELECT id FROM alkstore.done_jobs)' END),
+                    WHEN 'requeued_runs' THEN 'WHERE job NOT IN (SELECT id FROM alkstore.done_jobs)'
+                    WHEN 'locks' THEN 'WHERE expires_at IS NOT NULL' END),
                 false, false, '')))[1]::text::bigint
             FROM pg_tables WHERE schemaname = 'alkstore' AND tablename <> ALL ($1::text::name[])";
         let mut connection = PgConnection::connect(&self.url()).await.unwrap();

@@ -1,0 +1,203 @@
+//! Leases on transactions.
+//!
+//! A leased transaction holds a shared advisory lock, its [`Mark`], which other sessions can see in
+//! `pg_locks`. The lease starts with the transaction. Most transactions end long before it expires,
+//! so they need nothing else.
+//!
+//! For longer ones, the process writes the current time to a row in `locks` that is named after the
+//! mark. These rows have no expiry, so lists and exports take them for released locks and skip them.
+//! Times come from the server's own clock, because a test clock's jumps must not end transactions.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use alkstore::Result;
+use alkstore::engine::{Backoff, locked};
+use tokio::time::{Instant, sleep};
+
+use crate::database::Inner;
+use crate::schema::Schema;
+use crate::sql::get;
+
+/// A shorter lease couldn't survive one failed renewal.
+const MIN_SECONDS: u64 = 5;
+/// Longer leases are cut to this, so that a handler that waits for a frozen process's row gets it
+/// before the default lock timeout. It must fit in [`LENGTH_BITS`].
+const MAX_SECONDS: u64 = 15;
+const LENGTH_BITS: u32 = 4;
+
+/// How often to look for leases that need renewal, and so how soon a failed renewal is retried.
+const TICK: Duration = Duration::from_millis(500);
+
+/// Renewals delete the rows that haven't been renewed for this long.
+const KEEP_ROWS_MS: i64 = 60_000;
+
+const ROW_PREFIX: &str = "__alkstore_transaction:";
+const NOW_MS: &str = "(extract(epoch FROM clock_timestamp()) * 1000)::bigint";
+
+/// The second key of a leased transaction's advisory lock: a random number, followed by the length of
+/// the lease in seconds. Other releases read it, so the format must not change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct Mark(pub(super) u64);
+
+impl Mark {
+    /// Returns `current` if it has the right length, and otherwise a new mark.
+    pub(crate) fn for_lease(lease: Duration, current: Option<Self>) -> Self {
+        let seconds = lease.as_secs().clamp(MIN_SECONDS, MAX_SECONDS);
+        let is_right = |mark: &Self| mark.lease().as_secs() == seconds;
+        current.filter(is_right).unwrap_or_else(|| {
+            // The key must be a positive 32-bit integer.
+            let random = fastrand::u64(..1 << (31 - LENGTH_BITS));
+            Self(random << LENGTH_BITS | seconds)
+        })
+    }
+
+    pub(super) fn lease(self) -> Duration {
+        Duration::from_secs(self.0 & ((1 << LENGTH_BITS) - 1))
+    }
+
+    fn row_name(self) -> String {
+        format!("'{ROW_PREFIX}{}'", self.0)
+    }
+}
+
+/// The leases of this store's open transactions.
+#[derive(Debug)]
+pub(crate) struct Leases {
+    /// The first key of every mark's advisory lock. It differs between schemas, because each has
+    /// its own renewals.
+    pub(super) class: u64,
+    table: String,
+    /// When each lease began or was last renewed.
+    renewed_at: Mutex<HashMap<Mark, Instant>>,
+}
+
+impl Leases {
+    pub(super) fn new(schema: &Schema) -> Self {
+        Self {
+            class: schema.hash() >> 33,
+            table: format!("{}.locks", schema.quoted()),
+            renewed_at: Mutex::default(),
+        }
+    }
+
+    /// Returns a statement, with a leading separator, that calls an advisory lock function on a mark
+    /// and selects no rows.
+    pub(crate) fn call(&self, function: &str, mark: Mark) -> String {
+        format!(
+            "; SELECT WHERE {function}({}, {}) IS NULL",
+            self.class, mark.0
+        )
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        locked(&self.renewed_at).is_empty()
+    }
+
+    pub(super) fn contains(&self, mark: Mark) -> bool {
+        locked(&self.renewed_at).contains_key(&mark)
+    }
+
+    fn due(&self) -> Vec<Mark> {
+        let renewed_at = locked(&self.renewed_at);
+        let due = renewed_at
+            .iter()
+            .filter(|(mark, at)| at.elapsed() >= mark.lease() / 3);
+        due.map(|(mark, _)| *mark).collect()
+    }
+
+    fn renewal(&self, marks: &[Mark]) -> String {
+        let table = &self.table;
+        let names = names(marks);
+        // A crash of the server ends the transactions too, so the rows needn't be durable. That
+        // keeps renewals going while a synchronous standby is away.
+        format!(
+            "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL synchronous_commit = off;
+            INSERT INTO {table} (name, owner, token, lease_end) SELECT unnest(ARRAY[{names}]), '', 0, {NOW_MS}
+                ON CONFLICT (name) DO UPDATE SET lease_end = excluded.lease_end;
+            DELETE FROM {table} WHERE name = ANY (ARRAY(
+                SELECT name FROM {table} WHERE name BETWEEN '{ROW_PREFIX}' AND '{ROW_PREFIX}~'
+                    AND lease_end < {NOW_MS} - {KEEP_ROWS_MS} FOR UPDATE SKIP LOCKED
+            ))"
+        )
+    }
+}
+
+/// Keeps a transaction's lease renewed until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Lease {
+    inner: Arc<Inner>,
+    mark: Mark,
+}
+
+impl Lease {
+    pub(crate) fn start(inner: &Arc<Inner>, mark: Mark) -> Self {
+        locked(&inner.watchdog.leases.renewed_at).insert(mark, Instant::now());
+        inner.watch_for_frozen();
+        let inner = Arc::clone(inner);
+        Self { inner, mark }
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        locked(&self.inner.watchdog.leases.renewed_at).remove(&self.mark);
+    }
+}
+
+pub(super) async fn renew_forever(store: &Weak<Inner>) {
+    let mut warnings = Backoff::new(TICK, TICK);
+    loop {
+        sleep(TICK).await;
+        let Some(inner) = store.upgrade() else { return };
+        let leases = &inner.watchdog.leases;
+        let due = leases.due();
+        if due.is_empty() {
+            continue;
+        }
+        let sent_at = Instant::now();
+        let renewed = inner.query_reserved("renewing transactions' leases", leases.renewal(&due));
+        if let Err(error) = renewed.await {
+            if warnings.should_warn() {
+                let error = format!("{error:#}");
+                tracing::warn!(error, "renewing a transaction's lease failed, retrying");
+            }
+        } else {
+            warnings.reset();
+            let mut renewed_at = locked(&leases.renewed_at);
+            for mark in due {
+                renewed_at
+                    .entry(mark)
+                    .and_modify(|at| *at = sent_at.max(*at));
+            }
+        }
+    }
+}
+
+/// Returns the time since each lease's latest renewal, omitting those that have none.
+pub(super) async fn since_renewal(
+    inner: &Inner,
+    marks: &[Mark],
+) -> Result<HashMap<Mark, Duration>> {
+    if marks.is_empty() {
+        return Ok(HashMap::new());
+    }
+    let text = format!(
+        "SELECT split_part(name, ':', 2)::bigint AS mark, greatest({NOW_MS} - lease_end, 0) AS age_ms
+        FROM {} WHERE name IN ({})",
+        inner.watchdog.leases.table,
+        names(marks)
+    );
+    let rows = inner.query_reserved("reading transactions' leases", text);
+    let read = |row| {
+        let [mark, age_ms]: [i64; 2] = [get(row, "mark")?, get(row, "age_ms")?];
+        let age = Duration::from_millis(age_ms.unsigned_abs());
+        Ok((Mark(mark.unsigned_abs()), age))
+    };
+    rows.await?.iter().map(read).collect()
+}
+
+fn names(marks: &[Mark]) -> String {
+    Vec::from_iter(marks.iter().map(|mark| mark.row_name())).join(", ")
+}

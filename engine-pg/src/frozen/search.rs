@@ -1,0 +1,191 @@
+//! Finding and ending the sessions of unresponsive processes.
+
+use std::collections::HashMap;
+use std::sync::Weak;
+use std::time::Duration;
+
+use alkstore::Result;
+use sqlx::postgres::PgRow;
+use tokio::time::{Instant, sleep};
+
+use super::lease::{self, Mark};
+use crate::database::Inner;
+use crate::sql::{get, literal};
+use crate::statement::TAG;
+
+/// The longest pause between searches. No lease is shorter, so we learn of each in time to look again
+/// when it expires.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// A session must be overdue in two searches this far apart. If the server or a pooler has held
+/// everyone up, the first search may have overtaken a renewal that was waiting too.
+const CONFIRM_AFTER: Duration = Duration::from_secs(1);
+
+/// Sessions belong to the role that logged in, which another current role might not see or signal.
+const AS_LOGIN_ROLE: &str = "SET LOCAL ROLE NONE";
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct TransactionId {
+    pid: i32,
+    /// Tells this transaction from the session's later ones.
+    virtual_id: String,
+}
+
+/// Another session's open transaction.
+struct OpenTransaction {
+    id: TransactionId,
+    mark: Option<Mark>,
+    /// `None` if the server hides the session's details from our role.
+    age: Option<Duration>,
+    /// The age of its statement, if that is ours and the server is waiting for the client to read
+    /// the reply or to send the rest of the request.
+    stalled_statement: Option<Duration>,
+}
+
+/// What earlier searches have seen of a transaction.
+struct Sighting {
+    first_seen: Instant,
+    overdue_since: Option<Instant>,
+    has_warned: bool,
+}
+
+pub(super) async fn search_forever(store: &Weak<Inner>) {
+    let mut sightings = HashMap::new();
+    let mut pause = INTERVAL;
+    loop {
+        sleep(pause).await;
+        let Some(inner) = store.upgrade() else { return };
+        if inner.check_accepting_work().is_err() {
+            pause = INTERVAL;
+            continue;
+        }
+        pause = search(&inner, &mut sightings).await.unwrap_or_else(|error| {
+            // The store's other calls report an outage.
+            tracing::debug!(error = %format_args!("{error:#}"), "the search for frozen sessions failed");
+            sightings.clear();
+            INTERVAL
+        });
+    }
+}
+
+/// Ends the overdue sessions, and returns how long to wait before the next search.
+async fn search(
+    inner: &Inner,
+    sightings: &mut HashMap<TransactionId, Sighting>,
+) -> Result<Duration> {
+    let started_at = Instant::now();
+    let mut open = list(inner).await?;
+    // Our own leases may be overdue because this process has only just woken up.
+    open.retain(|tx| {
+        !tx.mark
+            .is_some_and(|mark| inner.watchdog.leases.contains(mark))
+    });
+    sightings.retain(|id, _| open.iter().any(|tx| tx.id == *id));
+    let marks = Vec::from_iter(open.iter().filter_map(|tx| tx.mark));
+    let since_renewal = lease::since_renewal(inner, &marks).await?;
+
+    let mut pause = INTERVAL;
+    for tx in open {
+        let sighting = sightings.entry(tx.id.clone()).or_insert(Sighting {
+            first_seen: Instant::now(),
+            overdue_since: None,
+            has_warned: false,
+        });
+        let age = tx.age.unwrap_or_else(|| sighting.first_seen.elapsed());
+        let lease_left = tx.mark.map(|mark| {
+            let silence = since_renewal
+                .get(&mark)
+                .map_or(age, |since| age.min(*since));
+            mark.lease().saturating_sub(silence)
+        });
+        // A statement that is making slow progress looks the same, so it gets more time.
+        let statement_limit = 2 * inner.settings.idle_limit;
+        let statement_left = (tx.stalled_statement).map(|age| statement_limit.saturating_sub(age));
+        let time_left = [lease_left, statement_left].into_iter().flatten().min();
+
+        if time_left != Some(Duration::ZERO) {
+            sighting.overdue_since = None;
+            pause = pause.min(time_left.unwrap_or(INTERVAL));
+        } else if started_at
+            < *sighting.overdue_since.get_or_insert_with(Instant::now) + CONFIRM_AFTER
+        {
+            pause = pause.min(CONFIRM_AFTER);
+        } else {
+            end_session(inner, &tx.id, sighting).await;
+        }
+    }
+    Ok(pause)
+}
+
+/// Lists the transactions that have a lease or a stalled statement, and are waiting for their client or
+/// for a lock. Those that are running a statement will be listed when it ends.
+async fn list(inner: &Inner) -> Result<Vec<OpenTransaction>> {
+    let class = inner.watchdog.leases.class;
+    // Reading `pg_locks` briefly blocks the server's lock manager, so `EXISTS` skips that while all
+    // transactions are young.
+    let text = format!(
+        "{AS_LOGIN_ROLE};
+        WITH waiting AS MATERIALIZED (
+            SELECT pid, now() - xact_start AS age,
+                CASE WHEN state = 'active' AND wait_event_type = 'Client' AND starts_with(ltrim(query), '{TAG}')
+                    THEN now() - query_start END AS stalled_statement
+            FROM pg_stat_activity
+            WHERE datname = current_database() AND CASE
+                WHEN coalesce(state, 'disabled') = 'disabled' THEN backend_xid IS NOT NULL
+                ELSE wait_event_type IN ('Client', 'Lock') AND xact_start < now() - interval '1 second' END
+        )
+        SELECT * FROM (
+            SELECT pid, virtualtransaction,
+                max(objid::bigint) FILTER (
+                    WHERE locktype = 'advisory' AND classid = {class} AND objsubid = 2 AND mode = 'ShareLock'
+                ) AS mark,
+                (extract(epoch FROM max(age)) * 1000)::bigint AS age_ms,
+                (extract(epoch FROM max(stalled_statement)) * 1000)::bigint AS stalled_statement_ms
+            FROM waiting JOIN pg_locks USING (pid)
+            WHERE mode <> 'SIReadLock' AND EXISTS (SELECT FROM waiting)
+            GROUP BY pid, virtualtransaction
+        ) AS transactions WHERE mark IS NOT NULL OR stalled_statement_ms IS NOT NULL"
+    );
+    let rows = inner.query_reserved("listing open transactions", text);
+    rows.await?.iter().map(read).collect()
+}
+
+fn read(row: &PgRow) -> Result<OpenTransaction> {
+    let number = |column| -> Result<Option<u64>> {
+        let value: Option<i64> = get(row, column)?;
+        Ok(value.map(|value| value.max(0).unsigned_abs()))
+    };
+    Ok(OpenTransaction {
+        id: TransactionId {
+            pid: get(row, "pid")?,
+            virtual_id: get(row, "virtualtransaction")?,
+        },
+        mark: number("mark")?.map(Mark),
+        age: number("age_ms")?.map(Duration::from_millis),
+        stalled_statement: number("stalled_statement_ms")?.map(Duration::from_millis),
+    })
+}
+
+/// Ends the session, unless it has moved on to another transaction.
+async fn end_session(inner: &Inner, id: &TransactionId, sighting: &mut Sighting) {
+    let pid = id.pid;
+    let text = format!(
+        "{AS_LOGIN_ROLE}; SELECT WHERE CASE WHEN EXISTS (
+            SELECT FROM pg_locks WHERE pid = {pid} AND virtualtransaction = {}
+        ) THEN pg_terminate_backend({pid}) END",
+        literal(&id.virtual_id)
+    );
+    match inner.query_reserved("ending a session", text).await {
+        Ok(ended) if ended.is_empty() => {}
+        Ok(_) => tracing::warn!(
+            pid,
+            "rolled back the transaction of an unresponsive process"
+        ),
+        Err(_) if std::mem::replace(&mut sighting.has_warned, true) => {}
+        Err(error) => tracing::warn!(
+            pid,
+            error = %format_args!("{error:#}"),
+            "could not end the session of an unresponsive process; grant this role pg_signal_backend"
+        ),
+    }
+}

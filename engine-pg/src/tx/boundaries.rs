@@ -1,0 +1,206 @@
+//! The messages that begin and end a transaction, for each kind of session.
+//!
+//! A session can be one of the engine's dedicated ones, or be borrowed from the application's pool.
+//! Either kind can also be behind a transaction pooler, where nothing may outlast the transaction.
+//!
+//! | Session | Lease mark and read-only default | sqlx's depth |
+//! |---|---|---|
+//! | dedicated | the mark stays until another is needed; the default is reset with everything else | raised once |
+//! | application's | both are undone after the transaction | raised and lowered each time |
+//! | behind a pooler | the mark ends with the transaction; a [`nesting`] trap replaces the default | as above |
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use alkstore::engine::TxOwner;
+use sqlx::{AssertSqlSafe, Executor as _};
+
+use super::nesting::{self, Guard};
+use crate::database::Inner;
+use crate::error::is_lost;
+use crate::frozen::lease::{Lease, Mark};
+use crate::pool::{Checkout, MAX_PENDING_ERRORS, Process, read_only, restoring};
+use crate::pooler::Sessions;
+
+/// Sets the isolation level explicitly, because the server's default may differ. The engine needs
+/// each statement to see all earlier commits, and the latest version of any row that it locks.
+pub(crate) const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
+
+/// While this is on, writes fail instead of auto-committing if the transaction ends early.
+const READ_ONLY_DEFAULT: &str = "default_transaction_read_only";
+
+/// Commits the changes to the session, so that a rollback can't undo them, and begins the actual
+/// transaction. That one is still writable, and has run no query, so its isolation level can be set.
+/// Unlike `BEGIN READ WRITE`, this respects a read-only database.
+const CHAIN: &str = "; COMMIT AND CHAIN";
+
+/// What [`begin`] has set up, and the end of the transaction must undo.
+#[derive(Debug)]
+pub(super) struct Begun {
+    /// sqlx's nesting depth outside any savepoint.
+    pub(super) depth: usize,
+    /// Statements that give the application its session back unchanged.
+    restore: String,
+    /// Drop this before the connection, whose next transaction may reuse the mark.
+    _lease: Option<Lease>,
+}
+
+pub(super) async fn begin(
+    checkout: &mut Checkout,
+    inner: &Arc<Inner>,
+    owner: TxOwner,
+) -> sqlx::Result<Begun> {
+    let settings = &inner.settings;
+    let leases = &inner.watchdog.leases;
+    let is_behind_pooler = settings.sessions != Sessions::Own;
+    let is_borrowed = checkout.is_shared();
+    let runs_user_code = owner != TxOwner::Store;
+
+    let old_mark = checkout.mark();
+    let mark = match owner {
+        TxOwner::Handler { lease } => Some(Mark::for_lease(lease, old_mark)),
+        TxOwner::Store => old_mark.or_else(|| Some(Mark::for_lease(Duration::MAX, None))),
+        _ => None,
+    };
+    let lease = mark.map(|mark| Lease::start(inner, mark));
+    let call = |function, mark: Option<Mark>| {
+        mark.map_or_else(String::new, |mark| leases.call(function, mark))
+    };
+
+    let mut text = checkout.enter_transaction();
+    text += if checkout.is_dedicated() {
+        "BEGIN"
+    } else {
+        BEGIN
+    };
+    let mut restore = String::new();
+    if is_behind_pooler {
+        text += &call("pg_try_advisory_xact_lock_shared", mark);
+    } else {
+        let mut setup = String::new();
+        if mark != old_mark {
+            setup += &call("pg_advisory_unlock_shared", old_mark);
+            setup += &call("pg_try_advisory_lock_shared", mark);
+            checkout.set_mark(mark);
+        }
+        if runs_user_code && !checkout.is_read_only {
+            setup.extend(["; SET ", READ_ONLY_DEFAULT, " = on"]);
+            if is_borrowed {
+                restore.extend(["; SELECT ", &restoring(READ_ONLY_DEFAULT, "off")]);
+            }
+        }
+        if is_borrowed {
+            restore += &call("pg_advisory_unlock_shared", mark);
+        }
+        if !setup.is_empty() {
+            text.extend([&setup, CHAIN]);
+        }
+    }
+    text += &settings.local_settings;
+    if !runs_user_code {
+        // Unlike the lease, this needs no other instance.
+        text += &settings.limit_idle_time;
+    }
+
+    // Our own connections keep their depth, so they must be ready for any later transaction.
+    let guard = match (runs_user_code || !is_borrowed, is_behind_pooler) {
+        (false, _) => Guard::None,
+        (true, false) => Guard::SpareLevel,
+        (true, true) => Guard::Trap,
+    };
+    let connection = checkout.start();
+    if nesting::depth(connection) == 0 {
+        text = guard.raise_depth(connection, text).await?;
+    }
+    if runs_user_code && is_behind_pooler {
+        text += &nesting::set_trap();
+    }
+
+    if is_behind_pooler {
+        // A pooler may choose another server process for each transaction.
+        checkout.process = None;
+    }
+    if is_borrowed {
+        nesting::send_without_waiting(checkout.connection(), text);
+    } else if is_behind_pooler {
+        let text = AssertSqlSafe(text + Process::SELECT);
+        checkout.process = Some(Process::select(checkout.connection(), text).await?);
+    } else {
+        checkout.connection().execute(AssertSqlSafe(text)).await?;
+    }
+    Ok(Begun {
+        depth: guard.depth(),
+        restore,
+        _lease: lease,
+    })
+}
+
+impl Begun {
+    /// Runs `before` and commits, in one message so that it takes one round trip.
+    pub(super) async fn commit(
+        &self,
+        checkout: &mut Checkout,
+        inner: &Inner,
+        before: String,
+    ) -> sqlx::Result<()> {
+        let text = before + "; COMMIT" + &self.after_end(checkout, inner);
+        checkout.connection().execute(AssertSqlSafe(text)).await?;
+        self.leave(checkout).await;
+        Ok(())
+    }
+
+    /// Rolls back. Returns whether the transaction may have failed because its session is
+    /// [`read_only`].
+    pub(super) async fn roll_back(
+        &self,
+        checkout: &mut Checkout,
+        inner: &Inner,
+    ) -> sqlx::Result<bool> {
+        let may_need_writes = checkout.may_need_writes().await;
+        // The application's connections were checked before the transaction.
+        let is_borrowed = checkout.is_shared();
+        let check = if is_borrowed { "" } else { read_only::CHECK };
+        let text: Arc<str> = ["ROLLBACK", &self.after_end(checkout, inner), check]
+            .concat()
+            .into();
+        let mut attempts = 0;
+        let checked = loop {
+            attempts += 1;
+            let text = AssertSqlSafe(Arc::clone(&text));
+            match checkout.connection().execute(text).await {
+                // The error belongs to an earlier, abandoned statement, so try again.
+                Err(error) if !is_lost(&error) && attempts < MAX_PENDING_ERRORS => {}
+                result => break result?,
+            }
+        };
+        self.leave(checkout).await;
+        let is_read_only = if is_borrowed {
+            checkout.is_read_only
+        } else {
+            checked.rows_affected() > 0
+        };
+        Ok(may_need_writes && is_read_only)
+    }
+
+    /// Returns the SQL to append to `COMMIT` or `ROLLBACK`.
+    fn after_end(&self, checkout: &mut Checkout, inner: &Inner) -> String {
+        if !checkout.is_shared() {
+            return checkout.reset();
+        }
+        // sqlx only lowers its depth by ending a transaction itself, so give it an empty one.
+        let mut text = "; BEGIN".to_owned();
+        if !self.restore.is_empty() {
+            text.extend([&self.restore, CHAIN]);
+        }
+        text + &inner.settings.limit_idle_time + &nesting::savepoints(self.depth)
+    }
+
+    /// Readies the connection for its next user, or marks it for closing.
+    async fn leave(&self, checkout: &mut Checkout) {
+        if nesting::depth(checkout.connection()) != self.depth {
+            checkout.lost = true;
+        } else if checkout.is_shared() {
+            checkout.lost |= nesting::lower_depth(checkout.connection()).await.is_err();
+        }
+    }
+}
