@@ -36,7 +36,7 @@ impl Backend for Sqlite {
         let mut backoff = Backoff::new(database.settings.busy_timeout);
         let mut stall_timeout = STALL_TIMEOUT;
         loop {
-            let guard = database.lock_writer(OPERATION, &backoff).await?;
+            let guard = database.lock_writer_fairly(OPERATION, &mut backoff).await?;
             if guard.writer().connection.is_none() {
                 return Err(Error::store_closed());
             }

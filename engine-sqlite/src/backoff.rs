@@ -14,6 +14,7 @@ pub(crate) struct Backoff {
     /// `None` means no deadline.
     deadline: Option<Instant>,
     attempts: u32,
+    blocked_since: Option<Instant>,
     pub(crate) priority: Priority,
 }
 
@@ -22,6 +23,7 @@ impl Backoff {
         Self {
             deadline: Instant::now().checked_add(timeout),
             attempts: 0,
+            blocked_since: None,
             priority: Priority::Normal,
         }
     }
@@ -33,6 +35,11 @@ impl Backoff {
         })
     }
 
+    /// Returns when the operation first found the database busy.
+    pub(crate) fn blocked_since(&self) -> Option<Instant> {
+        self.blocked_since
+    }
+
     /// Pauses before the next attempt. Past the deadline it fails with `reason`.
     pub(crate) async fn wait(&mut self, operation: &str, reason: Busy) -> Result<()> {
         /// Quick retries before each sleep. A process that writes continuously frees the lock for
@@ -41,6 +48,7 @@ impl Backoff {
         /// The longest sleep, in milliseconds. Newer writers can overtake us while we sleep, but
         /// shorter sleeps cost throughput (see `docs/decisions/sqlite.md`).
         const MAX_PAUSE_MS: u64 = 4;
+        self.blocked_since.get_or_insert_with(Instant::now);
         let remaining = self.remaining();
         if remaining.is_zero() {
             return Err(reason.into_error(operation));

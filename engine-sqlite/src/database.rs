@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use crate::backoff::Backoff;
 use crate::checkpoint::Checkpoints;
 use crate::error::{Busy, SqlResult};
+use crate::fairness::Fairness;
 use crate::location::Location;
 use crate::readers::Readers;
 use crate::session::Sessions;
@@ -37,6 +38,7 @@ pub(crate) struct Database {
     pub(crate) location: Location,
     pub(crate) settings: Settings,
     pub(crate) writer_lock: Arc<WriterLock>,
+    pub(crate) fairness: Arc<Fairness>,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) readers: Readers,
     pub(crate) leases: LeaseClock,
@@ -117,6 +119,7 @@ impl Database {
             writer_lock: Arc::new(WriterLock::new(Writer {
                 connection: Some(writer),
             })),
+            fairness: Arc::new(Fairness::new()),
             sessions: Arc::default(),
             leases: LeaseClock::new(settings.instant().0),
             wake_versions: Arc::default(),

@@ -93,6 +93,7 @@ mod checkpoint;
 mod database;
 mod error;
 mod executor;
+mod fairness;
 mod handover;
 mod identity;
 mod library;

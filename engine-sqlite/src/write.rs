@@ -86,7 +86,7 @@ impl Database {
 
     /// Backs off after `SQLITE_BUSY`. A lease renewal also delays new transactions, so that they
     /// don't take the lock before it retries.
-    async fn back_off(&self, operation: &str, backoff: &mut Backoff) -> Result<()> {
+    pub(crate) async fn back_off(&self, operation: &str, backoff: &mut Backoff) -> Result<()> {
         self.leases.writer_is_held();
         if backoff.priority == Priority::LeaseRenewal {
             self.writer_lock.delay_transactions(MIN_TRANSACTION_DELAY);
@@ -142,7 +142,7 @@ impl Database {
         backoff: &mut Backoff,
     ) -> Result<WriterGuard> {
         loop {
-            let guard = self.lock_writer(operation, backoff).await?;
+            let guard = self.lock_writer_fairly(operation, backoff).await?;
             self.check_files_before_write(operation)?;
             self.check_statistics_before_write(&guard);
             let result = match &guard.writer().connection {

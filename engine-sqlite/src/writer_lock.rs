@@ -67,6 +67,8 @@ struct State {
     waiters: VecDeque<Waiter>,
     /// New transactions wait until this time. See [`WriterLock::delay_transactions`].
     transactions_delayed_until: Option<Instant>,
+    /// How long all previous holders had the lock.
+    held: Duration,
     /// The last id assigned to a waiter or holder.
     last_id: u64,
 }
@@ -81,6 +83,7 @@ struct Reservation {
 
 struct Holder {
     id: u64,
+    since: Instant,
     phase: Phase,
 }
 
@@ -226,9 +229,15 @@ impl State {
             Some(Phase::CommitOrRollback(since)) => since.elapsed() <= STALL_TIMEOUT,
         };
         if !held {
-            self.holder = None;
+            self.release();
         }
         held
+    }
+
+    fn release(&mut self) {
+        if let Some(holder) = self.holder.take() {
+            self.held += holder.since.elapsed();
+        }
     }
 
     fn grant(&mut self, lock: &Arc<WriterLock>) -> WriterGuard {
@@ -236,11 +245,13 @@ impl State {
         self.reservation = None;
         self.holder = Some(Holder {
             id: self.last_id,
+            since: Instant::now(),
             phase: Phase::Write,
         });
         WriterGuard {
             lock: Arc::clone(lock),
             id: self.last_id,
+            held_before: self.held,
         }
     }
 
@@ -336,6 +347,8 @@ impl Drop for Acquire<'_> {
 pub(crate) struct WriterGuard {
     lock: Arc<WriterLock>,
     id: u64,
+    /// How long all previous holders had the lock.
+    pub(crate) held_before: Duration,
 }
 
 impl WriterGuard {
@@ -379,7 +392,7 @@ impl Drop for WriterGuard {
         let mut state = self.lock.state();
         // If this guard was revoked, the lock may belong to another writer by now.
         if state.is_held_by(self.id) {
-            state.holder = None;
+            state.release();
             wake_next(state);
         }
     }

@@ -14,10 +14,11 @@ use rusqlite::Connection;
 use super::statement::{self, Mode, RETRY_INTERVAL, WalStatus};
 use super::{RESTART_BYTES, Shared};
 use crate::database::Database;
+use crate::fairness::Fairness;
 use crate::identity::Identity;
 use crate::library::{has_noop_checkpoint, has_wal_reset_bug};
 use crate::location::Role;
-use crate::writer_lock::WriterLock;
+use crate::writer_lock::{WriterGuard, WriterLock};
 
 /// How long a restart may wait for other connections.
 const MAX_WAIT: Duration = Duration::from_secs(1);
@@ -31,6 +32,7 @@ pub(super) struct Checkpointer {
     connection: Connection,
     identity: Identity,
     writer_lock: Weak<WriterLock>,
+    fairness: Arc<Fairness>,
     shared: Arc<Shared>,
     page_size: i64,
     max_wait: Duration,
@@ -55,6 +57,7 @@ impl Checkpointer {
             connection,
             identity: database.location.identity.clone(),
             writer_lock: Arc::downgrade(&database.writer_lock),
+            fairness: Arc::clone(&database.fairness),
             shared: Arc::clone(&database.checkpoints.shared),
             page_size: database.checkpoints.page_size,
             max_wait: MAX_WAIT.min(database.settings.busy_timeout / 2),
@@ -154,10 +157,22 @@ impl Checkpointer {
         }
     }
 
+    /// Takes the writer lock, but not during a pause that is meant for other connections.
+    fn lock_writer(&self) -> Option<WriterGuard> {
+        loop {
+            let guard = self.writer_lock.upgrade()?.lock_blocking().ok()?;
+            let Some(pause) = self.fairness.remaining_pause() else {
+                return Some(guard);
+            };
+            drop(guard);
+            std::thread::sleep(pause);
+        }
+    }
+
     /// Holds the writer lock and retries a checkpoint until it succeeds or has spent `wait` waiting
     /// for other connections. Disk I/O doesn't count towards `wait`.
     fn with_writers_paused(&self, mode: Mode, mut wait: Duration) -> Option<WalStatus> {
-        let _guard = self.writer_lock.upgrade()?.lock_blocking().ok()?;
+        let _guard = self.lock_writer()?;
         self.shared.is_restarting.store(true, Relaxed);
         let started = Instant::now();
         let status = loop {

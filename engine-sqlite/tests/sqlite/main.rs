@@ -13,6 +13,7 @@ mod cost;
 #[cfg(unix)]
 mod crash;
 mod explorer;
+mod fairness;
 mod file_handles;
 mod harness;
 mod identity;
