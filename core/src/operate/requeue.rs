@@ -108,6 +108,7 @@ impl<E: Engine> Queue<E> {
             let plain: Vec<_> = plain.iter().map(|job| job.id).collect();
             let mut new = self.requeue_dead(&plain, None).await?.into_ids();
             for job in unique {
+                yield_between_chunks().await;
                 // One transaction each, because a key conflict would roll back the whole batch.
                 new.extend(self.requeue_dead(&[job.id], None).await?.into_ids());
             }

@@ -3,8 +3,9 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Poll;
 
-use alkstore::{JobHandle, QueueOpts, Store, TypedQueue};
+use alkstore::{JobHandle, JobState, OnConflict, QueueOpts, Store, TypedQueue};
 use alkstore_sqlite::Sqlite;
 
 use crate::support::Files;
@@ -68,6 +69,33 @@ async fn purging_yields_after_each_page() {
         .most_per_poll(queue.purge_dead(select(true), u64::MAX))
         .await;
     assert_eq!((purged.expect("a purge"), most), (500, PAGE));
+}
+
+/// Each unique job is requeued in a transaction of its own.
+#[tokio::test]
+async fn requeuing_yields_after_each_unique_job() {
+    let files = Files::new();
+    let store = files.open().await;
+    let queue = store.queue("q", QueueOpts::default()).expect("a queue");
+    let queue = queue.typed::<u8>();
+    let jobs = queue.each(&[0, 1, 2, 3, 4]);
+    let jobs = jobs.unique_by(|n| n.to_string(), OnConflict::Keep);
+    jobs.send().await.expect("the jobs");
+    for job in queue.claim_batch("w", 5).await.expect("a claim") {
+        assert!(job.fail(None).await.expect("the job dies"));
+    }
+    let mut requeue = pin!(queue.requeue_where(|_| true, u64::MAX));
+    let mut left = 5;
+    while left > 0 {
+        let poll = poll_fn(|cx| Poll::Ready(requeue.as_mut().poll(cx))).await;
+        let dead = queue.jobs(JobState::Dead, None, 5).await.expect("a list");
+        assert!(
+            left - dead.jobs.len() <= 1,
+            "one poll requeued several jobs"
+        );
+        left = dead.jobs.len();
+        assert!(poll.is_pending() || left == 0);
+    }
 }
 
 #[tokio::test]
