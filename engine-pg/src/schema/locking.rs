@@ -8,6 +8,9 @@
 //! that were using them have ended, which blocks nobody. Each further try waits twice as
 //! long as the previous one, until it outlasts the overlapping transactions.
 //!
+//! A try also blocks heartbeats, so `lock_tables.sql` cuts it short to fit the leases that are held.
+//! Extending those leases instead wouldn't help, because workers also time them on their own clocks.
+//!
 //! Each try is a savepoint in the transaction that holds the migration lock. Other starting
 //! processes therefore wait for us, instead of taking turns to stall the clients.
 

@@ -3,6 +3,7 @@
 mod data;
 mod functions;
 mod grants;
+mod leases;
 mod printed;
 mod suspensions;
 mod traffic;

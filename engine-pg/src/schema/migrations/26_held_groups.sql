@@ -10,6 +10,8 @@ DECLARE
     wait_ms bigint := coalesce(nullif(current_setting('alkstore.lock_wait_ms', true), '')::bigint, 1000);
     total_ms bigint := nullif(current_setting('alkstore.lock_total_ms', true), '')::bigint;
     end_time timestamptz;
+    this_second bigint;
+    lease_end bigint;
     altered regclass;
     began timestamptz;
     left_ms bigint;
@@ -19,9 +21,26 @@ BEGIN
     FOREACH altered IN ARRAY tables LOOP
         EXECUTE format('LOCK TABLE %s IN SHARE UPDATE EXCLUSIVE MODE', altered);
     END LOOP;
-    -- They do wait behind the next locks, so those have short timeouts. While the migration holds one, it gives
-    -- all of them up before the server would end a business transaction as a deadlock.
     end_time := clock_timestamp() + total_ms * interval '1 millisecond';
+    -- Heartbeats wait behind the next locks, even for other tables, because they share connections with statements
+    -- that do. So wait for half of the shortest remaining lease at most, and leave the rest for the migration.
+    -- Deadlines are rounded down to seconds, but any lease that is being renewed can spare 100 ms.
+    IF tables <> '{}' AND (
+        SELECT count(*) = 2 FROM pg_class WHERE relname IN ('jobs', 'locks')
+            AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name})
+    ) THEN
+        this_second := floor(date_part('epoch', clock_timestamp()));
+        -- The upper bound excludes parked jobs, and leases that never end.
+        lease_end := least(
+            (SELECT min(claim_expires_at) FROM {schema}.jobs WHERE claim_expires_at BETWEEN this_second AND this_second + 86400),
+            (SELECT min(expires_at) FROM {schema}.locks WHERE expires_at BETWEEN this_second AND this_second + 86400)
+        );
+        IF lease_end IS NOT NULL THEN
+            end_time := least(end_time, clock_timestamp() + greatest((to_timestamp(lease_end) - clock_timestamp()) / 2, '100 ms'));
+        END IF;
+    END IF;
+    -- While the migration holds one lock, it gives all of them up before the server would end a business
+    -- transaction as a deadlock. The server checks for that once, after a session has waited for deadlock_timeout.
     FOR attempt IN 1..20 LOOP
         began := clock_timestamp();
         left_ms := 1000 * date_part('epoch', end_time - began);
@@ -29,9 +48,21 @@ BEGIN
         BEGIN
             FOREACH altered IN ARRAY tables LOOP
                 EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', altered);
-                -- A transaction may have been queued behind us since this attempt began.
-                left_ms := deadlock_ms * 0.8 - 1000 * date_part('epoch', clock_timestamp() - began);
-                PERFORM set_config('lock_timeout', greatest(least(deadlock_ms / 10, 100, left_ms), 1)::text, true);
+                IF attempt = 1 OR total_ms IS NULL THEN
+                    -- A transaction may have been queued behind us since this attempt began.
+                    left_ms := least(deadlock_ms / 10, 100, deadlock_ms * 0.8 - 1000 * date_part('epoch', clock_timestamp() - began));
+                ELSE
+                    -- Several tables are busy, so wait until shortly before the next check that could find a deadlock.
+                    -- A session that holds no lock can't be part of one.
+                    WITH sessions AS (
+                        SELECT 1000 * date_part('epoch', clock_timestamp() - min(waitstart)) AS waited_ms FROM pg_locks
+                        GROUP BY pid HAVING bool_or(granted AND locktype <> 'virtualxid')
+                    )
+                    SELECT deadlock_ms * 0.8 - coalesce(max(waited_ms), 0) INTO left_ms
+                    FROM sessions WHERE waited_ms < deadlock_ms * 1.2;
+                END IF;
+                left_ms := least(left_ms, 1000 * date_part('epoch', end_time - clock_timestamp()));
+                PERFORM set_config('lock_timeout', greatest(left_ms, 1)::text, true);
             END LOOP;
             EXIT;
         EXCEPTION WHEN lock_not_available THEN

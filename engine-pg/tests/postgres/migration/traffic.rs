@@ -6,7 +6,7 @@ use std::time::Duration;
 use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
 use alkstore_postgres::PostgresOptions;
 use futures::future::join_all;
-use tokio::time::sleep;
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
 use super::create_revision;
 use crate::staged_sessions::{begin, run};
@@ -138,6 +138,39 @@ async fn an_upgrade_succeeds_while_clients_enqueue_in_overlapping_transactions()
         database.sql("SELECT count(*) FROM alkstore.jobs"),
         sent.get().to_string()
     );
+}
+
+/// While the migration waits for one table, new transactions start on the other.
+#[tokio::test]
+async fn an_upgrade_succeeds_while_two_tables_are_always_in_use() {
+    use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
+
+    let database = empty_database();
+    create_revision(&database, 22);
+    let is_upgraded = Cell::new(false);
+    let finished = Cell::new(0);
+    let start = Instant::now();
+    // Four clients per table take turns on a fixed schedule, so that their transactions overlap.
+    let client = async |n: u64| {
+        let table = if n < 4 { "jobs" } else { "offsets" };
+        let work = format!("LOCK alkstore.{table} IN ROW SHARE MODE NOWAIT; SELECT pg_sleep(0.5)");
+        let mut connection = PgConnection::connect(&database.url()).await.unwrap();
+        let first = start + Duration::from_millis(150 * (n % 4));
+        let mut schedule = interval_at(first, Duration::from_millis(600));
+        schedule.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        while !is_upgraded.get() {
+            schedule.tick().await;
+            let result = connection.execute(AssertSqlSafe(work.clone())).await;
+            finished.set(finished.get() + u32::from(result.is_ok()));
+        }
+    };
+    let upgrade = async {
+        eventually(async || finished.get() >= 8).await;
+        let store = open(&database).await;
+        is_upgraded.set(true);
+        assert_works(&store).await;
+    };
+    tokio::join!(join_all((0..8).map(&client)), upgrade);
 }
 
 /// Overloads the `format` call that builds each `LOCK TABLE`. It delays a transaction's first
