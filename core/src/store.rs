@@ -4,6 +4,7 @@ pub(crate) mod cancels;
 mod clock;
 mod faults;
 pub(crate) mod handler_limits;
+pub(crate) mod suspect_lock;
 pub(crate) mod waiters;
 mod writes;
 

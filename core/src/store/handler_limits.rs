@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{OwnedSemaphorePermit, RwLock, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::suspect_lock::SuspectLock;
 
 /// Limits on the handlers that run at the same time.
 #[derive(Debug)]
@@ -10,7 +12,7 @@ pub(crate) struct HandlerLimits {
     max_transactions: usize,
     transactions: Arc<Semaphore>,
     /// Isolates jobs whose previous lease expired. See `worker/jobs/producer/suspects.rs`.
-    pub(crate) suspect_lock: Arc<RwLock<()>>,
+    pub(crate) suspect_lock: Arc<SuspectLock>,
 }
 
 impl HandlerLimits {

@@ -10,6 +10,7 @@ use super::run_limit::RunLimit;
 use super::state::{Arrival, Expiry, Key, Lease};
 use crate::engine::{ClaimId, Engine, Job, LONGEST_WAIT, Outcome, Settlement, locked};
 use crate::stop::StopToken;
+use crate::store::suspect_lock::SuspectGuard;
 use crate::times::SECOND;
 use crate::worker::Shared;
 use crate::worker::handler::AttemptResult;
@@ -45,7 +46,9 @@ pub(crate) struct ClaimedJob {
     /// A transaction permit, if the producer acquired one before claiming.
     pub(super) permit: Mutex<Option<OwnedSemaphorePermit>>,
     /// Keeps other jobs that may have crashed a worker from running; see `producer/suspects.rs`.
-    pub(super) suspect_guard: OnceLock<Box<dyn Send + Sync>>,
+    pub(super) suspect_guard: OnceLock<SuspectGuard>,
+    /// Whether the job was interrupted to let another suspect run.
+    pub(super) is_preempted: AtomicBool,
     pub(crate) is_workflow: AtomicBool,
     pub(super) unconsumed_signals: AtomicU64,
     attempts: AtomicI64,
@@ -72,6 +75,7 @@ impl ClaimedJob {
             interrupt,
             permit: Mutex::default(),
             suspect_guard: OnceLock::new(),
+            is_preempted: AtomicBool::new(false),
             output: OnceLock::new(),
         }
     }
@@ -134,6 +138,10 @@ impl ClaimedJob {
 
     pub(super) fn is_last_attempt(&self) -> bool {
         self.attempts() >= self.job.max_attempts
+    }
+
+    pub(super) fn is_preempted(&self) -> bool {
+        self.is_preempted.load(Ordering::Acquire)
     }
 
     /// Returns the handler's output. The first call freezes it, so a retried ack writes the same.

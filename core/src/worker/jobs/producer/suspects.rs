@@ -5,9 +5,9 @@
 //!
 //! A *suspect* is a job whose previous lease expired. One expiry is normal, for example after a
 //! host is lost, so at first suspects run concurrently. From its third attempt on, and on its last,
-//! a suspect runs without any other suspect in the store. A read-write lock enforces that. Suspects
-//! that can't get the lock are released, because a crash would cost them an attempt even if they
-//! were only waiting.
+//! a suspect starts without any other suspect in the store. [`crate::store::suspect_lock`] enforces
+//! that, and keeps a long suspect from delaying the others. Suspects that can't get the lock are
+//! released, because a crash would cost them an attempt even if they were only waiting.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,14 +16,19 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::engine::Engine;
 use crate::engine::log::Report;
+use crate::store::suspect_lock::{Admission, Suspect, TIME_SLICE};
 use crate::worker::jobs::claimed::ClaimedJob;
 use crate::worker::jobs::tracker::{State, Tracker};
 
 /// By this attempt, two leases in a row may have expired.
 const ISOLATE_FROM_ATTEMPT: i64 = 3;
 
-/// How long claiming pauses for the lock, so that the suspects we released keep their place.
-const MAX_CLAIM_PAUSE: Duration = Duration::from_secs(2);
+/// How long claiming pauses for the lock, so that the suspects we released keep their place. By
+/// then, the lock's holder has used up its time slice.
+const MAX_CLAIM_PAUSE: Duration = TIME_SLICE;
+
+/// How long claiming pauses for a preempted job to stop. This covers the default `abort_after`.
+const PREEMPTION_PAUSE: Duration = Duration::from_secs(6);
 
 /// If the lock is held for longer, suspects are released with this delay to let other jobs pass.
 const RELEASE_DELAY_S: i64 = 2;
@@ -35,46 +40,55 @@ const HEAD_START: Duration = Duration::from_millis(100);
 pub(super) struct Suspects {
     /// Set when a suspect is first refused the lock, and cleared when one gets it.
     pause_until: Option<Instant>,
-    /// Whether the latest claim had a suspect that was refused.
-    has_refused: bool,
+    /// The first suspect of the latest claim that was refused.
+    first_refused: Option<Suspect>,
 }
 
 impl Suspects {
     /// Takes the lock for each suspect in a claim, and rejects those that can't have it.
     pub(super) async fn screen<E: Engine>(
         &mut self,
-        tracker: &Tracker<E>,
+        tracker: &Arc<Tracker<E>>,
         jobs: &[Arc<ClaimedJob>],
     ) {
         let store = &tracker.shared.store;
+        let lock = &store.handler_limits().suspect_lock;
         let mut refused = Vec::new();
         let mut has_admitted = false;
         let mut has_isolated = false;
-        for suspect in jobs.iter().filter(|job| job.job.has_lapsed()) {
-            let attempts = suspect.attempts();
-            let must_isolate = attempts >= ISOLATE_FROM_ATTEMPT || suspect.is_last_attempt();
-            let lock = Arc::clone(&store.handler_limits().suspect_lock);
-            let guard = if must_isolate {
-                lock.try_write_owned().map(|guard| Box::new(guard) as _)
-            } else {
-                lock.try_read_owned().map(|guard| Box::new(guard) as _)
+        let mut has_preempted = false;
+        self.first_refused = None;
+        let suspects = jobs.iter().enumerate();
+        for (position, job) in suspects.filter(|(_, job)| job.job.has_lapsed()) {
+            let attempts = job.attempts();
+            let suspect = Suspect {
+                id: job.job.id,
+                is_last_attempt: job.is_last_attempt(),
+                prefers_isolation: attempts >= ISOLATE_FROM_ATTEMPT,
+                has_slot: position - refused.len() < tracker.read(State::room_in_slots),
             };
-            let Ok(guard) = guard else {
-                refused.push(suspect.key());
-                continue;
-            };
-            suspect.suspect_guard.set(guard).ok();
-            store
-                .attempt_log()
-                .log(Report::LeaseExpired, &suspect.job, attempts, "");
-            has_admitted = true;
-            has_isolated |= must_isolate;
-            self.pause_until = None;
+            match lock.try_acquire(suspect, Instant::now(), preempt(tracker, job)) {
+                Admission::Admitted(guard) => {
+                    job.suspect_guard.set(guard).ok();
+                    let log = store.attempt_log();
+                    log.log(Report::LeaseExpired, &job.job, attempts, "");
+                    has_admitted = true;
+                    has_isolated |= suspect.is_last_attempt || suspect.prefers_isolation;
+                    self.pause_until = None;
+                }
+                refusal => {
+                    has_preempted |= matches!(refusal, Admission::Preempting);
+                    self.first_refused.get_or_insert(suspect);
+                    refused.push(job.key());
+                }
+            }
         }
 
-        self.has_refused = !refused.is_empty();
-        if self.has_refused {
+        if !refused.is_empty() {
             let now = Instant::now();
+            if has_preempted {
+                self.pause_until = Some(now + PREEMPTION_PAUSE);
+            }
             let until = *self.pause_until.get_or_insert(now + MAX_CLAIM_PAUSE);
             let delay_s = if now < until { 0 } else { RELEASE_DELAY_S };
             tracker.update(|state| refused.iter().for_each(|key| state.reject(*key, delay_s)));
@@ -93,7 +107,7 @@ impl Suspects {
     /// suspects for each one that runs. Two jobs are enough to see whether another suspect is next.
     pub(super) fn max_claim(&self) -> usize {
         let is_pause_over = self.pause_until.is_some_and(|at| at <= Instant::now());
-        if self.has_refused && !is_pause_over {
+        if self.first_refused.is_some() && !is_pause_over {
             2
         } else {
             usize::MAX
@@ -102,9 +116,27 @@ impl Suspects {
 
     /// After refusing suspects, waits a bounded time for the lock to become free.
     pub(super) async fn pause_claims<E: Engine>(&self, tracker: &Tracker<E>) {
-        if let Some(until) = self.pause_until.filter(|_| self.has_refused) {
+        if let Some((until, suspect)) = self.pause_until.zip(self.first_refused) {
             let lock = &tracker.shared.store.handler_limits().suspect_lock;
-            timeout_at(until, lock.write()).await.ok();
+            timeout_at(until, lock.available_for(suspect)).await.ok();
+        }
+    }
+}
+
+/// Returns the lock's callback for `job`. Its references are weak, because the job owns the guard.
+fn preempt<E: Engine>(
+    tracker: &Arc<Tracker<E>>,
+    job: &Arc<ClaimedJob>,
+) -> impl FnOnce() + Send + use<E> {
+    let (tracker, job) = (Arc::downgrade(tracker), Arc::downgrade(job));
+    move || {
+        if let Some((tracker, job)) = tracker.upgrade().zip(job.upgrade()) {
+            tracing::info!(
+                queue = tracker.queue.name(),
+                job = job.job.id,
+                "interrupting a job so that another can recover from a crash"
+            );
+            tracker.preempt(&job);
         }
     }
 }

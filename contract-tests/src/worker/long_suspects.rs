@@ -1,0 +1,144 @@
+//! After a crash, a long job neither delays other recovering jobs nor dies with them.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use alkstore::worker::{Attempt, Done, Failure};
+use alkstore::{JobState, QueueOpts, StopToken, Store, TypedQueue};
+use futures::future::join_all;
+
+use super::{Running, all_ended, job};
+use crate::Harness;
+use crate::run::current_thread;
+use crate::support::{on_thread, within};
+
+const LONG: i64 = 0;
+const SHORT: i64 = 1;
+const CRASHING: i64 = 2;
+
+/// More than the default lease.
+const OVER_THE_LEASE_S: i64 = 400;
+
+/// The state that one process's handlers share with the test.
+#[derive(Clone, Default)]
+struct Process {
+    long_started: StopToken,
+    long_may_end: StopToken,
+    interruptions: Arc<AtomicUsize>,
+    crashed: StopToken,
+}
+
+async fn handle(attempt: Attempt<Process>, kind: i64) -> Result<Done, Failure> {
+    let process = &attempt.state;
+    if kind == CRASHING {
+        process.crashed.cancel();
+        pending::<()>().await;
+    }
+    if kind == LONG {
+        process.long_started.cancel();
+        tokio::select! {
+            () = process.long_may_end.cancelled() => {}
+            () = attempt.cancel.cancelled() => {
+                process.interruptions.fetch_add(1, Ordering::SeqCst);
+                return Err("interrupted".into());
+            }
+        }
+    }
+    Ok(Done)
+}
+
+fn queue<H: Harness>(store: &Store<H::Engine>, name: &str) -> TypedQueue<H::Engine, i64> {
+    store.queue(name, QueueOpts::default()).unwrap().typed()
+}
+
+/// Claims the queues' jobs and lets their leases expire.
+async fn crash<H: Harness>(h: &H, queues: &[TypedQueue<H::Engine, i64>]) {
+    for queue in queues {
+        queue.claim_batch("crashed", 2).await.unwrap();
+    }
+    h.advance(OVER_THE_LEASE_S);
+}
+
+/// The long job only ends after the short one. It is interrupted if either is on its last attempt.
+// Guarantees: K13
+pub(super) async fn a_long_job_does_not_delay_recovery_from_a_crash<H: Harness>(h: &H) {
+    let mut cases = Vec::new();
+    // The number of crashes, and the `max_attempts` of the long and the short job.
+    for (crashes, long_max, short_max) in [(1, 2, 2), (1, 3, 2), (1, 2, 3), (2, 5, 5)] {
+        for suffixes in [&["both"][..], &["long", "short"]] {
+            let store = h.open().await;
+            let name = |suffix| format!("{long_max}-{short_max}-{suffix}");
+            let queues = Vec::from_iter(suffixes.iter().map(|s| queue::<H>(&store, &name(s))));
+            let long = queues[0].job(&LONG).max_attempts(long_max);
+            let long = long.send().await.unwrap();
+            let short = queues.last().unwrap().job(&SHORT).max_attempts(short_max);
+            let short = short.send().await.unwrap();
+            for _ in 0..crashes {
+                crash(h, &queues).await;
+            }
+            let has_last_attempt = long_max.min(short_max) == crashes + 1;
+            cases.push((store, queues, [long, short], has_last_attempt));
+        }
+    }
+
+    let recoveries = cases.iter().map(|case| async move {
+        let (store, queues, [long, short], has_last_attempt) = case;
+        let process = Process::default();
+        let mut workers = Vec::new();
+        for queue in queues {
+            let worker = store.worker("w", process.clone());
+            workers.push(Running::start(worker.handle(queue.slots(2), handle)));
+            within(h, process.long_started.cancelled()).await;
+        }
+        all_ended(h, queues.last().unwrap(), &[*short]).await;
+        process.long_may_end.cancel();
+        h.advance(3);
+        all_ended(h, &queues[0], &[*long]).await;
+        let mut done = 0;
+        for worker in workers {
+            done += worker.stop(h).await.done;
+        }
+        assert_eq!(
+            (done, process.interruptions.load(Ordering::SeqCst)),
+            (2, usize::from(*has_last_attempt)),
+            "{}",
+            queues[0].name()
+        );
+    });
+    join_all(recoveries).await;
+}
+
+/// Both jobs are on their last attempt, so the crash would kill the long job if it were still running.
+// Guarantees: K13
+pub(super) async fn a_long_job_survives_the_crash_of_a_job_that_waited_for_it<H: Harness>(h: &H) {
+    let both = |store: &Store<H::Engine>| ["long", "crashing"].map(|name| queue::<H>(store, name));
+    let store = h.open().await;
+    let queues = both(&store);
+    let long = queues[0].job(&LONG).max_attempts(2).send().await.unwrap();
+    let crashing = queues[1].job(&CRASHING).max_attempts(2);
+    let crashing = crashing.send().await.unwrap();
+    crash(h, &queues).await;
+
+    let doomed = h.open().await;
+    let process = Process::default();
+    let [first, second] = both(&doomed).map(|queue| {
+        let worker = doomed.worker("w", process.clone());
+        worker.handle(queue.slots(1), handle).run(StopToken::new())
+    });
+    // Dropping the runtime leaves the claims behind, as a crash does.
+    let run_until_crash = on_thread(move || {
+        let runtime = current_thread();
+        runtime.spawn(first);
+        runtime.block_on(process.long_started.cancelled());
+        runtime.spawn(second);
+        runtime.block_on(process.crashed.cancelled());
+    });
+    within(h, run_until_crash).await;
+    h.advance(OVER_THE_LEASE_S);
+
+    assert!(queues[1].claim_one("w").await.unwrap().is_none());
+    assert_eq!(job(&queues[1], crashing).await.state, JobState::Dead);
+    let survivor = queues[0].claim_one("w").await.unwrap().unwrap();
+    assert_eq!((survivor.id, survivor.attempts), (long, 2));
+}
