@@ -11,6 +11,9 @@
 //! Preemption loses work, and two long jobs could take turns forever. So a preempted job lets new
 //! suspects go first, and waits for other preempted jobs however long they run. A job that crashes
 //! the process slowly therefore also gets to use up its attempts.
+//!
+//! Many short suspects must not keep the others waiting either. A queue that has been refused for a
+//! while therefore gets the next turn.
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -36,6 +39,9 @@ const MAX_PREEMPTIONS: u32 = 5;
 /// again sooner, but another process may have claimed the job.
 const RESERVATION: Duration = Duration::from_secs(10);
 
+/// How long the lock waits for a starved queue, which claims its suspects again within three seconds.
+const TURN_TIMEOUT: Duration = Duration::from_secs(4);
+
 /// A job that asks for the lock.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Suspect {
@@ -45,6 +51,8 @@ pub(crate) struct Suspect {
     pub(crate) prefers_isolation: bool,
     /// Whether it could start at once. Otherwise, stopping other jobs wouldn't help it.
     pub(crate) has_slot: bool,
+    /// Set if its queue has been refused for a while. The earliest gets the next turn.
+    pub(crate) starved_since: Option<Instant>,
 }
 
 /// Interrupts a holder's handler.
@@ -72,6 +80,14 @@ struct State {
     preemptions: FxHashMap<i64, u32>,
     /// The end of each waiting job's [`RESERVATION`].
     reservations: FxHashMap<i64, Instant>,
+    next_turn: Option<Turn>,
+}
+
+/// A starved queue's claim to the lock.
+#[derive(Clone, Copy)]
+struct Turn {
+    starved_since: Instant,
+    ends: Instant,
 }
 
 struct Holder {
@@ -95,10 +111,36 @@ impl State {
         self.preemptions.get(&suspect.id).copied().unwrap_or(0)
     }
 
+    fn is_out_of_turn(&self, suspect: Suspect, now: Instant) -> bool {
+        self.next_turn.is_some_and(|turn| {
+            now < turn.ends
+                && suspect
+                    .starved_since
+                    .is_none_or(|since| since > turn.starved_since)
+        })
+    }
+
+    /// Keeps further suspects out if only recent arrivals exclude `waiter`. Behind a long holder, that
+    /// would just hold up the others too.
+    fn book_turn(&mut self, waiter: Suspect, now: Instant) {
+        let is_long = |it: &Holder| it.excludes(waiter, now) && it.since + TIME_SLICE <= now;
+        if let Some(starved_since) = waiter.starved_since
+            && !self.holders.values().any(is_long)
+        {
+            let ends = now + TURN_TIMEOUT;
+            self.next_turn = Some(Turn {
+                starved_since,
+                ends,
+            });
+        }
+    }
+
     fn admits(&self, suspect: Suspect, now: Instant) -> bool {
         let must_defer =
             self.preemptions_of(suspect) > 0 && self.reservations.values().any(|end| now < *end);
-        !must_defer && !self.holders.values().any(|it| it.excludes(suspect, now))
+        !must_defer
+            && !self.is_out_of_turn(suspect, now)
+            && !self.holders.values().any(|it| it.excludes(suspect, now))
     }
 
     fn may_preempt(&self, waiter: Suspect, holder: &Holder, now: Instant) -> bool {
@@ -137,6 +179,7 @@ impl SuspectLock {
         let mut state = locked(&self.state);
         if state.admits(suspect, now) {
             state.reservations.remove(&suspect.id);
+            state.next_turn = None;
             state.next_ticket += 1;
             let ticket = state.next_ticket;
             let holder = Holder {
@@ -148,12 +191,13 @@ impl SuspectLock {
             let lock = Arc::clone(self);
             return Admission::Admitted(SuspectGuard { lock, ticket });
         }
-        if !suspect.has_slot {
+        if !suspect.has_slot || state.is_out_of_turn(suspect, now) {
             return Admission::Refused;
         }
         if state.preemptions_of(suspect) == 0 {
             state.reservations.retain(|_, end| now < *end);
             state.reservations.insert(suspect.id, now + RESERVATION);
+            state.book_turn(suspect, now);
         }
         let calls = state.preempt_for(suspect, now);
         // A call may drop its job's guard, which locks the state.
@@ -212,14 +256,39 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    fn ask(lock: &Arc<SuspectLock>, id: i64, now: Instant) -> Admission {
-        let suspect = Suspect {
+    fn suspect(id: i64) -> Suspect {
+        Suspect {
             id,
             is_last_attempt: true,
             prefers_isolation: true,
             has_slot: true,
+            starved_since: None,
+        }
+    }
+
+    fn ask(lock: &Arc<SuspectLock>, id: i64, now: Instant) -> Admission {
+        lock.try_acquire(suspect(id), now, || {})
+    }
+
+    #[test]
+    fn a_starved_queue_gets_the_next_turn_but_cannot_keep_it() {
+        let lock = Arc::default();
+        let now = Instant::now();
+        let starved = Suspect {
+            starved_since: Some(now),
+            ..suspect(0)
         };
-        lock.try_acquire(suspect, now, || {})
+        for comes_back in [true, false] {
+            let short = ask(&lock, 1, now);
+            assert!(matches!(lock.try_acquire(starved, now, || {}), Refused));
+            drop(short);
+            assert!(matches!(ask(&lock, 2, now), Refused));
+            if comes_back {
+                assert!(matches!(lock.try_acquire(starved, now, || {}), Admitted(_)));
+            }
+            let later = if comes_back { now } else { now + TURN_TIMEOUT };
+            assert!(matches!(ask(&lock, 2, later), Admitted(_)));
+        }
     }
 
     /// Lets job `id` preempt `holder` and take its place.

@@ -36,6 +36,7 @@ mod sql_producers;
 mod stop;
 mod stress;
 mod support;
+mod suspects;
 mod telemetry;
 #[cfg(target_os = "linux")]
 mod temp_files;

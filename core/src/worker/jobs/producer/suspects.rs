@@ -33,6 +33,10 @@ const PREEMPTION_PAUSE: Duration = Duration::from_secs(6);
 /// If the lock is held for longer, suspects are released with this delay to let other jobs pass.
 const RELEASE_DELAY_S: i64 = 2;
 
+/// A queue that is still refused this long after its pause gets the next turn. The lock then stands
+/// idle until the queue's next claim, so this must not happen too often.
+const STARVED_AFTER: Duration = Duration::from_secs(2);
+
 /// Time for the process's other queues to release their suspects before an isolated one starts.
 const HEAD_START: Duration = Duration::from_millis(100);
 
@@ -58,6 +62,9 @@ impl Suspects {
         let mut has_isolated = false;
         let mut has_preempted = false;
         self.first_refused = None;
+        let starved_since = self
+            .pause_until
+            .filter(|end| end.elapsed() >= STARVED_AFTER);
         let suspects = jobs.iter().enumerate();
         for (position, job) in suspects.filter(|(_, job)| job.job.has_lapsed()) {
             let attempts = job.attempts();
@@ -66,6 +73,7 @@ impl Suspects {
                 is_last_attempt: job.is_last_attempt(),
                 prefers_isolation: attempts >= ISOLATE_FROM_ATTEMPT,
                 has_slot: position - refused.len() < tracker.read(State::room_in_slots),
+                starved_since,
             };
             match lock.try_acquire(suspect, Instant::now(), preempt(tracker, job)) {
                 Admission::Admitted(guard) => {
