@@ -42,6 +42,7 @@ mod telemetry;
 mod temp_files;
 mod transaction;
 mod tx_end;
+mod tx_programs;
 mod unique;
 mod wake;
 mod worker;
