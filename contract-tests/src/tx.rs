@@ -8,6 +8,7 @@ mod effects;
 mod joined;
 mod observer;
 mod outcome;
+mod savepoint;
 mod sql;
 mod sql_parity;
 mod waiting;
@@ -25,6 +26,7 @@ use commands::*;
 use effects::*;
 use joined::*;
 use outcome::*;
+use savepoint::*;
 use sql::*;
 use sql_parity::*;
 use waiting::*;
@@ -100,6 +102,21 @@ alkstore_macros::cases! {
     #[needs(Commands)] a_command_refuses_invalid_and_unsupported_options,
     #[needs(Commands)] a_malformed_command_stores_nothing,
     #[needs(Commands)] a_command_stores_the_same_rows_as_send_tx,
+    #[needs(Savepoints)] a_failed_savepoint_leaves_nothing,
+    #[needs(Savepoints)] writes_before_a_failed_savepoint_commit,
+    #[needs(Savepoints)] writes_after_a_failed_savepoint_commit,
+    #[needs(Savepoints)] a_successful_savepoint_commits_with_its_transaction,
+    #[needs(Savepoints)] a_successful_savepoint_rolls_back_with_its_transaction,
+    #[needs(Savepoints)] savepoints_nest,
+    #[needs(Savepoints)] a_savepoint_that_ignores_an_error_returns_its_outcome,
+    #[needs(Savepoints)] many_savepoints_can_fail_in_one_transaction,
+    #[needs(Savepoints)] a_dropped_savepoint_prevents_the_commit,
+    #[needs(Savepoints)] an_abandoned_savepoint_prevents_the_commit,
+    #[needs(Savepoints)] a_handler_goes_on_after_a_failed_savepoint,
+    #[needs(Savepoints)] a_failed_savepoint_spares_the_other_jobs_of_a_commit,
+    #[needs(Savepoints)] a_handler_that_drops_a_savepoint_is_retried,
+    #[needs(Savepoints, CancelInTx)] a_handler_can_cancel_its_own_job_in_a_savepoint,
+    #[needs(Savepoints, CancelInTx, Runs)] a_step_goes_on_after_a_failed_savepoint,
 }
 
 /// Reads in a transaction return its own writes.

@@ -1,4 +1,4 @@
-//! Random programs that use sqlx inside a `Tx`, checked against a model.
+//! Random programs that mix sqlx's nesting with `Tx::savepoint`, checked against a model.
 //!
 //! sqlx counts nested transactions on the client, and the count goes wrong when a nested `begin`
 //! fails or is cancelled. sqlx may then commit or roll back the whole transaction where the program

@@ -2,7 +2,7 @@
 
 use fastrand::Rng;
 
-/// How deep nested transactions go.
+/// How deep nested transactions and savepoints go.
 const MAX_DEPTH: u32 = 3;
 
 #[derive(Debug)]
@@ -31,6 +31,10 @@ pub(super) enum Step {
     /// A nested sqlx transaction, whose commit or rollback may be cancelled. It is dropped if the
     /// block returns an error.
     Nested(Block, End, Option<Cancel>),
+    /// `Tx::savepoint`, whose body fails if the block does.
+    Savepoint(Block),
+    /// `Tx::savepoint`, whose body always ends with an error.
+    FailingSavepoint(Block),
     Cancelled(Cancel, Box<Step>),
     /// Repeats a step and ignores its errors.
     Repeat(u32, Box<Step>),
@@ -83,9 +87,16 @@ impl Program {
             may_cancel: true,
         };
         let mut body = generator.block(place, 7);
-        if generator.chance(3) {
+        if generator.chance(2) {
             let at = generator.rng.usize(..=body.steps.len());
-            body.steps.insert(at, generator.failing_begins(place));
+            let mut step = generator.failing_begins(place);
+            if generator.chance(30) {
+                step = Step::Savepoint(Block {
+                    ignores_errors: true,
+                    steps: vec![step],
+                });
+            }
+            body.steps.insert(at, step);
         }
         let end = generator.end(90);
         Self { body, end }
@@ -132,11 +143,25 @@ impl Generator {
         if self.chance(self.failures) {
             Step::Fail
         } else if place.depth < MAX_DEPTH && self.chance(50 - 10 * place.depth) {
-            self.nested(place)
+            if place.has_tx && self.chance(50) {
+                self.savepoint(place)
+            } else {
+                self.nested(place)
+            }
         } else if self.chance(20) {
             Step::Send
         } else {
             Step::Write
+        }
+    }
+
+    fn savepoint(&mut self, place: Place) -> Step {
+        let depth = place.depth + 1;
+        let body = self.block(Place { depth, ..place }, 3);
+        if self.chance(35) {
+            Step::FailingSavepoint(body)
+        } else {
+            Step::Savepoint(body)
         }
     }
 

@@ -63,6 +63,18 @@ enum Failed {
     Nested,
 }
 
+/// The error of `Tx::savepoint`.
+enum SavepointError {
+    Body,
+    Store(alkstore::Error),
+}
+
+impl From<alkstore::Error> for SavepointError {
+    fn from(error: alkstore::Error) -> Self {
+        Self::Store(error)
+    }
+}
+
 pub(super) struct Interpreter<'i> {
     store: &'i Store<Engine>,
     queue: &'i TypedQueue<Engine, i64>,
@@ -74,6 +86,8 @@ pub(super) struct Interpreter<'i> {
     unexpected_error: RefCell<Option<String>>,
     /// The value of `next_key` when a nested sqlx `commit` was last cancelled.
     cancelled_commit: Cell<Option<i64>>,
+    /// How many calls of `Tx::savepoint` have started and not returned.
+    open_savepoints: Cell<u32>,
     log: RefCell<Vec<String>>,
 }
 
@@ -92,6 +106,7 @@ impl<'i> Interpreter<'i> {
             may_fail: Cell::default(),
             unexpected_error: RefCell::default(),
             cancelled_commit: Cell::default(),
+            open_savepoints: Cell::default(),
             log: RefCell::default(),
         }
     }
@@ -131,6 +146,9 @@ impl<'i> Interpreter<'i> {
         }
         if !is_committed {
             return Ok(Writes::default());
+        }
+        if self.open_savepoints.get() > 0 {
+            return Err("the commit succeeded after a savepoint was dropped".into());
         }
         if let Some(key) = self.cancelled_commit.get()
             && cancelled_commits_can_undo_writes()
@@ -189,6 +207,8 @@ impl<'i> Interpreter<'i> {
                     self.nested(target.connection(), block, *end, *cancel, writes)
                         .await
                 }
+                Step::Savepoint(block) => self.savepoint(target, block, true, writes).await,
+                Step::FailingSavepoint(block) => self.savepoint(target, block, false, writes).await,
                 Step::Cancelled(cancel, step) => {
                     if let Cancel::Queued = cancel {
                         self.stall(target.connection()).await;
@@ -214,6 +234,41 @@ impl<'i> Interpreter<'i> {
             }
         };
         sent.map(drop)
+    }
+
+    async fn savepoint(
+        &self,
+        target: Target<'_>,
+        block: &Block,
+        succeeds: bool,
+        outer: &mut Writes,
+    ) -> Result<(), Failed> {
+        let Target::Tx(tx) = target else {
+            unreachable!("savepoints are only generated where the `Tx` is at hand");
+        };
+        let mut writes = Writes::default();
+        self.open_savepoints.update(|open| open + 1);
+        let savepoint = tx.savepoint(async |tx| {
+            self.note("savepoint");
+            match self.block(Target::Tx(tx), block, &mut writes).await {
+                Ok(()) if succeeds => Ok(()),
+                _ => Err(SavepointError::Body),
+            }
+        });
+        let result = savepoint.await;
+        self.open_savepoints.update(|open| open - 1);
+        match result {
+            Ok(()) => {
+                self.note("savepoint kept");
+                outer.add(writes);
+                Ok(())
+            }
+            Err(SavepointError::Body) => {
+                self.note("savepoint undone");
+                Err(Failed::Nested)
+            }
+            Err(SavepointError::Store(error)) => self.record("savepoint", Err(error)),
+        }
     }
 
     async fn nested(

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
@@ -284,30 +285,40 @@ async fn nothing_commits_after_an_ignored_error(setup: &Setup) {
 /// The lines that each attempt was told it had imported, by job.
 type Imported = Arc<Mutex<BTreeMap<i64, Vec<String>>>>;
 
-/// Imports lines and skips duplicates. The first attempt runs out of time after `job` polls, so that
-/// the jobs together stop at every point of the import.
+const LINES: [i64; 6] = [1, 1, 2, 3, 3, 4];
+
+/// Each line's savepoint begins, inserts and ends. A duplicate's end counts as part of its insert.
+const STAGES: i64 = 16;
+
+/// Imports lines and skips duplicates. The first attempt runs out of time in the stage with the
+/// number `job`, so that the jobs together stop at every point of the import.
 async fn import(
     tx: &mut Tx<Postgres>,
     attempt: Attempt<Imported>,
     job: i64,
 ) -> Result<(), Failure> {
     let mut imported = Vec::new();
+    let stage = AtomicI64::new(0);
+    let next_stage = || stage.fetch_add(1, Relaxed);
     {
         let mut lines = pin!(async {
-            for line in [1, 1, 2, 3, 3, 4] {
+            for line in LINES {
                 let insert = format!("INSERT INTO lines VALUES ({job}, {line})");
-                if run_nested(tx.connection(), insert).await.is_ok() {
+                next_stage();
+                let inserted = tx.savepoint(async |tx| {
+                    next_stage();
+                    tx.connection().execute(AssertSqlSafe(insert)).await?;
+                    next_stage();
+                    Ok::<_, Failure>(())
+                });
+                if inserted.await.is_ok() {
                     imported.push(format!("{job}.{line}"));
                 }
             }
         });
-        let mut polls = 0;
-        poll_fn(|cx| {
-            polls += 1;
-            match lines.as_mut().poll(cx) {
-                Poll::Pending if attempt.attempts == 1 && polls == job => Poll::Ready(()),
-                polled => polled,
-            }
+        poll_fn(|cx| match lines.as_mut().poll(cx) {
+            Poll::Pending if attempt.attempts == 1 && stage.load(Relaxed) >= job => Poll::Ready(()),
+            polled => polled,
         })
         .await;
     }
@@ -315,16 +326,17 @@ async fn import(
     Ok(())
 }
 
+// With `begin` in place of `savepoint`, sqlx can undo earlier lines when a `commit` is cancelled.
 in_each_setup!(an_import_that_runs_out_of_time_loses_no_line);
 async fn an_import_that_runs_out_of_time_loses_no_line(setup: &Setup) {
     let (database, work) = (&setup.database, retrying_queue(setup));
     database.sql("CREATE TABLE lines (job int, line int, PRIMARY KEY (job, line))");
-    work.each(&Vec::from_iter(1..=25)).send().await.unwrap();
+    work.each(&Vec::from_iter(1..=STAGES)).send().await.unwrap();
     let imported = Imported::default();
     let worker = setup.store.worker("w", Arc::clone(&imported));
     let drained = worker.handle_tx(work.slots(1), import).drain_now().await;
     let drained = drained.unwrap();
-    assert_eq!(drained.done, 25, "{drained:?}");
+    assert_eq!(drained.done, STAGES.unsigned_abs(), "{drained:?}");
     let imported = Vec::from_iter(imported.lock().unwrap().values().flatten().cloned());
     let stored = "SELECT string_agg(job || '.' || line, ' ' ORDER BY job, line) FROM lines";
     assert_eq!(database.sql(stored), imported.join(" "));
