@@ -87,7 +87,7 @@ impl Program {
             may_cancel: true,
         };
         let mut body = generator.block(place, 7);
-        if generator.chance(2) {
+        if generator.chance(8) {
             let at = generator.rng.usize(..=body.steps.len());
             let mut step = generator.failing_begins(place);
             if generator.chance(30) {
@@ -174,9 +174,14 @@ impl Generator {
         Step::Nested(self.block(inner, 3), self.end(65), self.cancel(place))
     }
 
-    /// A long loop on one connection. Each `begin` that fails or is cancelled lowers sqlx's count, so
-    /// this exhausts any fixed number of spare levels.
+    /// A loop on one connection. Each `begin` that fails or is cancelled lowers sqlx's count, so a
+    /// long loop exhausts any fixed number of spare levels.
     fn failing_begins(&mut self, place: Place) -> Step {
+        let times = if self.chance(25) {
+            self.rng.u32(200..400)
+        } else {
+            self.rng.u32(1..10)
+        };
         let write = || {
             let body = Block {
                 ignores_errors: false,
@@ -184,15 +189,24 @@ impl Generator {
             };
             Step::Nested(body, End::Commit, None)
         };
-        let times = self.rng.u32(200..400);
-        let mut steps = if self.chance(70) {
-            vec![Step::Fail, Step::Repeat(times, Box::new(write()))]
+        let cancelled_begin = || Step::Cancelled(Cancel::AfterPolls(1), Box::new(write()));
+        let mut steps = Vec::new();
+        if self.chance(50) {
+            // After the cancelled `begin`, this commit releases a savepoint that isn't its own.
+            let body = Block {
+                ignores_errors: true,
+                steps: vec![cancelled_begin()],
+            };
+            let nested = Step::Nested(body, End::Commit, None);
+            steps.push(Step::Repeat(self.rng.u32(1..4), Box::new(nested)));
+        }
+        if self.chance(70) {
+            steps.extend([Step::Fail, Step::Repeat(times, Box::new(write()))]);
         } else {
-            let begin = Step::Cancelled(Cancel::AfterPolls(1), Box::new(write()));
-            vec![Step::Repeat(times, Box::new(begin))]
-        };
-        // The first few writes may only read the errors that the loop has left behind.
-        steps.push(Step::Repeat(times, Box::new(Step::Write)));
+            steps.push(Step::Repeat(times, Box::new(cancelled_begin())));
+        }
+        // The first writes may only read the errors that the loop has left behind.
+        steps.push(Step::Repeat(times + 5, Box::new(Step::Write)));
         steps.push(self.nested(place));
         Step::Hold(Block {
             ignores_errors: true,

@@ -14,6 +14,7 @@ use std::time::Duration;
 use alkstore::worker::{Attempt, Failure};
 use alkstore::{QueueOpts, Store, Tx, TypedQueue};
 use alkstore_postgres::{Postgres, PostgresOptions};
+use futures::FutureExt as _;
 use rstest::rstest;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, PgPool};
 use tokio::time::timeout;
@@ -280,6 +281,28 @@ async fn nothing_commits_after_an_ignored_error(setup: &Setup) {
         soon(request).await.unwrap_err();
         assert_eq!(database.sql(stored), "0 rows, 0 jobs", "{access:?} {count}");
     }
+}
+
+in_each_setup!(nothing_commits_after_sqlx_releases_the_wrong_savepoint);
+async fn nothing_commits_after_sqlx_releases_the_wrong_savepoint(setup: &Setup) {
+    setup.database.sql("CREATE TABLE writes (key int UNIQUE)");
+    let mut tx = setup.store.begin_tx().await.unwrap();
+    let connection = tx.connection();
+    let mut outer = connection.begin().await.unwrap();
+    // The inner `begin` is dropped while it is queued behind a statement that waits for a lock.
+    let lock = "SELECT pg_advisory_lock(1)";
+    let mut blocker = setup.connect().await;
+    blocker.execute(lock).await.unwrap();
+    assert!(outer.execute(lock).now_or_never().is_none());
+    assert!(outer.begin().now_or_never().is_none());
+    blocker.close().await.unwrap();
+    // sqlx's depth is now too low, so this releases the savepoint below that of `outer`.
+    outer.commit().await.ok();
+    for item in 1..=8 {
+        CarelessWrites.run(connection, item).await;
+    }
+    tx.commit().await.unwrap_err();
+    assert_eq!(setup.database.sql("SELECT count(*) FROM writes"), "0");
 }
 
 /// The lines that each attempt was told it had imported, by job.
