@@ -28,9 +28,10 @@ pub(super) enum Guard {
     /// aborts the transaction. Further miscounts can end the transaction, but the session's read-only
     /// default then stops all writes.
     SpareLevel,
-    /// For sessions behind a pooler, which can't have a read-only default. The depth is 3, and only
-    /// savepoint 2 exists. The first miscount rolls back to it, which turns on `exit_on_error`.
-    /// Whatever sqlx does to lower the depth further refers to savepoint 1, and so ends the session.
+    /// For sessions behind a pooler, which can't have a read-only default. The depth is 4, and only
+    /// savepoint 2 exists. The first miscount refers to savepoint 3, which aborts the transaction, so
+    /// that sqlx can't release savepoint 2. The second rolls back to it, which turns on
+    /// `exit_on_error`. The third refers to savepoint 1, and so ends the session.
     Trap,
 }
 
@@ -39,7 +40,7 @@ impl Guard {
         match self {
             Self::None => 1,
             Self::SpareLevel => 2,
-            Self::Trap => 3,
+            Self::Trap => 4,
         }
     }
 
@@ -74,7 +75,7 @@ pub(super) fn set_trap() -> String {
     )
 }
 
-/// Ends the session if a miscount has sprung the trap. Until then, statements still appear to succeed.
+/// Ends the session if miscounts have rolled back to the trap, where statements would appear to succeed.
 pub(super) fn fail_fast(connection: &mut PgConnection) {
     if depth(connection) == 2 {
         Manager::start_rollback(connection);
