@@ -26,6 +26,7 @@ mod deaths;
 mod drain;
 mod fan_ins;
 mod first_uses;
+mod freeze;
 mod group_heads;
 mod handler_acks;
 mod handlers_in_tx;
