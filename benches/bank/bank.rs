@@ -10,7 +10,7 @@ use alkstore::{
 use alkstore_postgres::PostgresOptions;
 use alkstore_sqlite::{SqliteOptions, Synchronous};
 
-use crate::books::{Books, Entry, Kind};
+use crate::books::{Books, Entry, Kind, Tx, execute, is_postgres};
 use crate::client::Config;
 use crate::load::Load;
 use crate::saga::{self, Scenario};
@@ -106,6 +106,17 @@ impl Bank {
         }
         store.close().await;
         Ok([interval.next_at, cron.next_at])
+    }
+
+    /// Begins one of the application's own transactions. alkstore doesn't end these when their
+    /// process freezes, so the bank limits them itself.
+    pub(crate) async fn begin(&self) -> Result<Tx> {
+        let mut tx = self.store.begin_tx().await?;
+        if self.config.arguments.long_faults && is_postgres(&mut tx) {
+            let limit = "SET LOCAL idle_in_transaction_session_timeout = '5s'";
+            execute(&mut tx, limit.into()).await?;
+        }
+        Ok(tx)
     }
 
     pub(crate) fn queue(&self, kind: Kind) -> Result<TypedQueue<BoxedEngine, Entry>> {

@@ -2,21 +2,27 @@
 
 use std::path::PathBuf;
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use alkstore_test_postgres::Mode;
 use fastrand::Rng;
 
 use crate::client::{Config, Order};
 use crate::disk::{self, LogEnd};
 use crate::fleet::{CLIENTS, Fleet};
 use crate::journal::{Epoch, Note, now};
+use crate::outage::{self, MIN_OUTAGE};
 use crate::servers::Servers;
-use crate::{Arguments, EngineName, Result};
+use crate::{Arguments, EngineName, Result, block_on};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fault {
     Kill,
     Suspend,
+    /// A suspension that outlasts the client's locks.
+    Freeze,
+    /// Nothing reaches or leaves a client for as long, but its connections stay open.
+    Partition,
     Restart,
     Promotion,
     LostCommitAnswer,
@@ -29,9 +35,13 @@ pub(crate) enum Fault {
 
 impl Fault {
     /// Returns the faults of one round, in random order.
-    pub(crate) fn round(engine: EngineName, cuts_power: bool, rng: &mut Rng) -> Vec<Self> {
+    pub(crate) fn round(arguments: &Arguments, cuts_power: bool, rng: &mut Rng) -> Vec<Self> {
         let mut faults = vec![Self::Kill, Self::Kill, Self::Suspend];
-        match engine {
+        if arguments.long_faults {
+            faults.push(Self::Freeze);
+            faults.extend((arguments.engine == EngineName::Postgres).then_some(Self::Partition));
+        }
+        match arguments.engine {
             EngineName::Postgres => {
                 faults.extend([Self::Restart, Self::Promotion]);
                 faults.extend([Self::LostCommitAnswer, Self::LostAnswer].repeat(2));
@@ -52,6 +62,8 @@ pub(crate) struct System {
     pub(crate) epochs: Vec<Epoch>,
     /// Number of cuts that removed bytes from the log, under `Normal` and under `Full`.
     pub(crate) shortening_cuts: [u32; 2],
+    /// For each freeze or partition on Postgres, the work that didn't go on.
+    pub(crate) held_up: Vec<Vec<String>>,
     servers: Option<Servers>,
     folder: tempfile::TempDir,
 }
@@ -61,16 +73,20 @@ impl System {
         let folder = tempfile::tempdir()?;
         let servers = (arguments.engine == EngineName::Postgres).then(Servers::start);
         let file = folder.path().join("bank.db").display().to_string();
-        let fleet = Fleet::new(Config {
+        let mut fleet = Fleet::new(Config {
             arguments: arguments.clone(),
             target: servers.as_ref().map_or(file, Servers::url),
             syncs_commits: true,
             seed: arguments.seed,
         });
+        if arguments.long_faults {
+            fleet.first_target = servers.as_ref().map(Servers::link_url);
+        }
         Ok(Self {
             fleet,
             epochs: Vec::new(),
             shortening_cuts: [0; 2],
+            held_up: Vec::new(),
             servers,
             folder,
         })
@@ -102,6 +118,17 @@ impl System {
                 sleep(Duration::from_millis(rng.u64(1000..4500)));
                 self.fleet.signal(client, "CONT")?;
             }
+            Fault::Freeze => {
+                let client = rng.usize(..CLIENTS);
+                self.fleet.signal(client, "STOP")?;
+                self.watch_outage()?;
+                self.fleet.signal(client, "CONT")?;
+            }
+            Fault::Partition => {
+                servers?.link.set(Mode::Silent);
+                self.watch_outage()?;
+                self.servers.iter().for_each(|on| on.link.set(Mode::Pass));
+            }
             Fault::Restart => servers?.restart(),
             Fault::Promotion => servers?.promote()?,
             Fault::LostCommitAnswer => return self.lose_answers(b"C\0\0\0\x0bCOMMIT\0", rng),
@@ -124,6 +151,17 @@ impl System {
             Some(servers) => servers.log_bytes(),
             None => Ok(self.log().metadata()?.len()),
         }
+    }
+
+    fn watch_outage(&mut self) -> Result {
+        let begun = Instant::now();
+        // On SQLite, a frozen client may hold the only write lock.
+        if self.servers.is_some() {
+            let left = block_on(outage::wait_for_progress(&self.fleet.config))?;
+            self.held_up.push(left);
+        }
+        sleep(MIN_OUTAGE.saturating_sub(begun.elapsed()));
+        Ok(())
     }
 
     fn lose_answers(&mut self, mark: &[u8], rng: &mut Rng) -> Result<u32> {

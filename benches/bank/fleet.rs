@@ -16,6 +16,8 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) struct Fleet {
     pub(crate) config: Config,
+    /// Replaces the target for the first client.
+    pub(crate) first_target: Option<String>,
     /// Notes of the current epoch.
     pub(crate) notes: Vec<Note>,
     /// Running clients, the oldest first.
@@ -27,6 +29,7 @@ impl Fleet {
     pub(crate) fn new(config: Config) -> Self {
         Self {
             config,
+            first_target: None,
             notes: Vec::new(),
             clients: Vec::new(),
             channel: channel(),
@@ -37,8 +40,12 @@ impl Fleet {
     pub(crate) fn fill(&mut self) -> Result {
         while self.clients.len() < CLIENTS {
             self.config.seed = fastrand::Rng::with_seed(!self.config.seed).u64(..);
+            let mut config = self.config.clone();
+            if let (0, Some(target)) = (self.clients.len(), &self.first_target) {
+                config.target.clone_from(target);
+            }
             let mut child = Command::new(std::env::current_exe()?)
-                .env(client::VARIABLE, serde_json::to_string(&self.config)?)
+                .env(client::VARIABLE, serde_json::to_string(&config)?)
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped())
                 .spawn()?;

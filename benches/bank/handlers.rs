@@ -203,7 +203,7 @@ pub(crate) async fn claim(bank: &Bank, kind: Kind) -> Result {
             }
             .send();
         }
-        let mut tx = bank.store.begin_tx().await?;
+        let mut tx = bank.begin().await?;
         entry.book(&mut tx, kind).await?;
         if tx.ack_tx(&claim).await? {
             tx.commit().await?;

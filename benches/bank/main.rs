@@ -19,6 +19,7 @@ mod fleet;
 mod handlers;
 mod journal;
 mod load;
+mod outage;
 mod resources;
 mod run;
 mod saga;
@@ -46,6 +47,9 @@ struct Arguments {
     /// Brings in as much business as the workers can do.
     #[arg(long)]
     loaded: bool,
+    /// Adds freezes and silent partitions of 30 seconds or more to each round of faults.
+    #[arg(long)]
+    long_faults: bool,
     /// Mean pause between the transfers of a teller, in milliseconds. By default 700, or 10 with --loaded.
     #[arg(long)]
     pause_ms: Option<u64>,

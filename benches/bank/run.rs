@@ -31,6 +31,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Findings> {
         })
     })?;
     let samples = inject_faults(&mut system, arguments)?;
+    for left in &system.held_up {
+        findings.require(left.is_empty(), "work waits for an absent client", left);
+    }
     let (books, next) = block_on(settle(&mut system.fleet, &mut findings))?;
     let notes = std::mem::take(&mut system.fleet.notes);
     system.epochs.push(Epoch {
@@ -57,7 +60,7 @@ fn inject_faults(system: &mut System, arguments: &Arguments) -> Result<Vec<Sampl
     while counts.is_empty() || begun.elapsed() < time {
         // A power cut ends all clients. The second half has none, so that a leak can show.
         let cuts_power = counts.is_empty() || begun.elapsed() < time / 2;
-        for fault in Fault::round(arguments.engine, cuts_power, &mut rng) {
+        for fault in Fault::round(arguments, cuts_power, &mut rng) {
             std::thread::sleep(Duration::from_millis(rng.u64(..max_pause_ms)));
             samples.push(Sample::take(system, begun.elapsed().as_secs())?);
             *counts.entry(fault).or_default() += system.inject(fault, &mut rng)?;

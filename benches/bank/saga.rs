@@ -100,7 +100,7 @@ pub(crate) async fn start(bank: &Bank, rng: &mut Rng, scenario: Scenario) -> Res
         value: rng.i64(1..10_000),
         serial: scenario as i64,
     };
-    let mut tx = bank.store.begin_tx().await?;
+    let mut tx = bank.begin().await?;
     entry.insert(&mut tx, Kind::Purchase).await?;
     bank.queue(Kind::Purchase)?
         .job(&entry)

@@ -6,6 +6,8 @@ use crate::Result;
 
 pub(crate) struct Servers {
     pub(crate) proxy: Proxy,
+    /// Leads to `proxy`, for the client that a partition cuts off.
+    pub(crate) link: Proxy,
     primary: PostgresServer,
     standby: PostgresServer,
 }
@@ -21,18 +23,21 @@ impl Servers {
             .setting("shared_buffers", "32MB");
         let primary = PostgresServer::start(&options);
         let standby = primary.start_standby();
+        let proxy = Proxy::to(primary.address());
         Self {
-            proxy: Proxy::to(primary.address()),
+            link: Proxy::to(address(&proxy)),
+            proxy,
             primary,
             standby,
         }
     }
 
     pub(crate) fn url(&self) -> String {
-        format!(
-            "postgres://postgres@127.0.0.1:{}/postgres?sslmode=disable",
-            self.proxy.port()
-        )
+        url(&self.proxy)
+    }
+
+    pub(crate) fn link_url(&self) -> String {
+        url(&self.link)
     }
 
     pub(crate) fn restart(&self) {
@@ -70,6 +75,17 @@ impl Servers {
 
     fn admit(&self) {
         self.proxy.lead_to(self.primary.address());
+        // A proxy keeps the sockets of ended connections until it cuts them.
+        self.link.lead_to(address(&self.proxy));
         self.proxy.set(Mode::Pass);
     }
+}
+
+fn address(proxy: &Proxy) -> (String, u16) {
+    ("127.0.0.1".to_owned(), proxy.port())
+}
+
+fn url(proxy: &Proxy) -> String {
+    let port = proxy.port();
+    format!("postgres://postgres@127.0.0.1:{port}/postgres?sslmode=disable")
 }

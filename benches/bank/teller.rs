@@ -21,7 +21,7 @@ pub(crate) async fn transfer(bank: &Bank, rng: &mut Rng) -> Result {
     let (id, value, payer) = (new_id(rng), rng.i64(1..10_000), rng.i64(0..accounts));
     let payee = (payer + rng.i64(1..accounts)) % accounts;
     let begun = now();
-    let mut tx = bank.store.begin_tx().await?;
+    let mut tx = bank.begin().await?;
     // In the order of the accounts, which avoids deadlocks.
     let mut changes = [(payer, -value, 1), (payee, value, 0)];
     changes.sort_unstable();
@@ -180,7 +180,7 @@ pub(crate) async fn payroll(bank: &Bank, rng: &mut Rng) -> Result {
     };
     let entries: Vec<_> = (0..value).map(entry).collect();
     let (salaries, payslips) = (bank.queue(Kind::Salary)?, bank.queue(Kind::Payslip)?);
-    let mut tx = bank.store.begin_tx().await?;
+    let mut tx = bank.begin().await?;
     entries[0].book(&mut tx, Kind::Payroll).await?;
     let fan_in = salaries.each(&entries).then(payslips.job(&entries[0]));
     fan_in.send_tx(&mut tx).await?;
@@ -262,7 +262,7 @@ pub(crate) async fn count_under_lock(bank: &Bank, rng: &mut Rng) -> Result {
                 .await?;
             pause(rng.u64(..600)).await;
             let begun = now();
-            let mut tx = store.begin_tx().await?;
+            let mut tx = bank.begin().await?;
             if tx.assert_lock(lock).await? {
                 let entry = Entry {
                     serial,
