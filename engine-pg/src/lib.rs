@@ -50,9 +50,10 @@
 //! If you move the database with logical replication or a dump, the first open advances job ids and
 //! fencing tokens past any that the old database issued.
 //!
-//! The engine detects poolers in transaction mode, such as PgBouncer, and then keeps no state in
-//! server sessions. `LISTEN` doesn't work through such a pooler, so the store polls unless you set
-//! a [`PostgresOptions::listener_url`] that bypasses it.
+//! Behind a pooler such as PgBouncer, the engine keeps no state in server sessions unless you
+//! declare a [session pooler](PostgresOptions::session_pooler). `LISTEN` doesn't work through a
+//! pooler in transaction mode, so the store polls unless you set a
+//! [`PostgresOptions::listener_url`] that bypasses it.
 //!
 //! # Transactions
 //!

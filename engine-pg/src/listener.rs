@@ -34,7 +34,7 @@ const LISTENING: &str = "listening";
 pub(crate) struct Config {
     /// Where to connect. If `None`, receivers are woken at the re-read interval instead.
     pub(crate) target: Option<ConnectTarget>,
-    /// Whether `target` is `None` because a transaction pooler was detected.
+    /// Whether `target` is `None` because it may be a transaction pooler.
     pub(crate) is_behind_pooler: bool,
     /// Closing this pool ends the task and closes all receivers.
     pub(crate) application_pool: Option<PgPool>,
@@ -168,7 +168,8 @@ impl Listener {
             tracing::warn!(
                 interval = ?config.reread_interval,
                 "LISTEN does not work through a transaction pooler, so the store will poll: set \
-                 a `listener_url` that bypasses the pooler"
+                 a `listener_url` that bypasses the pooler, or `session_pooler` if it is in \
+                 session mode"
             );
         }
         // If the engine is dropped without being closed, the task runs until the last receiver is

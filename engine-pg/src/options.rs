@@ -64,6 +64,7 @@ pub struct PostgresOptions {
     listener_url: Option<ListenerUrl>,
     listen: bool,
     statement_cache: bool,
+    session_pooler: Option<bool>,
     refresh: Option<Refresh>,
     clock: Clock,
     migrate: Migrate,
@@ -83,6 +84,7 @@ impl Default for PostgresOptions {
             listener_url: None,
             listen: true,
             statement_cache: true,
+            session_pooler: None,
             refresh: None,
             clock: Clock::new(),
             migrate: Migrate::default(),
@@ -278,10 +280,27 @@ impl PostgresOptions {
 
     /// Sets whether the engine may use prepared statements and other session state.
     ///
-    /// By default it does, unless it detects a pooler in transaction mode. Pass `false` if your
-    /// pooler isn't detected. Each operation then takes more round trips.
+    /// By default it does, as far as any [pooler](PostgresOptions::session_pooler) allows. With
+    /// `false`, each operation takes more round trips.
     pub fn statement_cache(mut self, keep: bool) -> Self {
         self.statement_cache = keep;
+        self
+    }
+
+    /// Declares that the database is behind a pooler in session mode (`true`) or in transaction
+    /// mode (`false`).
+    ///
+    /// The engine detects a pooler, but can't always tell its mode. By default it assumes
+    /// transaction mode, which is safe but takes more round trips, and logs a warning if in doubt.
+    ///
+    /// **Only pass `true` if every connection keeps its server session until it closes.** Otherwise
+    /// calls fail, and the pooler's other clients inherit the engine's settings.
+    ///
+    /// The URL parameter `session_pooler=true` or `false` does the same, and this method overrides
+    /// it. A [`PostgresOptions::listener_url`] only follows its own parameter.
+    #[doc(alias = "pool_mode", alias = "pgbouncer")]
+    pub fn session_pooler(mut self, is_session_mode: bool) -> Self {
+        self.session_pooler = Some(is_session_mode);
         self
     }
 

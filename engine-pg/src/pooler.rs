@@ -4,25 +4,29 @@
 //! transaction with local settings. That costs extra round trips, so we detect poolers on open
 //! instead of always assuming one.
 //!
+//! A direct connection can be recognized, but a session pooler can't. Behind a load balancer, each
+//! of our connections may reach a different transaction pooler, and keep its backend for as long as
+//! that pooler is idle. So we assume that any pooler shares sessions, unless the user declares
+//! otherwise. Only the decision to use `LISTEN` rests on weaker evidence; see [`probe`].
+//!
 //! Until detection has finished, every statement must be a single protocol message or run inside a
 //! transaction. sqlx sends Parse and Bind separately. If a pooler routed them to different
 //! sessions, the Bind could execute another client's statement.
 //!
 //! See "Poolers" in `docs/decisions/postgres-connections.md`.
 
+mod probe;
+
 use std::time::Duration;
 
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _};
 use tokio::time::timeout;
 
+use crate::connect_options::ConnectTarget;
 use crate::pool::{Connector, disconnect};
 
-/// If the second connection doesn't respond within this time, sessions are assumed to be shared.
+/// Limits each wait for the second connection, which a full pooler may never serve.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The order in which two connections query their backend pid. The pattern exposes sharing whether
-/// the pooler picks its newest or its oldest free backend.
-const PROBES: [usize; 12] = [0, 0, 1, 1, 0, 1, 0, 0, 0, 1, 1, 0];
 
 /// Maximum number of application types that [`preload_types`] preloads.
 const MAX_TYPES: usize = 500;
@@ -40,14 +44,15 @@ pub(crate) enum Sessions {
 }
 
 impl Sessions {
-    /// Detects whether `connection` shares its session. Unless it is a direct connection, this
-    /// opens a second one with `others`.
-    pub(crate) async fn detect(
-        connection: &mut PgConnection,
-        others: &Connector,
-    ) -> sqlx::Result<Self> {
-        if is_direct(connection).await? || has_own_session(connection, others).await? {
-            return Ok(Self::Own);
+    /// Returns how to treat the sessions of `connection`, whose mapping is `mapping`.
+    pub(crate) async fn of(connection: &mut PgConnection, mapping: Mapping) -> sqlx::Result<Self> {
+        match mapping {
+            Mapping::Own => return Ok(Self::Own),
+            Mapping::Shared => {}
+            Mapping::ProbablyOwn | Mapping::Unknown => tracing::warn!(
+                "assuming that the pooler shares sessions, which is slower: set `session_pooler` \
+                 to true if it is in session mode, or to false if it is in transaction mode"
+            ),
         }
         let keeps_statements = keeps_statements(connection).await?;
         Ok(Self::Shared { keeps_statements })
@@ -64,50 +69,67 @@ impl Sessions {
     }
 }
 
-/// Returns whether the server received sqlx's startup message directly. A pooler applies these
-/// settings with `SET`, which changes their `source`.
-async fn is_direct(connection: &mut PgConnection) -> sqlx::Result<bool> {
-    let text = "SELECT bool_and(source = 'client') FROM pg_settings
-        WHERE name IN ('DateStyle', 'client_encoding', 'application_name') AND setting <> ''";
-    sqlx::raw_sql(text).fetch_one(connection).await?.try_get(0)
+/// What we know about how the connections to an address map to server sessions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mapping {
+    /// The connection is direct, or the user declared a session pooler.
+    Own,
+    /// The pooler behaved like a session pooler.
+    ProbablyOwn,
+    Unknown,
+    /// We saw the pooler share a session, or the user declared a transaction pooler.
+    Shared,
 }
 
-/// Returns whether two connections each keep their own backend, with no other client using it.
-async fn has_own_session(first: &mut PgConnection, others: &Connector) -> sqlx::Result<bool> {
-    let Ok(mut second) = others.connect(PROBE_TIMEOUT).await else {
-        return Ok(false);
-    };
-    let is_own = keep_their_backends(first, &mut second.connection).await;
-    disconnect(second.connection).await;
-    is_own
-}
-
-async fn keep_their_backends(
-    first: &mut PgConnection,
-    second: &mut PgConnection,
-) -> sqlx::Result<bool> {
-    let mark = fastrand::u64(..);
-    let mut pids = [None; 2];
-    for prober in PROBES {
-        let other: i32 = pids[1 - prober].unwrap_or(0);
-        let probe = sqlx::raw_sql(AssertSqlSafe(format!(
-            "SELECT /* {mark} */ pg_backend_pid(), EXISTS (SELECT FROM pg_stat_activity
-                WHERE pid = {other} AND state <> 'disabled' AND strpos(query, '{mark}') = 0)"
-        )));
-        let row = match prober {
-            0 => probe.fetch_one(&mut *first).await?,
-            _ => match timeout(PROBE_TIMEOUT, probe.fetch_one(&mut *second)).await {
-                Ok(Ok(row)) => row,
-                _ => return Ok(false),
-            },
-        };
-        let pid: i32 = row.try_get(0)?;
-        let other_was_used: bool = row.try_get(1)?;
-        if other_was_used || pid == other || *pids[prober].get_or_insert(pid) != pid {
-            return Ok(false);
+impl Mapping {
+    /// Returns the mapping that the `session_pooler` option declares.
+    pub(crate) fn declared(is_session_pooler: bool) -> Self {
+        if is_session_pooler {
+            Self::Own
+        } else {
+            Self::Shared
         }
     }
-    Ok(true)
+
+    /// Examines `connection`. Unless it is clearly direct, this opens a second one to `target`.
+    pub(crate) async fn detect(
+        connection: &mut PgConnection,
+        target: &ConnectTarget,
+    ) -> sqlx::Result<Self> {
+        if is_direct(connection).await? {
+            return Ok(Self::Own);
+        }
+        let connector = Connector::pooled(target.clone());
+        let Ok(second) = connector.connect(PROBE_TIMEOUT).await else {
+            return Ok(Self::Unknown);
+        };
+        let mut second = second.connection;
+        // The hooks of an application's pool may have changed the first connection's settings.
+        match timeout(PROBE_TIMEOUT, is_direct(&mut second)).await {
+            Ok(Ok(false)) => probe::run(connection, second).await,
+            Ok(Ok(true)) => {
+                disconnect(second).await;
+                Ok(Self::Own)
+            }
+            _ => Ok(Self::Unknown),
+        }
+    }
+
+    pub(crate) fn can_listen(self) -> bool {
+        matches!(self, Self::Own | Self::ProbablyOwn)
+    }
+}
+
+/// Returns whether the server received sqlx's startup message directly. A pooler applies these
+/// settings with `SET`, which changes their `source`.
+///
+/// PgBouncer can be configured to send the first two itself, so one of the others is needed too.
+/// Our own connections always have a name, and sqlx sends `extra_float_digits` by default.
+async fn is_direct(connection: &mut PgConnection) -> sqlx::Result<bool> {
+    let text = "SELECT count(*) FILTER (WHERE name IN ('DateStyle', 'client_encoding')) = 2
+            AND count(*) FILTER (WHERE name IN ('application_name', 'extra_float_digits')) > 0
+        FROM pg_settings WHERE source = 'client'";
+    sqlx::raw_sql(text).fetch_one(connection).await?.try_get(0)
 }
 
 /// Returns whether the pooler manages prepared statements, which shows in it renaming them. The

@@ -21,7 +21,7 @@ use crate::listener::{Config, Listener};
 use crate::notify::{Notifier, internal_channel};
 use crate::old_snapshot::OldSnapshot;
 use crate::pool::{Connector, LOCK_TIMEOUT, PLANNER, Pool, Process, Source, disconnect};
-use crate::pooler::Sessions;
+use crate::pooler::{Mapping, Sessions};
 use crate::queue::watermark::WatermarkCache;
 use crate::schema::Schema;
 use crate::tx::{BEGIN, last_writes};
@@ -33,7 +33,7 @@ const REREAD_INTERVAL: Duration = Duration::from_secs(5);
 /// The default re-read interval when a pooler prevents listening.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Timeout for detecting whether the listener URL points to a transaction pooler.
+/// Timeout for connecting to the listener URL to see whether it points to a pooler.
 const LISTENER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long the server lets the store's own transactions idle. They only do so if the process has
@@ -94,9 +94,11 @@ impl PostgresOptions {
     /// let store = Store::new(engine);
     /// # Ok(()) }
     /// ```
-    pub async fn open(self, url: &str) -> Result<Postgres> {
+    pub async fn open(mut self, url: &str) -> Result<Postgres> {
         let schema = self.check()?;
-        let options = parse(url)?;
+        let url = parse(url)?;
+        self.session_pooler = self.session_pooler.or(url.session_pooler);
+        let options = url.options;
         let target = self.target(options.clone());
         let opening = async {
             let session = Connector::pooled(target.clone())
@@ -197,11 +199,12 @@ impl PostgresOptions {
         let should_backfill = schema
             .migrate(connection, self.migrate, self.operation_timeout)
             .await?;
-        let found = Sessions::detect(connection, &Connector::pooled(target.clone()))
-            .await
-            .map_err(fail)?;
+        let mapping = match self.session_pooler {
+            Some(is_session_mode) => Mapping::declared(is_session_mode),
+            None => Mapping::detect(connection, target).await.map_err(fail)?,
+        };
         let sessions = if self.statement_cache {
-            found
+            Sessions::of(connection, mapping).await.map_err(fail)?
         } else {
             Sessions::Shared {
                 keeps_statements: false,
@@ -221,7 +224,7 @@ impl PostgresOptions {
             settings: settings.map_err(fail)?,
             tx_lock_timeout_ms,
             keepalives: keepalives(connection).await.map_err(fail)?,
-            can_listen: found == Sessions::Own,
+            can_listen: mapping.can_listen(),
             is_writable: read_only == "off",
             should_backfill,
         })
@@ -274,23 +277,28 @@ impl PostgresOptions {
         })
     }
 
-    /// Resolves the listener URL. Returns `None` if it points to a transaction pooler.
+    /// Resolves the listener URL. Returns `None` if it may point to a transaction pooler.
     async fn listener_target(&self, url: &str) -> Result<Option<ConnectTarget>> {
-        let target = self.target(parse(url)?);
+        let url = parse(url)?;
+        let target = self.target(url.options);
+        if !self.listen {
+            return Ok(None);
+        }
+        if let Some(is_session_mode) = url.session_pooler {
+            return Ok(is_session_mode.then_some(target));
+        }
         let connector = Connector::pooled(target.clone());
-        let detected = async {
-            let mut session = connector.connect(LISTENER_TIMEOUT).await.ok()?;
-            let sessions = Sessions::detect(&mut session.connection, &connector).await;
-            disconnect(session.connection).await;
-            sessions.ok()
+        let Ok(Ok(mut session)) =
+            timeout(LISTENER_TIMEOUT, connector.connect(LISTENER_TIMEOUT)).await
+        else {
+            // Keep an unreachable target. The listener tries it again when a receiver needs it.
+            return Ok(Some(target));
         };
-        // Keep an unreachable target. The listener tries it again when a receiver needs it.
-        let is_shared = self.listen
-            && matches!(
-                timeout(LISTENER_TIMEOUT, detected).await,
-                Ok(Some(Sessions::Shared { .. }))
-            );
-        Ok((!is_shared).then_some(target))
+        let detecting = Mapping::detect(&mut session.connection, &target);
+        let mapping = timeout(self.acquire_timeout, detecting).await;
+        disconnect(session.connection).await;
+        let can_listen = matches!(mapping, Ok(Ok(mapping)) if mapping.can_listen());
+        Ok(can_listen.then_some(target))
     }
 
     async fn build(

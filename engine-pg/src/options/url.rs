@@ -15,7 +15,14 @@ use parameters::Parameters;
 
 const EXAMPLE: &str = "postgres://role:password@host:port/database";
 
-pub(crate) fn parse(url: &str) -> Result<PgConnectOptions> {
+#[derive(Debug)]
+pub(crate) struct ParsedUrl {
+    pub(crate) options: PgConnectOptions,
+    /// See [`PostgresOptions::session_pooler`](crate::PostgresOptions::session_pooler).
+    pub(crate) session_pooler: Option<bool>,
+}
+
+pub(crate) fn parse(url: &str) -> Result<ParsedUrl> {
     let refused = |reason: String| Error::InvalidArgument {
         argument: "url",
         value: without_login(url),
@@ -45,13 +52,20 @@ pub(crate) fn parse(url: &str) -> Result<PgConnectOptions> {
         .extend_pairs(parameters.for_driver());
     let options = PgConnectOptions::from_url(&parsed).map_err(|error| malformed(&error))?;
     let options = tls::configure(options, &parameters).map_err(invalid)?;
+    let session_pooler = parameters.get("session_pooler").map(str::parse).transpose();
+    let session_pooler =
+        session_pooler.map_err(|_| invalid("session_pooler must be true or false".to_owned()))?;
     parameters.warn_of_ignored();
     let name = parameters.get("fallback_application_name");
     // Supported servers print all digits by default, and some poolers refuse the setting.
     let options = options.extra_float_digits(None);
-    Ok(match options.get_application_name() {
+    let options = match options.get_application_name() {
         Some(_) => options,
         None => options.application_name(name.unwrap_or(APPLICATION_NAME)),
+    };
+    Ok(ParsedUrl {
+        options,
+        session_pooler,
     })
 }
 
@@ -109,6 +123,12 @@ mod tests {
         ] {
             parse(url).expect("the URL is valid");
         }
+    }
+
+    #[test]
+    fn session_pooler_must_be_a_boolean() {
+        let error = parse("postgres://host/app?session_pooler=yes").expect_err("it is no boolean");
+        assert!(error.to_string().contains("true or false"), "{error}");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! `ALKSTORE_TEST_PGBOUNCER` names another program than Debian's.
 
 use std::fs;
-use std::net::{TcpListener, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -17,6 +17,7 @@ use sqlx::{Connection as _, Executor as _, PgConnection, Row as _, SqlSafeStr as
 pub(crate) struct Bouncer {
     process: Child,
     folder: std::path::PathBuf,
+    port: u16,
     pub(crate) url: String,
 }
 
@@ -34,12 +35,13 @@ impl Bouncer {
         let config = format!(
             "[databases]\n* = host=127.0.0.1 port={server_port} user=postgres\n\
              [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nauth_type = any\nignore_startup_parameters = extra_float_digits\n\
-             default_pool_size = 2\npool_mode = {mode}\nunix_socket_dir =\n"
+             default_pool_size = 2\nunix_socket_dir =\npool_mode = {mode}\n"
         );
         let path = folder.join("pgbouncer.ini");
         fs::write(&path, config).unwrap();
-        let process = Self::run(&path);
+        let mut process = Self::run(&path);
         while TcpStream::connect(("127.0.0.1", port)).is_err() {
+            assert!(process.try_wait().unwrap().is_none(), "pgbouncer exited");
             std::thread::sleep(Duration::from_millis(5));
         }
         let name = database.name();
@@ -47,6 +49,7 @@ impl Bouncer {
         Self {
             process,
             folder,
+            port,
             url,
         }
     }
@@ -80,11 +83,46 @@ impl Drop for Bouncer {
     }
 }
 
+/// Starts a load balancer that gives new connections to each pooler in turn, and returns its URL.
+pub(crate) fn balance(bouncers: &[Bouncer]) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let own = listener.local_addr().unwrap().port();
+    let ports: Vec<_> = bouncers.iter().map(|bouncer| bouncer.port).collect();
+    std::thread::spawn(move || {
+        for (client, port) in listener.incoming().zip(ports.into_iter().cycle()) {
+            let Ok(server) = TcpStream::connect(("127.0.0.1", port)) else {
+                return;
+            };
+            let client = client.unwrap();
+            for pair in [[&client, &server], [&server, &client]] {
+                let [mut from, mut to] = pair.map(|stream| stream.try_clone().unwrap());
+                to.set_nodelay(true).unwrap();
+                std::thread::spawn(move || {
+                    std::io::copy(&mut from, &mut to).ok();
+                    to.shutdown(Shutdown::Write).ok();
+                });
+            }
+        }
+    });
+    let first = &bouncers[0];
+    first
+        .url
+        .replace(&format!(":{}/", first.port), &format!(":{own}/"))
+}
+
+/// Asserts that the session that a new client gets has its default state.
+pub(crate) async fn assert_clean_session(bouncer: &Bouncer) {
+    let mut connection = PgConnection::connect(&bouncer.url).await.unwrap();
+    let state = sqlx::raw_sql(SESSION_STATE).fetch_one(&mut connection);
+    assert_eq!(state.await.unwrap().get::<&str, _>(0), CLEAN_SESSION);
+}
+
 /// The state of a session that one client could leave to the next.
 const SESSION_STATE: &str = "SELECT concat_ws(' ', current_user, current_setting('lock_timeout'),
     current_setting('statement_timeout'), current_setting('enable_seqscan'), current_setting('plan_cache_mode'),
     current_setting('default_transaction_read_only'), (SELECT max(name) FROM pg_listening_channels() AS name),
     (SELECT max(name) FROM pg_prepared_statements WHERE name NOT LIKE 'PGBOUNCER%'))";
+const CLEAN_SESSION: &str = "postgres 0 0 on auto off";
 
 /// Clients that insert rows with unnamed statements. Dropping them asserts that nothing has disturbed them.
 pub(crate) struct Neighbours(StopToken, Option<JoinHandle<()>>);
@@ -134,7 +172,7 @@ async fn insert_rows(url: &str, pause: Duration, stop: &StopToken) -> i64 {
             .fetch_one(&mut *tx)
             .await
             .unwrap();
-        assert_eq!(state.get::<&str, _>(0), "postgres 0 0 on auto off");
+        assert_eq!(state.get::<&str, _>(0), CLEAN_SESSION);
         let insert = sqlx::query("INSERT INTO theirs VALUES ($1)").persistent(false);
         insert.bind("theirs").execute(&mut *tx).await.unwrap();
         tx.commit().await.unwrap();

@@ -6,8 +6,11 @@ use alkstore::{EnqueueOpts, JobHandle, Queue, Store};
 use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
 use alkstore_postgres::{Postgres, PostgresOptions};
 use futures::future::join_all;
+use rstest::rstest;
+use sqlx::postgres::PgPoolOptions;
+use sqlx::{Executor as _, PgPool};
 
-use crate::bouncer::{Bouncer, Neighbours};
+use crate::bouncer::{Bouncer, Neighbours, assert_clean_session, balance};
 use crate::support::{
     Warnings, assert_works, empty_database, enqueue, eventually, open_with, queue, soon, within,
 };
@@ -124,7 +127,8 @@ async fn settings_that_a_pooler_refuses_are_set_later() {
     let database = server.create_database();
     let bouncer = Bouncer::before(&database, "session");
     let options = || PostgresOptions::new().listen(false).pool(2);
-    let store = Store::new(options().open(&bouncer.url).await.unwrap());
+    let url = format!("{}&session_pooler=true", bouncer.url);
+    let store = Store::new(options().open(&url).await.unwrap());
     let work = queue(&store, "work");
     enqueue(&work, 1).await;
     let mut tx = store.begin_tx().await.unwrap();
@@ -185,7 +189,7 @@ async fn opens_through_a_busy_pooler_disturb_no_other_client() {
                 1 => options().open(&bouncer.url).await,
                 _ => {
                     PostgresOptions::new()
-                        .over_pool(sqlx::PgPool::connect_lazy(&bouncer.url).unwrap())
+                        .over_pool(PgPool::connect_lazy(&bouncer.url).unwrap())
                         .await
                 }
             };
@@ -225,10 +229,16 @@ async fn behind_a_transaction_pooler_a_store_warns_once_and_polls() {
 #[ignore = "needs pgbouncer: apt-get install -y pgbouncer, then run with --ignored"]
 async fn statements_have_their_planner_settings_behind_any_pooler() {
     let ignoring = "session\nignore_startup_parameters = options";
-    for (mode, listening) in [("session", 1), (ignoring, 1), ("transaction", 0)] {
+    for (mode, parameter, listening) in [
+        ("session", "&session_pooler=true", 1),
+        (ignoring, "&session_pooler=true", 1),
+        ("session", "", 1),
+        ("transaction", "", 0),
+    ] {
         let database = empty_database();
         let bouncer = Bouncer::before(&database, &format!("{mode}\ndefault_pool_size = 5"));
-        let store = Store::<Postgres>::open(&bouncer.url).await.unwrap();
+        let url = format!("{}{parameter}", bouncer.url);
+        let store = Store::<Postgres>::open(&url).await.unwrap();
         database.sql(
             "ALTER TABLE alkstore.jobs ADD seen text DEFAULT current_setting('enable_seqscan')",
         );
@@ -292,4 +302,117 @@ async fn a_dropped_statement_is_cancelled_behind_a_transaction_pooler() {
     }
     drop(tx);
     eventually(async || sleeps("0").await).await;
+}
+
+const ASSUMED_SHARED: &str = "assuming that the pooler shares sessions";
+
+/// Opens a store, and returns whether it uses `LISTEN`.
+async fn listens(opening: impl Future<Output = alkstore::Result<Postgres>>) -> bool {
+    let store = Store::new(opening.await.unwrap());
+    let _wakes = queue(&store, "work").listen().await.unwrap();
+    let listening = store.stats().await.unwrap().facts["listening"];
+    store.close().await;
+    listening == 1
+}
+
+/// Each pooler has one idle session, so a connection always gets the same backend.
+#[rstest]
+#[case::url("url", "")]
+#[case::pool("pool", "")]
+#[case::listener_url("listener_url", "")]
+#[case::reset_after_each_transaction("url", "server_reset_query_always = 1")]
+#[tokio::test]
+#[ignore = "needs pgbouncer: apt-get install -y pgbouncer, then run with --ignored"]
+async fn transaction_poolers_behind_one_address_share_sessions(
+    #[case] opened_by: &str,
+    #[case] setting: &str,
+) {
+    let (database, log) = (empty_database(), Warnings::capture());
+    let mode = format!("transaction\ndefault_pool_size = 1\n{setting}");
+    let bouncers = [(); 2].map(|()| Bouncer::before(&database, &mode));
+    let (url, options) = (balance(&bouncers), PostgresOptions::new());
+    let engine = match opened_by {
+        "url" => options.open(&url).await,
+        "pool" => options.over_pool(PgPool::connect_lazy(&url).unwrap()).await,
+        _ => options.listener_url(&url).open(&database.url()).await,
+    };
+    let store = Store::new(engine.unwrap());
+    let work = queue(&store, "work");
+    let _wakes = work.listen().await.unwrap();
+    join_all((0..10).map(|number| enqueue(&work, number))).await;
+    assert_eq!(work.claim_batch("w", 20).await.unwrap().len(), 10);
+    for bouncer in &bouncers {
+        assert_clean_session(bouncer).await;
+    }
+    assert_eq!(log.count("the store will poll"), 1);
+    if setting.is_empty() {
+        let expected = usize::from(opened_by != "listener_url");
+        assert_eq!(log.count(ASSUMED_SHARED), expected);
+    }
+}
+
+/// These settings reach the server in the pooler's startup message, as if they were the client's.
+#[tokio::test]
+#[ignore = "needs pgbouncer: apt-get install -y pgbouncer, then run with --ignored"]
+async fn a_pooler_with_startup_settings_is_not_taken_for_the_server() {
+    let database = empty_database();
+    let mode = format!(
+        "transaction\n[databases]\n{} = host=127.0.0.1 port={} user=postgres \
+         client_encoding=UTF8 datestyle=ISO",
+        database.name(),
+        database.server().address().1,
+    );
+    let bouncer = Bouncer::before(&database, &mode);
+    let pool = PgPool::connect_lazy(&bouncer.url).unwrap();
+    assert!(!listens(PostgresOptions::new().over_pool(pool)).await);
+}
+
+#[tokio::test]
+async fn a_pool_that_changes_settings_is_not_taken_for_a_pooler() {
+    let (database, log) = (empty_database(), Warnings::capture());
+    let pool = PgPoolOptions::new().after_connect(|connection, _| {
+        Box::pin(async move {
+            let settings = "SET application_name = shop; SET datestyle = ISO";
+            connection.execute(settings).await.map(drop)
+        })
+    });
+    let pool = pool.connect_lazy(&database.url()).unwrap();
+    assert!(listens(PostgresOptions::new().over_pool(pool)).await);
+    assert_eq!(log.count(ASSUMED_SHARED), 0);
+}
+
+#[tokio::test]
+#[ignore = "needs pgbouncer: apt-get install -y pgbouncer, then run with --ignored"]
+async fn an_undeclared_session_pooler_still_delivers_notifications() {
+    let (database, log) = (empty_database(), Warnings::capture());
+    let bouncers = [(); 2].map(|()| Bouncer::before(&database, "session\ndefault_pool_size = 9"));
+    let url = balance(&bouncers);
+    let store = Store::<Postgres>::open(&url).await.unwrap();
+    assert_works(&store).await;
+    let mut news = store.listen("news").await.unwrap();
+    database.sql("NOTIFY news, '1'");
+    assert!(soon(news.recv()).await.is_some());
+    assert_eq!(store.stats().await.unwrap().facts["listening"], 1);
+    let options = PostgresOptions::new().listener_url(&url);
+    assert!(listens(options.open(&database.url())).await);
+    assert_eq!(log.count(ASSUMED_SHARED), 1);
+}
+
+/// With this reset query, nothing shows that this pooler is in session mode.
+#[tokio::test]
+#[ignore = "needs pgbouncer: apt-get install -y pgbouncer, then run with --ignored"]
+async fn a_declared_pooler_mode_is_trusted() {
+    let (database, log) = (empty_database(), Warnings::capture());
+    let mode = "session\ndefault_pool_size = 9\nserver_reset_query = DEALLOCATE ALL; RESET ALL; UNLISTEN *";
+    let bouncer = Bouncer::before(&database, mode);
+    let declared = format!("{}&session_pooler=true", bouncer.url);
+    let session = PostgresOptions::new().session_pooler(true);
+    let transaction = PostgresOptions::new().session_pooler(false);
+    let pool = PgPool::connect_lazy(&bouncer.url).unwrap();
+    assert!(listens(session.clone().over_pool(pool)).await);
+    assert!(listens(session.open(&bouncer.url)).await);
+    assert!(listens(PostgresOptions::new().open(&declared)).await);
+    assert!(!listens(transaction.clone().open(&declared)).await);
+    assert!(listens(transaction.listener_url(&declared).open(&bouncer.url)).await);
+    assert_eq!(log.count(ASSUMED_SHARED), 0);
 }

@@ -48,9 +48,9 @@ async fn transactions_and_statements_always_get_their_settings(#[case] pooler: O
         database.name()
     ));
     let bouncer = pooler.map(|mode| Bouncer::before(&database, mode));
-    let url = bouncer
-        .as_ref()
-        .map_or(database.url(), |bouncer| bouncer.url.clone());
+    let url = bouncer.as_ref().map_or(database.url(), |bouncer| {
+        format!("{}&session_pooler=true", bouncer.url)
+    });
     let store = Store::new(options(1).open(&url).await.unwrap());
     database.sql(&format!(
         "ALTER TABLE alkstore.jobs ADD seen text DEFAULT {SETTINGS}"

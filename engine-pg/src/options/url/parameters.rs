@@ -24,6 +24,7 @@ const ENGINE: &[&str] = &[
     "fallback_application_name",
     "pgbouncer",
     "requiressl",
+    "session_pooler",
     "ssl",
 ];
 
