@@ -10,7 +10,7 @@ use sqlx::PgPool;
 use sqlx::postgres::PgConnectOptions;
 use tokio::time::timeout;
 
-use crate::error;
+use crate::{error, tls_provider};
 
 /// Identifies our sessions in `pg_stat_activity` and the server log, unless the user names them.
 pub(crate) const APPLICATION_NAME: &str = "alkstore";
@@ -59,8 +59,14 @@ impl fmt::Debug for ConnectTarget {
 }
 
 impl ConnectTarget {
-    /// Returns the options for one connection.
+    /// Returns the options for one connection, and makes sure that rustls can use them.
     pub(crate) async fn options(&self, limit: Duration) -> Result<PgConnectOptions> {
+        let options = self.current_options(limit).await?;
+        tls_provider::install_if_needed(&options);
+        Ok(options)
+    }
+
+    async fn current_options(&self, limit: Duration) -> Result<PgConnectOptions> {
         let (options, refresh) = match self {
             Self::Url(options, Some(refresh)) => (options, refresh),
             Self::Url(options, None) => return Ok(uncached(options)),

@@ -27,6 +27,14 @@
 //!
 //! - `tls` (enabled by default): encrypted connections, using rustls with the system's root
 //!   certificates. It uses `ring`, which needs a C compiler to build.
+//! - `tls-rustls-aws-lc-rs-native-roots`: the same with `aws-lc-rs` instead of `ring`.
+//! - `tls-rustls-ring-webpki`: `ring`, with Mozilla's root certificates compiled in.
+//!
+//! To use one of the last two, turn off the default features. If your application uses rustls
+//! with `aws-lc-rs`, choose that provider here too. With both providers enabled, rustls has no
+//! default, so `ClientConfig::builder()` panics unless you install one first. If none is installed,
+//! the engine installs its own before connecting with `sslmode=verify-ca`, or with
+//! `sslmode=require` and `sslrootcert`.
 //!
 //! This crate doesn't enable any features of `alkstore`. Choose those in your own dependency on it.
 //!
@@ -140,6 +148,7 @@ mod sql;
 mod statement;
 mod stream;
 mod thresholds;
+mod tls_provider;
 mod transfer;
 mod tx;
 

@@ -24,6 +24,7 @@ use crate::pool::{Connector, LOCK_TIMEOUT, PLANNER, Pool, Process, Source, disco
 use crate::pooler::{Mapping, Sessions};
 use crate::queue::watermark::WatermarkCache;
 use crate::schema::Schema;
+use crate::tls_provider;
 use crate::tx::{BEGIN, last_writes};
 
 const OPENING: &str = "opening the database";
@@ -170,6 +171,7 @@ impl PostgresOptions {
     pub async fn over_pool(self, pool: PgPool) -> Result<Postgres> {
         let schema = self.check()?;
         let target = ConnectTarget::Pool(pool.clone());
+        tls_provider::install_if_needed(&pool.connect_options());
         let opening = async {
             let mut connection = pool
                 .acquire()

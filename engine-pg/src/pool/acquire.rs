@@ -192,6 +192,8 @@ impl Pool {
     /// transaction is closed and replaced, because a later rollback would undo the write.
     async fn acquire_shared(self: &Arc<Self>, pool: &PgPool, purpose: Purpose) -> Result<Checkout> {
         let deadline = Instant::now() + self.acquire_timeout;
+        // The application may have changed the pool's options since the store was opened.
+        crate::tls_provider::install_if_needed(&pool.connect_options());
         let mut replaced = 0;
         loop {
             let connection = timeout_at(deadline, pool.acquire()).await;

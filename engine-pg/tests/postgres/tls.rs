@@ -119,3 +119,21 @@ async fn new_connections_read_renewed_certificates() {
         queue.listen().await.expect("the listener connects");
     }
 }
+
+#[test]
+#[ignore = "needs the programs that .ci/tls builds"]
+fn applications_connect_with_each_feature() {
+    let Ok(programs) = std::env::var("ALKSTORE_TEST_TLS_PROGRAMS") else {
+        return alkstore_contract_tests::postgres_server::skip("run .ci/tls for this test");
+    };
+    let (server, folder) = start().expect("Postgres is installed");
+    for program in programs.lines() {
+        let status = Command::new(program)
+            .env("URL", server.url("postgres"))
+            .env("CERTIFICATES", &folder)
+            // This replaces the system's root certificates.
+            .env("SSL_CERT_FILE", format!("{folder}/ca.crt"))
+            .status();
+        assert!(status.unwrap().success(), "{program}");
+    }
+}
