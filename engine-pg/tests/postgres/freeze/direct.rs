@@ -35,10 +35,10 @@ impl fmt::Display for Case {
 }
 
 #[rustfmt::skip]
-fn cases() -> [(Scenario, Stall, Duration); 10] {
+fn cases() -> [(Scenario, Stall, Duration); 12] {
     let named = |name| scenarios::all().into_iter().find(|one| one.name == name).unwrap();
     let one_row = worker("handlers_on_one_row", in_tx, JOBS).expect(&[1, 2, 3, 4]);
-    let large_claim = call("large_claim", step!(|app| large_jobs(app)), step!(|app| app.work.claim_batch("app", 8)));
+    let large_claim = call("large_claim", step!(|app| large_jobs(app)), step!(|app| app.work.claim_batch("app", 9)));
     [
         (named("consumer_tx"), Stall::Updating(1), TAKEOVER),
         (named("handle_tx"), Stall::Updating(1), SHORT_LEASE),
@@ -50,16 +50,20 @@ fn cases() -> [(Scenario, Stall, Duration); 10] {
         (named("requeue"), Stall::BeforeCommit(JOBS_TABLE), TAKEOVER),
         (named("rewind"), Stall::BeforeCommit(&["alkstore.offsets"]), TAKEOVER),
         (named("by_key"), Stall::BeforeCommit(&["alkstore.offsets", "alkstore.jobs"]), TAKEOVER),
-        (large_claim.then(NOTHING).expect(&[1, 8]), Stall::LargeRow, TAKEOVER),
+        (large_claim.then(NOTHING).expect(&[1]), Stall::LargeRow, TAKEOVER),
+        // In these, the second instance is blocked before its first claim or handler.
+        (named("save_offset"), Stall::Execute(1), TAKEOVER),
+        (named("by_key"), Stall::Execute(1), TAKEOVER),
     ]
 }
 
-/// Sends more data than a socket can buffer, 4 MiB on Linux, to a queue with a limit.
+/// Sends job 1 to a queue with a limit, followed by more data than a socket can buffer (4 MiB on
+/// Linux). The handler rejects the large payloads at their first byte, which saves parsing them.
 async fn large_jobs(app: &App) -> Result {
     app.order_groups(|policy| policy.limit(20)).await?;
-    let send =
-        "SELECT alkstore.enqueue('work', n || repeat(' ', 800000), visibility_timeout_s => 2)
-        FROM generate_series(1, 8) AS n";
+    app.work.job(&1).send().await?;
+    let send = "SELECT alkstore.enqueue('work', '[' || repeat(' ', 800000) || ']', visibility_timeout_s => 2)
+        FROM generate_series(1, 8)";
     app.record.observer.execute(send).await?;
     Ok(())
 }

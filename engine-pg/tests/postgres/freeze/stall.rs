@@ -173,8 +173,9 @@ impl StallingRelay {
             return false;
         };
         let text = String::from_utf8_lossy(message);
-        // A transaction can begin with `COMMIT AND CHAIN`.
-        if message[0] != b'Q' || !text.contains("COMMIT") || text.contains("BEGIN") {
+        // The message that begins a transaction may commit a setting too.
+        let commit = text.split_once("COMMIT");
+        if message[0] != b'Q' || commit.is_none_or(|(before, _)| before.contains("BEGIN")) {
             return false;
         }
         let has_written = sqlx::query_scalar(
