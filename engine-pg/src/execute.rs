@@ -76,6 +76,10 @@ impl Inner {
             Scope::InTx(_) => self.check_open()?,
         }
         current_runtime(statement.operation)?;
+        // Any write may be held up by a frozen process's locks, or skip the rows that it has locked.
+        if !statement.reads_only {
+            self.watch_for_frozen();
+        }
         match scope {
             Scope::AutoCommit => self.run_auto_commit(statement, &arguments).await,
             Scope::InTx(connection) => self.run_in_tx(connection, statement, arguments()).await,

@@ -5,7 +5,7 @@
 //! idle in its transaction for minutes.
 //!
 //! Every transaction except the application's own therefore has a [`lease`], which its process renews
-//! from the background runtime. Each store that takes work also runs a [`search`], which ends the
+//! from the background runtime. Each store that writes or claims also runs a [`search`], which ends the
 //! sessions whose lease has expired, and those that are stuck halfway through one of our statements.
 //!
 //! Ending a session only rolls back its transaction, so a mistake costs a retry and never a write.
@@ -31,7 +31,7 @@ use crate::pool::Purpose;
 use crate::schema::Schema;
 use lease::Leases;
 
-/// How long the task keeps running after the latest claim or leased transaction. This is longer
+/// How long the task keeps running after the latest write or leased transaction. This is longer
 /// than an idle worker's pause between claims, but lets an unused database go to sleep.
 const LINGER: Duration = Duration::from_secs(30);
 

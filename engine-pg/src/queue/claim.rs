@@ -233,7 +233,6 @@ impl<'a> CombinedClaim<'a> {
 
 impl Postgres {
     pub(crate) async fn claim(&self, claims: &[BoundedClaim<'_>]) -> Result<Vec<Vec<Job>>> {
-        self.inner().watch_for_frozen();
         let mut claimed: Vec<_> = claims.iter().map(|_| Vec::new()).collect();
         let mut served = vec![false; claims.len()];
         // An error reaches all callers. The store only batches claims that agree on this flag.
