@@ -45,6 +45,9 @@ pub(crate) struct Settings {
     pub(crate) reread_interval: Duration,
     pub(crate) operation_timeout: Duration,
     pub(crate) sessions: Sessions,
+    /// Whether a transaction may change its session, if it undoes that afterwards. Besides
+    /// [`Sessions::Own`], this holds for a pooler that resets sessions between clients.
+    pub(crate) keeps_sessions: bool,
     /// SQL to append to `BEGIN`, on sessions that don't log in with the settings for transactions.
     pub(crate) local_settings: String,
     /// How long the store's own transactions may wait for this process, in case it has frozen.

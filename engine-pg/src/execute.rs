@@ -26,7 +26,7 @@ use tracing::Instrument as _;
 
 use crate::database::Inner;
 use crate::error::{self, failed};
-
+use crate::frozen::tag;
 use crate::pool::{Checkout, Process, Purpose, Route};
 use crate::statement::{Arguments, Scope, Statement};
 use crate::tx;
@@ -347,6 +347,8 @@ impl Inner {
         let is_replanned = statement.is_replanned && lock_timeout.is_none();
         let text = if is_replanned {
             format!(" {}", statement.text).into()
+        } else if lock_timeout.is_some() {
+            tag::tagged(&statement.text, statement, self.settings.idle_limit).into()
         } else {
             Arc::clone(&statement.text)
         };
@@ -363,10 +365,12 @@ impl Inner {
         rows
     }
 
-    /// Tells the pool to check its sessions if the server may have become read-only.
+    /// Tells the pool if the server may have become read-only, and the watchdog if we were blocked.
     pub(crate) fn note_error(&self, error: &sqlx::Error) {
         if error::is_read_only(error) {
             self.pool.suspect_read_only();
+        } else if error::is_lock_timeout(error) {
+            self.watchdog.note_blocked();
         }
     }
 }

@@ -5,15 +5,17 @@
 //! idle in its transaction for minutes.
 //!
 //! Every transaction except the application's own therefore has a [`lease`], which its process renews
-//! from the background runtime. Each store that writes or claims also runs a [`search`], which ends the
-//! sessions whose lease has expired, and those that are stuck halfway through one of our statements.
+//! from the background runtime. Each store that writes or listens also runs a [`search`], which ends the
+//! sessions whose lease has expired, and those that are stuck halfway through one of our writes.
 //!
-//! Ending a session only rolls back its transaction, so a mistake costs a retry and never a write.
+//! Ending a session only rolls back its transaction, so a mistake fails an attempt but never commits
+//! part of it.
 //!
 //! See "Frozen processes" in `docs/decisions/postgres-connections.md`.
 
 pub(crate) mod lease;
 mod search;
+pub(crate) mod tag;
 
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -31,17 +33,23 @@ use crate::pool::Purpose;
 use crate::schema::Schema;
 use lease::Leases;
 
-/// How long the task keeps running after the latest write or leased transaction. This is longer
-/// than an idle worker's pause between claims, but lets an unused database go to sleep.
+/// How long the task keeps running after the latest write, unless there are leases or receivers.
+/// Stopping lets an unused database go to sleep.
 const LINGER: Duration = Duration::from_secs(30);
 
 /// Time limit for the task's queries, so that one lost connection doesn't outlast a whole lease.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Behind a full pooler, a query must keep its place in the queue until blocked handlers time out.
+const POOLER_QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The task that renews this store's leases and searches for expired ones.
 #[derive(Debug)]
 pub(crate) struct Watchdog {
     pub(crate) leases: Leases,
+    /// The schema's quoted name.
+    schema: String,
+    /// When one of this store's statements last hit its lock timeout.
+    blocked_at: Mutex<Option<Instant>>,
     task: Mutex<Option<Task>>,
 }
 
@@ -55,8 +63,14 @@ impl Watchdog {
     pub(crate) fn new(schema: &Schema) -> Self {
         Self {
             leases: Leases::new(schema),
+            schema: schema.quoted(),
+            blocked_at: Mutex::default(),
             task: Mutex::default(),
         }
+    }
+
+    pub(crate) fn note_blocked(&self) {
+        *locked(&self.blocked_at) = Some(Instant::now());
     }
 
     pub(crate) async fn stop(&self) {
@@ -104,9 +118,14 @@ impl Inner {
                 failed(operation, error)
             })
         };
-        timeout(QUERY_TIMEOUT, query)
+        let limit = if self.settings.keeps_sessions {
+            QUERY_TIMEOUT
+        } else {
+            POOLER_QUERY_TIMEOUT
+        };
+        timeout(limit, query)
             .await
-            .map_err(|_| error::timed_out(operation, QUERY_TIMEOUT))?
+            .map_err(|_| error::timed_out(operation, limit))?
     }
 }
 
@@ -122,11 +141,13 @@ async fn until_unneeded(store: &Weak<Inner>) {
     loop {
         sleep(LINGER).await;
         let Some(inner) = store.upgrade() else { return };
-        let linger = LINGER.max(2 * inner.settings.reread_interval);
-        // A new lease is registered before it calls `watch_for_frozen`. So either we see the lease
-        // here, or that call finds no task and starts one.
-        let is_unneeded =
-            |task: &mut Task| task.needed_at.elapsed() > linger && inner.watchdog.leases.is_empty();
+        // A new lease or receiver is registered before it calls `watch_for_frozen`. So either we see
+        // it here, or that call finds no task and starts one.
+        let is_unneeded = |task: &mut Task| {
+            task.needed_at.elapsed() > LINGER
+                && inner.watchdog.leases.is_empty()
+                && !inner.hub().is_attached()
+        };
         let mut task = locked(&inner.watchdog.task);
         if task.take_if(is_unneeded).is_some() {
             return;

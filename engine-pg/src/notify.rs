@@ -173,6 +173,8 @@ impl Notify for Postgres {
         inner.check_accepting_work()?;
         let receiver = inner.hub().attach(topic);
         drop(attached);
+        // A worker listens for as long as it runs, even while it has nothing to write.
+        inner.watch_for_frozen();
         Ok(receiver)
     }
 

@@ -9,8 +9,7 @@ use sqlx::postgres::PgArguments;
 use sqlx::{PgConnection, Type};
 
 /// Ends every statement, so that the SQL function `fires_triggers` can tell our writes from
-/// those of a replication tool. It also starts every statement, because the search for
-/// [frozen](crate::frozen) sessions only sees the start. It must stay the same across releases.
+/// those of a replication tool. It must stay the same across releases.
 pub(crate) const TAG: &str = "/* alkstore */";
 
 /// Whether a statement auto-commits or runs in the caller's transaction.
@@ -43,7 +42,7 @@ impl Statement {
     /// Creates a write statement that doesn't set its own lock timeout.
     pub(crate) fn new(operation: &'static str, text: String) -> Self {
         Self {
-            text: format!("{TAG} {text} {TAG}").into(),
+            text: format!("{text} {TAG}").into(),
             operation,
             reads_only: false,
             waits: false,

@@ -33,7 +33,6 @@ use tokio::time::{Instant, timeout};
 use crate::database::{Inner, Settings};
 use crate::error::{self, failed, is_lost};
 use crate::pool::{CANCEL_AFTER, Checkout, Purpose, Route};
-use crate::pooler::Sessions;
 use boundaries::Begun;
 use last_writes::LastWrites;
 
@@ -62,7 +61,7 @@ pub(crate) async fn ended(connection: &mut PgConnection) -> Option<sqlx::Error> 
 pub(crate) async fn restart(connection: &mut PgConnection, settings: &Settings) -> Result<()> {
     // Behind a pooler, the isolation level can't be set anyway. Restarting would also remove the
     // transaction's guards.
-    if settings.sessions != Sessions::Own {
+    if !settings.keeps_sessions {
         return Ok(());
     }
     let set = &settings.local_settings;
@@ -124,7 +123,10 @@ impl PostgresTx {
         let limit = inner.settings.operation_timeout;
         let deadline = Instant::now() + limit;
         loop {
-            let mut checkout = inner.pool.acquire(&route, Purpose::Transaction).await?;
+            let mut checkout = inner
+                .pool
+                .acquire(&route, Purpose::Transaction(owner))
+                .await?;
             inner.check_accepting_work()?;
             let inner = Arc::clone(&inner);
             let runtime = route.runtime.clone();
@@ -225,7 +227,7 @@ impl Transaction for PostgresTx {
         let open = self.open.as_mut().expect("the transaction is open");
         if self.is_miscounted {
             open.checkout.lost = true;
-            if self.inner.settings.sessions != Sessions::Own {
+            if !self.inner.settings.keeps_sessions {
                 nesting::fail_fast(open.checkout.connection());
             }
         }

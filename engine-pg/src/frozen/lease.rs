@@ -8,12 +8,12 @@
 //! mark. These rows have no expiry, so lists and exports take them for released locks and skip them.
 //! Times come from the server's own clock, because a test clock's jumps must not end transactions.
 
-use std::collections::HashMap;
+use std::collections::hash_map::{Entry, HashMap};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use alkstore::Result;
-use alkstore::engine::{Backoff, locked};
+use alkstore::engine::{Backoff, TxOwner, locked};
 use tokio::time::{Instant, sleep};
 
 use crate::database::Inner;
@@ -22,16 +22,19 @@ use crate::sql::get;
 
 /// A shorter lease couldn't survive one failed renewal.
 const MIN_SECONDS: u64 = 5;
-/// Longer leases are cut to this, so that a handler that waits for a frozen process's row gets it
-/// before the default lock timeout. It must fit in [`LENGTH_BITS`].
-const MAX_SECONDS: u64 = 15;
-const LENGTH_BITS: u32 = 4;
+/// Just over an hour, which is all that fits in [`LENGTH_BITS`].
+const MAX_SECONDS: u64 = (1 << LENGTH_BITS) - 1;
+const LENGTH_BITS: u32 = 12;
+
+/// A transaction that blocks others only has this much of its lease, so that they get their locks
+/// before the default lock timeout.
+const WHILE_BLOCKING: Duration = Duration::from_secs(15);
 
 /// How often to look for leases that need renewal, and so how soon a failed renewal is retried.
 const TICK: Duration = Duration::from_millis(500);
 
-/// Renewals delete the rows that haven't been renewed for this long.
-const KEEP_ROWS_MS: i64 = 60_000;
+/// Renewals delete the rows that are older than any lease.
+const KEEP_ROWS_MS: u64 = MAX_SECONDS * 1000;
 
 const ROW_PREFIX: &str = "__alkstore_transaction:";
 const NOW_MS: &str = "(extract(epoch FROM clock_timestamp()) * 1000)::bigint";
@@ -42,24 +45,55 @@ const NOW_MS: &str = "(extract(epoch FROM clock_timestamp()) * 1000)::bigint";
 pub(crate) struct Mark(pub(super) u64);
 
 impl Mark {
-    /// Returns `current` if it has the right length, and otherwise a new mark.
-    pub(crate) fn for_lease(lease: Duration, current: Option<Self>) -> Self {
-        let seconds = lease.as_secs().clamp(MIN_SECONDS, MAX_SECONDS);
-        let is_right = |mark: &Self| mark.lease().as_secs() == seconds;
-        current.filter(is_right).unwrap_or_else(|| {
-            // The key must be a positive 32-bit integer.
-            let random = fastrand::u64(..1 << (31 - LENGTH_BITS));
-            Self(random << LENGTH_BITS | seconds)
-        })
+    /// Returns whether a session with this mark, or with none, can begin `owner`'s transaction as it is.
+    pub(crate) fn suits(current: Option<Self>, owner: TxOwner) -> bool {
+        match owner {
+            TxOwner::Handler { lease } => {
+                current.is_some_and(|mark| mark.lease().as_secs() == seconds(lease))
+            }
+            // The server limits the idle time of these anyway.
+            TxOwner::Store => current.is_some(),
+            _ => current.is_none(),
+        }
+    }
+
+    /// Returns the mark for `owner`'s transaction, which is `current` if that suits it.
+    pub(crate) fn for_owner(owner: TxOwner, current: Option<Self>) -> Option<Self> {
+        let lease = match owner {
+            _ if Self::suits(current, owner) => return current,
+            TxOwner::Handler { lease } => lease,
+            TxOwner::Store => WHILE_BLOCKING,
+            _ => return None,
+        };
+        // The key must be a positive 32-bit integer. Transactions that draw the same one merely renew
+        // each other's lease.
+        let random = fastrand::u64(..1 << (31 - LENGTH_BITS));
+        Some(Self(random << LENGTH_BITS | seconds(lease)))
     }
 
     pub(super) fn lease(self) -> Duration {
-        Duration::from_secs(self.0 & ((1 << LENGTH_BITS) - 1))
+        Duration::from_secs(self.0 & MAX_SECONDS)
+    }
+
+    pub(super) fn lease_while_blocking(self) -> Duration {
+        self.lease().min(WHILE_BLOCKING)
     }
 
     fn row_name(self) -> String {
         format!("'{ROW_PREFIX}{}'", self.0)
     }
+}
+
+fn seconds(lease: Duration) -> u64 {
+    lease.as_secs().clamp(MIN_SECONDS, MAX_SECONDS)
+}
+
+/// The open transactions that have a mark. There is almost always just one.
+#[derive(Debug)]
+struct Holders {
+    count: usize,
+    /// When the lease began or was last renewed.
+    renewed_at: Instant,
 }
 
 /// The leases of this store's open transactions.
@@ -69,8 +103,7 @@ pub(crate) struct Leases {
     /// its own renewals.
     pub(super) class: u64,
     table: String,
-    /// When each lease began or was last renewed.
-    renewed_at: Mutex<HashMap<Mark, Instant>>,
+    open: Mutex<HashMap<Mark, Holders>>,
 }
 
 impl Leases {
@@ -78,7 +111,7 @@ impl Leases {
         Self {
             class: schema.hash() >> 33,
             table: format!("{}.locks", schema.quoted()),
-            renewed_at: Mutex::default(),
+            open: Mutex::default(),
         }
     }
 
@@ -92,18 +125,18 @@ impl Leases {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        locked(&self.renewed_at).is_empty()
+        locked(&self.open).is_empty()
     }
 
     pub(super) fn contains(&self, mark: Mark) -> bool {
-        locked(&self.renewed_at).contains_key(&mark)
+        locked(&self.open).contains_key(&mark)
     }
 
     fn due(&self) -> Vec<Mark> {
-        let renewed_at = locked(&self.renewed_at);
-        let due = renewed_at
-            .iter()
-            .filter(|(mark, at)| at.elapsed() >= mark.lease() / 3);
+        let open = locked(&self.open);
+        let due = open.iter().filter(|(mark, holders)| {
+            holders.renewed_at.elapsed() >= mark.lease_while_blocking() / 3
+        });
         due.map(|(mark, _)| *mark).collect()
     }
 
@@ -133,7 +166,14 @@ pub(crate) struct Lease {
 
 impl Lease {
     pub(crate) fn start(inner: &Arc<Inner>, mark: Mark) -> Self {
-        locked(&inner.watchdog.leases.renewed_at).insert(mark, Instant::now());
+        let renewed_at = Instant::now();
+        locked(&inner.watchdog.leases.open)
+            .entry(mark)
+            .or_insert(Holders {
+                count: 0,
+                renewed_at,
+            })
+            .count += 1;
         inner.watch_for_frozen();
         let inner = Arc::clone(inner);
         Self { inner, mark }
@@ -142,7 +182,14 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        locked(&self.inner.watchdog.leases.renewed_at).remove(&self.mark);
+        if let Entry::Occupied(mut holders) =
+            locked(&self.inner.watchdog.leases.open).entry(self.mark)
+        {
+            holders.get_mut().count -= 1;
+            if holders.get().count == 0 {
+                holders.remove();
+            }
+        }
     }
 }
 
@@ -165,11 +212,10 @@ pub(super) async fn renew_forever(store: &Weak<Inner>) {
             }
         } else {
             warnings.reset();
-            let mut renewed_at = locked(&leases.renewed_at);
+            let mut open = locked(&leases.open);
             for mark in due {
-                renewed_at
-                    .entry(mark)
-                    .and_modify(|at| *at = sent_at.max(*at));
+                open.entry(mark)
+                    .and_modify(|holders| holders.renewed_at = sent_at.max(holders.renewed_at));
             }
         }
     }

@@ -5,13 +5,14 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use alkstore::Result;
+use alkstore::engine::locked;
 use sqlx::postgres::PgRow;
 use tokio::time::{Instant, sleep};
 
 use super::lease::{self, Mark};
+use super::tag;
 use crate::database::Inner;
 use crate::sql::{get, literal};
-use crate::statement::TAG;
 
 /// The longest pause between searches. No lease is shorter, so we learn of each in time to look again
 /// when it expires.
@@ -37,9 +38,9 @@ struct OpenTransaction {
     mark: Option<Mark>,
     /// `None` if the server hides the session's details from our role.
     age: Option<Duration>,
-    /// The age of its statement, if that is ours and the server is waiting for the client to read
-    /// the reply or to send the rest of the request.
-    stalled_statement: Option<Duration>,
+    /// The time left for its auto-commit write, if the server is waiting for the client to read the
+    /// reply or to send the rest of the request.
+    statement_left: Option<Duration>,
 }
 
 /// What earlier searches have seen of a transaction.
@@ -92,16 +93,17 @@ async fn search(
             has_warned: false,
         });
         let age = tx.age.unwrap_or_else(|| sighting.first_seen.elapsed());
-        let lease_left = tx.mark.map(|mark| {
+        let mut time_left = tx.statement_left;
+        if let Some(mark) = tx.mark {
             let silence = since_renewal
                 .get(&mark)
                 .map_or(age, |since| age.min(*since));
-            mark.lease().saturating_sub(silence)
-        });
-        // A statement that is making slow progress looks the same, so it gets more time.
-        let statement_limit = 2 * inner.settings.idle_limit;
-        let statement_left = (tx.stalled_statement).map(|age| statement_limit.saturating_sub(age));
-        let time_left = [lease_left, statement_left].into_iter().flatten().min();
+            let mut lease = mark.lease_while_blocking();
+            if (lease..mark.lease()).contains(&silence) && !is_blocking(inner, &tx.id).await? {
+                lease = mark.lease();
+            }
+            time_left = Some(lease.saturating_sub(silence));
+        }
 
         if time_left != Some(Duration::ZERO) {
             sighting.overdue_since = None;
@@ -121,14 +123,17 @@ async fn search(
 /// for a lock. Those that are running a statement will be listed when it ends.
 async fn list(inner: &Inner) -> Result<Vec<OpenTransaction>> {
     let class = inner.watchdog.leases.class;
+    let (has_tag, limit) = (tag::is_present(), tag::limit());
+    // A dedicated session keeps its mark between transactions, so ignore it during a tagged statement.
+    //
     // Reading `pg_locks` briefly blocks the server's lock manager, so `EXISTS` skips that while all
     // transactions are young.
     let text = format!(
         "{AS_LOGIN_ROLE};
         WITH waiting AS MATERIALIZED (
-            SELECT pid, now() - xact_start AS age,
-                CASE WHEN state = 'active' AND wait_event_type = 'Client' AND starts_with(ltrim(query), '{TAG}')
-                    THEN now() - query_start END AS stalled_statement
+            SELECT pid, now() - xact_start AS age, {has_tag} IS TRUE AS has_tag,
+                CASE WHEN {has_tag} AND state = 'active' AND wait_event_type = 'Client'
+                    THEN query_start + {limit} - now() END AS statement_left
             FROM pg_stat_activity
             WHERE datname = current_database() AND CASE
                 WHEN coalesce(state, 'disabled') = 'disabled' THEN backend_xid IS NOT NULL
@@ -137,14 +142,14 @@ async fn list(inner: &Inner) -> Result<Vec<OpenTransaction>> {
         SELECT * FROM (
             SELECT pid, virtualtransaction,
                 max(objid::bigint) FILTER (
-                    WHERE locktype = 'advisory' AND classid = {class} AND objsubid = 2 AND mode = 'ShareLock'
+                    WHERE locktype = 'advisory' AND classid = {class} AND objsubid = 2 AND mode = 'ShareLock' AND NOT has_tag
                 ) AS mark,
                 (extract(epoch FROM max(age)) * 1000)::bigint AS age_ms,
-                (extract(epoch FROM max(stalled_statement)) * 1000)::bigint AS stalled_statement_ms
+                (extract(epoch FROM max(statement_left)) * 1000)::bigint AS statement_left_ms
             FROM waiting JOIN pg_locks USING (pid)
             WHERE mode <> 'SIReadLock' AND EXISTS (SELECT FROM waiting)
             GROUP BY pid, virtualtransaction
-        ) AS transactions WHERE mark IS NOT NULL OR stalled_statement_ms IS NOT NULL"
+        ) AS transactions WHERE mark IS NOT NULL OR statement_left_ms IS NOT NULL"
     );
     let rows = inner.query_reserved("listing open transactions", text);
     rows.await?.iter().map(read).collect()
@@ -162,8 +167,27 @@ fn read(row: &PgRow) -> Result<OpenTransaction> {
         },
         mark: number("mark")?.map(Mark),
         age: number("age_ms")?.map(Duration::from_millis),
-        stalled_statement: number("stalled_statement_ms")?.map(Duration::from_millis),
+        statement_left: number("statement_left_ms")?.map(Duration::from_millis),
     })
+}
+
+/// Returns whether another session is waiting for the transaction.
+///
+/// Our own statements wait only briefly before they back off, so the server rarely shows them. If one
+/// was blocked just now, we suspect any transaction that has changed or locked rows of our tables.
+async fn is_blocking(inner: &Inner, id: &TransactionId) -> Result<bool> {
+    let pid = id.pid;
+    let was_blocked = locked(&inner.watchdog.blocked_at).is_some_and(|at| at.elapsed() < INTERVAL);
+    let text = format!(
+        "SELECT FROM pg_locks WHERE CASE
+            WHEN NOT granted THEN {pid} = ANY (pg_blocking_pids(pid))
+            ELSE {was_blocked} AND pid = {pid} AND mode IN ('RowShareLock', 'RowExclusiveLock')
+                AND relation IN (SELECT oid FROM pg_class WHERE relnamespace = {}::regnamespace) END
+        LIMIT 1",
+        literal(&inner.watchdog.schema)
+    );
+    let waiting = inner.query_reserved("looking for blocked sessions", text);
+    Ok(!waiting.await?.is_empty())
 }
 
 /// Ends the session, unless it has moved on to another transaction.
@@ -185,7 +209,7 @@ async fn end_session(inner: &Inner, id: &TransactionId, sighting: &mut Sighting)
         Err(error) => tracing::warn!(
             pid,
             error = %format_args!("{error:#}"),
-            "could not end the session of an unresponsive process; grant this role pg_signal_backend"
+            "could not end the session of an unresponsive process: this needs pg_signal_backend, or a superuser for a superuser's session"
         ),
     }
 }

@@ -222,8 +222,10 @@ impl PostgresOptions {
         let settings = self
             .settings(connection, schema, sessions, over_pool, tx_lock_timeout_ms)
             .await;
+        let mut settings = settings.map_err(fail)?;
+        settings.keeps_sessions |= self.statement_cache && mapping == Mapping::ProbablyOwn;
         Ok(Prepared {
-            settings: settings.map_err(fail)?,
+            settings,
             tx_lock_timeout_ms,
             keepalives: keepalives(connection).await.map_err(fail)?,
             can_listen: mapping.can_listen(),
@@ -266,6 +268,7 @@ impl PostgresOptions {
             reread_interval: self.reread_interval.unwrap_or(REREAD_INTERVAL),
             operation_timeout: self.operation_timeout,
             sessions,
+            keeps_sessions: is_own,
             local_settings,
             idle_limit,
             limit_idle_time: limit_idle_time(idle_limit),

@@ -64,7 +64,7 @@ impl Checkout {
         permit: Permit,
         purpose: Purpose,
     ) -> Self {
-        if purpose != Purpose::Transaction {
+        if !purpose.is_transaction() {
             session.streak = Streak::default();
         }
         let pid = session.pid;

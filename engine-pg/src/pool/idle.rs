@@ -48,7 +48,8 @@ impl IdleSessions {
             .enumerate()
             .filter(|(_, (session, _))| session.runtime == runtime)
             .map(|(index, (session, since))| {
-                let rank = is_ready(session, *since).then(|| session.streak.rank(purpose));
+                let rank = is_ready(session, *since)
+                    .then(|| (purpose.accepts(session.mark), session.streak.rank(purpose)));
                 (rank, index)
             })
             .max()?;

@@ -10,7 +10,10 @@
 
 use std::sync::LazyLock;
 
+use alkstore::engine::TxOwner;
+
 use super::PLANNER;
+use crate::frozen::lease::Mark;
 
 /// The default lock timeout, after which a statement is retried. Even statements that set their own
 /// use this for table locks, which are taken before execution starts.
@@ -29,7 +32,21 @@ const LONG_STREAK: u8 = 32;
 pub(crate) enum Purpose {
     Read,
     Write,
-    Transaction,
+    Transaction(TxOwner),
+}
+
+impl Purpose {
+    pub(super) fn is_transaction(self) -> bool {
+        matches!(self, Self::Transaction(_))
+    }
+
+    /// Returns whether a session with this lease mark needn't change it.
+    pub(super) fn accepts(self, mark: Option<Mark>) -> bool {
+        match self {
+            Self::Transaction(owner) => Mark::suits(mark, owner),
+            Self::Read | Self::Write => true,
+        }
+    }
 }
 
 /// The number of transactions that a dedicated session has begun since its last standalone
@@ -49,14 +66,14 @@ impl Streak {
 
     /// Returns whether the idle session must run [`FOR_STATEMENTS`] before it can serve `purpose`.
     pub(super) fn needs_switch(self, purpose: Purpose) -> bool {
-        self.is_long() && purpose != Purpose::Transaction
+        self.is_long() && !purpose.is_transaction()
     }
 
     /// Ranks the session for `purpose`, higher being better. Keeping transactions and statements on
     /// different sessions lets streaks grow in a mixed workload, such as claims and their handlers.
     pub(super) fn rank(self, purpose: Purpose) -> u8 {
         match purpose {
-            Purpose::Transaction => self.0,
+            Purpose::Transaction(_) => self.0,
             Purpose::Read | Purpose::Write => LONG_STREAK - self.0,
         }
     }

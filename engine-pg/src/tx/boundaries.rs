@@ -1,16 +1,15 @@
 //! The messages that begin and end a transaction, for each kind of session.
 //!
-//! A session can be one of the engine's dedicated ones, or be borrowed from the application's pool.
+//! A session can be one of the engine's own, or be borrowed from the application's pool.
 //! Either kind can also be behind a transaction pooler, where nothing may outlast the transaction.
 //!
 //! | Session | Lease mark and read-only default | sqlx's depth |
 //! |---|---|---|
-//! | dedicated | the mark stays until another is needed; the default is reset with everything else | raised once |
-//! | application's | both are undone after the transaction | raised and lowered each time |
-//! | behind a pooler | the mark ends with the transaction; a [`nesting`] trap replaces the default | as above |
+//! | the engine's | the mark stays until another is needed; the default is reset with everything else | raised once |
+//! | the application's | both are undone after the transaction | raised and lowered each time |
+//! | either, behind a transaction pooler | the mark ends with the transaction; a [`nesting`] trap replaces the default | as above |
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use alkstore::engine::TxOwner;
 use sqlx::{AssertSqlSafe, Executor as _};
@@ -52,16 +51,17 @@ pub(super) async fn begin(
 ) -> sqlx::Result<Begun> {
     let settings = &inner.settings;
     let leases = &inner.watchdog.leases;
-    let is_behind_pooler = settings.sessions != Sessions::Own;
+    let is_behind_pooler = !settings.keeps_sessions;
     let is_borrowed = checkout.is_shared();
+    // A pooler may choose another server process for each transaction.
+    if settings.sessions != Sessions::Own {
+        checkout.process = None;
+    }
+    let needs_process = checkout.process.is_none() && !is_borrowed;
     let runs_user_code = owner != TxOwner::Store;
 
     let old_mark = checkout.mark();
-    let mark = match owner {
-        TxOwner::Handler { lease } => Some(Mark::for_lease(lease, old_mark)),
-        TxOwner::Store => old_mark.or_else(|| Some(Mark::for_lease(Duration::MAX, None))),
-        _ => None,
-    };
+    let mark = Mark::for_owner(owner, old_mark);
     let lease = mark.map(|mark| Lease::start(inner, mark));
     let call = |function, mark: Option<Mark>| {
         mark.map_or_else(String::new, |mark| leases.call(function, mark))
@@ -92,6 +92,10 @@ pub(super) async fn begin(
         if is_borrowed {
             restore += &call("pg_advisory_unlock_shared", mark);
         }
+        if needs_process {
+            // Select it before the chain, so that the transaction still has run no query.
+            setup += Process::SELECT;
+        }
         if !setup.is_empty() {
             text.extend([&setup, CHAIN]);
         }
@@ -109,24 +113,23 @@ pub(super) async fn begin(
         (true, true) => Guard::Trap,
     };
     let connection = checkout.start();
-    if nesting::depth(connection) == 0 {
+    let is_first = nesting::depth(connection) == 0;
+    if is_first {
         text = guard.raise_depth(connection, text).await?;
     }
     if runs_user_code && is_behind_pooler {
         text += &nesting::set_trap();
     }
 
-    if is_behind_pooler {
-        // A pooler may choose another server process for each transaction.
-        checkout.process = None;
-    }
     if is_borrowed {
-        nesting::send_without_waiting(checkout.connection(), text);
+        nesting::send_without_waiting(connection, text);
     } else if is_behind_pooler {
         let text = AssertSqlSafe(text + Process::SELECT);
-        checkout.process = Some(Process::select(checkout.connection(), text).await?);
+        checkout.process = Some(Process::select(connection, text).await?);
+    } else if needs_process && !is_first {
+        checkout.process = Some(Process::select(connection, AssertSqlSafe(text)).await?);
     } else {
-        checkout.connection().execute(AssertSqlSafe(text)).await?;
+        connection.execute(AssertSqlSafe(text)).await?;
     }
     Ok(Begun {
         depth: guard.depth(),
@@ -184,8 +187,16 @@ impl Begun {
 
     /// Returns the SQL to append to `COMMIT` or `ROLLBACK`.
     fn after_end(&self, checkout: &mut Checkout, inner: &Inner) -> String {
-        if !checkout.is_shared() {
+        if checkout.is_dedicated() {
             return checkout.reset();
+        }
+        if !checkout.is_shared() {
+            let reset = if inner.settings.keeps_sessions {
+                "; RESET ROLE; RESET ALL"
+            } else {
+                ""
+            };
+            return reset.to_owned();
         }
         // sqlx only lowers its depth by ending a transaction itself, so give it an empty one.
         let mut text = "; BEGIN".to_owned();

@@ -10,6 +10,7 @@ mod app;
 mod direct;
 mod handlers;
 mod live;
+mod long_lease;
 mod scenarios;
 mod search;
 mod site;
@@ -40,6 +41,17 @@ fn live_transactions_may_idle() {
 #[ignore = "needs pgbouncer"]
 fn live_transactions_may_idle_behind_a_pooler() {
     live::run(&[Setup::Pooler]);
+}
+
+#[test]
+fn a_long_lease_is_only_cut_short_for_others() {
+    long_lease::run(&[Setup::Url]);
+}
+
+#[test]
+#[ignore = "needs pgbouncer"]
+fn a_long_lease_is_only_cut_short_for_others_behind_a_pooler() {
+    long_lease::run(&[Setup::Pooler]);
 }
 
 #[test]

@@ -233,7 +233,7 @@ impl Harness for PostgresHarness {
 
     async fn bookkeeping(&self) -> Vec<(String, i64)> {
         // A kept job needs its row in `requeued_runs`, so that its original id still finds it. A slow
-        // transaction's lease leaves a row in `locks` for a minute.
+        // transaction's lease leaves a row in `locks` for an hour.
         let counts = "SELECT tablename::text, (xpath('//count/text()', query_to_xml(
                 format('SELECT count(*) FROM alkstore.%I %s', tablename, CASE tablename
                     WHEN 'requeued_runs' THEN 'WHERE job NOT IN (SELECT id FROM alkstore.done_jobs)'

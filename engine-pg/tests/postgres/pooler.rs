@@ -147,6 +147,23 @@ async fn settings_that_a_pooler_refuses_are_set_later() {
 }
 
 #[tokio::test]
+#[ignore = "needs pgbouncer: apt-get install -y pgbouncer, then run with --ignored"]
+async fn transactions_keep_their_abilities_behind_an_undeclared_session_pooler() {
+    let database = empty_database();
+    let bouncer = Bouncer::before(&database, "session\ndefault_pool_size = 5");
+    let options = PostgresOptions::new().pool(1);
+    let store = Store::new(options.open(&bouncer.url).await.unwrap());
+    for _ in 0..3 {
+        let mut tx = store.begin_tx().await.unwrap();
+        let uses = "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE; SELECT pg_export_snapshot();
+            SELECT WHERE 1 / (current_setting('work_mem') <> '77MB')::int = 1; SET work_mem = '77MB'";
+        tx.connection().execute(uses).await.unwrap();
+        tx.commit().await.unwrap();
+        enqueue(&queue(&store, "work"), 1).await;
+    }
+}
+
+#[tokio::test]
 async fn all_works_without_any_wake() {
     let database = empty_database();
     let store = open_with(&database, options()).await;
