@@ -419,7 +419,9 @@ impl<E: Engine> Tx<E> {
 /// Creates the error of a transaction in which an operation was cancelled.
 fn interrupted_error(context: &'static str) -> Error {
     Error::transient(
-        format!("{context}: an earlier operation of it was cancelled half-way"),
+        format!(
+            "{context}: an earlier operation of it was cancelled half-way, or a savepoint failed"
+        ),
         "it can only be rolled back",
     )
 }

@@ -34,8 +34,8 @@ mod tests;
 const PERIOD: Duration = Duration::from_millis(1600);
 /// The longest sleep of SQLite's busy handler, plus 10 ms in case it wakes late.
 const MIN_PAUSE: Duration = Duration::from_millis(110);
-/// The pause of a write that hasn't been waiting for another connection. Those that have resume
-/// sooner, so that stores take turns.
+/// The pause of a write that hasn't been waiting for another connection. A write that has
+/// been waiting resumes sooner, so that stores take turns.
 const MAX_PAUSE: Duration = Duration::from_millis(130);
 /// Usage is averaged over at least this long, so that a short burst doesn't cause a pause.
 const MIN_SAMPLE: Duration = Duration::from_millis(400);

@@ -160,7 +160,7 @@ impl Session {
         let connection = &mut self.connection;
         match action {
             SavepointAction::Create => {
-                // Count it first, so that the session isn't reused if this future is dropped.
+                // Count it first, because this future may be dropped after the savepoint exists.
                 self.savepoints += 1;
                 return Ok(Manager::begin(connection, None).await?);
             }
@@ -176,6 +176,14 @@ impl Session {
         }
         self.savepoints -= 1;
         Ok(())
+    }
+
+    /// Queues a rollback for each savepoint that may be open, before the whole transaction's. One too
+    /// many is harmless then.
+    fn abandon_savepoints(&mut self) {
+        for _ in 0..std::mem::take(&mut self.savepoints) {
+            Manager::start_rollback(&mut self.connection);
+        }
     }
 
     /// Commits. After a failure the session cannot be used again.
@@ -204,9 +212,7 @@ impl Session {
         if !self.phase.transition(Phase::OPEN, Phase::ROLLING_BACK) {
             return Err(SqlError::new(TRANSACTION_ABORTED));
         }
-        if self.savepoints > 0 {
-            return Ok(self.connection.execute("ROLLBACK").await.map(drop)?);
-        }
+        self.abandon_savepoints();
         Manager::rollback(&mut self.connection).await?;
         if Manager::get_transaction_depth(&self.connection) > 0 {
             return Err(SqlError::new("a nested transaction is still open"));
@@ -222,10 +228,7 @@ impl Session {
             return None;
         }
         self.phase.transition(Phase::OPEN, Phase::ROLLING_BACK);
-        if self.savepoints > 0 {
-            // sqlx's depth is unknown. Closing the connection rolls back every level.
-            return None;
-        }
+        self.abandon_savepoints();
         // A broken connection is detected when the next transaction begins.
         Manager::start_rollback(&mut self.connection);
         Some(self)
@@ -321,8 +324,7 @@ impl SessionGuard {
     fn finish(&mut self, result: SqlResult<()>) -> SqlResult<()> {
         let session = self.session.take();
         result?;
-        // sqlx's depth may be wrong after a savepoint was left open.
-        if let Some(session) = session.filter(|session| session.savepoints == 0) {
+        if let Some(session) = session {
             self.sessions.put_back(session);
         }
         Ok(())

@@ -60,7 +60,7 @@ const NESTED_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Cancel safety
 ///
 /// The writes of a cancelled nested transaction never commit. If it is cancelled while its
-/// savepoint is being created or released, the whole `Tx` is poisoned and the attempt fails.
+/// savepoint is being created, released or rolled back, the whole `Tx` is poisoned and the attempt fails.
 ///
 /// As with sqlx, a cancelled query outside a nested transaction may still take effect.
 pub struct Orm<'t, E: OrmEngine> {

@@ -10,10 +10,10 @@
 use std::sync::{Arc, Weak};
 
 use alkstore::Tx;
-use sea_orm::{DbErr, RuntimeErr};
+use sea_orm::DbErr;
 use tokio::sync::watch;
 
-use crate::engine::OrmEngine;
+use crate::engine::{OrmEngine, exec_error};
 
 /// Keeps a savepoint open. Dropping it needs no lock, which another future might be holding.
 pub(crate) struct Savepoint(Arc<watch::Sender<()>>);
@@ -55,7 +55,7 @@ impl<'t, E: OrmEngine> Session<'t, E> {
         let caller = savepoint.map(|savepoint| Arc::as_ptr(&savepoint.0));
         let mut open = self.savepoints.iter().map(Weak::as_ptr);
         let problem = if self.tx.__is_poisoned() {
-            "the transaction can only be rolled back, because a savepoint operation didn't complete"
+            "the transaction can only be rolled back, because an earlier operation didn't complete"
         } else if caller == open.next_back() {
             return Ok(());
         } else if caller.is_none_or(|caller| open.any(|outer| outer == caller)) {
@@ -116,5 +116,5 @@ impl<E: OrmEngine> Drop for Session<'_, E> {
 }
 
 fn db_error(error: alkstore::Error) -> DbErr {
-    DbErr::Exec(RuntimeErr::Internal(format!("{error:#}")))
+    exec_error(sqlx::Error::AnyDriverError(error.into()))
 }
