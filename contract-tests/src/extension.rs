@@ -44,6 +44,8 @@ pub enum ExtensionGroup {
     Sql,
     /// Savepoints.
     Transactions,
+    /// Recovering from a crash next to a long job. Also needs `Operations`.
+    Recovery,
 }
 
 /// An optional part of the contract. Its cases run only if [`Harness::has`] returns `true` for it.
@@ -132,6 +134,8 @@ pub enum Extension {
     /// Part of a transaction can be undone with `Tx::savepoint`. These cases also use workflows and
     /// [`Extension::CancelInTx`].
     Savepoints,
+    /// A running job's attempt can be refunded. These cases also use error histories.
+    AttemptRefunds,
 }
 
 impl Extension {

@@ -131,8 +131,8 @@ alkstore_macros::cases! {
     #[needs(Upkeep)] a_handler_that_blocks_its_thread_keeps_its_claim_up_to_its_limit,
     a_cancelled_handler_that_ignores_its_token_frees_its_slot,
     #[needs(Upkeep)] a_job_that_kills_its_process_dies_alone,
-    #[needs(Upkeep)] a_long_job_does_not_delay_recovery_from_a_crash,
-    #[needs(Upkeep)] a_long_job_survives_the_crash_of_a_job_that_waited_for_it,
+    #[needs(AttemptRefunds)] a_long_job_does_not_delay_recovery_from_a_crash,
+    #[needs(AttemptRefunds)] a_long_job_survives_the_crash_of_a_job_that_waited_for_it,
 
     a_consumer_processes_each_event_once,
     an_event_is_tried_again_in_its_place,

@@ -67,6 +67,7 @@
 //!   [`Operate::list_live_members`], [`Operate::find_queue_of`].
 //! - **Commands** for other drivers (which need workflows): [`Queues::apply_statement`].
 //! - **Savepoints**: [`Transaction::savepoint`].
+//! - **Recovery next to a long job** (which needs repairs): [`Queues::refund_attempt`].
 //! - **Debouncing**: [`Queues::enqueue_keyed`].
 //! - **Cancelling in a transaction**: [`Queues::cancel_job_in`].
 //! - **Cancelling and signalling by unique key**: [`Queues::find_unique`].

@@ -132,6 +132,10 @@ impl Queues for Postgres {
         self.extend(claims, extend).await
     }
 
+    async fn refund_attempt(&self, claim: &ClaimId<'_>) -> Result<bool> {
+        self.refund(claim).await
+    }
+
     async fn next_ready(&self, queue: &str) -> Result<Option<Duration>> {
         self.find_next_ready(queue).await
     }

@@ -138,6 +138,16 @@ impl Queues for Sqlite {
             .await
     }
 
+    async fn refund_attempt(&self, claim: &ClaimId<'_>) -> Result<bool> {
+        let refund = async |conn: &mut Executor<'_>, now| {
+            let values = lease::claim_values(claim, self.database().time(now));
+            conn.update(lease::REFUND, &values).await
+        };
+        self.database()
+            .write_renewal("refunding an attempt", refund)
+            .await
+    }
+
     async fn next_ready(&self, queue: &str) -> Result<Option<Duration>> {
         let instant = || self.database().settings.instant();
         let next = async |conn: &mut Executor<'_>, _| next_ready(conn, instant(), queue).await;

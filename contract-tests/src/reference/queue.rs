@@ -106,6 +106,11 @@ impl Queues for Reference {
         .await
     }
 
+    async fn refund_attempt(&self, claim: &ClaimId<'_>) -> Result<bool> {
+        self.write(Scope::AutoCommit, |work| work.refund_attempt(claim))
+            .await
+    }
+
     async fn next_ready(&self, queue: &str) -> Result<Option<Duration>> {
         self.read(Scope::AutoCommit, |work| work.next_ready(queue))
             .await

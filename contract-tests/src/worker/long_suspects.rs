@@ -1,8 +1,7 @@
 //! After a crash, a long job neither delays other recovering jobs nor dies with them.
 
 use std::future::pending;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use alkstore::worker::{Attempt, Done, Failure};
 use alkstore::{JobState, QueueOpts, StopToken, Store, TypedQueue};
@@ -25,7 +24,6 @@ const OVER_THE_LEASE_S: i64 = 400;
 struct Process {
     long_started: StopToken,
     long_may_end: StopToken,
-    interruptions: Arc<AtomicUsize>,
     crashed: StopToken,
 }
 
@@ -37,13 +35,8 @@ async fn handle(attempt: Attempt<Process>, kind: i64) -> Result<Done, Failure> {
     }
     if kind == LONG {
         process.long_started.cancel();
-        tokio::select! {
-            () = process.long_may_end.cancelled() => {}
-            () = attempt.cancel.cancelled() => {
-                process.interruptions.fetch_add(1, Ordering::SeqCst);
-                return Err("interrupted".into());
-            }
-        }
+        process.long_may_end.cancelled().await;
+        assert!(!attempt.cancel.is_cancelled(), "the job was interrupted");
     }
     Ok(Done)
 }
@@ -60,7 +53,7 @@ async fn crash<H: Harness>(h: &H, queues: &[TypedQueue<H::Engine, i64>]) {
     h.advance(OVER_THE_LEASE_S);
 }
 
-/// The long job only ends after the short one. It is interrupted if either is on its last attempt.
+/// The long job only ends after the short one.
 // Guarantees: K13
 pub(super) async fn a_long_job_does_not_delay_recovery_from_a_crash<H: Harness>(h: &H) {
     let mut cases = Vec::new();
@@ -77,13 +70,12 @@ pub(super) async fn a_long_job_does_not_delay_recovery_from_a_crash<H: Harness>(
             for _ in 0..crashes {
                 crash(h, &queues).await;
             }
-            let has_last_attempt = long_max.min(short_max) == crashes + 1;
-            cases.push((store, queues, [long, short], has_last_attempt));
+            cases.push((store, queues, [long, short]));
         }
     }
 
     let recoveries = cases.iter().map(|case| async move {
-        let (store, queues, [long, short], has_last_attempt) = case;
+        let (store, queues, [long, short]) = case;
         let process = Process::default();
         let mut workers = Vec::new();
         for queue in queues {
@@ -93,23 +85,17 @@ pub(super) async fn a_long_job_does_not_delay_recovery_from_a_crash<H: Harness>(
         }
         all_ended(h, queues.last().unwrap(), &[*short]).await;
         process.long_may_end.cancel();
-        h.advance(3);
         all_ended(h, &queues[0], &[*long]).await;
         let mut done = 0;
         for worker in workers {
             done += worker.stop(h).await.done;
         }
-        assert_eq!(
-            (done, process.interruptions.load(Ordering::SeqCst)),
-            (2, usize::from(*has_last_attempt)),
-            "{}",
-            queues[0].name()
-        );
+        assert_eq!(done, 2, "{}", queues[0].name());
     });
     join_all(recoveries).await;
 }
 
-/// Both jobs are on their last attempt, so the crash would kill the long job if it were still running.
+/// Both jobs are on their last attempt. They overlap once, and after that crash they run separately.
 // Guarantees: K13
 pub(super) async fn a_long_job_survives_the_crash_of_a_job_that_waited_for_it<H: Harness>(h: &H) {
     let both = |store: &Store<H::Engine>| ["long", "crashing"].map(|name| queue::<H>(store, name));
@@ -137,8 +123,29 @@ pub(super) async fn a_long_job_survives_the_crash_of_a_job_that_waited_for_it<H:
     within(h, run_until_crash).await;
     h.advance(OVER_THE_LEASE_S);
 
-    assert!(queues[1].claim_one("w").await.unwrap().is_none());
-    assert_eq!(job(&queues[1], crashing).await.state, JobState::Dead);
-    let survivor = queues[0].claim_one("w").await.unwrap().unwrap();
-    assert_eq!((survivor.id, survivor.attempts), (long, 2));
+    let process = Process::default();
+    let worker = |index: usize| {
+        let worker = store.worker("w", process.clone());
+        worker.handle(queues[index].slots(1), handle)
+    };
+    let first = Running::start(worker(0));
+    within(h, process.long_started.cancelled()).await;
+    let second = tokio::spawn(worker(1).run(StopToken::new()));
+    // Wait past the time after which the two overlapped before.
+    let claims = job(&queues[1], crashing).await.claims;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert!(job(&queues[1], crashing).await.claims > claims);
+    assert!(!process.crashed.is_cancelled(), "a second refund was given");
+    process.long_may_end.cancel();
+    all_ended(h, &queues[0], &[long]).await;
+    assert_eq!(first.stop(h).await.done, 1);
+
+    h.advance(3);
+    within(h, process.crashed.cancelled()).await;
+    let stored = job(&queues[1], crashing).await;
+    assert_eq!(
+        (stored.state, stored.attempts),
+        (JobState::Processing, stored.max_attempts)
+    );
+    second.abort();
 }

@@ -92,6 +92,16 @@ pub trait Queues: Backend {
         async { Ok(applied.await?.into_iter().map(Some).collect()) }
     }
 
+    /// Lowers a claimed job's `attempts` by one, and returns `false` if the claim is no longer valid.
+    /// The job keeps its state, lease and `claims`.
+    ///
+    /// **Optional** (recovery next to a long job). The default returns `false`, so after a crash, a job
+    /// on its last attempt runs alone however long it takes. Needs [`Job::errors`], by which the worker
+    /// limits refunds.
+    fn refund_attempt(&self, _claim: &ClaimId<'_>) -> impl Future<Output = Result<bool>> + Send {
+        async { Ok(false) }
+    }
+
     /// Inserts jobs, wakes their queues, and returns their ids in ascending order.
     ///
     /// **Superseded** by [`Queues::enqueue_jobs`], but still needs a body. If you override the

@@ -26,7 +26,6 @@ pub struct Attempt<S> {
     pub state: S,
     /// Cancelled when the handler should stop: the shutdown grace period is over, the claim was
     /// lost, the job was cancelled or has expired, or the attempt has reached its run limit.
-    /// After a crash, it also fires if the job must give way to another job that is recovering.
     pub cancel: StopToken,
     pub(crate) job: Arc<Job>,
     pub(crate) reports: Arc<Reports>,

@@ -43,6 +43,7 @@ const SHARED_LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 pub(super) struct Leases {
     extend: Statement,
     extend_all: Statement,
+    refund: Statement,
     shorten: Statement,
     progress: Statement,
     settle: Statement,
@@ -56,6 +57,7 @@ impl Leases {
         Self {
             extend: extend(schema).allow_reserved().outliving_pool(),
             extend_all: extend_all(schema).allow_reserved().outliving_pool(),
+            refund: refund(schema).allow_reserved(),
             shorten: shorten(schema, channel),
             progress: progress(schema).outliving_pool(),
             settle: settle(schema, channel)
@@ -106,6 +108,14 @@ impl Postgres {
             get(row, "extended")
         });
         extended.await.map(Results::from_vec)
+    }
+
+    pub(super) async fn refund(&self, claim: &ClaimId<'_>) -> Result<bool> {
+        let inner = self.inner();
+        let arguments = || arguments![inner.arguments(); claim.id, claim.queue, claim.claims];
+        inner
+            .returns_row(AutoCommit, &self.sql().leases.refund, arguments)
+            .await
     }
 
     /// Settles claims without letting a locked job block the rest. Returns `None` for each claim
@@ -291,6 +301,16 @@ fn extend_all(schema: &str) -> Statement {
         FROM {CLAIMS} ORDER BY ordinal"
     );
     Statement::new(EXTENDING, text)
+}
+
+/// Refunds the attempt of one claim, which stays valid because its claim count is unchanged.
+fn refund(schema: &str) -> Statement {
+    let holds = lease_is_valid(SAME_NOW);
+    let text = format!(
+        "WITH {READ_NOW} UPDATE {schema}.jobs SET attempts = attempts - 1, released = released + 1
+        WHERE id = $2 AND queue = $3 AND attempts + released = $4 AND {holds} RETURNING id"
+    );
+    Statement::new("refunding an attempt", text)
 }
 
 /// Returns the positions in `$1` of the jobs that another transaction has locked.

@@ -24,6 +24,9 @@ use crate::scope::Statements;
 pub(super) const EXTEND: &str = formatcp!(
     "UPDATE __alkstore_jobs SET claim_expires_at = ?5 WHERE {CLAIM_IS_VALID} AND id = ?4"
 );
+pub(super) const REFUND: &str = formatcp!(
+    "UPDATE __alkstore_jobs SET attempts = attempts - 1, released = released + 1 WHERE {CLAIM_IS_VALID} AND id = ?4"
+);
 const PROGRESS: &str =
     formatcp!("UPDATE __alkstore_jobs SET progress = ?5 WHERE {CLAIM_IS_VALID} AND id = ?4");
 

@@ -7,7 +7,7 @@ use quote::{format_ident, quote};
 
 /// A released group never gains a member, because the engines that list it would start to fail.
 #[rustfmt::skip]
-const GROUPS: [(&str, &[&str]); 9] = [
+const GROUPS: [(&str, &[&str]); 10] = [
     ("Workers", &["Upkeep", "LeaseCorrection", "BoundedClaims", "FreeSlots", "StoppedClock"]),
     ("Jobs", &["CancelInTx", "Debounce", "DeathNotices"]),
     ("Streams", &["ConsumerState", "StagedEvents", "Rewind"]),
@@ -20,6 +20,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Operations", &["Activity", "Repairs"]),
     ("Sql", &["SqlProducers", "Commands"]),
     ("Transactions", &["Savepoints"]),
+    ("Recovery", &["AttemptRefunds"]),
 ];
 
 /// Returns the members if `name` is a group, and otherwise `name` itself.

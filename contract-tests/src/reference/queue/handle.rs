@@ -59,6 +59,13 @@ impl Work<'_> {
         true
     }
 
+    pub(super) fn refund_attempt(&mut self, claim: &ClaimId<'_>) -> bool {
+        let rules = self.rules;
+        let job = self.state.jobs.get_mut(&claim.id);
+        let job = job.filter(|job| rules.holds(job, claim));
+        job.map(|job| job.attempts -= 1).is_some()
+    }
+
     pub(super) fn extend_claim(&mut self, claim: &ClaimId<'_>, extend: i64) -> bool {
         let mut rules = self.rules;
         rules.fault = match rules.fault {

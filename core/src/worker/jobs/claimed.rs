@@ -47,8 +47,6 @@ pub(crate) struct ClaimedJob {
     pub(super) permit: Mutex<Option<OwnedSemaphorePermit>>,
     /// Keeps other jobs that may have crashed a worker from running; see `producer/suspects.rs`.
     pub(super) suspect_guard: OnceLock<SuspectGuard>,
-    /// Whether the job was interrupted to let another suspect run.
-    pub(super) is_preempted: AtomicBool,
     pub(crate) is_workflow: AtomicBool,
     pub(super) unconsumed_signals: AtomicU64,
     attempts: AtomicI64,
@@ -75,7 +73,6 @@ impl ClaimedJob {
             interrupt,
             permit: Mutex::default(),
             suspect_guard: OnceLock::new(),
-            is_preempted: AtomicBool::new(false),
             output: OnceLock::new(),
         }
     }
@@ -138,10 +135,6 @@ impl ClaimedJob {
 
     pub(super) fn is_last_attempt(&self) -> bool {
         self.attempts() >= self.job.max_attempts
-    }
-
-    pub(super) fn is_preempted(&self) -> bool {
-        self.is_preempted.load(Ordering::Acquire)
     }
 
     /// Returns the handler's output. The first call freezes it, so a retried ack writes the same.

@@ -168,9 +168,6 @@ async fn write_result<E: Engine>(
     });
 
     let dead = (Dead { error }, End::Dead, Some(Report::Dead));
-    // The delay lets the suspect that was waiting be claimed first.
-    let delay = INTERRUPTED_DELAY_S;
-    let preempted = (Release { delay }, End::Released, None);
     let retry = |delay| match after_failure(job, attempts, error, delay) {
         Dead { .. } => dead,
         _ if has_expired => dead,
@@ -182,16 +179,15 @@ async fn write_result<E: Engine>(
             let delay = shared.store.seconds_for(*after);
             (Release { delay }, End::Snoozed, None)
         }
-        Ok(Outcome::Retry { .. }) if claimed.is_preempted() => preempted,
         Ok(Outcome::Retry { after, .. }) => retry(Some(shared.store.seconds_for(*after))),
         Ok(Outcome::Fail { .. }) => dead,
         Err(failure) if failure.is_permanent() => dead,
         Err(failure) if failure.is_interrupted() => {
+            let delay = INTERRUPTED_DELAY_S;
             (Release { delay }, End::Released, Some(Report::Interrupted))
         }
         // Shutdown cancelled the handler's token, so the failure isn't the job's fault.
         Err(_) if shared.cancel.is_cancelled() => (Release { delay: 0 }, End::Released, None),
-        Err(_) if claimed.is_preempted() => preempted,
         Err(_) => retry(None),
     };
 

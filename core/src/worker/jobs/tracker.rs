@@ -5,7 +5,6 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker, ready};
 use std::time::Duration;
@@ -197,13 +196,6 @@ impl<E: Engine> Tracker<E> {
             }
         })
         .await
-    }
-
-    /// Stops a job and releases it, unless its handler still succeeds. Heartbeats continue meanwhile.
-    pub(super) fn preempt(&self, job: &ClaimedJob) {
-        job.is_preempted.store(true, Ordering::Release);
-        self.update(|state| state.revoke(job.key(), Revoked::Withdrawn));
-        job.interrupt.cancel();
     }
 
     /// Hands a job from its slot to the completer. Does nothing if the job has already been

@@ -50,24 +50,6 @@ pub(super) struct BatchExecutor<E: Engine> {
 
 impl<E: Engine> BatchExecutor<E> {
     pub(super) async fn execute(&self, tracker: &Tracker<E>, jobs: &[Arc<ClaimedJob>]) {
-        // A job only stops when the whole call does, so its neighbours are preempted with it.
-        let suspects = jobs.iter().filter(|job| job.job.has_lapsed());
-        let spread_preemption = join_all(suspects.map(|suspect| async move {
-            suspect.interrupt.cancelled().await;
-            if suspect.is_preempted() {
-                for job in jobs.iter().filter(|job| !job.is_preempted()) {
-                    tracker.preempt(job);
-                }
-            }
-        }));
-        tokio::select! {
-            biased;
-            never = spread_preemption.then(|_| pending()) => never,
-            () = self.run_calls(tracker, jobs) => {}
-        }
-    }
-
-    async fn run_calls(&self, tracker: &Tracker<E>, jobs: &[Arc<ClaimedJob>]) {
         // A job that has failed every time so far is likely to spoil this call too.
         let keeps_failing = |job: &Arc<ClaimedJob>| job.is_last_attempt() && job.attempts() > 1;
         let (alone, together): (Jobs, Jobs) = jobs.iter().cloned().partition(keeps_failing);

@@ -188,7 +188,7 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
             let surplus = BTreeSet::from_iter(surplus);
             jobs.retain(|job| !surplus.contains(&job.key()));
         }
-        self.suspects.screen(&self.producer.tracker, &jobs).await;
+        self.suspects.screen(tracker, &jobs).await;
 
         let wait = self.producer.capacity.batch_wait;
         let may_wait = !wait.is_zero()

@@ -12,11 +12,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::engine::Engine;
 use crate::engine::log::Report;
-use crate::store::suspect_lock::{Admission, Suspect, TIME_SLICE};
+use crate::engine::{ClaimId, Engine, Job, JobError, Scope};
+use crate::error::Result;
+use crate::store::Store;
+use crate::store::suspect_lock::{Suspect, SuspectGuard, TIME_SLICE};
+use crate::worker::catch_engine_panic;
 use crate::worker::jobs::claimed::ClaimedJob;
 use crate::worker::jobs::tracker::{State, Tracker};
 
@@ -27,13 +30,13 @@ const ISOLATE_FROM_ATTEMPT: i64 = 3;
 /// then, the lock's holder has used up its time slice.
 const MAX_CLAIM_PAUSE: Duration = TIME_SLICE;
 
-/// How long claiming pauses for a preempted job to stop. This covers the default `abort_after`.
-const PREEMPTION_PAUSE: Duration = Duration::from_secs(6);
+/// Limits how long refunds can delay the other jobs of a claim.
+const REFUND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// If the lock is held for longer, suspects are released with this delay to let other jobs pass.
 const RELEASE_DELAY_S: i64 = 2;
 
-/// A queue that is still refused this long after its pause gets the next turn. The lock then stands
+/// A queue that is still refused this long after its pause may reserve the lock. That then stands
 /// idle until the queue's next claim, so this must not happen too often.
 const STARVED_AFTER: Duration = Duration::from_secs(2);
 
@@ -52,7 +55,7 @@ impl Suspects {
     /// Takes the lock for each suspect in a claim, and rejects those that can't have it.
     pub(super) async fn screen<E: Engine>(
         &mut self,
-        tracker: &Arc<Tracker<E>>,
+        tracker: &Tracker<E>,
         jobs: &[Arc<ClaimedJob>],
     ) {
         let store = &tracker.shared.store;
@@ -60,43 +63,45 @@ impl Suspects {
         let mut refused = Vec::new();
         let mut has_admitted = false;
         let mut has_isolated = false;
-        let mut has_preempted = false;
         self.first_refused = None;
         let starved_since = self
             .pause_until
             .filter(|end| end.elapsed() >= STARVED_AFTER);
-        let suspects = jobs.iter().enumerate();
-        for (position, job) in suspects.filter(|(_, job)| job.job.has_lapsed()) {
+        for job in jobs.iter().filter(|job| job.job.has_lapsed()) {
             let attempts = job.attempts();
             let suspect = Suspect {
+                queue: Arc::clone(&job.reports.queue),
                 id: job.job.id,
-                is_last_attempt: job.is_last_attempt(),
-                prefers_isolation: attempts >= ISOLATE_FROM_ATTEMPT,
-                has_slot: position - refused.len() < tracker.read(State::room_in_slots),
+                claims: job.job.claims,
+                has_spare_attempt: !job.is_last_attempt(),
+                prefers_isolation: attempts >= ISOLATE_FROM_ATTEMPT || job.is_last_attempt(),
                 starved_since,
             };
-            match lock.try_acquire(suspect, Instant::now(), preempt(tracker, job)) {
-                Admission::Admitted(guard) => {
-                    job.suspect_guard.set(guard).ok();
-                    let log = store.attempt_log();
-                    log.log(Report::LeaseExpired, &job.job, attempts, "");
-                    has_admitted = true;
-                    has_isolated |= suspect.is_last_attempt || suspect.prefers_isolation;
-                    self.pause_until = None;
-                }
-                refusal => {
-                    has_preempted |= matches!(refusal, Admission::Preempting);
-                    self.first_refused.get_or_insert(suspect);
-                    refused.push(job.key());
-                }
+            let mut guard = lock.try_acquire(&suspect, Instant::now());
+            if guard.is_none() && refused.is_empty() {
+                let joining = Box::pin(catch_engine_panic(join_long_suspects(store, &suspect)));
+                // After an error, the job waits and tries again.
+                guard = timeout(REFUND_TIMEOUT, joining)
+                    .await
+                    .ok()
+                    .and_then(|joined| joined.ok()?);
             }
+            let Some(guard) = guard else {
+                self.first_refused.get_or_insert(suspect);
+                refused.push(job.key());
+                continue;
+            };
+            job.suspect_guard.set(guard).ok();
+            store
+                .attempt_log()
+                .log(Report::LeaseExpired, &job.job, attempts, "");
+            has_admitted = true;
+            has_isolated |= suspect.prefers_isolation;
+            self.pause_until = None;
         }
 
         if !refused.is_empty() {
             let now = Instant::now();
-            if has_preempted {
-                self.pause_until = Some(now + PREEMPTION_PAUSE);
-            }
             let until = *self.pause_until.get_or_insert(now + MAX_CLAIM_PAUSE);
             let delay_s = if now < until { 0 } else { RELEASE_DELAY_S };
             tracker.update(|state| refused.iter().for_each(|key| state.reject(*key, delay_s)));
@@ -124,27 +129,55 @@ impl Suspects {
 
     /// After refusing suspects, waits a bounded time for the lock to become free.
     pub(super) async fn pause_claims<E: Engine>(&self, tracker: &Tracker<E>) {
-        if let Some((until, suspect)) = self.pause_until.zip(self.first_refused) {
+        if let Some((until, suspect)) = self.pause_until.zip(self.first_refused.as_ref()) {
             let lock = &tracker.shared.store.handler_limits().suspect_lock;
             timeout_at(until, lock.available_for(suspect)).await.ok();
         }
     }
 }
 
-/// Returns the lock's callback for `job`. Its references are weak, because the job owns the guard.
-fn preempt<E: Engine>(
-    tracker: &Arc<Tracker<E>>,
-    job: &Arc<ClaimedJob>,
-) -> impl FnOnce() + Send + use<E> {
-    let (tracker, job) = (Arc::downgrade(tracker), Arc::downgrade(job));
-    move || {
-        if let Some((tracker, job)) = tracker.upgrade().zip(job.upgrade()) {
-            tracing::info!(
-                queue = tracker.queue.name(),
-                job = job.job.id,
-                "interrupting a job so that another can recover from a crash"
-            );
-            tracker.preempt(&job);
+/// Lets `suspect` run alongside long suspects, if all of them can be given an attempt to spare.
+async fn join_long_suspects<E: Engine>(
+    store: &Store<E>,
+    suspect: &Suspect,
+) -> Result<Option<SuspectGuard>> {
+    let engine = store.engine_if_open()?;
+    let lock = &store.handler_limits().suspect_lock;
+    let lacking = lock.lacking_attempts(suspect, Instant::now());
+    let mut needs_refund = Vec::new();
+    for job in &lacking {
+        match engine
+            .find_job(Scope::AutoCommit, &job.queue, job.id)
+            .await?
+        {
+            // A completed workflow step has restored its attempts.
+            Some(stored) if stored.attempts < stored.max_attempts => needs_refund.push(false),
+            Some(stored) if !has_used_a_refund(&stored) => needs_refund.push(true),
+            _ => return Ok(None),
         }
     }
+    for (job, needs_refund) in std::iter::zip(&lacking, needs_refund) {
+        let claim = ClaimId {
+            queue: &job.queue,
+            id: job.id,
+            claims: job.claims,
+        };
+        if needs_refund && !engine.refund_attempt(&claim).await? {
+            return Ok(None);
+        }
+        lock.note_refund(job);
+    }
+    let has_spare_attempt = suspect.has_spare_attempt || !lacking.is_empty();
+    let suspect = Suspect {
+        has_spare_attempt,
+        ..suspect.clone()
+    };
+    Ok(lock.try_acquire(&suspect, Instant::now()))
+}
+
+/// Returns whether the job has already survived a crash thanks to a refund, which shows as a repeated
+/// attempt number in its history. It gets no second one, so that a job that keeps crashing still dies.
+fn has_used_a_refund(job: &Job) -> bool {
+    matches!(&job.errors[..], [.., before, last]
+        if before.message == JobError::LEASE_EXPIRED && last.attempt <= before.attempt)
 }
