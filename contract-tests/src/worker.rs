@@ -133,6 +133,7 @@ alkstore_macros::cases! {
     #[needs(Upkeep)] a_job_that_kills_its_process_dies_alone,
     #[needs(AttemptRefunds)] a_long_job_does_not_delay_recovery_from_a_crash,
     #[needs(AttemptRefunds)] a_long_job_survives_the_crash_of_a_job_that_waited_for_it,
+    #[needs(AttemptRefunds)] a_refund_reaches_a_job_behind_one_that_must_wait,
 
     a_consumer_processes_each_event_once,
     an_event_is_tried_again_in_its_place,

@@ -178,8 +178,8 @@ impl Session {
         Ok(())
     }
 
-    /// Queues a rollback for each savepoint that may be open, before the whole transaction's. One too
-    /// many is harmless then.
+    /// Queues a rollback for each savepoint that may be open. An extra one is harmless, because the
+    /// caller rolls back the whole transaction next.
     fn abandon_savepoints(&mut self) {
         for _ in 0..std::mem::take(&mut self.savepoints) {
             Manager::start_rollback(&mut self.connection);

@@ -20,6 +20,9 @@ use crate::Result;
 /// under callgrind they run far more often than usual, and would make counts depend on timing.
 const SURVEY_FUNCTION: &str = "pg_stat_get_dead_tuples";
 
+/// The search for frozen sessions calls this. It runs every five seconds, however many jobs there are.
+const SEARCH_FUNCTION: &str = "pg_stat_get_activity";
+
 /// Generous, because callgrind makes the server about fifty times slower.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -108,7 +111,7 @@ impl Counter {
         let mut count = Count::default();
         let mut session_in_tx = None;
         for ((pid, _), dump) in self.take_dumps()? {
-            if dump.calls(SURVEY_FUNCTION) {
+            if dump.calls(SURVEY_FUNCTION) || dump.calls(SEARCH_FUNCTION) {
                 continue;
             }
             match applications.get(&pid).map(String::as_str) {

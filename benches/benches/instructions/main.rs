@@ -9,7 +9,7 @@
 //! process, where timing decides which statements a worker runs. Use a quiet machine for those.
 //!
 //! The counts leave out the kernel, waiting for locks or the disk, background processes such as
-//! autovacuum, and the engine's occasional surveys of dead tuples. You need valgrind and the
+//! autovacuum, and the engine's occasional searches for dead tuples and frozen sessions. You need valgrind and the
 //! Postgres server binaries.
 
 mod clients;

@@ -32,7 +32,7 @@ const SINGLE: Rounds = Rounds {
 /// A long warm-up, because the engine resets a session more cheaply after many transactions in a row.
 const TX: Rounds = Rounds {
     jobs: 5,
-    warm_up: 8,
+    warm_up: 30,
     measured: 5,
 };
 /// A long warm-up, because each session plans an ack five times before it caches the plan.

@@ -3,6 +3,7 @@
 use std::future::pending;
 use std::time::Duration;
 
+use alkstore::engine::{ClaimId, Queues as _};
 use alkstore::worker::{Attempt, Done, Failure};
 use alkstore::{JobState, QueueOpts, StopToken, Store, TypedQueue};
 use futures::future::join_all;
@@ -15,6 +16,7 @@ use crate::support::{on_thread, within};
 const LONG: i64 = 0;
 const SHORT: i64 = 1;
 const CRASHING: i64 = 2;
+const FAILING: i64 = 3;
 
 /// More than the default lease.
 const OVER_THE_LEASE_S: i64 = 400;
@@ -32,6 +34,9 @@ async fn handle(attempt: Attempt<Process>, kind: i64) -> Result<Done, Failure> {
     if kind == CRASHING {
         process.crashed.cancel();
         pending::<()>().await;
+    }
+    if kind == FAILING {
+        return Err("failed".into());
     }
     if kind == LONG {
         process.long_started.cancel();
@@ -148,4 +153,43 @@ pub(super) async fn a_long_job_survives_the_crash_of_a_job_that_waited_for_it<H:
         (JobState::Processing, stored.max_attempts)
     );
     second.abort();
+}
+
+/// The job ahead has used its refund and must wait. The one behind it starts, and may fail once.
+// Guarantees: K13
+pub(super) async fn a_refund_reaches_a_job_behind_one_that_must_wait<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let [slow, work] = ["slow", "work"].map(|name| queue::<H>(&store, name));
+    slow.job(&LONG).max_attempts(5).send().await.unwrap();
+    work.job(&CRASHING).max_attempts(2).send().await.unwrap();
+    crash(h, &[slow.clone(), work.clone()]).await;
+    let ahead = work.claim_one("crashed").await.unwrap().unwrap();
+    let claim = ClaimId {
+        queue: "work",
+        id: ahead.id,
+        claims: ahead.claims,
+    };
+    assert!(store.engine().refund_attempt(&claim).await.unwrap());
+    let behind = work.job(&FAILING).max_attempts(2).send().await.unwrap();
+    crash(h, std::slice::from_ref(&work)).await;
+    assert!(!store.engine().refund_attempt(&claim).await.unwrap());
+
+    let process = Process::default();
+    let worker = || store.worker("w", process.clone());
+    let first = Running::start(worker().handle(slow.slots(1), handle));
+    within(h, process.long_started.cancelled()).await;
+    let second = Running::start(worker().handle(work.slots(2), handle));
+    within(h, async {
+        while job(&work, behind).await.errors.len() < 2 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
+    second.stop(h).await;
+    let errors = job(&work, behind).await.errors;
+    assert_eq!((errors[1].attempt, &*errors[1].message), (1, "failed"));
+    assert_ne!(job(&work, behind).await.state, JobState::Dead);
+    assert!(!process.crashed.is_cancelled());
+    process.long_may_end.cancel();
+    first.stop(h).await;
 }

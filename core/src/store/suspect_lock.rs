@@ -11,6 +11,7 @@
 //!   threads and child processes would carry on.
 //! - A queue that keeps being refused, because another has many short suspects, can reserve the lock.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -34,6 +35,8 @@ pub(crate) struct Suspect {
     pub(crate) claims: i64,
     /// Whether the job would survive a crash.
     pub(crate) has_spare_attempt: bool,
+    /// Set once the engine has refunded its attempt.
+    pub(crate) is_refunded: Arc<AtomicBool>,
     /// Whether it should run alone for a time slice, even with attempts to spare.
     pub(crate) prefers_isolation: bool,
     /// Set if its queue has been refused for a while. The earliest one may reserve the lock.
@@ -114,6 +117,7 @@ impl SuspectLock {
             state.reservation = None;
             state.next_ticket += 1;
             let ticket = state.next_ticket;
+            let is_refunded = Arc::clone(&suspect.is_refunded);
             let suspect = suspect.clone();
             state.holders.insert(
                 ticket,
@@ -123,7 +127,11 @@ impl SuspectLock {
                 },
             );
             let lock = Arc::clone(self);
-            return Some(SuspectGuard { lock, ticket });
+            return Some(SuspectGuard {
+                lock,
+                ticket,
+                is_refunded,
+            });
         }
         // Behind a long holder, a reservation would only hold up the others too.
         if let Some(starved_since) = suspect.starved_since
@@ -160,7 +168,7 @@ impl SuspectLock {
     }
 
     /// Records that a running job now has a spare attempt.
-    pub(crate) fn note_refund(&self, job: &Suspect) {
+    pub(crate) fn note_spare_attempt(&self, job: &Suspect) {
         for Holder { suspect, .. } in locked(&self.state).holders.values_mut() {
             suspect.has_spare_attempt |= (suspect.id, suspect.claims) == (job.id, job.claims);
         }
@@ -183,6 +191,13 @@ impl SuspectLock {
 pub(crate) struct SuspectGuard {
     lock: Arc<SuspectLock>,
     ticket: u64,
+    is_refunded: Arc<AtomicBool>,
+}
+
+impl SuspectGuard {
+    pub(crate) fn is_refunded(&self) -> bool {
+        self.is_refunded.load(Ordering::Acquire)
+    }
 }
 
 impl Drop for SuspectGuard {
@@ -202,6 +217,7 @@ mod tests {
             id,
             claims: 3,
             has_spare_attempt: false,
+            is_refunded: Arc::default(),
             prefers_isolation: true,
             starved_since: None,
         }
@@ -218,7 +234,7 @@ mod tests {
         now += TIME_SLICE;
         let lacking = lock.lacking_attempts(&second, now);
         assert_eq!(Vec::from_iter(lacking.iter().map(|job| job.id)), [1, 2]);
-        lock.note_refund(&first);
+        lock.note_spare_attempt(&first);
         assert!(lock.try_acquire(&second, now).is_none());
         second.has_spare_attempt = true;
         assert!(lock.try_acquire(&second, now).is_some());

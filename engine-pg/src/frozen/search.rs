@@ -22,6 +22,10 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// everyone up, the first search may have overtaken a renewal that was waiting too.
 const CONFIRM_AFTER: Duration = Duration::from_secs(1);
 
+/// The average pause while a silent transaction blocks nobody. Clients with a short lock timeout only
+/// wait now and then, so we look often, and at random times so as not to fall into step with them.
+const WAITER_INTERVAL: Duration = Duration::from_millis(400);
+
 /// Sessions belong to the role that logged in, which another current role might not see or signal.
 const AS_LOGIN_ROLE: &str = "SET LOCAL ROLE NONE";
 
@@ -47,6 +51,8 @@ struct OpenTransaction {
 struct Sighting {
     first_seen: Instant,
     overdue_since: Option<Instant>,
+    /// Whether it has blocked someone since its process went silent.
+    has_blocked: bool,
     has_warned: bool,
 }
 
@@ -90,6 +96,7 @@ async fn search(
         let sighting = sightings.entry(tx.id.clone()).or_insert(Sighting {
             first_seen: Instant::now(),
             overdue_since: None,
+            has_blocked: false,
             has_warned: false,
         });
         let age = tx.age.unwrap_or_else(|| sighting.first_seen.elapsed());
@@ -99,8 +106,14 @@ async fn search(
                 .get(&mark)
                 .map_or(age, |since| age.min(*since));
             let mut lease = mark.lease_while_blocking();
-            if (lease..mark.lease()).contains(&silence) && !is_blocking(inner, &tx.id).await? {
-                lease = mark.lease();
+            if silence < lease {
+                sighting.has_blocked = false;
+            } else if silence < mark.lease() && !sighting.has_blocked {
+                sighting.has_blocked = is_blocking(inner, &tx.id).await?;
+                if !sighting.has_blocked {
+                    lease = mark.lease();
+                    pause = pause.min(WAITER_INTERVAL.mul_f32(0.5 + fastrand::f32()));
+                }
             }
             time_left = Some(lease.saturating_sub(silence));
         }

@@ -7,7 +7,8 @@
 //! pooler.
 //!
 //! A reset isn't proof: another client could have sent it, or a session pooler could be in front of
-//! a transaction pooler. That is why it only enables `LISTEN`, and no other session state.
+//! a transaction pooler. That is why it only enables `LISTEN`, and lets a `Tx` keep its lease mark and
+//! read-only default in the session.
 
 use std::time::Duration;
 

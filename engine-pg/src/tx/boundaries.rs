@@ -68,6 +68,12 @@ pub(super) async fn begin(
     };
 
     let mut text = checkout.enter_transaction();
+    let is_first = nesting::depth(checkout.connection()) == 0;
+    if is_first && needs_process && !is_behind_pooler {
+        // Each transaction ends with a reset, which also drops the pooler's settings, such as the time
+        // zone. The first one must not see different values.
+        text += "RESET ALL; ";
+    }
     text += if checkout.is_dedicated() {
         "BEGIN"
     } else {
@@ -113,7 +119,6 @@ pub(super) async fn begin(
         (true, true) => Guard::Trap,
     };
     let connection = checkout.start();
-    let is_first = nesting::depth(connection) == 0;
     if is_first {
         text = guard.raise_depth(connection, text).await?;
     }

@@ -125,7 +125,11 @@ impl ClaimedJob {
 
     /// Returns the number of the current attempt, starting at 1.
     pub(crate) fn attempts(&self) -> i64 {
-        self.attempts.load(Ordering::Relaxed)
+        let is_refunded = self
+            .suspect_guard
+            .get()
+            .is_some_and(SuspectGuard::is_refunded);
+        (self.attempts.load(Ordering::Relaxed) - i64::from(is_refunded)).max(1)
     }
 
     /// Mirrors the database, where each completed workflow step restores the job's attempts.

@@ -25,6 +25,7 @@ const LOCK_ROW: &str = "UPDATE totals SET total = total + 1";
 enum Kind {
     NobodyWaits,
     RequestWaitsForRow,
+    RequestRetriesBriefly,
     /// The server rarely sees this wait, because a publish backs off between short tries.
     PublishWaitsForStream,
     /// The application's own transaction is stuck in the reply to one of our statements.
@@ -44,6 +45,7 @@ pub(super) fn run(setups: &[Setup]) {
     let kinds = [
         NobodyWaits,
         RequestWaitsForRow,
+        RequestRetriesBriefly,
         PublishWaitsForStream,
         ApplicationReadsSlowly,
     ];
@@ -103,6 +105,15 @@ async fn trial(site: &Site, kind: Kind) {
                 .await
                 .unwrap(),
         ),
+        Kind::RequestRetriesBriefly => {
+            let brief = || sqlx::AssertSqlSafe(format!("SET LOCAL lock_timeout = 400; {LOCK_ROW}"));
+            within(TAKEOVER, async {
+                while record.observer.execute(brief()).await.is_err() {
+                    sleep(Duration::from_millis(400)).await;
+                }
+            })
+            .await;
+        }
         Kind::PublishWaitsForStream => {
             let log = second.store.stream("log").unwrap();
             assert_eq!(within(TAKEOVER, log.publish(&2)).await.unwrap(), 1);

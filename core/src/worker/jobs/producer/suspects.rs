@@ -10,6 +10,7 @@
 //! released, because a crash would cost them an attempt even if they were only waiting.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -33,11 +34,15 @@ const MAX_CLAIM_PAUSE: Duration = TIME_SLICE;
 /// Limits how long refunds can delay the other jobs of a claim.
 const REFUND_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How many refused jobs of a claim may ask for refunds, which takes a few queries each. One isn't enough,
+/// because the first may have used its refund already.
+const MAX_REFUND_REQUESTS: usize = 8;
+
 /// If the lock is held for longer, suspects are released with this delay to let other jobs pass.
 const RELEASE_DELAY_S: i64 = 2;
 
-/// A queue that is still refused this long after its pause may reserve the lock. That then stands
-/// idle until the queue's next claim, so this must not happen too often.
+/// A queue that is still refused this long after its pause may reserve the lock. A reserved lock
+/// stays unused until the queue's next claim, so reservations must be rare.
 const STARVED_AFTER: Duration = Duration::from_secs(2);
 
 /// Time for the process's other queues to release their suspects before an isolated one starts.
@@ -74,11 +79,12 @@ impl Suspects {
                 id: job.job.id,
                 claims: job.job.claims,
                 has_spare_attempt: !job.is_last_attempt(),
+                is_refunded: Arc::default(),
                 prefers_isolation: attempts >= ISOLATE_FROM_ATTEMPT || job.is_last_attempt(),
                 starved_since,
             };
             let mut guard = lock.try_acquire(&suspect, Instant::now());
-            if guard.is_none() && refused.is_empty() {
+            if guard.is_none() && refused.len() < MAX_REFUND_REQUESTS {
                 let joining = Box::pin(catch_engine_panic(join_long_suspects(store, &suspect)));
                 // After an error, the job waits and tries again.
                 guard = timeout(REFUND_TIMEOUT, joining)
@@ -165,7 +171,8 @@ async fn join_long_suspects<E: Engine>(
         if needs_refund && !engine.refund_attempt(&claim).await? {
             return Ok(None);
         }
-        lock.note_refund(job);
+        job.is_refunded.fetch_or(needs_refund, Ordering::Release);
+        lock.note_spare_attempt(job);
     }
     let has_spare_attempt = suspect.has_spare_attempt || !lacking.is_empty();
     let suspect = Suspect {
