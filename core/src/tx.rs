@@ -53,7 +53,7 @@ impl<E: Engine> Store<E> {
 
     /// Begins a transaction in which no application code runs.
     pub(crate) fn begin_store_tx(&self) -> impl Future<Output = Result<Tx<E>>> + Send {
-        self.begin_tx_for(TxOwner::Store)
+        self.begin_tx_for(TxOwner::Internal)
     }
 
     pub(crate) async fn begin_tx_for(&self, owner: TxOwner) -> Result<Tx<E>> {

@@ -73,7 +73,7 @@ pub enum TxOwner {
         lease: Duration,
     },
     /// The store, which only calls the engine and never pauses in between.
-    Store,
+    Internal,
 }
 
 /// What [`Transaction::savepoint`] should do. All but `Create` apply to the innermost savepoint.

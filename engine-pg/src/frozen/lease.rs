@@ -52,7 +52,7 @@ impl Mark {
                 current.is_some_and(|mark| mark.lease().as_secs() == seconds(lease))
             }
             // The server limits the idle time of these anyway.
-            TxOwner::Store => current.is_some(),
+            TxOwner::Internal => current.is_some(),
             _ => current.is_none(),
         }
     }
@@ -62,7 +62,7 @@ impl Mark {
         let lease = match owner {
             _ if Self::suits(current, owner) => return current,
             TxOwner::Handler { lease } => lease,
-            TxOwner::Store => WHILE_BLOCKING,
+            TxOwner::Internal => WHILE_BLOCKING,
             _ => return None,
         };
         // The key must be a positive 32-bit integer. Transactions that draw the same one merely renew

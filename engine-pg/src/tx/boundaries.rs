@@ -58,7 +58,7 @@ pub(super) async fn begin(
         checkout.process = None;
     }
     let needs_process = checkout.process.is_none() && !is_borrowed;
-    let runs_user_code = owner != TxOwner::Store;
+    let runs_user_code = owner != TxOwner::Internal;
 
     let old_mark = checkout.mark();
     let mark = Mark::for_owner(owner, old_mark);

@@ -244,7 +244,7 @@ impl<'p, E: Engine> Commit<'p, E> {
         let owner = if self.part.in_tx {
             TxOwner::Handler { lease }
         } else {
-            TxOwner::Store
+            TxOwner::Internal
         };
         advance(self.shared, owner, names, from, to)
             .await

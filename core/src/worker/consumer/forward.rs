@@ -212,7 +212,8 @@ impl<E: Engine> ForwardPart<E> {
             })
             .collect();
         let _permit = shared.store.handler_limits().transaction_permit().await;
-        let Some(mut tx) = advance(shared, TxOwner::Store, (stream, consumer), after, last).await?
+        let Some(mut tx) =
+            advance(shared, TxOwner::Internal, (stream, consumer), after, last).await?
         else {
             return Ok(false);
         };

@@ -208,7 +208,7 @@ impl<E: Engine> Instance<'_, E> {
         };
         let advanced = advance(
             self.shared,
-            TxOwner::Store,
+            TxOwner::Internal,
             self.names(),
             chunk.after,
             chunk.last(),
