@@ -222,7 +222,7 @@ impl Database {
 
     fn pause_length(&self, backoff: &Backoff) -> Option<Duration> {
         let blocked = backoff.blocked_since().map(|since| since.elapsed());
-        // A batch has no deadline of its own, but its calls have the busy timeout.
+        // Use the busy timeout for batches too, because each of their calls is limited by it.
         let timeout = self.settings.busy_timeout;
         let remaining = timeout.saturating_sub(blocked.unwrap_or_default());
         pause_length(blocked, remaining.min(backoff.remaining()))

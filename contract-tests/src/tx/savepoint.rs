@@ -223,7 +223,7 @@ async fn assert_cannot_commit<H: Harness>(h: &H, mut tx: Tx<H::Engine>) {
     within(h, tx.commit()).await.unwrap_err();
 }
 
-/// A savepoint that is dropped after it has started, even while it ends, prevents the commit.
+/// Dropping a savepoint's future at any point after its first poll makes the commit fail.
 // Guarantees: X5, X9
 pub(super) async fn a_dropped_savepoint_prevents_the_commit<H: Harness>(h: &H) {
     let store = h.open().await;

@@ -106,9 +106,9 @@ async fn run_nested(connection: &mut PgConnection, statement: String) -> sqlx::R
 enum Access {
     /// It calls `Tx::connection` for each item.
     PerItem,
-    /// It calls `Tx::connection` once, so the engine can't intervene between items.
+    /// The handler calls `Tx::connection` once, so the engine can't intervene between items.
     Held,
-    /// It runs in a nested transaction of its own, so the items are two levels deep.
+    /// The handler opens a nested transaction first, so the items are two levels deep.
     Nested,
 }
 

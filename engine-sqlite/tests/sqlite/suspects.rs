@@ -50,7 +50,7 @@ async fn an_isolated_suspect_does_not_wait_for_all_suspects_of_another_queue() {
     let (started, stop) = (Arc::<AtomicUsize>::default(), StopToken::new());
     let first = store.worker("first", Arc::clone(&started));
     let first = first.handle(busy.slots(2).no_prefetch(), async |call, _| {
-        // Overlaps with the next call, if one starts within 3 seconds.
+        // Wait up to 3 seconds for the next call to start, so that this queue never frees the lock.
         let (number, since) = (call.state.fetch_add(1, SeqCst) + 1, Instant::now());
         sleep(Duration::from_millis(50)).await;
         while call.state.load(SeqCst) == number && since.elapsed() < Duration::from_secs(3) {

@@ -12,7 +12,7 @@ use super::handlers::{self, GO, Worker};
 pub(super) type Step = fn(&App) -> LocalBoxFuture<'_, Result>;
 type Probe = fn(&App, i64) -> LocalBoxFuture<'_, Result>;
 
-/// Makes a [`Step`] or a [`Probe`] of calls that are awaited in turn.
+/// Builds a [`Step`] or a [`Probe`] that awaits the given calls in order.
 macro_rules! step {
     (|$($argument:pat_param),+| $($call:expr);*) => {
         |$($argument),+| Box::pin(async move {
@@ -33,7 +33,7 @@ pub(super) struct Scenario {
     pub(super) then: Option<Step>,
     /// The second instance runs this from the start of the stall.
     pub(super) worker: fn(&App) -> Worker,
-    /// The effects that must follow, wherever the stall is.
+    /// The rows that `effects` must contain in the end, for every stall point.
     pub(super) expected: &'static [i64],
     /// Sends new work for the same key, group or consumer.
     pub(super) probe: Probe,
