@@ -104,17 +104,16 @@ async fn assert_held<H: Harness, E: Engine>(
         let before = BTreeMap::insert(&mut expected, job.id, (JobState::Processing, 1));
         assert_eq!(before, Some((JobState::Pending, 0)), "claimed twice");
     }
-    // Jobs that were claimed for a dropped call are returned a moment later.
-    eventually(h, async || {
-        for (id, (state, attempts)) in &expected {
+    // Jobs that were claimed for a dropped call are returned a moment later. Such a claim may still be
+    // on its way during the first pass. Each job has its own time limit, because a busy machine needs
+    // seconds just to read them all.
+    for (id, expected) in expected.iter().chain(&expected) {
+        eventually(h, async || {
             let job = queue.get_job(*id).await.unwrap().expect("the job exists");
-            if (job.state, job.attempts) != (*state, *attempts) {
-                return None;
-            }
-        }
-        Some(())
-    })
-    .await;
+            ((job.state, job.attempts) == *expected).then_some(())
+        })
+        .await;
+    }
 }
 
 /// A waiting call that is not polled when its lane is free blocks no other call, of the same task
