@@ -4,9 +4,11 @@
 
 use std::time::Duration;
 
+use alkstore::{QueueOpts, SECOND};
 use tokio::time::sleep;
 
 use super::create_revision;
+use crate::setups::{Setup, in_each_setup};
 use crate::staged_sessions::{begin, run};
 use crate::support::{assert_works, empty_database, open, poll_sql};
 
@@ -59,4 +61,32 @@ async fn an_upgrade_lets_a_two_second_lease_be_renewed(
     });
     run(&mut worker, "COMMIT").await;
     assert_works(&store).await;
+}
+
+// Postgres takes a statement's table locks when it binds it, and sets `statement_timestamp()` again
+// when it executes it. The claim relies on that.
+in_each_setup!(a_claim_that_waits_for_a_migration_gets_its_whole_lease);
+async fn a_claim_that_waits_for_a_migration_gets_its_whole_lease(setup: &Setup) {
+    let opts = QueueOpts::default().lease(30 * SECOND);
+    let queue = setup.store.queue("work", opts).unwrap().typed::<()>();
+    queue.each(&[(); 4]).send().await.unwrap();
+    // Full claims select the regular statement, and prepare it.
+    for _ in 0..3 {
+        queue.claim_one("w").await.unwrap().unwrap();
+    }
+    let mut migration = begin(&setup.database.url(), "").await;
+    run(&mut migration, "LOCK TABLE alkstore.jobs").await;
+
+    let (claimed, unlocked_at) = tokio::join!(queue.claim_one("w"), async {
+        sleep(Duration::from_millis(1500)).await;
+        let now: i64 = setup
+            .database
+            .sql(&format!("SELECT {NOW}"))
+            .parse()
+            .unwrap();
+        run(&mut migration, "COMMIT").await;
+        now
+    });
+    let job = claimed.unwrap().unwrap();
+    assert!(job.claim_expires_at >= Some(unlocked_at + 30));
 }
