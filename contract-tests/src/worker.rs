@@ -22,6 +22,7 @@ mod rules;
 mod sources;
 mod step_shutdown;
 mod stop;
+mod suspect_events;
 mod transaction;
 mod trim;
 mod upkeep;
@@ -61,6 +62,7 @@ use rules::*;
 use sources::*;
 use step_shutdown::*;
 use stop::*;
+use suspect_events::*;
 use transaction::*;
 use trim::*;
 use upkeep::*;
@@ -146,6 +148,8 @@ alkstore_macros::cases! {
     a_skipped_event_has_the_queue_options_of_its_consumer,
     #[needs(ConsumerState)] an_event_that_ends_the_process_is_skipped,
     #[needs(ConsumerState)] restarts_do_not_skip_a_healthy_event,
+    #[needs(ConsumerState, AttemptRefunds)] a_long_event_does_not_delay_recovery_from_a_crash,
+    #[needs(ConsumerState, AttemptRefunds)] the_last_attempt_at_an_event_runs_alone,
     #[needs(ConsumerState)] an_event_that_ends_the_process_in_a_batch_is_skipped_alone,
     a_batch_takes_the_events_that_are_there,
     a_batch_of_events_is_bounded_in_time,

@@ -132,6 +132,7 @@ impl<E: Backend> DynBackend for E {
 trait DynTransaction: Send {
     fn conn(&mut self) -> &mut (dyn Any + Send);
     fn check_open(&self) -> Result<()>;
+    fn keep_while(&mut self, is_leased: Box<dyn Fn() -> bool + Send + Sync>);
     fn savepoint(&mut self, action: SavepointAction) -> BoxFuture<'_, Result<()>>;
     fn ack_with_commit(&mut self, claim: &ClaimId<'_>) -> bool;
     fn step_with_commit(&mut self, step: &NewStep<'_>) -> bool;
@@ -151,6 +152,10 @@ impl<E: Backend> DynTransaction for Erased<E> {
 
     fn check_open(&self) -> Result<()> {
         self.0.check_open()
+    }
+
+    fn keep_while(&mut self, is_leased: Box<dyn Fn() -> bool + Send + Sync>) {
+        self.0.keep_while(is_leased);
     }
 
     fn ack_with_commit(&mut self, claim: &ClaimId<'_>) -> bool {
@@ -191,6 +196,10 @@ impl Transaction for BoxedTx {
 
     fn check_open(&self) -> Result<()> {
         self.0.check_open()
+    }
+
+    fn keep_while(&mut self, is_leased: Box<dyn Fn() -> bool + Send + Sync>) {
+        self.0.keep_while(is_leased);
     }
 
     fn ack_with_commit(&mut self, claim: &ClaimId<'_>) -> bool {

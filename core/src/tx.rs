@@ -342,6 +342,11 @@ impl<E: Engine> Tx<E> {
         self.inner.hand_over().await
     }
 
+    /// See [`Transaction::keep_while`].
+    pub(crate) fn keep_while(&mut self, is_leased: impl Fn() -> bool + Send + Sync + 'static) {
+        self.inner.keep_while(Box::new(is_leased));
+    }
+
     /// Prepares for the store's own writes after a handler. See [`Transaction::restore_role`].
     pub(crate) async fn restore_role(&mut self) -> Result<()> {
         // The write is about to be refused, so don't wait behind the abandoned statement.

@@ -244,6 +244,16 @@ impl Transaction for PostgresTx {
         Ok(())
     }
 
+    fn keep_while(&mut self, is_leased: Box<dyn Fn() -> bool + Send + Sync>) {
+        if let Some(lease) = self
+            .open
+            .as_ref()
+            .and_then(|open| open.begun.lease.as_ref())
+        {
+            lease.keep_while(is_leased);
+        }
+    }
+
     async fn savepoint(&mut self, action: SavepointAction) -> Result<()> {
         self.check_open()?;
         let limit = self.inner.settings.operation_timeout;

@@ -112,6 +112,15 @@ pub trait Transaction: Send + Sized + 'static {
         Ok(())
     }
 
+    /// Ties a handler's transaction to the lease on its job or event. While `is_leased` returns
+    /// `false`, treat the transaction as if its process had stopped responding; see
+    /// [`Backend::begin_for`]. Its handler may be blocking a thread, and then can't be dropped.
+    ///
+    /// `is_leased` is cheap, and may be called from any thread.
+    ///
+    /// **Optional** (recovery from frozen processes). The default does nothing.
+    fn keep_while(&mut self, _is_leased: Box<dyn Fn() -> bool + Send + Sync>) {}
+
     /// Creates or ends a savepoint, for [`Tx::savepoint`](crate::Tx::savepoint).
     ///
     /// **Optional** (savepoints). The default fails.

@@ -29,6 +29,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Minimum timeout for a renewal, however little of the lease remains.
 const MIN_TIMEOUT: Duration = Duration::from_millis(250);
 
+type IsWanted = Box<dyn Fn() -> bool + Send + Sync>;
+
 /// The lock passed to the body of [`Store::run_locked`]. Dereferences to [`Lock`].
 #[derive(Debug)]
 #[non_exhaustive]
@@ -104,7 +106,7 @@ impl<E: Engine> Store<E> {
         X: From<Error>,
     {
         name::check_shared(name)?;
-        let Some(guard) = self.hold_lock(name, ttl).await? else {
+        let Some(guard) = self.hold_lock(name, ttl, || true).await? else {
             return Ok(None);
         };
         let _holding = Holding(name);
@@ -114,11 +116,18 @@ impl<E: Engine> Store<E> {
     }
 
     /// Acquires a lock and renews it until the guard is released or dropped. Allows reserved names.
-    pub(crate) async fn hold_lock(&self, name: &str, ttl: i64) -> Result<Option<LockGuard<E>>> {
+    /// Renewals pause while `is_wanted` returns `false`, which frees the lock of a blocked thread.
+    pub(crate) async fn hold_lock(
+        &self,
+        name: &str,
+        ttl: i64,
+        is_wanted: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> Result<Option<LockGuard<E>>> {
         let background = self.background().spawner()?;
         let cleanup = self.background().cleanups().prepare();
         let dropped = cleanup.begin_on_drop(CLEANUP_TIMEOUT);
         let (running, ended) = oneshot::channel();
+        let is_wanted: IsWanted = Box::new(is_wanted);
         let store = self.clone();
         let name = name.to_owned();
         let spawner = Handle::try_current().map_or_else(|_| background.clone(), Spawner::from);
@@ -132,7 +141,7 @@ impl<E: Engine> Store<E> {
                 let lost = StopToken::new();
                 let held = Arc::new(HeldLock { lost, lock });
                 let renew_then_release =
-                    Arc::clone(&held).renew_then_release(ttl, sent_at, ended, cleanup);
+                    Arc::clone(&held).renew_then_release(ttl, sent_at, is_wanted, ended, cleanup);
                 (held, background.spawn(renew_then_release))
             }))
         });
@@ -166,13 +175,14 @@ impl<E: Engine> HeldLock<E> {
         self: Arc<Self>,
         ttl: i64,
         sent_at: Instant,
+        is_wanted: IsWanted,
         mut ended: oneshot::Receiver<()>,
         _cleanup: Cleanup,
     ) {
         tokio::select! {
             biased;
             _ = &mut ended => {}
-            () = self.renew_until_lost(ttl, sent_at) => {
+            () = self.renew_until_lost(ttl, sent_at, is_wanted) => {
                 self.lost.cancel();
                 ended.await.ok();
             }
@@ -184,13 +194,20 @@ impl<E: Engine> HeldLock<E> {
 
     /// Renews the lease, and returns once the lock may have been lost. The lease is measured from
     /// when the last successful renewal was sent, not from when the response arrived.
-    async fn renew_until_lost(&self, ttl: i64, mut renewed: Instant) {
+    async fn renew_until_lost(&self, ttl: i64, mut renewed: Instant, is_wanted: IsWanted) {
         let lease = Duration::from_secs(ttl.unsigned_abs()).min(LONGEST_WAIT);
         let mut next = renewed + lease / 3;
         loop {
             sleep_until(next).await;
             let sent_at = Instant::now();
             let expires_at = renewed + lease;
+            if !is_wanted() {
+                if sent_at >= expires_at {
+                    return;
+                }
+                next = sent_at + RETRY_DELAY;
+                continue;
+            }
             next = match timeout_at(expires_at.max(sent_at + MIN_TIMEOUT), self.resume(ttl)).await {
                 Ok(Ok(true)) => {
                     renewed = sent_at;

@@ -6,7 +6,7 @@
 //! loses this race reads again from the new offset.
 //!
 //! [`chunk`] calls the handler and commits, [`batch`] groups events, [`retry`] handles failures and
-//! [`count`] persists attempt counts. [`drain`] replaces the main loop in tests, and [`forward`]
+//! [`count`] persists attempt counts, which [`suspects`] protects after a crash. [`drain`] replaces the main loop in tests, and [`forward`]
 //! implements `by_key` consumers. See "Stream consumers" in `docs/decisions/workers.md`.
 //!
 //! # Invariants
@@ -22,6 +22,8 @@ pub(crate) mod drain;
 pub(crate) mod forward;
 mod options;
 mod retry;
+mod run_limit;
+mod suspects;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -44,6 +46,7 @@ use retry::Handled;
 pub(crate) use chunk::{Process, for_batches, for_events};
 pub(crate) use options::Rules;
 pub use options::SkippedEvent;
+pub(crate) use run_limit::Deadline;
 
 /// Bounds of the backoff after a failure.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -64,6 +67,7 @@ pub(crate) struct ConsumerPart<E: Engine> {
     /// Whether the handler runs inside the transaction that advances the offset.
     pub(crate) in_tx: bool,
     pub(crate) process: Process<E>,
+    pub(crate) deadline: Deadline,
     /// Set while a drain is waiting out a delay that the handler requested.
     pub(crate) postponed: Mutex<Option<drain::Postponement>>,
 }
@@ -87,7 +91,7 @@ impl<E: Engine> ConsumerPart<E> {
             let guard = tokio::select! {
                 biased;
                 () = shared.stop.cancelled() => return Ok(()),
-                guard = catch_engine_panic(shared.store.hold_lock(&name, LEASE_S)) => guard,
+                guard = catch_engine_panic(shared.store.hold_lock(&name, LEASE_S, self.deadline.is_kept())) => guard,
             };
             let Some(guard) = shared
                 .ok_or_back_off(guard, &mut backoff, warn)

@@ -18,6 +18,7 @@ use crate::headers::Headers;
 use crate::queue::Queue;
 use crate::stop::StopToken;
 use crate::store::Store;
+use crate::store::suspect_lock::SuspectLock;
 use crate::telemetry;
 
 /// Time limits of a worker.
@@ -58,8 +59,8 @@ pub(crate) struct Shared<E: Engine> {
     pub(crate) prepare_span: Option<PrepareSpan>,
     /// The queues to sweep.
     pub(crate) queues: Vec<Queue<E>>,
-    /// Held while rerunning an event that may have crashed a process.
-    pub(crate) suspect_event: tokio::sync::Mutex<()>,
+    /// Decides which events may be rerun together after a crash.
+    pub(crate) suspect_events: Arc<SuspectLock>,
     /// Failed attempts, collected only during a drain.
     pub(crate) failures: Option<std::sync::Mutex<Vec<super::FailedAttempt>>>,
     /// Whether consumers honour the delay in an `Outcome`. False only in the deprecated drains.

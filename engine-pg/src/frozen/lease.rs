@@ -8,7 +8,9 @@
 //! mark. These rows have no expiry, so lists and exports take them for released locks and skip them.
 //! Times come from the server's own clock, because a test clock's jumps must not end transactions.
 
-use std::collections::hash_map::{Entry, HashMap};
+use std::collections::{HashMap, HashSet};
+use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -32,6 +34,10 @@ const WHILE_BLOCKING: Duration = Duration::from_secs(15);
 
 /// How often to look for leases that need renewal, and so how soon a failed renewal is retried.
 const TICK: Duration = Duration::from_millis(500);
+
+/// How long a session's mark goes unchecked. Taking it again for every transaction would cost the server
+/// about a tenth more, so we only do that once a mark has gone missing.
+const TRUST_MARK_FOR: Duration = Duration::from_secs(1);
 
 /// Renewals delete the rows that are older than any lease.
 const KEEP_ROWS_MS: u64 = MAX_SECONDS * 1000;
@@ -88,12 +94,25 @@ fn seconds(lease: Duration) -> u64 {
     lease.as_secs().clamp(MIN_SECONDS, MAX_SECONDS)
 }
 
-/// The open transactions that have a mark. There is almost always just one.
-#[derive(Debug)]
-struct Holders {
-    count: usize,
+/// An open transaction that has a mark.
+struct Holder {
+    mark: Mark,
     /// When the lease began or was last renewed.
     renewed_at: Instant,
+    /// Whether a handler's job still has its own lease.
+    is_leased: Option<Box<dyn Fn() -> bool + Send + Sync>>,
+}
+
+impl Holder {
+    fn is_wanted(&self) -> bool {
+        self.is_leased.as_ref().is_none_or(|is_leased| is_leased())
+    }
+}
+
+impl fmt::Debug for Holder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.mark.fmt(f)
+    }
 }
 
 /// The leases of this store's open transactions.
@@ -103,7 +122,11 @@ pub(crate) struct Leases {
     /// its own renewals.
     pub(super) class: u64,
     table: String,
-    open: Mutex<HashMap<Mark, Holders>>,
+    /// By ticket, because two transactions may draw the same mark.
+    open: Mutex<HashMap<u64, Holder>>,
+    next_ticket: AtomicU64,
+    /// Set once a handler has released its session's mark, probably with `pg_advisory_unlock_all()`.
+    loses_marks: AtomicBool,
 }
 
 impl Leases {
@@ -112,6 +135,8 @@ impl Leases {
             class: schema.hash() >> 33,
             table: format!("{}.locks", schema.quoted()),
             open: Mutex::default(),
+            next_ticket: AtomicU64::new(0),
+            loses_marks: AtomicBool::new(false),
         }
     }
 
@@ -128,16 +153,38 @@ impl Leases {
         locked(&self.open).is_empty()
     }
 
-    pub(super) fn contains(&self, mark: Mark) -> bool {
-        locked(&self.open).contains_key(&mark)
+    /// Returns a statement like [`Leases::call`] that releases a session's mark. It selects a row if
+    /// the session no longer had it.
+    pub(crate) fn release_checking(&self, mark: Mark) -> String {
+        let class = self.class;
+        format!(
+            "; SELECT WHERE NOT pg_advisory_unlock_shared({class}, {})",
+            mark.0
+        )
+    }
+
+    pub(crate) fn note_lost_mark(&self) {
+        self.loses_marks.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether to assume that a session still has the mark that it took at this time.
+    pub(crate) fn trusts_mark(&self, taken_at: std::time::Instant) -> bool {
+        !self.loses_marks.load(Ordering::Relaxed) && taken_at.elapsed() < TRUST_MARK_FOR
+    }
+
+    /// Returns whether this process keeps the lease renewed.
+    pub(super) fn renews(&self, mark: Mark) -> bool {
+        let open = locked(&self.open);
+        (open.values()).any(|holder| holder.mark == mark && holder.is_wanted())
     }
 
     fn due(&self) -> Vec<Mark> {
         let open = locked(&self.open);
-        let due = open.iter().filter(|(mark, holders)| {
-            holders.renewed_at.elapsed() >= mark.lease_while_blocking() / 3
+        let due = open.values().filter(|holder| {
+            holder.renewed_at.elapsed() >= holder.mark.lease_while_blocking() / 3
+                && holder.is_wanted()
         });
-        due.map(|(mark, _)| *mark).collect()
+        Vec::from_iter(due.map(|holder| holder.mark).collect::<HashSet<_>>())
     }
 
     fn renewal(&self, marks: &[Mark]) -> String {
@@ -161,35 +208,35 @@ impl Leases {
 #[derive(Debug)]
 pub(crate) struct Lease {
     inner: Arc<Inner>,
-    mark: Mark,
+    ticket: u64,
 }
 
 impl Lease {
     pub(crate) fn start(inner: &Arc<Inner>, mark: Mark) -> Self {
-        let renewed_at = Instant::now();
-        locked(&inner.watchdog.leases.open)
-            .entry(mark)
-            .or_insert(Holders {
-                count: 0,
-                renewed_at,
-            })
-            .count += 1;
+        let leases = &inner.watchdog.leases;
+        let ticket = leases.next_ticket.fetch_add(1, Ordering::Relaxed);
+        let holder = Holder {
+            mark,
+            renewed_at: Instant::now(),
+            is_leased: None,
+        };
+        locked(&leases.open).insert(ticket, holder);
         inner.watch_for_frozen();
         let inner = Arc::clone(inner);
-        Self { inner, mark }
+        Self { inner, ticket }
+    }
+
+    /// Suspends the renewals whenever `is_leased` returns `false`.
+    pub(crate) fn keep_while(&self, is_leased: Box<dyn Fn() -> bool + Send + Sync>) {
+        if let Some(holder) = locked(&self.inner.watchdog.leases.open).get_mut(&self.ticket) {
+            holder.is_leased = Some(is_leased);
+        }
     }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        if let Entry::Occupied(mut holders) =
-            locked(&self.inner.watchdog.leases.open).entry(self.mark)
-        {
-            holders.get_mut().count -= 1;
-            if holders.get().count == 0 {
-                holders.remove();
-            }
-        }
+        locked(&self.inner.watchdog.leases.open).remove(&self.ticket);
     }
 }
 
@@ -213,9 +260,11 @@ pub(super) async fn renew_forever(store: &Weak<Inner>) {
         } else {
             warnings.reset();
             let mut open = locked(&leases.open);
-            for mark in due {
-                open.entry(mark)
-                    .and_modify(|holders| holders.renewed_at = sent_at.max(holders.renewed_at));
+            for holder in open
+                .values_mut()
+                .filter(|holder| due.contains(&holder.mark))
+            {
+                holder.renewed_at = sent_at.max(holder.renewed_at);
             }
         }
     }

@@ -85,7 +85,7 @@ async fn search(
     // Our own leases may be overdue because this process has only just woken up.
     open.retain(|tx| {
         !tx.mark
-            .is_some_and(|mark| inner.watchdog.leases.contains(mark))
+            .is_some_and(|mark| inner.watchdog.leases.renews(mark))
     });
     sightings.retain(|id, _| open.iter().any(|tx| tx.id == *id));
     let marks = Vec::from_iter(open.iter().filter_map(|tx| tx.mark));

@@ -41,7 +41,7 @@ pub(super) struct Begun {
     /// Statements that give the application its session back unchanged.
     restore: String,
     /// Drop this before the connection, whose next transaction may reuse the mark.
-    _lease: Option<Lease>,
+    pub(super) lease: Option<Lease>,
 }
 
 pub(super) async fn begin(
@@ -84,8 +84,16 @@ pub(super) async fn begin(
         text += &call("pg_try_advisory_xact_lock_shared", mark);
     } else {
         let mut setup = String::new();
-        if mark != old_mark {
-            setup += &call("pg_advisory_unlock_shared", old_mark);
+        // A handler may have released the mark. Only a message that selects nothing else can tell us.
+        let can_check = !needs_process;
+        let is_trusted = checkout
+            .marked_at()
+            .is_some_and(|at| leases.trusts_mark(at));
+        if mark != old_mark || !(is_trusted && can_check) {
+            setup += &match old_mark {
+                Some(old_mark) if can_check => leases.release_checking(old_mark),
+                _ => call("pg_advisory_unlock_shared", old_mark),
+            };
             setup += &call("pg_try_advisory_lock_shared", mark);
             checkout.set_mark(mark);
         }
@@ -134,12 +142,15 @@ pub(super) async fn begin(
     } else if needs_process && !is_first {
         checkout.process = Some(Process::select(connection, AssertSqlSafe(text)).await?);
     } else {
-        connection.execute(AssertSqlSafe(text)).await?;
+        let selected = connection.execute(AssertSqlSafe(text)).await?;
+        if old_mark.is_some() && selected.rows_affected() > 0 {
+            leases.note_lost_mark();
+        }
     }
     Ok(Begun {
         depth: guard.depth(),
         restore,
-        _lease: lease,
+        lease,
     })
 }
 

@@ -16,6 +16,7 @@ mod search;
 mod site;
 mod stall;
 mod trial;
+mod unruly;
 
 use site::Setup;
 
@@ -52,6 +53,11 @@ fn a_long_lease_is_only_cut_short_for_others() {
 #[ignore = "needs pgbouncer"]
 fn a_long_lease_is_only_cut_short_for_others_behind_a_pooler() {
     long_lease::run(&[Setup::Pooler]);
+}
+
+#[test]
+fn unruly_handlers_lose_their_transactions() {
+    unruly::run(WITHOUT_POOLER);
 }
 
 #[test]

@@ -54,7 +54,7 @@ pub(super) enum AttemptDecision {
     /// The attempt may begin.
     Begin,
     /// The count was written by another instance. Check it again after this delay.
-    Wait(Duration),
+    Wait { pause: Duration, attempts_left: i64 },
     /// No attempt is left.
     Exhausted,
     /// The saved offset has changed.
@@ -63,7 +63,9 @@ pub(super) enum AttemptDecision {
 
 impl<E: Engine> Instance<'_, E> {
     /// Persists the next attempt, if the consumer limits attempts and `stores_attempt` is set.
-    pub(super) async fn store_attempt(&mut self) -> Result<AttemptDecision> {
+    ///
+    /// If `spares_last` is set, a last attempt isn't stored, so that a crash doesn't use it up.
+    pub(super) async fn store_attempt(&mut self, spares_last: bool) -> Result<AttemptDecision> {
         let Some(max) = self.part.rules.max_attempts.filter(|_| self.stores_attempt) else {
             return Ok(AttemptDecision::Begin);
         };
@@ -71,16 +73,24 @@ impl<E: Engine> Instance<'_, E> {
         let Some((tx, stored)) = self.lock_count().await? else {
             return Ok(AttemptDecision::Moved);
         };
+        let limit = i64::from(max).max(MIN_UNFINISHED);
         let decision = match stored {
             None => AttemptDecision::Begin,
             Some(stored) if stored > 0 && stored != self.count.seen => {
                 self.count.seen = stored;
                 let pause = WAIT_PER_ATTEMPT * u32::try_from(stored).unwrap_or(u32::MAX);
-                AttemptDecision::Wait(pause.min(MAX_WAIT))
+                AttemptDecision::Wait {
+                    pause: pause.min(MAX_WAIT),
+                    attempts_left: limit - stored,
+                }
             }
-            Some(stored) if stored >= i64::from(max).max(MIN_UNFINISHED) => {
+            Some(stored) if stored >= limit => {
                 self.count.ended = stored;
                 AttemptDecision::Exhausted
+            }
+            Some(stored) if spares_last && stored + 1 == limit => {
+                self.count.ended = self.count.ended.max(stored);
+                AttemptDecision::Begin
             }
             Some(stored) => {
                 let ended = self.count.ended.max(stored);

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use super::chunk::{Chunk, Processed, advance};
 use super::count::AttemptDecision;
+use super::suspects::{self, Admission};
 use super::{Instance, SkippedEvent};
 use crate::engine::{Engine, JobSettings, TxOwner};
 use crate::error::Result;
@@ -17,8 +18,6 @@ use crate::{payload, telemetry};
 
 /// The error reported for an event whose last attempt crashed.
 const UNFINISHED: &str = "max attempts exceeded: the process ended during the last attempt";
-/// Bounds the wait for the `suspect_event` lock, because the handler that holds it may hang.
-const SUSPECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Final result of a chunk, after any retries.
 pub(super) enum Handled {
@@ -37,30 +36,36 @@ impl<E: Engine> Instance<'_, E> {
             return self.give_up(chunk, error, Instant::now()).await;
         }
         let shared = self.shared;
-        let mut suspect_guard = None;
+        let mut admission = Admission::default();
         loop {
-            let (pause, is_suspect) = match self.store_attempt().await? {
+            let decision = self.store_attempt(admission.spares_last_attempt).await?;
+            let (pause, attempts_left) = match decision {
                 AttemptDecision::Begin => match self.attempt(chunk).await? {
                     Some(handled) => return Ok(handled),
-                    None => (self.next_pause(), false),
+                    None => (self.next_pause(), None),
                 },
-                AttemptDecision::Wait(pause) => (pause, true),
+                AttemptDecision::Wait {
+                    pause,
+                    attempts_left,
+                } => (pause, Some(attempts_left)),
                 AttemptDecision::Exhausted => {
                     return self.give_up(chunk, UNFINISHED.into(), Instant::now()).await;
                 }
                 AttemptDecision::Moved => return Ok(Handled::Moved),
             };
-            drop(suspect_guard.take());
+            admission = Admission::default();
             if shared.stops_within(pause).await {
                 return Ok(Handled::Stopped);
             }
-            // This event may have been running during a crash. The worker's consumers rerun such
-            // events one at a time, so that only the culprit uses up its attempts.
-            if is_suspect {
-                suspect_guard = tokio::select! {
+            // This event may have been running during a crash.
+            if let Some(attempts_left @ 1..) = attempts_left {
+                let (stream, offset) = (self.part.stream.name(), chunk.event.offset);
+                let admitted =
+                    suspects::admit(&shared.suspect_events, stream, offset, attempts_left);
+                admission = tokio::select! {
                     biased;
                     () = shared.stop.cancelled() => return Ok(Handled::Stopped),
-                    guard = timeout(SUSPECT_TIMEOUT, shared.suspect_event.lock()) => guard.ok(),
+                    admission = admitted => admission,
                 };
             }
         }

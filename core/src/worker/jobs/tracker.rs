@@ -19,11 +19,12 @@ use super::slot_usage::SlotUsage;
 use super::state::{self, Action, Revoked, Uptime};
 use crate::backoff::Backoff;
 use crate::engine::log::Report;
-use crate::engine::{Engine, locked};
+use crate::engine::{Engine, Results, TxOwner, locked};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
 use crate::store::cancels::{Cancel, CancelListener};
 use crate::telemetry;
+use crate::tx::Tx;
 use crate::worker::handler::Outcome;
 use crate::worker::summary::End;
 use crate::worker::{Shared, catch_engine_panic};
@@ -268,6 +269,23 @@ impl<E: Engine> Tracker<E> {
             activity.add(self.queue.shared_name(), end);
         }
         telemetry::ended(&job.queue, end.name(), shared.now() - claimed.claimed_at);
+    }
+
+    /// Begins a transaction for these jobs' handlers. The engine may end it once we have given up all
+    /// of their leases, so that it doesn't block their next attempts.
+    pub(crate) async fn begin_tx(self: &Arc<Self>, jobs: &[Arc<ClaimedJob>]) -> Result<Tx<E>> {
+        let lease = jobs.iter().map(|job| job.lease()).min().unwrap_or_default();
+        let store = &self.shared.store;
+        let mut tx = store.begin_tx_for(TxOwner::Handler { lease }).await?;
+        let keys = Results::from_iter(jobs.iter().map(|job| job.key()));
+        let tracker = Arc::downgrade(self);
+        tx.keep_while(move || {
+            tracker.upgrade().is_some_and(|tracker| {
+                let now = tracker.shared.now();
+                tracker.read(|state| keys.iter().any(|key| state.keeps_lease(*key, now)))
+            })
+        });
+        Ok(tx)
     }
 
     /// Retries an idempotent call after transient errors, for as long as the job's lease holds.

@@ -184,7 +184,8 @@ impl<E: Engine, T, M> Consumer<E, T, M> {
     }
 
     /// Sets a timeout for each handler call. There is none by default. A call that times out is
-    /// dropped and counts as a failure.
+    /// dropped and counts as a failure. If it blocks its thread instead, another instance takes over
+    /// as after a freeze.
     #[doc(alias = "timeout")]
     pub fn run_limit(mut self, limit: Duration) -> Self {
         self.rules.run_limit = Some(limit);
@@ -204,6 +205,7 @@ impl<E: Engine, T, M> Consumer<E, T, M> {
             rules,
             in_tx,
             process,
+            deadline: Default::default(),
             postponed: Default::default(),
         }));
     }

@@ -49,7 +49,7 @@ pub(super) struct BatchExecutor<E: Engine> {
 }
 
 impl<E: Engine> BatchExecutor<E> {
-    pub(super) async fn execute(&self, tracker: &Tracker<E>, jobs: &[Arc<ClaimedJob>]) {
+    pub(super) async fn execute(&self, tracker: &Arc<Tracker<E>>, jobs: &[Arc<ClaimedJob>]) {
         // A job that has failed every time so far is likely to spoil this call too.
         let keeps_failing = |job: &Arc<ClaimedJob>| job.is_last_attempt() && job.attempts() > 1;
         let (alone, together): (Jobs, Jobs) = jobs.iter().cloned().partition(keeps_failing);
@@ -94,7 +94,7 @@ impl<E: Engine> BatchExecutor<E> {
     /// Runs one attempt per job, all served by a single call of the handler.
     async fn run_attempts(
         &self,
-        tracker: &Tracker<E>,
+        tracker: &Arc<Tracker<E>>,
         jobs: &[Arc<ClaimedJob>],
         payloads: Vec<Decoded>,
     ) -> Vec<(AttemptResult, Then)> {
@@ -143,7 +143,7 @@ impl<E: Engine> BatchExecutor<E> {
     /// Calls the handler. An error means that the call failed as a whole.
     async fn call(
         &self,
-        tracker: &Tracker<E>,
+        tracker: &Arc<Tracker<E>>,
         jobs: &[Arc<ClaimedJob>],
         payloads: Vec<Decoded>,
     ) -> Result<Vec<(AttemptResult, Then)>, Failure> {

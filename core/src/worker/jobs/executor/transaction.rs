@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{attempt, gate};
-use crate::engine::{self, Engine, Results, Settlement, TxOwner, locked};
+use crate::engine::{self, Engine, Results, Settlement, locked};
 use crate::tx::{OwnClaim, Tx};
 use crate::worker::handler::{AttemptResult, Outcome};
 use crate::worker::jobs::claimed::{CLAIM_LOST, ClaimedJob, Verdict};
@@ -84,16 +84,11 @@ pub(super) async fn acquire_permit<E: Engine>(
 /// Begins the transaction. Returns `None` if the gate refused any job after the wait for a
 /// connection. A failure here doesn't use an attempt, because the handler hasn't run.
 pub(super) async fn begin<E: Engine>(
-    tracker: &Tracker<E>,
+    tracker: &Arc<Tracker<E>>,
     jobs: &[Arc<ClaimedJob>],
 ) -> Result<Option<Tx<E>>, Failure> {
     let interrupted = |error| Failure::interrupted(&error);
-    let lease = jobs.iter().map(|job| job.lease()).min().unwrap_or_default();
-    let begun = tracker
-        .shared
-        .store
-        .begin_tx_for(TxOwner::Handler { lease });
-    let mut tx = begun.await.map_err(interrupted)?;
+    let mut tx = tracker.begin_tx(jobs).await.map_err(interrupted)?;
     let may_start = gate::pass_in_tx(tracker, jobs, &mut tx).await;
     if !may_start.map_err(interrupted)? {
         tx.rollback().await.ok();

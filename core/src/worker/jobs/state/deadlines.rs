@@ -33,6 +33,12 @@ impl<J: Clone> State<J> {
         entry.is_some_and(|entry| entry.lease.is_some())
     }
 
+    /// Returns whether heartbeats still renew the job's lease.
+    pub(crate) fn keeps_lease(&self, key: Key, now: Instant) -> bool {
+        let lease = self.jobs.get(&key).and_then(|entry| entry.lease.as_ref());
+        lease.is_some_and(|lease| !lease.is_abandoned(now))
+    }
+
     fn lease_mut(&mut self, key: Key) -> Option<&mut Lease> {
         self.jobs.get_mut(&key)?.lease.as_mut()
     }

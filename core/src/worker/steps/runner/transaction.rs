@@ -1,10 +1,12 @@
 //! Saving a step in the same transaction as other writes: those of a `step_tx`, a join's children
 //! or a forwarded cancellation.
 
+use std::slice::from_ref;
+
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::WorkflowRunner;
-use crate::engine::{Engine, NewStep, SavedStep, TxOwner};
+use crate::engine::{Engine, NewStep, SavedStep};
 use crate::tx::{OwnClaim, Tx};
 use crate::worker::Failure;
 use crate::worker::jobs::executor::attempt::with_limit_paused;
@@ -28,8 +30,8 @@ impl<E: Engine> WorkflowRunner<E> {
                 () = self.tracker.shared.stop.cancelled() => None,
             };
             self.check_can_run(name)?;
-            let lease = self.claimed.lease();
-            Ok::<_, StepError>((store.begin_tx_for(TxOwner::Handler { lease }).await, permit))
+            let begun = self.tracker.begin_tx(from_ref(&self.claimed)).await;
+            Ok::<_, StepError>((begun, permit))
         });
         let (begun, permit) = begin.await?;
         let mut tx = begun.map_err(|error| self.end_with(Failure::interrupted(&error)))?;
