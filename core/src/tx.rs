@@ -8,6 +8,7 @@ mod savepoint;
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use tracing::Instrument as _;
 
@@ -145,6 +146,8 @@ pub struct Tx<E: Engine, T = <E as Backend>::Tx> {
     pub(crate) wakes: TopicSet,
     /// The claims held by the handler that is running in this transaction, if any.
     pub(crate) own: Results<OwnClaim>,
+    /// Set when the handler cancels one of those jobs, for the thread that renews the transaction.
+    pub(crate) reports_own_cancel: Option<Arc<AtomicBool>>,
     /// Set during each operation, and left set if the operation's future is dropped.
     in_doubt: bool,
     /// The open savepoints, outermost first.
@@ -218,6 +221,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             inner,
             wakes: TopicSet::default(),
             own: Results::new(),
+            reports_own_cancel: None,
             in_doubt: false,
             savepoints: Vec::new(),
         }

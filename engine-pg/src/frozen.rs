@@ -5,7 +5,8 @@
 //! idle in its transaction for minutes.
 //!
 //! Every transaction except the application's own therefore has a [`lease`], which its process renews
-//! from the background runtime, for a job's handler only while the job has its own lease. Each store that writes or listens also runs a [`search`], which ends the
+//! from the background runtime. Renewals stop when a worker gives up on the handler.
+//! Each store that writes or listens also runs a [`search`], which ends the
 //! sessions whose lease has expired, and those that are stuck halfway through one of our writes.
 //!
 //! Ending a session only rolls back its transaction, so a mistake fails an attempt but never commits

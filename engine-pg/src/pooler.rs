@@ -7,7 +7,7 @@
 //! A direct connection can be recognized, but a session pooler can't. Behind a load balancer, each
 //! of our connections may reach a different transaction pooler, and keep its backend for as long as
 //! that pooler is idle. So we assume that any pooler shares sessions, unless the user declares
-//! otherwise. Only `LISTEN` and the guards of a `Tx` rest on weaker evidence; see [`probe`].
+//! otherwise. For `LISTEN` and for a `Tx`'s guards, we also accept the result of a [`probe`].
 //!
 //! Until detection has finished, every statement must be a single protocol message or run inside a
 //! transaction. sqlx sends Parse and Bind separately. If a pooler routed them to different

@@ -172,9 +172,14 @@ impl PostgresTx {
 
     /// Queues a write to be sent with `COMMIT`. Returns `false` if the session or the write doesn't
     /// support that.
-    fn with_commit(&mut self, write: impl FnOnce(i64) -> Option<LastWrites>) -> bool {
+    fn with_commit(&mut self, write: impl FnOnce(i64, &str) -> Option<LastWrites>) -> bool {
         let prepare = self.inner.settings.prepare_last_writes.as_ref();
-        let write = prepare.and_then(|_| write(self.inner.clock_offset()));
+        let mark = self
+            .open
+            .as_ref()
+            .and_then(|open| open.begun.kept_mark.as_deref());
+        let mark = mark.unwrap_or("NULL, NULL");
+        let write = prepare.and_then(|_| write(self.inner.clock_offset(), mark));
         // A step's value reaches the server through a single session setting, which a later write
         // would overwrite. Once a value is queued, further writes must run on their own.
         let Some(write) = write.filter(|_| self.last_writes.value.is_none()) else {
@@ -285,11 +290,11 @@ impl Transaction for PostgresTx {
     }
 
     fn ack_with_commit(&mut self, claim: &ClaimId<'_>) -> bool {
-        self.with_commit(|clock_offset| Some(last_writes::ack(clock_offset, claim)))
+        self.with_commit(|clock_offset, mark| Some(last_writes::ack(clock_offset, mark, claim)))
     }
 
     fn step_with_commit(&mut self, step: &NewStep<'_>) -> bool {
-        self.with_commit(|clock_offset| last_writes::step(clock_offset, step))
+        self.with_commit(|clock_offset, mark| last_writes::step(clock_offset, mark, step))
     }
 
     async fn hand_over(&mut self) -> Result<bool> {
@@ -337,8 +342,7 @@ impl Transaction for PostgresTx {
                 _ => "",
             };
             let before = self.before_commit(prepare);
-            let value = self.last_writes.value.as_deref();
-            let committed = timeout(limit, open.commit(inner, value, before)).await;
+            let committed = timeout(limit, open.commit(inner, &self.last_writes, before)).await;
             if let Err(error) = committed.map_err(|_| error::timed_out(COMMITTING, limit))? {
                 open.checkout.note_error(&error);
                 if !open.checkout.lost {
@@ -398,14 +402,17 @@ impl Open {
     async fn commit(
         &mut self,
         inner: &Inner,
-        step_value: Option<&[u8]>,
+        writes: &LastWrites,
         before: String,
     ) -> sqlx::Result<()> {
-        if let Some(value) = step_value {
+        if let Some(value) = writes.value.as_deref() {
             let send = sqlx::query(last_writes::SEND_VALUE).bind(value);
             send.execute(self.checkout.connection()).await?;
         }
-        self.begun.commit(&mut self.checkout, inner, before).await
+        let has_last_writes = !writes.sql.is_empty();
+        self.begun
+            .commit(&mut self.checkout, inner, before, has_last_writes)
+            .await
     }
 
     /// Rolls back, cancelling any earlier statement that delays the rollback.

@@ -34,7 +34,7 @@ async fn handle(event: Received<Process>, (): ()) -> Result<Done, Failure> {
     Ok(Done)
 }
 
-/// Starts a worker with two consumers, whose earlier attempts a crash has left in the store. Returns
+/// Starts a worker with two consumers that have stored attempts, as after a crash. Returns
 /// once the first is handling its event, and the second has received one.
 async fn recover<H: Harness>(
     h: &H,

@@ -116,7 +116,7 @@ impl<E: Engine> Store<E> {
     }
 
     /// Acquires a lock and renews it until the guard is released or dropped. Allows reserved names.
-    /// Renewals pause while `is_wanted` returns `false`, which frees the lock of a blocked thread.
+    /// Renewals pause while `is_wanted` returns `false`, so that the lease of a blocked holder expires.
     pub(crate) async fn hold_lock(
         &self,
         name: &str,

@@ -6,7 +6,8 @@
 //! loses this race reads again from the new offset.
 //!
 //! [`chunk`] calls the handler and commits, [`batch`] groups events, [`retry`] handles failures and
-//! [`count`] persists attempt counts, which [`suspects`] protects after a crash. [`drain`] replaces the main loop in tests, and [`forward`]
+//! [`count`] persists attempt counts. After a crash, [`suspects`] keeps events from using up each
+//! other's attempts. [`drain`] replaces the main loop in tests, and [`forward`]
 //! implements `by_key` consumers. See "Stream consumers" in `docs/decisions/workers.md`.
 //!
 //! # Invariants
@@ -21,13 +22,14 @@ mod count;
 pub(crate) mod drain;
 pub(crate) mod forward;
 mod options;
+mod pulse;
 mod retry;
-mod run_limit;
 mod suspects;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use tokio::time::timeout;
 
 use super::{Shared, catch_engine_panic};
@@ -46,7 +48,8 @@ use retry::Handled;
 pub(crate) use chunk::{Process, for_batches, for_events};
 pub(crate) use options::Rules;
 pub use options::SkippedEvent;
-pub(crate) use run_limit::Deadline;
+pub(crate) use pulse::Pulse;
+pub(crate) use suspects::SuspectEvents;
 
 /// Bounds of the backoff after a failure.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -67,7 +70,7 @@ pub(crate) struct ConsumerPart<E: Engine> {
     /// Whether the handler runs inside the transaction that advances the offset.
     pub(crate) in_tx: bool,
     pub(crate) process: Process<E>,
-    pub(crate) deadline: Deadline,
+    pub(crate) pulse: Pulse,
     /// Set while a drain is waiting out a delay that the handler requested.
     pub(crate) postponed: Mutex<Option<drain::Postponement>>,
 }
@@ -76,6 +79,18 @@ impl<E: Engine> ConsumerPart<E> {
     /// Processes events until shutdown. If a handler outlasts the grace period, its transaction is
     /// rolled back and the attempt is refunded.
     pub(crate) async fn run(&self, shared: &Arc<Shared<E>>) -> Result<()> {
+        let allowed = self
+            .rules
+            .run_limit
+            .map(|limit| limit.saturating_add(shared.limits.abort));
+        tokio::select! {
+            biased;
+            Some(()) = OptionFuture::from(allowed.map(|time| self.pulse.beat(time))) => Ok(()),
+            result = self.run_when_elected(shared) => result,
+        }
+    }
+
+    async fn run_when_elected(&self, shared: &Arc<Shared<E>>) -> Result<()> {
         if self.in_tx {
             return self.run_until(&StopToken::new(), shared).await;
         }
@@ -91,7 +106,7 @@ impl<E: Engine> ConsumerPart<E> {
             let guard = tokio::select! {
                 biased;
                 () = shared.stop.cancelled() => return Ok(()),
-                guard = catch_engine_panic(shared.store.hold_lock(&name, LEASE_S, self.deadline.is_kept())) => guard,
+                guard = catch_engine_panic(shared.store.hold_lock(&name, LEASE_S, self.pulse.is_responsive())) => guard,
             };
             let Some(guard) = shared
                 .ok_or_back_off(guard, &mut backoff, warn)

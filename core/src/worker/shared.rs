@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use tokio::time::timeout;
 use tracing::Span;
 
+use super::consumer::SuspectEvents;
 use super::handler::AttemptResult;
 use super::health::Health;
 use super::jobs::state::Prefetch;
@@ -18,7 +19,6 @@ use crate::headers::Headers;
 use crate::queue::Queue;
 use crate::stop::StopToken;
 use crate::store::Store;
-use crate::store::suspect_lock::SuspectLock;
 use crate::telemetry;
 
 /// Time limits of a worker.
@@ -59,8 +59,7 @@ pub(crate) struct Shared<E: Engine> {
     pub(crate) prepare_span: Option<PrepareSpan>,
     /// The queues to sweep.
     pub(crate) queues: Vec<Queue<E>>,
-    /// Decides which events may be rerun together after a crash.
-    pub(crate) suspect_events: Arc<SuspectLock>,
+    pub(crate) suspect_events: SuspectEvents,
     /// Failed attempts, collected only during a drain.
     pub(crate) failures: Option<std::sync::Mutex<Vec<super::FailedAttempt>>>,
     /// Whether consumers honour the delay in an `Outcome`. False only in the deprecated drains.

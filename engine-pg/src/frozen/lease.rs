@@ -10,7 +10,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -34,10 +34,6 @@ const WHILE_BLOCKING: Duration = Duration::from_secs(15);
 
 /// How often to look for leases that need renewal, and so how soon a failed renewal is retried.
 const TICK: Duration = Duration::from_millis(500);
-
-/// How long a session's mark goes unchecked. Taking it again for every transaction would cost the server
-/// about a tenth more, so we only do that once a mark has gone missing.
-const TRUST_MARK_FOR: Duration = Duration::from_secs(1);
 
 /// Renewals delete the rows that are older than any lease.
 const KEEP_ROWS_MS: u64 = MAX_SECONDS * 1000;
@@ -90,6 +86,14 @@ impl Mark {
     }
 }
 
+/// Returns a condition that takes a session's mark again, in case a handler has released it with
+/// `pg_advisory_unlock_all()`. Unlocking first keeps the lock's count at one. It is never true.
+pub(crate) fn retake(keys: &str) -> String {
+    format!(
+        "CASE WHEN pg_advisory_unlock_shared({keys}) IS NOT NULL THEN pg_try_advisory_lock_shared({keys}) IS NULL END"
+    )
+}
+
 fn seconds(lease: Duration) -> u64 {
     lease.as_secs().clamp(MIN_SECONDS, MAX_SECONDS)
 }
@@ -125,8 +129,6 @@ pub(crate) struct Leases {
     /// By ticket, because two transactions may draw the same mark.
     open: Mutex<HashMap<u64, Holder>>,
     next_ticket: AtomicU64,
-    /// Set once a handler has released its session's mark, probably with `pg_advisory_unlock_all()`.
-    loses_marks: AtomicBool,
 }
 
 impl Leases {
@@ -136,40 +138,22 @@ impl Leases {
             table: format!("{}.locks", schema.quoted()),
             open: Mutex::default(),
             next_ticket: AtomicU64::new(0),
-            loses_marks: AtomicBool::new(false),
         }
     }
 
     /// Returns a statement, with a leading separator, that calls an advisory lock function on a mark
     /// and selects no rows.
     pub(crate) fn call(&self, function: &str, mark: Mark) -> String {
-        format!(
-            "; SELECT WHERE {function}({}, {}) IS NULL",
-            self.class, mark.0
-        )
+        format!("; SELECT WHERE {function}({}) IS NULL", self.keys(mark))
     }
 
     pub(super) fn is_empty(&self) -> bool {
         locked(&self.open).is_empty()
     }
 
-    /// Returns a statement like [`Leases::call`] that releases a session's mark. It selects a row if
-    /// the session no longer had it.
-    pub(crate) fn release_checking(&self, mark: Mark) -> String {
-        let class = self.class;
-        format!(
-            "; SELECT WHERE NOT pg_advisory_unlock_shared({class}, {})",
-            mark.0
-        )
-    }
-
-    pub(crate) fn note_lost_mark(&self) {
-        self.loses_marks.store(true, Ordering::Relaxed);
-    }
-
-    /// Returns whether to assume that a session still has the mark that it took at this time.
-    pub(crate) fn trusts_mark(&self, taken_at: std::time::Instant) -> bool {
-        !self.loses_marks.load(Ordering::Relaxed) && taken_at.elapsed() < TRUST_MARK_FOR
+    /// Returns the keys of a mark's advisory lock, as SQL arguments.
+    pub(crate) fn keys(&self, mark: Mark) -> String {
+        format!("{}, {}", self.class, mark.0)
     }
 
     /// Returns whether this process keeps the lease renewed.

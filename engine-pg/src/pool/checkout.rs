@@ -1,7 +1,6 @@
 //! The guard for a checked-out connection.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use alkstore::engine::Permit;
 use sqlx::PgConnection;
@@ -154,14 +153,9 @@ impl Checkout {
         self.own_session()?.mark
     }
 
-    pub(crate) fn marked_at(&self) -> Option<Instant> {
-        Some(self.own_session()?.marked_at)
-    }
-
     pub(crate) fn set_mark(&mut self, mark: Option<Mark>) {
         if let Some(Connection::Own(session)) = &mut self.connection {
             session.mark = mark;
-            session.marked_at = Instant::now();
         }
     }
 

@@ -34,7 +34,6 @@ pub(crate) struct Session {
     pub(super) streak: Streak,
     /// The lease mark that a dedicated session still holds from an earlier transaction.
     pub(super) mark: Option<Mark>,
-    pub(super) marked_at: Instant,
 }
 
 /// Sessions are replaced after this long, so that they follow changes to DNS and to the role's or
@@ -122,7 +121,6 @@ impl Connector {
             has_last_writes: false,
             streak: Streak::default(),
             mark: None,
-            marked_at: Instant::now(),
         })
     }
 

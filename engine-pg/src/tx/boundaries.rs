@@ -17,7 +17,7 @@ use sqlx::{AssertSqlSafe, Executor as _};
 use super::nesting::{self, Guard};
 use crate::database::Inner;
 use crate::error::is_lost;
-use crate::frozen::lease::{Lease, Mark};
+use crate::frozen::lease::{Lease, Mark, retake};
 use crate::pool::{Checkout, MAX_PENDING_ERRORS, Process, read_only, restoring};
 use crate::pooler::Sessions;
 
@@ -40,6 +40,8 @@ pub(super) struct Begun {
     pub(super) depth: usize,
     /// Statements that give the application its session back unchanged.
     restore: String,
+    /// The keys of a mark that the session keeps, and that the handler may release by accident.
+    pub(super) kept_mark: Option<String>,
     /// Drop this before the connection, whose next transaction may reuse the mark.
     pub(super) lease: Option<Lease>,
 }
@@ -71,7 +73,7 @@ pub(super) async fn begin(
     let is_first = nesting::depth(checkout.connection()) == 0;
     if is_first && needs_process && !is_behind_pooler {
         // Each transaction ends with a reset, which also drops the pooler's settings, such as the time
-        // zone. The first one must not see different values.
+        // zone. Reset now too, so that the first transaction has the same settings as later ones.
         text += "RESET ALL; ";
     }
     text += if checkout.is_dedicated() {
@@ -84,16 +86,8 @@ pub(super) async fn begin(
         text += &call("pg_try_advisory_xact_lock_shared", mark);
     } else {
         let mut setup = String::new();
-        // A handler may have released the mark. Only a message that selects nothing else can tell us.
-        let can_check = !needs_process;
-        let is_trusted = checkout
-            .marked_at()
-            .is_some_and(|at| leases.trusts_mark(at));
-        if mark != old_mark || !(is_trusted && can_check) {
-            setup += &match old_mark {
-                Some(old_mark) if can_check => leases.release_checking(old_mark),
-                _ => call("pg_advisory_unlock_shared", old_mark),
-            };
+        if mark != old_mark {
+            setup += &call("pg_advisory_unlock_shared", old_mark);
             setup += &call("pg_try_advisory_lock_shared", mark);
             checkout.set_mark(mark);
         }
@@ -142,14 +136,13 @@ pub(super) async fn begin(
     } else if needs_process && !is_first {
         checkout.process = Some(Process::select(connection, AssertSqlSafe(text)).await?);
     } else {
-        let selected = connection.execute(AssertSqlSafe(text)).await?;
-        if old_mark.is_some() && selected.rows_affected() > 0 {
-            leases.note_lost_mark();
-        }
+        connection.execute(AssertSqlSafe(text)).await?;
     }
+    let kept_mark = mark.filter(|_| runs_user_code && !is_borrowed && !is_behind_pooler);
     Ok(Begun {
         depth: guard.depth(),
         restore,
+        kept_mark: kept_mark.map(|mark| leases.keys(mark)),
         lease,
     })
 }
@@ -161,8 +154,11 @@ impl Begun {
         checkout: &mut Checkout,
         inner: &Inner,
         before: String,
+        has_last_writes: bool,
     ) -> sqlx::Result<()> {
-        let text = before + "; COMMIT" + &self.after_end(checkout, inner);
+        // The prepared last writes take the mark again, which is much cheaper than another statement.
+        let mark = self.kept_mark.as_deref().filter(|_| !has_last_writes);
+        let text = before + "; COMMIT" + &self.after_end(checkout, inner, mark);
         checkout.connection().execute(AssertSqlSafe(text)).await?;
         self.leave(checkout).await;
         Ok(())
@@ -179,9 +175,8 @@ impl Begun {
         // The application's connections were checked before the transaction.
         let is_borrowed = checkout.is_shared();
         let check = if is_borrowed { "" } else { read_only::CHECK };
-        let text: Arc<str> = ["ROLLBACK", &self.after_end(checkout, inner), check]
-            .concat()
-            .into();
+        let after_end = self.after_end(checkout, inner, self.kept_mark.as_deref());
+        let text: Arc<str> = ["ROLLBACK", &after_end, check].concat().into();
         let mut attempts = 0;
         let checked = loop {
             attempts += 1;
@@ -201,10 +196,13 @@ impl Begun {
         Ok(may_need_writes && is_read_only)
     }
 
-    /// Returns the SQL to append to `COMMIT` or `ROLLBACK`.
-    fn after_end(&self, checkout: &mut Checkout, inner: &Inner) -> String {
+    /// Returns the SQL to append to `COMMIT` or `ROLLBACK`. It takes `mark` again.
+    fn after_end(&self, checkout: &mut Checkout, inner: &Inner, mark: Option<&str>) -> String {
+        let retake = mark.map_or_else(String::new, |keys| {
+            format!("; SELECT WHERE {}", retake(keys))
+        });
         if checkout.is_dedicated() {
-            return checkout.reset();
+            return retake + &checkout.reset();
         }
         if !checkout.is_shared() {
             let reset = if inner.settings.keeps_sessions {
@@ -212,7 +210,7 @@ impl Begun {
             } else {
                 ""
             };
-            return reset.to_owned();
+            return retake + reset;
         }
         // sqlx only lowers its depth by ending a transaction itself, so give it an empty one.
         let mut text = "; BEGIN".to_owned();

@@ -12,6 +12,7 @@ use alkstore::engine::{ClaimId, NewStep};
 use alkstore::testing::Clock;
 
 use super::role;
+use crate::frozen::lease::retake;
 use crate::sql::{NOW, literal};
 
 const LOST: &str = "lost the claim of job ";
@@ -23,33 +24,41 @@ const RESTORE_ROLE: &str = "EXECUTE alkstore_role";
 /// Returns SQL that prepares the statements in a session.
 pub(crate) fn prepare(schema: &str, store_role: &str, clock: &Clock) -> String {
     let restore_role = role::restore(store_role);
-    let ack = statement(&format!("{schema}.ack_handled({NOW}, $3, $2, $4)"));
-    let step = statement(&format!(
-        "({schema}.save_step({NOW}, $3, $2, $4, $5, $6, 'step', $7, NULL, NULL, $8)).state IS DISTINCT FROM 'lost'"
-    ));
+    let ack = statement(
+        "$5, $6",
+        &format!("{schema}.ack_handled({NOW}, $3, $2, $4)"),
+    );
+    let step = statement(
+        "$9, $10",
+        &format!(
+            "({schema}.save_step({NOW}, $3, $2, $4, $5, $6, 'step', $7, NULL, NULL, $8)).state IS DISTINCT FROM 'lost'"
+        ),
+    );
     // Even preparing the writes requires access to the schema.
     let prepare = format!(
         "PREPARE alkstore_role AS {restore_role}{RESTORE_ROLE};
-        PREPARE alkstore_ack (bigint, bigint, text, bigint) AS {ack};
-        PREPARE alkstore_step (bigint, bigint, text, bigint, bigint, text, bytea, boolean) AS {step}; "
+        PREPARE alkstore_ack (bigint, bigint, text, bigint, int, int) AS {ack};
+        PREPARE alkstore_step (bigint, bigint, text, bigint, bigint, text, bytea, boolean, int, int) AS {step}; "
     );
     crate::clock::text(clock, prepare.into()).to_string()
 }
 
 /// Returns a statement that evaluates `write`, which must be true unless job `$2` has lost its
-/// claim, and then resumes the handler's role. `CASE` guarantees that order.
-fn statement(write: &str) -> String {
+/// claim, and then resumes the handler's role. `CASE` guarantees that order. It also takes the session's
+/// lease mark again, whose keys are the parameters `mark`.
+fn statement(mark: &str, write: &str) -> String {
     let write_or_fail = format!("CASE WHEN {write} THEN 'true' ELSE '{LOST}' || $2 END::boolean");
     format!(
-        "SELECT WHERE CASE WHEN {write_or_fail} THEN {} END IS NOT NULL",
+        "SELECT WHERE CASE WHEN {} THEN NULL WHEN {write_or_fail} THEN {} END IS NOT NULL",
+        retake(mark),
         role::RESUME
     )
 }
 
 /// Returns a write that acks a job, or raises an error if the claim was lost.
-pub(super) fn ack(clock_offset: i64, claim: &ClaimId<'_>) -> LastWrites {
+pub(super) fn ack(clock_offset: i64, mark: &str, claim: &ClaimId<'_>) -> LastWrites {
     let sql = format!(
-        "{RESTORE_ROLE}; EXECUTE alkstore_ack ({}); ",
+        "{RESTORE_ROLE}; EXECUTE alkstore_ack ({}, {mark}); ",
         claim_arguments(clock_offset, claim)
     );
     LastWrites { sql, value: None }
@@ -71,7 +80,7 @@ pub(super) const SEND_VALUE: &str =
 /// Returns a write that saves an ordinary step, or raises an error if the claim was lost.
 ///
 /// SQL text may be logged, so it only includes a value that is null, a boolean or a number.
-pub(super) fn step(clock_offset: i64, step: &NewStep<'_>) -> Option<LastWrites> {
+pub(super) fn step(clock_offset: i64, mark: &str, step: &NewStep<'_>) -> Option<LastWrites> {
     let bytes = step.value.filter(|_| step.kind == StepKind::Step)?;
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
     let (argument, value) = if bytes.iter().all(is_plain) {
@@ -85,7 +94,7 @@ pub(super) fn step(clock_offset: i64, step: &NewStep<'_>) -> Option<LastWrites> 
     let claim = claim_arguments(clock_offset, &step.claim);
     let name = literal(step.name);
     let sql = format!(
-        "{RESTORE_ROLE}; EXECUTE alkstore_step ({claim}, {}, {name}, {argument}, {}); ",
+        "{RESTORE_ROLE}; EXECUTE alkstore_step ({claim}, {}, {name}, {argument}, {}, {mark}); ",
         step.number, step.changes_job
     );
     Some(LastWrites { sql, value })

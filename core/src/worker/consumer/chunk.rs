@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tracing::{Instrument as _, Span};
 
 use super::{ConsumerPart, LEASE_S};
@@ -131,7 +131,7 @@ async fn process<E: Engine>(
         let offset = event.offset;
         let span = span_in_batch(shared, &event, is_batch);
         let call = || Ok::<_, Error>(handler.call(commit.tx.as_mut(), event, payload?));
-        let outcome = within_limit(part, shared, span.in_scope(call)?)
+        let outcome = within_limit(part, span.in_scope(call)?)
             .instrument(span)
             .await?;
         let should_continue = outcome == Outcome::Done
@@ -164,21 +164,18 @@ async fn process_batch<E: Engine>(
         Err(processed) => return Ok(processed),
     };
     let call = handler.call(commit.tx.as_mut(), events, payloads?);
-    let outcome = within_limit(part, shared, call).instrument(span).await?;
+    let outcome = within_limit(part, call).instrument(span).await?;
     commit.end(outcome, last, Vec::new()).await
 }
 
 async fn within_limit<E: Engine>(
     part: &ConsumerPart<E>,
-    shared: &Shared<E>,
     call: BoxFuture<'_, Result<Outcome, Failure>>,
 ) -> Result<Outcome, Failure> {
     match part.rules.run_limit {
-        Some(limit) => {
-            part.deadline
-                .enforce(limit, shared.limits.abort, call)
-                .await
-        }
+        Some(limit) => timeout(limit, call)
+            .await
+            .map_err(|_| format!("timed out after {limit:?}"))?,
         None => call.await,
     }
 }
@@ -223,7 +220,7 @@ impl<'p, E: Engine> Commit<'p, E> {
         if part.in_tx {
             let mut tx = commit.advance(to).await?;
             if part.rules.run_limit.is_some() {
-                tx.keep_while(part.deadline.is_kept());
+                tx.keep_while(part.pulse.is_responsive());
             }
             commit.tx = Some(tx);
         } else if part

@@ -60,8 +60,14 @@ impl<E: Engine> Instance<'_, E> {
             // This event may have been running during a crash.
             if let Some(attempts_left @ 1..) = attempts_left {
                 let (stream, offset) = (self.part.stream.name(), chunk.event.offset);
-                let admitted =
-                    suspects::admit(&shared.suspect_events, stream, offset, attempts_left);
+                let has_run_limit = self.part.rules.run_limit.is_some();
+                let admitted = suspects::admit(
+                    &shared.suspect_events,
+                    stream,
+                    offset,
+                    attempts_left,
+                    has_run_limit,
+                );
                 admission = tokio::select! {
                     biased;
                     () = shared.stop.cancelled() => return Ok(Handled::Stopped),

@@ -5,7 +5,8 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Poll, Waker, ready};
 use std::time::Duration;
 
@@ -271,21 +272,33 @@ impl<E: Engine> Tracker<E> {
         telemetry::ended(&job.queue, end.name(), shared.now() - claimed.claimed_at);
     }
 
-    /// Begins a transaction for these jobs' handlers. The engine may end it once we have given up all
-    /// of their leases, so that it doesn't block their next attempts.
+    /// Begins a transaction for these jobs' handlers.
     pub(crate) async fn begin_tx(self: &Arc<Self>, jobs: &[Arc<ClaimedJob>]) -> Result<Tx<E>> {
         let lease = jobs.iter().map(|job| job.lease()).min().unwrap_or_default();
         let store = &self.shared.store;
         let mut tx = store.begin_tx_for(TxOwner::Handler { lease }).await?;
-        let keys = Results::from_iter(jobs.iter().map(|job| job.key()));
-        let tracker = Arc::downgrade(self);
-        tx.keep_while(move || {
-            tracker.upgrade().is_some_and(|tracker| {
-                let now = tracker.shared.now();
-                tracker.read(|state| keys.iter().any(|key| state.keeps_lease(*key, now)))
-            })
-        });
+        self.tie(&mut tx, jobs);
         Ok(tx)
+    }
+
+    /// Lets the engine end the transaction once we have given up on one of these jobs. It could no
+    /// longer commit, and would block their next attempts.
+    pub(super) fn tie(self: &Arc<Self>, tx: &mut Tx<E>, jobs: &[Arc<ClaimedJob>]) {
+        let jobs = Results::from_iter(jobs.iter().map(Arc::downgrade));
+        let tracker = Arc::downgrade(self);
+        let has_own_cancel = Arc::clone(tx.reports_own_cancel.get_or_insert_default());
+        let is_wanted = move |job: &Weak<ClaimedJob>| {
+            let (tracker, job) = tracker.upgrade().zip(job.upgrade())?;
+            // Cancelling its own job locks the row, so the lease expires. The handler may still commit.
+            Some(if has_own_cancel.load(Ordering::Relaxed) {
+                job.run_limit
+                    .as_ref()
+                    .is_none_or(|limit| !limit.remaining().is_zero())
+            } else {
+                tracker.read(|state| state.keeps_lease(job.key(), tracker.shared.now()))
+            })
+        };
+        tx.keep_while(move || jobs.iter().all(|job| is_wanted(job) == Some(true)));
     }
 
     /// Retries an idempotent call after transient errors, for as long as the job's lease holds.

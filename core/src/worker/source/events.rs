@@ -205,7 +205,7 @@ impl<E: Engine, T, M> Consumer<E, T, M> {
             rules,
             in_tx,
             process,
-            deadline: Default::default(),
+            pulse: Default::default(),
             postponed: Default::default(),
         }));
     }

@@ -4,11 +4,11 @@ use std::fmt;
 use std::sync::mpsc;
 use std::sync::{Arc, Mutex};
 
+use alkstore::worker::Received;
 use alkstore::{SECOND, StopToken, Tx};
 use alkstore_postgres::Postgres;
 use sqlx::Executor as _;
 use tokio::task::{spawn_blocking, spawn_local};
-use tokio::time::sleep;
 
 use super::app::{App, NAME, Record, Result};
 use super::handlers::{Worker, in_tx};
@@ -24,6 +24,8 @@ enum Kind {
     BlocksInStep,
     BlocksInConsumerTx,
     BlocksInConsumer,
+    BlocksBeforeItsFuture,
+    BlocksInSharedTx,
     /// Earlier handlers on the same session have released all of its advisory locks.
     FreezesAfterUnlocking,
 }
@@ -43,6 +45,8 @@ pub(super) fn run(setups: &[Setup]) {
         BlocksInStep,
         BlocksInConsumerTx,
         BlocksInConsumer,
+        BlocksBeforeItsFuture,
+        BlocksInSharedTx,
         FreezesAfterUnlocking,
     ];
     let cases = (setups.iter()).flat_map(|&setup| kinds.map(|kind| Case(kind, setup)));
@@ -88,7 +92,17 @@ async fn block(site: &Site, kind: Kind) {
     let (record, stop) = (Record::new(site), StopToken::new());
     let (setup, url) = (site.setup, site.url(site.port));
     let second = App::open(setup, &url, 2, &record).await;
-    second.work.job(&1).send().await.unwrap();
+    // The worker only prefetches, and so shares transactions, once it has seen quick jobs.
+    let mut numbers = vec![
+        0;
+        if kind == Kind::BlocksInSharedTx {
+            43
+        } else {
+            0
+        }
+    ];
+    numbers.push(1);
+    second.work.each(&numbers).send().await.unwrap();
     second.events.event(&1).send().await.unwrap();
     let (unblock, may_go_on) = mpsc::channel();
     let blocker = Arc::new(Blocker {
@@ -117,6 +131,22 @@ async fn block(site: &Site, kind: Kind) {
                     event.state.0.block_thread();
                     Ok(())
                 }),
+                Kind::BlocksBeforeItsFuture => {
+                    worker.handle(events, |event: Received<(Arc<Blocker>, App)>, _| {
+                        event.state.0.block_thread();
+                        std::future::ready(Ok(()))
+                    })
+                }
+                Kind::BlocksInSharedTx => {
+                    worker.handle_tx(jobs.per_commit(50), async |tx, attempt, number| {
+                        let (blocker, app) = &attempt.state;
+                        if number == 1 {
+                            blocker.block(app, tx).await
+                        } else {
+                            Ok(())
+                        }
+                    })
+                }
                 _ => worker.handle_tx(jobs, async |tx, attempt, _| {
                     let (blocker, app) = &attempt.state;
                     blocker.block(app, tx).await
@@ -133,9 +163,10 @@ async fn block(site: &Site, kind: Kind) {
             .handle_tx(events, async |tx, event, number| {
                 event.state.book(tx, number).await
             }),
-        Kind::BlocksInConsumer => (second.worker()).handle(events, async |event, number| {
-            event.state.book_directly(number).await
-        }),
+        Kind::BlocksInConsumer | Kind::BlocksBeforeItsFuture => (second.worker())
+            .handle(events, async |event, number| {
+                event.state.book_directly(number).await
+            }),
         _ => in_tx(&second),
     };
     take_over(site, &record, worker).await;
@@ -143,7 +174,9 @@ async fn block(site: &Site, kind: Kind) {
     drop(unblock);
     stop.cancel();
     spawn_blocking(|| thread.join().unwrap()).await.unwrap();
-    assert_eq!(record.effects().await, [1]);
+    let mut effects = record.effects().await;
+    effects.retain(|number| *number != 0);
+    assert_eq!(effects, [1]);
 }
 
 async fn freeze_after_unlocking(site: &Site) {
@@ -160,14 +193,10 @@ async fn freeze_after_unlocking(site: &Site) {
         } else {
             let unlock = "SELECT pg_advisory_unlock_all()";
             tx.connection().execute(unlock).await?;
-            // Keep the worker busy for longer than a session trusts its mark.
-            sleep(SECOND / 5).await;
         }
         Ok(())
     });
-    let mut numbers = vec![0; 12];
-    numbers.push(1);
-    first.work.each(&numbers).send().await.unwrap();
+    first.work.each(&[0, 0, 1]).send().await.unwrap();
     let running = spawn_local(worker.run(stop.clone()));
     relay.stalled().await;
     take_over(site, &record, in_tx(&second)).await;

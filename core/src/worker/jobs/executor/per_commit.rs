@@ -219,6 +219,9 @@ impl<E: Engine> PerCommitExecutor<E> {
         };
         let Some(mut tx) = tx else { return NOT_RUN };
         chunk.jobs.push(Arc::clone(&job));
+        if !is_first {
+            tracker.tie(&mut tx, from_ref(&job));
+        }
 
         // A handler may cancel its own job and still commit. That must not extend to earlier jobs,
         // or a cancelled job's writes would commit.

@@ -33,10 +33,11 @@ impl<J: Clone> State<J> {
         entry.is_some_and(|entry| entry.lease.is_some())
     }
 
-    /// Returns whether heartbeats still renew the job's lease.
+    /// Returns whether the job is still ours, and heartbeats renew its lease.
     pub(crate) fn keeps_lease(&self, key: Key, now: Instant) -> bool {
         let lease = self.jobs.get(&key).and_then(|entry| entry.lease.as_ref());
         lease.is_some_and(|lease| !lease.is_abandoned(now))
+            && self.revoked(key) != Some(Revoked::Lost)
     }
 
     fn lease_mut(&mut self, key: Key) -> Option<&mut Lease> {
