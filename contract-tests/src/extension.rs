@@ -46,6 +46,8 @@ pub enum ExtensionGroup {
     Transactions,
     /// Recovering from a crash next to a long job. Also needs `Operations`.
     Recovery,
+    /// Sagas, and the stricter rules for cancelling.
+    Compensation,
 }
 
 /// An optional part of the contract. Its cases run only if [`Harness::has`] returns `true` for it.
@@ -136,6 +138,9 @@ pub enum Extension {
     Savepoints,
     /// A running job's attempt can be refunded. These cases also use error histories.
     AttemptRefunds,
+    /// Compensations, points of no return, and cancellation requests that no job escapes. These cases also
+    /// need everything that [`Extension::Repairs`] does, and [`Extension::CancelInTx`].
+    Sagas,
 }
 
 impl Extension {

@@ -13,6 +13,9 @@ mod life;
 mod locks;
 mod remembered;
 mod repairs;
+mod requests;
+mod restart_risks;
+mod sagas;
 mod support;
 mod time_limit;
 mod tries;
@@ -46,6 +49,9 @@ use life::*;
 use locks::*;
 use remembered::*;
 use repairs::*;
+use requests::*;
+use restart_risks::*;
+use sagas::*;
 use support::*;
 use time_limit::*;
 use tries::*;
@@ -180,6 +186,43 @@ alkstore_macros::cases! {
     #[needs(Commands)] a_checkpoint_replaces_a_failed_try,
     #[needs(Commands)] a_checkpoint_refuses_a_value_that_cannot_be_replayed,
     an_engine_without_commands_refuses_them,
+
+    #[needs(Sagas)] a_saga_that_succeeds_runs_no_compensation,
+    #[needs(Sagas)] an_invalid_compensation_is_refused,
+    #[needs(Sagas)] a_permanent_failure_rolls_back_once,
+    #[needs(Sagas)] a_request_rolls_back_whatever_the_handler_is,
+    #[needs(Sagas)] a_request_during_a_step_is_seen_by_the_next_call,
+    #[needs(Sagas)] only_its_own_refusal_rolls_back_a_pivot,
+    #[needs(Sagas)] a_pivot_whose_value_cannot_be_stored_stays_in_doubt,
+    #[needs(Sagas)] compensations_run_last_to_first_past_a_dead_one,
+    #[needs(Sagas)] a_death_releases_nothing,
+    #[needs(Sagas)] no_ack_succeeds_while_a_workflow_owes,
+    #[needs(Sagas)] a_saga_can_continue_after_its_pivot,
+    #[needs(Sagas)] a_request_ends_only_a_cancellable_delay,
+    #[needs(Sagas)] deleting_a_live_saga_rolls_it_back,
+    #[needs(Sagas)] cancelling_members_rolls_back_their_sagas,
+    #[needs(Sagas)] compensations_wait_for_the_lease_of_a_deleted_saga,
+    #[needs(Sagas)] purges_and_retention_roll_back,
+    #[needs(Sagas)] bulk_cancels_spare_waiting_compensations,
+    #[needs(Sagas)] compensations_wait_for_running_children,
+    #[needs(Sagas)] a_rollback_reaches_dead_and_requeued_children,
+    #[needs(Sagas)] a_request_after_the_pivot_spares_the_children,
+    #[needs(Sagas)] a_restart_keeps_the_compensations,
+    #[needs(Sagas)] sagas_survive_a_copy,
+    #[needs(RunControl)] an_engine_without_sagas_refuses_them,
+
+    #[needs(Sagas)] a_plain_job_with_a_request_does_not_run_again,
+    #[needs(Sagas)] a_workflow_without_stored_steps_still_cleans_up,
+    #[needs(Sagas)] a_new_job_with_the_same_key_inherits_no_request,
+    #[needs(Sagas)] a_request_by_key_drops_the_rerun,
+    #[needs(Sagas)] a_job_with_signals_gets_to_clean_up,
+    #[needs(Sagas)] a_request_reaches_a_dead_child,
+    #[needs(Sagas)] a_request_reaches_awaited_children_at_once,
+    #[needs(RunControl)] a_cancellation_survives_another_error_type,
+    #[needs(Sagas)] a_kept_success_supersedes_a_dead_job_with_its_key,
+    #[needs(Repairs)] a_restart_lists_steps_that_may_have_been_undone,
+    #[needs(Repairs)] a_restart_lists_a_child_that_was_requeued,
+    #[needs(Sagas)] a_restart_can_discard_the_unconsumed_signals_it_has_shown,
 
     // These wait in real time. They come last because the mutant tests try the cases in order.
     #[needs(Runs, StoppedClock)] a_late_attempt_asks_before_its_next_effect,

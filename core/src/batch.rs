@@ -51,7 +51,7 @@ use lanes::{Call, LaneGuard, LaneKey, Outcome, Position};
 use run::{release_undelivered, run_batch};
 
 pub(crate) use lanes::Lanes;
-pub(crate) use run::write_alone;
+pub(crate) use run::{release_in_background, write_alone};
 
 /// A call with more writes than this bypasses the lanes. It would gain nothing from a batch, and
 /// would delay smaller calls.

@@ -65,6 +65,9 @@
 //!   [`Operate::cancel_unchanged`], [`Operate::forget_steps`], [`Operate::list_suspended`],
 //!   [`Operate::find_waits`], [`Operate::list_unexpected_signals`],
 //!   [`Operate::list_live_members`], [`Operate::find_queue_of`].
+//! - **Sagas** (which need repairs and cancelling in a transaction): [`Queues::has_sagas`],
+//!   [`Queues::outline_run`], [`Queues::find_runs`], [`Queues::lock_run`],
+//!   [`Queues::roll_back_run`], [`Queues::drop_rerun`].
 //! - **Commands** for other drivers (which need workflows): [`Queues::apply_statement`].
 //! - **Savepoints**: [`Transaction::savepoint`].
 //! - **Recovery next to a long job** (which needs repairs): [`Queues::refund_attempt`].
@@ -182,8 +185,8 @@ pub use queue::{
     RunAt, Settlement, SweepStep, Swept,
 };
 pub use run::{
-    CancelOutcome, CancelTarget, NewSignal, NewStep, RunAddress, RunEnd, RunIds, RunPage,
-    SavedStep, Signal, Step, StepKind,
+    CancelOutcome, CancelTarget, NewSignal, NewStep, Rollback, RunAddress, RunEnd, RunFilter,
+    RunIds, RunPage, SavedStep, Signal, Step, StepKind,
 };
 pub use scheduler::{
     Advance, CatchUp, DueSchedule, NewSchedule, ScheduleOutlook, ScheduleSnapshot, Schedules,

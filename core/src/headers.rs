@@ -16,6 +16,10 @@ pub(crate) const EVENT_KEY: &str = "alkstore-key";
 /// Header that counts a workflow's continuations, as `<workflow id>/<count>`.
 pub(crate) const CONTINUATION: &str = "alkstore-continuation";
 
+/// Header with a saga's state, and header with the id of the workflow that a compensation undoes.
+pub(crate) const SAGA: &str = "alkstore-saga";
+pub(crate) const COMPENSATES: &str = "alkstore-compensates";
+
 /// String key-value pairs stored alongside the payload of a job, outbox message or event. Use them
 /// for small metadata such as a tenant, content type or trace context.
 ///
@@ -102,11 +106,13 @@ impl Headers {
         self.get(EVENT_KEY)
             .map_or(Ok(()), crate::name::check_key)
             .ok()?;
-        Some(
-            self.iter()
-                .filter(|(name, _)| ![EVENT_OFFSET, EVENT_KEY].contains(name))
-                .collect(),
-        )
+        Some(self.without(&[EVENT_OFFSET, EVENT_KEY]))
+    }
+
+    pub(crate) fn without(&self, names: &[&str]) -> Self {
+        self.iter()
+            .filter(|(name, _)| !names.contains(name))
+            .collect()
     }
 
     /// Returns the workflow id and the count from the continuation header, if it is valid.
@@ -119,13 +125,11 @@ impl Headers {
         (value == format!("{run_id}/{count}")).then_some((run_id, count))
     }
 
-    fn without_continuation(&self) -> Option<Self> {
-        self.continuation()?;
-        Some(
-            self.iter()
-                .filter(|(name, _)| *name != CONTINUATION)
-                .collect(),
-        )
+    /// Returns a copy without one of a workflow's own headers, or `None` if it has no valid one.
+    fn without_workflow_header(&self) -> Option<Self> {
+        let continuation = self.continuation().map(|_| CONTINUATION);
+        let name = continuation.or_else(|| crate::saga::header::parse(self).map(|_| SAGA))?;
+        Some(self.without(&[name]))
     }
 
     fn to_json(&self) -> String {
@@ -139,7 +143,7 @@ impl Headers {
     ///
     /// [`Error::InvalidArgument`] if the JSON is larger than 16 KiB. The offset and key added by
     /// [`TypedStream::by_key`](crate::TypedStream::by_key) don't count towards the limit, and neither
-    /// does a workflow's continuation count.
+    /// does a workflow's continuation count or saga state.
     ///
     /// ```
     /// let headers: alkstore::Headers = [("tenant", "acme")].into_iter().collect();
@@ -152,7 +156,7 @@ impl Headers {
         }
         if let Some(others) = self
             .without_origin()
-            .or_else(|| self.without_continuation())
+            .or_else(|| self.without_workflow_header())
         {
             return others.encode().map(|_| Some(self.to_json()));
         }

@@ -129,6 +129,7 @@ mod policy;
 mod precompile;
 mod queue;
 mod runtime;
+mod saga;
 mod scheduler;
 mod stop;
 mod store;
@@ -200,6 +201,7 @@ pub mod workflows_and_fan_ins {
     pub use crate::operate::waits::WaitFilter;
     pub use crate::queue::fan_in::send::{FanInBuilder, SentFanIn};
     pub use crate::queue::workflow::{SignalName, SignalOutcome, Workflow};
+    pub use crate::saga::rules::SagaState;
 }
 
 /// Durable event streams and best-effort notifications.

@@ -3,6 +3,7 @@
 pub(crate) mod backoff;
 pub(crate) mod builder;
 mod cancel;
+mod claim;
 pub(crate) mod deaths;
 mod deprecated;
 pub(crate) mod fan_in;
@@ -144,8 +145,7 @@ impl<E: Engine> Queue<E> {
     #[doc(alias = "dequeue")]
     pub async fn claim_one(&self, worker: &str) -> Result<Option<JobHandle<E>>> {
         name::check_local(worker)?;
-        let request = self.request(worker, 1);
-        let job = self.store.claim_jobs(request).await?.pop();
+        let job = self.claim_admitted(worker, 1).await?.pop();
         Ok(job.map(|job| JobHandle::new(self.store.clone(), job)))
     }
 
@@ -188,7 +188,7 @@ impl<E: Engine> Queue<E> {
         if n <= 0 {
             return Ok(Vec::new());
         }
-        let claimed = self.store.claim_jobs(self.request(worker, n)).await?;
+        let claimed = self.claim_admitted(worker, n).await?;
         let handle = |job| JobHandle::new(self.store.clone(), job);
         Ok(claimed.into_iter().map(handle).collect())
     }
@@ -200,7 +200,7 @@ impl<E: Engine> Queue<E> {
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database), in which case no job was acked.
+    /// Same as [`JobHandle::ack`]. No job was acked then.
     ///
     /// # Cancel safety
     ///
@@ -218,11 +218,11 @@ impl<E: Engine> Queue<E> {
         I: IntoIterator<Item = &'h JobHandle<E>>,
         E: 'h,
     {
-        let settlements: Vec<_> = claims
+        let settlements = claims
             .into_iter()
             .filter(|handle| handle.queue == *self.name)
             .map(|handle| handle.settlement(Outcome::Done))
-            .collect();
+            .collect::<Result<Vec<_>>>()?;
         self.store.engine_if_open()?;
         if settlements.is_empty() {
             return Ok(0);

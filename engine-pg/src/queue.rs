@@ -26,7 +26,8 @@ use std::time::Duration;
 use alkstore::engine::{
     Adapter, BoundedClaim, CancelOutcome, CancelTarget, ClaimId, ClaimRequest, Completion, Enqueue,
     KeyedEnqueue, NewFanIn, NewJob, NewSignal, NewStep, Progress, Queues, RequeuedJob, Results,
-    RunAddress, RunEnd, RunIds, RunPage, SavedStep, Settlement, SweepStep, UniqueJob,
+    Rollback, RunAddress, RunEnd, RunFilter, RunIds, RunPage, SavedStep, Settlement, SweepStep,
+    UniqueJob,
 };
 use alkstore::{EndedMember, Enqueued, FanIn, Job, Policy, Result, Signal, Step};
 
@@ -323,6 +324,30 @@ impl Queues for Postgres {
 
     async fn count_signals(&self, run_ids: &[i64]) -> Result<Vec<u64>> {
         self.read_signal_counts(run_ids).await
+    }
+
+    fn has_sagas(&self) -> bool {
+        true
+    }
+
+    async fn outline_run(&self, scope: Scope<'_>, run_id: i64) -> Result<Vec<Step>> {
+        self.read_outline(scope, run_id).await
+    }
+
+    async fn find_runs(&self, scope: Scope<'_>, filter: RunFilter<'_>) -> Result<Vec<i64>> {
+        self.find_workflows(scope, filter).await
+    }
+
+    async fn lock_run(&self, scope: Scope<'_>, queue: &str, id: i64) -> Result<()> {
+        self.lock_workflow(scope, queue, id).await
+    }
+
+    async fn roll_back_run(&self, scope: Scope<'_>, rollback: &Rollback<'_>) -> Result<()> {
+        self.roll_back_workflow(scope, rollback).await
+    }
+
+    async fn drop_rerun(&self, scope: Scope<'_>, queue: &str, key: &str) -> Result<()> {
+        self.delete_rerun(scope, queue, key).await
     }
 
     fn apply_statement(&self) -> Option<String> {

@@ -78,6 +78,12 @@ impl Transfer for Postgres {
                 .run(reborrow(&mut scope), raise, Arguments::default)
                 .await?;
         }
+        if records.iter().any(Record::needs_sagas) {
+            let raise = &self.inner().statements.transfer.require_sagas;
+            self.inner()
+                .run(reborrow(&mut scope), raise, Arguments::default)
+                .await?;
+        }
         for records in records.chunk_by(same_kind) {
             self.import_kind(&mut scope, records).await?;
         }
@@ -130,9 +136,10 @@ impl Postgres {
                     JobState::Done | JobState::Cancelled => &statements.done_jobs,
                     _ => &statements.jobs,
                 };
-                let requeued = jobs
-                    .iter()
-                    .filter(|job| job.run_id.is_some_and(|id| id != job.id));
+                let requeued = jobs.iter().filter(|job| {
+                    job.run_id
+                        .is_some_and(|id| id != job.id || job.is_plain_requeue)
+                });
                 let requeued =
                     Vec::from_iter(requeued.map(|job| json!({"run_id": job.run_id, "id": job.id, "is_plain": job.is_plain_requeue})));
                 if !requeued.is_empty() {

@@ -21,8 +21,8 @@ use std::time::{Duration, Instant};
 use alkstore::engine::{
     Adapter, BoundedClaim, CancelTarget, ClaimId, ClaimRequest, Completion, Enqueue, KeyedEnqueue,
     MAX_EXPIRED_PER_CLAIM, NewFanIn, NewJob, NewSignal, NewStep, Outcome, Progress, Queues,
-    RequeuedJob, Results, RunAddress, RunEnd, RunIds, RunPage, SavedStep, Settlement, SweepStep,
-    Topic, UniqueJob,
+    RequeuedJob, Results, Rollback, RunAddress, RunEnd, RunFilter, RunIds, RunPage, SavedStep,
+    Settlement, SweepStep, Topic, UniqueJob,
 };
 use alkstore::{CancelOutcome, EndedMember, Enqueued, FanIn, Job, Policy, Result, Signal, Step};
 
@@ -41,7 +41,7 @@ use lease::settle;
 use list::{FIND, FIND_UNIQUE, IS_LIVE, READ};
 use policy::set_policy;
 use row::job;
-use workflow::{control, suspension};
+use workflow::{control, saga, suspension};
 
 pub(crate) use claim::claim;
 pub(crate) use end::purge::take_dead;
@@ -367,7 +367,9 @@ impl Queues for Sqlite {
     async fn cancel_members(&self, scope: Scope<'_>, fan_in: &FanIn) -> Result<Vec<i64>> {
         let run = async |conn: &mut Executor<'_>, time, wakes: &mut _| {
             let ids = conn
-                .rows(fan_in::LIVE_MEMBERS, &values![fan_in.id], |row| row.get(0))
+                .rows(fan_in::DELETABLE_MEMBERS, &values![fan_in.id], |row| {
+                    row.get(0)
+                })
                 .await?;
             finish(
                 conn,
@@ -502,6 +504,42 @@ impl Queues for Sqlite {
     async fn count_signals(&self, run_ids: &[i64]) -> Result<Vec<u64>> {
         let count = async |conn: &mut Executor<'_>, _| workflow::count_signals(conn, run_ids).await;
         self.database().read("reading signals", count).await
+    }
+
+    fn has_sagas(&self) -> bool {
+        true
+    }
+
+    async fn outline_run(&self, scope: Scope<'_>, run_id: i64) -> Result<Vec<Step>> {
+        let read = async |conn: &mut Executor<'_>, _| saga::outline(conn, run_id).await;
+        self.database().read_in(scope, "reading steps", read).await
+    }
+
+    async fn find_runs(&self, scope: Scope<'_>, filter: RunFilter<'_>) -> Result<Vec<i64>> {
+        let find = async |conn: &mut Executor<'_>, now| saga::find(conn, now, filter).await;
+        self.database()
+            .read_in(scope, "finding a workflow", find)
+            .await
+    }
+
+    async fn roll_back_run(&self, scope: Scope<'_>, rollback: &Rollback<'_>) -> Result<()> {
+        let run = async |conn: &mut Executor<'_>, time, wakes: &mut _| {
+            saga::roll_back(conn, time, rollback, wakes).await
+        };
+        self.database()
+            .write_with_wakes(scope, Several, "rolling back a workflow", run)
+            .await
+    }
+
+    async fn drop_rerun(&self, scope: Scope<'_>, queue: &str, key: &str) -> Result<()> {
+        let run = async |conn: &mut Executor<'_>, _, _: &mut _| {
+            conn.execute(saga::DROP_RERUN, &values![queue, key])
+                .await
+                .map(drop)
+        };
+        self.database()
+            .write_with_wakes(scope, Statements::One, "cancelling", run)
+            .await
     }
 
     fn apply_statement(&self) -> Option<String> {

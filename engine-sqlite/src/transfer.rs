@@ -132,6 +132,10 @@ impl Transfer for Sqlite {
 }
 
 async fn import(conn: &mut Executor<'_>, now: i64, record: &Record) -> SqlResult<()> {
+    if record.needs_sagas() {
+        conn.execute(queue::workflow::saga::RAISE_VERSION, &[])
+            .await?;
+    }
     match record {
         Record::LastIds(ids) => {
             conn.execute(queue::transfer::SET_LAST_JOB, &values![ids.job])

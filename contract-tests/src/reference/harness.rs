@@ -60,8 +60,9 @@ impl Harness for ReferenceHarness {
         self.open().await
     }
 
-    fn has(&self, _: Extension) -> bool {
-        true
+    fn has(&self, extension: Extension) -> bool {
+        // This also makes it the engine on which the suite checks that sagas are refused.
+        extension != Extension::Sagas
     }
 
     fn advance(&self, seconds: i64) {

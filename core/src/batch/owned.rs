@@ -89,6 +89,8 @@ fn with_contents<'a>(
             name: text(1, step.name),
             value: Some(payload),
             error: step.error.map(|error| text(2, error)),
+            // Only plain steps are batched.
+            headers: None,
             ..step
         }),
     }

@@ -150,8 +150,9 @@ pub struct Job {
     /// original id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run_id: Option<i64>,
-    /// Whether a live or dead job was requeued but has never begun a workflow. Only set in exports
-    /// and by [`Operate::take_dead`](super::Operate::take_dead).
+    /// Whether a live or dead job was requeued but has never begun a workflow. With
+    /// [sagas](super::Queues::has_sagas), a signal or cancellation request counts like a requeue. Only set
+    /// in exports and by [`Operate::take_dead`](super::Operate::take_dead).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_plain_requeue: bool,
     /// Whether the queue has a policy. Only set on jobs returned by a claim.
@@ -160,6 +161,10 @@ pub struct Job {
     /// Whether the policy has a concurrency or rate limit. Only set on jobs returned by a claim.
     #[serde(skip)]
     pub is_limited: bool,
+    /// Whether the job has a [`run_id`](Self::run_id), but has never begun a workflow. Only set on jobs
+    /// returned by a claim, by engines with [sagas](super::Queues::has_sagas).
+    #[serde(skip)]
+    pub is_unstarted: bool,
 }
 
 impl Job {
@@ -211,6 +216,7 @@ impl Job {
             is_plain_requeue: false,
             has_policy: false,
             is_limited: false,
+            is_unstarted: false,
         }
     }
 

@@ -15,8 +15,8 @@ use crate::engine::operate::repair::RequeuedJob;
 use crate::engine::policy::Policy;
 use crate::engine::policy::{Progress, lacks_policies};
 use crate::engine::run::{
-    CancelOutcome, CancelTarget, NewSignal, NewStep, RunAddress, RunEnd, RunIds, RunPage,
-    SavedStep, Signal, Step, lacks_run_control, lacks_runs,
+    CancelOutcome, CancelTarget, NewSignal, NewStep, Rollback, RunAddress, RunEnd, RunFilter,
+    RunIds, RunPage, SavedStep, Signal, Step, lacks_run_control, lacks_runs, lacks_sagas,
 };
 use crate::engine::unique::{Enqueued, KeyedEnqueue};
 use crate::error::{Error, Result};
@@ -672,6 +672,95 @@ pub trait Queues: Backend {
     /// connections as an ack.
     fn count_signals(&self, run_ids: &[i64]) -> impl Future<Output = Result<Vec<u64>>> + Send {
         async { Ok(vec![0; run_ids.len()]) }
+    }
+
+    /// Returns `true` if the engine supports compensations, and the stricter rules for cancelling that
+    /// come with them.
+    ///
+    /// **Optional** (sagas). The default returns `false`.
+    ///
+    /// A job *owes* if its [state](Job::saga_state) is `Owing` or `InDoubt`. Besides the methods below
+    /// and the rules on [`NewStep`], such an engine does the following:
+    ///
+    /// - Cancels and sweeps never delete a job that owes, even one that starts to owe concurrently.
+    /// - [`Operate::forget_steps`](super::Operate::forget_steps) keeps compensations.
+    /// - No cancellation is pending while the workflow has a [pivot](super::StepKind::Pivot). A pending
+    ///   one does resume a `Retry` whose value starts with `{"is_cancellable":true`.
+    /// - [`Queues::request_cancel`] doesn't end a job at once if it has signals.
+    /// - Replacing a unique job deletes its cancellation requests.
+    /// - A key doesn't [locate](Queues::locate_run) a job if a kept done job has that key and a higher id.
+    /// - Claims set [`Job::is_unstarted`].
+    /// - A job can be both a fan-in's member and another's follow-up.
+    fn has_sagas(&self) -> bool {
+        false
+    }
+
+    /// Returns a workflow's joins, compensations, pivot and cancelled wait, in order and from one
+    /// snapshot.
+    ///
+    /// **Optional** (sagas). The default returns an error.
+    fn outline_run(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        run_id: i64,
+    ) -> impl Future<Output = Result<Vec<Step>>> + Send {
+        let _ = (scope, run_id);
+        async { Err(lacks_sagas()) }
+    }
+
+    /// Returns the ids of the jobs that match `filter`.
+    ///
+    /// **Optional** (sagas). The default returns an empty list.
+    fn find_runs(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        filter: RunFilter<'_>,
+    ) -> impl Future<Output = Result<Vec<i64>>> + Send {
+        let _ = (scope, filter);
+        async { Ok(Vec::new()) }
+    }
+
+    /// Locks a live or dead job until the commit, if there is one. `id` is its own or its workflow's.
+    ///
+    /// **Optional** (sagas). The default does nothing, which is fine for a single-writer engine.
+    fn lock_run(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        queue: &str,
+        id: i64,
+    ) -> impl Future<Output = Result<()>> + Send {
+        let _ = (scope, queue, id);
+        async { Ok(()) }
+    }
+
+    /// Replaces a job's headers, and makes its compensations wait for each other. Only called in a
+    /// transaction.
+    ///
+    /// **Optional** (sagas). The default returns an error.
+    ///
+    /// Make each compensation but the first the waiting follow-up of a new fan-in, whose only member is
+    /// the compensation before it. Do the same for the first if any child is live, with those children as
+    /// the members. Take them out of their joins, and lower those fan-ins' counts.
+    fn roll_back_run(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        rollback: &Rollback<'_>,
+    ) -> impl Future<Output = Result<()>> + Send {
+        let _ = (scope, rollback);
+        async { Err(lacks_sagas()) }
+    }
+
+    /// Deletes a unique key's pending rerun, if there is one.
+    ///
+    /// **Optional** (sagas). The default does nothing.
+    fn drop_rerun(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        queue: &str,
+        key: &str,
+    ) -> impl Future<Output = Result<()>> + Send {
+        let _ = (scope, queue, key);
+        async { Ok(()) }
     }
 
     /// Returns an SQL statement whose only parameter is a command. Applications run it in their own

@@ -2,16 +2,18 @@
 //! [`Queues::has_runs`](super::Queues::has_runs).
 
 mod control;
+mod saga;
 
 use std::fmt;
 
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
-use super::{ClaimId, Job, JobState};
+use super::{ClaimId, FanIn, Job, JobState};
 use crate::error::{Error, Result};
 use crate::payload;
 pub use control::*;
+pub use saga::*;
 
 /// The method that recorded a [`Step`], or the way in which it failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
@@ -36,6 +38,12 @@ pub enum StepKind {
     Failed,
     /// A wait that was ended by a cancellation request. The value is the wait's original kind.
     Cancelled,
+    /// [`Attempt::add_compensation`](crate::worker::Attempt::add_compensation). The value is an object
+    /// that includes the job's `queue`, and its `payload` as a string.
+    Compensation,
+    /// [`Attempt::point_of_no_return`](crate::worker::Attempt::point_of_no_return). It is stored before
+    /// its body runs, and ends when that succeeds.
+    Pivot,
 }
 
 impl StepKind {
@@ -50,6 +58,8 @@ impl StepKind {
             Self::Retry => "retry",
             Self::Failed => "failed",
             Self::Cancelled => "cancelled",
+            Self::Compensation => "compensation",
+            Self::Pivot => "pivot",
         }
     }
 
@@ -63,6 +73,8 @@ impl StepKind {
             Self::Retry,
             Self::Failed,
             Self::Cancelled,
+            Self::Compensation,
+            Self::Pivot,
         ];
         let found = others.into_iter().find(|kind| kind.name() == name);
         found.unwrap_or(Self::Step)
@@ -147,6 +159,23 @@ impl Step {
         self.value.as_deref().map(payload::decode).transpose()
     }
 
+    /// Returns whether a finished step failed or timed out, or any of its children did.
+    pub(crate) fn was_unsuccessful(&self) -> bool {
+        match self.kind {
+            StepKind::Failed => true,
+            StepKind::Signal => self.value.is_none(),
+            // A `join` stores its counts, and a `call` its result.
+            StepKind::Join => match self.value_as::<FanIn>() {
+                Ok(Some(counts)) => counts.done < counts.members,
+                _ => !matches!(
+                    self.value_as::<Result<IgnoredAny, IgnoredAny>>(),
+                    Ok(Some(Ok(_)))
+                ),
+            },
+            _ => false,
+        }
+    }
+
     /// Returns the step's size for page limits: the bytes in its value.
     #[must_use]
     pub fn page_bytes(&self) -> usize {
@@ -200,6 +229,14 @@ pub struct NewSignal<'a> {
 /// - A step with a value replaces the kind and value of an unfinished step with the same number.
 ///   If that was a `Retry`, it replaces the deadline too, and `changes_job` is `true`.
 /// - Storing a [`StepKind::Cancelled`] deletes the workflow's cancellation requests.
+///
+/// An engine with [sagas](super::Queues::has_sagas) treats a [`StepKind::Compensation`] or
+/// [`StepKind::Pivot`] like this:
+///
+/// - If the step is new and a cancellation is pending, store nothing and return
+///   [`SavedStep::CancelRequested`].
+/// - Otherwise store it, and give the job [`NewStep::headers`]. Without a value, it stays unfinished and
+///   has no deadline. Return [`SavedStep::Waits`] with any time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NewStep<'a> {
@@ -226,6 +263,8 @@ pub struct NewStep<'a> {
     /// For a failed try, the message to add to [`Job::errors`]. Don't add it if the step is already
     /// stored with this value, because the store repeats a save whose reply was lost.
     pub error: Option<&'a str>,
+    /// For a compensation or pivot, the job's encoded headers from now on. `None` means that it has none.
+    pub headers: Option<&'a str>,
 }
 
 /// State of a step after [`Queues::save_step`](super::Queues::save_step).

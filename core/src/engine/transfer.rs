@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::engine::backend::{Backend, Scope};
 use crate::engine::job::Job;
 use crate::engine::operate::{ConsumerInfo, LockInfo, ScheduleInfo, StreamInfo};
+use crate::engine::run::StepKind;
 use crate::engine::stream::StreamEvent;
 use crate::error::Result;
 
@@ -78,7 +79,7 @@ pub enum Record {
     /// A cron schedule, or a paused schedule of either kind.
     ExtendedSchedule(ScheduleInfo),
     /// A job that is done, or has a group, fan-in or workflow.
-    #[serde(alias = "continued_job")]
+    #[serde(alias = "continued_job", alias = "saga_job")]
     ExtendedJob(Box<Job>),
     /// The policy of a queue.
     Policy {
@@ -96,6 +97,7 @@ pub enum Record {
     /// A fan-in. Follows all its jobs and finished members, whose counts an import doesn't store.
     FanIn(super::FanIn),
     /// A workflow step. Follows all jobs.
+    #[serde(alias = "saga_step")]
     Step(super::Step),
     /// A signal that its workflow hasn't consumed. Follows all steps.
     #[serde(alias = "cancel_request")]
@@ -120,6 +122,21 @@ impl From<ScheduleInfo> for Record {
             _ if schedule.has_rules() => Self::ScheduleWithRules(schedule),
             true => Self::ExtendedSchedule(schedule),
             false => Self::Schedule(schedule),
+        }
+    }
+}
+
+impl Record {
+    /// Returns `true` if an engine needs [sagas](super::Queues::has_sagas) to store this record, and so
+    /// does any release that opens the database afterwards.
+    #[must_use]
+    pub fn needs_sagas(&self) -> bool {
+        match self {
+            Self::ExtendedJob(job) => {
+                job.saga_state().is_some() || job.member_of.and(job.fan_in).is_some()
+            }
+            Self::Step(step) => matches!(step.kind, StepKind::Compensation | StepKind::Pivot),
+            _ => false,
         }
     }
 }

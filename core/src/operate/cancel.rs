@@ -78,8 +78,9 @@ impl<E> fmt::Debug for BulkCancel<'_, E> {
 impl<E: Engine> Queue<E> {
     /// Prepares to cancel all live jobs that match `filter`, which may see a job more than once.
     ///
-    /// Each job is deleted as by [`Queue::cancel_running`], so **workflows don't run their
-    /// clean-up**. Jobs that are enqueued after the cancel starts are left alone, and so is a unique
+    /// Each job is deleted as by [`Queue::cancel_running`], so **workflows don't run their clean-up
+    /// code**, although their stored compensations do run. Compensations that are
+    /// [waiting](JobState::Waiting) are never cancelled. Jobs that are enqueued after the cancel starts are left alone, and so is a unique
     /// job's rerun. A replaced job isn't new, so it is cancelled if it still matches.
     ///
     /// Workers keep claiming meanwhile, and a job that keeps changing state can be missed.
@@ -275,7 +276,9 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
             let left = usize::try_from(self.limit - cursor.cancelled).unwrap_or(usize::MAX);
             let matches: Vec<_> = jobs
                 .by_ref()
-                .filter(|job| job.id <= cursor.last_id && (self.filter)(job))
+                .filter(|job| {
+                    job.id <= cursor.last_id && !is_parked_compensation(job) && (self.filter)(job)
+                })
                 .take(left)
                 .collect();
             let cancelled = match action {
@@ -288,4 +291,8 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
         }
         Ok(())
     }
+}
+
+fn is_parked_compensation(job: &Job) -> bool {
+    job.state == JobState::Waiting && job.compensates().is_some()
 }

@@ -11,6 +11,7 @@ use crate::engine::{
 use crate::error::Result;
 use crate::queue::Queue;
 use crate::runtime::yield_between_chunks;
+use crate::saga::rules::Deletion;
 use crate::tx::Tx;
 
 /// Maximum number of dead jobs per read, and therefore per commit.
@@ -34,7 +35,8 @@ impl<E: Engine> Queue<E> {
     /// A [workflow](crate::worker::Attempt::step) also keeps its steps, step
     /// keys and signals. A [follow-up](crate::JobBuilder::then) stays attached to its fan-in, but a
     /// requeued member is no longer part of one. [`Queue::workflow`] still finds the job by its
-    /// original id.
+    /// original id. A workflow that was [rolled back](crate::SagaState::RolledBack) ends as cancelled,
+    /// without running again.
     ///
     /// Returns `None` and changes nothing if there is no dead job with this id, or if a live job
     /// holds the same unique key. As an exception, a dead job that is blocking its group is
@@ -128,6 +130,9 @@ impl<E: Engine> Queue<E> {
 
     /// Deletes up to `limit` dead jobs that match `filter`, and returns how many were deleted.
     ///
+    /// A workflow that owes [compensations](crate::worker::Attempt::add_compensation) is rolled back, even
+    /// if it is [in doubt](crate::SagaState::InDoubt).
+    ///
     /// To delete dead jobs by age, set `dead_letter_retention` in the queue's options and call
     /// [`Queue::sweep_expired`].
     ///
@@ -157,9 +162,17 @@ impl<E: Engine> Queue<E> {
             let page = self
                 .jobs_within(JobState::Dead, after, PAGE, PAGE_BYTES)
                 .await?;
-            let ids = page.jobs.iter().filter(|job| filter(job)).map(|job| job.id);
             let left = usize::try_from(limit - purged).unwrap_or(usize::MAX);
-            let ids: Vec<_> = ids.take(left).collect();
+            let matches = Vec::from_iter(page.jobs.iter().filter(|job| filter(job)).take(left));
+            let mut ids = Vec::new();
+            for job in matches {
+                let release =
+                    self.store()
+                        .release_dead(self.shared_name(), job.id, Deletion::Purge);
+                if !job.phase().owes() || Box::pin(release).await? {
+                    ids.push(job.id);
+                }
+            }
             if !ids.is_empty() {
                 let engine = self.engine_if_open()?;
                 let queue = self.shared_name();

@@ -1,16 +1,19 @@
 //! Restarting a dead workflow from one of its steps.
 //!
 //! A restart is a requeue that also deletes steps. A dead job's steps never change, and a requeue
-//! gives the job a new id. So a plan stays accurate for as long as the dead job exists.
+//! gives the job a new id. So a plan stays accurate for as long as the dead job exists. A purge may roll
+//! the workflow back meanwhile, but the restarted job then ends without running.
 
 mod risks;
 
 use super::requeue::Requeued;
 use crate::engine::operate::repair::lacks_repairs;
-use crate::engine::{Engine, ForgetSteps, Job, JobState, Step, StepKind};
+use crate::engine::run::lacks_sagas;
+use crate::engine::{Engine, ForgetSteps, Job, JobState, Signal, Step, StepKind};
 use crate::error::Result;
 use crate::queue::Queue;
 use crate::queue::workflow::Workflow;
+use crate::saga::children::hears_requests;
 pub use risks::RestartRisk;
 use risks::{Children, children, compensation, has_effects};
 
@@ -61,6 +64,14 @@ pub enum RestartError {
     /// A live job has the workflow's unique key.
     #[error("another job has the workflow's unique key")]
     KeyIsTaken,
+    /// The workflow's compensations have been enqueued.
+    #[error("the workflow was rolled back; start a new one instead")]
+    RolledBack,
+    /// The point of no return with this name would be forgotten, although it may have taken effect.
+    #[error(
+        "step {0:?} is the point of no return; requeue the workflow, or restart after that step"
+    )]
+    PointOfNoReturn(String),
 }
 
 /// A restart that hasn't happened yet. See [`Workflow::plan_restart`].
@@ -71,13 +82,15 @@ pub struct Restart<E> {
     job: Job,
     /// Never empty.
     steps: Vec<Step>,
-    /// Whether a step that we keep has already received a cancellation.
-    is_cleaning_up: bool,
+    /// Whether a step that we keep has already received a cancellation, or is the pivot.
+    ignores_requests: bool,
     /// Whether a step that we keep has effects that a later one could have undone.
     keeps_effects: bool,
     risks: Vec<RestartRisk>,
     accepts_risks: bool,
     returns_signals: bool,
+    unconsumed_signals: Vec<Signal>,
+    discards_unconsumed: bool,
 }
 
 impl<E: Engine> Workflow<E> {
@@ -88,7 +101,10 @@ impl<E: Engine> Workflow<E> {
     /// still knows a key can ignore the repeat. **A `step_tx` or `step_sql` repeats its writes, and
     /// a join sends new children with new keys.** Sleeps and timeouts start over.
     ///
-    /// Prefer a handle by id. A key finds the latest dead workflow even if a later one has succeeded.
+    /// [Compensations](crate::worker::Attempt::add_compensation) are never forgotten.
+    ///
+    /// Prefer a handle by id. Without `keep_done`, a key finds the latest dead workflow even if a later one
+    /// has succeeded.
     ///
     /// # Errors
     ///
@@ -119,12 +135,24 @@ impl<E: Engine> Workflow<E> {
             Ok(first) => first,
             Err(error) => return Ok(Err(error)),
         };
-        let forgotten = steps.split_off(first);
+        let mut forgotten = steps.split_off(first);
+        forgotten.retain(|step| step.kind != StepKind::Compensation);
+        let pivot = forgotten.iter().find(|step| step.kind == StepKind::Pivot);
+        if !job.phase().may_restart(pivot.is_some()) {
+            let pivot = pivot.filter(|_| job.phase().may_restart(false));
+            let refusal = pivot.map(|pivot| RestartError::PointOfNoReturn(pivot.name.clone()));
+            return Ok(Err(refusal.unwrap_or(RestartError::RolledBack)));
+        }
+        if forgotten.is_empty() {
+            return Ok(Err(RestartError::UnknownStep));
+        }
         let restart = Restart {
             queue: self.queue.clone(),
+            unconsumed_signals: self.queue.store().signals(&job).await?,
+            discards_unconsumed: false,
             job,
             steps: forgotten,
-            is_cleaning_up: steps.iter().any(|step| step.kind == StepKind::Cancelled),
+            ignores_requests: !hears_requests(&steps),
             keeps_effects: steps.iter().any(has_effects),
             risks: Vec::new(),
             accepts_risks: false,
@@ -150,9 +178,11 @@ impl<E: Engine> Restart<E> {
         &self.steps
     }
 
-    /// Returns what an operator must check before the restart. If there is anything,
-    /// [`Restart::run`] needs [`Restart::accept_risks`]. A failure that a step returned as its value
-    /// isn't detected.
+    /// Returns what an operator must check before the restart. A failure that a step returned as its
+    /// value isn't detected.
+    ///
+    /// [`Restart::run`] needs [`Restart::accept_risks`] only for [`RestartRisk::Compensation`] and
+    /// [`RestartRisk::DeadChild`], so look at this list yourself.
     #[must_use]
     pub fn risks(&self) -> &[RestartRisk] {
         &self.risks
@@ -165,9 +195,23 @@ impl<E: Engine> Restart<E> {
     }
 
     /// Drops the signals that *any* forgotten wait consumed. By default the workflow receives them
-    /// again, in order and ahead of its unconsumed signals. Unconsumed signals are always kept.
+    /// again, in order and ahead of its unconsumed signals.
     pub fn discard_signals(mut self) -> Self {
         self.returns_signals = false;
+        self
+    }
+
+    /// Returns the signals that no wait has consumed, up to the limit of [`Store::signals`](crate::Store::signals).
+    /// The restarted workflow receives them, so look for a duplicate of a signal that you discard.
+    #[must_use]
+    pub fn unconsumed_signals(&self) -> &[Signal] {
+        &self.unconsumed_signals
+    }
+
+    /// Drops the [unconsumed signals](Restart::unconsumed_signals). Any that were sent after the plan was
+    /// made are kept. [`Restart::run`] fails if the engine doesn't support sagas.
+    pub fn discard_unconsumed_signals(mut self) -> Self {
+        self.discards_unconsumed = true;
         self
     }
 
@@ -182,15 +226,21 @@ impl<E: Engine> Restart<E> {
     ///
     /// If the future is dropped, the workflow is either restarted or unchanged.
     pub async fn run(self) -> Result<Result<i64, RestartError>> {
+        if self.discards_unconsumed && !self.queue.engine_if_open()?.has_sagas() {
+            return Err(lacks_sagas());
+        }
         // Someone may have requeued a child or requested a cancellation since the plan was made.
-        match self.check().await?.map(|risks| risks.into_iter().next()) {
+        let risks = self.check().await?;
+        match risks.map(|risks| risks.into_iter().find(RestartRisk::needs_confirmation)) {
             Err(error) => return Ok(Err(error)),
             Ok(Some(risk)) if !self.accepts_risks => {
                 return Ok(Err(RestartError::Unconfirmed(risk)));
             }
             Ok(_) => {}
         }
+        let discarded = (self.unconsumed_signals.iter()).filter(|_| self.discards_unconsumed);
         let forget = ForgetSteps {
+            discarded_signals: &Vec::from_iter(discarded.map(|signal| signal.number)),
             queue: self.queue.shared_name(),
             run_id: self.job.run_or_own_id(),
             from: self.steps[0].number,
@@ -207,13 +257,16 @@ impl<E: Engine> Restart<E> {
         if let Some(wait) = self.wait_needed_for_clean_up().await? {
             return Ok(Err(RestartError::Cancelling(wait.name.clone())));
         }
-        let mut risks = Vec::from_iter(compensation(&self.steps).filter(|_| self.keeps_effects));
+        let mut risks = Vec::from_iter(compensation(&self.job, &self.steps, self.keeps_effects));
         for step in &self.steps {
             let Some(fan_in) = step.fan_in else { continue };
             let step = step.name.clone();
             match children(self.queue.store(), fan_in).await? {
                 Children::Live => return Ok(Err(RestartError::LiveChildren(step))),
                 Children::Dead { first } => risks.push(RestartRisk::DeadChild { step, job: first }),
+                Children::Requeued { first } => {
+                    risks.push(RestartRisk::RequeuedChild { step, job: first })
+                }
                 Children::Gone => {}
             }
         }
@@ -221,13 +274,16 @@ impl<E: Engine> Restart<E> {
     }
 
     async fn wait_needed_for_clean_up(&self) -> Result<Option<&Step>> {
-        // Waits ignore repeated requests during the clean-up.
-        if self.is_cleaning_up {
+        if self.ignores_requests {
             return Ok(None);
         }
         let is_cancelled = |step: &&Step| step.kind == StepKind::Cancelled;
         if let Some(cancelled) = self.steps.iter().find(is_cancelled) {
             return Ok(Some(cancelled));
+        }
+        // A request would roll it back, which needs none of its steps.
+        if self.job.phase().owes() {
+            return Ok(None);
         }
         // A pending request ends the first forgotten wait. The handler would then clean up without
         // knowing about the effects from there on, including those of a join's own children.

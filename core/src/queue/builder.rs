@@ -328,7 +328,7 @@ impl<E: Engine, T: Serialize + Sync, R: Sent> JobBuilder<'_, E, T, R> {
 
     /// Validates the options, converts times to whole seconds and encodes the jobs. `now` is the
     /// engine's Unix time, required only if [`Options::needs_clock`].
-    pub(super) fn prepare(&mut self, store: &Store<E>, now: Option<i64>) -> Result<Prepared<'_>> {
+    pub(crate) fn prepare(&mut self, store: &Store<E>, now: Option<i64>) -> Result<Prepared<'_>> {
         self.prepare_rounded(store, now, Rounding::FromNow)
     }
 

@@ -28,6 +28,10 @@ impl<E: Engine> Queue<E> {
     /// If one of this store's workers has prefetched the job, it won't start the job after this
     /// call returns. Other workers can still start it for up to about half a second.
     ///
+    /// A workflow that owes [compensations](crate::worker::Attempt::add_compensation) is rolled back. If
+    /// it is claimed, they start after its lease has expired. While it is claimed and its point of no
+    /// return may be running, it isn't deleted, and this returns `false`.
+    ///
     /// # Errors
     ///
     /// [`Error::Database`](crate::Error::Database).
@@ -44,11 +48,31 @@ impl<E: Engine> Queue<E> {
     /// ```
     pub async fn cancel(&self, id: i64) -> Result<bool> {
         let call = pin!(self.store.engine_if_open()?.cancel_job(&self.name, id));
-        let result = self.store.with_fault_point(Write::Cancel, call).await;
+        let mut result = self.store.with_fault_point(Write::Cancel, call).await;
+        if matches!(result, Ok(false)) && self.store.engine().has_sagas() {
+            result = Box::pin(self.cancel_spared(id)).await;
+            if matches!(result, Ok(false)) {
+                return result;
+            }
+        }
         // Even a cancel that failed may have committed.
         let cancels = self.store.cancels();
         cancels.announce(&self.name, &[id], Cancel::IfNotStarted);
         result
+    }
+
+    /// Deletes a job that the engine's cancel has left alone, if it did so because the job owes.
+    async fn cancel_spared(&self, id: i64) -> Result<bool> {
+        if self
+            .get_job(id)
+            .await?
+            .is_none_or(|job| job.run_id.is_none())
+        {
+            return Ok(false);
+        }
+        let mut tx = self.store.begin_store_tx().await?;
+        let was_deleted = tx.cancel_saga(&self.name, id).await?;
+        tx.commit().await.map(|()| was_deleted)
     }
 
     /// Like [`Queue::cancel`], but also cancels the attempt's token if a
@@ -89,7 +113,12 @@ impl<E: Engine> Queue<E> {
                 .engine_if_open()?
                 .cancel_unchanged(&self.name, jobs)
         );
-        let ids = self.store.with_fault_point(Write::Cancel, call).await?;
+        let mut ids = self.store.with_fault_point(Write::Cancel, call).await?;
+        for saga in jobs.iter().filter(|job| job.phase().owes()) {
+            if !ids.contains(&saga.id) && self.cancel_spared(saga.id).await? {
+                ids.push(saga.id);
+            }
+        }
         if !ids.is_empty() && jobs.iter().any(|job| job.state == JobState::Processing) {
             self.interrupt(&ids).await?;
         }
@@ -118,7 +147,8 @@ impl<E: Engine> Queue<E> {
     /// with this id.
     ///
     /// A running handler isn't interrupted immediately, but its ack will fail. The exception is a
-    /// handler that cancels its own job in its own transaction, which still commits.
+    /// handler that cancels its own job in its own transaction, which still commits. Sagas are treated as
+    /// in [`Queue::cancel`].
     ///
     /// # Errors
     ///
@@ -200,7 +230,10 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         let is_own_job = self.own_job(queue, id).await?.is_some();
         let cancelled =
             self.run(async |engine, scope| engine.cancel_job_in(scope, queue, id).await);
-        let cancelled = cancelled.await?;
+        let mut cancelled = cancelled.await?;
+        if !cancelled && self.store.engine().has_sagas() {
+            cancelled = Box::pin(self.cancel_saga(queue, id)).await?;
+        }
         if cancelled && is_own_job {
             self.record_own_cancel(id).await?;
         } else if cancelled {

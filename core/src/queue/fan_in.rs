@@ -5,7 +5,7 @@
 
 pub(crate) mod send;
 
-use crate::engine::{EndedMember, Engine, FanIn, Scope, Topic};
+use crate::engine::{EndedMember, Engine, FanIn, RunFilter, Scope, Topic};
 use crate::error::Result;
 use crate::store::Store;
 use crate::store::cancels::Cancel;
@@ -140,7 +140,8 @@ impl<E: Engine> Store<E> {
     }
 
     /// Cancels a fan-in's live members so that the follow-up can run now. The follow-up sees those
-    /// members as cancelled.
+    /// members as cancelled. Sagas are treated as in [`Queue::cancel`](crate::Queue::cancel), and the
+    /// fan-ins that order their compensations are left alone.
     ///
     /// Returns `false` if no member is live, or if [`Store::fan_in`] doesn't find `id`.
     ///
@@ -241,7 +242,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// # Ok(()) }
     /// ```
     pub async fn cancel_fan_in_tx(&mut self, id: i64) -> Result<bool> {
-        let Some(fan_in) = self.fan_in_tx(id).await? else {
+        let Some(fan_in) = self.cancellable_fan_in(id).await? else {
             return Ok(false);
         };
         let was_live = self.cancel(&fan_in.queue, fan_in.job).await?;
@@ -268,7 +269,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// # Ok(()) }
     /// ```
     pub async fn cancel_members_tx(&mut self, id: i64) -> Result<bool> {
-        match self.fan_in_tx(id).await? {
+        match self.cancellable_fan_in(id).await? {
             Some(fan_in) => self.cancel_live_members(&fan_in).await,
             None => Ok(false),
         }
@@ -276,6 +277,21 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
 
     /// Cancels all members in one statement, including the handler's own job. Cancelling that job
     /// separately could deadlock with another member doing the same.
+    /// Finds a fan-in, unless it orders a workflow's compensations. Cancelling that would drop one, or let
+    /// it overtake its effect.
+    async fn cancellable_fan_in(&mut self, id: i64) -> Result<Option<FanIn>> {
+        let found = self.fan_in_tx(id).await?;
+        let Some(fan_in) = found.as_ref().filter(|fan_in| fan_in.run_id.is_none()) else {
+            return Ok(found);
+        };
+        let follow_up =
+            self.run(async |engine, scope| engine.find_job(scope, &fan_in.queue, fan_in.job).await);
+        let is_compensation = follow_up
+            .await?
+            .is_some_and(|job| job.compensates().is_some());
+        Ok(found.filter(|_| !is_compensation))
+    }
+
     async fn cancel_live_members(&mut self, fan_in: &FanIn) -> Result<bool> {
         let queue = &fan_in.member_queue;
         let mut held = Vec::new();
@@ -285,7 +301,17 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         self.wakes.add(Topic::queue(queue));
         self.wakes.add(Topic::queue(&fan_in.queue));
         let cancelled = self.run(async |engine, scope| engine.cancel_members(scope, fan_in).await);
-        let cancelled = cancelled.await?;
+        let mut cancelled = cancelled.await?;
+        // The engine has spared the members that owe.
+        let spared = RunFilter::BegunMembers { fan_in: fan_in.id };
+        for id in self
+            .run(async |engine, scope| engine.find_runs(scope, spared).await)
+            .await?
+        {
+            if Box::pin(self.cancel_saga(queue, id)).await? {
+                cancelled.push(id);
+            }
+        }
         let (own, others): (Vec<i64>, Vec<i64>) =
             cancelled.iter().partition(|id| held.contains(id));
         let cancels = self.store.cancels();

@@ -6,8 +6,9 @@ use std::ops::Deref;
 use super::backoff;
 use crate::engine::log::Report;
 use crate::engine::{ClaimId, Engine, Job, Outcome, Settlement, only};
-use crate::error::Result;
+use crate::error::{Result, refused};
 use crate::options::at_least;
+use crate::saga::STILL_OWES;
 use crate::store::Store;
 
 /// Stored as `last_error` when the caller gives no message.
@@ -78,6 +79,9 @@ impl<E: Engine> JobHandle<E> {
     ///
     /// [`Error::Database`](crate::Error::Database).
     ///
+    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument) if the job is a workflow that
+    /// [owes compensations](Job::saga_state).
+    ///
     /// # Cancel safety
     ///
     /// If the future is dropped, the job may or may not have been acked.
@@ -117,7 +121,7 @@ impl<E: Engine> JobHandle<E> {
     /// ```
     pub async fn ack_with<O: serde::Serialize + Sync + ?Sized>(&self, output: &O) -> Result<bool> {
         let output = crate::payload::encode(output, self.store.payload_limit())?;
-        let mut ack = self.settlement(Outcome::Done);
+        let mut ack = self.settlement(Outcome::Done)?;
         ack.output = Some(&output);
         only(self.store.settle_claims(&[ack]).await?)
     }
@@ -253,6 +257,11 @@ impl<E: Engine> JobHandle<E> {
 
     async fn settle_and_log(&self, outcome: Outcome<'_>) -> Result<bool> {
         let applied = self.settle(outcome).await?;
+        if let (true, Outcome::Retry { .. }, None) = (applied, outcome, &self.backing) {
+            self.store
+                .cancel_if_requested(&self.job.queue, &self.job)
+                .await;
+        }
         if let (true, Outcome::Dead { error }) = (applied, outcome) {
             self.store
                 .attempt_log()
@@ -264,13 +273,16 @@ impl<E: Engine> JobHandle<E> {
     async fn settle(&self, outcome: Outcome<'_>) -> Result<bool> {
         only(
             self.store
-                .settle_claims(&[self.settlement(outcome)])
+                .settle_claims(&[self.settlement(outcome)?])
                 .await?,
         )
     }
 
-    pub(crate) fn settlement<'h>(&'h self, outcome: Outcome<'h>) -> Settlement<'h> {
-        Settlement::of(self.claim().queue, &self.job, outcome)
+    pub(crate) fn settlement<'h>(&'h self, outcome: Outcome<'h>) -> Result<Settlement<'h>> {
+        if outcome == Outcome::Done && self.job.phase().owes() {
+            return Err(refused("job", self.job.id, STILL_OWES));
+        }
+        Ok(Settlement::of(self.claim().queue, &self.job, outcome))
     }
 }
 

@@ -159,7 +159,7 @@ impl Prepared<'_> {
     }
 
     #[inline]
-    pub(super) fn jobs(&self) -> Results<Enqueue<'_>> {
+    pub(crate) fn jobs(&self) -> Results<Enqueue<'_>> {
         let request = &self.request;
         let job = |(n, payload)| Enqueue {
             run_at: request.run_at,

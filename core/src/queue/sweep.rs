@@ -26,7 +26,9 @@ impl<'q, E: Engine> Sweep<'q, E> {
             .await?;
         self.swept.expired += step.swept.expired;
         self.swept.purged += step.swept.purged;
-        Ok(step.more)
+        // The engine has skipped the dead workflows that owe. The next step purges them.
+        let store = self.queue.store();
+        Ok(step.more || Box::pin(store.release_overdue(self.queue.shared_name())).await?)
     }
 }
 

@@ -74,7 +74,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database).
+    /// Same as [`JobHandle::ack`].
     ///
     /// # Cancel safety
     ///
@@ -89,7 +89,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// # }
     /// ```
     pub async fn ack_tx(&mut self, job: &JobHandle<E>) -> Result<bool> {
-        only(self.settle(&[job.settlement(Outcome::Done)]).await?)
+        only(self.settle(&[job.settlement(Outcome::Done)?]).await?)
     }
 
     /// Records the outcomes of claims, which must all be from the same queue.

@@ -11,13 +11,14 @@ use serde::Serialize;
 
 use super::Queue;
 use super::run::encode_signal;
-use crate::engine::run::lacks_run_control;
+use crate::engine::run::{lacks_run_control, lacks_sagas};
 use crate::engine::{
-    CancelOutcome, CancelTarget, Engine, Job, NewSignal, RunAddress, RunIds, RunPage, Scope, Step,
-    Topic, only,
+    CancelOutcome, CancelTarget, Engine, Job, NewSignal, RunAddress, RunFilter, RunIds, Scope,
+    Step, Topic, only,
 };
 use crate::error::Result;
 use crate::faults::Write;
+use crate::saga::children::{DeadChildren, Reached, awaited_joins, forward_request};
 use crate::tx::{HasConnection, Tx};
 use crate::{name, telemetry};
 
@@ -140,8 +141,9 @@ impl<E: Engine> Queue<E> {
 
     /// Returns a handle to the workflow with a unique key, without querying the database.
     ///
-    /// Each call on the handle uses the live job with this key, or else the latest dead one. A done
-    /// or cancelled workflow can only be found [by id](Queue::workflow).
+    /// Each call on the handle uses the live job with this key. Otherwise it uses the latest dead one,
+    /// unless a later job has succeeded and is [still kept](crate::Policy::keep_done). Use
+    /// [`Workflow::latest`] to see a done or cancelled job.
     #[must_use]
     pub fn workflow_by_key(&self, key: &str) -> Workflow<E> {
         Workflow {
@@ -160,6 +162,29 @@ impl<E: Engine> Workflow<E> {
     pub async fn get(&self) -> Result<Option<Job>> {
         self.get_in(self.queue.engine_if_open()?, Scope::AutoCommit)
             .await
+    }
+
+    /// Like [`Workflow::get`], but a key also finds a done or cancelled job, if that is its latest.
+    ///
+    /// # Errors
+    ///
+    /// See [`Workflow`].
+    pub async fn latest(&self) -> Result<Option<Job>> {
+        let current = self.get().await?;
+        let Address::Key(key) = &self.address else {
+            return Ok(current);
+        };
+        let engine = self.queue.engine_if_open()?;
+        if !engine.has_sagas() {
+            return Err(lacks_sagas());
+        }
+        let queue = &*self.queue.name;
+        let kept = engine.find_runs(Scope::AutoCommit, RunFilter::LatestKept { queue, key });
+        let is_later = |id: &i64| current.as_ref().is_none_or(|job| *id > job.id);
+        match kept.await?.pop().filter(is_later) {
+            Some(id) => Ok(self.queue.get_job(id).await?.or(current)),
+            None => Ok(current),
+        }
     }
 
     /// Like [`Workflow::get`], but as part of a transaction.
@@ -261,13 +286,21 @@ impl<E: Engine> Workflow<E> {
 
     /// Asks the workflow to clean up and stop. To delete it instead, use [`Queue::cancel`].
     ///
-    /// The workflow's current or next wait (a sleep, signal wait, join or call) fails with an error
-    /// for which [`is_cancelled`](crate::worker::Failure::is_cancelled) is true. At that moment the
-    /// request is passed on to the workflow's children. Steps and backoffs are never interrupted,
-    /// so a workflow with no wait left completes normally.
+    /// A workflow that owes [compensations](crate::worker::Attempt::add_compensation) is rolled back at
+    /// its next claim, wait, compensation or point of no return. Once that point has begun, requests are
+    /// ignored.
     ///
-    /// At most one wait fails per continuation, so a repeated request can't interrupt the
-    /// clean-up. An unclaimed job that hasn't started any step or wait is cancelled immediately.
+    /// In any other workflow, the current or next wait (a sleep, signal wait, join or call) fails with an
+    /// error for which [`is_cancelled`](crate::worker::Failure::is_cancelled) is true. At most one wait
+    /// fails per continuation, so a repeated request can't interrupt the clean-up. Steps are never
+    /// interrupted, so a workflow with no wait left completes normally.
+    ///
+    /// The children that the workflow is waiting for get the request at once, and its other children when
+    /// the workflow sees it.
+    ///
+    /// A job that has no signals, and hasn't started any step or wait, is cancelled instead of being
+    /// claimed again. If it is unclaimed and live, that happens immediately. A handle by key also drops
+    /// the key's pending rerun.
     ///
     /// # Errors
     ///
@@ -280,7 +313,7 @@ impl<E: Engine> Workflow<E> {
         // If the job is cancelled at once, no worker will report its signals.
         let signals = only(engine.count_signals(&[run_id]).await?.into())?;
         let call = pin!(self.request_cancel_in(engine, Scope::AutoCommit));
-        let outcome = self
+        let (outcome, _) = self
             .queue
             .store
             .with_fault_point(Write::Cancel, call)
@@ -301,8 +334,12 @@ impl<E: Engine> Workflow<E> {
         tx: &mut Tx<E, C>,
     ) -> Result<CancelOutcome> {
         tx.wakes.add(Topic::queue(&self.queue.name));
-        tx.run(async |engine, scope| self.request_cancel_in(engine, scope).await)
-            .await
+        let requested = tx.run(async |engine, scope| self.request_cancel_in(engine, scope).await);
+        let (outcome, reached) = requested.await?;
+        for queue in &reached.queues {
+            tx.wakes.add(Topic::queue(queue));
+        }
+        Ok(outcome)
     }
 
     /// Returns the unix second of a cancellation request that no wait has received yet.
@@ -315,16 +352,7 @@ impl<E: Engine> Workflow<E> {
         let Some(RunIds { run_id, .. }) = self.locate(engine, Scope::AutoCommit).await? else {
             return Ok(None);
         };
-        // Requests are stored as signals with negative numbers, so they sort first.
-        let first = RunPage {
-            after: (run_id, i64::MIN),
-            last_run_id: run_id,
-            limit: 1,
-        };
-        let first = engine.list_signals(first).await?.pop();
-        Ok(first
-            .filter(|signal| signal.number < 0)
-            .map(|request| request.sent_at))
+        self.queue.store.cancel_requested_at(run_id).await
     }
 
     pub(crate) async fn locate(
@@ -406,8 +434,13 @@ impl<E: Engine> Workflow<E> {
         &self,
         engine: &E,
         mut scope: Scope<'_, E::Conn>,
-    ) -> Result<CancelOutcome> {
+    ) -> Result<(CancelOutcome, Reached)> {
         let queue = &*self.queue.name;
+        if let Address::Key(key) = &self.address {
+            name::check_local(key)?;
+            // Do this first, because the rerun takes over the key as soon as the job ends.
+            engine.drop_rerun(scope.reborrow(), queue, key).await?;
+        }
         let mut tried = None;
         while let Some(id) = self.next_target(engine, scope.reborrow(), tried).await? {
             match engine
@@ -415,9 +448,30 @@ impl<E: Engine> Workflow<E> {
                 .await?
             {
                 CancelOutcome::NotFound => tried = Some(id),
-                outcome => return Ok(outcome),
+                outcome @ (CancelOutcome::Requested | CancelOutcome::Dead)
+                    if engine.has_sagas() =>
+                {
+                    let reached = Box::pin(self.forward_request(engine, scope, id));
+                    return Ok((outcome, reached.await?));
+                }
+                outcome => return Ok((outcome, Reached::default())),
             }
         }
-        Ok(CancelOutcome::NotFound)
+        Ok((CancelOutcome::NotFound, Reached::default()))
+    }
+
+    /// Passes a request on without waiting for the workflow, which may be paused, dead or behind a backlog.
+    async fn forward_request(
+        &self,
+        engine: &E,
+        mut scope: Scope<'_, E::Conn>,
+        id: i64,
+    ) -> Result<Reached> {
+        let found = engine.locate_run(scope.reborrow(), &self.queue.name, RunAddress::Id(id));
+        let Some(RunIds { run_id, .. }) = found.await? else {
+            return Ok(Reached::default());
+        };
+        let joins = awaited_joins(engine, scope.reborrow(), run_id).await?;
+        forward_request(engine, scope, &joins, DeadChildren::LeaveUnlocked).await
     }
 }

@@ -10,7 +10,7 @@ use std::io::{self, Write};
 
 use serde::{Deserialize, Serialize};
 
-use crate::engine::{Job, LastIds, Record, Signal};
+use crate::engine::{Job, LastIds, Record, Signal, Step};
 use crate::headers::CONTINUATION;
 
 pub use reader::{ExportFileError, ExportReader};
@@ -40,6 +40,8 @@ struct Line<'r> {
 enum FileRecord<'r> {
     CancelRequest(&'r Signal),
     ContinuedJob(&'r Job),
+    SagaJob(&'r Job),
+    SagaStep(&'r Step),
     #[serde(untagged)]
     Other(&'r Record),
 }
@@ -114,6 +116,8 @@ impl<W: Write> ExportWriter<W> {
     fn write_line(&mut self, record: &Record, marks: Marks) -> io::Result<()> {
         let record = match record {
             Record::Signal(request) if request.number < 0 => FileRecord::CancelRequest(request),
+            Record::ExtendedJob(job) if record.needs_sagas() => FileRecord::SagaJob(job),
+            Record::Step(step) if record.needs_sagas() => FileRecord::SagaStep(step),
             Record::ExtendedJob(job) if job.headers.get(CONTINUATION).is_some() => {
                 FileRecord::ContinuedJob(job)
             }

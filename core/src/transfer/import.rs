@@ -9,11 +9,12 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use crate::engine::run::LACKS_RUN_CONTROL;
+use crate::engine::run::{LACKS_RUN_CONTROL, LACKS_SAGAS};
 use crate::engine::{Engine, JobError, JobState, MemberEnd, Record, Scope, Step, StepKind, locked};
 use crate::error::{Error, Result};
 use crate::name;
 use crate::runtime::yield_between_chunks;
+use crate::saga::compensation::Compensation;
 use crate::store::Store;
 
 /// Prefix of the paused queue that marks a database whose import has not finished.
@@ -40,6 +41,7 @@ struct Written {
     has_mark: bool,
     begun_streams: BTreeSet<Arc<str>>,
     ended_streams: BTreeSet<Arc<str>>,
+    workflows: BTreeSet<i64>,
 }
 
 impl Written {
@@ -51,6 +53,27 @@ impl Written {
             Record::Stream(stream) => _ = self.ended_streams.insert(stream.name.as_str().into()),
             _ => {}
         }
+    }
+
+    /// Rejects a compensation without its workflow, which nothing would ever run or delete.
+    fn check_compensations(&mut self, records: &[Record]) -> Result<()> {
+        for record in records {
+            match record {
+                Record::ExtendedJob(job) => self.workflows.extend(job.run_id),
+                Record::Step(step)
+                    if step.kind == StepKind::Compensation
+                        && !self.workflows.contains(&step.run_id) =>
+                {
+                    return Err(Error::InvalidArgument {
+                        argument: "records",
+                        value: format!("a compensation of workflow {}", step.run_id),
+                        reason: "the workflow's job must come first; export again while no worker is running".into(),
+                    });
+                }
+                _ => {}
+            }
+        }
+        Ok(())
     }
 
     fn check(&self) -> Result<()> {
@@ -197,11 +220,12 @@ fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
         Record::FanIn(_) | Record::EndedMember(_) if !engine.has_fan_ins() => LACKS_FAN_INS,
         Record::ExtendedJob(job) if job.has_fan_in() && !engine.has_fan_ins() => LACKS_FAN_INS,
         Record::ExtendedJob(job)
-            if job.has_fan_in()
-                && (job.unique_key.is_some() || job.member_of.and(job.fan_in).is_some()) =>
+            if job.has_fan_in() && job.unique_key.is_some()
+                || job.member_of.and(job.fan_in).is_some() && job.compensates().is_none() =>
         {
-            "a job has at most one of `unique_key`, `member_of` and `fan_in`"
+            "a job has at most one of `unique_key`, `member_of` and `fan_in`, unless it is a compensation"
         }
+        _ if record.needs_sagas() && !engine.has_sagas() => LACKS_SAGAS,
         Record::EndedMember(member)
             if member.end == MemberEnd::Done && member.payload.is_some()
                 || member.end != MemberEnd::Done && member.output.is_some() =>
@@ -216,7 +240,7 @@ fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
         Record::Step(step) if !is_consistent(step) => {
             "`number` must be at least 1, a plain step needs `ended_at`, `deadline` must be set \
              for waits only, and `fan_in` for joins only; a retried, failed or cancelled step \
-             needs a `value`"
+             needs a `value`, and a compensation's must describe a job"
         }
         Record::Job(job) if job.has_fan_in() || job.run_id.is_some() => {
             "a fan-in or workflow job must have the kind `extended_job`"
@@ -295,6 +319,10 @@ fn is_consistent(step: &Step) -> bool {
     let fits_kind = match step.kind {
         StepKind::Step => is_plain,
         StepKind::Failed => is_plain && has_value,
+        StepKind::Compensation => {
+            is_plain && matches!(step.value_as::<Compensation>(), Ok(Some(_)))
+        }
+        StepKind::Pivot => step.deadline.or(step.fan_in).is_none() && has_ended == has_value,
         StepKind::Sleep | StepKind::Signal => is_timer,
         StepKind::Retry => is_timer && has_value && !has_ended,
         StepKind::Join => step.deadline.is_some() && step.fan_in.is_some(),
@@ -331,6 +359,7 @@ impl<E: Engine> Import<E> {
             check_names(record)?;
             check_storable(self.store.engine(), record)?;
         }
+        locked(&self.written).check_compensations(records)?;
         yield_between_chunks().await;
         self.store
             .engine_if_open()?

@@ -1,6 +1,7 @@
 //! The context that a handler receives along with its payload.
 
 pub(super) mod checkpoint;
+mod saga;
 mod steps;
 mod waits;
 

@@ -32,7 +32,24 @@ pub struct Failure {
     pub(crate) after: Duration,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// A failure in a box. Boxes can only be downcast if they are `'static`, but their sources always can. So
+/// the kind travels as the source.
+#[derive(thiserror::Error)]
+#[error("{text}")]
+struct Boxed {
+    text: String,
+    #[source]
+    kind: Kind,
+}
+
+impl fmt::Debug for Boxed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&self.text, f)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("it won't be retried")]
 enum Kind {
     /// Uses up one attempt.
     Ordinary,
@@ -46,6 +63,9 @@ enum Kind {
 
 impl Failure {
     /// Creates a failure from an error and its chain of sources.
+    ///
+    /// If the error is a boxed `Failure`, or wraps one as a source, the result is still permanent or a
+    /// cancellation. `?` alone only keeps the text.
     ///
     /// ```
     /// # use alkstore::worker::{Done, Failure};
@@ -62,15 +82,23 @@ impl Failure {
     ) -> Self {
         let error = error.into();
         let mut text = user_code::error_text(&error);
+        let mut kind = Kind::Ordinary;
         // Bounded, in case the chain of sources has a cycle.
         for cause in std::iter::successors(error.source(), |cause| cause.source()).take(32) {
+            if let Some(marked) = cause.downcast_ref::<Kind>() {
+                kind = *marked;
+                break;
+            }
             let cause = user_code::error_text(cause);
             // Many errors repeat the text of their source.
             if !text.ends_with(&cause) {
                 text = format!("{text}: {cause}");
             }
         }
-        text.into()
+        Self {
+            kind,
+            ..text.into()
+        }
     }
 
     /// Creates a failure that doesn't use up an attempt.
@@ -144,6 +172,16 @@ impl Failure {
         self.kind == Kind::Cancelled
     }
 
+    /// Returns whether this is `cancellation`, possibly after a trip through another error type. An error
+    /// that adds to its text may be about a failed clean-up.
+    pub(crate) fn passes_on(&self, cancellation: &Self) -> bool {
+        // anyhow prints the source of a `Boxed` too.
+        let with_source = || format!("{}: {}", cancellation.error, cancellation.kind);
+        self.is_cancelled()
+            || self.kind == Kind::Ordinary
+                && (self.error == cancellation.error || self.error == with_source())
+    }
+
     pub(crate) fn is_permanent(&self) -> bool {
         self.kind == Kind::Permanent
     }
@@ -194,14 +232,17 @@ impl From<Failure> for String {
 }
 
 impl From<Failure> for Box<dyn std::error::Error + Send + Sync> {
-    fn from(failure: Failure) -> Self {
-        failure.error.into()
+    fn from(Failure { error, kind, .. }: Failure) -> Self {
+        match kind {
+            Kind::Permanent | Kind::Cancelled => Box::new(Boxed { text: error, kind }),
+            Kind::Ordinary | Kind::Interrupted => error.into(),
+        }
     }
 }
 
 impl From<Failure> for Box<dyn std::error::Error> {
     fn from(failure: Failure) -> Self {
-        failure.error.into()
+        Box::<dyn std::error::Error + Send + Sync>::from(failure)
     }
 }
 

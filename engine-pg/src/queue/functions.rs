@@ -5,7 +5,7 @@
 use super::check::{BLOCKED_CHECK, CLEANUP_CHECK, NEW_CHECK, NO_GROUP};
 use super::claim::{ClaimStatus, candidates, expiring};
 use super::watermark::{JobIndex, Origin, Scans, Start};
-use super::workflow::{control, suspensions};
+use super::workflow::{control, saga, suspensions};
 use super::{end, errors, policy, row};
 use crate::old_snapshot::{AGE, HOLDERS};
 use crate::sql::replacing;
@@ -134,6 +134,8 @@ pub(crate) fn expand_placeholders(sql: &str) -> String {
         ("{to_claimed}", TO_CLAIMED.into()),
         ("{queue_lock}", "hashtextextended({name} || ' queue ' || of_queue, 0)".into()),
         ("{cancel_requested_at}", control::cancel_requested_at(schema)),
+        ("{has_no_signals}", control::has_no_signals(schema)),
+        ("{owes_nothing}", saga::OWES_NOTHING.into()),
         ("{keep_cancelled}", end::keep_cancelled(schema, "now")),
         ("{errors_with_message}", errors::append("message", "now")),
         ("{replace_suspension}", suspensions::replace_on_conflict()),

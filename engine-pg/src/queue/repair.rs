@@ -9,15 +9,17 @@ use sqlx::postgres::PgRow;
 
 use super::end::{End, WAKES, end};
 use super::wake::waking;
+use super::workflow::saga::OWES_NOTHING;
 use crate::Postgres;
 use crate::sql::{NOW, READ_NOW, get};
-use crate::statement::{Scope, Statement, arguments};
+use crate::statement::{Scope, Statement, arguments, reborrow};
 
 #[derive(Debug)]
 pub(super) struct Repairs {
     run_now: Statement,
     cancel_unchanged: Statement,
     forget_steps: Statement,
+    discard_signals: Statement,
     live_members: Statement,
     queue_of: Statement,
 }
@@ -35,6 +37,11 @@ impl Repairs {
             run_now: Statement::new("running a job now", run_now),
             cancel_unchanged: cancel_unchanged(schema, channel),
             forget_steps: Statement::new("restarting a workflow", forget_steps),
+            discard_signals: Statement::new(
+                "restarting a workflow",
+                format!("DELETE FROM {schema}.signals WHERE run_id = $1 AND number = ANY ($2)"),
+            )
+            .replanned(),
             live_members: Statement::reading("listing jobs", live_members),
             queue_of: Statement::reading("finding a job", queue_of),
         }
@@ -60,7 +67,7 @@ fn cancel_unchanged(schema: &str, channel: &str) -> Statement {
             FROM unnest($3::bigint[], $4::bigint[], $5::bytea[], $6::text[]) AS listed (job, claims, listed_payload, listed_group)
             CROSS JOIN LATERAL (
                 SELECT id, unique_key FROM {schema}.jobs
-                WHERE id = job AND queue IS NOT DISTINCT FROM $2 AND attempts + released = claims
+                WHERE id = job AND queue IS NOT DISTINCT FROM $2 AND attempts + released = claims AND {OWES_NOTHING}
                     AND (unique_key IS NULL OR payload = listed_payload AND group_key IS NOT DISTINCT FROM listed_group)
                 FOR UPDATE SKIP LOCKED
             ) AS unchanged
@@ -105,10 +112,15 @@ impl Postgres {
 
     pub(crate) async fn delete_steps(
         &self,
-        scope: Scope<'_>,
+        mut scope: Scope<'_>,
         steps: ForgetSteps<'_>,
     ) -> Result<()> {
         let inner = self.inner();
+        if !steps.discarded_signals.is_empty() {
+            let discard = &self.sql().repairs.discard_signals;
+            let arguments = || arguments![steps.run_id, steps.discarded_signals];
+            inner.run(reborrow(&mut scope), discard, arguments).await?;
+        }
         let forget = &self.sql().repairs.forget_steps;
         let arguments = || arguments![inner.arguments(); steps.queue, steps.run_id, steps.from, steps.returns_signals];
         inner.run(scope, forget, arguments).await.map(drop)

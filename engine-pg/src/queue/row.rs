@@ -30,7 +30,9 @@ pub(super) const COMMON: &str = "id, queue, payload, priority, run_at, attempts,
     dead_letter_retention_s, headers, unique_key, group_key, place, run_id";
 
 /// The select list that [`claimed_job`] expects.
-pub(super) const WITHOUT_ERRORS: &str = formatcp!(
+pub(super) const CLAIM_COLUMNS: &str = formatcp!("{WITHOUT_ERRORS}, has_begun");
+
+const WITHOUT_ERRORS: &str = formatcp!(
     "{COMMON}, last_error, claim_expires_at, NULL::bigint AS died_at, progress, joined_at, member_of, fan_in"
 );
 
@@ -249,13 +251,21 @@ pub(crate) fn settings(row: &PgRow) -> Result<JobSettings> {
 
 /// Decodes a job. The row must start with the [`LIVE`] or [`DEAD`] columns, in order.
 pub(crate) fn job(row: &PgRow) -> Result<Job> {
-    let mut job = claimed_job(row)?;
+    let mut job = job_without_errors(row)?;
     job.errors = errors::decode(get::<Option<String>>(row, "errors")?.as_deref());
     Ok(job)
 }
 
 /// Decodes a job without its error history, which claims don't return.
 pub(super) fn claimed_job(row: &PgRow) -> Result<Job> {
+    let mut job = job_without_errors(row)?;
+    if job.run_id.is_some() {
+        job.is_unstarted = get::<Option<bool>>(row, "has_begun")?.is_none();
+    }
+    Ok(job)
+}
+
+fn job_without_errors(row: &PgRow) -> Result<Job> {
     let mut columns = Columns::new(row);
     let id = columns.get("id")?;
     let queue = columns.get::<String>("queue")?;
@@ -301,7 +311,7 @@ pub(super) fn claimed_job(row: &PgRow) -> Result<Job> {
 /// The extra column that [`job_with_origin`] needs.
 pub(super) fn is_plain_requeue(schema: &str) -> String {
     format!(
-        "CASE WHEN run_id <> id THEN (SELECT plain_job = job FROM {schema}.requeued_runs WHERE requeued_runs.id = run_id) END IS TRUE
+        "CASE WHEN run_id IS NOT NULL THEN (SELECT plain_job = job FROM {schema}.requeued_runs WHERE requeued_runs.id = run_id) END IS TRUE
             AS is_plain_requeue"
     )
 }

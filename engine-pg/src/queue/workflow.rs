@@ -3,6 +3,7 @@
 //! Most of the logic is in `schema/functions/workflows.sql`. See `docs/decisions/workflows.md`.
 
 pub(super) mod control;
+pub(super) mod saga;
 pub(crate) mod suspensions;
 
 use alkstore::engine::{
@@ -32,6 +33,7 @@ pub(super) struct Workflows {
     steps: Statement,
     signals: Statement,
     control: control::Control,
+    sagas: saga::Sagas,
     suspensions: suspensions::Suspensions,
 }
 
@@ -93,6 +95,7 @@ impl Workflows {
             steps: page("reading steps", "steps", &step_columns),
             signals: page("reading signals", "signals", "*"),
             control: control::Control::new(schema, channel),
+            sagas: saga::Sagas::new(schema, channel),
             suspensions: suspensions::Suspensions::new(schema),
         }
     }
@@ -136,13 +139,18 @@ impl Postgres {
         scope: Scope<'_>,
         step: &NewStep<'_>,
     ) -> Result<SavedStep> {
+        let is_of_saga = matches!(step.kind, StepKind::Compensation | StepKind::Pivot);
         let save = match step.error {
+            _ if is_of_saga => &self.sql().workflows.sagas.save,
             Some(_) => &self.sql().workflows.save_failed_try,
             None => &self.sql().workflows.save,
         };
         let arguments = || {
-            let common = arguments![self.claim_arguments(&step.claim); step.number, step.name, step.kind.name(), step.value, step.timeout_s,
-                step.fan_in, step.changes_job];
+            let common = arguments![self.claim_arguments(&step.claim); step.number, step.name, step.kind.name(), step.value];
+            if is_of_saga {
+                return common.add(step.headers);
+            }
+            let common = arguments![common; step.timeout_s, step.fan_in, step.changes_job];
             match step.error {
                 Some(error) => common.add(error),
                 None => common,

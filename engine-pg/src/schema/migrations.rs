@@ -43,7 +43,7 @@ const MIGRATIONS: &[&str] = &[
     include_str!("migrations/23_free_slots.sql"),
     include_str!("migrations/24_append_trigger.sql"),
     include_str!("migrations/25_workflow_control.sql"),
-    include_str!("migrations/26_held_groups.sql"),
+    include_str!("migrations/26_sagas.sql"),
 ];
 
 /// Version of a new schema. The migrations after it are additive.

@@ -208,6 +208,9 @@ CREATE TABLE {schema}.done_jobs (
 ) WITH (vacuum_truncate = false);
 CREATE INDEX done_jobs_kept ON {schema}.done_jobs (queue, kept_until, id);
 CREATE INDEX done_jobs_cancelled ON {schema}.done_jobs (hashtextextended(queue, 0), kept_until, id) WHERE is_cancelled;
+-- Like `dead_jobs_keys`.
+CREATE INDEX done_jobs_keys ON {schema}.done_jobs (hashtextextended(unique_key, hashtextextended(queue, 0)), (id + 0))
+    WHERE num_nonnulls(unique_key) = 1;
 
 -- Queues that enqueue a notice for each dead job, and the notices' job options.
 CREATE TABLE {schema}.death_notices (
@@ -465,7 +468,8 @@ CREATE TABLE {schema}.signals (
     PRIMARY KEY (run_id, number)
 ) WITH (vacuum_truncate = false);
 
--- Maps a workflow's id to its job, if requeueing gave the job a new id.
+-- Maps a workflow's id to its job, if requeueing gave the job a new id. A job that got a signal
+-- before any step has a row too, for the sake of `plain_job`.
 CREATE TABLE {schema}.requeued_runs (
     id bigint NOT NULL,
     job bigint NOT NULL,

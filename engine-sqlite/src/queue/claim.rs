@@ -33,7 +33,7 @@ use super::lease::recover_expired_leases;
 use super::policy::{IS_GATED, IS_PAUSED, Limiter};
 use super::row::{
     CLAIM_COLUMNS, DUE_EXPIRING_JOBS, DUE_JOBS, LEASE_EXPIRED_AT, READY_EXPIRING_JOBS,
-    job_without_errors,
+    claimable_job,
 };
 use super::workflow::waits;
 use crate::budget::Budget;
@@ -144,9 +144,7 @@ impl Demand {
 
     /// Reads the job in a row, unless enough have been read.
     fn read(&mut self, row: &Row<'_>) -> SqlResult<Option<Job>> {
-        let job = (!self.is_met())
-            .then(|| job_without_errors(row))
-            .transpose()?;
+        let job = (!self.is_met()).then(|| claimable_job(row)).transpose()?;
         Ok(job.inspect(|job| self.subtract(job)))
     }
 }

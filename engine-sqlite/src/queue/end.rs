@@ -32,6 +32,7 @@ use super::insert::keyed::enqueue_rerun;
 use super::lease::{claim_values, statements};
 use super::row::{CLAIM_IS_VALID, LEASE_EXPIRED_AT, NOT_LEASED, SHARED_COLUMNS};
 use super::workflow::JOB;
+use super::workflow::saga::OWES_NOTHING;
 use crate::budget::Budget;
 use crate::database::Time;
 use crate::error::SqlResult;
@@ -40,8 +41,10 @@ use crate::notify::wake_queue;
 use crate::scope::Statements;
 use purge::{Chunk, Overdue, PURGE_CANCELLED, PURGE_DONE};
 
-const CANCEL: &str = "DELETE FROM __alkstore_jobs WHERE queue = ?1 AND id = ?2";
-const CANCEL_MEMBERS: &str = "DELETE FROM __alkstore_jobs WHERE member_of = ?1";
+const CANCEL: &str =
+    formatcp!("DELETE FROM __alkstore_jobs WHERE queue = ?1 AND id = ?2 AND {OWES_NOTHING}");
+const CANCEL_MEMBERS: &str =
+    formatcp!("DELETE FROM __alkstore_jobs WHERE member_of = ?1 AND {OWES_NOTHING}");
 const IS_LISTED: &str = "id IN (SELECT value FROM json_each(?1))";
 pub(super) const STORE_LISTED_CANCELS: &str =
     store_outcomes!("cancelled", "NULL, payload", "{IS_LISTED}");
@@ -69,13 +72,15 @@ macro_rules! graceful_cancel {
         }
     };
 }
-/// Matches unclaimed jobs in queue `?2` that haven't begun a workflow. A job that has expired at
+/// Matches unclaimed jobs in queue `?2` that have no signals and haven't begun a workflow. A job that has expired at
 /// `?3` is treated as dead, so that the outcome doesn't depend on whether a sweep came first.
-const IS_UNSTARTED: &str = "+queue = ?2 AND has_begun IS NULL AND typeof(claim_expires_at) <> 'integer' AND coalesce(expires_at > ?3, 1)";
+const IS_UNSTARTED: &str = "+queue = ?2 AND has_begun IS NULL AND typeof(claim_expires_at) <> 'integer' AND coalesce(expires_at > ?3, 1)
+    AND NOT EXISTS (SELECT 1 FROM (SELECT run_id AS recipient, number FROM __alkstore_signals) WHERE recipient = run_id AND number > 0)";
 pub(super) const CANCEL_UNSTARTED: GracefulCancel =
     graceful_cancel!("?4", "id = {JOB} AND {IS_UNSTARTED}");
 pub(super) const CANCEL_UNSTARTED_MEMBERS: GracefulCancel =
     graceful_cancel!("?4", "member_of = ?1 AND {IS_UNSTARTED}");
+pub(super) const CANCEL_ONE: GracefulCancel = graceful_cancel!("?2", "id = ?1");
 pub(super) const CANCEL_CLAIMED: GracefulCancel =
     graceful_cancel!("?5", "{CLAIM_IS_VALID} AND id = ?4");
 

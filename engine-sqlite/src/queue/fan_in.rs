@@ -15,6 +15,7 @@ use super::insert::insert;
 use super::insert::keyed::ALLOCATE_ID;
 use super::lease::claim_values;
 use super::row::{CLAIM_IS_VALID, WAITING};
+use super::workflow::saga::OWES_NOTHING;
 use super::workflow::suspension;
 use crate::database::Time;
 use crate::error::SqlResult;
@@ -27,8 +28,9 @@ const NEVER: i64 = i64::MAX;
 const PUT: &str = "INSERT OR REPLACE INTO __alkstore_fan_ins VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
 const REPLACE_FOLLOW_UP: &str = "UPDATE __alkstore_fan_ins SET job = ?2 WHERE id = ?1";
 const INSERT_CHECK: &str = "INSERT OR IGNORE INTO __alkstore_fan_in_checks VALUES (?1)";
-const SET_FOLLOW_UP: &str = "UPDATE __alkstore_jobs SET fan_in = ?1 WHERE id = ?2";
-pub(super) const LIVE_MEMBERS: &str = "SELECT id FROM __alkstore_jobs WHERE member_of = ?1";
+pub(super) const SET_FOLLOW_UP: &str = "UPDATE __alkstore_jobs SET fan_in = ?1 WHERE id = ?2";
+const LIVE_MEMBERS: &str = "SELECT id FROM __alkstore_jobs WHERE member_of = ?1";
+pub(super) const DELETABLE_MEMBERS: &str = formatcp!("{LIVE_MEMBERS} AND {OWES_NOTHING}");
 pub(crate) const FIRST_LIVE_MEMBERS: &str = formatcp!("{LIVE_MEMBERS} ORDER BY id LIMIT ?2");
 /// Members are inserted right after the fan-in's id is allocated, and nobody else can write in
 /// between, so every job with a higher id is a member.
@@ -78,10 +80,16 @@ macro_rules! store_outcomes {
 pub(super) use store_outcomes;
 
 const STORE_OUTPUT: &str = store_outcomes!("done", "?5, NULL", "{CLAIM_IS_VALID} AND id = ?4");
-pub(super) const STORE_CANCEL: &str =
-    store_outcomes!("cancelled", "NULL, payload", "queue = ?1 AND id = ?2");
-pub(super) const STORE_CANCELS: &str =
-    store_outcomes!("cancelled", "NULL, payload", "member_of = ?1");
+pub(super) const STORE_CANCEL: &str = store_outcomes!(
+    "cancelled",
+    "NULL, payload",
+    "queue = ?1 AND id = ?2 AND {OWES_NOTHING}"
+);
+pub(super) const STORE_CANCELS: &str = store_outcomes!(
+    "cancelled",
+    "NULL, payload",
+    "member_of = ?1 AND {OWES_NOTHING}"
+);
 const IMPORT_MEMBER: &str =
     "INSERT OR REPLACE INTO __alkstore_ended_members VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
 

@@ -8,6 +8,7 @@ use super::claim::groups;
 use super::end::{Selection, finish};
 use super::fan_in;
 use super::workflow::JOB;
+use super::workflow::saga::OWES_NOTHING;
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, tuple, values};
@@ -30,11 +31,14 @@ const JOIN_GROUP: &str = "UPDATE __alkstore_jobs AS job SET joins_at = ?2, creat
     WHERE id = ?1 AND joins_at > ?2 AND NOT EXISTS (SELECT 1 FROM __alkstore_jobs WHERE member_of = job.fan_in)";
 
 /// A replacement keeps the job's id and claim count, so unique jobs are also compared by content.
-const IS_UNCHANGED: &str =
+const IS_UNCHANGED: &str = formatcp!(
     "SELECT 1 FROM __alkstore_jobs WHERE id = ?1 AND +queue = ?2 AND attempts + released = ?3
-    AND (unique_key IS NULL OR payload = ?4 AND group_key IS ?5)";
+    AND (unique_key IS NULL OR payload = ?4 AND group_key IS ?5) AND {OWES_NOTHING}"
+);
 
-const FORGOTTEN: &str = "FROM __alkstore_steps WHERE run_id = ?1 AND number >= ?2";
+const FORGOTTEN: &str =
+    "FROM __alkstore_steps WHERE run_id = ?1 AND number >= ?2 AND kind <> 'compensation'";
+const DISCARD_SIGNAL: &str = "DELETE FROM __alkstore_signals WHERE run_id = ?1 AND number = ?2";
 const CONSUMED: &str =
     formatcp!("{FORGOTTEN} AND kind = 'signal' AND value IS NOT NULL AND ended_at IS NOT NULL");
 /// These two raise the numbers of the unconsumed signals, to make room for the returned ones. SQLite
@@ -146,6 +150,10 @@ pub(crate) async fn forget_steps(
     wakes: &mut TopicSet,
 ) -> SqlResult<()> {
     let [run_id, from, queue] = values![steps.run_id, steps.from, steps.queue];
+    for number in steps.discarded_signals {
+        conn.execute(DISCARD_SIGNAL, &values![run_id, *number])
+            .await?;
+    }
     if steps.returns_signals {
         conn.execute(MOVE_SIGNALS_AWAY, &[run_id]).await?;
         conn.execute(MOVE_SIGNALS_BACK, &[run_id, from]).await?;

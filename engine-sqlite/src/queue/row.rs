@@ -48,9 +48,9 @@ pub(super) const SHARED_COLUMNS: &str = formatcp!(
     with_numbers!(names)
 );
 
-/// The columns that a claim reads, for [`job_without_errors`].
+/// The columns that a claim reads, for [`claimable_job`].
 pub(super) const CLAIM_COLUMNS: &str = formatcp!(
-    "{SHARED_COLUMNS}, last_error, claim_expires_at, NULL, progress, joined_at, NULL, member_of, fan_in, run_id"
+    "{SHARED_COLUMNS}, last_error, claim_expires_at, NULL, progress, joined_at, has_begun, member_of, fan_in, run_id"
 );
 /// A live job's columns, in the order [`job`] expects. The other tables' lists use the same order.
 pub(super) const LIVE_COLUMNS: &str = formatcp!("{CLAIM_COLUMNS}, errors");
@@ -76,7 +76,7 @@ mod column {
     pub(super) const DIED_AT: usize = LAST_ERROR + 2;
     pub(super) const PROGRESS_OR_OUTPUT: usize = LAST_ERROR + 3;
     pub(super) const JOINED_OR_DONE_AT: usize = LAST_ERROR + 4;
-    pub(super) const KEPT_UNTIL: usize = LAST_ERROR + 5;
+    pub(super) const HAS_BEGUN_OR_KEPT_UNTIL: usize = LAST_ERROR + 5;
     pub(super) const MEMBER_OF: usize = LAST_ERROR + 6;
     pub(super) const FAN_IN: usize = LAST_ERROR + 7;
     pub(super) const RUN_ID: usize = LAST_ERROR + 8;
@@ -96,7 +96,7 @@ pub(super) const COMMON_WIDTH: usize = 10;
 /// A subquery that presents stored reruns with the columns of live jobs.
 pub(super) const RERUNS: &str = "(SELECT *, 0 AS id, 0 AS attempts, 0 AS released, NULL AS claimed_at,
     NULL AS worker_id, NULL AS last_error, NULL AS claim_expires_at, NULL AS progress, NULL AS joined_at,
-    NULL AS member_of, NULL AS fan_in, NULL AS run_id, NULL AS errors
+    NULL AS member_of, NULL AS fan_in, NULL AS run_id, NULL AS has_begun, NULL AS errors
     FROM __alkstore_next_runs)";
 
 /// The next unused job id. `__alkstore_last_job` prevents the reuse of deleted jobs' ids.
@@ -256,7 +256,17 @@ pub(super) fn job(row: &Row<'_>) -> SqlResult<Job> {
 }
 
 /// Decodes a row selected with [`CLAIM_COLUMNS`].
-pub(super) fn job_without_errors(row: &Row<'_>) -> SqlResult<Job> {
+pub(super) fn claimable_job(row: &Row<'_>) -> SqlResult<Job> {
+    let mut job = job_without_errors(row)?;
+    if job.run_id.is_some() {
+        job.is_unstarted = row
+            .get::<Option<i64>>(column::HAS_BEGUN_OR_KEPT_UNTIL)?
+            .is_none();
+    }
+    Ok(job)
+}
+
+fn job_without_errors(row: &Row<'_>) -> SqlResult<Job> {
     let mut job = Job::new(0, "", Vec::new());
     let mut next = 0;
     macro_rules! read {
@@ -296,7 +306,7 @@ fn read_state(job: &mut Job, row: &Row<'_>) -> SqlResult<()> {
             job.output = job.progress.take();
             job.joined_at = None;
             job.done_at = row.get(column::JOINED_OR_DONE_AT)?;
-            job.kept_until = row.get(column::KEPT_UNTIL)?;
+            job.kept_until = row.get(column::HAS_BEGUN_OR_KEPT_UNTIL)?;
             if state == "done" {
                 JobState::Done
             } else {

@@ -134,7 +134,7 @@ fn no_statement_of_a_claim_scans_or_sorts() {
 fn no_statement_of_a_run_scans_or_sorts() {
     let connection = database();
     let mut all = [workflow::ALL, suspension::ALL, control::ALL].concat();
-    all.extend([workflow::waits::ALL, repair::ALL].concat());
+    all.extend([workflow::waits::ALL, workflow::saga::ALL, repair::ALL].concat());
     all.extend([
         end::CANCEL_LISTED,
         end::STORE_LISTED_CANCELS,

@@ -14,7 +14,7 @@ use crate::error::{SqlError, SqlResult};
 use crate::executor::{Executor, Row, values, within_bytes};
 
 const EXPORT_LIVE: &str = formatcp!(
-    "SELECT {LIVE_COLUMNS}, has_begun IS NULL AND coalesce(run_id, id) <> id
+    "SELECT {LIVE_COLUMNS}, has_begun IS NULL AND run_id IS NOT NULL
      FROM __alkstore_jobs WHERE id > ?1 ORDER BY id LIMIT ?2"
 );
 const EXPORT_DEAD: &str = formatcp!(

@@ -4,6 +4,7 @@
 //! all job tables. See `docs/decisions/workflows.md`.
 
 pub(crate) mod control;
+pub(crate) mod saga;
 pub(super) mod suspension;
 pub(crate) mod waits;
 
@@ -70,9 +71,12 @@ const FIRST_SIGNAL: &str = "(SELECT number FROM __alkstore_signals WHERE run_id 
 const IS_JOINED: &str = "step.kind = 'join' AND NOT EXISTS (SELECT 1 FROM __alkstore_jobs WHERE member_of = step.fan_in)";
 /// Whether a cancellation request should end the wait in row `step`. The `CASE` ensures that the
 /// workflow's other steps are only read if there is a request.
-const IS_CANCEL_PENDING: &str = "CASE WHEN EXISTS (SELECT 1 FROM __alkstore_signals WHERE run_id = step.run_id AND number < 0)
-    THEN step.kind <> 'retry' AND NOT EXISTS (SELECT 1 FROM __alkstore_steps WHERE run_id = step.run_id AND kind = 'cancelled')
-    ELSE 0 END";
+const IS_CANCEL_PENDING: &str = formatcp!("CASE WHEN EXISTS (SELECT 1 FROM __alkstore_signals WHERE run_id = step.run_id AND number < 0)
+    THEN (step.kind <> 'retry' OR substr(step.value, 1, 22) = {CANCELLABLE})
+        AND NOT EXISTS (SELECT 1 FROM __alkstore_steps WHERE run_id = step.run_id AND kind IN ('cancelled', 'pivot'))
+    ELSE 0 END");
+/// `{"is_cancellable":true` in UTF-8, whatever the database's encoding.
+const CANCELLABLE: &str = "x'7b2269735f63616e63656c6c61626c65223a74727565'";
 
 const WAIT: &str = formatcp!(
     "SELECT ended_at IS NOT NULL, value, deadline, {FIRST_SIGNAL}, {IS_JOINED}, {IS_CANCEL_PENDING}
@@ -94,7 +98,8 @@ const MARK_RECIPIENT: &str = formatcp!(
     WHERE id = {JOB} AND +queue = ?2 AND coalesce(expires_at > ?3, 1) RETURNING run_id"
 );
 const MARK_DEAD_RECIPIENT: &str = formatcp!(
-    "UPDATE __alkstore_dead_jobs SET run_id = coalesce(run_id, id) WHERE id = {JOB} AND +queue = ?2 RETURNING run_id"
+    "UPDATE __alkstore_dead_jobs SET run_id = coalesce(run_id, id), is_plain_requeue = is_plain_requeue OR run_id IS NULL
+    WHERE id = {JOB} AND +queue = ?2 RETURNING run_id"
 );
 const SEND: &str = "INSERT INTO __alkstore_signals
     VALUES (?1, coalesce((SELECT max(number) FROM __alkstore_signals WHERE run_id = ?1 AND number > 0), 0) + 1, ?2, ?3, ?4, ?5)";
@@ -184,6 +189,9 @@ pub(crate) async fn save(
     time @ Time { now, .. }: Time,
     step: &NewStep<'_>,
 ) -> SqlResult<SavedStep> {
+    if matches!(step.kind, StepKind::Compensation | StepKind::Pivot) {
+        return Box::pin(saga::save(conn, time, step)).await;
+    }
     let [queue, claims, lease_time, id] = claim_values(&step.claim, time);
     if let Some(message) = step.error {
         Box::pin(record_failed_try(conn, time, step, message)).await?;

@@ -31,6 +31,8 @@ CREATE TABLE __alkstore_cancelled_jobs (
 
 CREATE INDEX __alkstore_cancelled_jobs_kept ON __alkstore_cancelled_jobs (queue, kept_until);
 
+CREATE INDEX __alkstore_cancelled_jobs_keys ON __alkstore_cancelled_jobs (queue, unique_key) WHERE unique_key IS NOT NULL;
+
 CREATE TRIGGER __alkstore_cancelled_job_added AFTER INSERT ON __alkstore_cancelled_jobs BEGIN
     UPDATE __alkstore_meta SET value = 19 WHERE key = 'schema_version' AND value < 19;
 END;
@@ -234,11 +236,11 @@ END;
 
 CREATE TRIGGER __alkstore_job_died AFTER INSERT ON __alkstore_dead_jobs BEGIN
     UPDATE __alkstore_dead_jobs SET progress = (SELECT progress FROM __alkstore_jobs WHERE id = new.id),
-        is_plain_requeue = (SELECT has_begun IS NULL AND coalesce(run_id, id) <> id FROM __alkstore_jobs WHERE id = new.id),
+        is_plain_requeue = (SELECT has_begun IS NULL AND run_id IS NOT NULL FROM __alkstore_jobs WHERE id = new.id),
         -- SQL producers and older releases don't copy the history themselves.
         errors = coalesce(errors, (SELECT errors FROM __alkstore_jobs WHERE id = new.id))
     WHERE id = (SELECT id FROM __alkstore_jobs WHERE id = new.id
-        AND (progress IS NOT NULL OR run_id <> id OR new.errors IS NULL AND errors IS NOT NULL));
+        AND (progress IS NOT NULL OR run_id IS NOT NULL OR new.errors IS NULL AND errors IS NOT NULL));
     DELETE FROM __alkstore_jobs WHERE id = new.id;
 END;
 
@@ -285,6 +287,8 @@ CREATE TABLE __alkstore_done_jobs (
 , run_id INTEGER, errors TEXT);
 
 CREATE INDEX __alkstore_done_jobs_kept ON __alkstore_done_jobs (queue, kept_until);
+
+CREATE INDEX __alkstore_done_jobs_keys ON __alkstore_done_jobs (queue, unique_key) WHERE unique_key IS NOT NULL;
 
 CREATE TRIGGER __alkstore_job_done AFTER INSERT ON __alkstore_done_jobs BEGIN
     DELETE FROM __alkstore_jobs WHERE id = new.id;
@@ -472,6 +476,10 @@ BEGIN
     UPDATE __alkstore_jobs SET joined_at = CASE WHEN new.place IS NOT NULL THEN old.created_at END WHERE id = new.id;
 END;
 
+CREATE TRIGGER __alkstore_live_run_gone AFTER DELETE ON __alkstore_jobs WHEN old.run_id IS NOT NULL BEGIN
+    INSERT INTO __alkstore_leave_run VALUES (old.run_id, old.id);
+END;
+
 CREATE TRIGGER __alkstore_fan_in_job_gone AFTER DELETE ON __alkstore_jobs
     WHEN coalesce(old.member_of, old.fan_in) IS NOT NULL
 BEGIN
@@ -488,10 +496,15 @@ BEGIN
     INSERT INTO __alkstore_fan_in_checks SELECT coalesce(old.member_of, old.fan_in)
     WHERE NOT EXISTS (SELECT 1 FROM __alkstore_jobs WHERE member_of = coalesce(old.member_of, old.fan_in))
         AND NOT EXISTS (SELECT 1 FROM __alkstore_fan_in_checks WHERE fan_in = coalesce(old.member_of, old.fan_in));
+    -- A compensation can be both a member and a follow-up.
+    INSERT INTO __alkstore_fan_in_checks SELECT old.fan_in WHERE old.member_of IS NOT NULL AND old.fan_in IS NOT NULL
+        AND NOT EXISTS (SELECT 1 FROM __alkstore_fan_in_checks WHERE fan_in = old.fan_in);
 END;
 
-CREATE TRIGGER __alkstore_live_run_gone AFTER DELETE ON __alkstore_jobs WHEN old.run_id IS NOT NULL BEGIN
-    INSERT INTO __alkstore_leave_run VALUES (old.run_id, old.id);
+CREATE TRIGGER __alkstore_job_replaced AFTER UPDATE OF payload ON __alkstore_jobs
+    WHEN new.run_id IS NOT NULL AND new.has_begun IS NULL
+BEGIN
+    DELETE FROM __alkstore_signals WHERE run_id = new.run_id AND number < 0;
 END;
 
 CREATE TABLE __alkstore_last_job (

@@ -99,6 +99,9 @@ pub struct ForgetSteps<'a> {
     pub from: i64,
     /// Whether the signals that these steps consumed are stored again.
     pub returns_signals: bool,
+    /// The [numbers](crate::Signal::number) of unconsumed signals to delete first. Empty unless the engine
+    /// has [sagas](crate::engine::Queues::has_sagas).
+    pub discarded_signals: &'a [i64],
 }
 
 /// The new job that replaces a dead one.

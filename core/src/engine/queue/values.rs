@@ -195,7 +195,7 @@ pub struct Settlement<'a> {
     /// are [`Outcome::Done`].
     pub output: Option<&'a [u8]>,
     /// Whether finishing the job affects other rows, because it had a unique key, group, policy or
-    /// fan-in when it was claimed.
+    /// fan-in when it was claimed, or had been requeued.
     pub has_effects: bool,
     /// Whether the job is known to have had a group, but no unique key or fan-in, when it was
     /// claimed. Engines may use this to skip looking for those effects.
@@ -212,6 +212,8 @@ impl<'a> Settlement<'a> {
     pub(crate) fn of(queue: &'a str, job: &Job, outcome: Outcome<'a>) -> Self {
         let id = job.id;
         let claims = job.claims;
+        // A rollback can make a requeued child a fan-in's member again while it is running.
+        let may_have_fan_in = job.has_fan_in() || job.run_or_own_id() != id;
         Self {
             claim: ClaimId { queue, id, claims },
             outcome,
@@ -219,8 +221,8 @@ impl<'a> Settlement<'a> {
             has_effects: job.unique_key.is_some()
                 || job.group.is_some()
                 || job.has_policy
-                || job.has_fan_in(),
-            is_only_grouped: job.group.is_some() && job.unique_key.is_none() && !job.has_fan_in(),
+                || may_have_fan_in,
+            is_only_grouped: job.group.is_some() && job.unique_key.is_none() && !may_have_fan_in,
             gives_way: false,
         }
     }

@@ -44,7 +44,7 @@ pub enum CancelTarget<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CancelOutcome {
-    /// The job hadn't started, so it was cancelled immediately.
+    /// The job hadn't started and had no signals, so it was cancelled immediately.
     Cancelled,
     /// The request is stored, and the workflow will see it at its current or next wait.
     Requested,

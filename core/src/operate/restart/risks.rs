@@ -1,8 +1,6 @@
 //! The ways in which a restart can do harm beyond repeating its steps.
 
-use serde::de::IgnoredAny;
-
-use crate::engine::{Engine, FanIn, JobState, MemberEnd, Step, StepKind};
+use crate::engine::{EXPIRED, Engine, Job, JobError, JobState, MemberEnd, Step, StepKind};
 use crate::error::Result;
 use crate::options::QueueOpts;
 use crate::runtime::yield_between_chunks;
@@ -35,40 +33,96 @@ pub enum RestartRisk {
         /// The first dead child's id.
         job: i64,
     },
+    /// The restart repeats steps that later ones may have undone, and they keep their keys.
+    ///
+    /// Suppose a workflow ran "debit", failed at "pay out" and ran "refund". After a restart from
+    /// "debit", the provider would ignore the repeated key, and the workflow would pay out money that it
+    /// has refunded.
+    #[error(
+        "step {step:?} failed or timed out, and later steps may have undone earlier ones; a provider \
+         ignores a repeated key, so start a new workflow instead"
+    )]
+    ReusedKeys {
+        /// The name of the step that failed or timed out.
+        step: String,
+    },
+    /// After a failure or timeout, the workflow died in a step that isn't stored. That step may have undone
+    /// earlier ones, although its replies were lost.
+    #[error(
+        "the workflow died in a step after {step:?} had failed or timed out; check whether that step has \
+         undone earlier ones"
+    )]
+    UnsavedStep {
+        /// The name of the step that failed or timed out.
+        step: String,
+    },
+    /// A forgotten join has a child that died, and has since been requeued or purged. It may have done
+    /// the work that a new child would repeat.
+    #[error(
+        "step {step:?} had a dead child, job {job}, which may have been requeued; check whether it has done its work"
+    )]
+    RequeuedChild {
+        /// The join's name.
+        step: String,
+        /// The child's original id.
+        job: i64,
+    },
 }
 
 pub(super) fn has_effects(step: &Step) -> bool {
     matches!(step.kind, StepKind::Step | StepKind::Join)
 }
 
-pub(super) fn compensation(forgotten: &[Step]) -> Option<RestartRisk> {
-    let mut steps = forgotten.iter();
-    let step = steps.find(|step| was_unsuccessful(step))?.name.clone();
-    steps
-        .any(has_effects)
-        .then_some(RestartRisk::Compensation { step })
+impl RestartRisk {
+    /// Returns whether [`Restart::run`](super::Restart::run) refuses this risk unless it is accepted.
+    pub(super) fn needs_confirmation(&self) -> bool {
+        matches!(self, Self::Compensation { .. } | Self::DeadChild { .. })
+    }
 }
 
-fn was_unsuccessful(step: &Step) -> bool {
-    match step.kind {
-        StepKind::Failed => true,
-        StepKind::Signal => step.value.is_none(),
-        // A `join` stores its counts, and a `call` its result.
-        StepKind::Join => match step.value_as::<FanIn>() {
-            Ok(Some(counts)) => counts.done < counts.members,
-            _ => !matches!(
-                step.value_as::<Result<IgnoredAny, IgnoredAny>>(),
-                Ok(Some(Ok(_)))
-            ),
-        },
-        _ => false,
+/// Returns the risk that the handler's own code has undone some steps.
+pub(super) fn compensation(
+    dead: &Job,
+    forgotten: &[Step],
+    keeps_effects: bool,
+) -> Option<RestartRisk> {
+    let position = forgotten.iter().position(Step::was_unsuccessful)?;
+    let (before, after) = (&forgotten[..position], &forgotten[position + 1..]);
+    let step = forgotten[position].name.clone();
+    let repeats_effects = before.iter().any(has_effects);
+    if !after.iter().any(has_effects) {
+        let may_have_undone =
+            (keeps_effects || repeats_effects) && !died_of(dead, &forgotten[position]);
+        may_have_undone.then_some(RestartRisk::UnsavedStep { step })
+    } else if keeps_effects {
+        Some(RestartRisk::Compensation { step })
+    } else {
+        repeats_effects.then_some(RestartRisk::ReusedKeys { step })
     }
+}
+
+/// Returns whether the job's recorded errors show no attempt at another step since `failed` ended.
+fn died_of(dead: &Job, failed: &Step) -> bool {
+    let own = format!("step {:?}", failed.name);
+    let is_of_other_step = |error: &str| {
+        error == JobError::LEASE_EXPIRED || error.contains("step \"") && !error.contains(&own)
+    };
+    let mut since = (dead.errors.iter()).filter(|error| Some(error.at) >= failed.ended_at);
+    let last = dead.last_error.as_deref().unwrap_or_default();
+    let was_cut_off = dead.has_lapsed() || last == EXPIRED || last.starts_with("timed out");
+    !was_cut_off && !is_of_other_step(last) && !since.any(|error| is_of_other_step(&error.message))
 }
 
 /// What is left of a join's children.
 pub(super) enum Children {
     Live,
-    Dead { first: i64 },
+    Dead {
+        first: i64,
+    },
+    /// None is live or dead now, but this one died.
+    Requeued {
+        first: i64,
+    },
     Gone,
 }
 
@@ -80,11 +134,16 @@ pub(super) async fn children<E: Engine>(store: &Store<E>, id: i64) -> Result<Chi
     };
     let queue = store.queue(&fan_in.member_queue, QueueOpts::default())?;
     let mut first_dead = None;
+    let mut first_gone = None;
     let mut after = 0;
     loop {
         let page = store.ended_members(id, after, usize::MAX).await?;
         if page.is_empty() {
-            return Ok(first_dead.map_or(Children::Gone, |first| Children::Dead { first }));
+            return Ok(match (first_dead, first_gone) {
+                (Some(first), _) => Children::Dead { first },
+                (None, Some(first)) => Children::Requeued { first },
+                (None, None) => Children::Gone,
+            });
         }
         for child in page {
             after = child.id;
@@ -95,7 +154,7 @@ pub(super) async fn children<E: Engine>(store: &Store<E>, id: i64) -> Result<Chi
                     }
                     // A requeued child has left the fan-in, but is still doing its work.
                     Some(job) if !job.state.is_kept() => return Ok(Children::Live),
-                    _ => {}
+                    _ => first_gone = first_gone.or(Some(child.id)),
                 }
             }
         }

@@ -48,6 +48,20 @@ pub(super) enum Rounding {
 }
 
 impl Options<'_> {
+    /// Returns an option that could delay or drop a compensation, if one is set.
+    pub(crate) fn unfit_for_compensation(&self) -> Option<&'static str> {
+        let options = [
+            ("delay", self.delay.is_some()),
+            ("run_at", self.run_at.is_some()),
+            ("expires", self.expires.is_some()),
+            ("group", !self.groups.is_none()),
+            ("unique", self.keys.is_some() || self.unique_for.is_some()),
+        ];
+        options
+            .into_iter()
+            .find_map(|(name, is_set)| is_set.then_some(name))
+    }
+
     /// Validates the options and converts times to whole seconds. This isn't a method of the
     /// builder, which would be compiled for each payload type.
     pub(super) fn request<'r, E: Engine>(

@@ -94,7 +94,8 @@ impl<S> Attempt<S> {
     /// # Errors
     ///
     /// The outer error covers the same cases as [`Attempt::step`], except for the body's errors.
-    /// It is also returned if `retry` is invalid or the engine can't retry steps.
+    /// It is also returned if `retry` is invalid or the engine can't retry steps, and if a
+    /// [cancellable](StepRetry::cancellable) step is cancelled.
     ///
     /// # Cancel safety
     ///
@@ -126,10 +127,14 @@ impl<S> Attempt<S> {
     {
         let step = async {
             let runner = self.steps.runner(name)?;
-            let checked = retry.check().and(runner.check_control());
+            let mut checked = retry.check().and(runner.check_control());
+            if retry.is_cancellable {
+                checked = checked.and(runner.check_sagas());
+            }
             checked.map_err(|error| failure(name, &error))?;
             let running = match runner.find(name, StepKind::Step).await? {
                 Lookup::Completed(value) => return Ok(Ok(decode(name, value.as_deref())?)),
+                Lookup::Failed(failure) if failure.is_cancelled() => return Err(failure.into()),
                 Lookup::Failed(failure) => return Ok(Err(failure)),
                 Lookup::Open(running) => running,
             };
@@ -265,7 +270,7 @@ impl<S> Attempt<S> {
     /// # Errors
     ///
     /// Fails and changes nothing if a child job is still live, a step is running or has failed, the
-    /// payload is too large or doesn't decode as the handler's input, or the engine doesn't support
+    /// workflow owes [compensations](Attempt::add_compensation), the payload is too large or doesn't decode as the handler's input, or the engine doesn't support
     /// continuations.
     ///
     /// # Cancel safety

@@ -9,6 +9,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::run_limit::RunLimit;
 use super::state::{Arrival, Expiry, Key, Lease};
 use crate::engine::{ClaimId, Engine, Job, LONGEST_WAIT, Outcome, Settlement, locked};
+use crate::saga::rollback::Cause;
 use crate::stop::StopToken;
 use crate::store::suspect_lock::SuspectGuard;
 use crate::times::SECOND;
@@ -29,8 +30,10 @@ pub(crate) enum Verdict {
     Suspended { step: i64 },
     /// A workflow starts over with a new payload.
     Continued(Arc<Continuation>),
-    /// A workflow has returned its cancellation.
+    /// A workflow has returned its cancellation, or a job was cancelled before its handler ran.
     Cancelled,
+    /// A workflow ends, and its compensations run.
+    RolledBack(Cause),
     /// The job goes back to the queue without using an attempt.
     Released { delay_s: i64 },
 }
@@ -98,7 +101,8 @@ impl ClaimedJob {
             expiry,
             payload_bytes: job.payload.len(),
             is_last_attempt: self.is_last_attempt(),
-            may_have_run: job.attempts > 1 || may_have_snoozed,
+            // This also keeps the job out of shared transactions, which skip the screening.
+            may_have_run: job.attempts > 1 || may_have_snoozed || job.needs_screening(),
             is_limited: job.is_limited,
         }
     }

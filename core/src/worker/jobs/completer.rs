@@ -11,6 +11,7 @@ use std::iter::zip;
 use std::pin::pin;
 use std::slice::from_ref;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures::StreamExt as _;
 use tokio::task::yield_now;
@@ -24,6 +25,7 @@ use crate::engine::{self, EXPIRED, Engine, RunEnd, Settlement, only};
 use crate::error::Result;
 use crate::faults::Write;
 use crate::queue::handle::{after_failure, storable};
+use crate::saga::rollback::Cause;
 use crate::worker::catch_engine_panic;
 use crate::worker::handler::{AttemptResult, Outcome};
 use crate::worker::summary::End;
@@ -96,7 +98,9 @@ async fn write_verdict<E: Engine>(tracker: &Tracker<E>, job: Arc<ClaimedJob>, ve
     let store = &tracker.shared.store;
     if matches!(
         verdict,
-        Verdict::Returned(Ok(Outcome::Done)) | Verdict::Cancelled
+        Verdict::Returned(Ok(Outcome::Done))
+            | Verdict::Cancelled
+            | Verdict::RolledBack(Cause::Cancelled)
     ) {
         count_unconsumed(&tracker.shared, from_ref(&job)).await;
     } else {
@@ -132,7 +136,26 @@ async fn write_verdict<E: Engine>(tracker: &Tracker<E>, job: Arc<ClaimedJob>, ve
             let written = end_workflow(tracker, &job, RunEnd::Cancelled).await;
             tracker.remove(&job, End::Cancelled, written);
         }
+        Verdict::RolledBack(cause) => Box::pin(roll_back(tracker, &job, &cause)).await,
     }
+}
+
+async fn roll_back<E: Engine>(tracker: &Tracker<E>, claimed: &ClaimedJob, cause: &Cause) {
+    let shared = &tracker.shared;
+    let write = || shared.store.roll_back_claim(claimed.claim_id(), cause);
+    let written = tracker.retry_while_leased(claimed, write).await;
+    let Cause::Failed(error) = cause else {
+        return tracker.remove(claimed, End::Cancelled, written);
+    };
+    let (job, attempts) = (&claimed.job, claimed.attempts());
+    shared.record_failure(&job.queue, job.id, attempts, error);
+    if matches!(written, Ok(true)) {
+        shared
+            .store
+            .attempt_log()
+            .log(Report::Dead, job, attempts, error);
+    }
+    tracker.remove(claimed, End::Dead, written);
 }
 
 async fn end_workflow<E: Engine>(
@@ -197,6 +220,13 @@ async fn write_result<E: Engine>(
     let written = settle(tracker, claimed, outcome).await;
     if let (Ok(true), Some(report)) = (&written, failure) {
         shared.store.attempt_log().log(report, job, attempts, error);
+    }
+    let may_be_plain = job.is_unstarted || !claimed.is_workflow.load(Ordering::Relaxed);
+    if end == End::Retried && may_be_plain {
+        shared
+            .store
+            .cancel_if_requested(claimed.claim_id().queue, job)
+            .await;
     }
     tracker.remove(claimed, end, written);
 }

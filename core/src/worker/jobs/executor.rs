@@ -9,6 +9,7 @@ pub(crate) mod attempt;
 mod batch;
 pub(crate) mod gate;
 mod per_commit;
+mod screening;
 pub(crate) mod transaction;
 
 use std::future::poll_fn;
@@ -28,6 +29,7 @@ use crate::worker::steps;
 use crate::worker::untyped::{JobBatchHandler, JobHandler};
 use batch::BatchExecutor;
 use per_commit::PerCommitExecutor;
+use screening::Steps;
 
 /// Handlers that never await would starve the other tasks on their thread, so a slot yields after
 /// this long. Yielding after every job would cost more than such a handler does.
@@ -42,7 +44,12 @@ pub(crate) type Execute<E> = Arc<
 /// Returns the executor for a handler that takes one job at a time.
 pub(crate) fn for_jobs<E: Engine>(handler: JobHandler<E>, per_commit: usize) -> Execute<E> {
     let handler = Arc::new(handler);
-    if per_commit > 1 {
+    let steps = if handler.in_tx {
+        Steps::Unavailable
+    } else {
+        Steps::Available
+    };
+    let execute: Execute<E> = if per_commit > 1 {
         let executor = Arc::new(PerCommitExecutor::new(handler, per_commit));
         Arc::new(move |tracker, jobs| Box::pin(Arc::clone(&executor).execute(tracker, &jobs[0])))
     } else if handler.in_tx {
@@ -57,7 +64,8 @@ pub(crate) fn for_jobs<E: Engine>(handler: JobHandler<E>, per_commit: usize) -> 
         Arc::new(move |tracker, jobs| {
             Box::pin(steps::execute(tracker, &jobs[0], Arc::clone(&handler)))
         })
-    }
+    };
+    screened(execute, steps)
 }
 
 /// Returns the executor for a handler that takes several jobs.
@@ -69,9 +77,25 @@ pub(crate) fn for_batches<E: Engine>(
         handler,
         waits_to_fill,
     });
-    Arc::new(move |tracker, jobs| {
+    let execute: Execute<E> = Arc::new(move |tracker, jobs| {
         let executor = Arc::clone(&executor);
         Box::pin(async move { executor.execute(tracker, jobs).await })
+    });
+    screened(execute, Steps::Unavailable)
+}
+
+fn screened<E: Engine>(execute: Execute<E>, steps: Steps) -> Execute<E> {
+    Arc::new(move |tracker, jobs| {
+        if !jobs.iter().any(|claimed| claimed.job.needs_screening()) {
+            return execute(tracker, jobs);
+        }
+        let execute = Arc::clone(&execute);
+        Box::pin(async move {
+            let admitted = screening::screen(tracker, jobs, steps).await;
+            if !admitted.is_empty() {
+                execute(tracker, &admitted).await;
+            }
+        })
     })
 }
 

@@ -6,7 +6,7 @@
 
 use crate::engine::Job;
 use crate::error::Result;
-use crate::headers::CONTINUATION;
+use crate::headers::{CONTINUATION, SAGA};
 
 /// The job's next payload and headers, both encoded.
 #[derive(Debug, Clone)]
@@ -18,7 +18,8 @@ pub(crate) struct Continuation {
 impl Continuation {
     pub(super) fn new(job: &Job, payload: Vec<u8>) -> Result<Self> {
         let count = count(job).unwrap_or(0).wrapping_add(1);
-        let mut headers = job.headers.clone();
+        // The job may have owed when it was claimed.
+        let mut headers = job.headers.without(&[SAGA]);
         headers.insert(CONTINUATION, format!("{}/{count}", job.run_or_own_id()));
         let headers = headers.encode()?.unwrap_or_default();
         Ok(Self { payload, headers })

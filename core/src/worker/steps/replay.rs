@@ -16,6 +16,8 @@ use super::retry::FailedTries;
 use crate::engine::{Step, StepKind, locked};
 use crate::faults::FaultInjector;
 use crate::name;
+use crate::saga::children::unsettled_joins;
+use crate::saga::rules::Phase;
 use crate::worker::Failure;
 pub(super) use halt::Halt;
 pub(crate) use halt::StepError;
@@ -55,8 +57,11 @@ struct State {
     blocking_failure: Option<Failure>,
     /// The name of a wait that is stored as cancelled, until the replay reaches it.
     cancelled_wait: Option<String>,
-    has_returned_cancellation: bool,
-    /// The fan-ins of the joins that may still have live children.
+    /// The error that the cancelled wait has returned in this attempt.
+    returned_cancellation: Option<Failure>,
+    /// Assumes that a compensation or the start of a pivot was stored, unless it is known not to be.
+    phase: Phase,
+    /// The fan-ins of the joins that may still have live or dead children.
     fan_ins: Vec<i64>,
     /// Dropped when the attempt ends, which wakes any task still waiting in a halted step.
     alive: Option<watch::Sender<()>>,
@@ -93,6 +98,8 @@ pub(crate) struct StepGuard<'s> {
     pub(super) failed_tries: i64,
     /// Set if the step is stored as a [`StepKind::Retry`].
     pub(super) next_try_at: Option<i64>,
+    /// Whether a request ends the delay before that try.
+    pub(super) is_cancellable: bool,
     number: Option<i64>,
 }
 
@@ -106,6 +113,20 @@ pub(crate) fn in_step(name: &str, failure: Failure) -> Failure {
 }
 
 impl ReplayState {
+    pub(super) fn new(phase: Phase) -> Self {
+        let replay = Self::default();
+        replay.set_phase(phase);
+        replay
+    }
+
+    pub(super) fn phase(&self) -> Phase {
+        locked(&self.state).phase
+    }
+
+    pub(super) fn set_phase(&self, phase: Phase) {
+        locked(&self.state).phase = phase;
+    }
+
     /// Begins a step, unless another is running.
     pub(super) fn start<'s>(
         &'s self,
@@ -135,6 +156,7 @@ impl ReplayState {
             fan_in: None,
             failed_tries: 0,
             next_try_at: None,
+            is_cancellable: false,
             number: None,
         })
     }
@@ -162,7 +184,7 @@ impl ReplayState {
 
     pub(super) fn check_can_continue(&self) -> Result<(), String> {
         let state = &*locked(&self.state);
-        state.check_cancellation_reached()?;
+        state.check_can_succeed()?;
         self.check_not_blocked(state, None)
     }
 
@@ -179,13 +201,12 @@ impl ReplayState {
         let state = &mut *locked(&self.state);
         state.is_loaded = true;
         state.has_begun = is_snapshot && !steps.is_empty();
+        state.fan_ins.extend(unsettled_joins(&steps));
+        let has_pivot = steps.iter().any(|step| step.kind == StepKind::Pivot);
+        state.phase = Phase::of(state.phase.state(), has_pivot);
         for step in steps {
             state.last_number = step.number;
             state.bytes += step.page_bytes();
-            // A join only completes before its deadline if all of its children have finished.
-            let is_joined = step.kind == StepKind::Join
-                && step.ended_at.is_some_and(|at| Some(at) < step.deadline);
-            state.fan_ins.extend(step.fan_in.filter(|_| !is_joined));
             if step.kind == StepKind::Cancelled {
                 state.cancelled_wait = Some(step.name.clone());
             }
@@ -307,7 +328,9 @@ impl<'s> StepGuard<'s> {
             }
             Some(step) if step.kind == StepKind::Retry => {
                 self.number = Some(step.number);
-                self.failed_tries = failed_tries(&step)?.tries;
+                let failed = failed_tries(&step)?;
+                self.failed_tries = failed.tries;
+                self.is_cancellable = failed.is_cancellable;
                 self.next_try_at = step.deadline;
             }
             Some(step) if step.ended_at.is_some() => return Ok(Lookup::Completed(step.value)),
@@ -329,6 +352,24 @@ impl<'s> StepGuard<'s> {
             Ok(()) => Ok(Lookup::Open(self)),
             Err(reason) => refuse(&reason),
         }
+    }
+
+    /// Returns whether an earlier call has stored the step as unfinished.
+    pub(super) fn is_stored(&self) -> bool {
+        self.number.is_some()
+    }
+
+    /// Lets the handler call a stored step again in this attempt, after its body has failed.
+    pub(super) fn allow_another_call(mut self) {
+        let unfinished = Step {
+            number: self.number(),
+            kind: self.kind,
+            ..Step::default()
+        };
+        let state = &mut *locked(&self.replay.state);
+        let entry = state.name(self.name, self.kind);
+        entry.is_used = false;
+        entry.stored.push_back(unfinished);
     }
 
     pub(super) fn open_checkpoint(&self) {

@@ -28,6 +28,7 @@ pub struct StepRetry {
     backoff: Duration,
     backoff_max: Option<Duration>,
     timeout: Option<Duration>,
+    pub(crate) is_cancellable: bool,
 }
 
 impl StepRetry {
@@ -38,6 +39,7 @@ impl StepRetry {
             backoff: SECOND,
             backoff_max: None,
             timeout: None,
+            is_cancellable: false,
         }
     }
 
@@ -60,6 +62,15 @@ impl StepRetry {
     /// default there is no timeout. **A try that timed out may still have taken effect.**
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
+        self
+    }
+
+    /// Lets a [cancellation request](crate::Workflow::request_cancel) end the delay between tries, as it
+    /// ends a wait. Use this for polling.
+    ///
+    /// A workflow that owes [compensations](crate::worker::Attempt::add_compensation) doesn't need this.
+    pub const fn cancellable(mut self) -> Self {
+        self.is_cancellable = true;
         self
     }
 
@@ -93,6 +104,9 @@ impl StepRetry {
 /// The value of a step whose kind is `Retry` or `Failed`.
 #[derive(Serialize, Deserialize)]
 pub(super) struct FailedTries {
+    /// Whether a request ends the delay. Engines look for this at the start of the value.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_cancellable: bool,
     pub(super) tries: i64,
     pub(super) error: String,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -102,6 +116,7 @@ pub(super) struct FailedTries {
 impl FailedTries {
     pub(super) fn new(tries: i64, last: &Failure) -> Self {
         Self {
+            is_cancellable: false,
             tries,
             error: shortened(last.message()),
             is_permanent: last.is_permanent(),

@@ -5,6 +5,7 @@
 
 mod checkpoint;
 pub(super) mod children;
+mod saga;
 mod transaction;
 mod tries;
 
@@ -22,7 +23,7 @@ use super::continuation::Continuation;
 use super::replay::{Halt, Lookup, ReplayState, StepError, StepGuard, failure};
 use super::retry::StepRetry;
 use crate::command::StepAddress;
-use crate::engine::run::{lacks_run_control, lacks_runs};
+use crate::engine::run::{lacks_run_control, lacks_runs, lacks_sagas};
 use crate::engine::{Engine, NewStep, SavedStep, Scope, StepKind};
 use crate::error::{Error, Result};
 use crate::faults::Write;
@@ -79,6 +80,19 @@ pub(crate) trait Runner: Any + Send + Sync {
 
     /// Fails if the engine can't retry steps or continue workflows.
     fn check_control(&self) -> Result<()>;
+
+    /// Fails if the engine can't store compensations.
+    fn check_sagas(&self) -> Result<()>;
+
+    fn add_compensation<'s>(&'s self, step: StepGuard<'s>, value: &'s [u8]) -> StepFuture<'s, ()>;
+
+    /// Like [`Runner::begin`], but also stores the pivot as unfinished.
+    fn begin_pivot<'s>(&'s self, step: &'s mut StepGuard<'_>) -> StepFuture<'s, ()>;
+
+    fn finish_pivot<'s>(&'s self, step: StepGuard<'s>, value: &'s [u8]) -> StepFuture<'s, ()>;
+
+    /// Halts if this failure of the pivot's body rolls the workflow back.
+    fn fail_pivot(&self, step: StepGuard<'_>, failure: Failure) -> StepError;
 
     fn payload_limit(&self) -> usize;
 
@@ -194,6 +208,27 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
             .ok_or_else(lacks_run_control)
     }
 
+    fn check_sagas(&self) -> Result<()> {
+        let has_sagas = self.store().engine().has_sagas();
+        has_sagas.then_some(()).ok_or_else(lacks_sagas)
+    }
+
+    fn add_compensation<'s>(&'s self, step: StepGuard<'s>, value: &'s [u8]) -> StepFuture<'s, ()> {
+        Box::pin(self.store_compensation(step, value))
+    }
+
+    fn begin_pivot<'s>(&'s self, step: &'s mut StepGuard<'_>) -> StepFuture<'s, ()> {
+        Box::pin(self.store_pivot(step))
+    }
+
+    fn finish_pivot<'s>(&'s self, step: StepGuard<'s>, value: &'s [u8]) -> StepFuture<'s, ()> {
+        Box::pin(self.complete_pivot(step, value))
+    }
+
+    fn fail_pivot(&self, step: StepGuard<'_>, failure: Failure) -> StepError {
+        self.pivot_failed(step, failure)
+    }
+
     fn payload_limit(&self) -> usize {
         self.store().payload_limit()
     }
@@ -230,7 +265,7 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
             let next = Continuation::new(&self.claimed.job, payload)?;
             self.load_steps().await?;
             self.replay.check_can_continue()?;
-            if let Some((id, _)) = self.live_fan_ins().await?.first() {
+            if let Some(id) = self.live_fan_in().await? {
                 return Err(
                     format!("fan-in {id} still has live children; cancel them first").into(),
                 );
@@ -249,7 +284,7 @@ impl<E: Engine> WorkflowRunner<E> {
         Self {
             tracker: Arc::clone(tracker),
             claimed: Arc::clone(claimed),
-            replay: ReplayState::default(),
+            replay: ReplayState::new(claimed.job.phase()),
             decode,
         }
     }
@@ -322,7 +357,7 @@ impl<E: Engine> WorkflowRunner<E> {
         // are rejected consistently on every engine.
         yield_once().await;
         self.check_not_cancelled(step.name)?;
-        self.finish_backoff(step).map(Lookup::Open)
+        self.finish_backoff(step).await
     }
 
     async fn load_steps(&self) -> Result<(), StepError> {
@@ -370,6 +405,7 @@ impl<E: Engine> WorkflowRunner<E> {
             // The engines' fast paths only insert, so they can't overwrite a retry.
             changes_job: !is_job_up_to_date || step.next_try_at.is_some(),
             error: None,
+            headers: None,
         }
     }
 

@@ -20,7 +20,7 @@ use super::statements::{CLAIMING, GATES};
 use super::{CombinedClaim, candidates, claimed_jobs};
 use crate::Postgres;
 use crate::queue::policy::{has_groups, is_paused};
-use crate::queue::row::{LEASE_EXPIRED_AT, SAME_QUEUE_HASH, WITHOUT_ERRORS};
+use crate::queue::row::{CLAIM_COLUMNS, LEASE_EXPIRED_AT, SAME_QUEUE_HASH};
 use crate::queue::watermark::{JobIndex, Origin, Scans, Start, Watermarks};
 use crate::sql::{NOW, add_duration, get};
 use crate::statement::{Statement, arguments};
@@ -93,7 +93,7 @@ pub(super) fn statement(scans: Scans<'_>) -> Statement {
         _ => "$7, $8",
     };
     let text = format!(
-        "SELECT {WITHOUT_ERRORS} FROM {schema}.claim_quiet({NOW}, $2, $3, $4, $5, $6, {watermarks})"
+        "SELECT {CLAIM_COLUMNS} FROM {schema}.claim_quiet({NOW}, $2, $3, $4, $5, $6, {watermarks})"
     );
     Statement::new(CLAIMING, text).allow_reserved()
 }

@@ -7,7 +7,7 @@ use super::candidates::{self, SPARE_CANDIDATES};
 use crate::queue::end::{WAKES, expire, expired};
 use crate::queue::policy::{has_groups, is_paused};
 use crate::queue::row::{
-    JOB_EXPIRED_AT, LEASE_EXPIRED_AT, PENDING, SAME_QUEUE_HASH, WITHOUT_ERRORS,
+    CLAIM_COLUMNS, JOB_EXPIRED_AT, LEASE_EXPIRED_AT, PENDING, SAME_QUEUE_HASH,
 };
 use crate::queue::watermark::{JobIndex, Scans, Start};
 use crate::sql::{NOW, READ_NOW, add_duration};
@@ -134,7 +134,7 @@ pub(super) fn fast_path(scans: Scans<'_>) -> Statement {
          top AS MATERIALIZED ({top}),
          picked AS MATERIALIZED (SELECT ARRAY({first} LIMIT {WANTED} FOR NO KEY UPDATE SKIP LOCKED) AS ids),
          claimed AS (
-             {update} WHERE id = ANY ((SELECT {fit} FROM picked)::bigint[]) RETURNING {WITHOUT_ERRORS}
+             {update} WHERE id = ANY ((SELECT {fit} FROM picked)::bigint[]) RETURNING {CLAIM_COLUMNS}
          ),
          remaining AS MATERIALIZED (
              SELECT CASE WHEN step IS NOT NULL THEN step
@@ -203,7 +203,7 @@ pub(super) fn general(scans: Scans<'_>) -> Statement {
              -- The second condition forces the primary key: for the first alone, a plan from when the
              -- table was empty reads all of it.
              WHERE id = picked_id AND id = ANY (ARRAY(SELECT id FROM picked))
-             RETURNING {WITHOUT_ERRORS}
+             RETURNING {CLAIM_COLUMNS}
          )
          SELECT *, NULL::bigint[] AS dead, NULL::bigint[] AS dead_attempts, false AS wakes, false AS needs_gate FROM claimed
          UNION ALL SELECT claimed.*, died.* FROM (
@@ -225,7 +225,7 @@ pub(super) fn gated(schema: &str) -> Statement {
         i64::MAX
     );
     let text = format!(
-        "SELECT {WITHOUT_ERRORS}, step, has_policy, is_limited
+        "SELECT {CLAIM_COLUMNS}, step, has_policy, is_limited
             FROM (SELECT (job).*, step, has_policy, is_limited
                 FROM {schema}.claim_bounded($1, $2, $3, $4, {max_bytes}, $7, $8, $9, $10)) AS claimed"
     );

@@ -5,6 +5,7 @@ use alkstore::{FanIn, Result};
 use super::{End, WAKES, end, end_one};
 use crate::Postgres;
 use crate::queue::wake::waking;
+use crate::queue::workflow::saga::OWES_NOTHING;
 use crate::sql::{READ_NOW, get, set_lock_timeout};
 use crate::statement::{Scope, Statement, arguments};
 
@@ -39,7 +40,7 @@ fn one(schema: &str, channel: &str) -> Statement {
 /// Cancels the members of fan-in `$2`, locking them in id order so that two cancels can't deadlock.
 fn members(schema: &str, channel: &str) -> Statement {
     let which = format!(
-        "WHERE id = ANY (ARRAY(SELECT id FROM {schema}.jobs WHERE member_of = $2 AND {} ORDER BY id + 0 FOR UPDATE))",
+        "WHERE id = ANY (ARRAY(SELECT id FROM {schema}.jobs WHERE member_of = $2 AND {OWES_NOTHING} AND {} ORDER BY id + 0 FOR UPDATE))",
         set_lock_timeout(4)
     );
     let end = end(schema, &which, End::Cancelled);

@@ -19,6 +19,7 @@ use crate::queue::row::{
     AWAITS_MEMBERS, DEAD, LEASED_UNTIL, SAME_QUEUE_HASH, WAITING, is_plain_requeue, job_with_origin,
 };
 use crate::queue::wake::waking;
+use crate::queue::workflow::saga::OWES_NOTHING;
 use crate::sql::{MAX, NOW, READ_NOW, SAME_NOW, count, get};
 use crate::statement::{Scope, Statement, arguments};
 
@@ -46,7 +47,7 @@ impl Purges {
 /// One bounded step of a sweep of queue `$2`. The statement:
 ///
 /// - Moves expired jobs to `dead_jobs`.
-/// - Deletes dead and done jobs past their retention.
+/// - Deletes dead and done jobs past their retention, except sagas that owe.
 /// - Deletes unique keys whose reservation has run out.
 /// - Looks among the oldest waiting jobs for follow-ups with no live members, and inserts their
 ///   checks. An older release may have finished the last member without inserting one.
@@ -68,7 +69,7 @@ fn sweep(schema: &str, channel: &str) -> Statement {
     let has_notices =
         format!("EXISTS (SELECT FROM {schema}.death_notices WHERE death_notices.queue = $2)");
     let is_stored = format!(
-        "dead_letter_retention_s IS DISTINCT FROM 0 OR fan_in IS NOT NULL OR {has_notices}"
+        "dead_letter_retention_s IS DISTINCT FROM 0 OR fan_in IS NOT NULL OR NOT {OWES_NOTHING} OR {has_notices}"
     );
     let end = expire(schema, &first, &is_stored);
     let wakes = format!("{WAKES} OR EXISTS (SELECT FROM purged WHERE group_key IS NOT NULL)");
@@ -79,7 +80,7 @@ fn sweep(schema: &str, channel: &str) -> Statement {
         "WITH {READ_NOW}, expired AS MATERIALIZED ({expired}), {end},
          past AS MATERIALIZED (
              SELECT ctid AS id, purge_at AS at, {size} FROM {schema}.dead_jobs
-             WHERE queue = $2 AND purge_at IS NOT NULL AND purge_at <= {SAME_NOW}
+             WHERE queue = $2 AND purge_at IS NOT NULL AND purge_at <= {SAME_NOW} AND {OWES_NOTHING}
              ORDER BY purge_at, dead_jobs.id LIMIT {MAX_PER_STEP} - (SELECT count(*) FROM expired)
              FOR UPDATE SKIP LOCKED
          ),
@@ -303,7 +304,10 @@ impl Postgres {
         let locks_keys_first = !is_purge;
         let read = |row: &PgRow| {
             let mut job = job_with_origin(row)?;
-            job.run_id = job.run_id.or(get(row, "signalled")?);
+            if job.run_id.is_none() {
+                job.run_id = get(row, "signalled")?;
+                job.is_plain_requeue = job.run_id.is_some();
+            }
             Ok(job)
         };
         let jobs = inner

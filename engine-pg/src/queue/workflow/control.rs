@@ -4,6 +4,7 @@ use alkstore::engine::{CancelTarget, ClaimId, RequeuedJob, RunAddress, RunEnd, R
 use alkstore::{CancelOutcome, Result};
 use sqlx::postgres::PgRow;
 
+use super::saga::latest_kept;
 use crate::Postgres;
 use crate::queue::end::{End, end, keep_cancelled};
 use crate::queue::errors;
@@ -32,12 +33,11 @@ pub(super) struct Control {
 impl Control {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
         let waking = |parameter| waking(channel, "true", parameter);
-        let find = |call: &str| {
-            let text = format!(
-                "SELECT workflow_id, job_id FROM {schema}.{call} WHERE workflow_id IS NOT NULL"
-            );
-            Statement::reading("finding a workflow", text).with_any_planner()
+        let find = |call: &str, condition: &str| {
+            let text = format!("SELECT workflow_id, job_id FROM {schema}.{call} WHERE {condition}");
+            Statement::reading("finding a workflow", text)
         };
+        let latest_done = latest_kept(schema, "AND is_cancelled IS NOT TRUE");
         let end_claim = |call: String, wakes| {
             let text = format!(
                 "SELECT {schema}.{call} IS NULL, {} FROM {schema}.hold_run({NOW}, $2, $3, $4) AS workflow_id WHERE workflow_id IS NOT NULL",
@@ -61,8 +61,16 @@ impl Control {
             FROM unnest($1::bigint[]) WITH ORDINALITY AS given (id, ordinal) ORDER BY ordinal"
         );
         Self {
-            find_by_id: find(&format!("find_run({NOW}, $2, $3)")),
-            find_by_key: find("find_run_by_key($1, $2)"),
+            find_by_id: find(
+                &format!("find_run({NOW}, $2, $3)"),
+                "workflow_id IS NOT NULL",
+            )
+            .with_any_planner(),
+            find_by_key: find(
+                "find_run_by_key($2, $3)",
+                &format!("job_id > coalesce(({latest_done}), 0)"),
+            )
+            .replanned(),
             record_requeues: record_requeues(schema),
             request_cancel: Statement::new(REQUESTING, request_cancel),
             cancel_unstarted_members: cancel_unstarted_members(schema),
@@ -82,11 +90,18 @@ impl Control {
 /// The `CASE` ensures that the workflow's other steps are only read if it has a request.
 pub(in crate::queue) fn cancel_requested_at(schema: &str) -> String {
     format!(
-        "(SELECT CASE WHEN steps.kind <> 'retry' AND (
-                SELECT true FROM {schema}.steps AS other WHERE other.run_id = request.run_id AND other.kind = 'cancelled' LIMIT 1
+        "(SELECT CASE WHEN (steps.kind <> 'retry' OR substr(steps.value, 2, 21) = '\"is_cancellable\":true') AND (
+                SELECT true FROM {schema}.steps AS other WHERE other.run_id = request.run_id AND other.kind IN ('cancelled', 'pivot') LIMIT 1
             ) IS NULL THEN sent_at END
             FROM {schema}.signals AS request WHERE request.run_id = steps.run_id AND request.number < 0
             ORDER BY request.number DESC LIMIT 1)"
+    )
+}
+
+/// Matches rows of `jobs` without unconsumed signals.
+pub(in crate::queue) fn has_no_signals(schema: &str) -> String {
+    format!(
+        "(SELECT true FROM {schema}.signals WHERE signals.run_id = coalesce(jobs.run_id, jobs.id) AND number > 0 LIMIT 1) IS NULL"
     )
 }
 
@@ -107,14 +122,15 @@ fn record_requeues(schema: &str) -> Statement {
     Statement::new("enqueueing", text).replanned()
 }
 
-/// The bulk form of the SQL function `cancel_unstarted`, for the members of fan-in `$2`. It needs no
-/// subtransactions, because it only runs in a worker's own short transaction.
+/// The bulk form of the SQL function `cancel_unstarted`, for the members of fan-in `$2`. It uses no
+/// subtransactions, so a member that is claimed just as we lock it stays locked until the commit.
 fn cancel_unstarted_members(schema: &str) -> Statement {
     let which = format!(
         "WHERE id = ANY (ARRAY(
             SELECT id FROM {schema}.jobs WHERE member_of = $2 AND {REPLACEABLE} AND (expires_at <= {SAME_NOW}) IS NOT TRUE
-            FOR UPDATE SKIP LOCKED
-        ))"
+                AND {} FOR UPDATE SKIP LOCKED
+        ))",
+        has_no_signals(schema)
     );
     let end = end(schema, &which, End::Cancelled);
     let keep = keep_cancelled(schema, SAME_NOW);
@@ -138,7 +154,7 @@ impl Postgres {
         };
         let arguments = || match address {
             RunAddress::Id(id) => arguments![self.inner().arguments(); queue, id],
-            RunAddress::Key(key) => arguments![queue, key],
+            RunAddress::Key(key) => arguments![self.inner().arguments(); queue, key],
         };
         let read = |row: &PgRow| {
             Ok(RunIds {

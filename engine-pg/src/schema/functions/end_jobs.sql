@@ -3,7 +3,7 @@
 
 -- Finishes one job, where `how` is `done`, `cancelled` or `expired`. Returns whether the job was
 -- removed and whether to wake its queue. An ack passes the claim count in `claims`, and also
--- deletes up to `purges` done jobs past their retention. Keep this in sync with `end` in
+-- deletes up to `purges` done jobs past their retention. A cancel spares a saga that owes. Keep this in sync with `end` in
 -- queue/end.rs.
 --
 -- A handler's ack sets `gives_way`, which polls a locked job for 500 ms and then fails. If it
@@ -39,7 +39,7 @@ BEGIN
         SET CONSTRAINTS {schema}.live_run_gone DEFERRED;
     END IF;
     DELETE FROM {schema}.jobs WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND CASE how
-        WHEN 'done' THEN attempts + released = claims AND {lease_is_valid} WHEN 'expired' THEN expires_at <= now ELSE true END
+        WHEN 'done' THEN attempts + released = claims AND {lease_is_valid} WHEN 'expired' THEN expires_at <= now ELSE {owes_nothing} END
     RETURNING * INTO ended;
     has_ended := FOUND;
     wakes := false;
@@ -61,7 +61,8 @@ BEGIN
         FROM {schema}.fan_ins WHERE id = ended.member_of;
         INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in)
         SELECT queue, group_key, due_at, since, fan_in FROM {schema}.check_members(now, ARRAY[ended.member_of]);
-    ELSIF ended.fan_in IS NOT NULL THEN
+    END IF;
+    IF ended.fan_in IS NOT NULL THEN
         INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in)
         VALUES (of_queue, {no_group}, {cleanup_check}, now, ended.fan_in);
     END IF;

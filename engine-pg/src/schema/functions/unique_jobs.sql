@@ -291,6 +291,8 @@ BEGIN
         -- The new expiry may be before the watermark, and the `late_job` trigger ignores opened jobs.
         PERFORM nextval({late_jobs});
     END IF;
+    -- The replacement must not inherit cancellation requests.
+    DELETE FROM {schema}.signals WHERE run_id = (SELECT coalesce(run_id, id) FROM {schema}.jobs WHERE id = of_job) AND number < 0;
     -- Leave an unchanged key's row unlocked, so that a claim can mark it. Above READ COMMITTED we
     -- always lock it, because a mark could cause a serialization failure later.
     UPDATE {schema}.unique_keys SET unique_for_s = taken_s, runs_again = false, skipped_claims = NULL

@@ -67,6 +67,10 @@ BEGIN
         SELECT ctid FROM {schema}.dead_jobs WHERE id BETWEEN job AND job AND run_id IS NULL ORDER BY id LIMIT 1
         FOR NO KEY UPDATE SKIP LOCKED
     );
+    IF FOUND THEN
+        -- Without this, a requeue would take it for a workflow that has begun.
+        INSERT INTO {schema}.requeued_runs VALUES (link_dead_job.job, link_dead_job.job, link_dead_job.job) ON CONFLICT DO NOTHING;
+    END IF;
 END
 {quote};
 
@@ -107,13 +111,13 @@ BEGIN
 END
 {quote};
 
--- Cancels a job that is unclaimed, has begun no workflow, and can be locked without waiting.
+-- Cancels a job that is unclaimed, has no signals, has begun no workflow, and can be locked without waiting.
 -- Otherwise returns false and keeps no lock.
 CREATE OR REPLACE FUNCTION {schema}.cancel_unstarted(now bigint, job bigint) RETURNS boolean LANGUAGE plpgsql AS {quote}
 BEGIN
     IF (
         SELECT CASE WHEN unique_key IS NOT NULL THEN {schema}.lock_key(queue, unique_key, {no_wait}) END IS NOT FALSE
-        FROM {schema}.jobs WHERE id = job AND {is_replaceable}
+        FROM {schema}.jobs WHERE id = job AND {is_replaceable} AND {has_no_signals}
     ) THEN
         PERFORM FROM {schema}.jobs WHERE id = job AND {is_replaceable} FOR UPDATE SKIP LOCKED;
         IF FOUND THEN

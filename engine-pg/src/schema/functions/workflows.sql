@@ -16,7 +16,7 @@ DECLARE
     held record;
 BEGIN
     LOOP
-        SELECT coalesce(run_id, id) AS id, has_begun, claim_expires_at - now <= visibility_timeout_s / 2 AS is_old INTO held FROM {schema}.jobs
+        SELECT coalesce(run_id, id) AS id, run_id, has_begun, claim_expires_at - now <= visibility_timeout_s / 2 AS is_old INTO held FROM {schema}.jobs
         WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND {lease_is_valid}
         FOR NO KEY UPDATE SKIP LOCKED;
         EXIT WHEN FOUND;
@@ -34,7 +34,7 @@ BEGIN
         UPDATE {schema}.jobs SET run_id = held.id, has_begun = true, claim_expires_at = CASE WHEN held.is_old
             THEN now + least(visibility_timeout_s, 9223372036854775807 - greatest(now, 0)) ELSE claim_expires_at END
         WHERE id = job;
-        IF held.has_begun IS NULL AND held.id <> job THEN
+        IF held.has_begun IS NULL AND held.run_id IS NOT NULL THEN
             UPDATE {schema}.requeued_runs SET plain_job = NULL WHERE id = held.id;
         END IF;
     END IF;
@@ -271,7 +271,7 @@ END
 {quote};
 
 -- Processes a workflow's check, resuming the job if its wait is over. If the job has no `run_id`
--- yet, sets it so that deleting the job will delete the signals. If the job is gone, deletes the
+-- yet, sets it so that deleting the job will delete the signals, and records that it is plain. If the job is gone, deletes the
 -- workflow. Returns false if the job is locked.
 CREATE OR REPLACE FUNCTION {schema}.follow_run(now bigint, this bigint) RETURNS boolean LANGUAGE plpgsql SET enable_sort = off AS {quote}
 DECLARE
@@ -283,9 +283,11 @@ BEGIN
         PERFORM {schema}.wake_run(now, this, its_job);
     ELSIF NOT is_told THEN
         UPDATE {schema}.jobs SET run_id = this WHERE id = its_job;
+        INSERT INTO {schema}.requeued_runs VALUES (this, its_job, its_job) ON CONFLICT DO NOTHING;
     ELSE
         -- Above READ COMMITTED, `leave_run` misses a row that was backfilled after its snapshot.
         DELETE FROM {schema}.suspensions WHERE run_id = this AND (SELECT true FROM {schema}.jobs WHERE id = suspensions.job) IS NULL;
+        PERFORM {schema}.link_dead_job(its_job);
         -- With `id = its_job`, a plan made for an empty table could scan another index that contains `id`.
         UPDATE {schema}.dead_jobs SET run_id = this
         WHERE ctid = (SELECT ctid FROM {schema}.dead_jobs WHERE id BETWEEN its_job AND its_job ORDER BY id LIMIT 1 FOR NO KEY UPDATE SKIP LOCKED);

@@ -11,6 +11,7 @@ use crate::error::SqlResult;
 use crate::executor::{Executor, values};
 use crate::notify::wake_queue;
 use crate::queue::row::{DEAD_COLUMNS, job_with_requeue_flag};
+use crate::queue::workflow::saga::OWES_NOTHING;
 use crate::queue::{fan_in, workflow};
 
 /// Maximum number of jobs in one time slice.
@@ -24,12 +25,12 @@ pub(crate) struct Overdue {
     pub(crate) remove: &'static str,
 }
 
+const PAST_RETENTION: &str = formatcp!(
+    "FROM __alkstore_dead_jobs WHERE queue = ?1 AND purge_at <= ?2 AND {OWES_NOTHING} ORDER BY purge_at LIMIT ?3"
+);
 pub(crate) const PURGE: Overdue = Overdue {
-    sizes: "SELECT length(payload) FROM __alkstore_dead_jobs
-         WHERE queue = ?1 AND purge_at <= ?2 ORDER BY purge_at LIMIT ?3",
-    remove: "DELETE FROM __alkstore_dead_jobs WHERE id IN (
-             SELECT id FROM __alkstore_dead_jobs
-             WHERE queue = ?1 AND purge_at <= ?2 ORDER BY purge_at LIMIT ?3)",
+    sizes: formatcp!("SELECT length(payload) {PAST_RETENTION}"),
+    remove: formatcp!("DELETE FROM __alkstore_dead_jobs WHERE id IN (SELECT id {PAST_RETENTION})"),
 };
 
 pub(crate) const PURGE_DONE: Overdue = Overdue {

@@ -7,6 +7,7 @@ use alkstore::CancelOutcome;
 use alkstore::engine::{CancelTarget, ClaimId, RunAddress, RunEnd, RunIds, TopicSet};
 use const_format::formatcp;
 
+use super::saga::LATEST_DONE;
 use super::suspension::{wake, wake_members};
 use super::{JOB, RAISE_VERSION, SET_STARTED, mark_any_recipient, mark_live_recipient};
 use crate::database::Time;
@@ -41,6 +42,7 @@ const LOCATE_BY_KEY: &str = formatcp!(
     "{SELECT_IDS} FROM __alkstore_jobs WHERE id = ({FIND_UNIQUE})
     UNION ALL {SELECT_IDS} FROM __alkstore_dead_jobs WHERE id = (
         SELECT max(id) FROM __alkstore_dead_jobs INDEXED BY __alkstore_dead_jobs_keys WHERE queue = ?1 AND unique_key = ?2)
+        AND id > coalesce(({LATEST_DONE}), 0)
     LIMIT 1"
 );
 
@@ -90,7 +92,10 @@ pub(in crate::queue) async fn locate(
     };
     match address {
         RunAddress::Id(id) => conn.row(LOCATE_BY_ID, &values![id, queue, now], read).await,
-        RunAddress::Key(key) => conn.row(LOCATE_BY_KEY, &values![queue, key], read).await,
+        RunAddress::Key(key) => {
+            conn.row(LOCATE_BY_KEY, &values![queue, key, now], read)
+                .await
+        }
     }
 }
 

@@ -20,11 +20,18 @@ impl ReplayState {
         locked(&self.state).cancel(name)
     }
 
+    /// Returns whether a request would end a wait now.
+    pub(crate) fn hears_requests(&self) -> bool {
+        let state = locked(&self.state);
+        let was_cancelled = state.cancelled_wait.is_some() || state.returned_cancellation.is_some();
+        state.phase.hears_requests() && !was_cancelled
+    }
+
     /// Returns the first steps that a cancelled workflow has skipped: stored ones that the handler
     /// never reached, and failed ones that it ignored.
     pub(crate) fn skipped_after_cancellation(&self) -> Vec<String> {
         let state = locked(&self.state);
-        if !state.has_returned_cancellation {
+        if state.returned_cancellation.is_none() {
             return Vec::new();
         }
         let unreached = state
@@ -42,8 +49,8 @@ impl ReplayState {
 impl State {
     pub(super) fn cancel(&mut self, name: &str) -> Failure {
         self.cancelled_wait = None;
-        self.has_returned_cancellation = true;
-        failure(name, &"the workflow was cancelled").into_cancelled()
+        let cancellation = failure(name, &"the workflow was cancelled").into_cancelled();
+        self.returned_cancellation.insert(cancellation).clone()
     }
 
     /// Fails until the handler has reached the wait that is stored as cancelled, if there is one. A

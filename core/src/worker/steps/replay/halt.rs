@@ -8,8 +8,11 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::ReplayState;
+use super::{ReplayState, State};
 use crate::engine::locked;
+use crate::saga::STILL_OWES;
+use crate::saga::rollback::Cause;
+use crate::saga::rules::{Ending, OnEnding};
 use crate::worker::jobs::claimed::Verdict;
 use crate::worker::jobs::executor::transaction::NOT_RUN;
 use crate::worker::steps::continuation::Continuation;
@@ -26,6 +29,7 @@ pub(crate) enum Halt {
     /// The worker is shutting down, so the job is released before its next step.
     Shutdown,
     Continue(Arc<Continuation>),
+    RollBack(Cause),
     End(AttemptResult),
 }
 
@@ -71,11 +75,15 @@ impl ReplayState {
         match state.halt.clone() {
             Some(Halt::Suspend { duration, .. }) => Ok(Outcome::Snooze(duration)),
             Some(Halt::Shutdown | Halt::Continue(_)) => NOT_RUN,
+            Some(Halt::RollBack(Cause::Cancelled)) => {
+                Err(Failure::from("the workflow was cancelled").into_cancelled())
+            }
+            Some(Halt::RollBack(Cause::Failed(error))) => Err(Failure::permanent(error)),
             Some(Halt::End(result)) => result,
             None => {
                 let result = result.ok_or("the attempt was halted")?;
                 if let Ok(Outcome::Done) = result {
-                    state.check_cancellation_reached()?;
+                    state.check_can_succeed()?;
                 }
                 result
             }
@@ -87,36 +95,73 @@ impl ReplayState {
     }
 
     /// Decides what to write for an attempt. The `around` wrapper sees a suspension, continuation
-    /// or shutdown as a snooze, and overrides it by returning anything else.
+    /// or shutdown as a snooze, and overrides it by returning anything else. It can't override a rollback.
     pub(crate) fn verdict(&self, result: AttemptResult) -> Verdict {
-        if let Ok(Outcome::Snooze(_)) = result {
-            match locked(&self.state).halt {
-                Some(Halt::Suspend { step, .. }) => return Verdict::Suspended { step },
-                Some(Halt::Shutdown) => return Verdict::Released { delay_s: 0 },
-                Some(Halt::Continue(ref next)) => return Verdict::Continued(Arc::clone(next)),
-                _ => {}
+        let state = &mut *locked(&self.state);
+        match (&state.halt, &result) {
+            (Some(Halt::RollBack(cause)), _) => return Verdict::RolledBack(cause.clone()),
+            (Some(Halt::Suspend { step, .. }), Ok(Outcome::Snooze(_))) => {
+                return Verdict::Suspended { step: *step };
             }
+            (Some(Halt::Shutdown), Ok(Outcome::Snooze(_))) => {
+                return Verdict::Released { delay_s: 0 };
+            }
+            (Some(Halt::Continue(next)), Ok(Outcome::Snooze(_))) => {
+                return Verdict::Continued(Arc::clone(next));
+            }
+            _ => {}
         }
-        match result {
-            Err(failure) => self.verdict_for_failure(failure),
+        let verdict = match result {
+            Err(failure) => state.verdict_for_failure(failure),
             result => Verdict::Returned(result),
+        };
+        state.account_for_compensations(verdict)
+    }
+}
+
+impl State {
+    /// Fails if the workflow must not be acked or continued.
+    pub(super) fn check_can_succeed(&self) -> Result<(), String> {
+        if self.phase.on_ending(Ending::Success) != OnEnding::Accept {
+            return Err(STILL_OWES.to_owned());
         }
+        self.check_cancellation_reached()
     }
 
-    fn verdict_for_failure(&self, failure: Failure) -> Verdict {
-        let state = &mut *locked(&self.state);
-        // An error that merely quotes the cancellation may be about a failed clean-up.
-        if failure.is_cancelled() && state.has_returned_cancellation {
+    fn verdict_for_failure(&mut self, failure: Failure) -> Verdict {
+        let returned = self.returned_cancellation.as_ref();
+        if returned.is_some_and(|cancellation| failure.passes_on(cancellation)) {
             return Verdict::Cancelled;
         }
         // Adding context turns a permanent failure into an ordinary one with a longer text.
         let wraps = |cause: &Failure| failure.message().contains(cause.message());
         Verdict::Returned(Err(
-            match state.blocking_failure.take().filter(Failure::is_permanent) {
+            match self.blocking_failure.take().filter(Failure::is_permanent) {
                 Some(cause) if wraps(&cause) => Failure::permanent(failure),
                 Some(cause) => cause,
                 None => failure,
             },
         ))
+    }
+
+    fn account_for_compensations(&self, verdict: Verdict) -> Verdict {
+        let (ending, error) = match &verdict {
+            Verdict::Returned(Ok(Outcome::Done)) => (Ending::Success, None),
+            Verdict::Cancelled => (Ending::Cancellation, None),
+            Verdict::Returned(Ok(Outcome::Fail { error })) => {
+                (Ending::PermanentFailure, Some(&**error))
+            }
+            Verdict::Returned(Err(failure)) if failure.is_permanent() => {
+                (Ending::PermanentFailure, Some(failure.message()))
+            }
+            _ => return verdict,
+        };
+        match self.phase.on_ending(ending) {
+            OnEnding::Accept => verdict,
+            OnEnding::Refuse => Verdict::Returned(Err(STILL_OWES.into())),
+            OnEnding::RollBack => {
+                Verdict::RolledBack(error.map_or(Cause::Cancelled, Cause::failed))
+            }
+        }
     }
 }

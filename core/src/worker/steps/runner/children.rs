@@ -5,14 +5,17 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Runner as _, WorkflowRunner};
-use crate::engine::{CancelTarget, Engine, MemberEnd, SavedStep, Scope, StepKind, Topic};
+use crate::engine::{Engine, MemberEnd, SavedStep, StepKind, Topic};
 use crate::error::Error;
 use crate::queue::builder::JobBuilder;
 use crate::queue::request::Sent;
 use crate::queue::run::VALUE_LIMIT;
+use crate::saga::children::{DeadChildren, forward_request};
+use crate::saga::rollback::Cause;
+use crate::saga::rules::{Ending, OnEnding};
 use crate::worker::Failure;
 use crate::worker::steps::encode;
-use crate::worker::steps::replay::{StepError, StepGuard, failure};
+use crate::worker::steps::replay::{Halt, StepError, StepGuard, failure};
 use crate::worker::steps::retry::shortened;
 
 /// Why [`Attempt::call`](crate::worker::Attempt::call) got no output from its child job.
@@ -127,42 +130,40 @@ impl<E: Engine> WorkflowRunner<E> {
         Ok(encode(name, &Err::<(), _>(error))?)
     }
 
-    /// Returns the id and member queue of each fan-in that still has live children. A finished
-    /// child never becomes live again, so the list can be stale but not incomplete.
-    pub(super) async fn live_fan_ins(&self) -> Result<Vec<(i64, String)>, StepError> {
-        let mut live = Vec::new();
+    /// Returns a fan-in that still has live children. A finished child never becomes a member again, so
+    /// the answer can be stale, but `None` is final.
+    pub(super) async fn live_fan_in(&self) -> Result<Option<i64>, StepError> {
         for id in self.replay.fan_ins() {
-            let find = || async {
-                let engine = self.store().engine_if_open()?;
-                engine.find_fan_in(Scope::AutoCommit, id).await
-            };
-            let fan_in = self
-                .with_retries(find)
-                .await?
-                .filter(|fan_in| !fan_in.is_over());
-            live.extend(fan_in.map(|fan_in| (id, fan_in.member_queue)));
+            let fan_in = self.with_retries(|| self.store().fan_in(id)).await?;
+            if fan_in.is_some_and(|fan_in| !fan_in.is_over()) {
+                return Ok(Some(id));
+            }
         }
-        Ok(live)
+        Ok(None)
     }
 
-    /// Stores a wait as cancelled and forwards the request to all children, in one commit. Returns
-    /// the error for the handler.
+    /// Acts on a request that has ended a wait. A workflow that owes is rolled back. Any other stores the
+    /// wait as cancelled and forwards the request to all children, in one commit. Returns the error for
+    /// the handler.
     ///
-    /// Only the claim's holder can add children, so none can be missed. Forwarding when the request
-    /// is made would race with a join.
+    /// Only the claim's holder can add children, so none can be missed. The request's sender has
+    /// forwarded it too, but may have raced with a join.
     pub(super) async fn cancel_wait(&self, mut step: StepGuard<'_>) -> Result<Failure, StepError> {
+        if self.replay.phase().on_ending(Ending::Cancellation) == OnEnding::RollBack {
+            return Err(self.replay.halt(Halt::RollBack(Cause::Cancelled)));
+        }
         let name = step.name;
-        let fan_ins = self.live_fan_ins().await?;
+        let joins = self.replay.fan_ins();
         let (mut tx, _permit) = self.begin_step(name).await?;
-        for (fan_in, queue) in &fan_ins {
-            tx.wakes.add(Topic::queue(queue));
-            let members = CancelTarget::Members {
-                queue,
-                fan_in: *fan_in,
-            };
-            let forwarded =
-                tx.run(async |engine, scope| engine.request_cancel(scope, members).await);
-            forwarded.await.map_err(|error| self.fail(name, &error))?;
+        let reached = tx.run(async |engine, scope| {
+            forward_request(engine, scope, &joins, DeadChildren::Lock).await
+        });
+        for queue in reached
+            .await
+            .map_err(|error| self.fail(name, &error))?
+            .queues
+        {
+            tx.wakes.add(Topic::queue(&queue));
         }
         let original_kind = encode(name, &step.kind)?;
         let mut cancelled = self.new_step(&mut step, Some(&original_kind), Some(Duration::ZERO));

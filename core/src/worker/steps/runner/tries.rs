@@ -8,19 +8,26 @@ use crate::engine::{Engine, StepKind};
 use crate::payload;
 use crate::worker::Failure;
 use crate::worker::steps::encode;
-use crate::worker::steps::replay::{StepError, StepGuard, in_step};
+use crate::worker::steps::replay::{Lookup, StepError, StepGuard, in_step};
 use crate::worker::steps::retry::{FailedTries, StepRetry};
 
 impl<E: Engine> WorkflowRunner<E> {
-    /// Suspends again if the job was claimed before the next try is due. That happens after a crash
-    /// between saving a try and suspending.
-    pub(super) fn finish_backoff<'s>(
+    /// Delivers a request that has ended the delay. Otherwise suspends again if the job was claimed before
+    /// the next try is due, which happens after a crash between saving a try and suspending.
+    pub(super) async fn finish_backoff<'s>(
         &self,
         step: StepGuard<'s>,
-    ) -> Result<StepGuard<'s>, StepError> {
+    ) -> Result<Lookup<'s>, StepError> {
+        if step.is_cancellable && self.replay.hears_requests() {
+            let run_id = self.claimed.job.run_or_own_id();
+            let request = self.with_retries(|| self.store().cancel_requested_at(run_id));
+            if Box::pin(request).await?.is_some() {
+                return Box::pin(self.cancel_wait(step)).await.map(Lookup::Failed);
+            }
+        }
         match step.next_try_at {
             Some(at) if Some(at) > self.claimed.job.claimed_at => Err(self.suspend(step, at)),
-            _ => Ok(step),
+            _ => Ok(Lookup::Open(step)),
         }
     }
 
@@ -37,7 +44,10 @@ impl<E: Engine> WorkflowRunner<E> {
         if self.claimed.token().is_cancelled() {
             return Err(self.end_with(in_step(name, failure.message().into())));
         }
-        let failed = FailedTries::new(step.failed_tries.saturating_add(1), &failure);
+        let mut failed = FailedTries::new(step.failed_tries.saturating_add(1), &failure);
+        let delay = retry.delay_after(&failed);
+        failed.is_cancellable =
+            delay.is_some() && (retry.is_cancellable || self.replay.phase().owes());
         let value = encode(name, &failed)?;
         // Postgres can't store NUL in text.
         let error = failed.error.replace('\0', "\u{fffd}");
@@ -45,7 +55,7 @@ impl<E: Engine> WorkflowRunner<E> {
         let mut new = self.new_step(&mut step, Some(&value), None);
         new.error = Some(&error);
         new.changes_job = true;
-        new.timeout_s = retry.delay_after(&failed);
+        new.timeout_s = delay;
         new.kind = new.timeout_s.map_or(StepKind::Failed, |_| StepKind::Retry);
         let saved = self.save_without_tx(&new).await?;
         self.apply_saved(step, Some(&value), saved)?;

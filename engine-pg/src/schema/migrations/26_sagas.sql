@@ -3,7 +3,7 @@ DO {quote}
 DECLARE
     deadlock_ms bigint := (SELECT setting FROM pg_settings WHERE name = 'deadlock_timeout');
     tables regclass[] := ARRAY(
-        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('schema_version', ' '))
+        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('done_jobs schema_version', ' '))
             AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name}) ORDER BY relname
     );
     -- Optional limits on the wait for each attempt's first exclusive lock, and on all attempts together.
@@ -77,7 +77,45 @@ END
 {quote};
 
 
+CREATE INDEX done_jobs_keys ON {schema}.done_jobs (hashtextextended(unique_key, hashtextextended(queue, 0)), (id + 0))
+    WHERE num_nonnulls(unique_key) = 1;
+
 {function take_group_heads}
+
+{function end_job}
+
+{function replace_job}
+
+{function hold_run}
+
+{function save_step}
+
+{function wake_run}
+
+{function follow_run}
+
+{function link_dead_job}
+
+{function cancel_unstarted}
+
+{function forget_steps}
+
+{function require_sagas}
+
+{function save_saga_step}
+
+{function lock_run}
+
+{function await_members}
+
+{function roll_back_run}
+
+{function drop_rerun}
+
+GRANT EXECUTE ON FUNCTION {schema}.require_sagas(),
+    {schema}.save_saga_step(bigint, text, bigint, bigint, bigint, text, text, bytea, text), {schema}.lock_run(text, bigint),
+    {schema}.await_members(bigint, bigint), {schema}.roll_back_run(bigint, bigint, text, bigint[], bigint[], bigint[], boolean),
+    {schema}.drop_rerun(text, text) TO PUBLIC;
 
 ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 26;
 UPDATE {schema}.schema_version SET revision = DEFAULT;

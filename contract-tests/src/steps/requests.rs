@@ -1,0 +1,234 @@
+//! Cancellation requests that a job or its children could otherwise escape.
+
+use super::*;
+
+async fn charge(_: Attempt<()>, order: i64, log: Log) -> Result<(), Failure> {
+    log.add(order);
+    Ok(())
+}
+
+// Guarantees: WC12
+pub(super) async fn a_plain_job_with_a_request_does_not_run_again<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let worker = runs.worker(charge);
+    // How the attempt ends, and whether the request comes before that.
+    for (end, is_running) in [
+        ("retry", true),
+        ("release", true),
+        ("crash", true),
+        ("die", true),
+        ("die", false),
+    ] {
+        let id = runs.send(1).await;
+        let claim = runs.queue.claim_one("w").await.unwrap().unwrap();
+        if is_running {
+            assert_eq!(runs.cancel(id).await, CancelOutcome::Requested);
+            assert!(runs.queue.claim_one("w").await.unwrap().is_none());
+        }
+        match end {
+            "retry" => assert!(claim.retry("outage", None).await.unwrap()),
+            "release" => assert!(claim.release().await.unwrap()),
+            "die" => assert!(claim.fail(None).await.unwrap()),
+            _ => {}
+        }
+        if !is_running {
+            assert_eq!(runs.cancel(id).await, CancelOutcome::Dead);
+        }
+        if end == "die" {
+            runs.requeue(id).await;
+        }
+        runs.drain(&worker, HOUR).await;
+        assert_eq!(runs.log.all(), [""; 0], "{end}");
+        assert_eq!(runs.queue.workflow(id).get().await.unwrap(), None);
+    }
+    runs.assert_tidy(h).await;
+}
+
+/// Its first step may have taken effect, although nothing is stored.
+// Guarantees: WC12
+pub(super) async fn a_workflow_without_stored_steps_still_cleans_up<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let id = runs.send(1).await;
+    let lost = runs.worker(async |run, _, _| run.step("charge", async || fail("no reply")).await);
+    runs.drain(&lost, HOUR).await;
+    runs.cancel(id).await;
+    runs.requeue(id).await;
+    assert_eq!(runs.done(&runs.worker(charge), NOW).await, 1);
+}
+
+// Guarantees: WC12
+pub(super) async fn a_new_job_with_the_same_key_inherits_no_request<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let send = async |order, on_conflict| {
+        let job = runs.queue.job(&order).unique(KEY, on_conflict);
+        job.send().await.unwrap().id
+    };
+    let waits = runs.worker(async |mut run, order, log| {
+        run.sleep("wait", NOW).await?;
+        charge(run, order, log).await
+    });
+    let first = send(1, OnConflict::Keep).await;
+    let workflow = runs.queue.workflow(first);
+    let fails = runs.worker(async move |_, _, _| {
+        workflow.request_cancel().await?;
+        fail("outage")
+    });
+    runs.drain(&fails, NOW).await;
+    send(2, OnConflict::Keep).await;
+    runs.done(&waits, HOUR).await;
+
+    let third = send(3, OnConflict::Keep).await;
+    let claim = runs.queue.claim_one("w").await.unwrap().unwrap();
+    runs.cancel(third).await;
+    assert!(claim.snooze(60).await.unwrap());
+    assert_eq!(send(4, OnConflict::Replace).await, third);
+    runs.done(&waits, HOUR).await;
+    assert_eq!(runs.log.all(), ["2", "4"]);
+}
+
+// Guarantees: WC12
+pub(super) async fn a_request_by_key_drops_the_rerun<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    runs.send_keyed(1).await;
+    let claim = runs.queue.claim_one("w").await.unwrap().unwrap();
+    let rerun = runs.queue.job(&2).unique(KEY, OnConflict::RunAgain);
+    rerun.send().await.unwrap();
+    runs.queue
+        .workflow_by_key(KEY)
+        .request_cancel()
+        .await
+        .unwrap();
+    assert!(claim.ack().await.unwrap());
+    assert_eq!(runs.done(&runs.worker(charge), HOUR).await, 0);
+    runs.send_keyed(3).await;
+    assert_eq!(runs.done(&runs.worker(charge), HOUR).await, 1);
+}
+
+// Guarantees: WC12
+pub(super) async fn a_job_with_signals_gets_to_clean_up<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let id = runs.send(1).await;
+    runs.pay(id, 250).await;
+    assert_eq!(runs.cancel(id).await, CancelOutcome::Requested);
+    let worker = runs.worker(async |mut run, _, log| {
+        let cancelled = run.receive(PAID, DAY).await.unwrap_err();
+        log.add(format!("{:?}", run.receive(PAID, NOW).await?));
+        Err(cancelled)
+    });
+    assert_eq!(runs.drain(&worker, NOW).await.cancelled, 1);
+    assert_eq!(runs.log.all(), ["Some(250)"]);
+}
+
+// Guarantees: WC13
+pub(super) async fn a_request_reaches_a_dead_child<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let children = runs.children();
+    let queue = children.clone();
+    let parent = runs.worker(async move |mut run, _, _| {
+        run.call::<()>("pay out", queue.job(&1), HOUR).await?.ok();
+        run.sleep("wait", DAY).await
+    });
+    for requeues_first in [true, false] {
+        let id = runs.send(0).await;
+        runs.drain(&parent, NOW).await;
+        let child = children.claim_one("w").await.unwrap().unwrap();
+        let dead = child.id;
+        assert!(child.fail(None).await.unwrap());
+        runs.drain(&parent, NOW).await;
+        let requeue = async || children.requeue(dead).await.unwrap().unwrap();
+        if requeues_first {
+            requeue().await;
+        }
+        runs.cancel(id).await;
+        assert_eq!(runs.drain(&parent, NOW).await.cancelled, 1);
+        if !requeues_first {
+            requeue().await;
+        }
+        assert!(children.claim_one("w").await.unwrap().is_none());
+    }
+}
+
+/// No worker runs the parent or its child after the request.
+// Guarantees: WC13
+pub(super) async fn a_request_reaches_awaited_children_at_once<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let (queue, children) = (runs.queue.clone(), runs.children());
+    let worker = runs.worker(async move |mut run, depth, _| {
+        let next = if depth == 0 { &queue } else { &children };
+        let cancelled = run
+            .call::<()>("pay out", next.job(&1), DAY)
+            .await
+            .unwrap_err();
+        run.call::<()>("refund", children.job(&2), DAY).await?.ok();
+        Err(cancelled)
+    });
+    let id = runs.send(0).await;
+    runs.drain(&worker, NOW).await;
+    runs.cancel(id).await;
+    assert!(runs.children().claim_one("w").await.unwrap().is_none());
+
+    // A repeated request must not reach the clean-up.
+    runs.drain(&worker, NOW).await;
+    runs.cancel(id).await;
+    assert_eq!(
+        [runs.finish_child().await, runs.finish_child().await],
+        [2, 2]
+    );
+}
+
+// Guarantees: WC6
+pub(super) async fn a_cancellation_survives_another_error_type<H: Harness>(h: &H) {
+    type Boxed = Box<dyn std::error::Error + Send + Sync>;
+    let runs = open(h).await;
+    let worker = runs.worker(async |mut run, way, _| {
+        let failure = match way {
+            3 => Failure::permanent("declined"),
+            _ => run.sleep("wait", DAY).await.unwrap_err(),
+        };
+        Err(match way {
+            0 => String::from(failure).into(),
+            1 => Boxed::from(failure).into(),
+            _ => Failure::with_causes(Boxed::from(failure)),
+        })
+    });
+    let ids = runs.queue.each(&[0, 1, 2]).send().await.unwrap();
+    runs.done(&worker, NOW).await;
+    for id in ids {
+        runs.cancel(id).await;
+    }
+    runs.send(3).await;
+    let drained = runs.drain(&worker, HOUR).await;
+    assert_eq!((drained.cancelled, errors(&drained)), (3, vec!["declined"]));
+}
+
+// Guarantees: WC3
+pub(super) async fn a_kept_success_supersedes_a_dead_job_with_its_key<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    runs.set_policy(Policy::default().keep_done(DAY)).await;
+    let by_key = runs.queue.workflow_by_key(KEY);
+    let latest = async || {
+        by_key
+            .latest()
+            .await
+            .unwrap()
+            .map(|job| (job.id, job.state))
+    };
+    assert_eq!(latest().await, None);
+    let dead = runs.send_keyed(1).await;
+    runs.kill_next().await;
+    let cancelled = runs.send_keyed(2).await;
+    assert_eq!(latest().await, Some((cancelled, JobState::Pending)));
+    runs.cancel(cancelled).await;
+    assert_eq!(latest().await, Some((cancelled, JobState::Cancelled)));
+    assert_eq!(by_key.get().await.unwrap().unwrap().id, dead);
+
+    let done = runs.send_keyed(3).await;
+    runs.done(&runs.worker(charge), NOW).await;
+    assert_eq!(
+        by_key.signal(PAID, &1).await.unwrap(),
+        SignalOutcome::NotFound
+    );
+    assert_eq!(latest().await, Some((done, JobState::Done)));
+    runs.clock.advance(2 * DAY);
+    assert_eq!(latest().await, Some((dead, JobState::Dead)));
+}

@@ -1,0 +1,70 @@
+//! No compensation overtakes a child's effect.
+
+use super::*;
+
+const PARENT: Script = &[
+    Owe("refund"),
+    Owe("release"),
+    Join(3),
+    Sleep("wait"),
+    Pivot("ship"),
+];
+
+// Guarantees: SG4, SG7
+pub(in crate::steps) async fn compensations_wait_for_running_children<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    for deletes in [false, true] {
+        let id = runs.start(PARENT).await;
+        let mut running = runs.children().claim_batch("w", 2).await.unwrap();
+        if deletes {
+            assert!(runs.queue.cancel(id).await.unwrap());
+        } else {
+            runs.cancel(id).await;
+        }
+        runs.play(PARENT, NOW).await;
+        assert!(runs.is_gone(id).await);
+        // The third child hadn't started, and is gone.
+        assert!(runs.children().claim_one("w").await.unwrap().is_none());
+
+        assert!(running.remove(0).ack().await.unwrap());
+        assert_eq!(runs.compensate(MINUTE).await, [""; 0]);
+        assert!(running.remove(0).retry("outage", None).await.unwrap());
+        assert_eq!(runs.compensate(NOW).await, ["release", "refund"]);
+        runs.assert_all_tidy(h).await;
+    }
+}
+
+// Guarantees: SG4
+pub(in crate::steps) async fn a_rollback_reaches_dead_and_requeued_children<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let children = runs.children();
+    runs.start(PARENT).await;
+    let mut dead = Vec::new();
+    for child in children.claim_batch("w", 3).await.unwrap() {
+        dead.push(child.id);
+        assert!(child.fail(None).await.unwrap());
+    }
+    runs.play(PARENT, NOW).await;
+    children.requeue(dead[0]).await.unwrap().unwrap();
+    runs.clock.advance(DAY + HOUR);
+    let running = children.claim_one("w").await.unwrap().unwrap();
+    children.requeue(dead[1]).await.unwrap().unwrap();
+
+    runs.play(&[FailForGood], NOW).await;
+    children.requeue(dead[2]).await.unwrap().unwrap();
+    assert!(children.claim_one("w").await.unwrap().is_none());
+    assert_eq!(runs.log.all(), [""; 0]);
+    assert!(running.ack().await.unwrap());
+    assert_eq!(runs.compensate(NOW).await, ["release", "refund"]);
+}
+
+// Guarantees: SG2
+pub(in crate::steps) async fn a_request_after_the_pivot_spares_the_children<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let script = &[Owe("refund"), Pivot("ship"), Join(1)];
+    let id = runs.start(script).await;
+    runs.cancel(id).await;
+    runs.play(script, NOW).await;
+    runs.finish_child().await;
+    assert_eq!(runs.done(&runs.deploy(script), NOW).await, 1);
+}

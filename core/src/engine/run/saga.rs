@@ -1,0 +1,51 @@
+//! Types for sagas. See [`Queues::has_sagas`](crate::engine::Queues::has_sagas).
+
+/// The jobs that [`Queues::find_runs`](crate::engine::Queues::find_runs) looks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RunFilter<'a> {
+    /// All live members of a fan-in that have begun a workflow.
+    BegunMembers {
+        /// The fan-in's id.
+        fan_in: i64,
+    },
+    /// Up to [`MAX_PER_STEP`](crate::engine::MAX_PER_STEP) dead jobs that are past their retention and
+    /// [`Owing`](crate::SagaState::Owing).
+    OwingPastRetention {
+        /// The jobs' queue.
+        queue: &'a str,
+    },
+    /// The done or cancelled job with this unique key and the highest id, if it is still kept.
+    LatestKept {
+        /// The job's queue.
+        queue: &'a str,
+        /// The unique key.
+        key: &'a str,
+    },
+}
+
+/// The engine's part of rolling back a workflow. See
+/// [`Queues::roll_back_run`](crate::engine::Queues::roll_back_run).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Rollback<'a> {
+    /// The workflow's queue.
+    pub queue: &'a str,
+    /// The id of its live or dead job, which this transaction has locked.
+    pub job: i64,
+    /// That job's new encoded headers.
+    pub headers: &'a str,
+    /// The jobs that this transaction has enqueued as compensations, in the order in which they run.
+    pub compensations: &'a [i64],
+    /// The fan-ins of the workflow's joins.
+    pub joins: &'a [i64],
+    /// The workflow ids of children that were requeued, and so are no longer members of a join.
+    pub requeued_children: &'a [i64],
+    /// Whether to end the live job as for [`RunEnd::Cancelled`](crate::engine::RunEnd::Cancelled).
+    pub cancels: bool,
+}
+
+pub(crate) const LACKS_SAGAS: &str = "the engine lacks sagas, see `Queues::has_sagas`";
+
+pub(crate) fn lacks_sagas() -> crate::Error {
+    crate::Error::database("a workflow operation failed", LACKS_SAGAS)
+}

@@ -1,0 +1,91 @@
+//! Ending claimed jobs whose handler must not run.
+//!
+//! A request can't cancel a job that is running or dead at the time, so it is stored. Only a workflow's
+//! waits would see it, and a plain job has none. So we look for a request when such a job is claimed
+//! again, and when a saga is.
+
+use super::children::hears_requests;
+use super::rollback::Cause;
+use super::rules::{OnClaim, Phase};
+use crate::engine::{CancelTarget, ClaimId, Engine, Job, RunEnd, RunPage, Scope, only};
+use crate::error::Result;
+use crate::store::Store;
+
+impl Job {
+    /// Returns whether [`Store::screen`] must see this claimed job before its handler does.
+    #[inline]
+    pub(crate) fn needs_screening(&self) -> bool {
+        self.run_id.is_some() && (self.is_unstarted || self.saga_state().is_some())
+    }
+}
+
+impl<E: Engine> Store<E> {
+    /// Decides what to do with a job that has just been claimed.
+    pub(crate) async fn screen(&self, job: &Job) -> Result<OnClaim> {
+        let engine = self.engine_if_open()?;
+        let (run_id, phase) = (job.run_or_own_id(), job.phase());
+        if !phase.hears_requests() || self.cancel_requested_at(run_id).await?.is_none() {
+            return Ok(phase.on_claim(false));
+        }
+        if phase == Phase::Plain {
+            // With signals, it must get the chance to clean up after them.
+            let signals = only(engine.count_signals(&[run_id]).await?.into())?;
+            return Ok(if signals == 0 {
+                OnClaim::Cancel
+            } else {
+                OnClaim::Run
+            });
+        }
+        let outline = engine.outline_run(Scope::AutoCommit, run_id).await?;
+        Ok(phase.on_claim(hears_requests(&outline)))
+    }
+
+    /// Screens a job that was claimed without a worker. Returns whether the caller may have it.
+    pub(crate) async fn admit(&self, job: &Job) -> Result<bool> {
+        let claim = ClaimId {
+            queue: &job.queue,
+            id: job.id,
+            claims: job.claims,
+        };
+        match self.screen(job).await? {
+            OnClaim::Run => return Ok(true),
+            OnClaim::RollBack => self.roll_back_claim(claim, &Cause::Cancelled).await?,
+            OnClaim::Cancel => {
+                self.engine_if_open()?
+                    .end_run(&claim, RunEnd::Cancelled)
+                    .await?
+            }
+        };
+        Ok(false)
+    }
+
+    /// Cancels a job that has just failed, if a request came during the attempt. It would otherwise
+    /// keep its unique key and its place in its group until the backoff ends.
+    pub(crate) async fn cancel_if_requested(&self, queue: &str, job: &Job) {
+        let id = job.run_or_own_id();
+        let cancel = async {
+            let engine = self.engine_if_open()?;
+            if engine.has_sagas() && self.cancel_requested_at(id).await?.is_some() {
+                let target = CancelTarget::Run { queue, id };
+                engine.request_cancel(Scope::AutoCommit, target).await?;
+            }
+            Ok::<_, crate::Error>(())
+        };
+        // After an error, the next claim cancels it.
+        Box::pin(cancel).await.ok();
+    }
+
+    /// Returns the unix second of a workflow's stored request.
+    pub(crate) async fn cancel_requested_at(&self, run_id: i64) -> Result<Option<i64>> {
+        // Requests are stored as signals with negative numbers, so they sort first.
+        let first = RunPage {
+            after: (run_id, i64::MIN),
+            last_run_id: run_id,
+            limit: 1,
+        };
+        let first = self.engine_if_open()?.list_signals(first).await?.pop();
+        Ok(first
+            .filter(|signal| signal.number < 0)
+            .map(|request| request.sent_at))
+    }
+}

@@ -1,0 +1,199 @@
+//! Rolling a workflow back, in one transaction.
+//!
+//! The first compensation takes over the workflow's live children, and waits for them as the follow-up of
+//! a fan-in. Each further one waits for its predecessor in the same way. So the workflow can end at
+//! once, and whoever deletes it can roll it back without a worker.
+
+use super::children::{DeadChildren, forward_request, unsettled_joins};
+use super::compensation::Compensation;
+use super::header;
+use super::rules::{Deletion, OnDeletion, Phase};
+use crate::engine::{
+    ClaimId, EXPIRED, Engine, Job, JobState, Outcome, Rollback, RunAt, RunFilter, Scope,
+    Settlement, StepKind, Topic, only,
+};
+use crate::error::Result;
+use crate::payload;
+use crate::store::Store;
+use crate::tx::{HasConnection, Tx};
+
+/// The start of a rolled-back workflow's last error, and so of its death notice's.
+const ROLLED_BACK: &str = "the workflow was rolled back: ";
+
+/// Why a worker rolls back the workflow that it has claimed.
+#[derive(Debug, Clone)]
+pub(crate) enum Cause {
+    /// The job ends as cancelled.
+    Cancelled,
+    /// The job dies with this error.
+    Failed(String),
+}
+
+impl Cause {
+    pub(crate) fn failed(error: &str) -> Self {
+        Self::Failed(crate::queue::handle::storable(
+            &[ROLLED_BACK, error].concat(),
+        ))
+    }
+}
+
+impl<E: Engine> Store<E> {
+    /// Rolls back a claimed workflow and ends its job. Returns `false` if the claim was lost.
+    pub(crate) async fn roll_back_claim(&self, claim: ClaimId<'_>, cause: &Cause) -> Result<bool> {
+        let mut tx = self.begin_store_tx().await?;
+        let job = tx.lock_job(claim.queue, claim.id).await?;
+        let is_claimed =
+            |job: &Job| (job.state, job.claims) == (JobState::Processing, claim.claims);
+        let Some(mut job) = job.filter(is_claimed) else {
+            return tx.rollback().await.map(|()| false);
+        };
+        let cancels = matches!(cause, Cause::Cancelled);
+        tx.roll_back(claim.queue, &job, RunAt::Now, cancels).await?;
+        if let Cause::Failed(error) = cause {
+            // Only a claim reports this. Assuming a policy is always safe.
+            job.has_policy = true;
+            let death = Settlement::of(claim.queue, &job, Outcome::Dead { error });
+            if !only(tx.settle(&[death]).await?)? {
+                return tx.rollback().await.map(|()| false);
+            }
+        }
+        tx.commit().await.map(|()| true)
+    }
+
+    /// Rolls back a dead workflow that is about to be deleted. Returns whether it may be deleted.
+    pub(crate) async fn release_dead(
+        &self,
+        queue: &str,
+        id: i64,
+        deletion: Deletion,
+    ) -> Result<bool> {
+        let mut tx = self.begin_store_tx().await?;
+        let may_delete = match tx.lock_job(queue, id).await? {
+            Some(job) if job.state == JobState::Dead => {
+                // A job that expires is marked as dead even while its handler is running.
+                let was_running =
+                    job.worker_id.is_some() && job.last_error.as_deref() == Some(EXPIRED);
+                let died_at = job.died_at.filter(|_| was_running);
+                let lease_end = died_at.map(|at| at.saturating_add(job.visibility_timeout_s));
+                tx.prepare_deletion(queue, &job, deletion, lease_end)
+                    .await?
+            }
+            _ => false,
+        };
+        tx.commit().await.map(|()| may_delete)
+    }
+
+    /// Rolls back some dead workflows that are past their retention, so that the engine can purge them.
+    /// Returns whether there were any.
+    pub(crate) async fn release_overdue(&self, queue: &str) -> Result<bool> {
+        let overdue = RunFilter::OwingPastRetention { queue };
+        let ids = self.engine_if_open()?.find_runs(Scope::AutoCommit, overdue);
+        let mut has_released = false;
+        for id in ids.await? {
+            has_released |= self.release_dead(queue, id, Deletion::Retention).await?;
+        }
+        Ok(has_released)
+    }
+}
+
+impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
+    /// Deletes a live job that the engine has spared because it owes. Returns `false` if there is no
+    /// such job, or if it may be running its pivot.
+    pub(crate) async fn cancel_saga(&mut self, queue: &str, id: i64) -> Result<bool> {
+        let is_live = |job: &Job| job.state != JobState::Dead && !job.state.is_kept();
+        let Some(job) = self.lock_job(queue, id).await?.filter(is_live) else {
+            return Ok(false);
+        };
+        let now = self.run(async |engine, scope| engine.read_clock(scope).await);
+        let now = now.await?;
+        let lease_end = job.claim_expires_at.filter(|end| *end >= now);
+        let deletion = Deletion::Cancel {
+            is_leased: lease_end.is_some(),
+        };
+        if !self
+            .prepare_deletion(queue, &job, deletion, lease_end)
+            .await?
+        {
+            return Ok(false);
+        }
+        self.wakes.add(Topic::queue(queue));
+        self.run(async |engine, scope| engine.cancel_job_in(scope, queue, id).await)
+            .await
+    }
+
+    /// Returns whether a locked job may be deleted, after rolling it back if necessary. Its handler may
+    /// be running a step until `lease_end`, and no compensation must overtake that.
+    async fn prepare_deletion(
+        &mut self,
+        queue: &str,
+        job: &Job,
+        deletion: Deletion,
+        lease_end: Option<i64>,
+    ) -> Result<bool> {
+        match job.phase().on_deletion(deletion) {
+            OnDeletion::Keep => Ok(false),
+            OnDeletion::Delete => Ok(true),
+            OnDeletion::RollBackFirst => {
+                let start = lease_end.map_or(RunAt::Now, |end| RunAt::At(end.saturating_add(1)));
+                self.roll_back(queue, job, start, false)
+                    .await
+                    .map(|()| true)
+            }
+        }
+    }
+
+    async fn lock_job(&mut self, queue: &str, id: i64) -> Result<Option<Job>> {
+        self.run(async |engine, mut scope| {
+            engine.lock_run(scope.reborrow(), queue, id).await?;
+            engine.find_job(scope, queue, id).await
+        })
+        .await
+    }
+
+    /// Enqueues a locked job's compensations, the first of them to run at `start`.
+    async fn roll_back(
+        &mut self,
+        queue: &str,
+        job: &Job,
+        start: RunAt,
+        cancels: bool,
+    ) -> Result<()> {
+        let headers = header::for_phase(job, Phase::RolledBack)?;
+        let woken = self.run(async |engine, mut scope| {
+            let outline = engine
+                .outline_run(scope.reborrow(), job.run_or_own_id())
+                .await?;
+            let owed = (outline.iter().rev())
+                .filter(|step| step.kind == StepKind::Compensation && job.phase().owes())
+                .map(|step| payload::decode(step.value.as_deref().unwrap_or_default()));
+            let owed = owed.collect::<Result<Vec<Compensation>>>()?;
+
+            let joins = Vec::from_iter(unsettled_joins(&outline));
+            let reached =
+                forward_request(engine, scope.reborrow(), &joins, DeadChildren::Lock).await?;
+            let mut jobs = Vec::from_iter(owed.iter().map(Compensation::to_enqueue));
+            if let Some(first) = jobs.first_mut() {
+                first.run_at = start;
+            }
+            let rollback = Rollback {
+                queue,
+                job: job.id,
+                headers: headers.as_deref().unwrap_or_default(),
+                compensations: &engine.enqueue_jobs(scope.reborrow(), &jobs).await?,
+                joins: &joins,
+                requeued_children: &reached.requeued,
+                cancels,
+            };
+            engine.roll_back_run(scope, &rollback).await?;
+            drop(jobs);
+            let first_queue = owed.into_iter().next().map(|first| first.queue);
+            Ok(Vec::from_iter(
+                reached.queues.into_iter().chain(first_queue),
+            ))
+        });
+        for queue in woken.await?.iter().map(String::as_str).chain([queue]) {
+            self.wakes.add(Topic::queue(queue));
+        }
+        Ok(())
+    }
+}

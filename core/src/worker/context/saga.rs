@@ -1,0 +1,130 @@
+//! The methods of [`Attempt`] that make a workflow a saga.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::Attempt;
+use crate::engine::{Engine, StepKind};
+use crate::queue::builder::JobBuilder;
+use crate::queue::request::Sent;
+use crate::saga::compensation::Compensation;
+use crate::worker::Failure;
+use crate::worker::steps::{Lookup, decode, encode, failure};
+
+impl<S> Attempt<S> {
+    /// Stores `job`, which is enqueued only if the workflow is *rolled back*. Call this **before** the
+    /// step whose effect the job undoes.
+    ///
+    /// From now on the workflow *owes*, until its [point of no return](Attempt::point_of_no_return)
+    /// succeeds. It can't complete or continue before that. It is rolled back if it fails
+    /// [permanently](Failure::permanent), gets a [cancellation request](crate::Workflow::request_cancel)
+    /// or is deleted. A workflow that runs out of attempts or expires still owes, and carries on if you
+    /// requeue it.
+    ///
+    /// A rollback drops the handler and cancels the workflow's children. Once those have finished, the
+    /// compensations run one after another, last to first. They are ordinary jobs with their own
+    /// retries, and a dead one doesn't hold up the next.
+    ///
+    /// The effect may never have happened, and the job must then do nothing. Identify the effect by its
+    /// [`step_key`](Attempt::step_key).
+    ///
+    /// This is a step, so `name` must be distinct, and replays don't store the job again.
+    ///
+    /// # Errors
+    ///
+    /// Same as for [`Attempt::step`] and [`JobBuilder::send`]. Also fails, and stores nothing, if:
+    ///
+    /// - the builder has a delay, an expiry, a group or a unique key, or doesn't have exactly one job;
+    /// - the job's JSON reaches 1 MiB;
+    /// - the point of no return has begun;
+    /// - the engine doesn't support sagas.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the step counts as failed, although the job may have been stored.
+    ///
+    /// ```
+    /// # use alkstore::{DAY, Engine, Store, TypedQueue};
+    /// # async fn charge(order: u64, key: &str) -> std::io::Result<()> { Ok(()) }
+    /// # async fn ship(order: u64, key: &str) -> std::io::Result<()> { Ok(()) }
+    /// # fn example<E: Engine>(store: Store<E>, orders: TypedQueue<E, u64>, refunds: TypedQueue<E, String>) {
+    /// let worker = store.worker("shop", ()).handle(orders.slots(8), async move |mut run, order| {
+    ///     let key = run.step_key("charge");
+    ///     run.add_compensation("refund", refunds.job(&key)).await?;
+    ///     run.step("charge", async || Ok(charge(order, &key).await?)).await?;
+    ///     run.sleep("until the release", 14 * DAY).await?;
+    ///     run.point_of_no_return("ship", async || Ok(ship(order, &run.step_key("ship")).await?)).await
+    /// });
+    /// # }
+    /// ```
+    #[doc(alias = "saga")]
+    pub async fn add_compensation(
+        &self,
+        name: &str,
+        job: JobBuilder<'_, impl Engine, impl Serialize + Sync, impl Sent>,
+    ) -> Result<(), Failure> {
+        let step = async {
+            let runner = self.steps.runner(name)?;
+            let checked = (runner.check_sagas())
+                .and_then(|()| Compensation::new(job, self.job.run_or_own_id()));
+            let compensation = checked.map_err(|error| failure(name, &error))?;
+            let value = encode(name, &compensation)?;
+            match runner.find(name, StepKind::Compensation).await? {
+                Lookup::Completed(_) => Ok(()),
+                Lookup::Failed(failure) => Err(failure.into()),
+                Lookup::Open(running) => runner.add_compensation(running, &value).await,
+            }
+        };
+        self.steps.unless_halted(name, step).await
+    }
+
+    /// Runs the one step of a saga that can't be undone. Once it succeeds, the workflow no longer owes
+    /// its [compensations](Attempt::add_compensation). If no step is irreversible, end with an empty body.
+    ///
+    /// If a cancellation request is pending, the workflow is rolled back instead, and `body` doesn't run.
+    /// Once this step has begun, requests are ignored until the next [continuation](Attempt::continue_with).
+    ///
+    /// A [permanent](Failure::permanent) error from `body` rolls the workflow back, so **only return one
+    /// if no attempt has taken effect**. After any other error, the workflow is
+    /// [in doubt](crate::SagaState::InDoubt), and is retried as usual. No other failure rolls it back then.
+    ///
+    /// In other respects, this works like [`Attempt::step`].
+    ///
+    /// # Errors
+    ///
+    /// Same as for [`Attempt::step`]. Also fails if the workflow already has a point of no return with
+    /// another name, or the engine doesn't support sagas.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the step counts as failed, and its name can't be reused in this attempt.
+    ///
+    /// See [`Attempt::add_compensation`] for an example.
+    #[doc(alias = "pivot")]
+    pub async fn point_of_no_return<T, F>(&self, name: &str, body: F) -> Result<T, Failure>
+    where
+        T: Serialize + DeserializeOwned,
+        F: AsyncFnOnce() -> Result<T, Failure>,
+    {
+        let step = async {
+            let runner = self.steps.runner(name)?;
+            runner
+                .check_sagas()
+                .map_err(|error| failure(name, &error))?;
+            let mut running = match runner.find(name, StepKind::Pivot).await? {
+                Lookup::Completed(value) => return Ok(decode(name, value.as_deref())?),
+                Lookup::Failed(failure) => return Err(failure.into()),
+                Lookup::Open(running) => running,
+            };
+            runner.begin_pivot(&mut running).await?;
+            // Encode at once, so that a value that isn't `Send` is never held across an `await`.
+            let value = match body().await.map(|value| encode(name, &value)) {
+                Ok(encoded) => encoded?,
+                Err(failure) => return Err(runner.fail_pivot(running, failure)),
+            };
+            runner.finish_pivot(running, &value).await?;
+            Ok(decode(name, Some(&value))?)
+        };
+        self.steps.unless_halted(name, step).await
+    }
+}

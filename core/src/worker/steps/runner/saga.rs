@@ -1,0 +1,94 @@
+//! Storing compensations and the pivot. See [`crate::saga`].
+
+use super::{Runner as _, WorkflowRunner};
+use crate::engine::{Engine, SavedStep};
+use crate::saga::header;
+use crate::saga::rollback::Cause;
+use crate::saga::rules::{Ending, OnEnding, Phase};
+use crate::worker::Failure;
+use crate::worker::steps::replay::{Halt, StepError, StepGuard, failure, in_step};
+
+const TOO_LATE: &str = "the point of no return has begun, so nothing would run this compensation; \
+    add it earlier, and only for new workflows";
+const SECOND_PIVOT: &str = "the workflow already has a point of no return; use `step` after it, \
+    and don't rename it while workflows are running";
+
+impl<E: Engine> WorkflowRunner<E> {
+    pub(super) async fn store_compensation(
+        &self,
+        mut step: StepGuard<'_>,
+        value: &[u8],
+    ) -> Result<(), StepError> {
+        let Some(phase) = self.replay.phase().add_compensation() else {
+            return Err(failure(step.name, &TOO_LATE).into());
+        };
+        // If the handler drops this future, the step may still be stored. Assume that it was.
+        self.replay.set_phase(phase);
+        let saved = self.save_in_phase(&mut step, Some(value), phase).await?;
+        self.apply_saved(step, Some(value), saved).map(drop)
+    }
+
+    /// Stores the pivot before its body runs, unless an earlier attempt did.
+    pub(super) async fn store_pivot(&self, step: &mut StepGuard<'_>) -> Result<(), StepError> {
+        if step.is_stored() {
+            return self.begin(step.name).await;
+        }
+        let Some(phase) = self.replay.phase().begin_pivot() else {
+            return Err(failure(step.name, &SECOND_PIVOT).into());
+        };
+        self.check_can_run(step.name)?;
+        self.replay.set_phase(phase);
+        let requested = self.tracker.shared.now();
+        self.save_in_phase(step, None, phase).await?;
+        self.record_write(requested);
+        // The save may have been slow, in which case this verifies the claim again.
+        self.begin(step.name).await
+    }
+
+    pub(super) async fn complete_pivot(
+        &self,
+        mut step: StepGuard<'_>,
+        value: &[u8],
+    ) -> Result<(), StepError> {
+        let saved = self
+            .save_in_phase(&mut step, Some(value), Phase::Committed)
+            .await?;
+        self.replay.set_phase(Phase::Committed);
+        self.apply_saved(step, Some(value), saved).map(drop)
+    }
+
+    pub(super) fn pivot_failed(&self, step: StepGuard<'_>, failure: Failure) -> StepError {
+        let failure = in_step(step.name, failure);
+        // The body may have given up only because we told it to stop.
+        if self.claimed.token().is_cancelled() {
+            return self.end_with(failure.message().into());
+        }
+        let on_refusal = self.replay.phase().on_ending(Ending::PivotRefused);
+        if failure.is_permanent() && on_refusal == OnEnding::RollBack {
+            return self
+                .replay
+                .halt(Halt::RollBack(Cause::failed(failure.message())));
+        }
+        step.allow_another_call();
+        failure.into()
+    }
+
+    /// Saves a step together with the header for `phase`. Halts if that fails or a request is pending.
+    async fn save_in_phase(
+        &self,
+        step: &mut StepGuard<'_>,
+        value: Option<&[u8]>,
+        phase: Phase,
+    ) -> Result<SavedStep, StepError> {
+        let headers = header::for_phase(&self.claimed.job, phase);
+        let headers = headers.map_err(|error| self.fail(step.name, &error))?;
+        let mut new = self.new_step(step, value, None);
+        new.headers = headers.as_deref();
+        new.changes_job = true;
+        match self.save_without_tx(&new).await? {
+            SavedStep::CancelRequested => Err(self.replay.halt(Halt::RollBack(Cause::Cancelled))),
+            SavedStep::ClaimLost => Err(self.end_with(super::CLAIM_LOST.into())),
+            saved => Ok(saved),
+        }
+    }
+}

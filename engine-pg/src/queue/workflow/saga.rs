@@ -1,0 +1,166 @@
+//! Statements for sagas. Most of the logic is in `schema/functions/sagas.sql`.
+
+use alkstore::engine::{MAX_PER_STEP, Rollback, RunFilter};
+use alkstore::{Result, Step};
+use const_format::formatcp;
+use sqlx::postgres::PgRow;
+
+use crate::Postgres;
+use crate::queue::wake::waking;
+use crate::sql::{MAX, NOW, get, set_lock_timeout};
+use crate::statement::{Scope, Statement, arguments};
+
+const ROLLING_BACK: &str = "rolling back a workflow";
+const FINDING: &str = "finding a workflow";
+
+/// The start of a saga's header, up to the part that all states which owe have in common.
+const OWES_HEADER: &str = "'\"alkstore-saga\":\"' || run_id || '/owes'";
+
+/// Matches live or dead jobs that may be deleted. It only reads the job's own row, so Postgres checks it
+/// again after waiting for a transaction that adds a compensation.
+pub(in crate::queue) const OWES_NOTHING: &str =
+    formatcp!("((strpos(headers, {OWES_HEADER}) > 0) IS NOT TRUE)");
+
+#[derive(Debug)]
+pub(super) struct Sagas {
+    pub(super) save: Statement,
+    outline: Statement,
+    begun_members: Statement,
+    owing_past_retention: Statement,
+    latest_kept: Statement,
+    lock: Statement,
+    roll_back: Statement,
+    drop_rerun: Statement,
+}
+
+impl Sagas {
+    pub(super) fn new(schema: &str, channel: &str) -> Self {
+        let save = format!(
+            "SELECT state, NULL::bytea AS result, {MAX} AS until
+            FROM {schema}.save_saga_step({NOW}, $2, $3, $4, $5, $6, $7, $8, $9) AS state"
+        );
+        let outline = format!(
+            "SELECT *, NULL::bigint AS suspended_at FROM {schema}.steps
+            WHERE run_id = $1 AND kind IN ('join', 'compensation', 'pivot', 'cancelled') ORDER BY number"
+        );
+        let begun_members = format!(
+            "SELECT id FROM {schema}.jobs WHERE member_of = $1 AND has_begun ORDER BY id + 0"
+        );
+        let owing_past_retention = format!(
+            "SELECT id FROM {schema}.dead_jobs
+            WHERE queue = $2 AND purge_at IS NOT NULL AND purge_at <= {NOW} AND strpos(headers, {OWES_HEADER} || '\"') > 0
+            ORDER BY purge_at, id LIMIT {MAX_PER_STEP}"
+        );
+        let roll_back = format!(
+            "SELECT {} FROM {schema}.roll_back_run({NOW}, $2, $3, $4, $5, $6, $7)",
+            waking(channel, "true", 8)
+        );
+        let drop_rerun = format!(
+            "SELECT FROM {schema}.drop_rerun(CASE WHEN {} THEN $1 END, $2)",
+            set_lock_timeout(3)
+        );
+        Self {
+            save: Statement::new("saving a step", save).outliving_pool(),
+            outline: Statement::reading("reading steps", outline).replanned(),
+            begun_members: Statement::reading(FINDING, begun_members).replanned(),
+            owing_past_retention: Statement::reading(FINDING, owing_past_retention),
+            latest_kept: Statement::reading(FINDING, latest_kept(schema, "")),
+            lock: Statement::new(
+                ROLLING_BACK,
+                format!("SELECT FROM {schema}.lock_run($1, $2)"),
+            ),
+            roll_back: Statement::new(ROLLING_BACK, roll_back),
+            drop_rerun: Statement::waiting("requesting a cancellation", drop_rerun),
+        }
+    }
+}
+
+/// Selects the highest id among the kept jobs of queue `$2` that have key `$3` and match `more`.
+pub(super) fn latest_kept(schema: &str, more: &str) -> String {
+    format!(
+        "SELECT id FROM {schema}.done_jobs
+        WHERE hashtextextended(unique_key, hashtextextended(queue, 0))
+                = hashtextextended($3::text COLLATE \"C\", hashtextextended($2::text COLLATE \"C\", 0))
+            AND num_nonnulls(unique_key) = 1 AND (queue = $2 AND unique_key = $3 AND kept_until > {NOW}) IS TRUE {more}
+        ORDER BY id + 0 DESC LIMIT 1"
+    )
+}
+
+impl Postgres {
+    fn sagas(&self) -> &Sagas {
+        &self.sql().workflows.sagas
+    }
+
+    pub(in crate::queue) async fn read_outline(
+        &self,
+        scope: Scope<'_>,
+        run_id: i64,
+    ) -> Result<Vec<Step>> {
+        let outline = &self.sagas().outline;
+        self.inner()
+            .read(scope, outline, || arguments![run_id], super::step)
+            .await
+    }
+
+    pub(in crate::queue) async fn find_workflows(
+        &self,
+        scope: Scope<'_>,
+        filter: RunFilter<'_>,
+    ) -> Result<Vec<i64>> {
+        let inner = self.inner();
+        let find = match filter {
+            RunFilter::BegunMembers { .. } => &self.sagas().begun_members,
+            RunFilter::OwingPastRetention { .. } => &self.sagas().owing_past_retention,
+            RunFilter::LatestKept { .. } => &self.sagas().latest_kept,
+        };
+        let arguments = || match filter {
+            RunFilter::BegunMembers { fan_in } => arguments![fan_in],
+            RunFilter::OwingPastRetention { queue } => inner.arguments().add(queue),
+            RunFilter::LatestKept { queue, key } => arguments![inner.arguments(); queue, key],
+        };
+        inner
+            .read(scope, find, arguments, |row: &PgRow| get(row, "id"))
+            .await
+    }
+
+    pub(in crate::queue) async fn lock_workflow(
+        &self,
+        scope: Scope<'_>,
+        queue: &str,
+        id: i64,
+    ) -> Result<()> {
+        let lock = &self.sagas().lock;
+        self.inner()
+            .run(scope, lock, || arguments![queue, id])
+            .await
+            .map(drop)
+    }
+
+    pub(in crate::queue) async fn roll_back_workflow(
+        &self,
+        scope: Scope<'_>,
+        rollback: &Rollback<'_>,
+    ) -> Result<()> {
+        let arguments = || {
+            arguments![self.inner().arguments(); rollback.job, rollback.headers, rollback.compensations,
+                rollback.joins, rollback.requeued_children, rollback.cancels]
+        };
+        let roll_back = &self.sagas().roll_back;
+        self.run_waking(scope, roll_back, &[rollback.queue], arguments)
+            .await
+            .map(drop)
+    }
+
+    pub(in crate::queue) async fn delete_rerun(
+        &self,
+        scope: Scope<'_>,
+        queue: &str,
+        key: &str,
+    ) -> Result<()> {
+        let delete = &self.sagas().drop_rerun;
+        self.inner()
+            .run(scope, delete, || arguments![queue, key])
+            .await
+            .map(drop)
+    }
+}

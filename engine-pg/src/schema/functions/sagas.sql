@@ -1,0 +1,132 @@
+-- Sagas: storing compensations, and rolling workflows back. Core makes the decisions; see
+-- docs/decisions/sagas.md.
+--
+-- A saga's state is a header of its job, so the job's row lock orders a step against a deletion.
+
+-- Raises the schema version at commit, like `require_run_control`.
+CREATE OR REPLACE FUNCTION {schema}.require_sagas() RETURNS boolean LANGUAGE plpgsql AS {quote}
+BEGIN
+    IF EXISTS (SELECT FROM {schema}.schema_version WHERE version < 26) THEN
+        INSERT INTO {schema}.group_checks VALUES ('', gen_random_uuid(), 26, 0);
+    END IF;
+    RETURN true;
+END
+{quote};
+
+-- Saves a compensation or pivot, and returns a `state` like that of `save_step`.
+CREATE OR REPLACE FUNCTION {schema}.save_saga_step(
+    now bigint, of_queue text, job bigint, claims bigint, nth bigint, its_name text, its_kind text, given bytea, new_headers text
+) RETURNS text LANGUAGE plpgsql {generic_planner} AS {quote}
+DECLARE
+    workflow_id bigint := {schema}.hold_run(now, of_queue, job, claims);
+BEGIN
+    IF workflow_id IS NULL THEN
+        RETURN 'lost';
+    ELSIF (CASE WHEN EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number < 0) THEN NOT EXISTS (
+        SELECT FROM {schema}.steps WHERE run_id = workflow_id AND (number = nth OR kind IN ('cancelled', 'pivot'))
+    ) END) THEN
+        RETURN 'cancel';
+    END IF;
+    INSERT INTO {schema}.steps AS stored (run_id, number, ended_at, name, kind, value)
+    VALUES (workflow_id, nth, CASE WHEN given IS NOT NULL THEN now END, its_name, its_kind, given)
+    ON CONFLICT (run_id, number) DO UPDATE SET ended_at = excluded.ended_at, value = excluded.value
+    WHERE stored.ended_at IS NULL AND excluded.value IS NOT NULL;
+    UPDATE {schema}.jobs SET headers = new_headers WHERE id = job AND headers IS DISTINCT FROM new_headers;
+    PERFORM {schema}.require_sagas();
+    IF given IS NULL THEN
+        RETURN 'waits';
+    END IF;
+    UPDATE {schema}.jobs SET released = released + attempts - 1, attempts = 1, last_error = NULL
+    WHERE id = job AND (attempts > 1 OR last_error IS NOT NULL);
+    RETURN 'ended';
+END
+{quote};
+
+-- Locks a live or dead job, after its unique key. `address` is a job id or a workflow id. See
+-- `forget_run` for the range.
+CREATE OR REPLACE FUNCTION {schema}.lock_run(of_queue text, address bigint)
+RETURNS void LANGUAGE plpgsql {generic_planner} SET enable_sort = off AS {quote}
+DECLARE
+    job_id bigint := coalesce((SELECT job FROM {schema}.requeued_runs WHERE id = address), address);
+BEGIN
+    PERFORM {schema}.lock_key(of_queue, unique_key, {wait}) FROM {schema}.jobs
+    WHERE id = job_id AND unique_key IS NOT NULL AND queue IS NOT DISTINCT FROM of_queue;
+    PERFORM FROM {schema}.jobs WHERE id = job_id AND queue IS NOT DISTINCT FROM of_queue FOR UPDATE;
+    IF NOT FOUND THEN
+        PERFORM FROM {schema}.dead_jobs WHERE id BETWEEN job_id AND job_id AND queue IS NOT DISTINCT FROM of_queue
+        ORDER BY id LIMIT 1 FOR UPDATE;
+    END IF;
+END
+{quote};
+
+-- Makes a new job the follow-up of the members that already point to it.
+CREATE OR REPLACE FUNCTION {schema}.await_members(follow_up bigint, members bigint) RETURNS void LANGUAGE plpgsql AS {quote}
+BEGIN
+    WITH parked AS (UPDATE {schema}.jobs SET fan_in = id, claim_expires_at = {waiting} WHERE id = follow_up RETURNING queue)
+    INSERT INTO {schema}.fan_ins
+    SELECT follow_up, follow_up, await_members.members, queue,
+        (SELECT queue FROM {schema}.jobs WHERE member_of = follow_up ORDER BY id + 0 DESC LIMIT 1)
+    FROM parked;
+END
+{quote};
+
+-- Implements `Queues::roll_back_run`. The caller must have called `lock_run`.
+--
+-- A child that is finishing has locked its row. We wait for that, and then don't find it. If we come
+-- first, its deletion returns the new `member_of`, and so checks the compensation's fan-in.
+CREATE OR REPLACE FUNCTION {schema}.roll_back_run(
+    now bigint, job_id bigint, new_headers text, compensations bigint[], joins bigint[], requeued bigint[], cancels boolean
+) RETURNS void LANGUAGE plpgsql {generic_planner} AS {quote}
+DECLARE
+    this bigint;
+    moved bigint;
+    children bigint := 0;
+BEGIN
+    PERFORM {schema}.require_sagas();
+    UPDATE {schema}.jobs SET headers = new_headers WHERE id = job_id;
+    IF NOT FOUND THEN
+        UPDATE {schema}.dead_jobs SET headers = new_headers
+        WHERE ctid = (SELECT ctid FROM {schema}.dead_jobs WHERE id BETWEEN job_id AND job_id ORDER BY id LIMIT 1);
+    END IF;
+    IF compensations <> '{}' THEN
+        FOREACH this IN ARRAY joins LOOP
+            UPDATE {schema}.jobs SET member_of = compensations[1]
+            WHERE id = ANY (ARRAY(SELECT id FROM {schema}.jobs WHERE member_of = this ORDER BY id + 0 FOR NO KEY UPDATE));
+            GET DIAGNOSTICS moved = ROW_COUNT;
+            UPDATE {schema}.fan_ins SET members = members - moved WHERE id = this AND moved > 0;
+            children := children + moved;
+        END LOOP;
+        FOREACH this IN ARRAY requeued LOOP
+            UPDATE {schema}.jobs SET member_of = compensations[1]
+            WHERE id = (SELECT job FROM {schema}.requeued_runs WHERE id = this) AND num_nonnulls(member_of) = 0;
+            children := children + FOUND::int;
+        END LOOP;
+        IF children > 0 THEN
+            PERFORM {schema}.await_members(compensations[1], children);
+        END IF;
+    END IF;
+    FOR nth IN 2..cardinality(compensations) LOOP
+        UPDATE {schema}.jobs SET member_of = compensations[nth] WHERE id = compensations[nth - 1];
+        PERFORM {schema}.await_members(compensations[nth], 1);
+    END LOOP;
+    IF cancels THEN
+        PERFORM {schema}.end_cancelled(now, job_id);
+    END IF;
+END
+{quote};
+
+-- Deletes a key's rerun, including one that this transaction has deferred.
+CREATE OR REPLACE FUNCTION {schema}.drop_rerun(of_queue text, of_key text) RETURNS void LANGUAGE plpgsql {generic_planner} AS {quote}
+BEGIN
+    PERFORM {schema}.apply_note(of_queue, of_key);
+    UPDATE {schema}.unique_keys SET runs_again = false WHERE queue = of_queue AND key = of_key AND runs_again;
+    IF FOUND THEN
+        DELETE FROM {schema}.next_runs WHERE queue = of_queue AND key = of_key;
+    END IF;
+END
+{quote};
+
+GRANT EXECUTE ON FUNCTION {schema}.require_sagas(),
+    {schema}.save_saga_step(bigint, text, bigint, bigint, bigint, text, text, bytea, text), {schema}.lock_run(text, bigint),
+    {schema}.await_members(bigint, bigint), {schema}.roll_back_run(bigint, bigint, text, bigint[], bigint[], bigint[], boolean),
+    {schema}.drop_rerun(text, text) TO PUBLIC;
