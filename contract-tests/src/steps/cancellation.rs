@@ -238,7 +238,7 @@ pub(super) async fn a_failed_clean_up_is_retried<H: Harness>(h: &H) {
 }
 
 /// A job is cancelled at once if it is unclaimed and has begun no workflow, even if it is delayed,
-/// grouped, signalled or requeued. A claimed job keeps its claim.
+/// grouped or requeued. A claimed job keeps its claim.
 // Guarantees: WC6
 pub(super) async fn only_an_unstarted_job_is_cancelled_at_once<H: Harness>(h: &H) {
     let runs = open(h).await;
@@ -255,10 +255,13 @@ pub(super) async fn only_an_unstarted_job_is_cancelled_at_once<H: Harness>(h: &H
         let requeued = runs.send(2).await;
         runs.kill_next().await;
         runs.requeue(requeued).await;
-        let signalled = runs.send_keyed(3).await;
-        runs.pay(signalled, 5).await;
+        let keyed = runs.send_keyed(3).await;
+        // With sagas, a job that holds signals gets a request instead.
+        if !h.has(Extension::Sagas) {
+            runs.pay(keyed, 5).await;
+        }
         let delayed = runs.queue.job(&4).delay(HOUR).send().await.unwrap();
-        for id in [requeued, signalled, delayed, runs.send_grouped(5).await] {
+        for id in [requeued, keyed, delayed, runs.send_grouped(5).await] {
             assert_eq!(runs.cancel(id).await, CancelOutcome::Cancelled);
             let job = runs.queue.workflow(id).get().await.unwrap();
             assert_eq!(job.map(|job| job.state), kept);
