@@ -322,7 +322,8 @@ claimed AS (
     RETURNING id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id,
         claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
         dead_letter_retention_s, headers, unique_key, group_key, place, run_id, last_error,
-        claim_expires_at, NULL::bigint AS died_at, progress, joined_at, member_of, fan_in
+        claim_expires_at, NULL::bigint AS died_at, progress, joined_at, member_of, fan_in,
+        has_begun
 )
 SELECT *, NULL::bigint[] AS dead, NULL::bigint[] AS dead_attempts, false AS wakes,
     false AS needs_gate
