@@ -202,6 +202,7 @@ alkstore_macros::cases! {
     #[needs(Sagas)] deleting_a_live_saga_rolls_it_back,
     #[needs(Sagas)] cancelling_members_rolls_back_their_sagas,
     #[needs(Sagas)] compensations_wait_for_the_lease_of_a_deleted_saga,
+    #[needs(Sagas)] cancels_spare_a_saga_in_doubt,
     #[needs(Sagas)] purges_and_retention_roll_back,
     #[needs(Sagas)] bulk_cancels_spare_waiting_compensations,
     #[needs(Sagas)] compensations_wait_for_running_children,

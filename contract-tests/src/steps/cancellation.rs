@@ -257,7 +257,7 @@ pub(super) async fn only_an_unstarted_job_is_cancelled_at_once<H: Harness>(h: &H
         runs.requeue(requeued).await;
         let keyed = runs.send_keyed(3).await;
         // With sagas, a job that holds signals gets a request instead.
-        if !h.has(Extension::Sagas) {
+        if !h.has(crate::Extension::Sagas) {
             runs.pay(keyed, 5).await;
         }
         let delayed = runs.queue.job(&4).delay(HOUR).send().await.unwrap();

@@ -29,8 +29,8 @@ impl<E: Engine> Queue<E> {
     /// call returns. Other workers can still start it for up to about half a second.
     ///
     /// A workflow that owes [compensations](crate::worker::Attempt::add_compensation) is rolled back. If
-    /// it is claimed, they start after its lease has expired. While it is claimed and its point of no
-    /// return may be running, it isn't deleted, and this returns `false`.
+    /// it is claimed, they start after its lease has expired. Once its point of no return has
+    /// begun, it is [in doubt](crate::SagaState::InDoubt). It then isn't deleted, and this returns `false`.
     ///
     /// # Errors
     ///
@@ -50,7 +50,7 @@ impl<E: Engine> Queue<E> {
         let call = pin!(self.store.engine_if_open()?.cancel_job(&self.name, id));
         let mut result = self.store.with_fault_point(Write::Cancel, call).await;
         if matches!(result, Ok(false)) && self.store.engine().has_sagas() {
-            result = Box::pin(self.cancel_spared(id)).await;
+            result = Box::pin(self.cancel_spared(id, None)).await;
             if matches!(result, Ok(false)) {
                 return result;
             }
@@ -62,7 +62,7 @@ impl<E: Engine> Queue<E> {
     }
 
     /// Deletes a job that the engine's cancel has left alone, if it did so because the job owes.
-    async fn cancel_spared(&self, id: i64) -> Result<bool> {
+    async fn cancel_spared(&self, id: i64, listed: Option<&Job>) -> Result<bool> {
         if self
             .get_job(id)
             .await?
@@ -71,7 +71,7 @@ impl<E: Engine> Queue<E> {
             return Ok(false);
         }
         let mut tx = self.store.begin_store_tx().await?;
-        let was_deleted = tx.cancel_saga(&self.name, id).await?;
+        let was_deleted = tx.cancel_saga(&self.name, id, listed).await?;
         tx.commit().await.map(|()| was_deleted)
     }
 
@@ -115,7 +115,7 @@ impl<E: Engine> Queue<E> {
         );
         let mut ids = self.store.with_fault_point(Write::Cancel, call).await?;
         for saga in jobs.iter().filter(|job| job.phase().owes()) {
-            if !ids.contains(&saga.id) && self.cancel_spared(saga.id).await? {
+            if !ids.contains(&saga.id) && self.cancel_spared(saga.id, Some(saga)).await? {
                 ids.push(saga.id);
             }
         }
@@ -232,7 +232,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             self.run(async |engine, scope| engine.cancel_job_in(scope, queue, id).await);
         let mut cancelled = cancelled.await?;
         if !cancelled && self.store.engine().has_sagas() {
-            cancelled = Box::pin(self.cancel_saga(queue, id)).await?;
+            cancelled = Box::pin(self.cancel_saga(queue, id, None)).await?;
         }
         if cancelled && is_own_job {
             self.record_own_cancel(id).await?;

@@ -275,8 +275,6 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         }
     }
 
-    /// Cancels all members in one statement, including the handler's own job. Cancelling that job
-    /// separately could deadlock with another member doing the same.
     /// Finds a fan-in, unless it orders a workflow's compensations. Cancelling that would drop one, or let
     /// it overtake its effect.
     async fn cancellable_fan_in(&mut self, id: i64) -> Result<Option<FanIn>> {
@@ -292,6 +290,8 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         Ok(found.filter(|_| !is_compensation))
     }
 
+    /// Cancels all members in one statement, including the handler's own job. Cancelling that job
+    /// separately could deadlock with another member doing the same.
     async fn cancel_live_members(&mut self, fan_in: &FanIn) -> Result<bool> {
         let queue = &fan_in.member_queue;
         let mut held = Vec::new();
@@ -308,7 +308,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             .run(async |engine, scope| engine.find_runs(scope, spared).await)
             .await?
         {
-            if Box::pin(self.cancel_saga(queue, id)).await? {
+            if Box::pin(self.cancel_saga(queue, id, None)).await? {
                 cancelled.push(id);
             }
         }

@@ -98,20 +98,25 @@ impl<E: Engine> Store<E> {
 
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// Deletes a live job that the engine has spared because it owes. Returns `false` if there is no
-    /// such job, or if it may be running its pivot.
-    pub(crate) async fn cancel_saga(&mut self, queue: &str, id: i64) -> Result<bool> {
-        let is_live = |job: &Job| job.state != JobState::Dead && !job.state.is_kept();
-        let Some(job) = self.lock_job(queue, id).await?.filter(is_live) else {
+    /// such job, if it is in doubt, or if it has been claimed since it was `listed`.
+    pub(crate) async fn cancel_saga(
+        &mut self,
+        queue: &str,
+        id: i64,
+        listed: Option<&Job>,
+    ) -> Result<bool> {
+        let is_target = |job: &Job| {
+            let is_live = job.state != JobState::Dead && !job.state.is_kept();
+            is_live && listed.is_none_or(|listed| listed.claims == job.claims)
+        };
+        let Some(job) = self.lock_job(queue, id).await?.filter(is_target) else {
             return Ok(false);
         };
         let now = self.run(async |engine, scope| engine.read_clock(scope).await);
         let now = now.await?;
         let lease_end = job.claim_expires_at.filter(|end| *end >= now);
-        let deletion = Deletion::Cancel {
-            is_leased: lease_end.is_some(),
-        };
         if !self
-            .prepare_deletion(queue, &job, deletion, lease_end)
+            .prepare_deletion(queue, &job, Deletion::Cancel, lease_end)
             .await?
         {
             return Ok(false);

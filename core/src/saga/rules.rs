@@ -14,8 +14,8 @@ mod search;
 pub enum SagaState {
     /// Its compensations run if it is cancelled, is deleted or fails permanently.
     Owing,
-    /// Its point of no return has begun, and may have taken effect. Check that before you delete the
-    /// workflow, which runs its compensations.
+    /// Its point of no return has begun, and may have taken effect. Cancels and retention leave it
+    /// alone. If it dies, check for the effect before you purge it, which runs its compensations.
     InDoubt,
     /// Its compensations have been enqueued, and its handler won't run again.
     RolledBack,
@@ -66,9 +66,7 @@ pub(crate) enum OnEnding {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Deletion {
     /// Of a live job.
-    Cancel {
-        is_leased: bool,
-    },
+    Cancel,
     /// Of a dead job, by an operator.
     Purge,
     Retention,
@@ -149,10 +147,8 @@ impl Phase {
     pub(crate) fn on_deletion(self, deletion: Deletion) -> OnDeletion {
         match (self, deletion) {
             _ if !self.owes() => OnDeletion::Delete,
-            // Only an operator can find out whether the pivot took effect, and only once it has ended.
-            (Self::InDoubt, Deletion::Retention | Deletion::Cancel { is_leased: true }) => {
-                OnDeletion::Keep
-            }
+            // Only an operator can find out whether the pivot took effect, and only once it has died.
+            (Self::InDoubt, Deletion::Retention | Deletion::Cancel) => OnDeletion::Keep,
             _ => OnDeletion::RollBackFirst,
         }
     }

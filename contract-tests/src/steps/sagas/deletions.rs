@@ -62,15 +62,21 @@ pub(in crate::steps) async fn compensations_wait_for_the_lease_of_a_deleted_saga
     assert!(runs.queue.cancel(id).await.unwrap());
     assert_eq!(runs.compensate(MINUTE).await, [""; 0]);
     assert_eq!(runs.compensate(2 * SECOND).await, ["refund"]);
+}
 
-    // While the pivot may be running, nobody can know whether a refund is due.
+/// Nobody can know whether a refund is due, either during a try of the pivot or after it.
+// Guarantees: SG7
+pub(in crate::steps) async fn cancels_spare_a_saga_in_doubt<H: Harness>(h: &H) {
+    let runs = open(h).await;
     let id = runs.start(&[Owe("refund"), ShipmentTimesOut]).await;
-    runs.clock.advance(MINUTE);
-    let running = runs.queue.claim_one("w").await.unwrap().unwrap();
     assert!(!runs.queue.cancel(id).await.unwrap());
-    assert!(running.release().await.unwrap());
-    assert!(runs.queue.cancel(id).await.unwrap());
-    assert_eq!(runs.compensate(NOW).await, ["refund"]);
+    let bulk = runs.queue.cancel_where(|_| true).run().await;
+    assert_eq!(bulk.unwrap().cancelled, 0);
+    runs.clock.advance(MINUTE);
+    let _running = runs.queue.claim_one("w").await.unwrap().unwrap();
+    assert!(!runs.queue.cancel(id).await.unwrap());
+    assert_eq!(runs.state(id).await, (JobState::Processing, Some(InDoubt)));
+    assert_eq!(runs.compensate(HOUR).await, [""; 0]);
 }
 
 // Guarantees: SG7

@@ -291,10 +291,7 @@ impl World {
             OnDeletion::Keep => return,
             OnDeletion::Delete => {}
             OnDeletion::RollBackFirst => {
-                let is_deliberate = matches!(
-                    deletion,
-                    Deletion::Purge | Deletion::Cancel { is_leased: false }
-                );
+                let is_deliberate = deletion == Deletion::Purge;
                 self.is_excused |= self.phase == Phase::InDoubt && self.is_shipped && is_deliberate;
                 self.roll_back();
             }
@@ -407,11 +404,11 @@ impl World {
             Job::Pending => {
                 self.claim(&mut moves);
                 moves.push(("expire", self.end_attempt(Job::Dead)));
-                self.delete(Deletion::Cancel { is_leased: false }, &mut moves);
+                self.delete(Deletion::Cancel, &mut moves);
             }
             Job::Leased => {
                 self.fail(&mut moves);
-                self.delete(Deletion::Cancel { is_leased: true }, &mut moves);
+                self.delete(Deletion::Cancel, &mut moves);
             }
             Job::Dead => {
                 moves.push(("requeue", self.end_attempt(Job::Pending)));
