@@ -22,7 +22,8 @@ pub struct Summary {
     pub lost: u64,
     /// Consumers that stopped because an event ran out of attempts. The event remains unprocessed.
     pub stopped: u64,
-    /// Workflows whose handler returned a cancellation.
+    /// Jobs that this worker ended because of a cancellation request, including sagas that it rolled
+    /// back. A saga that is rolled back after a failure counts as `dead`.
     pub cancelled: u64,
     /// Signals that done or cancelled workflows never received.
     pub unconsumed_signals: u64,

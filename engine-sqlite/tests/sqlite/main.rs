@@ -40,6 +40,7 @@ mod suspects;
 mod telemetry;
 #[cfg(target_os = "linux")]
 mod temp_files;
+mod test_kit;
 mod transaction;
 mod tx_end;
 mod tx_programs;
