@@ -33,6 +33,8 @@ pub(crate) enum Write<'a> {
     /// A `step_sql` checkpoint. The application commits it with its own driver, so we can't inject
     /// a crash around that commit. The only fault is to make the database refuse the checkpoint.
     Checkpoint,
+    /// The start of a sleep, signal wait or join. The only fault is a cancellation request.
+    Wait,
     Suspend,
     Settle,
     Effect(&'a str),
@@ -51,6 +53,7 @@ impl fmt::Display for Write<'_> {
             Self::StartWorkflow => "the start of the run",
             Self::SaveStep => "the save",
             Self::Checkpoint => "the checkpoint",
+            Self::Wait => "the wait",
             Self::Suspend => "the suspension",
             Self::Settle => "the end of the attempt",
             Self::Effect(name) => return write!(f, "the effect {name:?}"),
@@ -66,6 +69,24 @@ pub(crate) enum FaultKind {
     LostResponse,
     Pause,
     Refusal,
+    /// From this point on, every try of the effect fails without taking effect.
+    Outage,
+    /// From this point on, every try of the effect loses its response.
+    AllResponsesLost,
+    CancelBefore,
+    CancelAfter,
+}
+
+impl FaultKind {
+    /// Returns whether this fault belongs to
+    /// [`with_unhappy_paths`](crate::testing::Explorer::with_unhappy_paths).
+    pub(crate) fn is_unhappy_path(self) -> bool {
+        self.is_persistent() || matches!(self, Self::CancelBefore | Self::CancelAfter)
+    }
+
+    fn is_persistent(self) -> bool {
+        matches!(self, Self::Outage | Self::AllResponsesLost)
+    }
 }
 
 /// A fault and the point at which to inject it.
@@ -83,6 +104,10 @@ impl fmt::Display for Fault {
             FaultKind::LostResponse => "a lost answer to",
             FaultKind::Pause => "a pause before",
             FaultKind::Refusal => "a refusal of",
+            FaultKind::Outage => "a failure of every try of",
+            FaultKind::AllResponsesLost => "a lost answer to every try of",
+            FaultKind::CancelBefore => "a cancellation before",
+            FaultKind::CancelAfter => "a cancellation after",
         };
         write!(f, "{kind} {}", self.point)
     }
@@ -94,7 +119,7 @@ pub(crate) struct FaultInjector {
     state: Mutex<State>,
     /// Counts open transactions, each of which holds a clone.
     transactions: Arc<()>,
-    /// Notified when the simulated process crashes or pauses.
+    /// Notified when the simulated process crashes, pauses, or is due a cancellation request.
     pub(crate) halted: Notify,
     pub(crate) resumed: Notify,
 }
@@ -104,11 +129,15 @@ struct State {
     is_armed: bool,
     /// The fault to inject. Cleared once it has been injected.
     planned: Option<Fault>,
+    /// A persistent fault that has begun. Its point has no visit number, so it matches every retry.
+    ongoing: Option<Fault>,
     /// How many more times to restart a handler after it completes a step.
     restarts: usize,
     /// The current job or event. One is enough, since the explorer's workers run one at a time.
     work: Option<String>,
     step: Option<String>,
+    /// The queue and workflow id of the current job, if the explorer may cancel it.
+    cancel_target: Option<(String, i64)>,
     /// How often each point was reached, so that repeats get distinct names.
     visits: HashMap<String, usize>,
     possible: Vec<Fault>,
@@ -149,6 +178,16 @@ impl FaultInjector {
         let mut state = locked(&self.state);
         state.work = work.map(|(kind, id, place)| format!("{kind} {id} in {place:?}"));
         state.step = None;
+        state.cancel_target = None;
+    }
+
+    /// Allows cancellation requests for the current job, until the next [`Self::set_work`].
+    pub(crate) fn set_cancel_target(&self, queue: &str, run_id: i64) {
+        locked(&self.state).cancel_target = Some((queue.to_owned(), run_id));
+    }
+
+    pub(crate) fn cancel_target(&self) -> Option<(String, i64)> {
+        locked(&self.state).cancel_target.clone()
     }
 
     pub(crate) fn report_mistake(&self, mistake: String) {
@@ -177,7 +216,10 @@ impl FaultInjector {
     /// Injects any fault that is due before a write. Pass the result to [`Self::after_write`].
     pub(crate) async fn before_write(&self, write: Write<'_>) -> Option<FaultKind> {
         let kind = self.visit_point(write)?;
-        if matches!(kind, FaultKind::CrashBefore | FaultKind::Pause) {
+        if matches!(
+            kind,
+            FaultKind::CrashBefore | FaultKind::Pause | FaultKind::CancelBefore
+        ) {
             self.halted.notify_one();
             // To simulate a crash, the explorer drops this future instead of resuming it.
             self.resumed.notified().await;
@@ -192,7 +234,12 @@ impl FaultInjector {
                 self.halted.notify_one();
                 pending().await
             }
-            Some(FaultKind::LostResponse) => Err(Error::transient(
+            Some(FaultKind::CancelAfter) => {
+                self.halted.notify_one();
+                self.resumed.notified().await;
+                Ok(())
+            }
+            Some(FaultKind::LostResponse | FaultKind::AllResponsesLost) => Err(Error::transient(
                 "the outcome of the operation is unknown",
                 "the explorer has dropped its answer",
             )),
@@ -207,18 +254,22 @@ impl FaultInjector {
         if !state.is_armed {
             return None;
         }
-        let mut point = match (&state.step, &state.work) {
+        let place = match (&state.step, &state.work) {
             (Some(step), Some(work)) => format!("{write} in step {step:?} of {work}"),
             (None, Some(work)) => format!("{write} of {work}"),
             (_, None) => format!("{write} outside of handlers"),
         };
-        let times = state.visits.entry(point.clone()).or_default();
-        *times += 1;
-        if *times > 1 {
-            point = format!("{point}, time {times}");
+        if let Some(fault) = state.ongoing.as_ref().filter(|fault| fault.point == place) {
+            return Some(fault.kind);
         }
+        let times = state.visits.entry(place.clone()).or_default();
+        *times += 1;
+        let point = match *times {
+            1 => place.clone(),
+            times => format!("{place}, time {times}"),
+        };
         let kinds: &[_] = match write {
-            Write::Begin => &[],
+            Write::Begin | Write::Wait => &[],
             Write::Checkpoint => &[FaultKind::Refusal],
             _ => &[
                 FaultKind::CrashBefore,
@@ -226,14 +277,23 @@ impl FaultInjector {
                 FaultKind::LostResponse,
             ],
         };
-        let kinds = kinds.iter().copied();
+        let can_cancel = state.cancel_target.is_some();
+        let unhappy_paths: &[_] = match write {
+            Write::Effect(_) => &[FaultKind::Outage, FaultKind::AllResponsesLost],
+            Write::Wait if can_cancel => &[FaultKind::CancelBefore],
+            Write::Suspend if can_cancel => &[FaultKind::CancelAfter],
+            _ => &[],
+        };
+        let kinds = kinds.iter().chain(unhappy_paths).copied();
         let in_transaction = Arc::strong_count(&self.transactions) > 1;
-        let pause = (!in_transaction && write != Write::Checkpoint).then_some(FaultKind::Pause);
+        let can_pause = !in_transaction && !matches!(write, Write::Checkpoint | Write::Wait);
+        let pause = can_pause.then_some(FaultKind::Pause);
         state.possible.extend(kinds.chain(pause).map(|kind| Fault {
             kind,
             point: point.clone(),
         }));
-        let fault = state.planned.take_if(|fault| fault.point == point)?;
-        Some(fault.kind)
+        let kind = state.planned.take_if(|fault| fault.point == point)?.kind;
+        state.ongoing = kind.is_persistent().then_some(Fault { kind, point: place });
+        Some(kind)
     }
 }

@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex};
 
 use crate::engine::locked;
-use crate::error::Result;
-use crate::faults::{FaultInjector, Write};
+use crate::error::{Error, Result};
+use crate::faults::{FaultInjector, FaultKind, Write};
 
 /// A log in which your mocks record calls to external systems. Clones share the same log.
 ///
@@ -38,8 +38,9 @@ impl Effects {
     ///
     /// # Errors
     ///
-    /// Returns a transient [`Error::Database`](crate::Error::Database) when the explorer simulates
-    /// a lost response. The effect has still happened.
+    /// Returns a transient [`Error::Database`] when the explorer simulates a lost response. The
+    /// effect has still happened. With [unhappy paths](super::Explorer::with_unhappy_paths), it also
+    /// returns one for a call that had no effect and isn't recorded.
     ///
     /// # Cancel safety
     ///
@@ -93,6 +94,12 @@ impl Effects {
 
     async fn call(&self, name: &str, key: Option<&str>) -> Result<bool> {
         let fault_kind = self.injector.before_write(Write::Effect(name)).await;
+        if fault_kind == Some(FaultKind::Outage) {
+            return Err(Error::transient(
+                "the call failed",
+                "the explorer is simulating an outage",
+            ));
+        }
         let has_effect = {
             let mut calls = locked(&self.calls);
             let is_same = |call: &Call| call.name == name && call.key.as_deref() == key;

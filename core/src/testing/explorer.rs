@@ -13,10 +13,12 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::finding::{Finding, describe_leftovers};
+use super::finding::{Finding, PANICKED, describe_leftovers};
 use super::{Clock, Effects};
 use crate::engine::{Engine, locked};
 use crate::faults::{Fault, FaultInjector, FaultKind, Recording};
+use crate::options::QueueOpts;
+use crate::queue::Queue;
 use crate::store::Store;
 use crate::times::{DAY, HOUR, MINUTE};
 use crate::worker::{FailedAttempt, Failure, Worker, catch_panic};
@@ -35,7 +37,8 @@ const TIME_LIMIT: Duration = MINUTE;
 /// - **pause before**: the process freezes until a second worker has finished, then continues.
 ///
 /// Each such execution is a *trial*. One extra trial restarts handlers after every workflow step.
-/// Your check runs at the end of each trial.
+/// Your check runs at the end of each trial. To also reach the code that handles failed steps and
+/// cancellations, use [`Explorer::with_unhappy_paths`].
 ///
 /// ```
 /// use alkstore::testing::{Clock, Explorer, Finding};
@@ -68,6 +71,7 @@ const TIME_LIMIT: Duration = MINUTE;
 pub struct Explorer {
     time: Duration,
     only: Option<String>,
+    has_unhappy_paths: bool,
 }
 
 /// The result of an exploration in which every trial passed.
@@ -104,11 +108,12 @@ impl Default for Explorer {
 }
 
 impl Explorer {
-    /// Creates an explorer that runs every trial.
+    /// Creates an explorer that runs every crash trial.
     pub fn new() -> Self {
         Self {
             time: 30 * DAY,
             only: None,
+            has_unhappy_paths: false,
         }
     }
 
@@ -121,7 +126,34 @@ impl Explorer {
         self
     }
 
-    /// Runs only the initial crash-free trial and the trial with this [name](Finding::trial).
+    /// Adds trials that reach your compensations and clean-up code. A single crash or lost response
+    /// rarely does, because the next try succeeds.
+    ///
+    /// Each [mock call](Effects) gets two more trials:
+    ///
+    /// - **a failure of every try**: the call and all its retries fail without any effect.
+    /// - **a lost answer to every try**: the call and all its retries take effect, but return errors.
+    ///
+    /// Both affect all later calls with the same name in the same step of the same job.
+    ///
+    /// Workflows other than compensations get a [cancellation request](crate::Workflow::request_cancel):
+    ///
+    /// - **before the wait**, for each sleep, signal wait, join and call;
+    /// - **after the suspension**, each time they suspend, which includes the delay between tries.
+    ///
+    /// Your check must accept every legitimate outcome of these trials, including cancelled and dead
+    /// jobs. So that this doesn't hide a bug, they also fail if a handler panics.
+    ///
+    /// ```
+    /// let explorer = alkstore::testing::Explorer::new().with_unhappy_paths();
+    /// ```
+    pub fn with_unhappy_paths(mut self) -> Self {
+        self.has_unhappy_paths = true;
+        self
+    }
+
+    /// Runs only the initial crash-free trial and the trial with this [name](Finding::trial), which
+    /// may be one of the [unhappy paths](Explorer::with_unhappy_paths).
     pub fn only(mut self, trial: impl Into<String>) -> Self {
         self.only = Some(trial.into());
         self
@@ -141,6 +173,7 @@ impl Explorer {
     ///
     /// - for the first trial that fails or takes longer than a minute of real time;
     /// - if a workflow suspends inside [`Store::run_locked`];
+    /// - if a handler panics on an [unhappy path](Explorer::with_unhappy_paths);
     /// - if no trial fails but one never reached its point, which means that the handlers aren't
     ///   deterministic;
     /// - if no trial has the name given to [`Explorer::only`].
@@ -197,8 +230,14 @@ impl Explorer {
             })
         };
         let faults = run(&Trial::Clean).await?.possible_faults;
+        let (unhappy_paths, faults): (Vec<_>, Vec<_>) = faults
+            .into_iter()
+            .partition(|fault| fault.kind.is_unhappy_path());
         let restarts = Trial::Restarts(faults.len());
         let mut trials = Vec::from_iter(faults.into_iter().map(Trial::Fault).chain([restarts]));
+        if self.has_unhappy_paths || self.only.is_some() {
+            trials.extend(unhappy_paths.into_iter().map(Trial::Fault));
+        }
         let mut missed = None;
         if let Some(only) = &self.only {
             trials.retain(|trial| trial.to_string() == *only);
@@ -269,6 +308,11 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Processes<'_, E, S> {
                 // transaction on the application's own pool.
                 [second.unwrap_or_default(), first.await?].concat()
             }
+            (None, Some(FaultKind::CancelBefore | FaultKind::CancelAfter)) => {
+                self.request_cancel(injector).await?;
+                injector.resumed.notify_one();
+                first.await?
+            }
             (None, _) => {
                 // Disconnect first. A dropped worker releases its jobs, which a crashed one can't
                 // do.
@@ -277,12 +321,29 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Processes<'_, E, S> {
                 another().await?
             }
         };
+        // Checks accept dead jobs on unhappy paths, so they could miss a panic.
+        if kind.is_some_and(FaultKind::is_unhappy_path)
+            && let Some(panic) = failures
+                .iter()
+                .find(|failure| failure.error.starts_with(PANICKED))
+        {
+            injector.report_mistake(panic.error.clone());
+        }
         *locked(self.failures) = failures;
         let recording = injector.disarm();
         match recording.mistake {
             Some(mistake) => Err(mistake.into()),
             None => Ok(recording),
         }
+    }
+
+    /// Sends a cancellation request to the workflow that the halted worker is running.
+    async fn request_cancel(&self, injector: &FaultInjector) -> Result<(), Failure> {
+        let (queue, id) = injector.cancel_target().ok_or("no workflow is running")?;
+        // `Store::queue` would refuse the reserved names of outboxes and death notices.
+        let queue = Queue::new(self.store.clone(), &queue, QueueOpts::default().settings()?);
+        Box::pin(queue.workflow(id).request_cancel()).await?;
+        Ok(())
     }
 
     async fn drain(&self, store: &Store<E>) -> Result<Vec<FailedAttempt>, Failure> {

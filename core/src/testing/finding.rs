@@ -2,11 +2,15 @@
 
 use std::fmt;
 
-use crate::engine::{Engine, JobState, Record};
+use crate::engine::{Engine, Job, JobState, Record, StepKind};
+use crate::saga::rules::SagaState;
 use crate::store::Store;
 use crate::worker::FailedAttempt;
 
 const SHOWN_NOTES: usize = 40;
+
+/// How the worker begins the error of an attempt that panicked.
+pub(super) const PANICKED: &str = "the handler panicked";
 
 /// A report of a failed crash explorer trial. `Debug` prints the same text as `Display`.
 #[derive(Clone, PartialEq, Eq)]
@@ -29,7 +33,7 @@ impl Finding {
     pub(super) fn new(trial: String, error: &str) -> Self {
         Self {
             trial,
-            error: error.replacen("the handler panicked", "a panic", 1),
+            error: error.replacen(PANICKED, "a panic", 1),
             failures: Vec::new(),
             notes: Vec::new(),
         }
@@ -81,11 +85,28 @@ pub(super) async fn describe_leftovers<E: Engine>(store: &Store<E>) -> Vec<Strin
     )
 }
 
+fn describe_saga_role(job: &Job) -> String {
+    let role = match (job.saga_state(), job.compensates()) {
+        (Some(SagaState::Owing), _) => "it owes compensations",
+        (Some(SagaState::InDoubt), _) => "its point of no return is in doubt",
+        (Some(SagaState::RolledBack), _) => "it was rolled back",
+        (None, Some(workflow)) => return format!(" (it compensates workflow {workflow})"),
+        (None, None) => return String::new(),
+    };
+    format!(" ({role})")
+}
+
 fn describe(record: &Record, live_runs: &[i64]) -> Option<String> {
     Some(match record {
         Record::Job(job) | Record::ExtendedJob(job) if !job.state.is_kept() => {
-            format!("job {} in {:?} is still {}", job.id, job.queue, job.state)
+            let role = describe_saga_role(job);
+            format!(
+                "job {} in {:?} is still {}{role}",
+                job.id, job.queue, job.state
+            )
         }
+        // A pivot doesn't wait for anything, so a longer trial wouldn't help.
+        Record::Step(step) if step.kind == StepKind::Pivot => return None,
         Record::Step(wait) if wait.ended_at.is_none() && live_runs.contains(&wait.run_id) => {
             format!(
                 "workflow {} is still waiting at the {} {:?}, see `lasting`",

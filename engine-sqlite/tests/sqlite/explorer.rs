@@ -1,5 +1,7 @@
 //! The crash explorer finds mistakes that people make, and passes their corrections.
 
+mod sagas;
+
 use alkstore::testing::{Clock, Effects, Explored, Explorer, Finding};
 use alkstore::worker::{Attempt, Failure, Worker};
 use alkstore::{HOUR, QueueOpts, Store, Tx, TypedQueue};

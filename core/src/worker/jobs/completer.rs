@@ -142,6 +142,10 @@ async fn write_verdict<E: Engine>(tracker: &Tracker<E>, job: Arc<ClaimedJob>, ve
 
 async fn roll_back<E: Engine>(tracker: &Tracker<E>, claimed: &ClaimedJob, cause: &Cause) {
     let shared = &tracker.shared;
+    if let Some(injector) = shared.store.fault_injector() {
+        let job = &claimed.job;
+        injector.set_work(Some(("the rollback of job", job.id, &job.queue)));
+    }
     let write = || shared.store.roll_back_claim(claimed.claim_id(), cause);
     let written = tracker.retry_while_leased(claimed, write).await;
     let Cause::Failed(error) = cause else {

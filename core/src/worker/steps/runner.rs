@@ -356,6 +356,15 @@ impl<E: Engine> WorkflowRunner<E> {
         // A step may complete in a single poll. Yield, so that concurrent steps overlap and
         // are rejected consistently on every engine.
         yield_once().await;
+        if let Some(injector) = self.store().fault_injector()
+            && matches!(
+                step.kind,
+                StepKind::Sleep | StepKind::Signal | StepKind::Join
+            )
+            && !step.is_stored()
+        {
+            Box::pin(injector.before_write(Write::Wait)).await;
+        }
         self.check_not_cancelled(step.name)?;
         self.finish_backoff(step).await
     }

@@ -94,6 +94,10 @@ impl<E: Engine> Producer<'_, E> {
             telemetry::started(&job.queue, queue_time(&job));
             if let Some(injector) = shared.store.fault_injector() {
                 injector.set_work(Some(("job", job.id, &job.queue)));
+                // Cancelling a saga never cancels its compensations, so the explorer doesn't either.
+                if job.compensates().is_none() {
+                    injector.set_cancel_target(queue.shared_name(), job.run_or_own_id());
+                }
             }
             let name = queue.shared_name();
             Arc::new(ClaimedJob::new(shared, name, job, plan.sent_at, run_limit))
