@@ -66,7 +66,7 @@ pub(crate) fn check(books: &Books, epochs: &[Epoch], findings: &mut Findings) {
     transfers(books, findings);
     accounts(books, findings);
     payrolls(books, findings);
-    sagas::check(books, findings);
+    sagas::check(books, epochs, findings);
     for kind in [Kind::Published, Kind::Limited, Kind::Rated] {
         for entry in books.of(kind) {
             let is_whole =

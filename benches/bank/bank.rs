@@ -26,12 +26,13 @@ pub(crate) const RATE: u8 = 4;
 /// Events that a trim leaves.
 pub(crate) const KEPT_EVENTS: i64 = 5;
 
+#[derive(Clone)]
 pub(crate) struct Bank {
     pub(crate) store: BoxedStore,
     pub(crate) config: Config,
     pub(crate) load: Load,
     /// New transfers wait for the workers.
-    pub(crate) is_behind: AtomicBool,
+    pub(crate) is_behind: Arc<AtomicBool>,
 }
 
 impl Bank {
@@ -58,7 +59,7 @@ impl Bank {
             store,
             config: config.clone(),
             load: Load::of(&config.arguments),
-            is_behind: AtomicBool::new(false),
+            is_behind: Arc::default(),
         })
     }
 
@@ -102,7 +103,9 @@ impl Bank {
         // Even the shortest run must have a saga of each kind.
         let mut rng = fastrand::Rng::new();
         for scenario in Scenario::ALL {
-            saga::start(&bank, &mut rng, scenario).await?;
+            for disputed in [false, true] {
+                saga::start(&bank, &mut rng, scenario, disputed).await?;
+            }
         }
         store.close().await;
         Ok([interval.next_at, cron.next_at])

@@ -44,16 +44,18 @@ pub(crate) enum Kind {
     Statement,
     /// The transaction that starts a [saga](crate::saga), whose queue has this name.
     Purchase,
-    /// The saga's first step, which takes the money from the payer.
+    /// The saga's charge, which takes the money from the payer.
     Hold,
     /// The job that confirms or cancels a purchase.
     Decision,
     /// The end of a purchase, which pays the held money out or back.
     Settlement,
+    /// The job that a saga's rollback enqueues. It refunds the charge, if there was one.
+    Compensation,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 27] = [
+    pub(crate) const ALL: [Self; 28] = [
         Self::Transfer,
         Self::Fee,
         Self::Grouped,
@@ -81,6 +83,7 @@ impl Kind {
         Self::Hold,
         Self::Decision,
         Self::Settlement,
+        Self::Compensation,
     ];
 
     /// Returns the name of its queue, stream, consumer or schedule.
@@ -151,6 +154,7 @@ impl Books {
             "CREATE TABLE accounts (id BIGINT PRIMARY KEY, balance BIGINT, serial BIGINT);
              CREATE TABLE entries (n {counter} PRIMARY KEY, kind TEXT, id BIGINT, payer BIGINT,
                  payee BIGINT, value BIGINT, serial BIGINT);
+             CREATE TABLE requests (step_key TEXT PRIMARY KEY, calls BIGINT, refunds BIGINT);
              CREATE INDEX holders ON entries (serial) WHERE kind = 'Lock'"
         );
         execute(tx, tables).await?;
@@ -199,7 +203,7 @@ pub(crate) async fn number(tx: &mut Tx, sql: String) -> Result<i64> {
     Ok(number)
 }
 
-async fn rows<const N: usize>(tx: &mut Tx, sql: String) -> Result<Vec<[i64; N]>> {
+pub(crate) async fn rows<const N: usize>(tx: &mut Tx, sql: String) -> Result<Vec<[i64; N]>> {
     let (connection, sql) = (tx.connection(), AssertSqlSafe(sql));
     if let Some(postgres) = connection.downcast_mut::<PgConnection>() {
         let rows = postgres.fetch_all(sql).await?;

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::bank::{Bank, CHANNEL};
 use crate::books::Kind;
 use crate::journal::Note;
-use crate::{Arguments, Plant, Result, block_on, disk, handlers, load, saga, teller};
+use crate::saga::Version;
+use crate::{Arguments, Plant, Result, block_on, disk, handlers, load, operator, saga, teller};
 
 /// Variable with the [`Config`] of a client, as JSON.
 pub(crate) const VARIABLE: &str = "ALKSTORE_BANK_CLIENT";
@@ -23,6 +24,8 @@ pub(crate) struct Config {
     pub(crate) syncs_commits: bool,
     /// Seed of this process.
     pub(crate) seed: u64,
+    /// This process's version of the saga.
+    pub(crate) version: Version,
 }
 
 impl Config {
@@ -66,7 +69,7 @@ pub(crate) fn main(config: &str) -> Result {
     });
     block_on(async {
         let bank = retry(async || Bank::open(&config, 0).await).await;
-        let worker = handlers::worker(&bank)?.run(StopToken::new());
+        let worker = handlers::worker(&bank, &closed)?.run(StopToken::new());
         tokio::select! {
             ended = worker => Err(format!("the worker ended: {ended:?}").into()),
             () = listen(&bank) => Err("the listener ended".into()),
@@ -110,6 +113,7 @@ async fn serve(bank: &Bank, closed: &StopToken) {
         every(250 + 2 * pause_ms, closed).run(async |bank, _| load::watch_backlog(bank).await),
         every(pause_ms * 16, closed).run(teller::payroll),
         every(pause_ms * 8, closed).run(saga::purchase),
+        every(300 + pause_ms * 4, closed).run(operator::cancel),
         every(pause_ms * 8, closed).run(teller::request),
         every(pause_ms * 8, closed).run(teller::pay_once),
         every(1500, closed).run(teller::count_under_lock),
@@ -121,6 +125,7 @@ async fn serve(bank: &Bank, closed: &StopToken) {
         every(400, &never).run(async |bank, _| handlers::claim(bank, Kind::Limited).await),
         every(300, &never).run(async |bank, _| handlers::claim(bank, Kind::Rated).await),
         every(2000, &never).run(async |bank, _| handlers::requeue(bank).await),
+        every(1000, &never).run(operator::repair),
     ])
     .await;
 }

@@ -12,6 +12,7 @@ use crate::disk::{self, LogEnd};
 use crate::fleet::{CLIENTS, Fleet};
 use crate::journal::{Epoch, Note, now};
 use crate::outage::{self, MIN_OUTAGE};
+use crate::saga::Version;
 use crate::servers::Servers;
 use crate::{Arguments, EngineName, Result, block_on};
 
@@ -78,6 +79,7 @@ impl System {
             target: servers.as_ref().map_or(file, Servers::url),
             syncs_commits: true,
             seed: arguments.seed,
+            version: Version::Original,
         });
         if arguments.long_faults {
             fleet.first_target = servers.as_ref().map(Servers::link_url);

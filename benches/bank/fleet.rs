@@ -41,6 +41,7 @@ impl Fleet {
         while self.clients.len() < CLIENTS {
             self.config.seed = fastrand::Rng::with_seed(!self.config.seed).u64(..);
             let mut config = self.config.clone();
+            self.config.version = config.version.next();
             if let (0, Some(target)) = (self.clients.len(), &self.first_target) {
                 config.target.clone_from(target);
             }

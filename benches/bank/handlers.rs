@@ -6,7 +6,7 @@ use alkstore::worker::{
     Attempt, AttemptBatch, AttemptResult, Failure, Outcome, Received, ReceivedBatch, TrimOpts,
     Worker,
 };
-use alkstore::{BoxedEngine, DAY, SignalName};
+use alkstore::{BoxedEngine, DAY, SignalName, StopToken};
 
 use crate::bank::{Bank, KEPT_EVENTS, queue_opts};
 use crate::books::{Entry, Kind, Tx};
@@ -18,7 +18,7 @@ use crate::{Result, saga};
 
 const CLEARED: SignalName<i64> = SignalName::new("cleared");
 
-pub(crate) fn worker(bank: &Bank) -> Result<Worker<BoxedEngine, Load>> {
+pub(crate) fn worker(bank: &Bank, closed: &StopToken) -> Result<Worker<BoxedEngine, Load>> {
     let (transfers, published) = (bank.stream(Kind::Transfer)?, bank.stream(Kind::Published)?);
     let consumer = |kind: Kind| transfers.consumer(&kind.name());
     let slots = |kind| bank.queue(kind).map(|queue| queue.slots(bank.load.slots));
@@ -69,7 +69,7 @@ pub(crate) fn worker(bank: &Bank) -> Result<Worker<BoxedEngine, Load>> {
     ] {
         worker = worker.handle_tx(bank.queue(kind)?.slots(1).no_prefetch(), book_job);
     }
-    saga::register(bank, worker)
+    saga::register(bank, closed, worker)
 }
 
 /// Books a job. Some attempts then fail, and some grouped jobs die.
@@ -212,14 +212,9 @@ pub(crate) async fn claim(bank: &Bank, kind: Kind) -> Result {
     Ok(())
 }
 
-/// Requeues the dead jobs that hold up their groups, and dead runs.
+/// Requeues the dead jobs that hold up their groups, and dead wires. The operator looks after sagas.
 pub(crate) async fn requeue(bank: &Bank) -> Result {
-    for kind in [
-        Kind::Grouped,
-        Kind::KeyConsumer,
-        Kind::Debit,
-        Kind::Purchase,
-    ] {
+    for kind in [Kind::Grouped, Kind::KeyConsumer, Kind::Debit] {
         Note::Requeued(bank.queue(kind)?.requeue_where(|_| true, 100).await?).send();
     }
     Ok(())

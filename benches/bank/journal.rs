@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::books::Kind;
 use crate::disk::LogEnd;
+use crate::operator::Action;
 
 /// Unix time in microseconds.
 pub(crate) type Micros = i64;
@@ -32,6 +33,12 @@ pub(crate) enum Note {
     /// A job of the rated queue was claimed at some point of this time.
     Claimed(Range<Micros>),
     Requeued(u64),
+    Operated {
+        action: Action,
+        took_effect: bool,
+    },
+    /// A charge reached the provider after its compensation.
+    ChargeRefused,
     Woken {
         process: u32,
     },

@@ -19,7 +19,9 @@ mod fleet;
 mod handlers;
 mod journal;
 mod load;
+mod operator;
 mod outage;
+mod provider;
 mod resources;
 mod run;
 mod saga;
@@ -72,8 +74,10 @@ enum Plant {
     DoubleJob,
     /// Leaves out the messages of the outbox.
     NoMessage,
-    /// Keeps the money of declined and cancelled purchases.
+    /// Keeps the money of purchases that are rolled back.
     NoCompensation,
+    /// Ships before the point of no return.
+    EarlyShipment,
     /// Sets no limit, rate or group limit.
     NoPolicy,
     /// Gives each caller a lock of its own.

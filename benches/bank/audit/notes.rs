@@ -91,6 +91,7 @@ fn outcomes(books: &Books, booked: &Booked, epochs: &[Epoch], findings: &mut Fin
                 Note::InDoubt(id) if exists(id) => ("transfers in doubt that committed", 1),
                 Note::InDoubt(_) => ("transfers in doubt that did not commit", 1),
                 Note::Requeued(jobs) => ("dead jobs requeued", jobs),
+                Note::ChargeRefused => ("charges refused after their compensation", 1),
                 Note::Woken { .. } => ("wakes", 1),
                 Note::WriteRefused => ("writes refused", 1),
                 _ => continue,
