@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use crate::Result;
 use crate::counter::TIMEOUT;
+use crate::saga::workflow;
 use crate::workloads::{INSERT_ROW, Workload};
 
 pub(crate) struct Client {
@@ -70,7 +71,7 @@ impl Workers {
     pub(crate) async fn add(&mut self, url: &str, workload: Workload) -> Result {
         let is_lone = matches!(workload, Workload::Lone | Workload::LoneGrouped);
         let mut options = PostgresOptions::new();
-        if is_lone {
+        if is_lone || workload.variant().is_some() {
             // Further connections would be used too rarely to warm up.
             options = options.pool(1);
         }
@@ -79,6 +80,12 @@ impl Workers {
         let worker = if is_lone {
             worker.handle(queue.slots(8), async |attempt, _| {
                 Ok(attempt.state.send(())?)
+            })
+        } else if let Some(variant) = workload.variant() {
+            let undo = store.queue("undo", QueueOpts::default())?.typed();
+            worker.handle(queue.slots(8), async move |run, jobs| {
+                workflow(&run, &undo, variant, jobs).await?;
+                Ok(run.state.send(())?)
             })
         } else if workload == Workload::Batches {
             worker.handle_tx(queue.batches(10), async |tx, batch, jobs| {

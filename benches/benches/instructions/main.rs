@@ -14,6 +14,8 @@
 
 mod clients;
 mod counter;
+#[path = "../steps/saga.rs"]
+mod saga;
 mod workloads;
 
 use std::process::ExitCode;

@@ -13,6 +13,7 @@ use clap::ValueEnum;
 use crate::Result;
 use crate::clients::{Client, Workers};
 use crate::counter::{Count, Counter, SENDER};
+use crate::saga::Variant;
 
 /// How a workload is sampled. Taking the median ignores rounds in which the store opened a
 /// connection, planned a statement for the first time or ran periodic maintenance.
@@ -51,6 +52,8 @@ const GROUPS: u32 = 1000;
 const GROUP_SIZE: u32 = 10;
 /// Jobs per explicit claim, as for a busy worker that prefetches.
 const CLAIM_SIZE: u32 = 32;
+/// Jobs that the longer workflow stores. The shorter one stores one.
+const STORED_JOBS: u32 = 5;
 
 pub(crate) const INSERT_ROW: &str = "INSERT INTO business VALUES (1)";
 /// The average number of rows per transaction, among the latest `$1` rows.
@@ -77,9 +80,25 @@ pub(crate) enum Workload {
     PerCommit,
     /// The same with `batches(10)` and ten inserts, so that every commit has ten jobs.
     Batches,
+    /// Single workflows that send jobs with `step_tx`, and end with a plain step.
+    Sends,
+    /// The same, but they end with `point_of_no_return`.
+    SendsAndPivot,
+    /// The same, but the jobs are compensations that are never needed.
+    Compensations,
 }
 
 impl Workload {
+    /// Returns the workflow that this workload runs, if any.
+    pub(crate) fn variant(self) -> Option<Variant> {
+        match self {
+            Self::Sends => Some(Variant::Sends),
+            Self::SendsAndPivot => Some(Variant::SendsAndPivot),
+            Self::Compensations => Some(Variant::Compensations),
+            _ => None,
+        }
+    }
+
     /// Creates the tables, the policy and the backlog.
     pub(crate) async fn prepare(self, database: &Database<'_>) -> Result {
         database.sql("CREATE TABLE business (v int)");
@@ -116,6 +135,9 @@ impl Workload {
             }
             Self::RowAndJob => self.row_and_job(url, counter).await,
             Self::HandleTx | Self::PerCommit | Self::Batches => self.handle_tx(url, counter).await,
+            Self::Sends | Self::SendsAndPivot | Self::Compensations => {
+                self.workflows(url, counter).await
+            }
         }
     }
 
@@ -202,6 +224,30 @@ impl Workload {
         if let Some(drainer) = drainer {
             drainer.store.close().await;
         }
+        store.close().await;
+        workers.stop().await
+    }
+
+    async fn workflows(self, url: &str, counter: &Counter) -> Result {
+        let Client { store, queue } = Client::open(url, SENDER).await?;
+        let round = async |workers: &mut Workers, jobs: u32| {
+            queue.job(&jobs).send().await?;
+            workers.wait_for(1).await
+        };
+        let mut workers = Workers::new();
+        workers.add(url, self).await?;
+        let counts = per_job(counter, SINGLE, async || round(&mut workers, 1).await).await?;
+        let short = self.print("claim to ack, storing one job", &counts, |count| {
+            count.workers
+        });
+        let counts = per_job(counter, SINGLE, async || {
+            round(&mut workers, STORED_JOBS).await
+        })
+        .await?;
+        // The difference leaves out the claim, the last step and the ack.
+        self.print("each further job", &counts, |count| {
+            (count.workers - short) / i64::from(STORED_JOBS - 1)
+        });
         store.close().await;
         workers.stop().await
     }

@@ -1,9 +1,11 @@
 //! Runs against plain jobs, in turns. Arguments select engines (`sqlite`, `postgres`) and sections (`transactions`,
-//! `signals`, `sleepers`, `continuations`). `--quick` does a tenth of the work, once.
+//! `signals`, `sleepers`, `continuations`, `compensations`). `--quick` does a tenth of the work, once.
 //!
 //! SQLite has `synchronous=NORMAL`. On Postgres each commit waits for the disk.
 
+mod compensations;
 mod continuations;
+mod saga;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -35,13 +37,21 @@ async fn main() -> Result<()> {
         let options = ServerOptions::new().durable(true);
         let server = (engine == "postgres").then(|| PostgresServer::start(&options));
         let server = server.as_ref();
-        for section in selected(&["transactions", "signals", "sleepers", "continuations"]) {
+        for section in selected(&[
+            "transactions",
+            "signals",
+            "sleepers",
+            "continuations",
+            "compensations",
+        ]) {
             match (section, server) {
                 ("transactions", _) => transactions(engine, server).await?,
                 ("signals", None) => signals::<Sqlite>(engine, server).await?,
                 ("signals", _) => signals::<Postgres>(engine, server).await?,
                 ("continuations", None) => continuations::compare::<Sqlite>(engine, server).await?,
                 ("continuations", _) => continuations::compare::<Postgres>(engine, server).await?,
+                ("compensations", None) => compensations::compare::<Sqlite>(engine, server).await?,
+                ("compensations", _) => compensations::compare::<Postgres>(engine, server).await?,
                 (_, None) => sleepers::<Sqlite>(engine, server).await?,
                 _ => sleepers::<Postgres>(engine, server).await?,
             }
