@@ -2,6 +2,8 @@
 //!
 //! Neither side may wait for the other, and the message must arrive whichever commits first.
 
+mod sagas;
+
 use alkstore::engine::{ClaimId, Queues as _};
 use alkstore::{
     CancelOutcome, DAY, JobHandle, JobState, OnConflict, Policy, SignalName, SignalOutcome, Store,
