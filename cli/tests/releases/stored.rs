@@ -7,16 +7,18 @@
 
 mod expected;
 mod jobs;
+mod sagas;
 mod target;
 mod workflow_control;
 mod workflows;
 
-use alkstore::Result;
+use alkstore::{Result, StepKind};
 use rstest::rstest;
 use serde_json::Value;
 
 use self::expected::*;
 use self::jobs::{check_keys, check_plain, check_policies};
+use self::sagas::check_first_saga_call;
 pub(crate) use self::target::Target;
 use self::workflow_control::check_workflow_control;
 use self::workflows::{check_replays, check_suspended, check_workflows};
@@ -142,4 +144,17 @@ async fn the_data_of_c3c0658_opens_whole_and_its_workflows_finish(
     let checkout = job_with_key(&expected, "order 7");
     check_replays(target().await?, NOW_C3C0658, checkout).await?;
     check_workflow_control(target().await?, &expected).await
+}
+
+#[rstest]
+#[case::sqlite_20(Target::sqlite, "sqlite-c3c0658.db", 20)]
+#[case::postgres_26(Target::postgres, "postgres-c3c0658.sql", 26)]
+#[tokio::test]
+async fn c3c0658_can_use_its_data_until_the_first_saga_call(
+    #[case] empty: fn() -> Target,
+    #[case] file: &str,
+    #[case] saga_version: i64,
+    #[values(StepKind::Compensation, StepKind::Pivot)] first_call: StepKind,
+) -> Result<()> {
+    check_first_saga_call(empty().restore(file), empty(), saga_version, first_call).await
 }
