@@ -2,6 +2,7 @@
 
 mod fan_ins;
 mod queues;
+mod sagas;
 mod workflows;
 
 use alkstore::engine::{BloatedIndex, Operate as _};

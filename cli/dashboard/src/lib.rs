@@ -31,6 +31,8 @@ pub mod privacy;
 #[doc(hidden)]
 pub mod repair;
 #[doc(hidden)]
+pub mod sagas;
+#[doc(hidden)]
 pub mod schedules;
 #[doc(hidden)]
 pub mod selection;

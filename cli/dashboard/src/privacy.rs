@@ -1,6 +1,6 @@
 //! Redaction of job data for `--hide-data`.
 
-use alkstore::{Headers, Job};
+use alkstore::Job;
 
 const HIDDEN: &str = "(hidden)";
 
@@ -25,7 +25,19 @@ impl Privacy {
     pub fn job(self, mut job: Job) -> Job {
         if self.hides() {
             job.payload = Vec::new();
-            job.headers = Headers::default();
+            // These two hold only a workflow's id and state, without which we couldn't warn before
+            // a deletion runs compensations.
+            let is_kept = |name: &str| match name {
+                "alkstore-saga" => job.saga_state().is_some(),
+                "alkstore-compensates" => job.compensates().is_some(),
+                _ => false,
+            };
+            let kept = job
+                .headers
+                .iter()
+                .filter(|(name, _)| is_kept(name))
+                .collect();
+            job.headers = kept;
             job.output = None;
             job.progress = None;
             for error in &mut job.errors {

@@ -1,6 +1,6 @@
 //! The explanations that the CLI and the dashboard give for a repair.
 
-use alkstore::{RunNowOutcome, Step, StepKind};
+use alkstore::{BoxedEngine, Restart, RestartError, RunNowOutcome, Step, StepKind};
 
 pub const RESTART_WARNING: &str = "Nothing is undone first. Steps keep their step keys, so a service that checks the key can \
      ignore the repeat, but database writes happen again.";
@@ -17,6 +17,32 @@ pub fn restart_effect(step: &Step) -> &'static str {
         StepKind::Sleep => "sleeps again from the start",
         StepKind::Join => "sends all its children again, with new step keys",
         _ => "runs again and repeats its effects",
+    }
+}
+
+/// Refuses a restart with any risk that the operator hasn't accepted. The library only insists on some.
+pub fn confirm_risks(
+    plan: Restart<BoxedEngine>,
+    are_accepted: bool,
+) -> Result<Restart<BoxedEngine>, RestartError> {
+    match plan.risks().first().cloned() {
+        _ if are_accepted => Ok(plan.accept_risks()),
+        Some(risk) => Err(RestartError::Unconfirmed(risk)),
+        None => Ok(plan),
+    }
+}
+
+/// Explains why a saga can't be restarted.
+pub fn saga_refusal(error: &RestartError) -> Option<&'static str> {
+    match error {
+        RestartError::RolledBack => {
+            Some("Its compensations have been enqueued, so its handler can never run again.")
+        }
+        RestartError::PointOfNoReturn(_) => Some(
+            "That step may have taken effect, so a restart must not forget it. A requeue retries \
+             it with the same step key, unless it has succeeded.",
+        ),
+        _ => None,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use alkstore::{BoxedEngine, Job, JobState, Queue};
 
-use crate::output;
+use crate::{output, sagas};
 
 /// The number of jobs that a dry run lists.
 const MAX_EXAMPLES: usize = 10;
@@ -28,25 +28,34 @@ impl Filter<'_> {
 pub struct Matches {
     /// Includes requeued plain jobs, which look like workflows in a list.
     pub workflows: u64,
+    pub sagas: sagas::Counts,
     pub examples: Vec<Job>,
 }
 
 impl Matches {
     pub fn add(&mut self, job: &Job) {
         self.workflows = self.workflows.saturating_add(job.run_id.is_some().into());
+        self.sagas.add(job);
         if self.examples.len() < MAX_EXAMPLES {
             self.examples.push(output::preview(job.clone()));
         }
     }
 
-    pub fn warning(&self) -> Option<String> {
-        (self.workflows > 0).then(|| {
-            format!(
-                "Workflows or requeued jobs among them: {}. A deleted workflow runs no clean-up, \
-                 and its children keep running. To let it clean up, request cancellation instead.",
-                self.workflows
-            )
-        })
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = self.sagas.deletion_warnings();
+        let others = self.workflows.saturating_sub(self.sagas.owing);
+        let workflows = if self.sagas.owing > 0 {
+            "Other workflows"
+        } else {
+            "Workflows"
+        };
+        if others > 0 {
+            warnings.push(format!(
+                "{workflows} or requeued jobs among them: {others}. A deleted workflow runs no clean-up, \
+                 and its children keep running. To let it clean up, request cancellation instead."
+            ));
+        }
+        warnings
     }
 }
 

@@ -5,6 +5,7 @@ use serde::Deserialize;
 
 use crate::output::{time, truncate};
 use crate::privacy::Privacy;
+use crate::sagas::{self, Compensation};
 use crate::workflows::Workflow;
 
 /// Longest value in a table, in characters.
@@ -17,6 +18,8 @@ const MAX_ROWS: usize = 200;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
     FinishedStep,
+    /// A point of no return that has begun. Unlike a wait, it has no deadline.
+    OpenPivot,
     Error,
     OpenWait,
     Unconsumed,
@@ -44,13 +47,15 @@ pub fn of(job: &Job, workflow: &Workflow, privacy: Privacy) -> Vec<Entry> {
             at: previous.unwrap_or(job.created_at),
             source: if step.ended_at.is_some() {
                 Source::FinishedStep
+            } else if step.kind == StepKind::Pivot {
+                Source::OpenPivot
             } else {
                 Source::OpenWait
             },
             step: Some(step.number),
             name: name(step),
             kind: original_kind(step).name(),
-            state: state(step),
+            state: state(job, step),
             value: value(step, privacy),
         });
     }
@@ -75,14 +80,18 @@ pub fn of(job: &Job, workflow: &Workflow, privacy: Privacy) -> Vec<Entry> {
         state: "sent, not consumed".to_owned(),
         value: cell(&signal.value, privacy),
     }));
-    entries.extend(workflow.cancel_requested_at.map(|at| Entry {
-        at,
-        source: Source::Unconsumed,
-        step: None,
-        name: "cancellation".to_owned(),
-        kind: "request",
-        state: "pending until a wait receives it".to_owned(),
-        value: String::new(),
+    entries.extend(workflow.cancel_requested_at.map(|at| {
+        Entry {
+            at,
+            source: Source::Unconsumed,
+            step: None,
+            name: "cancellation".to_owned(),
+            kind: "request",
+            state: sagas::request_effect(job, &workflow.steps)
+                .unwrap_or("pending until a wait receives it")
+                .to_owned(),
+            value: String::new(),
+        }
     }));
     entries.sort_by_key(|entry| (entry.at, entry.source));
     entries
@@ -106,6 +115,11 @@ pub fn value(step: &Step, privacy: Privacy) -> String {
     match (step.kind, step.fan_in) {
         (_, Some(id)) => format!("fan-in {id}"),
         (StepKind::Cancelled, None) => String::new(),
+        (StepKind::Compensation, None) => {
+            let job = Compensation::of(step);
+            let payload = cell(job.payload.as_bytes(), privacy);
+            format!("in {}: {payload}", job.queue_label())
+        }
         (StepKind::Retry | StepKind::Failed, None) => match step.value_as() {
             Ok(Some(FailedTries { tries, error })) => {
                 format!("try {tries}: {}", cell(error.as_bytes(), privacy))
@@ -128,18 +142,26 @@ fn name(step: &Step) -> String {
     }
 }
 
-fn cell(value: &[u8], privacy: Privacy) -> String {
+pub fn cell(value: &[u8], privacy: Privacy) -> String {
     truncate(
         privacy.text(&String::from_utf8_lossy(value)),
         MAX_CELL_CHARS,
     )
 }
 
-fn state(step: &Step) -> String {
+fn state(job: &Job, step: &Step) -> String {
     let deadline = step.deadline.map(time).unwrap_or_default();
     match step.kind {
         StepKind::Retry => format!("next try at {deadline}"),
         StepKind::Failed | StepKind::Cancelled => step.kind.to_string(),
+        StepKind::Compensation if sagas::owes(job) => "owed".to_owned(),
+        StepKind::Compensation if sagas::is_rolled_back(job) => {
+            "enqueued by the rollback".to_owned()
+        }
+        StepKind::Compensation => "no longer owed".to_owned(),
+        StepKind::Pivot if step.ended_at.is_some() => "succeeded".to_owned(),
+        StepKind::Pivot if sagas::is_rolled_back(job) => "begun, then rolled back".to_owned(),
+        StepKind::Pivot => "begun, may have taken effect".to_owned(),
         _ if step.ended_at.is_none() => format!("waiting until {deadline}"),
         StepKind::Signal if step.value.is_none() => "timed out".to_owned(),
         StepKind::Signal => "received".to_owned(),

@@ -5,7 +5,7 @@ use alkstore::{BoxedStore, Job, JobState, Signal, Step, StepKind};
 use serde::Serialize;
 
 use crate::output::{now, time};
-use crate::{Result, label};
+use crate::{Result, label, sagas};
 
 pub const SIGNAL_NOT_SENT: &str =
     "no matching unfinished job in this queue; the signal was not sent";
@@ -43,6 +43,16 @@ impl Workflow {
         job.run_id.is_some_and(|id| id != job.id)
             && self.steps.is_empty()
             && self.signals.is_empty()
+    }
+
+    /// Returns whether to offer a restart from the step with this number.
+    pub fn can_restart_from(&self, job: &Job, number: i64) -> bool {
+        let is_repeatable =
+            |step: &Step| step.number == number && step.kind != StepKind::Compensation;
+        job.state == JobState::Dead
+            && !sagas::is_rolled_back(job)
+            && sagas::pivot(&self.steps).is_none_or(|pivot| pivot.number < number)
+            && self.steps.iter().any(is_repeatable)
     }
 
     /// Returns the step that the job is suspended at.

@@ -73,9 +73,9 @@ pub(crate) enum Command {
     Restart(Restart),
     /// Retry dead jobs by enqueuing them again
     Requeue(Selection),
-    /// Delete dead jobs
+    /// Delete dead jobs, which runs any compensations that they owe
     Purge(Selection),
-    /// Cancel and delete waiting, pending or running jobs, without workflow clean-up
+    /// Cancel and delete unfinished jobs; workflows run their compensations, but no clean-up code
     Cancel(Cancel),
     /// Pause a queue, so that workers stop claiming its jobs
     Pause {
@@ -253,6 +253,9 @@ pub(crate) struct Restart {
     /// Drop the signals that these steps consumed, instead of delivering them again
     #[arg(long)]
     pub(crate) discard_signals: bool,
+    /// Drop the signals that no wait has consumed yet, such as duplicates of a wrong one
+    #[arg(long)]
+    pub(crate) discard_unconsumed_signals: bool,
     /// Confirm that you have checked the preview's warnings
     #[arg(long)]
     pub(crate) accept_risks: bool,

@@ -6,8 +6,9 @@ use serde_json::json;
 use super::arguments::Cancel;
 use super::change::progress;
 use super::jobs::job_table;
-use super::terminal::Output;
+use super::terminal::{Output, warning_lines};
 use super::{NOT_FOUND, SUCCESS};
+use crate::sagas::{self, Saga};
 use crate::selection::{Filter, Matches, pause_warning};
 use crate::{Result, jobs, label, output};
 
@@ -48,35 +49,38 @@ async fn in_bulk(store: &BoxedStore, request: &Cancel, output: &Output) -> Resul
         })?;
         if counts.skipped > 0 {
             let skipped = output::jobs(counts.skipped);
-            return Err(format!(
-                "skipped {skipped} that stayed locked or kept changing: try again"
-            )
-            .into());
+            let mut error =
+                format!("skipped {skipped} that stayed locked or kept changing: try again");
+            if matches.sagas.in_doubt > 0 {
+                error = format!("{error}\n{}", sagas::SPARED);
+            }
+            return Err(error.into());
         }
         return Ok(SUCCESS);
     }
     let count = cancel.dry_run().await?.cancelled;
     let waits = store.waits(&matches.examples).await?;
+    let sagas = Saga::of_all(store, &matches.examples).await?;
     let pause = pause_warning(&queue, request.state.map(Into::into)).await?;
     let ids = Vec::from_iter(matches.examples.iter().map(|job| job.id));
-    let answer = json!({ "matched": count, "workflows": matches.workflows, "first_ids": ids, "needs_pause": pause.is_some() });
+    let answer = json!({
+        "matched": count,
+        "workflows": matches.workflows,
+        "owing": matches.sagas.owing,
+        "in_doubt": matches.sagas.in_doubt,
+        "first_ids": ids,
+        "needs_pause": pause.is_some(),
+    });
     output.print(&answer, || {
-        let shown = job_table(&matches.examples, &waits, JobState::Pending);
+        let shown = job_table(&matches.examples, &waits, &sagas, JobState::Pending);
         let pause = pause.map(|text| format!("\n{text}")).unwrap_or_default();
         format!(
             "{shown}\n\nthis would cancel {}: add --yes to do it{pause}{}",
             output::jobs(count),
-            warning(&matches)
+            warning_lines(&matches.warnings())
         )
     })?;
     Ok(SUCCESS)
-}
-
-fn warning(matches: &Matches) -> String {
-    matches
-        .warning()
-        .map(|text| format!("\n{text}"))
-        .unwrap_or_default()
 }
 
 async fn by_id(store: &BoxedStore, request: &Cancel, output: &Output) -> Result<u8> {
@@ -101,24 +105,33 @@ async fn by_id(store: &BoxedStore, request: &Cancel, output: &Output) -> Result<
     };
     if !request.yes {
         let waits = store.waits(&unfinished).await?;
+        let sagas = Saga::of_all(store, &unfinished).await?;
         let mut matches = Matches::default();
         for job in &unfinished {
             matches.add(job);
         }
         output.print(&unfinished, || {
-            let shown = job_table(&unfinished, &waits, JobState::Pending);
+            let shown = job_table(&unfinished, &waits, &sagas, JobState::Pending);
             format!(
                 "{shown}\n\nthis would cancel these jobs: add --yes to do it{}",
-                warning(&matches)
+                warning_lines(&matches.warnings())
             )
         })?;
         return Ok(status);
     }
-    let mut cancelled = 0;
+    let mut cancelled = 0_u64;
+    let mut spared = Vec::new();
     for job in &unfinished {
-        cancelled += u64::from(queue.cancel_running(job.id).await?);
+        if queue.cancel_running(job.id).await? {
+            cancelled += 1;
+        } else if sagas::was_spared(&queue, job.id).await? {
+            spared.push(format!("job {}", job.id));
+        }
     }
     let text = || format!("cancelled {}", output::jobs(cancelled));
     output.print(&json!({ "cancelled": cancelled }), text)?;
+    if !spared.is_empty() {
+        return Err(format!("did not cancel {}\n{}", spared.join(", "), sagas::SPARED).into());
+    }
     Ok(status)
 }

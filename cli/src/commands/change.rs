@@ -8,9 +8,9 @@ use serde_json::json;
 
 use super::arguments::Selection;
 use super::jobs::job_table;
-use super::terminal::Output;
+use super::terminal::{Output, warning_lines};
 use super::{NOT_FOUND, SUCCESS};
-use crate::jobs::List;
+use crate::sagas::{self, Counts, Saga};
 use crate::{Result, jobs, label, output};
 
 /// Maximum number of jobs in a preview.
@@ -51,7 +51,8 @@ pub(crate) async fn requeue(
     let given_ids = &selection.ids;
     let selection = &with_current_ids(store, selection).await?;
     if !selection.yes {
-        return preview(&queue, selection, "requeue", output).await;
+        let warnings = |counts: Counts| Vec::from_iter(counts.requeue_warning());
+        return preview(store, selection, "requeue", warnings, output).await;
     }
     // Requeue directly by id only if all the ids fit within the limit. Otherwise scan the dead jobs
     // in order, so that we pick the same ones as the preview.
@@ -82,9 +83,17 @@ async fn requeue_by_id(
 ) -> Result<u8> {
     let mut new_ids = BTreeMap::new();
     for (&id, &current) in given_ids.iter().zip(&selection.ids) {
+        let was_rolled_back = queue
+            .get_job(current)
+            .await?
+            .as_ref()
+            .is_some_and(sagas::is_rolled_back);
         if let Some(new) = queue.requeue(current).await? {
             // Not on stdout, where scripts expect only the count.
             output.note(&format!("job {id} is now job {new}"));
+            if was_rolled_back {
+                output.note("it was rolled back, so it will end as cancelled without running");
+            }
             new_ids.insert(id, new);
         }
     }
@@ -103,48 +112,55 @@ pub(crate) async fn purge(
     let queue = label::queue(store, &selection.queue)?;
     let selection = &with_current_ids(store, selection).await?;
     if !selection.yes {
-        return preview(&queue, selection, "delete", output).await;
+        return preview(
+            store,
+            selection,
+            "delete",
+            Counts::deletion_warnings,
+            output,
+        )
+        .await;
     }
     let filter = selection.filter(progress("purged"));
     let purged = queue.purge_dead(filter, selection.limit).await?;
     report("purged", purged, selection, output)
 }
 
-/// Shows the first jobs that a change would affect.
+/// Shows the first jobs that a change would affect, with warnings about the sagas among all of them.
 async fn preview(
-    queue: &Queue<BoxedEngine>,
+    store: &BoxedStore,
     selection: &Selection,
     verb: &str,
+    warnings: fn(Counts) -> Vec<String>,
     output: &Output,
 ) -> Result<u8> {
-    let mut selected = Vec::new();
-    let limit = usize::try_from(selection.limit)
-        .unwrap_or(usize::MAX)
-        .min(MAX_PREVIEW_JOBS);
+    let queue = label::queue(store, &selection.queue)?;
     let filter = selection.filter(ProgressBar::hidden());
-    let mut after = None;
-    while selected.len() < limit {
-        let page = List::State(JobState::Dead)
-            .batch(queue, after, 1000)
-            .await?;
-        selected.extend(
-            page.jobs
-                .into_iter()
-                .filter(&filter)
-                .map(|job| output.listed(job)),
-        );
-        after = page.next;
-        if after.is_none() {
-            break;
+    let mut shown = Vec::new();
+    let mut counts = Counts::default();
+    let mut selected = 0_u64;
+    sagas::scan_dead(&queue, usize::MAX, |job| {
+        if selected < selection.limit && filter(job) {
+            selected += 1;
+            counts.add(job);
+            if shown.len() < MAX_PREVIEW_JOBS {
+                shown.push(output.listed(job.clone()));
+            }
         }
-    }
-    let is_complete = after.is_none() && selected.len() <= limit;
-    selected.truncate(limit);
-    output.print(&selected, || {
-        let others = if is_complete { "" } else { " and others" };
+        selected < selection.limit
+    })
+    .await?;
+    let sagas = Saga::of_all(store, &shown).await?;
+    output.print(&shown, || {
+        let others = if selected > shown.len() as u64 {
+            " and others"
+        } else {
+            ""
+        };
         format!(
-            "{}\n\nthis would {verb} these jobs{others}: add --yes to do it",
-            job_table(&selected, &[], JobState::Dead)
+            "{}\n\nthis would {verb} these jobs{others}: add --yes to do it{}",
+            job_table(&shown, &[], &sagas, JobState::Dead),
+            warning_lines(&warnings(counts))
         )
     })?;
     Ok(SUCCESS)

@@ -1,11 +1,12 @@
 //! The `fan-ins` command.
 
-use alkstore::{BoxedStore, FanIn};
+use alkstore::engine::{Queues as _, RunFilter, Scope};
+use alkstore::{BoxedStore, FanIn, JobState};
 use serde_json::json;
 
-use super::terminal::{Output, table};
+use super::terminal::{Output, table, warning_lines};
 use super::{NOT_FOUND, SUCCESS};
-use crate::{Result, fan_ins, label};
+use crate::{Result, fan_ins, label, sagas};
 
 /// Maximum number of fan-ins in a list.
 const PAGE_SIZE: usize = 100;
@@ -41,6 +42,30 @@ pub(crate) async fn list(store: &BoxedStore, after: i64, output: &Output) -> Res
     Ok(SUCCESS)
 }
 
+/// Counts the sagas among a fan-in's live members and follow-up.
+async fn live_sagas(store: &BoxedStore, fan_in: &FanIn) -> Result<sagas::Counts> {
+    let mut counts = sagas::Counts::default();
+    if !store.engine().has_sagas() {
+        return Ok(counts);
+    }
+    let begun = RunFilter::BegunMembers { fan_in: fan_in.id };
+    let members = store.engine().find_runs(Scope::AutoCommit, begun).await?;
+    for (queue, ids) in [
+        (&fan_in.member_queue, members),
+        (&fan_in.queue, vec![fan_in.job]),
+    ] {
+        let queue = label::queue(store, &label::from_stored(queue))?;
+        for id in ids {
+            if let Some(job) = queue.get_job(id).await?
+                && job.state != JobState::Dead
+            {
+                counts.add(&job);
+            }
+        }
+    }
+    Ok(counts)
+}
+
 pub(crate) async fn cancel(store: &BoxedStore, id: i64, yes: bool, output: &Output) -> Result<u8> {
     let Some(fan_in) = store.fan_in(id).await? else {
         eprintln!(
@@ -48,17 +73,33 @@ pub(crate) async fn cancel(store: &BoxedStore, id: i64, yes: bool, output: &Outp
         );
         return Ok(NOT_FOUND);
     };
+    let queue = label::queue(store, &label::from_stored(&fan_in.queue))?;
+    let follow_up = queue.get_job(fan_in.job).await?;
+    if follow_up.is_some_and(|job| sagas::orders_compensations(&fan_in, &job)) {
+        let error = format!(
+            "fan-in {id} keeps a workflow's compensations in order, so it can't be cancelled"
+        );
+        return Err(error.into());
+    }
     if !yes {
+        let warnings = live_sagas(store, &fan_in).await?.deletion_warnings();
         let shown = show(std::slice::from_ref(&fan_in));
         output.print(&fan_in, || {
             format!(
                 "{shown}\n\nthis would cancel the follow-up and its unfinished members: add --yes \
-             to do it"
+             to do it{}",
+                warning_lines(&warnings)
             )
         })?;
         return Ok(SUCCESS);
     }
     let cancelled = store.cancel_fan_in(id).await?;
+    if live_sagas(store, &fan_in).await?.in_doubt > 0 {
+        output.print(&json!({ "cancelled": cancelled }), || {
+            format!("fan-in {id} still has unfinished jobs")
+        })?;
+        return Err(sagas::SPARED.into());
+    }
     output.print(&json!({ "cancelled": cancelled }), || {
         if cancelled {
             format!("cancelled fan-in {id}")

@@ -10,6 +10,7 @@ use crate::children::Join;
 use crate::jobs::{NOT_FOUND_HINT, find, last_error, progress, read};
 use crate::output::{duration, now, time, truncate};
 use crate::privacy::Privacy;
+use crate::sagas::Saga;
 use crate::workflows::Workflow;
 use crate::{Result, children, fan_ins, label, timeline, waits};
 
@@ -30,6 +31,8 @@ struct ListedJob<'p> {
     job: &'p Job,
     #[serde(skip_serializing_if = "Option::is_none")]
     wait: &'p Option<Step>,
+    #[serde(flatten)]
+    saga: &'p Saga,
 }
 
 /// One job as JSON.
@@ -39,6 +42,8 @@ struct JobDetails<'s> {
     job: &'s Job,
     #[serde(flatten)]
     workflow: &'s Workflow,
+    #[serde(flatten)]
+    saga: Saga,
     #[serde(skip_serializing_if = "Option::is_none")]
     parent: Option<i64>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
@@ -52,15 +57,17 @@ pub(crate) async fn jobs(store: &BoxedStore, list: &Jobs, output: &Output) -> Re
     })
     .await?;
     let waits = store.waits(&page.jobs).await?;
+    let sagas = Saga::of_all(store, &page.jobs).await?;
     let next = page.next.map(|next| next.to_string());
     let shown = Page {
         jobs: std::iter::zip(&page.jobs, &waits)
-            .map(|(job, wait)| ListedJob { job, wait })
+            .zip(&sagas)
+            .map(|((job, wait), saga)| ListedJob { job, wait, saga })
             .collect(),
         next: next.clone(),
     };
     output.print(&shown, || {
-        let shown = job_table(&page.jobs, &waits, list.state());
+        let shown = job_table(&page.jobs, &waits, &sagas, list.state());
         match next {
             Some(next) => format!("{shown}\n\nmore: --after {next}"),
             None => shown,
@@ -70,43 +77,54 @@ pub(crate) async fn jobs(store: &BoxedStore, list: &Jobs, output: &Output) -> Re
 }
 
 /// Formats jobs of one state. `waits` has each job's wait, or is empty if none is suspended.
-pub(crate) fn job_table(jobs: &[Job], waits: &[Option<Step>], state: JobState) -> String {
+pub(crate) fn job_table(
+    jobs: &[Job],
+    waits: &[Option<Step>],
+    sagas: &[Saga],
+    state: JobState,
+) -> String {
     let now = now();
-    let rows = jobs.iter().enumerate().map(|(index, job)| {
-        let wait = waits.get(index).and_then(Option::as_ref);
-        let detail = match job.state {
-            JobState::Done | JobState::Cancelled => job.done_at.map_or(String::new(), time),
-            JobState::Waiting if job.fan_in.is_some() => "after its members".to_owned(),
-            JobState::Waiting if job.run_at <= now => "when its group has capacity".to_owned(),
-            JobState::Dead => job.died_at.map_or(String::new(), time),
-            JobState::Processing => {
-                let left = job.claim_expires_at.unwrap_or(now).saturating_sub(now);
-                let worker = job.worker_id.as_deref().unwrap_or_default();
-                match left {
-                    ..0 => format!("lapsed, was {worker}"),
-                    left => format!("{worker}, {} left", duration(left)),
+    let rows = jobs
+        .iter()
+        .zip(sagas)
+        .enumerate()
+        .map(|(index, (job, saga))| {
+            let wait = waits.get(index).and_then(Option::as_ref);
+            let detail = match job.state {
+                JobState::Done | JobState::Cancelled => job.done_at.map_or(String::new(), time),
+                JobState::Waiting if job.fan_in.is_some() => "after its members".to_owned(),
+                JobState::Waiting if job.run_at <= now => "when its group has capacity".to_owned(),
+                JobState::Dead => job.died_at.map_or(String::new(), time),
+                JobState::Processing => {
+                    let left = job.claim_expires_at.unwrap_or(now).saturating_sub(now);
+                    let worker = job.worker_id.as_deref().unwrap_or_default();
+                    match left {
+                        ..0 => format!("lapsed, was {worker}"),
+                        left => format!("{worker}, {} left", duration(left)),
+                    }
                 }
-            }
-            _ if job.run_at <= now => "ready".to_owned(),
-            _ => waits::due_in(job, wait, now),
-        };
-        let error = job.last_error.as_deref().unwrap_or_default();
-        [
-            job.id.to_string(),
-            job.priority.to_string(),
-            format!("{}/{}", job.attempts, job.max_attempts),
-            detail,
-            job.group.clone().unwrap_or_default(),
-            truncate(&progress(job).unwrap_or_default(), MAX_CELL_CHARS),
-            truncate(error, MAX_CELL_CHARS),
-            truncate(
-                job.unique_key.as_deref().unwrap_or_default(),
-                MAX_CELL_CHARS,
-            ),
-            wait.map(|wait| waits::describe(wait, now))
-                .unwrap_or_default(),
-        ]
-    });
+                _ if job.run_at <= now => "ready".to_owned(),
+                _ => waits::due_in(job, wait, now),
+            };
+            let undoes = job.compensates().map(|id| format!("undoes workflow {id}"));
+            let error = job.last_error.as_deref().unwrap_or_default();
+            [
+                job.id.to_string(),
+                job.priority.to_string(),
+                format!("{}/{}", job.attempts, job.max_attempts),
+                detail,
+                job.group.clone().unwrap_or_default(),
+                truncate(&progress(job).unwrap_or_default(), MAX_CELL_CHARS),
+                truncate(error, MAX_CELL_CHARS),
+                truncate(
+                    job.unique_key.as_deref().unwrap_or_default(),
+                    MAX_CELL_CHARS,
+                ),
+                wait.map(|wait| waits::describe(wait, now))
+                    .unwrap_or_default(),
+                Vec::from_iter(saga.summary(job).into_iter().chain(undoes)).join("; "),
+            ]
+        });
     let detail = match state {
         JobState::Dead => "died",
         JobState::Done => "done",
@@ -124,6 +142,7 @@ pub(crate) fn job_table(jobs: &[Job], waits: &[Option<Step>], state: JobState) -
         "last error",
         "key",
         "waits for",
+        "saga",
     ];
     sparse_table(headings, &[0, 1, 2], &[4, 5], rows.collect(), "no jobs")
 }
@@ -173,6 +192,7 @@ pub(crate) async fn job(store: &BoxedStore, address: &JobAddress, output: &Outpu
             None => fan_ins::former_parent(store, &job).await?,
         },
         joins: &joins,
+        saga: Saga::new(&job, &workflow.steps),
         job: &job,
         workflow: &workflow,
     };
@@ -188,11 +208,16 @@ async fn by_key(store: &BoxedStore, queue: &str, key: &str) -> Result<Option<Job
         .map(|job| find::labelled(job, queue.to_owned())))
 }
 
-/// Formats the job's current wait, parent, children and timeline.
+/// Formats the job's current wait, saga, parent, children and timeline.
 fn history(shown: &JobDetails<'_>) -> String {
     let JobDetails { job, workflow, .. } = shown;
     let line = |name: &str, text: String| format!("\n{name:<14} {}", escape(&text));
     let mut text = String::from_iter(workflow.waits_for(job).map(|wait| line("waits for", wait)));
+    text.extend(shown.saga.summary(job).map(|saga| line("saga", saga)));
+    text.extend(
+        job.compensates()
+            .map(|id| line("undoes", format!("workflow {id}"))),
+    );
     text.extend(shown.parent.map(|id| line("parent", id.to_string())));
     for join in shown.joins {
         let children = join

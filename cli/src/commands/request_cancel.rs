@@ -1,5 +1,6 @@
 //! The `request-cancel` command.
 
+use alkstore::engine::Queues as _;
 use alkstore::{BoxedStore, CancelOutcome, JobState};
 use serde_json::json;
 
@@ -7,6 +8,7 @@ use super::arguments::RequestCancel;
 use super::jobs::job_table;
 use super::terminal::Output;
 use super::{NOT_FOUND, SUCCESS};
+use crate::sagas::{self, Saga};
 use crate::{Result, label};
 
 pub(crate) async fn request_cancel(
@@ -16,6 +18,12 @@ pub(crate) async fn request_cancel(
 ) -> Result<u8> {
     let queue = label::queue(store, &request.queue)?;
     let workflow = request.workflow.in_queue(&queue);
+    let mut saga_effect = None;
+    if store.engine().has_sagas()
+        && let Some(job) = workflow.get().await?
+    {
+        saga_effect = sagas::request_effect(&job, &sagas::outline(store, &job).await?);
+    }
     if !request.yes {
         let job = workflow.get().await?;
         let Some(job) =
@@ -26,8 +34,12 @@ pub(crate) async fn request_cancel(
         let state = job.state;
         let selected = [output.listed(job)];
         let waits = store.waits(&selected).await?;
+        let sagas = Saga::of_all(store, &selected).await?;
         output.print(&selected, || {
-            let shown = job_table(&selected, &waits, state);
+            let shown = job_table(&selected, &waits, &sagas, state);
+            if let Some(effect) = saga_effect {
+                return format!("{shown}\n\nthe request {effect}: add --yes to send it");
+            }
             format!(
                 "{shown}\n\nthis would ask the workflow to clean up and stop, or cancel the job at once \
                  if it is unclaimed and has no steps: add --yes to do it"
@@ -43,14 +55,16 @@ pub(crate) async fn request_cancel(
         ),
         CancelOutcome::Dead => (
             "dead",
-            "the job is dead; after a requeue it will run until its next wait, if it has one",
+            "the job is dead; after a requeue, a workflow runs until its next wait, and a plain job is cancelled",
         ),
         _ => (
             "requested",
-            "the job will see the request at its current or next wait, if it has one",
+            "a workflow sees the request at its current or next wait, if it has one; a plain job isn't retried",
         ),
     };
-    output.print(&json!({ "outcome": outcome }), || text.to_owned())?;
+    output.print(&json!({ "outcome": outcome }), || {
+        saga_effect.map_or_else(|| text.to_owned(), |effect| format!("the request {effect}"))
+    })?;
     Ok(SUCCESS)
 }
 

@@ -6,6 +6,7 @@ use serde_json::json;
 use super::arguments::Restart;
 use super::terminal::{Output, table};
 use super::{NOT_FOUND, SUCCESS};
+use crate::output::time;
 use crate::privacy::Privacy;
 use crate::{Result, label, repair, timeline};
 
@@ -37,16 +38,25 @@ pub(crate) async fn restart(store: &BoxedStore, request: &Restart, output: &Outp
         return Err(format!("the workflow is now dead job {id}: preview the restart again").into());
     }
     if !request.yes {
-        let answer = json!({ "dead_job": id, "steps": plan.steps() });
+        let answer = json!({
+            "dead_job": id,
+            "steps": plan.steps(),
+            "risks": Vec::from_iter(plan.risks().iter().map(ToString::to_string)),
+            "unconsumed_signals": plan.unconsumed_signals(),
+        });
         output.print(&answer, || preview(&plan, request))?;
         return Ok(SUCCESS);
     }
     if request.discard_signals {
         plan = plan.discard_signals();
     }
-    if request.accept_risks {
-        plan = plan.accept_risks();
+    if request.discard_unconsumed_signals {
+        plan = plan.discard_unconsumed_signals();
     }
+    let plan = match repair::confirm_risks(plan, request.accept_risks) {
+        Ok(plan) => plan,
+        Err(error) => return refused(error),
+    };
     let new = match plan.run().await? {
         Ok(new) => new,
         Err(error) => return refused(error),
@@ -81,6 +91,24 @@ fn preview(plan: &alkstore::Restart<BoxedEngine>, request: &Restart) -> String {
     if !request.discard_signals && steps.iter().any(repair::has_consumed_signal) {
         parts.push("If a signal's value caused the failure, add --discard-signals.".to_owned());
     }
+    if !plan.unconsumed_signals().is_empty() {
+        let rows = plan.unconsumed_signals().iter().map(|signal| {
+            let value = timeline::cell(&signal.value, Privacy::Shown);
+            [signal.name.clone(), time(signal.sent_at), value]
+        });
+        parts.push(table(
+            ["unconsumed signal", "sent", "value"],
+            &[],
+            rows.collect(),
+            "",
+        ));
+        let fate = if request.discard_unconsumed_signals {
+            "These signals are discarded, as are any that arrive before you confirm."
+        } else {
+            "The workflow keeps these signals. To drop them, add --discard-unconsumed-signals."
+        };
+        parts.push(fate.to_owned());
+    }
     for risk in plan.risks() {
         parts.push(format!("Warning: {risk}. To go ahead, add --accept-risks."));
     }
@@ -91,6 +119,12 @@ fn preview(plan: &alkstore::Restart<BoxedEngine>, request: &Restart) -> String {
 }
 
 fn refused(error: RestartError) -> Result<u8> {
+    if let Some(reason) = repair::saga_refusal(&error) {
+        return Err(format!("{error}\n{reason}").into());
+    }
+    if let RestartError::Unconfirmed(risk) = &error {
+        return Err(format!("{risk}. To go ahead, add --accept-risks.").into());
+    }
     if error != RestartError::NotDead {
         return Err(error.into());
     }

@@ -63,6 +63,14 @@ pub(crate) fn print(line: &str) -> Result<()> {
     Ok(writeln!(stdout().lock(), "{line}")?)
 }
 
+/// Formats warnings to follow a preview's last line.
+pub(crate) fn warning_lines(warnings: &[String]) -> String {
+    warnings
+        .iter()
+        .flat_map(|text| ["\n", text.as_str()])
+        .collect()
+}
+
 /// Returns whether the error is a broken pipe, as when output is piped to `head`.
 pub(crate) fn is_broken_pipe(error: &BoxError) -> bool {
     error

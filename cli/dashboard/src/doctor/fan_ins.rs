@@ -4,7 +4,7 @@ use alkstore::{BoxedStore, JobState};
 
 use super::{Finding, NamedJob};
 use crate::output::duration;
-use crate::{Result, fan_ins, label};
+use crate::{Result, fan_ins, label, sagas};
 
 /// How many fan-ins to check, starting with the oldest.
 const MAX_FAN_INS: usize = 100;
@@ -18,6 +18,11 @@ pub(super) async fn examine(store: &BoxedStore, now: i64) -> Result<Vec<Finding>
         let Some(job) = queue.get_job(fan_in.job).await? else {
             continue;
         };
+        // A compensation may wait for days while its predecessor is retried, and the advice below
+        // works neither for it nor for a rolled-back workflow.
+        if sagas::orders_compensations(&fan_in, &job) || sagas::is_rolled_back(&job) {
+            continue;
+        }
         let age = now.saturating_sub(job.run_at);
         let progress = fan_ins::progress(&fan_in);
         let (finding, advice) = match job.state {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use alkstore::engine::Queues as _;
 use alkstore::{BoxedStore, Count, JobState, QueueStats};
 
-use super::{Finding, MAX_NAMED, NamedJob};
+use super::{Finding, MAX_NAMED, NamedJob, sagas};
 use crate::jobs::List;
 use crate::output::{duration, now};
 use crate::privacy::Privacy;
@@ -32,7 +32,12 @@ pub(super) async fn examine(
         if backlog_s.is_some() && queue.policy.is_limited() && is_throttled(store, queue).await? {
             backlog_s = None;
         }
+        let (dead_sagas, covers_all_dead) = sagas::examine(store, queue, privacy).await?;
+        findings.extend(dead_sagas);
         for (mut finding, state) in check_queue(queue, backlog_s) {
+            if covers_all_dead && state == Some(JobState::Dead) {
+                continue;
+            }
             if let Some(state) = state {
                 finding.jobs = examples(store, queue, state, privacy).await?;
             }

@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use super::page::{Page, RequestContext, link};
 use super::search;
-use crate::{Result, label};
+use crate::{Result, label, sagas};
 
 /// Maximum number of jobs that one request changes.
 const MAX_JOBS: u64 = 10_000;
@@ -44,6 +44,8 @@ struct Confirmation {
 enum Changed {
     Count(u64),
     RequeuedAs(i64),
+    /// The cancel was refused. See [`sagas::SPARED`].
+    Spared,
 }
 
 /// Runs `apply`, then redirects to the queue's page.
@@ -62,6 +64,9 @@ async fn change(
             let (count, new) = match changed {
                 Changed::Count(count) => (count, None),
                 Changed::RequeuedAs(id) => (1, Some(id.to_string())),
+                Changed::Spared => {
+                    return Page::error(StatusCode::CONFLICT, base, sagas::SPARED).into_response();
+                }
             };
             let count = count.to_string();
             let mut query = vec![
@@ -125,7 +130,11 @@ pub(super) async fn cancel(visit: RequestContext, Form(form): Form<Change>) -> R
     };
     change(visit, &form, confirmation, async |queue| {
         let id = form.id.ok_or("the form is missing a job id")?;
-        Ok(Changed::Count(queue.cancel_running(id).await?.into()))
+        let was_cancelled = queue.cancel_running(id).await?;
+        if !was_cancelled && sagas::was_spared(&queue, id).await? {
+            return Ok(Changed::Spared);
+        }
+        Ok(Changed::Count(was_cancelled.into()))
     })
     .await
 }

@@ -11,6 +11,7 @@ use self::scan::{Action, STATES, Scan};
 use super::page::{Page, RequestContext, failed, link};
 use super::{job_table, search};
 use crate::privacy::Privacy;
+use crate::sagas::{SPARED, Saga};
 use crate::{label, output, selection};
 
 pub(super) async fn preview(
@@ -30,15 +31,16 @@ pub(super) async fn preview(
         let pause = selection::pause_warning(&queue, scan.job_state()?).await?;
         Ok((
             dashboard.store.waits(&matches.examples).await?,
+            Saga::of_all(&dashboard.store, &matches.examples).await?,
             matches,
             pause,
         ))
     };
-    let (waits, matches, pause) = match count.await {
+    let (waits, sagas, matches, pause) = match count.await {
         Ok(found) => found,
         Err(error) => return failed(base, &error),
     };
-    let warning = matches.warning();
+    let warnings = matches.warnings();
     let examples = Vec::from_iter(matches.examples.into_iter().map(|job| privacy.job(job)));
     let at_least = if scan.is_finished() { "" } else { "at least " };
     let jobs = format!("{at_least}{}", output::jobs(scan.count));
@@ -47,19 +49,19 @@ pub(super) async fn preview(
         p role="status" {
             "This would cancel " strong { (jobs) } ". Jobs enqueued after this preview are left alone."
             @if !scan.is_finished() {
-                " Not all jobs have been examined, and the rest may include workflows. "
+                " Not all jobs have been examined, and the rest may include workflows. Deleting one runs any compensations that it owes. "
                 a href=(scan.resume_link()) { "Count further" }
             }
         }
         @if let Some(pause) = pause { p.notice.bad { (pause) } }
-        @if let Some(warning) = warning { p.notice.bad { (warning) } }
+        @for warning in &warnings { p.notice.bad { (warning) } }
         @if dashboard.opts.allow_changes && (scan.count > 0 || !scan.is_finished()) {
             form #previewed.actions method="post" action=(scan.start_link()) {
                 button.danger data-confirm={ "Cancel and permanently delete " (jobs) "?" } { "Cancel " (jobs) }
                 (back(&scan, "Back to the queue"))
             }
         }
-        @if !examples.is_empty() { h2 { "Examples" } (job_table::show(&dashboard, None, &examples, &waits)) }
+        @if !examples.is_empty() { h2 { "Examples" } (job_table::show(&dashboard, None, &examples, &waits, &sagas)) }
     };
     page(&scan, base, content)
 }
@@ -102,6 +104,7 @@ pub(super) async fn cancel(
         p.notice role="status" { "Cancelled " (output::jobs(scan.count)) " so far." }
         @if scan.is_finished() {
             p { "Skipped " (output::jobs(scan.skipped)) " that stayed locked or kept changing." }
+            @if scan.in_doubt > 0 { p { (SPARED) } }
             p { a href=(scan.start_link()) { "Preview the remaining jobs" } }
         } @else {
             p { "Keep this page open until it has finished." }

@@ -9,6 +9,7 @@ use serde::Deserialize;
 use super::json::pretty;
 use super::page::{Page, RequestContext, job_link, link, or_error};
 use crate::output::time;
+use crate::sagas::{self, Saga};
 use crate::workflows::Workflow;
 use crate::{children, fan_ins, jobs};
 
@@ -64,6 +65,7 @@ pub(super) async fn show(
     };
     let fields = [
         ("State", Some(state)),
+        ("Saga", Saga::new(&job, &workflow.steps).summary(&job)),
         ("Unique key", job.unique_key.clone()),
         ("Waits for", workflow.waits_for(&job)),
         ("Last error", jobs::last_error(&job)),
@@ -88,16 +90,23 @@ pub(super) async fn show(
     let content = html! {
         (confirmation)
         @if query.done.is_some() { p { "Reload this page to see what happens next." } }
+        @if sagas::is_rolled_back(&job) {
+            p.notice { "This workflow was rolled back and can't run again. Start a new one if the work is still needed." }
+        } @else if sagas::is_in_doubt(&job) {
+            p.notice.bad { "This workflow is in doubt: its point of no return has begun, and may have taken effect." }
+        }
         @if dashboard.opts.allow_changes {
             div.actions {
                 (super::run_now::form(&dashboard, &job.queue, &job, workflow.wait(&job)))
                 (super::workflow::forms(&dashboard, &job, &workflow))
                 (action_form(&job.queue, &job, &workflow))
+                @if job.state == JobState::Dead && sagas::owes(&job) { (rollback_form("purge", &job.queue, &job)) }
             }
         }
         dl.details {
             dt { "Queue" } dd { a href=(link("queue", &[("name", &job.queue)])) { (job.queue) } }
             @if let Some(id) = former_parent { dt { "Parent" } dd { a href=(job_link(id)) { "Workflow " (id) } } }
+            @if let Some(id) = job.compensates() { dt { "Undoes" } dd { a href=(job_link(id)) { "Workflow " (id) } } }
             @for (name, value) in &fields { @if let Some(value) = value { dt { (name) } dd { (value) } } }
             @for (name, value) in job.headers.iter() { dt { "Header " code { (name) } } dd { (value) } }
         }
@@ -136,11 +145,22 @@ fn on_request(id: &str, part: &str, json: &[u8], is_requested: bool) -> Markup {
     }
 }
 
-/// Renders the button that requeues a dead job or deletes a live one.
+/// Renders the button that requeues a dead job, or deletes a job that is live or was rolled back.
 pub(super) fn action_form(queue: &str, job: &Job, workflow: &Workflow) -> Markup {
     let (route, label, question) = match job.state {
         JobState::Done | JobState::Cancelled => return html! {},
+        JobState::Dead if sagas::is_rolled_back(job) => (
+            "purge",
+            "Delete",
+            Some("Permanently delete this workflow? Its compensations aren't affected."),
+        ),
         JobState::Dead => ("requeue", "Requeue", None),
+        _ if sagas::owes(job) => return rollback_form("cancel", queue, job),
+        _ if job.compensates().is_some() => (
+            "cancel",
+            "Cancel",
+            Some("Permanently delete this compensation? You must then undo its effect yourself."),
+        ),
         _ if job.run_id.is_some() && !workflow.is_plain_requeue(job) => (
             "cancel",
             "Delete without clean-up",
@@ -154,6 +174,20 @@ pub(super) fn action_form(queue: &str, job: &Job, workflow: &Workflow) -> Markup
             Some("Cancel and permanently delete this job?"),
         ),
     };
+    form(route, label, question, queue, job)
+}
+
+/// Renders the button that deletes a workflow that owes.
+fn rollback_form(route: &str, queue: &str, job: &Job) -> Markup {
+    let question = if sagas::is_in_doubt(job) {
+        "This workflow's point of no return may have taken effect, so check that first. Delete it and run its compensations?"
+    } else {
+        "Delete this workflow and run its compensations?"
+    };
+    form(route, "Roll back and delete", Some(question), queue, job)
+}
+
+fn form(route: &str, label: &str, question: Option<&str>, queue: &str, job: &Job) -> Markup {
     html! { form method="post" action=(route) {
         input type="hidden" name="queue" value=(queue);
         input type="hidden" name="id" value=(job.id);

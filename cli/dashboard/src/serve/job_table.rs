@@ -7,15 +7,17 @@ use super::job::action_form;
 use super::page::{job_link, text};
 use super::{Dashboard, run_now};
 use crate::output::{duration, now, time};
+use crate::sagas::Saga;
 use crate::workflows::Workflow;
 use crate::{jobs, waits};
 
-/// Renders redacted jobs with their waits. Rows only get buttons if the queue's label is given.
+/// Renders redacted jobs with their waits and sagas. Rows only get buttons if the queue's label is given.
 pub(super) fn show(
     dashboard: &Dashboard,
     queue: Option<&str>,
     jobs: &[Job],
     waits: &[Option<Step>],
+    sagas: &[Saga],
 ) -> Markup {
     let Some(first) = jobs.first() else {
         return html! {};
@@ -33,6 +35,8 @@ pub(super) fn show(
     let has_payloads = !dashboard.opts.privacy.hides();
     let has_keys = has_payloads && jobs.iter().any(|job| job.unique_key.is_some());
     let has_waits = waits.iter().any(Option::is_some);
+    let is_in_saga = |job: &Job| job.saga_state().is_some() || job.compensates().is_some();
+    let has_sagas = jobs.iter().any(is_in_saga);
     let has_groups = jobs.iter().any(|job| job.group.is_some());
     let has_progress = jobs.iter().any(|job| job.progress.is_some());
     let has_errors = jobs.iter().any(|job| job.last_error.is_some());
@@ -42,6 +46,7 @@ pub(super) fn show(
             th.number scope="col" { "Id" }
             @if has_keys { th scope="col" { "Key" } }
             @if has_waits { th scope="col" { "Waits for" } }
+            @if has_sagas { th scope="col" { "Saga" } }
             th.number scope="col" { "Attempts" }
             th scope="col" { (detail) }
             @if has_payloads { th scope="col" { "Payload" } }
@@ -50,11 +55,16 @@ pub(super) fn show(
             @if has_errors { th scope="col" { "Last error" } }
             @if queue.is_some() { th scope="col" { span.hidden { "Change" } } }
         } }
-        tbody { @for (job, wait) in jobs.iter().zip(waits) { tr {
+        tbody { @for ((job, wait), saga) in jobs.iter().zip(waits).zip(sagas) { tr {
             @let wait = wait.as_ref();
             td.number { a href=(job_link(job.id)) { (job.id) } }
             @if has_keys { (cell(job.unique_key.as_deref())) }
             @if has_waits { td { (wait.map_or("–".to_owned(), |wait| waits::describe(wait, now))) } }
+            @if has_sagas { td {
+                @if let Some(summary) = saga.summary(job) { div { (text(&summary)) } }
+                @if let Some(id) = job.compensates() { "undoes " a href=(job_link(id)) { "workflow " (id) } }
+                @if !is_in_saga(job) { "–" }
+            } }
             td.number { (job.attempts) " of " (job.max_attempts) }
             td { (when(job, wait, now)) }
             @if has_payloads { td { code { (text(&String::from_utf8_lossy(&job.payload))) } } }

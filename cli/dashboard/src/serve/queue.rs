@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use alkstore::engine::Operate as _;
-use alkstore::{HeldGroup, JobCursor, JobState};
+use alkstore::engine::{Operate as _, Queues as _};
+use alkstore::{BoxedEngine, HeldGroup, JobCursor, JobState, Queue};
 use axum::extract::Query;
 use maud::{Markup, html};
 use serde::Deserialize;
@@ -12,6 +12,7 @@ use super::page::{Page, RequestContext, link, or_error, text};
 use super::{Dashboard, activity, job_table, search};
 use crate::jobs::List;
 use crate::privacy::Privacy;
+use crate::sagas::{self, Saga};
 use crate::{jobs, label, output, policy};
 
 /// Number of jobs on a page.
@@ -129,6 +130,15 @@ pub(super) async fn show(
         (Some(found.summary()), found.page)
     };
     let waits = or_error!(base, dashboard.store.waits(&page.jobs).await);
+    let sagas = or_error!(base, Saga::of_all(&dashboard.store, &page.jobs).await);
+    let offers_purge = dashboard.opts.allow_changes
+        && found.is_none()
+        && query.state == Some(Tab::State(JobState::Dead));
+    let warnings = if offers_purge && dashboard.store.engine().has_sagas() {
+        or_error!(base, DeadWarnings::read(&queue).await)
+    } else {
+        DeadWarnings::default()
+    };
     let active = or_error!(base, dashboard.store.activity().await);
     let active = active
         .iter()
@@ -157,10 +167,10 @@ pub(super) async fn show(
             // Hide bulk actions during a search, where "Delete all" would appear to apply only to
             // the results.
             @if let Some(found) = &found { (found) }
-            @else if dashboard.opts.allow_changes { (queue_actions(&dashboard, &query.name, list, is_paused)) }
+            @else if dashboard.opts.allow_changes { (queue_actions(&dashboard, &query.name, list, is_paused, &warnings)) }
             @else if is_paused { p { span.badge { "paused" } } }
             @if query.state == Some(Tab::Suspended) { (wait_filter(&query)) }
-            @if !page.jobs.is_empty() { (job_table::show(&dashboard, Some(&query.name), &page.jobs, &waits)) }
+            @if !page.jobs.is_empty() { (job_table::show(&dashboard, Some(&query.name), &page.jobs, &waits, &sagas)) }
             @else if !query.wait.is_empty() || query.older_than > 0 { p.empty { "No workflows match this filter." } }
             @else if found.is_none() { p.empty { "No " (tab) " jobs in " (queue.name()) "." } }
             @if let Some(next) = page.next {
@@ -217,7 +227,39 @@ fn message(query: &QueueQuery) -> Markup {
     } }
 }
 
-fn queue_actions(dashboard: &Dashboard, name: &str, list: List<'_>, is_paused: bool) -> Markup {
+/// What to know about sagas before deleting or requeuing all dead jobs.
+#[derive(Default)]
+struct DeadWarnings {
+    purge: Vec<String>,
+    requeue: Option<String>,
+}
+
+impl DeadWarnings {
+    async fn read(queue: &Queue<BoxedEngine>) -> alkstore::Result<Self> {
+        const UNEXAMINED: &str = "Not all dead jobs were examined. Deleting a workflow that owes \
+             compensations runs them, even if its point of no return may have taken effect.";
+        let mut counts = sagas::Counts::default();
+        let is_complete = sagas::scan_dead(queue, sagas::QUICK_SCAN_BATCHES, |job| {
+            counts.add(job);
+            true
+        })
+        .await?;
+        let mut purge = counts.deletion_warnings();
+        purge.extend((!is_complete).then(|| UNEXAMINED.to_owned()));
+        Ok(Self {
+            purge,
+            requeue: counts.requeue_warning(),
+        })
+    }
+}
+
+fn queue_actions(
+    dashboard: &Dashboard,
+    name: &str,
+    list: List<'_>,
+    is_paused: bool,
+    warnings: &DeadWarnings,
+) -> Markup {
     let privacy = dashboard.opts.privacy;
     let (action, label) = if is_paused {
         ("resume", "Resume the queue")
@@ -239,11 +281,12 @@ fn queue_actions(dashboard: &Dashboard, name: &str, list: List<'_>, is_paused: b
                 form method="post" {
                     input type="hidden" name="queue" value=(name);
                     @if !privacy.hides() { label { "Last error contains " input name="error" placeholder="any error"; } }
-                    button type="submit" formaction="requeue" { "Requeue all" }
+                    button type="submit" formaction="requeue" data-confirm=[warnings.requeue.as_deref()] { "Requeue all" }
                     button.danger type="submit" formaction="purge"
-                        data-confirm="Permanently delete these dead jobs?" { "Delete all" }
+                        data-confirm={ "Permanently delete these dead jobs?" @for warning in &warnings.purge { " " (warning) } } { "Delete all" }
                 }
             }
         }
+        @for warning in warnings.purge.iter().chain(&warnings.requeue) { p.note { (warning) } }
     }
 }

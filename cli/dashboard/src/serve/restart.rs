@@ -1,5 +1,6 @@
 //! Previewing and confirming a workflow's restart from a step.
 
+use alkstore::engine::Queues as _;
 use alkstore::{BoxedEngine, BoxedStore, Job, Restart, RestartError};
 use axum::Form;
 use axum::extract::Query;
@@ -21,6 +22,11 @@ pub(super) struct RestartForm {
     step: i64,
     #[serde(default)]
     discard_signals: bool,
+    #[serde(default)]
+    discard_unconsumed_signals: bool,
+    /// How many unconsumed signals the preview listed. We must not discard one that nobody has seen.
+    #[serde(default)]
+    unconsumed_signals: usize,
     #[serde(default)]
     accept_risks: bool,
 }
@@ -53,6 +59,7 @@ pub(super) async fn preview(
         Ok(plan) => plan,
         Err(error) => return refused(base, &error),
     };
+    let unconsumed = plan.unconsumed_signals();
     let content = html! {
         p { "The workflow will forget these steps and go through them again." }
         ol.timeline { @for step in plan.steps() { li {
@@ -60,6 +67,12 @@ pub(super) async fn preview(
             div { (repair::restart_effect(step)) div { code { (timeline::value(step, dashboard.opts.privacy)) } } }
         } } }
         p { (repair::RESTART_WARNING) }
+        @if !unconsumed.is_empty() {
+            p { "The workflow also holds these unconsumed signals, which it can receive after the restart:" }
+            ul { @for signal in unconsumed { li {
+                strong { (text(&signal.name)) } " " code { (timeline::cell(&signal.value, dashboard.opts.privacy)) }
+            } } }
+        }
         @for risk in plan.risks() { p.notice.bad { "Warning: " (risk) "." } }
         @if dashboard.opts.allow_changes { form.stacked method="post" action="restart" {
             input type="hidden" name="queue" value=(form.queue);
@@ -67,8 +80,15 @@ pub(super) async fn preview(
             input type="hidden" name="step" value=(form.step);
             @if plan.steps().iter().any(repair::has_consumed_signal) { label {
                 input type="checkbox" name="discard_signals" value="true";
-                " Discard the signals above and wait for new ones. Choose this if a signal's value caused the failure."
+                " Discard the signals that these steps consumed, and wait for new ones. Choose this if a signal's value caused the failure."
             } }
+            @if !unconsumed.is_empty() && dashboard.store.engine().has_sagas() {
+                input type="hidden" name="unconsumed_signals" value=(unconsumed.len());
+                label {
+                    input type="checkbox" name="discard_unconsumed_signals" value="true";
+                    " Discard the unconsumed signals. Choose this if they repeat a wrong signal."
+                }
+            }
             @if !plan.risks().is_empty() { label {
                 input type="checkbox" name="accept_risks" value="true" required;
                 " I have checked the warnings above."
@@ -88,9 +108,15 @@ pub(super) async fn restart(
         if form.discard_signals {
             plan = plan.discard_signals();
         }
-        if form.accept_risks {
-            plan = plan.accept_risks();
+        if form.discard_unconsumed_signals {
+            if plan.unconsumed_signals().len() != form.unconsumed_signals {
+                return Err(BoxError::from(
+                    "Nothing was changed: a signal has arrived since the preview, so reload it.",
+                ));
+            }
+            plan = plan.discard_unconsumed_signals();
         }
+        let plan = repair::confirm_risks(plan, form.accept_risks)?;
         Ok(plan.run().await??)
     };
     match restart.await {
@@ -103,15 +129,18 @@ fn refused(base: String, error: &BoxError) -> Response {
     let (status, advice) = match error.downcast_ref() {
         Some(RestartError::NotDead) => (
             StatusCode::CONFLICT,
-            " Someone may have requeued it, so reload its page.",
+            "Someone may have requeued it, so reload its page.",
         ),
         Some(RestartError::UnknownStep) => (StatusCode::BAD_REQUEST, ""),
-        Some(_) => (StatusCode::CONFLICT, ""),
+        Some(error) => (
+            StatusCode::CONFLICT,
+            repair::saga_refusal(error).unwrap_or_default(),
+        ),
         None => return failed(base, error),
     };
     error_page(
         status,
         base,
-        &format!("Nothing was changed: {error}.{advice}"),
+        format!("Nothing was changed: {error}. {advice}").trim_end(),
     )
 }

@@ -10,7 +10,7 @@ use crate::children::Join;
 use crate::output::time;
 use crate::timeline::Source;
 use crate::workflows::Workflow;
-use crate::{fan_ins, label, timeline};
+use crate::{fan_ins, label, sagas, timeline};
 
 pub(super) fn show(dashboard: &Dashboard, job: &Job, workflow: &Workflow) -> Markup {
     let entries = timeline::of(job, workflow, dashboard.opts.privacy);
@@ -18,11 +18,13 @@ pub(super) fn show(dashboard: &Dashboard, job: &Job, workflow: &Workflow) -> Mar
         return html! {};
     }
     let offers_restarts = dashboard.opts.allow_changes && dashboard.store.engine().has_repairs();
+    let can_restart_from = |number: i64| offers_restarts && workflow.can_restart_from(job, number);
     let is_retrying =
         job.state == JobState::Pending && job.attempts > 0 && workflow.wait(job).is_none();
+    let refuses_restarts = sagas::is_rolled_back(job) || sagas::is_in_doubt(job);
     html! {
         h2 { "Timeline" }
-        @if offers_restarts && job.state == JobState::Dead && !workflow.steps.is_empty() {
+        @if entries.iter().filter_map(|entry| entry.step).any(can_restart_from) {
             p { "A requeue reuses the values stored below. If one of them caused the failure, restart from its step instead." }
         }
         ol.timeline { @for entry in &entries {
@@ -34,13 +36,13 @@ pub(super) fn show(dashboard: &Dashboard, job: &Job, workflow: &Workflow) -> Mar
                     strong { (entry.name) } " " span.note { (entry.kind) } " " span.state { (entry.state) }
                     @if !entry.value.is_empty() { div { code { (entry.value) } } }
                 }
-                @if let Some(number) = entry.step.filter(|_| offers_restarts && job.state == JobState::Dead) {
+                @if let Some(number) = entry.step.filter(|number| can_restart_from(*number)) {
                     a href=(restart::preview_link(job, number)) { "Restart from here…" }
                 }
             }
         } }
         @for note in timeline::omissions(job, workflow) { p.note { (note) } }
-        @if offers_restarts && is_retrying && !workflow.steps.is_empty() {
+        @if offers_restarts && is_retrying && !workflow.steps.is_empty() && !refuses_restarts {
             p.note { "You can restart from a step once the workflow is dead. “Run now” skips the wait for its next attempt." }
         }
     }

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use super::Dashboard;
 use super::page::{RequestContext, error_page, failed, link};
 use crate::workflows::Workflow;
-use crate::{label, payload, repair, workflows};
+use crate::{label, payload, repair, sagas, workflows};
 
 const CONFIRM_SIGNAL: &str = "Send this signal? It can't be taken back, and a value of the wrong type will make the workflow fail.";
 
@@ -34,10 +34,14 @@ pub(super) fn forms(dashboard: &Dashboard, job: &Job, workflow: &Workflow) -> Ma
     let Some(id) = job.run_id.filter(|_| !workflow.is_plain_requeue(job)) else {
         return html! {};
     };
-    if matches!(job.state, JobState::Done | JobState::Cancelled) {
+    if matches!(job.state, JobState::Done | JobState::Cancelled) || sagas::is_rolled_back(job) {
         return html! {};
     }
     let has_run_control = dashboard.store.engine().has_run_control();
+    let confirm_request = match sagas::request_effect(job, &workflow.steps) {
+        Some(effect) => format!("Request cancellation? This {effect}."),
+        None => "Ask this workflow to clean up and stop?".to_owned(),
+    };
     let address = html! {
         input type="hidden" name="queue" value=(job.queue);
         input type="hidden" name="id" value=(id);
@@ -52,10 +56,10 @@ pub(super) fn forms(dashboard: &Dashboard, job: &Job, workflow: &Workflow) -> Ma
                 button type="submit" data-confirm=(CONFIRM_SIGNAL) { "Send signal" }
             }
         }
-        @if has_run_control && workflow.cancel_requested_at.is_none() {
+        @if has_run_control && workflow.cancel_requested_at.is_none() && !sagas::is_in_doubt(job) {
             form method="post" action="request-cancel" {
                 (address)
-                button type="submit" data-confirm="Ask this workflow to clean up and stop?" { "Request cancellation" }
+                button type="submit" data-confirm=(confirm_request) { "Request cancellation" }
             }
         }
     }

@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use crate::selection::{Filter, Matches};
 use crate::serve::page::link;
-use crate::{Result, label};
+use crate::{Result, label, sagas};
 
 /// About 5,000 jobs per request, which takes well under a second.
 const MAX_BATCHES: u64 = 10;
@@ -42,6 +42,9 @@ pub(in crate::serve) struct Scan {
     #[serde(skip)]
     pub(super) skipped: u64,
     workflows: u64,
+    owing: u64,
+    pub(super) in_doubt: u64,
+    compensations: u64,
     #[serde(deserialize_with = "empty_as_none")]
     after: Option<CancelCursor>,
 }
@@ -77,6 +80,12 @@ impl Scan {
         };
         let mut matches = Matches {
             workflows: self.workflows,
+            sagas: sagas::Counts {
+                owing: self.owing,
+                in_doubt: self.in_doubt,
+                compensations: self.compensations,
+                ..sagas::Counts::default()
+            },
             ..Matches::default()
         };
         let mut cancel = queue.cancel_where(|job| {
@@ -101,6 +110,9 @@ impl Scan {
         self.skipped = counts.skipped;
         self.after = counts.next;
         self.workflows = matches.workflows;
+        self.owing = matches.sagas.owing;
+        self.in_doubt = matches.sagas.in_doubt;
+        self.compensations = matches.sagas.compensations;
         Ok(matches)
     }
 
@@ -113,6 +125,9 @@ impl Scan {
     pub(super) fn resume_link(&self) -> String {
         self.link_with(&[
             ("workflows", &self.workflows.to_string()),
+            ("owing", &self.owing.to_string()),
+            ("in_doubt", &self.in_doubt.to_string()),
+            ("compensations", &self.compensations.to_string()),
             ("after", &or_empty(self.after)),
         ])
     }

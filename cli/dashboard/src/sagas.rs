@@ -1,0 +1,236 @@
+//! Describing sagas, and what deleting or requeuing them would do.
+
+use alkstore::engine::{Queues as _, Scope};
+use alkstore::{BoxedEngine, BoxedStore, FanIn, Job, JobState, Queue, SagaState, Step, StepKind};
+use serde::{Deserialize, Serialize};
+
+use crate::jobs::List;
+use crate::label;
+use crate::output::truncate;
+
+/// Why a cancel has left a job alone.
+pub const SPARED: &str = "A claimed workflow that is in doubt can't be cancelled, because its point of no return may be \
+     running. Wait until the attempt has ended, and check whether that step took effect.";
+
+/// Limits the scans of dead jobs that repeat every few seconds to 5,000 jobs or 5 MiB.
+pub const QUICK_SCAN_BATCHES: usize = 5;
+
+/// A summary names at most this many compensations. The timeline has the others.
+const MAX_NAMED: usize = 5;
+
+/// The value of a compensation's step.
+#[derive(Default, Deserialize)]
+pub struct Compensation {
+    queue: String,
+    pub payload: String,
+}
+
+impl Compensation {
+    pub fn of(step: &Step) -> Self {
+        step.value_as().ok().flatten().unwrap_or_default()
+    }
+
+    pub fn queue_label(&self) -> String {
+        label::from_stored(&self.queue)
+    }
+}
+
+/// A job's part in a saga.
+#[derive(Default, Serialize)]
+pub struct Saga {
+    #[serde(rename = "saga_state", skip_serializing_if = "Option::is_none")]
+    state: Option<&'static str>,
+    /// In the order in which they would run.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    owes: Vec<Owed>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    compensates: Option<i64>,
+}
+
+#[derive(Serialize)]
+struct Owed {
+    name: String,
+    queue: String,
+}
+
+impl Saga {
+    pub fn new(job: &Job, steps: &[Step]) -> Self {
+        let owed = (steps.iter().rev())
+            .filter(|step| step.kind == StepKind::Compensation && owes(job))
+            .map(|step| Owed {
+                name: step.name.clone(),
+                queue: Compensation::of(step).queue_label(),
+            });
+        Self {
+            state: job.saga_state().map(|state| match state {
+                SagaState::InDoubt => "in_doubt",
+                SagaState::RolledBack => "rolled_back",
+                _ => "owing",
+            }),
+            owes: owed.collect(),
+            compensates: job.compensates(),
+        }
+    }
+
+    /// Reads the sagas of listed jobs, at the cost of a query for each job that owes.
+    pub async fn of_all(store: &BoxedStore, jobs: &[Job]) -> alkstore::Result<Vec<Self>> {
+        let mut sagas = Vec::new();
+        for job in jobs {
+            let steps = if owes(job) {
+                outline(store, job).await?
+            } else {
+                Vec::new()
+            };
+            sagas.push(Self::new(job, &steps));
+        }
+        Ok(sagas)
+    }
+
+    /// Says what the workflow owes, or that it was rolled back.
+    pub fn summary(&self, job: &Job) -> Option<String> {
+        let named = (self.owes.iter().take(MAX_NAMED))
+            .map(|owed| format!("\"{}\" in {}", truncate(&owed.name, 60), owed.queue));
+        let mut owed = Vec::from_iter(named).join(", ");
+        if self.owes.len() > MAX_NAMED {
+            owed += &format!(" and {} more", self.owes.len() - MAX_NAMED);
+        }
+        Some(match job.saga_state()? {
+            SagaState::RolledBack => "rolled back".to_owned(),
+            SagaState::InDoubt => format!("in doubt, owes {owed}"),
+            _ => format!("owes {owed}"),
+        })
+    }
+}
+
+/// Reads a workflow's compensations, pivot and joins, without its other steps.
+pub async fn outline(store: &BoxedStore, job: &Job) -> alkstore::Result<Vec<Step>> {
+    match job.run_id.filter(|_| store.engine().has_sagas()) {
+        Some(id) => store.engine().outline_run(Scope::AutoCommit, id).await,
+        None => Ok(Vec::new()),
+    }
+}
+
+pub fn owes(job: &Job) -> bool {
+    matches!(
+        job.saga_state(),
+        Some(SagaState::Owing | SagaState::InDoubt)
+    )
+}
+
+pub fn is_in_doubt(job: &Job) -> bool {
+    job.saga_state() == Some(SagaState::InDoubt)
+}
+
+pub fn is_rolled_back(job: &Job) -> bool {
+    job.saga_state() == Some(SagaState::RolledBack)
+}
+
+pub fn pivot(steps: &[Step]) -> Option<&Step> {
+    steps.iter().find(|step| step.kind == StepKind::Pivot)
+}
+
+/// Returns whether a fan-in only exists to delay its follow-up, a compensation.
+pub fn orders_compensations(fan_in: &FanIn, follow_up: &Job) -> bool {
+    fan_in.run_id.is_none() && follow_up.compensates().is_some()
+}
+
+/// After a cancel that deleted nothing, returns whether [`SPARED`] is the reason.
+pub async fn was_spared(queue: &Queue<BoxedEngine>, id: i64) -> alkstore::Result<bool> {
+    let job = queue.get_job(id).await?;
+    Ok(job.is_some_and(|job| job.state != JobState::Dead && is_in_doubt(&job)))
+}
+
+/// Says what a cancellation request does to a saga. Returns `None` for other jobs.
+pub fn request_effect(job: &Job, steps: &[Step]) -> Option<&'static str> {
+    if is_rolled_back(job) {
+        Some("has no effect, because the workflow was rolled back")
+    } else if pivot(steps).is_some() {
+        Some("is ignored, because the point of no return has begun")
+    } else if !owes(job) {
+        None
+    } else if job.state == JobState::Dead {
+        Some("rolls the workflow back after a requeue, which runs its compensations")
+    } else {
+        Some("rolls the workflow back, which runs its compensations")
+    }
+}
+
+/// The sagas and compensations among some jobs.
+#[derive(Default, Clone, Copy)]
+pub struct Counts {
+    /// Includes those in doubt.
+    pub owing: u64,
+    pub in_doubt: u64,
+    pub rolled_back: u64,
+    pub compensations: u64,
+}
+
+impl Counts {
+    pub fn add(&mut self, job: &Job) {
+        for (count, applies) in [
+            (&mut self.owing, owes(job)),
+            (&mut self.in_doubt, is_in_doubt(job)),
+            (&mut self.rolled_back, is_rolled_back(job)),
+            (&mut self.compensations, job.compensates().is_some()),
+        ] {
+            *count = count.saturating_add(applies.into());
+        }
+    }
+
+    pub fn deletion_warnings(self) -> Vec<String> {
+        let warnings = [
+            (
+                self.owing,
+                "Workflows that owe compensations",
+                "Deleting one rolls it back, which runs its compensations.",
+            ),
+            (
+                self.in_doubt,
+                "Workflows in doubt",
+                "Their point of no return may have taken effect, so check that before you undo \
+                 the rest. They can't be cancelled while they are claimed.",
+            ),
+            (
+                self.compensations,
+                "Compensations",
+                "If you delete one, you must undo its effect yourself.",
+            ),
+        ];
+        (warnings.into_iter())
+            .filter(|(count, ..)| *count > 0)
+            .map(|(count, what, warning)| format!("{what}: {count}. {warning}"))
+            .collect()
+    }
+
+    pub fn requeue_warning(self) -> Option<String> {
+        (self.rolled_back > 0).then(|| {
+            format!(
+                "Workflows that were rolled back: {}. If you requeue one, it ends as cancelled \
+                 without running. Start a new workflow instead.",
+                self.rolled_back
+            )
+        })
+    }
+}
+
+/// Passes a queue's dead jobs to `visit` until it returns `false`. Returns whether it saw them all.
+pub async fn scan_dead(
+    queue: &Queue<BoxedEngine>,
+    max_batches: usize,
+    mut visit: impl FnMut(&Job) -> bool,
+) -> alkstore::Result<bool> {
+    let mut after = None;
+    for _ in 0..max_batches {
+        let page = List::State(JobState::Dead)
+            .batch(queue, after, 1000)
+            .await?;
+        if !page.jobs.iter().all(&mut visit) {
+            break;
+        }
+        after = page.next;
+        if after.is_none() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
