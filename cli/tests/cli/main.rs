@@ -29,6 +29,7 @@ mod policies;
 mod produce;
 mod repairs;
 mod runs;
+mod sagas;
 mod search;
 mod site;
 #[cfg(target_os = "linux")]
