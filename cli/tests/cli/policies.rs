@@ -119,7 +119,7 @@ async fn commands_know_waiting_and_done_jobs_also_after_a_copy(
         (
             "jobs sync --done",
             0,
-            "DONE GROUP LAST ERROR KEY WAITS FOR SAGA #1 0 1/3",
+            "DONE GROUP LAST ERROR KEY WAITS FOR #1 0 1/3",
         ),
         ("jobs sync --done --json", 0, "<receipt>"),
         ("jobs sync --done --dead", 2, "cannot be used"),

@@ -103,7 +103,8 @@ pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
             SELECT member_of, id, how, error, output, CASE WHEN how <> 'done' THEN payload END FROM (
                 SELECT *, CASE WHEN error IS NULL THEN '{without_error}'
                     WHEN error = '{EXPIRED}' AND expires_at <= {SAME_NOW} THEN 'expired' ELSE 'dead' END AS how
-                FROM ended WHERE member_of IS NOT NULL AND (SELECT true FROM {schema}.fan_ins WHERE fan_ins.id = member_of)
+                FROM ended WHERE CASE WHEN member_of IS NOT NULL
+                    THEN coalesce((SELECT true FROM {schema}.fan_ins WHERE fan_ins.id = member_of), {schema}.has_fan_in(member_of)) END
             ) AS members
         )"
     );

@@ -31,7 +31,8 @@ BEGIN
     VALUES (workflow_id, nth, CASE WHEN given IS NOT NULL THEN now END, its_name, its_kind, given)
     ON CONFLICT (run_id, number) DO UPDATE SET ended_at = excluded.ended_at, value = excluded.value
     WHERE stored.ended_at IS NULL AND excluded.value IS NOT NULL;
-    UPDATE {schema}.jobs SET headers = new_headers WHERE id = job AND headers IS DISTINCT FROM new_headers;
+    -- Write the row even if it doesn't change, so that a rollback with an older snapshot fails instead of missing this step.
+    UPDATE {schema}.jobs SET headers = new_headers WHERE id = job;
     PERFORM {schema}.require_sagas();
     IF given IS NULL THEN
         RETURN 'waits';
@@ -42,20 +43,46 @@ BEGIN
 END
 {quote};
 
--- Locks a live or dead job, after its unique key. `address` is a job id or a workflow id. See
+-- Locks a live or dead job, after its unique key, and then its live children. Otherwise a child could die and
+-- be requeued without the rollback seeing it in either state. `address` is a job id or a workflow id. See
 -- `forget_run` for the range.
 CREATE OR REPLACE FUNCTION {schema}.lock_run(of_queue text, address bigint)
 RETURNS void LANGUAGE plpgsql {generic_planner} SET enable_sort = off AS {quote}
 DECLARE
-    job_id bigint := coalesce((SELECT job FROM {schema}.requeued_runs WHERE id = address), address);
+    job_id bigint;
+    tried bigint;
+    workflow_id bigint;
+    its_join bigint;
 BEGIN
-    PERFORM {schema}.lock_key(of_queue, unique_key, {wait}) FROM {schema}.jobs
-    WHERE id = job_id AND unique_key IS NOT NULL AND queue IS NOT DISTINCT FROM of_queue;
-    PERFORM FROM {schema}.jobs WHERE id = job_id AND queue IS NOT DISTINCT FROM of_queue FOR UPDATE;
-    IF NOT FOUND THEN
-        PERFORM FROM {schema}.dead_jobs WHERE id BETWEEN job_id AND job_id AND queue IS NOT DISTINCT FROM of_queue
-        ORDER BY id LIMIT 1 FOR UPDATE;
-    END IF;
+    -- A requeue that we wait for gives the job a new id.
+    LOOP
+        job_id := coalesce((SELECT job FROM {schema}.requeued_runs WHERE id = address), address);
+        EXIT WHEN job_id = tried;
+        PERFORM {schema}.lock_key(of_queue, unique_key, {wait}) FROM {schema}.jobs
+        WHERE id = job_id AND unique_key IS NOT NULL AND queue IS NOT DISTINCT FROM of_queue;
+        SELECT run_id INTO workflow_id FROM {schema}.jobs WHERE id = job_id AND queue IS NOT DISTINCT FROM of_queue FOR UPDATE;
+        EXIT WHEN FOUND;
+        SELECT run_id INTO workflow_id FROM {schema}.dead_jobs
+        WHERE id BETWEEN job_id AND job_id AND queue IS NOT DISTINCT FROM of_queue ORDER BY id LIMIT 1 FOR UPDATE;
+        EXIT WHEN FOUND;
+        tried := job_id;
+    END LOOP;
+    FOR its_join IN SELECT fan_in FROM {schema}.steps WHERE run_id = workflow_id AND fan_in IS NOT NULL ORDER BY number LOOP
+        PERFORM {schema}.lock_members(its_join);
+    END LOOP;
+END
+{quote};
+
+CREATE OR REPLACE FUNCTION {schema}.lock_members(of_fan_in bigint) RETURNS bigint[] LANGUAGE plpgsql {generic_planner} AS {quote}
+BEGIN
+    RETURN ARRAY(SELECT id FROM {schema}.jobs WHERE member_of = of_fan_in ORDER BY id + 0 FOR NO KEY UPDATE);
+END
+{quote};
+
+-- Reads a new snapshot. A statement that has waited for a rollback can't see the fan-in that its job was moved to.
+CREATE OR REPLACE FUNCTION {schema}.has_fan_in(this bigint) RETURNS boolean LANGUAGE plpgsql {generic_planner} AS {quote}
+BEGIN
+    RETURN EXISTS (SELECT FROM {schema}.fan_ins WHERE id = this);
 END
 {quote};
 
@@ -79,6 +106,7 @@ CREATE OR REPLACE FUNCTION {schema}.roll_back_run(
 ) RETURNS void LANGUAGE plpgsql {generic_planner} AS {quote}
 DECLARE
     this bigint;
+    live bigint[];
     moved bigint;
     children bigint := 0;
 BEGIN
@@ -90,8 +118,8 @@ BEGIN
     END IF;
     IF compensations <> '{}' THEN
         FOREACH this IN ARRAY joins LOOP
-            UPDATE {schema}.jobs SET member_of = compensations[1]
-            WHERE id = ANY (ARRAY(SELECT id FROM {schema}.jobs WHERE member_of = this ORDER BY id + 0 FOR NO KEY UPDATE));
+            live := {schema}.lock_members(this);
+            UPDATE {schema}.jobs SET member_of = compensations[1] WHERE id = ANY (live);
             GET DIAGNOSTICS moved = ROW_COUNT;
             UPDATE {schema}.fan_ins SET members = members - moved WHERE id = this AND moved > 0;
             children := children + moved;
@@ -129,4 +157,4 @@ END
 GRANT EXECUTE ON FUNCTION {schema}.require_sagas(),
     {schema}.save_saga_step(bigint, text, bigint, bigint, bigint, text, text, bytea, text), {schema}.lock_run(text, bigint),
     {schema}.await_members(bigint, bigint), {schema}.roll_back_run(bigint, bigint, text, bigint[], bigint[], bigint[], boolean),
-    {schema}.drop_rerun(text, text) TO PUBLIC;
+    {schema}.lock_members(bigint), {schema}.has_fan_in(bigint), {schema}.drop_rerun(text, text) TO PUBLIC;

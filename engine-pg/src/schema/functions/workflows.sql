@@ -78,6 +78,10 @@ BEGIN
     IF its_kind <> 'step' THEN
         DELETE FROM {schema}.suspensions WHERE run_id = workflow_id;
     END IF;
+    IF its_fan_in IS NOT NULL THEN
+        -- As in `save_saga_step`, a rollback with an older snapshot must fail instead of missing these children.
+        UPDATE {schema}.jobs SET headers = headers WHERE id = job AND strpos(headers, '"alkstore-saga":') > 0;
+    END IF;
     INSERT INTO {schema}.steps AS stored (run_id, number, deadline, ended_at, fan_in, name, kind, value)
     VALUES (workflow_id, nth, CASE WHEN timeout_s IS NOT NULL THEN now + least(timeout_s, 9223372036854775807 - greatest(now, 0)) END,
         CASE WHEN given IS NOT NULL AND its_kind <> 'retry' THEN now END, its_fan_in, its_name, its_kind, given)

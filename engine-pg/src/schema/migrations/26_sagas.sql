@@ -106,6 +106,10 @@ CREATE INDEX done_jobs_keys ON {schema}.done_jobs (hashtextextended(unique_key, 
 
 {function lock_run}
 
+{function lock_members}
+
+{function has_fan_in}
+
 {function await_members}
 
 {function roll_back_run}
@@ -115,7 +119,7 @@ CREATE INDEX done_jobs_keys ON {schema}.done_jobs (hashtextextended(unique_key, 
 GRANT EXECUTE ON FUNCTION {schema}.require_sagas(),
     {schema}.save_saga_step(bigint, text, bigint, bigint, bigint, text, text, bytea, text), {schema}.lock_run(text, bigint),
     {schema}.await_members(bigint, bigint), {schema}.roll_back_run(bigint, bigint, text, bigint[], bigint[], bigint[], boolean),
-    {schema}.drop_rerun(text, text) TO PUBLIC;
+    {schema}.lock_members(bigint), {schema}.has_fan_in(bigint), {schema}.drop_rerun(text, text) TO PUBLIC;
 
 ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 26;
 UPDATE {schema}.schema_version SET revision = DEFAULT;
