@@ -1,6 +1,6 @@
 //! An operator who cancels, deletes, requeues, restarts and purges [sagas](crate::saga) at random.
 //!
-//! The operator never deletes a workflow that is in doubt, because that can refund a shipped purchase.
+//! The operator never purges a workflow that is in doubt, because that can refund a shipped purchase.
 
 use alkstore::{CancelOutcome, Job, JobState, SagaState};
 use fastrand::Rng;
@@ -10,7 +10,7 @@ use crate::Result;
 use crate::bank::Bank;
 use crate::books::{Entry, Kind};
 use crate::journal::Note;
-use crate::saga::{Scenario, is_disputed};
+use crate::saga::is_disputed;
 
 /// Jobs that the operator looks at in each state.
 const PAGE: usize = 50;
@@ -76,7 +76,7 @@ async fn act(bank: &Bank, rng: &mut Rng, job: &Job, action: Action) -> Result {
             let workflow = purchases.workflow(id);
             workflow.request_cancel().await? != CancelOutcome::NotFound
         }
-        Action::Delete => delete(bank, job).await?,
+        Action::Delete => purchases.cancel_running(id).await?,
         Action::Requeue => purchases.requeue(id).await?.is_some(),
         Action::Restart => restart(bank, rng, job).await?,
         Action::Purge => purchases.purge_dead(|dead| dead.id == id, 1).await? > 0,
@@ -87,26 +87,6 @@ async fn act(bank: &Bank, rng: &mut Rng, job: &Job, action: Action) -> Result {
     }
     .send();
     Ok(())
-}
-
-/// Deletes a live workflow, unless it is in doubt.
-async fn delete(bank: &Bank, job: &Job) -> Result<bool> {
-    let purchases = bank.queue(Kind::Purchase)?;
-    let scenario = Scenario::of(&job.payload_as::<Entry>()?).ok_or("unknown scenario")?;
-    if !scenario.may_reach_pivot() {
-        return Ok(purchases.cancel_running(job.id).await?);
-    }
-    // The pivot could begin between a look and the deletion, so we delete first and look before the commit.
-    // The deletion locks the job, and a read outside the transaction still sees its last state.
-    let mut tx = bank.begin().await?;
-    let was_live = purchases.cancel_tx(&mut tx, job.id).await?;
-    let deleted = purchases.get_job(job.id).await?;
-    if was_live && deleted.is_some_and(|job| job.saga_state() != Some(SagaState::InDoubt)) {
-        tx.commit().await?;
-        return Ok(true);
-    }
-    tx.rollback().await?;
-    Ok(false)
 }
 
 /// Restarts from any step and accepts all risks. The library must refuse what isn't safe.

@@ -58,13 +58,6 @@ impl Scenario {
             .into_iter()
             .find(|scenario| *scenario as i64 == purchase.serial)
     }
-
-    pub(crate) fn may_reach_pivot(self) -> bool {
-        !matches!(
-            self,
-            Self::Declined | Self::CancelledLate | Self::CancelledEarly
-        )
-    }
 }
 
 /// The code of the handler. No version ships outside the point of no return.

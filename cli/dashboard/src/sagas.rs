@@ -9,8 +9,8 @@ use crate::label;
 use crate::output::truncate;
 
 /// Why a cancel has left a job alone.
-pub const SPARED: &str = "A claimed workflow that is in doubt can't be cancelled, because its point of no return may be \
-     running. Wait until the attempt has ended, and check whether that step took effect.";
+pub const SPARED: &str = "A workflow that is in doubt can't be cancelled, because its point of no return may have \
+     taken effect. Let it finish. If it dies, check that step, and then requeue or purge it.";
 
 /// Limits the scans of dead jobs that repeat every few seconds to 5,000 jobs or 5 MiB.
 pub const QUICK_SCAN_BATCHES: usize = 5;
@@ -187,8 +187,8 @@ impl Counts {
             (
                 self.in_doubt,
                 "Workflows in doubt",
-                "Their point of no return may have taken effect, so check that before you undo \
-                 the rest. They can't be cancelled while they are claimed.",
+                "Their point of no return may have taken effect, so check that before you purge \
+                 one. Cancels leave them alone.",
             ),
             (
                 self.compensations,

@@ -144,7 +144,7 @@ pub(crate) fn job_table(
         "waits for",
         "saga",
     ];
-    sparse_table(headings, &[0, 1, 2], &[4, 5], rows.collect(), "no jobs")
+    sparse_table(headings, &[0, 1, 2], &[4, 5, 9], rows.collect(), "no jobs")
 }
 
 pub(crate) async fn job(store: &BoxedStore, address: &JobAddress, output: &Output) -> Result<u8> {

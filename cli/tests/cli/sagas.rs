@@ -145,7 +145,7 @@ async fn the_dashboard_warns_about_sagas_even_if_data_is_hidden() -> Result<()> 
     assert_eq!(post(&sites[0], "/cancel", &[], &form).await, 409);
     for selection in [id.to_string(), "--all".to_owned()] {
         let line = format!("cancel orders {selection} --yes");
-        check(&target, &line, 1, "may be running");
+        check(&target, &line, 1, "Let it finish");
     }
     Ok(())
 }

@@ -14,6 +14,7 @@ use crate::engine::{Engine, Job, JobState};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
 use crate::runtime::yield_between_chunks;
+use crate::saga::rules::{Deletion, OnDeletion};
 pub use cursor::CancelCursor;
 use cursor::LIVE_STATES;
 
@@ -31,7 +32,7 @@ pub struct CancelCounts {
     /// Jobs that were cancelled, or would be in a dry run.
     pub cancelled: u64,
     /// Matching jobs that are left because they were locked or kept changing. Run the cancel again
-    /// to get them.
+    /// to get them. This includes sagas that are [in doubt](crate::SagaState::InDoubt), which no cancel deletes.
     pub skipped: u64,
     /// Where to continue, if the call stopped at [`BulkCancel::max_batches`].
     #[serde(skip)]
@@ -282,7 +283,7 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
                 .take(left)
                 .collect();
             let cancelled = match action {
-                Action::Count => matches.len(),
+                Action::Count => matches.iter().filter(|job| !is_in_doubt(job)).count(),
                 Action::Delete => queue.cancel_unchanged(&matches).await?,
             };
             let skipped = matches.len() - cancelled;
@@ -291,6 +292,10 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
         }
         Ok(())
     }
+}
+
+fn is_in_doubt(job: &Job) -> bool {
+    job.phase().on_deletion(Deletion::Cancel) == OnDeletion::Keep
 }
 
 fn is_parked_compensation(job: &Job) -> bool {

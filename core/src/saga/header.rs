@@ -5,6 +5,7 @@
 
 use super::rules::{Phase, SagaState};
 use crate::engine::Job;
+use crate::engine::deaths::NOTICES;
 use crate::error::Result;
 use crate::headers::{COMPENSATES, Headers, SAGA};
 
@@ -69,7 +70,9 @@ impl Job {
     /// ```
     #[must_use]
     pub fn compensates(&self) -> Option<i64> {
-        self.headers.get(COMPENSATES)?.parse().ok()
+        let id = self.headers.get(COMPENSATES)?.parse().ok();
+        // A death notice has a copy of the dead job's headers.
+        id.filter(|_| !self.queue.ends_with(NOTICES))
     }
 
     /// Returns the phase as far as the header shows it. That leaves out [`Phase::Committed`].

@@ -70,8 +70,11 @@ pub(in crate::steps) async fn cancels_spare_a_saga_in_doubt<H: Harness>(h: &H) {
     let runs = open(h).await;
     let id = runs.start(&[Owe("refund"), ShipmentTimesOut]).await;
     assert!(!runs.queue.cancel(id).await.unwrap());
-    let bulk = runs.queue.cancel_where(|_| true).run().await;
-    assert_eq!(bulk.unwrap().cancelled, 0);
+    let bulk = || runs.queue.cancel_where(|_| true);
+    for counts in [bulk().dry_run().await, bulk().run().await] {
+        let counts = counts.unwrap();
+        assert_eq!((counts.cancelled, counts.skipped), (0, 1));
+    }
     runs.clock.advance(MINUTE);
     let _running = runs.queue.claim_one("w").await.unwrap().unwrap();
     assert!(!runs.queue.cancel(id).await.unwrap());
