@@ -10,6 +10,9 @@
 mod architecture;
 mod checkout;
 mod deprecated;
+// Formatted for the page.
+#[rustfmt::skip]
+mod error_types;
 mod guarantees;
 mod links;
 mod orders;

@@ -53,8 +53,13 @@ async fn reminders_end_with_a_decision_or_an_escalation() -> Result<(), Finding>
                     Ok(())
                 }),
             |api, job| {
-                assert_eq!(job.state, JobState::Done);
                 let paths = ["/expenses/7/ask", "/expenses/7/pay", "/expenses/7/escalate"];
+                if api.was_unhappy(&job) {
+                    let ending = (job.state, api.counts(paths));
+                    assert!(matches!(ending, (JobState::Dead, [0..=2, 0 | 1, 0]) | (JobState::Cancelled, [0..=2, 0, 0])));
+                    return;
+                }
+                assert_eq!(job.state, JobState::Done);
                 assert_eq!(api.counts(paths), expected);
             },
         ).await?;

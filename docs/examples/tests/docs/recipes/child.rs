@@ -51,6 +51,11 @@ async fn the_parent_gets_the_childs_output_or_error() -> Result<(), Finding> {
                 .handle(workflows(app).slots(1), fulfil)
                 .handle(queue(app, "shipments").slots(1), ship),
             |api, job| {
+                if api.was_unhappy(&job) {
+                    let ending = (job.state, api.counts(["/labels/7", "/support/7"]));
+                    assert!(matches!(ending, (JobState::Dead, [0 | 1, 1]) | (JobState::Cancelled, [0 | 1, 0])));
+                    return;
+                }
                 assert_eq!(job.state, state);
                 assert_eq!(job.output_as::<String>().expect("a string").as_deref(), output);
                 assert_eq!(api.counts(["/labels/7", "/support/7"]), expected);

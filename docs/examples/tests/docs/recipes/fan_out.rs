@@ -61,9 +61,16 @@ async fn each_page_is_sent_once_or_given_up() -> Result<(), Finding> {
                     Ok(())
                 }),
             |api, job| {
-                assert_eq!(job.state, JobState::Done);
-                assert_eq!(job.output_as::<u64>().expect("a number"), Some(sent));
-                assert_eq!(api.counts(["/mail/0", "/mail/1", "/mail/2"]), expected);
+                let paths = ["/mail/0", "/mail/1", "/mail/2"];
+                let output = job.output_as::<usize>().expect("a number");
+                if api.was_unhappy(&job) {
+                    assert!(api.counts(paths).iter().all(|count| *count <= 1));
+                    let confirmed = paths.into_iter().filter(|path| !api.kept_failing(path)).count();
+                    assert!(job.state == JobState::Cancelled || output == Some(confirmed));
+                    return;
+                }
+                assert_eq!((job.state, output), (JobState::Done, Some(sent)));
+                assert_eq!(api.counts(paths), expected);
             },
         ).await?;
     }

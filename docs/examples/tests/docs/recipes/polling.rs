@@ -17,7 +17,7 @@ async fn export(run: Attempt<App>, id: u64) -> Result<(), Failure> {
 
     // The request fails until the export is ready.
     let poll = async || api.get(&format!("{path}/link")).await;
-    let every_minute = StepRetry::attempts(60).backoff(MINUTE).backoff_max(MINUTE);
+    let every_minute = StepRetry::attempts(60).backoff(MINUTE).backoff_max(MINUTE).cancellable();
     let link = run.try_step("poll", every_minute, poll).await?.map_err(Failure::permanent)?;
     Ok(run.output(&link)?)
 }
@@ -39,6 +39,11 @@ async fn polling_ends_with_the_result_or_the_last_try() -> Result<(), Finding> {
             },
             |app| worker(app).handle(workflows(app).slots(1), export),
             |api, job| {
+                if api.was_unhappy(&job) {
+                    assert!(matches!(job.state, JobState::Dead | JobState::Cancelled));
+                    assert!(matches!(api.counts(["/exports/7"]), [0 | 1]));
+                    return;
+                }
                 assert_eq!(job.state, state);
                 assert_eq!(job.output_as::<String>().expect("a string").as_deref(), link);
                 assert_eq!(api.counts(["/exports/7"]), [1]);
@@ -46,4 +51,20 @@ async fn polling_ends_with_the_result_or_the_last_try() -> Result<(), Finding> {
         ).await?;
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn a_request_ends_the_polling() -> Result<(), Finding> {
+    explore(
+        restarts(),
+        async |app| {
+            app.api.fail("/exports/7/link", u32::MAX);
+            workflows(app).job(&7_u64).send().await?;
+            user_acts_after(app, 3 * MINUTE).await
+        },
+        |app| worker(app)
+            .handle(workflows(app).slots(1), export)
+            .handle_tx(user(app).slots(1), user_cancels),
+        |_, job| assert_eq!(job.state, JobState::Cancelled),
+    ).await
 }

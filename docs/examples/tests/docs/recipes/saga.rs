@@ -1,43 +1,48 @@
 //! A saga that undoes its bookings.
 
-use alkstore::JobState;
 use alkstore::testing::Finding;
+use alkstore::{JobState, SagaState};
 
 use super::support::*;
 
 // Recipe
 
-use alkstore::MINUTE;
 use alkstore::worker::{Attempt, Failure, StepRetry};
+use alkstore::{MINUTE, QueueOpts};
+
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Booking {
+    path: String,
+    key: String,
+}
 
 async fn book_trip(run: Attempt<App>, trip: u64) -> Result<(), Failure> {
-    let api = &run.state.api;
+    let App { store, api } = &run.state;
+    let for_days = QueueOpts::default().max_attempts(100);
+    let cancellations = store.queue("cancellations", for_days)?.typed::<Booking>();
     let retry = StepRetry::attempts(3).timeout(MINUTE);
-    let parts = ["hotel", "flight", "car"];
 
-    for (index, part) in parts.into_iter().enumerate() {
-        let name = format!("book {part}");
-        let book = async || api.post(&format!("/{part}/{trip}"), &run.step_key(&name)).await;
-        let Err(error) = run.try_step(&name, retry, book).await? else { continue };
-
-        // Cancel the failed booking too, because a try that timed out may have succeeded.
-        for part in parts[..=index].iter().rev() {
-            let name = format!("cancel {part}");
-            let path = format!("/{part}/{trip}/cancel");
-            run.step(&name, async || api.post(&path, &run.step_key(&name)).await).await?;
-        }
-        return Err(Failure::permanent(error));
+    for part in ["hotel", "flight", "car"] {
+        let booking = Booking { path: format!("/{part}/{trip}"), key: run.step_key(part) };
+        run.add_compensation(&format!("cancel {part}"), cancellations.job(&booking)).await?;
+        let book = async || api.post(&booking.path, &booking.key).await;
+        run.try_step(part, retry, book).await?.map_err(Failure::permanent)?;
     }
-    Ok(())
+    run.point_of_no_return("booked", async || Ok(())).await
+}
+
+/// The handler for `cancellations`.
+async fn cancel_booking(attempt: Attempt<App>, booking: Booking) -> Result<(), Failure> {
+    attempt.state.api.undo(&booking.path, &booking.key).await
 }
 
 // Tests
 
 #[tokio::test]
 async fn a_trip_is_booked_completely_or_undone() -> Result<(), Finding> {
-    for (explorer, failures, state, booked, cancelled) in [
-        (all_faults(), u32::MAX, JobState::Dead, [1, 0, 0], [1, 1, 0]),
-        (restarts(), 2, JobState::Done, [1, 1, 1], [0, 0, 0]),
+    for (explorer, failures, state, saga_state, booked, cancelled) in [
+        (all_faults(), u32::MAX, JobState::Dead, Some(SagaState::RolledBack), [1, 0, 0], [1, 1, 0]),
+        (restarts(), 2, JobState::Done, None, [1, 1, 1], [0, 0, 0]),
     ] {
         explore(
             explorer,
@@ -46,12 +51,20 @@ async fn a_trip_is_booked_completely_or_undone() -> Result<(), Finding> {
                 workflows(app).job(&7_u64).send().await?;
                 Ok(())
             },
-            |app| worker(app).handle(workflows(app).slots(1), book_trip),
+            |app| worker(app)
+                .handle(workflows(app).slots(1), book_trip)
+                .handle(queue(app, "cancellations").slots(1), cancel_booking),
             |api, job| {
-                assert_eq!(job.state, state);
-                assert_eq!(api.counts(["/hotel/7", "/flight/7", "/car/7"]), booked);
-                let cancellations = ["/hotel/7/cancel", "/flight/7/cancel", "/car/7/cancel"];
-                assert_eq!(api.counts(cancellations), cancelled);
+                let parts = ["/hotel/7", "/flight/7", "/car/7"];
+                if api.was_unhappy(&job) {
+                    for part in parts {
+                        assert!(api.counts([part]) == [0] || api.was_compensated(part), "{part} is still booked");
+                    }
+                    return;
+                }
+                assert_eq!((job.state, job.saga_state()), (state, saga_state));
+                assert_eq!(api.counts(parts), booked);
+                assert_eq!(api.counts(["undo /hotel/7", "undo /flight/7", "undo /car/7"]), cancelled);
             },
         ).await?;
     }

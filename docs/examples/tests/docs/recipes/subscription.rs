@@ -40,11 +40,13 @@ async fn each_period_is_billed_once_until_the_cancellation() -> Result<(), Findi
         },
         |app| worker(app)
             .handle(workflows(app).slots(1), subscription)
-            .handle_tx(user(app).slots(1), async |tx, attempt, ()| {
-                workflows::<()>(&attempt.state).workflow(FIRST).request_cancel_tx(tx).await?;
-                Ok(())
-            }),
+            .handle_tx(user(app).slots(1), user_cancels),
         |api, job| {
+            if api.was_unhappy(&job) {
+                let ending = (job.state, api.counts(["/bill/7"]));
+                assert!(matches!(ending, (JobState::Dead | JobState::Cancelled, [0..=2])));
+                return;
+            }
             assert_eq!(job.state, JobState::Cancelled);
             assert_eq!(api.counts(["/bill/7"]), [2]);
         },

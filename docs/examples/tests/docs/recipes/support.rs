@@ -1,12 +1,12 @@
 //! The application state that the recipes assume, and the setup of their crash tests.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use alkstore::testing::{Clock, Effects, Explorer, Finding};
-use alkstore::worker::{Failure, Worker};
-use alkstore::{DAY, Job, Policy, QueueOpts, Store, TypedQueue};
+use alkstore::worker::{Attempt, Failure, Worker};
+use alkstore::{CancelOutcome, DAY, Job, JobState, Policy, QueueOpts, Store, Tx, TypedQueue};
 use alkstore_sqlite::{Sqlite, SqliteOptions};
 
 /// The id of the first job that a test sends.
@@ -22,13 +22,27 @@ pub(super) struct App {
 #[derive(Clone)]
 pub(super) struct Api {
     effects: Effects,
-    failures_left: Arc<Mutex<HashMap<&'static str, u32>>>,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    failures_left: HashMap<&'static str, u32>,
+    /// The key of the latest post to each path.
+    keys: HashMap<String, String>,
+    /// How many calls the explorer has failed, by effect.
+    injected_errors: HashMap<String, u32>,
+    has_user_cancelled: bool,
 }
 
 impl Api {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no panic")
+    }
+
     pub(super) async fn get(&self, path: &str) -> Result<String, Failure> {
-        let mut failures_left = self.failures_left.lock().expect("no panic");
-        if let Some(left @ 1..) = failures_left.get_mut(path) {
+        let mut state = self.state();
+        if let Some(left @ 1..) = state.failures_left.get_mut(path) {
             *left -= 1;
             return Err("unavailable".into());
         }
@@ -36,15 +50,52 @@ impl Api {
     }
 
     pub(super) async fn post(&self, path: &str, key: &str) -> Result<String, Failure> {
+        self.state().keys.insert(path.to_owned(), key.to_owned());
         let reply = self.get(path).await?;
-        self.effects.record(path, key).await?;
+        self.record(path, key).await?;
         Ok(reply)
+    }
+
+    /// Records the effect `undo {path}`, unless `key` isn't the one that was posted.
+    pub(super) async fn undo(&self, path: &str, key: &str) -> Result<(), Failure> {
+        let posted = self.state().keys.get(path).cloned();
+        if posted.is_some_and(|posted| posted != key) {
+            return Ok(());
+        }
+        self.record(&format!("undo {path}"), key).await
+    }
+
+    async fn record(&self, effect: &str, key: &str) -> Result<(), Failure> {
+        if let Err(error) = self.effects.record(effect, key).await {
+            let mut state = self.state();
+            *state.injected_errors.entry(effect.to_owned()).or_default() += 1;
+            return Err(error.into());
+        }
+        Ok(())
     }
 
     /// Makes the next requests for `path` fail without any effect.
     pub(super) fn fail(&self, path: &'static str, times: u32) {
-        let mut failures_left = self.failures_left.lock().expect("no panic");
-        failures_left.insert(path, times);
+        self.state().failures_left.insert(path, times);
+    }
+
+    /// Returns whether the explorer failed every try of an effect. A crash trial fails one at most.
+    pub(super) fn kept_failing(&self, effect: &str) -> bool {
+        let errors = self.state().injected_errors.get(effect).copied();
+        errors.is_some_and(|errors| errors > 1)
+    }
+
+    /// Returns whether the trial took an unhappy path, which may change the outcome. A crash must not.
+    pub(super) fn was_unhappy(&self, job: &Job) -> bool {
+        let state = self.state();
+        state.injected_errors.values().any(|errors| *errors > 1)
+            || (job.state == JobState::Cancelled && !state.has_user_cancelled)
+    }
+
+    /// Returns whether a post was undone, or the explorer kept its compensation from succeeding.
+    pub(super) fn was_compensated(&self, path: &str) -> bool {
+        let undo = format!("undo {path}");
+        self.effects.count(&undo) == 1 || self.kept_failing(&undo)
     }
 
     /// Returns how many posts to each path took effect.
@@ -73,13 +124,26 @@ pub(super) async fn user_acts_after(app: &App, delay: Duration) -> Result<(), Fa
     Ok(())
 }
 
+/// A handler for the user's queue.
+pub(super) async fn user_cancels(
+    tx: &mut Tx<Sqlite>,
+    attempt: Attempt<App>,
+    (): (),
+) -> Result<(), Failure> {
+    let workflow = workflows::<()>(&attempt.state).workflow(FIRST);
+    if workflow.request_cancel_tx(tx).await? == CancelOutcome::Requested {
+        attempt.state.api.state().has_user_cancelled = true;
+    }
+    Ok(())
+}
+
 pub(super) fn worker(app: &App) -> Worker<Sqlite, App> {
     app.store.worker("test", app.clone())
 }
 
 /// Runs every trial.
 pub(super) fn all_faults() -> Explorer {
-    Explorer::new().lasting(100 * DAY)
+    Explorer::new().lasting(100 * DAY).with_unhappy_paths()
 }
 
 /// Only tests replays, which keeps the tests of a recipe's simpler branches quick.
@@ -98,7 +162,7 @@ pub(super) async fn explore(
         let store = Store::new(SqliteOptions::new().clock(&clock).open(":memory:").await?);
         let api = Api {
             effects,
-            failures_left: Arc::default(),
+            state: Arc::default(),
         };
         let app = App { store, api };
         let keep = Policy::default().keep_done(1000 * DAY);

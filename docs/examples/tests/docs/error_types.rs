@@ -1,0 +1,66 @@
+//! The guide's wrappers for handlers that have their own error type.
+
+use alkstore::testing::Clock;
+use alkstore::{DAY, JobState, Policy, QueueOpts, Store};
+use alkstore_sqlite::SqliteOptions;
+
+// Example
+
+use alkstore::worker::{Attempt, Failure, Worker};
+use alkstore::{Engine, HOUR, TypedQueue};
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+async fn with_box(mut run: Attempt<()>, port: String) -> Result<(), BoxError> {
+    port.parse::<u16>().map_err(Failure::permanent)?;
+    Ok(run.sleep("cool down", HOUR).await?)
+}
+
+/// `Failure` doesn't implement `Error`, so `?` alone can't convert it for anyhow.
+fn to_anyhow(failure: Failure) -> anyhow::Error {
+    anyhow::Error::from_boxed(failure.into())
+}
+
+async fn with_anyhow(mut run: Attempt<()>, port: String) -> anyhow::Result<()> {
+    port.parse::<u16>().map_err(Failure::permanent).map_err(to_anyhow)?;
+    run.sleep("cool down", HOUR).await.map_err(to_anyhow)
+}
+
+fn register<E: Engine>(worker: Worker<E, ()>, a: &TypedQueue<E, String>, b: &TypedQueue<E, String>) -> Worker<E, ()> {
+    worker
+        .handle(a.slots(8), async |run, port| with_box(run, port).await.map_err(Failure::with_causes))
+        .handle(b.slots(8), async |run, port| with_anyhow(run, port).await.map_err(Failure::with_causes))
+}
+
+// Tests
+
+#[test]
+fn the_page_shows_the_tested_code() {
+    let (_, rest) = include_str!("error_types.rs").split_once("// Example").expect("a start marker");
+    let (example, _) = rest.split_once("// Tests").expect("an end marker");
+    assert!(include_str!("../../../guide/workers.md").contains(example.trim()));
+}
+
+#[tokio::test]
+async fn permanent_failures_and_cancellations_survive() -> Result<(), Failure> {
+    // The clock stands still, so a job that is retried stays pending.
+    let clock = Clock::stopped();
+    let store = Store::new(SqliteOptions::new().clock(&clock).open(":memory:").await?);
+    let a = store.queue("box", QueueOpts::default())?.typed::<String>();
+    let b = store.queue("anyhow", QueueOpts::default())?.typed::<String>();
+    let worker = register(store.worker("test", ()), &a, &b);
+
+    for queue in [&a, &b] {
+        queue.set_policy(Policy::default().keep_done(DAY)).await?;
+        let invalid = queue.job(&"eighty".to_owned()).send().await?;
+        let sleeping = queue.job(&"80".to_owned()).send().await?;
+        worker.drain_now().await?;
+        queue.workflow(sleeping).request_cancel().await?;
+        worker.drain_now().await?;
+
+        for (id, state) in [(invalid, JobState::Dead), (sleeping, JobState::Cancelled)] {
+            assert_eq!(queue.workflow(id).get().await?.map(|job| job.state), Some(state));
+        }
+    }
+    Ok(())
+}
