@@ -100,6 +100,10 @@ pub struct ContractGuide;
 pub struct StepsGuide;
 
 #[cfg(doctest)]
+#[doc = include_str!("../guide/sagas.md")]
+pub struct SagasGuide;
+
+#[cfg(doctest)]
 #[doc = include_str!("../guide/crash-explorer.md")]
 pub struct CrashExplorerGuide;
 
