@@ -306,6 +306,13 @@ pub(crate) fn truncated(text: &str, bytes: usize) -> &str {
         .unwrap_or_default()
 }
 
+/// Truncates an error message and replaces NUL characters, which Postgres can't store in text.
+pub(crate) fn storable(error: &str) -> String {
+    // Truncate, because rejecting a long message would leave the attempt's outcome unrecorded.
+    const MAX_BYTES: usize = 1 << 20;
+    truncated(error, MAX_BYTES).replace('\0', "\u{fffd}")
+}
+
 /// Displays caller-supplied text quoted, escaped and truncated, so that it fits on one log line.
 struct Quoted<'a>(&'a str);
 

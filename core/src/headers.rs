@@ -20,6 +20,9 @@ pub(crate) const CONTINUATION: &str = "alkstore-continuation";
 pub(crate) const SAGA: &str = "alkstore-saga";
 pub(crate) const COMPENSATES: &str = "alkstore-compensates";
 
+/// Fits any workflow id and state. A longer value isn't ours, and counts towards the size limit.
+const MAX_SAGA_BYTES: usize = 40;
+
 /// String key-value pairs stored alongside the payload of a job, outbox message or event. Use them
 /// for small metadata such as a tenant, content type or trace context.
 ///
@@ -128,7 +131,8 @@ impl Headers {
     /// Returns a copy without one of a workflow's own headers, or `None` if it has no valid one.
     fn without_workflow_header(&self) -> Option<Self> {
         let continuation = self.continuation().map(|_| CONTINUATION);
-        let name = continuation.or_else(|| crate::saga::header::parse(self).map(|_| SAGA))?;
+        let saga = self.get(SAGA).filter(|state| state.len() <= MAX_SAGA_BYTES);
+        let name = continuation.or_else(|| saga.map(|_| SAGA))?;
         Some(self.without(&[name]))
     }
 

@@ -6,7 +6,7 @@ use std::ops::Deref;
 use super::backoff;
 use crate::engine::log::Report;
 use crate::engine::{ClaimId, Engine, Job, Outcome, Settlement, only};
-use crate::error::{Result, refused};
+use crate::error::{Result, refused, storable};
 use crate::options::at_least;
 use crate::saga::STILL_OWES;
 use crate::store::Store;
@@ -299,11 +299,4 @@ pub(crate) fn after_failure<'e>(
     let delay =
         delay.unwrap_or_else(|| backoff::delay(job.backoff_base_s, job.backoff_max_s, attempts));
     Outcome::Retry { delay, error }
-}
-
-/// Truncates an error message and replaces NUL characters, which Postgres can't store in text.
-pub(crate) fn storable(error: &str) -> String {
-    // Truncate, because rejecting a long message would leave the attempt's outcome unrecorded.
-    const MAX_BYTES: usize = 1 << 20;
-    crate::error::truncated(error, MAX_BYTES).replace('\0', "\u{fffd}")
 }

@@ -8,7 +8,7 @@ use super::children::hears_requests;
 use super::rollback::Cause;
 use super::rules::{OnClaim, Phase};
 use crate::engine::{CancelTarget, ClaimId, Engine, Job, RunEnd, RunPage, Scope, only};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::store::Store;
 
 impl Job {
@@ -69,7 +69,7 @@ impl<E: Engine> Store<E> {
                 let target = CancelTarget::Run { queue, id };
                 engine.request_cancel(Scope::AutoCommit, target).await?;
             }
-            Ok::<_, crate::Error>(())
+            Ok::<_, Error>(())
         };
         // After an error, the next claim cancels it.
         Box::pin(cancel).await.ok();

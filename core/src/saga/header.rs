@@ -16,15 +16,10 @@ const STATES: [(SagaState, &str); 3] = [
 ];
 
 /// Returns the workflow id and the state from the header, if it is valid.
-pub(crate) fn parse(headers: &Headers) -> Option<(i64, SagaState)> {
+fn parse(headers: &Headers) -> Option<(i64, SagaState)> {
     let (id, name) = headers.get(SAGA)?.split_once('/')?;
     let (state, _) = STATES.iter().find(|(_, known)| *known == name)?;
-    // The header is exempt from the size limit, so it must not be padded with zeros.
-    let run_id = id
-        .parse::<i64>()
-        .ok()
-        .filter(|parsed| parsed.to_string() == id)?;
-    Some((run_id, *state))
+    Some((id.parse().ok()?, *state))
 }
 
 /// Returns the job's headers for `phase`, encoded.

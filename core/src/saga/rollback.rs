@@ -12,7 +12,7 @@ use crate::engine::{
     ClaimId, EXPIRED, Engine, Job, JobState, Outcome, Rollback, RunAt, RunFilter, Scope,
     Settlement, StepKind, Topic, only,
 };
-use crate::error::Result;
+use crate::error::{Result, storable};
 use crate::payload;
 use crate::store::Store;
 use crate::tx::{HasConnection, Tx};
@@ -31,9 +31,7 @@ pub(crate) enum Cause {
 
 impl Cause {
     pub(crate) fn failed(error: &str) -> Self {
-        Self::Failed(crate::queue::handle::storable(
-            &[ROLLED_BACK, error].concat(),
-        ))
+        Self::Failed(storable(&[ROLLED_BACK, error].concat()))
     }
 }
 

@@ -4,7 +4,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Attempt;
-use crate::engine::{Engine, StepKind};
+use crate::engine::{Engine, StepKind, only};
+use crate::error::{Error, refused};
+use crate::headers::COMPENSATES;
 use crate::queue::builder::JobBuilder;
 use crate::queue::request::Sent;
 use crate::saga::compensation::Compensation;
@@ -65,8 +67,8 @@ impl<S> Attempt<S> {
     ) -> Result<(), Failure> {
         let step = async {
             let runner = self.steps.runner(name)?;
-            let checked = (runner.check_sagas())
-                .and_then(|()| Compensation::new(job, self.job.run_or_own_id()));
+            let checked =
+                (runner.check_sagas()).and_then(|()| compensation(job, self.job.run_or_own_id()));
             let compensation = checked.map_err(|error| failure(name, &error))?;
             let value = encode(name, &compensation)?;
             match runner.find(name, StepKind::Compensation).await? {
@@ -127,4 +129,24 @@ impl<S> Attempt<S> {
         };
         self.steps.unless_halted(name, step).await
     }
+}
+
+fn compensation(
+    job: JobBuilder<'_, impl Engine, impl Serialize + Sync, impl Sent>,
+    run_id: i64,
+) -> Result<Compensation, Error> {
+    if let Some(option) = job.options.unfit_for_compensation() {
+        let reason =
+            "a compensation must run whenever its workflow is rolled back, so remove this option";
+        return Err(refused(option, format_args!("set"), reason));
+    }
+    if job.payloads.len() != 1 {
+        let reason = "a compensation is one job; call `add_compensation` for each";
+        return Err(refused("payloads", job.payloads.len(), reason));
+    }
+    let store = job.queue.store();
+    let mut job = job.header(COMPENSATES, run_id.to_string());
+    let prepared = job.prepare(store, None)?;
+    let job = only(prepared.jobs())?;
+    Ok(Compensation::new(&job))
 }
