@@ -257,11 +257,6 @@ impl<E: Engine> JobHandle<E> {
 
     async fn settle_and_log(&self, outcome: Outcome<'_>) -> Result<bool> {
         let applied = self.settle(outcome).await?;
-        if let (true, Outcome::Retry { .. }, None) = (applied, outcome, &self.backing) {
-            self.store
-                .cancel_if_requested(&self.job.queue, &self.job)
-                .await;
-        }
         if let (true, Outcome::Dead { error }) = (applied, outcome) {
             self.store
                 .attempt_log()

@@ -258,8 +258,10 @@ async fn sql_producers_treat_a_parked_workflow_as_processing() -> Result {
 
     app.send_from_sql("replacement", "replace")?;
     app.send_from_sql("rerun", "run_again")?;
+    // A request by key would drop the rerun.
+    let by_id = app.queue.workflow(parked.id);
     assert_eq!(workflow.get().await?, Some(parked));
-    assert_eq!(workflow.request_cancel().await?, CancelOutcome::Requested);
+    assert_eq!(by_id.request_cancel().await?, CancelOutcome::Requested);
     app.drain().await?;
     assert_eq!(
         workflow.get().await?.expect("a rerun").payload,
