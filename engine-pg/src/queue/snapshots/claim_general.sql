@@ -254,8 +254,13 @@ stored_members AS (
                 ELSE 'dead'
             END AS how
         FROM ended
-        WHERE member_of IS NOT NULL
-            AND (SELECT true FROM alkstore.fan_ins WHERE fan_ins.id = member_of)
+        WHERE CASE
+            WHEN member_of IS NOT NULL
+                THEN coalesce(
+                    (SELECT true FROM alkstore.fan_ins WHERE fan_ins.id = member_of),
+                        alkstore.has_fan_in(member_of)
+                )
+        END
     ) AS members
 ),
 stored_dead AS (
