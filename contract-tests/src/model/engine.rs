@@ -92,6 +92,7 @@ impl<E: Engine> Known<E> {
             joined_at: None,
             // Only an engine with workflow control records a requeued job's original id.
             run_id: None,
+            is_unstarted: false,
             // An engine need not note lapses.
             last_error: job.last_error.as_ref().map(|error| error.replace(LAPSED_AFTER, "")),
             errors: if self.compares_errors { job.errors.clone() } else { Vec::new() },

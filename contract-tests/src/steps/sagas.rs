@@ -24,6 +24,8 @@ enum Call {
     Sleep(&'static str),
     /// Joins this many children for an hour, and carries on whatever their result.
     Join(i64),
+    /// Joins one child that expires after a second.
+    JoinExpiring,
     /// A `try_step` that keeps failing.
     Poll(StepRetry),
     Pivot(&'static str),
@@ -70,6 +72,10 @@ async fn play<E: Engine>(
                 run.join("join", children.each(&Vec::from_iter(0..count)), HOUR)
                     .await?,
             ),
+            JoinExpiring => {
+                let child = children.each(&[0]).expires(SECOND);
+                run.join("join", child, HOUR).await?;
+            }
             Poll(retry) => {
                 run.try_step("poll", retry, async || fail("not yet"))
                     .await??

@@ -741,6 +741,9 @@ pub trait Queues: Backend {
     /// Make each compensation but the first the waiting follow-up of a new fan-in, whose only member is
     /// the compensation before it. Do the same for the first if any child is live, with those children as
     /// the members. Take them out of their joins, and lower those fan-ins' counts.
+    ///
+    /// A member that was deleted or expired while it was claimed may run until its lease ends. No
+    /// compensation may be ready before that, whether the member ended before this call or ends later.
     fn roll_back_run(
         &self,
         scope: Scope<'_, Self::Conn>,

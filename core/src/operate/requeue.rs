@@ -11,6 +11,7 @@ use crate::engine::{
 use crate::error::Result;
 use crate::queue::Queue;
 use crate::runtime::yield_between_chunks;
+use crate::saga::rollback::errors_after_requeue;
 use crate::saga::rules::Deletion;
 use crate::tx::Tx;
 
@@ -315,7 +316,8 @@ async fn carry_over<E: Engine>(tx: &mut Tx<E>, dead: &[&Job], new: &[i64]) -> Re
     let can_record = tx.store.engine().has_run_control();
     let keeps_errors = tx.store.engine().has_repairs();
     let mut requeued = Vec::new();
-    for (dead, &job) in std::iter::zip(dead, new) {
+    let errors = Vec::from_iter(dead.iter().map(|dead| errors_after_requeue(dead)));
+    for ((dead, &job), errors) in dead.iter().zip(new).zip(&errors) {
         let run_id = dead.run_or_own_id();
         let is_plain = dead.run_id.is_none() || (dead.is_plain_requeue && can_record);
         if !is_plain {
@@ -327,7 +329,7 @@ async fn carry_over<E: Engine>(tx: &mut Tx<E>, dead: &[&Job], new: &[i64]) -> Re
                 run_id,
                 job,
                 is_plain,
-                errors: &dead.errors,
+                errors,
             });
         }
     }

@@ -4,12 +4,14 @@
 //! a fan-in. Each further one waits for its predecessor in the same way. So the workflow can end at
 //! once, and whoever deletes it can roll it back without a worker.
 
+use std::borrow::Cow;
+
 use super::children::{DeadChildren, forward_request, unsettled_joins};
 use super::compensation::Compensation;
 use super::header;
 use super::rules::{Deletion, OnDeletion, Phase};
 use crate::engine::{
-    ClaimId, EXPIRED, Engine, Job, JobState, Outcome, Rollback, RunAt, RunFilter, Scope,
+    ClaimId, EXPIRED, Engine, Job, JobError, JobState, Outcome, Rollback, RunAt, RunFilter, Scope,
     Settlement, StepKind, Topic, only,
 };
 use crate::error::{Result, storable};
@@ -35,6 +37,35 @@ impl Cause {
     }
 }
 
+/// Returns when a dead job expired, if its handler may have been running at the time.
+fn cut_off_at(dead: &Job) -> Option<i64> {
+    let was_running = dead.worker_id.is_some() && dead.last_error.as_deref() == Some(EXPIRED);
+    dead.died_at.filter(|_| was_running)
+}
+
+fn lease_end_after(job: &Job, last_heartbeat: i64) -> i64 {
+    last_heartbeat.saturating_add(job.visibility_timeout_s)
+}
+
+/// Returns the error history for a dead job's replacement. It tells a later rollback about an attempt that
+/// was cut off, and may still be running.
+pub(crate) fn errors_after_requeue(dead: &Job) -> Cow<'_, [JobError]> {
+    let Some(at) = cut_off_at(dead).filter(|_| dead.phase().owes()) else {
+        return Cow::Borrowed(&dead.errors);
+    };
+    let mut errors = dead.errors.clone();
+    if errors.len() >= JobError::MAX_ENTRIES {
+        errors.remove(1);
+    }
+    errors.push(JobError {
+        attempt: dead.attempts,
+        at,
+        worker: dead.worker_id.clone(),
+        message: EXPIRED.to_owned(),
+    });
+    Cow::Owned(errors)
+}
+
 impl<E: Engine> Store<E> {
     /// Rolls back a claimed workflow and ends its job. Returns `false` if the claim was lost.
     pub(crate) async fn roll_back_claim(&self, claim: ClaimId<'_>, cause: &Cause) -> Result<bool> {
@@ -46,9 +77,9 @@ impl<E: Engine> Store<E> {
             return tx.rollback().await.map(|()| false);
         };
         let cancels = matches!(cause, Cause::Cancelled);
-        tx.roll_back(claim.queue, &job, RunAt::Now, cancels).await?;
+        tx.roll_back(claim.queue, &job, None, cancels).await?;
         if let Cause::Failed(error) = cause {
-            // Only a claim reports this. Assuming a policy is always safe.
+            // `find_job` doesn't say whether the queue has a policy. Assuming one only costs a check.
             job.has_policy = true;
             let death = Settlement::of(claim.queue, &job, Outcome::Dead { error });
             if !only(tx.settle(&[death]).await?)? {
@@ -68,11 +99,7 @@ impl<E: Engine> Store<E> {
         let mut tx = self.begin_store_tx().await?;
         let may_delete = match tx.lock_job(queue, id).await? {
             Some(job) if job.state == JobState::Dead => {
-                // A job that expires is marked as dead even while its handler is running.
-                let was_running =
-                    job.worker_id.is_some() && job.last_error.as_deref() == Some(EXPIRED);
-                let died_at = job.died_at.filter(|_| was_running);
-                let lease_end = died_at.map(|at| at.saturating_add(job.visibility_timeout_s));
+                let lease_end = cut_off_at(&job).map(|at| lease_end_after(&job, at));
                 tx.prepare_deletion(queue, &job, deletion, lease_end)
                     .await?
             }
@@ -136,12 +163,10 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         match job.phase().on_deletion(deletion) {
             OnDeletion::Keep => Ok(false),
             OnDeletion::Delete => Ok(true),
-            OnDeletion::RollBackFirst => {
-                let start = lease_end.map_or(RunAt::Now, |end| RunAt::At(end.saturating_add(1)));
-                self.roll_back(queue, job, start, false)
-                    .await
-                    .map(|()| true)
-            }
+            OnDeletion::RollBackFirst => self
+                .roll_back(queue, job, lease_end, false)
+                .await
+                .map(|()| true),
         }
     }
 
@@ -153,14 +178,17 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         .await
     }
 
-    /// Enqueues a locked job's compensations, the first of them to run at `start`.
+    /// Enqueues a locked job's compensations, the first of them to run after `lease_end`.
     async fn roll_back(
         &mut self,
         queue: &str,
         job: &Job,
-        start: RunAt,
+        lease_end: Option<i64>,
         cancels: bool,
     ) -> Result<()> {
+        let cut_off = job.errors.iter().rfind(|error| error.message == EXPIRED);
+        let lease_end = lease_end.max(cut_off.map(|error| lease_end_after(job, error.at)));
+        let start = lease_end.map_or(RunAt::Now, |end| RunAt::At(end.saturating_add(1)));
         let headers = header::for_phase(job, Phase::RolledBack)?;
         let woken = self.run(async |engine, mut scope| {
             let outline = engine

@@ -69,7 +69,10 @@ pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
     };
     let output = match how {
         End::Done => &format!("$5[{ORDINAL}] AS output, {ORDINAL} AS ordinal"),
-        _ => "NULL::bytea AS output",
+        End::DoneOrDead { .. } => "NULL::bytea AS output",
+        End::Cancelled | End::Dead { .. } => &format!(
+            "CASE WHEN member_of IS NOT NULL AND worker_id IS NOT NULL THEN {schema}.encode_lease(claim_expires_at) END AS output"
+        ),
     };
     let without_error = if matches!(how, End::Cancelled) {
         "cancelled"

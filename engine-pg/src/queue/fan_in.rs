@@ -79,7 +79,10 @@ fn member(row: &PgRow) -> Result<EndedMember> {
     let end = MemberEnd::named(&get::<String>(row, "how")?);
     let mut member = EndedMember::new(get(row, "fan_in")?, get(row, "job")?, end);
     member.error = get(row, "error")?;
-    member.output = get(row, "output")?;
+    // See `encode_lease` for what other members have in this column.
+    if end == MemberEnd::Done {
+        member.output = get(row, "output")?;
+    }
     member.payload = get(row, "payload")?;
     Ok(member)
 }

@@ -27,7 +27,7 @@ use alkstore::engine::{
 use const_format::formatcp;
 
 use super::errors::{self, LEASE_EXPIRED, with_error};
-use super::fan_in::{self, HAS_CHECKS, STORE_CANCEL, STORE_CANCELS, store_outcomes};
+use super::fan_in::{self, HAS_CHECKS, LEASE_END, STORE_CANCEL, STORE_CANCELS, store_outcomes};
 use super::insert::keyed::enqueue_rerun;
 use super::lease::{claim_values, statements};
 use super::row::{CLAIM_IS_VALID, LEASE_EXPIRED_AT, NOT_LEASED, SHARED_COLUMNS};
@@ -47,7 +47,7 @@ const CANCEL_MEMBERS: &str =
     formatcp!("DELETE FROM __alkstore_jobs WHERE member_of = ?1 AND {OWES_NOTHING}");
 const IS_LISTED: &str = "id IN (SELECT value FROM json_each(?1))";
 pub(super) const STORE_LISTED_CANCELS: &str =
-    store_outcomes!("cancelled", "NULL, payload", "{IS_LISTED}");
+    store_outcomes!("cancelled", "{LEASE_END}, payload", "{IS_LISTED}");
 pub(super) const CANCEL_LISTED: &str = formatcp!("DELETE FROM __alkstore_jobs WHERE {IS_LISTED}");
 
 /// Statements that cancel jobs and retain them if the queue keeps done jobs. They take the same

@@ -39,11 +39,22 @@ pub(super) const PARK: &str = formatcp!(
     "UPDATE __alkstore_jobs SET claim_expires_at = '{WAITING}', joins_at = CASE WHEN group_key IS NOT NULL THEN {NEVER} END
     WHERE id = ?1"
 );
+/// The `output` of a member that is being cancelled. Only done members have a result, so the others use
+/// this column for the end of their lease, until which their handler may be running. Older releases would
+/// report that as a result, so it is only stored once they can't open the database.
+pub(super) const LEASE_END: &str = "CASE WHEN typeof(claim_expires_at) = 'integer'
+    AND (SELECT value >= 20 FROM __alkstore_meta WHERE key = 'schema_version') THEN CAST(claim_expires_at AS BLOB) END";
+/// Selects the second after the latest [`LEASE_END`] in the fan-in whose id follows.
+pub(super) const AFTER_LEASES: &str = "SELECT CAST(max(CAST(output AS INTEGER)) + 1 AS INTEGER)
+    FROM __alkstore_ended_members AS ended WHERE how <> 'done' AND ended.fan_in =";
 /// Releases a follow-up. If it has a group, assigning `group_key` fires the trigger that parks it
-/// there. A requeued or imported job that already has a `place` keeps its position.
+/// there. A requeued or imported job that already has a `place` keeps its position. A compensation also
+/// waits for the leases of deleted members.
 const RELEASE: &str = formatcp!(
     "UPDATE __alkstore_jobs SET claim_expires_at = NULL, group_key = group_key,
-        run_at = CASE WHEN place IS NULL THEN max(run_at, ?2) ELSE run_at END,
+        run_at = CASE WHEN place IS NULL THEN max(run_at, ?2, coalesce(
+            CASE WHEN instr(headers, '\"alkstore-compensates\":') THEN ({AFTER_LEASES} __alkstore_jobs.fan_in) END, ?2
+        )) ELSE run_at END,
         place = CASE WHEN group_key IS NOT NULL THEN coalesce(place, id) END
     WHERE id = ?1 AND claim_expires_at = '{WAITING}' AND coalesce(joins_at, {NEVER}) = {NEVER}"
 );
@@ -73,7 +84,7 @@ macro_rules! store_outcomes {
         formatcp!(
             "INSERT OR IGNORE INTO __alkstore_ended_members SELECT member_of, id, '{}', NULL, {} FROM __alkstore_jobs AS member
             WHERE {} AND EXISTS (SELECT 1 FROM __alkstore_fan_ins WHERE id = member.member_of)",
-            $how, $values, formatcp!($which)
+            $how, formatcp!($values), formatcp!($which)
         )
     };
 }
@@ -82,12 +93,12 @@ pub(super) use store_outcomes;
 const STORE_OUTPUT: &str = store_outcomes!("done", "?5, NULL", "{CLAIM_IS_VALID} AND id = ?4");
 pub(super) const STORE_CANCEL: &str = store_outcomes!(
     "cancelled",
-    "NULL, payload",
+    "{LEASE_END}, payload",
     "queue = ?1 AND id = ?2 AND {OWES_NOTHING}"
 );
 pub(super) const STORE_CANCELS: &str = store_outcomes!(
     "cancelled",
-    "NULL, payload",
+    "{LEASE_END}, payload",
     "member_of = ?1 AND {OWES_NOTHING}"
 );
 const IMPORT_MEMBER: &str =
@@ -108,7 +119,7 @@ macro_rules! count {
 pub(super) const FIND: &str = count!("(id = ?1 OR job = ?1)");
 pub(super) const LIST: &str = count!("id > ?1 ORDER BY id LIMIT ?2");
 const MEMBERS: &str = formatcp!(
-    "SELECT fan_in, job, how, error, output, payload FROM __alkstore_ended_members
+    "SELECT fan_in, job, how, error, CASE how WHEN 'done' THEN output END, payload FROM __alkstore_ended_members
     WHERE fan_in = (SELECT id FROM __alkstore_fan_ins AS fan_in WHERE (id = ?1 OR job = ?1) AND {IS_NEEDED}) AND job > ?2
     ORDER BY job LIMIT ?3"
 );

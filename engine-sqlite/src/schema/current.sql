@@ -483,12 +483,15 @@ END;
 CREATE TRIGGER __alkstore_fan_in_job_gone AFTER DELETE ON __alkstore_jobs
     WHEN coalesce(old.member_of, old.fan_in) IS NOT NULL
 BEGIN
-    INSERT INTO __alkstore_ended_members (fan_in, job, how, error, payload)
+    INSERT INTO __alkstore_ended_members (fan_in, job, how, error, payload, output)
     SELECT fan_in.id, old.id, CASE
             WHEN dead.last_error = 'expired' AND old.expires_at <= dead.died_at THEN 'expired'
             WHEN dead.id IS NOT NULL THEN 'dead'
             WHEN typeof(old.claim_expires_at) = 'integer' THEN 'done' ELSE 'cancelled'
-        END, dead.last_error, CASE WHEN dead.id IS NOT NULL OR typeof(old.claim_expires_at) <> 'integer' THEN old.payload END
+        END, dead.last_error, CASE WHEN dead.id IS NOT NULL OR typeof(old.claim_expires_at) <> 'integer' THEN old.payload END,
+        -- The handler of an expired job may run until its lease ends, and compensations wait for that.
+        CASE WHEN dead.last_error = 'expired' AND typeof(old.claim_expires_at) = 'integer'
+            AND (SELECT value >= 20 FROM __alkstore_meta WHERE key = 'schema_version') THEN CAST(old.claim_expires_at AS BLOB) END
     FROM __alkstore_fan_ins AS fan_in LEFT JOIN __alkstore_dead_jobs AS dead ON dead.id = old.id
     WHERE fan_in.id = old.member_of
         AND NOT EXISTS (SELECT 1 FROM __alkstore_ended_members WHERE fan_in = old.member_of AND job = old.id);

@@ -28,7 +28,8 @@ pub(in crate::steps) async fn compensations_wait_for_running_children<H: Harness
 
         assert!(running.remove(0).ack().await.unwrap());
         assert_eq!(runs.compensate(MINUTE).await, [""; 0]);
-        assert!(running.remove(0).retry("outage", None).await.unwrap());
+        assert!(running.remove(0).release().await.unwrap());
+        assert!(runs.children().claim_one("w").await.unwrap().is_none());
         assert_eq!(runs.compensate(NOW).await, ["release", "refund"]);
         runs.assert_all_tidy(h).await;
     }
@@ -67,4 +68,50 @@ pub(in crate::steps) async fn a_request_after_the_pivot_spares_the_children<H: H
     runs.play(script, NOW).await;
     runs.finish_child().await;
     assert_eq!(runs.done(&runs.deploy(script), NOW).await, 1);
+}
+
+/// Its handler only stops when it notices that it has lost its claim.
+// Guarantees: SG4
+pub(in crate::steps) async fn compensations_wait_for_the_lease_of_a_deleted_child<H: Harness>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    let children = runs.children();
+    for (way, is_before_rollback) in (0..4).flat_map(|way| [(way, true), (way, false)]) {
+        let script: Script = match way {
+            3 => &[Owe("refund"), JoinExpiring],
+            _ => &[Owe("refund"), Join(1)],
+        };
+        let id = runs.start(script).await;
+        let child = children.claim_one("w").await.unwrap().unwrap();
+        if !is_before_rollback {
+            assert!(runs.queue.cancel(id).await.unwrap());
+        }
+        runs.clock.advance(2 * SECOND);
+        let job = children.get_job(child.id).await.unwrap().unwrap();
+        let fan_in = job.member_of.unwrap();
+        let ended = match way {
+            1 => {
+                children
+                    .cancel_where(|_| true)
+                    .run()
+                    .await
+                    .unwrap()
+                    .cancelled
+                    == 1
+            }
+            2 if is_before_rollback => runs.store.cancel_members(fan_in).await.unwrap(),
+            3 => children.sweep_expired().await.unwrap().expired == 1,
+            _ => children.cancel(child.id).await.unwrap(),
+        };
+        let members = runs.store.ended_members(fan_in, 0, 9).await.unwrap();
+        assert!(ended && members[0].output.is_none(), "{way}");
+        if is_before_rollback {
+            assert!(runs.queue.cancel(id).await.unwrap());
+        }
+        let left = child.claim_expires_at.unwrap() - child.claimed_at.unwrap() - 2;
+        let left = Duration::from_secs(left.try_into().unwrap());
+        assert_eq!(runs.compensate(left).await, [""; 0], "{way}");
+        assert_eq!(runs.compensate(2 * SECOND).await, ["refund"], "{way}");
+    }
 }

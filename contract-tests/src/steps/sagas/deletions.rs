@@ -62,6 +62,19 @@ pub(in crate::steps) async fn compensations_wait_for_the_lease_of_a_deleted_saga
     assert!(runs.queue.cancel(id).await.unwrap());
     assert_eq!(runs.compensate(MINUTE).await, [""; 0]);
     assert_eq!(runs.compensate(2 * SECOND).await, ["refund"]);
+
+    // A requeue doesn't stop the attempt that was running when the job expired.
+    runs.log.0.lock().unwrap().clear();
+    let id = runs.queue.job(&0).expires(MINUTE).send().await.unwrap();
+    runs.play(&[Owe("refund"), Fail], NOW).await;
+    runs.clock.advance(MINUTE - SECOND);
+    let _running = runs.queue.claim_one("w").await.unwrap().unwrap();
+    runs.clock.advance(SECOND);
+    assert_eq!(runs.queue.sweep_expired().await.unwrap().expired, 1);
+    let requeued = runs.queue.requeue(id).await.unwrap().unwrap();
+    assert!(runs.queue.cancel(requeued).await.unwrap());
+    assert_eq!(runs.compensate(MINUTE).await, [""; 0]);
+    assert_eq!(runs.compensate(2 * SECOND).await, ["refund"]);
 }
 
 /// Nobody can know whether a refund is due, either during a try of the pivot or after it.

@@ -78,7 +78,7 @@ pub(in crate::steps) async fn sagas_survive_a_copy<H: Harness>(h: &H) {
         (JobState::Pending, Some(InDoubt))
     );
     assert!(target.children().cancel(child.id).await.unwrap());
-    assert_eq!(target.compensate(NOW).await, ["c", "b", "a"]);
+    assert_eq!(target.compensate(HOUR).await, ["c", "b", "a"]);
     assert!(target.queue.cancel(owing).await.unwrap());
     assert_eq!(target.compensate(NOW).await[3..], ["release", "refund"]);
 

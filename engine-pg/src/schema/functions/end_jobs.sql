@@ -57,7 +57,9 @@ BEGIN
     END IF;
     IF ended.member_of IS NOT NULL THEN
         INSERT INTO {schema}.ended_members
-        SELECT id, end_job.job, how, CASE how WHEN 'expired' THEN how END, result, CASE WHEN how <> 'done' THEN ended.payload END
+        SELECT id, end_job.job, how, CASE how WHEN 'expired' THEN how END,
+            CASE WHEN claims IS NULL AND ended.worker_id IS NOT NULL THEN {schema}.encode_lease(ended.claim_expires_at) ELSE result END,
+            CASE WHEN how <> 'done' THEN ended.payload END
         FROM {schema}.fan_ins WHERE id = ended.member_of;
         INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in)
         SELECT queue, group_key, due_at, since, fan_in FROM {schema}.check_members(now, ARRAY[ended.member_of]);

@@ -87,8 +87,11 @@ BEGIN
             runs := runs || state.run_id;
         ELSIF state.waits THEN
             -- A follow-up that has a `place` was requeued or imported, and keeps its position. While an
-            -- old snapshot is held, an ungrouped one becomes a delayed job, as in `wake_run`.
-            UPDATE {schema}.jobs SET claim_expires_at = NULL, run_at = CASE WHEN place IS NULL THEN greatest(run_at, now) ELSE run_at END,
+            -- old snapshot is held, an ungrouped one becomes a delayed job, as in `wake_run`. A compensation
+            -- also waits for the leases of deleted members.
+            UPDATE {schema}.jobs SET claim_expires_at = NULL, run_at = CASE WHEN place IS NULL THEN greatest(
+                    run_at, now, CASE WHEN strpos(headers, '"alkstore-compensates":') > 0 THEN {schema}.after_leases(checked_id) END
+                ) ELSE run_at END,
                 created_at = CASE WHEN is_held AND group_key IS NULL THEN least(created_at, now - 1) ELSE created_at END,
                 place = CASE WHEN group_key IS NOT NULL THEN coalesce(place, id) END,
                 joined_at = CASE WHEN group_key IS NOT NULL AND place IS NULL THEN created_at ELSE joined_at END

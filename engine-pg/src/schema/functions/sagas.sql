@@ -86,6 +86,24 @@ BEGIN
 END
 {quote};
 
+-- Returns the `output` of a claimed member that is deleted or expires. Only done members have a result, so the
+-- others use this column for the end of their lease, until which their handler may be running. Older releases
+-- would report that as a result, so it is only stored once they can't open the schema.
+CREATE OR REPLACE FUNCTION {schema}.encode_lease(lease_end bigint) RETURNS bytea LANGUAGE plpgsql AS {quote}
+BEGIN
+    RETURN (SELECT convert_to(lease_end::text, 'UTF8') FROM {schema}.schema_version WHERE version >= 26 AND lease_end < {waiting} - 1);
+END
+{quote};
+
+-- Returns the second after the latest lease that `encode_lease` has stored in a fan-in.
+CREATE OR REPLACE FUNCTION {schema}.after_leases(of_fan_in bigint) RETURNS bigint LANGUAGE plpgsql {generic_planner} AS {quote}
+BEGIN
+    RETURN (
+        SELECT max(convert_from(output, 'UTF8')::bigint) + 1 FROM {schema}.ended_members WHERE fan_in = of_fan_in AND how <> 'done'
+    );
+END
+{quote};
+
 -- Makes a new job the follow-up of the members that already point to it.
 CREATE OR REPLACE FUNCTION {schema}.await_members(follow_up bigint, members bigint) RETURNS void LANGUAGE plpgsql AS {quote}
 BEGIN
@@ -107,6 +125,7 @@ CREATE OR REPLACE FUNCTION {schema}.roll_back_run(
 DECLARE
     this bigint;
     live bigint[];
+    earliest bigint;
     moved bigint;
     children bigint := 0;
 BEGIN
@@ -119,6 +138,8 @@ BEGIN
     IF compensations <> '{}' THEN
         FOREACH this IN ARRAY joins LOOP
             live := {schema}.lock_members(this);
+            earliest := {schema}.after_leases(this);
+            UPDATE {schema}.jobs SET run_at = earliest WHERE id = compensations[1] AND (run_at < earliest) IS TRUE;
             UPDATE {schema}.jobs SET member_of = compensations[1] WHERE id = ANY (live);
             GET DIAGNOSTICS moved = ROW_COUNT;
             UPDATE {schema}.fan_ins SET members = members - moved WHERE id = this AND moved > 0;
@@ -157,4 +178,5 @@ END
 GRANT EXECUTE ON FUNCTION {schema}.require_sagas(),
     {schema}.save_saga_step(bigint, text, bigint, bigint, bigint, text, text, bytea, text), {schema}.lock_run(text, bigint),
     {schema}.await_members(bigint, bigint), {schema}.roll_back_run(bigint, bigint, text, bigint[], bigint[], bigint[], boolean),
+    {schema}.encode_lease(bigint), {schema}.after_leases(bigint),
     {schema}.lock_members(bigint), {schema}.has_fan_in(bigint), {schema}.drop_rerun(text, text) TO PUBLIC;

@@ -86,6 +86,8 @@ CREATE INDEX done_jobs_keys ON {schema}.done_jobs (hashtextextended(unique_key, 
 
 {function replace_job}
 
+{function follow_fan_ins}
+
 {function hold_run}
 
 {function save_step}
@@ -110,6 +112,10 @@ CREATE INDEX done_jobs_keys ON {schema}.done_jobs (hashtextextended(unique_key, 
 
 {function has_fan_in}
 
+{function encode_lease}
+
+{function after_leases}
+
 {function await_members}
 
 {function roll_back_run}
@@ -119,6 +125,7 @@ CREATE INDEX done_jobs_keys ON {schema}.done_jobs (hashtextextended(unique_key, 
 GRANT EXECUTE ON FUNCTION {schema}.require_sagas(),
     {schema}.save_saga_step(bigint, text, bigint, bigint, bigint, text, text, bytea, text), {schema}.lock_run(text, bigint),
     {schema}.await_members(bigint, bigint), {schema}.roll_back_run(bigint, bigint, text, bigint[], bigint[], bigint[], boolean),
+    {schema}.encode_lease(bigint), {schema}.after_leases(bigint),
     {schema}.lock_members(bigint), {schema}.has_fan_in(bigint), {schema}.drop_rerun(text, text) TO PUBLIC;
 
 ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 26;

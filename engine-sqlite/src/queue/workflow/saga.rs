@@ -11,7 +11,7 @@ use crate::error::SqlResult;
 use crate::executor::{Executor, Value, values};
 use crate::notify::wake_queue;
 use crate::queue::end::{CANCEL_ONE, Selection, finish};
-use crate::queue::fan_in;
+use crate::queue::fan_in::{self, AFTER_LEASES};
 use crate::queue::lease::claim_values;
 use crate::queue::row::CLAIM_IS_VALID;
 
@@ -55,6 +55,10 @@ const ADOPT_MEMBERS: &str = "UPDATE __alkstore_jobs SET member_of = ?2 WHERE mem
 const ADOPT: &str =
     formatcp!("UPDATE __alkstore_jobs SET member_of = ?2 WHERE id = {JOB} AND member_of IS NULL");
 const LOWER_COUNT: &str = "UPDATE __alkstore_fan_ins SET members = members - ?2 WHERE id = ?1";
+/// Delays job `?2` until the deleted members of fan-in `?1` have stopped.
+const AWAIT_LEASES: &str = formatcp!(
+    "UPDATE __alkstore_jobs SET run_at = ({AFTER_LEASES} ?1) WHERE id = ?2 AND run_at < ({AFTER_LEASES} ?1)"
+);
 /// Creates the fan-in of follow-up `?1`, which has `?2` members.
 const ADD_FAN_IN: &str = "INSERT INTO __alkstore_fan_ins
     SELECT id, id, ?2, queue, (SELECT queue FROM __alkstore_jobs WHERE member_of = ?1), NULL FROM __alkstore_jobs WHERE id = ?1";
@@ -73,6 +77,7 @@ pub(in crate::queue) const ALL: &[&str] = &[
     LATEST_CANCELLED,
     ADOPT_MEMBERS,
     ADOPT,
+    AWAIT_LEASES,
     ADD_FAN_IN,
     DROP_RERUN,
 ];
@@ -153,6 +158,9 @@ pub(in crate::queue) async fn roll_back(
     }
     conn.execute(RAISE_VERSION, &[]).await?;
     if let Some(&first) = rollback.compensations.first() {
+        for &join in rollback.joins {
+            conn.execute(AWAIT_LEASES, &values![join, first]).await?;
+        }
         let children = adopt_children(conn, rollback, first).await?;
         if children > 0 {
             await_members(conn, first, children).await?;
