@@ -204,7 +204,7 @@ alkstore_macros::cases! {
     #[needs(Sagas)] compensations_wait_for_the_lease_of_a_deleted_saga,
     #[needs(Sagas)] cancels_spare_a_saga_in_doubt,
     #[needs(Sagas)] purges_and_retention_roll_back,
-    #[needs(Sagas)] bulk_cancels_spare_waiting_compensations,
+    #[needs(Sagas)] bulk_cancels_spare_compensations,
     #[needs(Sagas)] compensations_wait_for_running_children,
     #[needs(Sagas)] compensations_wait_for_the_lease_of_a_deleted_child,
     #[needs(Sagas)] a_rollback_reaches_dead_and_requeued_children,

@@ -80,8 +80,10 @@ impl<E: Engine> Queue<E> {
     /// Prepares to cancel all live jobs that match `filter`, which may see a job more than once.
     ///
     /// Each job is deleted as by [`Queue::cancel_running`], so **workflows don't run their clean-up
-    /// code**, although their stored compensations do run. Compensations that are
-    /// [waiting](JobState::Waiting) are never cancelled. Jobs that are enqueued after the cancel starts are left alone, and so is a unique
+    /// code**, although their stored compensations do run. Compensations themselves are
+    /// never cancelled in bulk.
+    ///
+    /// Jobs that are enqueued after the cancel starts are left alone, and so is a unique
     /// job's rerun. A replaced job isn't new, so it is cancelled if it still matches.
     ///
     /// Workers keep claiming meanwhile, and a job that keeps changing state can be missed.
@@ -278,7 +280,7 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
             let matches: Vec<_> = jobs
                 .by_ref()
                 .filter(|job| {
-                    job.id <= cursor.last_id && !is_parked_compensation(job) && (self.filter)(job)
+                    job.id <= cursor.last_id && job.compensates().is_none() && (self.filter)(job)
                 })
                 .take(left)
                 .collect();
@@ -296,8 +298,4 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
 
 fn is_in_doubt(job: &Job) -> bool {
     job.phase().on_deletion(Deletion::Cancel) == OnDeletion::Keep
-}
-
-fn is_parked_compensation(job: &Job) -> bool {
-    job.state == JobState::Waiting && job.compensates().is_some()
 }

@@ -125,13 +125,13 @@ pub(in crate::steps) async fn purges_and_retention_roll_back<H: Harness>(h: &H) 
 }
 
 // Guarantees: SG5
-pub(in crate::steps) async fn bulk_cancels_spare_waiting_compensations<H: Harness>(h: &H) {
+pub(in crate::steps) async fn bulk_cancels_spare_compensations<H: Harness>(h: &H) {
     let runs = open(h).await;
     let id = runs.start(ORDER).await;
     assert!(runs.queue.cancel(id).await.unwrap());
     let undo = runs.undo();
     let waiting = undo.jobs(JobState::Waiting, None, 9).await.unwrap().jobs;
-    let bulk = undo.cancel_where(|_| true).state(JobState::Waiting);
+    let bulk = undo.cancel_where(|_| true);
     assert_eq!(bulk.run().await.unwrap().cancelled, 0);
     assert!(!runs.store.cancel_members(waiting[0].id).await.unwrap());
     assert!(!runs.store.cancel_fan_in(waiting[0].id).await.unwrap());
