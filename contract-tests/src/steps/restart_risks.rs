@@ -29,16 +29,21 @@ pub(super) async fn a_restart_lists_steps_that_may_have_been_undone<H: Harness>(
         match refund {
             1 => drop(log.step(&run, "refund").await?),
             2 => run.step("refund", async || fail("no reply")).await?,
+            3 => {
+                let refunded = run.step("refund", async || fail("no reply")).await;
+                refunded.map_err(|_| "could not refund")?;
+            }
             _ => {}
         }
         Err(Failure::permanent(error))
     });
-    let ids = runs.queue.each(&[0, 1, 2]).send().await.unwrap();
+    let ids = runs.queue.each(&[0, 1, 2, 3]).send().await.unwrap();
     runs.drain(&worker, HOUR).await;
     assert_eq!(risks(&plan(&runs, ids[0], "pay out").await), [""; 0]);
     for (id, from, risk) in [
         (ids[1], "debit", "ReusedKeys"),
         (ids[2], "pay out", "UnsavedStep"),
+        (ids[3], "pay out", "UnsavedStep"),
     ] {
         let restart = plan(&runs, id, from).await;
         assert_eq!(risks(&restart), [risk]);

@@ -15,7 +15,7 @@ use crate::queue::Queue;
 use crate::queue::workflow::Workflow;
 use crate::saga::children::hears_requests;
 pub use risks::RestartRisk;
-use risks::{Children, children, compensation, has_effects};
+use risks::{Children, children, compensation, has_effects, kept_compensations};
 
 /// Identifies a stored step. Converts from a name or a [number](Step::number).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -181,8 +181,8 @@ impl<E: Engine> Restart<E> {
     /// Returns what an operator must check before the restart. A failure that a step returned as its
     /// value isn't detected.
     ///
-    /// [`Restart::run`] needs [`Restart::accept_risks`] only for [`RestartRisk::Compensation`] and
-    /// [`RestartRisk::DeadChild`], so look at this list yourself.
+    /// [`Restart::run`] needs [`Restart::accept_risks`] only for [`RestartRisk::Compensation`],
+    /// [`RestartRisk::DeadChild`] and [`RestartRisk::KeptCompensations`], so look at this list yourself.
     #[must_use]
     pub fn risks(&self) -> &[RestartRisk] {
         &self.risks
@@ -258,6 +258,7 @@ impl<E: Engine> Restart<E> {
             return Ok(Err(RestartError::Cancelling(wait.name.clone())));
         }
         let mut risks = Vec::from_iter(compensation(&self.job, &self.steps, self.keeps_effects));
+        risks.extend(kept_compensations(&self.job, &self.steps));
         for step in &self.steps {
             let Some(fan_in) = step.fan_in else { continue };
             let step = step.name.clone();

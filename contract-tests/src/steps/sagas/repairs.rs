@@ -1,6 +1,6 @@
 //! Restarts and copies never change what a workflow owes.
 
-use alkstore::{Record, RestartError};
+use alkstore::{Record, RestartError, RestartRisk};
 
 use super::*;
 use crate::reference::ReferenceHarness;
@@ -19,6 +19,14 @@ pub(in crate::steps) async fn a_restart_keeps_the_compensations<H: Harness>(h: &
         Vec::from_iter(restart.steps().iter().map(|step| &*step.name)),
         ["charge"]
     );
+    let risk = RestartRisk::KeptCompensations {
+        step: "charge".into(),
+    };
+    assert_eq!(
+        restart.run().await.unwrap(),
+        Err(RestartError::Unconfirmed(risk))
+    );
+    let restart = plan(id, "refund").await.unwrap().accept_risks();
     restart.run().await.unwrap().unwrap();
     assert_eq!(runs.kinds(id).await, [StepKind::Compensation; 2]);
     runs.play(&[Do("charge"), FailForGood], NOW).await;

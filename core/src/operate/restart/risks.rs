@@ -46,10 +46,10 @@ pub enum RestartRisk {
         /// The name of the step that failed or timed out.
         step: String,
     },
-    /// After a failure or timeout, the workflow died in a step that isn't stored. That step may have undone
+    /// After a failure or timeout, the workflow may have died in a step that isn't stored. That step may have undone
     /// earlier ones, although its replies were lost.
     #[error(
-        "the workflow died in a step after {step:?} had failed or timed out; check whether that step has \
+        "the workflow may have died in a step after {step:?} had failed or timed out; check whether that step has \
          undone earlier ones"
     )]
     UnsavedStep {
@@ -67,6 +67,18 @@ pub enum RestartRisk {
         /// The child's original id.
         job: i64,
     },
+    /// The workflow owes, and the restart repeats a step.
+    ///
+    /// Compensations are kept as they were stored, and each runs only once. So a repeat with a new
+    /// effect, such as a second payment with a new id, would never be undone.
+    #[error(
+        "step {step:?} runs again, but the stored compensations stay as they are; make sure that it has \
+         no new effect, or purge the workflow and start a new one"
+    )]
+    KeptCompensations {
+        /// The name of the first step that is repeated.
+        step: String,
+    },
 }
 
 pub(super) fn has_effects(step: &Step) -> bool {
@@ -76,7 +88,10 @@ pub(super) fn has_effects(step: &Step) -> bool {
 impl RestartRisk {
     /// Returns whether [`Restart::run`](super::Restart::run) refuses this risk unless it is accepted.
     pub(super) fn needs_confirmation(&self) -> bool {
-        matches!(self, Self::Compensation { .. } | Self::DeadChild { .. })
+        matches!(
+            self,
+            Self::Compensation { .. } | Self::DeadChild { .. } | Self::KeptCompensations { .. }
+        )
     }
 }
 
@@ -101,6 +116,13 @@ pub(super) fn compensation(
     }
 }
 
+/// Returns the risk that a saga repeats an effect which its compensations don't cover.
+pub(super) fn kept_compensations(dead: &Job, forgotten: &[Step]) -> Option<RestartRisk> {
+    let repeated = forgotten.iter().find(|step| has_effects(step));
+    let step = repeated.filter(|_| dead.phase().owes())?.name.clone();
+    Some(RestartRisk::KeptCompensations { step })
+}
+
 /// Returns whether the job's recorded errors show no attempt at another step since `failed` ended.
 fn died_of(dead: &Job, failed: &Step) -> bool {
     let own = format!("step {:?}", failed.name);
@@ -110,7 +132,12 @@ fn died_of(dead: &Job, failed: &Step) -> bool {
     let mut since = (dead.errors.iter()).filter(|error| Some(error.at) >= failed.ended_at);
     let last = dead.last_error.as_deref().unwrap_or_default();
     let was_cut_off = dead.has_lapsed() || last == EXPIRED || last.starts_with("timed out");
-    !was_cut_off && !is_of_other_step(last) && !since.any(|error| is_of_other_step(&error.message))
+    // A step can panic, and the handler can reword its error. Either way, it uses up the attempts.
+    let is_unexplained = dead.attempts >= dead.max_attempts && !last.contains(&own);
+    !was_cut_off
+        && !is_unexplained
+        && !is_of_other_step(last)
+        && !since.any(|error| is_of_other_step(&error.message))
 }
 
 /// What is left of a join's children.
