@@ -107,9 +107,13 @@ pub(super) async fn a_request_by_key_drops_the_rerun<H: Harness>(h: &H) {
 // Guarantees: WC12
 pub(super) async fn a_job_with_signals_gets_to_clean_up<H: Harness>(h: &H) {
     let runs = open(h).await;
-    let id = runs.send(1).await;
+    let id = runs.send_keyed(1).await;
     runs.pay(id, 250).await;
     assert_eq!(runs.cancel(id).await, CancelOutcome::Requested);
+    // A replacement would take the payment, and nobody would refund it.
+    let next = runs.queue.job(&2).unique(KEY, OnConflict::Replace);
+    next.send().await.unwrap();
+    assert_eq!(runs.current(id).await.payload, b"1");
     let worker = runs.worker(async |mut run, _, log| {
         let cancelled = run.receive(PAID, DAY).await.unwrap_err();
         log.add(format!("{:?}", run.receive(PAID, NOW).await?));
@@ -231,4 +235,18 @@ pub(super) async fn a_kept_success_supersedes_a_dead_job_with_its_key<H: Harness
     assert_eq!(latest().await, Some((done, JobState::Done)));
     runs.clock.advance(2 * DAY);
     assert_eq!(latest().await, Some((dead, JobState::Dead)));
+}
+
+// Guarantees: WC13
+pub(super) async fn a_request_reaches_the_child_that_a_dead_parent_gave_up_on<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let children = runs.children();
+    let worker = runs.worker(async move |mut run, _, _| {
+        let paid = run.call::<()>("pay out", children.job(&1), HOUR).await?;
+        paid.map_err(Failure::permanent)
+    });
+    let id = runs.send(0).await;
+    assert_eq!(runs.drain(&worker, DAY).await.dead, 1);
+    assert_eq!(runs.cancel(id).await, CancelOutcome::Dead);
+    assert!(runs.children().claim_one("w").await.unwrap().is_none());
 }

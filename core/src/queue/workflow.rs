@@ -296,7 +296,7 @@ impl<E: Engine> Workflow<E> {
     /// interrupted, so a workflow with no wait left completes normally.
     ///
     /// The children that the workflow is waiting for get the request at once, and its other children when
-    /// the workflow sees it.
+    /// the workflow sees it. If the workflow is dead, they all get it at once.
     ///
     /// A job that has no signals, and hasn't started any step or wait, is cancelled instead of being
     /// claimed again. If it is unclaimed and live, that happens immediately. A handle by key also drops
@@ -451,7 +451,8 @@ impl<E: Engine> Workflow<E> {
                 outcome @ (CancelOutcome::Requested | CancelOutcome::Dead)
                     if engine.has_sagas() =>
                 {
-                    let reached = Box::pin(self.forward_request(engine, scope, id));
+                    let is_dead = outcome == CancelOutcome::Dead;
+                    let reached = Box::pin(self.forward_request(engine, scope, id, is_dead));
                     return Ok((outcome, reached.await?));
                 }
                 outcome => return Ok((outcome, Reached::default())),
@@ -466,12 +467,13 @@ impl<E: Engine> Workflow<E> {
         engine: &E,
         mut scope: Scope<'_, E::Conn>,
         id: i64,
+        is_dead: bool,
     ) -> Result<Reached> {
         let found = engine.locate_run(scope.reborrow(), &self.queue.name, RunAddress::Id(id));
         let Some(RunIds { run_id, .. }) = found.await? else {
             return Ok(Reached::default());
         };
-        let joins = awaited_joins(engine, scope.reborrow(), run_id).await?;
+        let joins = awaited_joins(engine, scope.reborrow(), run_id, is_dead).await?;
         forward_request(engine, scope, &joins, DeadChildren::LeaveUnlocked).await
     }
 }

@@ -36,17 +36,19 @@ pub(crate) fn hears_requests(outline: &[Step]) -> bool {
     Phase::of(None, has(StepKind::Pivot)).hears_requests() && !has(StepKind::Cancelled)
 }
 
-/// Returns the joins that a workflow is waiting for, if a request would end that wait.
+/// Returns the joins that a workflow is waiting for, if a request would end that wait. A dead workflow
+/// won't pass the request on to its other children by itself, so their joins are included.
 pub(crate) async fn awaited_joins<E: Engine>(
     engine: &E,
     scope: Scope<'_, E::Conn>,
     run_id: i64,
+    is_dead: bool,
 ) -> Result<Vec<i64>> {
     let mut outline = engine.outline_run(scope, run_id).await?;
     if !hears_requests(&outline) {
         outline.clear();
     }
-    outline.retain(|step| step.ended_at.is_none());
+    outline.retain(|step| is_dead || step.ended_at.is_none());
     Ok(unsettled_joins(&outline).collect())
 }
 
@@ -77,7 +79,8 @@ pub(crate) async fn forward_request<E: Engine>(
             let members = CancelTarget::Members { queue, fan_in: id };
             engine.request_cancel(scope.reborrow(), members).await?;
             let begun = RunFilter::BegunMembers { fan_in: id };
-            children = engine.find_runs(scope.reborrow(), begun).await?;
+            let live = engine.find_runs(scope.reborrow(), begun).await?;
+            children.extend(live.into_iter().map(|child| (child, false)));
             // A child that has died since the first read got no request.
             fan_in = (engine.find_fan_in(scope.reborrow(), id).await?).unwrap_or(fan_in);
         }
@@ -86,15 +89,16 @@ pub(crate) async fn forward_request<E: Engine>(
                 engine.lock_run(scope.reborrow(), queue, child).await?;
             }
             let target = CancelTarget::Run { queue, id: child };
-            match engine.request_cancel(scope.reborrow(), target).await? {
+            let outcome = engine.request_cancel(scope.reborrow(), target).await?;
+            match outcome {
                 CancelOutcome::Cancelled | CancelOutcome::NotFound => continue,
                 CancelOutcome::Requested if joins.contains(&id) => reached.requeued.push(child),
                 _ => {}
             }
-            children.push(child);
+            children.push((child, outcome == CancelOutcome::Dead));
         }
-        for child in children {
-            open.extend(awaited_joins(engine, scope.reborrow(), child).await?);
+        for (child, is_dead) in children {
+            open.extend(awaited_joins(engine, scope.reborrow(), child, is_dead).await?);
         }
         reached.queues.push(fan_in.member_queue);
     }

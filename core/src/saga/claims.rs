@@ -28,7 +28,7 @@ impl<E: Engine> Store<E> {
             return Ok(phase.on_claim(false));
         }
         if phase == Phase::Plain {
-            // With signals, it must get the chance to clean up after them.
+            // A signal may stand for a payment, which the handler's clean-up must see.
             let signals = only(engine.count_signals(&[run_id]).await?.into())?;
             return Ok(if signals == 0 {
                 OnClaim::Cancel

@@ -45,6 +45,11 @@ const LOCATE_BY_KEY: &str = formatcp!(
         AND id > coalesce(({LATEST_DONE}), 0)
     LIMIT 1"
 );
+/// Keeps a new job with the same key from replacing workflow `?1`, and taking the signals that its clean-up must see.
+const BEGIN_IF_SIGNALLED: &str = formatcp!(
+    "UPDATE __alkstore_jobs SET has_begun = 1 WHERE id = {JOB} AND has_begun IS NULL
+        AND EXISTS (SELECT 1 FROM __alkstore_signals WHERE run_id = ?1 AND number > 0)"
+);
 
 /// The columns of a request after `run_id`, for queue `?2` and time `?3`. The value is `null` in
 /// UTF-8, whatever the database's encoding.
@@ -137,6 +142,7 @@ async fn cancel_workflow(
         return Ok(CancelOutcome::Cancelled);
     }
     let (run_id, outcome) = if let Some(run_id) = mark_live_recipient(conn, now, queue, id).await? {
+        conn.execute(BEGIN_IF_SIGNALLED, &values![run_id]).await?;
         (run_id, CancelOutcome::Requested)
     } else if let Some(run_id) = mark_any_recipient(conn, queue, id).await? {
         (run_id, CancelOutcome::Dead)
