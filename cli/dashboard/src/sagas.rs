@@ -187,8 +187,8 @@ impl Counts {
             (
                 self.in_doubt,
                 "Workflows in doubt",
-                "Their point of no return may have taken effect, so check that before you purge \
-                 one. Cancels leave them alone.",
+                "Their point of no return may have taken effect, so cancels and bulk deletions keep them. \
+                 Check that step before you purge one by its id.",
             ),
             (
                 self.compensations,

@@ -1,6 +1,7 @@
 //! The `requeue`, `purge`, `pause` and `resume` commands.
 
 use std::collections::{BTreeMap, HashSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use alkstore::{BoxedEngine, BoxedStore, Job, JobState, Queue};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -122,7 +123,16 @@ pub(crate) async fn purge(
         .await;
     }
     let filter = selection.filter(progress("purged"));
+    let has_spared = AtomicBool::new(false);
+    let filter = |job: &Job| {
+        let is_spared = selection.ids.is_empty() && sagas::is_in_doubt(job);
+        has_spared.fetch_or(is_spared, Ordering::Relaxed);
+        !is_spared && filter(job)
+    };
     let purged = queue.purge_dead(filter, selection.limit).await?;
+    if has_spared.into_inner() {
+        output.note("workflows that are in doubt were kept: check each one, then requeue it or purge it by id");
+    }
     report("purged", purged, selection, output)
 }
 

@@ -42,7 +42,7 @@ pub(crate) async fn request_cancel(
             }
             format!(
                 "{shown}\n\nthis would ask the workflow to clean up and stop, or cancel the job at once \
-                 if it is unclaimed and has no steps: add --yes to do it"
+                 if it is unclaimed and has no steps or signals: add --yes to do it"
             )
         })?;
         return Ok(SUCCESS);
@@ -59,7 +59,7 @@ pub(crate) async fn request_cancel(
         ),
         _ => (
             "requested",
-            "a workflow sees the request at its current or next wait, if it has one; a plain job isn't retried",
+            "a workflow sees the request at its current or next wait, if it has one; a job without steps or signals isn't retried",
         ),
     };
     output.print(&json!({ "outcome": outcome }), || {

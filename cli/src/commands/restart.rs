@@ -112,8 +112,13 @@ fn preview(plan: &alkstore::Restart<BoxedEngine>, request: &Restart) -> String {
     for risk in plan.risks() {
         parts.push(format!("Warning: {risk}. To go ahead, add --accept-risks."));
     }
+    let accept = if plan.risks().is_empty() {
+        ""
+    } else {
+        "--accept-risks "
+    };
     parts.push(format!(
-        "this would restart the workflow: add --dead-job {id} --yes to do it"
+        "this would restart the workflow: add {accept}--dead-job {id} --yes to do it"
     ));
     parts.join("\n\n")
 }

@@ -99,6 +99,8 @@ async fn the_cli_shows_sagas_and_warns_before_deleting_them(#[case] target: Targ
     let parked = undo.jobs(JobState::Waiting, None, 10).await?.jobs;
     let chain = parked.last().and_then(|job| job.fan_in).expect("a fan-in");
     check(&target, &format!("fan-ins --cancel {chain}"), 1, "in order");
+    ok("purge orders --all --yes", "purged 1 job");
+    ok(&format!("job {in_doubt}"), "saga in doubt");
     Ok(())
 }
 

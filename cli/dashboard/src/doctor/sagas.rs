@@ -21,8 +21,8 @@ const KINDS: [Kind; 4] = [
         singular: "dead workflow is in doubt",
         plural: "dead workflows are in doubt",
         advice: "its point of no return may have taken effect: retry that step with `alkstore \
-                 requeue`; use `alkstore purge`, which runs the compensations, only if you know \
-                 that it didn't",
+                 requeue`, unless a parent workflow has been rolled back meanwhile; if you are sure \
+                 that the step had no effect, `alkstore purge` runs the compensations",
     },
     Kind {
         matches: |job| job.saga_state() == Some(SagaState::Owing),

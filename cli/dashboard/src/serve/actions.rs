@@ -114,7 +114,7 @@ pub(super) async fn purge(visit: RequestContext, Form(form): Form<Change>) -> Re
     change(visit, &form, confirmation, async |queue| {
         let is_selected = |job: &Job| match form.id {
             Some(id) => job.id == id,
-            None => form.contains(job),
+            None => form.contains(job) && !sagas::is_in_doubt(job),
         };
         Ok(Changed::Count(
             queue.purge_dead(is_selected, MAX_JOBS).await?,
