@@ -112,7 +112,10 @@ async fn dead_members<E: Engine>(
 ) -> Result<Vec<i64>> {
     let mut dead = Vec::new();
     let mut after = 0;
-    while fan_in.dead + fan_in.expired > 0 {
+    if fan_in.dead + fan_in.expired == 0 {
+        return Ok(dead);
+    }
+    loop {
         let page = engine.list_ended_members(scope.reborrow(), fan_in.id, after, PAGE);
         let page = page.await?;
         let Some(last) = page.last() else { break };
