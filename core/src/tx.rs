@@ -8,7 +8,7 @@ mod savepoint;
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tracing::Instrument as _;
 
@@ -146,7 +146,7 @@ pub struct Tx<E: Engine, T = <E as Backend>::Tx> {
     pub(crate) wakes: TopicSet,
     /// The claims held by the handler that is running in this transaction, if any.
     pub(crate) own: Results<OwnClaim>,
-    /// Set when the handler cancels one of those jobs, for the thread that renews the transaction.
+    /// Tells the worker whether the handler has cancelled one of those jobs.
     pub(crate) reports_own_cancel: Option<Arc<AtomicBool>>,
     /// Set during each operation, and left set if the operation's future is dropped.
     in_doubt: bool,
@@ -224,6 +224,13 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             reports_own_cancel: None,
             in_doubt: false,
             savepoints: Vec::new(),
+        }
+    }
+
+    pub(crate) fn report_own_cancel(&self) {
+        if let Some(flag) = &self.reports_own_cancel {
+            let has_cancel = self.own.iter().any(|own| own.cancel.is_some());
+            flag.store(has_cancel, Ordering::Relaxed);
         }
     }
 

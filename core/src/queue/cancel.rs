@@ -8,7 +8,6 @@
 //! [`Tx::ack_and_commit`] deletes the marker, and commits only if the marker was still there.
 
 use std::pin::pin;
-use std::sync::atomic::Ordering;
 
 use super::Queue;
 use crate::engine::{Engine, Enqueue, Job, JobState, Scope, Topic, only};
@@ -269,9 +268,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         let marker = only(marker.await?)?;
         let own = self.own.iter_mut().filter(|own| own.id == id);
         own.for_each(|own| own.cancel = Some(marker));
-        if let Some(flag) = &self.reports_own_cancel {
-            flag.store(true, Ordering::Relaxed);
-        }
+        self.report_own_cancel();
         Ok(())
     }
 

@@ -122,6 +122,7 @@ impl<E: Engine> Tx<E> {
         if let Some(Snapshot { wakes, own }) = self.savepoints.pop() {
             self.wakes = wakes;
             self.own = own;
+            self.report_own_cancel();
             self.in_doubt = false;
         }
         Ok(())

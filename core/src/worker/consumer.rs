@@ -79,15 +79,17 @@ impl<E: Engine> ConsumerPart<E> {
     /// Processes events until shutdown. If a handler outlasts the grace period, its transaction is
     /// rolled back and the attempt is refunded.
     pub(crate) async fn run(&self, shared: &Arc<Shared<E>>) -> Result<()> {
-        let allowed = self
-            .rules
-            .run_limit
-            .map(|limit| limit.saturating_add(shared.limits.abort));
+        let allowed = self.allowed_time(shared);
         tokio::select! {
             biased;
             Some(()) = OptionFuture::from(allowed.map(|time| self.pulse.beat(time))) => Ok(()),
             result = self.run_when_elected(shared) => result,
         }
+    }
+
+    /// Returns how long a handler call may take before we give up on it.
+    fn allowed_time(&self, shared: &Shared<E>) -> Option<Duration> {
+        Some(self.rules.run_limit?.saturating_add(shared.limits.abort))
     }
 
     async fn run_when_elected(&self, shared: &Arc<Shared<E>>) -> Result<()> {

@@ -87,7 +87,8 @@ impl Mark {
 }
 
 /// Returns a condition that takes a session's mark again, in case a handler has released it with
-/// `pg_advisory_unlock_all()`. Unlocking first keeps the lock's count at one. It is never true.
+/// `pg_advisory_unlock_all()`. Unlocking first keeps the lock's count at one. It is never true, so a
+/// statement can include it without selecting a row.
 pub(crate) fn retake(keys: &str) -> String {
     format!(
         "CASE WHEN pg_advisory_unlock_shared({keys}) IS NOT NULL THEN pg_try_advisory_lock_shared({keys}) IS NULL END"

@@ -196,13 +196,14 @@ impl Begun {
         Ok(may_need_writes && is_read_only)
     }
 
-    /// Returns the SQL to append to `COMMIT` or `ROLLBACK`. It takes `mark` again.
+    /// Returns the SQL to append to `COMMIT` or `ROLLBACK`. It takes `mark` again, after the reset, because the
+    /// handler may have switched to a role that can't.
     fn after_end(&self, checkout: &mut Checkout, inner: &Inner, mark: Option<&str>) -> String {
         let retake = mark.map_or_else(String::new, |keys| {
             format!("; SELECT WHERE {}", retake(keys))
         });
         if checkout.is_dedicated() {
-            return retake + &checkout.reset();
+            return checkout.reset() + &retake;
         }
         if !checkout.is_shared() {
             let reset = if inner.settings.keeps_sessions {
@@ -210,7 +211,7 @@ impl Begun {
             } else {
                 ""
             };
-            return retake + reset;
+            return [reset, &retake].concat();
         }
         // sqlx only lowers its depth by ending a transaction itself, so give it an empty one.
         let mut text = "; BEGIN".to_owned();

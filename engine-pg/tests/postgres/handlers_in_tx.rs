@@ -7,7 +7,7 @@ use std::time::Duration;
 use alkstore::engine::{ClaimId, Outcome, Queues as _, Scope, Settlement};
 use alkstore::testing::Clock;
 use alkstore::worker::{Attempt, Done, Failure};
-use alkstore::{Policy, Queue, StopToken, Store, Tx};
+use alkstore::{Policy, Queue, QueueOpts, SECOND, StopToken, Store, Tx};
 use alkstore_postgres::{Postgres, PostgresOptions};
 use rstest::rstest;
 use sqlx::Executor as _;
@@ -304,4 +304,27 @@ async fn a_last_attempt_is_not_held_while_other_handlers_have_all_permits() {
     stop.cancel();
     let summary = soon(run).await.unwrap().unwrap();
     assert_eq!((summary.done, summary.released), (2, 1));
+}
+
+/// The cancel locks the job, so heartbeats can't renew its lease.
+#[tokio::test]
+async fn a_handler_that_has_cancelled_its_own_job_may_outlast_its_lease() {
+    let database = database();
+    let store = open(&database).await;
+    let opts = QueueOpts::default().visibility_timeout(5 * SECOND);
+    let work = store.queue("work", opts).unwrap().typed::<i64>();
+    work.job(&1).send().await.unwrap();
+    let stop = StopToken::new();
+    let worker = store.worker("w", (work.clone(), stop.clone()));
+    let worker = worker.handle_tx(work.slots(1), async |tx, attempt, _| {
+        let (work, stop) = &attempt.state;
+        assert!(work.cancel_tx(tx, attempt.id).await?);
+        if attempt.attempts == 1 {
+            tokio::time::sleep(8 * SECOND).await;
+        }
+        stop.cancel();
+        Ok(())
+    });
+    let summary = worker.abort_after(SECOND).run(stop).await.unwrap();
+    assert_eq!((summary.done, summary.retried, summary.lost), (1, 0, 0));
 }

@@ -131,7 +131,7 @@ async fn process<E: Engine>(
         let offset = event.offset;
         let span = span_in_batch(shared, &event, is_batch);
         let call = || Ok::<_, Error>(handler.call(commit.tx.as_mut(), event, payload?));
-        let outcome = within_limit(part, span.in_scope(call)?)
+        let outcome = within_limit(part, shared, span.in_scope(call)?)
             .instrument(span)
             .await?;
         let should_continue = outcome == Outcome::Done
@@ -164,14 +164,16 @@ async fn process_batch<E: Engine>(
         Err(processed) => return Ok(processed),
     };
     let call = handler.call(commit.tx.as_mut(), events, payloads?);
-    let outcome = within_limit(part, call).instrument(span).await?;
+    let outcome = within_limit(part, shared, call).instrument(span).await?;
     commit.end(outcome, last, Vec::new()).await
 }
 
 async fn within_limit<E: Engine>(
     part: &ConsumerPart<E>,
+    shared: &Shared<E>,
     call: BoxFuture<'_, Result<Outcome, Failure>>,
 ) -> Result<Outcome, Failure> {
+    let _watched = (part.allowed_time(shared)).map(|allowed| part.pulse.watch_call(allowed));
     match part.rules.run_limit {
         Some(limit) => timeout(limit, call)
             .await

@@ -60,13 +60,13 @@ impl<E: Engine> Instance<'_, E> {
             // This event may have been running during a crash.
             if let Some(attempts_left @ 1..) = attempts_left {
                 let (stream, offset) = (self.part.stream.name(), chunk.event.offset);
-                let has_run_limit = self.part.rules.run_limit.is_some();
+                let allowed = self.part.allowed_time(shared);
                 let admitted = suspects::admit(
                     &shared.suspect_events,
                     stream,
                     offset,
                     attempts_left,
-                    has_run_limit,
+                    allowed,
                 );
                 admission = tokio::select! {
                     biased;

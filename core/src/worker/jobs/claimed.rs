@@ -1,7 +1,7 @@
 //! The data and resources of a claimed job. Its progress is tracked in [`state`](super::state).
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::sync::OwnedSemaphorePermit;
@@ -50,6 +50,8 @@ pub(crate) struct ClaimedJob {
     pub(super) permit: Mutex<Option<OwnedSemaphorePermit>>,
     /// Keeps other jobs that may have crashed a worker from running; see `producer/suspects.rs`.
     pub(super) suspect_guard: OnceLock<SuspectGuard>,
+    /// Shared with the handler's transaction, for as long as that is open.
+    pub(super) own_cancel: Mutex<Weak<AtomicBool>>,
     pub(crate) is_workflow: AtomicBool,
     pub(super) unconsumed_signals: AtomicU64,
     attempts: AtomicI64,
@@ -76,8 +78,16 @@ impl ClaimedJob {
             interrupt,
             permit: Mutex::default(),
             suspect_guard: OnceLock::new(),
+            own_cancel: Mutex::default(),
             output: OnceLock::new(),
         }
+    }
+
+    /// Returns whether the handler has cancelled this job in a transaction that is still open. That locks
+    /// the row, so the lease expires, but nobody else can claim the job and the handler may still commit.
+    pub(super) fn has_own_cancel(&self) -> bool {
+        let flag = locked(&self.own_cancel).upgrade();
+        flag.is_some_and(|flag| flag.load(Ordering::Relaxed))
     }
 
     /// Describes the job to the state machine. The claim's reply came at `replied_at`.

@@ -41,6 +41,10 @@ impl RunLimit {
         *locked(&self.deadline) - Instant::now()
     }
 
+    pub(super) fn overdue_by(&self) -> Duration {
+        Instant::now() - *locked(&self.deadline)
+    }
+
     pub(super) fn set_remaining(&self, remaining: Duration) {
         *locked(&self.deadline) = Instant::now() + remaining;
     }

@@ -5,7 +5,6 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, Weak};
 use std::task::{Poll, Waker, ready};
 use std::time::Duration;
@@ -282,18 +281,20 @@ impl<E: Engine> Tracker<E> {
     }
 
     /// Lets the engine end the transaction once we have given up on one of these jobs. It could no
-    /// longer commit, and would block their next attempts.
+    /// longer commit, and would block their next attempts. In a shared transaction, this replaces the
+    /// previous jobs, which are already acked.
     pub(super) fn tie(self: &Arc<Self>, tx: &mut Tx<E>, jobs: &[Arc<ClaimedJob>]) {
+        let has_own_cancel = tx.reports_own_cancel.insert(Arc::default());
+        for job in jobs {
+            *locked(&job.own_cancel) = Arc::downgrade(has_own_cancel);
+        }
         let jobs = Results::from_iter(jobs.iter().map(Arc::downgrade));
         let tracker = Arc::downgrade(self);
-        let has_own_cancel = Arc::clone(tx.reports_own_cancel.get_or_insert_default());
         let is_wanted = move |job: &Weak<ClaimedJob>| {
             let (tracker, job) = tracker.upgrade().zip(job.upgrade())?;
-            // Cancelling its own job locks the row, so the lease expires. The handler may still commit.
-            Some(if has_own_cancel.load(Ordering::Relaxed) {
-                job.run_limit
-                    .as_ref()
-                    .is_none_or(|limit| !limit.remaining().is_zero())
+            Some(if job.has_own_cancel() {
+                let abort_after = tracker.shared.limits.abort;
+                (job.run_limit.as_ref()).is_none_or(|limit| limit.overdue_by() <= abort_after)
             } else {
                 tracker.read(|state| state.keeps_lease(job.key(), tracker.shared.now()))
             })

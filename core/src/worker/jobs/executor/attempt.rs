@@ -16,6 +16,9 @@ use crate::worker::jobs::claimed::ClaimedJob;
 use crate::worker::jobs::run_limit::RunLimit;
 use crate::worker::jobs::tracker::Tracker;
 
+/// How often to check whether a handler that has cancelled its own job may still commit.
+const OWN_CANCEL_CHECK: Duration = Duration::from_millis(250);
+
 /// A paused run limit is pushed back in steps of this size. If the handler stops polling the wait,
 /// the limit resumes by itself.
 const PAUSE_STEP: Duration = Duration::from_millis(100);
@@ -62,6 +65,14 @@ async fn supervise<E: Engine>(
         result = &mut work => return result,
         () = async { job.token().cancelled().await } => {}
         Some(()) = OptionFuture::from(limit.map(RunLimit::reached)) => job.token().cancel(),
+    }
+    while job.has_own_cancel()
+        && !tracker.shared.cancel.is_cancelled()
+        && limit.is_none_or(|limit| !limit.remaining().is_zero())
+    {
+        if let Ok(result) = timeout(OWN_CANCEL_CHECK, &mut work).await {
+            return result;
+        }
     }
     if let Ok(result) = timeout(tracker.shared.limits.abort, work).await {
         return result;
