@@ -311,7 +311,7 @@ async fn a_last_attempt_is_not_held_while_other_handlers_have_all_permits() {
 async fn a_handler_that_has_cancelled_its_own_job_may_outlast_its_lease() {
     let database = database();
     let store = open(&database).await;
-    let opts = QueueOpts::default().visibility_timeout(5 * SECOND);
+    let opts = QueueOpts::default().lease(5 * SECOND);
     let work = store.queue("work", opts).unwrap().typed::<i64>();
     work.job(&1).send().await.unwrap();
     let stop = StopToken::new();

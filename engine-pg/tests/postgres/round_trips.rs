@@ -64,12 +64,13 @@ async fn an_operation_takes_one_round_trip() {
     one_round_trip!("ack_batch", work.ack_batch(&jobs));
     let job = one_round_trip!("claim_one", work.claim_one("w")).unwrap();
     one_round_trip!("heartbeat", job.heartbeat(60));
-    let mut jobs = work.claim_batch("w", 15).await.unwrap().into_iter();
+    let mut jobs = work.claim_batch("w", 20).await.unwrap().into_iter();
     let mut next = || jobs.next().unwrap();
     one_round_trip!("ack", next().ack());
     one_round_trip!("retry", next().retry("later", Some(60)));
     one_round_trip!("fail", next().fail(Some("never")));
-    one_round_trip!("cancel", work.cancel(0));
+    // A cancel that deletes nothing also reads the job, in case it is a saga.
+    assert!(one_round_trip!("cancel", work.cancel(next().id)));
     one_round_trip!("get_job", work.get_job(0));
     one_round_trip!("publish", stream.publish(&1));
     one_round_trip!(

@@ -214,7 +214,12 @@ ended AS (
     RETURNING id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id,
         claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
         dead_letter_retention_s, headers, unique_key, group_key, place, run_id, errors, last_error,
-        progress, member_of, fan_in, NULL::bytea AS output, 'expired'::text AS error,
+        progress, member_of, fan_in,
+        CASE
+            WHEN member_of IS NOT NULL AND worker_id IS NOT NULL
+                THEN alkstore.encode_lease(claim_expires_at)
+        END AS output,
+        'expired'::text AS error,
         greatest(
             CASE
                 WHEN unique_key IS NOT NULL
