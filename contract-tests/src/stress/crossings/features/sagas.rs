@@ -48,6 +48,9 @@ struct Record {
     /// Whether a cancellation was committed while a wait was certainly still ahead.
     must_be_cancelled: bool,
     is_cancelled_unstarted: bool,
+    /// Whether a request came before any signal. If the job was claimed or dead then, and hadn't begun
+    /// its workflow, it ends at its next claim without running.
+    may_end_unstarted: bool,
     /// The final state that the handler has asked for.
     returned: Option<JobState>,
     /// Whether a handle has reported that the workflow is finished.
@@ -138,6 +141,7 @@ impl Sagas {
             is_cancel_requested: false,
             must_be_cancelled: false,
             is_cancelled_unstarted: false,
+            may_end_unstarted: false,
             returned: None,
             is_finished: false,
         });
@@ -203,6 +207,7 @@ impl Sagas {
                 let record = &mut locked(&self.records)[number];
                 record.is_cancel_requested = true;
                 record.must_be_cancelled |= record.committed_signals < record.script.generations;
+                record.may_end_unstarted |= record.committed_signals == 0;
                 record.is_cancelled_unstarted |= outcome == CancelOutcome::Cancelled;
             }
             None => {}
@@ -262,7 +267,7 @@ impl Sagas {
         record.is_finished = true;
         let expected = record
             .returned
-            .or(record.is_cancelled_unstarted.then_some(JobState::Cancelled));
+            .or(record.may_end_unstarted.then_some(JobState::Cancelled));
         if expected.is_none() {
             round.report("a handle misses an unfinished workflow", record);
         } else if kept_as.is_some() && kept_as != expected {

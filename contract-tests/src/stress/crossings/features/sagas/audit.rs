@@ -38,8 +38,8 @@ pub(super) fn check(round: &Round, policy: Policy, records: &[Record]) {
 /// Each generation reserves and then either confirms or compensates. The last one also finishes or
 /// cleans up.
 fn are_effects_valid(record: &Record, mut effects: &[&str]) -> bool {
-    if record.is_cancelled_unstarted {
-        return effects.is_empty();
+    if record.is_cancelled_unstarted || record.may_end_unstarted && record.returned.is_none() {
+        return effects.is_empty() && record.tries.is_empty();
     }
     for generation in 0..record.script.generations {
         let is = |effect: &str, name| effect == format!("{generation} {name}");
