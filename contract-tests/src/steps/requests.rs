@@ -80,10 +80,36 @@ pub(super) async fn a_new_job_with_the_same_key_inherits_no_request<H: Harness>(
     let third = send(3, OnConflict::Keep).await;
     let claim = runs.queue.claim_one("w").await.unwrap().unwrap();
     runs.cancel(third).await;
-    assert!(claim.snooze(60).await.unwrap());
+    assert!(claim.release().await.unwrap());
     assert_eq!(send(4, OnConflict::Replace).await, third);
     runs.done(&waits, HOUR).await;
     assert_eq!(runs.log.all(), ["2", "4"]);
+
+    // The cancelled job must not hold its key during a delay, or `Keep` would drop the new order.
+    for way in ["retry", "snooze", "worker's snooze"] {
+        runs.log.0.lock().unwrap().clear();
+        let id = send(5, OnConflict::Keep).await;
+        let workflow = runs.queue.workflow(id);
+        if way == "worker's snooze" {
+            let snooze = async move |_, _| {
+                workflow.request_cancel().await?;
+                Ok::<_, Failure>(alkstore::worker::Outcome::Snooze(MINUTE))
+            };
+            let snoozes = (runs.store.worker("w", ())).handle(runs.queue.slots(1), snooze);
+            runs.drain(&snoozes, NOW).await;
+        } else {
+            let claim = runs.queue.claim_one("w").await.unwrap().unwrap();
+            runs.cancel(id).await;
+            let applied = match way {
+                "retry" => claim.retry("outage", Some(60)).await,
+                _ => claim.snooze(60).await,
+            };
+            assert!(applied.unwrap());
+        }
+        send(6, OnConflict::Keep).await;
+        runs.done(&waits, HOUR).await;
+        assert_eq!(runs.log.all(), ["6"], "{way}");
+    }
 }
 
 // Guarantees: WC12

@@ -266,11 +266,19 @@ impl<E: Engine> JobHandle<E> {
     }
 
     async fn settle(&self, outcome: Outcome<'_>) -> Result<bool> {
-        only(
-            self.store
-                .settle_claims(&[self.settlement(outcome)?])
-                .await?,
-        )
+        let settlement = [self.settlement(outcome)?];
+        let applied = only(self.store.settle_claims(&settlement).await?)?;
+        let is_delayed = matches!(
+            outcome,
+            Outcome::Retry { delay: 1.., .. } | Outcome::Release { delay: 1.. }
+        );
+        // Other jobs hold nobody up, so we save a round trip and let their next claim cancel them.
+        let holds_a_place = self.job.unique_key.is_some() || self.job.group.is_some();
+        if applied && is_delayed && holds_a_place {
+            let queue = self.claim().queue;
+            self.store.cancel_if_requested(queue, &self.job).await;
+        }
+        Ok(applied)
     }
 
     pub(crate) fn settlement<'h>(&'h self, outcome: Outcome<'h>) -> Result<Settlement<'h>> {

@@ -59,8 +59,8 @@ impl<E: Engine> Store<E> {
         Ok(false)
     }
 
-    /// Cancels a job that has just failed, if a request came during the attempt. It would otherwise
-    /// keep its unique key and its place in its group until the backoff ends.
+    /// Cancels a job that has just failed or snoozed, if a request came during the attempt. It would otherwise
+    /// keep its unique key and its place in its group until the delay ends.
     pub(crate) async fn cancel_if_requested(&self, queue: &str, job: &Job) {
         let id = job.run_or_own_id();
         let cancel = async {

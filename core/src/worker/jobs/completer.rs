@@ -227,7 +227,7 @@ async fn write_result<E: Engine>(
         shared.store.attempt_log().log(report, job, attempts, error);
     }
     let may_be_plain = job.is_unstarted || !claimed.is_workflow.load(Ordering::Relaxed);
-    if end == End::Retried && may_be_plain {
+    if matches!(end, End::Retried | End::Snoozed) && may_be_plain {
         shared
             .store
             .cancel_if_requested(claimed.claim_id().queue, job)
