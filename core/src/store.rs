@@ -100,7 +100,15 @@ impl<E: Engine> Clone for Store<E> {
     }
 }
 
+/// Equal for all clones of one store, whether boxed or not.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct StoreId(usize);
+
 impl<E: Engine> Store<E> {
+    pub(crate) fn id(&self) -> StoreId {
+        StoreId(Arc::as_ptr(&self.shared).addr())
+    }
+
     /// Creates a store from an open engine. Use this to set engine-specific options.
     ///
     /// ```

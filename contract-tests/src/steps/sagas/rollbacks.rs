@@ -28,6 +28,8 @@ pub(in crate::steps) async fn an_invalid_compensation_is_refused<H: Harness>(h: 
     let runs = open(h).await;
     let id = runs.send(0).await;
     let undo = runs.undo();
+    let elsewhere = H::new().await;
+    let foreign = open(&elsewhere).await.undo();
     let worker = runs.worker(async move |mut run, _, log| {
         let (name, large) = ("refund".to_owned(), "x".repeat(1 << 20));
         let job = || undo.job(&name);
@@ -39,6 +41,7 @@ pub(in crate::steps) async fn an_invalid_compensation_is_refused<H: Harness>(h: 
                 .await,
             run.add_compensation("a", undo.each([])).await,
             run.add_compensation("a", undo.job(&large)).await,
+            run.add_compensation("a", foreign.job(&name)).await,
         ];
         for result in results {
             log.add(&result.unwrap_err());
@@ -46,7 +49,15 @@ pub(in crate::steps) async fn an_invalid_compensation_is_refused<H: Harness>(h: 
         run.sleep("wait", DAY).await
     });
     runs.done(&worker, NOW).await;
-    let expected = ["delay", "expires", "group", "unique", "one job", "bytes"];
+    let expected = [
+        "delay",
+        "expires",
+        "group",
+        "unique",
+        "one job",
+        "bytes",
+        "another store",
+    ];
     let errors = runs.log.all();
     assert_eq!(errors.len(), expected.len());
     for (error, part) in std::iter::zip(errors, expected) {

@@ -10,6 +10,7 @@ use crate::headers::COMPENSATES;
 use crate::queue::builder::JobBuilder;
 use crate::queue::request::Sent;
 use crate::saga::compensation::Compensation;
+use crate::store::StoreId;
 use crate::worker::Failure;
 use crate::worker::steps::{Lookup, decode, encode, failure};
 
@@ -37,6 +38,7 @@ impl<S> Attempt<S> {
     /// Same as for [`Attempt::step`] and [`JobBuilder::send`]. Also fails, and stores nothing, if:
     ///
     /// - the builder has a delay, an expiry, a group or a unique key, or doesn't have exactly one job;
+    /// - its queue wasn't created from the worker's [`Store`](crate::Store) or a clone of it;
     /// - the job's JSON reaches 1 MiB;
     /// - the point of no return has begun;
     /// - the engine doesn't support sagas.
@@ -67,8 +69,8 @@ impl<S> Attempt<S> {
     ) -> Result<(), Failure> {
         let step = async {
             let runner = self.steps.runner(name)?;
-            let checked =
-                (runner.check_sagas()).and_then(|()| compensation(job, self.job.run_or_own_id()));
+            let checked = (runner.check_sagas())
+                .and_then(|()| compensation(job, runner.store_id(), self.job.run_or_own_id()));
             let compensation = checked.map_err(|error| failure(name, &error))?;
             let value = encode(name, &compensation)?;
             match runner.find(name, StepKind::Compensation).await? {
@@ -133,6 +135,7 @@ impl<S> Attempt<S> {
 
 fn compensation(
     job: JobBuilder<'_, impl Engine, impl Serialize + Sync, impl Sent>,
+    worker_store: StoreId,
     run_id: i64,
 ) -> Result<Compensation, Error> {
     if let Some(option) = job.options.unfit_for_compensation() {
@@ -145,6 +148,12 @@ fn compensation(
         return Err(refused("payloads", job.payloads.len(), reason));
     }
     let store = job.queue.store();
+    // Another store may be another database, whose workers would never see the job.
+    if store.id() != worker_store {
+        let reason = "it belongs to another store, but a rollback enqueues in the worker's database; \
+            create the queue from the worker's store or a clone of it";
+        return Err(refused("queue", job.queue.name(), reason));
+    }
     let mut job = job.header(COMPENSATES, run_id.to_string());
     let prepared = job.prepare(store, None)?;
     let job = only(prepared.jobs())?;

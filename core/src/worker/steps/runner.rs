@@ -28,7 +28,7 @@ use crate::engine::{Engine, NewStep, SavedStep, Scope, StepKind};
 use crate::error::{Error, Result};
 use crate::faults::Write;
 use crate::lock::dropped::locks_dropped_by;
-use crate::store::Store;
+use crate::store::{Store, StoreId};
 use crate::telemetry;
 use crate::worker::jobs::claimed::{CLAIM_LOST, ClaimedJob};
 use crate::worker::jobs::tracker::Tracker;
@@ -83,6 +83,8 @@ pub(crate) trait Runner: Any + Send + Sync {
 
     /// Fails if the engine can't store compensations.
     fn check_sagas(&self) -> Result<()>;
+
+    fn store_id(&self) -> StoreId;
 
     fn add_compensation<'s>(&'s self, step: StepGuard<'s>, value: &'s [u8]) -> StepFuture<'s, ()>;
 
@@ -211,6 +213,10 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
     fn check_sagas(&self) -> Result<()> {
         let has_sagas = self.store().engine().has_sagas();
         has_sagas.then_some(()).ok_or_else(lacks_sagas)
+    }
+
+    fn store_id(&self) -> StoreId {
+        self.store().id()
     }
 
     fn add_compensation<'s>(&'s self, step: StepGuard<'s>, value: &'s [u8]) -> StepFuture<'s, ()> {
