@@ -207,6 +207,7 @@ alkstore_macros::cases! {
     #[needs(Sagas)] bulk_cancels_spare_compensations,
     #[needs(Sagas)] compensations_wait_for_running_children,
     #[needs(Sagas)] compensations_wait_for_the_lease_of_a_deleted_child,
+    #[needs(Sagas)] compensations_wait_for_the_lease_of_a_requeued_child,
     #[needs(Sagas)] a_rollback_reaches_dead_and_requeued_children,
     #[needs(Sagas)] a_request_after_the_pivot_spares_the_children,
     #[needs(Sagas)] a_restart_keeps_the_compensations,

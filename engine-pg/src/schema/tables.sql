@@ -414,6 +414,8 @@ CREATE TABLE {schema}.ended_members (
     payload bytea,
     PRIMARY KEY (fan_in, job)
 ) WITH (vacuum_truncate = false);
+-- Finds the join that a requeued job has left. The expression keeps other queries from using it.
+CREATE INDEX ended_members_dead ON {schema}.ended_members ((job + 0)) WHERE how IN ('dead', 'expired');
 
 -- Each workflow's completed steps and current wait. They are deleted with the job.
 CREATE TABLE {schema}.steps (

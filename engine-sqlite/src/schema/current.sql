@@ -314,6 +314,8 @@ CREATE TABLE __alkstore_ended_members (
     PRIMARY KEY (fan_in, job)
 );
 
+CREATE INDEX __alkstore_dead_members ON __alkstore_ended_members (job) WHERE how IN ('dead', 'expired');
+
 CREATE TABLE __alkstore_events (
     place INTEGER PRIMARY KEY CHECK (place > 0),
     created_at INTEGER NOT NULL,
@@ -476,10 +478,6 @@ BEGIN
     UPDATE __alkstore_jobs SET joined_at = CASE WHEN new.place IS NOT NULL THEN old.created_at END WHERE id = new.id;
 END;
 
-CREATE TRIGGER __alkstore_live_run_gone AFTER DELETE ON __alkstore_jobs WHEN old.run_id IS NOT NULL BEGIN
-    INSERT INTO __alkstore_leave_run VALUES (old.run_id, old.id);
-END;
-
 CREATE TRIGGER __alkstore_fan_in_job_gone AFTER DELETE ON __alkstore_jobs
     WHEN coalesce(old.member_of, old.fan_in) IS NOT NULL
 BEGIN
@@ -502,6 +500,14 @@ BEGIN
     -- A compensation can be both a member and a follow-up.
     INSERT INTO __alkstore_fan_in_checks SELECT old.fan_in WHERE old.member_of IS NOT NULL AND old.fan_in IS NOT NULL
         AND NOT EXISTS (SELECT 1 FROM __alkstore_fan_in_checks WHERE fan_in = old.fan_in);
+END;
+
+CREATE TRIGGER __alkstore_live_run_gone AFTER DELETE ON __alkstore_jobs WHEN old.run_id IS NOT NULL BEGIN
+    INSERT INTO __alkstore_leave_run VALUES (old.run_id, old.id);
+    UPDATE __alkstore_ended_members SET output = CAST(max(old.claim_expires_at, coalesce(CAST(output AS INTEGER), 0)) AS BLOB)
+    WHERE old.run_id <> old.id AND old.member_of IS NULL AND typeof(old.claim_expires_at) = 'integer'
+        AND job = old.run_id AND how IN ('dead', 'expired')
+        AND (SELECT value >= 20 FROM __alkstore_meta WHERE key = 'schema_version');
 END;
 
 CREATE TRIGGER __alkstore_job_replaced AFTER UPDATE OF payload ON __alkstore_jobs

@@ -115,3 +115,27 @@ pub(in crate::steps) async fn compensations_wait_for_the_lease_of_a_deleted_chil
         assert_eq!(runs.compensate(2 * SECOND).await, ["refund"], "{way}");
     }
 }
+
+/// A requeued child is no longer a member of its join.
+// Guarantees: SG4
+pub(in crate::steps) async fn compensations_wait_for_the_lease_of_a_requeued_child<H: Harness>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    let children = runs.children();
+    let script = &[Owe("refund"), Join(1), Sleep("wait")];
+    let id = runs.start(script).await;
+    let dead = children.claim_one("w").await.unwrap().unwrap();
+    let dead_id = dead.id;
+    assert!(dead.fail(None).await.unwrap());
+    runs.play(script, NOW).await;
+    children.requeue(dead_id).await.unwrap().unwrap();
+    let child = children.claim_one("w").await.unwrap().unwrap();
+    assert!(children.cancel(child.id).await.unwrap());
+    assert!(runs.queue.cancel(id).await.unwrap());
+
+    let lease = child.claim_expires_at.unwrap() - child.claimed_at.unwrap();
+    let lease = Duration::from_secs(lease.try_into().unwrap());
+    assert_eq!(runs.compensate(lease).await, [""; 0]);
+    assert_eq!(runs.compensate(2 * SECOND).await, ["refund"]);
+}

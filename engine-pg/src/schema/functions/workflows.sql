@@ -319,6 +319,13 @@ DECLARE
     now bigint := floor(date_part('epoch', clock_timestamp()));
 BEGIN
     DELETE FROM {schema}.suspensions WHERE run_id = old.run_id AND job = old.id;
+    -- A requeued child has left its join, but compensations must still wait for its lease if it is deleted or
+    -- expires while it runs. We can't tell that from an ack here, so they wait in any case.
+    IF old.run_id <> old.id AND tg_table_name = 'jobs' THEN
+        UPDATE {schema}.ended_members
+        SET output = {schema}.encode_lease(greatest(old.claim_expires_at, convert_from(output, 'UTF8')::bigint))
+        WHERE job + 0 = old.run_id AND how IN ('dead', 'expired') AND old.member_of IS NULL AND old.worker_id IS NOT NULL;
+    END IF;
     IF current_setting('transaction_isolation') = 'read committed' THEN
         PERFORM {schema}.forget_run(now, old.run_id);
     ELSE

@@ -3,7 +3,7 @@ DO {quote}
 DECLARE
     deadlock_ms bigint := (SELECT setting FROM pg_settings WHERE name = 'deadlock_timeout');
     tables regclass[] := ARRAY(
-        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('done_jobs schema_version', ' '))
+        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('done_jobs ended_members schema_version', ' '))
             AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name}) ORDER BY relname
     );
     -- Optional limits on the wait for each attempt's first exclusive lock, and on all attempts together.
@@ -79,6 +79,7 @@ END
 
 CREATE INDEX done_jobs_keys ON {schema}.done_jobs (hashtextextended(unique_key, hashtextextended(queue, 0)), (id + 0))
     WHERE num_nonnulls(unique_key) = 1;
+CREATE INDEX ended_members_dead ON {schema}.ended_members ((job + 0)) WHERE how IN ('dead', 'expired');
 
 {function take_group_heads}
 
@@ -95,6 +96,8 @@ CREATE INDEX done_jobs_keys ON {schema}.done_jobs (hashtextextended(unique_key, 
 {function wake_run}
 
 {function follow_run}
+
+{function leave_run}
 
 {function link_dead_job}
 

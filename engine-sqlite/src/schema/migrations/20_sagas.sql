@@ -25,6 +25,18 @@ BEGIN
         AND NOT EXISTS (SELECT 1 FROM __alkstore_fan_in_checks WHERE fan_in = old.fan_in);
 END;
 
+-- A requeued child has left its join, but compensations must still wait for its lease if it is deleted or
+-- expires while it runs. We can't tell that from an ack here, so they wait in any case.
+CREATE INDEX __alkstore_dead_members ON __alkstore_ended_members (job) WHERE how IN ('dead', 'expired');
+DROP TRIGGER __alkstore_live_run_gone;
+CREATE TRIGGER __alkstore_live_run_gone AFTER DELETE ON __alkstore_jobs WHEN old.run_id IS NOT NULL BEGIN
+    INSERT INTO __alkstore_leave_run VALUES (old.run_id, old.id);
+    UPDATE __alkstore_ended_members SET output = CAST(max(old.claim_expires_at, coalesce(CAST(output AS INTEGER), 0)) AS BLOB)
+    WHERE old.run_id <> old.id AND old.member_of IS NULL AND typeof(old.claim_expires_at) = 'integer'
+        AND job = old.run_id AND how IN ('dead', 'expired')
+        AND (SELECT value >= 20 FROM __alkstore_meta WHERE key = 'schema_version');
+END;
+
 -- A requeue must know whether a job with a cancellation request has begun a workflow.
 DROP TRIGGER __alkstore_job_died;
 CREATE TRIGGER __alkstore_job_died AFTER INSERT ON __alkstore_dead_jobs BEGIN
