@@ -48,6 +48,8 @@ pub enum ExtensionGroup {
     Recovery,
     /// Sagas, and the stricter rules for cancelling.
     Compensation,
+    /// Showing what keeps failing, and ending backoffs in bulk. Also needs `Operations` and `Streams`.
+    Diagnosis,
 }
 
 /// An optional part of the contract. Its cases run only if [`Harness::has`] returns `true` for it.
@@ -141,6 +143,9 @@ pub enum Extension {
     /// Compensations, points of no return, and cancellation requests that no job escapes. These cases also
     /// need everything that [`Extension::Repairs`] does, and [`Extension::CancelInTx`].
     Sagas,
+    /// The errors and ages of failing steps and consumers, and running listed jobs now. These cases also
+    /// need everything that [`Extension::Repairs`] does, and [`Extension::ConsumerState`].
+    Outages,
 }
 
 impl Extension {

@@ -3,10 +3,11 @@
 mod fan_ins;
 mod queues;
 mod sagas;
+mod streams;
 mod workflows;
 
 use alkstore::engine::{BloatedIndex, Operate as _};
-use alkstore::{BoxedStore, Job, Stats, StreamStats};
+use alkstore::{BoxedStore, Job, Stats};
 use serde::Serialize;
 
 use crate::Result;
@@ -15,10 +16,6 @@ use crate::privacy::Privacy;
 
 /// A schedule is reported once it is overdue by more than this many seconds.
 const OVERDUE_SCHEDULE_S: i64 = 60;
-/// A consumer is reported as stuck once its oldest unread event is this many seconds old.
-const OLD_EVENT_S: i64 = 300;
-/// A consumer this many events behind is reported even if the events are recent.
-const HIGH_LAG: i64 = 10_000;
 
 /// A detected problem and its suggested fix.
 #[derive(Debug, Default, Serialize)]
@@ -79,7 +76,7 @@ pub async fn examine(store: &BoxedStore, privacy: Privacy) -> Result<Vec<Finding
     let mut findings = queues::examine(store, &stats.queues, privacy).await?;
     findings.extend(fan_ins::examine(store, now).await?);
     for stream in &stats.streams {
-        findings.extend(check_stream(store, stream, now).await?);
+        findings.extend(streams::examine(store, stream, now).await?);
     }
     let active = stats.schedules.iter().filter(|one| !one.is_paused);
     for schedule in active.filter(|one| one.next_at < now.saturating_sub(OVERDUE_SCHEDULE_S)) {
@@ -107,50 +104,6 @@ fn bloat_hint(index: BloatedIndex) -> Finding {
         is_hint: true,
         jobs: Vec::new(),
     }
-}
-
-async fn check_stream(store: &BoxedStore, stats: &StreamStats, now: i64) -> Result<Vec<Finding>> {
-    let mut findings = Vec::new();
-    let trimmed = stats.first.map_or(stats.head, |first| first - 1);
-    for consumer in stats.consumers.iter().filter(|one| one.lag > 0) {
-        let mut add = |finding, advice| {
-            let subject = format!("consumer {} of {}", consumer.name, stats.name);
-            findings.push(Finding {
-                subject,
-                finding,
-                advice,
-                ..Finding::default()
-            });
-        };
-        if trimmed > consumer.offset {
-            let missed = trimmed.saturating_sub(consumer.offset);
-            add(
-                format!("{missed} unread events were trimmed"),
-                "trim only up to the smallest offset of all consumers",
-            );
-        }
-        let stream = store.stream(&stats.name)?;
-        let Some(oldest) = stream.read_since(consumer.offset, 1).await?.pop() else {
-            continue;
-        };
-        let lag = consumer.lag;
-        let age = now.saturating_sub(oldest.created_at).max(0);
-        if age >= OLD_EVENT_S || lag >= HIGH_LAG {
-            let attempts = match consumer.attempts {
-                0 => String::new(),
-                attempts => format!(" after {attempts} attempts"),
-            };
-            add(
-                format!(
-                    "{lag} events behind, the oldest unread for {}{attempts}",
-                    duration(age)
-                ),
-                "check the consumer's log for a failing event, or delete the consumer if it is \
-                 unused",
-            );
-        }
-    }
-    Ok(findings)
 }
 
 /// Thresholds for `Stats::facts`, as `(name, lowest value to report, advice)`.

@@ -62,7 +62,7 @@ impl Harness for ReferenceHarness {
 
     fn has(&self, extension: Extension) -> bool {
         // This also makes it the engine on which the suite checks that sagas are refused.
-        extension != Extension::Sagas
+        !matches!(extension, Extension::Sagas | Extension::Outages)
     }
 
     fn advance(&self, seconds: i64) {

@@ -7,7 +7,7 @@ use quote::{format_ident, quote};
 
 /// A released group never gains a member, because the engines that list it would start to fail.
 #[rustfmt::skip]
-const GROUPS: [(&str, &[&str]); 11] = [
+const GROUPS: [(&str, &[&str]); 12] = [
     ("Workers", &["Upkeep", "LeaseCorrection", "BoundedClaims", "FreeSlots", "StoppedClock"]),
     ("Jobs", &["CancelInTx", "Debounce", "DeathNotices"]),
     ("Streams", &["ConsumerState", "StagedEvents", "Rewind"]),
@@ -22,6 +22,7 @@ const GROUPS: [(&str, &[&str]); 11] = [
     ("Transactions", &["Savepoints"]),
     ("Recovery", &["AttemptRefunds"]),
     ("Compensation", &["Sagas"]),
+    ("Diagnosis", &["Outages"]),
 ];
 
 /// Returns the members if `name` is a group, and otherwise `name` itself.

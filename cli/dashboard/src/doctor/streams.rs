@@ -1,0 +1,60 @@
+//! Health checks for stream consumers.
+
+use alkstore::{BoxedStore, StreamStats};
+
+use super::Finding;
+use crate::Result;
+use crate::output::duration;
+
+/// A consumer is reported as stuck once its oldest unread event is this many seconds old.
+const OLD_EVENT_S: i64 = 300;
+/// A consumer this many events behind is reported even if the events are recent.
+const HIGH_LAG: i64 = 10_000;
+
+pub(super) async fn examine(
+    store: &BoxedStore,
+    stats: &StreamStats,
+    now: i64,
+) -> Result<Vec<Finding>> {
+    let mut findings = Vec::new();
+    let trimmed = stats.first.map_or(stats.head, |first| first - 1);
+    for consumer in stats.consumers.iter().filter(|one| one.lag > 0) {
+        let mut add = |finding, advice| {
+            let subject = format!("consumer {} of {}", consumer.name, stats.name);
+            findings.push(Finding {
+                subject,
+                finding,
+                advice,
+                ..Finding::default()
+            });
+        };
+        if trimmed > consumer.offset {
+            let missed = trimmed.saturating_sub(consumer.offset);
+            add(
+                format!("{missed} unread events were trimmed"),
+                "trim only up to the smallest offset of all consumers",
+            );
+        }
+        let stream = store.stream(&stats.name)?;
+        let Some(oldest) = stream.read_since(consumer.offset, 1).await?.pop() else {
+            continue;
+        };
+        let lag = consumer.lag;
+        let age = now.saturating_sub(oldest.created_at).max(0);
+        if age >= OLD_EVENT_S || lag >= HIGH_LAG {
+            let attempts = match consumer.attempts {
+                0 => String::new(),
+                attempts => format!(" after {attempts} attempts"),
+            };
+            add(
+                format!(
+                    "{lag} events behind, the oldest unread for {}{attempts}",
+                    duration(age)
+                ),
+                "check the consumer's log for a failing event, or delete the consumer if it is \
+                 unused",
+            );
+        }
+    }
+    Ok(findings)
+}
