@@ -65,6 +65,7 @@
 //!   [`Operate::cancel_unchanged`], [`Operate::forget_steps`], [`Operate::list_suspended`],
 //!   [`Operate::find_waits`], [`Operate::list_unexpected_signals`],
 //!   [`Operate::list_live_members`], [`Operate::find_queue_of`].
+//! - **Outages** (which need repairs): [`Operate::run_unchanged_now`].
 //! - **Sagas** (which need repairs and cancelling in a transaction): [`Queues::has_sagas`],
 //!   [`Queues::outline_run`], [`Queues::find_runs`], [`Queues::lock_run`],
 //!   [`Queues::roll_back_run`], [`Queues::drop_rerun`].

@@ -393,6 +393,10 @@ impl Operate for Postgres {
         self.end_delay(queue, id).await
     }
 
+    async fn run_unchanged_now(&self, queue: &str, jobs: &[Job]) -> Result<Vec<i64>> {
+        self.end_listed_delays(queue, jobs).await
+    }
+
     async fn cancel_unchanged(&self, queue: &str, jobs: &[Job]) -> Result<Vec<i64>> {
         self.cancel_listed(queue, jobs).await
     }

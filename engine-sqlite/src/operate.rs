@@ -301,6 +301,19 @@ impl Operate for Sqlite {
             .await
     }
 
+    async fn run_unchanged_now(&self, queue: &str, jobs: &[Job]) -> Result<Vec<i64>> {
+        let started = Instant::now();
+        let run = async |conn: &mut Executor<'_>, time: Time, wakes: &mut _| {
+            repair::run_unchanged_now(conn, time.now, queue, jobs, wakes).await
+        };
+        let ids = self
+            .database()
+            .write_with_wakes(Scope::AutoCommit, Statements::Several, "ending delays", run)
+            .await?;
+        let_others_write(started).await;
+        Ok(ids)
+    }
+
     async fn cancel_unchanged(&self, queue: &str, jobs: &[Job]) -> Result<Vec<i64>> {
         let started = Instant::now();
         let run = async |conn: &mut Executor<'_>, time, wakes: &mut _| {

@@ -3,6 +3,7 @@
 mod bulk_cancel;
 mod engines;
 mod history;
+mod outages;
 mod restart;
 mod run_now;
 mod suspended;
@@ -13,6 +14,7 @@ use super::*;
 pub(super) use bulk_cancel::*;
 pub(super) use engines::*;
 pub(super) use history::*;
+pub(super) use outages::*;
 pub(super) use restart::*;
 pub(super) use run_now::*;
 pub(super) use suspended::*;

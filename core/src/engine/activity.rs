@@ -10,7 +10,8 @@ use serde::Serialize;
 pub struct AttemptCounts {
     /// Attempts that succeeded.
     pub done: i64,
-    /// Attempts that failed, and whose job is tried again.
+    /// Attempts that failed, and whose job is tried again. Includes those in which a try of a
+    /// [`try_step`](crate::worker::Attempt::try_step) failed, unless the job then died.
     pub retried: i64,
     /// Attempts that failed, and whose job became a dead letter.
     pub dead: i64,

@@ -24,6 +24,8 @@ const LEASE_EXPIRED: &str =
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Report {
     Retried,
+    /// A try of a `try_step` failed, and isn't the last.
+    FailedTry,
     Dead,
     Lost,
     /// The handler's transaction couldn't begin, or backed off from another transaction's lock.
@@ -108,6 +110,17 @@ fn write(report: Report, queue: &str, id: i64, attempt: i64, cause: &str, left_o
                 cause,
                 left_out,
                 "a job failed and will be retried"
+            );
+        }
+        Report::FailedTry => {
+            let tries = attempt;
+            tracing::warn!(
+                queue,
+                id,
+                tries,
+                cause,
+                left_out,
+                "a step failed and will be retried"
             );
         }
         Report::Dead => {

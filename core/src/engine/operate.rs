@@ -536,6 +536,23 @@ pub trait Operate: Backend {
         async { Err(lacks_repairs()) }
     }
 
+    /// Does [`Operate::run_job_now`] for these jobs in one commit, and returns the ids of those whose
+    /// delay was ended.
+    ///
+    /// **Optional** (outages). The default returns an error.
+    ///
+    /// The caller chose the jobs from a listing. Skip a job that is locked, or whose claim count has
+    /// changed since: it may now be at a sleep that nobody meant to end.
+    fn run_unchanged_now(
+        &self,
+        queue: &str,
+        jobs: &[Job],
+    ) -> impl Future<Output = Result<Vec<i64>>> + Send {
+        let _ = (queue, jobs);
+        let lack = "the engine lacks `Operate::run_unchanged_now`";
+        async move { Err(crate::Error::database("running jobs now failed", lack)) }
+    }
+
     /// Cancels jobs in one commit, as [`Queues::cancel_job`](super::Queues::cancel_job) does, and
     /// returns the ids that were deleted.
     ///
@@ -581,7 +598,8 @@ pub trait Operate: Backend {
         async { Err(lacks_repairs()) }
     }
 
-    /// Returns the steps that these workflows are suspended at, without values and in any order.
+    /// Returns the steps that these workflows are suspended at, in any order. Only return the values of
+    /// [retries](super::StepKind::Retry).
     ///
     /// **Optional** (repairs). The default returns an empty list.
     fn find_waits(&self, run_ids: &[i64]) -> impl Future<Output = Result<Vec<Step>>> + Send {

@@ -33,6 +33,8 @@ pub enum StepKind {
     Join,
     /// An unfinished [`Attempt::try_step`](crate::worker::Attempt::try_step), whose next try is due
     /// at the deadline. The value is an object with the number of `tries` and the last `error`.
+    /// `is_polling` is `true` if that was [`Failure::not_yet`](crate::worker::Failure::not_yet), and
+    /// `since` is the unix second at which the tries began to fail or to poll. Both may be absent.
     Retry,
     /// A `try_step` that has no tries left. The value has the same form as for `Retry`.
     Failed,
@@ -123,7 +125,7 @@ pub struct Step {
     pub suspended_by: Option<i64>,
     /// When the job was suspended here. Only meaningful while this step [suspends](Self::suspends)
     /// the job. For a suspension that was stored without a time, engines use the time of the last
-    /// completed step, or else the job's creation.
+    /// completed step, or else the job's creation. For a [retry](StepKind::Retry), it is the value's `since`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspended_at: Option<i64>,
 }

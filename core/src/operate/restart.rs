@@ -15,7 +15,7 @@ use crate::queue::Queue;
 use crate::queue::workflow::Workflow;
 use crate::saga::children::hears_requests;
 pub use risks::RestartRisk;
-use risks::{Children, children, compensation, has_effects, kept_compensations};
+use risks::{Children, children, compensation, died_of, has_effects, kept_compensations};
 
 /// Identifies a stored step. Converts from a name or a [number](Step::number).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -186,6 +186,23 @@ impl<E: Engine> Restart<E> {
     #[must_use]
     pub fn risks(&self) -> &[RestartRisk] {
         &self.risks
+    }
+
+    /// Returns `true` if the restart only tries a failed [`try_step`](crate::worker::Attempt::try_step)
+    /// again: the workflow died of that failure, and its errors show no later step. Such a restart has no
+    /// risks, so it can be done in bulk.
+    ///
+    /// ```
+    /// # async fn example<E: alkstore::Engine>(plan: alkstore::Restart<E>) -> alkstore::Result<()> {
+    /// if plan.only_retries() {
+    ///     plan.run().await?.ok();
+    /// }
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn only_retries(&self) -> bool {
+        let is_cause = |step: &Step| step.kind == StepKind::Failed && died_of(&self.job, step);
+        self.risks.is_empty() && matches!(&*self.steps, [step] if is_cause(step))
     }
 
     /// Confirms that you have checked the [risks](Restart::risks).

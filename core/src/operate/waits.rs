@@ -91,8 +91,8 @@ impl<E: Engine> Queue<E> {
 }
 
 impl<E: Engine> Store<E> {
-    /// Returns the step that each job is suspended at, without its value, or `None` for a job that
-    /// isn't suspended. This takes at most one query.
+    /// Returns the step that each job is suspended at, or `None` for a job that isn't suspended. Only a
+    /// [retry](crate::StepKind::Retry) comes with its value. This takes at most one query.
     ///
     /// # Errors
     ///

@@ -59,6 +59,8 @@ enum Kind {
     Permanent,
     /// A wait was ended by a cancellation request.
     Cancelled,
+    /// See [`Failure::not_yet`].
+    NotYet,
 }
 
 impl Failure {
@@ -143,6 +145,37 @@ impl Failure {
             kind: Kind::Permanent,
             ..error.into()
         }
+    }
+
+    /// Tells [`try_step`](super::Attempt::try_step) that the result which it is polling for isn't ready.
+    ///
+    /// This uses a try like any other error, but isn't logged, counted as a failure or added to the job's
+    /// error history. So normal polling doesn't look like an outage. Anywhere else, it is an ordinary error.
+    /// Return it as a `Failure`, because converting it to another error type loses the distinction.
+    ///
+    /// ```
+    /// # use alkstore::worker::{Attempt, Failure, StepRetry};
+    /// # async fn export_link() -> Result<Option<String>, Failure> { Ok(None) }
+    /// async fn await_export(run: &Attempt<()>) -> Result<String, Failure> {
+    ///     let poll = async || export_link().await?.ok_or(Failure::not_yet("the export is running"));
+    ///     run.try_step("poll", StepRetry::attempts(60), poll).await?
+    /// }
+    /// ```
+    #[doc(alias = "poll")]
+    pub fn not_yet(reason: impl Into<Self>) -> Self {
+        Self {
+            kind: Kind::NotYet,
+            ..reason.into()
+        }
+    }
+
+    pub(crate) fn is_not_yet(&self) -> bool {
+        self.kind == Kind::NotYet
+    }
+
+    pub(crate) fn with_suffix(mut self, text: &str) -> Self {
+        self.error.push_str(text);
+        self
     }
 
     pub(crate) fn into_cancelled(self) -> Self {
@@ -235,7 +268,7 @@ impl From<Failure> for Box<dyn std::error::Error + Send + Sync> {
     fn from(Failure { error, kind, .. }: Failure) -> Self {
         match kind {
             Kind::Permanent | Kind::Cancelled => Box::new(Boxed { text: error, kind }),
-            Kind::Ordinary | Kind::Interrupted => error.into(),
+            Kind::Ordinary | Kind::Interrupted | Kind::NotYet => error.into(),
         }
     }
 }

@@ -17,6 +17,7 @@ use crate::statement::{Scope, Statement, arguments, reborrow};
 #[derive(Debug)]
 pub(super) struct Repairs {
     run_now: Statement,
+    run_unchanged_now: Statement,
     cancel_unchanged: Statement,
     forget_steps: Statement,
     discard_signals: Statement,
@@ -35,6 +36,7 @@ impl Repairs {
         let queue_of = format!("SELECT {schema}.find_queue_of({NOW}, $2) AS queue");
         Self {
             run_now: Statement::new("running a job now", run_now),
+            run_unchanged_now: run_unchanged_now(schema, channel),
             cancel_unchanged: cancel_unchanged(schema, channel),
             forget_steps: Statement::new("restarting a workflow", forget_steps),
             discard_signals: Statement::new(
@@ -46,6 +48,22 @@ impl Repairs {
             queue_of: Statement::reading("finding a job", queue_of),
         }
     }
+}
+
+/// Ends the delays of the jobs `$3` in queue `$2` that still have the claim counts `$4`.
+fn run_unchanged_now(schema: &str, channel: &str) -> Statement {
+    let waking = waking(channel, "outcome = 'ready'", 5);
+    let text = format!(
+        "WITH locked AS MATERIALIZED (
+            SELECT id FROM unnest($3::bigint[], $4::bigint[]) AS listed (job, claims) CROSS JOIN LATERAL (
+                SELECT id FROM {schema}.jobs
+                WHERE id = job AND queue IS NOT DISTINCT FROM $2 AND attempts + released = claims
+                FOR NO KEY UPDATE SKIP LOCKED
+            ) AS unchanged
+        )
+        SELECT id, {waking} FROM locked, {schema}.run_job_now({NOW}, $2, id) AS outcome WHERE outcome = 'ready'"
+    );
+    Statement::new("running jobs now", text)
 }
 
 /// Cancels the jobs `$3` in queue `$2` that still have the claim counts `$4`. Unique jobs must also
@@ -93,6 +111,19 @@ impl Postgres {
             Some("waiting") => RunNowOutcome::Waiting,
             _ => RunNowOutcome::NotFound,
         })
+    }
+
+    pub(crate) async fn end_listed_delays(&self, queue: &str, jobs: &[Job]) -> Result<Vec<i64>> {
+        let run_now = &self.sql().repairs.run_unchanged_now;
+        let arguments = || {
+            arguments![self.inner().arguments(); queue]
+                .add_column(jobs, |job| job.id)
+                .add_column(jobs, |job| job.claims)
+        };
+        let rows = self
+            .run_waking(AutoCommit, run_now, &[queue], arguments)
+            .await?;
+        rows.iter().map(|row| get(row, "id")).collect()
     }
 
     pub(crate) async fn cancel_listed(&self, queue: &str, jobs: &[Job]) -> Result<Vec<i64>> {

@@ -30,6 +30,9 @@ const END_DELAY: &str = "UPDATE __alkstore_jobs SET run_at = ?2 WHERE id = ?1";
 const JOIN_GROUP: &str = "UPDATE __alkstore_jobs AS job SET joins_at = ?2, created_at = min(created_at, ?2 - 1)
     WHERE id = ?1 AND joins_at > ?2 AND NOT EXISTS (SELECT 1 FROM __alkstore_jobs WHERE member_of = job.fan_in)";
 
+const IS_UNCLAIMED_SINCE: &str =
+    "SELECT 1 FROM __alkstore_jobs WHERE id = ?1 AND attempts + released = ?2";
+
 /// A replacement keeps the job's id and claim count, so unique jobs are also compared by content.
 const IS_UNCHANGED: &str = formatcp!(
     "SELECT 1 FROM __alkstore_jobs WHERE id = ?1 AND +queue = ?2 AND attempts + released = ?3
@@ -73,6 +76,7 @@ pub(super) const ALL: &[&str] = &[
     END_TIMER,
     END_DELAY,
     JOIN_GROUP,
+    IS_UNCLAIMED_SINCE,
     IS_UNCHANGED,
     MOVE_SIGNALS_AWAY,
     MOVE_SIGNALS_BACK,
@@ -114,6 +118,28 @@ pub(crate) async fn run_now(
     }
     wake_queue(conn, queue, wakes).await?;
     Ok(RunNowOutcome::Ready)
+}
+
+pub(crate) async fn run_unchanged_now(
+    conn: &mut Executor<'_>,
+    now: i64,
+    queue: &str,
+    jobs: &[Job],
+    wakes: &mut TopicSet,
+) -> SqlResult<Vec<i64>> {
+    let mut ids = Vec::new();
+    for job in jobs {
+        let listed = values![job.id, job.claims];
+        if conn
+            .first::<i64>(IS_UNCLAIMED_SINCE, &listed)
+            .await?
+            .is_some()
+            && run_now(conn, now, queue, job.id, wakes).await? == RunNowOutcome::Ready
+        {
+            ids.push(job.id);
+        }
+    }
+    Ok(ids)
 }
 
 pub(crate) async fn cancel_unchanged(

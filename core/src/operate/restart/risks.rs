@@ -124,10 +124,10 @@ pub(super) fn kept_compensations(dead: &Job, forgotten: &[Step]) -> Option<Resta
 }
 
 /// Returns whether the job's recorded errors show no attempt at another step since `failed` ended.
-fn died_of(dead: &Job, failed: &Step) -> bool {
+pub(super) fn died_of(dead: &Job, failed: &Step) -> bool {
     let own = format!("step {:?}", failed.name);
     let is_of_other_step = |error: &str| {
-        error == JobError::LEASE_EXPIRED || error.contains("step \"") && !error.contains(&own)
+        error == JobError::LEASE_EXPIRED || error.replace(&own, "").contains("step \"")
     };
     let mut since = (dead.errors.iter()).filter(|error| Some(error.at) >= failed.ended_at);
     let last = dead.last_error.as_deref().unwrap_or_default();

@@ -53,6 +53,8 @@ pub(crate) struct ClaimedJob {
     /// Shared with the handler's transaction, for as long as that is open.
     pub(super) own_cancel: Mutex<Weak<AtomicBool>>,
     pub(crate) is_workflow: AtomicBool,
+    /// Whether a try of a `try_step` has failed in this attempt.
+    pub(crate) has_failed_try: AtomicBool,
     pub(super) unconsumed_signals: AtomicU64,
     attempts: AtomicI64,
     output: OnceLock<Option<Vec<u8>>>,
@@ -70,6 +72,7 @@ impl ClaimedJob {
         Self {
             attempts: AtomicI64::new(job.attempts),
             is_workflow: AtomicBool::new(job.run_id.is_some()),
+            has_failed_try: AtomicBool::new(false),
             unconsumed_signals: AtomicU64::new(0),
             job: Arc::new(job),
             claimed_at,

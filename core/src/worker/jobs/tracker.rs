@@ -5,6 +5,7 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, Weak};
 use std::task::{Poll, Waker, ready};
 use std::time::Duration;
@@ -265,9 +266,19 @@ impl<E: Engine> Tracker<E> {
             report_unconsumed(shared, claimed);
         }
         shared.counters.add(end, 1);
+        // To an operator, a failed try is a failed attempt, whatever the workflow did next.
+        let hides_failure = claimed.has_failed_try.load(Ordering::Relaxed)
+            && !matches!(end, End::Retried | End::Dead);
         if let Some(activity) = &shared.activity {
             activity.add(self.queue.shared_name(), end);
+            if hides_failure {
+                activity.add(self.queue.shared_name(), End::Retried);
+            }
         }
+        let end = match end {
+            End::Snoozed if hides_failure => End::Retried,
+            end => end,
+        };
         telemetry::ended(&job.queue, end.name(), shared.now() - claimed.claimed_at);
     }
 

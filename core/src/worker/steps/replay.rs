@@ -53,6 +53,8 @@ struct State {
     last_number: i64,
     bytes: usize,
     halt: Option<Halt>,
+    /// Whether a step is stored as failed.
+    has_failed_step: bool,
     /// Why the first unfinished step last failed.
     blocking_failure: Option<Failure>,
     /// The name of a wait that is stored as cancelled, until the replay reaches it.
@@ -96,6 +98,8 @@ pub(crate) struct StepGuard<'s> {
     /// The fan-in's id, if this is a join whose children have been enqueued.
     pub(super) fan_in: Option<i64>,
     pub(super) failed_tries: i64,
+    /// When the latest tries with the same kind of result began, and whether that was "not yet".
+    pub(super) streak: Option<(i64, bool)>,
     /// Set if the step is stored as a [`StepKind::Retry`].
     pub(super) next_try_at: Option<i64>,
     /// Whether a request ends the delay before that try.
@@ -155,6 +159,7 @@ impl ReplayState {
             is_first_call,
             fan_in: None,
             failed_tries: 0,
+            streak: None,
             next_try_at: None,
             is_cancellable: false,
             number: None,
@@ -207,6 +212,7 @@ impl ReplayState {
         for step in steps {
             state.last_number = step.number;
             state.bytes += step.page_bytes();
+            state.has_failed_step |= step.kind == StepKind::Failed;
             if step.kind == StepKind::Cancelled {
                 state.cancelled_wait = Some(step.name.clone());
             }
@@ -236,6 +242,10 @@ impl ReplayState {
         state.blocking_failure = None;
         state.unfinished.retain(|other| other != name);
         state.bytes += bytes;
+    }
+
+    pub(super) fn record_final_try(&self) {
+        locked(&self.state).has_failed_step = true;
     }
 
     /// Remembers a step's failure if that step now blocks the others.
@@ -330,6 +340,7 @@ impl<'s> StepGuard<'s> {
                 self.number = Some(step.number);
                 let failed = failed_tries(&step)?;
                 self.failed_tries = failed.tries;
+                self.streak = failed.since.map(|since| (since, failed.is_polling));
                 self.is_cancellable = failed.is_cancellable;
                 self.next_try_at = step.deadline;
             }

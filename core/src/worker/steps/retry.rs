@@ -107,8 +107,13 @@ pub(super) struct FailedTries {
     /// Whether a request ends the delay. Engines look for this at the start of the value.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_cancellable: bool,
+    /// When the tries began to fail, or to report "not yet". Engines look for this in the first 64 bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) since: Option<i64>,
     pub(super) tries: i64,
     pub(super) error: String,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_polling: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_permanent: bool,
 }
@@ -117,6 +122,8 @@ impl FailedTries {
     pub(super) fn new(tries: i64, last: &Failure) -> Self {
         Self {
             is_cancellable: false,
+            since: None,
+            is_polling: last.is_not_yet(),
             tries,
             error: shortened(last.message()),
             is_permanent: last.is_permanent(),

@@ -71,7 +71,7 @@ fn current_wait(schema: &str, run_id: &str) -> String {
     let current = current(schema, run_id);
     format!(
         "SELECT * FROM ({current}) AS suspension CROSS JOIN LATERAL (
-            SELECT number, kind, deadline, ended_at, fan_in, suspended_by, NULL::bytea AS value FROM {schema}.steps
+            SELECT number, kind, deadline, ended_at, fan_in, suspended_by, CASE kind WHEN 'retry' THEN value END AS value FROM {schema}.steps
             WHERE run_id = suspension.run_id AND number = suspension.step OFFSET 0
         ) AS stored"
     )

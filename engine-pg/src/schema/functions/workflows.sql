@@ -152,13 +152,15 @@ BEGIN
     IF NOT FOUND THEN
         RETURN;
     END IF;
-    SELECT number, name, kind, fan_in, {cancel_requested_at} IS NOT NULL AS must_cancel
+    -- A retry has waited since its first failure. Its error may contain a NUL, so we can't parse the value as JSON.
+    SELECT number, name, kind, fan_in, {cancel_requested_at} IS NOT NULL AS must_cancel,
+        CASE kind WHEN 'retry' THEN substring(encode(substr(value, 1, 64), 'escape') FROM '"since":([0-9]+),')::numeric END AS since
     INTO wait FROM {schema}.steps WHERE run_id = this AND suspended_by = live.claims
     ORDER BY number DESC LIMIT 1;
     IF NOT FOUND THEN
         RETURN;
     END IF;
-    INSERT INTO {schema}.suspensions AS stored VALUES (this, job, live.claims, wait.number, now, live.queue, wait.name)
+    INSERT INTO {schema}.suspensions AS stored VALUES (this, job, live.claims, wait.number, least(wait.since, now), live.queue, wait.name)
     {replace_suspension} WHERE (stored.job, stored.claims) <> (excluded.job, excluded.claims);
     IF live.run_at <= now THEN
         RETURN;

@@ -19,13 +19,15 @@ use crate::queue::claim::groups;
 use crate::queue::lease::claim_values;
 use crate::queue::row::{CLAIM_IS_VALID, TO_PENDING, WAITING};
 
-/// Returns the workflow's id, and whether the queue's policy has options for suspensions.
+/// Returns the workflow's id, whether the queue's policy has options for suspensions, and the step's
+/// value, which only a retry has.
 const SUSPEND: &str = formatcp!(
     "UPDATE __alkstore_jobs SET {TO_PENDING}, attempts = attempts - 1, released = released + 1, created_at = min(created_at, ?6),
         run_at = max(?6, coalesce((SELECT deadline FROM __alkstore_steps WHERE run_id = __alkstore_jobs.run_id AND number = ?5), ?6))
     WHERE {CLAIM_IS_VALID} AND id = ?4
     RETURNING run_id, EXISTS (SELECT 1 FROM __alkstore_policies
-        WHERE queue = ?1 AND (resume_priority IS NOT NULL OR free_group_on_wait))"
+        WHERE queue = ?1 AND (resume_priority IS NOT NULL OR free_group_on_wait)),
+        (SELECT value FROM __alkstore_steps WHERE run_id = __alkstore_jobs.run_id AND number = ?5)"
 );
 const RECORD_SUSPENSION: &str =
     "UPDATE __alkstore_steps SET suspended_by = ?3 WHERE run_id = ?1 AND number = ?2";
@@ -82,12 +84,21 @@ pub(in crate::queue) async fn suspend(
 ) -> SqlResult<bool> {
     let [queue, claims, lease_time, id] = claim_values(claim, time);
     let suspend = values![queue, claims, lease_time, id, number, time.now];
-    let suspended: Option<(i64, bool)> = conn.row(SUSPEND, &suspend, tuple!(0, 1)).await?;
-    let Some((run_id, has_options)) = suspended else {
+    let suspended: Option<(i64, bool, Option<Vec<u8>>)> =
+        conn.row(SUSPEND, &suspend, tuple!(0, 1, 2)).await?;
+    let Some((run_id, has_options, tries)) = suspended else {
         return Ok(false);
     };
+    let since = tries.and_then(|tries| waits::failing_since(&tries));
     // Add the entry first. Otherwise the trigger for older releases would add one too.
-    let entry = values![run_id, number, claims, id, queue, time.now];
+    let entry = values![
+        run_id,
+        number,
+        claims,
+        id,
+        queue,
+        time.now.min(since.unwrap_or(time.now))
+    ];
     conn.execute(waits::ADD, &entry).await?;
     conn.execute(RECORD_SUSPENSION, &values![run_id, number, claims])
         .await?;

@@ -54,9 +54,10 @@ const LIST: &str = list!("__alkstore_suspensions_by_time", "?2 IS NULL");
 const LIST_BY_NAME: &str = list!("__alkstore_suspensions_by_name", "name = ?2");
 
 const FIND: &str = formatcp!(
-    "SELECT step.run_id, step.number, step.name, kind, deadline, ended_at, step.fan_in, suspended_by, NULL, suspended_at
+    "SELECT step.run_id, step.number, step.name, kind, deadline, ended_at, step.fan_in, suspended_by,
+        CASE kind WHEN 'retry' THEN value END, suspended_at
     FROM __alkstore_suspensions AS entry {JOIN_JOB} {JOIN_STEP}
-    WHERE entry.run_id IN (SELECT value FROM json_each(?1))"
+    WHERE entry.run_id IN (SELECT given.value FROM json_each(?1) AS given)"
 );
 
 /// Starts from the signals, because few waiting workflows have any. With `min`, SQLite takes the
@@ -71,6 +72,11 @@ const UNEXPECTED_SIGNALS: &str = formatcp!(
 /// The statements for the query plan test.
 #[cfg(test)]
 pub(in crate::queue) const ALL: &[&str] = &[ADD, IMPORT, REMOVE, LIST, LIST_BY_NAME, FIND];
+
+/// Returns when the tries of a retried step began to fail.
+pub(super) fn failing_since(value: &[u8]) -> Option<i64> {
+    serde_json::from_slice::<serde_json::Value>(value).ok()?["since"].as_i64()
+}
 
 pub(crate) async fn list(
     conn: &mut Executor<'_>,

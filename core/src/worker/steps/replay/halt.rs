@@ -10,6 +10,8 @@ use tokio::sync::watch;
 
 use super::{ReplayState, State};
 use crate::engine::locked;
+use crate::error::truncated;
+use crate::name::MAX_NAME_BYTES;
 use crate::saga::STILL_OWES;
 use crate::saga::rollback::Cause;
 use crate::saga::rules::{Ending, OnEnding};
@@ -111,10 +113,13 @@ impl ReplayState {
             }
             _ => {}
         }
-        let verdict = match result {
+        let mut verdict = match result {
             Err(failure) => state.verdict_for_failure(failure),
             result => Verdict::Returned(result),
         };
+        if let Verdict::Returned(result) = verdict {
+            verdict = Verdict::Returned(state.name_unfinished_step(result));
+        }
         state.account_for_compensations(verdict)
     }
 }
@@ -142,6 +147,23 @@ impl State {
                 None => failure,
             },
         ))
+    }
+
+    /// Makes sure that the error names a step which began after a stored failure. That step may have undone
+    /// earlier ones, and only the error can tell a restart so.
+    fn name_unfinished_step(&self, result: AttemptResult) -> AttemptResult {
+        let Some(name) = self.unfinished.first().filter(|_| self.has_failed_step) else {
+            return result;
+        };
+        let step = format!("step {:?}", truncated(name, MAX_NAME_BYTES));
+        let note = format!(" ({step} is unfinished)");
+        match result {
+            Err(failure) if !failure.message().contains(&step) => Err(failure.with_suffix(&note)),
+            Ok(Outcome::Fail { error }) if !error.contains(&step) => Ok(Outcome::Fail {
+                error: error + &note,
+            }),
+            result => result,
+        }
     }
 
     fn account_for_compensations(&self, verdict: Verdict) -> Verdict {

@@ -3,8 +3,11 @@
 //! The step has one row. Between tries its kind is `Retry`, and the workflow is suspended on it as
 //! on a sleep. The row ends up as an ordinary step, or as `Failed`.
 
+use std::sync::atomic::Ordering;
+
 use super::WorkflowRunner;
-use crate::engine::{Engine, StepKind};
+use crate::engine::log::Report;
+use crate::engine::{Engine, SavedStep, StepKind};
 use crate::payload;
 use crate::worker::Failure;
 use crate::worker::steps::encode;
@@ -48,16 +51,33 @@ impl<E: Engine> WorkflowRunner<E> {
         let delay = retry.delay_after(&failed);
         failed.is_cancellable =
             delay.is_some() && (retry.is_cancellable || self.replay.phase().owes());
+        let streak = step
+            .streak
+            .filter(|(_, is_polling)| *is_polling == failed.is_polling);
+        let since = streak.map(|(since, _)| since).or_else(|| self.store_time());
+        failed.since = since.filter(|_| delay.is_some());
+        // Running out of tries is a failure, even for a poll.
+        failed.is_polling &= delay.is_some();
         let value = encode(name, &failed)?;
         // Postgres can't store NUL in text.
         let error = failed.error.replace('\0', "\u{fffd}");
         let error = format!("step {name:?}, try {}: {error}", failed.tries);
         let mut new = self.new_step(&mut step, Some(&value), None);
-        new.error = Some(&error);
+        new.error = (!failed.is_polling).then_some(&error);
         new.changes_job = true;
         new.timeout_s = delay;
         new.kind = new.timeout_s.map_or(StepKind::Failed, |_| StepKind::Retry);
         let saved = self.save_without_tx(&new).await?;
+        if saved != SavedStep::ClaimLost && !failed.is_polling {
+            self.claimed.has_failed_try.store(true, Ordering::Relaxed);
+            if delay.is_some() {
+                let log = self.store().attempt_log();
+                log.log(Report::FailedTry, &self.claimed.job, failed.tries, &error);
+            }
+        }
+        if delay.is_none() {
+            self.replay.record_final_try();
+        }
         self.apply_saved(step, Some(&value), saved)?;
 
         let error = payload::redacted(&failed.error);
@@ -68,5 +88,20 @@ impl<E: Engine> WorkflowRunner<E> {
             "a step failed for the last time"
         );
         Ok(failed.into_failure(name))
+    }
+
+    /// Estimates the database's clock from the time of the claim, without a query.
+    fn store_time(&self) -> Option<i64> {
+        let elapsed = self
+            .tracker
+            .shared
+            .now()
+            .saturating_duration_since(self.claimed.claimed_at);
+        Some(
+            self.claimed
+                .job
+                .claimed_at?
+                .saturating_add_unsigned(elapsed.as_secs()),
+        )
     }
 }

@@ -305,12 +305,13 @@ impl Client {
         flows.suspended(all, None, 1).await?;
         let page = flows.suspended(all.name("nap"), None, 1).await?;
         assert!(self.store.waits(&page.jobs).await?[0].is_some());
+        let engine = self.store.engine();
+        assert_eq!(engine.run_unchanged_now("flows", &page.jobs).await?, [id]);
         flows.run_now(id).await?;
         claim(&flows).await?.fail(None).await?;
         let restart = flows.workflow(id).plan_restart("go").await?.unwrap();
         let new_id = restart.run().await?.unwrap();
         let job = flows.get_job(new_id).await?.unwrap();
-        let engine = self.store.engine();
         assert_eq!(engine.cancel_unchanged("flows", &[job]).await?, [new_id]);
         engine.find_queue_of(id).await?;
         engine.list_live_members(id, 10).await.map(drop)
