@@ -10,7 +10,8 @@ use crate::output::truncate;
 
 /// Why a cancel has left a job alone.
 pub const SPARED: &str = "A workflow that is in doubt can't be cancelled, because its point of no return may have \
-     taken effect. Let it finish. If it dies, check that step, and then requeue or purge it.";
+     taken effect. Let it finish. If it dies, check that step, and then requeue or purge it. Nor can a compensation be cancelled \
+     before its turn, because the next one would start too early. Request its cancellation instead.";
 
 /// Limits the scans of dead jobs that repeat every few seconds to 5,000 jobs or 5 MiB.
 pub const QUICK_SCAN_BATCHES: usize = 5;
@@ -137,7 +138,9 @@ pub fn orders_compensations(fan_in: &FanIn, follow_up: &Job) -> bool {
 /// After a cancel that deleted nothing, returns whether [`SPARED`] is the reason.
 pub async fn was_spared(queue: &Queue<BoxedEngine>, id: i64) -> alkstore::Result<bool> {
     let job = queue.get_job(id).await?;
-    Ok(job.is_some_and(|job| job.state != JobState::Dead && is_in_doubt(&job)))
+    Ok(job.is_some_and(|job| {
+        job.state != JobState::Dead && (is_in_doubt(&job) || job.compensates().is_some())
+    }))
 }
 
 /// Says what a cancellation request does to a saga. Returns `None` for other jobs.

@@ -276,3 +276,66 @@ pub(super) async fn a_request_reaches_the_child_that_a_dead_parent_gave_up_on<H:
     assert_eq!(runs.cancel(id).await, CancelOutcome::Dead);
     assert!(runs.children().claim_one("w").await.unwrap().is_none());
 }
+
+// Guarantees: WC12
+pub(super) async fn a_replacement_never_takes_a_cancelled_jobs_signal<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let worker = runs.worker(async |mut run, order, log| {
+        let waited = run.sleep("wait", NOW).await;
+        log.add(format!("{order} got {:?}", run.receive(PAID, NOW).await?));
+        waited
+    });
+    for (dies, signals_first) in [(false, false), (false, true), (true, false), (true, true)] {
+        runs.log.0.lock().unwrap().clear();
+        let id = runs.send_keyed(1).await;
+        let mut claim = runs.queue.claim_one("w").await.unwrap();
+        if dies {
+            assert!(claim.take().unwrap().fail(None).await.unwrap());
+        }
+        if signals_first {
+            runs.pay(id, 250).await;
+        }
+        runs.cancel(id).await;
+        if !signals_first {
+            runs.pay(id, 250).await;
+        }
+        match claim {
+            Some(claim) => assert!(claim.release().await.unwrap()),
+            None => _ = runs.requeue(id).await,
+        }
+        let next = runs.queue.job(&2).unique(KEY, OnConflict::RunAgain);
+        next.send().await.unwrap();
+        runs.drain(&worker, NOW).await;
+        let expected = ["1 got Some(250)", "2 got None"];
+        assert_eq!(runs.log.all(), expected, "{dies}, {signals_first}");
+    }
+}
+
+/// The replacement has the same id as the job that is being cancelled.
+// Guarantees: WC12
+pub(super) async fn a_late_cancel_never_hits_a_replacement<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    for round in 0..60 {
+        let id = runs.send_keyed(1).await;
+        let claim = runs.queue.claim_one("w").await.unwrap().unwrap();
+        runs.cancel(id).await;
+        let replace = async {
+            // Aim at the gap between the snooze and the cancel that follows it.
+            let is_claimed = |job: Job| job.state == JobState::Processing;
+            while runs
+                .queue
+                .get_job(id)
+                .await
+                .unwrap()
+                .is_some_and(is_claimed)
+            {
+                tokio::task::yield_now().await;
+            }
+            let next = runs.queue.job(&2).unique(KEY, OnConflict::RunAgain);
+            next.send().await.unwrap();
+        };
+        let (snoozed, ()) = futures::join!(claim.snooze(60), replace);
+        assert!(snoozed.unwrap());
+        assert_eq!(runs.done(&runs.worker(charge), NOW).await, 1, "{round}");
+    }
+}

@@ -687,7 +687,10 @@ pub trait Queues: Backend {
     /// - No cancellation is pending while the workflow has a [pivot](super::StepKind::Pivot). A pending
     ///   one does resume a `Retry` whose value starts with `{"is_cancellable":true`.
     /// - [`Queues::request_cancel`] doesn't end a job at once if it has signals.
-    /// - Replacing a unique job deletes its cancellation requests.
+    /// - Replacing a unique job deletes its cancellation requests. A job that has both a request and
+    ///   signals can't be replaced, as if it had begun a workflow.
+    /// - No cancel or request deletes a [compensation](Job::compensates) that is a fan-in's member, has never
+    ///   been claimed, and is waiting or delayed.
     /// - A key doesn't [locate](Queues::locate_run) a job if a kept done job has that key and a higher id.
     /// - Claims set [`Job::is_unstarted`].
     /// - A job can be both a fan-in's member and another's follow-up.

@@ -272,9 +272,9 @@ impl<E: Engine> JobHandle<E> {
             outcome,
             Outcome::Retry { delay: 1.., .. } | Outcome::Release { delay: 1.. }
         );
-        // Other jobs hold nobody up, so we save a round trip and let their next claim cancel them.
-        let holds_a_place = self.job.unique_key.is_some() || self.job.group.is_some();
-        if applied && is_delayed && holds_a_place {
+        // A job without a key or group blocks no other job, so we save a round trip and let its next claim cancel it.
+        let may_block_others = self.job.unique_key.is_some() || self.job.group.is_some();
+        if applied && is_delayed && may_block_others {
             let queue = self.claim().queue;
             self.store.cancel_if_requested(queue, &self.job).await;
         }

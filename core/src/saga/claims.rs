@@ -7,7 +7,9 @@
 use super::children::hears_requests;
 use super::rollback::Cause;
 use super::rules::{OnClaim, Phase};
-use crate::engine::{CancelTarget, ClaimId, Engine, Job, RunEnd, RunPage, Scope, only};
+use crate::engine::{
+    CancelTarget, ClaimId, Engine, Job, RunEnd, RunFilter, RunPage, Scope, Topic, only,
+};
 use crate::error::{Error, Result};
 use crate::store::Store;
 
@@ -65,11 +67,28 @@ impl<E: Engine> Store<E> {
         let id = job.run_or_own_id();
         let cancel = async {
             let engine = self.engine_if_open()?;
-            if engine.has_sagas() && self.cancel_requested_at(id).await?.is_some() {
-                let target = CancelTarget::Run { queue, id };
-                engine.request_cancel(Scope::AutoCommit, target).await?;
+            if !engine.has_sagas() || self.cancel_requested_at(id).await?.is_none() {
+                return Ok::<_, Error>(());
             }
-            Ok::<_, Error>(())
+            // A new job can replace this one under the same id, which deletes the request. So look again
+            // under the lock.
+            let mut tx = self.begin_store_tx().await?;
+            tx.wakes.add(Topic::queue(queue));
+            tx.run(async |engine, mut scope| {
+                engine.lock_run(scope.reborrow(), queue, id).await?;
+                let requested = RunFilter::Requested { run_id: id };
+                if !engine
+                    .find_runs(scope.reborrow(), requested)
+                    .await?
+                    .is_empty()
+                {
+                    let target = CancelTarget::Run { queue, id };
+                    engine.request_cancel(scope, target).await?;
+                }
+                Ok(())
+            })
+            .await?;
+            tx.commit().await
         };
         // After an error, the next claim cancels it.
         Box::pin(cancel).await.ok();

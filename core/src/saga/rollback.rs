@@ -79,7 +79,8 @@ impl<E: Engine> Store<E> {
         let cancels = matches!(cause, Cause::Cancelled);
         tx.roll_back(claim.queue, &job, None, cancels).await?;
         if let Cause::Failed(error) = cause {
-            // `find_job` doesn't say whether the queue has a policy. Assuming one only costs a check.
+            // `find_job` doesn't say whether the queue has a policy. If we wrongly assume that it has,
+            // the engine only does one needless lookup.
             job.has_policy = true;
             let death = Settlement::of(claim.queue, &job, Outcome::Dead { error });
             if !only(tx.settle(&[death]).await?)? {

@@ -32,7 +32,7 @@ use super::insert::keyed::enqueue_rerun;
 use super::lease::{claim_values, statements};
 use super::row::{CLAIM_IS_VALID, LEASE_EXPIRED_AT, NOT_LEASED, SHARED_COLUMNS};
 use super::workflow::JOB;
-use super::workflow::saga::OWES_NOTHING;
+use super::workflow::saga::{MAY_BE_SKIPPED, OWES_NOTHING};
 use crate::budget::Budget;
 use crate::database::Time;
 use crate::error::SqlResult;
@@ -41,8 +41,9 @@ use crate::notify::wake_queue;
 use crate::scope::Statements;
 use purge::{Chunk, Overdue, PURGE_CANCELLED, PURGE_DONE};
 
-const CANCEL: &str =
-    formatcp!("DELETE FROM __alkstore_jobs WHERE queue = ?1 AND id = ?2 AND {OWES_NOTHING}");
+const CANCEL: &str = formatcp!(
+    "DELETE FROM __alkstore_jobs WHERE queue = ?1 AND id = ?2 AND {OWES_NOTHING} AND {MAY_BE_SKIPPED}"
+);
 const CANCEL_MEMBERS: &str =
     formatcp!("DELETE FROM __alkstore_jobs WHERE member_of = ?1 AND {OWES_NOTHING}");
 const IS_LISTED: &str = "id IN (SELECT value FROM json_each(?1))";
@@ -77,7 +78,7 @@ macro_rules! graceful_cancel {
 const IS_UNSTARTED: &str = "+queue = ?2 AND has_begun IS NULL AND typeof(claim_expires_at) <> 'integer' AND coalesce(expires_at > ?3, 1)
     AND NOT EXISTS (SELECT 1 FROM (SELECT run_id AS recipient, number FROM __alkstore_signals) WHERE recipient = run_id AND number > 0)";
 pub(super) const CANCEL_UNSTARTED: GracefulCancel =
-    graceful_cancel!("?4", "id = {JOB} AND {IS_UNSTARTED}");
+    graceful_cancel!("?4", "id = {JOB} AND {IS_UNSTARTED} AND {MAY_BE_SKIPPED}");
 pub(super) const CANCEL_UNSTARTED_MEMBERS: GracefulCancel =
     graceful_cancel!("?4", "member_of = ?1 AND {IS_UNSTARTED}");
 pub(super) const CANCEL_ONE: GracefulCancel = graceful_cancel!("?2", "id = ?1");
@@ -230,8 +231,11 @@ pub(super) async fn finish(
     );
     let finished = match selection {
         Selection::Cancelled(id) => {
-            conn.execute(STORE_CANCEL, &values![queue, id]).await?;
-            conn.execute(CANCEL, &values![queue, id]).await?.changes
+            conn.execute(STORE_CANCEL, &values![queue, id, time.now])
+                .await?;
+            conn.execute(CANCEL, &values![queue, id, time.now])
+                .await?
+                .changes
         }
         Selection::Listed(ids) => {
             let ids = serde_json::Value::from(ids).to_string();

@@ -15,7 +15,7 @@ use super::insert::insert;
 use super::insert::keyed::ALLOCATE_ID;
 use super::lease::claim_values;
 use super::row::{CLAIM_IS_VALID, WAITING};
-use super::workflow::saga::OWES_NOTHING;
+use super::workflow::saga::{MAY_BE_SKIPPED, OWES_NOTHING};
 use super::workflow::suspension;
 use crate::database::Time;
 use crate::error::SqlResult;
@@ -94,7 +94,7 @@ const STORE_OUTPUT: &str = store_outcomes!("done", "?5, NULL", "{CLAIM_IS_VALID}
 pub(super) const STORE_CANCEL: &str = store_outcomes!(
     "cancelled",
     "{LEASE_END}, payload",
-    "queue = ?1 AND id = ?2 AND {OWES_NOTHING}"
+    "queue = ?1 AND id = ?2 AND {OWES_NOTHING} AND {MAY_BE_SKIPPED}"
 );
 pub(super) const STORE_CANCELS: &str = store_outcomes!(
     "cancelled",

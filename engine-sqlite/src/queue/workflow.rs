@@ -361,6 +361,7 @@ pub(super) async fn signal(
         &values![run_id, signal.queue, signal.name, now, signal.value],
     )
     .await?;
+    control::protect_signals(conn, run_id).await?;
     if wake(conn, now, run_id).await? {
         wake_queue(conn, signal.queue, wakes).await?;
     }

@@ -139,3 +139,72 @@ pub(in crate::steps) async fn compensations_wait_for_the_lease_of_a_requeued_chi
     assert_eq!(runs.compensate(lease).await, [""; 0]);
     assert_eq!(runs.compensate(2 * SECOND).await, ["refund"]);
 }
+
+/// No rollback could find or wait for the grandchildren once the child has ended.
+// Guarantees: SG12
+pub(in crate::steps) async fn a_sagas_child_must_owe_before_it_delegates<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let (undo, children) = (runs.undo(), runs.children());
+    let grandchildren = runs.store.queue("grandchildren", QueueOpts::default());
+    let grandchildren = grandchildren.unwrap().typed::<i64>();
+    let (queue, log) = (grandchildren.clone(), runs.log.clone());
+    let delegate = async move |mut run: Attempt<()>, _| {
+        if let Err(error) = run.call::<()>("refused", queue.job(&0), HOUR).await {
+            log.add(error.message().contains("`add_compensation`"));
+        }
+        let undone = "undo the grandchild".to_owned();
+        run.add_compensation("undo", undo.job(&undone)).await?;
+        run.call::<()>("charge", queue.job(&0), DAY).await.map(drop)
+    };
+    let worker = (runs.store.worker("w", ())).handle(children.slots(1), delegate);
+    runs.start(&[Owe("refund"), Join(1)]).await;
+    runs.done(&worker, NOW).await;
+    assert_eq!(runs.log.all(), ["true"]);
+
+    let running = grandchildren.claim_one("w").await.unwrap().unwrap();
+    assert!(grandchildren.claim_one("w").await.unwrap().is_none());
+    let deleted = children.cancel_where(|_| true).run().await.unwrap();
+    assert_eq!(deleted.cancelled, 1);
+    assert_eq!(runs.compensate(MINUTE).await, ["true"]);
+    assert!(running.ack().await.unwrap());
+    assert_eq!(runs.compensate(NOW).await, ["true", "undo the grandchild"]);
+}
+
+// Guarantees: SG5
+pub(in crate::steps) async fn skipping_a_compensation_does_not_release_the_next_early<
+    H: Harness,
+>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    let id = runs.start(&[Owe("refund"), Owe("release"), Join(1)]).await;
+    let child = runs.children().claim_one("w").await.unwrap().unwrap();
+    assert!(runs.queue.cancel(id).await.unwrap());
+    let undo = runs.undo();
+    let waiting = undo.jobs(JobState::Waiting, None, 9).await.unwrap().jobs;
+    let first = waiting.iter().map(|job| job.id).min().unwrap();
+    assert!(!undo.cancel(first).await.unwrap());
+
+    // The first compensation is now delayed until the child's lease has ended.
+    assert!(runs.children().cancel(child.id).await.unwrap());
+    assert_eq!(runs.compensate(NOW).await, [""; 0]);
+    assert!(!undo.cancel(first).await.unwrap());
+    let outcome = undo.workflow(first).request_cancel().await.unwrap();
+    assert_eq!(outcome, CancelOutcome::Requested);
+    assert_eq!(runs.compensate(MINUTE).await, [""; 0]);
+    assert_eq!(runs.compensate(HOUR).await, ["refund"]);
+}
+
+// Guarantees: RP4
+pub(in crate::steps) async fn a_restart_waits_for_the_lease_of_a_deleted_child<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let script = &[Owe("refund"), Join(1), Fail];
+    let workflow = runs.queue.workflow(runs.start(script).await);
+    let child = runs.children().claim_one("w").await.unwrap().unwrap();
+    assert!(runs.children().cancel(child.id).await.unwrap());
+    runs.play(script, MINUTE).await;
+    let refusal = workflow.plan_restart("join").await.unwrap().err().unwrap();
+    assert_eq!(refusal, alkstore::RestartError::LiveChildren("join".into()));
+    runs.clock.advance(HOUR);
+    assert!(workflow.plan_restart("join").await.unwrap().is_ok());
+}

@@ -14,6 +14,17 @@ pub enum RunFilter<'a> {
         /// The jobs' queue.
         queue: &'a str,
     },
+    /// The ended members of a fan-in that were deleted or expired during an attempt, and whose lease hasn't
+    /// ended yet. See [`Queues::roll_back_run`](crate::engine::Queues::roll_back_run).
+    CutOffMembers {
+        /// The fan-in's id.
+        fan_in: i64,
+    },
+    /// This workflow, if it has a cancellation request.
+    Requested {
+        /// The workflow's id.
+        run_id: i64,
+    },
     /// The done or cancelled job with this unique key and the highest id, if it is still kept.
     LatestKept {
         /// The job's queue.

@@ -1,6 +1,8 @@
 //! The ways in which a restart can do harm beyond repeating its steps.
 
-use crate::engine::{EXPIRED, Engine, Job, JobError, JobState, MemberEnd, Step, StepKind};
+use crate::engine::{
+    EXPIRED, Engine, Job, JobError, JobState, MemberEnd, RunFilter, Scope, Step, StepKind,
+};
 use crate::error::Result;
 use crate::options::QueueOpts;
 use crate::runtime::yield_between_chunks;
@@ -154,7 +156,18 @@ pub(super) enum Children {
 }
 
 pub(super) async fn children<E: Engine>(store: &Store<E>, id: i64) -> Result<Children> {
-    let fan_in = match store.fan_in(id).await? {
+    let cut_off = RunFilter::CutOffMembers { fan_in: id };
+    let fan_in = store.fan_in(id).await?;
+    // A deleted child's handler may still be running, and only its join remembers that.
+    let engine = store.engine_if_open()?;
+    if !engine
+        .find_runs(Scope::AutoCommit, cut_off)
+        .await?
+        .is_empty()
+    {
+        return Ok(Children::Live);
+    }
+    let fan_in = match fan_in {
         Some(fan_in) if !fan_in.is_over() => return Ok(Children::Live),
         Some(fan_in) if fan_in.dead + fan_in.expired > 0 => fan_in,
         _ => return Ok(Children::Gone),

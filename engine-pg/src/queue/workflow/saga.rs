@@ -6,6 +6,7 @@ use const_format::formatcp;
 use sqlx::postgres::PgRow;
 
 use crate::Postgres;
+use crate::queue::row::WAITING;
 use crate::queue::wake::waking;
 use crate::sql::{MAX, NOW, get, set_lock_timeout};
 use crate::statement::{Scope, Statement, arguments};
@@ -21,11 +22,19 @@ const OWES_HEADER: &str = "'\"alkstore-saga\":\"' || run_id || '/owes'";
 pub(in crate::queue) const OWES_NOTHING: &str =
     formatcp!("((strpos(headers, {OWES_HEADER}) > 0) IS NOT TRUE)");
 
+/// Matches jobs other than a compensation whose turn hasn't come at `now`. Deleting that would release the next one.
+pub(in crate::queue) const MAY_BE_SKIPPED: &str = formatcp!(
+    "((member_of IS NOT NULL AND attempts + released = 0 AND strpos(headers, '\"alkstore-compensates\":') > 0
+        AND (claim_expires_at = {WAITING} OR run_at > now)) IS NOT TRUE)"
+);
+
 #[derive(Debug)]
 pub(super) struct Sagas {
     pub(super) save: Statement,
     outline: Statement,
     begun_members: Statement,
+    cut_off_members: Statement,
+    requested: Statement,
     owing_past_retention: Statement,
     latest_kept: Statement,
     lock: Statement,
@@ -46,6 +55,13 @@ impl Sagas {
         let begun_members = format!(
             "SELECT id FROM {schema}.jobs WHERE member_of = $1 AND has_begun ORDER BY id + 0"
         );
+        let cut_off_members = format!(
+            "SELECT job AS id FROM {schema}.ended_members
+            WHERE fan_in = $2 AND CASE WHEN how <> 'done' THEN convert_from(output, 'UTF8')::bigint END >= {NOW}"
+        );
+        let requested = format!(
+            "SELECT run_id AS id FROM {schema}.signals WHERE run_id = $1 AND number < 0 LIMIT 1"
+        );
         let owing_past_retention = format!(
             "SELECT id FROM {schema}.dead_jobs
             WHERE queue = $2 AND purge_at IS NOT NULL AND purge_at <= {NOW} AND strpos(headers, {OWES_HEADER} || '\"') > 0
@@ -63,6 +79,8 @@ impl Sagas {
             save: Statement::new("saving a step", save).outliving_pool(),
             outline: Statement::reading("reading steps", outline).replanned(),
             begun_members: Statement::reading(FINDING, begun_members).replanned(),
+            cut_off_members: Statement::reading(FINDING, cut_off_members).replanned(),
+            requested: Statement::reading(FINDING, requested).replanned(),
             owing_past_retention: Statement::reading(FINDING, owing_past_retention),
             latest_kept: Statement::reading(FINDING, latest_kept(schema, "")),
             lock: Statement::new(
@@ -110,11 +128,15 @@ impl Postgres {
         let inner = self.inner();
         let find = match filter {
             RunFilter::BegunMembers { .. } => &self.sagas().begun_members,
+            RunFilter::CutOffMembers { .. } => &self.sagas().cut_off_members,
+            RunFilter::Requested { .. } => &self.sagas().requested,
             RunFilter::OwingPastRetention { .. } => &self.sagas().owing_past_retention,
             RunFilter::LatestKept { .. } => &self.sagas().latest_kept,
         };
         let arguments = || match filter {
             RunFilter::BegunMembers { fan_in } => arguments![fan_in],
+            RunFilter::CutOffMembers { fan_in } => inner.arguments().add(fan_in),
+            RunFilter::Requested { run_id } => arguments![run_id],
             RunFilter::OwingPastRetention { queue } => inner.arguments().add(queue),
             RunFilter::LatestKept { queue, key } => arguments![inner.arguments(); queue, key],
         };

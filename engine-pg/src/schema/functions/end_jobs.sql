@@ -39,7 +39,8 @@ BEGIN
         SET CONSTRAINTS {schema}.live_run_gone DEFERRED;
     END IF;
     DELETE FROM {schema}.jobs WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND CASE how
-        WHEN 'done' THEN attempts + released = claims AND {lease_is_valid} WHEN 'expired' THEN expires_at <= now ELSE {owes_nothing} END
+        WHEN 'done' THEN attempts + released = claims AND {lease_is_valid} WHEN 'expired' THEN expires_at <= now
+        ELSE {owes_nothing} AND {may_be_skipped} END
     RETURNING * INTO ended;
     has_ended := FOUND;
     wakes := false;

@@ -241,7 +241,17 @@ DECLARE
     delayed record;
     new_place bigint;
     stays_opened boolean := false;
+    workflow_id bigint := (SELECT coalesce(run_id, id) FROM {schema}.jobs WHERE id = of_job);
+    has_request boolean := EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number < 0);
 BEGIN
+    -- The replacement would take the signals that a cancelled job's clean-up must see, so treat that job as begun.
+    IF has_request THEN
+        IF EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number > 0) THEN
+            UPDATE {schema}.jobs SET run_id = workflow_id, has_begun = true WHERE id = of_job AND {is_replaceable};
+            UPDATE {schema}.requeued_runs SET plain_job = NULL WHERE id = workflow_id AND FOUND;
+            RETURN false;
+        END IF;
+    END IF;
     -- A replacement without a delay joins its group now, unless the job had already joined.
     IF run.group_key IS NOT NULL AND run.run_at <= run.created_at THEN
         SELECT joins_at, created_at INTO delayed FROM {schema}.jobs WHERE id = of_job AND joins_at > {immediately};
@@ -292,7 +302,7 @@ BEGIN
         PERFORM nextval({late_jobs});
     END IF;
     -- The replacement must not inherit cancellation requests.
-    DELETE FROM {schema}.signals WHERE run_id = (SELECT coalesce(run_id, id) FROM {schema}.jobs WHERE id = of_job) AND number < 0;
+    DELETE FROM {schema}.signals WHERE run_id = workflow_id AND number < 0;
     -- Leave an unchanged key's row unlocked, so that a claim can mark it. Above READ COMMITTED we
     -- always lock it, because a mark could cause a serialization failure later.
     UPDATE {schema}.unique_keys SET unique_for_s = taken_s, runs_again = false, skipped_claims = NULL

@@ -117,7 +117,7 @@ CREATE OR REPLACE FUNCTION {schema}.cancel_unstarted(now bigint, job bigint) RET
 BEGIN
     IF (
         SELECT CASE WHEN unique_key IS NOT NULL THEN {schema}.lock_key(queue, unique_key, {no_wait}) END IS NOT FALSE
-        FROM {schema}.jobs WHERE id = job AND {is_replaceable} AND {has_no_signals}
+        FROM {schema}.jobs WHERE id = job AND {is_replaceable} AND {has_no_signals} AND {may_be_skipped}
     ) THEN
         PERFORM FROM {schema}.jobs WHERE id = job AND {is_replaceable} FOR UPDATE SKIP LOCKED;
         IF FOUND THEN
@@ -134,21 +134,6 @@ EXCEPTION WHEN {release_locks} OR serialization_failure THEN
 END
 {quote};
 
--- Keeps a new job with the same key from replacing this one, and taking the signals that its clean-up must see.
-CREATE OR REPLACE FUNCTION {schema}.begin_if_signalled(job_id bigint, workflow_id bigint) RETURNS void LANGUAGE plpgsql AS {quote}
-BEGIN
-    IF EXISTS (SELECT FROM {schema}.jobs WHERE id = job_id AND unique_key IS NOT NULL AND has_begun IS NULL AND NOT ({has_no_signals})) THEN
-        UPDATE {schema}.jobs SET run_id = workflow_id, has_begun = true
-        WHERE id = (SELECT id FROM {schema}.jobs WHERE id = job_id AND {is_replaceable} FOR NO KEY UPDATE SKIP LOCKED);
-        IF FOUND THEN
-            UPDATE {schema}.requeued_runs SET plain_job = NULL WHERE id = workflow_id;
-        END IF;
-    END IF;
--- Above READ COMMITTED, the job has been claimed since our snapshot.
-EXCEPTION WHEN serialization_failure THEN
-END
-{quote};
-
 -- Cancels a job at once and returns `cancelled`, or stores a request and returns `live` or `dead`.
 -- Returns null if there is no such live or dead job.
 CREATE OR REPLACE FUNCTION {schema}.request_cancel(now bigint, of_queue text, address bigint, in_tx boolean)
@@ -160,7 +145,6 @@ BEGIN
         IF {schema}.cancel_unstarted(now, target.job_id) THEN
             RETURN 'cancelled';
         END IF;
-        PERFORM {schema}.begin_if_signalled(target.job_id, target.workflow_id);
     ELSIF target.state IS DISTINCT FROM 'dead' THEN
         RETURN NULL;
     ELSIF NOT in_tx THEN

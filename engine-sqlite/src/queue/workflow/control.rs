@@ -45,11 +45,13 @@ const LOCATE_BY_KEY: &str = formatcp!(
         AND id > coalesce(({LATEST_DONE}), 0)
     LIMIT 1"
 );
-/// Keeps a new job with the same key from replacing workflow `?1`, and taking the signals that its clean-up must see.
-const BEGIN_IF_SIGNALLED: &str = formatcp!(
-    "UPDATE __alkstore_jobs SET has_begun = 1 WHERE id = {JOB} AND has_begun IS NULL
-        AND EXISTS (SELECT 1 FROM __alkstore_signals WHERE run_id = ?1 AND number > 0)"
-);
+const HAS_REQUEST_AND_SIGNAL: &str =
+    "SELECT 1 FROM __alkstore_signals WHERE run_id = ?1 AND number < 0
+    AND EXISTS (SELECT 1 FROM __alkstore_signals WHERE run_id = ?1 AND number > 0)";
+const MARK_BEGUN: [&str; 2] = [
+    formatcp!("UPDATE __alkstore_jobs SET has_begun = 1 WHERE id = {JOB}"),
+    formatcp!("UPDATE __alkstore_dead_jobs SET is_plain_requeue = 0 WHERE id = {JOB}"),
+];
 
 /// The columns of a request after `run_id`, for queue `?2` and time `?3`. The value is `null` in
 /// UTF-8, whatever the database's encoding.
@@ -77,6 +79,7 @@ pub(in crate::queue) const ALL: &[&str] = &[
     LOCATE_BY_ID,
     LOCATE_BY_KEY,
     FIND_QUEUE,
+    HAS_REQUEST_AND_SIGNAL,
     REQUEST,
     MARK_MEMBERS,
     REQUEST_FOR_MEMBERS,
@@ -142,7 +145,6 @@ async fn cancel_workflow(
         return Ok(CancelOutcome::Cancelled);
     }
     let (run_id, outcome) = if let Some(run_id) = mark_live_recipient(conn, now, queue, id).await? {
-        conn.execute(BEGIN_IF_SIGNALLED, &values![run_id]).await?;
         (run_id, CancelOutcome::Requested)
     } else if let Some(run_id) = mark_any_recipient(conn, queue, id).await? {
         (run_id, CancelOutcome::Dead)
@@ -150,8 +152,25 @@ async fn cancel_workflow(
         return Ok(CancelOutcome::NotFound);
     };
     conn.execute(REQUEST, &values![run_id, queue, now]).await?;
+    protect_signals(conn, run_id).await?;
     wake(conn, now, run_id).await?;
     Ok(outcome)
+}
+
+/// Treats a job that has both a request and signals as begun. Otherwise a new job with the same key could
+/// replace it, and take the signals that its clean-up must see.
+pub(super) async fn protect_signals(conn: &mut Executor<'_>, run_id: i64) -> SqlResult<()> {
+    let run_id = values![run_id];
+    if conn
+        .first::<i64>(HAS_REQUEST_AND_SIGNAL, &run_id)
+        .await?
+        .is_some()
+    {
+        for statement in MARK_BEGUN {
+            conn.execute(statement, &run_id).await?;
+        }
+    }
+    Ok(())
 }
 
 pub(in crate::queue) async fn end(

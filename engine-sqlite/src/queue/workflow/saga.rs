@@ -13,7 +13,7 @@ use crate::notify::wake_queue;
 use crate::queue::end::{CANCEL_ONE, Selection, finish};
 use crate::queue::fan_in::{self, AFTER_LEASES};
 use crate::queue::lease::claim_values;
-use crate::queue::row::CLAIM_IS_VALID;
+use crate::queue::row::{CLAIM_IS_VALID, WAITING};
 
 /// Makes releases without sagas refuse the database.
 pub(crate) const RAISE_VERSION: &str =
@@ -24,6 +24,12 @@ const OWES_HEADER: &str = "'\"alkstore-saga\":\"' || run_id || '/owes'";
 /// Matches live or dead jobs that may be deleted.
 pub(in crate::queue) const OWES_NOTHING: &str =
     formatcp!("coalesce(instr(headers, {OWES_HEADER}), 0) = 0");
+
+/// Matches jobs other than a compensation whose turn hasn't come at time `?3`. Deleting that would release the next one.
+pub(in crate::queue) const MAY_BE_SKIPPED: &str = formatcp!(
+    "(member_of IS NULL OR attempts + released > 0 OR coalesce(instr(headers, '\"alkstore-compensates\":'), 0) = 0
+        OR +claim_expires_at IS NOT '{WAITING}' AND +run_at <= ?3)"
+);
 
 /// Selects whether a request must prevent step `?6` of workflow `?5`, or no row if the claim is lost.
 const CHECK_REQUEST: &str = formatcp!(
@@ -39,6 +45,9 @@ const SET_DEAD_HEADERS: &str = "UPDATE __alkstore_dead_jobs SET headers = ?2 WHE
 const OUTLINE: &str = "SELECT *, NULL FROM __alkstore_steps
     WHERE run_id = ?1 AND kind IN ('join', 'compensation', 'pivot', 'cancelled') ORDER BY number";
 const BEGUN_MEMBERS: &str = "SELECT id FROM __alkstore_jobs WHERE member_of = ?1 AND has_begun";
+const CUT_OFF_MEMBERS: &str = "SELECT job FROM __alkstore_ended_members
+    WHERE fan_in = ?1 AND how <> 'done' AND CAST(output AS INTEGER) >= ?2";
+const REQUESTED: &str = "SELECT run_id FROM __alkstore_signals WHERE run_id = ?1 AND number < 0";
 const OWING_PAST_RETENTION: &str = formatcp!(
     "SELECT id FROM __alkstore_dead_jobs WHERE queue = ?1 AND purge_at <= ?2 AND instr(headers, {OWES_HEADER} || '\"')
     ORDER BY purge_at LIMIT {MAX_PER_STEP}"
@@ -72,6 +81,8 @@ pub(in crate::queue) const ALL: &[&str] = &[
     CHECK_REQUEST,
     OUTLINE,
     BEGUN_MEMBERS,
+    CUT_OFF_MEMBERS,
+    REQUESTED,
     OWING_PAST_RETENTION,
     LATEST_DONE,
     LATEST_CANCELLED,
@@ -130,6 +141,14 @@ pub(in crate::queue) async fn find(
     match filter {
         RunFilter::BegunMembers { fan_in } => {
             conn.rows(BEGUN_MEMBERS, &values![fan_in], |row| row.get(0))
+                .await
+        }
+        RunFilter::CutOffMembers { fan_in } => {
+            conn.rows(CUT_OFF_MEMBERS, &values![fan_in, now], |row| row.get(0))
+                .await
+        }
+        RunFilter::Requested { run_id } => {
+            conn.rows(REQUESTED, &values![run_id], |row| row.get(0))
                 .await
         }
         RunFilter::OwingPastRetention { queue } => {

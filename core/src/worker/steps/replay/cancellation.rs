@@ -27,6 +27,10 @@ impl ReplayState {
         state.phase.hears_requests() && !was_cancelled
     }
 
+    pub(crate) fn is_cleaning_up(&self) -> bool {
+        locked(&self.state).returned_cancellation.is_some()
+    }
+
     /// Returns the first steps that a cancelled workflow has skipped: stored ones that the handler
     /// never reached, and failed ones that it ignored.
     pub(crate) fn skipped_after_cancellation(&self) -> Vec<String> {

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Runner as _, WorkflowRunner};
 use crate::engine::{Engine, MemberEnd, SavedStep, StepKind, Topic};
 use crate::error::Error;
+use crate::headers::SAGA_PARENT;
 use crate::queue::builder::JobBuilder;
 use crate::queue::request::Sent;
 use crate::queue::run::VALUE_LIMIT;
@@ -17,6 +18,11 @@ use crate::worker::Failure;
 use crate::worker::steps::encode;
 use crate::worker::steps::replay::{Halt, StepError, StepGuard, failure};
 use crate::worker::steps::retry::shortened;
+
+/// Once a child has ended or been deleted, its parent's rollback can't find its children. They could then
+/// take effect after the parent's compensations.
+const UNCOVERED_CHILDREN: &str = "this workflow is a saga's child, so it can only start children of its own while it \
+    owes; call `add_compensation` first, or let the saga start them";
 
 /// Why [`Attempt::call`](crate::worker::Attempt::call) got no output from its child job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -55,7 +61,7 @@ impl<E: Engine> WorkflowRunner<E> {
     pub(crate) async fn join<T: Serialize + Sync, R: Sent>(
         &self,
         mut step: StepGuard<'_>,
-        children: JobBuilder<'_, E, T, R>,
+        mut children: JobBuilder<'_, E, T, R>,
         timeout: Duration,
         value: JoinValue,
     ) -> Result<Vec<u8>, StepError> {
@@ -64,6 +70,13 @@ impl<E: Engine> WorkflowRunner<E> {
                 .save_without_tx(&self.new_step(&mut step, None, Some(timeout)))
                 .await?;
             return self.finish_join(step, saved, timeout, value).await;
+        }
+
+        let job = &self.claimed.job;
+        if self.replay.phase().owes() {
+            children = children.header(SAGA_PARENT, job.run_or_own_id().to_string());
+        } else if job.headers.get(SAGA_PARENT).is_some() && !self.replay.is_cleaning_up() {
+            return Err(step.refuse(&UNCOVERED_CHILDREN).into());
         }
 
         let (mut tx, permit) = self.begin_step(step.name).await?;
