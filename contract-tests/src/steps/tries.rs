@@ -68,8 +68,10 @@ pub(super) async fn only_errors_and_timeouts_use_tries<H: Harness>(h: &H) {
     for (time, tries, error) in [(HOUR / 2, 1, "timed out after 1ms"), (HOUR, 2, "attempt 3")] {
         runs.drain(&worker, time).await;
         let steps = runs.queue.workflow(id).steps().await.unwrap();
-        let expected = serde_json::json!({ "tries": tries, "error": error });
-        assert_eq!(steps[0].value_as().unwrap(), Some(expected));
+        let value: serde_json::Value = steps[0].value_as().unwrap().unwrap();
+        let since = value["since"].as_i64().unwrap();
+        let expected = serde_json::json!({ "since": since, "tries": tries, "error": error });
+        assert_eq!(value, expected);
     }
     assert_eq!(runs.done(&worker, HOUR).await, 0);
     let step = &runs.queue.workflow(id).steps().await.unwrap()[0];

@@ -36,7 +36,10 @@ pub(in crate::steps) async fn suspended_workflows_are_told_apart_from_delayed_jo
         assert_eq!(*job, runs.job(job.id).await);
         let mut step = runs.store.steps(job).await.unwrap().remove(0);
         assert_eq!(step.suspended_at, Some(suspended_at));
-        step.value = None;
+        // Only engines with the `Outages` extension return a retry's value.
+        if step.kind != StepKind::Retry || wait.as_ref().is_some_and(|wait| wait.value.is_none()) {
+            step.value = None;
+        }
         assert_eq!(wait, Some(step));
     }
 }
