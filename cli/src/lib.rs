@@ -33,8 +33,8 @@ pub use alkstore_dashboard::serve;
 pub use commands::run;
 
 use alkstore_dashboard::{
-    children, doctor, fan_ins, jobs, label, output, payload, policy, privacy, repair, sagas,
-    schedules, selection, timeline, waits, workflows,
+    children, doctor, fan_ins, jobs, label, outages, output, payload, policy, privacy, repair,
+    sagas, schedules, selection, timeline, waits, why, workflows,
 };
 
 /// The CLI only prints errors, so it doesn't need their types.

@@ -21,6 +21,8 @@ pub mod jobs;
 #[doc(hidden)]
 pub mod label;
 #[doc(hidden)]
+pub mod outages;
+#[doc(hidden)]
 pub mod output;
 #[doc(hidden)]
 pub mod payload;
@@ -40,6 +42,8 @@ pub mod selection;
 pub mod timeline;
 #[doc(hidden)]
 pub mod waits;
+#[doc(hidden)]
+pub mod why;
 #[doc(hidden)]
 pub mod workflows;
 

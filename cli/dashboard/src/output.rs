@@ -1,6 +1,6 @@
 //! Formatting shared by the CLI and the dashboard.
 
-use alkstore::Job;
+use alkstore::{BoxedStore, Job};
 use jiff::Timestamp;
 
 /// Drops the large parts of a job, which no table shows.
@@ -61,9 +61,11 @@ pub fn jobs(count: u64) -> String {
     format!("{count} job{}", if count == 1 { "" } else { "s" })
 }
 
-/// Returns the current Unix time in seconds.
-pub fn now() -> i64 {
-    Timestamp::now().as_second()
+/// Returns the store's Unix time in seconds. Stored times come from that clock, which may differ from
+/// this host's.
+pub async fn store_now(store: &BoxedStore) -> alkstore::Result<i64> {
+    let now = store.now().await?;
+    Ok(Timestamp::try_from(now).map_or(i64::MAX, |now| now.as_second()))
 }
 
 /// Payload previews are truncated to this many characters.
