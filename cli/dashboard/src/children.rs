@@ -1,7 +1,9 @@
 //! A sample of the jobs that a workflow's joins have sent.
 
+use std::collections::BTreeMap;
+
 use alkstore::engine::Operate as _;
-use alkstore::{BoxedStore, FanIn, MemberEnd};
+use alkstore::{BoxedStore, FanIn, MemberEnd, Step};
 use serde::Serialize;
 
 use crate::workflows::Workflow;
@@ -43,13 +45,7 @@ impl Child {
 
 pub async fn of(store: &BoxedStore, workflow: &Workflow) -> Result<Vec<Join>> {
     let mut joins = Vec::new();
-    let steps = Vec::from_iter(
-        workflow
-            .steps
-            .iter()
-            .filter_map(|step| Some((step, step.fan_in?))),
-    );
-    for &(step, id) in &steps[steps.len().saturating_sub(MAX_JOINS)..] {
+    for (step, id) in latest_joins(&workflow.steps) {
         let Some(fan_in) = store.fan_in(id).await? else {
             continue;
         };
@@ -86,6 +82,36 @@ pub async fn of(store: &BoxedStore, workflow: &Workflow) -> Result<Vec<Join>> {
         });
     }
     Ok(joins)
+}
+
+/// Returns the children of the latest joins that have only one, as a `call` does, by step number.
+pub(crate) async fn only_children(
+    store: &BoxedStore,
+    steps: &[Step],
+) -> Result<BTreeMap<i64, i64>> {
+    let mut children = BTreeMap::new();
+    for (step, id) in latest_joins(steps) {
+        let fan_in = store.fan_in(id).await?;
+        if fan_in.is_none_or(|fan_in| fan_in.members != 1) {
+            continue;
+        }
+        let mut child = store.engine().list_live_members(id, 1).await?.pop();
+        if child.is_none() {
+            child = store
+                .ended_members(id, 0, 1)
+                .await?
+                .pop()
+                .map(|ended| ended.id);
+        }
+        children.extend(child.map(|child| (step.number, child)));
+    }
+    Ok(children)
+}
+
+/// Returns the latest joins in order, each with its fan-in's id.
+fn latest_joins(steps: &[Step]) -> Vec<(&Step, i64)> {
+    let mut joins = Vec::from_iter(steps.iter().filter_map(|step| Some((step, step.fan_in?))));
+    joins.split_off(joins.len().saturating_sub(MAX_JOINS))
 }
 
 /// Says what became of a dead child. A join keeps the first outcome, whatever happens later.

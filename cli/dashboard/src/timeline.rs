@@ -1,8 +1,9 @@
 //! A job's steps, waits, signals and errors, merged in order of time.
 
 use alkstore::{Job, Step, StepKind};
-use serde::Deserialize;
+use serde::de::IgnoredAny;
 
+use crate::outages::{Tries, is_polling};
 use crate::output::{time, truncate};
 use crate::privacy::Privacy;
 use crate::sagas::{self, Compensation};
@@ -34,6 +35,8 @@ pub struct Entry {
     pub kind: &'static str,
     pub state: String,
     pub value: String,
+    /// The step's only child, which `value` names too.
+    pub child: Option<i64>,
 }
 
 pub fn of(job: &Job, workflow: &Workflow, privacy: Privacy) -> Vec<Entry> {
@@ -43,6 +46,7 @@ pub fn of(job: &Job, workflow: &Workflow, privacy: Privacy) -> Vec<Entry> {
     for step in &workflow.steps[earlier..] {
         // Steps stay in order even if one has no time, or the clock went backwards.
         previous = previous.max(step.ended_at.or(step.suspended_at));
+        let child = workflow.only_children.get(&step.number).copied();
         entries.push(Entry {
             at: previous.unwrap_or(job.created_at),
             source: if step.ended_at.is_some() {
@@ -54,9 +58,18 @@ pub fn of(job: &Job, workflow: &Workflow, privacy: Privacy) -> Vec<Entry> {
             },
             step: Some(step.number),
             name: name(step),
-            kind: original_kind(step).name(),
+            kind: if is_call(step, child) {
+                "call"
+            } else {
+                original_kind(step).name()
+            },
             state: state(job, step),
-            value: value(step, privacy),
+            value: match child {
+                Some(id) if has_call_result(step) => format!("job {id}: {}", value(step, privacy)),
+                Some(id) => format!("job {id}"),
+                None => value(step, privacy),
+            },
+            child,
         });
     }
     entries.extend(job.errors.iter().map(|error| Entry {
@@ -70,6 +83,7 @@ pub fn of(job: &Job, workflow: &Workflow, privacy: Privacy) -> Vec<Entry> {
             None => String::new(),
         },
         value: privacy.text(&error.message).to_owned(),
+        child: None,
     }));
     entries.extend(workflow.signals.iter().take(MAX_ROWS).map(|signal| Entry {
         at: signal.sent_at,
@@ -79,6 +93,7 @@ pub fn of(job: &Job, workflow: &Workflow, privacy: Privacy) -> Vec<Entry> {
         kind: "signal",
         state: "sent, not consumed".to_owned(),
         value: cell(&signal.value, privacy),
+        child: None,
     }));
     entries.extend(workflow.cancel_requested_at.map(|at| {
         Entry {
@@ -91,6 +106,7 @@ pub fn of(job: &Job, workflow: &Workflow, privacy: Privacy) -> Vec<Entry> {
                 .unwrap_or("pending until a wait receives it")
                 .to_owned(),
             value: String::new(),
+            child: None,
         }
     }));
     entries.sort_by_key(|entry| (entry.at, entry.source));
@@ -113,18 +129,23 @@ pub fn omissions(job: &Job, workflow: &Workflow) -> Vec<String> {
 /// Summarizes a step's stored value.
 pub fn value(step: &Step, privacy: Privacy) -> String {
     match (step.kind, step.fan_in) {
-        (_, Some(id)) => format!("fan-in {id}"),
+        (_, Some(id)) if !has_call_result(step) => format!("fan-in {id}"),
         (StepKind::Cancelled, None) => String::new(),
         (StepKind::Compensation, None) => {
             let job = Compensation::of(step);
             let payload = cell(job.payload.as_bytes(), privacy);
             format!("in {}: {payload}", job.queue_label())
         }
-        (StepKind::Retry | StepKind::Failed, None) => match step.value_as() {
-            Ok(Some(FailedTries { tries, error })) => {
-                format!("try {tries}: {}", cell(error.as_bytes(), privacy))
+        (StepKind::Retry | StepKind::Failed, None) => match Tries::of(step) {
+            Some(last) => {
+                let what = if last.is_polling { "poll" } else { "try" };
+                format!(
+                    "{what} {}: {}",
+                    last.tries,
+                    cell(last.error.as_bytes(), privacy)
+                )
             }
-            _ => String::new(),
+            None => String::new(),
         },
         _ => step
             .value
@@ -152,6 +173,7 @@ pub fn cell(value: &[u8], privacy: Privacy) -> String {
 fn state(job: &Job, step: &Step) -> String {
     let deadline = step.deadline.map(time).unwrap_or_default();
     match step.kind {
+        StepKind::Retry if is_polling(step) => format!("not ready, next poll at {deadline}"),
         StepKind::Retry => format!("next try at {deadline}"),
         StepKind::Failed | StepKind::Cancelled => step.kind.to_string(),
         StepKind::Compensation if sagas::owes(job) => "owed".to_owned(),
@@ -169,11 +191,18 @@ fn state(job: &Job, step: &Step) -> String {
     }
 }
 
-/// The value of a step whose kind is `Retry` or `Failed`.
-#[derive(Deserialize)]
-struct FailedTries {
-    tries: i64,
-    error: String,
+/// Returns whether a step is a finished `call`, which stores a `Result`. A `join` stores its counts.
+fn has_call_result(step: &Step) -> bool {
+    step.kind == StepKind::Join
+        && matches!(
+            step.value_as::<Result<IgnoredAny, IgnoredAny>>(),
+            Ok(Some(_))
+        )
+}
+
+/// Until it has a result, we can't tell a `call` from a `join` of one child.
+fn is_call(step: &Step, child: Option<i64>) -> bool {
+    has_call_result(step) || (child.is_some() && step.ended_at.is_none())
 }
 
 /// Returns the kind that a step had before it failed or was cancelled.

@@ -2,15 +2,20 @@
 
 use alkstore::{BoxedStore, Count, Job, JobState, QueueStats, Step, StepKind, WaitFilter};
 
-use crate::output::{duration, now, truncate};
-use crate::{Result, label};
+use crate::output::{duration, truncate};
+use crate::{Result, label, outages};
 
 /// The most workflows per queue that are read to make a count exact.
 const MAX_RECOUNTED: usize = 100;
 
 /// Says what a workflow is waiting for, and how long it has waited.
 pub fn describe(wait: &Step, now: i64) -> String {
-    let what = format!("{} \"{}\"", wait.kind, truncate(&wait.name, 60));
+    let kind = if outages::is_polling(wait) {
+        "poll"
+    } else {
+        wait.kind.name()
+    };
+    let what = format!("{kind} \"{}\"", truncate(&wait.name, 60));
     match wait.suspended_at {
         Some(since) => format!(
             "{what}, {} so far",
@@ -48,7 +53,11 @@ pub fn only_delayed(queue: &QueueStats) -> Count {
 }
 
 /// Like [`only_delayed`], but exact for queues with few suspended workflows.
-pub async fn count_delayed(store: &BoxedStore, queues: &[QueueStats]) -> Result<Vec<Count>> {
+pub async fn count_delayed(
+    store: &BoxedStore,
+    queues: &[QueueStats],
+    now: i64,
+) -> Result<Vec<Count>> {
     let mut counts = Vec::new();
     for stats in queues {
         let mut count = only_delayed(stats);
@@ -60,7 +69,7 @@ pub async fn count_delayed(store: &BoxedStore, queues: &[QueueStats]) -> Result<
             if page.next.is_none() {
                 count = stats.delayed;
                 for job in page.jobs {
-                    let is_delayed = job.state == JobState::Pending && job.run_at > now();
+                    let is_delayed = job.state == JobState::Pending && job.run_at > now;
                     count.at_least = count.at_least.saturating_sub(is_delayed.into());
                 }
             }

@@ -1,11 +1,13 @@
 //! A workflow's stored state.
 
+use std::collections::BTreeMap;
+
 use alkstore::engine::Queues as _;
 use alkstore::{BoxedStore, Job, JobState, Signal, Step, StepKind};
 use serde::Serialize;
 
-use crate::output::{now, time};
-use crate::{Result, label, sagas};
+use crate::output::time;
+use crate::{Result, children, label, outages, sagas};
 
 pub const SIGNAL_NOT_SENT: &str =
     "no matching unfinished job in this queue; the signal was not sent";
@@ -19,6 +21,9 @@ pub struct Workflow {
     pub signals: Vec<Signal>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cancel_requested_at: Option<i64>,
+    /// The children of the latest joins that have only one, by step number.
+    #[serde(skip)]
+    pub only_children: BTreeMap<i64, i64>,
 }
 
 impl Workflow {
@@ -30,9 +35,11 @@ impl Workflow {
         } else {
             None
         };
+        let steps = store.steps(job).await?;
         Ok(Self {
             cancel_requested_at,
-            steps: store.steps(job).await?,
+            only_children: children::only_children(store, &steps).await?,
+            steps,
             signals: store.signals(job).await?,
         })
     }
@@ -67,9 +74,9 @@ impl Workflow {
     }
 
     /// Describes what the job is waiting for, if it is suspended.
-    pub fn waits_for(&self, job: &Job) -> Option<String> {
+    pub fn waits_for(&self, job: &Job, now: i64) -> Option<String> {
         let wait = self.wait(job)?;
-        if job.state == JobState::Waiting && job.run_at <= now() {
+        if job.state == JobState::Waiting && job.run_at <= now {
             return Some("room in its group".to_owned());
         }
         let name = &wait.name;
@@ -77,6 +84,9 @@ impl Workflow {
         Some(match wait.kind {
             StepKind::Signal => format!("the signal \"{name}\", until {until}"),
             StepKind::Join => format!("the jobs of \"{name}\", until {until}"),
+            StepKind::Retry if outages::is_polling(wait) => {
+                format!("the next poll of \"{name}\" at {until}")
+            }
             StepKind::Retry => format!("the next try of \"{name}\" at {until}"),
             _ => format!("the end of the sleep \"{name}\" at {until}"),
         })

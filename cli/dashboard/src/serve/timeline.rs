@@ -35,6 +35,7 @@ pub(super) fn show(dashboard: &Dashboard, job: &Job, workflow: &Workflow) -> Mar
                     @if let Some(number) = entry.step { (number) ". " }
                     strong { (entry.name) } " " span.note { (entry.kind) } " " span.state { (entry.state) }
                     @if !entry.value.is_empty() { div { code { (entry.value) } } }
+                    @if let Some(child) = entry.child { div { a href=(job_link(child)) { "Show job " (child) } } }
                 }
                 @if let Some(number) = entry.step.filter(|number| can_restart_from(*number)) {
                     a href=(restart::preview_link(job, number)) { "Restart from here…" }
