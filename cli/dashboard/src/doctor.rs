@@ -1,17 +1,18 @@
 //! The checks behind `doctor`, which look for problems and suggest a fix for each.
 
 mod fan_ins;
+mod outages;
 mod queues;
 mod sagas;
 mod streams;
 mod workflows;
 
 use alkstore::engine::{BloatedIndex, Operate as _};
-use alkstore::{BoxedStore, Job, Stats};
+use alkstore::{BoxedStore, Count, Job, Stats};
 use serde::Serialize;
 
 use crate::Result;
-use crate::output::{duration, now, truncate};
+use crate::output::{duration, store_now, truncate};
 use crate::privacy::Privacy;
 
 /// A schedule is reported once it is overdue by more than this many seconds.
@@ -30,6 +31,40 @@ pub struct Finding {
     pub is_hint: bool,
     /// Up to `MAX_NAMED` of the jobs concerned.
     pub jobs: Vec<NamedJob>,
+    /// Replaces `advice` in the dashboard. Present whenever that names a CLI command.
+    #[serde(skip)]
+    pub remedy: Option<Remedy>,
+    /// For a finding about retrying jobs, the queue's label and how many of its jobs are retrying.
+    #[serde(skip)]
+    pub retrying: Option<(String, Count)>,
+}
+
+/// Advice for the dashboard's users.
+#[derive(Debug, Clone)]
+pub struct Remedy {
+    /// Names no CLI command.
+    pub advice: &'static str,
+    /// The text and relative URL of a link to the page that has the buttons.
+    pub link: Option<(&'static str, String)>,
+}
+
+impl Remedy {
+    /// Links to a queue's jobs in one state.
+    fn jobs(advice: &'static str, label: &str, state: &str) -> Self {
+        let name = String::from_iter(form_urlencoded::byte_serialize(label.as_bytes()));
+        let url = format!("queue?name={name}&state={state}");
+        Self {
+            advice,
+            link: Some(("Show the jobs", url)),
+        }
+    }
+
+    fn job(advice: &'static str, id: i64) -> Self {
+        Self {
+            advice,
+            link: Some(("Show the job", format!("job?id={id}"))),
+        }
+    }
 }
 
 /// The most jobs that one finding names.
@@ -70,11 +105,9 @@ pub fn count_problems(findings: &[Finding]) -> usize {
 pub async fn examine(store: &BoxedStore, privacy: Privacy) -> Result<Vec<Finding>> {
     store.ping().await?;
     let stats = store.stats().await?;
-    // Schedules fire by the database server's clock, so correct for clock skew.
-    let clock_skew_s = stats.facts.get("clock_ahead_s").copied().unwrap_or(0);
-    let now = now().saturating_add(clock_skew_s);
-    let mut findings = queues::examine(store, &stats.queues, privacy).await?;
-    findings.extend(fan_ins::examine(store, now).await?);
+    let now = store_now(store).await?;
+    let mut findings = queues::examine(store, &stats.queues, now, privacy).await?;
+    findings.extend(fan_ins::examine(store, &stats.queues, now).await?);
     for stream in &stats.streams {
         findings.extend(streams::examine(store, stream, now).await?);
     }
@@ -102,7 +135,7 @@ fn bloat_hint(index: BloatedIndex) -> Finding {
         advice: "end any long transaction, then rebuild the index",
         sql: Some(index.rebuild_sql),
         is_hint: true,
-        jobs: Vec::new(),
+        ..Finding::default()
     }
 }
 

@@ -25,6 +25,7 @@ mod migrate;
 mod migrate_timeout;
 #[path = "../releases/at_ae310f8/engine.rs"]
 mod old_engine;
+mod outages;
 mod policies;
 mod produce;
 mod repairs;

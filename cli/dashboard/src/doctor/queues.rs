@@ -5,9 +5,9 @@ use std::time::Duration;
 use alkstore::engine::Queues as _;
 use alkstore::{BoxedStore, Count, JobState, QueueStats};
 
-use super::{Finding, MAX_NAMED, NamedJob, sagas};
+use super::{Finding, MAX_NAMED, NamedJob, Remedy, outages, sagas};
 use crate::jobs::List;
-use crate::output::{duration, now};
+use crate::output::duration;
 use crate::privacy::Privacy;
 use crate::{Result, label, output};
 
@@ -22,6 +22,7 @@ const SAMPLE_PAUSE: Duration = Duration::from_millis(50);
 pub(super) async fn examine(
     store: &BoxedStore,
     queues: &[QueueStats],
+    now: i64,
     privacy: Privacy,
 ) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
@@ -32,14 +33,19 @@ pub(super) async fn examine(
         if backlog_s.is_some() && queue.policy.is_limited() && is_throttled(store, queue).await? {
             backlog_s = None;
         }
-        let (dead_sagas, covers_all_dead) = sagas::examine(store, queue, privacy).await?;
+        findings.extend(outages::retrying(store, queue, now, privacy).await?);
+        let (failed_steps, are_all_failed_steps) =
+            outages::failed_steps(store, queue, privacy).await?;
+        findings.extend(failed_steps);
+        let (dead_sagas, are_all_sagas) = sagas::examine(store, queue, privacy).await?;
         findings.extend(dead_sagas);
+        let covers_all_dead = are_all_failed_steps || are_all_sagas;
         for (mut finding, state) in check_queue(queue, backlog_s) {
             if covers_all_dead && state == Some(JobState::Dead) {
                 continue;
             }
             if let Some(state) = state {
-                finding.jobs = examples(store, queue, state, privacy).await?;
+                finding.jobs = examples(store, queue, state, now, privacy).await?;
             }
             findings.push(finding);
         }
@@ -55,6 +61,7 @@ async fn examples(
     store: &BoxedStore,
     stats: &QueueStats,
     state: JobState,
+    now: i64,
     privacy: Privacy,
 ) -> Result<Vec<NamedJob>> {
     // Ready jobs are listed before delayed ones, and expired leases before valid ones.
@@ -68,7 +75,7 @@ async fn examples(
     let queue = label::queue(store, &label::from_stats(stats))?;
     let mut jobs = List::State(state).batch(&queue, None, limit).await?.jobs;
     // A ready job with an expiry is the exception: it comes after the delayed jobs.
-    jobs.retain(|job| state != JobState::Pending || job.run_at <= now());
+    jobs.retain(|job| state != JobState::Pending || job.run_at <= now);
     Ok(jobs.iter().map(|job| NamedJob::new(job, privacy)).collect())
 }
 
@@ -115,15 +122,23 @@ async fn check_groups(store: &BoxedStore, name: &str, privacy: Privacy) -> Resul
         ),
         advice: "retry the job in its original position with `alkstore requeue`, or skip it \
              with `alkstore purge`",
-        sql: None,
-        is_hint: false,
+        remedy: Some(Remedy::job(
+            "requeue the job to retry it in its original position, or delete it to skip it",
+            held.dead_job,
+        )),
         jobs: vec![NamedJob::without_key(held.dead_job)],
+        ..Finding::default()
     }));
     if held.len() > MAX_GROUPS {
         findings.push(Finding {
             subject: format!("queue {name}"),
             finding: format!("more than {MAX_GROUPS} groups are held up"),
             advice: "list the dead jobs with `alkstore jobs --dead`",
+            remedy: Some(Remedy::jobs(
+                "requeue or delete the dead jobs",
+                name,
+                "dead",
+            )),
             ..Finding::default()
         });
     }
@@ -133,11 +148,13 @@ async fn check_groups(store: &BoxedStore, name: &str, privacy: Privacy) -> Resul
 /// Returns each finding with the state of the jobs that it is about, if any.
 fn check_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<(Finding, Option<JobState>)> {
     let mut findings = Vec::new();
-    let mut add = |finding, advice, state| {
+    let name = label::from_stats(queue);
+    let mut add = |finding, advice, remedy, state| {
         let finding = Finding {
-            subject: format!("queue {}", label::from_stats(queue)),
+            subject: format!("queue {name}"),
             finding,
             advice,
+            remedy,
             ..Finding::default()
         };
         findings.push((finding, state));
@@ -147,6 +164,7 @@ fn check_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<(Finding, Opti
             "an import has not finished".to_owned(),
             "rerun the import with the same name",
             None,
+            None,
         );
         return findings;
     }
@@ -154,6 +172,7 @@ fn check_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<(Finding, Opti
         add(
             "paused".to_owned(),
             "resume the queue with `alkstore resume`",
+            Some(Remedy::jobs("resume the queue", &name, "pending")),
             None,
         );
     } else if let Some(age) = backlog_s {
@@ -169,6 +188,7 @@ fn check_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<(Finding, Opti
         add(
             waiting,
             "start a worker for this queue, or add more workers",
+            None,
             Some(if queue.ready.at_least > 0 {
                 JobState::Pending
             } else {
@@ -184,6 +204,7 @@ fn check_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<(Finding, Opti
         add(
             finding,
             "a worker crashed; the jobs will be recovered when a worker next polls this queue",
+            None,
             Some(JobState::Processing),
         );
     }
@@ -195,6 +216,11 @@ fn check_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<(Finding, Opti
         add(
             dead,
             "see the errors with `alkstore jobs --dead`, then retry with `alkstore requeue`",
+            Some(Remedy::jobs(
+                "look at the errors, fix the cause, then requeue the jobs",
+                &name,
+                "dead",
+            )),
             Some(JobState::Dead),
         );
     }

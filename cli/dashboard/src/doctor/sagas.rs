@@ -3,7 +3,7 @@
 use alkstore::engine::Queues as _;
 use alkstore::{BoxedStore, Job, QueueStats, SagaState};
 
-use super::{Finding, MAX_NAMED, NamedJob};
+use super::{Finding, MAX_NAMED, NamedJob, Remedy};
 use crate::privacy::Privacy;
 use crate::{Result, label, sagas};
 
@@ -13,6 +13,7 @@ struct Kind {
     singular: &'static str,
     plural: &'static str,
     advice: &'static str,
+    remedy: &'static str,
 }
 
 const KINDS: [Kind; 4] = [
@@ -23,12 +24,16 @@ const KINDS: [Kind; 4] = [
         advice: "its point of no return may have taken effect: retry that step with `alkstore \
                  requeue`, unless a parent workflow has been rolled back meanwhile; if you are sure \
                  that the step had no effect, `alkstore purge` runs the compensations",
+        remedy: "its point of no return may have taken effect: requeue it to retry that step, unless \
+                 a parent workflow has been rolled back meanwhile; if you are sure that the step had \
+                 no effect, delete it to run the compensations",
     },
     Kind {
         matches: |job| job.saga_state() == Some(SagaState::Owing),
         singular: "dead workflow still owes compensations",
         plural: "dead workflows still owe compensations",
         advice: "carry on with `alkstore requeue`, or run the compensations with `alkstore purge`",
+        remedy: "requeue it to carry on, or delete it to run the compensations",
     },
     Kind {
         matches: |job| job.compensates().is_some() && !sagas::is_rolled_back(job),
@@ -36,6 +41,7 @@ const KINDS: [Kind; 4] = [
         plural: "dead compensations",
         advice: "an effect has not been undone: see the error with `alkstore job`, then retry \
                  with `alkstore requeue`",
+        remedy: "an effect has not been undone: look at the error, then requeue the job",
     },
     Kind {
         matches: sagas::is_rolled_back,
@@ -43,6 +49,7 @@ const KINDS: [Kind; 4] = [
         plural: "dead workflows were rolled back",
         advice: "it can't run again: see the error with `alkstore job`, then delete it with \
                  `alkstore purge`",
+        remedy: "it can't run again: look at the error, then delete it",
     },
 ];
 
@@ -85,6 +92,7 @@ pub(super) async fn examine(
             subject: format!("queue {name}"),
             finding: format!("{at_least}{count} {what}"),
             advice: kind.advice,
+            remedy: Some(Remedy::jobs(kind.remedy, &name, "dead")),
             jobs,
             ..Finding::default()
         });

@@ -9,7 +9,7 @@ use std::time::Duration;
 use alkstore::engine::Operate as _;
 use alkstore::{BoxedStore, Job, QueueActivity, QueueStats, StepKind, WaitFilter};
 
-use super::{Finding, MAX_NAMED, NamedJob};
+use super::{Finding, MAX_NAMED, NamedJob, Remedy};
 use crate::output::duration;
 use crate::privacy::Privacy;
 use crate::{Result, label, waits};
@@ -115,9 +115,13 @@ async fn unexpected_signals(
                 duration(now.saturating_sub(first.sent_at))
             ),
             advice: "if the name is misspelled, send the right signal with `alkstore signal`",
-            sql: None,
+            remedy: Some(Remedy::job(
+                "if the name is misspelled, send the right signal from the job's page",
+                first.job,
+            )),
             is_hint: true,
             jobs,
+            ..Finding::default()
         });
     }
     Ok(findings)
@@ -196,13 +200,17 @@ fn long_waits(
             duration(longest_s)
         ),
         advice: "if the signal was lost, send it with `alkstore signal`",
-        sql: None,
+        remedy: Some(Remedy::job(
+            "if the signal was lost, send it from the job's page",
+            waits.first()?.job.id,
+        )),
         is_hint: true,
         jobs: waits
             .into_iter()
             .take(MAX_NAMED)
             .map(|wait| wait.job)
             .collect(),
+        ..Finding::default()
     })
 }
 
