@@ -29,6 +29,7 @@ mod signal;
 mod stats;
 mod streams;
 mod terminal;
+mod why;
 
 use std::process::ExitCode;
 
@@ -82,6 +83,7 @@ async fn execute(arguments: Arguments) -> Result<u8> {
         Command::Locks => stats::locks(&store, &output).await,
         Command::Jobs(list) => jobs::jobs(&store, &list, &output).await,
         Command::Job(address) => jobs::job(&store, &address, &output).await,
+        Command::Why { job, queue } => why::why(&store, queue.as_deref(), &job, &output).await,
         Command::RequestCancel(request) => {
             request_cancel::request_cancel(&store, &request, &output).await
         }

@@ -59,6 +59,14 @@ pub(crate) enum Command {
     Jobs(Jobs),
     /// Show a job's details, payload, progress, output, errors and workflow timeline
     Job(JobAddress),
+    /// Explain why a job isn't running, and what would help
+    Why {
+        /// Id or exact unique key of the job
+        job: String,
+        /// Search only this queue or `outbox:NAME`
+        #[arg(long)]
+        queue: Option<String>,
+    },
     /// Enqueue one job, or an atomic batch from stdin
     Enqueue(Enqueue),
     /// Publish one event, or an atomic batch from stdin

@@ -1,7 +1,7 @@
-//! Looking up one job. The returned job's `queue` is a label, not the stored name.
+//! Looking up jobs by id or key. A returned job's `queue` is a label, not the stored name.
 
 use alkstore::engine::{Operate as _, Queues as _, Transfer as _};
-use alkstore::{BoxedStore, Job};
+use alkstore::{BoxedEngine, BoxedStore, Error, Job, Queue};
 
 use crate::{Result, label};
 
@@ -45,6 +45,52 @@ pub async fn by_id(store: &BoxedStore, queue: Option<&str>, id: i64) -> Result<O
         }
     }
     Ok(None)
+}
+
+/// Finds the job with this id, and each queue's latest job with this exact key, in any state.
+/// Searches all queues unless one is given.
+pub async fn by_id_or_key(store: &BoxedStore, queue: Option<&str>, text: &str) -> Result<Vec<Job>> {
+    let mut found = Vec::new();
+    if let Ok(id) = text.parse() {
+        found.extend(by_id(store, queue, id).await?);
+    }
+    if !store.engine().has_run_control() {
+        return Ok(found);
+    }
+    let mut queues = Vec::new();
+    if let Some(name) = queue {
+        queues.push((name.to_owned(), label::queue(store, name)?));
+    } else {
+        let mut stored = store.engine().list_queues(i64::MAX).await?;
+        stored.sort_unstable();
+        // Reserved queues, such as the marker of an unfinished import, can't be opened.
+        queues.extend(stored.iter().filter_map(|stored| {
+            let name = label::from_stored(stored);
+            label::queue(store, &name).ok().map(|queue| (name, queue))
+        }));
+    }
+    for (name, queue) in queues {
+        if let Some(job) = by_key(store, &queue, text).await?
+            && found.iter().all(|other| other.id != job.id)
+        {
+            found.push(labelled(job, name));
+        }
+    }
+    Ok(found)
+}
+
+async fn by_key(store: &BoxedStore, queue: &Queue<BoxedEngine>, key: &str) -> Result<Option<Job>> {
+    let workflow = queue.workflow_by_key(key);
+    let found = if store.engine().has_sagas() {
+        workflow.latest().await
+    } else {
+        workflow.get().await
+    };
+    match found {
+        // No job has a key that is invalid.
+        Err(Error::InvalidName { .. }) => Ok(None),
+        found => Ok(found?),
+    }
 }
 
 async fn in_queue(store: &BoxedStore, name: &str, id: i64) -> Result<Option<Job>> {

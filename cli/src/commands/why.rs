@@ -1,0 +1,128 @@
+//! The `why` command.
+
+use alkstore::{BoxedStore, Job};
+use serde::Serialize;
+
+use super::terminal::{Output, escape};
+use super::{NOT_FOUND, SUCCESS};
+use crate::Result;
+use crate::jobs::{NOT_FOUND_HINT, find};
+use crate::privacy::Privacy;
+use crate::why::{Action, Cause, explain};
+
+#[derive(Serialize)]
+struct Explained {
+    id: i64,
+    queue: String,
+    #[serde(flatten)]
+    first: Advised,
+    also: Vec<Advised>,
+}
+
+/// A cause, with the command that follows its advice.
+#[derive(Serialize)]
+struct Advised {
+    #[serde(flatten)]
+    cause: Cause,
+    command: Option<String>,
+}
+
+pub(crate) async fn why(
+    store: &BoxedStore,
+    queue: Option<&str>,
+    id_or_key: &str,
+    output: &Output,
+) -> Result<u8> {
+    let mut answers = Vec::new();
+    for job in find::by_id_or_key(store, queue, id_or_key).await? {
+        let answer = explain(store, &job, Privacy::Shown).await?;
+        let advise = |cause: Cause| Advised {
+            command: cause.action.as_ref().map(|action| command(&job, action)),
+            cause,
+        };
+        answers.push(Explained {
+            id: job.id,
+            queue: job.queue.clone(),
+            first: advise(answer.cause),
+            also: answer.also.into_iter().map(advise).collect(),
+        });
+    }
+    if answers.is_empty() {
+        eprintln!("alkstore: there is no job with this id or key; {NOT_FOUND_HINT}");
+        return Ok(NOT_FOUND);
+    }
+    output.print(&answers, || {
+        Vec::from_iter(answers.iter().map(show)).join("\n\n")
+    })?;
+    Ok(SUCCESS)
+}
+
+fn show(answer: &Explained) -> String {
+    let mut lines = vec![format!("job {} in {}", answer.id, escape(&answer.queue))];
+    let others = answer.also.iter().map(|other| ("Also: ", other));
+    for (prefix, Advised { cause, command }) in [("", &answer.first)].into_iter().chain(others) {
+        lines.push(format!("{prefix}{}", escape(&cause.explanation)));
+        lines.extend(cause.advice.map(str::to_owned));
+        lines.extend(command.iter().map(|command| format!("    {command}")));
+    }
+    lines.join("\n")
+}
+
+fn command(job: &Job, action: &Action) -> String {
+    let queue = job.queue.as_str();
+    let id = job.id;
+    match action {
+        Action::RunNow => command_line("run-now", &[queue, &id.to_string()], ""),
+        Action::Requeue(dead) => command_line("requeue", &[queue, &dead.to_string()], " --yes"),
+        Action::Restart(step) => {
+            let flags = format!(" --id {id} --from-number {step} --dead-job {id} --yes");
+            command_line("restart", &[queue], &flags)
+        }
+        // A value of the wrong type would fail the workflow. The placeholder isn't valid JSON, so
+        // the command is refused until the user replaces it.
+        Action::Signal(name) => {
+            command_line("signal", &[queue, name, "JSON"], &format!(" --id {id}"))
+        }
+        Action::Resume => command_line("resume", &[queue], ""),
+        Action::Policy(flag, value) => {
+            command_line("policy", &[queue], &format!(" {flag} {value}"))
+        }
+        Action::Ask(other) => format!("alkstore why {other}"),
+    }
+}
+
+/// Builds a shell command. `flags` must not contain users' text, because it isn't quoted.
+fn command_line(name: &str, arguments: &[&str], flags: &str) -> String {
+    let words = Vec::from_iter(arguments.iter().copied().map(quote)).join(" ");
+    if arguments.iter().any(|word| word.starts_with('-')) {
+        format!("alkstore {name}{flags} -- {words}")
+    } else {
+        format!("alkstore {name} {words}{flags}")
+    }
+}
+
+/// Quotes a word for a POSIX shell, without printing characters that could control the terminal.
+fn quote(word: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:/".contains(&byte);
+    if !word.is_empty() && word.bytes().all(is_plain) {
+        word.to_owned()
+    } else if escape(word) == word {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    } else {
+        let octal = String::from_iter(word.bytes().map(|byte| format!("\\{byte:03o}")));
+        format!("$'{octal}'")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arguments_stay_text_in_a_shell() {
+        assert_eq!(
+            command_line("signal", &["-q", "it's $x", "a\u{1b}"], " --id 7"),
+            r"alkstore signal --id 7 -- -q 'it'\''s $x' $'\141\033'"
+        );
+    }
+}
