@@ -102,7 +102,7 @@ async fn pages_show_everything_and_escape_it() {
         ("/ops/streams", "billing"),
         ("/ops/schedules", "@every 1h"),
         ("/ops/locks", "host-1"),
-        ("/ops/job?id=6", "Show the payload"),
+        ("/ops/job?id=6", "&lt;script&gt;"),
         ("/ops/job?id=6&payload=show", "&lt;script&gt;"),
     ] {
         let (status, page) = get(&site, path).await;
@@ -112,8 +112,6 @@ async fn pages_show_everything_and_escape_it() {
             "{path}: {page}"
         );
     }
-    let (_, hidden) = get(&site, "/ops/job?id=6").await;
-    assert!(!hidden.contains("hacked"), "{hidden}");
     assert_eq!(get(&site, "/ops/job?id=99").await.0, StatusCode::NOT_FOUND);
     assert_eq!(get(&site, "/ops/style.css").await.0, StatusCode::OK);
 }

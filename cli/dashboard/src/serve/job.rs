@@ -8,17 +8,21 @@ use serde::Deserialize;
 
 use super::json::pretty;
 use super::page::{Page, RequestContext, job_link, link, or_error};
-use crate::output::time;
+use crate::output::{store_now, time};
 use crate::sagas::{self, Saga};
+use crate::why::{Action, Answer, Cause, Question};
 use crate::workflows::Workflow;
 use crate::{children, fan_ins, jobs};
+
+/// A payload of up to this size fits on the screen, so it is shown without a request.
+const MAX_INLINE_BYTES: usize = 1000;
 
 #[derive(Deserialize)]
 pub(super) struct JobQuery {
     id: i64,
     /// The job's queue, if known, which saves searching the others.
     queue: Option<String>,
-    /// If present, the payload is shown.
+    /// If present, the payload is shown even if it is long.
     payload: Option<String>,
     /// If present, the output is shown.
     output: Option<String>,
@@ -35,7 +39,7 @@ pub(super) async fn show(
         jobs::find::by_id(&dashboard.store, query.queue.as_deref(), query.id).await
     );
     let confirmation = super::workflow::message(query.done.as_deref());
-    let Some(job) = found.map(|job| dashboard.opts.privacy.job(job)) else {
+    let Some(job) = found else {
         // A signal or cancellation often ends the workflow before the browser gets here.
         if query.done.is_some() {
             let content = html! { (confirmation) p { "The job has finished." } };
@@ -46,6 +50,16 @@ pub(super) async fn show(
     };
     let fan_in = or_error!(base, fan_ins::for_job(&dashboard.store, &job).await);
     let workflow = or_error!(base, Workflow::of(&dashboard.store, &job).await);
+    let now = or_error!(base, store_now(&dashboard.store).await);
+    let question = Question {
+        store: &dashboard.store,
+        job: &job,
+        workflow: &workflow,
+        privacy: dashboard.opts.privacy,
+        now,
+    };
+    let answer = or_error!(base, question.answer().await);
+    let job = dashboard.opts.privacy.job(job);
     let former_parent = or_error!(base, fan_ins::former_parent(&dashboard.store, &job).await);
     let joins = or_error!(base, children::of(&dashboard.store, &workflow).await);
     let state = if workflow.wait(&job).is_some() {
@@ -67,7 +81,7 @@ pub(super) async fn show(
         ("State", Some(state)),
         ("Saga", Saga::new(&job, &workflow.steps).summary(&job)),
         ("Unique key", job.unique_key.clone()),
-        ("Waits for", workflow.waits_for(&job)),
+        ("Waits for", workflow.waits_for(&job, now)),
         ("Last error", jobs::last_error(&job)),
         (
             "Attempts",
@@ -87,17 +101,17 @@ pub(super) async fn show(
         ("Kept until", job.kept_until.map(time)),
     ];
     let id = job.id.to_string();
+    let shows_payload = query.payload.is_some() || job.payload.len() <= MAX_INLINE_BYTES;
     let content = html! {
         (confirmation)
         @if query.done.is_some() { p { "Reload this page to see what happens next." } }
-        @if sagas::is_rolled_back(&job) {
-            p.notice { "This workflow was rolled back and can't run again. Start a new one if the work is still needed." }
-        } @else if sagas::is_in_doubt(&job) {
+        (explanation(&job, &answer, dashboard.opts.allow_changes))
+        @if sagas::is_in_doubt(&job) {
             p.notice.bad { "This workflow is in doubt: its point of no return has begun, and may have taken effect." }
         }
         @if dashboard.opts.allow_changes {
             div.actions {
-                (super::run_now::form(&dashboard, &job.queue, &job, workflow.wait(&job)))
+                (super::run_now::form(&dashboard, &job.queue, &job, workflow.wait(&job), now))
                 (super::workflow::forms(&dashboard, &job, &workflow))
                 (action_form(&job.queue, &job, &workflow))
                 @if job.state == JobState::Dead && sagas::owes(&job) { (rollback_form("purge", &job.queue, &job)) }
@@ -125,13 +139,55 @@ pub(super) async fn show(
         (super::timeline::children(&joins))
         h2 { "Payload" }
         @if dashboard.opts.privacy.hides() { p.empty { "Job data is hidden on this dashboard." } }
-        @else { (on_request(&id, "payload", &job.payload, query.payload.is_some())) }
+        @else { (on_request(&id, "payload", &job.payload, shows_payload)) }
         @if let Some(output) = &job.output {
             h2 { "Output" }
             (on_request(&id, "output", output, query.output.is_some()))
         }
     };
     Page::new(format!("Job {id}"), base, content)
+}
+
+/// Renders why the job isn't running, and what would help.
+fn explanation(job: &Job, answer: &Answer, allows_changes: bool) -> Markup {
+    let paragraphs = |prefix: &str, cause: &Cause| {
+        html! {
+            p { strong { (prefix) (cause.explanation) } }
+            @if let Some(advice) = cause.advice {
+                p {
+                    (advice)
+                    @if let Some(action) = &cause.action { " " (pointer(job, action, allows_changes)) }
+                }
+            }
+            @if !cause.jobs.is_empty() {
+                p.actions { @for id in &cause.jobs { a href=(job_link(*id)) { "Job " (id) } } }
+            }
+        }
+    };
+    html! { div.notice.text id="why" {
+        (paragraphs("", &answer.cause))
+        @for cause in &answer.also { (paragraphs("Also: ", cause)) }
+    } }
+}
+
+/// Points to the button or page for an action.
+fn pointer(job: &Job, action: &Action, allows_changes: bool) -> Markup {
+    match action {
+        // The jobs that a cause names have their own links.
+        Action::Ask(_) => html! {},
+        Action::Policy(..) => html! { "Policies can't be changed on the dashboard." },
+        _ if !allows_changes => html! { "This dashboard is read-only." },
+        Action::RunNow => html! { "Use “Run now” below." },
+        Action::Signal(_) => html! { "Use “Send signal” below." },
+        Action::Requeue(id) if *id == job.id => html! { "Use “Requeue” below." },
+        Action::Requeue(_) => html! { "The buttons are on that job's page." },
+        Action::Restart(step) => html! {
+            a href=(super::restart::preview_link(job, *step)) { "Restart from the failed step…" }
+        },
+        Action::Resume => html! {
+            "The button is on " a href=(link("queue", &[("name", &job.queue)])) { "the queue's page" } "."
+        },
+    }
 }
 
 /// Renders a payload or output if requested. Otherwise links to it, as it may be sensitive or
