@@ -37,3 +37,5 @@ mod site;
 mod sizes;
 mod stuck_work;
 mod support;
+#[cfg(unix)]
+mod why;
