@@ -3,14 +3,14 @@
 use maud::{Markup, html};
 
 use super::page::{Page, RequestContext, or_error};
-use crate::output::{duration, now};
+use crate::output::{duration, store_now};
 
 /// Number of locks on the page.
 const PAGE_SIZE: usize = 1000;
 
 pub(super) async fn show(RequestContext { dashboard, base }: RequestContext) -> Page {
     let locks = or_error!(base, dashboard.store.locks("", PAGE_SIZE).await);
-    let now = now();
+    let now = or_error!(base, store_now(&dashboard.store).await);
     let rows = locks.iter().map(|lock| {
         let left = lock.expires_at.saturating_sub(now);
         let left = if left < 0 {

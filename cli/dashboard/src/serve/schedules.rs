@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::page::{Page, RequestContext, link, or_error};
 use crate::label;
-use crate::output::{duration, now, time};
+use crate::output::{duration, store_now, time};
 use crate::schedules::{Action, Outcome, skips_while_live, spec};
 
 #[derive(Deserialize)]
@@ -26,6 +26,7 @@ pub(super) async fn list(
     Query(notice): Query<Notice>,
 ) -> Page {
     let schedules = or_error!(base, dashboard.store.schedules("", 1000).await);
+    let now = or_error!(base, store_now(&dashboard.store).await);
     let content = html! {
         @if let Some(job) = notice.job { p.notice role="status" { "Enqueued job " (job) "." } }
         @if let Some(job) = notice.live { p.notice role="status" { "Job " (job) " is queued or running." } }
@@ -40,7 +41,7 @@ pub(super) async fn list(
                         }
                         @if dashboard.opts.allow_changes { th scope="col" { span.hidden { "Change" } } }
                     } }
-                    tbody { @for schedule in &schedules { (row(schedule, dashboard.opts.allow_changes)) } }
+                    tbody { @for schedule in &schedules { (row(schedule, dashboard.opts.allow_changes, now)) } }
                 } }
             }
         }
@@ -48,7 +49,7 @@ pub(super) async fn list(
     Page::new("Schedules", base, content)
 }
 
-fn row(schedule: &ScheduleInfo, allow_changes: bool) -> Markup {
+fn row(schedule: &ScheduleInfo, allow_changes: bool, now: i64) -> Markup {
     let toggle = if schedule.is_paused {
         ("resume", "Resume")
     } else {
@@ -61,7 +62,7 @@ fn row(schedule: &ScheduleInfo, allow_changes: bool) -> Markup {
             td { (label::from_stored(&schedule.queue)) }
             td { (schedule.fired_at.map_or("–".to_owned(), time)) }
             td {
-                @match schedule.next_at.saturating_sub(now()) {
+                @match schedule.next_at.saturating_sub(now) {
                     _ if schedule.is_paused => span.badge { "paused" },
                     late @ ..0 => { (duration(late.saturating_neg())) " late" }
                     next => { "in " (duration(next)) }
