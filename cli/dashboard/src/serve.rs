@@ -3,23 +3,29 @@
 mod actions;
 mod activity;
 mod bulk_cancel;
+mod bulk_repair;
+mod error_groups;
+mod find;
 mod findings;
 mod guard;
 mod history;
 mod job;
 mod job_table;
 mod json;
+mod list_query;
 mod locks;
 mod metrics;
 mod overview;
 mod page;
 mod queue;
+mod queue_actions;
 mod queues;
 mod restart;
 mod run_now;
 mod schedules;
 mod search;
 mod streams;
+mod tabs;
 mod timeline;
 mod workflow;
 
@@ -76,8 +82,9 @@ impl PageOpts {
 
     /// Hides job payloads, outputs, progress, errors, keys, groups and headers.
     ///
-    /// This also disables searching and filtering, which could reveal the hidden data. The names of
-    /// queues, streams, consumers, schedules, locks and workers remain visible.
+    /// This also disables filtering and searching by anything but an id, which could reveal the
+    /// hidden data. The names of queues, streams, consumers, schedules, locks and workers remain
+    /// visible.
     ///
     /// ```
     /// let opts = alkstore_dashboard::serve::PageOpts::default().hide_data(true);
@@ -141,6 +148,7 @@ pub fn router(store: BoxedStore, opts: PageOpts) -> Router {
         .route(&format!("/{}", page::HOME), get(queues::show))
         .route("/queue", get(queue::show))
         .route("/job", get(job::show))
+        .route("/find", get(find::show))
         .route("/streams", get(streams::show))
         .route("/schedules", get(schedules::list).post(schedules::change))
         .route("/locks", get(locks::show))
@@ -154,6 +162,10 @@ pub fn router(store: BoxedStore, opts: PageOpts) -> Router {
         .route(
             "/cancel-jobs",
             get(bulk_cancel::preview).post(bulk_cancel::cancel),
+        )
+        .route(
+            "/repair",
+            get(bulk_repair::preview).post(bulk_repair::repair),
         )
         .route("/purge", post(actions::purge))
         .route("/pause", post(actions::pause))

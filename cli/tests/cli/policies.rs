@@ -157,7 +157,7 @@ async fn pages_escape_groups_and_hide_outputs(#[case] target: Target) {
     ] {
         let (_, page) = get(&site, &with_ids(path)).await;
         // The tab's label would be mistaken for a cancel button.
-        let page = page.replacen(">Cancelled</a>", "></a>", 1);
+        let page = page.replacen(">Cancelled<span", "><span", 1);
         assert!(
             page.contains(&with_ids(present)) && !page.contains(absent),
             "{path}: {page}"

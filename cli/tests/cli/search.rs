@@ -85,7 +85,7 @@ async fn hidden_data_is_on_no_page() {
                 "acme",
                 "refused",
                 "key-7",
-                "role=\"search",
+                "type=\"search",
                 "name=\"error",
             ][..],
         ),

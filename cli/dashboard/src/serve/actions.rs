@@ -3,15 +3,15 @@
 use alkstore::{BoxedEngine, Job, Queue};
 use axum::Form;
 use axum::http::StatusCode;
-use axum::response::{IntoResponse, Redirect, Response};
+use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 
-use super::page::{Page, RequestContext, link};
-use super::search;
+use super::page::{Page, RequestContext};
+use super::{list_query, search};
 use crate::{Result, label, sagas};
 
-/// Maximum number of jobs that one request changes.
-const MAX_JOBS: u64 = 10_000;
+/// Maximum number of jobs that one request changes. The queue's page then offers to continue.
+pub(super) const MAX_JOBS: u64 = 10_000;
 
 #[derive(Deserialize)]
 pub(super) struct Change {
@@ -21,6 +21,8 @@ pub(super) struct Change {
     /// Selects jobs whose last error contains this text.
     #[serde(default)]
     error: String,
+    /// The list to return to, if the change came from one of its rows.
+    back: Option<String>,
 }
 
 impl Change {
@@ -34,7 +36,7 @@ impl Change {
 
 /// Where to redirect after a change.
 struct Confirmation {
-    /// The tab of the queue's page.
+    /// The tab of the queue's page, unless the form names a list to return to.
     state: &'static str,
     /// Selects the confirmation message.
     done: &'static str,
@@ -43,6 +45,8 @@ struct Confirmation {
 /// What a change did.
 enum Changed {
     Count(u64),
+    /// The number of dead jobs that a filter selected. More may remain.
+    Filtered(u64),
     RequeuedAs(i64),
     /// The cancel was refused. See [`sagas::SPARED`].
     Spared,
@@ -61,22 +65,20 @@ async fn change(
     let changed = async { apply(label::queue(&dashboard.store, &change.queue)?).await };
     match changed.await {
         Ok(changed) => {
-            let (count, new) = match changed {
+            let (count, detail) = match changed {
                 Changed::Count(count) => (count, None),
-                Changed::RequeuedAs(id) => (1, Some(id.to_string())),
+                Changed::Filtered(count) => (count, Some(("error", change.error.clone()))),
+                Changed::RequeuedAs(id) => (1, Some(("new", id.to_string()))),
                 Changed::Spared => {
                     return Page::error(StatusCode::CONFLICT, base, sagas::SPARED).into_response();
                 }
             };
             let count = count.to_string();
-            let mut query = vec![
-                ("name", &*change.queue),
-                ("state", state),
-                ("done", done),
-                ("count", &count),
-            ];
-            query.extend(new.as_deref().map(|id| ("new", id)));
-            Redirect::to(&format!("{base}{}", link("queue", &query))).into_response()
+            let mut confirmation = vec![("done", done), ("count", count.as_str())];
+            confirmation.extend(detail.as_ref().map(|(name, value)| (*name, value.as_str())));
+            let tab = format!("queue?state={state}");
+            let back = change.back.as_deref().unwrap_or(&tab);
+            list_query::redirect(&base, &change.queue, back, &confirmation)
         }
         Err(error) => {
             let error = format!("{error:#}");
@@ -96,7 +98,7 @@ pub(super) async fn requeue(visit: RequestContext, Form(form): Form<Change>) -> 
                 .requeue(id)
                 .await?
                 .map_or(Changed::Count(0), Changed::RequeuedAs),
-            None => Changed::Count(
+            None => Changed::Filtered(
                 queue
                     .requeue_where(|job| form.contains(job), MAX_JOBS)
                     .await?,
@@ -116,9 +118,11 @@ pub(super) async fn purge(visit: RequestContext, Form(form): Form<Change>) -> Re
             Some(id) => job.id == id,
             None => form.contains(job) && !sagas::is_in_doubt(job),
         };
-        Ok(Changed::Count(
-            queue.purge_dead(is_selected, MAX_JOBS).await?,
-        ))
+        let count = queue.purge_dead(is_selected, MAX_JOBS).await?;
+        Ok(match form.id {
+            Some(_) => Changed::Count(count),
+            None => Changed::Filtered(count),
+        })
     })
     .await
 }

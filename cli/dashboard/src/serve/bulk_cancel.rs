@@ -8,10 +8,11 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
 
 use self::scan::{Action, STATES, Scan};
+use super::job_table::JobTable;
 use super::page::{Page, RequestContext, failed, link};
-use super::{job_table, search};
+use super::search;
 use crate::privacy::Privacy;
-use crate::sagas::{SPARED, Saga};
+use crate::sagas::SPARED;
 use crate::{label, output, selection};
 
 pub(super) async fn preview(
@@ -29,19 +30,15 @@ pub(super) async fn preview(
         let matches = scan.advance(&dashboard.store, Action::Count).await?;
         let queue = label::queue(&dashboard.store, &scan.queue)?;
         let pause = selection::pause_warning(&queue, scan.job_state()?).await?;
-        Ok((
-            dashboard.store.waits(&matches.examples).await?,
-            Saga::of_all(&dashboard.store, &matches.examples).await?,
-            matches,
-            pause,
-        ))
+        let now = output::store_now(&dashboard.store).await?;
+        let warnings = matches.warnings();
+        let examples = JobTable::read(&dashboard, matches.examples).await?;
+        Ok((examples, warnings, pause, now))
     };
-    let (waits, sagas, matches, pause) = match count.await {
+    let (examples, warnings, pause, now) = match count.await {
         Ok(found) => found,
         Err(error) => return failed(base, &error),
     };
-    let warnings = matches.warnings();
-    let examples = Vec::from_iter(matches.examples.into_iter().map(|job| privacy.job(job)));
     let at_least = if scan.is_finished() { "" } else { "at least " };
     let jobs = format!("{at_least}{}", output::jobs(scan.count));
     let content = html! {
@@ -61,7 +58,7 @@ pub(super) async fn preview(
                 (back(&scan, "Back to the queue"))
             }
         }
-        @if !examples.is_empty() { h2 { "Examples" } (job_table::show(&dashboard, None, &examples, &waits, &sagas)) }
+        @if !examples.is_empty() { h2 { "Examples" } (examples.show(&dashboard, None, now)) }
     };
     page(&scan, base, content)
 }

@@ -6,6 +6,7 @@
 use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
+use alkstore::Count;
 use maud::{Markup, html};
 use tokio::task::{AbortHandle, JoinHandle};
 
@@ -26,6 +27,17 @@ const MAX_EXPANDED: usize = 5;
 pub(super) struct Report {
     finished_at: Instant,
     pub(super) findings: Result<Vec<Finding>, String>,
+}
+
+impl Report {
+    /// Returns the number of retrying jobs that the check found in the queue with this label.
+    pub(super) fn retrying(&self, queue: &str) -> Option<Count> {
+        let findings = self.findings.as_deref().unwrap_or_default();
+        let mut counts = findings.iter().filter_map(|one| one.retrying.as_ref());
+        counts
+            .find(|(label, _)| label == queue)
+            .map(|(_, count)| *count)
+    }
 }
 
 #[derive(Default)]
@@ -105,10 +117,12 @@ fn list(findings: &[Finding]) -> Markup {
             @for job in &one.jobs { " · " a href=(job_link(job.id)) { "job " (job.name()) } }
         }
         span.note {
-            @for (index, part) in one.advice.split('`').enumerate() {
+            @let remedy = one.remedy.as_ref();
+            @for (index, part) in remedy.map_or(one.advice, |remedy| remedy.advice).split('`').enumerate() {
                 @if index % 2 == 1 { code { (part) } } @else { (part) }
             }
             @if let Some(sql) = &one.sql { ": " code { (sql) } }
+            @if let Some((label, target)) = remedy.and_then(|remedy| remedy.link.as_ref()) { " · " a href=(target) { (label) } }
         }
     } } } }
 }

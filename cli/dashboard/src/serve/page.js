@@ -54,15 +54,15 @@ document.addEventListener("click", (event) => {
   if (question && !confirm(question)) event.preventDefault();
 });
 
-// After a filter is edited, the cancel button would still apply the previous one.
+// After a filter is edited, the button would still apply the previous one.
 document.addEventListener("input", () => {
   const button = document.querySelector("#previewed button");
   if (!button) return;
   button.disabled = true;
-  button.textContent = "Preview again to cancel";
+  button.textContent = "Preview again to continue";
 });
 
-// A bulk cancel takes many requests. Going back to its page must not resume it.
+// A bulk action takes many requests. Going back to its page must not resume it.
 const batch = document.getElementById("continue");
 if (batch && performance.getEntriesByType("navigation")[0]?.type === "navigate") {
   batch.querySelector("button").hidden = true;

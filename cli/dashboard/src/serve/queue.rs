@@ -1,63 +1,24 @@
 //! The queue details page, which lists jobs by state.
 
-use std::time::Duration;
-
-use alkstore::engine::{Operate as _, Queues as _};
-use alkstore::{BoxedEngine, HeldGroup, JobCursor, JobState, Queue};
+use alkstore::engine::Queues as _;
+use alkstore::{HeldGroup, JobCursor, JobState};
 use axum::extract::Query;
 use maud::{Markup, html};
-use serde::Deserialize;
 
+use super::job_table::JobTable;
+use super::list_query::{ListQuery, Tab};
 use super::page::{Page, RequestContext, link, or_error, text};
-use super::{Dashboard, activity, job_table, search};
-use crate::jobs::List;
+use super::queue_actions::{self, Confirmation, DeadWarnings};
+use super::tabs::Tabs;
+use super::{Dashboard, activity, error_groups, search};
+use crate::outages::{self, Cursor, Depth, Groups};
 use crate::privacy::Privacy;
-use crate::sagas::{self, Saga};
-use crate::{jobs, label, output, policy};
+use crate::{Result, jobs, label, output, policy};
 
 /// Number of jobs on a page.
 pub(super) const PAGE_SIZE: usize = 50;
 /// Maximum number of blocked groups to show.
 const MAX_GROUPS: usize = 10;
-
-#[derive(Deserialize)]
-pub(super) struct QueueQuery {
-    name: String,
-    state: Option<Tab>,
-    after: Option<String>,
-    /// The action that was just applied to `count` jobs, for the confirmation message.
-    done: Option<String>,
-    count: Option<u64>,
-    /// The id of the job that a single requeue has just created.
-    new: Option<i64>,
-    /// Id or text to search for.
-    #[serde(default)]
-    search: String,
-    /// On the suspended tab, the name of the wait.
-    #[serde(default)]
-    wait: String,
-    /// On the suspended tab, the minimum time waited in seconds.
-    #[serde(default)]
-    older_than: u64,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Tab {
-    Suspended,
-    #[serde(untagged)]
-    State(JobState),
-}
-
-const TABS: [&str; 7] = [
-    "Waiting",
-    "Pending",
-    "Suspended",
-    "Processing",
-    "Dead",
-    "Done",
-    "Cancelled",
-];
 
 /// The choices for `older_than`.
 const AGES: [(u64, &str); 6] = [
@@ -69,80 +30,76 @@ const AGES: [(u64, &str); 6] = [
     (604_800, "1 week"),
 ];
 
-impl QueueQuery {
-    fn list(&self) -> List<'_> {
-        match self.state {
-            None => List::State(JobState::Pending),
-            Some(Tab::State(state)) => List::State(state),
-            Some(Tab::Suspended) => List::suspended(
-                (!self.wait.is_empty()).then_some(&self.wait),
-                (self.older_than > 0).then(|| Duration::from_secs(self.older_than)),
-            ),
-        }
-    }
+/// One page of a tab's jobs.
+struct Listing {
+    table: JobTable,
+    /// The cursor for the next page.
+    next: Option<String>,
+    /// What a search has found, if this is one.
+    summary: Option<Markup>,
+}
 
-    /// Links to another tab or page of this queue, keeping the search text and filters.
-    fn link(&self, state: &str, after: &str) -> String {
-        let mut query = vec![
-            ("name", &*self.name),
-            ("state", state),
-            ("after", after),
-            ("search", &self.search),
-        ];
-        let older_than = self.older_than.to_string();
-        if state == "suspended" {
-            query.push(("wait", &self.wait));
-            query.extend((self.older_than > 0).then_some(("older_than", &*older_than)));
-        }
-        query.retain(|(_, value)| !value.is_empty());
-        link("queue", &query)
+impl Listing {
+    async fn read(dashboard: &Dashboard, query: &ListQuery, now: i64) -> Result<Self> {
+        let store = &dashboard.store;
+        let after = query.after.as_deref();
+        let Some(list) = query.list() else {
+            let after = after.map(str::parse::<Cursor>).transpose()?;
+            let page = outages::retrying(store, &query.name, after, PAGE_SIZE, now).await?;
+            return Ok(Self {
+                table: JobTable::retrying(dashboard, page.jobs).await?,
+                next: page.next.map(|cursor| cursor.to_string()),
+                summary: None,
+            });
+        };
+        let after = after.map(str::parse::<JobCursor>).transpose()?;
+        let (summary, page) = if query.search().is_empty() {
+            let queue = label::queue(store, &query.name)?;
+            let page = jobs::read(&queue, list, after, PAGE_SIZE, output::preview).await?;
+            (None, page)
+        } else {
+            let found = search::find(store, &query.name, list, after, query.search()).await?;
+            (Some(found.summary()), found.page)
+        };
+        Ok(Self {
+            table: JobTable::read(dashboard, page.jobs).await?,
+            next: page.next.map(|cursor| cursor.to_string()),
+            summary,
+        })
     }
 }
 
 pub(super) async fn show(
     RequestContext { dashboard, base }: RequestContext,
-    Query(query): Query<QueueQuery>,
+    Query(query): Query<ListQuery>,
+    Query(confirmation): Query<Confirmation>,
 ) -> Page {
-    let queue = or_error!(base, label::queue(&dashboard.store, &query.name));
-    let list = query.list();
-    let tab = match list {
-        List::State(state) => state.to_string(),
-        List::Suspended(_) => "suspended".to_owned(),
-    };
-    let has_repairs = dashboard.store.engine().has_repairs();
-    let after = query
-        .after
-        .as_deref()
-        .map(str::parse::<JobCursor>)
-        .transpose();
-    let after = or_error!(base, after);
+    const DEAD: Tab = Tab::State(JobState::Dead);
+    let (store, name, tab) = (&dashboard.store, query.name.as_str(), query.tab());
+    let queue = or_error!(base, label::queue(store, name));
     let privacy = dashboard.opts.privacy;
-    let text = query.search.trim();
-    let (found, page) = if text.is_empty() {
-        let page = jobs::read(&queue, list, after, PAGE_SIZE, |job| {
-            output::preview(privacy.job(job))
-        });
-        (None, or_error!(base, page.await))
-    } else if privacy.hides() {
+    let is_search = !query.search().is_empty();
+    if is_search && privacy.hides() {
         return search::rejection(base);
+    }
+    let now = or_error!(base, output::store_now(store).await);
+    let listing = or_error!(base, Listing::read(&dashboard, &query, now).await);
+    let tabs = or_error!(base, Tabs::read(store, name, now).await);
+    let dead = if tab == DEAD {
+        or_error!(base, outages::dead_groups(store, name, Depth::Quick).await)
     } else {
-        let found = or_error!(base, search::find(&queue, list, after, text).await);
-        (Some(found.summary()), found.page)
+        Groups::default()
     };
-    let waits = or_error!(base, dashboard.store.waits(&page.jobs).await);
-    let sagas = or_error!(base, Saga::of_all(&dashboard.store, &page.jobs).await);
-    let offers_purge = dashboard.opts.allow_changes
-        && found.is_none()
-        && query.state == Some(Tab::State(JobState::Dead));
-    let warnings = if offers_purge && dashboard.store.engine().has_sagas() {
+    let offers_purge = dashboard.opts.allow_changes && !is_search && tab == DEAD;
+    let warnings = if offers_purge && store.engine().has_sagas() {
         or_error!(base, DeadWarnings::read(&queue).await)
     } else {
         DeadWarnings::default()
     };
-    let active = or_error!(base, dashboard.store.activity().await);
+    let active = or_error!(base, store.activity().await);
     let active = active
         .iter()
-        .find(|queue| label::from_activity(queue) == query.name);
+        .find(|queue| label::from_activity(queue) == name);
     let is_paused = or_error!(base, queue.is_paused().await);
     let policy = or_error!(base, queue.policy().await);
     let held = if policy.hold_on_dead {
@@ -150,40 +107,45 @@ pub(super) async fn show(
     } else {
         Vec::new()
     };
+    let needs_repair = matches!(tab, Tab::Retrying | DEAD) && !listing.table.is_empty();
     let content = html! {
-        @if !privacy.hides() { (search::form(&query.name, &tab, text)) }
-        (message(&query))
+        @if !privacy.hides() { (search::form(name, &tab.to_string(), query.search())) }
+        (confirmation.show(&dashboard, name, tabs.count(DEAD), &warnings))
         // Searches are too expensive to auto-refresh.
-        div.live[found.is_none()] {
+        div.live[!is_search] {
             @if !policy.is_empty() { p { "Policy: " (policy::show(&policy)) } }
             @if !held.is_empty() { (held_groups(&held, privacy)) }
             @if let Some(active) = active { (activity::show(active)) }
-            nav.tabs aria-label="States" { @for label in TABS {
-                @let name = label.to_lowercase();
-                @if has_repairs || name != "suspended" {
-                    a href=(query.link(&name, "")) aria-current=[(name == tab).then_some("page")] { (label) }
-                }
-            } }
+            (tabs.show(&query, Some(tab)))
             // Hide bulk actions during a search, where "Delete all" would appear to apply only to
             // the results.
-            @if let Some(found) = &found { (found) }
-            @else if dashboard.opts.allow_changes { (queue_actions(&dashboard, &query.name, list, is_paused, &warnings)) }
-            @else if is_paused { p { span.badge { "paused" } } }
-            @if query.state == Some(Tab::Suspended) { (wait_filter(&query)) }
-            @if !page.jobs.is_empty() { (job_table::show(&dashboard, Some(&query.name), &page.jobs, &waits, &sagas)) }
+            @if let Some(summary) = &listing.summary {
+                (summary)
+                (error_groups::failed_steps(&dashboard, None, &dead))
+            } @else {
+                (error_groups::failed_steps(&dashboard, Some(name), &dead))
+                (error_groups::dead(&dashboard, name, &dead, now))
+                @if tab == Tab::Retrying { (error_groups::retrying(&dashboard, name, &tabs.retrying, now)) }
+                @if dashboard.opts.allow_changes { (queue_actions::show(&dashboard, name, tab, is_paused, &warnings)) }
+                @else if is_paused { p { span.badge { "paused" } } }
+            }
+            @if needs_repair && !dashboard.opts.allow_changes { p.note { "This dashboard is read-only, so it can't repair these jobs." } }
+            @if tab == Tab::Suspended { (wait_filter(&query)) }
+            @if !listing.table.is_empty() { (listing.table.show(&dashboard, Some(&query), now)) }
             @else if !query.wait.is_empty() || query.older_than > 0 { p.empty { "No workflows match this filter." } }
-            @else if found.is_none() { p.empty { "No " (tab) " jobs in " (queue.name()) "." } }
-            @if let Some(next) = page.next {
-                p { a href=(query.link(&tab, &next.to_string())) {
-                    @if found.is_some() { "Search further" } @else { "Next page" }
-                } }
+            @else if !is_search { p.empty {
+                @if listing.next.is_some() || query.after.is_some() { "No " (tab) " jobs on this page." }
+                @else { "No " (tab) " jobs in " (queue.name()) "." }
+            } }
+            @if let Some(next) = &listing.next {
+                p { a href=(query.link(tab, next)) { @if is_search { "Search further" } @else { "Next page" } } }
             }
         }
     };
-    Page::new(query.name, base, content)
+    Page::new(name, base, content)
 }
 
-fn wait_filter(query: &QueueQuery) -> Markup {
+fn wait_filter(query: &ListQuery) -> Markup {
     html! { form.filter action="queue" {
         input type="hidden" name="name" value=(query.name);
         input type="hidden" name="state" value="suspended";
@@ -209,84 +171,4 @@ fn held_groups(held: &[HeldGroup], privacy: Privacy) -> Markup {
         } }
         @if held.len() > MAX_GROUPS { div { "More groups are blocked: see the dead jobs." } }
     } }
-}
-
-fn message(query: &QueueQuery) -> Markup {
-    let done = match query.done.as_deref() {
-        Some("requeued") => "Requeued",
-        Some("cancelled") => "Cancelled",
-        Some("purged") => "Deleted",
-        _ => return html! {},
-    };
-    let jobs = output::jobs(query.count.unwrap_or(0));
-    html! { p.notice role="status" {
-        (done) " " (jobs) "."
-        @if let Some(id) = query.new {
-            span { " It is now " a href=(link("job", &[("id", &id.to_string())])) { "job " (id) } "." }
-        }
-    } }
-}
-
-/// What to know about sagas before deleting or requeuing all dead jobs.
-#[derive(Default)]
-struct DeadWarnings {
-    purge: Vec<String>,
-    requeue: Option<String>,
-}
-
-impl DeadWarnings {
-    async fn read(queue: &Queue<BoxedEngine>) -> alkstore::Result<Self> {
-        const UNEXAMINED: &str = "Not all dead jobs were examined. Deleting a workflow that owes \
-             compensations runs them, even if its point of no return may have taken effect.";
-        let mut counts = sagas::Counts::default();
-        let is_complete = sagas::scan_dead(queue, sagas::QUICK_SCAN_BATCHES, |job| {
-            counts.add(job);
-            true
-        })
-        .await?;
-        let mut purge = counts.deletion_warnings();
-        purge.extend((!is_complete).then(|| UNEXAMINED.to_owned()));
-        Ok(Self {
-            purge,
-            requeue: counts.requeue_warning(),
-        })
-    }
-}
-
-fn queue_actions(
-    dashboard: &Dashboard,
-    name: &str,
-    list: List<'_>,
-    is_paused: bool,
-    warnings: &DeadWarnings,
-) -> Markup {
-    let privacy = dashboard.opts.privacy;
-    let (action, label) = if is_paused {
-        ("resume", "Resume the queue")
-    } else {
-        ("pause", "Pause the queue")
-    };
-    html! {
-        div.actions {
-            form method="post" action=(action) {
-                input type="hidden" name="queue" value=(name);
-                button type="submit" { (label) }
-            }
-            @if let List::State(state @ (JobState::Waiting | JobState::Pending | JobState::Processing)) = list {
-                @if dashboard.store.engine().has_repairs() {
-                    a href=(link("cancel-jobs", &[("queue", name), ("state", &state.to_string())])) { "Cancel jobs in bulk…" }
-                }
-            }
-            @if let List::State(JobState::Dead) = list {
-                form method="post" {
-                    input type="hidden" name="queue" value=(name);
-                    @if !privacy.hides() { label { "Last error contains " input name="error" placeholder="any error"; } }
-                    button type="submit" formaction="requeue" data-confirm=[warnings.requeue.as_deref()] { "Requeue all" }
-                    button.danger type="submit" formaction="purge"
-                        data-confirm={ "Permanently delete these dead jobs?" @for warning in &warnings.purge { " " (warning) } } { "Delete all" }
-                }
-            }
-        }
-        @for warning in warnings.purge.iter().chain(&warnings.requeue) { p.note { (warning) } }
-    }
 }

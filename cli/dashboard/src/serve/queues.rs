@@ -1,12 +1,12 @@
 //! The dashboard's home page, which lists all queues.
 
-use alkstore::QueueActivity;
 use alkstore::engine::Operate as _;
+use alkstore::{Count, QueueActivity};
 use maud::{Markup, html};
 
 use super::overview::{self, Overview};
 use super::page::{Page, RequestContext, link, or_error, sparkline};
-use super::{Dashboard, activity, findings};
+use super::{Dashboard, activity, find, findings};
 use crate::output::{duration, fact};
 use crate::{policy, waits};
 
@@ -14,6 +14,7 @@ use crate::{policy, waits};
 #[derive(Clone, Copy)]
 struct Columns {
     policies: bool,
+    retrying: bool,
     suspended: bool,
 }
 
@@ -26,23 +27,20 @@ pub(super) async fn show(RequestContext { dashboard, base }: RequestContext) -> 
     let stats = or_error!(base, stats);
     let activity = or_error!(base, activity);
     let queues = overview::join(&stats, &activity);
+    let retrying = |name: &str| report.as_ref().and_then(|report| report.retrying(name));
     let columns = Columns {
+        retrying: queues.keys().any(|name| retrying(name).is_some()),
         policies: policy::is_used(&stats.queues),
         suspended: dashboard.store.engine().has_repairs() && waits::are_used(&stats.queues),
     };
     let content = html! {
-        @if !dashboard.opts.privacy.hides() {
-            form.search role="search" action="job" {
-                input type="number" name="id" aria-label="Job id" placeholder="Job id" required;
-                button { "Find" }
-            }
-        }
+        (find::form(dashboard.opts.privacy))
         div.live {
             (findings::show(report.as_deref()))
             @if queues.is_empty() { p.empty { "No queues have jobs or were active in the last day." } } @else {
                 div.scroll { table.queues {
                     (headings(columns))
-                    tbody { @for (name, queue) in &queues { (row(&dashboard, name, queue, columns)) } }
+                    tbody { @for (name, queue) in &queues { (row(&dashboard, name, queue, retrying(name).unwrap_or_default(), columns)) } }
                 } }
             }
             h2 { "Database" }
@@ -64,6 +62,7 @@ fn headings(columns: Columns) -> Markup {
         @for column in ["Ready", "Oldest", "Delayed"] {
             th.number scope="col" { (column) }
         }
+        @if columns.retrying { th.number scope="col" { "Retrying" } }
         @if columns.suspended { th.number scope="col" { "Suspended" } }
         th.number scope="col" { "Processing" }
         th.number scope="col" { "Lease" br; "expired" }
@@ -75,13 +74,35 @@ fn headings(columns: Columns) -> Markup {
     } } }
 }
 
-fn row(dashboard: &Dashboard, name: &str, queue: &Overview<'_>, columns: Columns) -> Markup {
-    let to = |state| link("queue", &[("name", name), ("state", state)]);
-    let delayed = if columns.suspended {
-        queue.count(waits::only_delayed)
+/// Counts the delayed jobs that have no column of their own.
+fn delayed(queue: &Overview<'_>, retrying: Count, columns: Columns) -> Count {
+    let (delayed, suspended) = if columns.suspended {
+        (
+            queue.count(waits::only_delayed),
+            queue.count(|jobs| jobs.suspended),
+        )
     } else {
-        queue.count(|jobs| jobs.delayed)
+        (queue.count(|jobs| jobs.delayed), Count::default())
     };
+    // A workflow that retries a step is also suspended, so it has already been subtracted. We don't
+    // know how many of the retrying jobs are such workflows, so the result may be a lower bound.
+    let at_least = delayed.at_least.saturating_sub(retrying.at_least);
+    let not_suspended = retrying.at_least.saturating_sub(suspended.at_least);
+    let at_most = delayed.at_least.saturating_sub(not_suspended);
+    Count {
+        at_least,
+        is_more: delayed.is_more || at_most > at_least,
+    }
+}
+
+fn row(
+    dashboard: &Dashboard,
+    name: &str,
+    queue: &Overview<'_>,
+    retrying: Count,
+    columns: Columns,
+) -> Markup {
+    let to = |state| link("queue", &[("name", name), ("state", state)]);
     let history = dashboard.history().of(name);
     let hour = queue
         .activity
@@ -107,7 +128,10 @@ fn row(dashboard: &Dashboard, name: &str, queue: &Overview<'_>, columns: Columns
             td.chart { (sparkline(&history)) }
             td.number { (queue.count(|jobs| jobs.ready)) }
             td.number { (queue.oldest_ready_s().map_or("–".to_owned(), duration)) }
-            td.number { (delayed) }
+            td.number { (delayed(queue, retrying, columns)) }
+            @if columns.retrying {
+                td.number.warn[retrying.at_least > 0] { a href=(to("retrying")) { (retrying) } }
+            }
             @if columns.suspended {
                 td.number { a href=(to("suspended")) { (queue.count(|jobs| jobs.suspended)) } }
             }

@@ -9,9 +9,10 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::Dashboard;
+use super::list_query::{self, ListQuery};
 use super::page::{RequestContext, error_page, failed};
 use super::workflow::to_job;
-use crate::output::{duration, now};
+use crate::output::duration;
 use crate::{label, repair, waits};
 
 #[derive(Deserialize)]
@@ -21,19 +22,50 @@ pub(super) struct RunNowForm {
     /// The job's claim count when the page was rendered. If it has changed, the job is at a later
     /// sleep or backoff than the one that the operator saw.
     claims: i64,
+    /// The list to return to. Without it, we go to the job's page.
+    back: Option<String>,
 }
 
 /// Renders the button if the job has a delay that can be ended.
-pub(super) fn form(dashboard: &Dashboard, queue: &str, job: &Job, wait: Option<&Step>) -> Markup {
+pub(super) fn form(
+    dashboard: &Dashboard,
+    queue: &str,
+    job: &Job,
+    wait: Option<&Step>,
+    now: i64,
+) -> Markup {
+    form_with(dashboard, queue, job, wait, now, html! {})
+}
+
+/// Like [`form`], but returns to `list`.
+pub(super) fn row_form(
+    dashboard: &Dashboard,
+    list: &ListQuery,
+    job: &Job,
+    wait: Option<&Step>,
+    now: i64,
+) -> Markup {
+    form_with(dashboard, &list.name, job, wait, now, list.back_field())
+}
+
+fn form_with(
+    dashboard: &Dashboard,
+    queue: &str,
+    job: &Job,
+    wait: Option<&Step>,
+    now: i64,
+    fields: Markup,
+) -> Markup {
     let is_delayed = matches!(job.state, JobState::Pending | JobState::Waiting)
-        && job.run_at > now()
+        && job.run_at > now
         && !wait.is_some_and(waits::can_time_out);
     html! { @if is_delayed && dashboard.store.engine().has_repairs() {
         form method="post" action="run-now" {
             input type="hidden" name="queue" value=(queue);
             input type="hidden" name="id" value=(job.id);
             input type="hidden" name="claims" value=(job.claims);
-            button data-confirm={ "This job is due in " (duration(job.run_at.saturating_sub(now()))) ". Run it now?" }
+            (fields)
+            button data-confirm={ "This job is due in " (duration(job.run_at.saturating_sub(now))) ". Run it now?" }
                 aria-label={ "Run now: job " (job.id) } { "Run now" }
         }
     } }
@@ -60,9 +92,13 @@ pub(super) async fn run_now(
         Err(error) => return failed(base, &error),
     };
     let message = repair::run_now_message(outcome);
+    let confirm = |done: &str| match &form.back {
+        Some(back) => list_query::redirect(&base, &form.queue, back, &[("done", done)]),
+        None => to_job(&base, &form.queue, form.id, done),
+    };
     match outcome {
-        RunNowOutcome::Ready => to_job(&base, &form.queue, form.id, "due"),
-        RunNowOutcome::NotDelayed => to_job(&base, &form.queue, form.id, "already-due"),
+        RunNowOutcome::Ready => confirm("due"),
+        RunNowOutcome::NotDelayed => confirm("already-due"),
         RunNowOutcome::NotFound => error_page(StatusCode::NOT_FOUND, base, message),
         _ => error_page(StatusCode::CONFLICT, base, message),
     }

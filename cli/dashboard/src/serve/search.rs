@@ -1,14 +1,15 @@
 //! Job search. There is no search index, so each request scans a bounded number of jobs and returns
 //! a cursor to continue from.
 
-use alkstore::{BoxedEngine, Job, JobCursor, JobPage, JobState, Queue};
+use alkstore::{BoxedStore, Job, JobCursor, JobPage};
 use axum::http::StatusCode;
 use maud::{Markup, html};
 
-use super::page::{Page, link};
+use super::page::{Page, job_link};
 use super::queue::PAGE_SIZE;
 use crate::jobs::List;
-use crate::output;
+use crate::jobs::find::by_id_or_key;
+use crate::{Result, label, output};
 
 /// A request stops after scanning this many jobs.
 const MAX_JOBS: usize = 2000;
@@ -21,26 +22,28 @@ pub(super) struct SearchResult {
     /// The matching jobs, and a cursor at the position where the scan stopped.
     pub(super) page: JobPage,
     scanned: usize,
-    /// The job whose id equals the search text, whatever its state.
-    by_id: Option<(i64, JobState)>,
+    /// The jobs whose id or key equals the search text, whatever their state.
+    exact: Vec<Job>,
 }
 
 pub(super) async fn find(
-    queue: &Queue<BoxedEngine>,
+    store: &BoxedStore,
+    name: &str,
     list: List<'_>,
     after: Option<JobCursor>,
     text: &str,
-) -> alkstore::Result<SearchResult> {
-    let mut found = SearchResult::default();
+) -> Result<SearchResult> {
+    let queue = label::queue(store, name)?;
+    let mut found = SearchResult {
+        exact: by_id_or_key(store, Some(name), text).await?,
+        ..SearchResult::default()
+    };
     let mut bytes = 0;
-    if let Ok(id) = text.parse() {
-        found.by_id = queue.get_job(id).await?.map(|job| (id, job.state));
-    }
     let page = &mut found.page;
     let text = text.to_lowercase();
     page.next = after;
     loop {
-        let batch = list.batch(queue, page.next, PAGE_SIZE).await?;
+        let batch = list.batch(&queue, page.next, PAGE_SIZE).await?;
         found.scanned += batch.jobs.len();
         bytes += batch.jobs.iter().map(Job::page_bytes).sum::<usize>();
         page.jobs.extend(
@@ -74,13 +77,16 @@ fn contains(job: &Job, lowercase: &str) -> bool {
 
 impl SearchResult {
     pub(super) fn summary(&self) -> Markup {
-        html! { p role="status" {
-            @if let Some((id, state)) = self.by_id {
-                a href=(link("job", &[("id", &id.to_string())])) { "Job " (id) } " is " (state) ". "
+        html! {
+            @for job in &self.exact { p.notice {
+                strong { "Exact match: " } a href=(job_link(job.id)) { "Job " (job.id) } " is " (job.state) "."
+                @if let Some(key) = &job.unique_key { " Its key is " code { (output::truncate(key, 80)) } "." }
+            } }
+            p role="status" {
+                "Found the text in " (self.page.jobs.len()) " of " (output::jobs(self.scanned as u64)) "."
+                @if self.page.next.is_some() { " Later jobs have not been searched yet." }
             }
-            "Found the text in " (self.page.jobs.len()) " of " (output::jobs(self.scanned as u64)) "."
-            @if self.page.next.is_some() { " Later jobs have not been searched yet." }
-        } }
+        }
     }
 }
 
@@ -88,7 +94,7 @@ pub(super) fn form(queue: &str, state: &str, text: &str) -> Markup {
     html! { form.search role="search" action="queue" {
         input type="hidden" name="name" value=(queue);
         input type="hidden" name="state" value=(state);
-        input type="search" name="search" value=(text) aria-label="Id or text" placeholder="Id or text";
+        input type="search" name="search" value=(text) aria-label="Id, key or text" placeholder="Id, key or text";
         button { "Search" }
     } }
 }
