@@ -26,7 +26,7 @@ const REPEAT_AND_EDIT: &str = "
     return [...results, isInUse(live)];";
 
 /// A process that ends with the test.
-struct Process(Child);
+pub(crate) struct Process(Child);
 
 impl Drop for Process {
     fn drop(&mut self) {
@@ -51,7 +51,7 @@ fn start(command: &mut Command, text: &str) -> Option<(Process, String)> {
 }
 
 /// A session of a browser, controlled by the protocol WebDriver: <https://www.w3.org/TR/webdriver2/>.
-struct Browser {
+pub(crate) struct Browser {
     client: Client<HttpConnector, Body>,
     url: String,
 }
@@ -91,6 +91,11 @@ impl Browser {
     }
 
     async fn send(&self, method: Method, path: &str, body: Body) -> Value {
+        let answer = self.try_send(method, path, body).await;
+        answer.unwrap_or_else(|error| panic!("{path}: {error:#}"))
+    }
+
+    async fn try_send(&self, method: Method, path: &str, body: Body) -> Result<Value, Value> {
         let request = Request::builder()
             .method(method)
             .uri(format!("{}{path}", self.url))
@@ -102,8 +107,11 @@ impl Browser {
         let body = to_bytes(Body::new(response.into_body()), usize::MAX).await;
         let body = body.expect("a complete answer");
         let mut answer: Value = serde_json::from_slice(&body).expect("JSON");
-        assert!(is_success, "{path}: {answer:#}");
-        answer["value"].take()
+        if is_success {
+            Ok(answer["value"].take())
+        } else {
+            Err(answer)
+        }
     }
 
     async fn get(&self, path: &str) -> String {
@@ -116,12 +124,12 @@ impl Browser {
         self.send(Method::POST, path, body).await
     }
 
-    async fn open(&self, address: &str) {
+    pub(crate) async fn open(&self, address: &str) {
         self.post("/url", &json!({ "url": address })).await;
     }
 
     /// Waits for an element and returns its path.
-    async fn find(&self, xpath: &str) -> String {
+    pub(crate) async fn find(&self, xpath: &str) -> String {
         let locator = json!({ "using": "xpath", "value": xpath });
         let element = self.post("/element", &locator).await;
         let ids = element.as_object().expect("an element");
@@ -129,19 +137,19 @@ impl Browser {
         format!("/element/{}", id.expect("an id"))
     }
 
-    async fn click(&self, xpath: &str) {
+    pub(crate) async fn click(&self, xpath: &str) {
         let element = self.find(xpath).await;
         self.post(&format!("{element}/click"), &json!({})).await;
     }
 
-    async fn text(&self, xpath: &str) -> String {
+    pub(crate) async fn text(&self, xpath: &str) -> String {
         let element = self.find(xpath).await;
         self.get(&format!("{element}/text")).await
     }
 
     /// Returns a link's target. This uses a script, because a refresh could replace the element
     /// between two commands.
-    async fn link(&self, xpath: &str) -> String {
+    pub(crate) async fn link(&self, xpath: &str) -> String {
         self.find(xpath).await;
         let script = "return document.evaluate(arguments[0], document).iterateNext().href";
         let call = json!({ "script": script, "args": [xpath] });
@@ -149,7 +157,7 @@ impl Browser {
         target.as_str().expect("a URL").to_owned()
     }
 
-    async fn fill(&self, name: &str, text: &str) {
+    pub(crate) async fn fill(&self, name: &str, text: &str) {
         let field = self.find(&format!("//input[@name='{name}']")).await;
         self.post(&format!("{field}/value"), &json!({ "text": text }))
             .await;
@@ -166,12 +174,28 @@ impl Browser {
             .await;
     }
 
-    async fn close(self) {
+    /// Waits for a status on a page that navigates by itself, during which commands can fail.
+    pub(crate) async fn final_status(&self, text: &str) {
+        let xpath = format!("//*[@role='status'][contains(., '{text}')]");
+        let locator = json!({ "using": "xpath", "value": xpath }).to_string();
+        let started = std::time::Instant::now();
+        while let Err(error) = self
+            .try_send(Method::POST, "/element", locator.clone().into())
+            .await
+        {
+            assert!(
+                started.elapsed() < 2 * alkstore::MINUTE,
+                "{text}: {error:#}"
+            );
+        }
+    }
+
+    pub(crate) async fn close(self) {
         self.send(Method::DELETE, "", Body::empty()).await;
     }
 }
 
-async fn launch() -> Option<(Process, Browser)> {
+pub(crate) async fn launch() -> Option<(Process, Browser)> {
     let mut driver = Command::new("chromedriver");
     let Some((driver, started)) = start(driver.arg("--port=0"), "started successfully") else {
         // Past the capture of the test harness.

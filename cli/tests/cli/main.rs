@@ -26,6 +26,9 @@ mod migrate_timeout;
 #[path = "../releases/at_ae310f8/engine.rs"]
 mod old_engine;
 mod outages;
+mod outage_browser;
+mod outage_pages;
+mod outage_shop;
 mod policies;
 mod produce;
 mod repairs;
