@@ -8,18 +8,22 @@
 )]
 
 mod arguments;
+mod bulk;
 mod cancel;
 mod change;
 mod copy;
 mod deaths;
 mod doctor;
+mod error_groups;
 mod export;
 mod fan_ins;
+mod job_table;
 mod jobs;
 mod migrate;
 mod open;
 mod policy;
 mod produce;
+mod replays;
 mod request_cancel;
 mod restart;
 mod run_now;
@@ -52,7 +56,8 @@ pub async fn run() -> ExitCode {
         Ok(status) => status.into(),
         Err(error) if terminal::is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("alkstore: {error:#}");
+            let message = terminal::escape_message(&format!("{error:#}"));
+            eprintln!("alkstore: {message}");
             ExitCode::FAILURE
         }
     }
@@ -81,6 +86,9 @@ async fn execute(arguments: Arguments) -> Result<u8> {
         Command::Signal(new) => signal::signal(&store, &new, &output).await,
         Command::Policy(rules) => policy::policy(&store, &rules, &output).await,
         Command::Locks => stats::locks(&store, &output).await,
+        Command::Jobs(list) if list.by_error => {
+            error_groups::by_error(&store, &list, &output).await
+        }
         Command::Jobs(list) => jobs::jobs(&store, &list, &output).await,
         Command::Job(address) => jobs::job(&store, &address, &output).await,
         Command::Why { job, queue } => why::why(&store, queue.as_deref(), &job, &output).await,

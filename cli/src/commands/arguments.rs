@@ -3,13 +3,14 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use alkstore::{BoxedEngine, JobState, Queue};
+use alkstore::{BoxedEngine, JobCursor, JobState, Queue};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Parser, Subcommand};
 use jiff::{Span, SpanRelativeTo};
 
 use crate::Result;
 use crate::jobs::List;
+use crate::outages::Cursor;
 
 /// Inspect and manage the queues, streams, locks and schedules in an alkstore database.
 ///
@@ -75,9 +76,9 @@ pub(crate) enum Command {
     Signal(NewSignal),
     /// Ask a workflow to clean up and stop
     RequestCancel(RequestCancel),
-    /// End a job's delay or backoff, or a workflow's sleep, early
+    /// End a job's delay or backoff, or a workflow's sleep, early; or the backoff of all retrying jobs
     RunNow(RunNow),
-    /// Requeue a dead workflow so that it repeats a step and all later ones
+    /// Requeue a dead workflow so that it repeats a step and all later ones; or all that died of a failed step
     Restart(Restart),
     /// Retry dead jobs by enqueuing them again
     Requeue(Selection),
@@ -233,6 +234,16 @@ pub(crate) struct RunNow {
     /// Unique key of the job
     #[arg(long, group = "which")]
     key: Option<String>,
+    /// Select all jobs that are backing off after a failure, but no delays, sleeps or polls
+    #[arg(long, group = "which")]
+    pub(crate) retrying: bool,
+    /// With --retrying: select only the jobs whose error contains this text
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(conflicts_with_all = ["job", "id", "key"])]
+    pub(crate) error: Option<String>,
+    /// With --retrying: apply the change instead of previewing the affected jobs
+    #[arg(long, conflicts_with_all = ["job", "id", "key"])]
+    pub(crate) yes: bool,
 }
 
 impl RunNow {
@@ -247,11 +258,24 @@ impl RunNow {
 /// Arguments for `restart`.
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("step").required(true))]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(crate) struct Restart {
     /// Name of the queue, or `outbox:NAME`
     pub(crate) queue: String,
-    #[command(flatten)]
-    pub(crate) workflow: WorkflowAddress,
+    /// Job id or workflow id (shown as `run` by `alkstore job`)
+    #[arg(long, required_unless_present_any = ["key", "failed"], conflicts_with = "key")]
+    id: Option<i64>,
+    /// Unique key of the job
+    #[arg(long)]
+    key: Option<String>,
+    /// Restart every workflow that died of a failed step from that step, skipping any with a risk
+    #[arg(long, group = "step", conflicts_with_all = ["id", "key", "dead_job", "accept_risks"])]
+    #[arg(conflicts_with_all = ["discard_signals", "discard_unconsumed_signals"])]
+    pub(crate) failed: bool,
+    /// With --failed: select only the workflows whose last error contains this text
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(conflicts_with_all = ["from", "from_number"])]
+    pub(crate) error: Option<String>,
     /// Name of the first step to repeat
     #[arg(long, value_name = "STEP", group = "step")]
     pub(crate) from: Option<String>,
@@ -273,6 +297,15 @@ pub(crate) struct Restart {
     /// Restart the workflow instead of previewing what will repeat
     #[arg(long)]
     pub(crate) yes: bool,
+}
+
+impl Restart {
+    pub(crate) fn address(&self) -> WorkflowAddress {
+        WorkflowAddress {
+            id: self.id,
+            key: self.key.clone(),
+        }
+    }
 }
 
 /// Arguments for `cancel`.
@@ -352,6 +385,7 @@ pub(crate) struct Import {
 
 /// Arguments for `jobs`.
 #[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("failures").args(["dead", "retrying"]))]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(crate) struct Jobs {
     /// Name of the queue, or `outbox:NAME`
@@ -359,6 +393,12 @@ pub(crate) struct Jobs {
     /// List dead jobs instead of pending ones
     #[arg(long, group = "state")]
     dead: bool,
+    /// List only the jobs that are backing off after a failed attempt or step
+    #[arg(long, group = "state")]
+    pub(crate) retrying: bool,
+    /// With --dead or --retrying: count the jobs by their error
+    #[arg(long, requires = "failures", conflicts_with_all = ["limit", "after"])]
+    pub(crate) by_error: bool,
     /// List claimed jobs instead of pending ones
     #[arg(long, group = "state")]
     processing: bool,
@@ -384,8 +424,8 @@ pub(crate) struct Jobs {
     #[arg(long, default_value_t = 50)]
     pub(crate) limit: usize,
     /// Continue from the cursor printed with the previous page
-    #[arg(long, value_name = "CURSOR")]
-    pub(crate) after: Option<alkstore::JobCursor>,
+    #[arg(long, value_name = "CURSOR", value_parser = check_cursor)]
+    pub(crate) after: Option<String>,
 }
 
 impl Jobs {
@@ -521,6 +561,14 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
         .and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()))
         .and_then(Duration::try_from)
         .map_err(|_| "expected a duration in ms, s, m, h, d or w, such as 90s")
+}
+
+/// Accepts either kind of cursor, because the other flags decide which list is read.
+fn check_cursor(text: &str) -> alkstore::Result<String> {
+    if text.parse::<Cursor>().is_err() {
+        text.parse::<JobCursor>()?;
+    }
+    Ok(text.to_owned())
 }
 
 fn parse_delay(text: &str) -> Result<Duration, &'static str> {

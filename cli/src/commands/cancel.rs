@@ -5,12 +5,11 @@ use serde_json::json;
 
 use super::arguments::Cancel;
 use super::change::progress;
-use super::jobs::job_table;
+use super::job_table::JobTable;
 use super::terminal::{Output, warning_lines};
 use super::{NOT_FOUND, SUCCESS};
-use crate::sagas::{self, Saga};
 use crate::selection::{Filter, Matches, pause_warning};
-use crate::{Result, jobs, label, output};
+use crate::{Result, jobs, label, output, sagas};
 
 pub(crate) async fn cancel(store: &BoxedStore, request: &Cancel, output: &Output) -> Result<u8> {
     if request.ids.is_empty() {
@@ -59,8 +58,7 @@ async fn in_bulk(store: &BoxedStore, request: &Cancel, output: &Output) -> Resul
         return Ok(SUCCESS);
     }
     let count = cancel.dry_run().await?.cancelled;
-    let waits = store.waits(&matches.examples).await?;
-    let sagas = Saga::of_all(store, &matches.examples).await?;
+    let examples = JobTable::of_examples(store, &queue, &matches.examples).await?;
     let pause = pause_warning(&queue, request.state.map(Into::into)).await?;
     let ids = Vec::from_iter(matches.examples.iter().map(|job| job.id));
     let answer = json!({
@@ -72,7 +70,7 @@ async fn in_bulk(store: &BoxedStore, request: &Cancel, output: &Output) -> Resul
         "needs_pause": pause.is_some(),
     });
     output.print(&answer, || {
-        let shown = job_table(&matches.examples, &waits, &sagas, JobState::Pending);
+        let shown = examples.show(JobState::Pending);
         let pause = pause.map(|text| format!("\n{text}")).unwrap_or_default();
         format!(
             "{shown}\n\nthis would cancel {}: add --yes to do it{pause}{}",
@@ -104,14 +102,13 @@ async fn by_id(store: &BoxedStore, request: &Cancel, output: &Output) -> Result<
         SUCCESS
     };
     if !request.yes {
-        let waits = store.waits(&unfinished).await?;
-        let sagas = Saga::of_all(store, &unfinished).await?;
+        let table = JobTable::read(store, unfinished.clone()).await?;
         let mut matches = Matches::default();
         for job in &unfinished {
             matches.add(job);
         }
         output.print(&unfinished, || {
-            let shown = job_table(&unfinished, &waits, &sagas, JobState::Pending);
+            let shown = table.show(JobState::Pending);
             format!(
                 "{shown}\n\nthis would cancel these jobs: add --yes to do it{}",
                 warning_lines(&matches.warnings())

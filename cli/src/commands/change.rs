@@ -2,16 +2,18 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 use alkstore::{BoxedEngine, BoxedStore, Job, JobState, Queue};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
 use super::arguments::Selection;
-use super::jobs::job_table;
+use super::job_table::JobTable;
+use super::replays::Replays;
 use super::terminal::{Output, warning_lines};
 use super::{NOT_FOUND, SUCCESS};
-use crate::sagas::{self, Counts, Saga};
+use crate::sagas::{self, Counts};
 use crate::{Result, jobs, label, output};
 
 /// Maximum number of jobs in a preview.
@@ -52,17 +54,36 @@ pub(crate) async fn requeue(
     let given_ids = &selection.ids;
     let selection = &with_current_ids(store, selection).await?;
     if !selection.yes {
-        let warnings = |counts: Counts| Vec::from_iter(counts.requeue_warning());
-        return preview(store, selection, "requeue", warnings, output).await;
+        let preview = Preview::scan(&queue, selection, output).await?;
+        let mut warnings = Vec::from_iter(preview.counts.requeue_warning());
+        warnings.extend(preview.replays.warning(store, selection).await?);
+        return preview.print(store, "requeue", &warnings, output).await;
     }
     // Requeue directly by id only if all the ids fit within the limit. Otherwise scan the dead jobs
     // in order, so that we pick the same ones as the preview.
     if (1..=selection.limit).contains(&(selection.ids.len() as u64)) {
-        return requeue_by_id(&queue, selection, given_ids, output).await;
+        return requeue_by_id(store, &queue, selection, given_ids, output).await;
     }
-    let filter = selection.filter(progress("requeued"));
-    let requeued = queue.requeue_where(filter, selection.limit).await?;
-    report("requeued", requeued, selection, output)
+    let replays = Mutex::new(Replays::default());
+    // The block ends the progress display before we print the result.
+    let requeued = {
+        let matches = selection.filter(progress("requeued"));
+        let filter = |job: &Job| {
+            let is_selected = matches(job);
+            if is_selected {
+                let mut replays = replays.lock().unwrap_or_else(PoisonError::into_inner);
+                replays.add(job);
+            }
+            is_selected
+        };
+        queue.requeue_where(filter, selection.limit).await?
+    };
+    let status = report("requeued", requeued, selection, output)?;
+    let replays = replays.into_inner().unwrap_or_else(PoisonError::into_inner);
+    if let Some(warning) = replays.warning(store, selection).await? {
+        output.note(&warning);
+    }
+    Ok(status)
 }
 
 /// Replaces the original ids of requeued jobs with their current ones.
@@ -77,23 +98,24 @@ async fn with_current_ids(store: &BoxedStore, selection: &Selection) -> Result<S
 }
 
 async fn requeue_by_id(
+    store: &BoxedStore,
     queue: &Queue<BoxedEngine>,
     selection: &Selection,
     given_ids: &[i64],
     output: &Output,
 ) -> Result<u8> {
     let mut new_ids = BTreeMap::new();
+    let mut replays = Replays::default();
     for (&id, &current) in given_ids.iter().zip(&selection.ids) {
-        let was_rolled_back = queue
-            .get_job(current)
-            .await?
-            .as_ref()
-            .is_some_and(sagas::is_rolled_back);
+        let dead = queue.get_job(current).await?;
         if let Some(new) = queue.requeue(current).await? {
             // Not on stdout, where scripts expect only the count.
             output.note(&format!("job {id} is now job {new}"));
-            if was_rolled_back {
+            if dead.as_ref().is_some_and(sagas::is_rolled_back) {
                 output.note("it was rolled back, so it will end as cancelled without running");
+            }
+            if let Some(dead) = &dead {
+                replays.add(dead);
             }
             new_ids.insert(id, new);
         }
@@ -102,6 +124,9 @@ async fn requeue_by_id(
     output.print(&json!({ "requeued": count, "new_ids": new_ids }), || {
         format!("requeued {}", output::jobs(count))
     })?;
+    if let Some(warning) = replays.warning(store, selection).await? {
+        output.note(&warning);
+    }
     Ok(selection.exit_status(count))
 }
 
@@ -113,14 +138,9 @@ pub(crate) async fn purge(
     let queue = label::queue(store, &selection.queue)?;
     let selection = &with_current_ids(store, selection).await?;
     if !selection.yes {
-        return preview(
-            store,
-            selection,
-            "delete",
-            Counts::deletion_warnings,
-            output,
-        )
-        .await;
+        let preview = Preview::scan(&queue, selection, output).await?;
+        let warnings = preview.counts.deletion_warnings();
+        return preview.print(store, "delete", &warnings, output).await;
     }
     let filter = selection.filter(progress("purged"));
     let has_spared = AtomicBool::new(false);
@@ -136,44 +156,60 @@ pub(crate) async fn purge(
     report("purged", purged, selection, output)
 }
 
-/// Shows the first jobs that a change would affect, with warnings about the sagas among all of them.
-async fn preview(
-    store: &BoxedStore,
-    selection: &Selection,
-    verb: &str,
-    warnings: fn(Counts) -> Vec<String>,
-    output: &Output,
-) -> Result<u8> {
-    let queue = label::queue(store, &selection.queue)?;
-    let filter = selection.filter(ProgressBar::hidden());
-    let mut shown = Vec::new();
-    let mut counts = Counts::default();
-    let mut selected = 0_u64;
-    sagas::scan_dead(&queue, usize::MAX, |job| {
-        if selected < selection.limit && filter(job) {
-            selected += 1;
-            counts.add(job);
-            if shown.len() < MAX_PREVIEW_JOBS {
-                shown.push(output.listed(job.clone()));
+/// The first jobs that a change would affect, and what the warnings need to know about all of them.
+#[derive(Default)]
+struct Preview {
+    shown: Vec<Job>,
+    selected: u64,
+    counts: Counts,
+    replays: Replays,
+}
+
+impl Preview {
+    async fn scan(
+        queue: &Queue<BoxedEngine>,
+        selection: &Selection,
+        output: &Output,
+    ) -> Result<Self> {
+        let filter = selection.filter(ProgressBar::hidden());
+        let mut preview = Self::default();
+        sagas::scan_dead(queue, usize::MAX, |job| {
+            if preview.selected < selection.limit && filter(job) {
+                preview.selected += 1;
+                preview.counts.add(job);
+                preview.replays.add(job);
+                if preview.shown.len() < MAX_PREVIEW_JOBS {
+                    preview.shown.push(output.listed(job.clone()));
+                }
             }
-        }
-        selected < selection.limit
-    })
-    .await?;
-    let sagas = Saga::of_all(store, &shown).await?;
-    output.print(&shown, || {
-        let others = if selected > shown.len() as u64 {
-            " and others"
-        } else {
-            ""
-        };
-        format!(
-            "{}\n\nthis would {verb} these jobs{others}: add --yes to do it{}",
-            job_table(&shown, &[], &sagas, JobState::Dead),
-            warning_lines(&warnings(counts))
-        )
-    })?;
-    Ok(SUCCESS)
+            preview.selected < selection.limit
+        })
+        .await?;
+        Ok(preview)
+    }
+
+    async fn print(
+        &self,
+        store: &BoxedStore,
+        verb: &str,
+        warnings: &[String],
+        output: &Output,
+    ) -> Result<u8> {
+        let table = JobTable::read(store, self.shown.clone()).await?;
+        output.print(&self.shown, || {
+            let others = if self.selected > self.shown.len() as u64 {
+                " and others"
+            } else {
+                ""
+            };
+            format!(
+                "{}\n\nthis would {verb} these jobs{others}: add --yes to do it{}",
+                table.show(JobState::Dead),
+                warning_lines(warnings)
+            )
+        })?;
+        Ok(SUCCESS)
+    }
 }
 
 pub(super) fn progress(verb: &'static str) -> ProgressBar {

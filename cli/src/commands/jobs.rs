@@ -1,38 +1,26 @@
 //! The `jobs` and `job` commands.
 
-use alkstore::{BoxedStore, Job, JobState, Step};
+use alkstore::{BoxedStore, Job, JobCursor, JobState};
 use serde::Serialize;
 
 use super::arguments::{JobAddress, Jobs};
+use super::job_table::JobTable;
 use super::terminal::{Output, escape, sparse_table};
 use super::{NOT_FOUND, SUCCESS};
 use crate::children::Join;
 use crate::jobs::{NOT_FOUND_HINT, find, last_error, progress, read};
-use crate::output::{duration, now, time, truncate};
+use crate::output::{store_now, time};
 use crate::privacy::Privacy;
 use crate::sagas::Saga;
 use crate::workflows::Workflow;
-use crate::{Result, children, fan_ins, label, timeline, waits};
-
-/// Errors and progress values in tables are truncated to this many characters.
-const MAX_CELL_CHARS: usize = 60;
+use crate::{Result, children, fan_ins, label, outages, timeline};
 
 /// A page of jobs as JSON.
 #[derive(Serialize)]
-struct Page<'p> {
-    jobs: Vec<ListedJob<'p>>,
+struct Page {
+    jobs: JobTable,
     /// Argument of `--after` for the next page.
     next: Option<String>,
-}
-
-#[derive(Serialize)]
-struct ListedJob<'p> {
-    #[serde(flatten)]
-    job: &'p Job,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    wait: &'p Option<Step>,
-    #[serde(flatten)]
-    saga: &'p Saga,
 }
 
 /// One job as JSON.
@@ -51,24 +39,14 @@ struct JobDetails<'s> {
 }
 
 pub(crate) async fn jobs(store: &BoxedStore, list: &Jobs, output: &Output) -> Result<u8> {
-    let queue = label::queue(store, &list.queue)?;
-    let page = read(&queue, list.list(), list.after, list.limit, |job| {
-        output.listed(job)
-    })
-    .await?;
-    let waits = store.waits(&page.jobs).await?;
-    let sagas = Saga::of_all(store, &page.jobs).await?;
-    let next = page.next.map(|next| next.to_string());
-    let shown = Page {
-        jobs: std::iter::zip(&page.jobs, &waits)
-            .zip(&sagas)
-            .map(|((job, wait), saga)| ListedJob { job, wait, saga })
-            .collect(),
-        next: next.clone(),
+    let page = if list.retrying {
+        retrying_page(store, list, output).await?
+    } else {
+        stored_page(store, list, output).await?
     };
-    output.print(&shown, || {
-        let shown = job_table(&page.jobs, &waits, &sagas, list.state());
-        match next {
+    output.print(&page, || {
+        let shown = page.jobs.show(list.state());
+        match &page.next {
             Some(next) => format!("{shown}\n\nmore: --after {next}"),
             None => shown,
         }
@@ -76,75 +54,48 @@ pub(crate) async fn jobs(store: &BoxedStore, list: &Jobs, output: &Output) -> Re
     Ok(SUCCESS)
 }
 
-/// Formats jobs of one state. `waits` has each job's wait, or is empty if none is suspended.
-pub(crate) fn job_table(
-    jobs: &[Job],
-    waits: &[Option<Step>],
-    sagas: &[Saga],
-    state: JobState,
-) -> String {
-    let now = now();
-    let rows = jobs
-        .iter()
-        .zip(sagas)
-        .enumerate()
-        .map(|(index, (job, saga))| {
-            let wait = waits.get(index).and_then(Option::as_ref);
-            let detail = match job.state {
-                JobState::Done | JobState::Cancelled => job.done_at.map_or(String::new(), time),
-                JobState::Waiting if job.fan_in.is_some() => "after its members".to_owned(),
-                JobState::Waiting if job.run_at <= now => "when its group has capacity".to_owned(),
-                JobState::Dead => job.died_at.map_or(String::new(), time),
-                JobState::Processing => {
-                    let left = job.claim_expires_at.unwrap_or(now).saturating_sub(now);
-                    let worker = job.worker_id.as_deref().unwrap_or_default();
-                    match left {
-                        ..0 => format!("lapsed, was {worker}"),
-                        left => format!("{worker}, {} left", duration(left)),
-                    }
-                }
-                _ if job.run_at <= now => "ready".to_owned(),
-                _ => waits::due_in(job, wait, now),
-            };
-            let undoes = job.compensates().map(|id| format!("undoes workflow {id}"));
-            let error = job.last_error.as_deref().unwrap_or_default();
-            [
-                job.id.to_string(),
-                job.priority.to_string(),
-                format!("{}/{}", job.attempts, job.max_attempts),
-                detail,
-                job.group.clone().unwrap_or_default(),
-                truncate(&progress(job).unwrap_or_default(), MAX_CELL_CHARS),
-                truncate(error, MAX_CELL_CHARS),
-                truncate(
-                    job.unique_key.as_deref().unwrap_or_default(),
-                    MAX_CELL_CHARS,
-                ),
-                wait.map(|wait| waits::describe(wait, now))
-                    .unwrap_or_default(),
-                Vec::from_iter(saga.summary(job).into_iter().chain(undoes)).join("; "),
-            ]
-        });
-    let detail = match state {
-        JobState::Dead => "died",
-        JobState::Done => "done",
-        JobState::Cancelled => "cancelled",
-        JobState::Processing => "worker",
-        _ => "runs",
-    };
-    let headings = [
-        "id",
-        "priority",
-        "attempts",
-        detail,
-        "group",
-        "progress",
-        "last error",
-        "key",
-        "waits for",
-        "saga",
-    ];
-    sparse_table(headings, &[0, 1, 2], &[4, 5, 9], rows.collect(), "no jobs")
+async fn stored_page(store: &BoxedStore, list: &Jobs, output: &Output) -> Result<Page> {
+    let queue = label::queue(store, &list.queue)?;
+    let after = list
+        .after
+        .as_deref()
+        .map(str::parse::<JobCursor>)
+        .transpose()?;
+    let page = read(&queue, list.list(), after, list.limit, |job| {
+        output.listed(job)
+    })
+    .await?;
+    Ok(Page {
+        jobs: JobTable::read(store, page.jobs).await?,
+        next: page.next.map(|next| next.to_string()),
+    })
+}
+
+async fn retrying_page(store: &BoxedStore, list: &Jobs, output: &Output) -> Result<Page> {
+    let now = store_now(store).await?;
+    let mut after = list
+        .after
+        .as_deref()
+        .map(str::parse::<outages::Cursor>)
+        .transpose()?;
+    let (mut jobs, mut waits) = (Vec::new(), Vec::new());
+    // Each call examines a bounded number of jobs, so it can return fewer than we ask for.
+    while jobs.len() < list.limit {
+        let missing = list.limit - jobs.len();
+        let batch = outages::retrying(store, &list.queue, after, missing, now).await?;
+        for retrying in batch.jobs {
+            jobs.push(output.listed(retrying.job));
+            waits.push(retrying.wait);
+        }
+        after = batch.next;
+        if after.is_none() {
+            break;
+        }
+    }
+    Ok(Page {
+        jobs: JobTable::with_waits(store, jobs, waits).await?,
+        next: after.map(|next| next.to_string()),
+    })
 }
 
 pub(crate) async fn job(store: &BoxedStore, address: &JobAddress, output: &Output) -> Result<u8> {
@@ -196,7 +147,8 @@ pub(crate) async fn job(store: &BoxedStore, address: &JobAddress, output: &Outpu
         job: &job,
         workflow: &workflow,
     };
-    output.print(&shown, || details + &history(&shown))?;
+    let now = store_now(store).await?;
+    output.print(&shown, || details + &history(&shown, now))?;
     Ok(SUCCESS)
 }
 
@@ -209,10 +161,14 @@ async fn by_key(store: &BoxedStore, queue: &str, key: &str) -> Result<Option<Job
 }
 
 /// Formats the job's current wait, saga, parent, children and timeline.
-fn history(shown: &JobDetails<'_>) -> String {
+fn history(shown: &JobDetails<'_>, now: i64) -> String {
     let JobDetails { job, workflow, .. } = shown;
     let line = |name: &str, text: String| format!("\n{name:<14} {}", escape(&text));
-    let mut text = String::from_iter(workflow.waits_for(job).map(|wait| line("waits for", wait)));
+    let mut text = String::from_iter(
+        workflow
+            .waits_for(job, now)
+            .map(|wait| line("waits for", wait)),
+    );
     text.extend(shown.saga.summary(job).map(|saga| line("saga", saga)));
     text.extend(
         job.compensates()

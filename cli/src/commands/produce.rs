@@ -34,6 +34,9 @@ pub(crate) async fn enqueue(store: &BoxedStore, new: &Enqueue, output: &Output) 
         [id] => format!("enqueued job {id}"),
         _ => format!("enqueued {}", output::jobs(ids.len() as u64)),
     })?;
+    if is_piped_array(new.payload.as_deref(), &payloads) {
+        output.note(&array_note("job"));
+    }
     Ok(SUCCESS)
 }
 
@@ -49,7 +52,22 @@ pub(crate) async fn publish(store: &BoxedStore, new: &Publish, output: &Output) 
         [offset] => format!("published at offset {offset}"),
         _ => format!("published {} events", offsets.len()),
     })?;
+    if is_piped_array(new.payload.as_deref(), &payloads) {
+        output.note(&array_note("event"));
+    }
     Ok(SUCCESS)
+}
+
+/// Returns whether stdin held just one array, which the user may have meant as a batch.
+fn is_piped_array(argument: Option<&str>, payloads: &[Box<RawValue>]) -> bool {
+    argument.is_none_or(|text| text == "-")
+        && matches!(payloads, [only] if only.get().starts_with('['))
+}
+
+fn array_note(item: &str) -> String {
+    format!(
+        "the whole array became one {item}; for one {item} per element, pipe it through `jq -c '.[]'`"
+    )
 }
 
 /// Parses the payload argument, or reads payloads from stdin if it is absent or `-`.

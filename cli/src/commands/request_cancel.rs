@@ -5,11 +5,10 @@ use alkstore::{BoxedStore, CancelOutcome, JobState};
 use serde_json::json;
 
 use super::arguments::RequestCancel;
-use super::jobs::job_table;
+use super::job_table::JobTable;
 use super::terminal::Output;
 use super::{NOT_FOUND, SUCCESS};
-use crate::sagas::{self, Saga};
-use crate::{Result, label};
+use crate::{Result, label, sagas};
 
 pub(crate) async fn request_cancel(
     store: &BoxedStore,
@@ -33,10 +32,9 @@ pub(crate) async fn request_cancel(
         };
         let state = job.state;
         let selected = [output.listed(job)];
-        let waits = store.waits(&selected).await?;
-        let sagas = Saga::of_all(store, &selected).await?;
+        let table = JobTable::read(store, selected.to_vec()).await?;
         output.print(&selected, || {
-            let shown = job_table(&selected, &waits, &sagas, state);
+            let shown = table.show(state);
             if let Some(effect) = saga_effect {
                 return format!("{shown}\n\nthe request {effect}: add --yes to send it");
             }

@@ -5,14 +5,27 @@ use serde_json::json;
 
 use super::arguments::Restart;
 use super::terminal::{Output, table};
-use super::{NOT_FOUND, SUCCESS};
+use super::{NOT_FOUND, SUCCESS, bulk};
+use crate::outages::Repair;
 use crate::output::time;
 use crate::privacy::Privacy;
 use crate::{Result, label, repair, timeline};
 
 pub(crate) async fn restart(store: &BoxedStore, request: &Restart, output: &Output) -> Result<u8> {
+    if request.failed {
+        let error = request.error.as_deref();
+        return bulk::repair(
+            store,
+            &request.queue,
+            Repair::Restart,
+            error,
+            request.yes,
+            output,
+        )
+        .await;
+    }
     let workflow = request
-        .workflow
+        .address()
         .in_queue(&label::queue(store, &request.queue)?);
     let from = match &request.from {
         Some(name) => StepRef::Name(name),

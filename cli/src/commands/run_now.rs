@@ -5,10 +5,23 @@ use serde_json::json;
 
 use super::arguments::RunNow;
 use super::terminal::Output;
-use super::{NOT_FOUND, SUCCESS};
+use super::{NOT_FOUND, SUCCESS, bulk};
+use crate::outages::Repair;
 use crate::{Result, label, repair};
 
 pub(crate) async fn run_now(store: &BoxedStore, request: &RunNow, output: &Output) -> Result<u8> {
+    if request.retrying {
+        let error = request.error.as_deref();
+        return bulk::repair(
+            store,
+            &request.queue,
+            Repair::RunNow,
+            error,
+            request.yes,
+            output,
+        )
+        .await;
+    }
     let queue = label::queue(store, &request.queue)?;
     let outcome = match request.address().in_queue(&queue).get().await? {
         Some(job) => queue.run_now(job.id).await?,

@@ -6,7 +6,7 @@ use alkstore::{BoxedStore, Count, QueueStats, Stats};
 
 use super::SUCCESS;
 use super::terminal::{Output, sparse_table, table};
-use crate::output::{duration, fact, now};
+use crate::output::{duration, fact, store_now};
 use crate::{Result, label, policy, waits};
 
 /// Refresh interval for `--watch`.
@@ -17,15 +17,13 @@ const PAGE_SIZE: usize = 1000;
 pub(crate) async fn stats(store: &BoxedStore, watch: bool, output: &Output) -> Result<u8> {
     loop {
         let stats = store.stats().await?;
-        let delayed = waits::count_delayed(store, &stats.queues).await?;
+        let delayed = waits::count_delayed(store, &stats.queues, store_now(store).await?).await?;
         if !watch {
             output.print(&stats, || show(&stats, &delayed))?;
             return Ok(SUCCESS);
         }
-        // Clears the screen, as `watch` does.
-        output.print_line(&stats, || {
-            format!("\u{1b}[H\u{1b}[2J{}", show(&stats, &delayed))
-        })?;
+        output.clear_screen()?;
+        output.print_line(&stats, || show(&stats, &delayed))?;
         tokio::select! {
             () = tokio::time::sleep(WATCH_INTERVAL) => {}
             _ = tokio::signal::ctrl_c() => return Ok(SUCCESS),
@@ -66,7 +64,7 @@ fn show(stats: &Stats, delayed: &[Count]) -> String {
 
 pub(crate) async fn queues(store: &BoxedStore, output: &Output) -> Result<u8> {
     let queues = store.stats().await?.queues;
-    let delayed = waits::count_delayed(store, &queues).await?;
+    let delayed = waits::count_delayed(store, &queues, store_now(store).await?).await?;
     output.print(&queues, || show_queues(&queues, &delayed))?;
     Ok(SUCCESS)
 }
@@ -129,9 +127,10 @@ pub(crate) async fn locks(store: &BoxedStore, output: &Output) -> Result<u8> {
         }
         all.extend(page);
     }
+    let now = store_now(store).await?;
     let rows = || {
         let rows = all.iter().map(|lock| {
-            let left = lock.expires_at.saturating_sub(now());
+            let left = lock.expires_at.saturating_sub(now);
             let left = if left < 0 {
                 "lapsed".to_owned()
             } else {

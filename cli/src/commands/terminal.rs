@@ -1,5 +1,7 @@
 //! Printing tables and JSON.
 
+mod escape;
+
 use std::io::{self, ErrorKind, Write as _, stdout};
 
 use alkstore::Job;
@@ -9,6 +11,7 @@ use serde::Serialize;
 
 use crate::output::summary;
 use crate::{BoxError, Result};
+pub(crate) use escape::{escape, escape_message};
 
 /// Prints results as text or, with `--json`, as JSON.
 #[derive(Debug, Clone, Copy)]
@@ -22,8 +25,15 @@ impl Output {
     }
 
     /// Drops a listed job's large fields, unless the output is JSON.
-    pub(crate) fn listed(self, job: Job) -> Job {
-        if self.json { job } else { summary(job) }
+    pub(crate) fn listed(self, mut job: Job) -> Job {
+        if self.json {
+            return job;
+        }
+        // The error history is small, and tells us how long the job has been failing.
+        let errors = std::mem::take(&mut job.errors);
+        let mut job = summary(job);
+        job.errors = errors;
+        job
     }
 
     /// Prints a value as JSON, or as the text that `show` returns.
@@ -31,7 +41,7 @@ impl Output {
         let text = if self.json {
             serde_json::to_string_pretty(value)?
         } else {
-            show()
+            escape_message(&show())
         };
         print(&text)
     }
@@ -40,8 +50,16 @@ impl Output {
     pub(crate) fn note(self, text: &str) {
         if !self.json {
             // A closed stderr is no reason to stop halfway through a change.
-            writeln!(io::stderr(), "{text}").ok();
+            writeln!(io::stderr(), "{}", escape_message(text)).ok();
         }
+    }
+
+    /// Clears the screen as `watch` does, unless the output is JSON.
+    pub(crate) fn clear_screen(self) -> Result<()> {
+        if !self.json {
+            write!(stdout().lock(), "\u{1b}[H\u{1b}[2J")?;
+        }
+        Ok(())
     }
 
     /// Like `print`, but keeps JSON on a single line for streaming output.
@@ -53,7 +71,7 @@ impl Output {
         let line = if self.json {
             serde_json::to_string(value)?
         } else {
-            show()
+            escape_message(&show())
         };
         print(&line)
     }
@@ -122,19 +140,6 @@ pub(crate) fn sparse_table<const N: usize>(
     let lines = table.to_string();
     let lines: Vec<_> = lines.lines().map(str::trim_end).collect();
     lines.join("\n")
-}
-
-/// Escapes control characters, so that stored data can't send commands to the terminal.
-pub(crate) fn escape(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for character in text.chars() {
-        match character {
-            '\n' => shown.push_str("\\n"),
-            control if control.is_control() => shown.extend(control.escape_default()),
-            other => shown.push(other),
-        }
-    }
-    shown
 }
 
 /// Returns a URL without its user, password and parameters.

@@ -1,0 +1,41 @@
+//! `jobs --by-error`.
+
+use alkstore::{BoxedStore, JobState};
+
+use super::SUCCESS;
+use super::arguments::Jobs;
+use super::terminal::{Output, table};
+use crate::Result;
+use crate::outages::{Depth, dead_groups, retrying_groups};
+use crate::output::{duration, store_now, truncate};
+
+/// Longer than in a job table, because the error is all that tells two rows apart.
+const MAX_ERROR_CHARS: usize = 200;
+
+pub(crate) async fn by_error(store: &BoxedStore, list: &Jobs, output: &Output) -> Result<u8> {
+    let now = store_now(store).await?;
+    let found = if list.state() == JobState::Dead {
+        dead_groups(store, &list.queue, Depth::All).await?
+    } else {
+        retrying_groups(store, &list.queue, now, Depth::All).await?
+    };
+    output.print(&found, || {
+        let rows = found.groups.iter().map(|group| {
+            [
+                group.count.to_string(),
+                format!("{} ago", duration(now.saturating_sub(group.since).max(0))),
+                group.job.to_string(),
+                group.step.clone().unwrap_or_default(),
+                truncate(&group.example, MAX_ERROR_CHARS),
+            ]
+        });
+        let headings = ["jobs", "since", "example", "step", "error"];
+        let shown = table(headings, &[0, 2], rows.collect(), "no jobs");
+        let listed: u64 = found.groups.iter().map(|group| group.count).sum();
+        match found.total.at_least.saturating_sub(listed) {
+            0 => shown,
+            others => format!("{shown}\n\njobs with other errors: {others}"),
+        }
+    })?;
+    Ok(SUCCESS)
+}
