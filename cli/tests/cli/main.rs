@@ -23,6 +23,7 @@ mod files;
 mod health;
 mod migrate;
 mod migrate_timeout;
+mod night;
 #[path = "../releases/at_ae310f8/engine.rs"]
 mod old_engine;
 mod outages;
