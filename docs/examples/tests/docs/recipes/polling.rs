@@ -15,8 +15,10 @@ async fn export(run: Attempt<App>, id: u64) -> Result<(), Failure> {
     let path = format!("/exports/{id}");
     run.step("start", async || api.post(&path, &run.step_key("start")).await).await?;
 
-    // The request fails until the export is ready.
-    let poll = async || api.get(&format!("{path}/link")).await;
+    let poll = async || {
+        let link = api.find(&format!("{path}/link")).await?;
+        link.ok_or(Failure::not_yet("the export is still running"))
+    };
     let every_minute = StepRetry::attempts(60).backoff(MINUTE).backoff_max(MINUTE).cancellable();
     let link = run.try_step("poll", every_minute, poll).await?.map_err(Failure::permanent)?;
     Ok(run.output(&link)?)
@@ -26,14 +28,14 @@ async fn export(run: Attempt<App>, id: u64) -> Result<(), Failure> {
 
 #[tokio::test]
 async fn polling_ends_with_the_result_or_the_last_try() -> Result<(), Finding> {
-    for (explorer, failures, state, link) in [
+    for (explorer, polls, state, link) in [
         (all_faults(), 1, JobState::Done, Some("reply to /exports/7/link")),
         (restarts(), 60, JobState::Dead, None),
     ] {
         explore(
             explorer,
             async |app| {
-                app.api.fail("/exports/7/link", failures);
+                app.api.withhold("/exports/7/link", polls);
                 workflows(app).job(&7_u64).send().await?;
                 Ok(())
             },
@@ -58,7 +60,7 @@ async fn a_request_ends_the_polling() -> Result<(), Finding> {
     explore(
         restarts(),
         async |app| {
-            app.api.fail("/exports/7/link", u32::MAX);
+            app.api.withhold("/exports/7/link", u32::MAX);
             workflows(app).job(&7_u64).send().await?;
             user_acts_after(app, 3 * MINUTE).await
         },

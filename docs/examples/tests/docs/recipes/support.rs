@@ -28,6 +28,8 @@ pub(super) struct Api {
 #[derive(Default)]
 struct State {
     failures_left: HashMap<&'static str, u32>,
+    /// How many more times `find` returns `None`, by path.
+    misses_left: HashMap<&'static str, u32>,
     /// The key of the latest post to each path.
     keys: HashMap<String, String>,
     /// How many calls the explorer has failed, by effect.
@@ -47,6 +49,17 @@ impl Api {
             return Err("unavailable".into());
         }
         Ok(format!("reply to {path}"))
+    }
+
+    /// Like `get`, but returns `None` if the resource doesn't exist yet.
+    pub(super) async fn find(&self, path: &str) -> Result<Option<String>, Failure> {
+        let reply = self.get(path).await?;
+        let mut state = self.state();
+        if let Some(left @ 1..) = state.misses_left.get_mut(path) {
+            *left -= 1;
+            return Ok(None);
+        }
+        Ok(Some(reply))
     }
 
     pub(super) async fn post(&self, path: &str, key: &str) -> Result<String, Failure> {
@@ -77,6 +90,11 @@ impl Api {
     /// Makes the next requests for `path` fail without any effect.
     pub(super) fn fail(&self, path: &'static str, times: u32) {
         self.state().failures_left.insert(path, times);
+    }
+
+    /// Makes the next calls of `find` for `path` return `None`.
+    pub(super) fn withhold(&self, path: &'static str, times: u32) {
+        self.state().misses_left.insert(path, times);
     }
 
     /// Returns whether the explorer failed every try of an effect. A crash trial fails one at most.
