@@ -26,10 +26,10 @@ mod migrate_timeout;
 mod night;
 #[path = "../releases/at_ae310f8/engine.rs"]
 mod old_engine;
-mod outages;
 mod outage_browser;
 mod outage_pages;
 mod outage_shop;
+mod outages;
 mod policies;
 mod produce;
 mod repairs;
