@@ -7,6 +7,7 @@ mod cleanup;
 mod consumer;
 mod drain;
 mod event_batch;
+mod failing_events;
 mod health;
 mod idle;
 mod job_batch;
@@ -47,6 +48,7 @@ use cleanup::*;
 use consumer::*;
 use drain::*;
 use event_batch::*;
+use failing_events::*;
 use health::*;
 use idle::*;
 use job_batch::*;
@@ -155,6 +157,11 @@ alkstore_macros::cases! {
     a_batch_of_events_is_bounded_in_time,
     only_the_bad_event_of_a_batch_counts_an_attempt,
     a_failed_set_of_events_is_split,
+    #[needs(Outages)] a_failing_event_is_listed_with_its_attempts_and_error,
+    #[needs(Outages)] a_failing_event_is_listed_for_batches,
+    #[needs(Outages)] a_failing_event_is_not_listed_for_a_snooze,
+    #[needs(Outages, Rewind)] a_failing_event_is_listed_only_at_its_offset,
+    #[needs(Outages)] a_failing_event_is_recorded_while_its_offset_is_locked,
 
     #[needs(Policies, Rewind)] keyed_events_run_side_by_side_and_in_order,
     #[needs(Policies)] keyed_jobs_have_the_values_of_their_events,

@@ -84,6 +84,7 @@
 //! - **Maximum backoff for schedules**: [`Schedules::schedules_keep_backoff_max`].
 //! - **Stored consumer state**: [`Streams::register_consumer`], [`Streams::find_attempts`],
 //!   [`Streams::save_attempts`].
+//! - **Errors of failing consumers**: [`Streams::record_consumer_failure`].
 //! - **Enforced ordering for by-key consumers**: [`Streams::register_consumer_by_key`].
 //! - **Rewinding consumers**: [`Streams::rewind_offset`].
 //! - **Index bloat**, for the CLI's `doctor`: [`Operate::list_bloated_indexes`].
@@ -176,8 +177,8 @@ pub use operate::repair::{
     ForgetSteps, JobError, RequeuedJob, RunNowOutcome, SuspendedPage, UnexpectedSignal,
 };
 pub use operate::{
-    BloatedIndex, ConsumerInfo, JobCounts, JobList, JobPosition, LockInfo, Operate, ScheduleInfo,
-    StreamInfo,
+    BloatedIndex, ConsumerFailure, ConsumerInfo, JobCounts, JobList, JobPosition, LockInfo,
+    Operate, ScheduleInfo, StreamInfo,
 };
 pub use policy::{HeldGroup, POLICY_REREAD, Pace, PolicyCounts, PolicyList, Progress};
 pub use queue::{

@@ -244,7 +244,9 @@ pub mod stores_and_transactions {
 ///
 /// Start with [`Store::stats`], [`Store::activity`] or [`Queue::jobs`].
 pub mod stats_and_listings {
-    pub use crate::engine::{AttemptCounts, ConsumerInfo, LockInfo, ScheduleInfo, StreamInfo};
+    pub use crate::engine::{
+        AttemptCounts, ConsumerFailure, ConsumerInfo, LockInfo, ScheduleInfo, StreamInfo,
+    };
     pub use crate::operate::activity::{QueueActivity, WorkerActivity};
     pub use crate::operate::jobs::{JobCursor, JobPage};
     pub use crate::operate::stats::{ConsumerStats, Count, QueueStats, Stats, StreamStats};

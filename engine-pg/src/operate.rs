@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use alkstore::engine::{
-    ActivityRow, AttemptCounts, BloatedIndex, ConsumerInfo, DeathNotices, ForgetSteps, HeldGroup,
-    JobCounts, JobList, JobPosition, LockInfo, Operate, PolicyCounts, PolicyList, RunNowOutcome,
-    ScheduleInfo, StreamInfo, SuspendedPage, Topic, UnexpectedSignal,
+    ActivityRow, AttemptCounts, BloatedIndex, ConsumerFailure, ConsumerInfo, DeathNotices,
+    ForgetSteps, HeldGroup, JobCounts, JobList, JobPosition, LockInfo, Operate, PolicyCounts,
+    PolicyList, RunNowOutcome, ScheduleInfo, StreamInfo, SuspendedPage, Topic, UnexpectedSignal,
 };
 use alkstore::{Job, Result, Step};
 use sqlx::postgres::PgRow;
@@ -58,7 +58,8 @@ impl Statements {
             "INSERT INTO {schema}.paused_queues VALUES ($1) ON CONFLICT DO NOTHING RETURNING queue"
         );
         let delete_consumer = format!(
-            "DELETE FROM {schema}.offsets WHERE stream = $1 AND consumer = $2
+            "WITH failure AS (DELETE FROM {schema}.consumer_failures WHERE stream = $1 AND consumer = $2)
+             DELETE FROM {schema}.offsets WHERE stream = $1 AND consumer = $2
              RETURNING \"offset\" > 0 OR registered AS existed"
         );
         Self {
@@ -81,8 +82,13 @@ impl Statements {
             streams: list(streams(schema)),
             consumers: list(format!(
                 "SELECT stream, consumer, \"offset\", by_key,
-                     CASE attempts_after WHEN \"offset\" THEN attempts ELSE 0 END AS attempts
-                 FROM {schema}.offsets
+                     CASE attempts_after WHEN \"offset\" THEN attempts ELSE 0 END AS attempts,
+                     event, failed_attempts, since, error
+                 FROM {schema}.offsets AS saved LEFT JOIN LATERAL (
+                     SELECT event, attempts AS failed_attempts, since, error FROM {schema}.consumer_failures
+                     WHERE stream = saved.stream AND consumer = saved.consumer AND after_offset = saved.\"offset\"
+                     LIMIT 1
+                 ) AS failure ON true
                  WHERE (stream, consumer) > ($1, $2) AND (\"offset\" > 0 OR registered)
                  ORDER BY stream, consumer LIMIT $3"
             )),
@@ -343,6 +349,14 @@ impl Operate for Postgres {
             saved.offset = get(row, "offset")?;
             saved.attempts = get(row, "attempts")?;
             saved.by_key = get(row, "by_key")?;
+            if let Some(event) = get::<Option<i64>>(row, "event")? {
+                let mut failure = ConsumerFailure::default();
+                failure.event = event;
+                failure.attempts = get(row, "failed_attempts")?;
+                failure.since = get(row, "since")?;
+                failure.error = get(row, "error")?;
+                saved.failure = Some(failure);
+            }
             Ok(saved)
         };
         rows.iter().map(read).collect()

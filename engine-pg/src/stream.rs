@@ -17,7 +17,7 @@ use alkstore::{Result, StreamEvent};
 use crate::Postgres;
 use crate::queue::MAX_BYTES_PER_CHUNK;
 use crate::sql::{count, get, set_lock_timeout};
-use crate::statement::{Arguments, Scope, Statement};
+use crate::statement::{Arguments, Scope, Statement, arguments};
 use publish::Publishes;
 use read::{Range, Reads};
 use staged::{Moved, Staging, may_have_staged};
@@ -290,6 +290,21 @@ impl Streams for Postgres {
         let arguments = || Arguments::default().add(stream).add(consumer).add(attempts);
         let saved = inner.run(scope, &statements.save_attempts, arguments);
         saved.await.map(drop)
+    }
+
+    async fn record_consumer_failure(
+        &self,
+        stream: &str,
+        consumer: &str,
+        after: i64,
+        event: i64,
+        error: &str,
+    ) -> Result<()> {
+        let inner = self.inner();
+        let statements = &inner.statements.stream.consumer;
+        let arguments = || arguments![inner.arguments(); stream, consumer, after, event, error];
+        let recorded = inner.run(Scope::AutoCommit, &statements.record_failure, arguments);
+        recorded.await.map(drop)
     }
 
     async fn trim_events(&self, stream: &str, after: i64, up_to: i64) -> Result<TrimStep> {

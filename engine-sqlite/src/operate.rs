@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use alkstore::engine::{
-    ActivityRow, AttemptCounts, ConsumerInfo, DeathNotices, ForgetSteps, HeldGroup, JobCounts,
-    JobList, JobPosition, LockInfo, Operate, PolicyCounts, PolicyList, RunNowOutcome, ScheduleInfo,
-    StreamInfo, SuspendedPage, UnexpectedSignal,
+    ActivityRow, AttemptCounts, ConsumerFailure, ConsumerInfo, DeathNotices, ForgetSteps,
+    HeldGroup, JobCounts, JobList, JobPosition, LockInfo, Operate, PolicyCounts, PolicyList,
+    RunNowOutcome, ScheduleInfo, StreamInfo, SuspendedPage, UnexpectedSignal,
 };
 use alkstore::{Job, Result, Step};
 
@@ -36,9 +36,12 @@ const STREAMS: &str = "SELECT name, (SELECT min(e.place) & 1099511627775 FROM __
          max(head, coalesce((SELECT max(e.place) FROM __alkstore_events e
              WHERE e.place > (s.id << 40) AND e.place <= (s.id << 40) + 1099511627775) & 1099511627775, 0))
      FROM __alkstore_streams s WHERE name > ?1 ORDER BY name LIMIT ?2";
-const CONSUMERS: &str = "SELECT stream, consumer, \"offset\",
-         CASE attempts_after WHEN \"offset\" THEN attempts ELSE 0 END, by_key FROM __alkstore_offsets
-     WHERE (stream, consumer) > (?1, ?2) ORDER BY stream, consumer LIMIT ?3";
+const CONSUMERS: &str = "SELECT saved.stream, saved.consumer, \"offset\",
+         CASE attempts_after WHEN \"offset\" THEN saved.attempts ELSE 0 END, by_key,
+         failure.event, failure.attempts, failure.since, failure.error
+     FROM __alkstore_offsets AS saved LEFT JOIN __alkstore_consumer_failures AS failure
+         ON failure.stream = saved.stream AND failure.consumer = saved.consumer AND after_offset = \"offset\"
+     WHERE (saved.stream, saved.consumer) > (?1, ?2) ORDER BY saved.stream, saved.consumer LIMIT ?3";
 const DELETE_CONSUMER: &str = "DELETE FROM __alkstore_offsets WHERE stream = ?1 AND consumer = ?2";
 const LOCKS: &str = "SELECT name, owner, token, expires_at FROM __alkstore_locks
      WHERE name > ?1 ORDER BY name LIMIT ?2";
@@ -239,6 +242,15 @@ impl Operate for Sqlite {
             saved.offset = row.get(2)?;
             saved.attempts = row.get(3)?;
             saved.by_key = row.get(4)?;
+            let failing_event: Option<i64> = row.get(5)?;
+            if let Some(event) = failing_event {
+                let mut failure = ConsumerFailure::default();
+                failure.event = event;
+                failure.attempts = row.get(6)?;
+                failure.since = row.get(7)?;
+                failure.error = row.get(8)?;
+                saved.failure = Some(failure);
+            }
             Ok(saved)
         };
         let list = async |conn: &mut Executor<'_>, _| {

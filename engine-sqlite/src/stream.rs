@@ -81,6 +81,14 @@ const SAVE_ATTEMPTS: &str =
     "INSERT INTO __alkstore_offsets (stream, consumer, \"offset\", attempts, attempts_after)
      VALUES (?1, ?2, 0, ?3, 0)
      ON CONFLICT (stream, consumer) DO UPDATE SET attempts = ?3, attempts_after = \"offset\"";
+/// Triggers delete the row when the consumer is rewound or deleted.
+const RECORD_FAILURE: &str = "INSERT INTO __alkstore_consumer_failures
+         (stream, consumer, after_offset, event, attempts, since, error)
+     SELECT ?1, ?2, ?3, ?4, 1, ?6, ?5 FROM __alkstore_offsets
+     WHERE stream = ?1 AND consumer = ?2 AND \"offset\" = ?3
+     ON CONFLICT (stream, consumer) DO UPDATE SET after_offset = ?3, event = ?4, error = ?5,
+         attempts = CASE event WHEN ?4 THEN attempts + 1 ELSE 1 END,
+         since = CASE event WHEN ?4 THEN since ELSE ?6 END";
 
 impl Streams for Sqlite {
     async fn append_events(
@@ -260,6 +268,22 @@ impl Streams for Sqlite {
             .write_in(scope, Statements::One, "saving attempts", save, |_, _| {})
             .await
             .map(drop)
+    }
+
+    async fn record_consumer_failure(
+        &self,
+        stream: &str,
+        consumer: &str,
+        after: i64,
+        event: i64,
+        error: &str,
+    ) -> Result<()> {
+        let record = async |conn: &mut Executor<'_>, now: i64| {
+            let values = values![stream, consumer, after, event, error, now];
+            conn.update(RECORD_FAILURE, &values).await
+        };
+        let recorded = self.database().write("storing a consumer's error", record);
+        recorded.await.map(drop)
     }
 
     async fn trim_events(&self, stream: &str, after: i64, up_to: i64) -> Result<TrimStep> {

@@ -118,6 +118,25 @@ pub struct ConsumerInfo {
     /// the queue named after it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub by_key: bool,
+    /// Set while the consumer is failing on its next event. Exports omit it, and imports ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<ConsumerFailure>,
+}
+
+/// The failed attempts at the event that blocks a consumer.
+///
+/// Workers store this on a best-effort basis, and it has no effect on when an event is skipped.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ConsumerFailure {
+    /// Offset of the event.
+    pub event: i64,
+    /// Number of failed attempts, across all instances and restarts.
+    pub attempts: i64,
+    /// When the first attempt failed, in unix seconds by the store's clock.
+    pub since: i64,
+    /// The last error's first [`JobError::MAX_CHARS`](crate::engine::JobError::MAX_CHARS) characters.
+    pub error: String,
 }
 
 fn is_zero(number: &i64) -> bool {

@@ -306,6 +306,28 @@ pub trait Streams: Backend {
         async move { Err(Error::database("counting an attempt failed", lack)) }
     }
 
+    /// Records a failed attempt at the event with offset `event`, for
+    /// [`ConsumerInfo::failure`](crate::ConsumerInfo::failure). Does nothing unless the consumer's
+    /// saved offset is `after`. `error` is already truncated, and contains no NUL.
+    ///
+    /// **Optional** (errors of failing consumers). The default does nothing.
+    ///
+    /// Keep one failure per consumer. Another failure of the same event increments its count and
+    /// replaces its error. List it only while the saved offset is `after`, and delete it when the
+    /// consumer is rewound or deleted. Don't lock the offset or change the count of
+    /// [`Streams::save_attempts`].
+    fn record_consumer_failure(
+        &self,
+        stream: &str,
+        consumer: &str,
+        after: i64,
+        event: i64,
+        error: &str,
+    ) -> impl Future<Output = Result<()>> + Send {
+        let _ = (stream, consumer, after, event, error);
+        async { Ok(()) }
+    }
+
     /// Trims part of a stream in one commit, deleting events with `after < offset <= up_to` in
     /// order.
     ///

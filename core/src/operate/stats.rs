@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Serialize, Serializer};
 
 use crate::engine::policy::Policy;
-use crate::engine::{ConsumerInfo, Engine, JobCounts, PolicyCounts, ScheduleInfo};
+use crate::engine::{ConsumerFailure, ConsumerInfo, Engine, JobCounts, PolicyCounts, ScheduleInfo};
 use crate::error::Result;
 use crate::name;
 use crate::runtime::yield_between_chunks;
@@ -93,6 +93,25 @@ pub struct ConsumerStats {
     /// Number of attempts that workers have recorded for the consumer's next event. See
     /// [`Consumer::stop_after`](crate::worker::Consumer::stop_after).
     pub attempts: i64,
+    /// Set while the consumer is failing on its next event, even if it has no attempt limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<ConsumerFailure>,
+}
+
+impl ConsumerStats {
+    /// Returns the larger of [`attempts`](Self::attempts), which includes crashes but needs an
+    /// attempt limit, and the count in [`failure`](Self::failure).
+    ///
+    /// ```
+    /// # fn example(consumer: alkstore::ConsumerStats) {
+    /// assert!(consumer.attempts_so_far() >= consumer.attempts);
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn attempts_so_far(&self) -> i64 {
+        let failed = self.failure.as_ref().map_or(0, |failure| failure.attempts);
+        self.attempts.max(failed)
+    }
 }
 
 /// A count that stops at a cap.
@@ -234,6 +253,7 @@ fn of_stream(consumers: &[ConsumerInfo], stream: &str, head: i64) -> Vec<Consume
         offset: consumer.offset,
         lag: head.saturating_sub(consumer.offset).max(0),
         attempts: consumer.attempts,
+        failure: consumer.failure.clone(),
     });
     stats.collect()
 }

@@ -224,7 +224,11 @@ impl<E: Engine> Export<E> {
                 (records(keys, |key| Record::Key(Box::new(key))), next)
             }
             Cursor::Consumers { stream, consumer } => {
-                let consumers = engine.list_consumers(stream, consumer, PAGE).await?;
+                let mut consumers = engine.list_consumers(stream, consumer, PAGE).await?;
+                // Failures are only informational, and a worker stores them again.
+                for saved in &mut consumers {
+                    saved.failure = None;
+                }
                 let next = match consumers.last() {
                     Some(last) => Cursor::Consumers {
                         stream: last.stream.clone(),

@@ -6,9 +6,10 @@
 //! loses this race reads again from the new offset.
 //!
 //! [`chunk`] calls the handler and commits, [`batch`] groups events, [`retry`] handles failures and
-//! [`count`] persists attempt counts. After a crash, [`suspects`] keeps events from using up each
-//! other's attempts. [`drain`] replaces the main loop in tests, and [`forward`]
-//! implements `by_key` consumers. See "Stream consumers" in `docs/decisions/workers.md`.
+//! [`count`] persists attempt counts. [`report`] stores errors for operators. After a crash,
+//! [`suspects`] keeps events from using up each other's attempts. [`drain`] replaces the main loop
+//! in tests, and [`forward`] implements `by_key` consumers. See "Stream consumers" in
+//! `docs/decisions/workers.md`.
 //!
 //! # Invariants
 //!
@@ -23,6 +24,7 @@ pub(crate) mod drain;
 pub(crate) mod forward;
 mod options;
 mod pulse;
+mod report;
 mod retry;
 mod suspects;
 

@@ -44,6 +44,7 @@ const MIGRATIONS: &[&str] = &[
     include_str!("migrations/24_append_trigger.sql"),
     include_str!("migrations/25_workflow_control.sql"),
     include_str!("migrations/26_sagas.sql"),
+    include_str!("migrations/27_consumer_failures.sql"),
 ];
 
 /// Version of a new schema. The migrations after it are additive.

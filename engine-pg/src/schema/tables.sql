@@ -547,6 +547,19 @@ CREATE TABLE {schema}.offsets (
 ) WITH (fillfactor = 50);
 CREATE INDEX offsets_by_key ON {schema}.offsets (consumer) WHERE by_key;
 
+-- Each consumer's latest failing event. A row counts only while `after_offset` is the saved offset,
+-- so a save need not delete it.
+CREATE TABLE {schema}.consumer_failures (
+    after_offset bigint NOT NULL,
+    event bigint NOT NULL,
+    attempts bigint NOT NULL,
+    since bigint NOT NULL,
+    stream text COLLATE "C" NOT NULL,
+    consumer text COLLATE "C" NOT NULL,
+    error text COLLATE "C" NOT NULL,
+    PRIMARY KEY (stream, consumer)
+) WITH (vacuum_truncate = false);
+
 -- Locks and schedules
 -- ===================
 

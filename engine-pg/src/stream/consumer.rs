@@ -16,6 +16,7 @@ pub(super) struct Statements {
     pub(super) register_by_key: Statement,
     pub(super) find_attempts: Statement,
     pub(super) save_attempts: Statement,
+    pub(super) record_failure: Statement,
 }
 
 impl Statements {
@@ -29,6 +30,7 @@ impl Statements {
             register_by_key: register_by_key(schema, channel),
             find_attempts: Statement::reading("reading attempts", attempts).with_any_planner(),
             save_attempts: save_attempts(schema).outliving_pool(),
+            record_failure: record_failure(schema),
         }
     }
 }
@@ -52,15 +54,23 @@ fn advance_first(schema: &str) -> Statement {
 }
 
 /// Moves the offset back to `$3`. Also registers the consumer, which would otherwise disappear from
-/// listings at offset 0.
+/// listings at offset 0, and deletes its failure, which would otherwise reappear during the replay.
 fn rewind(schema: &str) -> Statement {
-    let text = update(
+    let rewind = update(
         schema,
         "> $3",
         "\"offset\" = $3, registered = true, attempts = 0",
         4,
     );
-    Statement::waiting("rewinding a consumer", text)
+    let text = format!(
+        "WITH rewound AS ({rewind}),
+         failure AS (
+             DELETE FROM {schema}.consumer_failures
+             WHERE stream = $1 AND consumer = $2 AND EXISTS (SELECT FROM rewound)
+         )
+         SELECT true FROM rewound"
+    );
+    Statement::waiting("rewinding a consumer", text).replanned()
 }
 
 /// Locks a consumer's row and updates it if its offset satisfies `comparison`. This is an upsert
@@ -109,4 +119,24 @@ fn save_attempts(schema: &str) -> Statement {
          SET registered = true, attempts = $3, attempts_after = saved.\"offset\""
     );
     Statement::waiting("saving attempts", text)
+}
+
+/// Counts a failure of event `$5` with error `$6`, if consumer `$3` of stream `$2` is at offset `$4`.
+///
+/// `FOR KEY SHARE` doesn't conflict with the lock of another instance's handler. It does conflict
+/// with a concurrent deletion of the consumer, after which we must not leave a row behind.
+fn record_failure(schema: &str) -> Statement {
+    let lock_timeout = set_lock_timeout(7);
+    let text = format!(
+        "INSERT INTO {schema}.consumer_failures AS known
+             (stream, consumer, after_offset, event, attempts, since, error)
+         SELECT stream, consumer, \"offset\", $5::bigint, 1, {NOW}, $6::text FROM {schema}.offsets
+         WHERE stream = $2 AND consumer = $3 AND \"offset\" = $4 AND {lock_timeout}
+         FOR KEY SHARE SKIP LOCKED
+         ON CONFLICT (stream, consumer) DO UPDATE
+         SET after_offset = excluded.after_offset, event = excluded.event, error = excluded.error,
+             attempts = CASE known.event WHEN excluded.event THEN known.attempts + 1 ELSE 1 END,
+             since = CASE known.event WHEN excluded.event THEN known.since ELSE excluded.since END"
+    );
+    Statement::waiting("storing a consumer's error", text)
 }

@@ -358,6 +358,7 @@ fn clear(schema: &str) -> Statement {
         "unique_keys",
         "next_runs",
         "offsets",
+        "consumer_failures",
         "locks",
         "schedules",
     ];

@@ -15,7 +15,7 @@ use tokio::sync::OnceCell;
 use crate::support::{Files, short_timeout};
 
 /// The tables whose rows outlive jobs. Any other counts as bookkeeping.
-const LASTING: &str = "cancelled_jobs death_notices done_jobs events jobs last_job meta offsets policies queue_activity \
+const LASTING: &str = "consumer_failures cancelled_jobs death_notices done_jobs events jobs last_job meta offsets policies queue_activity \
     streams topics worker_activity";
 
 /// A database file and the application's own pool on it.

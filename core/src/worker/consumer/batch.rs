@@ -104,6 +104,11 @@ impl<E: Engine> Instance<'_, E> {
                 );
                 self.unbatched_up_to = last;
                 self.requested_delay = failure.after;
+                // Without a delay, the single retries report the event that is to blame at once.
+                if !failure.after.is_zero() {
+                    let error = format!("events {offset} to {last}: {}", failure.message());
+                    self.report_failure(offset, &error).await;
+                }
             }
         }
         Ok(false)

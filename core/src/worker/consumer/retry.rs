@@ -49,6 +49,7 @@ impl<E: Engine> Instance<'_, E> {
                     attempts_left,
                 } => (pause, Some(attempts_left)),
                 AttemptDecision::Exhausted => {
+                    self.report_failure(chunk.event.offset, UNFINISHED).await;
                     return self.give_up(chunk, UNFINISHED.into(), Instant::now()).await;
                 }
                 AttemptDecision::Moved => return Ok(Handled::Moved),
@@ -114,6 +115,7 @@ impl<E: Engine> Instance<'_, E> {
                 let error = failure.message();
                 let max = part.rules.max_attempts;
                 shared.record_failure(part.stream.name(), offset, attempt, error);
+                self.report_failure(offset, error).await;
                 if max.is_some_and(|max| attempt >= i64::from(max) || failure.is_permanent()) {
                     return self
                         .give_up(chunk, error.to_owned(), started_at)

@@ -87,6 +87,7 @@ INSERT INTO __alkstore_ended_members SELECT 1, 10000 + n, 'done', NULL, x'31', N
 INSERT INTO __alkstore_streams SELECT n, CASE n WHEN 4 THEN 's' ELSE 'bulk' || n END, 0 FROM numbers;
 INSERT INTO __alkstore_events SELECT ((1 + n % 2 * 4) << 40) + n, 1, NULL, x'31', NULL FROM numbers;
 INSERT INTO __alkstore_offsets (stream, consumer, "offset") SELECT 'bulk1', n, 1 FROM numbers;
+INSERT INTO __alkstore_consumer_failures SELECT 'bulk1', n, 1, 2, 1, 0, 'failed' FROM numbers;
 
 -- # names
 INSERT INTO __alkstore_locks (name, owner, expires_at) SELECT 'bulk' || n, 'o', later FROM numbers;

@@ -304,6 +304,10 @@ impl Service<'_> {
         stream.save_offset("c", 1).await?;
         stream.read_from_consumer("c", 10).await?;
         stream.read_since(0, 10).await?;
+        let engine = self.store.engine();
+        engine
+            .record_consumer_failure("s", "c", 1, 2, "failed")
+            .await?;
         stream.rewind("c", 0).await?;
         self.store
             .engine()

@@ -108,6 +108,7 @@ BEGIN
     INSERT INTO events (stream, "offset", created_at, key, payload) SELECT 0, n, n, padding, '0' FROM numbers;
     INSERT INTO staged_events (created_at, stream, key, payload) SELECT n, 'other', padding, '0' FROM numbers;
     INSERT INTO offsets ("offset", stream, consumer) SELECT 1, 'other', name FROM numbers;
+    INSERT INTO consumer_failures SELECT 1, 2, 1, 0, 'other', name, 'failed' FROM numbers;
     INSERT INTO locks (name, owner, expires_at) SELECT name, 'w', far FROM numbers;
     INSERT INTO schedules (name, spec, interval_s, next_at, masked_interval_s, masked_next_at, zone, planned_at,
         queue, priority, max_attempts, visibility_timeout_s, backoff_base_s, payload)

@@ -323,6 +323,9 @@ impl Client {
         let offset = events.publish(&0).await?;
         engine.register_consumer("events", "reader").await?;
         events.save_offset("reader", offset).await?;
+        engine
+            .record_consumer_failure("events", "reader", offset, offset + 1, "failed")
+            .await?;
         events.rewind("reader", offset - 1).await?;
         events.get_offset("reader").await?;
         events.read_since(0, 10).await?;
