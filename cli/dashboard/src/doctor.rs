@@ -109,7 +109,7 @@ pub async fn examine(store: &BoxedStore, privacy: Privacy) -> Result<Vec<Finding
     let mut findings = queues::examine(store, &stats.queues, now, privacy).await?;
     findings.extend(fan_ins::examine(store, &stats.queues, now).await?);
     for stream in &stats.streams {
-        findings.extend(streams::examine(store, stream, now).await?);
+        findings.extend(streams::examine(store, stream, privacy).await?);
     }
     let active = stats.schedules.iter().filter(|one| !one.is_paused);
     for schedule in active.filter(|one| one.next_at < now.saturating_sub(OVERDUE_SCHEDULE_S)) {

@@ -1,14 +1,14 @@
 //! The `consumers`, `rewind` and `tail` commands.
 
 use alkstore::engine::Streams as _;
-use alkstore::{BoxedStore, StreamEvent};
+use alkstore::{BoxedStore, ConsumerStats, StreamEvent};
 use serde_json::json;
 
 use super::arguments::{Rewind, Tail};
-use super::terminal::{Output, escape, table};
+use super::terminal::{Output, escape, sparse_table};
 use super::{NOT_FOUND, SUCCESS};
 use crate::Result;
-use crate::output::time;
+use crate::output::{time, truncate};
 
 /// Number of events that are read at a time.
 const PAGE_SIZE: i64 = 1000;
@@ -34,32 +34,58 @@ pub(crate) async fn consumers(
     let json: Vec<_> = consumers
         .iter()
         .map(|(stream, one)| {
-            json!({
+            let mut entry = json!({
                 "stream": stream,
                 "consumer": one.name,
                 "offset": one.offset,
                 "lag": one.lag,
-                "attempts": one.attempts,
-            })
+                "attempts": one.attempts_so_far(),
+            });
+            if let Some(failure) = &one.failure {
+                entry["failure"] = json!(failure);
+            }
+            entry
         })
         .collect();
     output.print(&json, || {
-        let rows = consumers.iter().map(|(stream, consumer)| {
-            [
-                (*stream).clone(),
-                consumer.name.clone(),
-                consumer.offset.to_string(),
-                consumer.lag.to_string(),
-            ]
-        });
-        table(
-            ["stream", "consumer", "offset", "lag"],
-            &[2, 3],
+        let rows = consumers.iter().map(|(stream, one)| row(stream, one));
+        let headings = [
+            "stream",
+            "consumer",
+            "offset",
+            "lag",
+            "attempts",
+            "failing event",
+            "since",
+            "last error",
+        ];
+        sparse_table(
+            headings,
+            &[2, 3, 4, 5],
+            &[4, 5, 6, 7],
             rows.collect(),
             "no consumers",
         )
     })?;
     Ok(SUCCESS)
+}
+
+/// Returns a consumer's table row, whose last four cells are empty if it is healthy.
+fn row(stream: &str, consumer: &ConsumerStats) -> [String; 8] {
+    let failure = consumer.failure.as_ref();
+    [
+        stream.to_owned(),
+        consumer.name.clone(),
+        consumer.offset.to_string(),
+        consumer.lag.to_string(),
+        match consumer.attempts_so_far() {
+            0 => String::new(),
+            attempts => attempts.to_string(),
+        },
+        failure.map_or_else(String::new, |failure| failure.event.to_string()),
+        failure.map_or_else(String::new, |failure| time(failure.since)),
+        failure.map_or_else(String::new, |failure| truncate(&failure.error, 80)),
+    ]
 }
 
 pub(crate) async fn rewind(store: &BoxedStore, rewind: &Rewind, output: &Output) -> Result<u8> {

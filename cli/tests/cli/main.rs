@@ -19,6 +19,7 @@ mod bulk_cancel;
 mod checkouts;
 mod commands;
 mod copy;
+mod failing_consumer;
 mod files;
 mod health;
 mod migrate;

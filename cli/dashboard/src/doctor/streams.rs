@@ -1,11 +1,15 @@
 //! Health checks for stream consumers.
 
+use alkstore::engine::{Schedules as _, Scope};
 use alkstore::{BoxedStore, StreamStats};
 
 use super::Finding;
 use crate::Result;
-use crate::output::duration;
+use crate::output::{duration, truncate};
+use crate::privacy::Privacy;
 
+/// A failing event is reported after this many seconds, so that a few quick retries go unreported.
+const FAILING_S: i64 = 30;
 /// A consumer is reported as stuck once its oldest unread event is this many seconds old.
 const OLD_EVENT_S: i64 = 300;
 /// A consumer this many events behind is reported even if the events are recent.
@@ -14,9 +18,13 @@ const HIGH_LAG: i64 = 10_000;
 pub(super) async fn examine(
     store: &BoxedStore,
     stats: &StreamStats,
-    now: i64,
+    privacy: Privacy,
 ) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
+    if stats.consumers.iter().all(|one| one.lag == 0) {
+        return Ok(findings);
+    }
+    let now = store.engine().read_clock(Scope::AutoCommit).await?;
     let trimmed = stats.first.map_or(stats.head, |first| first - 1);
     for consumer in stats.consumers.iter().filter(|one| one.lag > 0) {
         let mut add = |finding, advice| {
@@ -35,6 +43,27 @@ pub(super) async fn examine(
                 "trim only up to the smallest offset of all consumers",
             );
         }
+        let attempts = match consumer.attempts_so_far() {
+            0 => String::new(),
+            1 => " after 1 attempt".to_owned(),
+            attempts => format!(" after {attempts} attempts"),
+        };
+        if let Some(failure) = &consumer.failure
+            && now.saturating_sub(failure.since) >= FAILING_S
+        {
+            add(
+                format!(
+                    "failing on event {} for {}{attempts}: {}",
+                    failure.event,
+                    duration(now.saturating_sub(failure.since)),
+                    truncate(privacy.text(&failure.error), 200)
+                ),
+                "fix the cause, or set `skip_after` to move past the event; restart the worker if \
+                 `stop_after` has stopped the consumer",
+            );
+            // The failure explains the lag.
+            continue;
+        }
         let stream = store.stream(&stats.name)?;
         let Some(oldest) = stream.read_since(consumer.offset, 1).await?.pop() else {
             continue;
@@ -42,10 +71,6 @@ pub(super) async fn examine(
         let lag = consumer.lag;
         let age = now.saturating_sub(oldest.created_at).max(0);
         if age >= OLD_EVENT_S || lag >= HIGH_LAG {
-            let attempts = match consumer.attempts {
-                0 => String::new(),
-                attempts => format!(" after {attempts} attempts"),
-            };
             add(
                 format!(
                     "{lag} events behind, the oldest unread for {}{attempts}",
