@@ -173,6 +173,17 @@ CREATE TRIGGER __alkstore_command_job_call INSTEAD OF INSERT ON __alkstore_comma
         json_extract(new.job, '$.wake'), json_extract(new.job, '$.group_key'));
 END;
 
+CREATE TABLE __alkstore_consumer_failures (
+    stream TEXT NOT NULL,
+    consumer TEXT NOT NULL,
+    after_offset INTEGER NOT NULL,
+    event INTEGER NOT NULL,
+    attempts INTEGER NOT NULL,
+    since INTEGER NOT NULL,
+    error TEXT NOT NULL,
+    PRIMARY KEY (stream, consumer)
+) WITHOUT ROWID;
+
 CREATE TABLE __alkstore_dead_jobs (
     id INTEGER PRIMARY KEY,
     queue TEXT NOT NULL,
@@ -699,6 +710,16 @@ CREATE TABLE __alkstore_offsets (
 ) WITHOUT ROWID;
 
 CREATE INDEX __alkstore_offsets_by_key ON __alkstore_offsets (consumer) WHERE by_key;
+
+CREATE TRIGGER __alkstore_consumer_rewound AFTER UPDATE OF attempts ON __alkstore_offsets
+    WHEN new."offset" < old."offset"
+BEGIN
+    DELETE FROM __alkstore_consumer_failures WHERE stream = old.stream AND consumer = old.consumer;
+END;
+
+CREATE TRIGGER __alkstore_consumer_gone AFTER DELETE ON __alkstore_offsets BEGIN
+    DELETE FROM __alkstore_consumer_failures WHERE stream = old.stream AND consumer = old.consumer;
+END;
 
 CREATE TABLE __alkstore_paused_queues (
     queue TEXT PRIMARY KEY
