@@ -29,6 +29,7 @@ mod restart;
 mod run_now;
 mod schedules;
 mod serve;
+mod shell;
 mod signal;
 mod stats;
 mod streams;

@@ -3,6 +3,7 @@
 use alkstore::{BoxedStore, Count, Job};
 
 use super::arguments::Selection;
+use super::shell::quote;
 use crate::{Result, outages, output, sagas};
 
 /// Each workflow costs a query, and a lower bound is enough for a warning.
@@ -50,34 +51,14 @@ impl Replays {
         } else {
             "Instead"
         };
-        let queue = shell_word(&selection.queue);
-        let filter = selection.error.as_deref().map_or(String::new(), |text| {
-            format!(" --error={}", shell_word(text))
-        });
+        let queue = quote(&selection.queue);
+        let filter = selection
+            .error
+            .as_deref()
+            .map_or(String::new(), |text| format!(" --error={}", quote(text)));
         Ok(Some(format!(
             "Workflows that died of a failed step: {count}. A requeue replays the stored failure \
              without trying the step again. {when}, run: alkstore restart {queue} --failed{filter}"
         )))
-    }
-}
-
-/// Quotes text for a POSIX shell, if necessary.
-fn shell_word(text: &str) -> String {
-    let is_plain = |c: char| c.is_alphanumeric() || "-_.:/".contains(c);
-    if text.chars().all(is_plain) {
-        text.to_owned()
-    } else {
-        format!("'{}'", text.replace('\'', r"'\''"))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn suggested_commands_are_quoted() {
-        assert_eq!(shell_word("outbox:mail"), "outbox:mail");
-        assert_eq!(shell_word("can't $pay"), r"'can'\''t $pay'");
     }
 }

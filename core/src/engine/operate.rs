@@ -15,7 +15,7 @@ use crate::engine::job::Job;
 use crate::engine::policy::{HeldGroup, PolicyCounts, PolicyList};
 use crate::engine::run::Step;
 use crate::engine::scheduler::CatchUp;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::options::JobSettings;
 use crate::payload;
 use repair::{ForgetSteps, RunNowOutcome, SuspendedPage, UnexpectedSignal, lacks_repairs};
@@ -569,7 +569,7 @@ pub trait Operate: Backend {
     ) -> impl Future<Output = Result<Vec<i64>>> + Send {
         let _ = (queue, jobs);
         let lack = "the engine lacks `Operate::run_unchanged_now`";
-        async move { Err(crate::Error::database("running jobs now failed", lack)) }
+        async move { Err(Error::database("running jobs now failed", lack)) }
     }
 
     /// Cancels jobs in one commit, as [`Queues::cancel_job`](super::Queues::cancel_job) does, and

@@ -17,7 +17,7 @@ use super::row::{
     READY, SAME_QUEUE_HASH, WAITING, any_job, is_plain_requeue, job, job_with_origin,
 };
 use crate::Postgres;
-use crate::sql::{NOW, within_bytes};
+use crate::sql::{MAX, NOW, within_bytes};
 use crate::statement::{Scope, Statement, arguments, reborrow};
 
 /// The [`Job::page_bytes`] of a live or a dead job.
@@ -85,7 +85,14 @@ impl Lists {
             "{live} AND {PENDING} AND expires_at IS NOT NULL AND (expires_at, id) > ($4, $5)"
         );
         let by_deadline = |jobs| format!("{live} AND {jobs} AND (claim_expires_at, id) > ($4, $5)");
-        let processing = [CLAIMED, CLAIMED_FOREVER].map(by_deadline);
+        // The scan starts at the row comparison, so that must skip the parked jobs too.
+        let after_parked = format!(
+            "greatest($4, {WAITING} + 1), CASE WHEN $4 > {WAITING} THEN $5 ELSE -{MAX} END"
+        );
+        let processing = [
+            by_deadline(CLAIMED),
+            format!("{live} AND {CLAIMED_FOREVER} AND (claim_expires_at, id) > ({after_parked})"),
+        ];
         // With `=` instead of `<=`, the planner could scan the primary key to get this order.
         let parked = by_deadline("claim_expires_at <= $4");
         let follow_ups = format!(

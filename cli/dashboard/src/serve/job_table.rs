@@ -11,6 +11,8 @@ use crate::output::{self, duration, time, truncate};
 use crate::sagas::{self, Saga};
 use crate::{jobs, waits};
 
+const MAX_ERROR_CHARS: usize = 2000;
+
 /// Redacted jobs, and for each of them its wait and its saga.
 pub(super) struct JobTable {
     jobs: Vec<Job>,
@@ -44,7 +46,6 @@ impl JobTable {
         dashboard: &Dashboard,
         retrying: Vec<Retrying>,
     ) -> alkstore::Result<Self> {
-        const MAX_ERROR_CHARS: usize = 2000;
         let (mut jobs, mut failing) = (Vec::new(), Vec::new());
         for one in retrying {
             let error = truncate(
@@ -63,6 +64,16 @@ impl JobTable {
 
     pub(super) fn is_empty(&self) -> bool {
         self.jobs.is_empty()
+    }
+
+    /// Returns the error to show in a row. A failing step's error is in its wait, not in the job.
+    fn error(&self, index: usize) -> Option<String> {
+        let job = &self.jobs[index];
+        let of_step = || Failing::of(job, Some(self.waits[index].as_ref()?));
+        match self.failing.get(index).cloned().or_else(of_step) {
+            Some(failing) => Some(truncate(&failing.error, MAX_ERROR_CHARS)),
+            None => job.last_error.clone(),
+        }
     }
 
     /// Rows only get buttons if `list`, the page that they return to, is given.
@@ -95,7 +106,8 @@ impl JobTable {
         let has_sagas = jobs.iter().any(is_in_saga);
         let has_groups = jobs.iter().any(|job| job.group.is_some());
         let has_progress = jobs.iter().any(|job| job.progress.is_some());
-        let has_errors = is_retrying || jobs.iter().any(|job| job.last_error.is_some());
+        let errors = Vec::from_iter((0..jobs.len()).map(|index| self.error(index)));
+        let has_errors = errors.iter().any(Option::is_some);
         let cell = |value: Option<&str>| html! { td { (text(value.unwrap_or("–"))) } };
         html! { div.scroll { table {
             thead { tr {
@@ -135,7 +147,7 @@ impl JobTable {
                 @if has_payloads { td { code { (text(&String::from_utf8_lossy(&job.payload))) } } }
                 @if has_groups { (cell(job.group.as_deref())) }
                 @if has_progress { (cell(jobs::progress(job).as_deref())) }
-                @if has_errors { (cell(failing.map(|one| one.error.as_str()).or(job.last_error.as_deref()))) }
+                @if has_errors { (cell(errors[index].as_deref())) }
                 @if let Some(list) = list { td { div.buttons {
                     (run_now::row_form(dashboard, list, job, wait, now))
                     (action(list, job))
