@@ -41,7 +41,7 @@ impl Replays {
         };
         for job in &self.workflows {
             let steps = store.steps(job).await?;
-            count.at_least += u64::from(outages::failed_step(&steps).is_some());
+            count.at_least += u64::from(outages::failed_step(job, &steps).is_some());
         }
         if count.at_least == 0 {
             return Ok(None);

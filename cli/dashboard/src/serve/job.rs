@@ -46,7 +46,7 @@ pub(super) async fn show(
             return Page::new(format!("Job {}", query.id), base, content);
         }
         let message = format!("There is no job {}: {}.", query.id, jobs::NOT_FOUND_HINT);
-        return Page::error(StatusCode::NOT_FOUND, base, &message);
+        return Page::error(StatusCode::NOT_FOUND, base, &message).titled("Not found");
     };
     let fan_in = or_error!(base, fan_ins::for_job(&dashboard.store, &job).await);
     let workflow = or_error!(base, Workflow::of(&dashboard.store, &job).await);

@@ -62,6 +62,13 @@ impl Page {
         }
     }
 
+    pub(super) fn titled(self, title: &str) -> Self {
+        Self {
+            title: title.to_owned(),
+            ..self
+        }
+    }
+
     pub(super) fn error(status: StatusCode, base: String, message: &str) -> Self {
         let content = html! {
             p.notice role="alert" { (message) }

@@ -17,7 +17,7 @@ pub(super) async fn explain(question: &Question<'_>) -> Result<Cause> {
     let job = question.job;
     let age = question.since(job.died_at.unwrap_or(question.now));
     let error = last_error(question);
-    let failed = outages::failed_step(&question.workflow.steps);
+    let failed = outages::failed_step(job, &question.workflow.steps);
     if let Some(step) = failed
         && restart_only_retries(question, step).await?
     {
@@ -42,6 +42,13 @@ pub(super) async fn explain(question: &Question<'_>) -> Result<Cause> {
             " A requeue replays the stored failure of the step {} without trying it again.",
             quoted(&step.name)
         );
+    }
+    // The workflow went on, and then returned the stored failure. After a requeue it would do so again.
+    let last = question.workflow.steps.last().map(|step| step.number);
+    if failed.is_some_and(|step| Some(step.number) < last) && !sagas::owes(job) {
+        let advice = "Later steps may have undone earlier ones, so check the timeline. If they have, \
+             send a new job from your application and delete this one. Otherwise restart from the failed step.";
+        return Ok(Cause::new(reason, text).advise(advice, None));
     }
     let advice = if sagas::is_in_doubt(job) {
         "Check whether the point of no return took effect. A requeue retries that step, so don't \
