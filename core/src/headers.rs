@@ -19,8 +19,9 @@ pub(crate) const CONTINUATION: &str = "alkstore-continuation";
 /// Header with a saga's state, and header with the id of the workflow that a compensation undoes.
 pub(crate) const SAGA: &str = "alkstore-saga";
 pub(crate) const COMPENSATES: &str = "alkstore-compensates";
-/// Header that marks a child whose parent owed compensations, with the parent's id.
-pub(crate) const SAGA_PARENT: &str = "alkstore-saga-parent";
+/// Header that marks a child whose parent owed compensations. Its value is the child's queue, so that it has no
+/// effect on a death notice or another job that copies it.
+pub(crate) const SAGA_CHILD: &str = "alkstore-saga-child";
 
 /// Fits any workflow id and state. A longer value isn't ours, and counts towards the size limit.
 const MAX_SAGA_BYTES: usize = 40;

@@ -8,10 +8,11 @@ use crate::jobs::List;
 use crate::label;
 use crate::output::truncate;
 
-/// Why a cancel has left a job alone.
+/// Why a cancel has left a workflow alone.
 pub const SPARED: &str = "A workflow that is in doubt can't be cancelled, because its point of no return may have \
-     taken effect. Let it finish. If it dies, check that step, and then requeue or purge it. Nor can a compensation be cancelled \
-     before its turn, because the next one would start too early. Request its cancellation instead.";
+     taken effect. Let it finish. If it dies, check that step, and then requeue or purge it.";
+const SPARED_COMPENSATION: &str = "A compensation can't be cancelled before its turn, because the next one would start \
+     too early. Request its cancellation instead.";
 
 /// Limits the scans of dead jobs that repeat every few seconds to 5,000 jobs or 5 MiB.
 pub const QUICK_SCAN_BATCHES: usize = 5;
@@ -135,12 +136,22 @@ pub fn orders_compensations(fan_in: &FanIn, follow_up: &Job) -> bool {
     fan_in.run_id.is_none() && follow_up.compensates().is_some()
 }
 
-/// After a cancel that deleted nothing, returns whether [`SPARED`] is the reason.
-pub async fn was_spared(queue: &Queue<BoxedEngine>, id: i64) -> alkstore::Result<bool> {
-    let job = queue.get_job(id).await?;
-    Ok(job.is_some_and(|job| {
-        job.state != JobState::Dead && (is_in_doubt(&job) || job.compensates().is_some())
-    }))
+/// After a cancel that deleted nothing, explains why the job was spared, if it was.
+pub async fn why_spared(
+    queue: &Queue<BoxedEngine>,
+    id: i64,
+) -> alkstore::Result<Option<&'static str>> {
+    let is_live = |job: &Job| {
+        matches!(
+            job.state,
+            JobState::Pending | JobState::Waiting | JobState::Processing
+        )
+    };
+    Ok(match queue.get_job(id).await?.filter(is_live) {
+        Some(job) if is_in_doubt(&job) => Some(SPARED),
+        Some(job) => job.compensates().map(|_| SPARED_COMPENSATION),
+        None => None,
+    })
 }
 
 /// Says what a cancellation request does to a saga. Returns `None` for other jobs.

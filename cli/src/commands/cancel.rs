@@ -121,14 +121,14 @@ async fn by_id(store: &BoxedStore, request: &Cancel, output: &Output) -> Result<
     for job in &unfinished {
         if queue.cancel_running(job.id).await? {
             cancelled += 1;
-        } else if sagas::was_spared(&queue, job.id).await? {
-            spared.push(format!("job {}", job.id));
+        } else if let Some(reason) = sagas::why_spared(&queue, job.id).await? {
+            spared.push(format!("did not cancel job {}\n{reason}", job.id));
         }
     }
     let text = || format!("cancelled {}", output::jobs(cancelled));
     output.print(&json!({ "cancelled": cancelled }), text)?;
     if !spared.is_empty() {
-        return Err(format!("did not cancel {}\n{}", spared.join(", "), sagas::SPARED).into());
+        return Err(spared.join("\n").into());
     }
     Ok(status)
 }

@@ -15,7 +15,9 @@ use crate::queue::Queue;
 use crate::queue::workflow::Workflow;
 use crate::saga::children::hears_requests;
 pub use risks::RestartRisk;
-use risks::{Children, children, compensation, died_of, has_effects, kept_compensations};
+use risks::{
+    Children, children, compensation, died_of, has_cut_off_child, has_effects, kept_compensations,
+};
 
 /// Identifies a stored step. Converts from a name or a [number](Step::number).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -279,7 +281,11 @@ impl<E: Engine> Restart<E> {
         for step in &self.steps {
             let Some(fan_in) = step.fan_in else { continue };
             let step = step.name.clone();
-            match children(self.queue.store(), fan_in).await? {
+            let children = children(self.queue.store(), fan_in).await?;
+            if self.job.phase().owes() && has_cut_off_child(self.queue.store(), fan_in).await? {
+                return Ok(Err(RestartError::LiveChildren(step)));
+            }
+            match children {
                 Children::Live => return Ok(Err(RestartError::LiveChildren(step))),
                 Children::Dead { first } => risks.push(RestartRisk::DeadChild { step, job: first }),
                 Children::Requeued { first } => {

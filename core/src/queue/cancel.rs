@@ -30,6 +30,7 @@ impl<E: Engine> Queue<E> {
     /// A workflow that owes [compensations](crate::worker::Attempt::add_compensation) is rolled back. If
     /// it is claimed, they start after its lease has expired. Once its point of no return has
     /// begun, it is [in doubt](crate::SagaState::InDoubt). It then isn't deleted, and this returns `false`.
+    /// Nor is a compensation deleted before its turn, if that would start the next one early.
     ///
     /// # Errors
     ///

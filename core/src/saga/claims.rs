@@ -71,11 +71,10 @@ impl<E: Engine> Store<E> {
                 return Ok::<_, Error>(());
             }
             // A new job can replace this one under the same id, which deletes the request. So look again
-            // under the lock.
+            // under the lock. If someone else holds that, the next claim cancels the job.
             let mut tx = self.begin_store_tx().await?;
             tx.wakes.add(Topic::queue(queue));
             tx.run(async |engine, mut scope| {
-                engine.lock_run(scope.reborrow(), queue, id).await?;
                 let requested = RunFilter::Requested { run_id: id };
                 if !engine
                     .find_runs(scope.reborrow(), requested)

@@ -48,8 +48,8 @@ enum Changed {
     /// The number of dead jobs that a filter selected. More may remain.
     Filtered(u64),
     RequeuedAs(i64),
-    /// The cancel was refused. See [`sagas::SPARED`].
-    Spared,
+    /// The cancel was refused for this reason.
+    Spared(&'static str),
 }
 
 /// Runs `apply`, then redirects to the queue's page.
@@ -69,8 +69,8 @@ async fn change(
                 Changed::Count(count) => (count, None),
                 Changed::Filtered(count) => (count, Some(("error", change.error.clone()))),
                 Changed::RequeuedAs(id) => (1, Some(("new", id.to_string()))),
-                Changed::Spared => {
-                    return Page::error(StatusCode::CONFLICT, base, sagas::SPARED).into_response();
+                Changed::Spared(reason) => {
+                    return Page::error(StatusCode::CONFLICT, base, reason).into_response();
                 }
             };
             let count = count.to_string();
@@ -135,8 +135,8 @@ pub(super) async fn cancel(visit: RequestContext, Form(form): Form<Change>) -> R
     change(visit, &form, confirmation, async |queue| {
         let id = form.id.ok_or("the form is missing a job id")?;
         let was_cancelled = queue.cancel_running(id).await?;
-        if !was_cancelled && sagas::was_spared(&queue, id).await? {
-            return Ok(Changed::Spared);
+        if !was_cancelled && let Some(reason) = sagas::why_spared(&queue, id).await? {
+            return Ok(Changed::Spared(reason));
         }
         Ok(Changed::Count(was_cancelled.into()))
     })

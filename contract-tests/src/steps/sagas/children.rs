@@ -147,27 +147,54 @@ pub(in crate::steps) async fn a_sagas_child_must_owe_before_it_delegates<H: Harn
     let (undo, children) = (runs.undo(), runs.children());
     let grandchildren = runs.store.queue("grandchildren", QueueOpts::default());
     let grandchildren = grandchildren.unwrap().typed::<i64>();
-    let (queue, log) = (grandchildren.clone(), runs.log.clone());
-    let delegate = async move |mut run: Attempt<()>, _| {
-        if let Err(error) = run.call::<()>("refused", queue.job(&0), HOUR).await {
-            log.add(error.message().contains("`add_compensation`"));
-        }
-        let undone = "undo the grandchild".to_owned();
-        run.add_compensation("undo", undo.job(&undone)).await?;
-        run.call::<()>("charge", queue.job(&0), DAY).await.map(drop)
+    let delegate = |owes: bool| {
+        let (undo, queue) = (undo.clone(), grandchildren.clone());
+        let handler = async move |mut run: Attempt<()>, _| {
+            if !owes {
+                run.call::<()>("refused", queue.job(&0), HOUR).await.ok();
+            }
+            let undone = "undo the grandchild".to_owned();
+            run.add_compensation("undo", undo.job(&undone)).await?;
+            run.call::<()>("charge", queue.job(&0), NOW).await?.ok();
+            run.point_of_no_return("done", async || Ok(())).await
+        };
+        (runs.store.worker("w", ())).handle(children.slots(1), handler)
     };
-    let worker = (runs.store.worker("w", ())).handle(children.slots(1), delegate);
     runs.start(&[Owe("refund"), Join(1)]).await;
-    runs.done(&worker, NOW).await;
-    assert_eq!(runs.log.all(), ["true"]);
-
-    let running = grandchildren.claim_one("w").await.unwrap().unwrap();
+    // Ignoring the refusal doesn't help, or a replay would make the refused call after all.
+    let refused = runs.drain(&delegate(false), NOW).await;
+    assert_failed(&refused, &["a saga's child", "`add_compensation`"]);
     assert!(grandchildren.claim_one("w").await.unwrap().is_none());
+
+    runs.clock.advance(MINUTE);
+    let abandons = runs.drain(&delegate(true), NOW).await;
+    assert_failed(&abandons, &["still has live children"]);
+    let running = grandchildren.claim_one("w").await.unwrap().unwrap();
     let deleted = children.cancel_where(|_| true).run().await.unwrap();
     assert_eq!(deleted.cancelled, 1);
-    assert_eq!(runs.compensate(MINUTE).await, ["true"]);
+    assert_eq!(runs.compensate(MINUTE).await, [""; 0]);
     assert!(running.ack().await.unwrap());
-    assert_eq!(runs.compensate(NOW).await, ["true", "undo the grandchild"]);
+    assert_eq!(runs.compensate(NOW).await, ["undo the grandchild"]);
+}
+
+// Guarantees: SG12
+pub(in crate::steps) async fn the_death_handler_of_a_sagas_child_can_delegate<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let (children, alerts) = (runs.children(), runs.undo());
+    let alert = async move |mut run: Attempt<()>, _: Death<i64>| {
+        let alert = "alert".to_owned();
+        run.call::<()>("alert", alerts.job(&alert), HOUR)
+            .await
+            .map(drop)
+    };
+    let worker = (runs.with_undo(runs.store.worker("w", ())))
+        .handle(children.slots(1), async |_, _| {
+            fail("declined").map_err(Failure::permanent)
+        })
+        .handle(children.deaths(), alert);
+    runs.start(&[Owe("refund"), Join(1)]).await;
+    runs.drain(&worker, NOW).await;
+    assert_eq!(runs.log.all(), ["alert"]);
 }
 
 // Guarantees: SG5
@@ -193,6 +220,16 @@ pub(in crate::steps) async fn skipping_a_compensation_does_not_release_the_next_
     assert_eq!(outcome, CancelOutcome::Requested);
     assert_eq!(runs.compensate(MINUTE).await, [""; 0]);
     assert_eq!(runs.compensate(HOUR).await, ["refund"]);
+
+    // Once its turn has come, it can be cancelled even if nobody claims from its queue.
+    let id = runs.start(&[Owe("refund"), Owe("release"), Join(1)]).await;
+    let child = runs.children().claim_one("w").await.unwrap().unwrap();
+    assert!(runs.queue.cancel(id).await.unwrap());
+    let waiting = undo.jobs(JobState::Waiting, None, 9).await.unwrap().jobs;
+    assert!(child.ack().await.unwrap());
+    let first = waiting.iter().map(|job| job.id).min().unwrap();
+    assert!(undo.cancel(first).await.unwrap());
+    assert_eq!(runs.compensate(NOW).await, ["refund"]);
 }
 
 // Guarantees: RP4

@@ -20,7 +20,8 @@ pub enum RunFilter<'a> {
         /// The fan-in's id.
         fan_in: i64,
     },
-    /// This workflow, if it has a cancellation request.
+    /// This workflow, if it has a cancellation request and its job can be locked without waiting. Hold that
+    /// lock until the commit, and read the request after taking it.
     Requested {
         /// The workflow's id.
         run_id: i64,

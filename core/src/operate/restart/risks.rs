@@ -155,19 +155,18 @@ pub(super) enum Children {
     Gone,
 }
 
+/// Returns whether a child that has ended may still be running. A saga's compensations wait for such a child,
+/// but only while its join is stored.
+pub(super) async fn has_cut_off_child<E: Engine>(store: &Store<E>, fan_in: i64) -> Result<bool> {
+    let cut_off = RunFilter::CutOffMembers { fan_in };
+    let cut_off = store
+        .engine_if_open()?
+        .find_runs(Scope::AutoCommit, cut_off);
+    Ok(!cut_off.await?.is_empty())
+}
+
 pub(super) async fn children<E: Engine>(store: &Store<E>, id: i64) -> Result<Children> {
-    let cut_off = RunFilter::CutOffMembers { fan_in: id };
-    let fan_in = store.fan_in(id).await?;
-    // A deleted child's handler may still be running, and only its join remembers that.
-    let engine = store.engine_if_open()?;
-    if !engine
-        .find_runs(Scope::AutoCommit, cut_off)
-        .await?
-        .is_empty()
-    {
-        return Ok(Children::Live);
-    }
-    let fan_in = match fan_in {
+    let fan_in = match store.fan_in(id).await? {
         Some(fan_in) if !fan_in.is_over() => return Ok(Children::Live),
         Some(fan_in) if fan_in.dead + fan_in.expired > 0 => fan_in,
         _ => return Ok(Children::Gone),

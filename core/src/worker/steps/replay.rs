@@ -365,13 +365,6 @@ impl<'s> StepGuard<'s> {
         }
     }
 
-    /// Fails a step before it has begun, for a reason that recurs on replay and so needn't block later steps.
-    pub(super) fn refuse(self, reason: &impl Display) -> Failure {
-        let is_other = |other: &String| other != self.name;
-        locked(&self.replay.state).unfinished.retain(is_other);
-        failure(self.name, reason)
-    }
-
     /// Returns whether an earlier call has stored the step as unfinished.
     pub(super) fn is_stored(&self) -> bool {
         self.number.is_some()

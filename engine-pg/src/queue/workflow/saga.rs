@@ -6,7 +6,6 @@ use const_format::formatcp;
 use sqlx::postgres::PgRow;
 
 use crate::Postgres;
-use crate::queue::row::WAITING;
 use crate::queue::wake::waking;
 use crate::sql::{MAX, NOW, get, set_lock_timeout};
 use crate::statement::{Scope, Statement, arguments};
@@ -23,10 +22,14 @@ pub(in crate::queue) const OWES_NOTHING: &str =
     formatcp!("((strpos(headers, {OWES_HEADER}) > 0) IS NOT TRUE)");
 
 /// Matches jobs other than a compensation whose turn hasn't come at `now`. Deleting that would release the next one.
-pub(in crate::queue) const MAY_BE_SKIPPED: &str = formatcp!(
-    "((member_of IS NOT NULL AND attempts + released = 0 AND strpos(headers, '\"alkstore-compensates\":') > 0
-        AND (claim_expires_at = {WAITING} OR run_at > now)) IS NOT TRUE)"
-);
+///
+/// A follow-up stays parked until its queue's next claim, which may never come. So we look at its members.
+pub(in crate::queue) fn may_be_skipped(schema: &str) -> String {
+    format!(
+        "(CASE WHEN member_of IS NOT NULL AND attempts + released = 0 AND strpos(headers, '\"alkstore-compensates\":') > 0
+            THEN run_at > now OR {schema}.has_member(fan_in) OR {schema}.after_leases(fan_in) > now END IS NOT TRUE)"
+    )
+}
 
 #[derive(Debug)]
 pub(super) struct Sagas {
@@ -59,9 +62,7 @@ impl Sagas {
             "SELECT job AS id FROM {schema}.ended_members
             WHERE fan_in = $2 AND CASE WHEN how <> 'done' THEN convert_from(output, 'UTF8')::bigint END >= {NOW}"
         );
-        let requested = format!(
-            "SELECT run_id AS id FROM {schema}.signals WHERE run_id = $1 AND number < 0 LIMIT 1"
-        );
+        let requested = format!("SELECT $1::bigint AS id WHERE {schema}.lock_if_requested($1)");
         let owing_past_retention = format!(
             "SELECT id FROM {schema}.dead_jobs
             WHERE queue = $2 AND purge_at IS NOT NULL AND purge_at <= {NOW} AND strpos(headers, {OWES_HEADER} || '\"') > 0
@@ -80,7 +81,7 @@ impl Sagas {
             outline: Statement::reading("reading steps", outline).replanned(),
             begun_members: Statement::reading(FINDING, begun_members).replanned(),
             cut_off_members: Statement::reading(FINDING, cut_off_members).replanned(),
-            requested: Statement::reading(FINDING, requested).replanned(),
+            requested: Statement::new(FINDING, requested),
             owing_past_retention: Statement::reading(FINDING, owing_past_retention),
             latest_kept: Statement::reading(FINDING, latest_kept(schema, "")),
             lock: Statement::new(

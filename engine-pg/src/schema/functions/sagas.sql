@@ -73,6 +73,16 @@ BEGIN
 END
 {quote};
 
+-- Locks a live job without waiting, and returns whether that worked and the job has a cancellation request. The second
+-- statement's snapshot shows if a replacement has just deleted the request.
+CREATE OR REPLACE FUNCTION {schema}.lock_if_requested(workflow_id bigint) RETURNS boolean LANGUAGE plpgsql {generic_planner} AS {quote}
+BEGIN
+    PERFORM FROM {schema}.jobs WHERE id = coalesce((SELECT job FROM {schema}.requeued_runs WHERE id = workflow_id), workflow_id)
+    FOR UPDATE SKIP LOCKED;
+    RETURN FOUND AND EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number < 0);
+END
+{quote};
+
 CREATE OR REPLACE FUNCTION {schema}.lock_members(of_fan_in bigint) RETURNS bigint[] LANGUAGE plpgsql {generic_planner} AS {quote}
 BEGIN
     RETURN ARRAY(SELECT id FROM {schema}.jobs WHERE member_of = of_fan_in ORDER BY id + 0 FOR NO KEY UPDATE);
@@ -178,5 +188,6 @@ END
 GRANT EXECUTE ON FUNCTION {schema}.require_sagas(),
     {schema}.save_saga_step(bigint, text, bigint, bigint, bigint, text, text, bytea, text), {schema}.lock_run(text, bigint),
     {schema}.await_members(bigint, bigint), {schema}.roll_back_run(bigint, bigint, text, bigint[], bigint[], bigint[], boolean),
-    {schema}.encode_lease(bigint), {schema}.after_leases(bigint),
+    {schema}.encode_lease(bigint), {schema}.after_leases(bigint), {schema}.begin_if_signalled(bigint, bigint),
+    {schema}.lock_if_requested(bigint),
     {schema}.lock_members(bigint), {schema}.has_fan_in(bigint), {schema}.drop_rerun(text, text) TO PUBLIC;

@@ -134,6 +134,22 @@ EXCEPTION WHEN {release_locks} OR serialization_failure THEN
 END
 {quote};
 
+-- Keeps a new job with the same key from replacing this one, and taking the signals that its clean-up must see.
+-- `replace_job` checks this too, but only this write makes it wait for an uncommitted request.
+CREATE OR REPLACE FUNCTION {schema}.begin_if_signalled(job_id bigint, workflow_id bigint) RETURNS void LANGUAGE plpgsql AS {quote}
+BEGIN
+    IF EXISTS (SELECT FROM {schema}.jobs WHERE id = job_id AND unique_key IS NOT NULL AND has_begun IS NULL AND NOT ({has_no_signals})) THEN
+        UPDATE {schema}.jobs SET run_id = workflow_id, has_begun = true
+        WHERE id = (SELECT id FROM {schema}.jobs WHERE id = job_id AND {is_replaceable} FOR NO KEY UPDATE SKIP LOCKED);
+        IF FOUND THEN
+            UPDATE {schema}.requeued_runs SET plain_job = NULL WHERE id = workflow_id;
+        END IF;
+    END IF;
+-- Above READ COMMITTED, the job has been claimed since our snapshot.
+EXCEPTION WHEN serialization_failure THEN
+END
+{quote};
+
 -- Cancels a job at once and returns `cancelled`, or stores a request and returns `live` or `dead`.
 -- Returns null if there is no such live or dead job.
 CREATE OR REPLACE FUNCTION {schema}.request_cancel(now bigint, of_queue text, address bigint, in_tx boolean)
@@ -145,6 +161,7 @@ BEGIN
         IF {schema}.cancel_unstarted(now, target.job_id) THEN
             RETURN 'cancelled';
         END IF;
+        PERFORM {schema}.begin_if_signalled(target.job_id, target.workflow_id);
     ELSIF target.state IS DISTINCT FROM 'dead' THEN
         RETURN NULL;
     ELSIF NOT in_tx THEN

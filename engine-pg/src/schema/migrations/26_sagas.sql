@@ -103,6 +103,8 @@ CREATE INDEX ended_members_dead ON {schema}.ended_members ((job + 0)) WHERE how 
 
 {function cancel_unstarted}
 
+{function begin_if_signalled}
+
 {function request_cancel}
 
 {function forget_steps}
@@ -112,6 +114,8 @@ CREATE INDEX ended_members_dead ON {schema}.ended_members ((job + 0)) WHERE how 
 {function save_saga_step}
 
 {function lock_run}
+
+{function lock_if_requested}
 
 {function lock_members}
 
@@ -130,7 +134,8 @@ CREATE INDEX ended_members_dead ON {schema}.ended_members ((job + 0)) WHERE how 
 GRANT EXECUTE ON FUNCTION {schema}.require_sagas(),
     {schema}.save_saga_step(bigint, text, bigint, bigint, bigint, text, text, bytea, text), {schema}.lock_run(text, bigint),
     {schema}.await_members(bigint, bigint), {schema}.roll_back_run(bigint, bigint, text, bigint[], bigint[], bigint[], boolean),
-    {schema}.encode_lease(bigint), {schema}.after_leases(bigint),
+    {schema}.encode_lease(bigint), {schema}.after_leases(bigint), {schema}.begin_if_signalled(bigint, bigint),
+    {schema}.lock_if_requested(bigint),
     {schema}.lock_members(bigint), {schema}.has_fan_in(bigint), {schema}.drop_rerun(text, text) TO PUBLIC;
 
 ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 26;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Runner as _, WorkflowRunner};
 use crate::engine::{Engine, MemberEnd, SavedStep, StepKind, Topic};
 use crate::error::Error;
-use crate::headers::SAGA_PARENT;
+use crate::headers::SAGA_CHILD;
 use crate::queue::builder::JobBuilder;
 use crate::queue::request::Sent;
 use crate::queue::run::VALUE_LIMIT;
@@ -21,8 +21,8 @@ use crate::worker::steps::retry::shortened;
 
 /// Once a child has ended or been deleted, its parent's rollback can't find its children. They could then
 /// take effect after the parent's compensations.
-const UNCOVERED_CHILDREN: &str = "this workflow is a saga's child, so it can only start children of its own while it \
-    owes; call `add_compensation` first, or let the saga start them";
+const UNCOVERED_CHILDREN: &str = "this workflow is a saga's child, so it can only start children between its own \
+    `add_compensation` and `point_of_no_return`; move the call there, or let the parent start them";
 
 /// Why [`Attempt::call`](crate::worker::Attempt::call) got no output from its child job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -72,11 +72,11 @@ impl<E: Engine> WorkflowRunner<E> {
             return self.finish_join(step, saved, timeout, value).await;
         }
 
-        let job = &self.claimed.job;
         if self.replay.phase().owes() {
-            children = children.header(SAGA_PARENT, job.run_or_own_id().to_string());
-        } else if job.headers.get(SAGA_PARENT).is_some() && !self.replay.is_cleaning_up() {
-            return Err(step.refuse(&UNCOVERED_CHILDREN).into());
+            let queue = children.queue.shared_name().to_string();
+            children = children.header(SAGA_CHILD, queue);
+        } else if self.is_sagas_child() && !self.replay.is_cleaning_up() {
+            return Err(failure(step.name, &UNCOVERED_CHILDREN).into());
         }
 
         let (mut tx, permit) = self.begin_step(step.name).await?;
@@ -141,6 +141,10 @@ impl<E: Engine> WorkflowRunner<E> {
             },
         };
         Ok(encode(name, &Err::<(), _>(error))?)
+    }
+
+    pub(super) fn is_sagas_child(&self) -> bool {
+        self.claimed.job.headers.get(SAGA_CHILD) == Some(self.claimed.claim_id().queue)
     }
 
     /// Returns a fan-in that still has live children. A finished child never becomes a member again, so
