@@ -48,7 +48,7 @@ pub enum ExtensionGroup {
     Recovery,
     /// Sagas, and the stricter rules for cancelling.
     Compensation,
-    /// Showing what keeps failing, and ending backoffs in bulk. Also needs `Operations` and `Streams`.
+    /// Showing what keeps failing, and ending backoffs in bulk. Also needs `Compensation` and `Streams`.
     Diagnosis,
 }
 
@@ -144,7 +144,7 @@ pub enum Extension {
     /// need everything that [`Extension::Repairs`] does, and [`Extension::CancelInTx`].
     Sagas,
     /// The errors and ages of failing steps and consumers, and running listed jobs now. These cases also
-    /// need everything that [`Extension::Repairs`] does, and [`Extension::ConsumerState`].
+    /// need everything that [`Extension::Sagas`] does, and [`Extension::ConsumerState`].
     Outages,
 }
 

@@ -190,6 +190,7 @@ alkstore_macros::cases! {
     #[needs(Outages)] a_failing_step_shows_its_error_and_its_age,
     #[needs(Outages)] failed_tries_are_counted_but_polls_are_not,
     #[needs(Outages)] only_unchanged_jobs_are_run_now,
+    #[needs(Outages)] a_restart_needs_review_if_others_have_moved_on,
     #[needs(Outages)] a_restart_knows_whether_it_only_retries,
     #[needs(Sagas)] a_saga_that_succeeds_runs_no_compensation,
     #[needs(Sagas)] an_invalid_compensation_is_refused,

@@ -4,6 +4,7 @@
 //! gives the job a new id. So a plan stays accurate for as long as the dead job exists. A purge may roll
 //! the workflow back meanwhile, but the restarted job then ends without running.
 
+mod retry;
 mod risks;
 
 use super::requeue::Requeued;
@@ -15,9 +16,7 @@ use crate::queue::Queue;
 use crate::queue::workflow::Workflow;
 use crate::saga::children::hears_requests;
 pub use risks::RestartRisk;
-use risks::{
-    Children, children, compensation, died_of, has_cut_off_child, has_effects, kept_compensations,
-};
+use risks::{Children, children, compensation, has_cut_off_child, has_effects, kept_compensations};
 
 /// Identifies a stored step. Converts from a name or a [number](Step::number).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,6 +88,7 @@ pub struct Restart<E> {
     /// Whether a step that we keep has effects that a later one could have undone.
     keeps_effects: bool,
     risks: Vec<RestartRisk>,
+    only_retries: bool,
     accepts_risks: bool,
     returns_signals: bool,
     unconsumed_signals: Vec<Signal>,
@@ -157,13 +157,21 @@ impl<E: Engine> Workflow<E> {
             ignores_requests: !hears_requests(&steps),
             keeps_effects: steps.iter().any(has_effects),
             risks: Vec::new(),
+            only_retries: false,
             accepts_risks: false,
             returns_signals: true,
         };
-        Ok(restart
-            .check()
-            .await?
-            .map(|risks| Restart { risks, ..restart }))
+        let risks = match restart.check().await? {
+            Ok(risks) => risks,
+            Err(error) => return Ok(Err(error)),
+        };
+        let only_retries =
+            risks.is_empty() && retry::is_plain(&self.queue, &restart.job, &restart.steps).await?;
+        Ok(Ok(Restart {
+            risks,
+            only_retries,
+            ..restart
+        }))
     }
 }
 
@@ -191,8 +199,14 @@ impl<E: Engine> Restart<E> {
     }
 
     /// Returns `true` if the restart only tries a failed [`try_step`](crate::worker::Attempt::try_step)
-    /// again: the workflow died of that failure, and its errors show no later step. Such a restart has no
-    /// risks, so it can be done in bulk.
+    /// again, and we see no reason to review it first. Use this to restart workflows in bulk. It requires that:
+    ///
+    /// - the workflow died with that step's error, and began no later step;
+    /// - it isn't a child or a fan-in's member, because whoever waited for it has seen it die;
+    /// - nobody has requested its cancellation;
+    /// - no other dead job, and no later kept job, has its unique key.
+    ///
+    /// We can't tell if another job has done the same work and was then deleted.
     ///
     /// ```
     /// # async fn example<E: alkstore::Engine>(plan: alkstore::Restart<E>) -> alkstore::Result<()> {
@@ -203,8 +217,7 @@ impl<E: Engine> Restart<E> {
     /// ```
     #[must_use]
     pub fn only_retries(&self) -> bool {
-        let is_cause = |step: &Step| step.kind == StepKind::Failed && died_of(&self.job, step);
-        self.risks.is_empty() && matches!(&*self.steps, [step] if is_cause(step))
+        self.only_retries
     }
 
     /// Confirms that you have checked the [risks](Restart::risks).

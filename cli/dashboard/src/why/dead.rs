@@ -43,11 +43,20 @@ pub(super) async fn explain(question: &Question<'_>) -> Result<Cause> {
             quoted(&step.name)
         );
     }
-    // The workflow went on, and then returned the stored failure. After a requeue it would do so again.
-    let last = question.workflow.steps.last().map(|step| step.number);
-    if failed.is_some_and(|step| Some(step.number) < last) && !sagas::owes(job) {
-        let advice = "Later steps may have undone earlier ones, so check the timeline. If they have, \
-             send a new job from your application and delete this one. Otherwise restart from the failed step.";
+    // A requeue would end with the same error, unless the workflow died in a later step that it can retry.
+    let own_error = job.last_error.as_deref().unwrap_or_default();
+    let names_other_step =
+        |step: &Step| (own_error.replace(&format!("step {:?}", step.name), "")).contains("step \"");
+    if reason == Reason::Dead
+        && !sagas::is_in_doubt(job)
+        && failed.is_some_and(|step| !names_other_step(step))
+    {
+        if question.workflow.cancel_requested_at.is_some() {
+            text += " Its cancellation was requested.";
+        }
+        let advice = "Check whether the work is still needed: later steps may have undone earlier ones, a parent may \
+             have moved on, or another job with its key may have done it. If it is safe, restart from the failed step. \
+             Otherwise delete this job, and send a new one if necessary.";
         return Ok(Cause::new(reason, text).advise(advice, None));
     }
     let advice = if sagas::is_in_doubt(job) {

@@ -114,6 +114,15 @@ impl<'a> Sample<'a> {
         if let Some(&first) = dead.first() {
             let text = format!("The group {name} is blocked while it has a dead job.");
             let cause = Cause::new(Reason::GroupHeld, text).naming("Dead", &dead);
+            // A requeue may not help a workflow.
+            if self
+                .dead
+                .ids(|job| job.id == first && job.run_id.is_some())
+                .contains(&first)
+            {
+                let advice = "Repair the dead workflow, or delete it to skip it.";
+                return Some(cause.advise(advice, Some(Action::Ask(first))));
+            }
             return Some(cause.advise(
                 "Fix the cause and requeue the dead job, or delete it to skip it.",
                 Some(Action::Requeue(first)),

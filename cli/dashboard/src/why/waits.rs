@@ -89,7 +89,11 @@ fn delay(question: &Question<'_>, wait: Option<&Step>) -> Cause {
     let left = question.until(job.run_at);
     let mut advice = "Wait until then, or run it now.";
     let cause = if let Some(failing) = Failing::of(job, wait) {
-        advice = "Fix the cause. Then wait for the retry, or run it now.";
+        advice = if job.expires_at.is_some_and(|expiry| expiry <= job.run_at) {
+            "The job expires before that retry. Fix the cause, and run it now."
+        } else {
+            "Fix the cause. Then wait for the retry, or run it now."
+        };
         let subject = match &failing.step {
             Some(step) => format!("The step {}", quoted(step)),
             None => "The job".to_owned(),

@@ -181,7 +181,7 @@ pub(in crate::steps) async fn a_sagas_child_must_owe_before_it_delegates<H: Harn
 pub(in crate::steps) async fn the_death_handler_of_a_sagas_child_can_delegate<H: Harness>(h: &H) {
     let runs = open(h).await;
     let (children, alerts) = (runs.children(), runs.undo());
-    let alert = async move |mut run: Attempt<()>, _: Death<i64>| {
+    let alert = async move |mut run: Attempt<()>, _: alkstore::Death<i64>| {
         let alert = "alert".to_owned();
         run.call::<()>("alert", alerts.job(&alert), HOUR)
             .await

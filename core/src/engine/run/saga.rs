@@ -26,6 +26,13 @@ pub enum RunFilter<'a> {
         /// The workflow's id.
         run_id: i64,
     },
+    /// Up to two dead jobs with this unique key.
+    DeadWithKey {
+        /// The jobs' queue.
+        queue: &'a str,
+        /// The unique key.
+        key: &'a str,
+    },
     /// The done or cancelled job with this unique key and the highest id, if it is still kept.
     LatestKept {
         /// The job's queue.

@@ -116,6 +116,10 @@ pub(super) struct FailedTries {
     pub(super) is_polling: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_permanent: bool,
+    /// Set on the final failure if no parent or fan-in is waiting for the job. Older releases never set it, and
+    /// their errors may not name a later step. See [`Restart::only_retries`](crate::Restart::only_retries).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_standalone: bool,
 }
 
 impl FailedTries {
@@ -123,6 +127,7 @@ impl FailedTries {
         Self {
             is_cancellable: false,
             since: None,
+            is_standalone: false,
             is_polling: last.is_not_yet(),
             tries,
             error: shortened(last.message()),

@@ -52,6 +52,9 @@ const OWING_PAST_RETENTION: &str = formatcp!(
     "SELECT id FROM __alkstore_dead_jobs WHERE queue = ?1 AND purge_at <= ?2 AND instr(headers, {OWES_HEADER} || '\"')
     ORDER BY purge_at LIMIT {MAX_PER_STEP}"
 );
+const DEAD_WITH_KEY: &str =
+    "SELECT id FROM __alkstore_dead_jobs INDEXED BY __alkstore_dead_jobs_keys
+    WHERE queue = ?1 AND unique_key = ?2 LIMIT 2";
 const KEPT_WITH_KEY: &str =
     "WHERE queue = ?1 AND unique_key = ?2 AND +kept_until > ?3 ORDER BY id DESC LIMIT 1";
 pub(super) const LATEST_DONE: &str =
@@ -84,6 +87,7 @@ pub(in crate::queue) const ALL: &[&str] = &[
     CUT_OFF_MEMBERS,
     REQUESTED,
     OWING_PAST_RETENTION,
+    DEAD_WITH_KEY,
     LATEST_DONE,
     LATEST_CANCELLED,
     ADOPT_MEMBERS,
@@ -153,6 +157,10 @@ pub(in crate::queue) async fn find(
         }
         RunFilter::OwingPastRetention { queue } => {
             conn.rows(OWING_PAST_RETENTION, &values![queue, now], |row| row.get(0))
+                .await
+        }
+        RunFilter::DeadWithKey { queue, key } => {
+            conn.rows(DEAD_WITH_KEY, &values![queue, key], |row| row.get(0))
                 .await
         }
         RunFilter::LatestKept { queue, key } => {

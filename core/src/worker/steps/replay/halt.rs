@@ -162,6 +162,10 @@ impl State {
             Ok(Outcome::Fail { error }) if !error.contains(&step) => Ok(Outcome::Fail {
                 error: error + &note,
             }),
+            Ok(Outcome::Retry { after, error }) if !error.contains(&step) => Ok(Outcome::Retry {
+                after,
+                error: error + &note,
+            }),
             result => result,
         }
     }

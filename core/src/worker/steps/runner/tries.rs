@@ -58,6 +58,7 @@ impl<E: Engine> WorkflowRunner<E> {
         failed.since = since.filter(|_| delay.is_some());
         // Running out of tries is a failure, even for a poll.
         failed.is_polling &= delay.is_some();
+        failed.is_standalone = delay.is_none() && self.claimed.job.member_of.is_none();
         let value = encode(name, &failed)?;
         // Postgres can't store NUL in text.
         let error = failed.error.replace('\0', "\u{fffd}");
