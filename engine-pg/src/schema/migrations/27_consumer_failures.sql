@@ -90,17 +90,24 @@ CREATE TABLE {schema}.consumer_failures (
     PRIMARY KEY (stream, consumer)
 ) WITH (vacuum_truncate = false);
 
--- A role that may use the jobs may use this table too.
+-- The table gets the owner and the grants of `jobs`, even if a superuser runs the migration.
 DO {quote}
 DECLARE
+    jobs record;
     granted record;
 BEGIN
+    SELECT relowner::regrole AS owner, coalesce(relacl, acldefault('r', relowner)) AS acl INTO jobs
+    FROM pg_class WHERE oid = format('%I.jobs', {name})::regclass;
+    BEGIN
+        EXECUTE format('ALTER TABLE %I.consumer_failures OWNER TO %s', {name}, jobs.owner);
+    EXCEPTION WHEN insufficient_privilege THEN
+        -- The grants below still give that role access.
+        NULL;
+    END;
     FOR granted IN
         SELECT DISTINCT privilege_type AS privilege,
             CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END AS role
-        FROM pg_class CROSS JOIN LATERAL aclexplode(relacl)
-        WHERE relname = 'jobs'
-            AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name})
+        FROM aclexplode(jobs.acl)
     LOOP
         EXECUTE format('GRANT %1$s ON %2$I.consumer_failures TO %3$s',
             granted.privilege, {name}, granted.role);
