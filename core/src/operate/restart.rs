@@ -16,6 +16,7 @@ use crate::queue::Queue;
 use crate::queue::workflow::Workflow;
 use crate::saga::children::hears_requests;
 pub use risks::RestartRisk;
+pub(crate) use risks::has_active_child;
 use risks::{Children, children, compensation, has_cut_off_child, has_effects, kept_compensations};
 
 /// Identifies a stored step. Converts from a name or a [number](Step::number).
@@ -204,9 +205,10 @@ impl<E: Engine> Restart<E> {
     /// - the workflow died with that step's error, and began no later step;
     /// - it isn't a child or a fan-in's member, because whoever waited for it has seen it die;
     /// - nobody has requested its cancellation;
-    /// - no other dead job, and no later kept job, has its unique key.
+    /// - no live job, no other dead job and no later kept job has its unique key.
     ///
-    /// We can't tell if another job has done the same work and was then deleted.
+    /// We can't tell if another job has done the same work and was then deleted, or if the workflow was a child
+    /// before someone requeued it.
     ///
     /// ```
     /// # async fn example<E: alkstore::Engine>(plan: alkstore::Restart<E>) -> alkstore::Result<()> {

@@ -62,15 +62,9 @@ fn rewind(schema: &str) -> Statement {
         "\"offset\" = $3, registered = true, attempts = 0",
         4,
     );
-    let text = format!(
-        "WITH rewound AS ({rewind}),
-         failure AS (
-             DELETE FROM {schema}.consumer_failures
-             WHERE stream = $1 AND consumer = $2 AND EXISTS (SELECT FROM rewound)
-         )
-         SELECT true FROM rewound"
-    );
-    Statement::waiting("rewinding a consumer", text).replanned()
+    let text =
+        format!("WITH rewound AS ({rewind}) SELECT {schema}.forget_failure($1, $2) FROM rewound");
+    Statement::waiting("rewinding a consumer", text)
 }
 
 /// Locks a consumer's row and updates it if its offset satisfies `comparison`. This is an upsert

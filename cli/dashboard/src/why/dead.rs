@@ -54,6 +54,9 @@ pub(super) async fn explain(question: &Question<'_>) -> Result<Cause> {
         if question.workflow.cancel_requested_at.is_some() {
             text += " Its cancellation was requested.";
         }
+        if sagas::owes(job) {
+            text += " Deleting it runs its compensations.";
+        }
         let advice = "Check whether the work is still needed: later steps may have undone earlier ones, a parent may \
              have moved on, or another job with its key may have done it. If it is safe, restart from the failed step. \
              Otherwise delete this job, and send a new one if necessary.";

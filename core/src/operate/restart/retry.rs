@@ -38,6 +38,14 @@ async fn has_duplicate<E: Engine>(queue: &Queue<E>, dead: &Job) -> Result<bool> 
         return Ok(false);
     };
     let (engine, queue) = (queue.engine_if_open()?, &**queue.shared_name());
+    // Look in the order in which a job moves, so that we can't miss it.
+    if engine
+        .find_unique(Scope::AutoCommit, queue, key)
+        .await?
+        .is_some()
+    {
+        return Ok(true);
+    }
     let find = |filter| engine.find_runs(Scope::AutoCommit, filter);
     let others = find(RunFilter::DeadWithKey { queue, key }).await?;
     let kept = find(RunFilter::LatestKept { queue, key }).await?;

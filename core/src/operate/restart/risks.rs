@@ -165,6 +165,12 @@ pub(super) async fn has_cut_off_child<E: Engine>(store: &Store<E>, fan_in: i64) 
     Ok(!cut_off.await?.is_empty())
 }
 
+/// Returns whether a join has a child that is live, even after a requeue, or may still be running.
+pub(crate) async fn has_active_child<E: Engine>(store: &Store<E>, fan_in: i64) -> Result<bool> {
+    let is_live = matches!(children(store, fan_in).await?, Children::Live);
+    Ok(is_live || has_cut_off_child(store, fan_in).await?)
+}
+
 pub(super) async fn children<E: Engine>(store: &Store<E>, id: i64) -> Result<Children> {
     let fan_in = match store.fan_in(id).await? {
         Some(fan_in) if !fan_in.is_over() => return Ok(Children::Live),

@@ -111,3 +111,14 @@ END
 GRANT EXECUTE ON FUNCTION {schema}.read_events(text, bigint, bigint), {schema}.staged_writers(text, xid8, bigint),
     {schema}.may_have_staged(text), {schema}.take_offsets(text, bigint, boolean, boolean),
     {schema}.hold_offset(text, text), {schema}.find_attempts(text, text) TO PUBLIC;
+
+-- Deletes a consumer's failure, which would otherwise be listed again when a rewound consumer reaches that offset.
+CREATE OR REPLACE FUNCTION {schema}.forget_failure(of_stream text, of_consumer text)
+RETURNS boolean LANGUAGE plpgsql {generic_planner} AS {quote}
+BEGIN
+    DELETE FROM {schema}.consumer_failures WHERE stream = of_stream AND consumer = of_consumer;
+    RETURN true;
+END
+{quote};
+
+GRANT EXECUTE ON FUNCTION {schema}.forget_failure(text, text) TO PUBLIC;

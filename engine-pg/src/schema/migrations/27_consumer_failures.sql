@@ -115,5 +115,9 @@ BEGIN
 END
 {quote};
 
+{function forget_failure}
+
+GRANT EXECUTE ON FUNCTION {schema}.forget_failure(text, text) TO PUBLIC;
+
 ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 27;
 UPDATE {schema}.schema_version SET revision = DEFAULT;

@@ -57,7 +57,7 @@ const FIND: &str = formatcp!(
     "SELECT step.run_id, step.number, step.name, kind, deadline, ended_at, step.fan_in, suspended_by,
         CASE kind WHEN 'retry' THEN value END, suspended_at
     FROM __alkstore_suspensions AS entry {JOIN_JOB} {JOIN_STEP}
-    WHERE entry.run_id IN (SELECT given.value FROM json_each(?1) AS given)"
+    WHERE entry.run_id IN (SELECT json_each.value FROM json_each(?1))"
 );
 
 /// Starts from the signals, because few waiting workflows have any. With `min`, SQLite takes the

@@ -2,6 +2,7 @@
 
 use super::{Runner as _, WorkflowRunner};
 use crate::engine::{Engine, SavedStep};
+use crate::operate::restart::has_active_child;
 use crate::saga::header;
 use crate::saga::rollback::Cause;
 use crate::saga::rules::{Ending, OnEnding, Phase};
@@ -11,7 +12,7 @@ use crate::worker::steps::replay::{Halt, StepError, StepGuard, failure, in_step}
 const TOO_LATE: &str = "the point of no return has begun, so nothing would run this compensation; \
     add it earlier, and only for new workflows";
 const LIVE_GRANDCHILDREN: &str = "this workflow is a saga's child and still has live children, which could take effect \
-    after the parent's compensations; wait for them, or fail permanently to roll back";
+    after the parent's compensations; if a call or join times out, fail permanently to roll back";
 const SECOND_PIVOT: &str = "the workflow already has a point of no return; use `step` after it, \
     and don't rename it while workflows are running";
 
@@ -38,8 +39,15 @@ impl<E: Engine> WorkflowRunner<E> {
         let Some(phase) = self.replay.phase().begin_pivot() else {
             return Err(failure(step.name, &SECOND_PIVOT).into());
         };
-        if self.is_sagas_child() && self.live_fan_in().await?.is_some() {
-            return Err(failure(step.name, &LIVE_GRANDCHILDREN).into());
+        if self.is_sagas_child() {
+            for id in self.replay.fan_ins() {
+                if self
+                    .with_retries(|| has_active_child(self.store(), id))
+                    .await?
+                {
+                    return Err(failure(step.name, &LIVE_GRANDCHILDREN).into());
+                }
+            }
         }
         self.check_can_run(step.name)?;
         self.replay.set_phase(phase);
