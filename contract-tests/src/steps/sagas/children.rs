@@ -174,7 +174,8 @@ pub(in crate::steps) async fn a_sagas_child_must_owe_before_it_delegates<H: Harn
     let dead_id = dead.id;
     assert!(dead.fail(None).await.unwrap());
     grandchildren.requeue(dead_id).await.unwrap().unwrap();
-    let abandons = runs.drain(&delegate(true), 10 * SECOND).await;
+    runs.clock.advance(MINUTE);
+    let abandons = runs.drain(&delegate(true), NOW).await;
     assert_failed(&abandons, &["still has live children"]);
     let running = grandchildren.claim_one("w").await.unwrap().unwrap();
     let deleted = children.cancel_where(|_| true).run().await.unwrap();
