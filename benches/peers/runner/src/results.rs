@@ -119,7 +119,7 @@ impl Results {
 }
 
 impl Row {
-    fn is_other_library(&self) -> bool {
+    pub(crate) fn is_other_library(&self) -> bool {
         !["ours", "raw"].contains(&self.peer)
     }
 

@@ -6,12 +6,14 @@ use std::fmt::{self, Write as _};
 use crate::case::{Case, Metric};
 use crate::machine::Machine;
 use crate::options::Options;
-use crate::peers::Engine;
+use crate::peers::{Engine, PACKAGES};
 use crate::results::{Results, Row};
 use crate::targets::{Rule, Verdict};
 
 const LEGEND: &str = "
 `ours` is this library, `raw` is plain SQL on minimal tables, and `published` is an unrelated crate that is also named alkstore.
+Each cell shows the median, followed by the range if there were several rounds. An empty cell wasn't measured.
+*Lead* is the factor by which `ours` beats the best other library, not counting `raw`, so below 1 we are behind.
 A library that was measured once is compared with our result from the first round.
 [The benchmark's README](../../benches/peers/README.md#workloads) describes the workloads.
 ";
@@ -35,6 +37,7 @@ fn write_tables(text: &mut String, results: &Results) -> fmt::Result {
     for engine in Engine::ALL {
         if results.iter().any(|(other, ..)| other == *engine) {
             write_cases(text, results, *engine)?;
+            write_notes(text, results, *engine)?;
             write_trickle(text, results, *engine)?;
             write_durability(text, results, *engine)?;
         }
@@ -113,29 +116,101 @@ fn format_target(verdict: &Verdict, metric: Metric) -> (String, String) {
     (measured, format!("{sign} {}", format(bound)))
 }
 
-/// Writes a row for each case and peer, with the factor by which `ours` is better.
+/// Returns an engine's cases, except for the trickle, which has its own table.
+fn main_cases(results: &Results, engine: Engine) -> Vec<(&Case, &[Row])> {
+    results
+        .iter()
+        .filter(|(other, case, _)| *other == engine && case.metric != Metric::CpuTime)
+        .map(|(_, case, rows)| (case, rows))
+        .collect()
+}
+
+/// Writes a table with a row for each case and a column for each peer.
 fn write_cases(text: &mut String, results: &Results, engine: Engine) -> fmt::Result {
-    writeln!(
-        text,
-        "\n## {engine}\n\n\
-         | workload | peer | median | all rounds | ours is better by | |\n\
-         |---|---|---:|---:|---:|---|"
-    )?;
-    for (_, case, rows) in results.iter().filter(|(other, ..)| *other == engine) {
-        if case.metric == Metric::CpuTime {
-            continue;
+    writeln!(text, "\n## {engine}")?;
+    let cases = main_cases(results, engine);
+    if cases.is_empty() {
+        return Ok(());
+    }
+    let peers: Vec<&str> = PACKAGES
+        .iter()
+        .map(|package| package.name)
+        .filter(|peer| cases.iter().any(|(_, rows)| find(rows, peer).is_some()))
+        .collect();
+    writeln!(text, "\n| workload | lead | {} |", peers.join(" | "))?;
+    writeln!(text, "|---|---:|{}", "---:|".repeat(peers.len()))?;
+    for (case, rows) in cases {
+        write!(text, "| {case} |")?;
+        if let Some(lead) = lead(case.metric, rows) {
+            write!(text, " {lead:.2}")?;
         }
-        let ours = rows.iter().find(|row| row.peer == "ours");
-        for row in rows {
-            writeln!(
-                text,
-                "| {case} | {} | {} |",
-                row.peer,
-                format_row(case, row, ours)
-            )?;
+        text.push_str(" |");
+        for peer in &peers {
+            if let Some(row) = find(rows, peer) {
+                write!(text, " {}", format_cell(case.metric, row))?;
+            }
+            text.push_str(" |");
         }
+        text.push('\n');
     }
     Ok(())
+}
+
+fn find<'a>(rows: &'a [Row], peer: &str) -> Option<&'a Row> {
+    rows.iter().find(|row| row.peer == peer)
+}
+
+/// Returns the smallest factor by which `ours` is better than another library.
+fn lead(metric: Metric, rows: &[Row]) -> Option<f64> {
+    let ours = find(rows, "ours")?;
+    rows.iter()
+        .filter(|row| row.is_other_library())
+        .filter_map(|row| {
+            // The disk's speed drifts, so only results from the same rounds are comparable.
+            let own = if row.runs.len() == 1 {
+                ours.first?
+            } else {
+                ours.median()?.value
+            };
+            Some(metric.improvement(own, row.median()?.value))
+        })
+        .min_by(f64::total_cmp)
+}
+
+/// Formats a peer's median, with the range if there were several rounds.
+fn format_cell(metric: Metric, row: &Row) -> String {
+    let Some(median) = row.median().map(|run| metric.format(run.value)) else {
+        return "failed".to_owned();
+    };
+    let [min, .., max] = row.runs.as_slice() else {
+        return median;
+    };
+    let [min, max] = [min, max].map(|run| metric.format(run.value));
+    format!("{median} ({min} to {max})")
+}
+
+/// Writes a list of the remarks and errors, with an item for each case that has any.
+fn write_notes(text: &mut String, results: &Results, engine: Engine) -> fmt::Result {
+    let mut items = String::new();
+    for (case, rows) in main_cases(results, engine) {
+        let mut notes = Vec::new();
+        for row in rows {
+            let remark = note(case, row);
+            if !remark.is_empty() {
+                notes.push(format!("{}: {remark}", row.peer));
+            }
+            if let Some(error) = &row.error {
+                notes.push(format!("{} failed ({error})", row.peer));
+            }
+        }
+        if !notes.is_empty() {
+            writeln!(items, "- **{case}.** {}.", notes.join("; "))?;
+        }
+    }
+    if items.is_empty() {
+        return Ok(());
+    }
+    write!(text, "\nNotes:\n\n{items}")
 }
 
 /// Writes the trickle's results, which have several figures each.
@@ -172,41 +247,6 @@ fn write_trickle(text: &mut String, results: &Results, engine: Engine) -> fmt::R
     )
 }
 
-/// Formats the cells of a peer's results.
-fn format_row(case: &Case, row: &Row, ours: Option<&Row>) -> String {
-    let error = row.error.as_ref();
-    let error = error.map_or_else(String::new, |error| format!("failed: {}", escape(error)));
-    let (Some(median), Some(min), Some(max)) = (row.median(), row.runs.first(), row.runs.last())
-    else {
-        return format!("– | | | {error}");
-    };
-    let metric = case.metric;
-    // The disk's speed drifts between rounds, so only results from the same rounds are comparable.
-    let (ours, range) = if row.runs.len() == 1 {
-        (ours.and_then(|ours| ours.first), "measured once".to_owned())
-    } else {
-        let range = format!(
-            "{} to {}",
-            metric.format(min.value),
-            metric.format(max.value)
-        );
-        (ours.and_then(Row::median).map(|run| run.value), range)
-    };
-    let factor = match ours {
-        Some(ours) if row.peer != "ours" => {
-            format!("{:.2} ×", metric.improvement(ours, median.value))
-        }
-        _ => String::new(),
-    };
-    let mut notes: Vec<_> = [note(case, row), error].into();
-    notes.retain(|note| !note.is_empty());
-    format!(
-        "{} | {range} | {factor} | {}",
-        metric.format(median.value),
-        notes.join("; ")
-    )
-}
-
 /// Returns a remark on a result: other percentiles, other costs, or a backlog that is too small.
 fn note(case: &Case, row: &Row) -> String {
     let Some(output) = row.median().map(|run| &run.output) else {
@@ -220,7 +260,7 @@ fn note(case: &Case, row: &Row) -> String {
     if let Some(wal) = output["wal_bytes"].as_f64() {
         let round_trips = output["round_trips"].as_f64().unwrap_or(f64::NAN);
         let wal = Metric::Written.format(wal);
-        return format!("write-ahead log {wal}, {round_trips:.2} round trips");
+        return format!("WAL {wal}, {round_trips:.2} round trips");
     }
     if let Some(p99) = output["p99_ms"].as_f64() {
         let lost = output["lost"].as_u64().unwrap_or(0);
@@ -251,8 +291,15 @@ fn write_durability(text: &mut String, results: &Results, engine: Engine) -> fmt
             }
         }
     }
+    let mut peers_by_setting: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for (peer, settings) in settings {
-        writeln!(text, "- {peer}: {}", settings.join("; and "))?;
+        peers_by_setting
+            .entry(settings.join("; and "))
+            .or_default()
+            .push(peer);
+    }
+    for (setting, peers) in peers_by_setting {
+        writeln!(text, "- {}: {setting}", peers.join(", "))?;
     }
     Ok(())
 }
