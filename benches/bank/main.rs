@@ -2,6 +2,45 @@
 //!
 //! This process injects the faults and keeps the journal. Its children are the clients.
 //! `docs/reliability.md` describes the faults and the checks.
+//!
+//! # The saga
+//!
+//! Clients make card purchases. Each is a workflow that stores a refund with `add_compensation`,
+//! charges the payer, authorizes the purchase with `try_step` and waits for a confirmation signal.
+//! It then ships in `point_of_no_return`, which pays the payee. Some purchases are declined, some
+//! can't be delivered, and some get a `request_cancel` instead of the confirmation. Every run
+//! includes each kind. A workflow has only one or two attempts, so many die while they owe a
+//! refund.
+//!
+//! A simulated provider makes the charges and shipments in its own transactions, and loses one
+//! reply in five. It ignores a repeated step key. It also refuses to charge a key that was already
+//! compensated, because a frozen process can send its charge after the refund. It doesn't stop a
+//! refunded purchase from shipping, or a shipped one from being refunded.
+//!
+//! Meanwhile, an operator requeues dead workflows or restarts them from a random step. Half of the
+//! purchases may also be cancelled, deleted or purged at any time, and the others are only purged
+//! after a rollback. The operator never purges a workflow that is in doubt, which means that its
+//! shipment has begun but isn't stored as complete. The report counts the operator's actions and
+//! the rollbacks.
+//!
+//! Each new client process runs the next of four versions of the handler: the original, one with a
+//! fraud check that fails permanently, one with an extra sleep, and one that returns `Ok` after the
+//! charge. No version ships outside `point_of_no_return`. After the last fault, all clients return
+//! to the original, so that every workflow can finish.
+//!
+//! # Testing the audit
+//!
+//! Plant a bug with `sqlite --seconds 20 --plant NAME`:
+//!
+//! | Name | The audit reports |
+//! |---|---|
+//! | `false-ack`, `no-sync` | a lost acknowledged operation |
+//! | `double-job` | a duplicate effect |
+//! | `no-message` | a missing message |
+//! | `no-compensation` | an unsettled saga, and balances that don't add up |
+//! | `early-shipment` | a shipped purchase that was rolled back |
+//! | `no-policy` | the concurrency, group and rate limits exceeded, and an account out of order |
+//! | `no-lock` | a lock with two holders |
 
 #![allow(
     clippy::print_stdout,

@@ -11,6 +11,37 @@
 //! The counts leave out the kernel, waiting for locks or the disk, background processes such as
 //! autovacuum, and the engine's occasional searches for dead tuples and frozen sessions. You need valgrind and the
 //! Postgres server binaries.
+//!
+//! # Results
+//!
+//! Measured on two AMD EPYC cores with Postgres 15.
+//!
+//! These are thousands of server instructions per job, counted by callgrind on warm connections.
+//! They are medians. Each payload is one integer, and the groups' jobs are interleaved. To keep it
+//! warm, the pool has one connection when jobs arrive alone.
+//!
+//! | | plain queue | ordered groups |
+//! |---|---:|---:|
+//! | sending one job | 340 | 508 |
+//! | claim to ack, for a job that arrives alone | 815 | 2,423 |
+//! | extra, if that job also wakes a second worker process | 445 | |
+//! | claim to ack, from a backlog in claims of 32 | 142 | 505 |
+//! | an application row and a job in a `Tx` | 449 | |
+//! | `handle_tx` with one insert, without the claim | 378 | |
+//! | the same in `batches(10)` | 92 | |
+//!
+//! The second process's count ranges from 290,000 to 1.4 million, because it needs more queries if
+//! it finds the job still locked. `per_commit(10)` counts 392,000, which isn't representative:
+//! callgrind is so slow that the worker commits after about three jobs.
+//!
+//! A compensation that is never needed costs less than a `step_tx` that sends a job, because it
+//! only writes its step. A saga also pays once for its point of no return. These are thousands of
+//! instructions:
+//!
+//! | | `step_tx` sends the job, then a step | `add_compensation`, then `point_of_no_return` |
+//! |---|---:|---:|
+//! | a workflow with one such job, from claim to ack | 2,614 | 2,938 |
+//! | each further job | 852 | 526 |
 
 mod clients;
 mod counter;

@@ -4,6 +4,27 @@
 //! `cancel-workflows`). The large database has a million jobs, or 100,000 with `--quick`.
 //!
 //! SQLite has `synchronous=NORMAL`. On Postgres each commit waits for the disk.
+//!
+//! ```sh
+//! cargo bench -p alkstore-benches --bench operate -- lists cancel-jobs
+//! ```
+//!
+//! # Results
+//!
+//! Measured on two AMD EPYC cores with Postgres 15.
+//!
+//! Pages have 50 rows and are rendered without an HTTP connection, after `VACUUM ANALYZE` on
+//! Postgres. Their times are medians of 101 requests that alternate between the two sizes. Each
+//! cancel ran once.
+//!
+//! | | SQLite | Postgres |
+//! |---|---:|---:|
+//! | A page of suspended workflows, among a thousand / a million | 0.31 / 0.38 ms | 2.7 / 3.4 ms |
+//! | The same, filtered by a signal that few are waiting for | 0.30 / 0.37 ms | 2.8 / 3.6 ms |
+//! | Cancelling 100,000 / a million jobs | 1.7 / 16 s | 2.4 / 23 s |
+//! | Peak memory of the cancelling process | 14 / 15 MiB | 13 / 14 MiB |
+//! | Send-to-handler latency on another queue during the cancel, p99 | 6.1 / 6.1 ms | 13 / 11 ms |
+//! | The same, longest | 6.3 / 10 ms | 26 / 128 ms |
 
 mod cancel;
 mod fixture;

@@ -2,6 +2,37 @@
 //! `signals`, `sleepers`, `continuations`, `compensations`). `--quick` does a tenth of the work, once.
 //!
 //! SQLite has `synchronous=NORMAL`. On Postgres each commit waits for the disk.
+//!
+//! ```sh
+//! cargo bench -p alkstore-benches --bench steps
+//! ```
+//!
+//! # Results
+//!
+//! Measured on two AMD EPYC cores with Postgres 15.
+//!
+//! We compare a ten-step workflow with a job that runs ten hand-written transactions, each
+//! inserting an application row and a progress row. Paired figures are for 8 / 64 slots.
+//!
+//! | | SQLite | Postgres |
+//! |---|---:|---:|
+//! | Throughput of ten `step_tx` steps, relative to the baseline | 0.85 / 0.80 | 0.71 / 0.73 |
+//! | Median time from `send` to the handler | 0.59 ms | 2.5 ms |
+//! | Median time from `signal` to the resumed handler | 0.89 ms | 5.0 ms |
+//! | Plain job throughput with a million sleeping workflows, relative to none | 0.97 / 0.97 | 0.89 / 0.89 |
+//!
+//! Unlike the baseline, alkstore locks the job and verifies its lease in each step, and deletes the
+//! finished workflow. `Tx` itself isn't the cause: the baseline is no slower in one. These steps
+//! return `()`. On Postgres, a result that contains text needs another round trip.
+//!
+//! Resuming is slower than starting a job, because it first reads the saved steps and commits the
+//! signal's consumption. Here the sender and the worker share one `Store`. A signal from another
+//! process adds a statement to the claim.
+//!
+//! A workflow that loops with `continue_with` has as many rows after 10,000 iterations as after
+//! ten. By then, a one-step iteration takes 0.95 times as long on SQLite, and 1.21 times as long on
+//! Postgres (medians of 100). SQLite's tables don't grow. On Postgres, dead rows grow the tables
+//! and indexes from 0.9 to 1.5 MiB, all of which `VACUUM FULL` reclaims.
 
 mod compensations;
 mod continuations;
