@@ -192,6 +192,7 @@ alkstore_macros::cases! {
     #[needs(Outages)] only_unchanged_jobs_are_run_now,
     #[needs(Outages)] a_restart_needs_review_if_others_have_moved_on,
     #[needs(Outages)] a_restart_knows_whether_it_only_retries,
+    #[needs(Outages)] a_restart_needs_review_once_the_key_was_used_again,
     #[needs(Sagas)] a_saga_that_succeeds_runs_no_compensation,
     #[needs(Sagas)] an_invalid_compensation_is_refused,
     #[needs(Sagas)] a_permanent_failure_rolls_back_once,

@@ -22,6 +22,8 @@ pub(crate) const COMPENSATES: &str = "alkstore-compensates";
 /// Header that marks a child whose parent owed compensations. Its value is the child's queue, so that it has no
 /// effect on a death notice or another job that copies it.
 pub(crate) const SAGA_CHILD: &str = "alkstore-saga-child";
+/// A requeued workflow's id, if nobody had moved on without it. See `operate/restart/retry.rs`.
+pub(crate) const STANDALONE: &str = "alkstore-standalone";
 
 /// Fits any workflow id and state. A longer value isn't ours, and counts towards the size limit.
 const MAX_SAGA_BYTES: usize = 40;
@@ -134,8 +136,11 @@ impl Headers {
     /// Returns a copy without one of a workflow's own headers, or `None` if it has no valid one.
     fn without_workflow_header(&self) -> Option<Self> {
         let continuation = self.continuation().map(|_| CONTINUATION);
-        let saga = self.get(SAGA).filter(|state| state.len() <= MAX_SAGA_BYTES);
-        let name = continuation.or_else(|| saga.map(|_| SAGA))?;
+        let is_short = |name: &&str| {
+            self.get(name)
+                .is_some_and(|value| value.len() <= MAX_SAGA_BYTES)
+        };
+        let name = continuation.or_else(|| [SAGA, STANDALONE].into_iter().find(is_short))?;
         Some(self.without(&[name]))
     }
 

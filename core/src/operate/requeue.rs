@@ -6,7 +6,7 @@
 use super::jobs::JobPage;
 use crate::engine::{
     Engine, Enqueue, EnqueueOutcome, ForgetSteps, Job, JobState, KeyedEnqueue, NewFanIn,
-    OnConflict, RequeuedJob, RunAt, Scope, Topic,
+    OnConflict, RequeuedJob, RunAt, RunFilter, Scope, Topic,
 };
 use crate::error::Result;
 use crate::queue::Queue;
@@ -196,16 +196,16 @@ impl<E: Engine> Queue<E> {
     pub(super) async fn requeue_dead(
         &self,
         ids: &[i64],
-        forget: Option<ForgetSteps<'_>>,
+        restart: Option<Restarting<'_>>,
     ) -> Result<Requeued> {
-        match self.requeue_with(ids, UniqueKeys::Keep, forget).await? {
+        match self.requeue_with(ids, UniqueKeys::Keep, restart).await? {
             // The key's holder may be waiting behind this dead job in the same group. Refusing would
             // then block the group forever, so requeue without the key. We do refuse a restart,
             // because the job that holds the key may do the same work.
             Requeued::KeyIsTaken { is_grouped: true }
-                if forget.is_none() && self.policy().await?.hold_on_dead =>
+                if restart.is_none() && self.policy().await?.hold_on_dead =>
             {
-                self.requeue_with(ids, UniqueKeys::Discard, forget).await
+                self.requeue_with(ids, UniqueKeys::Discard, restart).await
             }
             requeued => Ok(requeued),
         }
@@ -215,16 +215,31 @@ impl<E: Engine> Queue<E> {
         &self,
         ids: &[i64],
         keys: UniqueKeys,
-        forget: Option<ForgetSteps<'_>>,
+        restart: Option<Restarting<'_>>,
     ) -> Result<Requeued> {
         if ids.is_empty() {
             return Ok(Requeued::As(Vec::new()));
         }
         let queue = self.shared_name();
         let mut tx = self.store().begin_store_tx().await?;
+        let mut last_with_key = Vec::new();
+        if tx.store.engine().has_sagas() {
+            let filter = RunFilter::LastWithKey { queue, ids };
+            last_with_key =
+                (tx.run(async |engine, scope| engine.find_runs(scope, filter).await)).await?;
+        }
         let dead = tx.run(async |engine, scope| engine.take_dead(scope, queue, ids).await);
         let dead = dead.await?;
-        let headers = dead.iter().map(|job| job.headers.encode());
+        let needs_unused_key = restart.is_some_and(|restart| restart.needs_unused_key);
+        if needs_unused_key && last_with_key.len() < dead.len() {
+            tx.rollback().await?;
+            return Ok(Requeued::KeyIsTaken { is_grouped: false });
+        }
+        let is_standalone = restart.is_some_and(|restart| restart.is_standalone);
+        let headers = dead.iter().map(|job| {
+            let is_last_with_key = last_with_key.contains(&job.id);
+            (job.headers_after_requeue(is_last_with_key, is_standalone)).encode()
+        });
         let headers = headers.collect::<Result<Vec<_>>>()?;
         let mut plain = Vec::new();
         let mut unique = Vec::new();
@@ -286,13 +301,23 @@ impl<E: Engine> Queue<E> {
         let origins = [follow_up_origins, plain_origins, unique_origins].concat();
         carry_over(&mut tx, &origins, &new).await?;
         // If someone else has requeued the workflow first, its steps are in use.
-        if let Some(steps) = forget.filter(|_| !new.is_empty()) {
+        if let Some(Restarting { steps, .. }) = restart.filter(|_| !new.is_empty()) {
             tx.run(async |engine, scope| engine.forget_steps(scope, steps).await)
                 .await?;
         }
         tx.commit().await?;
         Ok(Requeued::As(new))
     }
+}
+
+/// What a restart adds to a requeue.
+#[derive(Clone, Copy)]
+pub(super) struct Restarting<'a> {
+    pub(super) steps: ForgetSteps<'a>,
+    /// Whether one of those steps shows that the job was never a member.
+    pub(super) is_standalone: bool,
+    /// Whether the plan relies on no other job having had the key.
+    pub(super) needs_unused_key: bool,
 }
 
 pub(super) enum Requeued {

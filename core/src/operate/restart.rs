@@ -7,7 +7,7 @@
 mod retry;
 mod risks;
 
-use super::requeue::Requeued;
+use super::requeue::{Requeued, Restarting};
 use crate::engine::operate::repair::lacks_repairs;
 use crate::engine::run::lacks_sagas;
 use crate::engine::{Engine, ForgetSteps, Job, JobState, Signal, Step, StepKind};
@@ -63,7 +63,8 @@ pub enum RestartError {
     /// The restart has [risks](Restart::risks) that weren't accepted. This is the first.
     #[error("the restart must be confirmed, because {0}")]
     Unconfirmed(RestartRisk),
-    /// A live job has the workflow's unique key.
+    /// A live job has the workflow's unique key, or the plan [only retries](Restart::only_retries) and a job
+    /// has used the key since it was made.
     #[error("another job has the workflow's unique key")]
     KeyIsTaken,
     /// The workflow's compensations have been enqueued.
@@ -203,12 +204,12 @@ impl<E: Engine> Restart<E> {
     /// again, and we see no reason to review it first. Use this to restart workflows in bulk. It requires that:
     ///
     /// - the workflow died with that step's error, and began no later step;
-    /// - it isn't a child or a fan-in's member, because whoever waited for it has seen it die;
+    /// - it was never a child or a fan-in's member, because whoever waited for it has seen it die;
     /// - nobody has requested its cancellation;
-    /// - no live job, no other dead job and no later kept job has its unique key.
+    /// - no other job has had its unique key since it first died.
     ///
-    /// We can't tell if another job has done the same work and was then deleted, or if the workflow was a child
-    /// before someone requeued it.
+    /// It is also `false` if we can't tell, for example because the job had died of something else and was requeued
+    /// before the step failed.
     ///
     /// ```
     /// # async fn example<E: alkstore::Engine>(plan: alkstore::Restart<E>) -> alkstore::Result<()> {
@@ -280,8 +281,13 @@ impl<E: Engine> Restart<E> {
             from: self.steps[0].number,
             returns_signals: self.returns_signals,
         };
+        let restart = Restarting {
+            steps: forget,
+            is_standalone: (self.steps.iter()).any(|step| retry::is_standalone(&self.job, step)),
+            needs_unused_key: self.only_retries && self.job.unique_key.is_some(),
+        };
         let ids = [self.job.id];
-        Ok(match self.queue.requeue_dead(&ids, Some(forget)).await? {
+        Ok(match self.queue.requeue_dead(&ids, Some(restart)).await? {
             Requeued::As(mut new) => new.pop().ok_or(RestartError::NotDead),
             Requeued::KeyIsTaken { .. } => Err(RestartError::KeyIsTaken),
         })

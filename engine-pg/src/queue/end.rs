@@ -85,13 +85,20 @@ pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
     } else {
         ""
     };
+    let mut end_key = format!("{schema}.end_key({SAME_NOW}, queue, unique_key, id)");
+    if matches!(how, End::DoneOrDead { .. }) {
+        end_key = format!(
+            "CASE WHEN has_begun AND {error} IS NOT NULL THEN {schema}.end_dead_key({SAME_NOW}, queue, unique_key, id, run_id)
+                    ELSE {end_key} END"
+        );
+    }
     // `end_key` must run for every unique job. Postgres evaluates `wakes` even if nothing reads it,
     // and `greatest`, unlike `OR`, can't short-circuit the call.
     let mut text = format!(
         "ended AS (
             DELETE FROM {schema}.jobs {which}
             RETURNING {KEPT}, last_error, progress, member_of, fan_in, {output}, {error}::text AS error, greatest(
-                CASE WHEN unique_key IS NOT NULL THEN {schema}.end_key({SAME_NOW}, queue, unique_key, id) END,
+                CASE WHEN unique_key IS NOT NULL THEN {end_key} END,
                 group_key IS NOT NULL OR (SELECT true FROM {schema}.policies WHERE policies.queue = jobs.queue)
             ) AS wakes
         ), checks AS (

@@ -44,6 +44,8 @@ const FILES: &[&str] = &[
     include_str!("functions/workflow_control.sql"),
     include_str!("functions/repairs.sql"),
     include_str!("functions/sagas.sql"),
+    include_str!("functions/replacements.sql"),
+    include_str!("functions/dead_keys.sql"),
     include_str!("functions/policies.sql"),
     include_str!("functions/gated_acks.sql"),
     include_str!("functions/claim_helpers.sql"),

@@ -2,6 +2,7 @@
 //!
 //! Neither side may wait for the other, and the message must arrive whichever commits first.
 
+mod replacements;
 mod sagas;
 
 use alkstore::engine::{ClaimId, Queues as _};

@@ -14,6 +14,7 @@
 //!
 //! See `docs/decisions/fan-ins.md` and `docs/decisions/deaths.md`.
 
+pub(super) mod dead_keys;
 pub(super) mod grouped;
 pub(super) mod purge;
 
@@ -222,6 +223,10 @@ pub(super) async fn finish(
 ) -> SqlResult<u64> {
     let has_effects =
         !matches!(selection, Selection::Failed(settlement, _) if !settlement.has_effects);
+    let failed = match selection {
+        Selection::Failed(settlement, _) => Some(settlement.claim.id),
+        _ => None,
+    };
     let dies = !matches!(
         selection,
         Selection::Cancelled(_)
@@ -313,6 +318,9 @@ pub(super) async fn finish(
     }
     if finished > 0 && has_effects {
         apply_effects(conn, now, queue, wakes).await?;
+        if let Some(id) = failed {
+            dead_keys::remember(conn, id).await?;
+        }
     }
     Ok(finished)
 }

@@ -9,7 +9,8 @@ use super::claim::candidates::{
 };
 use super::claim::next_ready::NEXT;
 use super::claim::{ANY_EXPIRING, CLAIM, JOB, MANY_EXPIRED, NEXT_UNPAUSED_EXPIRY, OVERVIEW};
-use super::end::purge::{FREE_KEYS, PURGE, PURGE_CANCELLED};
+use super::end::dead_keys::FREE_KEYS;
+use super::end::purge::{PURGE, PURGE_CANCELLED};
 use super::end::{
     ACK, ACK_MANY, ALL_EXPIRED, CANCEL_CLAIMED, CANCEL_UNSTARTED, CANCEL_UNSTARTED_MEMBERS,
     CLEAR_FINISHED_KEYS, EXPIRE, EXPIRE_ONE, FAIL, FAIL_EXPIRED_LEASES, FREE_KEY, PENDING_EFFECTS,

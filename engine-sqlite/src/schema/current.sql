@@ -255,6 +255,11 @@ CREATE TRIGGER __alkstore_job_died AFTER INSERT ON __alkstore_dead_jobs BEGIN
     DELETE FROM __alkstore_jobs WHERE id = new.id;
 END;
 
+CREATE TRIGGER __alkstore_dead_key_gone AFTER DELETE ON __alkstore_dead_jobs WHEN old.unique_key IS NOT NULL BEGIN
+    DELETE FROM __alkstore_unique_keys
+    WHERE queue = old.queue AND key = old.unique_key AND job = old.id AND +free_at = -9223372036854775808;
+END;
+
 CREATE TABLE __alkstore_death_notices (
     queue TEXT PRIMARY KEY,
     visibility_timeout_s INTEGER NOT NULL,

@@ -45,8 +45,8 @@ fn effect(repair: Repair) -> &'static str {
         }
         Repair::Restart => {
             "Each workflow tries its failed step again, with the same step key, and then continues. \
-             Earlier steps aren't repeated. Workflows that need a review are skipped, but we can't tell if \
-             your application has sent the same work again and finished it."
+             Earlier steps aren't repeated. Workflows that need a review are skipped, \
+             such as those whose key has been used again."
         }
     }
 }

@@ -26,12 +26,16 @@ pub enum RunFilter<'a> {
         /// The workflow's id.
         run_id: i64,
     },
-    /// Up to two dead jobs with this unique key.
-    DeadWithKey {
+    /// Those of these dead jobs whose unique key no job has taken since they died. In a transaction, no
+    /// job may take it until the commit.
+    ///
+    /// An engine only has to know this for a workflow that failed and has a [failed](crate::StepKind::Failed)
+    /// step. Jobs that it leaves out aren't [restarted in bulk](crate::Restart::only_retries).
+    LastWithKey {
         /// The jobs' queue.
         queue: &'a str,
-        /// The unique key.
-        key: &'a str,
+        /// The jobs' ids.
+        ids: &'a [i64],
     },
     /// The done or cancelled job with this unique key and the highest id, if it is still kept.
     LatestKept {

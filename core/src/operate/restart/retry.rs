@@ -1,10 +1,18 @@
 //! Recognizing the restarts that need no review. See [`Restart::only_retries`](super::Restart::only_retries).
+//!
+//! Nobody may have moved on without the workflow. For a job with a unique key, that means that the key
+//! wasn't used again, which the engine remembers. For any other job it means that no parent or fan-in has seen
+//! it die, which the failed step records.
+//!
+//! A requeue erases both facts: the new job takes the key, and is nobody's member. So we only trust a
+//! requeued job if it has the [`STANDALONE`] header, which a requeue adds while it can still tell.
 
 use serde::Deserialize;
 
 use super::risks::died_of;
 use crate::engine::{Engine, Job, RunFilter, Scope, Step, StepKind};
 use crate::error::Result;
+use crate::headers::{Headers, STANDALONE};
 use crate::queue::Queue;
 
 /// The parts of a failed step's value that matter here.
@@ -12,6 +20,43 @@ use crate::queue::Queue;
 struct Failed {
     #[serde(default)]
     is_standalone: bool,
+    #[serde(default)]
+    has_key: bool,
+}
+
+impl Job {
+    /// Returns `false` if a requeue may have hidden that others have moved on without this job.
+    pub(crate) fn has_known_past(&self) -> bool {
+        let id = self.run_or_own_id();
+        id == self.id || self.headers.get(STANDALONE) == Some(&id.to_string())
+    }
+
+    /// Returns the headers for the job that replaces this dead one. `is_last_with_key` comes from
+    /// [`RunFilter::LastWithKey`], and `is_standalone` from [`is_standalone`] if this is a restart.
+    pub(crate) fn headers_after_requeue(
+        &self,
+        is_last_with_key: bool,
+        is_standalone: bool,
+    ) -> Headers {
+        let is_known = match self.unique_key {
+            // A plain job has its key's row too, while `unique_for` reserves it.
+            Some(_) if self.run_id.is_none() || self.is_plain_requeue => false,
+            Some(_) => is_last_with_key && self.has_known_past(),
+            None => is_standalone || self.id != self.run_or_own_id() && self.has_known_past(),
+        };
+        let mut headers = self.headers.without(&[STANDALONE]);
+        if is_known {
+            headers.insert(STANDALONE, self.run_or_own_id().to_string());
+        }
+        headers
+    }
+}
+
+/// Returns whether this step shows that the job was never a member, and hasn't lost a key.
+pub(super) fn is_standalone(dead: &Job, step: &Step) -> bool {
+    let failed = (step.kind == StepKind::Failed).then(|| step.value_as::<Failed>());
+    let failed = failed.and_then(|failed| failed.ok().flatten());
+    failed.is_some_and(|failed| failed.is_standalone && failed.has_key == dead.unique_key.is_some())
 }
 
 pub(super) async fn is_plain<E: Engine>(
@@ -20,34 +65,25 @@ pub(super) async fn is_plain<E: Engine>(
     forgotten: &[Step],
 ) -> Result<bool> {
     let [step] = forgotten else { return Ok(false) };
-    let failed = step.value_as::<Failed>().ok().flatten();
     // The handler may have ignored the failure, and then died for another reason.
     let error = dead.last_error.as_deref().unwrap_or_default();
     let is_named = error.contains(&format!("step {:?}", step.name));
-    let is_cause = step.kind == StepKind::Failed && is_named && died_of(dead, step);
-    if !is_cause || !failed.is_some_and(|failed| failed.is_standalone) {
+    if !(is_named && died_of(dead, step) && is_standalone(dead, step)) {
         return Ok(false);
     }
     let request = queue.store().cancel_requested_at(dead.run_or_own_id());
-    Ok(request.await?.is_none() && !has_duplicate(queue, dead).await?)
+    Ok(request.await?.is_none() && !may_have_duplicate(queue, dead).await?)
 }
 
 /// A dead job frees its key, so the application may have sent the same work again.
-async fn has_duplicate<E: Engine>(queue: &Queue<E>, dead: &Job) -> Result<bool> {
-    let Some(key) = dead.unique_key.as_deref() else {
+async fn may_have_duplicate<E: Engine>(queue: &Queue<E>, dead: &Job) -> Result<bool> {
+    if dead.unique_key.is_none() {
         return Ok(false);
-    };
-    let (engine, queue) = (queue.engine_if_open()?, &**queue.shared_name());
-    // Look in the order in which a job moves, so that we can't miss it.
-    if engine
-        .find_unique(Scope::AutoCommit, queue, key)
-        .await?
-        .is_some()
-    {
-        return Ok(true);
     }
-    let find = |filter| engine.find_runs(Scope::AutoCommit, filter);
-    let others = find(RunFilter::DeadWithKey { queue, key }).await?;
-    let kept = find(RunFilter::LatestKept { queue, key }).await?;
-    Ok(others.iter().any(|id| *id != dead.id) || kept.iter().any(|id| *id > dead.run_or_own_id()))
+    let last = RunFilter::LastWithKey {
+        queue: queue.shared_name(),
+        ids: &[dead.id],
+    };
+    let last = queue.engine_if_open()?.find_runs(Scope::AutoCommit, last);
+    Ok(last.await?.is_empty() || !dead.has_known_past())
 }

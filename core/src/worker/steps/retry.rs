@@ -116,10 +116,13 @@ pub(super) struct FailedTries {
     pub(super) is_polling: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_permanent: bool,
-    /// Set on the final failure if no parent or fan-in is waiting for the job. Older releases never set it, and
+    /// Set on the final failure if the job was never a child or a member. Older releases never set it, and
     /// their errors may not name a later step. See [`Restart::only_retries`](crate::Restart::only_retries).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_standalone: bool,
+    /// Set on the final failure if the job has a unique key, which a requeue can discard.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_key: bool,
 }
 
 impl FailedTries {
@@ -128,6 +131,7 @@ impl FailedTries {
             is_cancellable: false,
             since: None,
             is_standalone: false,
+            has_key: false,
             is_polling: last.is_not_yet(),
             tries,
             error: shortened(last.message()),

@@ -16,7 +16,8 @@ use crate::queue::MAX_BYTES_PER_CHUNK;
 use crate::queue::check::{NEW_CHECK, NO_GROUP};
 use crate::queue::policy::is_paused;
 use crate::queue::row::{
-    AWAITS_MEMBERS, DEAD, LEASED_UNTIL, SAME_QUEUE_HASH, WAITING, is_plain_requeue, job_with_origin,
+    AWAITS_MEMBERS, DEAD, IMMEDIATELY, LEASED_UNTIL, SAME_QUEUE_HASH, WAITING, is_plain_requeue,
+    job_with_origin,
 };
 use crate::queue::wake::waking;
 use crate::queue::workflow::saga::OWES_NOTHING;
@@ -48,7 +49,7 @@ impl Purges {
 ///
 /// - Moves expired jobs to `dead_jobs`.
 /// - Deletes dead and done jobs past their retention, except sagas that owe.
-/// - Deletes unique keys whose reservation has run out.
+/// - Deletes unique keys whose reservation has run out, except as in `schema/functions/dead_keys.sql`.
 /// - Looks among the oldest waiting jobs for follow-ups with no live members, and inserts their
 ///   checks. An older release may have finished the last member without inserting one.
 ///
@@ -95,13 +96,17 @@ fn sweep(schema: &str, channel: &str) -> Statement {
             DELETE FROM {schema}.done_jobs WHERE ctid = ANY (ARRAY({first_done})) RETURNING id
         ),
          free_keys AS MATERIALIZED (
-             SELECT ctid FROM {schema}.unique_keys
-             WHERE {SAME_QUEUE_HASH} AND queue IS NOT DISTINCT FROM $2 AND num_nonnulls(free_at) = 1 AND coalesce(free_at, 0) <= {SAME_NOW}
+             SELECT ctid, {schema}.remembers_key(job) AS stays FROM {schema}.unique_keys
+             WHERE {SAME_QUEUE_HASH} AND queue IS NOT DISTINCT FROM $2 AND num_nonnulls(free_at) = 1
+                 AND coalesce(free_at, 0) > {IMMEDIATELY} AND coalesce(free_at, 0) <= {SAME_NOW}
              ORDER BY coalesce(free_at, 0) LIMIT {MAX_PER_STEP}
              FOR UPDATE SKIP LOCKED
          ),
          freed AS (
-             DELETE FROM {schema}.unique_keys WHERE ctid = ANY (ARRAY(SELECT ctid FROM free_keys))
+             DELETE FROM {schema}.unique_keys WHERE ctid = ANY (ARRAY(SELECT ctid FROM free_keys WHERE NOT stays))
+         ),
+         remembered AS (
+             UPDATE {schema}.unique_keys SET free_at = {IMMEDIATELY} WHERE ctid = ANY (ARRAY(SELECT ctid FROM free_keys WHERE stays))
          ),
          stranded AS (
              INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in)

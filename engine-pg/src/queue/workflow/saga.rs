@@ -39,7 +39,7 @@ pub(super) struct Sagas {
     cut_off_members: Statement,
     requested: Statement,
     owing_past_retention: Statement,
-    dead_with_key: Statement,
+    last_with_key: Statement,
     latest_kept: Statement,
     lock: Statement,
     roll_back: Statement,
@@ -69,13 +69,7 @@ impl Sagas {
             WHERE queue = $2 AND purge_at IS NOT NULL AND purge_at <= {NOW} AND strpos(headers, {OWES_HEADER} || '\"') > 0
             ORDER BY purge_at, id LIMIT {MAX_PER_STEP}"
         );
-        let dead_with_key = format!(
-            "SELECT id FROM {schema}.dead_jobs
-            WHERE hashtextextended(unique_key, hashtextextended(queue, 0))
-                    = hashtextextended($2::text COLLATE \"C\", hashtextextended($1::text COLLATE \"C\", 0))
-                AND num_nonnulls(unique_key) = 1 AND (queue = $1 AND unique_key = $2) IS TRUE
-            ORDER BY id + 0 DESC LIMIT 2"
-        );
+        let last_with_key = format!("SELECT id FROM {schema}.last_with_key($1, $2, $3) AS id");
         let roll_back = format!(
             "SELECT {} FROM {schema}.roll_back_run({NOW}, $2, $3, $4, $5, $6, $7)",
             waking(channel, "true", 8)
@@ -91,7 +85,7 @@ impl Sagas {
             cut_off_members: Statement::reading(FINDING, cut_off_members).replanned(),
             requested: Statement::new(FINDING, requested),
             owing_past_retention: Statement::reading(FINDING, owing_past_retention),
-            dead_with_key: Statement::reading(FINDING, dead_with_key),
+            last_with_key: Statement::new(FINDING, last_with_key),
             latest_kept: Statement::reading(FINDING, latest_kept(schema, "")),
             lock: Statement::new(
                 ROLLING_BACK,
@@ -141,15 +135,16 @@ impl Postgres {
             RunFilter::CutOffMembers { .. } => &self.sagas().cut_off_members,
             RunFilter::Requested { .. } => &self.sagas().requested,
             RunFilter::OwingPastRetention { .. } => &self.sagas().owing_past_retention,
-            RunFilter::DeadWithKey { .. } => &self.sagas().dead_with_key,
+            RunFilter::LastWithKey { .. } => &self.sagas().last_with_key,
             RunFilter::LatestKept { .. } => &self.sagas().latest_kept,
         };
+        let in_tx = !matches!(scope, Scope::AutoCommit);
         let arguments = || match filter {
             RunFilter::BegunMembers { fan_in } => arguments![fan_in],
             RunFilter::CutOffMembers { fan_in } => inner.arguments().add(fan_in),
             RunFilter::Requested { run_id } => arguments![run_id],
             RunFilter::OwingPastRetention { queue } => inner.arguments().add(queue),
-            RunFilter::DeadWithKey { queue, key } => arguments![queue, key],
+            RunFilter::LastWithKey { queue, ids } => arguments![queue, ids, in_tx],
             RunFilter::LatestKept { queue, key } => arguments![inner.arguments(); queue, key],
         };
         inner

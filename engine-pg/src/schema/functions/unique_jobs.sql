@@ -241,11 +241,20 @@ DECLARE
     delayed record;
     new_place bigint;
     stays_opened boolean := false;
-    workflow_id bigint := (SELECT coalesce(run_id, id) FROM {schema}.jobs WHERE id = of_job);
-    has_request boolean := EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number < 0);
+    workflow_id bigint;
+    is_own boolean;
 BEGIN
+    SELECT coalesce(run_id, id), (replaced_by = pg_current_xact_id_if_assigned()) IS TRUE INTO workflow_id, is_own
+    FROM {schema}.jobs WHERE id = of_job;
+    -- If this transaction has already replaced the job, any sender came later, and may be waiting for us.
+    IF NOT is_own THEN
+        PERFORM {schema}.await_senders('request', run.queue, workflow_id);
+    END IF;
     -- The replacement would take the signals that a cancelled job's clean-up must see, so treat that job as begun.
-    IF has_request THEN
+    IF EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number < 0) THEN
+        IF NOT is_own THEN
+            PERFORM {schema}.await_senders('signal', run.queue, workflow_id);
+        END IF;
         IF EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number > 0) THEN
             UPDATE {schema}.jobs SET run_id = workflow_id, has_begun = true WHERE id = of_job AND {is_replaceable};
             UPDATE {schema}.requeued_runs SET plain_job = NULL WHERE id = workflow_id AND FOUND;
@@ -304,7 +313,7 @@ BEGIN
     -- The replacement must not inherit cancellation requests.
     DELETE FROM {schema}.signals WHERE run_id = workflow_id AND number < 0;
     -- Leave an unchanged key's row unlocked, so that a claim can mark it. Above READ COMMITTED we
-    -- always lock it, because a mark could cause a serialization failure later.
+    -- always lock it, because a mark could cause a serialization failure later. See also `commit_sender`.
     UPDATE {schema}.unique_keys SET unique_for_s = taken_s, runs_again = false, skipped_claims = NULL
     WHERE queue = run.queue AND key = run.key
         AND (runs_again OR unique_for_s <> taken_s OR skipped_claims IS NOT NULL OR NOT ({takes_notes}));

@@ -2,7 +2,7 @@
 --
 -- A cancellation request is a signal with a negative number, so it resumes its workflow in the same
 -- way. Both are stored under the workflow's id, which survives a death, a requeue and a
--- continuation. A sender therefore needs no lock, and may act on an outdated snapshot.
+-- continuation. A sender therefore locks no row, and may act on an outdated snapshot.
 
 -- Raises the schema version at commit, like `require_policies`. Triggers on `steps` and `jobs`
 -- would slow down every write to those tables.
@@ -135,7 +135,7 @@ END
 {quote};
 
 -- Keeps a new job with the same key from replacing this one, and taking the signals that its clean-up must see.
--- `replace_job` checks this too, but only this write makes it wait for an uncommitted request.
+-- `replace_job` checks this too, for the jobs that are locked or running now.
 CREATE OR REPLACE FUNCTION {schema}.begin_if_signalled(job_id bigint, workflow_id bigint) RETURNS void LANGUAGE plpgsql AS {quote}
 BEGIN
     IF EXISTS (SELECT FROM {schema}.jobs WHERE id = job_id AND unique_key IS NOT NULL AND has_begun IS NULL AND NOT ({has_no_signals})) THEN

@@ -218,6 +218,7 @@ END
 CREATE OR REPLACE FUNCTION {schema}.store_signal(now bigint, of_queue text, workflow_id bigint, nth bigint, its_name text, given bytea)
 RETURNS boolean LANGUAGE plpgsql AS {quote}
 BEGIN
+    PERFORM {schema}.announce_sender(CASE WHEN nth < 0 THEN 'request' ELSE 'signal' END, of_queue, workflow_id);
     INSERT INTO {schema}.signals VALUES (workflow_id, nth, now, of_queue, its_name, given);
     INSERT INTO {schema}.group_checks VALUES (of_queue, {no_group}, {new_check}, now, DEFAULT, NULL, workflow_id);
     RETURN true;
@@ -327,6 +328,13 @@ BEGIN
         UPDATE {schema}.ended_members
         SET output = {schema}.encode_lease(greatest(old.claim_expires_at, convert_from(output, 'UTF8')::bigint))
         WHERE job + 0 = old.run_id AND how IN ('dead', 'expired') AND old.member_of IS NULL AND old.worker_id IS NOT NULL;
+    END IF;
+    IF tg_table_name = 'dead_jobs' AND old.unique_key IS NOT NULL THEN
+        -- See `end_dead_key`. Whoever has locked the row is about to replace it.
+        DELETE FROM {schema}.unique_keys WHERE ctid = (
+            SELECT ctid FROM {schema}.unique_keys
+            WHERE queue = old.queue AND key = old.unique_key AND (job = old.id AND free_at = {immediately}) IS TRUE FOR UPDATE SKIP LOCKED
+        );
     END IF;
     IF current_setting('transaction_isolation') = 'read committed' THEN
         PERFORM {schema}.forget_run(now, old.run_id);

@@ -3,7 +3,7 @@ DO {quote}
 DECLARE
     deadlock_ms bigint := (SELECT setting FROM pg_settings WHERE name = 'deadlock_timeout');
     tables regclass[] := ARRAY(
-        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('done_jobs ended_members schema_version', ' '))
+        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('done_jobs ended_members schema_version signals', ' '))
             AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name}) ORDER BY relname
     );
     -- Optional limits on the wait for each attempt's first exclusive lock, and on all attempts together.
@@ -130,6 +130,25 @@ CREATE INDEX ended_members_dead ON {schema}.ended_members ((job + 0)) WHERE how 
 {function roll_back_run}
 
 {function drop_rerun}
+
+{function sender_lock}
+
+{function announce_sender}
+
+{function await_senders}
+
+{function store_signal}
+
+{function commit_sender}
+REVOKE ALL ON FUNCTION {schema}.commit_sender() FROM PUBLIC;
+
+GRANT EXECUTE ON FUNCTION {schema}.sender_lock(text, text, bigint), {schema}.announce_sender(text, text, bigint),
+    {schema}.await_senders(text, text, bigint) TO PUBLIC;
+
+CREATE CONSTRAINT TRIGGER sender_commits AFTER INSERT ON {schema}.signals INITIALLY DEFERRED
+    FOR EACH ROW WHEN (current_setting('alkstore.sender_locks', true) <> '' AND {schema}.fires_triggers())
+    EXECUTE FUNCTION {schema}.commit_sender();
+ALTER TABLE {schema}.signals ENABLE ALWAYS TRIGGER sender_commits;
 
 GRANT EXECUTE ON FUNCTION {schema}.require_sagas(),
     {schema}.save_saga_step(bigint, text, bigint, bigint, bigint, text, text, bytea, text), {schema}.lock_run(text, bigint),

@@ -117,7 +117,17 @@ END
 
 {function forget_failure}
 
-GRANT EXECUTE ON FUNCTION {schema}.forget_failure(text, text) TO PUBLIC;
+{function has_failed_step}
+
+{function end_dead_key}
+
+{function remembers_key}
+
+{function last_with_key}
+
+GRANT EXECUTE ON FUNCTION {schema}.forget_failure(text, text), {schema}.has_failed_step(bigint),
+    {schema}.end_dead_key(bigint, text, text, bigint, bigint), {schema}.remembers_key(bigint),
+    {schema}.last_with_key(text, bigint[], boolean) TO PUBLIC;
 
 ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 27;
 UPDATE {schema}.schema_version SET revision = DEFAULT;

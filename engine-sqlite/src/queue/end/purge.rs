@@ -47,14 +47,6 @@ pub(crate) const PURGE_CANCELLED: Overdue = Overdue {
         SELECT id FROM __alkstore_cancelled_jobs WHERE queue = ?1 AND kept_until <= ?2 ORDER BY kept_until LIMIT +?3)",
 };
 
-pub(crate) const FREE_KEYS: Overdue = Overdue {
-    sizes: "SELECT length(key) FROM __alkstore_unique_keys
-         WHERE queue = ?1 AND free_at <= ?2 ORDER BY free_at LIMIT ?3",
-    remove: "DELETE FROM __alkstore_unique_keys WHERE (queue, key) IN (
-             SELECT queue, key FROM __alkstore_unique_keys
-             WHERE queue = ?1 AND free_at <= ?2 ORDER BY free_at LIMIT ?3)",
-};
-
 const FIND_DEAD: &str = formatcp!(
     "SELECT {DEAD_COLUMNS}, is_plain_requeue FROM __alkstore_dead_jobs WHERE id = ?1 AND queue = ?2"
 );
@@ -128,7 +120,7 @@ pub(crate) async fn sweep(
     let cancelled = PURGE_CANCELLED.run(conn, queue, now, budget).await?;
     fan_in::process_checks(conn, now, wakes).await?;
     let done = PURGE_DONE.run(conn, queue, now, budget).await?;
-    FREE_KEYS.run(conn, queue, now, budget).await?;
+    super::dead_keys::sweep(conn, queue, now, budget).await?;
     Ok(SweepStep {
         swept: Swept::new(expired, dead + cancelled + done),
         more: budget.is_exhausted(),

@@ -10,6 +10,7 @@ use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Value, values};
 use crate::notify::wake_queue;
+use crate::queue::end::dead_keys;
 use crate::queue::end::{CANCEL_ONE, Selection, finish};
 use crate::queue::fan_in::{self, AFTER_LEASES};
 use crate::queue::lease::claim_values;
@@ -52,9 +53,6 @@ const OWING_PAST_RETENTION: &str = formatcp!(
     "SELECT id FROM __alkstore_dead_jobs WHERE queue = ?1 AND purge_at <= ?2 AND instr(headers, {OWES_HEADER} || '\"')
     ORDER BY purge_at LIMIT {MAX_PER_STEP}"
 );
-const DEAD_WITH_KEY: &str =
-    "SELECT id FROM __alkstore_dead_jobs INDEXED BY __alkstore_dead_jobs_keys
-    WHERE queue = ?1 AND unique_key = ?2 LIMIT 2";
 const KEPT_WITH_KEY: &str =
     "WHERE queue = ?1 AND unique_key = ?2 AND +kept_until > ?3 ORDER BY id DESC LIMIT 1";
 pub(super) const LATEST_DONE: &str =
@@ -87,7 +85,6 @@ pub(in crate::queue) const ALL: &[&str] = &[
     CUT_OFF_MEMBERS,
     REQUESTED,
     OWING_PAST_RETENTION,
-    DEAD_WITH_KEY,
     LATEST_DONE,
     LATEST_CANCELLED,
     ADOPT_MEMBERS,
@@ -159,10 +156,7 @@ pub(in crate::queue) async fn find(
             conn.rows(OWING_PAST_RETENTION, &values![queue, now], |row| row.get(0))
                 .await
         }
-        RunFilter::DeadWithKey { queue, key } => {
-            conn.rows(DEAD_WITH_KEY, &values![queue, key], |row| row.get(0))
-                .await
-        }
+        RunFilter::LastWithKey { queue, ids } => dead_keys::last_with_key(conn, queue, ids).await,
         RunFilter::LatestKept { queue, key } => {
             let key = values![queue, key, now];
             let done: Option<i64> = conn.first(LATEST_DONE, &key).await?;

@@ -58,7 +58,11 @@ impl<E: Engine> WorkflowRunner<E> {
         failed.since = since.filter(|_| delay.is_some());
         // Running out of tries is a failure, even for a poll.
         failed.is_polling &= delay.is_some();
-        failed.is_standalone = delay.is_none() && self.claimed.job.member_of.is_none();
+        if delay.is_none() {
+            let job = &self.claimed.job;
+            failed.is_standalone = job.member_of.is_none() && job.has_known_past();
+            failed.has_key = job.unique_key.is_some();
+        }
         let value = encode(name, &failed)?;
         // Postgres can't store NUL in text.
         let error = failed.error.replace('\0', "\u{fffd}");
