@@ -270,3 +270,26 @@ async fn the_timeline_names_the_child_of_a_call() -> Result {
     assert!(shown.contains(&format!("job {child}")), "{shown}");
     Ok(())
 }
+
+/// The failure and the next claim are usually in the same second.
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
+#[tokio::test]
+async fn running_retries_now_never_ends_a_snooze(#[case] target: Target) -> Result {
+    let store = target.open().await;
+    let queue = orders(&store).typed::<i64>();
+    for snoozes in [true, false] {
+        queue.job(&0).send().await?;
+        let first = queue.claim_one("w").await?.ok_or("no job")?;
+        assert!(first.retry("503", Some(0)).await?);
+        let second = queue.claim_one("w").await?.ok_or("no job")?;
+        assert!(match snoozes {
+            true => second.snooze(3600).await?,
+            false => second.retry("503", Some(3600)).await?,
+        });
+        let repaired = finish(bulk(&store, Repair::RunNow, false)).await?;
+        assert_eq!(repaired.changed, u64::from(!snoozes));
+    }
+    Ok(())
+}

@@ -381,15 +381,19 @@ fn settle(schema: &str, channel: &str) -> Statement {
     // A release with zero delay keeps `run_at`, and so the job's place in the queue. A delayed
     // release caps `created_at` at now. Otherwise, if the clock had moved backwards, the job could
     // have `run_at <= created_at` and count as immediately ready.
+    //
+    // A snooze differs from a backoff only in that it was claimed after the last error. If both were
+    // in the same second, we round `claimed_at` up.
     let text = format!(
         "WITH {GIVEN}, settled AS MATERIALIZED (
             SELECT id, {ORDINAL} AS ordinal, {delay} IS NOT NULL AS stays_live FROM {schema}.jobs WHERE {held} AND {lock_timeout}
             ORDER BY id FOR UPDATE
         ), {end}, freed AS (
-            UPDATE {schema}.jobs SET {TO_PENDING}, (last_error, attempts, released, run_at, created_at, errors) = (
+            UPDATE {schema}.jobs SET {TO_PENDING}, (last_error, attempts, released, run_at, created_at, claimed_at, errors) = (
                 SELECT coalesce(error, last_error), attempts - (error IS NULL)::int, released + (error IS NULL)::int,
                     CASE WHEN error IS NULL AND delay = 0 THEN run_at ELSE {run_at} END,
                     CASE WHEN error IS NULL AND delay > 0 THEN least(created_at, {SAME_NOW}) ELSE created_at END,
+                    claimed_at + ((error IS NULL AND delay > 0 AND attempts > 1 AND errors -> -1 -> 'at' = to_jsonb(claimed_at)) IS TRUE)::int,
                     CASE WHEN error IS NULL THEN errors ELSE {errors} END
                 FROM (SELECT {delay} AS delay, {error} AS error OFFSET 0) AS outcome
             )

@@ -43,9 +43,14 @@ pub(crate) const SHORTEN: &str = formatcp!(
 /// `?6` is the new `run_at`, or null to keep the job's position. Setting it also caps `created_at`
 /// at the current time `?7`. Otherwise a job enqueued while the clock was ahead could have
 /// `run_at <= created_at` and be indexed as ready despite its delay.
+///
+/// A snooze differs from a backoff only in that it was claimed after the last error. If both were in
+/// the same second, we round `claimed_at` up.
 pub(super) const RETRY_OR_RELEASE: &str = formatcp!("UPDATE __alkstore_jobs SET {TO_PENDING}, last_error = coalesce(?5, last_error),
          attempts = attempts - (?5 IS NULL), released = released + (?5 IS NULL), run_at = coalesce(?6, run_at),
          created_at = CASE WHEN ?6 IS NULL THEN created_at ELSE min(created_at, ?7) END,
+         claimed_at = CASE WHEN ?5 IS NULL AND ?6 IS NOT NULL AND attempts > 1 AND typeof(errors) = 'text' AND json_valid(errors)
+             THEN claimed_at + (json_extract(errors, '$[#-1].at') IS claimed_at) ELSE claimed_at END,
          errors = CASE WHEN ?8 IS NULL THEN errors ELSE {} END
      WHERE {CLAIM_IS_VALID} AND id = ?4", with_error!("?7", "?8"));
 
