@@ -1,0 +1,22 @@
+//! Arguments for serving the dashboard.
+
+use std::net::SocketAddr;
+
+use clap::Args;
+
+/// Arguments for `serve`.
+#[derive(Debug, Args)]
+pub(crate) struct Serve {
+    /// Address to listen on
+    #[arg(long, default_value = "127.0.0.1:8080")]
+    pub(crate) listen: SocketAddr,
+    /// Access token for the dashboard; required unless listening on a loopback address
+    #[arg(long, env = "ALKSTORE_TOKEN", hide_env_values = true)]
+    pub(crate) token: Option<String>,
+    /// Let users change jobs, workflows, queues and schedules
+    #[arg(long)]
+    pub(crate) allow_changes: bool,
+    /// Hide job payloads, outputs, progress, errors, keys, groups and headers, and disable search
+    #[arg(long)]
+    pub(crate) hide_data: bool,
+}
