@@ -7,6 +7,7 @@ use crate::saga::header;
 use crate::saga::rollback::Cause;
 use crate::saga::rules::{Ending, OnEnding, Phase};
 use crate::worker::Failure;
+use crate::worker::jobs::claimed::CLAIM_LOST;
 use crate::worker::steps::replay::{Halt, StepError, StepGuard, failure, in_step};
 
 const TOO_LATE: &str = "the point of no return has begun, so nothing would run this compensation; \
@@ -100,7 +101,7 @@ impl<E: Engine> WorkflowRunner<E> {
         new.changes_job = true;
         match self.save_without_tx(&new).await? {
             SavedStep::CancelRequested => Err(self.replay.halt(Halt::RollBack(Cause::Cancelled))),
-            SavedStep::ClaimLost => Err(self.end_with(super::CLAIM_LOST.into())),
+            SavedStep::ClaimLost => Err(self.end_with(CLAIM_LOST.into())),
             saved => Ok(saved),
         }
     }

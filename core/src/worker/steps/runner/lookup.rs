@@ -1,0 +1,83 @@
+//! Starting a step, and finding out whether an earlier attempt has stored it.
+
+use std::future::poll_fn;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
+
+use super::WorkflowRunner;
+use crate::engine::run::lacks_runs;
+use crate::engine::{Engine, StepKind};
+use crate::faults::Write;
+use crate::worker::steps::replay::{Lookup, StepError, StepGuard, failure};
+
+impl<E: Engine> WorkflowRunner<E> {
+    pub(super) fn start_step<'s>(
+        &'s self,
+        name: &'s str,
+        kind: StepKind,
+    ) -> Result<StepGuard<'s>, StepError> {
+        let store = self.store();
+        if !store.engine().has_runs() {
+            return Err(failure(name, &lacks_runs()).into());
+        }
+        self.replay.start(
+            name,
+            kind,
+            store.fault_injector().map(|injector| &**injector),
+        )
+    }
+
+    pub(super) async fn look_up<'s>(
+        &'s self,
+        running: StepGuard<'s>,
+    ) -> Result<Lookup<'s>, StepError> {
+        self.load_steps().await?;
+        let step = match running.find()? {
+            Lookup::Open(step) => step,
+            stored => return Ok(stored),
+        };
+        // A step may complete in a single poll. Yield, so that concurrent steps overlap and
+        // are rejected consistently on every engine.
+        yield_once().await;
+        if let Some(injector) = self.store().fault_injector()
+            && matches!(
+                step.kind,
+                StepKind::Sleep | StepKind::Signal | StepKind::Join
+            )
+            && !step.is_stored()
+        {
+            Box::pin(injector.before_write(Write::Wait)).await;
+        }
+        self.check_not_cancelled(step.name)?;
+        self.finish_backoff(step).await
+    }
+
+    pub(super) async fn load_steps(&self) -> Result<(), StepError> {
+        if !self.replay.is_loaded() {
+            let (steps, is_snapshot) = match self.claimed.job.run_id {
+                Some(_) => {
+                    self.with_retries(|| self.store().read_steps(&self.claimed.job))
+                        .await?
+                }
+                None => Default::default(),
+            };
+            self.claimed.is_workflow.store(true, Ordering::Relaxed);
+            self.replay.load(steps, is_snapshot);
+        }
+        Ok(())
+    }
+}
+
+/// Returns `Pending` once and wakes the task immediately.
+async fn yield_once() {
+    let mut has_waited = false;
+    poll_fn(|context| {
+        if std::mem::replace(&mut has_waited, true) {
+            Poll::Ready(())
+        } else {
+            context.waker().wake_by_ref();
+            Poll::Pending
+        }
+    })
+    .await;
+}
