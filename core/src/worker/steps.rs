@@ -86,7 +86,9 @@ impl Steps {
             Some(Some(runner)) => return Ok(runner),
             Some(None) => ENDED,
             None => {
-                "only a worker's `handle` has steps, for one job at a time: not `handle_tx`, no batch, and in tests a drain, not `testing::attempt`"
+                "this handler can't use steps; register it with `Worker::handle` (not `handle_tx`) \
+                 and take one job at a time instead of a batch. In a test, run it with \
+                 `Worker::drain_now` instead of calling it with `testing::attempt`"
             }
         };
         Err(failure(name, &reason))
