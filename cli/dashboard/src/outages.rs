@@ -9,7 +9,7 @@ mod group_id;
 mod groups;
 mod scan;
 
-pub use bulk::{Bulk, Progress, Repair, Selection};
+pub use bulk::{Bulk, FirstIds, Progress, Repair, Selection};
 pub use cursor::Cursor;
 pub(crate) use failing::Tries;
 pub use failing::{Failing, failed_step, is_polling};

@@ -7,7 +7,7 @@ use super::SUCCESS;
 use super::change::progress;
 use super::job_table::JobTable;
 use super::terminal::Output;
-use crate::outages::{Bulk, Progress, Repair, Selection};
+use crate::outages::{Bulk, FirstIds, Progress, Repair, Selection};
 use crate::{Result, label, output};
 
 /// The result as JSON.
@@ -55,7 +55,9 @@ pub(crate) async fn repair(
         format!("{examples}\n\nthis would {verb} {jobs}: add --yes to do it")
     }];
     for (reason, count) in &total.skipped {
-        lines.push(format!("{count} skipped: {reason}"));
+        let ids = total.skipped_ids.get(reason).map(FirstIds::ids);
+        let names = name_jobs(ids.unwrap_or_default(), *count);
+        lines.push(format!("{count} skipped: {reason} ({names})"));
     }
     let report = Report {
         dry_run: !yes,
@@ -64,6 +66,16 @@ pub(crate) async fn repair(
     };
     output.print(&report, || lines.join("\n"))?;
     Ok(SUCCESS)
+}
+
+/// Names the first of `count` jobs, as in "job 4, job 5 and others".
+fn name_jobs(first: &[i64], count: u64) -> String {
+    let names = Vec::from_iter(first.iter().map(|id| format!("job {id}"))).join(", ");
+    if count > first.len() as u64 {
+        format!("{names} and others")
+    } else {
+        names
+    }
 }
 
 async fn all_batches(bulk: &Bulk<'_>) -> Result<Progress> {

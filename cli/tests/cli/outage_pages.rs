@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::outage_shop::Shop;
 use crate::site::{assert_guarded, get, post, send, shows, values, wait_for};
 use crate::stuck_work::dashboards;
-use crate::support::{SEED, Target, run};
+use crate::support::{SEED, Target, check, run};
 
 const DEAD: &str = "/queue?name=checkouts&state=dead";
 const RETRYING: &str = "/queue?name=checkouts&state=retrying";
@@ -298,4 +298,29 @@ async fn a_large_repair_continues_until_all_jobs_are_done() {
     assert!(requests > 1);
     assert!(page.contains("Finished. Requeued 1101 jobs."), "{page}");
     shows(&site, "/queue?name=mail&state=dead", &["No dead jobs"]).await;
+}
+
+#[tokio::test]
+async fn a_repair_names_the_first_jobs_that_it_skips() {
+    // These jobs aren't workflows, so a restart skips them all. The longer list takes two requests.
+    let reason = "no failed step to restart from";
+    for (count, named, more) in [(2, 2, ""), (1101, 5, " and others")] {
+        let target = with_dead_mail(1..count + 1);
+        let ids = Vec::from_iter(1..=named);
+        let names = Vec::from_iter(ids.iter().map(|id| format!("job {id}"))).join(", ");
+        let line = format!("{count} skipped: {reason} ({names}{more})");
+        check(&target, "restart mail --failed", 0, &line);
+        let report = crate::support::json(&target, "restart mail --failed --yes");
+        assert_eq!(report["skipped"][reason], count);
+        assert_eq!(report["skipped_ids"][reason], json!(ids));
+
+        let links = (ids.iter()).map(|id| format!("<a href=\"job?id={id}\">job {id}</a>"));
+        let links = Vec::from_iter(links).join(", ");
+        let expected = format!("{count} skipped: {reason} ({links}{more})");
+        let [site, _] = dashboards(&target.open().await);
+        let path = "/repair?queue=mail&action=restart";
+        shows(&site, path, &[links.as_str()]).await;
+        let (_, page) = repair(&site, path).await;
+        assert!(page.contains(&expected), "{page}");
+    }
 }

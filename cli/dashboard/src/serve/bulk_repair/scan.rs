@@ -1,17 +1,16 @@
 //! One request's share of a bulk repair. The position and the totals travel in the URL, so the
 //! server keeps no state between requests.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use alkstore::{BoxedStore, Job, JobState};
-use maud::{Markup, html};
+use maud::{Markup, Render, html};
 use serde::{Deserialize, Serialize};
 
 use crate::Result;
-use crate::outages::{Bulk, Cursor, GroupId, Progress, Repair, Selection};
+use crate::outages::{Bulk, Cursor, FirstIds, GroupId, Progress, Repair, Selection};
 use crate::serve::list_query::{ListQuery, Tab};
-use crate::serve::page::link;
+use crate::serve::page::{job_link, link};
 
 /// About 1000 jobs, as for the other scans that a page makes.
 const MAX_BATCHES: usize = 5;
@@ -42,7 +41,30 @@ pub(super) struct Tally {
     pub(super) examined: u64,
     pub(super) changed: u64,
     pub(super) replays_failure: u64,
-    pub(super) skipped: BTreeMap<String, u64>,
+    /// Each reason with its number of jobs.
+    pub(super) skipped: Vec<(SkipReason, u64)>,
+}
+
+/// Why some jobs were skipped. Renders as the reason, with links to the first of them.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SkipReason {
+    text: String,
+    first: FirstIds,
+    has_more: bool,
+}
+
+impl Render for SkipReason {
+    fn render(&self) -> Markup {
+        html! {
+            (self.text) " ("
+            @for (index, id) in self.first.ids().iter().enumerate() {
+                @if index > 0 { ", " }
+                a href=(job_link(*id)) { "job " (id) }
+            }
+            @if self.has_more { " and others" }
+            ")"
+        }
+    }
 }
 
 impl Tally {
@@ -50,10 +72,27 @@ impl Tally {
         self.examined = self.examined.saturating_add(later.examined);
         self.changed = self.changed.saturating_add(later.changed);
         self.replays_failure = self.replays_failure.saturating_add(later.replays_failure);
-        for (reason, count) in &later.skipped {
-            let total = self.skipped.entry((*reason).to_owned()).or_default();
-            *total = total.saturating_add(*count);
+        for (text, count) in &later.skipped {
+            let ids = later.skipped_ids.get(text).map(FirstIds::ids);
+            self.add_skipped(text, *count, ids.unwrap_or_default());
         }
+    }
+
+    fn add_skipped(&mut self, text: &str, count: u64, ids: &[i64]) {
+        let known = (self.skipped.iter()).position(|(reason, _)| reason.text == text);
+        let index = known.unwrap_or(self.skipped.len());
+        if known.is_none() {
+            let reason = SkipReason {
+                text: text.to_owned(),
+                first: FirstIds::default(),
+                has_more: false,
+            };
+            self.skipped.push((reason, 0));
+        }
+        let (reason, total) = &mut self.skipped[index];
+        *total = total.saturating_add(count);
+        reason.first.add(ids);
+        reason.has_more = *total > reason.first.ids().len() as u64;
     }
 }
 
