@@ -1,14 +1,14 @@
 //! Findings, activity and metrics.
 
-use alkstore::worker::Done;
-use alkstore::{EnqueueOpts, QueueOpts, Result, StopToken};
+use alkstore::worker::{Done, Failure, StepRetry};
+use alkstore::{DAY, EnqueueOpts, QueueOpts, Result, StopToken};
 use alkstore_cli::serve::{PageOpts, router};
 use axum::body::Body;
 use axum::http::Request;
 use rstest::rstest;
 
 use crate::site::{get, post, send, wait_for};
-use crate::support::Target;
+use crate::support::{Target, check};
 
 #[rstest]
 #[case::sqlite(Target::sqlite())]
@@ -93,5 +93,37 @@ async fn metrics_escape_labels_and_need_the_token() -> Result<()> {
     }
     store.close().await;
     assert_eq!(get(&site, "/metrics").await.0, 503);
+    Ok(())
+}
+
+#[rstest]
+#[case::retrying_at_one_step(9, 1, "10 jobs have been retrying step \"charge-0\" for")]
+#[case::retrying_at_two_steps(9, 2, "10 jobs have been retrying for")]
+#[case::dead_of_one_step(1, 1, "a failed step: step \"charge-0\": HTTP 503")]
+#[case::dead_of_two_steps(1, 2, "a failed step: HTTP 503")]
+#[tokio::test]
+async fn doctor_names_a_step_only_if_all_jobs_share_it(
+    #[case] tries: u8,
+    #[case] steps: u8,
+    #[case] expected: &str,
+) -> Result<()> {
+    let target = Target::sqlite();
+    let store = target.open().await;
+    let orders = store.queue("orders", QueueOpts::default())?.typed::<u8>();
+    for order in 0..10_u8 {
+        orders.job(&(order % steps)).send().await?;
+    }
+    let worker = store.worker("shop", ());
+    let worker = worker.handle(orders.slots(1), async move |run, card: u8| {
+        let name = format!("charge-{card}");
+        let retry = StepRetry::attempts(tries.into())
+            .backoff(DAY)
+            .backoff_max(DAY);
+        let down = async || Err::<(), _>(Failure::from("HTTP 503"));
+        let charged = run.try_step(&name, retry, down).await?;
+        charged.map_err(Failure::permanent)
+    });
+    worker.drain_now().await?;
+    check(&target, "doctor", 3, expected);
     Ok(())
 }
