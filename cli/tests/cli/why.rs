@@ -3,10 +3,11 @@
 use std::path::Path;
 use std::process::Command;
 
-use alkstore::worker::{Failure, StepRetry};
+use alkstore::engine::Operate as _;
+use alkstore::worker::{Drained, Failure, StepRetry};
 use alkstore::{
-    BoxedEngine, BoxedStore, DAY, HOUR, JobHandle, OnConflict, Policy, QueueOpts, Result,
-    TypedQueue,
+    AttemptCounts, BoxedEngine, BoxedStore, DAY, HOUR, JobHandle, JobState, OnConflict, Policy,
+    QueueOpts, Result, TypedQueue,
 };
 use rstest::rstest;
 use serde_json::{Value, json};
@@ -29,6 +30,12 @@ fn why(target: &Target, id: i64, reason: &str, expected: &str) -> Value {
     let explanation = answer["explanation"].as_str().expect("an explanation");
     assert!(explanation.contains(expected), "{answer}");
     answer
+}
+
+#[track_caller]
+fn assert_advises(answer: &Value, expected: &str) {
+    let advice = answer["advice"].as_str().expect("advice");
+    assert!(advice.contains(expected), "{answer}");
 }
 
 /// Runs the advised command in a shell, and returns its output.
@@ -138,6 +145,38 @@ async fn policies_and_the_jobs_that_hold_them_are_named(#[case] target: Target) 
     Ok(())
 }
 
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
+#[tokio::test]
+async fn a_groups_holder_is_unknown_among_too_many_jobs(#[case] target: Target) -> Result<()> {
+    let store = target.open().await;
+    let jobs = queue(&store, "sync")?;
+    let policy = Policy::default().group_limit(1).hold_on_dead();
+    jobs.set_policy(policy).await?;
+    // `why` only reads the first 500 dead jobs.
+    for id in jobs.each(&[0; 500]).send().await? {
+        assert!(claim(&jobs, id).await?.fail(None).await?);
+    }
+    let ids = jobs.each(&[1, 2]).group("ada").send().await?;
+    assert!(claim(&jobs, ids[0]).await?.fail(None).await?);
+    assert!(jobs.claim_one("w").await?.is_none());
+    // One job running and one ahead rule out "no worker" and "about to run".
+    let urgent = jobs.each(&[3, 4]).priority(1).send().await?;
+    claim(&jobs, urgent[0]).await?;
+
+    let answer = why(&target, ids[1], "unknown", "too many jobs to search");
+    assert_advises(&answer, "earlier jobs, including dead ones");
+    claim(&jobs, urgent[1]).await?;
+    let dead = jobs.jobs(JobState::Dead, None, 1000).await?.jobs;
+    let holder = dead.iter().find(|job| job.group.as_deref() == Some("ada"));
+    let holder = holder.expect("the group's dead job").id;
+    follow(&target, &why(&target, holder, "dead", "The job died"));
+    assert!(claim(&jobs, ids[0]).await?.ack().await?);
+    claim(&jobs, ids[1]).await?;
+    Ok(())
+}
+
 /// Runs a workflow in its own queue until it stops for `reason`. Children and compensations go to
 /// the queue `REASON-jobs`.
 async fn stop_at(store: &BoxedStore, reason: &'static str) -> Result<(Jobs, i64)> {
@@ -202,13 +241,80 @@ async fn a_workflows_waits_and_failures_are_explained(#[case] target: Target) ->
     let (_, id) = stop_at(&store, "rolled_back").await?;
     assert!(why(&target, id, "rolled_back", "fraud")["command"].is_null());
     let parked = queue(&store, "rolled_back-jobs")?;
-    let waiting = parked.jobs(alkstore::JobState::Waiting, None, 1).await?;
+    let waiting = parked.jobs(JobState::Waiting, None, 1).await?;
     let refund = waiting.jobs[0].id;
     let answer = why(&target, refund, "compensation", "the one before it");
     follow(&target, &answer);
     let release = answer["jobs"][0].as_i64().expect("the first compensation");
     assert!(claim(&parked, release).await?.ack().await?);
     claim(&parked, refund).await?;
+    Ok(())
+}
+
+/// Runs the sagas in the queue `orders`, which fail at `step` unless it is empty. Their
+/// compensations go to the queue `refunds`.
+async fn run_sagas(store: &BoxedStore, step: &'static str) -> Result<Drained> {
+    let (orders, refunds) = (queue(store, "orders")?, queue(store, "refunds")?);
+    let worker = store.worker("shop", ());
+    let worker = worker.handle(orders.slots(1), async move |mut run, order: u8| {
+        let [pay, notify, ship] = ["pay", "notify", "ship"].map(|name| {
+            if name == step {
+                Err(Failure::from("no reply"))
+            } else {
+                Ok(())
+            }
+        });
+        run.add_compensation("refund", refunds.job(&order)).await?;
+        let once = StepRetry::attempts(1);
+        let paid = run.try_step("pay", once, async || pay).await?;
+        run.step("notify", async || notify).await?;
+        paid?;
+        run.point_of_no_return("ship", async || ship).await
+    });
+    worker.drain_now().await
+}
+
+/// Returns the id of a saga that has used up its attempts at `step`.
+async fn dead_saga(store: &BoxedStore, step: &'static str) -> Result<i64> {
+    let orders = queue(store, "orders")?;
+    let id = orders.job(&0).max_attempts(1).send().await?;
+    assert_eq!(run_sagas(store, step).await?.dead, 1);
+    Ok(id)
+}
+
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
+#[tokio::test]
+async fn dead_sagas_that_owe_or_are_in_doubt_are_explained(#[case] target: Target) -> Result<()> {
+    let store = target.open().await;
+    let refunds = queue(&store, "refunds")?;
+    let owing = "Deleting it instead runs its compensations";
+    let in_doubt = "Check whether the point of no return took effect";
+    for (step, advice) in [("notify", owing), ("ship", in_doubt)] {
+        let id = dead_saga(&store, step).await?;
+        let answer = why(&target, id, "dead", "no reply");
+        assert_advises(&answer, advice);
+        follow(&target, &answer);
+        assert_eq!(run_sagas(&store, "").await?.done, 1);
+        assert!(refunds.claim_one("w").await?.is_none());
+    }
+
+    // A saga that owes can be deleted instead. A requeue wouldn't help one whose failure is stored.
+    for (step, expected, advice) in [
+        ("notify", "no reply", owing),
+        ("pay", "runs its compensations", "Otherwise delete this job"),
+    ] {
+        let id = dead_saga(&store, step).await?;
+        let answer = why(&target, id, "dead", expected);
+        assert_advises(&answer, advice);
+        assert_eq!(answer["command"].is_null(), step == "pay", "{answer}");
+        let purge = format!("purge orders {id} --yes");
+        check(&target, &purge, 0, "purged 1 job");
+        let refund = refunds.claim_one("w").await?.expect("the compensation");
+        assert_eq!(refund.job().compensates(), Some(id));
+        assert!(refund.ack().await?);
+    }
     Ok(())
 }
 
@@ -220,6 +326,7 @@ async fn missing_and_busy_workers_are_inferred(#[case] target: Target) -> Result
     let source = Target::sqlite();
     let store = source.open().await;
     let idle = queue(&store, "idle")?.job(&0).send().await?;
+    let stalled = queue(&store, "stalled")?.job(&0).send().await?;
     let fresh = queue(&store, "fresh")?.job(&0).send().await?;
     let late = queue(&store, "late")?.job(&0).expires(HOUR).send().await?;
     let crashed = queue(&store, "crashed")?.job(&0).send().await?;
@@ -259,6 +366,13 @@ async fn missing_and_busy_workers_are_inferred(#[case] target: Target) -> Result
         why(&target, id, reason, expected);
         claim(&queue(&store, name)?, id).await?;
     }
+
+    // This is all that remains of a worker that has finished a job and then stopped.
+    let activity = [("stalled", AttemptCounts::new(1, 0, 0))];
+    store.engine().record_activity("w", &activity).await?;
+    let answer = why(&target, stalled, "unknown", "a worker was active just now");
+    assert_advises(&answer, "Check that the worker is still running");
+    claim(&queue(&store, "stalled")?, stalled).await?;
 
     let jobs = queue(&store, "busy")?;
     claim(&jobs, busy[0]).await?;
