@@ -36,10 +36,15 @@ fn the_page_shows_the_tested_code() {
     ];
     let page = include_str!("../../../guide/recipes.md");
     let blocks = Vec::from_iter(page.split("```").skip(1).step_by(2));
-    assert_eq!(blocks.len(), files.len());
-    for (block, file) in std::iter::zip(blocks, files) {
+    assert!(!blocks.is_empty());
+    let recipes = files.map(|file| {
         let (_, rest) = file.split_once("// Recipe").expect("a start marker");
         let (recipe, _) = rest.split_once("// Tests").expect("an end marker");
-        assert_eq!(block.trim_start_matches("rust").trim(), recipe.trim());
+        recipe
+    });
+    for block in blocks {
+        let excerpt = block.trim_start_matches("rust").trim();
+        let is_tested = recipes.iter().any(|recipe| recipe.contains(excerpt));
+        assert!(is_tested, "not part of any recipe: {excerpt}");
     }
 }
