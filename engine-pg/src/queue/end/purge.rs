@@ -48,7 +48,8 @@ impl Purges {
 /// One bounded step of a sweep of queue `$2`. The statement:
 ///
 /// - Moves expired jobs to `dead_jobs`.
-/// - Deletes dead and done jobs past their retention, except sagas that owe.
+/// - Deletes dead and done jobs past their retention, except sagas that owe. It also spares a workflow
+///   whose key is being enqueued, because a rollback would bring back the key's row.
 /// - Deletes unique keys whose reservation has run out, except as in `schema/functions/dead_keys.sql`.
 /// - Looks among the oldest waiting jobs for follow-ups with no live members, and inserts their
 ///   checks. An older release may have finished the last member without inserting one.
@@ -82,6 +83,7 @@ fn sweep(schema: &str, channel: &str) -> Statement {
          past AS MATERIALIZED (
              SELECT ctid AS id, purge_at AS at, {size} FROM {schema}.dead_jobs
              WHERE queue = $2 AND purge_at IS NOT NULL AND purge_at <= {SAME_NOW} AND {OWES_NOTHING}
+                 AND CASE WHEN num_nonnulls(unique_key, run_id) = 2 THEN {schema}.lock_key(queue, unique_key, false) END IS NOT FALSE
              ORDER BY purge_at, dead_jobs.id LIMIT {MAX_PER_STEP} - (SELECT count(*) FROM expired)
              FOR UPDATE SKIP LOCKED
          ),

@@ -229,7 +229,8 @@ END
 {quote};
 
 -- Overwrites an unclaimed job with `run`, and discards any waiting rerun. Returns false if the job
--- has meanwhile been claimed, started a workflow, finished or left `its_group`.
+-- has meanwhile been claimed, started a workflow, finished or left `its_group`. A job that is being
+-- cancelled may be deleted instead, or kept, for which we return null. See `plan_replacement`.
 --
 -- A ready replacement keeps the job's place in the queue, or its round-robin position if its group
 -- has opened it. Otherwise a key that is sent more often than the backlog drains would never run.
@@ -242,24 +243,19 @@ DECLARE
     new_place bigint;
     stays_opened boolean := false;
     workflow_id bigint;
-    is_own boolean;
+    plan text;
 BEGIN
-    SELECT coalesce(run_id, id), (replaced_by = pg_current_xact_id_if_assigned()) IS TRUE INTO workflow_id, is_own
-    FROM {schema}.jobs WHERE id = of_job;
-    -- If this transaction has already replaced the job, any sender came later, and may be waiting for us.
-    IF NOT is_own THEN
-        PERFORM {schema}.await_senders('request', run.queue, workflow_id);
-    END IF;
-    -- The replacement would take the signals that a cancelled job's clean-up must see, so treat that job as begun.
-    IF EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number < 0) THEN
-        IF NOT is_own THEN
-            PERFORM {schema}.await_senders('signal', run.queue, workflow_id);
-        END IF;
-        IF EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number > 0) THEN
-            UPDATE {schema}.jobs SET run_id = workflow_id, has_begun = true WHERE id = of_job AND {is_replaceable};
-            UPDATE {schema}.requeued_runs SET plain_job = NULL WHERE id = workflow_id AND FOUND;
-            RETURN false;
-        END IF;
+    -- If this transaction has already replaced the job, any other sender came later.
+    SELECT coalesce(run_id, id), CASE WHEN (replaced_by = pg_current_xact_id_if_assigned()) IS NOT TRUE
+        THEN {schema}.plan_replacement(queue, coalesce(run_id, id), attempts + released > 0 OR run_id IS NOT NULL OR xmax <> 0)
+        WHEN EXISTS (SELECT FROM {schema}.signals WHERE signals.run_id = coalesce(jobs.run_id, id) AND number < 0) AND NOT ({has_no_signals})
+        THEN 'keep' END
+    INTO workflow_id, plan FROM {schema}.jobs WHERE id = of_job;
+    IF plan = 'keep' THEN
+        RETURN NULL;
+    ELSIF plan = 'delete' THEN
+        PERFORM {schema}.delete_replaced(now, run.queue, run.key, of_job);
+        RETURN false;
     END IF;
     -- A replacement without a delay joins its group now, unless the job had already joined.
     IF run.group_key IS NOT NULL AND run.run_at <= run.created_at THEN
@@ -313,7 +309,7 @@ BEGIN
     -- The replacement must not inherit cancellation requests.
     DELETE FROM {schema}.signals WHERE run_id = workflow_id AND number < 0;
     -- Leave an unchanged key's row unlocked, so that a claim can mark it. Above READ COMMITTED we
-    -- always lock it, because a mark could cause a serialization failure later. See also `commit_sender`.
+    -- always lock it, because a mark could cause a serialization failure later.
     UPDATE {schema}.unique_keys SET unique_for_s = taken_s, runs_again = false, skipped_claims = NULL
     WHERE queue = run.queue AND key = run.key
         AND (runs_again OR unique_for_s <> taken_s OR skipped_claims IS NOT NULL OR NOT ({takes_notes}));
@@ -515,6 +511,9 @@ DECLARE
     is_pending boolean;
     must_defer boolean := false;
     has_waited boolean := false;
+    is_replaced boolean;
+    -- A job that `replace_job` wants us to treat as running.
+    kept_job bigint;
 BEGIN
     wakes := false;
     -- Lock before allocating an id. Watermarks use this lock to find the transactions that may still
@@ -641,6 +640,7 @@ BEGIN
             is_pending := (least(run.run_at, live.created_at::numeric + longest_s) > now
                 OR policy = 'replace' AND key_row.skipped_at < now - 1) IS TRUE;
         END IF;
+        is_pending := is_pending AND kept_job IS DISTINCT FROM key_row.job;
         IF policy = 'replace' AND NOT is_pending THEN
             RETURN;
         END IF;
@@ -666,7 +666,9 @@ BEGIN
                 key_row.job, run, taken_s, longest_s, may_wake, replaces => is_pending, previous_note => NULL);
             wakes := wakes OR is_pending;
         ELSIF is_pending THEN
-            CONTINUE WHEN NOT {schema}.replace_job(key_row.job, live.group_key, run, taken_s, longest_s);
+            is_replaced := {schema}.replace_job(key_row.job, live.group_key, run, taken_s, longest_s);
+            kept_job := CASE WHEN is_replaced IS NULL THEN key_row.job END;
+            CONTINUE WHEN is_replaced IS NOT TRUE;
             outcome := 'replaced';
             wakes := true;
         ELSE

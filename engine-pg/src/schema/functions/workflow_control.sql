@@ -135,7 +135,7 @@ END
 {quote};
 
 -- Keeps a new job with the same key from replacing this one, and taking the signals that its clean-up must see.
--- `replace_job` checks this too, for the jobs that are locked or running now.
+-- We skip a job that is locked or running, and `plan_replacement` protects that one.
 CREATE OR REPLACE FUNCTION {schema}.begin_if_signalled(job_id bigint, workflow_id bigint) RETURNS void LANGUAGE plpgsql AS {quote}
 BEGIN
     IF EXISTS (SELECT FROM {schema}.jobs WHERE id = job_id AND unique_key IS NOT NULL AND has_begun IS NULL AND NOT ({has_no_signals})) THEN

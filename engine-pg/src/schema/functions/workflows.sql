@@ -330,7 +330,7 @@ BEGIN
         WHERE job + 0 = old.run_id AND how IN ('dead', 'expired') AND old.member_of IS NULL AND old.worker_id IS NOT NULL;
     END IF;
     IF tg_table_name = 'dead_jobs' AND old.unique_key IS NOT NULL THEN
-        -- See `end_dead_key`. Whoever has locked the row is about to replace it.
+        -- See `end_dead_key`. Sweeps don't purge a job while someone is enqueueing its key.
         DELETE FROM {schema}.unique_keys WHERE ctid = (
             SELECT ctid FROM {schema}.unique_keys
             WHERE queue = old.queue AND key = old.unique_key AND (job = old.id AND free_at = {immediately}) IS TRUE FOR UPDATE SKIP LOCKED

@@ -135,20 +135,31 @@ CREATE INDEX ended_members_dead ON {schema}.ended_members ((job + 0)) WHERE how 
 
 {function announce_sender}
 
-{function await_senders}
+{function has_sender}
+
+{function is_shared}
+
+{function has_later_request}
+
+{function plan_replacement}
+
+{function delete_replaced}
+
+{function put_keyed}
 
 {function store_signal}
 
-{function commit_sender}
-REVOKE ALL ON FUNCTION {schema}.commit_sender() FROM PUBLIC;
+{function commit_request}
+REVOKE ALL ON FUNCTION {schema}.commit_request() FROM PUBLIC;
 
 GRANT EXECUTE ON FUNCTION {schema}.sender_lock(text, text, bigint), {schema}.announce_sender(text, text, bigint),
-    {schema}.await_senders(text, text, bigint) TO PUBLIC;
+    {schema}.has_sender(text, text, bigint), {schema}.is_shared(bigint), {schema}.has_later_request(bigint),
+    {schema}.plan_replacement(text, bigint, boolean), {schema}.delete_replaced(bigint, text, text, bigint) TO PUBLIC;
 
-CREATE CONSTRAINT TRIGGER sender_commits AFTER INSERT ON {schema}.signals INITIALLY DEFERRED
-    FOR EACH ROW WHEN (current_setting('alkstore.sender_locks', true) <> '' AND {schema}.fires_triggers())
-    EXECUTE FUNCTION {schema}.commit_sender();
-ALTER TABLE {schema}.signals ENABLE ALWAYS TRIGGER sender_commits;
+CREATE CONSTRAINT TRIGGER request_commits AFTER INSERT ON {schema}.signals INITIALLY DEFERRED
+    FOR EACH ROW WHEN (new.number < -1 AND current_setting('alkstore.request_locks', true) <> '' AND {schema}.fires_triggers())
+    EXECUTE FUNCTION {schema}.commit_request();
+ALTER TABLE {schema}.signals ENABLE ALWAYS TRIGGER request_commits;
 
 GRANT EXECUTE ON FUNCTION {schema}.require_sagas(),
     {schema}.save_saga_step(bigint, text, bigint, bigint, bigint, text, text, bytea, text), {schema}.lock_run(text, bigint),

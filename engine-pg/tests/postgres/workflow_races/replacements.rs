@@ -1,7 +1,6 @@
 //! A request or signal that is still uncommitted when its job is replaced.
 //!
-//! It was meant for the old job. On SQLite the replacement can't begin before it commits, and the
-//! result must be the same here.
+//! It was meant for the old job, so it must not reach the new one. Neither side may wait for the other.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -26,9 +25,10 @@ async fn begin_at(store: &Store<Postgres>, level: &str) -> Tx<Postgres> {
 
 // Guarantees: WC12
 #[rstest]
-#[case::waits_for_the_commit("READ COMMITTED", false)]
-#[case::waits_with_an_older_snapshot("REPEATABLE READ", false)]
-#[case::follows_with_an_older_snapshot("REPEATABLE READ", true)]
+#[case::before_the_commit("READ COMMITTED", false)]
+#[case::before_the_commit_with_snapshots("REPEATABLE READ", false)]
+#[case::between_snapshot_and_write("REPEATABLE READ", true)]
+#[case::serializable("SERIALIZABLE", true)]
 #[tokio::test]
 async fn a_replacement_gets_nothing_that_was_sent_to_a_cancelled_job(
     #[case] level: &str,
@@ -58,7 +58,7 @@ async fn a_replacement_gets_nothing_that_was_sent_to_a_cancelled_job(
             Open::SignalAfterRequest => _ = first.request_cancel().await.unwrap(),
             Open::Request | Open::Both => {}
         }
-        let mut open = sender.begin_tx().await.unwrap();
+        let mut open = begin_at(&sender, level).await;
         if matches!(sent, Open::SignalAfterRequest | Open::Both) {
             first.signal_tx(&mut open, PAID, &250).await.unwrap();
         }
@@ -71,21 +71,21 @@ async fn a_replacement_gets_nothing_that_was_sent_to_a_cancelled_job(
         }
 
         let mut tx = begin_at(&store, level).await;
-        let replace = async {
-            tokio::time::sleep(Duration::from_millis(if commits_first { 200 } else { 0 })).await;
-            if order(&2).send_tx(&mut tx).await.is_ok() {
-                return tx.commit().await.unwrap();
-            }
-            // The application retries after a serialization failure.
-            assert_ne!(level, "READ COMMITTED");
+        let mut open = Some(open);
+        if let Some(open) = open.take_if(|_| commits_first) {
+            open.commit().await.unwrap();
+        }
+        let is_retried = soon(order(&2).send_tx(&mut tx)).await.is_err();
+        if is_retried {
+            assert_eq!(level, "SERIALIZABLE");
             tx.rollback().await.unwrap();
             order(&2).send().await.unwrap();
-        };
-        let commit = async {
-            tokio::time::sleep(Duration::from_millis(if commits_first { 0 } else { 200 })).await;
+        } else {
+            tx.commit().await.unwrap();
+        }
+        if let Some(open) = open {
             open.commit().await.unwrap();
-        };
-        tokio::join!(replace, commit);
+        }
 
         let log = Arc::new(Mutex::new(Vec::new()));
         let worker = store.worker("w", log.clone());
@@ -99,32 +99,40 @@ async fn a_replacement_gets_nothing_that_was_sent_to_a_cancelled_job(
             waited
         });
         worker.drain_now().await.unwrap();
+        let log = log.lock().unwrap();
         let expected = match sent {
             Open::Request => vec![(2, true, None)],
+            // As for any cancel, a signal that the snapshot doesn't show can't keep the job alive.
+            Open::SignalAfterRequest | Open::Both if commits_first && !is_retried => {
+                vec![(2, true, None)]
+            }
             _ => vec![(1, false, Some(250)), (2, true, None)],
         };
-        assert_eq!(*log.lock().unwrap(), expected, "{sent:?}");
+        assert_eq!(*log, expected, "{sent:?}");
     }
 }
 
-/// Only a cancellation gives a replacement a reason to wait.
+/// The sender has more jobs than it takes separate locks for.
 #[tokio::test]
-async fn a_replacement_does_not_wait_for_a_signal_or_for_other_jobs_requests() {
+async fn many_open_requests_do_not_stop_a_replacement_of_another_key() {
     let database = database();
     let (store, sender) = (open(&database).await, open(&database).await);
     let orders = queue(&store, "orders").typed::<i64>();
-    let send = async |key| {
-        let order = orders.job(&1).unique(key, OnConflict::Replace);
-        soon(order.send()).await.unwrap().id
-    };
-    let other = send("other").await;
-    let _running = orders.claim_one("w").await.unwrap().unwrap();
-    let id = send("cart").await;
+    let numbers = Vec::from_iter(0..260);
+    let many = orders.each(&numbers);
+    let many = many.unique_by(ToString::to_string, OnConflict::Keep);
+    many.send().await.unwrap();
+    let running = orders.claim_batch("w", 260).await.unwrap();
+    let cart = |number| orders.job(number).unique("cart", OnConflict::Replace);
+    cart(&1).send().await.unwrap();
 
     let mut open = sender.begin_tx().await.unwrap();
-    let workflow = |id| queue(&sender, "orders").workflow(id);
-    workflow(other).request_cancel_tx(&mut open).await.unwrap();
-    workflow(id).signal_tx(&mut open, PAID, &250).await.unwrap();
-    assert_eq!(send("cart").await, id);
+    for job in &running {
+        let workflow = queue(&sender, "orders").workflow(job.id);
+        workflow.request_cancel_tx(&mut open).await.unwrap();
+    }
+    let id = soon(cart(&2).send()).await.unwrap().id;
     open.commit().await.unwrap();
+    let next = orders.claim_one("w").await.unwrap().unwrap();
+    assert_eq!((next.id, &*next.payload), (id, &b"2"[..]));
 }
