@@ -215,6 +215,7 @@ alkstore_macros::cases! {
     #[needs(Sagas)] compensations_wait_for_the_lease_of_a_deleted_child,
     #[needs(Sagas)] compensations_wait_for_the_lease_of_a_requeued_child,
     #[needs(Sagas)] a_sagas_child_must_owe_before_it_delegates,
+    #[needs(Sagas)] a_pivot_outwaits_a_requeued_grandchilds_lease,
     #[needs(Sagas)] the_death_handler_of_a_sagas_child_can_delegate,
     #[needs(Sagas)] skipping_a_compensation_does_not_release_the_next_early,
     #[needs(Sagas)] a_restart_waits_for_the_lease_of_a_deleted_child,

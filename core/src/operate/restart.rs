@@ -16,8 +16,8 @@ use crate::queue::Queue;
 use crate::queue::workflow::Workflow;
 use crate::saga::children::hears_requests;
 pub use risks::RestartRisk;
-pub(crate) use risks::has_active_child;
-use risks::{Children, children, compensation, has_cut_off_child, has_effects, kept_compensations};
+use risks::{Children, children, compensation, has_effects, kept_compensations};
+pub(crate) use risks::{has_cut_off_child, has_live_child};
 
 /// Identifies a stored step. Converts from a name or a [number](Step::number).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,8 +63,8 @@ pub enum RestartError {
     /// The restart has [risks](Restart::risks) that weren't accepted. This is the first.
     #[error("the restart must be confirmed, because {0}")]
     Unconfirmed(RestartRisk),
-    /// A live job has the workflow's unique key, or the plan [only retries](Restart::only_retries) and a job
-    /// has used the key since it was made.
+    /// A live job has the workflow's unique key. If the plan [only retries](Restart::only_retries), a job that
+    /// took the key after the planning counts too, even if it has finished.
     #[error("another job has the workflow's unique key")]
     KeyIsTaken,
     /// The workflow's compensations have been enqueued.

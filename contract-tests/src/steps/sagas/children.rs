@@ -185,6 +185,31 @@ pub(in crate::steps) async fn a_sagas_child_must_owe_before_it_delegates<H: Harn
     assert_eq!(runs.compensate(NOW).await, ["undo the grandchild"]);
 }
 
+/// A requeued job's lease is remembered even if it succeeds.
+// Guarantees: SG12
+pub(in crate::steps) async fn a_pivot_outwaits_a_requeued_grandchilds_lease<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let grandchildren = runs.store.queue("grandchildren", QueueOpts::default());
+    let grandchildren = grandchildren.unwrap().typed::<i64>();
+    let (undo, queue) = (runs.undo(), grandchildren.clone());
+    let handler = async move |mut run: Attempt<()>, _| {
+        let undone = "undo the grandchild".to_owned();
+        run.add_compensation("undo", undo.job(&undone)).await?;
+        run.call::<()>("charge", queue.job(&0), HOUR).await?.ok();
+        run.point_of_no_return("done", async || Ok(())).await
+    };
+    let worker = (runs.store.worker("w", ())).handle(runs.children().slots(1), handler);
+    runs.start(&[Owe("refund"), Join(1)]).await;
+    runs.drain(&worker, NOW).await;
+    let dead = grandchildren.claim_one("w").await.unwrap().unwrap();
+    let dead_id = dead.id;
+    assert!(dead.fail(None).await.unwrap());
+    grandchildren.requeue(dead_id).await.unwrap().unwrap();
+    let requeued = grandchildren.claim_one("w").await.unwrap().unwrap();
+    assert!(requeued.ack().await.unwrap());
+    assert_eq!(runs.done(&worker, HOUR).await, 1);
+}
+
 // Guarantees: SG12
 pub(in crate::steps) async fn the_death_handler_of_a_sagas_child_can_delegate<H: Harness>(h: &H) {
     let runs = open(h).await;

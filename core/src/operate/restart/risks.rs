@@ -157,7 +157,7 @@ pub(super) enum Children {
 
 /// Returns whether a child that has ended may still be running. A saga's compensations wait for such a child,
 /// but only while its join is stored.
-pub(super) async fn has_cut_off_child<E: Engine>(store: &Store<E>, fan_in: i64) -> Result<bool> {
+pub(crate) async fn has_cut_off_child<E: Engine>(store: &Store<E>, fan_in: i64) -> Result<bool> {
     let cut_off = RunFilter::CutOffMembers { fan_in };
     let cut_off = store
         .engine_if_open()?
@@ -165,10 +165,9 @@ pub(super) async fn has_cut_off_child<E: Engine>(store: &Store<E>, fan_in: i64) 
     Ok(!cut_off.await?.is_empty())
 }
 
-/// Returns whether a join has a child that is live, even after a requeue, or may still be running.
-pub(crate) async fn has_active_child<E: Engine>(store: &Store<E>, fan_in: i64) -> Result<bool> {
-    let is_live = matches!(children(store, fan_in).await?, Children::Live);
-    Ok(is_live || has_cut_off_child(store, fan_in).await?)
+/// Returns whether a join has a child that is live, even after a requeue.
+pub(crate) async fn has_live_child<E: Engine>(store: &Store<E>, fan_in: i64) -> Result<bool> {
+    Ok(matches!(children(store, fan_in).await?, Children::Live))
 }
 
 pub(super) async fn children<E: Engine>(store: &Store<E>, id: i64) -> Result<Children> {

@@ -1,19 +1,23 @@
 //! Storing compensations and the pivot. See [`crate::saga`].
 
+use std::time::Duration;
+
 use super::{Runner as _, WorkflowRunner};
 use crate::engine::{Engine, SavedStep};
-use crate::operate::restart::has_active_child;
+use crate::operate::restart::{has_cut_off_child, has_live_child};
 use crate::saga::header;
 use crate::saga::rollback::Cause;
 use crate::saga::rules::{Ending, OnEnding, Phase};
-use crate::worker::Failure;
 use crate::worker::jobs::claimed::CLAIM_LOST;
 use crate::worker::steps::replay::{Halt, StepError, StepGuard, failure, in_step};
+use crate::worker::{Failure, Outcome};
 
 const TOO_LATE: &str = "the point of no return has begun, so nothing would run this compensation; \
     add it earlier, and only for new workflows";
 const LIVE_GRANDCHILDREN: &str = "this workflow is a saga's child and still has live children, which could take effect \
-    after the parent's compensations; if a call or join times out, fail permanently to roll back";
+    after the parent's compensations; let them finish first, or fail permanently to roll back";
+/// How often a pivot checks whether the lease of a deleted or requeued grandchild has ended.
+const LEASE_POLL_INTERVAL: Duration = Duration::from_secs(15);
 const SECOND_PIVOT: &str = "the workflow already has a point of no return; use `step` after it, \
     and don't rename it while workflows are running";
 
@@ -41,14 +45,7 @@ impl<E: Engine> WorkflowRunner<E> {
             return Err(failure(step.name, &SECOND_PIVOT).into());
         };
         if self.is_sagas_child() {
-            for id in self.replay.fan_ins() {
-                if self
-                    .with_retries(|| has_active_child(self.store(), id))
-                    .await?
-                {
-                    return Err(failure(step.name, &LIVE_GRANDCHILDREN).into());
-                }
-            }
+            self.check_grandchildren(step.name).await?;
         }
         self.check_can_run(step.name)?;
         self.replay.set_phase(phase);
@@ -57,6 +54,21 @@ impl<E: Engine> WorkflowRunner<E> {
         self.record_write(requested);
         // The save may have been slow, in which case this verifies the claim again.
         self.begin(step.name).await
+    }
+
+    async fn check_grandchildren(&self, name: &str) -> Result<(), StepError> {
+        let store = self.store();
+        for id in self.replay.fan_ins() {
+            if self.with_retries(|| has_live_child(store, id)).await? {
+                return Err(failure(name, &LIVE_GRANDCHILDREN).into());
+            }
+            // That resolves itself when the lease ends, so it must not use up attempts.
+            if self.with_retries(|| has_cut_off_child(store, id)).await? {
+                let snooze = Outcome::Snooze(LEASE_POLL_INTERVAL);
+                return Err(self.replay.halt(Halt::End(Ok(snooze))));
+            }
+        }
+        Ok(())
     }
 
     pub(super) async fn complete_pivot(
