@@ -22,7 +22,7 @@ pub(crate) const COMPENSATES: &str = "alkstore-compensates";
 /// Header that marks a child whose parent owed compensations. Its value is the child's queue, so that it has no
 /// effect on a death notice or another job that copies it.
 pub(crate) const SAGA_CHILD: &str = "alkstore-saga-child";
-/// A requeued workflow's id, if nobody had moved on without it. See `operate/restart/retry.rs`.
+/// Marks a requeued workflow as safe to restart in bulk. Holds its id. See `operate/restart/retry.rs`.
 pub(crate) const STANDALONE: &str = "alkstore-standalone";
 
 /// Fits any workflow id and state. A longer value isn't ours, and counts towards the size limit.

@@ -25,7 +25,7 @@ pub(crate) async fn by_error(store: &BoxedStore, list: &Jobs, output: &Output) -
                 group.count.to_string(),
                 format!("{} ago", duration(now.saturating_sub(group.since).max(0))),
                 group.job.to_string(),
-                group.step.clone().unwrap_or_default(),
+                group.shared_step().unwrap_or_default().to_owned(),
                 truncate(&group.example, MAX_ERROR_CHARS),
             ]
         });

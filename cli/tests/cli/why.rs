@@ -256,7 +256,7 @@ async fn a_workflows_waits_and_failures_are_explained(#[case] target: Target) ->
 async fn run_sagas(store: &BoxedStore, step: &'static str) -> Result<Drained> {
     let (orders, refunds) = (queue(store, "orders")?, queue(store, "refunds")?);
     let worker = store.worker("shop", ());
-    let worker = worker.handle(orders.slots(1), async move |mut run, order: u8| {
+    let worker = worker.handle(orders.slots(1), async move |run, order: u8| {
         let [pay, notify, ship] = ["pay", "notify", "ship"].map(|name| {
             if name == step {
                 Err(Failure::from("no reply"))

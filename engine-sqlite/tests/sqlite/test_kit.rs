@@ -120,7 +120,7 @@ async fn saga_calls_in_a_test_context_say_to_use_a_drain() -> Result<(), Failure
     for result in results {
         let failure = result.expect_err("a test context has no steps");
         assert!(
-            failure.message().contains("in tests a drain"),
+            failure.message().contains("`Worker::drain_now`"),
             "{failure:?}"
         );
     }

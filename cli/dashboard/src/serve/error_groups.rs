@@ -78,7 +78,7 @@ fn table(
             tbody { @for group in &groups.groups { tr {
                 td.number { (group.count) @if groups.total.is_more { "+" } }
                 td { a.text href=(job_link(group.job)) { (truncate(&group.example, MAX_ERROR_CHARS)) } }
-                @if has_steps { td { (text(group.step.as_deref().unwrap_or("–"))) } }
+                @if has_steps { td { (text(group.shared_step().unwrap_or("–"))) } }
                 td { (duration(now.saturating_sub(group.since).max(0))) " ago" }
                 @if dashboard.opts.allow_changes { td { div.buttons { @for repair in repairs(group) {
                     a.button href=(preview_link(queue, repair, Some(group.id))) { (title(repair)) "…" }

@@ -26,8 +26,8 @@ pub enum RunFilter<'a> {
         /// The workflow's id.
         run_id: i64,
     },
-    /// Those of these dead jobs whose unique key no job has taken since they died. In a transaction, no
-    /// job may take it until the commit.
+    /// The dead jobs in `ids` that were the last to have their unique key. In a transaction, no other
+    /// job may take those keys until the commit.
     ///
     /// An engine only has to know this for a workflow that failed and has a [failed](crate::StepKind::Failed)
     /// step. Jobs that it leaves out aren't [restarted in bulk](crate::Restart::only_retries).

@@ -1,7 +1,7 @@
 //! Knowing whether a dead workflow's key has been used again, at no cost to the job that uses it.
 //!
-//! A workflow that dies with a failed step keeps its row in `__alkstore_unique_keys`, as a reservation
-//! that has always been over. The next job with that key takes the row, as it would any such reservation.
+//! A workflow that dies with a failed step keeps its row in `__alkstore_unique_keys`, as an already
+//! expired reservation. The next job with that key takes the row, as it would any such reservation.
 //! Sweeps leave the row alone, and a trigger deletes it with the dead job.
 
 use const_format::formatcp;
