@@ -13,7 +13,7 @@ BEGIN
         WHERE relnamespace = quote_ident({name})::regnamespace AND (relname, tgname) IN (
             ('key_notes', 'note_commits'), ('jobs', 'live_run_gone'), ('dead_jobs', 'dead_run_gone'),
             ('done_jobs', 'done_run_gone'), ('group_checks', 'first_group'),
-            ('fan_ins', 'fan_in_added'), ('steps', 'step_added'), ('signals', 'signal_added'), ('signals', 'request_commits')
+            ('fan_ins', 'fan_in_added'), ('steps', 'step_added'), ('signals', 'signal_added')
         )
     LOOP
         EXECUTE format('DROP TRIGGER %I ON %I.%I', existing.tgname, {name}, existing.relname);
@@ -24,11 +24,6 @@ END
 -- Applies deferred changes to unique jobs. A session in the replica role never defers any.
 CREATE CONSTRAINT TRIGGER note_commits AFTER INSERT ON {schema}.key_notes INITIALLY DEFERRED
     FOR EACH ROW EXECUTE FUNCTION {schema}.commit_notes();
-
--- Lets a replacement find a request that its snapshot has missed. See `functions/replacements.sql`.
-CREATE CONSTRAINT TRIGGER request_commits AFTER INSERT ON {schema}.signals INITIALLY DEFERRED
-    FOR EACH ROW WHEN (new.number < -1 AND current_setting('alkstore.request_locks', true) <> '' AND {schema}.fires_triggers())
-    EXECUTE FUNCTION {schema}.commit_request();
 
 -- Detects jobs that become pending before a watermark. Watermarks lag the clock by over 20 ms, and
 -- don't advance while a claim holds the table lock that it took at `alkstore.jobs_locked_ms`.

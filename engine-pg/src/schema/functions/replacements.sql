@@ -1,28 +1,34 @@
 -- Keeping what was sent to a cancelled job away from the job that replaces it.
 --
--- A replacement normally keeps the job's id, and so would receive a request or signal that it can't
--- see yet. Waiting for the sender could deadlock two application transactions. Instead, `replace_job`
--- detects such a sender, and then gives the new job a new id or leaves the old one alone:
+-- A replacement normally keeps the job's id, and so would receive a request that it can't see: one
+-- that is uncommitted, or newer than its snapshot. Waiting for the sender could deadlock two
+-- application transactions. Instead the replacement detects such a request, and then takes a new id.
 --
--- - An open transaction holds a shared advisory lock, which nobody waits for.
--- - Above READ COMMITTED, a request may have committed after the replacement's snapshot. One of each
---   job's requests therefore has the number -1, which the primary key finds whatever the snapshot.
+-- Requests for these jobs get the numbers -1 to -8. Inserting those numbers finds them, because a
+-- primary key sees all rows. That is expensive, so under READ COMMITTED we only do it while some
+-- open transaction has sent a request to the queue, which it shows by holding an advisory lock.
 
--- `kind` is `request` or `signal`. The workflow id 0 stands for all of the queue's jobs.
-CREATE OR REPLACE FUNCTION {schema}.sender_lock(kind text, of_queue text, workflow_id bigint) RETURNS bigint
-LANGUAGE sql IMMUTABLE AS {quote}
-    SELECT hashtextextended({name} || ' ' || kind || ' ' || of_queue COLLATE "C", workflow_id)
+-- `kind` is `request` or `signal`. Senders hold this lock in shared mode.
+CREATE OR REPLACE FUNCTION {schema}.sender_lock(kind text, of_queue text) RETURNS bigint LANGUAGE sql IMMUTABLE AS {quote}
+    SELECT hashtextextended({name} || ' ' || kind || ' ' || of_queue COLLATE "C", 0)
 {quote};
 
--- Takes the sender's lock, if the job has a key and could still be replaced. To protect the server's
--- small lock table, a transaction that has many uses one for the whole queue. Requests get more, because that
--- lock affects all replacements, whereas the one for signals only affects those of cancelled jobs.
-CREATE OR REPLACE FUNCTION {schema}.announce_sender(kind text, of_queue text, workflow_id bigint) RETURNS void
-LANGUAGE plpgsql {generic_planner} SET enable_sort = off AS {quote}
-DECLARE
-    counter text := 'alkstore.' || kind || '_locks';
-    most bigint := CASE kind WHEN 'request' THEN 256 ELSE 16 END;
-    held bigint := coalesce(nullif(current_setting(counter, true), ''), '0');
+-- Returns whether another open transaction may have sent something to the queue. Keeps no lock.
+CREATE OR REPLACE FUNCTION {schema}.has_sender(kind text, of_queue text) RETURNS boolean LANGUAGE plpgsql AS {quote}
+BEGIN
+    IF pg_try_advisory_xact_lock({schema}.sender_lock(kind, of_queue)) THEN
+        RAISE {release_locks};
+    END IF;
+    RETURN true;
+EXCEPTION WHEN {release_locks} THEN
+    RETURN false;
+END
+{quote};
+
+-- Stores a request under the first free number, if the job has a key and could still be replaced. Returns
+-- whether it did. The timeout makes concurrent senders take different numbers instead of waiting.
+CREATE OR REPLACE FUNCTION {schema}.store_findable_request(now bigint, of_queue text, workflow_id bigint) RETURNS boolean
+LANGUAGE plpgsql {generic_planner} SET enable_sort = off SET lock_timeout = '10ms' AS {quote}
 BEGIN
     -- Use one statement, because dying or being requeued moves the job between tables.
     IF (
@@ -30,97 +36,57 @@ BEGIN
             (SELECT unique_key IS NOT NULL FROM {schema}.dead_jobs WHERE id BETWEEN job AND job ORDER BY id LIMIT 1))
         FROM coalesce((SELECT job FROM {schema}.requeued_runs WHERE id = workflow_id), workflow_id) AS job
     ) THEN
-        -- The application may have made all constraints immediate.
-        SET CONSTRAINTS {schema}.request_commits DEFERRED;
-        PERFORM pg_advisory_xact_lock_shared({schema}.sender_lock(kind, of_queue, CASE WHEN held < most THEN workflow_id ELSE 0 END)),
-            set_config(counter, (held + 1)::text, true);
-    END IF;
-END
-{quote};
-
--- Returns whether another open transaction may have sent something to this workflow. Keeps no lock.
-CREATE OR REPLACE FUNCTION {schema}.has_sender(kind text, of_queue text, workflow_id bigint) RETURNS boolean
-LANGUAGE plpgsql AS {quote}
-DECLARE
-    is_held boolean := false;
-    lock_id bigint;
-BEGIN
-    FOREACH lock_id IN ARRAY ARRAY[{schema}.sender_lock(kind, of_queue, workflow_id), {schema}.sender_lock(kind, of_queue, 0)] LOOP
-        -- Another replacement may be testing the same lock. It holds it exclusively, and only for a moment.
-        WHILE NOT is_held AND NOT pg_try_advisory_xact_lock(lock_id) LOOP
-            is_held := {schema}.is_shared(lock_id);
+        FOR nth IN 1..8 LOOP
+            BEGIN
+                PERFORM {schema}.store_signal(now, of_queue, workflow_id, -nth, 'cancel', 'null');
+                RETURN true;
+            EXCEPTION WHEN unique_violation OR lock_not_available OR serialization_failure THEN
+                NULL;
+            END;
         END LOOP;
-    END LOOP;
-    RAISE {release_locks};
-EXCEPTION WHEN {release_locks} THEN
-    RETURN is_held;
+    END IF;
+    RETURN false;
 END
 {quote};
 
--- Returns whether another session holds this advisory lock in shared mode.
-CREATE OR REPLACE FUNCTION {schema}.is_shared(lock_id bigint) RETURNS boolean LANGUAGE plpgsql AS {quote}
+-- Returns whether the workflow has a request, given that we can't see any.
+CREATE OR REPLACE FUNCTION {schema}.has_unseen_request(workflow_id bigint) RETURNS boolean
+LANGUAGE plpgsql SET lock_timeout = '100ms' AS {quote}
 BEGIN
-    RETURN EXISTS (
-        SELECT FROM pg_locks WHERE locktype = 'advisory' AND mode = 'ShareLock' AND pid IS DISTINCT FROM pg_backend_pid()
-            AND objsubid = 1 AND (classid::bigint << 32 | objid::bigint) = lock_id
-    );
-END
-{quote};
-
--- Returns whether a request has committed since our snapshot, provided that the snapshot shows none.
-CREATE OR REPLACE FUNCTION {schema}.has_later_request(workflow_id bigint) RETURNS boolean LANGUAGE plpgsql AS {quote}
-BEGIN
-    INSERT INTO {schema}.signals VALUES (workflow_id, -1, 0, '', 'cancel', 'null');
+    INSERT INTO {schema}.signals SELECT workflow_id, -nth, 0, '', 'cancel', 'null' FROM generate_series(1, 8) AS nth;
     RAISE {release_locks};
 EXCEPTION WHEN {release_locks} THEN
     RETURN false;
-WHEN unique_violation OR serialization_failure THEN
+WHEN unique_violation OR lock_not_available OR serialization_failure THEN
     RETURN true;
 END
 {quote};
 
--- Deferred trigger that gives a request the number -1, unless another has it. Doing that earlier
--- would make senders wait for each other.
-CREATE OR REPLACE FUNCTION {schema}.commit_request() RETURNS trigger
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp {generic_planner} AS {quote}
-BEGIN
-    UPDATE {schema}.signals SET number = -1 WHERE run_id = new.run_id AND number = new.number
-        AND NOT EXISTS (SELECT FROM {schema}.signals WHERE run_id = new.run_id AND number = -1);
-    RETURN NULL;
-EXCEPTION WHEN unique_violation THEN
-    RETURN NULL;
-END
-{quote};
-REVOKE ALL ON FUNCTION {schema}.commit_request() FROM PUBLIC;
-
--- Decides how to replace a job that may have a request. Returns one of:
+-- Decides how to replace a job. Returns one of:
 --
--- - `overwrite`: nothing can be on its way to this job, except signals that the replacement should get.
--- - `keep`: the job has signals, which its clean-up must see. Treat it as running.
+-- - `overwrite`: nothing is on its way to the job, except signals that the replacement should get.
+-- - `keep`: the job is being cancelled and has signals, which its clean-up must see. Treat it as running.
 -- - `delete`: enqueue the replacement with a new id, so that nothing sent to the old one can reach it.
+--
+-- A job only gets a request if it is busy, because it is otherwise cancelled at once. `may_have_been_busy`
+-- spares the other jobs a search, whose writes can make serializable transactions fail.
 CREATE OR REPLACE FUNCTION {schema}.plan_replacement(of_queue text, workflow_id bigint, may_have_been_busy boolean)
 RETURNS text LANGUAGE plpgsql AS {quote}
 DECLARE
     has_old_snapshot boolean := current_setting('transaction_isolation') <> 'read committed';
     -- Test each lock before reading, so that we can't miss a sender that commits in between.
-    is_being_cancelled boolean := {schema}.has_sender('request', of_queue, workflow_id);
+    may_miss_messages boolean := {schema}.has_sender('request', of_queue) OR has_old_snapshot AND may_have_been_busy;
 BEGIN
-    IF NOT is_being_cancelled THEN
-        IF EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number < 0) THEN
-            is_being_cancelled := has_old_snapshot;
-        -- A request is only stored if the job is busy. The test writes, which can fail serializable transactions.
-        ELSIF (CASE WHEN has_old_snapshot AND may_have_been_busy THEN {schema}.has_later_request(workflow_id) END) THEN
-            is_being_cancelled := true;
-        ELSE
+    IF NOT EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number < 0) THEN
+        IF (CASE WHEN may_miss_messages THEN {schema}.has_unseen_request(workflow_id) END) IS NOT TRUE THEN
             RETURN 'overwrite';
         END IF;
     END IF;
-    IF {schema}.has_sender('signal', of_queue, workflow_id) THEN
-        RETURN 'keep';
-    ELSIF EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number > 0) THEN
+    may_miss_messages := may_miss_messages OR has_old_snapshot OR {schema}.has_sender('signal', of_queue);
+    IF EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number > 0) THEN
         RETURN 'keep';
     END IF;
-    RETURN CASE WHEN is_being_cancelled THEN 'delete' ELSE 'overwrite' END;
+    RETURN CASE WHEN may_miss_messages THEN 'delete' ELSE 'overwrite' END;
 END
 {quote};
 
@@ -136,6 +102,6 @@ BEGIN
 END
 {quote};
 
-GRANT EXECUTE ON FUNCTION {schema}.sender_lock(text, text, bigint), {schema}.announce_sender(text, text, bigint),
-    {schema}.has_sender(text, text, bigint), {schema}.is_shared(bigint), {schema}.has_later_request(bigint),
+GRANT EXECUTE ON FUNCTION {schema}.sender_lock(text, text), {schema}.has_sender(text, text),
+    {schema}.store_findable_request(bigint, text, bigint), {schema}.has_unseen_request(bigint),
     {schema}.plan_replacement(text, bigint, boolean), {schema}.delete_replaced(bigint, text, text, bigint) TO PUBLIC;

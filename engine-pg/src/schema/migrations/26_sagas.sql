@@ -3,7 +3,7 @@ DO {quote}
 DECLARE
     deadlock_ms bigint := (SELECT setting FROM pg_settings WHERE name = 'deadlock_timeout');
     tables regclass[] := ARRAY(
-        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('done_jobs ended_members schema_version signals', ' '))
+        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('done_jobs ended_members schema_version', ' '))
             AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name}) ORDER BY relname
     );
     -- Optional limits on the wait for each attempt's first exclusive lock, and on all attempts together.
@@ -133,33 +133,25 @@ CREATE INDEX ended_members_dead ON {schema}.ended_members ((job + 0)) WHERE how 
 
 {function sender_lock}
 
-{function announce_sender}
-
 {function has_sender}
 
-{function is_shared}
+{function store_findable_request}
 
-{function has_later_request}
+{function has_unseen_request}
 
 {function plan_replacement}
 
 {function delete_replaced}
 
-{function put_keyed}
-
 {function store_signal}
 
-{function commit_request}
-REVOKE ALL ON FUNCTION {schema}.commit_request() FROM PUBLIC;
+{function store_cancel_request}
 
-GRANT EXECUTE ON FUNCTION {schema}.sender_lock(text, text, bigint), {schema}.announce_sender(text, text, bigint),
-    {schema}.has_sender(text, text, bigint), {schema}.is_shared(bigint), {schema}.has_later_request(bigint),
+{function put_keyed}
+
+GRANT EXECUTE ON FUNCTION {schema}.sender_lock(text, text), {schema}.has_sender(text, text),
+    {schema}.store_findable_request(bigint, text, bigint), {schema}.has_unseen_request(bigint),
     {schema}.plan_replacement(text, bigint, boolean), {schema}.delete_replaced(bigint, text, text, bigint) TO PUBLIC;
-
-CREATE CONSTRAINT TRIGGER request_commits AFTER INSERT ON {schema}.signals INITIALLY DEFERRED
-    FOR EACH ROW WHEN (new.number < -1 AND current_setting('alkstore.request_locks', true) <> '' AND {schema}.fires_triggers())
-    EXECUTE FUNCTION {schema}.commit_request();
-ALTER TABLE {schema}.signals ENABLE ALWAYS TRIGGER request_commits;
 
 GRANT EXECUTE ON FUNCTION {schema}.require_sagas(),
     {schema}.save_saga_step(bigint, text, bigint, bigint, bigint, text, text, bytea, text), {schema}.lock_run(text, bigint),

@@ -102,8 +102,8 @@ async fn a_replacement_gets_nothing_that_was_sent_to_a_cancelled_job(
         let log = log.lock().unwrap();
         let expected = match sent {
             Open::Request => vec![(2, true, None)],
-            // As for any cancel, a signal that the snapshot doesn't show can't keep the job alive.
-            Open::SignalAfterRequest | Open::Both if commits_first && !is_retried => {
+            // As for any cancel, a signal that is not yet visible can't keep the job alive.
+            Open::SignalAfterRequest | Open::Both if !is_retried => {
                 vec![(2, true, None)]
             }
             _ => vec![(1, false, Some(250)), (2, true, None)],
@@ -112,27 +112,33 @@ async fn a_replacement_gets_nothing_that_was_sent_to_a_cancelled_job(
     }
 }
 
-/// The sender has more jobs than it takes separate locks for.
 #[tokio::test]
-async fn many_open_requests_do_not_stop_a_replacement_of_another_key() {
+async fn open_requests_affect_neither_each_other_nor_other_keys() {
     let database = database();
     let (store, sender) = (open(&database).await, open(&database).await);
     let orders = queue(&store, "orders").typed::<i64>();
-    let numbers = Vec::from_iter(0..260);
+    let numbers = Vec::from_iter(0..3);
     let many = orders.each(&numbers);
     let many = many.unique_by(ToString::to_string, OnConflict::Keep);
     many.send().await.unwrap();
-    let running = orders.claim_batch("w", 260).await.unwrap();
+    let running = orders.claim_batch("w", 3).await.unwrap();
     let cart = |number| orders.job(number).unique("cart", OnConflict::Replace);
-    cart(&1).send().await.unwrap();
+    let id = cart(&1).send().await.unwrap().id;
+    orders.workflow(id).signal(PAID, &250).await.unwrap();
 
-    let mut open = sender.begin_tx().await.unwrap();
-    for job in &running {
-        let workflow = queue(&sender, "orders").workflow(job.id);
-        workflow.request_cancel_tx(&mut open).await.unwrap();
+    let mut first = sender.begin_tx().await.unwrap();
+    let mut second = sender.begin_tx().await.unwrap();
+    let workflow = |job: &JobHandle<Postgres>| queue(&sender, "orders").workflow(job.id);
+    for (forward, backward) in running.iter().zip(running.iter().rev()) {
+        soon(workflow(forward).request_cancel_tx(&mut first))
+            .await
+            .unwrap();
+        soon(workflow(backward).request_cancel_tx(&mut second))
+            .await
+            .unwrap();
     }
-    let id = soon(cart(&2).send()).await.unwrap().id;
-    open.commit().await.unwrap();
+    soon(cart(&2).send()).await.unwrap();
+    tokio::try_join!(first.commit(), second.commit()).unwrap();
     let next = orders.claim_one("w").await.unwrap().unwrap();
     assert_eq!((next.id, &*next.payload), (id, &b"2"[..]));
 }
