@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::Result;
 
-/// Builds the package in a folder, and returns the path of its binary.
+/// Builds the package in a folder, and returns the path of its main binary.
 ///
 /// Each package needs a separate call. Cargo unifies the features of packages that are built
 /// together, which would change what is measured.
@@ -36,7 +36,15 @@ pub(crate) fn build(folder: &Path, flags: &[&str]) -> Result<PathBuf> {
     let binary = String::from_utf8(output.stdout)?
         .lines()
         .filter_map(|line| serde_json::from_str::<Value>(line).ok())
+        .filter(|message| !is_extra_binary(message))
         .find_map(|message| message["executable"].as_str().map(PathBuf::from))
         .ok_or_else(|| format!("{name} has no binary"))?;
     Ok(binary)
+}
+
+/// Returns whether a message from cargo is about a program in `src/bin`.
+fn is_extra_binary(message: &Value) -> bool {
+    let source = message["target"]["src_path"].as_str().map(Path::new);
+    let folder = source.and_then(Path::parent);
+    folder.is_some_and(|folder| folder.ends_with("src/bin"))
 }
