@@ -19,6 +19,7 @@ mod panics;
 mod per_commit;
 mod prefetch;
 mod restart;
+mod retry_for;
 mod rules;
 mod sources;
 mod step_shutdown;
@@ -60,6 +61,7 @@ use panics::*;
 use per_commit::*;
 use prefetch::*;
 use restart::*;
+use retry_for::*;
 use rules::*;
 use sources::*;
 use step_shutdown::*;
@@ -101,6 +103,12 @@ alkstore_macros::cases! {
     close_waits_for_a_dropped_lock,
     close_waits_for_a_dropped_claim,
     close_waits_for_a_dropped_worker,
+
+    an_outbox_outlasts_an_outage_of_a_day,
+    #[needs(StoppedClock)] retries_last_for_the_given_time_and_then_end,
+    retry_for_is_stored_as_attempts,
+    #[needs(ScheduleRules)] retry_for_applies_to_schedules,
+    #[needs(Sagas, DeathNotices)] retry_for_applies_to_compensations_and_death_notices,
 
     a_stop_releases_running_jobs,
     a_stop_lets_running_jobs_end,

@@ -1,5 +1,7 @@
 //! Options of queues, jobs and schedules, with their defaults.
 
+pub(crate) mod backoff;
+
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -42,6 +44,8 @@ pub struct QueueOpts {
     /// Lease duration in seconds. Must be at least 1. Defaults to 300.
     pub visibility_timeout_s: i64,
     /// Maximum number of attempts per job. Must be at least 1. Defaults to 3.
+    ///
+    /// Jobs get more attempts than this if [`QueueOpts::retry_for`] needs them.
     pub max_attempts: i64,
     /// Initial retry backoff in seconds. Defaults to 5, and 0 retries immediately.
     ///
@@ -52,6 +56,8 @@ pub struct QueueOpts {
     pub backoff_max_s: Option<i64>,
     /// How long a dead job is kept, in seconds. The default, `None`, means forever.
     pub dead_letter_retention_s: Option<i64>,
+    /// Only converted to attempts in `settings`, because the backoff can change until then.
+    retry_for_s: i64,
 }
 
 impl Default for QueueOpts {
@@ -62,6 +68,7 @@ impl Default for QueueOpts {
             backoff_base_s: 5,
             backoff_max_s: None,
             dead_letter_retention_s: None,
+            retry_for_s: 0,
         }
     }
 }
@@ -87,10 +94,45 @@ impl QueueOpts {
         self
     }
 
-    /// Sets the maximum number of attempts of a job.
+    /// Sets the maximum number of attempts of a job, unless [`QueueOpts::retry_for`] needs more.
     #[must_use]
     pub fn max_attempts(mut self, attempts: i64) -> Self {
         self.max_attempts = attempts;
+        self
+    }
+
+    /// Allows enough attempts that a failing job is retried for at least `time`, rounded up to
+    /// whole seconds.
+    ///
+    /// Use this for jobs that call another service. Without it, the default options give up within
+    /// 15 seconds, and [`QueueOpts::outbox`] within 75.
+    ///
+    /// The order of the builder calls doesn't matter. The number of attempts is calculated from the
+    /// final backoff settings, and if [`max_attempts`](QueueOpts::max_attempts()) is higher, that
+    /// applies instead. Calling this again replaces `time`, and zero turns it off.
+    ///
+    /// Jobs store only the number of attempts, so `time` is not a deadline:
+    ///
+    /// - The calculation assumes the shortest delays that the jitter allows. Retries usually go on
+    ///   about 50% longer. To stop at a fixed time, also set
+    ///   [`expires`](crate::JobBuilder::expires) on the job.
+    /// - Retries can end sooner if some skip their backoff: after a crash, after `run_now`, or
+    ///   when the handler chooses the delay.
+    /// - A `max_attempts` that is set on a job or a schedule overrides the calculated number.
+    ///
+    /// With a backoff of zero, no number of attempts is enough. Methods that use such options, such
+    /// as [`Store::queue`](crate::Store::queue), return [`Error::InvalidArgument`].
+    ///
+    /// ```
+    /// # use alkstore::{DAY, Engine, QueueOpts, Result, Store};
+    /// # fn example<E: Engine>(store: Store<E>) -> Result<()> {
+    /// let mail = store.queue("mail", QueueOpts::default().retry_for(DAY))?;
+    /// let bills = store.outbox_with("bills", QueueOpts::outbox().retry_for(3 * DAY))?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn retry_for(mut self, time: Duration) -> Self {
+        self.retry_for_s = whole_seconds(time);
         self
     }
 
@@ -152,10 +194,26 @@ impl QueueOpts {
         }
         Ok(JobSettings {
             visibility_timeout_s: self.visibility_timeout_s,
-            max_attempts: self.max_attempts,
+            max_attempts: self.max_attempts.max(self.attempts_for_retry_time()?),
             backoff_base_s: self.backoff_base_s,
             backoff_max_s: self.backoff_max_s,
             dead_letter_retention_s: self.dead_letter_retention_s,
+        })
+    }
+
+    /// Returns the number of attempts that `retry_for` needs.
+    fn attempts_for_retry_time(&self) -> Result<i64> {
+        if self.retry_for_s == 0 {
+            return Ok(1);
+        }
+        // Delays are added to the current time truncated to a whole second, so the first retry can
+        // be up to a second early. Later ones lose no more: they count from at least its due time.
+        let seconds = self.retry_for_s.saturating_add(1);
+        let attempts = backoff::attempts_to_cover(self.backoff_base_s, self.backoff_max_s, seconds);
+        attempts.ok_or_else(|| Error::InvalidArgument {
+            argument: "retry_for",
+            value: format!("{} s", self.retry_for_s),
+            reason: "it needs a retry delay, but `backoff_base` or `backoff_max` is zero".into(),
         })
     }
 }
@@ -396,7 +454,30 @@ pub(crate) fn whole_seconds(duration: Duration) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{DAY, HOUR, MINUTE, SECOND};
     use rstest::rstest;
+
+    #[rstest]
+    #[case(QueueOpts::default().retry_for(HOUR), 12)]
+    #[case(QueueOpts::default().retry_for(DAY), 58)]
+    #[case(QueueOpts::outbox().retry_for(3 * DAY), 154)]
+    // Three attempts have 8 s of delays, of which the truncated clock can take almost one.
+    #[case(QueueOpts::default().retry_for(7 * SECOND), 3)]
+    #[case(QueueOpts::default().retry_for(8 * SECOND), 4)]
+    #[case(QueueOpts::default().retry_for(HOUR).constant_backoff(MINUTE), 62)]
+    #[case(QueueOpts::default().constant_backoff(MINUTE).retry_for(HOUR), 62)]
+    #[case(QueueOpts::default().retry_for(HOUR).max_attempts(1), 12)]
+    #[case(QueueOpts::default().max_attempts(1).retry_for(HOUR), 12)]
+    #[case(QueueOpts::default().retry_for(HOUR).max_attempts(99), 99)]
+    #[case(QueueOpts::default().max_attempts(99).retry_for(HOUR), 99)]
+    #[case(QueueOpts::default().retry_for(DAY).retry_for(HOUR), 12)]
+    #[case(QueueOpts::default().max_attempts(1).retry_for(Duration::ZERO), 1)]
+    #[case(QueueOpts::default().backoff_base(Duration::ZERO).retry_for(Duration::ZERO), 3)]
+    #[case(QueueOpts::default().constant_backoff(SECOND).retry_for(Duration::MAX), i64::MAX)]
+    #[case(QueueOpts { backoff_max_s: Some(2), ..QueueOpts::default().retry_for(MINUTE) }, 32)]
+    fn retry_for_raises_the_attempts(#[case] opts: QueueOpts, #[case] attempts: i64) {
+        assert_eq!(opts.settings().unwrap().max_attempts, attempts);
+    }
 
     #[rstest]
     #[case(Duration::ZERO, 0)]
@@ -414,6 +495,8 @@ mod tests {
     #[case(QueueOpts { backoff_base_s: -1, ..QueueOpts::default() })]
     #[case(QueueOpts { backoff_max_s: Some(-1), ..QueueOpts::default() })]
     #[case(QueueOpts { dead_letter_retention_s: Some(-1), ..QueueOpts::default() })]
+    #[case(QueueOpts::default().retry_for(HOUR).backoff_base(Duration::ZERO))]
+    #[case(QueueOpts::default().backoff_max(Duration::ZERO).retry_for(HOUR))]
     fn senseless_queue_options_are_refused(#[case] opts: QueueOpts) {
         assert!(matches!(
             opts.settings(),

@@ -1,6 +1,5 @@
 //! Queues: durable jobs, each claimed by one worker at a time.
 
-pub(crate) mod backoff;
 pub(crate) mod builder;
 mod cancel;
 mod claim;
@@ -42,7 +41,8 @@ impl<E: Engine> Store<E> {
     /// - [`Error::InvalidName`](crate::Error::InvalidName) or
     ///   [`Error::ReservedName`](crate::Error::ReservedName) if the name isn't allowed.
     /// - [`Error::InvalidArgument`](crate::Error::InvalidArgument) if the lease or `max_attempts`
-    ///   is less than 1, or a backoff or retention setting is negative.
+    ///   is less than 1, if a backoff or retention setting is negative, or if `retry_for` is combined
+    ///   with a backoff of zero.
     ///
     /// ```
     /// # use alkstore::{Engine, QueueOpts, Result, Store};

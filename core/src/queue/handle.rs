@@ -3,11 +3,10 @@
 use std::fmt;
 use std::ops::Deref;
 
-use super::backoff;
 use crate::engine::log::Report;
 use crate::engine::{ClaimId, Engine, Job, Outcome, Settlement, only};
 use crate::error::{Result, refused, storable};
-use crate::options::at_least;
+use crate::options::{at_least, backoff};
 use crate::saga::STILL_OWES;
 use crate::store::Store;
 

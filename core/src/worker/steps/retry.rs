@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::engine::LONGEST_WAIT;
 use crate::error::{Result, refused, truncated};
-use crate::options::{at_least, whole_seconds};
-use crate::queue::backoff;
+use crate::options::{at_least, backoff, whole_seconds};
 use crate::times::SECOND;
 use crate::worker::Failure;
 
