@@ -25,7 +25,7 @@
 //! [`Store::open`]. From there on, the code is the same for both:
 //!
 //! ```
-//! use alkstore::{Engine, MINUTE, QueueOpts, Result, StopToken, Store};
+//! use alkstore::{DAY, Engine, MINUTE, QueueOpts, Result, StopToken, Store};
 //! use serde::{Deserialize, Serialize};
 //!
 //! #[derive(Serialize, Deserialize)]
@@ -34,7 +34,7 @@
 //! }
 //!
 //! async fn tour<E: Engine>(store: Store<E>, stop: StopToken) -> Result<()> {
-//!     let mail = store.queue("mail", QueueOpts::default())?.typed::<User>();
+//!     let mail = store.queue("mail", QueueOpts::default().retry_for(DAY))?.typed::<User>();
 //!     let invoices = store.queue("invoices", QueueOpts::default())?.typed::<User>();
 //!     let signups = store.stream("signups")?.typed::<User>();
 //!

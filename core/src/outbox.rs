@@ -28,6 +28,9 @@ impl<E: Engine> Store<E> {
     /// Outboxes don't need to be created, so this doesn't access the database. Messages are stored
     /// as jobs in a queue that is only accessible through the outbox.
     ///
+    /// Delivery stops after five attempts, which take about a minute. To outlast an outage, use
+    /// [`Store::outbox_with`] and [`QueueOpts::retry_for`].
+    ///
     /// # Errors
     ///
     /// [`Error::InvalidName`](crate::Error::InvalidName),
@@ -54,14 +57,10 @@ impl<E: Engine> Store<E> {
     /// Same as [`Store::outbox`] and [`Store::queue`].
     ///
     /// ```
-    /// # use std::time::Duration;
-    /// # use alkstore::{Engine, QueueOpts, Result, Store};
+    /// # use alkstore::{DAY, Engine, QueueOpts, Result, Store};
     /// # async fn example<E: Engine>(store: Store<E>) -> Result<()> {
-    /// // A receiver that is down for a day still gets its invoices.
-    /// let patient = QueueOpts::outbox()
-    ///     .max_attempts(30)
-    ///     .backoff_max(Duration::from_secs(3600));
-    /// let invoices = store.outbox_with("invoices", patient)?;
+    /// // A receiver that is down for three days still gets its invoices.
+    /// let invoices = store.outbox_with("invoices", QueueOpts::outbox().retry_for(3 * DAY))?;
     /// # Ok(()) }
     /// ```
     pub fn outbox_with(&self, name: &str, opts: QueueOpts) -> Result<Outbox<E>> {
@@ -100,9 +99,10 @@ impl<E: Engine> Outbox<E> {
     /// Sets the payload type, so that messages can be sent and handled like jobs on any queue.
     ///
     /// ```
-    /// # use alkstore::{Engine, Result, Store, Tx};
+    /// # use alkstore::{DAY, Engine, QueueOpts, Result, Store, Tx};
     /// # async fn example<E: Engine>(store: Store<E>, tx: &mut Tx<E>) -> Result<()> {
-    /// let invoices = store.outbox("invoices")?.typed::<u64>();
+    /// let opts = QueueOpts::outbox().retry_for(3 * DAY);
+    /// let invoices = store.outbox_with("invoices", opts)?.typed::<u64>();
     /// invoices.job(&7).send_tx(tx).await?;
     /// # Ok(()) }
     /// ```

@@ -7,7 +7,7 @@
 //! ```
 //! use std::time::Duration;
 //!
-//! use alkstore::{Engine, QueueOpts, Result, StopToken, Store};
+//! use alkstore::{DAY, Engine, QueueOpts, Result, StopToken, Store};
 //! use serde::{Deserialize, Serialize};
 //!
 //! #[derive(Serialize, Deserialize)]
@@ -16,7 +16,7 @@
 //! }
 //!
 //! async fn work<E: Engine>(store: Store<E>, stop: StopToken) -> Result<()> {
-//!     let mail = store.queue("mail", QueueOpts::default())?.typed::<Welcome>();
+//!     let mail = store.queue("mail", QueueOpts::default().retry_for(DAY))?.typed::<Welcome>();
 //!     let summary = store
 //!         .worker("mailer", ())
 //!         .handle(mail.slots(8), async |_attempt, welcome| {

@@ -115,12 +115,13 @@ impl<E: Shop> App<E> {
 
     /// Creates the queue and stream handles for an open store.
     pub fn new(pool: E::Pool, store: Store<E>, partner: SocketAddr) -> alkstore::Result<Arc<Self>> {
-        // With 30 attempts, retries cover a ten-hour outage at the partner.
-        let billing_opts = QueueOpts::outbox().max_attempts(30);
+        // Jobs that call the partner or the mail server must outlast an outage there.
+        let for_a_day = QueueOpts::default().retry_for(DAY);
+        let billing_opts = QueueOpts::outbox().retry_for(3 * DAY);
         Ok(Arc::new(Self {
-            checkouts: store.queue("checkouts", QueueOpts::default())?.typed(),
+            checkouts: store.queue("checkouts", for_a_day.clone())?.typed(),
             packing: store.queue("packing", QueueOpts::default())?.typed(),
-            mail: store.queue("mail", QueueOpts::default())?.typed(),
+            mail: store.queue("mail", for_a_day)?.typed(),
             closing: store.queue("closing", QueueOpts::default())?.typed(),
             exports: store.queue("exports", QueueOpts::default())?.typed(),
             rows: store.queue("rows", QueueOpts::default())?.typed(),

@@ -6,7 +6,7 @@
 
 #![allow(clippy::print_stdout, reason = "the program shows its result")]
 
-use alkstore::{QueueOpts, StopToken, Store};
+use alkstore::{DAY, QueueOpts, StopToken, Store};
 use alkstore_postgres::{PostgresOptions, sqlx};
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let pool = sqlx::PgPool::connect(&url).await?;
     let store = Store::new(PostgresOptions::new().over_pool(pool.clone()).await?);
     let mail = store
-        .queue("mail", QueueOpts::default())?
+        .queue("mail", QueueOpts::default().retry_for(DAY))?
         .typed::<Welcome>();
 
     // The application owns this transaction. The store only joins it.

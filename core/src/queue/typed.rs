@@ -13,7 +13,7 @@ use crate::queue::Queue;
 /// [`Queue`], which has methods for cancelling, listing and pausing.
 ///
 /// ```
-/// use alkstore::{Engine, QueueOpts, Result, Store};
+/// use alkstore::{DAY, Engine, QueueOpts, Result, Store};
 /// use serde::{Deserialize, Serialize};
 ///
 /// #[derive(Serialize, Deserialize)]
@@ -22,7 +22,7 @@ use crate::queue::Queue;
 /// }
 ///
 /// async fn greet<E: Engine>(store: &Store<E>) -> Result<i64> {
-///     let mail = store.queue("mail", QueueOpts::default())?.typed::<Welcome>();
+///     let mail = store.queue("mail", QueueOpts::default().retry_for(DAY))?.typed::<Welcome>();
 ///     mail.job(&Welcome { name: "ada".to_owned() }).send().await
 /// }
 /// ```

@@ -12,7 +12,7 @@ use alkstore::{DAY, QueueOpts};
 
 async fn preorder(mut run: Attempt<App>, order: u64) -> Result<(), Failure> {
     let App { store, api } = run.state.clone();
-    let for_days = QueueOpts::default().max_attempts(100);
+    let for_days = QueueOpts::default().retry_for(2 * DAY);
     let refunds = store.queue("refunds", for_days)?.typed::<(u64, String)>();
 
     let key = run.step_key("charge");

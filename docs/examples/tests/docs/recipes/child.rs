@@ -12,7 +12,7 @@ use alkstore::{DAY, QueueOpts};
 
 async fn fulfil(mut run: Attempt<App>, order: u64) -> Result<(), Failure> {
     let App { store, api } = run.state.clone();
-    let shipments = store.queue("shipments", QueueOpts::default())?.typed::<u64>();
+    let shipments = store.queue("shipments", QueueOpts::default().retry_for(DAY))?.typed::<u64>();
 
     match run.call::<String>("ship", shipments.job(&order), 3 * DAY).await? {
         Ok(tracking_number) => Ok(run.output(&tracking_number)?),

@@ -8,7 +8,7 @@ use super::support::*;
 // Recipe
 
 use alkstore::worker::{Attempt, Failure};
-use alkstore::{DAY, QueueOpts};
+use alkstore::{DAY, HOUR, QueueOpts};
 
 #[derive(serde::Serialize, serde::Deserialize)]
 struct Campaign {
@@ -19,7 +19,7 @@ struct Campaign {
 
 async fn send_campaign(mut run: Attempt<App>, mut campaign: Campaign) -> Result<(), Failure> {
     let store = run.state.store.clone();
-    let mail = store.queue("mail", QueueOpts::default())?.typed::<u64>();
+    let mail = store.queue("mail", QueueOpts::default().retry_for(HOUR))?.typed::<u64>();
 
     let page = Vec::from_iter(campaign.customers.by_ref().take(campaign.page_size));
     let children = run.join("send", mail.each(&page), DAY).await?;

@@ -8,7 +8,7 @@ use super::support::*;
 // Recipe
 
 use alkstore::worker::{Attempt, Failure, StepRetry};
-use alkstore::{MINUTE, QueueOpts};
+use alkstore::{DAY, MINUTE, QueueOpts};
 
 #[derive(serde::Serialize, serde::Deserialize)]
 struct Booking {
@@ -18,7 +18,7 @@ struct Booking {
 
 async fn book_trip(run: Attempt<App>, trip: u64) -> Result<(), Failure> {
     let App { store, api } = &run.state;
-    let for_days = QueueOpts::default().max_attempts(100);
+    let for_days = QueueOpts::default().retry_for(2 * DAY);
     let cancellations = store.queue("cancellations", for_days)?.typed::<Booking>();
     let retry = StepRetry::attempts(3).timeout(MINUTE);
 
