@@ -58,6 +58,7 @@ mod registration;
 mod report;
 mod retry;
 mod run;
+mod setup;
 mod shared;
 mod source;
 mod steps;

@@ -9,6 +9,7 @@
 mod call_counts;
 mod health;
 mod outages;
+mod setup;
 mod workflows;
 
 use std::sync::Arc;

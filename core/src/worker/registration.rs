@@ -264,6 +264,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             max_backlog: self.max_backlog,
             consumers: self.parts.iter().filter_map(Part::consumer).collect(),
             suspect_events: Default::default(),
+            long_handlers: Default::default(),
             failures: None,
             honors_delays: true,
             death_notices: self.death_notices.clone(),

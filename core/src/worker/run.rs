@@ -101,6 +101,7 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
     let leases = Leases::new(&shared);
     let heartbeats = leases.start();
     let mut tasks = JoinSet::new();
+    let check = super::setup::MaintenanceCheck::new(&parts);
     let orders = Vec::from_iter(parts.iter().map(|part| part.ordered_by(&parts)));
     for (part, ordered_by) in std::iter::zip(parts, orders) {
         tasks.spawn(part.run(Arc::clone(&leases), ordered_by));
@@ -136,6 +137,7 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
             result.and(work.await)
         }
         () = dropped => Ok(()),
+        never = check.run(&shared) => match never {},
     };
     Box::pin(settle_leftovers(&leases)).await;
     recorder.finish().await;

@@ -13,6 +13,7 @@ use super::health::Health;
 use super::jobs::state::Prefetch;
 use super::maintenance::activity::Unrecorded;
 use super::report::Reporter;
+use super::setup::LongHandlers;
 use super::summary::Counters;
 use crate::engine::{Engine, Job, Spawner};
 use crate::headers::Headers;
@@ -60,6 +61,7 @@ pub(crate) struct Shared<E: Engine> {
     /// The queues to sweep.
     pub(crate) queues: Vec<Queue<E>>,
     pub(crate) suspect_events: SuspectEvents,
+    pub(crate) long_handlers: LongHandlers,
     /// Failed attempts, collected only during a drain.
     pub(crate) failures: Option<std::sync::Mutex<Vec<super::FailedAttempt>>>,
     /// Whether consumers honour the delay in an `Outcome`. False only in the deprecated drains.

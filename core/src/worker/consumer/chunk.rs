@@ -13,6 +13,7 @@ use super::{ConsumerPart, LEASE_S};
 use crate::engine::{Engine, StreamEvent, TxOwner};
 use crate::error::{Error, Result};
 use crate::tx::Tx;
+use crate::worker::setup::warn_if_long;
 use crate::worker::untyped::{EventBatchHandler, EventHandler};
 use crate::worker::{Failure, Outcome, Shared};
 
@@ -178,7 +179,11 @@ async fn within_limit<E: Engine>(
         Some(limit) => timeout(limit, call)
             .await
             .map_err(|_| format!("timed out after {limit:?}"))?,
-        None => call.await,
+        None => tokio::select! {
+            biased;
+            result = call => result,
+            never = warn_if_long(shared, part.stream.name(), Some(&*part.consumer)) => match never {},
+        },
     }
 }
 

@@ -103,6 +103,9 @@ pub(super) async fn run_slot<E: Engine>(tracker: Arc<Tracker<E>>, execute: Execu
     let mut previous = None;
     let mut slice_started_at = Instant::now();
     while let Some(jobs) = tracker.update(|state| state.take_batch(previous)) {
+        for job in &jobs {
+            tracker.retry_check.observe(job);
+        }
         let started_at = Instant::now();
         let mut has_yielded = false;
         {

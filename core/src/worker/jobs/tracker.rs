@@ -27,6 +27,7 @@ use crate::store::cancels::{Cancel, CancelListener};
 use crate::telemetry;
 use crate::tx::Tx;
 use crate::worker::handler::Outcome;
+use crate::worker::setup::RetryCheck;
 use crate::worker::summary::End;
 use crate::worker::{Shared, catch_engine_panic};
 
@@ -46,6 +47,7 @@ pub(crate) struct Tracker<E: Engine> {
     /// Held during a recheck, so that slots share one instead of each running their own.
     pub(super) recheck_lock: tokio::sync::Mutex<()>,
     pub(super) slot_usage: Mutex<SlotUsage>,
+    pub(super) retry_check: RetryCheck,
     verdicts: mpsc::UnboundedSender<(Arc<ClaimedJob>, Verdict)>,
     started_at: Instant,
     inner: Mutex<Inner>,
@@ -99,6 +101,7 @@ impl<E: Engine> Tracker<E> {
             queue: queue.clone(),
             recheck_lock: tokio::sync::Mutex::default(),
             slot_usage: Mutex::default(),
+            retry_check: RetryCheck::new(shared, queue),
             verdicts,
             started_at: Instant::now(),
             inner: Mutex::new(Inner {

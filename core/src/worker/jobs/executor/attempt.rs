@@ -15,6 +15,7 @@ use crate::worker::handler::AttemptResult;
 use crate::worker::jobs::claimed::ClaimedJob;
 use crate::worker::jobs::run_limit::RunLimit;
 use crate::worker::jobs::tracker::Tracker;
+use crate::worker::setup::warn_if_long;
 
 /// How often to check whether a handler that has cancelled its own job may still commit.
 const OWN_CANCEL_CHECK: Duration = Duration::from_millis(250);
@@ -65,6 +66,7 @@ async fn supervise<E: Engine>(
         result = &mut work => return result,
         () = async { job.token().cancelled().await } => {}
         Some(()) = OptionFuture::from(limit.map(RunLimit::reached)) => job.token().cancel(),
+        never = warn_if_long(&tracker.shared, &job.job.queue, None), if limit.is_none() => match never {},
     }
     while job.has_own_cancel()
         && !tracker.shared.cancel.is_cancelled()

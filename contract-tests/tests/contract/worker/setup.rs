@@ -1,0 +1,244 @@
+//! Warnings about setups that would silently not work.
+
+use std::future::pending;
+
+use alkstore::{DAY, HOUR, MINUTE, ScheduleOpts};
+use tracing::subscriber::DefaultGuard;
+
+use super::*;
+use crate::log::Log;
+
+const SCHEDULE: &str = "a schedule is long overdue";
+const RETENTION: &str = "long past its retention";
+const RETRIES: &str = "retry options on a worker's queue handle";
+const LONG_RUN: &str = "a handler has run for an hour";
+
+struct Setup {
+    database: Arc<Database>,
+    store: Store<Reference>,
+    log: Log,
+    _guard: DefaultGuard,
+}
+
+impl Setup {
+    fn new() -> Self {
+        let log = Log::default();
+        let guard = crate::log_to(log.clone());
+        let database = Database::on_tokio_time();
+        Self {
+            store: process(&database),
+            database,
+            log,
+            _guard: guard,
+        }
+    }
+
+    fn queue(&self, name: &str, opts: QueueOpts) -> Queue {
+        self.store.queue(name, opts).unwrap().typed()
+    }
+
+    /// Starts a worker whose jobs all succeed.
+    fn work_on(&self, jobs: &Queue) {
+        let worker = self.store.worker("w", ());
+        start(worker.handle(jobs.slots(1), async |_, _| Ok(Done)));
+    }
+
+    async fn schedule(&self, spec: &str) {
+        let opts = ScheduleOpts::default();
+        let scheduled = self.store.schedule("tick", spec, "work", &0, opts);
+        scheduled.await.unwrap();
+    }
+
+    /// Returns a queue with a job that died three days ago.
+    async fn queue_with_dead_job(&self, name: &str, opts: QueueOpts) -> Queue {
+        let jobs = self.queue(name, opts);
+        jobs.job(&0).expires(SECOND).send().await.unwrap();
+        self.database.advance(10);
+        assert_eq!(jobs.sweep_expired().await.unwrap().expired, 1);
+        self.database.advance(3 * 86_400);
+        jobs
+    }
+
+    #[track_caller]
+    fn assert_warnings(&self, message: &str, count: usize) {
+        let found = (self.log.lines_with(message), self.log.lines_with("WARN"));
+        assert_eq!(found, (count, count));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_schedule_that_nothing_fires_is_reported_once() {
+    let setup = Setup::new();
+    setup.schedule("@every 1m").await;
+    setup.work_on(&queue(&setup.store, "work"));
+    sleep(20 * MINUTE).await;
+    setup.assert_warnings(SCHEDULE, 1);
+    sleep(2 * DAY).await;
+    setup.assert_warnings(SCHEDULE, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_daily_schedule_is_reported_by_a_later_check() {
+    let setup = Setup::new();
+    setup.schedule("@every 24h").await;
+    setup.work_on(&queue(&setup.store, "work"));
+    sleep(23 * HOUR).await;
+    setup.assert_warnings(SCHEDULE, 0);
+    sleep(3 * HOUR).await;
+    setup.assert_warnings(SCHEDULE, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_schedule_that_is_paused_or_fired_elsewhere_is_not_reported() {
+    let setup = Setup::new();
+    setup.schedule("@every 1m").await;
+    assert!(setup.store.pause_schedule("tick").await.unwrap());
+    setup.work_on(&queue(&setup.store, "work"));
+    sleep(20 * MINUTE).await;
+    setup.assert_warnings(SCHEDULE, 0);
+
+    assert!(setup.store.resume_schedule("tick").await.unwrap());
+    start(process(&setup.database).worker("timer", ()).schedules());
+    setup.work_on(&queue(&setup.store, "other"));
+    sleep(20 * MINUTE).await;
+    setup.assert_warnings(SCHEDULE, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn retention_that_nothing_sweeps_is_reported_once() {
+    let setup = Setup::new();
+    let opts = QueueOpts::default().dead_letter_retention(HOUR);
+    setup.work_on(&setup.queue_with_dead_job("work", opts).await);
+    sleep(20 * MINUTE).await;
+    setup.assert_warnings(RETENTION, 1);
+    sleep(2 * DAY).await;
+    setup.assert_warnings(RETENTION, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn dead_jobs_that_are_kept_or_will_be_swept_are_not_reported() {
+    let setup = Setup::new();
+    let keep = |time| QueueOpts::default().dead_letter_retention(time);
+    let swept_here = setup.queue_with_dead_job("here", keep(HOUR)).await;
+    let kept = setup
+        .queue_with_dead_job("kept", QueueOpts::default())
+        .await;
+    // A day past its retention, which a daily sweep in another process allows.
+    let swept_daily = setup.queue_with_dead_job("daily", keep(2 * DAY)).await;
+    let worker = setup.store.worker("w", ()).sweep(DAY);
+    start(worker.handle(swept_here.slots(1), async |_, _| Ok(Done)));
+    setup.work_on(&kept);
+    setup.work_on(&swept_daily);
+    sleep(20 * MINUTE).await;
+    setup.assert_warnings(RETENTION, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_database_is_checked_only_three_times() {
+    let setup = Setup::new();
+    // A trim that is never due keeps the worker running without any calls of its own.
+    let stream = setup.store.stream("events").unwrap();
+    let never = alkstore::worker::TrimOpts::default()
+        .max_age(DAY)
+        .interval(300 * DAY);
+    start(setup.store.worker("w", ()).trim(&stream, never));
+    sleep(MINUTE).await;
+    let before = setup.database.calls();
+    sleep(HOUR).await;
+    let per_check = setup.database.calls() - before;
+    assert!(per_check > 0);
+    sleep(20 * DAY).await;
+    assert_eq!(setup.database.calls() - before, 3 * per_check);
+}
+
+#[tokio::test(start_paused = true)]
+async fn retry_options_that_only_the_worker_has_are_reported_once() {
+    let setup = Setup::new();
+    setup.work_on(&setup.queue("work", QueueOpts::default().max_attempts(20)));
+    let sender = setup.queue("work", QueueOpts::default());
+    for _ in 0..2 {
+        sleep(MINUTE).await;
+        sender.each(&[0; 5]).send().await.unwrap();
+        sleep(MINUTE).await;
+        setup.assert_warnings(RETRIES, 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outbox_is_compared_with_its_own_defaults() {
+    let setup = Setup::new();
+    let opts = QueueOpts::outbox().backoff_base(MINUTE);
+    setup.work_on(&setup.store.outbox_with("bills", opts).unwrap().typed());
+    sleep(MINUTE).await;
+    let sender: Queue = setup.store.outbox("bills").unwrap().typed();
+    sender.each(&[0; 5]).send().await.unwrap();
+    sleep(MINUTE).await;
+    setup.assert_warnings(RETRIES, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn older_jobs_and_deliberate_overrides_are_not_reported() {
+    let setup = Setup::new();
+    let before_the_change = setup.queue("work", QueueOpts::default());
+    before_the_change.each(&[0; 5]).send().await.unwrap();
+    let jobs = setup.queue("work", QueueOpts::default().max_attempts(20));
+    setup.work_on(&jobs);
+    // Three attempts are the default.
+    for (count, attempts) in [(1, 3), (5, 1), (1, 20), (5, 3)] {
+        sleep(MINUTE).await;
+        let payloads = vec![0; count];
+        let sent = jobs.each(&payloads).max_attempts(attempts).send();
+        sent.await.unwrap();
+    }
+    sleep(MINUTE).await;
+    setup.assert_warnings(RETRIES, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_handler_without_a_limit_is_reported_once() {
+    let setup = Setup::new();
+    let jobs = queue(&setup.store, "work");
+    jobs.each(&[0; 4]).send().await.unwrap();
+    let worker = setup.store.worker("w", ());
+    let (stop, run) = start(worker.handle(jobs.slots(2), async |_, _| {
+        sleep(61 * MINUTE).await;
+        Ok(Done)
+    }));
+    sleep(59 * MINUTE).await;
+    setup.assert_warnings(LONG_RUN, 0);
+    sleep(2 * HOUR).await;
+    setup.assert_warnings(LONG_RUN, 1);
+    stop.cancel();
+    assert_eq!(run.await.unwrap().unwrap().done, 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_consumer_that_hangs_is_reported() {
+    let setup = Setup::new();
+    let events = setup.store.stream("events").unwrap().typed::<i64>();
+    events.event(&1).send().await.unwrap();
+    let worker = setup.store.worker("w", ());
+    start(worker.handle(events.consumer("mail"), async |_, _| {
+        pending::<()>().await;
+        Ok(Done)
+    }));
+    sleep(3 * HOUR).await;
+    setup.assert_warnings(LONG_RUN, 1);
+    assert_eq!(setup.log.lines_with(r#"consumer="mail""#), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_handler_within_its_limit_is_not_reported() {
+    let setup = Setup::new();
+    let jobs = queue(&setup.store, "work");
+    jobs.job(&0).send().await.unwrap();
+    let worker = setup.store.worker("w", ());
+    let (stop, run) = start(worker.handle(jobs.slots(1).run_limit(DAY), async |_, _| {
+        sleep(2 * HOUR).await;
+        Ok(Done)
+    }));
+    sleep(3 * HOUR).await;
+    stop.cancel();
+    assert_eq!(run.await.unwrap().unwrap().done, 1);
+    setup.assert_warnings(LONG_RUN, 0);
+}

@@ -1,0 +1,217 @@
+//! Warnings about setups that raise no error but don't do what the application expects.
+//!
+//! A worker's configuration alone proves nothing, because another process may fire the schedules,
+//! sweep or send the jobs. Each warning therefore waits for evidence, and is logged at most once in
+//! a worker's lifetime. Test drains log none of them.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicI32, Ordering};
+use std::time::{Duration, Instant};
+
+use tokio::time::sleep;
+
+use super::jobs::claimed::ClaimedJob;
+use super::run::Part;
+use super::{Shared, catch_engine_panic};
+use crate::engine::{Engine, Job, JobList, locked};
+use crate::error::Result;
+use crate::name;
+use crate::options::QueueOpts;
+use crate::queue::Queue;
+use crate::times::{DAY, HOUR, MINUTE};
+
+/// The pauses before each check of the database. There are only three, so that an idle worker makes
+/// no periodic queries. The later ones catch daily and weekly schedules.
+const CHECK_AFTER: [Duration; 3] = [
+    MINUTE.saturating_mul(15),
+    DAY.saturating_add(HOUR),
+    DAY.saturating_mul(7),
+];
+
+/// How overdue a schedule must be. A failover takes seconds, and a deployment a few minutes.
+const SCHEDULE_OVERDUE_S: i64 = 10 * 60;
+
+/// How far past its retention a dead job must be. Another process may sweep only once a day.
+const RETENTION_OVERDUE_S: i64 = 2 * 86_400;
+
+/// Limits on how much of each queue's oldest dead jobs a check reads.
+const DEAD_JOBS: i64 = 100;
+const DEAD_BYTES: i64 = 1 << 20;
+
+/// How many jobs must have the default retry options. A single job may have been given a
+/// `max_attempts` that happens to equal the default.
+const JOBS_WITH_DEFAULTS: i32 = 3;
+
+/// How long a handler without a `run_limit` runs before we suspect that it hangs.
+const LONG_RUN: Duration = HOUR;
+
+/// Checks that some process does the maintenance that this worker doesn't.
+pub(super) struct MaintenanceCheck {
+    schedules: bool,
+    retention: bool,
+}
+
+impl MaintenanceCheck {
+    pub(super) fn new<E: Engine>(parts: &[Part<E>]) -> Self {
+        Self {
+            schedules: !parts.iter().any(|part| matches!(part, Part::Schedules)),
+            retention: !parts.iter().any(|part| matches!(part, Part::Sweep(_))),
+        }
+    }
+
+    /// Runs the checks. Never returns.
+    pub(super) async fn run<E: Engine>(mut self, shared: &Shared<E>) -> Infallible {
+        for pause in CHECK_AFTER {
+            if !(self.schedules || self.retention) || shared.stops_within(pause).await {
+                break;
+            }
+            // The worker's other loops already report a failing database.
+            Box::pin(catch_engine_panic(self.check(shared))).await.ok();
+        }
+        pending().await
+    }
+
+    async fn check<E: Engine>(&mut self, shared: &Shared<E>) -> Result<()> {
+        let engine = shared.store.engine_if_open()?;
+        // This leaves out paused schedules.
+        let outlook = engine.schedule_outlook().await?;
+        let now = outlook.intervals.now;
+        let ticks = [outlook.intervals.next_at, outlook.cron_next_at];
+        let earliest_tick = ticks.into_iter().flatten().min();
+        let overdue_s = now.saturating_sub(earliest_tick.unwrap_or(now));
+        if self.schedules && overdue_s > SCHEDULE_OVERDUE_S {
+            self.schedules = false;
+            tracing::warn!(
+                overdue_s,
+                "a schedule is long overdue: call `schedules()` on at least one running worker"
+            );
+        }
+
+        if !self.retention {
+            return Ok(());
+        }
+        for queue in &shared.queues {
+            let name = queue.shared_name();
+            let dead = engine
+                .list_jobs_within(name, JobList::Dead, JobList::START, DEAD_JOBS, DEAD_BYTES)
+                .await?;
+            if let Some(job) = dead.iter().find(|job| is_long_past_retention(job, now)) {
+                self.retention = false;
+                tracing::warn!(
+                    queue = queue.name(),
+                    id = job.id,
+                    "a dead job is long past its retention: call `sweep` on one of its queue's workers"
+                );
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_long_past_retention(job: &Job, now: i64) -> bool {
+    let (Some(died_at), Some(retention)) = (job.died_at, job.dead_letter_retention_s) else {
+        return false;
+    };
+    now.saturating_sub(died_at.saturating_add(retention)) > RETENTION_OVERDUE_S
+}
+
+/// `max_attempts`, `backoff_base_s` and `backoff_max_s`.
+type RetryOptions = (i64, i64, Option<i64>);
+
+/// Checks that the retry options on a worker's queue handle are also set where jobs are sent.
+pub(super) struct RetryCheck {
+    handle: RetryOptions,
+    defaults: RetryOptions,
+    started_at: Instant,
+    /// How many more jobs with the defaults cause the warning. The check is over at zero or below.
+    jobs_left: AtomicI32,
+}
+
+impl RetryCheck {
+    pub(super) fn new<E: Engine>(shared: &Shared<E>, queue: &Queue<E>) -> Self {
+        let opts = match name::outbox_of(queue.shared_name()) {
+            Some(_) => QueueOpts::outbox(),
+            None => QueueOpts::default(),
+        };
+        let defaults = (opts.max_attempts, opts.backoff_base_s, opts.backoff_max_s);
+        let own = queue.settings;
+        let handle = (own.max_attempts, own.backoff_base_s, own.backoff_max_s);
+        let is_needed = handle != defaults && !is_drain(shared);
+        Self {
+            handle,
+            defaults,
+            started_at: shared.now(),
+            jobs_left: AtomicI32::new(if is_needed { JOBS_WITH_DEFAULTS } else { 0 }),
+        }
+    }
+
+    pub(super) fn observe(&self, claimed: &ClaimedJob) {
+        if self.jobs_left.load(Ordering::Relaxed) <= 0 {
+            return;
+        }
+        let job = &claimed.job;
+        let options = (job.max_attempts, job.backoff_base_s, job.backoff_max_s);
+        if options == self.handle {
+            // A sender has the same options, so other jobs differ on purpose.
+            self.jobs_left.store(0, Ordering::Relaxed);
+        } else if options == self.defaults
+            && self.is_newly_sent(claimed)
+            && self.jobs_left.fetch_sub(1, Ordering::Relaxed) == 1
+        {
+            tracing::warn!(
+                queue = job.queue.as_str(),
+                id = job.id,
+                "retry options on a worker's queue handle have no effect: set them on the handle or schedule that sends the jobs"
+            );
+        }
+    }
+
+    /// Returns whether this is the first claim of a job that was sent after the worker started.
+    /// Older jobs and requeued ones, which have a `run_id`, may predate a change of the options.
+    fn is_newly_sent(&self, claimed: &ClaimedJob) -> bool {
+        let job = &claimed.job;
+        let uptime = claimed
+            .claimed_at
+            .saturating_duration_since(self.started_at);
+        let uptime_s = i64::try_from(uptime.as_secs()).unwrap_or(i64::MAX);
+        let age_s = job.claimed_at.map(|at| at.saturating_sub(job.created_at));
+        job.claims == 1 && job.run_id.is_none() && age_s.is_some_and(|age_s| age_s < uptime_s)
+    }
+}
+
+/// The handlers that have been reported for running long, by queue or by stream and consumer.
+#[derive(Default)]
+pub(crate) struct LongHandlers(Mutex<BTreeSet<(String, Option<String>)>>);
+
+/// Warns if it is still being polled after [`LONG_RUN`]. Never returns.
+///
+/// Poll this after the handler, so that no timer is set for one that returns at once. `destination`
+/// is the queue or stream.
+pub(super) async fn warn_if_long<E: Engine>(
+    shared: &Shared<E>,
+    destination: &str,
+    consumer: Option<&str>,
+) -> Infallible {
+    // In a test with paused Tokio time, the timer would fire as soon as a handler waited for I/O.
+    if !is_drain(shared) {
+        sleep(LONG_RUN).await;
+        let handler = (destination.to_owned(), consumer.map(str::to_owned));
+        let is_first = locked(&shared.long_handlers.0).insert(handler);
+        if is_first {
+            tracing::warn!(
+                destination,
+                consumer,
+                "a handler has run for an hour and may be stuck: set `run_limit` on its source"
+            );
+        }
+    }
+    pending().await
+}
+
+fn is_drain<E: Engine>(shared: &Shared<E>) -> bool {
+    shared.failures.is_some()
+}
