@@ -248,7 +248,7 @@ BEGIN
     -- If this transaction has already replaced the job, any other sender came later.
     SELECT coalesce(run_id, id), CASE WHEN (replaced_by = pg_current_xact_id_if_assigned()) IS NOT TRUE
         THEN {schema}.plan_replacement(queue, coalesce(run_id, id),
-            attempts + released > 0 OR num_nonnulls(run_id, replaced_by) > 0 OR xmax <> 0)
+            attempts + released > 0 OR run_id IS NOT NULL OR xmax <> 0)
         WHEN EXISTS (SELECT FROM {schema}.signals WHERE signals.run_id = coalesce(jobs.run_id, id) AND number < 0) AND NOT ({has_no_signals})
         THEN 'keep' END
     INTO workflow_id, plan FROM {schema}.jobs WHERE id = of_job;

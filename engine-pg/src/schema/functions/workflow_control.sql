@@ -96,7 +96,7 @@ CREATE OR REPLACE FUNCTION {schema}.store_cancel_request(now bigint, of_queue te
 RETURNS boolean LANGUAGE plpgsql AS {quote}
 BEGIN
     PERFORM {schema}.require_run_control();
-    IF {schema}.store_findable_request(now, of_queue, workflow_id) THEN
+    IF (CASE WHEN {schema}.announce_sender('request', of_queue, workflow_id) THEN {schema}.store_findable_request(now, of_queue, workflow_id) END) THEN
         RETURN true;
     END IF;
     RETURN {schema}.store_signal(now, of_queue, workflow_id, -nextval({job_ids}), 'cancel', 'null');

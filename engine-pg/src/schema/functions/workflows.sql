@@ -218,8 +218,9 @@ END
 CREATE OR REPLACE FUNCTION {schema}.store_signal(now bigint, of_queue text, workflow_id bigint, nth bigint, its_name text, given bytea)
 RETURNS boolean LANGUAGE plpgsql AS {quote}
 BEGIN
-    -- See replacements.sql.
-    PERFORM pg_advisory_xact_lock_shared({schema}.sender_lock(CASE WHEN nth < 0 THEN 'request' ELSE 'signal' END, of_queue));
+    IF nth > 0 THEN
+        PERFORM {schema}.announce_sender('signal', of_queue, workflow_id);
+    END IF;
     INSERT INTO {schema}.signals VALUES (workflow_id, nth, now, of_queue, its_name, given);
     INSERT INTO {schema}.group_checks VALUES (of_queue, {no_group}, {new_check}, now, DEFAULT, NULL, workflow_id);
     RETURN true;

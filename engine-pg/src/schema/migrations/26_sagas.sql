@@ -133,11 +133,15 @@ CREATE INDEX ended_members_dead ON {schema}.ended_members ((job + 0)) WHERE how 
 
 {function sender_lock}
 
-{function has_sender}
+{function announce_sender}
+
+{function is_shared}
+
+{function find_sender}
 
 {function store_findable_request}
 
-{function has_unseen_request}
+{function has_later_request}
 
 {function plan_replacement}
 
@@ -149,9 +153,10 @@ CREATE INDEX ended_members_dead ON {schema}.ended_members ((job + 0)) WHERE how 
 
 {function put_keyed}
 
-GRANT EXECUTE ON FUNCTION {schema}.sender_lock(text, text), {schema}.has_sender(text, text),
-    {schema}.store_findable_request(bigint, text, bigint), {schema}.has_unseen_request(bigint),
-    {schema}.plan_replacement(text, bigint, boolean), {schema}.delete_replaced(bigint, text, text, bigint) TO PUBLIC;
+GRANT EXECUTE ON FUNCTION {schema}.sender_lock(text, text, bigint), {schema}.announce_sender(text, text, bigint),
+    {schema}.is_shared(bigint), {schema}.find_sender(text, text, bigint), {schema}.store_findable_request(bigint, text, bigint),
+    {schema}.has_later_request(text, bigint), {schema}.plan_replacement(text, bigint, boolean),
+    {schema}.delete_replaced(bigint, text, text, bigint) TO PUBLIC;
 
 GRANT EXECUTE ON FUNCTION {schema}.require_sagas(),
     {schema}.save_saga_step(bigint, text, bigint, bigint, bigint, text, text, bytea, text), {schema}.lock_run(text, bigint),

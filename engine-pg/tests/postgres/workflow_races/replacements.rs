@@ -102,8 +102,8 @@ async fn a_replacement_gets_nothing_that_was_sent_to_a_cancelled_job(
         let log = log.lock().unwrap();
         let expected = match sent {
             Open::Request => vec![(2, true, None)],
-            // As for any cancel, a signal that is not yet visible can't keep the job alive.
-            Open::SignalAfterRequest | Open::Both if !is_retried => {
+            // As for any cancel, a signal that the snapshot doesn't show can't keep the job alive.
+            Open::SignalAfterRequest | Open::Both if commits_first && !is_retried => {
                 vec![(2, true, None)]
             }
             _ => vec![(1, false, Some(250)), (2, true, None)],
