@@ -4,8 +4,8 @@
 //! [`AckStatement::choose`] therefore picks the cheapest statement that suits a batch. There is a
 //! table of them in `docs/decisions/claims.md`.
 //!
-//! Two other paths also ack jobs. `tx/last_writes.rs` sends a handler's single plain ack with its
-//! `COMMIT`, and `lease.rs` settles batches that mix acks with other outcomes.
+//! Three other paths also ack jobs. `tx/last_writes.rs` sends a handler's single plain ack with its
+//! `COMMIT`, `claim/hand_over.rs` sends acks with a claim, and `lease.rs` settles batches that mix acks with other outcomes.
 
 mod choice;
 mod statements;
@@ -18,7 +18,7 @@ use alkstore::engine::{ClaimId, Results, Settlement};
 use crate::Postgres;
 use crate::queue::lease::add_claims;
 use crate::sql::{changed, get};
-use crate::statement::{Scope, Statement, arguments};
+use crate::statement::{Scope, Statement, arguments, reborrow};
 use choice::{AckStatement, IfLocked, is_plain};
 pub(in crate::queue) use statements::Acks;
 
@@ -26,7 +26,7 @@ impl Postgres {
     /// Acks claims. If a claim appears twice, only the first ack succeeds.
     pub(in crate::queue) async fn ack(
         &self,
-        scope: Scope<'_>,
+        mut scope: Scope<'_>,
         acks: &[Settlement<'_>],
     ) -> Result<Results<bool>> {
         let Some(first) = acks.first() else {
@@ -63,10 +63,13 @@ impl Postgres {
                 return Ok([Box::pin(self.ack_gated(scope, first, purge_quota)).await?].into());
             }
             AckStatement::HandlerBatch { purge_quota } => (&sql.handler_batch, purge_quota),
-            AckStatement::GeneralWithPurge { purge_quota } => {
-                (&sql.general_with_purge, purge_quota)
+            AckStatement::General { purge_quota } => {
+                if purge_quota > 0 {
+                    let arguments = || arguments![inner.arguments(); queue, purge_quota];
+                    Box::pin(inner.run(reborrow(&mut scope), &sql.purge, arguments)).await?;
+                }
+                (&sql.general, 0)
             }
-            AckStatement::General => (&sql.general, 0),
         };
         Box::pin(self.ack_any_batch(scope, statement, acks, purge_quota)).await
     }

@@ -43,10 +43,8 @@ pub(super) enum AckStatement {
     FastBatch,
     /// One job without an output, in a gated queue.
     Gated { purge_quota: i64 },
-    /// Any other batch, when a purge is due.
-    GeneralWithPurge { purge_quota: i64 },
-    /// Any other batch.
-    General,
+    /// Any other batch. A purge is only due a few times a second, and gets its own statement.
+    General { purge_quota: i64 },
 }
 
 impl AckStatement {
@@ -88,10 +86,8 @@ impl AckStatement {
             let purge_quota = take_purge_quota();
             Self::Gated { purge_quota }
         } else {
-            match take_purge_quota() {
-                0 => Self::General,
-                purge_quota => Self::GeneralWithPurge { purge_quota },
-            }
+            let purge_quota = take_purge_quota();
+            Self::General { purge_quota }
         }
     }
 }
@@ -101,7 +97,7 @@ mod tests {
     use alkstore::engine::{ClaimId, Outcome};
 
     use super::AckStatement::{
-        Fast, FastBatch, FastHandlerBatch, Gated, General, GeneralWithPurge, HandlerBatch, OneInTx,
+        Fast, FastBatch, FastHandlerBatch, Gated, General, HandlerBatch, OneInTx,
     };
     use super::*;
 
@@ -162,10 +158,8 @@ mod tests {
             from_handler(plain()),
         ];
         for other in others {
-            let choose =
-                |quota| AckStatement::choose(&AUTO_COMMIT, &[plain(), other], || true, || quota);
-            assert_eq!(choose(0), General, "{other:?}");
-            assert_eq!(choose(4), GeneralWithPurge { purge_quota: 4 }, "{other:?}");
+            let choice = AckStatement::choose(&AUTO_COMMIT, &[plain(), other], || true, || 4);
+            assert_eq!(choice, General { purge_quota: 4 }, "{other:?}");
         }
     }
 
@@ -194,8 +188,14 @@ mod tests {
             choose(&AUTO_COMMIT, with_effects(), true),
             Gated { purge_quota: 0 }
         );
-        assert_eq!(choose(&AUTO_COMMIT, with_effects(), false), General);
-        assert_eq!(choose(&AUTO_COMMIT, with_output(), true), General);
+        assert_eq!(
+            choose(&AUTO_COMMIT, with_effects(), false),
+            General { purge_quota: 0 }
+        );
+        assert_eq!(
+            choose(&AUTO_COMMIT, with_output(), true),
+            General { purge_quota: 0 }
+        );
         assert_eq!(
             choose(&in_tx, with_effects(), true),
             OneInTx { purge_quota: 0 }

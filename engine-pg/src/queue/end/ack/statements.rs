@@ -6,7 +6,7 @@ use crate::queue::wake::waking;
 use crate::sql::{NOW, SAME_NOW, set_lock_timeout, set_lock_timeout_per_row};
 use crate::statement::Statement;
 
-/// One statement for each [`AckStatement`](super::AckStatement).
+/// One statement for each [`AckStatement`](super::AckStatement), and the purge for the general one.
 #[derive(Debug)]
 pub(in crate::queue) struct Acks {
     pub(super) one_in_tx: Statement,
@@ -15,13 +15,12 @@ pub(in crate::queue) struct Acks {
     pub(in crate::queue) fast: Statement,
     pub(super) fast_batch: Statement,
     pub(super) gated: Statement,
-    pub(super) general_with_purge: Statement,
     pub(in crate::queue) general: Statement,
+    pub(super) purge: Statement,
 }
 
 impl Acks {
     pub(in crate::queue) fn new(schema: &str, channel: &str) -> Self {
-        let purge = purge_done(schema, "$3[1]", SAME_NOW, "$6");
         Self {
             one_in_tx: one_in_tx(schema, channel),
             fast_handler_batch: fast_handler_batch(schema),
@@ -35,8 +34,11 @@ impl Acks {
                 &set_lock_timeout(5),
             ),
             gated: gated(schema, channel),
-            general_with_purge: general(schema, channel, &format!(", purged AS ({purge})")),
-            general: general(schema, channel, ""),
+            general: general(schema, channel),
+            purge: Statement::new(SETTLING, purge_done(schema, "$2", NOW, "$3"))
+                .allow_reserved()
+                .outliving_pool()
+                .replanned(),
         }
     }
 }
@@ -105,13 +107,13 @@ fn gated(schema: &str, channel: &str) -> Statement {
         .with_any_planner()
 }
 
-/// The general ack statement. `$2` to `$4` are the claims, `$5` the outputs, `$6` the purge quota,
+/// The general ack statement. `$2` to `$4` are the claims, `$5` the outputs, `$6` unused,
 /// `$7` the wakes and `$8` the lock timeout.
-fn general(schema: &str, channel: &str, purge: &str) -> Statement {
+fn general(schema: &str, channel: &str) -> Statement {
     let which = format!("WHERE {} AND {}", held(), set_lock_timeout(8));
     let end = end(schema, &which, End::Done);
     let waking = waking(channel, WAKES, 7);
-    let text = format!("WITH {GIVEN}, {end}{purge} SELECT ordinal, {waking} FROM ended");
+    let text = format!("WITH {GIVEN}, {end} SELECT ordinal, {waking} FROM ended");
     Statement::waiting(SETTLING, text)
         .allow_reserved()
         .outliving_pool()
