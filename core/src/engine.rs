@@ -98,6 +98,7 @@
 //!
 //! - With concurrent writers, override [`Backend::begin_for`], [`Queues::try_settle_claims`],
 //!   [`Queues::try_extend_claims`], [`Streams::stage_event`] and [`Streams::publish_staged`].
+//! - If round trips are slow, implement [`Queues::can_ack_and_claim`] and [`Queues::ack_and_claim`].
 //! - With a single writer, override [`Backend::max_transactions`] and
 //!   [`Backend::leases_are_paused`].
 //! - If you can't notify other processes, override [`Backend::hears_all_wakes`].
@@ -182,9 +183,9 @@ pub use operate::{
 };
 pub use policy::{HeldGroup, POLICY_REREAD, Pace, PolicyCounts, PolicyList, Progress};
 pub use queue::{
-    BoundedClaim, ClaimId, ClaimRequest, EXPIRED, Enqueue, LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED,
-    MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM, Outcome, Queues,
-    RunAt, Settlement, SweepStep, Swept,
+    BoundedClaim, ClaimId, ClaimRequest, EXPIRED, Enqueue, HandedOver, LAPSED_AFTER,
+    MAX_ATTEMPTS_EXCEEDED, MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM,
+    Outcome, Queues, RunAt, Settlement, SweepStep, Swept,
 };
 pub use run::{
     CancelOutcome, CancelTarget, NewSignal, NewStep, Rollback, RunAddress, RunEnd, RunFilter,

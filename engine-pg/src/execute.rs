@@ -37,7 +37,7 @@ const MAX_RETRIES: u32 = 10;
 const MAX_READ_PAUSE_MS: u64 = 20;
 /// Lock timeouts for the first attempt and for retries. Both are short, because a waiting statement
 /// occupies a connection.
-const FIRST_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
+pub(crate) const FIRST_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
 const LATER_LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 /// Shortest and longest pause between attempts that hit their lock timeout.
 const MIN_BACKOFF: Duration = Duration::from_millis(10);

@@ -25,9 +25,9 @@ use std::time::Duration;
 
 use alkstore::engine::{
     Adapter, BoundedClaim, CancelOutcome, CancelTarget, ClaimId, ClaimRequest, Completion, Enqueue,
-    KeyedEnqueue, NewFanIn, NewJob, NewSignal, NewStep, Progress, Queues, RequeuedJob, Results,
-    Rollback, RunAddress, RunEnd, RunFilter, RunIds, RunPage, SavedStep, Settlement, SweepStep,
-    UniqueJob,
+    HandedOver, KeyedEnqueue, NewFanIn, NewJob, NewSignal, NewStep, Progress, Queues, RequeuedJob,
+    Results, Rollback, RunAddress, RunEnd, RunFilter, RunIds, RunPage, SavedStep, Settlement,
+    SweepStep, UniqueJob,
 };
 use alkstore::{EndedMember, Enqueued, FanIn, Job, Policy, Result, Signal, Step};
 
@@ -67,7 +67,7 @@ impl Statements {
     pub(crate) fn new(schema: &str, channel: &str) -> Self {
         Self {
             inserts: insert::Inserts::new(schema, channel),
-            claims: claim::Claims::new(schema),
+            claims: claim::Claims::new(schema, channel),
             leases: lease::Leases::new(schema, channel),
             acks: end::ack::Acks::new(schema, channel),
             cancels: end::cancel::Cancels::new(schema, channel),
@@ -119,6 +119,18 @@ impl Queues for Postgres {
 
     async fn try_settle_claims(&self, ends: &[Settlement<'_>]) -> Result<Results<Option<bool>>> {
         self.try_settle(ends).await
+    }
+
+    fn can_ack_and_claim(&self) -> bool {
+        true
+    }
+
+    async fn ack_and_claim(
+        &self,
+        acks: &[Settlement<'_>],
+        claim: BoundedClaim<'_>,
+    ) -> Result<Option<HandedOver>> {
+        self.hand_over(acks, claim).await
     }
 
     async fn try_extend_claims(

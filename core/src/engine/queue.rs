@@ -78,6 +78,30 @@ pub trait Queues: Backend {
         async { Ok(applied.await?.into_iter().map(Some).collect()) }
     }
 
+    /// Returns whether [`Queues::ack_and_claim`] is implemented.
+    ///
+    /// **Optional** (performance). The default returns `false`.
+    fn can_ack_and_claim(&self) -> bool {
+        false
+    }
+
+    /// Acks jobs and then claims from their queue, in one commit. Workers call this under a limit or
+    /// in busy groups, where the claim depends on the acks. None of the acks has an output.
+    ///
+    /// **Optional** (performance). The default returns `None`.
+    ///
+    /// Skip any ack that would have to wait for a lock. Wake the queue unless the claimed jobs have
+    /// used up all that the acks have freed. Return `None` if nothing was committed, and the store
+    /// acks and claims separately. An error means that both may have committed.
+    fn ack_and_claim(
+        &self,
+        acks: &[Settlement<'_>],
+        claim: BoundedClaim<'_>,
+    ) -> impl Future<Output = Result<Option<HandedOver>>> + Send {
+        let _ = (acks, claim);
+        async { Ok(None) }
+    }
+
     /// Renews leases, skipping any that would have to wait for another transaction's lock. Returns
     /// `None` for each skipped claim.
     ///

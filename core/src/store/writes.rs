@@ -10,8 +10,8 @@ use tracing::Instrument as _;
 
 use crate::batch::{batched, write_alone};
 use crate::engine::{
-    BoundedClaim, Change, Engine, Enqueue, Job, NewEvent, NewStep, Results, SavedStep, Scope,
-    Settlement, StepKind, Written,
+    BoundedClaim, Change, Engine, Enqueue, HandedOver, Job, NewEvent, NewStep, Results, SavedStep,
+    Scope, Settlement, StepKind, Written,
 };
 use crate::error::Result;
 use crate::faults::Write;
@@ -146,6 +146,17 @@ impl<E: Engine> Store<E> {
         batched(self.lanes(), engine, claims, Change::Claim, alone, jobs)
             .instrument(span)
             .await
+    }
+
+    /// Like [`Store::complete_and_claim`], for an engine whose batches can't mix the two.
+    pub(crate) async fn ack_and_claim(
+        &self,
+        acks: &[Settlement<'_>],
+        claim: BoundedClaim<'_>,
+    ) -> Result<Option<HandedOver>> {
+        let span = telemetry::receive(claim.request.queue);
+        let call = self.engine_if_open()?.ack_and_claim(acks, claim);
+        Box::pin(call.instrument(span)).await
     }
 
     /// Settles claims and then claims more jobs, in one commit. The engine's batches must finish

@@ -10,6 +10,7 @@
 //! | [`producer`] | claims jobs, releases those that won't start, and drives shutdown | one task |
 //! | [`executor`] | calls the handler | one task per busy slot |
 //! | [`completer`] | writes acks, retries and snoozes | the producer's task |
+//! | [`hand_over`] | decides whether acks go with the next claim | |
 //! | [`leases`] | sends heartbeats, and enforces expiry and run limits | the background thread |
 //!
 //! The background thread belongs to the store, so leases are renewed even while handlers block the
@@ -27,6 +28,7 @@ mod alarms;
 pub(crate) mod claimed;
 mod completer;
 pub(crate) mod executor;
+mod hand_over;
 pub(crate) mod leases;
 mod orphans;
 mod producer;

@@ -11,7 +11,7 @@
 //! - The SQL function `claim_bounded` serves *gated* queues: those with a limit, a rate, groups or
 //!   unprocessed *checks* (rows that ask a claim to re-examine a group, fan-in or workflow). It
 //!   serializes their claims with an advisory lock. Claims on other, *plain* queues run
-//!   concurrently.
+//!   concurrently. A worker with a backlog [sends its acks along](hand_over).
 //!
 //! A process remembers which queues are gated and goes straight to `claim_bounded` for them. That
 //! is only a hint, since each statement reads the policy itself. `docs/decisions/claims.md` has a
@@ -28,6 +28,7 @@
 
 pub(super) mod candidates;
 pub(super) mod expiring;
+mod hand_over;
 mod history;
 mod next_ready;
 pub(super) mod quiet;
@@ -89,6 +90,7 @@ pub(super) struct Claims {
     pub(super) from_start: ScanStatements,
     from_watermarks: ScanStatements,
     pub(super) gated: Statement,
+    hand_over: Statement,
     shared_poll: Statement,
 }
 
@@ -103,11 +105,12 @@ pub(super) struct ScanStatements {
 }
 
 impl Claims {
-    pub(super) fn new(schema: &str) -> Self {
+    pub(super) fn new(schema: &str, channel: &str) -> Self {
         Self {
             from_start: ScanStatements::new(schema, |_| Origin::Beginning),
             from_watermarks: ScanStatements::new(schema, Origin::Arguments),
             gated: statements::gated(schema).with_any_planner(),
+            hand_over: hand_over::statement(schema, channel),
             shared_poll: shared_poll::statement(schema),
         }
     }
@@ -151,6 +154,14 @@ fn claimed_jobs(rows: &[PgRow]) -> Result<Vec<Job>> {
     }
     jobs.sort_unstable_by_key(claim_order);
     Ok(jobs)
+}
+
+/// Decodes a row of `claim_bounded`.
+fn gated_job(row: &PgRow) -> Result<Job> {
+    let mut job = claimed_job(row)?;
+    job.has_policy = get(row, "has_policy")?;
+    job.is_limited = get(row, "is_limited")?;
+    Ok(job)
 }
 
 /// Logs the expired jobs that [`general`] moved to `dead_jobs`. Returns whether to wake the queue.
@@ -303,16 +314,8 @@ impl Postgres {
                 .update(queue, QueueHistory::record_not_quiet);
         }
         let jobs = self.claim_regular(wanted, watermarks).await?;
-        let claimed = i64::try_from(jobs.len()).unwrap_or(i64::MAX);
-        let is_short = wanted.totals.last().is_some_and(|total| claimed < *total);
-        Ok((
-            jobs,
-            if is_short {
-                Served::Short
-            } else {
-                Served::Filled
-            },
-        ))
+        let served = Served::regular(&jobs, wanted);
+        Ok((jobs, served))
     }
 
     async fn claim_regular(
@@ -360,22 +363,8 @@ impl Postgres {
         let inner = self.inner();
         let claim = &self.sql().claims.gated;
         let queue = wanted.queue;
-        let read = |row: &PgRow| {
-            let mut job = claimed_job(row)?;
-            job.has_policy = get(row, "has_policy")?;
-            job.is_limited = get(row, "is_limited")?;
-            Ok(job)
-        };
-        let no_watermarks = Watermarks::default();
-        let saw_old_snapshot = self.saw_old_snapshot(queue);
         loop {
-            let arguments = || {
-                let claims = wanted.add_to(inner.arguments(), wanted.workers.len());
-                let watermarks = watermarks
-                    .unwrap_or(&no_watermarks)
-                    .add_to(claims.add(handled as i32));
-                watermarks.add(saw_old_snapshot)
-            };
+            let arguments = || self.gated_arguments(wanted, watermarks, handled);
             let rows = inner.run(Scope::AutoCommit, claim, arguments).await?;
             handled = ClaimStatus::read(&rows)?;
             match handled {
@@ -385,10 +374,22 @@ impl Postgres {
                 }
                 ClaimStatus::Overdue => self.clean_up_expired(queue, QueueKind::Gated).await?,
                 ClaimStatus::Finished | ClaimStatus::Gated => {
-                    return rows.iter().map(read).collect::<Result<_>>().map(Some);
+                    return rows.iter().map(gated_job).collect::<Result<_>>().map(Some);
                 }
             }
         }
+    }
+
+    fn gated_arguments(
+        &self,
+        wanted: &CombinedClaim<'_>,
+        watermarks: Option<&Watermarks>,
+        handled: ClaimStatus,
+    ) -> Arguments {
+        let claims = wanted.add_to(self.inner().arguments(), wanted.workers.len());
+        let no_watermarks = Watermarks::default();
+        let watermarks = watermarks.unwrap_or(&no_watermarks);
+        (watermarks.add_to(claims.add(handled as i32))).add(self.saw_old_snapshot(wanted.queue))
     }
 
     /// Tries the fast path, then the general query if necessary.

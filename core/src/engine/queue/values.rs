@@ -303,3 +303,21 @@ pub struct SweepStep {
     /// `true` if there may be more to sweep.
     pub more: bool,
 }
+
+/// The result of [`Queues::ack_and_claim`](super::Queues::ack_and_claim).
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct HandedOver {
+    /// Whether each ack took effect. The store repeats the others separately.
+    pub acked: Vec<bool>,
+    /// The claimed jobs.
+    pub jobs: Vec<Job>,
+}
+
+impl HandedOver {
+    /// Creates the result, with one entry in `acked` for each ack.
+    #[must_use]
+    pub fn new(acked: Vec<bool>, jobs: Vec<Job>) -> Self {
+        Self { acked, jobs }
+    }
+}

@@ -7,7 +7,6 @@
 //! This runs on the producer's task. On SQLite, competing with claims for the writer from another
 //! thread would cost more than the writes themselves.
 
-use std::iter::zip;
 use std::pin::pin;
 use std::slice::from_ref;
 use std::sync::Arc;
@@ -17,6 +16,7 @@ use futures::StreamExt as _;
 use tokio::task::yield_now;
 
 use super::claimed::{ClaimedJob, Verdict};
+use super::hand_over::HandOver;
 use super::signals::count_unconsumed;
 use super::state::Revoked;
 use super::tracker::{State, Tracker, Verdicts};
@@ -36,17 +36,17 @@ use crate::worker::summary::End;
 const INTERRUPTED_DELAY_S: i64 = 1;
 
 /// Writes queued acks in batches. Never returns.
-pub(super) async fn write_acks<E: Engine>(tracker: &Tracker<E>) {
+pub(super) async fn write_acks<E: Engine>(tracker: &Tracker<E>, hand_over: &HandOver) {
     let is_inline = tracker.shared.store.engine().batching().inline;
     loop {
+        tracker.wait_until(State::has_queued_acks).await;
         // On SQLite, a commit for the first few acks would delay the next claim. While handlers are
         // quick, let the slots run first, so that more acks share the commit.
         if is_inline && tracker.read(State::has_quick_handlers) {
-            tracker.wait_until(State::has_queued_acks).await;
             yield_now().await;
         }
-        let take = |state: &mut State| Some(state.take_acks()).filter(|jobs| !jobs.is_empty());
-        let mut jobs = tracker.wait_for(take).await;
+        hand_over.offer_acks(tracker).await;
+        let mut jobs = tracker.update(State::take_acks);
         write_ack_batch(tracker, &mut jobs).await;
     }
 }
@@ -61,9 +61,18 @@ pub(super) async fn write_ack_batch<E: Engine>(
     }
     count_unconsumed(&tracker.shared, jobs).await;
     let results = try_write(tracker, &acks(jobs)).await;
+    finish_acks(tracker, jobs, results.into_iter());
+}
+
+/// Takes the jobs out of `jobs`. Those without a result are written again on their own.
+pub(super) fn finish_acks<E: Engine>(
+    tracker: &Tracker<E>,
+    jobs: &mut Vec<Arc<ClaimedJob>>,
+    mut results: impl Iterator<Item = Option<bool>>,
+) {
     let mut acked = Vec::with_capacity(jobs.len());
-    for (job, written) in zip(jobs.drain(..), results) {
-        match written {
+    for job in jobs.drain(..) {
+        match results.next().flatten() {
             Some(written) => acked.push((job, written)),
             None => tracker.write_alone(job, Verdict::Returned(Ok(Outcome::Done))),
         }

@@ -37,6 +37,7 @@ use tokio::time::{sleep, timeout};
 
 use super::completer;
 use super::executor::{Execute, run_slot};
+use super::hand_over::HandOver;
 use super::leases::Leases;
 use super::state::{Capacity, Prefetch, Window};
 use super::tracker::{State, Tracker, Verdicts};
@@ -98,7 +99,7 @@ impl<E: Engine> QueuePart<E> {
             // Claims come before acks, so that they can take the queued acks along.
             result = producer.run() => result,
             () = producer.spawn_slots() => Ok(()),
-            () = completer::write_acks(tracker) => Ok(()),
+            () = completer::write_acks(tracker, &producer.hand_over) => Ok(()),
             () = completer::write_verdicts(tracker, verdicts) => Ok(()),
             () = release::release_unstarted(tracker) => Ok(()),
             () = cancels::check_when_notified(tracker) => Ok(()),
@@ -137,7 +138,7 @@ impl<E: Engine> QueuePart<E> {
             tracker.wait_until(State::has_only_acks).await;
             tokio::select! {
                 biased;
-                () = completer::write_acks(tracker) => {}
+                () = completer::write_acks(tracker, &producer.hand_over) => {}
                 () = tracker.wait_until(|state| !state.has_acks()) => {}
             }
         };
@@ -162,6 +163,7 @@ struct Producer<'a, E: Engine> {
     slots: Mutex<JoinSet<()>>,
     /// Notified when a claim returned too few jobs to fill a batch.
     short_claim: Notify,
+    hand_over: HandOver,
 }
 
 impl<'a, E: Engine> Producer<'a, E> {
@@ -196,6 +198,7 @@ impl<'a, E: Engine> Producer<'a, E> {
             prefetch,
             slots: Mutex::default(),
             short_claim: Notify::new(),
+            hand_over: HandOver::default(),
         };
         (producer, verdicts)
     }

@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 use alkstore::Job;
 use alkstore::engine::locked;
 
+use super::CombinedClaim;
+
 /// The history is cleared beyond this size, so that short-lived queues can't leak memory.
 const MAX_QUEUES: usize = 10_000;
 
@@ -53,6 +55,16 @@ pub(super) enum Served {
     /// The regular claim returned fewer jobs than were wanted.
     Short,
     Filled,
+}
+
+impl Served {
+    pub(super) fn regular(jobs: &[Job], wanted: &CombinedClaim<'_>) -> Self {
+        let claimed = i64::try_from(jobs.len()).unwrap_or(i64::MAX);
+        match wanted.totals.last() {
+            Some(total) if claimed < *total => Self::Short,
+            _ => Self::Filled,
+        }
+    }
 }
 
 impl QueueHistory {

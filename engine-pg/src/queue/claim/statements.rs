@@ -216,6 +216,14 @@ pub(super) fn general(scans: Scans<'_>) -> Statement {
 
 /// Claims from a gated queue by calling `claim_bounded`.
 pub(super) fn gated(schema: &str) -> Statement {
+    let claim = claim_bounded(schema, "$2");
+    let text =
+        format!("SELECT {CLAIM_COLUMNS}, step, has_policy, is_limited FROM ({claim}) AS claimed");
+    Statement::new(CLAIMING, text).allow_reserved()
+}
+
+/// Calls the SQL function with the arguments of [`gated`], except that `queue` replaces `$2`.
+pub(super) fn claim_bounded(schema: &str, queue: &str) -> String {
     // `fit_jobs` reads `free_slots` from a setting. Setting it inside an argument guarantees that
     // this happens before the call. `claim_bounded` skips `fit_jobs` if `max_bytes` is NULL.
     let max_bytes = format!(
@@ -224,10 +232,8 @@ pub(super) fn gated(schema: &str) -> Statement {
             THEN coalesce($5, {}) END",
         i64::MAX
     );
-    let text = format!(
-        "SELECT {CLAIM_COLUMNS}, step, has_policy, is_limited
-            FROM (SELECT (job).*, step, has_policy, is_limited
-                FROM {schema}.claim_bounded($1, $2, $3, $4, {max_bytes}, $7, $8, $9, $10)) AS claimed"
-    );
-    Statement::new(CLAIMING, text).allow_reserved()
+    format!(
+        "SELECT (job).*, step, has_policy, is_limited
+            FROM {schema}.claim_bounded($1, {queue}, $3, $4, {max_bytes}, $7, $8, $9, $10)"
+    )
 }

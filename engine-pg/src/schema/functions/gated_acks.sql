@@ -55,3 +55,50 @@ END
 {quote};
 
 GRANT EXECUTE ON FUNCTION {schema}.ack_gated(bigint, text, bigint, bigint, bigint) TO PUBLIC;
+
+-- Acks jobs in the statement that then calls `claim_bounded`, and returns their positions in `ids`.
+-- It skips locked jobs, so that they can't delay the claim. `has_effects` means that other processes
+-- may be waiting for more than a free place: a rerun, a follow-up or a result.
+CREATE OR REPLACE FUNCTION {schema}.ack_before_claim(
+    now bigint, of_queue text, ids bigint[], numbers bigint[], purges bigint, OUT acked bigint[], OUT has_effects boolean
+) LANGUAGE plpgsql {generic_planner} SET lock_timeout = '100ms' AS {quote}
+DECLARE
+    its_key text;
+BEGIN
+    -- Take the claim's locks first. Its holder may be a policy change that is waiting for these jobs.
+    LOCK TABLE {schema}.jobs IN ROW EXCLUSIVE MODE;
+    PERFORM pg_advisory_xact_lock({queue_lock});
+    WITH held AS MATERIALIZED (
+        SELECT job, nth FROM unnest(ids, numbers) WITH ORDINALITY AS given (job, claims, nth) CROSS JOIN LATERAL (
+            SELECT FROM {schema}.jobs
+            WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND {lease_is_valid}
+                AND num_nonnulls(unique_key, member_of, fan_in) = 0
+            FOR UPDATE SKIP LOCKED
+        ) AS locked WHERE (SELECT keep_done_s FROM {schema}.policies WHERE queue = of_queue) IS NULL
+    ), ended AS (
+        DELETE FROM {schema}.jobs WHERE id = ANY (ARRAY(SELECT job FROM held)) RETURNING group_key
+    ), checks AS (
+        INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
+        SELECT of_queue, group_key, {immediately}, now, {no_place} FROM ended WHERE group_key IS NOT NULL
+    )
+    SELECT ARRAY(SELECT nth FROM held) INTO acked;
+    has_effects := cardinality(acked) < cardinality(ids);
+    IF NOT has_effects THEN
+        RETURN;
+    END IF;
+    FOR other IN 1..cardinality(ids) LOOP
+        CONTINUE WHEN other = ANY (acked);
+        SELECT unique_key INTO its_key FROM {schema}.jobs WHERE id = ids[other] FOR UPDATE SKIP LOCKED;
+        IF FOUND AND its_key IS NOT NULL THEN
+            PERFORM FROM {schema}.unique_keys WHERE queue = of_queue AND key = its_key FOR UPDATE SKIP LOCKED;
+        END IF;
+        CONTINUE WHEN NOT FOUND;
+        IF ({schema}.end_job(now, of_queue, ids[other], 'done', numbers[other], NULL, purges)).has_ended THEN
+            acked := acked || other::bigint;
+            purges := 0;
+        END IF;
+    END LOOP;
+END
+{quote};
+
+GRANT EXECUTE ON FUNCTION {schema}.ack_before_claim(bigint, text, bigint[], bigint[], bigint) TO PUBLIC;

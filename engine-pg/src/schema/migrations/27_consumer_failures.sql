@@ -129,5 +129,9 @@ GRANT EXECUTE ON FUNCTION {schema}.forget_failure(text, text), {schema}.has_fail
     {schema}.end_dead_key(bigint, text, text, bigint, bigint), {schema}.remembers_key(bigint),
     {schema}.last_with_key(text, bigint[], boolean) TO PUBLIC;
 
+{function ack_before_claim}
+
+GRANT EXECUTE ON FUNCTION {schema}.ack_before_claim(bigint, text, bigint[], bigint[], bigint) TO PUBLIC;
+
 ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 27;
 UPDATE {schema}.schema_version SET revision = DEFAULT;

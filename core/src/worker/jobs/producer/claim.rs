@@ -127,20 +127,31 @@ impl<'a, E: Engine> CarriedAcks<'a, E> {
         Self { tracker, jobs }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.jobs.is_empty()
+    }
+
     async fn commit_with(mut self, claim: BoundedClaim<'_>) -> Result<Vec<Job>> {
         let tracker = self.tracker;
         let store = &tracker.shared.store;
         self.jobs.extend(tracker.update(State::take_acks));
         count_unconsumed(&tracker.shared, &self.jobs).await;
         let acks = completer::acks(&self.jobs);
-        // A shared commit can't carry outputs. If it fails, one of the acks may be the cause.
-        if !acks.is_empty()
-            && acks.iter().all(|ack| ack.output.is_none())
-            && let Ok((results, jobs)) =
-                catch_engine_panic(store.complete_and_claim(&acks, claim)).await
+        // A shared commit can't carry outputs.
+        let can_share = !acks.is_empty() && acks.iter().all(|ack| ack.output.is_none());
+        if can_share && store.engine().batching().inline {
+            // If the commit fails, one of the acks may be the cause.
+            let shared = catch_engine_panic(store.complete_and_claim(&acks, claim));
+            if let Ok((results, jobs)) = shared.await {
+                tracker.remove_acked(zip(self.jobs.drain(..), results).collect());
+                return Ok(jobs);
+            }
+        } else if can_share
+            && let Some(reply) = catch_engine_panic(store.ack_and_claim(&acks, claim)).await?
         {
-            tracker.remove_acked(zip(self.jobs.drain(..), results).collect());
-            return Ok(jobs);
+            let results = reply.acked.into_iter().map(|acked| acked.then_some(true));
+            completer::finish_acks(tracker, &mut self.jobs, results);
+            return Ok(reply.jobs);
         }
         // The acks go first, because they may make the next jobs of their groups claimable.
         completer::write_ack_batch(tracker, &mut self.jobs).await;

@@ -105,8 +105,9 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
             let changed = tracker.wait_until(|state| state.next() != next);
             // Acking a grouped job makes its successor ready. Don't wait for the wake that follows
             // the ack, because the two could then no longer share a commit.
-            let claims_on_ack =
-                next == Next::AwaitJobs && self.is_mostly_grouped && self.shares_commit();
+            let claims_on_ack = next == Next::AwaitJobs
+                && (self.is_mostly_grouped || self.producer.hand_over.is_on())
+                && self.shares_commit();
             let woken = async {
                 match next {
                     Next::AwaitJobs => self.wakes.idle().await,
@@ -150,6 +151,7 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
         let max_jobs = max_jobs.min(self.suspects.max_claim());
 
         let acks = self.shares_commit().then(|| CarriedAcks::take(tracker));
+        let has_acks = acks.as_ref().is_some_and(|acks| !acks.is_empty());
         if free_slots < capacity.slots {
             // Give handlers that are about to return a chance, so that one claim serves them all.
             yield_now().await;
@@ -173,6 +175,9 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
         if !jobs.is_empty() {
             let grouped = jobs.iter().filter(|job| job.job.group.is_some()).count();
             self.is_mostly_grouped = grouped > jobs.len() / 2;
+        }
+        if !self.producer.part.in_tx && tracker.shared.store.engine().can_ack_and_claim() {
+            (self.producer.hand_over).update(&jobs, has_acks, self.is_mostly_grouped);
         }
         self.admit(jobs).await;
         self.suspects.pause_claims(tracker).await;
@@ -201,16 +206,18 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
         }
     }
 
-    /// Whether the claim should commit together with the queued acks, which only SQLite can do.
+    /// Whether the claim should commit together with the queued acks.
     fn shares_commit(&self) -> bool {
+        if !self.tracker.shared.store.engine().batching().inline {
+            return self.producer.hand_over.is_on();
+        }
         let capacity = self.producer.capacity;
-        let pays_off = match self.producer.prefetch {
+        match self.producer.prefetch {
             Prefetch::Jobs(jobs) => {
                 jobs.saturating_add(capacity.slots + capacity.reserve) <= MAX_JOBS_FOR_SHARED_COMMIT
             }
             // Acking a grouped job and claiming its successor write the same pages.
             Prefetch::Auto => self.is_mostly_grouped,
-        };
-        pays_off && self.tracker.shared.store.engine().batching().inline
+        }
     }
 }
