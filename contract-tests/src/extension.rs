@@ -50,6 +50,8 @@ pub enum ExtensionGroup {
     Compensation,
     /// Showing what keeps failing, and ending backoffs in bulk. Also needs `Compensation` and `Streams`.
     Diagnosis,
+    /// Consumers that start at the end of their stream. Also needs `Streams`.
+    Consumers,
 }
 
 /// An optional part of the contract. Its cases run only if [`Harness::has`] returns `true` for it.
@@ -146,6 +148,9 @@ pub enum Extension {
     /// The errors and ages of failing steps and consumers, and running listed jobs now. These cases also
     /// need everything that [`Extension::Sagas`] does, and [`Extension::ConsumerState`].
     Outages,
+    /// A new consumer can skip its stream's history. These cases also need
+    /// [`Extension::ConsumerState`].
+    StartAtEnd,
 }
 
 impl Extension {

@@ -87,7 +87,7 @@
 //! contract! { my_engine: MyHarness, skip: { notify::a_case = "the reason" } }
 //! ```
 //!
-//! Optional features are called extensions, and come in eleven [groups](ExtensionGroup). Their cases
+//! Optional features are called extensions, and come in [groups](ExtensionGroup). Their cases
 //! run only if [`Harness::has`] says that the engine has them. List the same groups, as in
 //! `extensions: [Workers, Schedules]`, to have the other cases reported as ignored. Without a list,
 //! those cases print `skipped` and count as passed.

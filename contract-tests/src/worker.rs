@@ -22,6 +22,7 @@ mod restart;
 mod retry_for;
 mod rules;
 mod sources;
+mod start_at_end;
 mod step_shutdown;
 mod stop;
 mod suspect_events;
@@ -64,6 +65,7 @@ use restart::*;
 use retry_for::*;
 use rules::*;
 use sources::*;
+use start_at_end::*;
 use step_shutdown::*;
 use stop::*;
 use suspect_events::*;
@@ -170,6 +172,12 @@ alkstore_macros::cases! {
     #[needs(Outages)] a_failing_event_is_not_listed_for_a_snooze,
     #[needs(Outages, Rewind)] a_failing_event_is_listed_only_at_its_offset,
     #[needs(Outages)] a_failing_event_is_recorded_while_its_offset_is_locked,
+    #[needs(StartAtEnd, Policies)] every_kind_of_consumer_can_start_at_the_end,
+    #[needs(StartAtEnd)] instances_that_start_together_skip_the_history_once,
+    #[needs(StartAtEnd, Rewind)] a_known_consumer_at_offset_zero_skips_nothing,
+    #[needs(StartAtEnd)] an_unlisted_consumer_starts_after_trimmed_events,
+    #[needs(StartAtEnd)] an_event_that_commits_after_the_start_is_delivered,
+    #[needs(StartAtEnd)] a_drain_starts_a_consumer_before_its_jobs_publish,
 
     #[needs(Policies, Rewind)] keyed_events_run_side_by_side_and_in_order,
     #[needs(Policies)] keyed_jobs_have_the_values_of_their_events,

@@ -87,6 +87,7 @@
 //! - **Errors of failing consumers**: [`Streams::record_consumer_failure`].
 //! - **Enforced ordering for by-key consumers**: [`Streams::register_consumer_by_key`].
 //! - **Rewinding consumers**: [`Streams::rewind_offset`].
+//! - **Starting at the end** of a stream: [`Streams::register_consumer_at_end`].
 //! - **Index bloat**, for the CLI's `doctor`: [`Operate::list_bloated_indexes`].
 //! - **Activity statistics**: [`Operate::record_activity`], [`Operate::list_activity`].
 //! - **Prompt expiry**: [`Queues::expire_job`], [`Queues::clear_expired`].

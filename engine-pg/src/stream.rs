@@ -253,6 +253,15 @@ impl Streams for Postgres {
         registered.await.map(drop)
     }
 
+    async fn register_consumer_at_end(&self, stream: &str, consumer: &str) -> Result<()> {
+        self.move_unless_locked(stream).await?;
+        let inner = self.inner();
+        let statements = &inner.statements.stream.consumer;
+        let arguments = || Arguments::default().add(stream).add(consumer);
+        let registered = inner.run(Scope::AutoCommit, &statements.register_at_end, arguments);
+        registered.await.map(drop)
+    }
+
     async fn register_consumer_by_key(&self, stream: &str, consumer: &str) -> Result<bool> {
         let inner = self.inner();
         let statements = &inner.statements.stream.consumer;

@@ -73,6 +73,10 @@ const REWIND: &str = "UPDATE __alkstore_offsets SET \"offset\" = ?3, attempts = 
      WHERE stream = ?1 AND consumer = ?2 AND \"offset\" > ?3";
 const REGISTER: &str =
     "INSERT OR IGNORE INTO __alkstore_offsets (stream, consumer, \"offset\") VALUES (?1, ?2, 0)";
+const REGISTER_AT_END: &str = concat! {
+    "INSERT OR IGNORE INTO __alkstore_offsets (stream, consumer, \"offset\")
+     VALUES (?1, ?2, coalesce((SELECT ", last_offset!(), " FROM __alkstore_streams s WHERE s.name = ?1), 0))"
+};
 const REGISTER_BY_KEY: &str = "INSERT INTO __alkstore_offsets (stream, consumer, \"offset\", by_key)
      VALUES (?1, ?2, 0, 1) ON CONFLICT (stream, consumer) DO UPDATE SET by_key = 1 WHERE NOT by_key";
 const ATTEMPTS: &str = "SELECT attempts FROM __alkstore_offsets
@@ -212,6 +216,15 @@ impl Streams for Sqlite {
     async fn register_consumer(&self, stream: &str, consumer: &str) -> Result<()> {
         let register = async |conn: &mut Executor<'_>, _| {
             conn.update(REGISTER, &values![stream, consumer]).await
+        };
+        let registered = self.database().write("registering a consumer", register);
+        registered.await.map(drop)
+    }
+
+    async fn register_consumer_at_end(&self, stream: &str, consumer: &str) -> Result<()> {
+        let register = async |conn: &mut Executor<'_>, _| {
+            conn.update(REGISTER_AT_END, &values![stream, consumer])
+                .await
         };
         let registered = self.database().write("registering a consumer", register);
         registered.await.map(drop)

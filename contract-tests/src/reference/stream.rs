@@ -110,6 +110,15 @@ impl Streams for Reference {
         .await
     }
 
+    async fn register_consumer_at_end(&self, stream: &str, consumer: &str) -> Result<()> {
+        self.write(Scope::AutoCommit, |work| {
+            let key = consumer_key(stream, consumer, work.rules.fault);
+            let head = work.state.streams.get(stream).map_or(0, |known| known.head);
+            work.state.offsets.entry(key).or_insert(head);
+        })
+        .await
+    }
+
     async fn register_consumer_by_key(&self, stream: &str, consumer: &str) -> Result<bool> {
         self.write(Scope::AutoCommit, |work| {
             let key = consumer_key(stream, consumer, work.rules.fault);

@@ -259,6 +259,24 @@ pub trait Streams: Backend {
         async { Ok(()) }
     }
 
+    /// Registers a consumer at the stream's last committed offset, even if that event was trimmed,
+    /// or at 0 if there is none. Does nothing if the consumer is already listed, even at offset 0.
+    ///
+    /// **Optional** (starting at the end). The default returns an error.
+    ///
+    /// Check, register and set the offset in one atomic write. Give committed events from
+    /// [`Streams::stage_event`] their offsets first, but don't wait for a transaction that is
+    /// publishing: its events commit after the start, so they must not be skipped.
+    fn register_consumer_at_end(
+        &self,
+        stream: &str,
+        consumer: &str,
+    ) -> impl Future<Output = Result<()>> + Send {
+        let _ = (stream, consumer);
+        let lack = "the engine lacks `Streams::register_consumer_at_end`";
+        async move { Err(Error::database("`start_at_end` failed", lack)) }
+    }
+
     /// Registers a by-key consumer and returns `true`.
     ///
     /// **Optional** (enforced ordering for by-key consumers). The default does nothing and returns

@@ -8,8 +8,8 @@
 //! [`chunk`] calls the handler and commits, [`batch`] groups events, [`retry`] handles failures and
 //! [`count`] persists attempt counts. [`report`] stores errors for operators. After a crash,
 //! [`suspects`] keeps events from using up each other's attempts. [`drain`] replaces the main loop
-//! in tests, and [`forward`] implements `by_key` consumers. See "Stream consumers" in
-//! `docs/decisions/workers.md`.
+//! in tests, [`start`] implements `start_at_end`, and [`forward`] implements `by_key` consumers. See
+//! "Stream consumers" in `docs/decisions/workers.md`.
 //!
 //! # Invariants
 //!
@@ -26,6 +26,7 @@ mod options;
 mod pulse;
 mod report;
 mod retry;
+mod start;
 mod suspects;
 
 use std::sync::{Arc, Mutex};
@@ -69,6 +70,8 @@ pub(crate) struct ConsumerPart<E: Engine> {
     pub(crate) stream: Stream<E>,
     pub(crate) consumer: String,
     pub(crate) rules: Rules,
+    /// Whether a new consumer skips the events that the stream already has.
+    pub(crate) starts_at_end: bool,
     /// Whether the handler runs inside the transaction that advances the offset.
     pub(crate) in_tx: bool,
     pub(crate) process: Process<E>,
@@ -95,6 +98,11 @@ impl<E: Engine> ConsumerPart<E> {
     }
 
     async fn run_when_elected(&self, shared: &Arc<Shared<E>>) -> Result<()> {
+        // Don't wait for the election. A process that crashed while starting may still hold the
+        // lock, and we would skip the events that are published until its lease expires.
+        if self.starts_at_end && !self.fix_start(shared).await? {
+            return Ok(());
+        }
         if self.in_tx {
             return self.run_until(&StopToken::new(), shared).await;
         }
@@ -220,6 +228,8 @@ impl<'w, E: Engine> Instance<'w, E> {
             Some(rewinds) => rewinds,
             None => rewinds.insert(self.part.stream.listen_to_rewinds().await?),
         };
+        // The consumer is new again if it was deleted since it started.
+        self.part.skip_history_if_new().await?;
         let mut events = self.part.stream.subscribe(&self.part.consumer).await?;
         self.start_after(events.fetched()).await?;
         let mut pending = Pending::new();

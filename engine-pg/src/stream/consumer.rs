@@ -1,6 +1,7 @@
 //! Statements for workers' stream consumers. Unless noted otherwise, `$1` is the stream and `$2` is
 //! the consumer.
 
+use super::newest;
 use crate::queue::waking;
 use crate::sql::{NOW, set_lock_timeout};
 use crate::statement::Statement;
@@ -13,6 +14,7 @@ pub(super) struct Statements {
     pub(super) advance_first: Statement,
     pub(super) rewind: Statement,
     pub(super) register: Statement,
+    pub(super) register_at_end: Statement,
     pub(super) register_by_key: Statement,
     pub(super) find_attempts: Statement,
     pub(super) save_attempts: Statement,
@@ -27,6 +29,7 @@ impl Statements {
             advance_first: advance_first(schema),
             rewind: rewind(schema),
             register: register(schema),
+            register_at_end: register_at_end(schema),
             register_by_key: register_by_key(schema, channel),
             find_attempts: Statement::reading("reading attempts", attempts).with_any_planner(),
             save_attempts: save_attempts(schema).outliving_pool(),
@@ -88,6 +91,25 @@ fn register(schema: &str) -> Statement {
              SELECT FROM {schema}.offsets WHERE stream = $1 AND consumer = $2 AND registered
          )
          ON CONFLICT (stream, consumer) DO UPDATE SET registered = true"
+    );
+    Statement::waiting("registering a consumer", text)
+}
+
+/// Registers a new consumer at the stream's last offset.
+///
+/// An unregistered row at offset 0 was only created to be locked, so its consumer is still new. The
+/// check is repeated on the locked row, because another instance may have just registered it.
+fn register_at_end(schema: &str) -> Statement {
+    let lock_timeout = set_lock_timeout(3);
+    let head = newest(schema, "head", "$1");
+    let text = format!(
+        "INSERT INTO {schema}.offsets AS saved (stream, consumer, \"offset\", registered)
+         SELECT $1::text, $2::text, coalesce(({head}), 0), true WHERE {lock_timeout} AND NOT EXISTS (
+             SELECT FROM {schema}.offsets
+             WHERE stream = $1 AND consumer = $2 AND (registered OR \"offset\" > 0)
+         )
+         ON CONFLICT (stream, consumer) DO UPDATE SET \"offset\" = excluded.\"offset\", registered = true
+         WHERE NOT saved.registered AND saved.\"offset\" = 0"
     );
     Statement::waiting("registering a consumer", text)
 }

@@ -67,7 +67,7 @@ pub(super) struct Staging {
     try_move: Statement,
     /// Like `try_move`, but moves a smaller chunk and may use the reserved connection.
     try_move_outside_tx: Statement,
-    /// For background moves. Returns no row if nothing is staged.
+    /// For moves without a reader. Returns no row if nothing is staged.
     try_move_unread: Statement,
     in_tx: in_tx::Statements,
     /// Streams that already have a retry wake scheduled.
@@ -212,6 +212,13 @@ impl Postgres {
     pub(super) async fn move_all(&self, mut scope: Scope<'_>, stream: &str) -> Result<()> {
         let step = &self.staging().move_waiting;
         while self.move_chunk(reborrow(&mut scope), step, stream).await? == Some(true) {}
+        Ok(())
+    }
+
+    /// Moves all of a stream's staged events in chunks, but stops if a publisher holds its lock.
+    pub(super) async fn move_unless_locked(&self, stream: &str) -> Result<()> {
+        let step = &self.staging().try_move_unread;
+        while self.move_chunk(Scope::AutoCommit, step, stream).await? == Some(true) {}
         Ok(())
     }
 

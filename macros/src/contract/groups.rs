@@ -7,7 +7,7 @@ use quote::{format_ident, quote};
 
 /// A released group never gains a member, because the engines that list it would start to fail.
 #[rustfmt::skip]
-const GROUPS: [(&str, &[&str]); 12] = [
+const GROUPS: [(&str, &[&str]); 13] = [
     ("Workers", &["Upkeep", "LeaseCorrection", "BoundedClaims", "FreeSlots", "StoppedClock"]),
     ("Jobs", &["CancelInTx", "Debounce", "DeathNotices"]),
     ("Streams", &["ConsumerState", "StagedEvents", "Rewind"]),
@@ -23,6 +23,7 @@ const GROUPS: [(&str, &[&str]); 12] = [
     ("Recovery", &["AttemptRefunds"]),
     ("Compensation", &["Sagas"]),
     ("Diagnosis", &["Outages"]),
+    ("Consumers", &["StartAtEnd"]),
 ];
 
 /// Returns the members if `name` is a group, and otherwise `name` itself.

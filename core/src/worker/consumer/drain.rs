@@ -32,6 +32,7 @@ impl<E: Engine> ConsumerPart<E> {
     /// Processes a page of events. Without an attempt limit, each event is tried once.
     pub(crate) async fn try_page(&self, shared: &Arc<Shared<E>>) -> Result<PartStatus> {
         let mut instance = Instance::new(self, shared);
+        self.skip_history_if_new().await?;
         let start = self.stream.get_offset(&self.consumer).await?;
         instance.start_after(start).await?;
         let postponed = locked(&self.postponed).take();

@@ -19,6 +19,7 @@ use std::time::Duration;
 use tracing::Instrument as _;
 
 use super::chunk::advance;
+use super::start::skip_history;
 use super::warn_trimmed;
 use crate::engine::{Backoff, Engine, Enqueue, LONGEST_WAIT, StreamEvent, Topic, TxOwner};
 use crate::error::{Error, Result};
@@ -43,6 +44,7 @@ pub(crate) struct ForwardPart<E: Engine> {
     pub(crate) stream: Stream<E>,
     pub(crate) queue: Queue<E>,
     pub(crate) max_backlog: Option<u32>,
+    pub(crate) starts_at_end: bool,
 }
 
 impl<E: Engine> Clone for ForwardPart<E> {
@@ -53,6 +55,7 @@ impl<E: Engine> Clone for ForwardPart<E> {
             stream,
             queue,
             max_backlog: self.max_backlog,
+            starts_at_end: self.starts_at_end,
         }
     }
 }
@@ -144,6 +147,9 @@ impl<E: Engine> ForwardPart<E> {
 
     /// Stores the ordering policy, and registers the consumer so that trims keep its unread events.
     async fn prepare(&self) -> Result<()> {
+        if self.starts_at_end {
+            skip_history(&self.stream, self.consumer()).await?;
+        }
         let engine = self.stream.engine_if_open()?;
         let stream = self.stream.name();
         // The engine applies ordering to the queue named after the consumer. An outbox is stored

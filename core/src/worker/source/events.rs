@@ -46,6 +46,7 @@ impl<E: Engine, T> TypedStream<E, T> {
             stream: Stream::clone(self),
             name: name.to_owned(),
             rules: Rules::default(),
+            starts_at_end: false,
             input: PhantomData,
         }
     }
@@ -78,6 +79,7 @@ impl<E: Engine, T> TypedStream<E, T> {
             stream: Stream::clone(self),
             jobs,
             max_backlog: None,
+            starts_at_end: false,
             allows_outbox: false,
         }
     }
@@ -92,6 +94,7 @@ pub struct Consumer<E, T, M = OneByOne> {
     stream: Stream<E>,
     name: String,
     pub(crate) rules: Rules,
+    starts_at_end: bool,
     input: PhantomData<fn() -> (T, M)>,
 }
 
@@ -131,12 +134,14 @@ impl<E: Engine, T> Consumer<E, T> {
             stream,
             name,
             rules,
+            starts_at_end,
             ..
         } = self.per_commit(size);
         Consumer {
             stream,
             name,
             rules,
+            starts_at_end,
             input: PhantomData,
         }
     }
@@ -152,6 +157,34 @@ impl<E: Engine, T> Consumer<E, T> {
 }
 
 impl<E: Engine, T, M> Consumer<E, T, M> {
+    /// Makes a new consumer skip the events that the stream already has.
+    ///
+    /// The first worker or drain to start the consumer stores its position, and
+    /// [`Stream::consumers`] lists it from then on. Every event that commits later is delivered.
+    /// The option has no effect on a listed consumer, even at offset 0, but it applies again after
+    /// [`Stream::delete_consumer`].
+    ///
+    /// On Postgres, appended events can't get their offsets while a transaction that has called
+    /// `publish_tx` on the stream is open. Those still without one at the start are delivered too.
+    ///
+    /// If the engine doesn't support this option, a new consumer receives nothing. The worker logs
+    /// the error and retries, and a drain returns it.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Store, TypedStream};
+    /// # fn example<E: Engine>(store: Store<E>, signups: TypedStream<E, String>) {
+    /// let worker = store.worker("mail", ()).handle(signups.consumer("welcome").start_at_end(), async |_, address| {
+    ///     println!("welcome, {address}");
+    ///     Ok(())
+    /// });
+    /// # }
+    /// ```
+    #[doc(alias = "latest", alias = "auto_offset_reset")]
+    pub fn start_at_end(mut self) -> Self {
+        self.starts_at_end = true;
+        self
+    }
+
     /// Skips an event after this many attempts, and enqueues a copy in `queue` with that handle's
     /// options.
     ///
@@ -197,18 +230,28 @@ impl<E: Engine, T, M> Consumer<E, T, M> {
             stream,
             name: consumer,
             rules,
+            starts_at_end,
             ..
         } = self;
-        worker.parts.push(Part::Consumer(ConsumerPart {
+        let part = Part::Consumer(ConsumerPart {
             stream,
             consumer,
             rules,
+            starts_at_end,
             in_tx,
             process,
             pulse: Default::default(),
             postponed: Default::default(),
-        }));
+        });
+        add_part(worker, part, starts_at_end);
     }
+}
+
+/// Adds a consumer's part. A drain runs the parts in order, so one that starts at the end goes
+/// first. Otherwise it would skip the events that the drain's own jobs publish.
+fn add_part<E: Engine, S>(worker: &mut Worker<E, S>, part: Part<E>, starts_at_end: bool) {
+    let position = if starts_at_end { 0 } else { worker.parts.len() };
+    worker.parts.insert(position, part);
 }
 
 impl<E, S, T> Source<E, S> for Consumer<E, T>
@@ -254,12 +297,27 @@ pub struct ByKey<E, T> {
     stream: Stream<E>,
     jobs: Slots<E, T>,
     max_backlog: Option<u32>,
+    starts_at_end: bool,
     /// Set by the deprecated registration methods. Setting a new policy on an outbox disables
     /// ordering until the worker restarts.
     pub(crate) allows_outbox: bool,
 }
 
 impl<E, T> ByKey<E, T> {
+    /// Makes a new consumer skip the events that the stream already has. The rules of
+    /// [`Consumer::start_at_end`] apply.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, TypedQueue, TypedStream};
+    /// # fn example<E: Engine>(orders: TypedStream<E, u64>, sync: TypedQueue<E, u64>) {
+    /// let new_orders = orders.by_key(sync.slots(8)).start_at_end();
+    /// # }
+    /// ```
+    pub fn start_at_end(mut self) -> Self {
+        self.starts_at_end = true;
+        self
+    }
+
     /// Pauses turning events into jobs once the queue has this many live jobs.
     ///
     /// The limit only applies while jobs are waiting for a slot or the queue is paused, so a stuck
@@ -294,11 +352,13 @@ where
                 })
             }));
         }
-        worker.parts.push(Part::Forward(ForwardPart {
+        let part = Part::Forward(ForwardPart {
             stream,
             queue,
             max_backlog,
-        }));
+            starts_at_end: self.starts_at_end,
+        });
+        add_part(worker, part, self.starts_at_end);
         self.jobs.add_to(worker, handler);
     }
 }

@@ -322,6 +322,7 @@ impl Client {
         let events = self.store.stream("events")?;
         let offset = events.publish(&0).await?;
         engine.register_consumer("events", "reader").await?;
+        engine.register_consumer_at_end("events", "reader").await?;
         events.save_offset("reader", offset).await?;
         engine
             .record_consumer_failure("events", "reader", offset, offset + 1, "failed")

@@ -1,0 +1,54 @@
+//! Starting a new consumer at the end of its stream.
+//!
+//! Offset 0 doesn't prove that a consumer is new: it may have started on an empty stream, or have
+//! been rewound. Only the engine's registration tells these apart. A consumer with `start_at_end`
+//! must therefore call [`skip_history`] before anything else registers it at 0.
+
+use super::{ConsumerPart, MAX_RETRY_DELAY, MIN_RETRY_DELAY};
+use crate::backoff::Backoff;
+use crate::engine::Engine;
+use crate::error::Result;
+use crate::stream::Stream;
+use crate::worker::{Shared, catch_engine_panic};
+
+/// Registers a consumer at the end of the stream, unless the store already knows it.
+pub(super) async fn skip_history<E: Engine>(stream: &Stream<E>, consumer: &str) -> Result<()> {
+    // In the common case, a read saves us the write.
+    if stream.get_offset(consumer).await? > 0 {
+        return Ok(());
+    }
+    let engine = stream.engine_if_open()?;
+    engine
+        .register_consumer_at_end(stream.name(), consumer)
+        .await
+}
+
+impl<E: Engine> ConsumerPart<E> {
+    /// Applies `start_at_end`, if it is set.
+    pub(super) async fn skip_history_if_new(&self) -> Result<()> {
+        if self.starts_at_end {
+            skip_history(&self.stream, &self.consumer).await?;
+        }
+        Ok(())
+    }
+
+    /// Applies `start_at_end`, retrying on errors. Returns `false` if shutdown begins first.
+    pub(super) async fn fix_start(&self, shared: &Shared<E>) -> Result<bool> {
+        let stream = self.stream.name();
+        let consumer = &*self.consumer;
+        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+        let warn =
+            |error: &str| tracing::warn!(error, stream, consumer, "registering a consumer failed");
+        loop {
+            let result = tokio::select! {
+                biased;
+                () = shared.stop.cancelled() => return Ok(false),
+                result = catch_engine_panic(self.skip_history_if_new()) => result,
+            };
+            let registered = shared.ok_or_back_off(result, &mut backoff, warn).await?;
+            if registered.is_some() {
+                return Ok(true);
+            }
+        }
+    }
+}
