@@ -15,6 +15,7 @@ mod keyed;
 mod kit;
 mod last_attempts;
 mod long_suspects;
+mod offset_saves;
 mod panics;
 mod per_commit;
 mod prefetch;
@@ -58,6 +59,7 @@ use keyed::*;
 use kit::*;
 use last_attempts::*;
 use long_suspects::*;
+use offset_saves::*;
 use panics::*;
 use per_commit::*;
 use prefetch::*;
@@ -207,6 +209,9 @@ alkstore_macros::cases! {
     no_batch_is_empty,
     a_batch_starts_beside_an_open_transaction,
     a_stuck_consumer_follows_its_saved_offset,
+    an_idle_consumer_checks_its_offset_before_the_next_event,
+    a_consumer_notices_an_offset_that_moved_during_its_handler,
+    #[needs(StoppedClock)] a_lost_reply_to_an_offset_save_repeats_no_event,
     #[needs(Policies)] only_the_former_consumer_by_key_takes_an_outbox,
     one_bad_job_kills_no_other_of_its_batch,
     #[needs(CancelInTx)] a_batch_in_a_transaction_commits_only_what_is_done,

@@ -103,6 +103,8 @@
 //! - With a single writer, override [`Backend::max_transactions`] and
 //!   [`Backend::leases_are_paused`].
 //! - If you can't notify other processes, override [`Backend::hears_all_wakes`].
+//! - If [`Streams::advance_offset`] is one statement, override
+//!   [`Streams::advances_offsets_atomically`].
 //!
 //! # Rules for all methods
 //!

@@ -230,6 +230,10 @@ impl Streams for Postgres {
         inner.returns_row(scope, advance, arguments).await
     }
 
+    fn advances_offsets_atomically(&self) -> bool {
+        !self.inner().pool.is_closed_by_application()
+    }
+
     async fn rewind_offset(
         &self,
         scope: Scope<'_>,

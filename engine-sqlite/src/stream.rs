@@ -191,6 +191,11 @@ impl Streams for Sqlite {
             .await
     }
 
+    fn advances_offsets_atomically(&self) -> bool {
+        // The write doesn't use the pool, so it wouldn't notice that the application has closed it.
+        !self.pool().is_closed()
+    }
+
     async fn rewind_offset(
         &self,
         scope: Scope<'_>,

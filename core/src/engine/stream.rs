@@ -206,8 +206,8 @@ pub trait Streams: Backend {
     /// `false`. A consumer without a saved offset is at 0, and `to` is always greater than `from`.
     ///
     /// **Optional** (performance). The default calls [`Streams::find_offset`] and then
-    /// [`Streams::save_offset`], which is atomic because the store only calls this method in a
-    /// transaction.
+    /// [`Streams::save_offset`], which is only atomic in a transaction. The store therefore calls
+    /// this method in one, unless [`Streams::advances_offsets_atomically`] returns `true`.
     fn advance_offset(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -227,6 +227,18 @@ pub trait Streams: Backend {
             }
             self.save_offset(scope, stream, consumer, to).await
         }
+    }
+
+    /// Returns whether the store may call [`Streams::advance_offset`] with [`Scope::AutoCommit`].
+    /// A consumer without a transaction then needs only that one call per event of a backlog.
+    ///
+    /// **Optional** (performance). The default returns `false`.
+    ///
+    /// Return `true` only if you override `advance_offset` with an atomic compare-and-set. The store
+    /// asks before and after each handler call. Return `false` once you can no longer begin
+    /// transactions, so that consumers stop as they otherwise would.
+    fn advances_offsets_atomically(&self) -> bool {
+        false
     }
 
     /// Moves a consumer back to `offset`, which is at least 0, and resets its stored attempts. The

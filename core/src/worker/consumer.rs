@@ -48,7 +48,7 @@ use chunk::Chunk;
 use count::AttemptCount;
 use retry::Handled;
 
-pub(crate) use chunk::{Process, for_batches, for_events};
+pub(crate) use chunk::{LastSave, Process, for_batches, for_events};
 pub(crate) use options::Rules;
 pub use options::SkippedEvent;
 pub(crate) use pulse::Pulse;
@@ -76,6 +76,7 @@ pub(crate) struct ConsumerPart<E: Engine> {
     pub(crate) in_tx: bool,
     pub(crate) process: Process<E>,
     pub(crate) pulse: Pulse,
+    pub(crate) last_save: LastSave,
     /// Set while a drain is waiting out a delay that the handler requested.
     pub(crate) postponed: Mutex<Option<drain::Postponement>>,
 }

@@ -25,8 +25,8 @@ impl Statements {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
         let attempts = format!("SELECT {schema}.find_attempts($1, $2) AS attempts");
         Self {
-            advance: advance(schema),
-            advance_first: advance_first(schema),
+            advance: advance(schema).with_any_planner(),
+            advance_first: advance_first(schema).with_any_planner(),
             rewind: rewind(schema),
             register: register(schema),
             register_at_end: register_at_end(schema),

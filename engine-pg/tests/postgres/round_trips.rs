@@ -148,6 +148,32 @@ async fn an_operation_takes_one_round_trip() {
 }
 
 #[tokio::test]
+async fn a_consumer_with_a_backlog_takes_one_round_trip_per_event() {
+    let Some(server) = PostgresServer::start_or_skip(&ServerOptions::new()) else {
+        return;
+    };
+    let database = server.create_database();
+    let relay = Relay::to(server.address());
+    let url = relay.url(&database);
+    let store = Store::new(options().pool(1).open(&url).await.unwrap());
+    let stream = store.stream("stream").unwrap().typed();
+    stream.each(&[(); 20]).send().await.unwrap();
+    let (sender, starts) = std::sync::mpsc::channel();
+    let worker = store.worker("w", relay.clone());
+    let worker = worker.handle(stream.consumer("c"), async move |event, ()| {
+        Ok(sender.send(event.state.round_trips())?)
+    });
+    assert_eq!(worker.drain_now().await.unwrap().done, 20);
+    assert_eq!(stream.get_offset("c").await.unwrap(), 20);
+    // A slow save is followed by a read of the offset, so the smallest count is compared.
+    let starts = Vec::from_iter(starts.try_iter());
+    assert_eq!(
+        starts.windows(2).map(|pair| pair[1] - pair[0]).min(),
+        Some(1)
+    );
+}
+
+#[tokio::test]
 async fn common_reads_run_one_statement_on_the_applications_pool() {
     let Some(server) = PostgresServer::start_or_skip(&ServerOptions::new()) else {
         return;

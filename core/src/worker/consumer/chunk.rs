@@ -1,7 +1,8 @@
 //! Calling a consumer's handler and committing the new offset.
 
 use std::iter::once;
-use std::sync::Arc;
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -10,8 +11,9 @@ use tokio::time::{Instant, timeout};
 use tracing::{Instrument as _, Span};
 
 use super::{ConsumerPart, LEASE_S};
-use crate::engine::{Engine, StreamEvent, TxOwner};
+use crate::engine::{Engine, Scope, StreamEvent, TxOwner, locked};
 use crate::error::{Error, Result};
+use crate::faults::Write;
 use crate::tx::Tx;
 use crate::worker::setup::warn_if_long;
 use crate::worker::untyped::{EventBatchHandler, EventHandler};
@@ -19,6 +21,26 @@ use crate::worker::{Failure, Outcome, Shared};
 
 /// After this long, a `per_commit` batch commits instead of starting another event.
 const MAX_TIME: Duration = Duration::from_millis(200);
+/// How long a save vouches for the offset. This covers a slow commit, but is far shorter than the
+/// lease that must expire before another instance takes over from a frozen one.
+const SAVE_TRUSTED_FOR: Duration = Duration::from_millis(100);
+
+/// The offset that this instance last saved without a transaction, and when it sent that write.
+#[derive(Default)]
+pub(crate) struct LastSave(Mutex<Option<(i64, Instant)>>);
+
+impl LastSave {
+    /// Returns whether `offset` has only just been saved, and forgets the save. A retry must read
+    /// the offset again, because a save whose reply was lost may have moved it.
+    fn take_if_recent(&self, offset: i64) -> bool {
+        let last = locked(&self.0).take();
+        last.is_some_and(|(saved, sent_at)| saved == offset && sent_at.elapsed() < SAVE_TRUSTED_FOR)
+    }
+
+    fn record(&self, offset: i64, sent_at: Instant) {
+        *locked(&self.0) = Some((offset, sent_at));
+    }
+}
 
 /// The events that a consumer processes in one commit.
 #[derive(Clone)]
@@ -196,8 +218,8 @@ fn span_in_batch<E: Engine>(shared: &Shared<E>, event: &StreamEvent, is_batch: b
     }
 }
 
-/// A pending update of the consumer's offset. The transaction begins before a `handle_tx` handler
-/// runs, or after a `handle` handler returns.
+/// A pending update of the consumer's offset. A `handle_tx` handler's transaction begins before it
+/// runs. For a `handle` handler, we check the offset before the call and save it afterwards.
 struct Commit<'p, E: Engine> {
     part: &'p ConsumerPart<E>,
     shared: &'p Shared<E>,
@@ -230,16 +252,47 @@ impl<'p, E: Engine> Commit<'p, E> {
                 tx.keep_while(part.pulse.is_responsive());
             }
             commit.tx = Some(tx);
-        } else if part
-            .stream
-            .get_offset(&part.consumer)
-            .await
-            .map_err(Processed::NotStarted)?
-            != from
-        {
+        } else if !commit.is_current().await.map_err(Processed::NotStarted)? {
             return Err(Processed::Moved);
         }
         Ok(commit)
+    }
+
+    /// Returns whether the saved offset is still the expected one.
+    async fn is_current(&mut self) -> Result<bool> {
+        let part = self.part;
+        let engine = self.shared.store.engine_if_open()?;
+        if part.last_save.take_if_recent(self.offset) && engine.advances_offsets_atomically() {
+            return Ok(true);
+        }
+        Ok(part.stream.get_offset(&part.consumer).await? == self.offset)
+    }
+
+    /// Advances the offset without a transaction. Returns `false` if it was changed elsewhere.
+    async fn save(&mut self, to: i64) -> Result<bool> {
+        let part = self.part;
+        let store = &self.shared.store;
+        // Queue behind the handlers' transactions. If we waited for a connection instead, a timeout
+        // would make the handler run again.
+        self.permit = store.handler_limits().transaction_permit().await;
+        let engine = store.engine_if_open()?;
+        // Offer the crash explorer the same points as a transaction, so that trials have the same
+        // names on every engine.
+        let begin = pin!(async { Ok::<_, Error>(()) });
+        store.with_fault_point(Write::Begin, begin).await?;
+        let _open = store
+            .fault_injector()
+            .map(|injector| injector.open_transaction());
+        // Start timing before the write, or we would miss a freeze while its reply is on the way.
+        let sent_at = Instant::now();
+        let (stream, consumer) = (part.stream.name(), &*part.consumer);
+        let write =
+            pin!(engine.advance_offset(Scope::AutoCommit, stream, consumer, self.offset, to));
+        let is_saved = store.with_fault_point(Write::Commit, write).await?;
+        if is_saved {
+            part.last_save.record(to, sent_at);
+        }
+        Ok(is_saved)
     }
 
     async fn advance(&mut self, to: i64) -> Result<Tx<E>, Processed> {
@@ -293,6 +346,13 @@ impl<'p, E: Engine> Commit<'p, E> {
     async fn commit(mut self, last: i64, left: Vec<StreamEvent>) -> Result<Processed, Failure> {
         let committed = Processed::Committed { left };
         let Some(mut tx) = self.tx.take() else {
+            if self.shared.store.engine().advances_offsets_atomically() {
+                return Ok(match self.save(last).await {
+                    Ok(true) => committed,
+                    Ok(false) => Processed::Moved,
+                    Err(error) => Processed::NotStarted(error),
+                });
+            }
             return Ok(match self.advance(last).await {
                 Ok(tx) => tx
                     .commit()

@@ -241,6 +241,7 @@ impl<E: Engine, T, M> Consumer<E, T, M> {
             in_tx,
             process,
             pulse: Default::default(),
+            last_save: Default::default(),
             postponed: Default::default(),
         });
         add_part(worker, part, starts_at_end);
