@@ -76,8 +76,8 @@ pub(super) async fn examine(
                     "{lag} events behind, the oldest unread for {}{attempts}",
                     duration(age)
                 ),
-                "check the consumer's log for a failing event, or delete the consumer if it is \
-                 unused",
+                "check the consumer's log for a failing event, use `batches` if it is too slow, or \
+                 delete the consumer if it is unused",
             );
         }
     }
