@@ -89,6 +89,7 @@ alkstore_macros::cases! {
     a_batch_has_a_result_for_each_job,
     a_worker_fires_schedules_and_sweeps,
     each_attempt_can_be_wrapped,
+    a_second_wrapper_wraps_the_first,
     a_panic_fails_one_attempt,
     a_panic_of_a_payload_fails_one_job_of_a_batch,
     an_attempt_over_its_limit_fails,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use alkstore::worker::{Done, Outcome, Summary};
 use alkstore::{EnqueueOpts, Error, JobState, QueueOpts, StopToken};
 
+use super::sources::Calls;
 use super::{Running, all_ended, job, jobs, jobs_with_long_backoff, put};
 use crate::Harness;
 use crate::support::{assert_invalid_argument, error_of, eventually, within};
@@ -286,6 +287,53 @@ pub(super) async fn each_attempt_can_be_wrapped<H: Harness>(h: &H) {
         assert_eq!(running.stop(h).await.done, 2);
         assert_eq!(seen.load(Ordering::SeqCst), 2);
     }
+}
+
+/// Job 1 passes through both wrappers, the outer one refuses job 2, and the inner one panics at job 3.
+// Guarantees: K17
+pub(super) async fn a_second_wrapper_wraps_the_first<H: Harness>(h: &H) {
+    const OUTER: i64 = 10;
+    const INNER: i64 = 20;
+    const HANDLER: i64 = 30;
+    let store = h.open().await;
+    let queue = jobs(&store);
+    put(&queue, [1, 2, 3]).await;
+    let calls = Calls::default();
+    let (inner, outer) = (calls.clone(), calls.clone());
+    let worker = store
+        .worker("w", calls.clone())
+        .handle(queue.slots(1), async |attempt, n| {
+            attempt.state.add(&[HANDLER, n]);
+            Ok(Done)
+        })
+        .around(move |job, attempt| {
+            let n: i64 = job.payload_as().unwrap();
+            inner.add(&[INNER, n]);
+            assert_ne!(n, 3);
+            attempt
+        })
+        .around(move |job, attempt| {
+            let outer = outer.clone();
+            async move {
+                let n: i64 = job.payload_as()?;
+                outer.add(&[OUTER, n]);
+                if n != 2 {
+                    let result = attempt.await;
+                    assert_eq!(result.is_err(), n == 3);
+                }
+                Ok(Outcome::Done)
+            }
+        });
+    assert_eq!(within(h, worker.drain_now()).await.unwrap().done, 3);
+    let expected = [
+        [OUTER, 1],
+        [INNER, 1],
+        [HANDLER, 1],
+        [OUTER, 2],
+        [OUTER, 3],
+        [INNER, 3],
+    ];
+    assert_eq!(calls.all(), expected);
 }
 
 /// An attempt that does not end in time, and not after its token was cancelled, has failed.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tracing::Span;
 
+use super::failure::catch_panic;
 use super::handler::AttemptResult;
 use super::health::{Health, HealthGuard};
 use super::jobs::state::Prefetch;
@@ -129,6 +130,10 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// but the handler starts without waiting for the wrappers. A wrapper can only exclude its job
     /// from the batch by returning immediately.
     ///
+    /// Each call wraps the earlier wrappers, so the one added last starts first and finishes last.
+    /// It sees a panic in an inner wrapper as an error. If it drops the attempt without polling it,
+    /// the inner wrappers aren't called.
+    ///
     /// ```
     /// # use alkstore::{Engine, Result, StopToken, Store};
     /// # async fn example<E: Engine>(store: Store<E>) -> Result<()> {
@@ -148,7 +153,12 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         F: Fn(Arc<Job>, BoxFuture<'static, AttemptResult>) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = AttemptResult> + Send + 'static,
     {
-        self.around = Some(Arc::new(move |job, attempt| {
+        let inner = self.around.take();
+        self.around = Some(Arc::new(move |job: Arc<Job>, attempt| {
+            let attempt = match &inner {
+                Some(inner) => wrap(Arc::clone(inner), Arc::clone(&job), attempt),
+                None => attempt,
+            };
             Box::pin(wrapper(job, attempt))
         }));
         self
@@ -291,6 +301,16 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         }
         queues
     }
+}
+
+/// Calls `wrapper` only once the result is polled, so that it runs in the context that an outer
+/// wrapper has set up.
+fn wrap(
+    wrapper: Around,
+    job: Arc<Job>,
+    attempt: BoxFuture<'static, AttemptResult>,
+) -> BoxFuture<'static, AttemptResult> {
+    Box::pin(catch_panic(async move { wrapper(job, attempt).await }))
 }
 
 fn queues<E: Engine>(parts: &[Part<E>]) -> impl Iterator<Item = &Queue<E>> {
