@@ -29,6 +29,7 @@ mod stop;
 mod suspect_events;
 mod transaction;
 mod trim;
+mod until_idle;
 mod upkeep;
 
 use std::sync::Arc;
@@ -73,6 +74,7 @@ use stop::*;
 use suspect_events::*;
 use transaction::*;
 use trim::*;
+use until_idle::*;
 use upkeep::*;
 
 alkstore_macros::cases! {
@@ -120,6 +122,17 @@ alkstore_macros::cases! {
     a_dropped_run_releases_its_jobs,
     a_handler_that_ignores_its_token_is_dropped,
     a_worker_ends_with_its_store,
+
+    run_until_idle_follows_work_between_sources,
+    run_until_idle_uses_other_slots_during_a_slow_job,
+    run_until_idle_waits_for_no_delay,
+    #[needs(Policies)] run_until_idle_leaves_blocked_jobs,
+    #[needs(Policies)] run_until_idle_passes_expired_jobs,
+    #[needs(Policies)] run_until_idle_forwards_more_than_one_backlog,
+    #[needs(ConsumerState)] run_until_idle_tries_a_failing_event_once_per_call,
+    run_until_idle_skips_a_consumer_that_runs_elsewhere,
+    run_until_idle_does_maintenance_once,
+    run_until_idle_shuts_down_as_usual,
 
     a_drained_worker_has_nothing_left,
     a_worker_is_drained_through_time,

@@ -52,6 +52,7 @@ mod drain;
 mod failure;
 mod handler;
 mod health;
+mod idle;
 mod jobs;
 mod maintenance;
 mod registration;

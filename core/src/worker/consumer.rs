@@ -121,6 +121,10 @@ impl<E: Engine> ConsumerPart<E> {
                 () = shared.stop.cancelled() => return Ok(()),
                 guard = catch_engine_panic(shared.store.hold_lock(&name, LEASE_S, self.pulse.is_responsive())) => guard,
             };
+            if shared.idle.is_enabled() && matches!(guard, Ok(None)) {
+                // Leave the events to the instance that holds the lock.
+                return Ok(());
+            }
             let Some(guard) = shared
                 .ok_or_back_off(guard, &mut backoff, warn)
                 .await?
@@ -239,6 +243,13 @@ impl<'w, E: Engine> Instance<'w, E> {
                 biased;
                 () = self.shared.stop.cancelled() => return Ok(false),
                 Some(event) = async { pending.pop_front() } => event,
+                round = self.shared.idle.asked() => {
+                    let Some(event) = events.try_recv().await? else {
+                        self.shared.idle.answer(round);
+                        continue;
+                    };
+                    event
+                }
                 event = events.recv() => event.ok_or(Error::Closed)??,
                 Some(_) = rewinds.recv() => {
                     if self.part.stream.get_offset(&self.part.consumer).await? < self.offset {
@@ -247,6 +258,7 @@ impl<'w, E: Engine> Instance<'w, E> {
                     continue;
                 }
             };
+            self.shared.idle.note_work();
             let mut chunk = self.start_chunk(event).await?;
             self.fill(&mut chunk, &mut pending, Some(&mut events))
                 .await?;
@@ -256,7 +268,7 @@ impl<'w, E: Engine> Instance<'w, E> {
                     continue;
                 }
                 let delay = std::mem::take(&mut self.requested_delay);
-                return Ok(delay.is_zero() || !self.shared.stops_within(delay).await);
+                return Ok(delay.is_zero() || self.waits_to_retry(delay).await);
             }
             let handled = self.handle(&chunk).await?;
             self.stores_attempt = false;
@@ -282,6 +294,7 @@ impl<'w, E: Engine> Instance<'w, E> {
     /// Updates the cached offset and, if it changed, resets the per-event retry state.
     fn move_to(&mut self, offset: i64) {
         if offset != self.offset {
+            self.shared.idle.note_success();
             *self = Self {
                 offset,
                 stores_attempt: self.stores_attempt,

@@ -14,6 +14,7 @@ use tracing::Span;
 use super::failure::catch_panic;
 use super::handler::AttemptResult;
 use super::health::{Health, HealthGuard};
+use super::idle::IdleDetector;
 use super::jobs::state::Prefetch;
 use super::maintenance::activity::Unrecorded;
 use super::run::{Part, run};
@@ -233,13 +234,57 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// [`Worker::abort_after`] to return, and then their jobs are released. [`Store::close`] waits
     /// for this to finish.
     pub async fn run(self, stop: impl Into<StopToken>) -> Result<Summary> {
-        let stop = stop.into();
+        self.run_with(stop.into(), IdleDetector::default()).await
+    }
+
+    /// Like [`Worker::run`], but also returns once nothing is running and nothing is ready. Use it
+    /// for a process that cron starts, or to let a serverless database suspend between runs.
+    ///
+    /// It includes work that becomes ready meanwhile, such as the jobs and events that its own
+    /// handlers send. A steady supply therefore keeps it running, so cancel `stop` to limit its time.
+    ///
+    /// - It doesn't wait for delayed jobs, retries or suspended workflows, nor for jobs that are held
+    ///   back by a pause, a rate limit or another process. A partial batch starts at once.
+    /// - If a consumer's handler fails or snoozes an event, that consumer does no more in this call.
+    ///   The next call tries the event again, whatever delay the handler asked for. Attempts add up
+    ///   across calls as they do across restarts.
+    /// - A `handle` consumer is skipped if another instance is running it.
+    /// - If configured, due [schedules](Worker::schedules) fire and [sweeps](Worker::sweep) run once
+    ///   at the start, and [trims](Worker::trim) once at the end. Their intervals are ignored.
+    ///
+    /// # Errors
+    ///
+    /// Same as for [`Worker::run`]. In addition, if a queue's, a consumer's or a maintenance task's
+    /// database calls keep failing for ten seconds, the worker shuts down and returns the last error.
+    /// A failed handler isn't an error, but is counted in the summary.
+    ///
+    /// # Cancel safety
+    ///
+    /// Same as for [`Worker::run`].
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Result, StopToken, Store, TypedQueue};
+    /// # async fn example<E: Engine>(store: Store<E>, mail: TypedQueue<E, String>) -> Result<()> {
+    /// let worker = store.worker("nightly", ()).handle(mail.slots(8), async |_, _to| Ok(()));
+    /// let summary = worker.schedules().run_until_idle(StopToken::new()).await?;
+    /// println!("{} done, {} to retry", summary.done, summary.retried);
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias = "burst", alias = "run_once")]
+    pub async fn run_until_idle(self, stop: impl Into<StopToken>) -> Result<Summary> {
+        self.run_with(stop.into(), IdleDetector::enabled()).await
+    }
+
+    async fn run_with(self, stop: StopToken, idle: IdleDetector) -> Result<Summary> {
         let health = HealthGuard(self.health());
         let background = self.store.background();
         if background.wait_for_spawner(&stop).await.is_none() {
             return Ok(Summary::default());
         }
-        let shared = self.shared(&stop)?;
+        let shared = Shared {
+            idle,
+            ..self.shared(&stop)?
+        };
         let names = queues(&self.parts).map(Queue::shared_name);
         let writes = |part: &Part<E>| matches!(part, Part::Consumer(_) | Part::Schedules);
         let has_other_writers = self.parts.iter().any(writes);
@@ -269,6 +314,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             stop: stop.child(),
             dropped: StopToken::new(),
             cancel: StopToken::new(),
+            idle: IdleDetector::default(),
             limits: self.limits,
             prefetch: self.prefetch,
             max_backlog: self.max_backlog,

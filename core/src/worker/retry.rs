@@ -2,7 +2,8 @@
 //!
 //! A loop returns an error only if the store is closed or the database is gone, and never once
 //! shutdown has begun. It retries all other errors, including engine panics, with backoff and
-//! increasingly rare warnings. A success resets the backoff.
+//! increasingly rare warnings. A success resets the backoff. In `Worker::run_until_idle`, lasting
+//! failures also shut the worker down.
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -23,6 +24,23 @@ impl<E: Engine> Shared<E> {
     /// Passes on a success or a fatal error. For other errors, sleeps until the backoff ends or
     /// shutdown begins, and returns `None` so that the caller can retry.
     pub(crate) async fn ok_or_back_off<T>(
+        &self,
+        result: Result<T>,
+        backoff: &mut Backoff,
+        warn: impl FnOnce(&str),
+    ) -> Result<Option<T>> {
+        if result.is_err() && !self.stop.is_cancelled() && self.idle.note_failure() {
+            if let Err(error) = result {
+                self.idle.give_up(error);
+            }
+            self.stop.cancel();
+            return Ok(None);
+        }
+        self.ok_or_keep_trying(result, backoff, warn).await
+    }
+
+    /// [`Shared::ok_or_back_off`] for a call that the worker can do without, so it never gives up.
+    pub(crate) async fn ok_or_keep_trying<T>(
         &self,
         result: Result<T>,
         backoff: &mut Backoff,

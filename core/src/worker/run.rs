@@ -14,7 +14,7 @@ use super::jobs::{FINAL_RELEASE_TIMEOUT, QueuePart, settle_leftovers};
 use super::maintenance::activity::Recorder;
 use super::maintenance::trim::TrimPart;
 use super::maintenance::{run_schedules, sweep};
-use super::{Shared, Summary};
+use super::{Shared, Summary, idle};
 use crate::engine::Engine;
 use crate::error::{Error, Result};
 use crate::stop::StopToken;
@@ -63,7 +63,7 @@ impl<E: Engine> Part<E> {
         }
         match self {
             Self::Queue(queue) => Box::pin(queue.run(&leases)).await,
-            Self::Consumer(consumer) => consumer.run(&shared).await,
+            Self::Consumer(consumer) => consumer.run(&shared).await.map(|()| shared.idle.leave()),
             Self::Forward(forward) => forward.run(&leases).await,
             Self::Trim(trim) => trim.run(&shared).await,
             Self::Schedules => run_schedules(&shared).await,
@@ -103,8 +103,18 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
     let mut tasks = JoinSet::new();
     let check = super::setup::MaintenanceCheck::new(&parts);
     let orders = Vec::from_iter(parts.iter().map(|part| part.ordered_by(&parts)));
+    let mut run_once = Vec::new();
     for (part, ordered_by) in std::iter::zip(parts, orders) {
-        tasks.spawn(part.run(Arc::clone(&leases), ordered_by));
+        let is_maintenance = matches!(part, Part::Schedules | Part::Sweep(_) | Part::Trim(_));
+        if is_maintenance && shared.idle.is_enabled() {
+            run_once.push(part);
+        } else {
+            tasks.spawn(part.run(Arc::clone(&leases), ordered_by));
+        }
+    }
+    if shared.idle.is_enabled() {
+        let loops = tasks.len();
+        tasks.spawn(idle::run(Arc::clone(&shared), run_once, loops));
     }
     let mut work = pin!(async {
         let mut result = Ok(());
@@ -141,7 +151,9 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
     };
     Box::pin(settle_leftovers(&leases)).await;
     recorder.finish().await;
-    result.map(|()| shared.counters.summary())
+    result
+        .and(shared.idle.take_result())
+        .map(|()| shared.counters.summary())
 }
 
 struct CancelOnDrop(StopToken);

@@ -10,6 +10,7 @@ use tracing::Span;
 use super::consumer::SuspectEvents;
 use super::handler::AttemptResult;
 use super::health::Health;
+use super::idle::IdleDetector;
 use super::jobs::state::Prefetch;
 use super::maintenance::activity::Unrecorded;
 use super::report::Reporter;
@@ -50,6 +51,8 @@ pub(crate) struct Shared<E: Engine> {
     pub(crate) dropped: StopToken,
     /// Parent of the tokens of all attempts.
     pub(crate) cancel: StopToken,
+    /// Only enabled in `Worker::run_until_idle`.
+    pub(crate) idle: IdleDetector,
     pub(crate) limits: Limits,
     pub(crate) prefetch: Prefetch,
     /// Number of live jobs at which the forwarding of a stream pauses.

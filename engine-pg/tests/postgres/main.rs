@@ -82,6 +82,7 @@ mod triggers;
 mod tx;
 mod tx_programs;
 mod unique;
+mod until_idle;
 mod watermark;
 mod worker;
 mod workers_down;

@@ -131,11 +131,26 @@ impl<E: Engine> ForwardPart<E> {
         let mut backlog =
             Backlog::new(self.max_backlog.unwrap_or(shared.max_backlog), Some(leases));
         while !shared.stop.is_cancelled() {
-            match self.forward_batch(shared, &mut backlog).await? {
+            // Between two counts, a backlog that has emptied still looks full.
+            let round = shared
+                .idle
+                .unanswered()
+                .filter(|_| backlog.pause().is_zero());
+            let forwarded = self.forward_batch(shared, &mut backlog).await?;
+            if forwarded == Forwarded::Batch {
+                shared.idle.note_work();
+                shared.idle.note_success();
+            } else if let Some(round) = round {
+                shared.idle.answer(round);
+            }
+            match forwarded {
                 Forwarded::Batch => tokio::task::yield_now().await,
                 Forwarded::Paused(pause) => _ = shared.stops_within(pause).await,
                 Forwarded::All => tokio::select! {
                     _ = shared.stops_within(reread) => {}
+                    _ = shared.idle.asked() => {
+                        shared.stops_within(backlog.pause()).await;
+                    }
                     wake = publishes.recv() => wake.map(drop).ok_or(Error::Closed)?,
                     Some(_) = rewinds.recv() => {}
                 },

@@ -42,6 +42,8 @@ impl<E: Engine> Instance<'_, E> {
             let (pause, attempts_left) = match decision {
                 AttemptDecision::Begin => match self.attempt(chunk).await? {
                     Some(handled) => return Ok(handled),
+                    // `run_until_idle` leaves the retry to its next call.
+                    None if shared.idle.is_enabled() => return Ok(Handled::Stopped),
                     None => (self.next_pause(), None),
                 },
                 AttemptDecision::Wait {
@@ -101,7 +103,12 @@ impl<E: Engine> Instance<'_, E> {
                 self.requested_delay = time;
                 End::Snoozed
             }
-            Ok(Processed::NotStarted(error)) if shared.is_final(&error) => return Err(error),
+            // `run_until_idle` must not mistake an outage for a failing event, and report success.
+            Ok(Processed::NotStarted(error))
+                if shared.is_final(&error) || shared.idle.is_enabled() =>
+            {
+                return Err(error);
+            }
             Ok(Processed::NotStarted(error)) => {
                 let error = format!("{error:#}");
                 shared.record_failure(part.stream.name(), offset, attempt, &error);
@@ -128,6 +135,12 @@ impl<E: Engine> Instance<'_, E> {
         };
         self.record(end, started_at);
         self.refund_attempt().await.map(|()| None)
+    }
+
+    /// Waits out the delay that a batch's handler requested. Returns `false` if the consumer should
+    /// stop instead.
+    pub(super) async fn waits_to_retry(&self, delay: Duration) -> bool {
+        !self.shared.idle.is_enabled() && !self.shared.stops_within(delay).await
     }
 
     /// Returns the delay that the handler requested, or else the next backoff.

@@ -14,6 +14,18 @@ use crate::worker::jobs::leases::Leases;
 const EMPTY_CLAIMS: usize = 100;
 
 impl<E: Engine> QueuePart<E> {
+    /// Returns whether another claim may find a job right away, given the engine's `next_ready`.
+    pub(crate) async fn may_have_ready_job(&self, next: Option<Duration>) -> Result<bool> {
+        Ok(match next {
+            Some(Duration::ZERO) => true,
+            Some(next) if next <= MAX_LOCK_RETRY_DELAY => {
+                let policy = self.queue.policy().await?;
+                !policy.has_rate() || policy.rate.is_none() && next == MAX_LOCK_RETRY_DELAY
+            }
+            _ => false,
+        })
+    }
+
     /// Runs some jobs, if any can run.
     ///
     /// An empty claim doesn't prove that the queue is idle. Each claim only clears a bounded number
@@ -36,15 +48,7 @@ impl<E: Engine> QueuePart<E> {
                     return Ok(PartStatus::Worked);
                 }
                 next = engine.next_ready(name).await?;
-                let is_ready = match next {
-                    Some(Duration::ZERO) => true,
-                    Some(next) if next <= MAX_LOCK_RETRY_DELAY => {
-                        let policy = self.queue.policy().await?;
-                        !policy.has_rate() || policy.rate.is_none() && next == MAX_LOCK_RETRY_DELAY
-                    }
-                    _ => false,
-                };
-                if !is_ready {
+                if !self.may_have_ready_job(next).await? {
                     if next.is_none_or(|next| next > MAX_LOCK_RETRY_DELAY) {
                         empty.remove(name);
                     }

@@ -20,6 +20,7 @@ mod cancels;
 mod claim;
 mod claim_loop;
 mod expired;
+mod idle;
 mod permits;
 mod recovery;
 mod release;

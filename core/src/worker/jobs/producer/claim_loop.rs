@@ -9,6 +9,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 
 use super::claim::CarriedAcks;
+use super::idle::{self, IdleCheck};
 use super::permits::Permits;
 use super::recovery::Recovery;
 use super::suspects::Suspects;
@@ -36,6 +37,7 @@ pub(super) struct ClaimLoop<'a, E: Engine> {
     wakes: Wakes<'a, E>,
     permits: Permits,
     suspects: Suspects,
+    idle: IdleCheck,
     health: Arc<ClaimHealth>,
     pub(super) recovery: Recovery,
     /// Whether most jobs were in groups, in the latest claim that returned any.
@@ -52,6 +54,7 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
             wakes: Wakes::new(&producer.tracker),
             permits: Permits::default(),
             suspects: Suspects::default(),
+            idle: IdleCheck::default(),
             health: health.unwrap_or_default(),
             recovery: Recovery::default(),
             is_mostly_grouped: false,
@@ -122,6 +125,9 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
                 () = tracker.wait_until(State::has_queued_acks), if claims_on_ack => {
                     tracker.update(State::woken);
                 }
+                () = idle::check_due(tracker), if next == Next::AwaitJobs => {
+                    tracker.update(State::woken);
+                }
                 result = woken => {
                     // After an error we know nothing about the queue, so claim in that case too.
                     tracker.update(State::woken);
@@ -157,6 +163,7 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
             yield_now().await;
         }
 
+        let round = idle::answerable_round(tracker);
         let started_at = Instant::now();
         self.health.claim_sent(started_at);
         let jobs = self.producer.claim(max_jobs, acks).await;
@@ -169,6 +176,7 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
             return Ok(());
         }
 
+        self.idle.claimed(self.producer, round, jobs.len()).await?;
         if needs_permit_per_job {
             self.permits.assign(tracker, &mut jobs, reserved).await;
         }
@@ -197,6 +205,7 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
 
         let wait = self.producer.capacity.batch_wait;
         let may_wait = !wait.is_zero()
+            && !tracker.shared.idle.is_enabled()
             && jobs
                 .iter()
                 .all(|job| batches::can_wait(job, &tracker.queue, wait));

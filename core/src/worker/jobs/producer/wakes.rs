@@ -120,7 +120,7 @@ pub(super) async fn subscribe<E: Engine>(
     while !shared.stop.is_cancelled() {
         let result =
             catch_engine_panic(async { shared.store.engine_if_open()?.listen(topic).await }).await;
-        if let Some(receiver) = shared.ok_or_back_off(result, &mut backoff, warn).await? {
+        if let Some(receiver) = shared.ok_or_keep_trying(result, &mut backoff, warn).await? {
             return Ok(receiver);
         }
     }

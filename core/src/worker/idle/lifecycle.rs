@@ -1,0 +1,87 @@
+//! The task that runs maintenance once and shuts the worker down when it is idle.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::engine::{Backoff, Engine};
+use crate::error::Result;
+use crate::scheduler::fire_due;
+use crate::worker::run::Part;
+use crate::worker::{Shared, catch_engine_panic};
+
+/// Bounds of the backoff after a failure, which allow several tries before the worker gives up.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// `loops` is the number of the worker's other parts, which are already running.
+pub(crate) async fn run<E: Engine>(
+    shared: Arc<Shared<E>>,
+    maintenance: Vec<Part<E>>,
+    loops: usize,
+) -> Result<()> {
+    let result = tokio::select! {
+        biased;
+        () = shared.stop.cancelled() => Ok(()),
+        result = Box::pin(until_idle(&shared, &maintenance, loops)) => result,
+    };
+    shared.stop.cancel();
+    result
+}
+
+async fn until_idle<E: Engine>(
+    shared: &Shared<E>,
+    maintenance: &[Part<E>],
+    loops: usize,
+) -> Result<()> {
+    // Schedules and sweeps can make jobs ready, so they come first. Firing schedules again later
+    // would never let the worker finish if a job took longer than its schedule's interval.
+    for part in maintenance {
+        match part {
+            Part::Schedules => {
+                while retry(shared, || fire_due(&shared.store)).await? == Some(Duration::ZERO) {
+                    tokio::task::yield_now().await;
+                }
+            }
+            Part::Sweep(_) => {
+                for queue in &shared.queues {
+                    retry(shared, || queue.sweep_expired()).await?;
+                }
+            }
+            _ => {}
+        }
+    }
+    shared.idle.settle(loops).await;
+    // Trims come last, because they keep the events that consumers have yet to process.
+    for part in maintenance {
+        if let Part::Trim(trim) = part {
+            retry(shared, || trim.trim(shared)).await?;
+        }
+    }
+    loop {
+        // A consumer leaves when its handler fails, which an outage can cause too.
+        retry(shared, || shared.store.ping()).await?;
+        // Don't let shutdown interrupt work that has arrived in the meantime.
+        if !shared.idle.take_has_worked() {
+            return Ok(());
+        }
+        shared.idle.settle(loops).await;
+    }
+}
+
+/// Repeats a call until it succeeds. Never returns if shutdown begins first.
+async fn retry<E: Engine, T, F>(shared: &Shared<E>, call: impl Fn() -> F) -> Result<T>
+where
+    F: Future<Output = Result<T>>,
+{
+    let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+    let warn = |error: &str| tracing::warn!(error, "worker maintenance failed, retrying");
+    while !shared.stop.is_cancelled() {
+        let result = catch_engine_panic(call()).await;
+        if let Some(value) = shared.ok_or_back_off(result, &mut backoff, warn).await? {
+            shared.idle.note_success();
+            return Ok(value);
+        }
+    }
+    pending().await
+}
