@@ -26,7 +26,7 @@ mod options;
 mod pulse;
 mod report;
 mod retry;
-mod start;
+pub(crate) mod start;
 mod suspects;
 
 use std::sync::{Arc, Mutex};
@@ -99,11 +99,6 @@ impl<E: Engine> ConsumerPart<E> {
     }
 
     async fn run_when_elected(&self, shared: &Arc<Shared<E>>) -> Result<()> {
-        // Don't wait for the election. A process that crashed while starting may still hold the
-        // lock, and we would skip the events that are published until its lease expires.
-        if self.starts_at_end && !self.fix_start(shared).await? {
-            return Ok(());
-        }
         if self.in_tx {
             return self.run_until(&StopToken::new(), shared).await;
         }

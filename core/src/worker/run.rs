@@ -9,6 +9,7 @@ use tokio::task::JoinSet;
 
 use super::consumer::ConsumerPart;
 use super::consumer::forward::ForwardPart;
+use super::consumer::start::await_starts;
 use super::jobs::leases::Leases;
 use super::jobs::{FINAL_RELEASE_TIMEOUT, QueuePart, settle_leftovers};
 use super::maintenance::activity::Recorder;
@@ -90,10 +91,14 @@ pub(crate) async fn run<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) 
 }
 
 async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Result<Summary> {
-    // Enable dead job notices first, so that no job can die in this worker without one.
+    let prepare = async {
+        // Enable dead job notices first, so that no job can die in this worker without one.
+        shared.await_death_notices().await?;
+        await_starts(&parts, &shared).await
+    };
     tokio::select! {
         biased;
-        stored = shared.await_death_notices() => stored?,
+        prepared = prepare => prepared?,
         () = shared.dropped.cancelled() => shared.stop.cancel(),
     }
     let _progress = shared.reporter.start(&shared.store)?;

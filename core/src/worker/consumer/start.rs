@@ -7,8 +7,9 @@
 use super::{ConsumerPart, MAX_RETRY_DELAY, MIN_RETRY_DELAY};
 use crate::backoff::Backoff;
 use crate::engine::Engine;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::stream::Stream;
+use crate::worker::run::Part;
 use crate::worker::{Shared, catch_engine_panic};
 
 /// Registers a consumer at the end of the stream, unless the store already knows it.
@@ -31,24 +32,36 @@ impl<E: Engine> ConsumerPart<E> {
         }
         Ok(())
     }
+}
 
-    /// Applies `start_at_end`, retrying on errors. Returns `false` if shutdown begins first.
-    pub(super) async fn fix_start(&self, shared: &Shared<E>) -> Result<bool> {
-        let stream = self.stream.name();
-        let consumer = &*self.consumer;
-        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
-        let warn =
-            |error: &str| tracing::warn!(error, stream, consumer, "registering a consumer failed");
-        loop {
-            let result = tokio::select! {
-                biased;
-                () = shared.stop.cancelled() => return Ok(false),
-                result = catch_engine_panic(self.skip_history_if_new()) => result,
-            };
-            let registered = shared.ok_or_back_off(result, &mut backoff, warn).await?;
-            if registered.is_some() {
-                return Ok(true);
+/// Applies `start_at_end` to all parts. This must come before any handler runs, or a consumer could
+/// skip the events that its own worker has just published.
+pub(crate) async fn fix_starts<E: Engine>(parts: &[Part<E>]) -> Result<()> {
+    for part in parts {
+        match part {
+            Part::Consumer(part) => part.skip_history_if_new().await?,
+            Part::Forward(part) if part.starts_at_end => {
+                skip_history(&part.stream, part.consumer()).await?;
             }
+            _ => {}
         }
+    }
+    Ok(())
+}
+
+/// Like [`fix_starts`], but retries transient errors until the worker stops.
+pub(crate) async fn await_starts<E: Engine>(parts: &[Part<E>], shared: &Shared<E>) -> Result<()> {
+    let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+    let warn = |error: &str| tracing::warn!(error, "registering a consumer failed");
+    loop {
+        let result = tokio::select! {
+            biased;
+            result = catch_engine_panic(fix_starts(parts)) => result,
+            () = shared.stop.cancelled() => return Ok(()),
+        };
+        if !result.as_ref().is_err_and(Error::is_transient) {
+            return result;
+        }
+        shared.ok_or_back_off(result, &mut backoff, warn).await?;
     }
 }

@@ -167,8 +167,7 @@ impl<E: Engine, T, M> Consumer<E, T, M> {
     /// On Postgres, appended events can't get their offsets while a transaction that has called
     /// `publish_tx` on the stream is open. Those still without one at the start are delivered too.
     ///
-    /// If the engine doesn't support this option, a new consumer receives nothing. The worker logs
-    /// the error and retries, and a drain returns it.
+    /// If the engine doesn't support this option, the worker returns an error when it starts.
     ///
     /// ```
     /// # use alkstore::{Engine, Store, TypedStream};
@@ -244,15 +243,8 @@ impl<E: Engine, T, M> Consumer<E, T, M> {
             last_save: Default::default(),
             postponed: Default::default(),
         });
-        add_part(worker, part, starts_at_end);
+        worker.parts.push(part);
     }
-}
-
-/// Adds a consumer's part. A drain runs the parts in order, so one that starts at the end goes
-/// first. Otherwise it would skip the events that the drain's own jobs publish.
-fn add_part<E: Engine, S>(worker: &mut Worker<E, S>, part: Part<E>, starts_at_end: bool) {
-    let position = if starts_at_end { 0 } else { worker.parts.len() };
-    worker.parts.insert(position, part);
 }
 
 impl<E, S, T> Source<E, S> for Consumer<E, T>
@@ -359,7 +351,7 @@ where
             max_backlog,
             starts_at_end: self.starts_at_end,
         });
-        add_part(worker, part, self.starts_at_end);
+        worker.parts.push(part);
         self.jobs.add_to(worker, handler);
     }
 }
