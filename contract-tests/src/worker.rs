@@ -1,6 +1,7 @@
 //! Workers.
 
 mod attempts;
+mod backlog;
 mod blocked_batches;
 mod cancellation;
 mod cleanup;
@@ -46,6 +47,7 @@ use crate::Harness;
 use crate::support::{assert_invalid_argument, error_of, eventually, never, within};
 
 use attempts::*;
+use backlog::*;
 use blocked_batches::*;
 use cancellation::*;
 use cleanup::*;
@@ -114,6 +116,7 @@ alkstore_macros::cases! {
     an_outbox_outlasts_an_outage_of_a_day,
     #[needs(StoppedClock)] retries_last_for_the_given_time_and_then_end,
     retry_for_is_stored_as_attempts,
+    #[needs(Policies)] a_backlog_keeps_its_limit_and_order_across_instances,
     #[needs(ScheduleRules)] retry_for_applies_to_schedules,
     #[needs(Sagas, DeathNotices)] retry_for_applies_to_compensations_and_death_notices,
 

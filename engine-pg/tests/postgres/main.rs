@@ -28,6 +28,7 @@ mod fan_ins;
 mod first_uses;
 mod freeze;
 mod group_heads;
+mod hand_over;
 mod handler_acks;
 mod handlers_in_tx;
 mod harness;

@@ -214,6 +214,10 @@ impl<J: Clone> State<J> {
         has_work || self.is_shutting_down
     }
 
+    pub(crate) fn holds_jobs(&self) -> bool {
+        !self.jobs.is_empty()
+    }
+
     pub(crate) fn keys(&self) -> Vec<Key> {
         self.jobs.keys().copied().collect()
     }

@@ -108,12 +108,11 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
             let changed = tracker.wait_until(|state| state.next() != next);
             // Acking a grouped job makes its successor ready. Don't wait for the wake that follows
             // the ack, because the two could then no longer share a commit.
-            let claims_on_ack = next == Next::AwaitJobs
-                && (self.is_mostly_grouped || self.producer.hand_over.is_on())
-                && self.shares_commit();
+            let claims_on_ack =
+                (self.is_mostly_grouped || self.producer.hand_over.is_on()) && self.shares_commit();
             let woken = async {
                 match next {
-                    Next::AwaitJobs => self.wakes.idle().await,
+                    Next::AwaitJobs => self.wakes.idle(claims_on_ack).await,
                     Next::AwaitCapacityOrWake => self.wakes.recv().await,
                     _ => std::future::pending().await,
                 }
@@ -122,9 +121,6 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
                 biased;
                 () = self.recovery.due() => return Ok(()),
                 () = changed => {}
-                () = tracker.wait_until(State::has_queued_acks), if claims_on_ack => {
-                    tracker.update(State::woken);
-                }
                 () = idle::check_due(tracker), if next == Next::AwaitJobs => {
                     tracker.update(State::woken);
                 }

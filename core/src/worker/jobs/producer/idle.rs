@@ -22,7 +22,7 @@ const EMPTY_CLAIMS: usize = 100;
 /// Waits until the queue should claim in order to answer a round.
 pub(super) async fn check_due<E: Engine>(tracker: &Tracker<E>) {
     tracker.shared.idle.asked().await;
-    while !tracker.read(State::keys).is_empty() {
+    while tracker.read(State::holds_jobs) {
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -30,7 +30,7 @@ pub(super) async fn check_due<E: Engine>(tracker: &Tracker<E>) {
 /// Returns the round that a claim could answer if it started now.
 pub(super) fn answerable_round<E: Engine>(tracker: &Tracker<E>) -> Option<Round> {
     let round = tracker.shared.idle.unanswered()?;
-    tracker.read(State::keys).is_empty().then_some(round)
+    (!tracker.read(State::holds_jobs)).then_some(round)
 }
 
 #[derive(Default)]

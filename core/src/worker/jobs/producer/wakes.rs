@@ -15,13 +15,17 @@ use crate::engine::{Engine, Topic};
 use crate::error::{Error, Result};
 use crate::wake::WakeReceiver;
 use crate::worker::catch_engine_panic;
-use crate::worker::jobs::tracker::Tracker;
+use crate::worker::jobs::tracker::{State, Tracker};
 
 /// Even with reliable wakes we look again after this long, in case the database's clock has jumped.
 pub(super) const MAX_SLEEP: Duration = Duration::from_secs(120);
 
 /// A busy queue is woken again within this time, which saves asking when its next job is due.
 const BUSY_WINDOW: Duration = Duration::from_millis(5);
+
+/// Replaces [`BUSY_WINDOW`] while the next ack will bring a claim anyway. A delayed job can start this
+/// much later.
+const ACK_WINDOW: Duration = Duration::from_millis(50);
 
 /// The back-off after a failure to claim or subscribe: quick for a dropped connection, and gentle
 /// on a database that is starting up.
@@ -68,7 +72,10 @@ impl<'a, E: Engine> Wakes<'a, E> {
     }
 
     /// Waits for a wake, or until the next job is due.
-    pub(super) async fn idle(&mut self) -> Result<()> {
+    ///
+    /// With `ends_on_ack`, a queued ack counts as a wake. It doesn't interrupt a query, because
+    /// dropping one can cost its connection.
+    pub(super) async fn idle(&mut self, ends_on_ack: bool) -> Result<()> {
         let queue = &self.tracker.queue;
         let engine = queue.engine_if_open()?;
         // A job that was due may have been locked, in which case only `next_ready` knows how soon
@@ -78,9 +85,14 @@ impl<'a, E: Engine> Wakes<'a, E> {
         } else {
             engine.idle_time(queue.shared_name())
         };
-        let ask_in = idle_time.min(engine.reread_interval()).max(BUSY_WINDOW);
+        let is_busy = ends_on_ack && self.tracker.read(State::holds_jobs);
+        let window = if is_busy { ACK_WINDOW } else { BUSY_WINDOW };
+        let ask_in = idle_time.min(engine.reread_interval()).max(window);
         let mut poll_at = Instant::now() + BUSY_WINDOW + engine.reread_interval();
-        if self.is_woken_by(Instant::now() + ask_in).await? {
+        if self
+            .is_woken_by(Instant::now() + ask_in, ends_on_ack)
+            .await?
+        {
             return Ok(());
         }
         // Counting from the request makes the next claim reach the database just as the job is due.
@@ -88,7 +100,7 @@ impl<'a, E: Engine> Wakes<'a, E> {
         let due_in = catch_engine_panic(engine.next_ready(queue.shared_name())).await?;
         let due_at = asked_at + due_in.unwrap_or(MAX_SLEEP).min(MAX_SLEEP);
         loop {
-            let is_woken = self.is_woken_by(due_at.min(poll_at)).await?;
+            let is_woken = self.is_woken_by(due_at.min(poll_at), ends_on_ack).await?;
             let is_subscribed = matches!(self.subscription, Subscription::Active(_));
             let must_poll = !is_subscribed || !engine.hears_all_wakes();
             self.was_due = Instant::now() >= due_at;
@@ -99,10 +111,14 @@ impl<'a, E: Engine> Wakes<'a, E> {
         }
     }
 
-    async fn is_woken_by(&mut self, deadline: Instant) -> Result<bool> {
-        let Ok(wake) = timeout_at(deadline, self.recv()).await else {
-            return Ok(false);
+    async fn is_woken_by(&mut self, deadline: Instant, ends_on_ack: bool) -> Result<bool> {
+        let tracker = self.tracker;
+        let wake = tokio::select! {
+            biased;
+            () = tracker.wait_until(State::has_queued_acks), if ends_on_ack => return Ok(true),
+            wake = timeout_at(deadline, self.recv()) => wake,
         };
+        let Ok(wake) = wake else { return Ok(false) };
         self.woken_at = Some(Instant::now());
         wake.map(|()| true)
     }
