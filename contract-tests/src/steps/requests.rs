@@ -178,6 +178,25 @@ pub(super) async fn a_request_reaches_a_dead_child<H: Harness>(h: &H) {
     }
 }
 
+// Guarantees: WC6
+pub(super) async fn a_parent_with_a_dead_child_can_be_cancelled<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let children = runs.children();
+    let parent = runs.worker(async move |mut run, _, _| {
+        run.call::<()>("pay out", children.job(&1), HOUR)
+            .await?
+            .ok();
+        run.sleep("wait", DAY).await
+    });
+    let id = runs.send(0).await;
+    runs.drain(&parent, NOW).await;
+    let child = runs.children().claim_one("w").await.unwrap().unwrap();
+    assert!(child.fail(None).await.unwrap());
+    runs.drain(&parent, NOW).await;
+    runs.cancel(id).await;
+    assert_eq!(runs.drain(&parent, NOW).await.cancelled, 1);
+}
+
 /// No worker runs the parent or its child after the request.
 // Guarantees: WC13
 pub(super) async fn a_request_reaches_awaited_children_at_once<H: Harness>(h: &H) {

@@ -97,7 +97,8 @@ pub(crate) async fn forward_request<E: Engine>(
             }
             children.push((child, outcome == CancelOutcome::Dead));
         }
-        for (child, is_dead) in children {
+        // Without sagas we can't read a child's joins. A live child forwards the request when it runs.
+        for (child, is_dead) in children.into_iter().filter(|_| engine.has_sagas()) {
             open.extend(awaited_joins(engine, scope.reborrow(), child, is_dead).await?);
         }
         reached.queues.push(fan_in.member_queue);
