@@ -5,8 +5,8 @@
 -- detects such a request, and then takes a new id:
 --
 -- - While a sender's transaction is open, it holds a shared advisory lock for the job.
--- - A request may also commit after the replacement's snapshot. Requests for replaceable jobs therefore
---   get the numbers -1 to -8. Inserting those numbers finds them, because a primary key sees all rows.
+-- - A request may also commit after the replacement's snapshot. Such a sender therefore uses one of the
+--   numbers -1 to -8. Inserting those numbers finds the request, because a primary key sees all rows.
 
 -- `kind` is `request`, `signal` or a request's number. The workflow id 0 stands for all of the queue's jobs.
 CREATE OR REPLACE FUNCTION {schema}.sender_lock(kind text, of_queue text, workflow_id bigint) RETURNS bigint
@@ -14,28 +14,44 @@ LANGUAGE sql IMMUTABLE AS {quote}
     SELECT hashtextextended({name} || ' ' || kind || ' ' || of_queue COLLATE "C", workflow_id)
 {quote};
 
--- Takes the sender's lock, if the job has a key and could still be replaced. Returns whether it took the
--- job's own lock. A transaction that holds too many for the server's lock table takes the queue's instead.
+-- Locks a running or dead job, so that it can't become pending before we commit. Returns whether it did.
+CREATE OR REPLACE FUNCTION {schema}.pin_job(job bigint) RETURNS boolean
+LANGUAGE plpgsql {generic_planner} SET enable_sort = off AS {quote}
+BEGIN
+    PERFORM FROM {schema}.jobs WHERE id = job AND NOT ({is_replaceable}) FOR SHARE SKIP LOCKED;
+    IF NOT FOUND THEN
+        PERFORM FROM {schema}.dead_jobs WHERE id BETWEEN job AND job ORDER BY id LIMIT 1 FOR KEY SHARE SKIP LOCKED;
+    END IF;
+    RETURN FOUND;
+END
+{quote};
+
+-- If the job has a key and could still be replaced, takes the sender's lock and returns true.
+--
+-- The server's lock table is small. After 500 requests, a transaction pins jobs instead, which makes
+-- their workers wait. After 16 signals it takes one lock for the queue, so replacements treat all of
+-- that queue's jobs that have a request as having a signal too.
 CREATE OR REPLACE FUNCTION {schema}.announce_sender(kind text, of_queue text, workflow_id bigint) RETURNS boolean
 LANGUAGE plpgsql {generic_planner} SET enable_sort = off AS {quote}
 DECLARE
     counter text := 'alkstore.' || kind || '_locks';
     held bigint := coalesce(nullif(current_setting(counter, true), ''), '0');
-    -- The queue's lock for requests affects all replacements. The one for signals only affects cancelled jobs.
-    has_room boolean := held < CASE kind WHEN 'request' THEN 500 ELSE 16 END;
+    its_job bigint;
 BEGIN
     -- Use one statement, because dying or being requeued moves the job between tables.
-    IF (
-        SELECT coalesce((SELECT unique_key IS NOT NULL AND has_begun IS NULL FROM {schema}.jobs WHERE id = job), (
-            SELECT unique_key IS NOT NULL AND (run_id IS NULL OR (SELECT plain_job FROM {schema}.requeued_runs WHERE id = workflow_id) = job)
-            FROM {schema}.dead_jobs WHERE id BETWEEN job AND job ORDER BY id LIMIT 1
-        )) FROM coalesce((SELECT job FROM {schema}.requeued_runs WHERE id = workflow_id), workflow_id) AS job
-    ) IS NOT TRUE THEN
+    SELECT job INTO its_job FROM coalesce((SELECT job FROM {schema}.requeued_runs WHERE id = workflow_id), workflow_id) AS job
+    WHERE coalesce((SELECT unique_key IS NOT NULL AND has_begun IS NULL FROM {schema}.jobs WHERE id = job), (
+        SELECT unique_key IS NOT NULL AND (run_id IS NULL OR (SELECT plain_job FROM {schema}.requeued_runs WHERE id = workflow_id) = job)
+        FROM {schema}.dead_jobs WHERE id BETWEEN job AND job ORDER BY id LIMIT 1
+    ));
+    IF NOT FOUND THEN
+        RETURN false;
+    ELSIF (CASE WHEN kind = 'request' AND held >= 500 THEN {schema}.pin_job(its_job) END) THEN
         RETURN false;
     END IF;
-    PERFORM pg_advisory_xact_lock_shared({schema}.sender_lock(kind, of_queue, CASE WHEN has_room THEN workflow_id ELSE 0 END)),
-        set_config(counter, (held + 1)::text, true);
-    RETURN has_room;
+    PERFORM set_config(counter, (held + 1)::text, true),
+        pg_advisory_xact_lock_shared({schema}.sender_lock(kind, of_queue, CASE WHEN kind = 'signal' AND held >= 16 THEN 0 ELSE workflow_id END));
+    RETURN true;
 END
 {quote};
 
@@ -49,31 +65,33 @@ BEGIN
 END
 {quote};
 
--- Returns the workflow's id if another transaction holds its sender's lock, 0 if one holds the queue's,
--- and otherwise null. Keeps no lock.
-CREATE OR REPLACE FUNCTION {schema}.find_sender(kind text, of_queue text, workflow_id bigint) RETURNS bigint
+-- Returns whether another transaction holds this sender's lock. Keeps no lock.
+CREATE OR REPLACE FUNCTION {schema}.has_sender(kind text, of_queue text, workflow_id bigint) RETURNS boolean
 LANGUAGE plpgsql AS {quote}
 DECLARE
-    target bigint;
-    held_for bigint;
+    lock_id bigint := {schema}.sender_lock(kind, of_queue, workflow_id);
 BEGIN
-    FOREACH target IN ARRAY ARRAY[workflow_id, 0] LOOP
-        -- Another replacement may be testing the same lock. It holds it exclusively, and only for a moment.
-        WHILE held_for IS NULL AND NOT pg_try_advisory_xact_lock({schema}.sender_lock(kind, of_queue, target)) LOOP
-            held_for := CASE WHEN {schema}.is_shared({schema}.sender_lock(kind, of_queue, target)) THEN target END;
-        END LOOP;
+    -- Another replacement may be testing the same lock. It holds it exclusively, and only for a moment.
+    WHILE NOT pg_try_advisory_xact_lock(lock_id) LOOP
+        IF {schema}.is_shared(lock_id) THEN
+            RETURN true;
+        END IF;
     END LOOP;
     RAISE {release_locks};
 EXCEPTION WHEN {release_locks} THEN
-    RETURN held_for;
+    RETURN false;
 END
 {quote};
 
--- Stores a request under the first number that no other sender has or is inserting. Returns whether it did.
+-- Stores a request under the first number that no other sender has or is inserting. Returns false if
+-- the job already has eight requests. Only if open transactions hold the free numbers do we wait for one.
 CREATE OR REPLACE FUNCTION {schema}.store_findable_request(now bigint, of_queue text, workflow_id bigint) RETURNS boolean
 LANGUAGE plpgsql {generic_planner} AS {quote}
+DECLARE
+    waits boolean;
+    lock_id bigint;
 BEGIN
-    -- A lock, even a released one, leaves a trace in the row's `xmax`. That makes `replace_job` search for us.
+    -- A lock, even a released one, leaves a trace in the row's `xmax`. `replace_job` then searches for a request.
     BEGIN
         PERFORM FROM {schema}.jobs WHERE id = coalesce((SELECT job FROM {schema}.requeued_runs WHERE id = workflow_id), workflow_id)
         FOR KEY SHARE SKIP LOCKED;
@@ -81,21 +99,24 @@ BEGIN
     EXCEPTION WHEN {release_locks} OR serialization_failure THEN
         NULL;
     END;
-    FOR nth IN 1..8 LOOP
-        -- A replacement may be deleting a row that we can see, and the insert would wait for that.
-        CONTINUE WHEN EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number = -nth);
-        BEGIN
-            CONTINUE WHEN NOT pg_try_advisory_xact_lock({schema}.sender_lock(nth::text, of_queue, workflow_id));
-            RETURN {schema}.store_signal(now, of_queue, workflow_id, -nth, 'cancel', 'null');
-        EXCEPTION WHEN unique_violation THEN
-            NULL;
-        END;
+    FOREACH waits IN ARRAY ARRAY[false, true] LOOP
+        FOR nth IN 1..8 LOOP
+            -- A replacement may be deleting a row that we can see, and the insert would wait for that.
+            CONTINUE WHEN EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number = -nth);
+            lock_id := {schema}.sender_lock(nth::text, of_queue, workflow_id);
+            BEGIN
+                CONTINUE WHEN NOT (CASE WHEN waits THEN pg_advisory_xact_lock(lock_id) IS NOT NULL ELSE pg_try_advisory_xact_lock(lock_id) END);
+                RETURN {schema}.store_signal(now, of_queue, workflow_id, -nth, 'cancel', 'null');
+            EXCEPTION WHEN unique_violation THEN
+                NULL;
+            END;
+        END LOOP;
     END LOOP;
     RETURN false;
 END
 {quote};
 
--- Returns whether the workflow has a request that is newer than our snapshot, which must show none.
+-- Returns whether the workflow has a request that committed after our snapshot. Only call this if no request is visible.
 CREATE OR REPLACE FUNCTION {schema}.has_later_request(of_queue text, workflow_id bigint) RETURNS boolean LANGUAGE plpgsql AS {quote}
 BEGIN
     -- Keep senders out, or the insert could wait for one.
@@ -124,8 +145,7 @@ RETURNS text LANGUAGE plpgsql AS {quote}
 DECLARE
     has_old_snapshot boolean := current_setting('transaction_isolation') <> 'read committed';
     -- Test each lock before reading, so that we can't miss a sender that commits in between.
-    has_requester boolean := {schema}.find_sender('request', of_queue, workflow_id) IS NOT NULL;
-    signaller bigint;
+    has_requester boolean := {schema}.has_sender('request', of_queue, workflow_id);
 BEGIN
     IF NOT has_requester THEN
         IF NOT EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number < 0) THEN
@@ -134,11 +154,12 @@ BEGIN
             END IF;
         END IF;
     END IF;
-    signaller := {schema}.find_sender('signal', of_queue, workflow_id);
-    IF signaller = workflow_id OR EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number > 0) THEN
+    IF {schema}.has_sender('signal', of_queue, workflow_id) OR {schema}.has_sender('signal', of_queue, 0) THEN
+        RETURN 'keep';
+    ELSIF EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number > 0) THEN
         RETURN 'keep';
     END IF;
-    RETURN CASE WHEN has_requester OR has_old_snapshot OR signaller IS NOT NULL THEN 'delete' ELSE 'overwrite' END;
+    RETURN CASE WHEN has_requester OR has_old_snapshot THEN 'delete' ELSE 'overwrite' END;
 END
 {quote};
 
@@ -155,6 +176,6 @@ END
 {quote};
 
 GRANT EXECUTE ON FUNCTION {schema}.sender_lock(text, text, bigint), {schema}.announce_sender(text, text, bigint),
-    {schema}.is_shared(bigint), {schema}.find_sender(text, text, bigint), {schema}.store_findable_request(bigint, text, bigint),
+    {schema}.is_shared(bigint), {schema}.pin_job(bigint), {schema}.has_sender(text, text, bigint), {schema}.store_findable_request(bigint, text, bigint),
     {schema}.has_later_request(text, bigint), {schema}.plan_replacement(text, bigint, boolean),
     {schema}.delete_replaced(bigint, text, text, bigint) TO PUBLIC;

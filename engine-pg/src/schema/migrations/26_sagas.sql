@@ -137,7 +137,9 @@ CREATE INDEX ended_members_dead ON {schema}.ended_members ((job + 0)) WHERE how 
 
 {function is_shared}
 
-{function find_sender}
+{function pin_job}
+
+{function has_sender}
 
 {function store_findable_request}
 
@@ -154,7 +156,7 @@ CREATE INDEX ended_members_dead ON {schema}.ended_members ((job + 0)) WHERE how 
 {function put_keyed}
 
 GRANT EXECUTE ON FUNCTION {schema}.sender_lock(text, text, bigint), {schema}.announce_sender(text, text, bigint),
-    {schema}.is_shared(bigint), {schema}.find_sender(text, text, bigint), {schema}.store_findable_request(bigint, text, bigint),
+    {schema}.is_shared(bigint), {schema}.pin_job(bigint), {schema}.has_sender(text, text, bigint), {schema}.store_findable_request(bigint, text, bigint),
     {schema}.has_later_request(text, bigint), {schema}.plan_replacement(text, bigint, boolean),
     {schema}.delete_replaced(bigint, text, text, bigint) TO PUBLIC;
 

@@ -142,3 +142,39 @@ async fn open_requests_affect_neither_each_other_nor_other_keys() {
     let next = orders.claim_one("w").await.unwrap().unwrap();
     assert_eq!((next.id, &*next.payload), (id, &b"2"[..]));
 }
+
+/// The transaction has more requests than it takes advisory locks for.
+#[tokio::test]
+async fn the_last_of_many_requests_misses_a_replacement_too() {
+    let database = database();
+    let (store, sender) = (open(&database).await, open(&database).await);
+    let orders = queue(&store, "orders").typed::<i64>();
+    let numbers = Vec::from_iter(0..=500);
+    let many = orders.each(&numbers);
+    let many = many.unique_by(ToString::to_string, OnConflict::Keep);
+    many.send().await.unwrap();
+    let mut running = orders.claim_batch("w", 501).await.unwrap();
+    let cart = |number| orders.job(number).unique("cart", OnConflict::Replace);
+    let bystander = cart(&1).delay(DAY).send().await.unwrap().id;
+
+    let mut open = sender.begin_tx().await.unwrap();
+    for job in &running {
+        let workflow = queue(&sender, "orders").workflow(job.id);
+        workflow.request_cancel_tx(&mut open).await.unwrap();
+    }
+    assert_eq!(cart(&2).delay(DAY).send().await.unwrap().id, bystander);
+    let last = running.pop().unwrap();
+    let key = last.unique_key.clone().unwrap();
+    let release = last.release();
+    let commit = async {
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        let pending = "SELECT count(*) FROM alkstore.jobs WHERE worker_id IS NULL";
+        assert_eq!(database.sql(pending), "1");
+        open.commit().await
+    };
+    tokio::try_join!(release, commit).unwrap();
+
+    let next = orders.job(&-1).unique(&key, OnConflict::Replace);
+    next.send().await.unwrap();
+    assert_eq!(orders.claim_one("w").await.unwrap().unwrap().payload, b"-1");
+}
