@@ -90,8 +90,10 @@ pub trait Queues: Backend {
     ///
     /// **Optional** (performance). The default returns `None`.
     ///
-    /// Skip any ack that would have to wait for a lock. Wake the queue unless the claimed jobs have
-    /// used up all that the acks have freed. Return `None` if nothing was committed, and the store
+    /// Skip any ack that would have to wait for a lock. Wake the queue as an ack would. You may omit
+    /// that if you claim as many jobs as you ack, their leases end no earlier, and the acks have no other effects.
+    ///
+    /// Return `None` if nothing was committed, and the store
     /// acks and claims separately. An error means that both may have committed.
     fn ack_and_claim(
         &self,

@@ -148,7 +148,7 @@ impl<E: Engine> Store<E> {
             .await
     }
 
-    /// Like [`Store::complete_and_claim`], for an engine whose batches can't mix the two.
+    /// Acks jobs and claims more in one commit, on an engine that has a statement for that.
     pub(crate) async fn ack_and_claim(
         &self,
         acks: &[Settlement<'_>],

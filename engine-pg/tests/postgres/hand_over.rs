@@ -6,7 +6,7 @@ use alkstore::engine::{
     ClaimId, ClaimRequest, HandedOver, Outcome, Queues as _, Scope, Settlement, Topic,
 };
 use alkstore::testing::Clock;
-use alkstore::{DAY, Job, OnConflict, Policy, Store};
+use alkstore::{DAY, Job, MINUTE, OnConflict, Policy, QueueOpts, Store};
 use alkstore_postgres::{Postgres, PostgresOptions};
 use rstest::rstest;
 
@@ -125,15 +125,20 @@ async fn a_locked_job_delays_neither_the_other_acks_nor_the_claim(#[case] lock: 
     assert_eq!((reply.acked, reply.jobs.len()), (vec![false, true], 1));
 }
 
+#[rstest]
+#[case::a_place_is_left(1)]
+#[case::a_lease_is_shorter(2)]
 #[tokio::test]
-async fn other_processes_are_only_woken_if_places_are_left() {
+async fn other_processes_are_only_woken_if_they_have_something_to_learn(#[case] last_claim: i64) {
     use alkstore::engine::Notify as _;
 
     let database = database();
     let (store, other) = (open(&database).await, open(&database).await);
     let work = queue(&store, "work").typed::<u8>();
     work.set_policy(Policy::default().limit(2)).await.unwrap();
-    work.each(&[0; 9]).send().await.unwrap();
+    work.each(&[0; 5]).send().await.unwrap();
+    let brief = store.queue("work", QueueOpts::default().lease(MINUTE));
+    brief.unwrap().typed().job(&0).send().await.unwrap();
     let running = together(&store, &[], request("work", 2)).await.jobs;
     let mut wakes = other.engine().listen(Topic::queue("work")).await.unwrap();
     let mut is_woken = async || {
@@ -144,6 +149,6 @@ async fn other_processes_are_only_woken_if_places_are_left() {
 
     let running = together(&store, &running, request("work", 2)).await.jobs;
     assert!(!is_woken().await);
-    together(&store, &running, request("work", 1)).await;
+    together(&store, &running, request("work", last_claim)).await;
     soon(wakes.recv()).await.unwrap();
 }

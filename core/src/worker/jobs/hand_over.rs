@@ -19,7 +19,7 @@ use crate::engine::Engine;
 /// How long acks wait for a claim to take them. A claim that is any slower is probably blocked.
 const MAX_WAIT: Duration = Duration::from_millis(50);
 
-/// Larger claims come from many groups. The slots then have other jobs to run, and the server is
+/// A claim with more jobs than this comes from many groups. The slots then have other jobs to run, and the server is
 /// faster if it works on acks and claims in parallel.
 const MAX_GROUPED_JOBS: usize = 16;
 

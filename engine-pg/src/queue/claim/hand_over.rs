@@ -26,7 +26,11 @@ pub(super) fn statement(schema: &str, channel: &str) -> Statement {
     // Reading `acks` in an argument makes it run first.
     let claim = claim_bounded(schema, "(SELECT $2::text FROM acks)");
     let has_freed_more = "cardinality(acked) > (SELECT count(id) FROM claimed)";
-    let waking = waking(channel, &format!("(has_effects OR {has_freed_more})"), 14);
+    // If we crash, an idle process must notice when the new lease ends.
+    let has_shorter_lease =
+        "(first_deadline > (SELECT min(claim_expires_at) FROM claimed)) IS TRUE";
+    let wakes = format!("(has_effects OR {has_freed_more} OR {has_shorter_lease})");
+    let waking = waking(channel, &wakes, 14);
     let text = format!(
         "WITH acks AS MATERIALIZED (SELECT * FROM {schema}.ack_before_claim({NOW}, $2, $11, $12, $13)),
             claimed AS MATERIALIZED ({claim})

@@ -58,14 +58,16 @@ GRANT EXECUTE ON FUNCTION {schema}.ack_gated(bigint, text, bigint, bigint, bigin
 
 -- Acks jobs in the statement that then calls `claim_bounded`, and returns their positions in `ids`.
 -- It skips locked jobs, so that they can't delay the claim. `has_effects` means that other processes
--- may be waiting for more than a free place: a rerun, a follow-up or a result.
+-- may be waiting for more than a free place: a rerun, a follow-up or a result. Otherwise, idle
+-- processes are asleep until `first_deadline` at the latest, the earliest end of these jobs' leases.
 CREATE OR REPLACE FUNCTION {schema}.ack_before_claim(
-    now bigint, of_queue text, ids bigint[], numbers bigint[], purges bigint, OUT acked bigint[], OUT has_effects boolean
+    now bigint, of_queue text, ids bigint[], numbers bigint[], purges bigint, OUT acked bigint[], OUT has_effects boolean,
+    OUT first_deadline bigint
 ) LANGUAGE plpgsql {generic_planner} SET lock_timeout = '100ms' AS {quote}
 DECLARE
     its_key text;
 BEGIN
-    -- Take the claim's locks first. Its holder may be a policy change that is waiting for these jobs.
+    -- Take the claim's locks first, because a policy change may hold them and be waiting for these jobs.
     LOCK TABLE {schema}.jobs IN ROW EXCLUSIVE MODE;
     PERFORM pg_advisory_xact_lock({queue_lock});
     WITH held AS MATERIALIZED (
@@ -76,12 +78,12 @@ BEGIN
             FOR UPDATE SKIP LOCKED
         ) AS locked WHERE (SELECT keep_done_s FROM {schema}.policies WHERE queue = of_queue) IS NULL
     ), ended AS (
-        DELETE FROM {schema}.jobs WHERE id = ANY (ARRAY(SELECT job FROM held)) RETURNING group_key
+        DELETE FROM {schema}.jobs WHERE id = ANY (ARRAY(SELECT job FROM held)) RETURNING group_key, claim_expires_at
     ), checks AS (
         INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
         SELECT of_queue, group_key, {immediately}, now, {no_place} FROM ended WHERE group_key IS NOT NULL
     )
-    SELECT ARRAY(SELECT nth FROM held) INTO acked;
+    SELECT ARRAY(SELECT nth FROM held), (SELECT min(claim_expires_at) FROM ended) INTO acked, first_deadline;
     has_effects := cardinality(acked) < cardinality(ids);
     IF NOT has_effects THEN
         RETURN;

@@ -23,8 +23,7 @@ pub(super) const MAX_SLEEP: Duration = Duration::from_secs(120);
 /// A busy queue is woken again within this time, which saves asking when its next job is due.
 const BUSY_WINDOW: Duration = Duration::from_millis(5);
 
-/// Replaces [`BUSY_WINDOW`] while the next ack will bring a claim anyway. A delayed job can start this
-/// much later.
+/// The same, for a queue that claims with each ack. A delayed job can start this much later.
 const ACK_WINDOW: Duration = Duration::from_millis(50);
 
 /// The back-off after a failure to claim or subscribe: quick for a dropped connection, and gentle
