@@ -23,6 +23,7 @@ mod prefetch;
 mod restart;
 mod retry_for;
 mod rules;
+mod setup;
 mod sources;
 mod start_at_end;
 mod step_shutdown;
@@ -69,6 +70,7 @@ use prefetch::*;
 use restart::*;
 use retry_for::*;
 use rules::*;
+use setup::*;
 use sources::*;
 use start_at_end::*;
 use step_shutdown::*;
@@ -116,6 +118,7 @@ alkstore_macros::cases! {
     an_outbox_outlasts_an_outage_of_a_day,
     #[needs(StoppedClock)] retries_last_for_the_given_time_and_then_end,
     retry_for_is_stored_as_attempts,
+    retry_options_that_only_the_worker_has_cause_one_warning,
     #[needs(Policies)] a_backlog_keeps_its_limit_and_order_across_instances,
     #[needs(ScheduleRules)] retry_for_applies_to_schedules,
     #[needs(Sagas, DeathNotices)] retry_for_applies_to_compensations_and_death_notices,
@@ -131,6 +134,7 @@ alkstore_macros::cases! {
     run_until_idle_waits_for_no_delay,
     #[needs(Policies)] run_until_idle_leaves_blocked_jobs,
     #[needs(Policies)] run_until_idle_passes_expired_jobs,
+    run_until_idle_takes_over_a_consumer,
     #[needs(Policies)] run_until_idle_forwards_more_than_one_backlog,
     #[needs(ConsumerState)] run_until_idle_tries_a_failing_event_once_per_call,
     run_until_idle_skips_a_consumer_that_runs_elsewhere,

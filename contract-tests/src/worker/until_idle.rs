@@ -264,3 +264,40 @@ pub(super) async fn run_until_idle_shuts_down_as_usual<H: Harness>(h: &H) {
     let ended = within(h, worker().run_until_idle(StopToken::new())).await;
     assert!(ended.is_err(), "{ended:?}");
 }
+
+/// Another run has the consumer when this one starts, and ends before this one's job sends an event.
+// Guarantees: K18
+pub(super) async fn run_until_idle_takes_over_a_consumer<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let stream = store.stream("stream").unwrap().typed::<i64>();
+    stream.event(&1).send().await.unwrap();
+    let (has_lock, may_end, has_ended) = (StopToken::new(), StopToken::new(), StopToken::new());
+    let first = store.worker("first", (has_lock.clone(), may_end.clone()));
+    let first = first.handle(stream.consumer("c"), async |event, _| {
+        event.state.0.cancel();
+        event.state.1.cancelled().await;
+        Ok(())
+    });
+    let queue = jobs(&store);
+    put(&queue, [0]).await;
+    let second = (store.worker("second", (may_end, has_ended.clone(), stream.clone())))
+        .handle(stream.consumer("c"), async |_, _| Ok(()))
+        .handle(queue.slots(1), async |attempt, _| {
+            // Let this worker's consumer find the lock taken.
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            attempt.state.0.cancel();
+            attempt.state.1.cancelled().await;
+            attempt.state.2.event(&2).send().await?;
+            Ok(())
+        });
+    let first = async {
+        until_idle(h, first).await;
+        has_ended.cancel();
+    };
+    let second = async {
+        has_lock.cancelled().await;
+        until_idle(h, second).await
+    };
+    assert_eq!(futures::join!(first, second).1.done, 2);
+    assert_eq!(stream.get_offset("c").await.unwrap(), 2);
+}

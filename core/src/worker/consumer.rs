@@ -111,14 +111,19 @@ impl<E: Engine> ConsumerPart<E> {
         let warn =
             |error: &str| tracing::warn!(error, stream, consumer, "locking a consumer failed");
         loop {
+            let round = shared.idle.unanswered();
             let guard = tokio::select! {
                 biased;
                 () = shared.stop.cancelled() => return Ok(()),
                 guard = catch_engine_panic(shared.store.hold_lock(&name, LEASE_S, self.pulse.is_responsive())) => guard,
             };
             if shared.idle.is_enabled() && matches!(guard, Ok(None)) {
-                // Leave the events to the instance that holds the lock.
-                return Ok(());
+                // The lock's holder has the events for now, but may have gone by the next round.
+                round.inspect(|round| shared.idle.answer(*round));
+                tokio::select! {
+                    () = shared.stop.cancelled() => return Ok(()),
+                    _ = shared.idle.asked() => continue,
+                }
             }
             let Some(guard) = shared
                 .ok_or_back_off(guard, &mut backoff, warn)

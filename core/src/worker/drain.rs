@@ -105,7 +105,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             ..self.shared(&StopToken::new())?
         });
         shared.store_death_notices().await?;
-        super::consumer::start::fix_starts(&self.parts).await?;
+        super::consumer::start::skip_histories(&self.parts).await?;
         let _progress = shared.reporter.start(&shared.store)?;
         let leases = Leases::new(&shared);
         let _heartbeats = leases.start();

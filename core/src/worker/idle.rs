@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use crate::error::{Error, Result};
 
-pub(super) use lifecycle::run;
+pub(super) use lifecycle::{final_result, run};
 
 /// How long a loop's calls may keep failing. This is enough for a reconnect or for a suspended
 /// database to start, and short enough that runs from cron don't pile up during an outage.

@@ -241,14 +241,16 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// for a process that cron starts, or to let a serverless database suspend between runs.
     ///
     /// It includes work that becomes ready meanwhile, such as the jobs and events that its own
-    /// handlers send. A steady supply therefore keeps it running, so cancel `stop` to limit its time.
+    /// handlers send. A steady supply therefore keeps it running, as do retries and snoozes that
+    /// become due before other jobs finish. Cancel `stop` to limit its time.
     ///
     /// - It doesn't wait for delayed jobs, retries or suspended workflows, nor for jobs that are held
     ///   back by a pause, a rate limit or another process. A partial batch starts at once.
     /// - If a consumer's handler fails or snoozes an event, that consumer does no more in this call.
-    ///   The next call tries the event again, whatever delay the handler asked for. Attempts add up
-    ///   across calls as they do across restarts.
-    /// - A `handle` consumer is skipped if another instance is running it.
+    ///   The next call tries the event again, whatever delay the handler asked for. Stored attempts
+    ///   add up across calls.
+    /// - A `handle` consumer is skipped while another instance runs it, and for 15 seconds after that crashes.
+    /// - On Postgres, events aren't ready while a transaction that has called `publish_tx` on their stream is open.
     /// - If configured, due [schedules](Worker::schedules) fire and [sweeps](Worker::sweep) run once
     ///   at the start, and [trims](Worker::trim) once at the end. Their intervals are ignored.
     ///
@@ -256,6 +258,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     ///
     /// Same as for [`Worker::run`]. In addition, if a queue's, a consumer's or a maintenance task's
     /// database calls keep failing for ten seconds, the worker shuts down and returns the last error.
+    /// It also fails if the database can't be reached when `stop` ends the run.
     /// A failed handler isn't an error, but is counted in the summary.
     ///
     /// # Cancel safety

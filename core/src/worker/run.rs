@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use super::consumer::ConsumerPart;
 use super::consumer::forward::ForwardPart;
-use super::consumer::start::await_starts;
+use super::consumer::start::await_skipped_histories;
 use super::jobs::leases::Leases;
 use super::jobs::{FINAL_RELEASE_TIMEOUT, QueuePart, settle_leftovers};
 use super::maintenance::activity::Recorder;
@@ -94,7 +94,7 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
     let prepare = async {
         // Enable dead job notices first, so that no job can die in this worker without one.
         shared.await_death_notices().await?;
-        await_starts(&parts, &shared).await
+        await_skipped_histories(&parts, &shared).await
     };
     tokio::select! {
         biased;
@@ -156,9 +156,9 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
     };
     Box::pin(settle_leftovers(&leases)).await;
     recorder.finish().await;
-    result
-        .and(shared.idle.take_result())
-        .map(|()| shared.counters.summary())
+    result?;
+    Box::pin(idle::final_result(&shared)).await?;
+    Ok(shared.counters.summary())
 }
 
 struct CancelOnDrop(StopToken);

@@ -28,6 +28,35 @@ async fn every_kind_of_worker_reports_an_outage() {
     );
     database.server().sql("postgres", &terminate);
     let runs = join_all(workers.map(|worker| worker.run_until_idle(StopToken::new())));
-    let results = timeout(3 * MINUTE, runs).await.unwrap();
+    let deadline = StopToken::new();
+    let impatient = worker().handle(jobs.slots(1), async |_, _| Ok(()));
+    let impatient = impatient.run_until_idle(deadline.clone());
+    let cancel = async {
+        tokio::time::sleep(alkstore::SECOND).await;
+        deadline.cancel();
+    };
+    let all = async { tokio::join!(runs, impatient, cancel) };
+    let (mut results, stopped_early, ()) = timeout(3 * MINUTE, all).await.unwrap();
+    results.push(stopped_early);
     assert!(results.iter().all(Result::is_err), "{results:?}");
+}
+
+#[tokio::test]
+async fn a_consumer_carries_on_after_losing_its_connection_at_the_commit() {
+    let database = database();
+    let store = open(&database).await;
+    let events = store.stream("s").unwrap().typed::<i64>();
+    events.each(&[1, 2, 3]).send().await.unwrap();
+    database.sql(
+        "CREATE SEQUENCE commits;
+        CREATE FUNCTION disconnect() RETURNS trigger LANGUAGE plpgsql
+            AS 'BEGIN PERFORM pg_terminate_backend(pg_backend_pid()), pg_sleep(9) WHERE nextval(''public.commits'') = 1; RETURN NULL; END';
+        CREATE CONSTRAINT TRIGGER disconnect AFTER UPDATE ON alkstore.offsets INITIALLY DEFERRED
+            FOR EACH ROW WHEN (new.\"offset\" = 2) EXECUTE FUNCTION disconnect()",
+    );
+    let worker = store.worker("w", ());
+    let worker = worker.handle_tx(events.consumer("c"), async |_, _, _| Ok(()));
+    let summary = worker.run_until_idle(StopToken::new()).await.unwrap();
+    assert_eq!(summary.done, 3);
+    assert_eq!(database.sql("SELECT last_value FROM commits"), "2");
 }

@@ -366,7 +366,12 @@ impl<'p, E: Engine> Commit<'p, E> {
             tx.save_offset_tx(self.part.stream.name(), &self.part.consumer, last)
                 .await?;
         }
-        tx.commit().await?;
-        Ok(committed)
+        match tx.commit().await {
+            // `run_until_idle` would take a failed attempt as a reason to stop, and report success.
+            Err(error) if error.is_transient() && self.shared.idle.is_enabled() => {
+                Ok(Processed::NotStarted(error))
+            }
+            result => Ok(result.map(|()| committed)?),
+        }
     }
 }

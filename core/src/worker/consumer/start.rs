@@ -36,7 +36,7 @@ impl<E: Engine> ConsumerPart<E> {
 
 /// Applies `start_at_end` to all parts. This must come before any handler runs, or a consumer could
 /// skip the events that its own worker has just published.
-pub(crate) async fn fix_starts<E: Engine>(parts: &[Part<E>]) -> Result<()> {
+pub(crate) async fn skip_histories<E: Engine>(parts: &[Part<E>]) -> Result<()> {
     for part in parts {
         match part {
             Part::Consumer(part) => part.skip_history_if_new().await?,
@@ -49,14 +49,17 @@ pub(crate) async fn fix_starts<E: Engine>(parts: &[Part<E>]) -> Result<()> {
     Ok(())
 }
 
-/// Like [`fix_starts`], but retries transient errors until the worker stops.
-pub(crate) async fn await_starts<E: Engine>(parts: &[Part<E>], shared: &Shared<E>) -> Result<()> {
+/// Like [`skip_histories`], but retries transient errors until the worker stops.
+pub(crate) async fn await_skipped_histories<E: Engine>(
+    parts: &[Part<E>],
+    shared: &Shared<E>,
+) -> Result<()> {
     let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
     let warn = |error: &str| tracing::warn!(error, "registering a consumer failed");
     loop {
         let result = tokio::select! {
             biased;
-            result = catch_engine_panic(fix_starts(parts)) => result,
+            result = catch_engine_panic(skip_histories(parts)) => result,
             () = shared.stop.cancelled() => return Ok(()),
         };
         if !result.as_ref().is_err_and(Error::is_transient) {

@@ -4,8 +4,10 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::timeout;
+
 use crate::engine::{Backoff, Engine};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::scheduler::fire_due;
 use crate::worker::run::Part;
 use crate::worker::{Shared, catch_engine_panic};
@@ -13,6 +15,9 @@ use crate::worker::{Shared, catch_engine_panic};
 /// Bounds of the backoff after a failure, which allow several tries before the worker gives up.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// Long enough for a new connection, and short enough not to hold up a shutdown.
+const LAST_PING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `loops` is the number of the worker's other parts, which are already running.
 pub(crate) async fn run<E: Engine>(
@@ -27,6 +32,20 @@ pub(crate) async fn run<E: Engine>(
     };
     shared.stop.cancel();
     result
+}
+
+/// Returns the reason why a worker that has shut down didn't finish its work, if any. The caller's
+/// deadline may have come before a failing call gave up, and must not hide the outage.
+pub(crate) async fn final_result<E: Engine>(shared: &Shared<E>) -> Result<()> {
+    shared.idle.take_result()?;
+    if !shared.idle.is_enabled() || shared.dropped.is_cancelled() {
+        return Ok(());
+    }
+    match timeout(LAST_PING_TIMEOUT, catch_engine_panic(shared.store.ping())).await {
+        Ok(Err(Error::Closed)) => Ok(()),
+        Ok(result) => result,
+        Err(elapsed) => Err(Error::transient("the database doesn't respond", elapsed)),
+    }
 }
 
 async fn until_idle<E: Engine>(
