@@ -14,23 +14,22 @@ LANGUAGE sql IMMUTABLE AS {quote}
     SELECT hashtextextended({name} || ' ' || kind || ' ' || of_queue COLLATE "C", workflow_id)
 {quote};
 
--- Locks a running or dead job, so that it can't become pending before we commit. Returns whether it did.
+-- Locks a dead job, so that it can't be requeued before we commit. Returns whether it did.
 CREATE OR REPLACE FUNCTION {schema}.pin_job(job bigint) RETURNS boolean
 LANGUAGE plpgsql {generic_planner} SET enable_sort = off AS {quote}
 BEGIN
-    PERFORM FROM {schema}.jobs WHERE id = job AND NOT ({is_replaceable}) FOR SHARE SKIP LOCKED;
-    IF NOT FOUND THEN
-        PERFORM FROM {schema}.dead_jobs WHERE id BETWEEN job AND job ORDER BY id LIMIT 1 FOR KEY SHARE SKIP LOCKED;
-    END IF;
+    PERFORM FROM {schema}.dead_jobs WHERE id BETWEEN job AND job ORDER BY id LIMIT 1 FOR KEY SHARE SKIP LOCKED;
     RETURN FOUND;
+EXCEPTION WHEN serialization_failure THEN
+    RETURN false;
 END
 {quote};
 
 -- If the job has a key and could still be replaced, takes the sender's lock and returns true.
 --
--- The server's lock table is small. After 500 requests, a transaction pins jobs instead, which makes
--- their workers wait. After 16 signals it takes one lock for the queue, so replacements treat all of
--- that queue's jobs that have a request as having a signal too.
+-- The server's lock table is small. Few jobs are running, but any number can be dead, so after 500
+-- requests a transaction pins dead jobs instead. After 16 signals it takes one lock for the queue, and
+-- replacements then assume that each of its jobs with a request has a signal too.
 CREATE OR REPLACE FUNCTION {schema}.announce_sender(kind text, of_queue text, workflow_id bigint) RETURNS boolean
 LANGUAGE plpgsql {generic_planner} SET enable_sort = off AS {quote}
 DECLARE
@@ -84,13 +83,17 @@ END
 {quote};
 
 -- Stores a request under the first number that no other sender has or is inserting. Returns false if
--- the job already has eight requests. Only if open transactions hold the free numbers do we wait for one.
+-- there is none. It only waits if eight other open transactions have sent a request to this job.
 CREATE OR REPLACE FUNCTION {schema}.store_findable_request(now bigint, of_queue text, workflow_id bigint) RETURNS boolean
 LANGUAGE plpgsql {generic_planner} AS {quote}
 DECLARE
     waits boolean;
     lock_id bigint;
 BEGIN
+    -- One request is enough, unless a replacement is deleting it.
+    IF EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number BETWEEN -8 AND -1 AND xmax = 0) THEN
+        RETURN true;
+    END IF;
     -- A lock, even a released one, leaves a trace in the row's `xmax`. `replace_job` then searches for a request.
     BEGIN
         PERFORM FROM {schema}.jobs WHERE id = coalesce((SELECT job FROM {schema}.requeued_runs WHERE id = workflow_id), workflow_id)

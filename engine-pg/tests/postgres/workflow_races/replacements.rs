@@ -143,7 +143,7 @@ async fn open_requests_affect_neither_each_other_nor_other_keys() {
     assert_eq!((next.id, &*next.payload), (id, &b"2"[..]));
 }
 
-/// The transaction has more requests than it takes advisory locks for.
+/// Neither the number of jobs nor repeats make a worker or another sender wait.
 #[tokio::test]
 async fn the_last_of_many_requests_misses_a_replacement_too() {
     let database = database();
@@ -165,16 +165,17 @@ async fn the_last_of_many_requests_misses_a_replacement_too() {
     assert_eq!(cart(&2).delay(DAY).send().await.unwrap().id, bystander);
     let last = running.pop().unwrap();
     let key = last.unique_key.clone().unwrap();
-    let release = last.release();
-    let commit = async {
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        let pending = "SELECT count(*) FROM alkstore.jobs WHERE worker_id IS NULL";
-        assert_eq!(database.sql(pending), "1");
-        open.commit().await
-    };
-    tokio::try_join!(release, commit).unwrap();
+    let repeated = queue(&sender, "orders").workflow(last.id);
+    for _ in 0..8 {
+        repeated.request_cancel_tx(&mut open).await.unwrap();
+    }
+    let mut other = sender.begin_tx().await.unwrap();
+    soon(repeated.request_cancel_tx(&mut other)).await.unwrap();
+    other.rollback().await.unwrap();
+    assert!(soon(last.release()).await.unwrap());
 
     let next = orders.job(&-1).unique(&key, OnConflict::Replace);
     next.send().await.unwrap();
+    open.commit().await.unwrap();
     assert_eq!(orders.claim_one("w").await.unwrap().unwrap().payload, b"-1");
 }
