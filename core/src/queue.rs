@@ -296,8 +296,8 @@ impl<E: Engine> Queue<E> {
 
     /// Subscribes to this queue's *wakes*: notifications that there may be jobs to claim.
     ///
-    /// Every enqueue and retry sends a wake. If the queue has a policy, so does every job that
-    /// finishes. No wake is sent when a delayed job becomes ready or a lease expires, so wait with
+    /// Every enqueue and retry sends a wake. If the queue has a policy, so does a job that
+    /// finishes and leaves room for another. No wake is sent when a delayed job becomes ready or a lease expires, so wait with
     /// [`recv_timeout`](WakeReceiver::recv_timeout).
     ///
     /// # Errors

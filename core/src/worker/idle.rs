@@ -28,6 +28,8 @@ pub(super) use lifecycle::{final_result, run};
 /// database to start, and short enough that runs from cron don't pile up during an outage.
 const MAX_OUTAGE: Duration = Duration::from_secs(10);
 
+const STILL_FAILING: &str = "the worker was stopped while its database calls were failing";
+
 pub(crate) type Round = u64;
 
 /// The default detector is disabled: it never asks for an answer, and ignores all reports.
@@ -41,7 +43,8 @@ struct State {
     has_worked: bool,
     /// The latest round that each loop has answered.
     answers: FxHashMap<task::Id, Round>,
-    failing_since: FxHashMap<task::Id, Instant>,
+    /// The loops whose calls are failing, with the time of the first failure and the latest error.
+    failing: FxHashMap<task::Id, (Instant, String)>,
     /// The error that made the worker give up.
     error: Option<Error>,
 }
@@ -114,20 +117,19 @@ impl IdleDetector {
 
     /// Ends the calling loop's series of failures.
     pub(crate) fn note_success(&self) {
-        self.update(|state| state.failing_since.remove(&task::id()));
+        self.update(|state| state.failing.remove(&task::id()));
     }
 
     /// Records a failed call, and returns whether the worker should give up.
-    pub(super) fn note_failure(&self) -> bool {
+    pub(super) fn note_failure(&self, error: &Error) -> bool {
         let failing_for = self.update(|state| {
             let task = task::id();
             // Ask the loop again. Its answer then shows that it has recovered, even if it has no work.
             state.answers.remove(&task);
-            state
-                .failing_since
-                .entry(task)
-                .or_insert_with(Instant::now)
-                .elapsed()
+            let new = || (Instant::now(), String::new());
+            let (since, latest) = state.failing.entry(task).or_insert_with(new);
+            *latest = format!("{error:#}");
+            since.elapsed()
         });
         failing_for.is_some_and(|time| time >= MAX_OUTAGE)
     }
@@ -138,11 +140,15 @@ impl IdleDetector {
         });
     }
 
-    /// Returns the first error that was passed to [`IdleDetector::give_up`].
+    /// Returns the first error that was passed to [`IdleDetector::give_up`], or else that of a loop
+    /// which is still failing.
     pub(super) fn take_result(&self) -> Result<()> {
-        self.update(|state| state.error.take())
-            .flatten()
-            .map_or(Ok(()), Err)
+        let take = |state: &mut State| {
+            let failing = state.failing.values().next();
+            let failing = failing.map(|(_, error)| Error::transient(STILL_FAILING, error.clone()));
+            state.error.take().or(failing)
+        };
+        self.update(take).flatten().map_or(Ok(()), Err)
     }
 
     /// Waits until the worker, which has this many loops, is idle.

@@ -249,7 +249,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// - If a consumer's handler fails or snoozes an event, that consumer does no more in this call.
     ///   The next call tries the event again, whatever delay the handler asked for. Stored attempts
     ///   add up across calls.
-    /// - A `handle` consumer is skipped while another instance runs it, and for 15 seconds after that crashes.
+    /// - A `handle` consumer is skipped while another instance runs it, and for 15 seconds after that instance crashes.
     /// - On Postgres, events aren't ready while a transaction that has called `publish_tx` on their stream is open.
     /// - If configured, due [schedules](Worker::schedules) fire and [sweeps](Worker::sweep) run once
     ///   at the start, and [trims](Worker::trim) once at the end. Their intervals are ignored.
@@ -258,7 +258,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     ///
     /// Same as for [`Worker::run`]. In addition, if a queue's, a consumer's or a maintenance task's
     /// database calls keep failing for ten seconds, the worker shuts down and returns the last error.
-    /// It also fails if the database can't be reached when `stop` ends the run.
+    /// It also fails if calls are failing, or the database can't be reached, when the run ends.
     /// A failed handler isn't an error, but is counted in the summary.
     ///
     /// # Cancel safety

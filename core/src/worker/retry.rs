@@ -29,7 +29,8 @@ impl<E: Engine> Shared<E> {
         backoff: &mut Backoff,
         warn: impl FnOnce(&str),
     ) -> Result<Option<T>> {
-        if result.is_err() && !self.stop.is_cancelled() && self.idle.note_failure() {
+        let gives_up = |error: &_| !self.stop.is_cancelled() && self.idle.note_failure(error);
+        if result.as_ref().is_err_and(gives_up) {
             if let Err(error) = result {
                 self.idle.give_up(error);
             }

@@ -101,6 +101,9 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
         prepared = prepare => prepared?,
         () = shared.dropped.cancelled() => shared.stop.cancel(),
     }
+    if !shared.stop.is_cancelled() {
+        shared.idle.note_success();
+    }
     let _progress = shared.reporter.start(&shared.store)?;
     let recorder = Recorder::start(&shared);
     let leases = Leases::new(&shared);
