@@ -258,7 +258,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     ///
     /// Same as for [`Worker::run`]. In addition, if a queue's, a consumer's or a maintenance task's
     /// database calls keep failing for ten seconds, the worker shuts down and returns the last error.
-    /// It also fails if calls are failing, or the database can't be reached, when the run ends.
+    /// When the run ends, it also fails if calls are still failing or the database can't be reached.
     /// A failed handler isn't an error, but is counted in the summary.
     ///
     /// # Cancel safety

@@ -64,7 +64,14 @@ impl<E: Engine> Part<E> {
         }
         match self {
             Self::Queue(queue) => Box::pin(queue.run(&leases)).await,
-            Self::Consumer(consumer) => consumer.run(&shared).await.map(|()| shared.idle.leave()),
+            Self::Consumer(consumer) => {
+                consumer.run(&shared).await?;
+                // If shutdown has ended the consumer, its last failure must still be reported.
+                if !shared.stop.is_cancelled() {
+                    shared.idle.leave();
+                }
+                Ok(())
+            }
             Self::Forward(forward) => forward.run(&leases).await,
             Self::Trim(trim) => trim.run(&shared).await,
             Self::Schedules => run_schedules(&shared).await,

@@ -60,3 +60,23 @@ async fn a_consumer_carries_on_after_losing_its_connection_at_the_commit() {
     assert_eq!(summary.done, 3);
     assert_eq!(database.sql("SELECT last_value FROM commits"), "2");
 }
+
+#[tokio::test]
+async fn a_deadline_does_not_hide_that_a_consumer_cannot_save() {
+    let database = database();
+    let store = open(&database).await;
+    let events = store.stream("s").unwrap().typed::<i64>();
+    events.event(&1).send().await.unwrap();
+    database.sql("ALTER TABLE alkstore.offsets ADD CHECK (\"offset\" = 0)");
+    let deadline = StopToken::new();
+    let calls = std::sync::Arc::new(std::sync::atomic::AtomicU8::new(0));
+    let worker = store.worker("w", (deadline.clone(), calls));
+    let worker = worker.handle(events.consumer("c"), async |event, _| {
+        let (deadline, calls) = &event.state;
+        if calls.fetch_add(1, std::sync::atomic::Ordering::SeqCst) > 0 {
+            deadline.cancel();
+        }
+        Ok(())
+    });
+    worker.run_until_idle(deadline).await.unwrap_err();
+}

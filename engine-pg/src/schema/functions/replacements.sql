@@ -29,7 +29,7 @@ END
 --
 -- The server's lock table is small. Few jobs are running, but any number can be dead, so after 500
 -- requests a transaction pins dead jobs instead. After 16 signals it takes one lock for the queue, and
--- replacements then assume that each of its jobs with a request has a signal too.
+-- replacements then assume that any job in that queue with a request has a signal too.
 CREATE OR REPLACE FUNCTION {schema}.announce_sender(kind text, of_queue text, workflow_id bigint) RETURNS boolean
 LANGUAGE plpgsql {generic_planner} SET enable_sort = off AS {quote}
 DECLARE
@@ -83,16 +83,16 @@ END
 {quote};
 
 -- Stores a request under the first number that no other sender has or is inserting. Returns false if
--- there is none. It only waits if eight other open transactions have sent a request to this job.
+-- the job already has such a request, and stores nothing. It only waits if eight other open transactions have sent a request to this job.
 CREATE OR REPLACE FUNCTION {schema}.store_findable_request(now bigint, of_queue text, workflow_id bigint) RETURNS boolean
 LANGUAGE plpgsql {generic_planner} AS {quote}
 DECLARE
     waits boolean;
     lock_id bigint;
 BEGIN
-    -- One request is enough, unless a replacement is deleting it.
+    -- A replacement will find this one, unless `xmax` shows that another is deleting it.
     IF EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number BETWEEN -8 AND -1 AND xmax = 0) THEN
-        RETURN true;
+        RETURN false;
     END IF;
     -- A lock, even a released one, leaves a trace in the row's `xmax`. `replace_job` then searches for a request.
     BEGIN

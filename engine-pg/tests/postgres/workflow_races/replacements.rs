@@ -169,6 +169,10 @@ async fn the_last_of_many_requests_misses_a_replacement_too() {
     for _ in 0..8 {
         repeated.request_cancel_tx(&mut open).await.unwrap();
     }
+    let count = format!(
+        "SELECT count(*) FROM alkstore.signals WHERE run_id = {}",
+        last.id
+    );
     let mut other = sender.begin_tx().await.unwrap();
     soon(repeated.request_cancel_tx(&mut other)).await.unwrap();
     other.rollback().await.unwrap();
@@ -177,5 +181,7 @@ async fn the_last_of_many_requests_misses_a_replacement_too() {
     let next = orders.job(&-1).unique(&key, OnConflict::Replace);
     next.send().await.unwrap();
     open.commit().await.unwrap();
+    // Each needs its own row, because a handler may consume the others before it commits.
+    assert_eq!(database.sql(&count), "9");
     assert_eq!(orders.claim_one("w").await.unwrap().unwrap().payload, b"-1");
 }
