@@ -82,15 +82,17 @@ EXCEPTION WHEN {release_locks} THEN
 END
 {quote};
 
--- Stores a request under the first number that no other sender has or is inserting. Returns false if
--- the job already has such a request, and stores nothing. It only waits if eight other open transactions have sent a request to this job.
+-- Stores a request under the first number that no other sender has or is inserting. Returns false, and
+-- stores nothing, if the job already has a findable request or no number is free.
+--
+-- It only waits if eight other open transactions have sent a request to this job.
 CREATE OR REPLACE FUNCTION {schema}.store_findable_request(now bigint, of_queue text, workflow_id bigint) RETURNS boolean
 LANGUAGE plpgsql {generic_planner} AS {quote}
 DECLARE
     waits boolean;
     lock_id bigint;
 BEGIN
-    -- A replacement will find this one, unless `xmax` shows that another is deleting it.
+    -- One findable request is enough, unless `xmax` shows that a replacement is deleting it.
     IF EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number BETWEEN -8 AND -1 AND xmax = 0) THEN
         RETURN false;
     END IF;
