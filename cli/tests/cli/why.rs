@@ -161,7 +161,7 @@ async fn a_groups_holder_is_unknown_among_too_many_jobs(#[case] target: Target) 
     let ids = jobs.each(&[1, 2]).group("ada").send().await?;
     assert!(claim(&jobs, ids[0]).await?.fail(None).await?);
     assert!(jobs.claim_one("w").await?.is_none());
-    // One job running and one ahead rule out "no worker" and "about to run".
+    // Keep one job running and another ahead, so that the answer isn't "no worker" or "about to run".
     let urgent = jobs.each(&[3, 4]).priority(1).send().await?;
     claim(&jobs, urgent[0]).await?;
 
@@ -367,7 +367,7 @@ async fn missing_and_busy_workers_are_inferred(#[case] target: Target) -> Result
         claim(&queue(&store, name)?, id).await?;
     }
 
-    // This is all that remains of a worker that has finished a job and then stopped.
+    // Simulate a worker that has finished a job and then stopped.
     let activity = [("stalled", AttemptCounts::new(1, 0, 0))];
     store.engine().record_activity("w", &activity).await?;
     let answer = why(&target, stalled, "unknown", "a worker was active just now");

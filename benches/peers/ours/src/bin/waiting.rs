@@ -436,7 +436,7 @@ mod proxy {
 
     static ROUND_TRIPS: AtomicU32 = AtomicU32::new(0);
 
-    /// Returns how often the server has started to answer a client, on any connection.
+    /// Returns the number of round trips so far, across all connections.
     pub(super) fn round_trips() -> u32 {
         ROUND_TRIPS.load(Ordering::Relaxed)
     }
