@@ -232,6 +232,7 @@ alkstore_macros::cases! {
     #[needs(Sagas)] a_new_job_with_the_same_key_inherits_no_request,
     #[needs(Sagas)] a_request_by_key_drops_the_rerun,
     #[needs(Sagas)] a_job_with_signals_gets_to_clean_up,
+    #[needs(Sagas)] a_signal_just_after_the_claim_keeps_a_cancelled_job,
     #[needs(Sagas)] a_request_reaches_a_dead_child,
     #[needs(RunControl)] a_parent_with_a_dead_child_can_be_cancelled,
     #[needs(Sagas)] a_request_reaches_the_child_that_a_dead_parent_gave_up_on,

@@ -1,5 +1,7 @@
 //! Cancellation requests that a job or its children could otherwise escape.
 
+use alkstore::engine::{ClaimId, RunEnd};
+
 use super::*;
 
 async fn charge(_: Attempt<()>, order: i64, log: Log) -> Result<(), Failure> {
@@ -128,6 +130,26 @@ pub(super) async fn a_request_by_key_drops_the_rerun<H: Harness>(h: &H) {
     assert_eq!(runs.done(&runs.worker(charge), HOUR).await, 0);
     runs.send_keyed(3).await;
     assert_eq!(runs.done(&runs.worker(charge), HOUR).await, 1);
+}
+
+/// A worker has found a request and no signals, and is about to end the job.
+// Guarantees: WC12
+pub(super) async fn a_signal_just_after_the_claim_keeps_a_cancelled_job<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let id = runs.send(1).await;
+    let job = runs.queue.claim_one("w").await.unwrap().unwrap();
+    runs.cancel(id).await;
+    let workflow = runs.queue.workflow(id);
+    workflow.signal_untyped("paid", &250).await.unwrap();
+
+    let claim = ClaimId {
+        queue: "runs",
+        id,
+        claims: 1,
+    };
+    let ended = runs.store.engine().end_run(&claim, RunEnd::Cancelled);
+    assert!(!ended.await.unwrap());
+    assert!(job.release().await.unwrap());
 }
 
 // Guarantees: WC12

@@ -678,7 +678,8 @@ pub trait Queues: Backend {
     }
 
     /// Ends a workflow's claim, commits, and wakes the queue. Returns `false` and changes nothing
-    /// if the claim is no longer valid.
+    /// if the claim is no longer valid. With [sagas](Self::has_sagas), also refuse to cancel a job
+    /// that has signals but no steps, because its clean-up hasn't seen them.
     ///
     /// **Optional** (workflow control). The default returns an error.
     fn end_run(

@@ -8,10 +8,15 @@ use super::children::hears_requests;
 use super::rollback::Cause;
 use super::rules::{OnClaim, Phase};
 use crate::engine::{
-    CancelTarget, ClaimId, Engine, Job, RunEnd, RunFilter, RunPage, Scope, Topic, only,
+    CancelTarget, ClaimId, Engine, Job, Outcome, RunEnd, RunFilter, RunPage, Scope, Settlement,
+    Topic, only,
 };
 use crate::error::{Error, Result};
 use crate::store::Store;
+
+/// What to do with a claim if the engine refuses to cancel its job, because a signal has just arrived. The
+/// sender may not have committed yet, and the delay keeps us from spinning until it has.
+pub(crate) const AWAIT_SIGNAL: Outcome<'static> = Outcome::Release { delay: 1 };
 
 impl Job {
     /// Returns whether [`Store::screen`] must see this claimed job before its handler does.
@@ -53,9 +58,10 @@ impl<E: Engine> Store<E> {
             OnClaim::Run => return Ok(true),
             OnClaim::RollBack => self.roll_back_claim(claim, &Cause::Cancelled).await?,
             OnClaim::Cancel => {
-                self.engine_if_open()?
-                    .end_run(&claim, RunEnd::Cancelled)
-                    .await?
+                let engine = self.engine_if_open()?;
+                let release = [Settlement::of(&job.queue, job, AWAIT_SIGNAL)];
+                engine.end_run(&claim, RunEnd::Cancelled).await?
+                    || only(self.settle_claims(&release).await?)?
             }
         };
         Ok(false)

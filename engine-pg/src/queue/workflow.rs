@@ -17,7 +17,7 @@ use super::policy::QueueKind;
 use super::row::lease_is_fresh;
 use super::wake::waking;
 use crate::Postgres;
-use crate::sql::{NOW, SAME_NOW, changed, get, within_bytes};
+use crate::sql::{NOW, SAME_NOW, changed, get, set_lock_timeout_per_row, within_bytes};
 use crate::statement::{Arguments, Scope, Statement, arguments};
 
 #[derive(Debug)]
@@ -49,14 +49,22 @@ impl Workflows {
                 within_bytes(&rows, "run_id, number", "octet_length(value)", &bytes),
             )
         };
+        // A signal waits if an open transaction has cancelled its job.
+        let now = |timeout| {
+            format!(
+                "CASE WHEN {} THEN {NOW} END",
+                set_lock_timeout_per_row(timeout)
+            )
+        };
         let signal_live_or_dead = format!(
-            "SELECT {} FROM {schema}.signal_live_or_dead({NOW}, $2, $3, $4, $5, $6) AS done WHERE done",
-            waking(channel, "true", 7)
+            "SELECT {} FROM {schema}.signal_live_or_dead({}, $2, $3, $4, $5, $6) AS done WHERE done",
+            waking(channel, "true", 7),
+            now(8)
         );
         let waking = waking(channel, "true", 6);
-        let if_true = |function| {
+        let if_true = |function, now: &str| {
             format!(
-                "SELECT {waking} FROM {schema}.{function}({NOW}, $2, $3, $4, $5) AS done WHERE done"
+                "SELECT {waking} FROM {schema}.{function}({now}, $2, $3, $4, $5) AS done WHERE done"
             )
         };
         let requeue = format!(
@@ -88,9 +96,9 @@ impl Workflows {
             ).outliving_pool(),
             save_failed_try: Statement::new("saving a step", save_failed_try).outliving_pool(),
             save_all: save_all(schema).outliving_pool(),
-            suspend: Statement::new("suspending a workflow", if_true("suspend_run")).allow_reserved().outliving_pool(),
-            signal: Statement::new("sending a signal", if_true("send_signal")),
-            signal_live_or_dead: Statement::new("sending a signal", signal_live_or_dead),
+            suspend: Statement::new("suspending a workflow", if_true("suspend_run", NOW)).allow_reserved().outliving_pool(),
+            signal: Statement::waiting("sending a signal", if_true("send_signal", &now(7))),
+            signal_live_or_dead: Statement::waiting("sending a signal", signal_live_or_dead),
             requeue: Statement::new("enqueueing", requeue).replanned(),
             steps: page("reading steps", "steps", &step_columns),
             signals: page("reading signals", "signals", "*"),

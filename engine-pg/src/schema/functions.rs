@@ -45,6 +45,7 @@ const FILES: &[&str] = &[
     include_str!("functions/repairs.sql"),
     include_str!("functions/sagas.sql"),
     include_str!("functions/replacements.sql"),
+    include_str!("functions/early_signals.sql"),
     include_str!("functions/dead_keys.sql"),
     include_str!("functions/policies.sql"),
     include_str!("functions/gated_acks.sql"),

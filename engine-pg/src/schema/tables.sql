@@ -470,6 +470,17 @@ CREATE TABLE {schema}.signals (
     PRIMARY KEY (run_id, number)
 ) WITH (vacuum_truncate = false);
 
+-- Recent signals to jobs that haven't begun, and recent cancellations of such jobs. A cancellation has the number 0,
+-- which becomes an unbounded range and so conflicts with every signal. See `functions/early_signals.sql`.
+CREATE TABLE {schema}.early_signals (
+    run_id bigint NOT NULL,
+    number bigint NOT NULL,
+    PRIMARY KEY (run_id, number),
+    CONSTRAINT early_signals_conflicts EXCLUDE USING gist (
+        int8range(run_id, run_id, '[]') WITH &&, int8range(nullif(number, 0), nullif(number, 0), '[]') WITH &&
+    )
+) WITH (vacuum_truncate = false);
+
 -- Maps a workflow's id to its job, if requeueing gave the job a new id. A job that got a signal
 -- before any step has a row too, for the sake of `plain_job`.
 CREATE TABLE {schema}.requeued_runs (

@@ -349,6 +349,7 @@ fn clear(schema: &str) -> Statement {
         "requeued_runs",
         "steps",
         "signals",
+        "early_signals",
         "suspensions",
         "rated_groups",
         "policies",

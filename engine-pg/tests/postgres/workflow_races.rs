@@ -2,6 +2,7 @@
 //!
 //! Neither side may wait for the other, and the message must arrive whichever commits first.
 
+mod early_signals;
 mod replacements;
 mod sagas;
 
@@ -43,6 +44,14 @@ const ROUNDS: [(Order, &str); 6] = [
     (Order::SenderOutdated, "REPEATABLE READ"),
     (Order::SenderOutdated, "SERIALIZABLE"),
 ];
+
+/// Begins a transaction and takes its snapshot.
+async fn begin_at(store: &Store<Postgres>, level: &str) -> Tx<Postgres> {
+    let mut tx = store.begin_tx().await.unwrap();
+    let snapshot = format!("SET TRANSACTION ISOLATION LEVEL {level}; SELECT 1");
+    run(tx.connection(), &snapshot).await;
+    tx
+}
 
 /// A database in which the test can pause commits.
 struct Races {

@@ -74,17 +74,24 @@ macro_rules! graceful_cancel {
         }
     };
 }
+const HAS_NO_SIGNALS: &str = "NOT EXISTS (
+    SELECT 1 FROM (SELECT run_id AS recipient, number FROM __alkstore_signals) WHERE recipient = run_id AND number > 0)";
 /// Matches unclaimed jobs in queue `?2` that have no signals and haven't begun a workflow. A job that has expired at
 /// `?3` is treated as dead, so that the outcome doesn't depend on whether a sweep came first.
-const IS_UNSTARTED: &str = "+queue = ?2 AND has_begun IS NULL AND typeof(claim_expires_at) <> 'integer' AND coalesce(expires_at > ?3, 1)
-    AND NOT EXISTS (SELECT 1 FROM (SELECT run_id AS recipient, number FROM __alkstore_signals) WHERE recipient = run_id AND number > 0)";
+const IS_UNSTARTED: &str = formatcp!(
+    "+queue = ?2 AND has_begun IS NULL AND typeof(claim_expires_at) <> 'integer' AND coalesce(expires_at > ?3, 1) AND {HAS_NO_SIGNALS}"
+);
 pub(super) const CANCEL_UNSTARTED: GracefulCancel =
     graceful_cancel!("?4", "id = {JOB} AND {IS_UNSTARTED} AND {MAY_BE_SKIPPED}");
 pub(super) const CANCEL_UNSTARTED_MEMBERS: GracefulCancel =
     graceful_cancel!("?4", "member_of = ?1 AND {IS_UNSTARTED}");
 pub(super) const CANCEL_ONE: GracefulCancel = graceful_cancel!("?2", "id = ?1");
-pub(super) const CANCEL_CLAIMED: GracefulCancel =
-    graceful_cancel!("?5", "{CLAIM_IS_VALID} AND id = ?4");
+/// Spares a job without steps that has been signalled since its worker looked.
+pub(super) const CANCEL_CLAIMED: GracefulCancel = graceful_cancel!(
+    "?5",
+    "{CLAIM_IS_VALID} AND id = ?4 AND ({HAS_NO_SIGNALS}
+        OR EXISTS (SELECT 1 FROM (SELECT run_id AS owner FROM __alkstore_steps) WHERE owner = run_id))"
+);
 
 /// Deletes acked jobs, unless the queue keeps done jobs. Callers append the ids, starting at `?4`.
 const ACK_WHERE: &str = formatcp!("DELETE FROM __alkstore_jobs

@@ -26,6 +26,7 @@ use crate::error::Result;
 use crate::error::storable;
 use crate::faults::Write;
 use crate::queue::handle::after_failure;
+use crate::saga::claims::AWAIT_SIGNAL;
 use crate::saga::rollback::Cause;
 use crate::worker::catch_engine_panic;
 use crate::worker::handler::{AttemptResult, Outcome};
@@ -142,12 +143,18 @@ async fn write_verdict<E: Engine>(tracker: &Tracker<E>, job: Arc<ClaimedJob>, ve
             };
             tracker.remove(&job, End::Snoozed, end_workflow(tracker, &job, end).await);
         }
-        Verdict::Cancelled => {
-            let written = end_workflow(tracker, &job, RunEnd::Cancelled).await;
-            tracker.remove(&job, End::Cancelled, written);
-        }
+        Verdict::Cancelled => Box::pin(cancel(tracker, &job)).await,
         Verdict::RolledBack(cause) => Box::pin(roll_back(tracker, &job, &cause)).await,
     }
+}
+
+async fn cancel<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) {
+    let written = end_workflow(tracker, job, RunEnd::Cancelled).await;
+    if matches!(written, Ok(false)) && matches!(settle(tracker, job, AWAIT_SIGNAL).await, Ok(true))
+    {
+        return tracker.remove(job, End::Released, Ok(true));
+    }
+    tracker.remove(job, End::Cancelled, written);
 }
 
 async fn roll_back<E: Engine>(tracker: &Tracker<E>, claimed: &ClaimedJob, cause: &Cause) {

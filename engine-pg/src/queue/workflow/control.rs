@@ -38,15 +38,20 @@ impl Control {
             Statement::reading("finding a workflow", text)
         };
         let latest_done = latest_kept(schema, "AND is_cancelled IS NOT TRUE");
-        let end_claim = |call: String, wakes| {
-            let text = format!(
-                "SELECT {schema}.{call} IS NULL, {} FROM {schema}.hold_run({NOW}, $2, $3, $4) AS workflow_id WHERE workflow_id IS NOT NULL",
-                waking(wakes)
-            );
+        let end_claim = |text| {
             Statement::new(SETTLING, text)
                 .allow_reserved()
                 .outliving_pool()
         };
+        let end_cancelled = format!(
+            "SELECT {} FROM {schema}.cancel_claim({NOW}, $2, $3, $4) AS done WHERE done",
+            waking(5)
+        );
+        let continue_run = format!(
+            "SELECT {schema}.continue_run({NOW}, workflow_id, $3, $5, $6) IS NULL, {}
+            FROM {schema}.hold_run({NOW}, $2, $3, $4) AS workflow_id WHERE workflow_id IS NOT NULL",
+            waking(7)
+        );
         let request_cancel = format!(
             "SELECT outcome, {} FROM {schema}.request_cancel({NOW}, $2, $3, $4) AS outcome WHERE outcome IS NOT NULL",
             waking(5)
@@ -76,8 +81,8 @@ impl Control {
             cancel_unstarted_members: cancel_unstarted_members(schema),
             request_cancel_of_members: Statement::new(REQUESTING, request_cancel_of_members)
                 .replanned(),
-            end_cancelled: end_claim(format!("end_cancelled({NOW}, $3)"), 5),
-            continue_run: end_claim(format!("continue_run({NOW}, workflow_id, $3, $5, $6)"), 7),
+            end_cancelled: end_claim(end_cancelled),
+            continue_run: end_claim(continue_run),
             count_signals: Statement::reading("counting signals", count_signals)
                 .allow_reserved()
                 .outliving_pool(),
@@ -122,14 +127,14 @@ fn record_requeues(schema: &str) -> Statement {
     Statement::new("enqueueing", text).replanned()
 }
 
-/// The bulk form of the SQL function `cancel_unstarted`, for the members of fan-in `$2`. It uses no
-/// subtransactions, so a member that is claimed just as we lock it stays locked until the commit.
+/// The bulk form of the SQL function `cancel_unstarted`, for the members of fan-in `$2`. Unlike that
+/// function, it keeps the lock on a member that is being claimed or signalled.
 fn cancel_unstarted_members(schema: &str) -> Statement {
     let which = format!(
-        "WHERE id = ANY (ARRAY(
+        "WHERE id = ANY ((SELECT {schema}.close_to_signals(ARRAY(
             SELECT id FROM {schema}.jobs WHERE member_of = $2 AND {REPLACEABLE} AND (expires_at <= {SAME_NOW}) IS NOT TRUE
                 AND {} FOR UPDATE SKIP LOCKED
-        ))",
+        )))::bigint[])",
         has_no_signals(schema)
     );
     let end = end(schema, &which, End::Cancelled);

@@ -8,7 +8,7 @@
 -- - A request may also commit after the replacement's snapshot. Such a sender therefore uses one of the
 --   numbers -1 to -8. Inserting those numbers finds the request, because a primary key sees all rows.
 
--- `kind` is `request`, `signal` or a request's number. The workflow id 0 stands for all of the queue's jobs.
+-- `kind` is `request`, or a request's number.
 CREATE OR REPLACE FUNCTION {schema}.sender_lock(kind text, of_queue text, workflow_id bigint) RETURNS bigint
 LANGUAGE sql IMMUTABLE AS {quote}
     SELECT hashtextextended({name} || ' ' || kind || ' ' || of_queue COLLATE "C", workflow_id)
@@ -28,12 +28,11 @@ END
 -- If the job has a key and could still be replaced, takes the sender's lock and returns true.
 --
 -- The server's lock table is small. Few jobs are running, but any number can be dead, so after 500
--- requests a transaction pins dead jobs instead. After 16 signals it takes one lock for the queue, and
--- replacements then assume that any job in that queue with a request has a signal too.
-CREATE OR REPLACE FUNCTION {schema}.announce_sender(kind text, of_queue text, workflow_id bigint) RETURNS boolean
+-- requests a transaction pins dead jobs instead.
+CREATE OR REPLACE FUNCTION {schema}.announce_sender(of_queue text, workflow_id bigint) RETURNS boolean
 LANGUAGE plpgsql {generic_planner} SET enable_sort = off AS {quote}
 DECLARE
-    counter text := 'alkstore.' || kind || '_locks';
+    counter text := 'alkstore.request_locks';
     held bigint := coalesce(nullif(current_setting(counter, true), ''), '0');
     its_job bigint;
 BEGIN
@@ -45,11 +44,10 @@ BEGIN
     ));
     IF NOT FOUND THEN
         RETURN false;
-    ELSIF (CASE WHEN kind = 'request' AND held >= 500 THEN {schema}.pin_job(its_job) END) THEN
+    ELSIF (CASE WHEN held >= 500 THEN {schema}.pin_job(its_job) END) THEN
         RETURN false;
     END IF;
-    PERFORM set_config(counter, (held + 1)::text, true),
-        pg_advisory_xact_lock_shared({schema}.sender_lock(kind, of_queue, CASE WHEN kind = 'signal' AND held >= 16 THEN 0 ELSE workflow_id END));
+    PERFORM set_config(counter, (held + 1)::text, true), pg_advisory_xact_lock_shared({schema}.sender_lock('request', of_queue, workflow_id));
     RETURN true;
 END
 {quote};
@@ -64,11 +62,11 @@ BEGIN
 END
 {quote};
 
--- Returns whether another transaction holds this sender's lock. Keeps no lock.
-CREATE OR REPLACE FUNCTION {schema}.has_sender(kind text, of_queue text, workflow_id bigint) RETURNS boolean
+-- Returns whether another transaction is sending a request to this workflow. Keeps no lock.
+CREATE OR REPLACE FUNCTION {schema}.has_sender(of_queue text, workflow_id bigint) RETURNS boolean
 LANGUAGE plpgsql AS {quote}
 DECLARE
-    lock_id bigint := {schema}.sender_lock(kind, of_queue, workflow_id);
+    lock_id bigint := {schema}.sender_lock('request', of_queue, workflow_id);
 BEGIN
     -- Another replacement may be testing the same lock. It holds it exclusively, and only for a moment.
     WHILE NOT pg_try_advisory_xact_lock(lock_id) LOOP
@@ -145,12 +143,12 @@ END
 --
 -- `may_have_request` is false for a job that was never claimed, requeued or locked. That spares most
 -- jobs `has_later_request`, whose writes can make serializable transactions fail.
-CREATE OR REPLACE FUNCTION {schema}.plan_replacement(of_queue text, workflow_id bigint, may_have_request boolean)
+CREATE OR REPLACE FUNCTION {schema}.plan_replacement(of_queue text, job bigint, workflow_id bigint, may_have_request boolean)
 RETURNS text LANGUAGE plpgsql AS {quote}
 DECLARE
     has_old_snapshot boolean := current_setting('transaction_isolation') <> 'read committed';
-    -- Test each lock before reading, so that we can't miss a sender that commits in between.
-    has_requester boolean := {schema}.has_sender('request', of_queue, workflow_id);
+    -- Test the lock before reading, so that we can't miss a sender that commits in between.
+    has_requester boolean := {schema}.has_sender(of_queue, workflow_id);
 BEGIN
     IF NOT has_requester THEN
         IF NOT EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number < 0) THEN
@@ -159,9 +157,7 @@ BEGIN
             END IF;
         END IF;
     END IF;
-    IF {schema}.has_sender('signal', of_queue, workflow_id) OR {schema}.has_sender('signal', of_queue, 0) THEN
-        RETURN 'keep';
-    ELSIF EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number > 0) THEN
+    IF {schema}.has_signals(job) THEN
         RETURN 'keep';
     END IF;
     RETURN CASE WHEN has_requester OR has_old_snapshot THEN 'delete' ELSE 'overwrite' END;
@@ -169,18 +165,19 @@ END
 {quote};
 
 -- Cancels an unclaimed job to make way for its replacement, and frees its key even if it was to stay reserved.
+-- Does nothing if the job has just been claimed or signalled.
 CREATE OR REPLACE FUNCTION {schema}.delete_replaced(now bigint, of_queue text, of_key text, of_job bigint)
 RETURNS void LANGUAGE plpgsql AS {quote}
 BEGIN
     PERFORM FROM {schema}.jobs WHERE id = of_job AND {is_replaceable} FOR UPDATE;
-    IF FOUND THEN
+    IF (CASE WHEN FOUND THEN {schema}.close_to_signals(ARRAY[of_job]) <> '{}' END) THEN
         PERFORM {schema}.end_cancelled(now, of_job);
         DELETE FROM {schema}.unique_keys WHERE queue = of_queue AND key = of_key AND job = of_job;
     END IF;
 END
 {quote};
 
-GRANT EXECUTE ON FUNCTION {schema}.sender_lock(text, text, bigint), {schema}.announce_sender(text, text, bigint),
-    {schema}.is_shared(bigint), {schema}.pin_job(bigint), {schema}.has_sender(text, text, bigint), {schema}.store_findable_request(bigint, text, bigint),
-    {schema}.has_later_request(text, bigint), {schema}.plan_replacement(text, bigint, boolean),
+GRANT EXECUTE ON FUNCTION {schema}.sender_lock(text, text, bigint), {schema}.announce_sender(text, bigint),
+    {schema}.is_shared(bigint), {schema}.pin_job(bigint), {schema}.has_sender(text, bigint), {schema}.store_findable_request(bigint, text, bigint),
+    {schema}.has_later_request(text, bigint), {schema}.plan_replacement(text, bigint, bigint, boolean),
     {schema}.delete_replaced(bigint, text, text, bigint) TO PUBLIC;

@@ -247,10 +247,10 @@ DECLARE
 BEGIN
     -- If this transaction has already replaced the job, any other sender came later.
     SELECT coalesce(run_id, id), CASE WHEN (replaced_by = pg_current_xact_id_if_assigned()) IS NOT TRUE
-        THEN {schema}.plan_replacement(queue, coalesce(run_id, id),
+        THEN {schema}.plan_replacement(queue, id, coalesce(run_id, id),
             attempts + released > 0 OR run_id IS NOT NULL OR xmax <> 0)
-        WHEN EXISTS (SELECT FROM {schema}.signals WHERE signals.run_id = coalesce(jobs.run_id, id) AND number < 0) AND NOT ({has_no_signals})
-        THEN 'keep' END
+        WHEN EXISTS (SELECT FROM {schema}.signals WHERE signals.run_id = coalesce(jobs.run_id, id) AND number < 0)
+        THEN CASE WHEN {schema}.has_signals(id) THEN 'keep' END END
     INTO workflow_id, plan FROM {schema}.jobs WHERE id = of_job;
     IF plan = 'keep' THEN
         RETURN NULL;

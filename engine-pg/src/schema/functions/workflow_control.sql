@@ -96,7 +96,7 @@ CREATE OR REPLACE FUNCTION {schema}.store_cancel_request(now bigint, of_queue te
 RETURNS boolean LANGUAGE plpgsql AS {quote}
 BEGIN
     PERFORM {schema}.require_run_control();
-    IF (CASE WHEN {schema}.announce_sender('request', of_queue, workflow_id) THEN {schema}.store_findable_request(now, of_queue, workflow_id) END) THEN
+    IF (CASE WHEN {schema}.announce_sender(of_queue, workflow_id) THEN {schema}.store_findable_request(now, of_queue, workflow_id) END) THEN
         RETURN true;
     END IF;
     RETURN {schema}.store_signal(now, of_queue, workflow_id, -nextval({job_ids}), 'cancel', 'null');
@@ -123,11 +123,11 @@ BEGIN
         FROM {schema}.jobs WHERE id = job AND {is_replaceable} AND {has_no_signals} AND {may_be_skipped}
     ) THEN
         PERFORM FROM {schema}.jobs WHERE id = job AND {is_replaceable} FOR UPDATE SKIP LOCKED;
-        IF FOUND THEN
+        IF (CASE WHEN FOUND THEN {schema}.close_to_signals(ARRAY[job]) <> '{}' END) THEN
             PERFORM {schema}.end_cancelled(now, job);
             RETURN true;
         END IF;
-        -- If a claim has just committed, Postgres has locked the row although it no longer matches.
+        -- We may hold the row's lock even if it wasn't found, because a claim has just committed.
         RAISE {release_locks};
     END IF;
     RETURN false;

@@ -214,12 +214,12 @@ BEGIN
 END
 {quote};
 
--- Inserts a signal and the check that makes a claim act on it. Always returns true.
+-- Inserts a signal and the check that makes a claim act on it. Returns false if the job has just been cancelled.
 CREATE OR REPLACE FUNCTION {schema}.store_signal(now bigint, of_queue text, workflow_id bigint, nth bigint, its_name text, given bytea)
 RETURNS boolean LANGUAGE plpgsql AS {quote}
 BEGIN
-    IF nth > 0 THEN
-        PERFORM {schema}.announce_sender('signal', of_queue, workflow_id);
+    IF (CASE WHEN nth > 0 THEN NOT {schema}.register_signal(workflow_id, nth) END) THEN
+        RETURN false;
     END IF;
     INSERT INTO {schema}.signals VALUES (workflow_id, nth, now, of_queue, its_name, given);
     INSERT INTO {schema}.group_checks VALUES (of_queue, {no_group}, {new_check}, now, DEFAULT, NULL, workflow_id);

@@ -81,6 +81,40 @@ CREATE INDEX done_jobs_keys ON {schema}.done_jobs (hashtextextended(unique_key, 
     WHERE num_nonnulls(unique_key) = 1;
 CREATE INDEX ended_members_dead ON {schema}.ended_members ((job + 0)) WHERE how IN ('dead', 'expired');
 
+CREATE TABLE {schema}.early_signals (
+    run_id bigint NOT NULL,
+    number bigint NOT NULL,
+    PRIMARY KEY (run_id, number),
+    CONSTRAINT early_signals_conflicts EXCLUDE USING gist (
+        int8range(run_id, run_id, '[]') WITH &&, int8range(nullif(number, 0), nullif(number, 0), '[]') WITH &&
+    )
+) WITH (vacuum_truncate = false);
+
+-- The table gets the owner and the grants of `jobs`, even if a superuser runs the migration.
+DO {quote}
+DECLARE
+    jobs record;
+    granted record;
+BEGIN
+    SELECT relowner::regrole AS owner, coalesce(relacl, acldefault('r', relowner)) AS acl INTO jobs
+    FROM pg_class WHERE oid = format('%I.jobs', {name})::regclass;
+    BEGIN
+        EXECUTE format('ALTER TABLE %I.early_signals OWNER TO %s', {name}, jobs.owner);
+    EXCEPTION WHEN insufficient_privilege THEN
+        -- The grants below still give that role access.
+        NULL;
+    END;
+    FOR granted IN
+        SELECT DISTINCT privilege_type AS privilege,
+            CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END AS role
+        FROM aclexplode(jobs.acl)
+    LOOP
+        EXECUTE format('GRANT %1$s ON %2$I.early_signals TO %3$s',
+            granted.privilege, {name}, granted.role);
+    END LOOP;
+END
+{quote};
+
 {function take_group_heads}
 
 {function end_job}
@@ -154,10 +188,18 @@ CREATE INDEX ended_members_dead ON {schema}.ended_members ((job + 0)) WHERE how 
 {function store_cancel_request}
 
 {function put_keyed}
+{function register_signal}
+{function close_to_signals}
+{function has_signals}
+{function cancel_claim}
+{function forget_early_signals}
 
-GRANT EXECUTE ON FUNCTION {schema}.sender_lock(text, text, bigint), {schema}.announce_sender(text, text, bigint),
-    {schema}.is_shared(bigint), {schema}.pin_job(bigint), {schema}.has_sender(text, text, bigint), {schema}.store_findable_request(bigint, text, bigint),
-    {schema}.has_later_request(text, bigint), {schema}.plan_replacement(text, bigint, boolean),
+GRANT EXECUTE ON FUNCTION {schema}.register_signal(bigint, bigint), {schema}.close_to_signals(bigint[]),
+    {schema}.has_signals(bigint), {schema}.cancel_claim(bigint, text, bigint, bigint), {schema}.forget_early_signals(bigint) TO PUBLIC;
+
+GRANT EXECUTE ON FUNCTION {schema}.sender_lock(text, text, bigint), {schema}.announce_sender(text, bigint),
+    {schema}.is_shared(bigint), {schema}.pin_job(bigint), {schema}.has_sender(text, bigint), {schema}.store_findable_request(bigint, text, bigint),
+    {schema}.has_later_request(text, bigint), {schema}.plan_replacement(text, bigint, bigint, boolean),
     {schema}.delete_replaced(bigint, text, text, bigint) TO PUBLIC;
 
 GRANT EXECUTE ON FUNCTION {schema}.require_sagas(),

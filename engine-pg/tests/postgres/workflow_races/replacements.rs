@@ -16,13 +16,6 @@ enum Open {
     Both,
 }
 
-async fn begin_at(store: &Store<Postgres>, level: &str) -> Tx<Postgres> {
-    let mut tx = store.begin_tx().await.unwrap();
-    let snapshot = format!("SET TRANSACTION ISOLATION LEVEL {level}; SELECT 1");
-    run(tx.connection(), &snapshot).await;
-    tx
-}
-
 // Guarantees: WC12
 #[rstest]
 #[case::before_the_commit("READ COMMITTED", false)]
@@ -102,10 +95,6 @@ async fn a_replacement_gets_nothing_that_was_sent_to_a_cancelled_job(
         let log = log.lock().unwrap();
         let expected = match sent {
             Open::Request => vec![(2, true, None)],
-            // As for any cancel, a signal that the snapshot doesn't show can't keep the job alive.
-            Open::SignalAfterRequest | Open::Both if commits_first && !is_retried => {
-                vec![(2, true, None)]
-            }
             _ => vec![(1, false, Some(250)), (2, true, None)],
         };
         assert_eq!(*log, expected, "{sent:?}");

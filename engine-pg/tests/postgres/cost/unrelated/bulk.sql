@@ -104,6 +104,7 @@ BEGIN
     INSERT INTO signals SELECT base + 1, base, n, 'flows', padding, '0' FROM numbers;
     INSERT INTO requeued_runs SELECT base + 40 + nth, base + 1 FROM numbers, generate_series(1, 3) AS nth;
 
+    INSERT INTO early_signals SELECT base + 1, 1 FROM numbers;
     INSERT INTO streams (name, head) SELECT name, 0 FROM numbers;
     INSERT INTO events (stream, "offset", created_at, key, payload) SELECT 0, n, n, padding, '0' FROM numbers;
     INSERT INTO staged_events (created_at, stream, key, payload) SELECT n, 'other', padding, '0' FROM numbers;

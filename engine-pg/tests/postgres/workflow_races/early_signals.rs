@@ -1,0 +1,178 @@
+//! A signal that overlaps the cancellation of a job that hasn't started.
+//!
+//! Either the signal is refused, or the job gets to clean up and sees it.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use super::*;
+
+const LEVELS: [&str; 3] = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"];
+
+/// Runs the ready jobs, and returns the payment that each one's clean-up found.
+async fn clean_ups(store: &Store<Postgres>, name: &str) -> Vec<Option<u64>> {
+    let found = Arc::new(Mutex::new(Vec::new()));
+    let orders = queue(store, name).typed::<i64>();
+    let worker = store.worker("w", found.clone());
+    let worker = worker.handle(orders.slots(1), async |mut run, _| {
+        let waited = run.sleep("wait", DAY).await;
+        if waited.as_ref().is_err_and(|error| error.is_cancelled()) {
+            let paid = run.receive(PAID, Duration::ZERO).await?;
+            run.state.lock().unwrap().push(paid);
+        }
+        waited
+    });
+    worker.drain_now().await.unwrap();
+    found.lock().unwrap().clone()
+}
+
+async fn send(store: &Store<Postgres>, name: &str) -> Workflow<Postgres> {
+    let id = queue(store, name)
+        .typed::<i64>()
+        .job(&1)
+        .send()
+        .await
+        .unwrap();
+    queue(store, name).workflow(id)
+}
+
+// Guarantees: WC12
+#[rstest]
+#[tokio::test]
+async fn a_signal_that_the_canceller_cannot_see_reaches_the_clean_up(
+    #[values(false, true)] commits_first: bool,
+) {
+    let database = database();
+    let store = open(&database).await;
+    for level in LEVELS {
+        let order = send(&store, level).await;
+        let mut cancel = begin_at(&store, level).await;
+        let mut payment = store.begin_tx().await.unwrap();
+        order.signal_tx(&mut payment, PAID, &250).await.unwrap();
+        let mut payment = Some(payment);
+        if let Some(payment) = payment.take_if(|_| commits_first) {
+            payment.commit().await.unwrap();
+        }
+
+        let outcome = soon(order.request_cancel_tx(&mut cancel)).await.unwrap();
+        assert_eq!(outcome, CancelOutcome::Requested, "{level}");
+        cancel.commit().await.unwrap();
+        if let Some(payment) = payment {
+            payment.commit().await.unwrap();
+        }
+        assert_eq!(clean_ups(&store, level).await, [Some(250)], "{level}");
+    }
+}
+
+// Guarantees: WC12
+#[rstest]
+#[tokio::test]
+async fn a_claim_leaves_a_cancelled_job_until_its_signal_is_decided(
+    #[values(false, true)] commits: bool,
+    #[values(false, true)] by_worker: bool,
+) {
+    let database = database();
+    let store = open(&database).await;
+    let order = send(&store, "orders").await;
+    let mut payment = store.begin_tx().await.unwrap();
+    order.signal_tx(&mut payment, PAID, &250).await.unwrap();
+    soon(order.request_cancel()).await.unwrap();
+    if by_worker {
+        assert_eq!(soon(clean_ups(&store, "orders")).await, []);
+    } else {
+        let orders = queue(&store, "orders");
+        assert!(soon(orders.claim_one("w")).await.unwrap().is_none());
+    }
+    let job = order.get().await.unwrap().unwrap();
+    assert_eq!((job.state, job.attempts), (JobState::Pending, 0));
+
+    match commits {
+        true => payment.commit().await.unwrap(),
+        false => payment.rollback().await.unwrap(),
+    }
+    queue(&store, "orders").run_now(job.id).await.unwrap();
+    let expected = Vec::from_iter(commits.then_some(Some(250)));
+    assert_eq!(clean_ups(&store, "orders").await, expected);
+    assert_eq!(order.get().await.unwrap(), None);
+}
+
+// Guarantees: WC12
+#[rstest]
+#[tokio::test]
+async fn a_signal_waits_for_an_uncommitted_cancellation(#[values(false, true)] commits: bool) {
+    let database = database();
+    let store = open(&database).await;
+    let order = send(&store, "orders").await;
+    let mut cancel = store.begin_tx().await.unwrap();
+    let outcome = order.request_cancel_tx(&mut cancel).await.unwrap();
+    assert_eq!(outcome, CancelOutcome::Cancelled);
+
+    let decide = async {
+        let waiting = "SELECT count(*) FROM pg_stat_activity
+            WHERE datname = current_database() AND wait_event = 'transactionid'";
+        poll_sql(&database, waiting, |count| count == "1").await;
+        match commits {
+            true => cancel.commit().await.unwrap(),
+            false => cancel.rollback().await.unwrap(),
+        }
+    };
+    let (outcome, ()) = tokio::join!(order.signal(PAID, &250), decide);
+    let expected = match commits {
+        true => SignalOutcome::NotFound,
+        false => SignalOutcome::Live,
+    };
+    assert_eq!(outcome.unwrap(), expected);
+}
+
+// Guarantees: WC12
+#[tokio::test]
+async fn an_old_snapshot_cannot_signal_a_cancelled_job_even_after_a_sweep() {
+    let database = database();
+    let store = open(&database).await;
+    let orders = queue(&store, "orders");
+    let order = send(&store, "orders").await;
+    let mut payment = begin_at(&store, "REPEATABLE READ").await;
+    order.request_cancel().await.unwrap();
+    send(&store, "orders").await;
+    orders.sweep_expired().await.unwrap();
+
+    let error = order.signal_tx(&mut payment, PAID, &250).await.unwrap_err();
+    assert!(error.is_transient(), "{error:?}");
+    payment.rollback().await.unwrap();
+    let retried = order.signal(PAID, &250).await.unwrap();
+    assert_eq!(retried, SignalOutcome::NotFound);
+
+    // Other tests' transactions can hold the row back for a while.
+    while database.sql("SELECT count(*) FROM alkstore.early_signals") != "0" {
+        orders.sweep_expired().await.unwrap();
+    }
+}
+
+// Guarantees: WC12, WC13
+#[tokio::test]
+async fn a_parent_spares_only_the_child_that_is_being_signalled() {
+    let database = database();
+    let store = open(&database).await;
+    let parent = send(&store, "parents").await;
+    let children = queue(&store, "children").typed::<i64>();
+    let parents = queue(&store, "parents").typed::<i64>();
+    let worker = store.worker("w", children.clone());
+    let worker = worker.handle(parents.slots(1), async |mut run, _| {
+        let children = run.state.clone();
+        run.join("all", children.each(&[1, 2, 3, 4, 5]), DAY)
+            .await
+            .map(drop)
+    });
+    worker.drain_now().await.unwrap();
+    let third =
+        "SELECT id FROM alkstore.jobs WHERE queue = 'children' ORDER BY id OFFSET 2 LIMIT 1";
+    let third = children.workflow(database.sql(third).parse().unwrap());
+
+    let mut payment = store.begin_tx().await.unwrap();
+    third.signal_tx(&mut payment, PAID, &250).await.unwrap();
+    soon(parent.request_cancel()).await.unwrap();
+    payment.commit().await.unwrap();
+    let left = "SELECT count(*) FROM alkstore.jobs WHERE queue = 'children'";
+    assert_eq!(database.sql(left), "1");
+    assert_eq!(clean_ups(&store, "children").await, [Some(250)]);
+}
