@@ -40,7 +40,9 @@ pub(crate) fn run(folder: &Path, out: Option<&Path>, options: &Options) -> Resul
     setups.retain(|setup| options.includes_setup(*setup));
     let plan = plan(&setups, &rows, options);
     if plan.is_empty() {
-        return Err("the options select no row; benches/peers/README.md lists them".into());
+        return Err(
+            "the options select no row; see benches/peers/runner/src/transactions/rows.rs".into(),
+        );
     }
     let programs = Programs::build(
         folder,
