@@ -58,6 +58,9 @@
 //! If you move the database with logical replication or a dump, the first open advances job ids and
 //! fencing tokens past any that the old database issued.
 //!
+//! Connections that reach a read-only server during a failover are replaced. A store that you open
+//! on a standby keeps its connections, unless a write or a statement in a `Tx` fails.
+//!
 //! Behind a pooler such as PgBouncer, the engine keeps no state in server sessions unless you
 //! declare a [session pooler](PostgresOptions::session_pooler). `LISTEN` doesn't work through a
 //! pooler in transaction mode, so the store polls unless you set a

@@ -112,6 +112,9 @@ impl SqliteOptions {
     }
 
     /// Sets what happens if the schema is not up to date; by default it is migrated.
+    ///
+    /// With [`Migrate::Check`], opening an outdated schema fails at once, even if another process is
+    /// migrating it.
     pub fn migrate(mut self, migrate: Migrate) -> Self {
         self.migrate = migrate;
         self

@@ -45,7 +45,8 @@ const MIGRATIONS: &[&str] = &[
 /// matters to test suites that create a database for each test.
 const CURRENT: &str = include_str!("schema/current.sql");
 
-/// Version of a new database. The migrations after it are additive.
+/// Version of a new database. The migrations after it are additive. Only development builds
+/// before 0.1.1 wrote version 2.
 const BASE: i64 = 3;
 
 /// Revision that this crate needs, and the greatest version that it opens.

@@ -80,7 +80,8 @@ impl PageOpts {
         self
     }
 
-    /// Hides job payloads, outputs, progress, errors, keys, groups and headers.
+    /// Hides job payloads, step and signal values, outputs, progress, errors, keys, groups and
+    /// headers.
     ///
     /// This also disables filtering and searching by anything but an id, which could reveal the
     /// hidden data. The names of queues, streams, consumers, schedules, locks and workers remain
@@ -102,8 +103,8 @@ impl PageOpts {
 
     /// Requires this token to access the dashboard. An empty token lets nobody in.
     ///
-    /// The dashboard shows job payloads. If you don't set a token, mount it behind your service's
-    /// own authentication.
+    /// Visitors enter the token on a login page. The dashboard shows job payloads, so if you don't
+    /// set a token, mount it behind your service's own authentication.
     #[must_use]
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.token = Some(token.into());
@@ -123,6 +124,9 @@ struct Dashboard {
 ///
 /// This spawns a task on the current Tokio runtime that samples statistics every few seconds for
 /// the backlog charts. The task stops after the router is dropped.
+///
+/// A text search ignores case. It scans about 2,000 jobs or 16 MiB, and then offers to continue.
+/// A bulk cancel examines about 5,000 jobs per request, so it stops if its page is closed.
 ///
 /// Mount it with `nest_service`. With `nest`, axum serves `/queues` but not `/queues/`.
 ///

@@ -80,7 +80,8 @@ impl PostgresOptions {
     /// - the schema is too new for this library; or
     /// - the schema contains other relations whose names clash with alkstore's.
     ///
-    /// The database is unchanged after an error.
+    /// The database is unchanged after an error. A rejected TLS certificate is a permanent error, so
+    /// retrying won't help.
     ///
     /// # Cancel safety
     ///

@@ -47,7 +47,8 @@ const MIGRATIONS: &[&str] = &[
     include_str!("migrations/27_consumer_failures.sql"),
 ];
 
-/// Version of a new schema. The migrations after it are additive.
+/// Version of a new schema. The migrations after it are additive. Only development builds before
+/// 0.1.1 wrote versions 2 and 3.
 const BASE: i64 = 4;
 
 /// The revision that added staged events.

@@ -133,7 +133,8 @@ impl Policy {
     /// slot or delay other groups. Jobs without a group aren't limited.
     ///
     /// Every attempt counts, so a job whose retry is due [waits](crate::JobState::Waiting) again,
-    /// at its previous position in the group.
+    /// at its previous position in the group. Like any waiting job, it can then be blocked by
+    /// `hold_on_dead`, or by an earlier job that you requeue.
     ///
     /// ```
     /// let per_tenant = alkstore::Policy::default().group_rate(10, alkstore::MINUTE);
