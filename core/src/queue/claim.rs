@@ -1,5 +1,7 @@
 //! Claiming without a worker.
 
+use std::collections::HashSet;
+
 use super::Queue;
 use crate::engine::{Engine, Job};
 use crate::error::Result;
@@ -9,14 +11,19 @@ impl<E: Engine> Queue<E> {
     /// Claims jobs, and ends those that were cancelled while they were running or dead. Only returns none
     /// if none is ready.
     pub(super) async fn claim_admitted(&self, worker: &str, limit: i64) -> Result<Vec<Job>> {
+        let mut screened = HashSet::new();
         loop {
             let jobs = self.store.claim_jobs(self.request(worker, limit)).await?;
             if !jobs.iter().any(Job::needs_screening) {
                 return Ok(jobs);
             }
+            // Jobs that await a signal's commit are released with a delay. With enough of them, they would
+            // keep coming back, but only after all the other ready jobs.
+            let known = screened.len();
+            screened.extend(jobs.iter().map(|job| job.id));
             let store = &self.store;
             let admitted = Box::pin(ReleaseOnDrop { store, jobs }.admit()).await?;
-            if !admitted.is_empty() {
+            if !admitted.is_empty() || screened.len() == known {
                 return Ok(admitted);
             }
         }

@@ -1,6 +1,6 @@
 //! Signals and cancellation requests that overlap another change to their workflow.
 //!
-//! Neither side may wait for the other, and the message must arrive whichever commits first.
+//! The message must arrive whichever commits first. Except in `early_signals`, neither side may wait.
 
 mod early_signals;
 mod replacements;

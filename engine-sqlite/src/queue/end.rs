@@ -86,7 +86,7 @@ pub(super) const CANCEL_UNSTARTED: GracefulCancel =
 pub(super) const CANCEL_UNSTARTED_MEMBERS: GracefulCancel =
     graceful_cancel!("?4", "member_of = ?1 AND {IS_UNSTARTED}");
 pub(super) const CANCEL_ONE: GracefulCancel = graceful_cancel!("?2", "id = ?1");
-/// Spares a job without steps that has been signalled since its worker looked.
+/// Doesn't match a job that has signals but no steps, because its clean-up must see them first.
 pub(super) const CANCEL_CLAIMED: GracefulCancel = graceful_cancel!(
     "?5",
     "{CLAIM_IS_VALID} AND id = ?4 AND ({HAS_NO_SIGNALS}

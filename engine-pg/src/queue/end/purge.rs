@@ -125,8 +125,7 @@ fn sweep(schema: &str, channel: &str) -> Statement {
              (SELECT count(*) FROM first_past)
                  + (SELECT count(*) FROM ended WHERE NOT ({is_stored}))
                 + (SELECT count(*) FROM purged_done) AS purged,
-             {schema}.forget_early_signals({MAX_PER_STEP})
-                 OR (SELECT count(*) FROM expired) + (SELECT count(*) FROM past) >= {MAX_PER_STEP}
+             (SELECT count(*) FROM expired) + (SELECT count(*) FROM past) >= {MAX_PER_STEP}
                  OR (SELECT count(*) FROM ended) < (SELECT count(*) FROM expired)
                  OR (SELECT count(*) FROM first_past) < (SELECT count(*) FROM past)
                  OR (SELECT count(*) FROM free_keys) = {MAX_PER_STEP} OR EXISTS (SELECT FROM done)

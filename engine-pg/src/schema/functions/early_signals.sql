@@ -7,8 +7,8 @@
 -- snapshot, and makes a canceller conflict with the job's senders but no sender with another. The first
 -- side wins: a canceller that loses leaves the job alive, and a sender that loses stores nothing.
 
--- Announces signal `nth`, if necessary. Returns false if the job has been cancelled, and waits if that
--- is still uncommitted. Above READ COMMITTED, it raises a serialization failure instead of returning false.
+-- Registers signal `nth`, unless its job has begun. Returns false if the job has been cancelled, and waits if that
+-- is still uncommitted. Above READ COMMITTED, a cancellation after our snapshot raises a serialization failure.
 CREATE OR REPLACE FUNCTION {schema}.register_signal(workflow_id bigint, nth bigint) RETURNS boolean
 LANGUAGE plpgsql {generic_planner} AS {quote}
 BEGIN
@@ -18,6 +18,7 @@ BEGIN
     ) THEN
         RETURN true;
     END IF;
+    PERFORM {schema}.trim_early_signals(ARRAY[nth]);
     INSERT INTO {schema}.early_signals VALUES (workflow_id, nth) ON CONFLICT DO NOTHING;
     RETURN FOUND;
 END
@@ -27,19 +28,22 @@ END
 -- The caller must have checked for visible signals, and must then cancel the returned jobs or roll back.
 --
 -- An insert can't skip an uncommitted conflict, so we give up after a moment. Waiting for the sender
--- would hold up workers, and could deadlock with the application's own locks.
-CREATE OR REPLACE FUNCTION {schema}.close_to_signals(job_ids bigint[]) RETURNS bigint[]
+-- would hold up workers, and could deadlock with the application's own locks. After a conflict we try each
+-- half of the jobs, but only `until` a deadline, because the waits add up if many have senders.
+CREATE OR REPLACE FUNCTION {schema}.close_to_signals(job_ids bigint[], until timestamptz DEFAULT NULL) RETURNS bigint[]
 LANGUAGE plpgsql {generic_planner} SET lock_timeout = '5ms' AS {quote}
 DECLARE
     half int := cardinality(job_ids) / 2;
 BEGIN
     INSERT INTO {schema}.early_signals SELECT coalesce(run_id, id), 0 FROM {schema}.jobs WHERE id = ANY (job_ids);
+    PERFORM {schema}.trim_early_signals(job_ids);
     RETURN job_ids;
 EXCEPTION WHEN exclusion_violation OR unique_violation OR lock_not_available THEN
-    IF half = 0 THEN
+    until := coalesce(until, clock_timestamp() + interval '250 ms');
+    IF half = 0 OR clock_timestamp() > until THEN
         RETURN '{}';
     END IF;
-    RETURN {schema}.close_to_signals(job_ids[:half]) || {schema}.close_to_signals(job_ids[half + 1:]);
+    RETURN {schema}.close_to_signals(job_ids[:half], until) || {schema}.close_to_signals(job_ids[half + 1:], until);
 END
 {quote};
 
@@ -76,22 +80,26 @@ EXCEPTION WHEN {release_locks} THEN
 END
 {quote};
 
--- Deletes up to `most` rows that every snapshot can see, and which therefore tell nobody anything new.
--- Returns whether there may be more.
-CREATE OR REPLACE FUNCTION {schema}.forget_early_signals(most bigint) RETURNS boolean LANGUAGE plpgsql {generic_planner} AS {quote}
+-- Deletes rows that are older than every snapshot, because anyone can then read the signal or see that the job is gone.
+-- Finding the oldest snapshot is slow, so only one in 64 of the ids being inserted does this, for up to 256 rows.
+CREATE OR REPLACE FUNCTION {schema}.trim_early_signals(ids bigint[]) RETURNS void LANGUAGE plpgsql {generic_planner} AS {quote}
 DECLARE
-    deleted bigint;
+    most bigint := (SELECT 256 * count(*) FROM unnest(ids) AS id WHERE hashint8(id) & 63 = 0);
 BEGIN
-    DELETE FROM {schema}.early_signals WHERE ctid = ANY (ARRAY(
-        SELECT ctid FROM {schema}.early_signals WHERE ctid = ANY (ARRAY(
-            SELECT ctid FROM (SELECT ctid, xmin FROM {schema}.early_signals ORDER BY run_id, number LIMIT most) AS oldest
-            WHERE age(xmin) > {snapshot_age}
-        )) FOR UPDATE SKIP LOCKED
-    ));
-    GET DIAGNOSTICS deleted = ROW_COUNT;
-    RETURN deleted > most / 2;
+    IF most > 0 THEN
+        BEGIN
+            DELETE FROM {schema}.early_signals WHERE ctid = ANY (ARRAY(
+                SELECT ctid FROM {schema}.early_signals WHERE ctid = ANY (ARRAY(
+                    SELECT ctid FROM (SELECT ctid, xmin FROM {schema}.early_signals ORDER BY run_id, number LIMIT most) AS oldest
+                    WHERE age(xmin) > {snapshot_age}
+                )) FOR UPDATE SKIP LOCKED
+            ));
+        -- Above READ COMMITTED, someone else has deleted these rows since our snapshot.
+        EXCEPTION WHEN serialization_failure OR lock_not_available THEN
+        END;
+    END IF;
 END
 {quote};
 
-GRANT EXECUTE ON FUNCTION {schema}.register_signal(bigint, bigint), {schema}.close_to_signals(bigint[]),
-    {schema}.has_signals(bigint), {schema}.cancel_claim(bigint, text, bigint, bigint), {schema}.forget_early_signals(bigint) TO PUBLIC;
+GRANT EXECUTE ON FUNCTION {schema}.register_signal(bigint, bigint), {schema}.close_to_signals(bigint[], timestamptz),
+    {schema}.has_signals(bigint), {schema}.cancel_claim(bigint, text, bigint, bigint), {schema}.trim_early_signals(bigint[]) TO PUBLIC;

@@ -127,7 +127,7 @@ BEGIN
             PERFORM {schema}.end_cancelled(now, job);
             RETURN true;
         END IF;
-        -- We may hold the row's lock even if it wasn't found, because a claim has just committed.
+        -- Release the row. We hold it if the job has a signal that we can't see, and also if a claim has just committed.
         RAISE {release_locks};
     END IF;
     RETURN false;

@@ -3,7 +3,7 @@
 //! Either the signal is refused, or the job gets to clean up and sees it.
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::*;
 
@@ -126,26 +126,89 @@ async fn a_signal_waits_for_an_uncommitted_cancellation(#[values(false, true)] c
 
 // Guarantees: WC12
 #[tokio::test]
-async fn an_old_snapshot_cannot_signal_a_cancelled_job_even_after_a_sweep() {
+async fn an_old_snapshot_cannot_signal_a_cancelled_job_even_after_trimming() {
     let database = database();
     let store = open(&database).await;
-    let orders = queue(&store, "orders");
     let order = send(&store, "orders").await;
     let mut payment = begin_at(&store, "REPEATABLE READ").await;
     order.request_cancel().await.unwrap();
-    send(&store, "orders").await;
-    orders.sweep_expired().await.unwrap();
+    trim(&database);
 
     let error = order.signal_tx(&mut payment, PAID, &250).await.unwrap_err();
     assert!(error.is_transient(), "{error:?}");
     payment.rollback().await.unwrap();
     let retried = order.signal(PAID, &250).await.unwrap();
     assert_eq!(retried, SignalOutcome::NotFound);
+}
+
+fn trim(database: &Database<'_>) {
+    database.sql("SELECT alkstore.trim_early_signals(ARRAY(SELECT generate_series(1, 1000)))");
+}
+
+#[rstest]
+#[tokio::test]
+async fn old_rows_are_deleted_without_a_sweep(#[values(false, true)] signals: bool) {
+    let database = database();
+    let store = open(&database).await;
+    let first = send(&store, "orders").await;
+    first.request_cancel().await.unwrap();
+    let first = database.sql("SELECT run_id FROM alkstore.early_signals");
+    let left = format!("SELECT count(*) FROM alkstore.early_signals WHERE run_id = {first}");
 
     // Other tests' transactions can hold the row back for a while.
-    while database.sql("SELECT count(*) FROM alkstore.early_signals") != "0" {
-        orders.sweep_expired().await.unwrap();
+    let give_up = Instant::now() + Duration::from_secs(300);
+    while database.sql(&left) != "0" {
+        assert!(Instant::now() < give_up);
+        for _ in 0..64 {
+            let order = send(&store, "orders").await;
+            match signals {
+                true => _ = order.signal(PAID, &250).await.unwrap(),
+                false => _ = order.request_cancel().await.unwrap(),
+            }
+        }
     }
+}
+
+// Guarantees: RU5, WC12
+#[tokio::test]
+async fn a_sender_to_many_children_holds_up_neither_their_parent_nor_a_claim() {
+    let database = database();
+    let store = open(&database).await;
+    let (parent, ids) = start_parent(&store, &database, 2000).await;
+    let children = queue(&store, "children");
+    let mut payments = store.begin_tx().await.unwrap();
+    for id in &ids {
+        let child = children.workflow(*id);
+        child.signal_tx(&mut payments, PAID, &250).await.unwrap();
+    }
+    soon(parent.request_cancel()).await.unwrap();
+
+    // These take longer to release than their delay lasts.
+    database.sql(&format!(
+        "DELETE FROM alkstore.jobs WHERE id > {}",
+        ids[200]
+    ));
+    assert!(soon(children.claim_one("w")).await.unwrap().is_none());
+}
+
+/// Starts a workflow that waits for its children, and returns their ids too.
+async fn start_parent(
+    store: &Store<Postgres>,
+    database: &Database<'_>,
+    count: usize,
+) -> (Workflow<Postgres>, Vec<i64>) {
+    let parent = send(store, "parents").await;
+    let parents = queue(store, "parents").typed::<i64>();
+    let worker = store.worker("w", queue(store, "children").typed::<i64>());
+    let worker = worker.handle(parents.slots(1), async move |mut run, _| {
+        let (children, payloads) = (run.state.clone(), vec![1; count]);
+        run.join("all", children.each(&payloads), DAY)
+            .await
+            .map(drop)
+    });
+    worker.drain_now().await.unwrap();
+    let ids = database.sql("SELECT id FROM alkstore.jobs WHERE queue = 'children' ORDER BY id");
+    (parent, ids.lines().map(|id| id.parse().unwrap()).collect())
 }
 
 // Guarantees: WC12, WC13
@@ -153,20 +216,8 @@ async fn an_old_snapshot_cannot_signal_a_cancelled_job_even_after_a_sweep() {
 async fn a_parent_spares_only_the_child_that_is_being_signalled() {
     let database = database();
     let store = open(&database).await;
-    let parent = send(&store, "parents").await;
-    let children = queue(&store, "children").typed::<i64>();
-    let parents = queue(&store, "parents").typed::<i64>();
-    let worker = store.worker("w", children.clone());
-    let worker = worker.handle(parents.slots(1), async |mut run, _| {
-        let children = run.state.clone();
-        run.join("all", children.each(&[1, 2, 3, 4, 5]), DAY)
-            .await
-            .map(drop)
-    });
-    worker.drain_now().await.unwrap();
-    let third =
-        "SELECT id FROM alkstore.jobs WHERE queue = 'children' ORDER BY id OFFSET 2 LIMIT 1";
-    let third = children.workflow(database.sql(third).parse().unwrap());
+    let (parent, ids) = start_parent(&store, &database, 5).await;
+    let third = queue(&store, "children").workflow(ids[2]);
 
     let mut payment = store.begin_tx().await.unwrap();
     third.signal_tx(&mut payment, PAID, &250).await.unwrap();
