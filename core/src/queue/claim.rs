@@ -8,8 +8,8 @@ use crate::error::Result;
 use crate::store::Store;
 
 impl<E: Engine> Queue<E> {
-    /// Claims jobs, and ends those that were cancelled while they were running or dead. Only returns none
-    /// if none is ready.
+    /// Claims jobs, and ends those that were cancelled while they were running or dead. Claims again if that
+    /// leaves none.
     pub(super) async fn claim_admitted(&self, worker: &str, limit: i64) -> Result<Vec<Job>> {
         let mut screened = HashSet::new();
         loop {
@@ -17,8 +17,8 @@ impl<E: Engine> Queue<E> {
             if !jobs.iter().any(Job::needs_screening) {
                 return Ok(jobs);
             }
-            // Jobs that await a signal's commit are released with a delay. With enough of them, they would
-            // keep coming back, but only after all the other ready jobs.
+            // Jobs that await a signal's commit are released with a delay. With enough of them, the first
+            // is due again before we reach the last, so stop when they repeat.
             let known = screened.len();
             screened.extend(jobs.iter().map(|job| job.id));
             let store = &self.store;

@@ -217,8 +217,9 @@ impl<E: Engine> Workflow<E> {
     /// The signal is kept until the workflow receives it or is deleted. Every call sends a separate
     /// signal. The job isn't locked, so a live workflow may finish without receiving the signal.
     ///
-    /// On Postgres, this waits for an open transaction in which [`Workflow::request_cancel_tx`] has
-    /// cancelled the job at once. That can end in a transient error, such as a deadlock or a lock timeout.
+    /// On Postgres, this waits for an open transaction that has ended the job before it started, by
+    /// [cancelling](Workflow::request_cancel_tx) it or its parent, or by replacing a job that had a request.
+    /// The wait can end in a transient error, such as a deadlock or a lock timeout.
     ///
     /// # Errors
     ///

@@ -14,15 +14,20 @@ use crate::engine::{
 use crate::error::{Error, Result};
 use crate::store::Store;
 
-/// What to do with a claim if the engine refuses to cancel its job, because a signal has just arrived. The
-/// sender may not have committed yet, and the delay keeps us from spinning until it has.
-pub(crate) const AWAIT_SIGNAL: Outcome<'static> = Outcome::Release { delay: 1 };
-
 impl Job {
     /// Returns whether [`Store::screen`] must see this claimed job before its handler does.
     #[inline]
     pub(crate) fn needs_screening(&self) -> bool {
         self.run_id.is_some() && (self.is_unstarted || self.saga_state().is_some())
+    }
+
+    /// What to do with this claim if the engine refuses to cancel the job, because a signal has just arrived. The
+    /// sender may not have committed yet. The delay doubles up to 32 s, so that the job doesn't crowd out others.
+    pub(crate) fn await_signal(&self) -> Outcome<'static> {
+        let releases = (self.claims - self.attempts).clamp(0, 5);
+        Outcome::Release {
+            delay: 1 << releases,
+        }
     }
 }
 
@@ -59,7 +64,7 @@ impl<E: Engine> Store<E> {
             OnClaim::RollBack => self.roll_back_claim(claim, &Cause::Cancelled).await?,
             OnClaim::Cancel => {
                 let engine = self.engine_if_open()?;
-                let release = [Settlement::of(&job.queue, job, AWAIT_SIGNAL)];
+                let release = [Settlement::of(&job.queue, job, job.await_signal())];
                 engine.end_run(&claim, RunEnd::Cancelled).await?
                     || only(self.settle_claims(&release).await?)?
             }

@@ -135,6 +135,7 @@ pub(crate) fn expand_placeholders(sql: &str) -> String {
         ("{queue_lock}", "hashtextextended({name} || ' queue ' || of_queue, 0)".into()),
         ("{cancel_requested_at}", control::cancel_requested_at(schema)),
         ("{has_no_signals}", control::has_no_signals(schema)),
+        ("{trims_early_signals}", "hashint8(workflow_id) & 63 = 0".into()),
         ("{may_be_skipped}", saga::may_be_skipped(schema)),
         ("{owes_nothing}", saga::OWES_NOTHING.into()),
         ("{keep_cancelled}", end::keep_cancelled(schema, "now")),

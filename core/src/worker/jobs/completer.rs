@@ -26,7 +26,6 @@ use crate::error::Result;
 use crate::error::storable;
 use crate::faults::Write;
 use crate::queue::handle::after_failure;
-use crate::saga::claims::AWAIT_SIGNAL;
 use crate::saga::rollback::Cause;
 use crate::worker::catch_engine_panic;
 use crate::worker::handler::{AttemptResult, Outcome};
@@ -150,7 +149,8 @@ async fn write_verdict<E: Engine>(tracker: &Tracker<E>, job: Arc<ClaimedJob>, ve
 
 async fn cancel<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) {
     let written = end_workflow(tracker, job, RunEnd::Cancelled).await;
-    if matches!(written, Ok(false)) && matches!(settle(tracker, job, AWAIT_SIGNAL).await, Ok(true))
+    if matches!(written, Ok(false))
+        && matches!(settle(tracker, job, job.job.await_signal()).await, Ok(true))
     {
         return tracker.remove(job, End::Released, Ok(true));
     }

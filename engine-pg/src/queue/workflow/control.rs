@@ -127,14 +127,14 @@ fn record_requeues(schema: &str) -> Statement {
     Statement::new("enqueueing", text).replanned()
 }
 
-/// The bulk form of the SQL function `cancel_unstarted`, for the members of fan-in `$2`. Unlike that
-/// function, it keeps the lock on a member that is being claimed or signalled.
+/// The bulk form of the SQL function `cancel_unstarted`, for the members of fan-in `$2`. If one of them
+/// is being signalled, it cancels none and leaves that to `retry_cancel`. It keeps its locks in any case.
 fn cancel_unstarted_members(schema: &str) -> Statement {
     let which = format!(
-        "WHERE id = ANY ((SELECT {schema}.close_to_signals(ARRAY(
+        "WHERE id = ANY ((SELECT CASE WHEN {schema}.close_to_signals(ids) THEN ids END FROM (SELECT ARRAY(
             SELECT id FROM {schema}.jobs WHERE member_of = $2 AND {REPLACEABLE} AND (expires_at <= {SAME_NOW}) IS NOT TRUE
                 AND {} FOR UPDATE SKIP LOCKED
-        )))::bigint[])",
+        ) AS ids OFFSET 0) AS unstarted)::bigint[])",
         has_no_signals(schema)
     );
     let end = end(schema, &which, End::Cancelled);

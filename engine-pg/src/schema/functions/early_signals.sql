@@ -18,32 +18,33 @@ BEGIN
     ) THEN
         RETURN true;
     END IF;
-    PERFORM {schema}.trim_early_signals(ARRAY[nth]);
     INSERT INTO {schema}.early_signals VALUES (workflow_id, nth) ON CONFLICT DO NOTHING;
     RETURN FOUND;
 END
 {quote};
 
--- Refuses all further signals to these live jobs, and returns those for which no signal came first.
--- The caller must have checked for visible signals, and must then cancel the returned jobs or roll back.
+-- Refuses all further signals to these live jobs. Returns false, and changes nothing, if one of them has a signal.
+-- The caller must have checked for visible signals, and must then cancel the jobs or roll back.
 --
 -- An insert can't skip an uncommitted conflict, so we give up after a moment. Waiting for the sender
--- would hold up workers, and could deadlock with the application's own locks. After a conflict we try each
--- half of the jobs, but only `until` a deadline, because the waits add up if many have senders.
-CREATE OR REPLACE FUNCTION {schema}.close_to_signals(job_ids bigint[], until timestamptz DEFAULT NULL) RETURNS bigint[]
+-- would hold up workers, and could deadlock with the application's own locks.
+CREATE OR REPLACE FUNCTION {schema}.close_to_signals(job_ids bigint[]) RETURNS boolean
 LANGUAGE plpgsql {generic_planner} SET lock_timeout = '5ms' AS {quote}
 DECLARE
-    half int := cardinality(job_ids) / 2;
+    workflow_ids bigint[] := ARRAY(SELECT coalesce(run_id, id) FROM {schema}.jobs WHERE id = ANY (job_ids));
 BEGIN
-    INSERT INTO {schema}.early_signals SELECT coalesce(run_id, id), 0 FROM {schema}.jobs WHERE id = ANY (job_ids);
-    PERFORM {schema}.trim_early_signals(job_ids);
-    RETURN job_ids;
-EXCEPTION WHEN exclusion_violation OR unique_violation OR lock_not_available THEN
-    until := coalesce(until, clock_timestamp() + interval '250 ms');
-    IF half = 0 OR clock_timestamp() > until THEN
-        RETURN '{}';
+    INSERT INTO {schema}.early_signals SELECT unnest(workflow_ids), 0;
+    IF current_setting('transaction_isolation') = 'read committed' THEN
+        PERFORM {schema}.trim_early_signals() FROM unnest(workflow_ids) AS workflow_id WHERE {trims_early_signals};
+    ELSE
+        -- Trimming would conflict with unrelated transactions, so leave it to `follow_run`.
+        INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, run_id)
+        SELECT (SELECT queue FROM {schema}.jobs WHERE id = job_ids[1]), {no_group}, {cleanup_check}, 0, workflow_id
+        FROM unnest(workflow_ids) AS workflow_id WHERE {trims_early_signals};
     END IF;
-    RETURN {schema}.close_to_signals(job_ids[:half], until) || {schema}.close_to_signals(job_ids[half + 1:], until);
+    RETURN true;
+EXCEPTION WHEN exclusion_violation OR unique_violation OR lock_not_available THEN
+    RETURN false;
 END
 {quote};
 
@@ -52,7 +53,7 @@ CREATE OR REPLACE FUNCTION {schema}.has_signals(job bigint) RETURNS boolean LANG
 BEGIN
     IF (SELECT {has_no_signals} FROM {schema}.jobs WHERE id = job) IS FALSE THEN
         RETURN true;
-    ELSIF {schema}.close_to_signals(ARRAY[job]) = '{}' THEN
+    ELSIF NOT {schema}.close_to_signals(ARRAY[job]) THEN
         RETURN true;
     END IF;
     RAISE {release_locks};
@@ -68,7 +69,7 @@ BEGIN
     IF {schema}.hold_run(now, of_queue, job, claims) IS NULL THEN
         RETURN false;
     ELSIF NOT EXISTS (SELECT FROM {schema}.steps WHERE run_id = (SELECT run_id FROM {schema}.jobs WHERE id = job)) THEN
-        IF (SELECT CASE WHEN {has_no_signals} THEN {schema}.close_to_signals(ARRAY[job]) <> '{}' END FROM {schema}.jobs WHERE id = job) IS NOT TRUE THEN
+        IF (SELECT CASE WHEN {has_no_signals} THEN {schema}.close_to_signals(ARRAY[job]) END FROM {schema}.jobs WHERE id = job) IS NOT TRUE THEN
             -- Undo `hold_run`, which has marked the workflow as begun.
             RAISE {release_locks};
         END IF;
@@ -80,26 +81,54 @@ EXCEPTION WHEN {release_locks} THEN
 END
 {quote};
 
--- Deletes rows that are older than every snapshot, because anyone can then read the signal or see that the job is gone.
--- Finding the oldest snapshot is slow, so only one in 64 of the ids being inserted does this, for up to 256 rows.
-CREATE OR REPLACE FUNCTION {schema}.trim_early_signals(ids bigint[]) RETURNS void LANGUAGE plpgsql {generic_planner} AS {quote}
+-- During a claim, cancels a job for which `request_cancel` could only store a request, because of a lock or a
+-- signal that may since have been rolled back. Otherwise a delayed job would hold up its key, its group and
+-- its parent's compensations until it is due. Returns false if a later claim must try again.
+-- That isn't needed for a claimable job, since whoever claims it looks for the request.
+CREATE OR REPLACE FUNCTION {schema}.retry_cancel(now bigint, job bigint) RETURNS boolean LANGUAGE plpgsql {generic_planner} AS {quote}
 DECLARE
-    most bigint := (SELECT 256 * count(*) FROM unnest(ids) AS id WHERE hashint8(id) & 63 = 0);
+    failures int := coalesce(nullif(current_setting('alkstore.failed_cancels', true), ''), '0');
+    its_queue text;
+    is_claimable boolean;
 BEGIN
-    IF most > 0 THEN
-        BEGIN
-            DELETE FROM {schema}.early_signals WHERE ctid = ANY (ARRAY(
-                SELECT ctid FROM {schema}.early_signals WHERE ctid = ANY (ARRAY(
-                    SELECT ctid FROM (SELECT ctid, xmin FROM {schema}.early_signals ORDER BY run_id, number LIMIT most) AS oldest
-                    WHERE age(xmin) > {snapshot_age}
-                )) FOR UPDATE SKIP LOCKED
-            ));
-        -- Above READ COMMITTED, someone else has deleted these rows since our snapshot.
-        EXCEPTION WHEN serialization_failure OR lock_not_available THEN
-        END;
+    SELECT queue, run_at <= now AND claim_expires_at IS NULL AND NOT EXISTS (SELECT FROM {schema}.paused_queues AS paused WHERE paused.queue = jobs.queue)
+    INTO its_queue, is_claimable FROM {schema}.jobs
+    WHERE id = job AND {is_replaceable} AND (expires_at <= now) IS NOT TRUE AND {has_no_signals} AND {may_be_skipped}
+        AND EXISTS (SELECT FROM {schema}.signals WHERE signals.run_id = coalesce(jobs.run_id, jobs.id) AND number < 0);
+    IF NOT FOUND THEN
+        RETURN true;
+    -- Each failure may have delayed this claim by a few milliseconds.
+    ELSIF failures >= 3 THEN
+        RETURN is_claimable;
     END IF;
+    BEGIN
+        IF {schema}.cancel_unstarted(now, job) THEN
+            PERFORM pg_notify({channel}, {queue_wake} || its_queue);
+            RETURN true;
+        END IF;
+    EXCEPTION WHEN lock_not_available THEN
+    END;
+    PERFORM set_config('alkstore.failed_cancels', (failures + 1)::text, true);
+    RETURN is_claimable;
 END
 {quote};
 
-GRANT EXECUTE ON FUNCTION {schema}.register_signal(bigint, bigint), {schema}.close_to_signals(bigint[], timestamptz),
-    {schema}.has_signals(bigint), {schema}.cancel_claim(bigint, text, bigint, bigint), {schema}.trim_early_signals(bigint[]) TO PUBLIC;
+-- Deletes rows that are older than every snapshot, because anyone can then read the signal or see that the job is gone.
+-- Finding the oldest snapshot is slow, so we only do this for one workflow in 64.
+CREATE OR REPLACE FUNCTION {schema}.trim_early_signals() RETURNS void LANGUAGE plpgsql {generic_planner} AS {quote}
+BEGIN
+    DELETE FROM {schema}.early_signals WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM {schema}.early_signals WHERE ctid = ANY (ARRAY(
+            SELECT ctid FROM {schema}.early_signals
+            WHERE run_id <= (SELECT max(run_id) FROM (SELECT run_id FROM {schema}.early_signals ORDER BY run_id LIMIT 256) AS oldest)
+                AND age(xmin) > {snapshot_age}
+        )) FOR UPDATE SKIP LOCKED
+    ));
+-- The role may not be allowed to read `pg_stat_activity`.
+EXCEPTION WHEN insufficient_privilege OR lock_not_available THEN
+END
+{quote};
+
+GRANT EXECUTE ON FUNCTION {schema}.register_signal(bigint, bigint), {schema}.close_to_signals(bigint[]),
+    {schema}.has_signals(bigint), {schema}.cancel_claim(bigint, text, bigint, bigint), {schema}.trim_early_signals(),
+    {schema}.retry_cancel(bigint, bigint) TO PUBLIC;

@@ -244,6 +244,15 @@ BEGIN
     IF max_bytes IS NOT NULL AND picked <> '{}' THEN
         picked := {schema}.fit_jobs(picked, max_bytes);
     END IF;
+    IF has_other_checks THEN
+        -- Workers only look for a request if the job has a `run_id`, and we may not have got to the check that sets it.
+        WITH marked AS (
+            UPDATE {schema}.jobs SET run_id = id WHERE id = ANY (picked) AND num_nulls(run_id) = 1
+                AND (SELECT true FROM {schema}.signals WHERE signals.run_id = jobs.id AND number < 0 LIMIT 1)
+            RETURNING id
+        )
+        INSERT INTO {schema}.requeued_runs SELECT id, id, id FROM marked ON CONFLICT DO NOTHING;
+    END IF;
     IF cardinality(heads) > cardinality(picked) THEN
         PERFORM {schema}.open_group_heads(now, heads[cardinality(picked) + 1:]);
     END IF;

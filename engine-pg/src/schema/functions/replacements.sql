@@ -170,7 +170,7 @@ CREATE OR REPLACE FUNCTION {schema}.delete_replaced(now bigint, of_queue text, o
 RETURNS void LANGUAGE plpgsql AS {quote}
 BEGIN
     PERFORM FROM {schema}.jobs WHERE id = of_job AND {is_replaceable} FOR UPDATE;
-    IF (CASE WHEN FOUND THEN {schema}.close_to_signals(ARRAY[of_job]) <> '{}' END) THEN
+    IF (CASE WHEN FOUND THEN {schema}.close_to_signals(ARRAY[of_job]) END) THEN
         PERFORM {schema}.end_cancelled(now, of_job);
         DELETE FROM {schema}.unique_keys WHERE queue = of_queue AND key = of_key AND job = of_job;
     END IF;

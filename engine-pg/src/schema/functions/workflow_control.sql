@@ -123,7 +123,7 @@ BEGIN
         FROM {schema}.jobs WHERE id = job AND {is_replaceable} AND {has_no_signals} AND {may_be_skipped}
     ) THEN
         PERFORM FROM {schema}.jobs WHERE id = job AND {is_replaceable} FOR UPDATE SKIP LOCKED;
-        IF (CASE WHEN FOUND THEN {schema}.close_to_signals(ARRAY[job]) <> '{}' END) THEN
+        IF (CASE WHEN FOUND THEN {schema}.close_to_signals(ARRAY[job]) END) THEN
             PERFORM {schema}.end_cancelled(now, job);
             RETURN true;
         END IF;

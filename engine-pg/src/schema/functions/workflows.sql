@@ -281,13 +281,17 @@ END
 
 -- Processes a workflow's check, resuming the job if its wait is over. If the job has no `run_id`
 -- yet, sets it so that deleting the job will delete the signals, and records that it is plain. If the job is gone, deletes the
--- workflow. Returns false if the job is locked.
+-- workflow. Returns false if the job is locked, or can't be cancelled yet.
 CREATE OR REPLACE FUNCTION {schema}.follow_run(now bigint, this bigint) RETURNS boolean LANGUAGE plpgsql SET enable_sort = off AS {quote}
 DECLARE
     its_job bigint := coalesce((SELECT job FROM {schema}.requeued_runs WHERE id = this), this);
     is_told boolean;
+    is_unstarted boolean;
 BEGIN
-    SELECT run_id IS NOT NULL INTO is_told FROM {schema}.jobs WHERE id = its_job FOR NO KEY UPDATE SKIP LOCKED;
+    SELECT run_id IS NOT NULL, has_begun IS NULL INTO is_told, is_unstarted FROM {schema}.jobs WHERE id = its_job FOR NO KEY UPDATE SKIP LOCKED;
+    IF is_unstarted IS NOT FALSE THEN
+        PERFORM {schema}.trim_early_signals() FROM (SELECT this) AS given (workflow_id) WHERE {trims_early_signals};
+    END IF;
     IF is_told THEN
         PERFORM {schema}.wake_run(now, this, its_job);
     ELSIF NOT is_told THEN
@@ -307,6 +311,9 @@ BEGIN
         IF NOT FOUND THEN
             RETURN {schema}.forget_run(now, this);
         END IF;
+    END IF;
+    IF is_unstarted THEN
+        RETURN {schema}.retry_cancel(now, its_job);
     END IF;
     RETURN true;
 END

@@ -132,7 +132,7 @@ async fn an_old_snapshot_cannot_signal_a_cancelled_job_even_after_trimming() {
     let order = send(&store, "orders").await;
     let mut payment = begin_at(&store, "REPEATABLE READ").await;
     order.request_cancel().await.unwrap();
-    trim(&database);
+    database.sql("SELECT alkstore.trim_early_signals()");
 
     let error = order.signal_tx(&mut payment, PAID, &250).await.unwrap_err();
     assert!(error.is_transient(), "{error:?}");
@@ -141,13 +141,12 @@ async fn an_old_snapshot_cannot_signal_a_cancelled_job_even_after_trimming() {
     assert_eq!(retried, SignalOutcome::NotFound);
 }
 
-fn trim(database: &Database<'_>) {
-    database.sql("SELECT alkstore.trim_early_signals(ARRAY(SELECT generate_series(1, 1000)))");
-}
-
 #[rstest]
+#[case::signals(true, "")]
+#[case::cancels(false, "READ COMMITTED")]
+#[case::serializable_cancels(false, "SERIALIZABLE")]
 #[tokio::test]
-async fn old_rows_are_deleted_without_a_sweep(#[values(false, true)] signals: bool) {
+async fn old_rows_are_deleted_without_a_sweep(#[case] signals: bool, #[case] level: &str) {
     let database = database();
     let store = open(&database).await;
     let first = send(&store, "orders").await;
@@ -163,9 +162,14 @@ async fn old_rows_are_deleted_without_a_sweep(#[values(false, true)] signals: bo
             let order = send(&store, "orders").await;
             match signals {
                 true => _ = order.signal(PAID, &250).await.unwrap(),
-                false => _ = order.request_cancel().await.unwrap(),
+                false => {
+                    let mut tx = begin_at(&store, level).await;
+                    order.request_cancel_tx(&mut tx).await.unwrap();
+                    tx.commit().await.unwrap();
+                }
             }
         }
+        queue(&store, "orders").claim_one("w").await.unwrap();
     }
 }
 
@@ -174,7 +178,7 @@ async fn old_rows_are_deleted_without_a_sweep(#[values(false, true)] signals: bo
 async fn a_sender_to_many_children_holds_up_neither_their_parent_nor_a_claim() {
     let database = database();
     let store = open(&database).await;
-    let (parent, ids) = start_parent(&store, &database, 2000).await;
+    let (parent, ids) = start_parent(&store, &database, 200).await;
     let children = queue(&store, "children");
     let mut payments = store.begin_tx().await.unwrap();
     for id in &ids {
@@ -182,12 +186,6 @@ async fn a_sender_to_many_children_holds_up_neither_their_parent_nor_a_claim() {
         child.signal_tx(&mut payments, PAID, &250).await.unwrap();
     }
     soon(parent.request_cancel()).await.unwrap();
-
-    // These take longer to release than their delay lasts.
-    database.sql(&format!(
-        "DELETE FROM alkstore.jobs WHERE id > {}",
-        ids[200]
-    ));
     assert!(soon(children.claim_one("w")).await.unwrap().is_none());
 }
 
@@ -223,7 +221,48 @@ async fn a_parent_spares_only_the_child_that_is_being_signalled() {
     third.signal_tx(&mut payment, PAID, &250).await.unwrap();
     soon(parent.request_cancel()).await.unwrap();
     payment.commit().await.unwrap();
-    let left = "SELECT count(*) FROM alkstore.jobs WHERE queue = 'children'";
-    assert_eq!(database.sql(left), "1");
     assert_eq!(clean_ups(&store, "children").await, [Some(250)]);
+}
+
+// Guarantees: WC12, SG4
+#[tokio::test]
+async fn delayed_jobs_are_cancelled_once_their_signals_roll_back() {
+    let database = database();
+    let store = open(&database).await;
+    let (parent, ids) = start_parent(&store, &database, 20).await;
+    database.sql("UPDATE alkstore.jobs SET run_at = run_at + 86400 WHERE queue = 'children'");
+    let children = queue(&store, "children");
+    let mut payments = store.begin_tx().await.unwrap();
+    for id in &ids[..2] {
+        let child = children.workflow(*id);
+        child.signal_tx(&mut payments, PAID, &250).await.unwrap();
+    }
+    soon(parent.request_cancel()).await.unwrap();
+
+    let left = "SELECT count(*) FROM alkstore.jobs WHERE queue = 'children'";
+    assert!(soon(children.claim_one("w")).await.unwrap().is_none());
+    assert_eq!(database.sql(left), "2");
+    payments.rollback().await.unwrap();
+    assert!(children.claim_one("w").await.unwrap().is_none());
+    assert_eq!(database.sql(left), "0");
+}
+
+// Guarantees: WC12
+#[tokio::test]
+async fn a_request_is_heard_behind_a_backlog_of_checks() {
+    let database = database();
+    let store = open(&database).await;
+    let orders = queue(&store, "orders");
+    let order = send(&store, "orders").await;
+    let job = orders.claim_one("w").await.unwrap().unwrap();
+    // A claim processes 1,024 checks, and takes the new ones first.
+    order.request_cancel().await.unwrap();
+    database.sql(
+        "UPDATE alkstore.group_checks SET due_at = 0;
+        INSERT INTO alkstore.group_checks (queue, group_key, due_at, since, run_id)
+        SELECT 'orders', '', -1, 0, 1000000 + n FROM generate_series(1, 1024) AS n",
+    );
+    assert!(job.release().await.unwrap());
+    assert!(orders.claim_one("w").await.unwrap().is_none());
+    assert_eq!(order.get().await.unwrap(), None);
 }
