@@ -17,6 +17,9 @@ type AnyConn = dyn Any + Send;
 
 /// A type-erased [`Boxed`] harness.
 ///
+/// All boxed stores share it, so each case is compiled only once for all of them. A statically
+/// dispatched engine compiles the case again.
+///
 /// The functions of [`Harness`] without `self` find the engine by their thread. They work in a case
 /// that [`Erased::run`] or [`Erased::run_on`] runs, and in its tasks, and panic elsewhere.
 pub struct Erased(Box<dyn Methods>);

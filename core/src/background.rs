@@ -2,11 +2,23 @@
 //!
 //! An application can stop polling a future, stop driving a runtime, or block its threads. Work
 //! that must continue regardless runs here: heartbeats, the scheduler, wakes, and cleanup after
-//! dropped calls. See `docs/decisions/background.md`.
+//! dropped calls. Otherwise one blocking handler could cost other jobs their leases.
 //!
 //! The runtime has one thread, which starts on first use. Every [`Spawner`] and task keeps the
 //! thread alive, as does the [`Background`] until it is closed or dropped. Closing therefore never
 //! aborts a task, so every task must finish on its own.
+//!
+//! Ordinary calls stay on the caller's task, because switching threads costs more than a small
+//! write. Running all batches here cut the throughput of 16 enqueuing tasks by 42% on SQLite and
+//! 13% on Postgres, where they would also need this runtime's own connections. Moving SQLite's
+//! `BEGIN` here cut the throughput of empty transactions by 38%. These are medians of eleven
+//! criterion runs on two cores, with memory-backed files.
+//!
+//! # Limits
+//!
+//! - Heartbeats continue for a hung handler, so it keeps its lease unless it has a `run_limit`.
+//! - Behind a transaction pooler, a claim takes several round trips on the application's runtime.
+//!   If a handler blocks that runtime for a whole lease before the claim commits, the leases expire.
 
 pub(crate) mod cleanup;
 

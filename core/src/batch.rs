@@ -10,7 +10,11 @@
 //! lane free starts a *batch*, which commits the waiting calls and sends each one its result.
 //!
 //! An *inline* engine, such as SQLite, finishes a batch in the same poll in which it selects the
-//! calls. Other engines need a round trip. `docs/decisions/batching.md` explains the trade-offs.
+//! calls. Other engines need a round trip. Either kind acquires its connection or write lock
+//! before it selects the calls, so a call dropped before that point has no effect.
+//!
+//! No timer waits for a batch to fill, because that would slow down a lone caller. A waiting call
+//! pays for copying its arguments, and for the rest of the current batch as well as its own.
 //!
 //! # Invariants
 //!

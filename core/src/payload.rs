@@ -1,7 +1,8 @@
 //! Encoding and decoding JSON payloads.
 //!
 //! `serde_json` can write values that it can't read back, such as very deeply nested ones. The
-//! encoder rejects these so that they are never stored. See `docs/decisions/payload-depth.md`.
+//! encoder rejects these so that they are never stored. Checking a `serde_json::Value`
+//! beforehand wouldn't cover other payload types.
 
 mod buffer;
 pub(crate) mod text;

@@ -5,6 +5,10 @@
 //! Unoptimized builds reuse the instances that their dependencies contain, however. In debug builds,
 //! each engine therefore has an unused function that calls [`precompile`]. The linker discards
 //! whatever the application doesn't need.
+//!
+//! This adds about ten CPU seconds to an engine's first debug build. A dev profile that optimizes
+//! dependencies can't reuse their instances. It can save that time by setting
+//! `debug-assertions = false` for the engine's crate.
 
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 //! Any number of processes can run the scheduler, but each tick (a *boundary* in the code) must
 //! fire only once. So a tick's job is enqueued in the same transaction that advances the schedule
 //! ([`fire`]). Leader election ([`runner`]) only avoids duplicate work, and correctness doesn't
-//! depend on it. See `docs/decisions/scheduler.md`.
+//! depend on it.
 
 pub(crate) mod builder;
 mod control;

@@ -6,9 +6,12 @@
 //! - All enqueues share one lane, and all workflow steps share another.
 //! - Each stream has its own lane, because an open transaction can block publishing to it.
 //! - Each queue has one lane for both claims and completions. Workers that finish together then
-//!   claim together, which keeps batches large.
+//!   claim together, which keeps batches large. A claim and ack takes 155 µs, compared with 260 µs
+//!   in separate lanes (`benches/peers/ours` with `claim_ack --n 4000 --tasks 8`).
 //!
-//! See `docs/decisions/batching.md`.
+//! In exchange, a queue's claims and completions wait for each other, and completions for different
+//! queues can't share a commit. Nor can calls from different runtimes. A claim's arguments are
+//! copied even if it doesn't wait.
 
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::time::Duration;

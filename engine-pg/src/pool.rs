@@ -14,6 +14,8 @@
 //! - The engine's connections are reused on the runtime that created them; see [`route`]. The one
 //!   exception is [`Pool::borrow_idle`], which first checks that the connection responds.
 //!
+//! The reserved connection inherits the options and hooks of the application's pool, if any.
+//!
 //! See `docs/decisions/postgres-connections.md`.
 
 mod acquire;

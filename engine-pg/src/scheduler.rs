@@ -1,6 +1,7 @@
 //! Storing schedules and advancing their ticks, which the engine traits call *boundaries*.
 //!
-//! The scheduler loop is in core. See `docs/decisions/scheduler.md`.
+//! The scheduler loop is in core. A frozen process can keep schedules locked after its lease has
+//! expired, so the leader skips locked schedules and fires the others.
 
 pub(crate) mod row;
 

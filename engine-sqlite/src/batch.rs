@@ -1,7 +1,7 @@
 //! Batches: concurrent calls that share one write transaction.
 //!
 //! SQLite has a single writer, so all calls queue in one lane and any kinds of write can share a
-//! batch. See `docs/decisions/batching.md`.
+//! batch.
 
 use alkstore::Error;
 use alkstore::Result;

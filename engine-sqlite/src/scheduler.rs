@@ -1,4 +1,4 @@
-//! Storage for interval and cron schedules. See `docs/decisions/scheduler.md`.
+//! Storage for interval and cron schedules.
 
 pub(crate) mod row;
 

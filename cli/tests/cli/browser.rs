@@ -51,6 +51,8 @@ fn start(command: &mut Command, text: &str) -> Option<(Process, String)> {
 }
 
 /// A session of a browser, controlled by the protocol WebDriver: <https://www.w3.org/TR/webdriver2/>.
+///
+/// We only need a few requests, and `fantoccini` would add thirty crates.
 pub(crate) struct Browser {
     client: Client<HttpConnector, Body>,
     url: String,

@@ -208,6 +208,10 @@ impl Lanes {
     }
 
     /// Returns `true` if this call should let other tasks run before it starts.
+    ///
+    /// A batch's callers resume one by one and often call again. If the first started at once,
+    /// every second commit would serve only one call. On Postgres, yielding cuts an enqueue from
+    /// 53 µs to 39 µs (`benches/peers/ours` with `enqueue --n 30000 --tasks 16`).
     pub(super) fn should_yield(&self) -> bool {
         if self.is_concurrent() {
             return true;

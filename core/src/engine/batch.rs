@@ -1,4 +1,4 @@
-//! The engine's side of group commit. See `docs/decisions/batching.md`.
+//! The engine's side of group commit.
 
 use std::fmt;
 use std::mem::discriminant;

@@ -1,8 +1,8 @@
 //! Locks that are renewed and released automatically.
 //!
 //! The caller may block its thread, panic or be dropped, so a task on the store's background
-//! runtime manages the lock (see `docs/decisions/background.md`). The task renews the lease after
-//! every third of its duration, and releases the lock once the caller's [`LockGuard`] is gone.
+//! runtime manages the lock. The task renews the lease after every third of its duration, and
+//! releases the lock once the caller's [`LockGuard`] is gone.
 
 use std::ops::Deref;
 use std::sync::Arc;

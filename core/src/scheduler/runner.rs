@@ -5,7 +5,7 @@
 //! to fire some cron schedules or may have left an overlong lease.
 //!
 //! A process can be paused between checking the lock and writing, so firing must remain safe with
-//! two leaders. See `docs/decisions/scheduler.md`.
+//! two leaders.
 
 use std::time::Duration;
 

@@ -3,7 +3,8 @@
 //! A 0.1.2 scheduler that finds an expression it can't parse fires the schedule once and pauses it.
 //! So that such schedules never look due, engines store `next_at` far in the future and
 //! `planned_at` (when the tick was computed) far in the past. 0.1.2 preserves both values when it
-//! pauses, resumes or exports a schedule. See `docs/decisions/scheduler.md`.
+//! pauses, resumes or exports a schedule. New columns wouldn't work, because 0.1.2 replaces the row
+//! when it pauses a schedule on SQLite.
 
 use super::syntax::Expression;
 use crate::engine::ScheduleInfo;

@@ -1,8 +1,8 @@
 //! The cron expression parser.
 //!
 //! We parse expressions ourselves so that a dependency update can't change what a stored schedule
-//! means (see `docs/decisions/scheduler.md`). Builds without the `cron` feature also need the
-//! parser, to decide whether a schedule must be stored [shifted](super::shift).
+//! means, and because `croner` lacks wrapping ranges and `L-2`. Builds without the `cron` feature
+//! also need the parser, to decide whether a schedule must be stored [shifted](super::shift).
 
 #![cfg_attr(not(feature = "cron"), allow(dead_code, reason = "nothing fires"))]
 

@@ -1,8 +1,10 @@
 //! Writes made outside a transaction.
 //!
 //! Concurrent calls can share a commit. Most methods give [`batched`] both a description of the
-//! write, for joining a batch, and a future that performs it alone. See
-//! `docs/decisions/batching.md`.
+//! write, for joining a batch, and a future that performs it alone.
+//!
+//! Enqueues, publishes, claims, completions (ack, retry, fail) and step saves are batched. The
+//! exceptions are very large calls, unique jobs, fan-ins, acks with an output, and workflow waits.
 
 use std::pin::pin;
 

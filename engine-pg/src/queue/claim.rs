@@ -14,8 +14,8 @@
 //!   concurrently. A worker with a backlog [sends its acks along](hand_over).
 //!
 //! A process remembers which queues are gated and goes straight to `claim_bounded` for them. That
-//! is only a hint, since each statement reads the policy itself. `docs/decisions/claims.md` has a
-//! table of which statement runs when.
+//! is only a hint, since each statement reads the policy itself. [`statements`] lists which
+//! statement runs when.
 //!
 //! The assembled SQL is in the `snapshots` folder.
 //!

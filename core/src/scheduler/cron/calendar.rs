@@ -6,8 +6,6 @@
 //!   the gap. If it is repeated, it fires on the first occurrence.
 //! - If the minute or hour starts with `*`, the schedule fires whenever the wall clock matches. It
 //!   therefore fires in both passes through a repeated hour, and doesn't make up for a skipped one.
-//!
-//! See `docs/decisions/scheduler.md`.
 
 use std::iter::successors;
 

@@ -2,6 +2,9 @@
 //!
 //! A separate ack wakes every process, which then all try to claim the one place that it has freed.
 //! Here the claim takes that place itself, so we only wake the queue if places may be left.
+//!
+//! This serves a worker's jobs under a limit or in busy groups. `ack_before_claim` takes the queue's
+//! lock first, because upgrading the gated ack's shared lock could deadlock.
 
 use std::time::Instant;
 

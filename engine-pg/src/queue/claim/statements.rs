@@ -1,4 +1,31 @@
-//! The claim statements. The parent module explains when each is used.
+//! The claim statements.
+//!
+//! Each statement costs a round trip. A claim runs the matching ones in this order, until one
+//! completes it:
+//!
+//! | Statement | Runs when |
+//! |---|---|
+//! | `shared_poll` | The polling timer has just fired, and several queues were empty last time. |
+//! | `quiet` | Recent claims got fewer jobs than they asked for, and the queue isn't known to be gated. |
+//! | `gated` | The queue is known to be gated. If leases or jobs have expired, `overdue_gated` cleans up and `gated` runs again. |
+//! | `fast_path` | No statement above has completed the claim. |
+//! | `overdue_plain` | `fast_path` took nothing, because a lease or 1 to 16 jobs have expired. It only cleans up. |
+//! | `general` | `overdue_plain` has run, or `fast_path` may have left ready jobs. |
+//! | `gated` | `fast_path` or `general` found the queue gated, or `general` found all its candidates locked. |
+//!
+//! # Why there is a fast path
+//!
+//! For 100 jobs, it cuts the server's time from 1.2 ms to 1.05 ms (`log_min_duration_statement = 0`,
+//! `benches/peers/ours` with `claim_batch_ack --n 10000`). The rest goes into locking and rewriting
+//! rows and index entries. We rejected:
+//!
+//! - Making it a function, like `claim_quiet`. That cost a fifth more for one job, and over half
+//!   more for an empty queue.
+//! - Dropping the expiry checks, or updating by `ctid`. Neither made a measurable difference, and
+//!   `ctid` would miss a job updated between the statement's snapshot and its lock.
+//! - Returning five columns instead of 31, or dropping six partial indexes. The best of seven rounds
+//!   gained 14% and 6% of the server's time for claiming and acking 100 jobs, and either would give
+//!   up features. Disabling the triggers gained nothing.
 
 use alkstore::engine::{MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM};
 
@@ -224,8 +251,9 @@ pub(super) fn gated(schema: &str) -> Statement {
 
 /// Calls the SQL function with the arguments of [`gated`], except that `queue` replaces `$2`.
 pub(super) fn claim_bounded(schema: &str, queue: &str) -> String {
-    // `fit_jobs` reads `free_slots` from a setting. Setting it inside an argument guarantees that
-    // this happens before the call. `claim_bounded` skips `fit_jobs` if `max_bytes` is NULL.
+    // `fit_jobs` reads `free_slots` from a transaction-local setting, so that both functions keep the
+    // signatures that older releases call. Setting it inside an argument guarantees that this happens
+    // before the call. `claim_bounded` skips `fit_jobs` if `max_bytes` is NULL.
     let max_bytes = format!(
         "CASE WHEN $6::bigint IS NULL THEN $5::bigint
             WHEN set_config('alkstore.free_slots', $6::text, true) IS NOT NULL
