@@ -225,6 +225,15 @@ impl Metric {
         }
     }
 
+    /// Formats a range, with the unit only once if both ends have the same.
+    pub(crate) fn format_range(self, min: f64, max: f64) -> String {
+        let (min, max) = (self.format(min), self.format(max));
+        match min.split_once(' ').zip(max.split_once(' ')) {
+            Some(((number, unit), (_, other))) if unit == other => format!("{number} to {max}"),
+            _ => format!("{min} to {max}"),
+        }
+    }
+
     /// Returns the factor by which one value is better than another.
     pub(crate) fn improvement(self, one: f64, other: f64) -> f64 {
         match self {

@@ -185,8 +185,7 @@ fn format_cell(metric: Metric, row: &Row) -> String {
     let [min, .., max] = row.runs.as_slice() else {
         return median;
     };
-    let [min, max] = [min, max].map(|run| metric.format(run.value));
-    format!("{median} ({min} to {max})")
+    format!("{median} ({})", metric.format_range(min.value, max.value))
 }
 
 /// Writes a list of the remarks and errors, with an item for each case that has any.

@@ -137,8 +137,7 @@ impl Section<'_> {
 
     fn range(&self, run: Run) -> Option<String> {
         let values = &self.series(Some(run))?.values;
-        let [min, max] = [values.first()?, values.last()?].map(|value| run.metric().format(*value));
-        Some(format!("{min} to {max}"))
+        Some(run.metric().format_range(*values.first()?, *values.last()?))
     }
 
     fn cell(&self, run: Option<Run>) -> String {
