@@ -125,6 +125,9 @@ impl<E: Engine> Queue<E> {
 
     /// Claims the next job, or returns `None` if no job is ready. See [`Queue::claim_batch`].
     ///
+    /// On Postgres, it also gives up if it keeps getting jobs that have both a cancellation request
+    /// and an uncommitted signal.
+    ///
     /// # Errors
     ///
     /// Same as [`Queue::claim_batch`].

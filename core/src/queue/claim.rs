@@ -17,8 +17,8 @@ impl<E: Engine> Queue<E> {
             if !jobs.iter().any(Job::needs_screening) {
                 return Ok(jobs);
             }
-            // Jobs that await a signal's commit are released with a delay. With enough of them, the first
-            // is due again before we reach the last, so stop when they repeat.
+            // Jobs that await a signal's commit are released with a delay. If there are many, they could
+            // keep us here until the sender commits, so stop once a claim returns only jobs that we have seen.
             let known = screened.len();
             screened.extend(jobs.iter().map(|job| job.id));
             let store = &self.store;

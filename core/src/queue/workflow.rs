@@ -303,8 +303,9 @@ impl<E: Engine> Workflow<E> {
     /// the workflow sees it. If the workflow is dead, they all get it at once.
     ///
     /// A job that has no signals, and hasn't started any step or wait, is cancelled instead of being
-    /// claimed again. If it is unclaimed and live, that happens immediately. A handle by key also drops
-    /// the key's pending rerun.
+    /// claimed again. If it is unclaimed and live, that happens immediately. On Postgres, a lock or an
+    /// uncommitted signal can put it off until the queue's next claim, and a paused queue has none. A
+    /// handle by key also drops the key's pending rerun.
     ///
     /// # Errors
     ///

@@ -22,9 +22,9 @@ impl Job {
     }
 
     /// What to do with this claim if the engine refuses to cancel the job, because a signal has just arrived. The
-    /// sender may not have committed yet. The delay doubles up to 32 s, so that the job doesn't crowd out others.
+    /// sender may not have committed yet. The delay doubles up to 4 s, so that the job doesn't crowd out others.
     pub(crate) fn await_signal(&self) -> Outcome<'static> {
-        let releases = (self.claims - self.attempts).clamp(0, 5);
+        let releases = (self.claims - self.attempts).clamp(0, 2);
         Outcome::Release {
             delay: 1 << releases,
         }

@@ -127,14 +127,14 @@ fn record_requeues(schema: &str) -> Statement {
     Statement::new("enqueueing", text).replanned()
 }
 
-/// The bulk form of the SQL function `cancel_unstarted`, for the members of fan-in `$2`. If one of them
-/// is being signalled, it cancels none and leaves that to `retry_cancel`. It keeps its locks in any case.
+/// The bulk form of the SQL function `cancel_unstarted`, for the members of fan-in `$2`. Unlike that
+/// function, it keeps the lock on a member that it can't cancel because of a claim or an unseen signal.
 fn cancel_unstarted_members(schema: &str) -> Statement {
     let which = format!(
-        "WHERE id = ANY ((SELECT CASE WHEN {schema}.close_to_signals(ids) THEN ids END FROM (SELECT ARRAY(
+        "WHERE id = ANY ((SELECT {schema}.close_unsignalled(ARRAY(
             SELECT id FROM {schema}.jobs WHERE member_of = $2 AND {REPLACEABLE} AND (expires_at <= {SAME_NOW}) IS NOT TRUE
                 AND {} FOR UPDATE SKIP LOCKED
-        ) AS ids OFFSET 0) AS unstarted)::bigint[])",
+        ), NULL))::bigint[])",
         has_no_signals(schema)
     );
     let end = end(schema, &which, End::Cancelled);

@@ -48,6 +48,23 @@ EXCEPTION WHEN exclusion_violation OR unique_violation OR lock_not_available THE
 END
 {quote};
 
+-- Like `close_to_signals`, but closes and returns as many of the jobs as it can. After a conflict it tries each half,
+-- but only `until` a deadline, because the waits add up if many jobs have senders. `retry_cancel` gets the rest.
+CREATE OR REPLACE FUNCTION {schema}.close_unsignalled(job_ids bigint[], until timestamptz) RETURNS bigint[] LANGUAGE plpgsql AS {quote}
+DECLARE
+    half int := cardinality(job_ids) / 2;
+BEGIN
+    IF {schema}.close_to_signals(job_ids) THEN
+        RETURN job_ids;
+    END IF;
+    until := coalesce(until, clock_timestamp() + interval '1 second');
+    IF half = 0 OR clock_timestamp() > until THEN
+        RETURN '{}';
+    END IF;
+    RETURN {schema}.close_unsignalled(job_ids[:half], until) || {schema}.close_unsignalled(job_ids[half + 1:], until);
+END
+{quote};
+
 -- Returns whether a job that hasn't begun has signals, including those that we can't see. Changes nothing.
 CREATE OR REPLACE FUNCTION {schema}.has_signals(job bigint) RETURNS boolean LANGUAGE plpgsql {generic_planner} AS {quote}
 BEGIN
@@ -84,22 +101,21 @@ END
 -- During a claim, cancels a job for which `request_cancel` could only store a request, because of a lock or a
 -- signal that may since have been rolled back. Otherwise a delayed job would hold up its key, its group and
 -- its parent's compensations until it is due. Returns false if a later claim must try again.
--- That isn't needed for a claimable job, since whoever claims it looks for the request.
+-- A ready job needs no second try, because whoever claims it looks for the request.
 CREATE OR REPLACE FUNCTION {schema}.retry_cancel(now bigint, job bigint) RETURNS boolean LANGUAGE plpgsql {generic_planner} AS {quote}
 DECLARE
     failures int := coalesce(nullif(current_setting('alkstore.failed_cancels', true), ''), '0');
     its_queue text;
-    is_claimable boolean;
+    is_ready boolean;
 BEGIN
-    SELECT queue, run_at <= now AND claim_expires_at IS NULL AND NOT EXISTS (SELECT FROM {schema}.paused_queues AS paused WHERE paused.queue = jobs.queue)
-    INTO its_queue, is_claimable FROM {schema}.jobs
+    SELECT queue, run_at <= now AND claim_expires_at IS NULL INTO its_queue, is_ready FROM {schema}.jobs
     WHERE id = job AND {is_replaceable} AND (expires_at <= now) IS NOT TRUE AND {has_no_signals} AND {may_be_skipped}
         AND EXISTS (SELECT FROM {schema}.signals WHERE signals.run_id = coalesce(jobs.run_id, jobs.id) AND number < 0);
     IF NOT FOUND THEN
         RETURN true;
-    -- Each failure may have delayed this claim by a few milliseconds.
+    -- A failure can take 5 ms, during which no other claim runs, so only allow a few.
     ELSIF failures >= 3 THEN
-        RETURN is_claimable;
+        RETURN is_ready;
     END IF;
     BEGIN
         IF {schema}.cancel_unstarted(now, job) THEN
@@ -109,7 +125,7 @@ BEGIN
     EXCEPTION WHEN lock_not_available THEN
     END;
     PERFORM set_config('alkstore.failed_cancels', (failures + 1)::text, true);
-    RETURN is_claimable;
+    RETURN is_ready;
 END
 {quote};
 
@@ -131,4 +147,4 @@ END
 
 GRANT EXECUTE ON FUNCTION {schema}.register_signal(bigint, bigint), {schema}.close_to_signals(bigint[]),
     {schema}.has_signals(bigint), {schema}.cancel_claim(bigint, text, bigint, bigint), {schema}.trim_early_signals(),
-    {schema}.retry_cancel(bigint, bigint) TO PUBLIC;
+    {schema}.close_unsignalled(bigint[], timestamptz), {schema}.retry_cancel(bigint, bigint) TO PUBLIC;

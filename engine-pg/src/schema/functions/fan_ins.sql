@@ -114,6 +114,10 @@ BEGIN
             VALUES (of_queue, {no_group}, CASE WHEN state.waits OR state.run_id IS NOT NULL THEN {blocked_check} ELSE {cleanup_check} END, now, checked_id);
         END IF;
     END LOOP;
+    -- Shuffle, because `retry_cancel` gives up after a few failures, and the same jobs must not always come first.
+    IF cardinality(runs) > 3 THEN
+        runs := ARRAY(SELECT unnest FROM unnest(runs) ORDER BY random());
+    END IF;
     FOREACH checked_id IN ARRAY coalesce(runs, '{}') LOOP
         CONTINUE WHEN {schema}.follow_run(now, checked_id);
         INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, run_id)

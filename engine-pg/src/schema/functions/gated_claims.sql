@@ -245,7 +245,7 @@ BEGIN
         picked := {schema}.fit_jobs(picked, max_bytes);
     END IF;
     IF has_other_checks THEN
-        -- Workers only look for a request if the job has a `run_id`, and we may not have got to the check that sets it.
+        -- Workers only look for a request if the job has a `run_id`. The request's check sets that, but may still be in the backlog.
         WITH marked AS (
             UPDATE {schema}.jobs SET run_id = id WHERE id = ANY (picked) AND num_nulls(run_id) = 1
                 AND (SELECT true FROM {schema}.signals WHERE signals.run_id = jobs.id AND number < 0 LIMIT 1)

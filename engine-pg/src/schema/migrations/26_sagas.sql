@@ -192,13 +192,14 @@ END
 {function close_to_signals}
 {function has_signals}
 {function cancel_claim}
+{function close_unsignalled}
 {function retry_cancel}
 {function trim_early_signals}
 {function claim_bounded}
 
 GRANT EXECUTE ON FUNCTION {schema}.register_signal(bigint, bigint), {schema}.close_to_signals(bigint[]),
     {schema}.has_signals(bigint), {schema}.cancel_claim(bigint, text, bigint, bigint), {schema}.trim_early_signals(),
-    {schema}.retry_cancel(bigint, bigint) TO PUBLIC;
+    {schema}.close_unsignalled(bigint[], timestamptz), {schema}.retry_cancel(bigint, bigint) TO PUBLIC;
 
 GRANT EXECUTE ON FUNCTION {schema}.sender_lock(text, text, bigint), {schema}.announce_sender(text, bigint),
     {schema}.is_shared(bigint), {schema}.pin_job(bigint), {schema}.has_sender(text, bigint), {schema}.store_findable_request(bigint, text, bigint),

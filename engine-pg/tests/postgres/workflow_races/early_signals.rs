@@ -221,6 +221,12 @@ async fn a_parent_spares_only_the_child_that_is_being_signalled() {
     third.signal_tx(&mut payment, PAID, &250).await.unwrap();
     soon(parent.request_cancel()).await.unwrap();
     payment.commit().await.unwrap();
+    // This finishes the cancellation if a slow machine has made the parent give up.
+    let children = queue(&store, "children");
+    let left = children.claim_one("w").await.unwrap().unwrap();
+    assert_eq!(left.id, ids[2]);
+    assert!(children.claim_one("w").await.unwrap().is_none());
+    assert!(left.release().await.unwrap());
     assert_eq!(clean_ups(&store, "children").await, [Some(250)]);
 }
 
