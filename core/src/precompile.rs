@@ -6,8 +6,8 @@
 //! each engine therefore has an unused function that calls [`precompile`]. The linker discards
 //! whatever the application doesn't need.
 //!
-//! This adds about ten CPU seconds to an engine's first debug build. A dev profile that optimizes
-//! dependencies can't reuse their instances. It can save that time by setting
+//! This adds about ten CPU seconds to an engine's first debug build. If your dev profile optimizes
+//! dependencies, their instances can't be reused and that time is wasted. To avoid it, set
 //! `debug-assertions = false` for the engine's crate.
 
 use std::time::Duration;
