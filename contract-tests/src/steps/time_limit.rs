@@ -115,10 +115,19 @@ async fn assert_is_cancelled<H: Harness>(h: &H, meanwhile: Meanwhile, is_cancell
         }
         let step = || Box::pin(run.step_tx("step", async |_: &mut Tx<H::Engine>| Ok(())));
         let mut first = step();
-        timeout(50 * MOMENT, &mut first).await.unwrap_err();
+        // A step yields at first, so it takes several polls to reach its wait for a connection.
+        for _ in 0..5 {
+            timeout(10 * MOMENT, &mut first).await.unwrap_err();
+        }
         match meanwhile {
             Meanwhile::BlocksItsThread => {
                 std::thread::sleep(3 * SECOND);
+                // Make the overdue timers fire after the step is polled and before the limit is checked.
+                // Tokio keeps one new task on this thread, so it takes two to wake another thread.
+                assert!(futures::poll!(&mut first).is_pending());
+                drop([(); 2].map(|()| tokio::spawn(async {})));
+                std::thread::sleep(50 * MOMENT);
+                tokio::task::yield_now().await;
                 drop(requests);
                 return first.await;
             }

@@ -1,6 +1,6 @@
 //! One attempt at one job: its span, the `around` wrapper, panics, cancellation and the run limit.
 
-use std::future::pending;
+use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::worker::setup::warn_if_long;
 /// How often to check whether a handler that has cancelled its own job may still commit.
 const OWN_CANCEL_CHECK: Duration = Duration::from_millis(250);
 
-/// A paused run limit is pushed back in steps of this size. If the handler stops polling the wait,
+/// How often a wait wakes to push the paused run limit back. If the handler stops polling the wait,
 /// the limit resumes by itself.
 const PAUSE_STEP: Duration = Duration::from_millis(100);
 
@@ -106,8 +106,13 @@ pub(crate) async fn with_limit_paused<E: Engine, T>(
         limit.set_remaining(remaining);
         set_background_limit(tracker, job, Some(remaining));
     });
-    loop {
+    // After a blocked thread, the run limit and the timeout below are both overdue, and either may
+    // fire first. `supervise` polls the handler before it checks the limit, so extend it on every poll.
+    let mut wait = poll_fn(|context| {
         limit.set_remaining(remaining + 2 * PAUSE_STEP);
+        wait.as_mut().poll(context)
+    });
+    loop {
         set_background_limit(tracker, job, Some(remaining + PAUSE_TOLERANCE));
         if let Ok(value) = timeout(PAUSE_STEP, &mut wait).await {
             limit.set_remaining(remaining);
