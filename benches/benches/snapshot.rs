@@ -17,7 +17,7 @@
 //! We time an enqueue, a claim and an ack in a new database, and in one where a read-only snapshot
 //! retains 300,000 finished jobs. Only the workflow row uses a worker. We alternate between the
 //! databases and report the median of five rounds of 200 jobs, on tmpfs and without `fsync`.
-//! Builds shared the cores for most rows, so rely on the ratios.
+//! The machine was under load for most rows, so the ratios are more reliable than the times.
 //!
 //! | queue | new, ms | snapshot held, ms | ratio |
 //! |---|---:|---:|---:|
