@@ -22,11 +22,12 @@
 //!
 //! If the server's clock moves backwards, a job can still be hidden until the next full survey.
 //!
-//! [`tracker`] schedules surveys and computes the watermarks, and [`scans`] builds the SQL that
-//! uses them. See `docs/decisions/postgres-watermarks.md`.
+//! [`tracker`] schedules surveys, [`mod@survey`] computes the watermarks, and [`scans`] builds the
+//! SQL that uses them. See `docs/decisions/postgres-watermarks.md`.
 
 mod scans;
 mod statements;
+mod survey;
 mod tracker;
 
 use std::collections::HashMap;
@@ -40,12 +41,13 @@ use tokio::runtime::Handle;
 use crate::Postgres;
 use crate::statement::Scope;
 use crate::thresholds::Thresholds;
-use tracker::{StartedSurvey, Survey, Tracker};
+use survey::Survey;
+use tracker::{StartedSurvey, Tracker};
 
 pub(super) use scans::{JobIndex, Origin, Scans, Start};
 pub(crate) use statements::{TOOK_LONG, late_jobs};
 pub(super) use statements::{count_late, survey};
-pub(super) use tracker::Watermarks;
+pub(super) use survey::Watermarks;
 
 /// Maximum number of queues to track. The least recently surveyed queue is evicted.
 const MAX_QUEUES: usize = 1000;

@@ -1,4 +1,4 @@
-//! Scheduling one queue's surveys, and turning their results into watermarks.
+//! Scheduling one queue's surveys, and deciding when their results become watermarks.
 //!
 //! A *watermark* is where a claim starts an index scan, to skip the entries of finished jobs. A
 //! *survey* is the query that finds each index's first live entry.
@@ -14,17 +14,13 @@
 //! These stages overlap, since each survey reads a new mark. A late job or a server restart
 //! discards all marks and watermarks.
 
-use std::cmp::min;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::iter::zip;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use alkstore::{Job, Result};
-use sqlx::postgres::PgRow;
+use alkstore::Job;
 
-use crate::sql::get;
-use crate::statement::Arguments;
+use super::survey::{Mark, Survey, Watermarks};
 use crate::thresholds::Thresholds;
 
 /// Minimum number of claims between regular surveys.
@@ -52,135 +48,6 @@ const FULL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Minimum interval between full surveys, as a multiple of the last one's duration. This limits
 /// them to 1% of the time.
 const FULL_RATIO: u32 = 100;
-
-/// A job's `(run_at, id)`, which is the claim order within a priority.
-type Position = (i64, i64);
-
-/// A point in time. Any job that becomes pending afterwards either sorts at or after `position`, or
-/// is counted as late.
-#[derive(Debug, Clone, Copy)]
-struct Mark {
-    position: Position,
-    /// The value of the late job counter.
-    late_jobs: i64,
-    /// The server's start time in Unix milliseconds, for detecting restarts.
-    server_started_ms: i64,
-}
-
-/// The first live position in each of a queue's indexes. Future times are left out, because they
-/// can't be before the mark.
-#[derive(Debug)]
-pub(super) struct Survey {
-    mark: Mark,
-    /// Virtual ids of the transactions with a write lock on the jobs or checks.
-    writers: HashSet<String>,
-    /// The earliest `run_at` of a delayed job.
-    first_due: Option<i64>,
-    first_lease_deadline: Option<i64>,
-    first_job_expiry: Option<i64>,
-    /// The lowest number of an undelayed check (a request to re-examine a group, fan-in or workflow).
-    first_check: Option<i64>,
-    /// The first immediately ready job of each priority.
-    ready_heads: BTreeMap<i64, Position>,
-    /// The round-robin position of each priority's first claimable grouped job.
-    opened_heads: BTreeMap<i64, i64>,
-    /// Whether the trigger that counts late jobs is enabled. Watermarks are unsafe without it.
-    detects_late_jobs: bool,
-    /// The age of the oldest snapshot, in transactions.
-    oldest_snapshot: i64,
-    /// The server's estimate of dead tuples in the jobs table.
-    dead_tuples: i64,
-}
-
-impl Survey {
-    /// Returns the id of the next job.
-    pub(super) fn next_id(&self) -> i64 {
-        self.mark.position.1
-    }
-
-    pub(super) fn read(row: &PgRow) -> Result<Self> {
-        let priorities: Vec<i64> = get(row, "priorities")?;
-        let run_ats: Vec<i64> = get(row, "run_ats")?;
-        let ids: Vec<i64> = get(row, "ids")?;
-        let positions = zip(run_ats, ids);
-        let opened_priorities: Vec<i64> = get(row, "turn_priorities")?;
-        let opened_positions: Vec<i64> = get(row, "turns")?;
-        Ok(Self {
-            mark: Mark {
-                position: (get(row, "time")?, get(row, "id")?),
-                late_jobs: get(row, "late")?,
-                server_started_ms: get(row, "server")?,
-            },
-            writers: get::<Vec<String>>(row, "writers")?.into_iter().collect(),
-            first_due: get(row, "due")?,
-            first_lease_deadline: get(row, "deadline")?,
-            first_job_expiry: get(row, "expiry")?,
-            first_check: get(row, "check_id")?,
-            ready_heads: zip(priorities, positions).collect(),
-            opened_heads: zip(opened_priorities, opened_positions).collect(),
-            detects_late_jobs: get(row, "counts_late")?,
-            oldest_snapshot: get(row, "oldest_snapshot")?,
-            dead_tuples: get(row, "deleted")?,
-        })
-    }
-}
-
-/// A queue's watermarks, encoded as the two array arguments that [`Scans`](super::Scans) reads.
-/// Both are empty if there are no watermarks.
-#[derive(Debug, Default)]
-pub(in crate::queue) struct Watermarks {
-    /// The mark's late job count, server start and time, then each [`Start`](super::Start).
-    limits: Vec<i64>,
-    /// Six values per priority, highest first. See `LEVEL` in `scans.rs`.
-    levels: Vec<Option<i64>>,
-}
-
-impl Watermarks {
-    fn new(mark: Mark, survey: &Survey, priorities: &BTreeSet<i64>) -> Self {
-        let (time, next_id) = mark.position;
-        // Checks and round-robin positions use the job id sequence, so the mark caps them too.
-        let cap_id = |first: Option<i64>| first.map_or(next_id, |first| min(first, next_id));
-        let cap_time = |first: Option<i64>| first.map_or(time, |first| min(first, time));
-        let limits = vec![
-            mark.late_jobs,
-            mark.server_started_ms,
-            time,
-            cap_time(survey.first_due),
-            cap_time(survey.first_lease_deadline),
-            cap_time(survey.first_job_expiry),
-            cap_id(survey.first_check).max(0),
-        ];
-        let mut levels = Vec::with_capacity(6 * (priorities.len() + 1));
-        let mut highest = Some(i64::MAX);
-        // A final level covers everything below the lowest known priority.
-        for priority in priorities.iter().rev().copied().map(Some).chain([None]) {
-            let lowest = priority.map_or(Some(i64::MIN), |priority| priority.checked_add(1));
-            // A bound overflows if there is no priority beyond it, which leaves an empty range.
-            let (lowest, range_end) = lowest.zip(highest).unwrap_or((i64::MAX, i64::MIN));
-            let start = priority.map(|priority| {
-                let head = survey.ready_heads.get(&priority);
-                head.map_or(mark.position, |head| min(*head, mark.position))
-            });
-            let (run_at, id) = start.unzip();
-            let opened_start =
-                priority.map(|priority| cap_id(survey.opened_heads.get(&priority).copied()));
-            levels.extend([
-                Some(lowest),
-                Some(range_end),
-                priority,
-                run_at,
-                id,
-                opened_start,
-            ]);
-            highest = priority.and_then(|priority| priority.checked_sub(1));
-        }
-        Self { limits, levels }
-    }
-
-    pub(in crate::queue) fn add_to(&self, arguments: Arguments) -> Arguments {
-        arguments.add(&self.limits[..]).add(&self.levels[..])
-    }
-}
 
 /// A survey in progress.
 #[derive(Debug)]
@@ -271,7 +138,7 @@ impl Tracker {
 
     /// Returns the watermarks for a claim, or `None` to scan from the start.
     pub(super) fn watermarks(&self) -> Option<Arc<Watermarks>> {
-        let is_useful = self.has_dead_tuples && !self.watermarks.limits.is_empty();
+        let is_useful = self.has_dead_tuples && !self.watermarks.is_empty();
         is_useful.then(|| Arc::clone(&self.watermarks))
     }
 
@@ -420,7 +287,7 @@ impl Tracker {
         let new_dead_tuples = survey.dead_tuples - self.dead_tuples;
         self.dead_tuples = survey.dead_tuples;
         self.apply(survey);
-        if !self.watermarks.limits.is_empty() {
+        if !self.watermarks.is_empty() {
             self.misses = 0;
             // Each finished job leaves two dead tuples.
             if new_dead_tuples >= 2 * i64::from(LAGGING_JOBS) {
@@ -446,6 +313,8 @@ impl Tracker {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     fn survey() -> Survey {

@@ -4,7 +4,8 @@ use alkstore::engine::{SweepStep, TopicSet};
 use alkstore::{Job, Swept};
 use const_format::formatcp;
 
-use super::{Selection, apply_effects, finish};
+use super::effects::apply_effects;
+use super::{Selection, finish};
 use crate::budget::Budget;
 use crate::database::Time;
 use crate::error::SqlResult;

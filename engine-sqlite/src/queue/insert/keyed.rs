@@ -13,7 +13,8 @@ use crate::error::SqlResult;
 use crate::executor::{Executor, Row, tuple, values};
 use crate::notify::wake_queue;
 use crate::queue::claim::groups;
-use crate::queue::end::{Selection, apply_effects, finish};
+use crate::queue::end::effects::apply_effects;
+use crate::queue::end::{Selection, finish};
 use crate::queue::row::{CLAIMED, IMMEDIATELY, INSERT_COLUMNS, NEW_ID, insert_values, parameters};
 
 /// Selects the job that holds key `?2`, which may have finished within its `unique_for_s`. The
