@@ -17,14 +17,14 @@
 //!
 //! | Runtime | Median | p99 | p99.9 | Longest |
 //! |---|---:|---:|---:|---:|
-//! | Two worker threads | 0.010 | 0.28 | 0.78 | 29 |
-//! | Current thread | 0.007 | 0.21 | 0.51 | 1.9 |
+//! | Two worker threads | 0.010 | 0.28 | 0.75 | 29 |
+//! | Current thread | 0.008 | 0.21 | 0.63 | 1.5 |
 //!
-//! The longest poll of a store call itself took 3.4 ms, and we don't know what caused the 29 ms
-//! outlier. A poll can be slow if it waits for a checkpoint's `fsync`, or for a thread that was
+//! The longest poll was in an enqueue, and we don't know its cause.
+//! A poll can be slow if it waits for a checkpoint's `fsync`, or for a thread that was
 //! preempted while holding SQLite's WAL index mutex. When another process holds the write lock for
 //! two seconds, reads and timers continue and all writes succeed afterwards. The longest poll in
-//! that test took 8 ms.
+//! that test took 9 ms.
 
 #![allow(deprecated, reason = "they take the same path as their successors")]
 #![allow(

@@ -19,12 +19,12 @@
 //!
 //! | | SQLite | Postgres |
 //! |---|---:|---:|
-//! | A page of suspended workflows, among a thousand / a million | 0.31 / 0.38 ms | 2.7 / 3.4 ms |
-//! | The same, filtered by a signal that few are waiting for | 0.30 / 0.37 ms | 2.8 / 3.6 ms |
-//! | Cancelling 100,000 / a million jobs | 1.7 / 16 s | 2.4 / 23 s |
-//! | Peak memory of the cancelling process | 14 / 15 MiB | 13 / 14 MiB |
-//! | Send-to-handler latency on another queue during the cancel, p99 | 6.1 / 6.1 ms | 13 / 11 ms |
-//! | The same, longest | 6.3 / 10 ms | 26 / 128 ms |
+//! | A page of suspended workflows, among a thousand / a million | 6.1 / 9.9 ms | 26 / 31 ms |
+//! | The same, filtered by a signal that few are waiting for | 7.2 / 11 ms | 25 / 29 ms |
+//! | Cancelling 100,000 / a million jobs | 2.0 / 21 s | 2.6 / 27 s |
+//! | Peak memory of the cancelling process | 15 / 15 MiB | 14 / 14 MiB |
+//! | Send-to-handler latency on another queue during the cancel, p99 | 6.3 / 6.4 ms | 8.3 / 9.5 ms |
+//! | The same, longest | 6.5 / 11 ms | 9.7 / 20 ms |
 
 mod cancel;
 mod fixture;

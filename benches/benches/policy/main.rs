@@ -15,10 +15,10 @@
 //!
 //! | | SQLite | Postgres |
 //! |---|---:|---:|
-//! | Throughput relative to no policy, in 1,000 interleaved groups | 0.32 / 0.29 | 0.34 / 0.31 |
-//! | … in 1,000 groups, enqueued one whole group after another | 0.24 / 0.23 | 0.33 / 0.35 |
-//! | … with `keep_done` | 0.68 / 0.61 | 0.97 / 0.86 |
-//! | … with a concurrency limit that is never reached | 0.34 / 0.73 | 0.25 / 0.63 |
+//! | Throughput relative to no policy, in 1,000 interleaved groups | 0.30 / 0.31 | 0.31 / 0.38 |
+//! | … in 1,000 groups, enqueued one whole group after another | 0.26 / 0.26 | 0.30 / 0.35 |
+//! | … with `keep_done` | 0.65 / 0.70 | 0.91 / 1.02 |
+//! | … with a concurrency limit that is never reached | 0.32 / 0.71 | 0.21 / 0.65 |
 //!
 //! Groups need extra writes, `keep_done` stores a copy of each completed job, and a limit disables
 //! prefetching. `docs/benchmarks.md` has lower ratios for groups, measured on disk and with much
@@ -29,24 +29,24 @@
 //!
 //! | | SQLite | Postgres |
 //! |---|---:|---:|
-//! | One group of 1,000 jobs | 0.08 / 0.22 | 1.1 / 2.4 |
-//! | One group of 100,000 jobs | 0.09 / 0.20 | 1.1 / 2.5 |
-//! | 100 groups of ten jobs | 0.09 / 0.19 | 1.3 / 2.4 |
-//! | 10,000 groups of ten jobs | 0.11 / 4.5 | 1.6 / 23 |
-//! | 100 groups with a per-group rate | 0.16 / 0.70 | 2.0 / 3.8 |
-//! | 10,000 groups with a per-group rate | 0.15 / 7.9 | 2.1 / 31 |
+//! | One group of 1,000 jobs | 0.12 / 0.27 | 1.2 / 2.4 |
+//! | One group of 100,000 jobs | 0.13 / 0.24 | 1.2 / 2.3 |
+//! | 100 groups of ten jobs | 0.13 / 0.24 | 1.4 / 2.8 |
+//! | 10,000 groups of ten jobs | 0.15 / 7.3 | 1.6 / 28 |
+//! | 100 groups with a per-group rate | 0.16 / 0.53 | 1.5 / 2.9 |
+//! | 10,000 groups with a per-group rate | 0.14 / 5.8 | 1.6 / 14 |
 //!
 //! The p99 is high when thousands of groups become ready at once, because the first claims each
 //! examine hundreds of them. A rate of one claim per 5 s held for all of 10,000 groups.
 //!
 //! A `by_key` stream consumer handles different keys concurrently. With 50 keys, 8 slots and a 10
-//! ms `handle_tx` handler, it is 6.4 times as fast as a serial consumer on Postgres. It is 8%
-//! slower on SQLite, which runs one transaction at a time. Switching it to `handle` gives 8 times
+//! ms `handle_tx` handler, it is 6.8 times as fast as a serial consumer on Postgres. It is 8%
+//! slower on SQLite, which runs one transaction at a time. Switching it to `handle` gives 8.5 times
 //! on both.
 //!
 //! Acks delete old completed jobs, so those don't accumulate even without a sweep. With `keep_done`
-//! set to one second, acking a million jobs in batches left less than one second's worth: 53,500 on
-//! SQLite and 9,500 on Postgres.
+//! set to one second, acking a million jobs in batches left less than one second's worth: 41,000 on
+//! SQLite and 8,500 on Postgres.
 //!
 //! ## Fan-ins
 //!
@@ -56,11 +56,11 @@
 //!
 //! | | SQLite | Postgres |
 //! |---|---:|---:|
-//! | One fan-in of 10,000 jobs | 0.60 / 0.45 | 0.69 / 0.50 |
-//! | 1,000 fan-ins of ten jobs, plus their follow-up jobs | 0.37 / 0.38 | 0.31 / 0.32 |
+//! | One fan-in of 10,000 jobs | 0.54 / 0.40 | 0.73 / 0.46 |
+//! | 1,000 fan-ins of ten jobs, plus their follow-up jobs | 0.41 / 0.34 | 0.29 / 0.36 |
 //!
 //! In a SQLite transaction, acking a fan-in's job takes several statements instead of one, each
-//! with a thread switch. A fan-in of 100,000 jobs takes 8 to 11 times as long as one of 10,000. The
+//! with a thread switch. A fan-in of 100,000 jobs takes 10 to 11 times as long as one of 10,000. The
 //! worker only holds the jobs that it has claimed, so its sampled heap grew by 4 MB or less for
 //! either size.
 

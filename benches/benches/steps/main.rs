@@ -16,13 +16,13 @@
 //!
 //! | | SQLite | Postgres |
 //! |---|---:|---:|
-//! | Throughput of ten `step_tx` steps, relative to the baseline | 0.85 / 0.80 | 0.71 / 0.73 |
-//! | Median time from `send` to the handler | 0.59 ms | 2.5 ms |
-//! | Median time from `signal` to the resumed handler | 0.89 ms | 5.0 ms |
-//! | Plain job throughput with a million sleeping workflows, relative to none | 0.97 / 0.97 | 0.89 / 0.89 |
+//! | Throughput of ten `step_tx` steps, relative to the baseline | 0.83 / 0.86 | 0.69 / 0.75 |
+//! | Median time from `send` to the handler | 0.55 ms | 2.7 ms |
+//! | Median time from `signal` to the resumed handler | 0.87 ms | 5.6 ms |
+//! | Plain job throughput with a million sleeping workflows, relative to none | 0.95 / 0.92 | 0.92 / 1.03 |
 //!
 //! Unlike the baseline, alkstore locks the job and verifies its lease in each step, and deletes the
-//! finished workflow. `Tx` itself isn't the cause: the baseline is no slower in one. These steps
+//! finished workflow. The baseline itself is up to 12% slower in a `Tx` on Postgres. These steps
 //! return `()`. On Postgres, a result that contains text needs another round trip.
 //!
 //! Resuming is slower than starting a job, because it first reads the saved steps and commits the
@@ -30,9 +30,9 @@
 //! process adds a statement to the claim.
 //!
 //! A workflow that loops with `continue_with` has as many rows after 10,000 iterations as after
-//! ten. By then, a one-step iteration takes 0.95 times as long on SQLite, and 1.21 times as long on
+//! ten. By then, a one-step iteration takes just as long on SQLite, and 1.04 times as long on
 //! Postgres (medians of 100). SQLite's tables don't grow. On Postgres, dead rows grow the tables
-//! and indexes from 0.9 to 1.5 MiB, all of which `VACUUM FULL` reclaims.
+//! and indexes from 0.9 to 1.8 MiB, all of which `VACUUM FULL` reclaims.
 
 mod compensations;
 mod continuations;
