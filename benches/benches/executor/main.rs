@@ -12,7 +12,7 @@
 //! Measured on two AMD EPYC cores.
 //!
 //! Outside a transaction, SQLite statements run on the calling thread, so they briefly block
-//! Tokio's executor. For each runtime, this benchmark times about 800,000 polls of 64 tasks that
+//! Tokio's executor. For each runtime, this benchmark times over 700,000 polls of 64 tasks that
 //! enqueue, claim, ack and publish. Times are in milliseconds, and exclude waiting for a CPU.
 //!
 //! | Runtime | Median | p99 | p99.9 | Longest |

@@ -41,8 +41,8 @@
 //!
 //! A `by_key` stream consumer handles different keys concurrently. With 50 keys, 8 slots and a 10
 //! ms `handle_tx` handler, it is 6.8 times as fast as a serial consumer on Postgres. It is 8%
-//! slower on SQLite, which runs one transaction at a time. Switching it to `handle` gives 8.5 times
-//! on both.
+//! slower on SQLite, which runs one transaction at a time. Switching it to `handle` makes it about
+//! 8.5 times as fast on both engines.
 //!
 //! Acks delete old completed jobs, so those don't accumulate even without a sweep. With `keep_done`
 //! set to one second, acking a million jobs in batches left less than one second's worth: 41,000 on

@@ -22,7 +22,8 @@
 //! | Plain job throughput with a million sleeping workflows, relative to none | 0.95 / 0.92 | 0.92 / 1.03 |
 //!
 //! Unlike the baseline, alkstore locks the job and verifies its lease in each step, and deletes the
-//! finished workflow. The baseline itself is up to 12% slower in a `Tx` on Postgres. These steps
+//! finished workflow. On Postgres, `Tx` explains part of the gap: it slows the baseline by up to 12%.
+//! These steps
 //! return `()`. On Postgres, a result that contains text needs another round trip.
 //!
 //! Resuming is slower than starting a job, because it first reads the saved steps and commits the

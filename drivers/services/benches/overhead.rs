@@ -9,7 +9,7 @@
 //!
 //! # Results
 //!
-//! Measured on two AMD EPYC cores with Postgres 15.
+//! Measured for version 0.1.4, on two AMD EPYC cores with Postgres 15.
 //!
 //! Each figure is a throughput ratio for one task, the median of 15 alternating rounds. The
 //! databases are on tmpfs (`TMPDIR=/dev/shm`).
