@@ -15,7 +15,7 @@
 //!
 //! Pages have 50 rows and are rendered without an HTTP connection, after `VACUUM ANALYZE` on
 //! Postgres. Their times are medians of 101 requests that alternate between the two sizes. Each
-//! cancel ran once. Every list page also reads up to 1,000 delayed jobs, to count the retrying ones.
+//! cancel ran once. Every list page also reads up to 2,000 jobs, to count the retrying ones.
 //!
 //! | | SQLite | Postgres |
 //! |---|---:|---:|
