@@ -53,8 +53,7 @@ const BUDGETS: [(Feature, u64); 17] = [
     (Feature::Group, 11),
     (Feature::Snooze, 11),
     (Feature::Result, 17),
-    // Three jobs, whose claims and acks only share statements if the timing is right.
-    (Feature::FanIn, 19),
+    (Feature::FanIn, 16),
     (Feature::Workflow, 26),
     (Feature::Cancel, 7),
     (Feature::Publish, 8),
