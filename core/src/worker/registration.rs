@@ -127,9 +127,12 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// Wraps every job attempt in middleware, for example to set a tenant's context, report errors
     /// or record metrics.
     ///
-    /// The wrapper sees a handler's panic as an error. In a batch, each job is wrapped separately,
-    /// but the handler starts without waiting for the wrappers. A wrapper can only exclude its job
-    /// from the batch by returning immediately.
+    /// The wrapper sees a handler's panic as an error, but [`Outcome::Retry`](super::Outcome::Retry)
+    /// and [`Outcome::Fail`](super::Outcome::Fail) as `Ok`. If the handler is dropped, such as after
+    /// its run limit, so is the wrapper.
+    ///
+    /// In a batch, each job is wrapped separately, but the handler starts without waiting for the
+    /// wrappers. A wrapper can only exclude its job from the batch by returning immediately.
     ///
     /// Each call wraps the earlier wrappers, so the one added last starts first and finishes last.
     /// It sees a panic in an inner wrapper as an error. If it drops the attempt without polling it,
@@ -140,9 +143,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// # async fn example<E: Engine>(store: Store<E>) -> Result<()> {
     /// let worker = store.worker("mailer", ()).around(|job, attempt| async move {
     ///     let result = attempt.await;
-    ///     if let Err(failure) = &result {
-    ///         println!("job {} failed: {}", job.id, failure.message());
-    ///     }
+    ///     println!("job {}: {result:?}", job.id);
     ///     result
     /// });
     /// worker.run(StopToken::new()).await?;
