@@ -42,8 +42,7 @@ enum Feature {
     Schedule,
 }
 
-/// The most statements that a call and the work it triggers may run. With an application's pool,
-/// twice as many are allowed, because each write first checks its session.
+/// The most statements that a call and the work it triggers may run.
 const BUDGETS: [(Feature, u64); 17] = [
     (Feature::Idle, 0),
     (Feature::Job, 7),
@@ -63,6 +62,19 @@ const BUDGETS: [(Feature, u64); 17] = [
     (Feature::Lock, 3),
     (Feature::Schedule, 18),
 ];
+
+/// Scales a budget for an application's pool, where a statement also needs its session checked, and
+/// often its settings restored.
+fn over_pool_budget(feature: Feature, budget: u64) -> u64 {
+    // A fan-in's usual round takes the whole doubled budget, plus three statements to purge done
+    // jobs: the check, the purge and the restore.
+    let purge = if matches!(feature, Feature::FanIn) {
+        3
+    } else {
+        0
+    };
+    2 * budget + purge
+}
 
 /// Handlers report through this channel when they get the payload `true`.
 type Handled = mpsc::UnboundedSender<()>;
@@ -263,9 +275,13 @@ async fn occasional_calls_reuse_connections_and_statements(#[values(false, true)
         return;
     };
     open(&database).await.close().await;
-    let factor = if over_pool { 2 } else { 1 };
     let services = BUDGETS.map(|(feature, budget)| {
-        Box::pin(overspending(&database, feature, factor * budget, over_pool))
+        let budget = if over_pool {
+            over_pool_budget(feature, budget)
+        } else {
+            budget
+        };
+        Box::pin(overspending(&database, feature, budget, over_pool))
     });
     let failures = Vec::from_iter(join_all(services).await.into_iter().flatten());
     assert!(failures.is_empty(), "{failures:#?}");
