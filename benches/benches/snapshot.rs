@@ -17,23 +17,22 @@
 //! We time an enqueue, a claim and an ack in a new database, and in one where a read-only snapshot
 //! retains 300,000 finished jobs. Only the workflow row uses a worker. We alternate between the
 //! databases and report the median of five rounds of 200 jobs, on tmpfs and without `fsync`.
-//! The machine was under load for most rows, so the ratios are more reliable than the times.
 //!
 //! | queue | new, ms | snapshot held, ms | ratio |
 //! |---|---:|---:|---:|
-//! | plain | 2.1 | 2.1 | 1.04 |
-//! | keeping done jobs for one second | 2.3 | 2.8 | 1.23 |
-//! | with a concurrency limit | 1.7 | 1.9 | 1.07 |
-//! | with a rate limit | 1.0 | 1.2 | 1.22 |
-//! | 100 groups | 1.7 | 3.5 | 2.08 |
-//! | one group | 1.6 | 2.6 | 1.64 |
-//! | 1,000 groups with a rate | 2.2 | 2.4 | 1.08 |
-//! | two jobs, and a third that waits for both | 3.2 | 4.0 | 1.26 |
-//! | a workflow with a step and a signal, after 30,000 workflows | 6.3 | 7.4 | 1.17 |
+//! | plain | 1.0 | 1.1 | 1.16 |
+//! | keeping done jobs for one second | 1.2 | 1.5 | 1.26 |
+//! | with a concurrency limit | 1.1 | 1.3 | 1.17 |
+//! | with a rate limit | 1.3 | 1.4 | 1.10 |
+//! | 100 groups | 1.0 | 2.1 | 2.07 |
+//! | one group | 1.0 | 1.7 | 1.61 |
+//! | 1,000 groups with a rate | 1.6 | 1.9 | 1.21 |
+//! | two jobs, and a third that waits for both | 3.1 | 3.6 | 1.15 |
+//! | a workflow with a step and a signal, after 30,000 workflows | 5.1 | 5.2 | 1.03 |
 //!
 //! While a snapshot is held, ordered groups fall back to a slower claim query. Most of that cost is
-//! there from the start. After only 1,600 jobs (`--test`), the ratios are 1.6 to 2.1 for 100
-//! groups, 1.7 to 1.9 for one group, and 1.3 for groups with a rate.
+//! there from the start. After only 1,600 jobs (`--test`), the ratios are 1.7 for 100 groups,
+//! 1.6 for one group, and 1.2 for groups with a rate.
 
 use std::time::{Duration, Instant};
 

@@ -9,19 +9,19 @@
 //!
 //! # Results
 //!
-//! Measured for version 0.1.4, on two AMD EPYC cores with Postgres 15.
+//! Measured on two AMD EPYC cores with Postgres 15.
 //!
 //! Each figure is a throughput ratio for one task, the median of 15 alternating rounds. The
 //! databases are on tmpfs (`TMPDIR=/dev/shm`).
 //!
 //! | | SQLite | Postgres |
 //! |---|---:|---:|
-//! | Enqueueing by command, relative to `join_tx` | 0.71 | 0.83 |
-//! | SeaORM relative to sqlx, in alkstore's transaction | 0.80 | 0.96 |
-//! | SeaORM relative to sqlx, without alkstore | 0.82 | 0.89 |
+//! | Enqueueing by command, relative to `join_tx` | 0.69 | 0.80 |
+//! | SeaORM relative to sqlx, in alkstore's transaction | 0.74 | 0.90 |
+//! | SeaORM relative to sqlx, without alkstore | 0.84 | 0.91 |
 //!
 //! A *command* is a serialized enqueue that any driver can execute. It takes one round trip, or two
-//! if the driver prepares the statement each time, and costs about 50 µs more than `join_tx`. The
+//! if the driver prepares the statement each time, and costs about 40 µs more than `join_tx`. The
 //! two SeaORM rows are equal within the noise.
 
 use std::time::{Duration, Instant};
