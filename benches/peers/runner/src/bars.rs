@@ -104,7 +104,7 @@ pub(crate) fn display_name(peer: &'static str) -> &'static str {
     match peer {
         "ours" => "this library",
         "raw" => "limit",
-        "published" => "unrelated alkstore",
+        "published" => "alkdev/alkstore",
         peer => peer,
     }
 }

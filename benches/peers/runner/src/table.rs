@@ -11,7 +11,7 @@ use crate::results::{Results, Row};
 use crate::targets::{Rule, Verdict};
 
 const LEGEND: &str = "
-`ours` is this library, `raw` is plain SQL on minimal tables, and `published` is an unrelated crate that is also named alkstore.
+`ours` is this library, `raw` is plain SQL on minimal tables, and `published` is alkdev/alkstore, the separate project on crates.io.
 Each cell shows the median, followed by the range if there were several rounds. An empty cell wasn't measured.
 *Lead* is the factor by which `ours` beats the best other library, not counting `raw`, so below 1 we are behind.
 A library that was measured once is compared with our result from the first round.
