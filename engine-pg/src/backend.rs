@@ -70,7 +70,7 @@ impl Backend for Postgres {
         drop(closing);
         let inner = self.inner();
         let closing = async {
-            inner.watchdog.stop().await;
+            inner.features.watchdog.stop().await;
             inner.listener.stop().await;
             inner.pool.close().await;
         };
@@ -86,6 +86,6 @@ impl Drop for Closing<'_> {
     fn drop(&mut self) {
         self.0.closed.store(true, Ordering::Release);
         self.0.hub().close();
-        self.0.notifier.wake_sender();
+        self.0.features.notifier.wake_sender();
     }
 }

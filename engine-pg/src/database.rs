@@ -8,18 +8,12 @@ use alkstore::engine::WakeHub;
 use alkstore::testing::Clock;
 use alkstore::{Error, Result};
 
-use crate::frozen::Watchdog;
+use crate::features::{Features, Statements};
 use crate::listener::Listener;
-use crate::notify::Notifier;
-use crate::old_snapshot::OldSnapshot;
 use crate::pool::Pool;
 use crate::pooler::Sessions;
-use crate::queue::watermark::WatermarkCache;
-use crate::queue::{ClaimHistory, KnownQueues, SharedPoll};
-use crate::schema::Statements;
 use crate::statement::{Arguments, Scope, Statement};
 use crate::thresholds::Thresholds;
-use crate::tx::sharing::DeferrableTriggers;
 
 /// State that all clones of an engine share.
 #[derive(Debug)]
@@ -27,15 +21,8 @@ pub(crate) struct Inner {
     pub(crate) pool: Arc<Pool>,
     pub(crate) statements: Statements,
     pub(crate) settings: Settings,
-    pub(crate) notifier: Notifier,
     pub(crate) listener: Listener,
-    pub(crate) watermarks: WatermarkCache,
-    pub(crate) known_queues: KnownQueues,
-    pub(crate) claim_history: ClaimHistory,
-    pub(crate) shared_poll: SharedPoll,
-    pub(crate) old_snapshot: OldSnapshot,
-    pub(crate) deferrable_triggers: DeferrableTriggers,
-    pub(crate) watchdog: Watchdog,
+    pub(crate) features: Features,
     pub(crate) closed: AtomicBool,
 }
 

@@ -26,10 +26,9 @@ use tracing::Instrument as _;
 
 use crate::database::Inner;
 use crate::error::{self, failed};
-use crate::frozen::tag;
 use crate::pool::{Checkout, Process, Purpose, Route};
 use crate::statement::{Arguments, Scope, Statement};
-use crate::tx;
+use crate::{tag, tx};
 
 /// Maximum number of retries for errors caused by a session's state.
 const MAX_RETRIES: u32 = 10;
@@ -370,7 +369,7 @@ impl Inner {
         if error::is_read_only(error) {
             self.pool.suspect_read_only();
         } else if error::is_lock_timeout(error) {
-            self.watchdog.note_blocked();
+            self.features.watchdog.note_blocked();
         }
     }
 }

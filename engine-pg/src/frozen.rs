@@ -16,7 +16,6 @@
 
 pub(crate) mod lease;
 mod search;
-pub(crate) mod tag;
 
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -31,7 +30,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::database::Inner;
 use crate::error::{self, failed};
 use crate::pool::Purpose;
-use crate::schema::Schema;
+use crate::schema_name::Schema;
 use lease::Leases;
 
 /// How long the task keeps running after the latest write, unless there are leases or receivers.
@@ -96,7 +95,7 @@ impl Inner {
     /// tries again.
     pub(crate) fn watch_for_frozen(self: &Arc<Self>) {
         let needed_at = Instant::now();
-        let mut task = locked(&self.watchdog.task);
+        let mut task = locked(&self.features.watchdog.task);
         if let Some(task) = &mut *task {
             task.needed_at = needed_at;
         } else if let Ok(background) = self.pool.background.spawner() {
@@ -146,10 +145,10 @@ async fn until_unneeded(store: &Weak<Inner>) {
         // it here, or that call finds no task and starts one.
         let is_unneeded = |task: &mut Task| {
             task.needed_at.elapsed() > LINGER
-                && inner.watchdog.leases.is_empty()
+                && inner.features.watchdog.leases.is_empty()
                 && !inner.hub().is_attached()
         };
-        let mut task = locked(&inner.watchdog.task);
+        let mut task = locked(&inner.features.watchdog.task);
         if task.take_if(is_unneeded).is_some() {
             return;
         }

@@ -128,16 +128,17 @@
 #![deny(missing_docs)]
 
 mod backend;
-
 mod batch;
 mod clock;
 mod connect_options;
 mod database;
 mod error;
 mod execute;
+mod features;
 mod frozen;
 mod listener;
 mod lock;
+mod mark;
 mod notify;
 mod old_snapshot;
 mod operate;
@@ -147,13 +148,16 @@ mod pooler;
 mod queue;
 mod scheduler;
 mod schema;
+mod schema_name;
 mod sql;
 mod statement;
 mod stream;
+mod tag;
 mod thresholds;
 mod tls_provider;
 mod transfer;
 mod tx;
+mod wake;
 
 use std::sync::Arc;
 
@@ -222,5 +226,5 @@ pub fn fuzz_url(url: &str) -> Result<()> {
 /// Decodes a wake and encodes it again, for `benches/fuzz`.
 #[cfg(fuzzing)]
 pub fn fuzz_wake(payload: &str) -> Option<String> {
-    notify::decode(payload).map(|(sender, topic)| notify::encode(sender, topic))
+    wake::decode(payload).map(|(sender, topic)| wake::encode(sender, topic))
 }

@@ -24,8 +24,8 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::connect_options::ConnectTarget;
 use crate::error;
-use crate::notify::{REMINDER_INTERVAL, notify_channel};
 use crate::pool::CLOSE_TIMEOUT;
+use crate::wake::{REMINDER_INTERVAL, notify_channel};
 
 const LISTENING: &str = "listening";
 

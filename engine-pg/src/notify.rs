@@ -17,18 +17,19 @@
 mod operation;
 mod sender;
 
-use alkstore::engine::{Notify, Topic, TopicKind};
+use alkstore::engine::{Notify, Topic};
 use alkstore::{Error, Result, WakeReceiver};
 use sqlx::postgres::PgRow;
 use sqlx::{Column as _, Row as _};
 
 use crate::Postgres;
 use crate::error::NOTIFY_QUEUE_FULL;
-use crate::schema::{MAX_NAME, Schema};
+use crate::schema_name::Schema;
 use crate::statement::{Arguments, Scope, Statement};
+use crate::wake::{DEFERRABLE, NO_SENDER, encode, notify_channel};
 
 pub(crate) use operation::OperationWakes;
-pub(crate) use sender::{Notifier, REMINDER_INTERVAL, wake_deferred};
+pub(crate) use sender::{Notifier, wake_deferred};
 
 /// Postgres rejects payloads of this many bytes or more.
 const PAYLOAD_LIMIT: usize = 8000;
@@ -121,13 +122,6 @@ pub(crate) fn internal_channel(schema: &Schema) -> String {
     format!("__alkstore_{:016x}", schema.hash())
 }
 
-/// Returns the topic's dedicated Postgres channel. Only user channels have one, and only if the
-/// name is short enough not to be truncated.
-pub(crate) fn notify_channel<'a>(topic: &Topic<'a>) -> Option<&'a str> {
-    let has_own = topic.kind == TopicKind::Channel && topic.name.len() <= MAX_NAME;
-    has_own.then_some(topic.name)
-}
-
 impl Notify for Postgres {
     async fn send_notify(&self, scope: Scope<'_>, channel: &str, payload: &[u8]) -> Result<()> {
         let inner = self.inner();
@@ -180,73 +174,5 @@ impl Notify for Postgres {
 
     fn notify_limit(&self) -> Option<usize> {
         Some(PAYLOAD_LIMIT)
-    }
-}
-
-/// The sender id for wakes that every process should deliver, including the one that sent them.
-pub(crate) const NO_SENDER: u32 = 0;
-
-/// Like [`NO_SENDER`], but the wake is deferred if another open transaction holds the advisory lock
-/// for notifying.
-const DEFERRABLE: u32 = u32::MAX;
-
-/// Encodes a wake for the internal channel. The engine with the id `sender` ignores the
-/// notification, because it wakes its own receivers directly.
-pub(crate) fn encode(sender: u32, topic: Topic<'_>) -> String {
-    let kind = match topic.kind {
-        TopicKind::Channel => 'c',
-        TopicKind::Stream => 's',
-        TopicKind::Queue => 'q',
-        TopicKind::Schedules => 't',
-    };
-    format!("{sender:08x}{kind}{}", topic.name)
-}
-
-/// Decodes a wake into its sender and topic.
-pub(crate) fn decode(payload: &str) -> Option<(u32, Topic<'_>)> {
-    let (sender, topic) = payload.split_at_checked(8)?;
-    let sender = u32::from_str_radix(sender, 16).ok()?;
-    let (kind, name) = topic.split_at_checked(1)?;
-    let kind = match kind {
-        "c" => TopicKind::Channel,
-        "s" => TopicKind::Stream,
-        "q" => TopicKind::Queue,
-        "t" => TopicKind::Schedules,
-        _ => return None,
-    };
-    Some((sender, Topic { kind, name }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_topic_is_decoded_as_it_was_encoded() {
-        for topic in [
-            Topic::channel("a: b"),
-            Topic::stream("sé"),
-            Topic::queue(""),
-            Topic::SCHEDULES,
-        ] {
-            assert_eq!(decode(&encode(7, topic)), Some((7, topic)));
-        }
-        for garbage in [
-            "",
-            "0000000",
-            "00000000",
-            "00000000x",
-            "zzzzzzzzq",
-            "0000000éq",
-        ] {
-            assert_eq!(decode(garbage), None);
-        }
-    }
-
-    #[test]
-    fn only_a_short_user_channel_has_its_own_notify_channel() {
-        assert!(notify_channel(&Topic::channel(&"a".repeat(63))).is_some());
-        assert!(notify_channel(&Topic::channel(&"a".repeat(64))).is_none());
-        assert!(notify_channel(&Topic::queue("a")).is_none());
     }
 }

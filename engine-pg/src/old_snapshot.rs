@@ -46,7 +46,7 @@ impl Inner {
     /// Returns whether the latest check found an old snapshot, rechecking every so many calls. A
     /// transaction checks on its own connection, because waiting for a second could deadlock.
     pub(crate) async fn has_old_snapshot(self: &Arc<Self>, scope: Scope<'_>) -> bool {
-        let state = &self.old_snapshot;
+        let state = &self.features.old_snapshot;
         let thresholds = &self.settings.thresholds;
         let interval = thresholds.publishes_per_check;
         if state.publishes.fetch_add(1, Ordering::Relaxed) % interval == interval - 1 {

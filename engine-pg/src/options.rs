@@ -15,7 +15,7 @@ use alkstore::testing::Clock;
 use alkstore::{Migrate, Migration, Result};
 
 use crate::connect_options::{Refresh, RefreshError, Refreshed};
-use crate::schema::{DEFAULT_NAME, Schema};
+use crate::schema_name::{DEFAULT_NAME, Schema};
 use crate::thresholds::Thresholds;
 
 /// Lower bounds that keep polling from becoming a busy loop.

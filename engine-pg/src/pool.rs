@@ -28,6 +28,7 @@ mod planner;
 pub(crate) mod read_only;
 mod route;
 mod session;
+mod types;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -10,6 +10,13 @@ use crate::error::failed;
 
 const READING: &str = "reading the server's answer";
 
+/// Sets the isolation level explicitly, because the server's default may differ. The engine needs
+/// each statement to see all earlier commits, and the latest version of any row that it locks.
+pub(crate) const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
+
+/// Postgres truncates identifiers to this many bytes.
+pub(crate) const MAX_NAME: usize = 63;
+
 /// The bounds of `bigint`.
 pub(crate) const MAX: &str = "9223372036854775807";
 pub(crate) const MIN: &str = "(-9223372036854775808)::bigint";

@@ -36,8 +36,6 @@ use crate::pool::{CANCEL_AFTER, Checkout, Purpose, Route};
 use boundaries::Begun;
 use last_writes::LastWrites;
 
-pub(crate) use boundaries::BEGIN;
-
 /// Fails if the transaction has ended or was aborted. `COMMIT` reports no error in either case.
 const CHECK_OPEN: &str = "SAVEPOINT alkstore_commit";
 

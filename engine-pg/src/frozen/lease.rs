@@ -15,22 +15,13 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use alkstore::Result;
-use alkstore::engine::{Backoff, TxOwner, locked};
+use alkstore::engine::{Backoff, locked};
 use tokio::time::{Instant, sleep};
 
 use crate::database::Inner;
-use crate::schema::Schema;
+use crate::mark::{MAX_SECONDS, Mark};
+use crate::schema_name::Schema;
 use crate::sql::get;
-
-/// A shorter lease couldn't survive one failed renewal.
-const MIN_SECONDS: u64 = 5;
-/// Just over an hour, which is all that fits in [`LENGTH_BITS`].
-const MAX_SECONDS: u64 = (1 << LENGTH_BITS) - 1;
-const LENGTH_BITS: u32 = 12;
-
-/// A transaction that blocks others only has this much of its lease, so that they get their locks
-/// before the default lock timeout.
-const WHILE_BLOCKING: Duration = Duration::from_secs(15);
 
 /// How often to look for leases that need renewal, and so how soon a failed renewal is retried.
 const TICK: Duration = Duration::from_millis(500);
@@ -40,64 +31,6 @@ const KEEP_ROWS_MS: u64 = MAX_SECONDS * 1000;
 
 const ROW_PREFIX: &str = "__alkstore_transaction:";
 const NOW_MS: &str = "(extract(epoch FROM clock_timestamp()) * 1000)::bigint";
-
-/// The second key of a leased transaction's advisory lock: a random number, followed by the length of
-/// the lease in seconds. Other releases read it, so the format must not change.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct Mark(pub(super) u64);
-
-impl Mark {
-    /// Returns whether a session with this mark, or with none, can begin `owner`'s transaction as it is.
-    pub(crate) fn suits(current: Option<Self>, owner: TxOwner) -> bool {
-        match owner {
-            TxOwner::Handler { lease } => {
-                current.is_some_and(|mark| mark.lease().as_secs() == seconds(lease))
-            }
-            // The server limits the idle time of these anyway.
-            TxOwner::Internal => current.is_some(),
-            _ => current.is_none(),
-        }
-    }
-
-    /// Returns the mark for `owner`'s transaction, which is `current` if that suits it.
-    pub(crate) fn for_owner(owner: TxOwner, current: Option<Self>) -> Option<Self> {
-        let lease = match owner {
-            _ if Self::suits(current, owner) => return current,
-            TxOwner::Handler { lease } => lease,
-            TxOwner::Internal => WHILE_BLOCKING,
-            _ => return None,
-        };
-        // The key must be a positive 32-bit integer. Transactions that draw the same one merely renew
-        // each other's lease.
-        let random = fastrand::u64(..1 << (31 - LENGTH_BITS));
-        Some(Self(random << LENGTH_BITS | seconds(lease)))
-    }
-
-    pub(super) fn lease(self) -> Duration {
-        Duration::from_secs(self.0 & MAX_SECONDS)
-    }
-
-    pub(super) fn lease_while_blocking(self) -> Duration {
-        self.lease().min(WHILE_BLOCKING)
-    }
-
-    fn row_name(self) -> String {
-        format!("'{ROW_PREFIX}{}'", self.0)
-    }
-}
-
-/// Returns a condition that takes a session's mark again, in case a handler has released it with
-/// `pg_advisory_unlock_all()`. Unlocking first keeps the lock's count at one. It is never true, so a
-/// statement can include it without selecting a row.
-pub(crate) fn retake(keys: &str) -> String {
-    format!(
-        "CASE WHEN pg_advisory_unlock_shared({keys}) IS NOT NULL THEN pg_try_advisory_lock_shared({keys}) IS NULL END"
-    )
-}
-
-fn seconds(lease: Duration) -> u64 {
-    lease.as_secs().clamp(MIN_SECONDS, MAX_SECONDS)
-}
 
 /// An open transaction that has a mark.
 struct Holder {
@@ -198,7 +131,7 @@ pub(crate) struct Lease {
 
 impl Lease {
     pub(crate) fn start(inner: &Arc<Inner>, mark: Mark) -> Self {
-        let leases = &inner.watchdog.leases;
+        let leases = &inner.features.watchdog.leases;
         let ticket = leases.next_ticket.fetch_add(1, Ordering::Relaxed);
         let holder = Holder {
             mark,
@@ -213,7 +146,9 @@ impl Lease {
 
     /// Suspends the renewals whenever `is_leased` returns `false`.
     pub(crate) fn keep_while(&self, is_leased: Box<dyn Fn() -> bool + Send + Sync>) {
-        if let Some(holder) = locked(&self.inner.watchdog.leases.open).get_mut(&self.ticket) {
+        if let Some(holder) =
+            locked(&self.inner.features.watchdog.leases.open).get_mut(&self.ticket)
+        {
             holder.is_leased = Some(is_leased);
         }
     }
@@ -221,7 +156,7 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        locked(&self.inner.watchdog.leases.open).remove(&self.ticket);
+        locked(&self.inner.features.watchdog.leases.open).remove(&self.ticket);
     }
 }
 
@@ -230,7 +165,7 @@ pub(super) async fn renew_forever(store: &Weak<Inner>) {
     loop {
         sleep(TICK).await;
         let Some(inner) = store.upgrade() else { return };
-        let leases = &inner.watchdog.leases;
+        let leases = &inner.features.watchdog.leases;
         let due = leases.due();
         if due.is_empty() {
             continue;
@@ -266,7 +201,7 @@ pub(super) async fn since_renewal(
     let text = format!(
         "SELECT split_part(name, ':', 2)::bigint AS mark, greatest({NOW_MS} - lease_end, 0) AS age_ms
         FROM {} WHERE name IN ({})",
-        inner.watchdog.leases.table,
+        inner.features.watchdog.leases.table,
         names(marks)
     );
     let rows = inner.query_reserved("reading transactions' leases", text);
@@ -279,5 +214,5 @@ pub(super) async fn since_renewal(
 }
 
 fn names(marks: &[Mark]) -> String {
-    Vec::from_iter(marks.iter().map(|mark| mark.row_name())).join(", ")
+    Vec::from_iter(marks.iter().map(|mark| format!("'{ROW_PREFIX}{}'", mark.0))).join(", ")
 }

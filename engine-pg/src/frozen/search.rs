@@ -9,10 +9,11 @@ use alkstore::engine::locked;
 use sqlx::postgres::PgRow;
 use tokio::time::{Instant, sleep};
 
-use super::lease::{self, Mark};
-use super::tag;
+use super::lease;
 use crate::database::Inner;
+use crate::mark::Mark;
 use crate::sql::{get, literal};
+use crate::tag;
 
 /// The longest pause between searches. No lease is shorter, so we learn of each in time to look again
 /// when it expires.
@@ -85,7 +86,7 @@ async fn search(
     // Our own leases may be overdue because this process has only just woken up.
     open.retain(|tx| {
         !tx.mark
-            .is_some_and(|mark| inner.watchdog.leases.renews(mark))
+            .is_some_and(|mark| inner.features.watchdog.leases.renews(mark))
     });
     sightings.retain(|id, _| open.iter().any(|tx| tx.id == *id));
     let marks = Vec::from_iter(open.iter().filter_map(|tx| tx.mark));
@@ -135,7 +136,7 @@ async fn search(
 /// Lists the transactions that have a lease or a stalled statement, and are waiting for their client or
 /// for a lock. Those that are running a statement will be listed when it ends.
 async fn list(inner: &Inner) -> Result<Vec<OpenTransaction>> {
-    let class = inner.watchdog.leases.class;
+    let class = inner.features.watchdog.leases.class;
     let (has_tag, limit) = (tag::is_present(), tag::limit());
     // A dedicated session keeps its mark between transactions, so ignore it during a tagged statement.
     //
@@ -190,14 +191,15 @@ fn read(row: &PgRow) -> Result<OpenTransaction> {
 /// was blocked just now, we suspect any transaction that has changed or locked rows of our tables.
 async fn is_blocking(inner: &Inner, id: &TransactionId) -> Result<bool> {
     let pid = id.pid;
-    let was_blocked = locked(&inner.watchdog.blocked_at).is_some_and(|at| at.elapsed() < INTERVAL);
+    let was_blocked =
+        locked(&inner.features.watchdog.blocked_at).is_some_and(|at| at.elapsed() < INTERVAL);
     let text = format!(
         "SELECT FROM pg_locks WHERE CASE
             WHEN NOT granted THEN {pid} = ANY (pg_blocking_pids(pid))
             ELSE {was_blocked} AND pid = {pid} AND mode IN ('RowShareLock', 'RowExclusiveLock')
                 AND relation IN (SELECT oid FROM pg_class WHERE relnamespace = {}::regnamespace) END
         LIMIT 1",
-        literal(&inner.watchdog.schema)
+        literal(&inner.features.watchdog.schema)
     );
     let waiting = inner.query_reserved("looking for blocked sessions", text);
     Ok(!waiting.await?.is_empty())

@@ -18,7 +18,7 @@ use super::session::{MAX_CHANNELS, Received, ResponseTimeout, Session};
 use super::{Config, Request};
 
 use crate::connect_options::ConnectTarget;
-use crate::notify::{decode, notify_channel};
+use crate::wake::{decode, notify_channel};
 
 /// Initial and maximum backoff before reconnecting.
 const MIN_BACKOFF: Duration = Duration::from_millis(50);

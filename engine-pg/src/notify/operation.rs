@@ -7,10 +7,11 @@ use alkstore::engine::Topic;
 use sqlx::Row as _;
 use sqlx::postgres::PgRow;
 
-use super::{encode, unsent, wake_deferred};
+use super::{unsent, wake_deferred};
 use crate::database::Inner;
 use crate::error;
 use crate::statement::{Arguments, Scope, Statement, reborrow};
+use crate::wake::encode;
 
 /// The wakes that one operation needs to send.
 ///
@@ -37,13 +38,13 @@ impl<'a> OperationWakes<'a> {
         topics.sort_unstable();
         topics.dedup();
         let sender = match scope {
-            Scope::AutoCommit => inner.notifier.sender,
-            Scope::InTx(_) => inner.notifier.sender_in_transaction(),
+            Scope::AutoCommit => inner.features.notifier.sender,
+            Scope::InTx(_) => inner.features.notifier.sender_in_transaction(),
         };
         let mut in_statement: Vec<_> = topics.iter().map(|topic| encode(sender, *topic)).collect();
         match scope {
             Scope::InTx(_) => topics.clear(),
-            Scope::AutoCommit if inner.notifier.begin_interval(&in_statement) => {}
+            Scope::AutoCommit if inner.features.notifier.begin_interval(&in_statement) => {}
             Scope::AutoCommit => in_statement.clear(),
         }
         Self {
@@ -105,7 +106,7 @@ impl<'a> OperationWakes<'a> {
             Err(error) if error.is_transient() && !error::was_blocked(error) => {}
             _ => {
                 self.topics.clear();
-                inner.notifier.end_interval(&wakes);
+                inner.features.notifier.end_interval(&wakes);
             }
         }
         rows

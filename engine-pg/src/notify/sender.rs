@@ -19,14 +19,13 @@ use alkstore::engine::{Backoff, Scope, Topic, locked};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout, timeout_at};
 
-use super::{DEFERRABLE, HAS_ROOM, NO_SENDER, NOTIFYING, WAITS_FOR_QUEUE, encode, queue_full};
+use super::{HAS_ROOM, NOTIFYING, WAITS_FOR_QUEUE, queue_full};
 use crate::database::Inner;
 use crate::sql::get;
 use crate::statement::{Arguments, Statement};
+use crate::wake::{DEFERRABLE, NO_SENDER, REMINDER_INTERVAL, encode};
 
-/// How often to tell other processes that a wake is pending. Reminders wake no receivers, but keep
-/// workers polling in case this process crashes before sending the wake.
-pub(crate) const REMINDER_INTERVAL: Duration = Duration::from_secs(1);
+/// The payload of a reminder; see [`REMINDER_INTERVAL`].
 const REMINDER: &str = "pending";
 
 /// After a quiet period, this many transactional wakes are sent with their commits regardless of
@@ -183,8 +182,11 @@ impl Notifier {
 /// other processes when the debounce interval ends.
 pub(crate) fn wake_deferred(inner: &Arc<Inner>, topic: Topic<'_>) {
     inner.hub().wake(topic);
-    let wake = encode(inner.notifier.sender, topic);
-    let end = locked(&inner.notifier.state).intervals.get(&wake).copied();
+    let wake = encode(inner.features.notifier.sender, topic);
+    let end = locked(&inner.features.notifier.state)
+        .intervals
+        .get(&wake)
+        .copied();
     inner.schedule([(wake, COMMITTED)], end.unwrap_or_else(Instant::now));
 }
 
@@ -216,13 +218,13 @@ impl Inner {
     ) {
         self.schedule(
             wakes.into_iter().map(|wake| (wake, transaction)),
-            self.notifier.next_check(MIN_POLL_INTERVAL),
+            self.features.notifier.next_check(MIN_POLL_INTERVAL),
         );
     }
 
     /// Sends pending wakes without waiting for their debounce intervals to end.
     pub(crate) async fn flush_wakes(self: &Arc<Self>) {
-        let is_running = locked(&self.notifier.state).is_running;
+        let is_running = locked(&self.features.notifier.state).is_running;
         if is_running && let Ok(background) = self.pool.background.spawner() {
             let inner = Arc::clone(self);
             let flush = background.spawn(async move { inner.send_pending().await });
@@ -234,7 +236,7 @@ impl Inner {
     }
 
     fn schedule(self: &Arc<Self>, wakes: impl IntoIterator<Item = (String, i64)>, due: Instant) {
-        let mut state = locked(&self.notifier.state);
+        let mut state = locked(&self.features.notifier.state);
         let before = state.pending.len();
         state.pending.extend(wakes);
         if state.pending.len() == before || self.check_open().is_err() {
@@ -242,7 +244,7 @@ impl Inner {
         }
         if state.due.is_none_or(|known| due < known) {
             state.due = Some(due);
-            self.notifier.wake_sender();
+            self.features.notifier.wake_sender();
         }
         if !state.is_running
             && let Ok(background) = self.pool.background.spawner()
@@ -257,12 +259,12 @@ impl Inner {
         // Open transactions can still commit after the application has closed its pool.
         while self.check_open().is_ok() {
             let due = {
-                let mut state = locked(&self.notifier.state);
+                let mut state = locked(&self.features.notifier.state);
                 state.is_running = state.due.is_some();
                 state.due
             };
             let Some(due) = due else { return };
-            if timeout_at(due.into(), self.notifier.changed.notified())
+            if timeout_at(due.into(), self.features.notifier.changed.notified())
                 .await
                 .is_ok()
             {
@@ -288,8 +290,8 @@ impl Inner {
     /// Sends pending wakes, keeping those whose transaction is still open. On error, keeps them
     /// all.
     async fn send_pending(self: &Arc<Self>) -> Result<()> {
-        let _sending = self.notifier.sending.lock().await;
-        let (mut wakes, quiet) = self.notifier.take_pending();
+        let _sending = self.features.notifier.sending.lock().await;
+        let (mut wakes, quiet) = self.features.notifier.take_pending();
         if wakes.is_empty() {
             return Ok(());
         }
@@ -303,7 +305,7 @@ impl Inner {
         } else {
             (quiet / 10).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
         };
-        self.schedule(wakes, self.notifier.next_check(interval));
+        self.schedule(wakes, self.features.notifier.next_check(interval));
         open.map(drop)
     }
 

@@ -16,16 +16,15 @@ use crate::Postgres;
 use crate::connect_options::ConnectTarget;
 use crate::database::{Inner, Settings};
 use crate::error::{self, failed};
-use crate::frozen::Watchdog;
+use crate::features::{Features, Statements};
 use crate::listener::{Config, Listener};
-use crate::notify::{Notifier, internal_channel};
-use crate::old_snapshot::OldSnapshot;
+use crate::notify::internal_channel;
 use crate::pool::{Connector, LOCK_TIMEOUT, PLANNER, Pool, Process, Source, disconnect};
 use crate::pooler::{Mapping, Sessions};
-use crate::queue::watermark::WatermarkCache;
-use crate::schema::Schema;
+use crate::schema_name::Schema;
+use crate::sql::BEGIN;
 use crate::tls_provider;
-use crate::tx::{BEGIN, last_writes};
+use crate::tx::last_writes;
 
 const OPENING: &str = "opening the database";
 
@@ -323,9 +322,9 @@ impl PostgresOptions {
         if is_behind_pooler {
             settings.reread_interval = self.reread_interval.unwrap_or(POLL_INTERVAL);
         }
-        let notifier = Notifier::new(self.wake_debounce);
+        let features = Features::new(schema, self.wake_debounce, self.thresholds);
         let background = Background::new();
-        let sender = notifier.sender;
+        let sender = features.notifier.sender;
         let application_pool = source.shared().cloned();
         let inner = Arc::new(Inner {
             pool: Pool::new(
@@ -334,8 +333,7 @@ impl PostgresOptions {
                 prepared.is_writable,
                 background.clone(),
             ),
-            statements: schema.statements(),
-            notifier,
+            statements: Statements::new(schema),
             listener: Listener::new(Config {
                 target: listener.filter(|_| self.listen),
                 is_behind_pooler,
@@ -352,13 +350,7 @@ impl PostgresOptions {
                 sender,
             }),
             settings,
-            known_queues: crate::queue::KnownQueues::default(),
-            claim_history: crate::queue::ClaimHistory::default(),
-            shared_poll: crate::queue::SharedPoll::default(),
-            watermarks: WatermarkCache::new(self.thresholds),
-            old_snapshot: OldSnapshot::default(),
-            deferrable_triggers: crate::tx::sharing::DeferrableTriggers::default(),
-            watchdog: Watchdog::new(schema),
+            features,
             closed: AtomicBool::new(false),
         });
         if prepared.should_backfill {

@@ -12,7 +12,7 @@ use super::session::{Connector, Session, State};
 use super::{Pool, Process, Purpose, Source, locked};
 
 use crate::error::is_lost;
-use crate::frozen::lease::Mark;
+use crate::mark::Mark;
 
 /// A connection checked out of the pool, and returned on drop.
 ///

@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 use alkstore::engine::TxOwner;
 
 use super::PLANNER;
-use crate::frozen::lease::Mark;
+use crate::mark::Mark;
 
 /// The default lock timeout, after which a statement is retried. Even statements that set their own
 /// use this for table locks, which are taken before execution starts.

@@ -11,10 +11,10 @@ use tokio::runtime::{Handle, Id};
 use tokio::time::timeout;
 
 use super::mode::{FOR_STATEMENTS, Streak, set};
+use super::types::preload_types;
 use crate::connect_options::ConnectTarget;
 use crate::error::{self, failed};
-use crate::frozen::lease::Mark;
-use crate::pooler;
+use crate::mark::Mark;
 
 #[derive(Debug)]
 pub(crate) struct Session {
@@ -51,7 +51,7 @@ pub(crate) struct Connector {
     settings: Vec<(&'static str, String)>,
     /// Whether each connection keeps the same backend.
     pub(super) dedicated: bool,
-    /// Whether to call [`pooler::preload_types`], which is needed without a statement cache.
+    /// Whether to call [`preload_types`], which is needed without a statement cache.
     pub(crate) preloads_types: bool,
     /// Whether to apply settings with `SET`, because a pooler rejected or ignored them at startup.
     set_later: AtomicBool,
@@ -108,7 +108,7 @@ impl Connector {
             (None, false)
         };
         if self.preloads_types {
-            pooler::preload_types(&mut connection).await?;
+            preload_types(&mut connection).await?;
         }
         Ok(Session {
             connection,

@@ -278,7 +278,7 @@ impl Postgres {
         let inner = self.inner();
         let queue = wanted.queue;
         let watermarks = self.watermarks_for_claim(queue).await;
-        let history = &inner.claim_history;
+        let history = &inner.features.claim_history;
         let polled_at = Instant::now();
         if history.get(queue).was_empty && self.is_idle_by_shared_poll(queue).await {
             let served = Served::Quiet(quiet::LOOKAHEAD);
@@ -287,13 +287,16 @@ impl Postgres {
         }
         let started = Instant::now();
         let (jobs, served) = self.claim_cheapest(wanted, watermarks.as_deref()).await?;
-        inner.watermarks.record(queue, &jobs, started.elapsed());
+        inner
+            .features
+            .watermarks
+            .record(queue, &jobs, started.elapsed());
         history.update(queue, |history| history.record(started, &jobs, served));
         Ok(jobs)
     }
 
     pub(crate) fn remaining_idle_time(&self, queue: &str) -> Duration {
-        self.inner().claim_history.get(queue).idle_time()
+        self.inner().features.claim_history.get(queue).idle_time()
     }
 
     async fn claim_cheapest(
@@ -303,13 +306,14 @@ impl Postgres {
     ) -> Result<(Vec<Job>, Served)> {
         let inner = self.inner();
         let queue = wanted.queue;
-        let history = inner.claim_history.get(queue);
-        if history.is_probably_quiet() && !inner.known_queues.is_gated(queue) {
+        let history = inner.features.claim_history.get(queue);
+        if history.is_probably_quiet() && !inner.features.known_queues.is_gated(queue) {
             let claim = self.claim_quiet(wanted, history.has_policy, watermarks);
             if let Some(claim) = claim.await? {
                 return Ok((claim.jobs, Served::Quiet(claim.idle_time)));
             }
             inner
+                .features
                 .claim_history
                 .update(queue, QueueHistory::record_not_quiet);
         }
@@ -324,7 +328,7 @@ impl Postgres {
         watermarks: Option<&Watermarks>,
     ) -> Result<Vec<Job>> {
         let queue = wanted.queue;
-        let known = &self.inner().known_queues;
+        let known = &self.inner().features.known_queues;
         // With `Finished`, this claims only if the queue is still gated. With `Plain`, it always does.
         let gated = |handled| Box::pin(self.claim_gated(wanted, watermarks, handled));
         if known.is_gated(queue)
@@ -369,7 +373,7 @@ impl Postgres {
             handled = ClaimStatus::read(&rows)?;
             match handled {
                 ClaimStatus::Plain => {
-                    inner.known_queues.note(queue, QueueKind::Plain);
+                    inner.features.known_queues.note(queue, QueueKind::Plain);
                     return Ok(None);
                 }
                 ClaimStatus::Overdue => self.clean_up_expired(queue, QueueKind::Gated).await?,
@@ -465,7 +469,7 @@ impl Postgres {
             }
         }
         if has_policy {
-            inner.known_queues.note(queue, QueueKind::Plain);
+            inner.features.known_queues.note(queue, QueueKind::Plain);
             jobs.iter_mut().for_each(|job| job.has_policy = true);
         }
         Ok(Some(jobs))

@@ -181,7 +181,7 @@ impl Postgres {
         } else {
             PURGE_INTERVAL
         };
-        let mut queues = locked(&self.inner().known_queues.0);
+        let mut queues = locked(&self.inner().features.known_queues.0);
         let Some(known) = queues.get_mut(queue) else {
             return 0;
         };

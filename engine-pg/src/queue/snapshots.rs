@@ -1,6 +1,7 @@
 //! Snapshots of the assembled claim and ack statements, as scripts for psql.
 //!
-//! `ALKSTORE_BLESS=1 cargo test` rewrites the files; review the difference before you commit it.
+//! `ALKSTORE_BLESS=1 cargo test --workspace --lib` rewrites the files;
+//! review the difference before you commit it.
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 use std::ops::Range;
@@ -9,7 +10,7 @@ use std::path::Path;
 use super::Statements;
 use crate::notify::internal_channel;
 use crate::pool::PLANNER;
-use crate::schema::Schema;
+use crate::schema_name::Schema;
 use crate::statement::Statement;
 
 const LINE_WIDTH: usize = 100;

@@ -103,7 +103,7 @@ impl Postgres {
         if inner.clock_offset() != 0 {
             return None;
         }
-        let started = match inner.watermarks.trackers().get_mut(queue) {
+        let started = match inner.features.watermarks.trackers().get_mut(queue) {
             None => return None,
             Some(tracker) if !tracker.is_survey_due() => return tracker.watermarks(),
             Some(tracker) => tracker.begin_survey(),
@@ -117,12 +117,17 @@ impl Postgres {
             }
             _ => self.run_survey(queue, started).await,
         }
-        inner.watermarks.trackers().get(queue)?.watermarks()
+        inner
+            .features
+            .watermarks
+            .trackers()
+            .get(queue)?
+            .watermarks()
     }
 
     /// Returns whether the queue's last survey found that an old snapshot is held.
     pub(super) fn saw_old_snapshot(&self, queue: &str) -> bool {
-        let queues = self.inner().watermarks.trackers();
+        let queues = self.inner().features.watermarks.trackers();
         queues
             .get(queue)
             .is_some_and(|tracker| tracker.saw_old_snapshot)
@@ -130,7 +135,7 @@ impl Postgres {
 
     /// Returns the queue's watermarks, but only while an old snapshot is held. Never runs a survey.
     pub(super) fn watermarks_if_old_snapshot(&self, queue: &str) -> Option<Arc<Watermarks>> {
-        let queues = self.inner().watermarks.trackers();
+        let queues = self.inner().features.watermarks.trackers();
         let is_useful =
             |tracker: &&Tracker| tracker.saw_old_snapshot && self.inner().clock_offset() == 0;
         queues.get(queue).filter(is_useful)?.watermarks()
@@ -141,7 +146,7 @@ impl Postgres {
         if let Err(error) = &survey {
             tracing::debug!(error = %format_args!("{error:#}"), queue, "reading positions of live jobs failed");
         }
-        if let Some(tracker) = self.inner().watermarks.trackers().get_mut(queue) {
+        if let Some(tracker) = self.inner().features.watermarks.trackers().get_mut(queue) {
             tracker.end_survey(started.number, survey.ok());
         }
     }

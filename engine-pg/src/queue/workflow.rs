@@ -207,6 +207,7 @@ impl Postgres {
         // The signal's check will gate the queue. Remembering that saves our next claim a round
         // trip.
         self.inner()
+            .features
             .known_queues
             .note(signal.queue, QueueKind::Gated);
         let arguments = || arguments![self.inner().arguments(); signal.queue, signal.id, signal.name, signal.value];

@@ -26,14 +26,14 @@ const LOCKED_RETRIES: u32 = 10;
 const LOCKED_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
-pub(super) struct Statements {
+pub(crate) struct Statements {
     batch: Statement,
     /// Returns a row while the backfill is unfinished.
     progress: Statement,
 }
 
 impl Statements {
-    pub(super) fn new(schema: &str) -> Self {
+    pub(crate) fn new(schema: &str) -> Self {
         let batch = format!("SELECT {schema}.backfill_suspensions() AS state");
         let progress = format!(
             "SELECT after_run, last_run, cardinality(skipped) AS locked, array_to_string(skipped[:10], ', ') AS examples,

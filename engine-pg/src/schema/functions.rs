@@ -25,9 +25,10 @@ use sqlx::PgConnection;
 use super::Schema;
 use super::migrations::early_functions;
 use super::reserve::RESERVED_IDS;
-use crate::notify::{HAS_ROOM, NO_SENDER, encode};
+use crate::notify::HAS_ROOM;
 use crate::queue::watermark::TOOK_LONG;
 use crate::sql::literal;
+use crate::wake::{NO_SENDER, encode};
 use crate::{queue, statement, stream};
 
 /// The files in the order in which they run. A `GRANT` must come after the functions that it names.

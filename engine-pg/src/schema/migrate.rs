@@ -17,7 +17,7 @@ use super::locking::{Deadline, lock_tables};
 use super::migrations::{self, NEWEST, early_repairs};
 use super::{Schema, reserve};
 use crate::error::failed;
-use crate::tx::BEGIN;
+use crate::sql::BEGIN;
 
 /// Lock timeout for adding the primary key of the version table. The next open tries again.
 const KEY_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '500ms'";

@@ -45,7 +45,7 @@ pub(crate) struct Renewal {
 }
 
 impl Renewal {
-    pub(super) fn new(schema: &str) -> Self {
+    pub(crate) fn new(schema: &str) -> Self {
         Self {
             statement: Statement::new(RESERVING, format!("SELECT FROM {schema}.reserve_ids()")),
             renewed_at: AtomicI64::new(0),

@@ -23,7 +23,6 @@ use sqlx::postgres::PgRow;
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_one};
 use crate::queue::MAX_BYTES_PER_CHUNK;
-use crate::schema::STAGED_EVENTS;
 use crate::sql::{NOW, get, literal, set_lock_timeout};
 use crate::statement::{Arguments, Scope, Statement, reborrow};
 
@@ -79,14 +78,15 @@ pub(super) struct Staging {
 }
 
 impl Staging {
-    pub(super) fn new(schema: &str, channel: &str) -> Self {
+    /// `staging_version` is the schema version that staged events require.
+    pub(super) fn new(schema: &str, channel: &str, staging_version: i64) -> Self {
         let notify = notify_one(channel, "$6");
         // The first append raises the schema version. A deferred trigger does that, so that the
         // version row is locked only during the commit.
         let insert = format!(
             "INSERT INTO {schema}.staged_events (created_at, stream, key, headers, payload, raises_version)
              VALUES ({NOW}, $2, $3, $4, $5,
-                 EXISTS (SELECT FROM {schema}.schema_version WHERE version < {STAGED_EVENTS}))
+                 EXISTS (SELECT FROM {schema}.schema_version WHERE version < {staging_version}))
              RETURNING {notify}"
         );
         let may_write = may_write(schema);

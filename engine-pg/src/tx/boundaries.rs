@@ -17,13 +17,11 @@ use sqlx::{AssertSqlSafe, Executor as _};
 use super::nesting::{self, Guard};
 use crate::database::Inner;
 use crate::error::is_lost;
-use crate::frozen::lease::{Lease, Mark, retake};
+use crate::frozen::lease::Lease;
+use crate::mark::{Mark, retake};
 use crate::pool::{Checkout, MAX_PENDING_ERRORS, Process, read_only, restoring};
 use crate::pooler::Sessions;
-
-/// Sets the isolation level explicitly, because the server's default may differ. The engine needs
-/// each statement to see all earlier commits, and the latest version of any row that it locks.
-pub(crate) const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
+use crate::sql::BEGIN;
 
 /// While this is on, writes fail instead of auto-committing if the transaction ends early.
 const READ_ONLY_DEFAULT: &str = "default_transaction_read_only";
@@ -52,7 +50,7 @@ pub(super) async fn begin(
     owner: TxOwner,
 ) -> sqlx::Result<Begun> {
     let settings = &inner.settings;
-    let leases = &inner.watchdog.leases;
+    let leases = &inner.features.watchdog.leases;
     let is_behind_pooler = !settings.keeps_sessions;
     let is_borrowed = checkout.is_shared();
     // A pooler may choose another server process for each transaction.

@@ -12,7 +12,7 @@ use alkstore::engine::{ClaimId, NewStep};
 use alkstore::testing::Clock;
 
 use super::role;
-use crate::frozen::lease::retake;
+use crate::mark::retake;
 use crate::sql::{NOW, literal};
 
 const LOST: &str = "lost the claim of job ";

@@ -85,7 +85,12 @@ pub(super) async fn hand_over(
     } else {
         [DECLARE_GUARD, LIMIT_LOCK_WAITS].concat()
     };
-    if let Some(tables) = inner.deferrable_triggers.tables(connection).await? {
+    if let Some(tables) = inner
+        .features
+        .deferrable_triggers
+        .tables(connection)
+        .await?
+    {
         text += &select_written(&tables);
     }
     Ok(connection.fetch_all(AssertSqlSafe(text)).await?.is_empty())

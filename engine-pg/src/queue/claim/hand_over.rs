@@ -72,9 +72,13 @@ impl Postgres {
         let has_job = |row: &&PgRow| matches!(get::<Option<i64>>(row, "id"), Ok(Some(_)));
         let jobs = rows.iter().filter(has_job).map(gated_job);
         let jobs = jobs.collect::<Result<Vec<_>>>()?;
-        inner.watermarks.record(queue, &jobs, started.elapsed());
+        inner
+            .features
+            .watermarks
+            .record(queue, &jobs, started.elapsed());
         let served = Served::regular(&jobs, &wanted);
-        (inner.claim_history).update(queue, |history| history.record(started, &jobs, served));
+        (inner.features.claim_history)
+            .update(queue, |history| history.record(started, &jobs, served));
         let acked: Vec<i64> = rows
             .first()
             .map_or(Ok(Vec::new()), |row| get(row, "acked"))?;

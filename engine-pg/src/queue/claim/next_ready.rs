@@ -141,7 +141,7 @@ fn gated(scans: Scans<'_>, expiring: &str) -> (String, String) {
 impl Postgres {
     pub(crate) async fn find_next_ready(&self, queue: &str) -> Result<Option<Duration>> {
         let inner = self.inner();
-        let is_gated = inner.known_queues.is_gated(queue);
+        let is_gated = inner.features.known_queues.is_gated(queue);
         let watermarks = self.watermarks_if_old_snapshot(queue);
         let statements = self.sql().claims.scanning_from(watermarks.as_deref());
         let next_ready = if is_gated {

@@ -62,7 +62,7 @@ impl Postgres {
         };
         let (is_idle, reply) = oneshot::channel();
         let is_first = {
-            let mut waiters = locked(&inner.shared_poll.0);
+            let mut waiters = locked(&inner.features.shared_poll.0);
             let queue = queue.to_owned();
             waiters.push(Waiter { queue, is_idle });
             waiters.len() == 1
@@ -75,7 +75,7 @@ impl Postgres {
 
     async fn run_shared_poll(self) {
         let inner = self.inner();
-        let waiters = inner.shared_poll.gather().await;
+        let waiters = inner.features.shared_poll.gather().await;
         if waiters.len() == 1 {
             return;
         }
@@ -91,7 +91,10 @@ impl Postgres {
         let time_per_queue = started.elapsed() / u32::try_from(waiters.len()).unwrap_or(u32::MAX);
         for waiter in waiters {
             if idle.contains(&waiter.queue) {
-                inner.watermarks.record_poll(&waiter.queue, time_per_queue);
+                inner
+                    .features
+                    .watermarks
+                    .record_poll(&waiter.queue, time_per_queue);
                 waiter.is_idle.send(()).ok();
             }
         }

@@ -37,8 +37,9 @@ impl Postgres {
         let ClaimId { queue, id, claims } = first.claim;
         // `ack_gated` blocks the queue's claims until it commits. Behind a pooler, the commit is a
         // separate message, which a frozen process would never send.
-        let can_use_gated =
-            || inner.settings.begin_statement.is_none() && inner.known_queues.is_gated(queue);
+        let can_use_gated = || {
+            inner.settings.begin_statement.is_none() && inner.features.known_queues.is_gated(queue)
+        };
         let take_purge_quota = || self.purge_quota(queue, acks.len());
         let choice = AckStatement::choose(&scope, acks, can_use_gated, take_purge_quota);
 

@@ -213,7 +213,7 @@ impl Postgres {
                     _ => CancelOutcome::Requested,
                 };
                 // As with a signal, the request's check gates the queue.
-                inner.known_queues.note(queue, QueueKind::Gated);
+                inner.features.known_queues.note(queue, QueueKind::Gated);
                 Ok(outcome)
             }
             CancelTarget::Members { queue, fan_in } => {

@@ -17,12 +17,12 @@ pub(crate) fn tagged(text: &str, statement: &Statement, idle_limit: Duration) ->
 }
 
 /// SQL for whether the `query` of a row in `pg_stat_activity` has a tag.
-pub(super) fn is_present() -> String {
+pub(crate) fn is_present() -> String {
     format!("starts_with(query, '{START}')")
 }
 
 /// SQL for the limit in such a tag, as an interval. It is null for a read.
-pub(super) fn limit() -> String {
+pub(crate) fn limit() -> String {
     let from = START.len() + 1;
     format!("substring(substr(query, {from}) FROM '^[0-9]{{1,9}}')::int * interval '1 second'")
 }
