@@ -90,6 +90,7 @@ mod batch;
 mod begin;
 mod budget;
 mod checkpoint;
+mod columns;
 mod database;
 mod error;
 mod executor;

@@ -12,6 +12,7 @@ use alkstore::engine::{
 use const_format::formatcp;
 
 use crate::Sqlite;
+use crate::columns::{Columns, position};
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
 use crate::notify::mark_changed;
@@ -21,7 +22,7 @@ const DELETE: &str = "DELETE FROM __alkstore_schedules WHERE name = ?1";
 const NEXT: &str =
     "SELECT min(next_at) FROM __alkstore_schedules INDEXED BY __alkstore_schedules_unmasked
      WHERE masked_next_at IS NULL";
-const OUTLOOK: &str = formatcp!("SELECT ({NEXT}), {}", row::CRON_OUTLOOK);
+const OUTLOOK: &str = formatcp!("SELECT ({NEXT}) AS interval_next_at, {}", row::CRON_OUTLOOK);
 // Pulls back ticks that were set while the clock was ahead. The bound on `interval_s` prevents an
 // overflow, which SQLite would turn into a float.
 const RESET: &str = "UPDATE __alkstore_schedules SET next_at = ?1 + interval_s
@@ -213,10 +214,11 @@ async fn read(
 }
 
 fn outlook(row: &Row<'_>) -> SqlResult<ScheduleOutlook> {
+    const LISTS: [Columns; 1] = [Columns::of(OUTLOOK)];
     let mut outlook = ScheduleOutlook::default();
-    outlook.intervals.next_at = row.get(0)?;
-    outlook.cron_next_at = row.get(1)?;
-    outlook.cron_planned_at = row.get(2)?;
+    outlook.intervals.next_at = row.get(position!(LISTS, "interval_next_at"))?;
+    outlook.cron_next_at = row.get(position!(LISTS, "cron_next_at"))?;
+    outlook.cron_planned_at = row.get(position!(LISTS, "cron_planned_at"))?;
     Ok(outlook)
 }
 

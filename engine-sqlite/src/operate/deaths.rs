@@ -4,6 +4,7 @@
 use alkstore::engine::DeathNotices;
 use const_format::formatcp;
 
+use crate::columns::{Columns, position};
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
 use crate::queue::row::{SETTINGS, parameters, settings, settings_values};
@@ -26,6 +27,12 @@ pub(crate) async fn put(conn: &mut Executor<'_>, notices: &DeathNotices) -> SqlR
 }
 
 pub(super) async fn list(conn: &mut Executor<'_>) -> SqlResult<Vec<DeathNotices>> {
-    let read = |row: &Row<'_>| Ok(DeathNotices::new(&row.get::<String>(0)?, settings(row)?));
+    let queue = position!([Columns::of(LIST)], "queue");
+    let read = |row: &Row<'_>| {
+        Ok(DeathNotices::new(
+            &row.get::<String>(queue)?,
+            settings(row)?,
+        ))
+    };
     conn.rows(LIST, &[], read).await
 }

@@ -20,6 +20,7 @@ use super::row::{
     COMMON_WIDTH, IMMEDIATELY, INSERT_COLUMNS, NEW_ID, WAITING, WIDTH, insert_values, is_common,
     parameters,
 };
+use crate::columns::{Columns, position};
 use crate::error::SqlResult;
 use crate::executor::{CHUNKS, Executor, chunk, chunked, values};
 
@@ -35,6 +36,9 @@ struct Inserts {
     /// would make SQLite copy the rows first.
     more: [String; CHUNKS.len()],
 }
+
+// Jobs that share their settings bind only the first column separately.
+const _: () = assert!(position!([Columns::of(INSERT_COLUMNS)], "payload") == 0);
 
 static SHARED_SETTINGS: LazyLock<Inserts> = LazyLock::new(|| Inserts::new(COMMON_WIDTH, 1));
 static COMMON_COLUMNS: LazyLock<Inserts> =

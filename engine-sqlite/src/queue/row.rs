@@ -17,6 +17,7 @@ use alkstore::{Headers, Job, JobState};
 use const_format::{concatcp, formatcp};
 
 use super::errors;
+use crate::columns::{Columns, position};
 use crate::error::SqlResult;
 use crate::executor::{Row, Value, values};
 
@@ -52,7 +53,8 @@ pub(super) const SHARED_COLUMNS: &str = formatcp!(
 pub(super) const CLAIM_COLUMNS: &str = formatcp!(
     "{SHARED_COLUMNS}, last_error, claim_expires_at, NULL, progress, joined_at, has_begun, member_of, fan_in, run_id"
 );
-/// A live job's columns, in the order [`job`] expects. The other tables' lists use the same order.
+/// A live job's columns, for [`job`]. The build fails unless the other tables' lists have the same
+/// order, with `NULL` for the columns that they lack.
 pub(super) const LIVE_COLUMNS: &str = formatcp!("{CLAIM_COLUMNS}, errors");
 pub(super) const DEAD_COLUMNS: &str = formatcp!(
     "{SHARED_COLUMNS}, last_error, NULL, died_at, progress, NULL, NULL, NULL, fan_in, run_id, errors"
@@ -64,24 +66,24 @@ pub(super) const CANCELLED_COLUMNS: &str = formatcp!(
     "{SHARED_COLUMNS}, last_error, 'cancelled', NULL, NULL, done_at, kept_until, NULL, NULL, run_id, errors"
 );
 
-/// Positions in [`LIVE_COLUMNS`] and the other tables' lists.
-mod column {
-    /// The first column after those that all job tables share.
-    pub(super) const LAST_ERROR: usize = super::count(super::SHARED_COLUMNS);
-    pub(super) const HEADERS: usize = LAST_ERROR - 3;
-    pub(super) const GROUP: usize = LAST_ERROR - 2;
-    pub(super) const PLACE: usize = LAST_ERROR - 1;
-    /// `claim_expires_at`, `'done'` or `'cancelled'`.
-    pub(super) const STATE: usize = LAST_ERROR + 1;
-    pub(super) const DIED_AT: usize = LAST_ERROR + 2;
-    pub(super) const PROGRESS_OR_OUTPUT: usize = LAST_ERROR + 3;
-    pub(super) const JOINED_OR_DONE_AT: usize = LAST_ERROR + 4;
-    pub(super) const HAS_BEGUN_OR_KEPT_UNTIL: usize = LAST_ERROR + 5;
-    pub(super) const MEMBER_OF: usize = LAST_ERROR + 6;
-    pub(super) const FAN_IN: usize = LAST_ERROR + 7;
-    pub(super) const RUN_ID: usize = LAST_ERROR + 8;
-    pub(super) const ERRORS: usize = LAST_ERROR + 9;
-}
+/// The columns for [`job_with_requeue_flag`].
+pub(super) const LIVE_WITH_REQUEUE_FLAG: &str =
+    formatcp!("{LIVE_COLUMNS}, has_begun IS NULL AND run_id IS NOT NULL AS is_plain_requeue");
+pub(super) const DEAD_WITH_REQUEUE_FLAG: &str = formatcp!("{DEAD_COLUMNS}, is_plain_requeue");
+
+/// The lists that [`job`] decodes. The first one starts with [`CLAIM_COLUMNS`].
+const JOB: [Columns; 4] = [
+    Columns::of(LIVE_COLUMNS),
+    Columns::of(DEAD_COLUMNS),
+    Columns::of(DONE_COLUMNS),
+    Columns::of(CANCELLED_COLUMNS),
+];
+
+/// Positions whose meaning depends on the job's table.
+const STATE: usize = position!(JOB, "claim_expires_at", "'done'", "'cancelled'");
+const PROGRESS_OR_OUTPUT: usize = position!(JOB, "progress", "output");
+const JOINED_OR_DONE_AT: usize = position!(JOB, "joined_at", "done_at");
+const HAS_BEGUN_OR_KEPT_UNTIL: usize = position!(JOB, "has_begun", "kept_until");
 
 /// The columns set by an enqueue, in the order of [`insert_values`]. Stored reruns have them too.
 pub(super) const INSERT_COLUMNS: &str = formatcp!(
@@ -91,7 +93,7 @@ pub(super) const INSERT_COLUMNS: &str = formatcp!(
 /// The number of columns in [`INSERT_COLUMNS`].
 pub(super) const WIDTH: usize = count(INSERT_COLUMNS);
 /// How many leading columns of [`INSERT_COLUMNS`] are needed for a job that [`is_common`].
-pub(super) const COMMON_WIDTH: usize = 10;
+pub(super) const COMMON_WIDTH: usize = position!([Columns::of(INSERT_COLUMNS)], "backoff_max_s");
 
 /// A subquery that presents stored reruns with the columns of live jobs.
 pub(super) const RERUNS: &str = "(SELECT *, 0 AS id, 0 AS attempts, 0 AS released, NULL AS claimed_at,
@@ -249,7 +251,7 @@ pub(crate) fn settings(row: &Row<'_>) -> SqlResult<JobSettings> {
 /// Decodes a row selected with [`LIVE_COLUMNS`] or another table's list.
 pub(super) fn job(row: &Row<'_>) -> SqlResult<Job> {
     let mut job = job_without_errors(row)?;
-    if let Some(history) = row.text(column::ERRORS) {
+    if let Some(history) = row.text(position!(JOB, "errors")) {
         job.errors = errors::decode(history);
     }
     Ok(job)
@@ -259,54 +261,53 @@ pub(super) fn job(row: &Row<'_>) -> SqlResult<Job> {
 pub(super) fn claimable_job(row: &Row<'_>) -> SqlResult<Job> {
     let mut job = job_without_errors(row)?;
     if job.run_id.is_some() {
-        job.is_unstarted = row
-            .get::<Option<i64>>(column::HAS_BEGUN_OR_KEPT_UNTIL)?
-            .is_none();
+        job.is_unstarted = row.get::<Option<i64>>(HAS_BEGUN_OR_KEPT_UNTIL)?.is_none();
     }
     Ok(job)
 }
 
 fn job_without_errors(row: &Row<'_>) -> SqlResult<Job> {
     let mut job = Job::new(0, "", Vec::new());
-    let mut next = 0;
     macro_rules! read {
-        ($($field:ident),*) => {{ $(job.$field = row.get(next)?; next += 1;)* }};
+        ($($field:ident),*) => {{ $(job.$field = row.get(position!(JOB, stringify!($field)))?;)* }};
     }
     with_numbers!(read);
-    read!(claims, queue, payload, worker_id, unique_key);
-    job.claims = job.claims.saturating_add(job.attempts);
-    job.headers = Headers::decode(row.get::<Option<String>>(column::HEADERS)?.as_deref());
-    debug_assert_eq!(next, column::HEADERS);
-    job.group = row.get(column::GROUP)?;
+    read!(queue, payload, worker_id, unique_key);
+    let released: i64 = row.get(position!(JOB, "released"))?;
+    job.claims = released.saturating_add(job.attempts);
+    let headers: Option<String> = row.get(position!(JOB, "headers"))?;
+    job.headers = Headers::decode(headers.as_deref());
+    job.group = row.get(position!(JOB, "group_key"))?;
     if job.group.is_some() {
-        job.place = row.get(column::PLACE)?;
-        job.joined_at = row.get(column::JOINED_OR_DONE_AT)?;
+        job.place = row.get(position!(JOB, "place"))?;
+        job.joined_at = row.get(JOINED_OR_DONE_AT)?;
     }
-    job.last_error = row.get(column::LAST_ERROR)?;
-    job.member_of = row.get(column::MEMBER_OF)?;
-    job.fan_in = row.get(column::FAN_IN)?;
-    job.run_id = row.get(column::RUN_ID)?;
+    read!(last_error, member_of, fan_in, run_id);
     read_state(&mut job, row)?;
     Ok(job)
 }
 
-/// Like [`job`], for a row that has [`Job::is_plain_requeue`] as an additional last column.
+/// Like [`job`], but also reads [`Job::is_plain_requeue`].
 pub(super) fn job_with_requeue_flag(row: &Row<'_>) -> SqlResult<Job> {
+    const LISTS: [Columns; 2] = [
+        Columns::of(LIVE_WITH_REQUEUE_FLAG),
+        Columns::of(DEAD_WITH_REQUEUE_FLAG),
+    ];
     let mut job = job(row)?;
-    job.is_plain_requeue = row.get(const { count(LIVE_COLUMNS) })?;
+    job.is_plain_requeue = row.get(position!(LISTS, "is_plain_requeue"))?;
     Ok(job)
 }
 
 /// Decodes the state-dependent columns.
 fn read_state(job: &mut Job, row: &Row<'_>) -> SqlResult<()> {
-    job.progress = row.get(column::PROGRESS_OR_OUTPUT)?;
-    job.state = match row.text(column::STATE) {
+    job.progress = row.get(PROGRESS_OR_OUTPUT)?;
+    job.state = match row.text(STATE) {
         Some(WAITING) => JobState::Waiting,
         Some(state @ ("done" | "cancelled")) => {
             job.output = job.progress.take();
             job.joined_at = None;
-            job.done_at = row.get(column::JOINED_OR_DONE_AT)?;
-            job.kept_until = row.get(column::HAS_BEGUN_OR_KEPT_UNTIL)?;
+            job.done_at = row.get(JOINED_OR_DONE_AT)?;
+            job.kept_until = row.get(HAS_BEGUN_OR_KEPT_UNTIL)?;
             if state == "done" {
                 JobState::Done
             } else {
@@ -315,8 +316,8 @@ fn read_state(job: &mut Job, row: &Row<'_>) -> SqlResult<()> {
         }
         Some(_) => JobState::Pending,
         None => {
-            job.claim_expires_at = row.get(column::STATE)?;
-            job.died_at = row.get(column::DIED_AT)?;
+            job.claim_expires_at = row.get(STATE)?;
+            job.died_at = row.get(position!(JOB, "died_at"))?;
             match (job.died_at, job.claim_expires_at) {
                 (Some(_), _) => JobState::Dead,
                 (None, Some(_)) => JobState::Processing,

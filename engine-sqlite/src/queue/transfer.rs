@@ -7,18 +7,17 @@ use const_format::formatcp;
 use super::claim::groups;
 use super::errors;
 use super::row::{
-    DEAD_COLUMNS, INSERT_COLUMNS, LIVE_COLUMNS, NEW_ID, RERUNS, SHARED_COLUMNS, job,
-    job_with_requeue_flag, parameters, shared_values,
+    DEAD_WITH_REQUEUE_FLAG, INSERT_COLUMNS, LIVE_COLUMNS, LIVE_WITH_REQUEUE_FLAG, NEW_ID, RERUNS,
+    SHARED_COLUMNS, job, job_with_requeue_flag, parameters, shared_values,
 };
 use crate::error::{SqlError, SqlResult};
 use crate::executor::{Executor, Row, values, within_bytes};
 
 const EXPORT_LIVE: &str = formatcp!(
-    "SELECT {LIVE_COLUMNS}, has_begun IS NULL AND run_id IS NOT NULL
-     FROM __alkstore_jobs WHERE id > ?1 ORDER BY id LIMIT ?2"
+    "SELECT {LIVE_WITH_REQUEUE_FLAG} FROM __alkstore_jobs WHERE id > ?1 ORDER BY id LIMIT ?2"
 );
 const EXPORT_DEAD: &str = formatcp!(
-    "SELECT {DEAD_COLUMNS}, is_plain_requeue FROM __alkstore_dead_jobs
+    "SELECT {DEAD_WITH_REQUEUE_FLAG} FROM __alkstore_dead_jobs
      WHERE id > ?1 ORDER BY id LIMIT ?2"
 );
 const SHARED_PARAMETERS: &str = parameters!(SHARED_COLUMNS);

@@ -17,6 +17,7 @@ use const_format::formatcp;
 use super::errors::{self, with_error};
 use super::lease::claim_values;
 use super::row::CLAIM_IS_VALID;
+use crate::columns::{Columns, position};
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, Value, values, within_bytes};
@@ -126,8 +127,13 @@ const CLEAR_SUSPENSIONS: &str = "UPDATE __alkstore_steps SET suspended_by = NULL
 
 const PAGE: &str =
     "WHERE (run_id, number) > (?1, ?2) AND run_id <= ?3 ORDER BY run_id, number LIMIT ?4";
-const STEPS: &str = formatcp!("SELECT *, {SUSPENDED_AT} FROM __alkstore_steps AS step {PAGE}");
-const SIGNALS: &str = formatcp!("SELECT * FROM __alkstore_signals {PAGE}");
+const STEP_COLUMNS: &str =
+    "run_id, number, name, kind, deadline, ended_at, fan_in, suspended_by, value";
+const STEPS: &str = formatcp!(
+    "SELECT {STEP_COLUMNS}, {SUSPENDED_AT} AS suspended_at FROM __alkstore_steps AS step {PAGE}"
+);
+const SIGNALS: &str =
+    formatcp!("SELECT run_id, number, queue, name, sent_at, value FROM __alkstore_signals {PAGE}");
 const IMPORT_STEP: &str =
     "INSERT OR REPLACE INTO __alkstore_steps VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)";
 const IMPORT_SIGNAL: &str =
@@ -418,17 +424,22 @@ pub(super) async fn attach(conn: &mut Executor<'_>, run_id: i64, job: &Job) -> S
 }
 
 fn step_from_row(row: &Row<'_>) -> SqlResult<Step> {
+    const LISTS: [Columns; 3] = [
+        Columns::of(STEPS),
+        Columns::of(waits::FIND),
+        Columns::of(saga::OUTLINE),
+    ];
     let mut step = Step::default();
-    step.run_id = row.get(0)?;
-    step.number = row.get(1)?;
-    step.name = row.get(2)?;
-    step.kind = StepKind::named(row.text(3).unwrap_or_default());
-    step.deadline = row.get(4)?;
-    step.ended_at = row.get(5)?;
-    step.fan_in = row.get(6)?;
-    step.suspended_by = row.get(7)?;
-    step.value = row.get(8)?;
-    step.suspended_at = row.get(9)?;
+    step.run_id = row.get(position!(LISTS, "run_id"))?;
+    step.number = row.get(position!(LISTS, "number"))?;
+    step.name = row.get(position!(LISTS, "name"))?;
+    step.kind = StepKind::named(row.text(position!(LISTS, "kind")).unwrap_or_default());
+    step.deadline = row.get(position!(LISTS, "deadline"))?;
+    step.ended_at = row.get(position!(LISTS, "ended_at"))?;
+    step.fan_in = row.get(position!(LISTS, "fan_in"))?;
+    step.suspended_by = row.get(position!(LISTS, "suspended_by"))?;
+    step.value = row.get(position!(LISTS, "value"))?;
+    step.suspended_at = row.get(position!(LISTS, "suspended_at"))?;
     Ok(step)
 }
 
@@ -438,14 +449,15 @@ pub(super) async fn steps(conn: &mut Executor<'_>, page: RunPage) -> SqlResult<V
 }
 
 pub(super) async fn signals(conn: &mut Executor<'_>, page: RunPage) -> SqlResult<Vec<Signal>> {
+    const LISTS: [Columns; 1] = [Columns::of(SIGNALS)];
     let read = |row: &Row<'_>| {
         let mut signal = Signal::default();
-        signal.run_id = row.get(0)?;
-        signal.number = row.get(1)?;
-        signal.queue = row.get(2)?;
-        signal.name = row.get(3)?;
-        signal.sent_at = row.get(4)?;
-        signal.value = row.get(5)?;
+        signal.run_id = row.get(position!(LISTS, "run_id"))?;
+        signal.number = row.get(position!(LISTS, "number"))?;
+        signal.queue = row.get(position!(LISTS, "queue"))?;
+        signal.name = row.get(position!(LISTS, "name"))?;
+        signal.sent_at = row.get(position!(LISTS, "sent_at"))?;
+        signal.value = row.get(position!(LISTS, "value"))?;
         Ok(signal)
     };
     let size = |signal: &Signal| signal.value.len();

@@ -57,9 +57,9 @@ pub(super) const DUE_CRON: [(&str, i64); 2] = [
 /// The earliest next tick and the latest `planned_at` among active cron schedules.
 pub(super) const CRON_OUTLOOK: &str = formatcp!(
     "(SELECT min(at) FROM (SELECT min(masked_next_at) AS at {FROM}
-         UNION ALL SELECT min(masked_next_at) - {SHIFT} {FROM} AND {IS_SHIFTED})),
+         UNION ALL SELECT min(masked_next_at) - {SHIFT} {FROM} AND {IS_SHIFTED})) AS cron_next_at,
      (SELECT max(at) FROM (SELECT max(planned_at) AS at {FROM}
-         UNION ALL SELECT max(planned_at) + {SHIFT} {FROM} AND planned_at <= -{SHIFT_THRESHOLD}))",
+         UNION ALL SELECT max(planned_at) + {SHIFT} {FROM} AND planned_at <= -{SHIFT_THRESHOLD})) AS cron_planned_at",
     FROM = formatcp!("FROM __alkstore_schedules WHERE {ACTIVE_CRON}"),
 );
 const PUT: &str = formatcp!(

@@ -17,9 +17,9 @@ use const_format::formatcp;
 
 use super::Demand;
 use super::rates::GroupRates;
+use crate::columns::{Columns, position};
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, tuple, values};
-use crate::queue::row;
 use crate::queue::row::{CLAIM_COLUMNS, IMMEDIATELY, IS_OPENED, OPENED};
 
 /// The batch size for [`open`]: groups per round, jobs per group in a round, and roughly how many
@@ -262,7 +262,7 @@ pub(super) async fn with_opened(
 ) -> SqlResult<Vec<Job>> {
     let mut remaining = demand;
     let read = |row: &Row<'_>| {
-        let opened_at = row.get(const { row::count(CLAIM_COLUMNS) })?;
+        let opened_at = row.get(position!([Columns::of(NEXT_OPENED)], "opened_at"))?;
         Ok(remaining.read(row)?.map(|job| (opened_at, job)))
     };
     let opened: Vec<(i64, Job)> = conn

@@ -11,7 +11,7 @@ use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, values};
 use crate::notify::wake_queue;
-use crate::queue::row::{DEAD_COLUMNS, job_with_requeue_flag};
+use crate::queue::row::{DEAD_WITH_REQUEUE_FLAG, job_with_requeue_flag};
 use crate::queue::workflow::saga::OWES_NOTHING;
 use crate::queue::{fan_in, workflow};
 
@@ -49,7 +49,7 @@ pub(crate) const PURGE_CANCELLED: Overdue = Overdue {
 };
 
 const FIND_DEAD: &str = formatcp!(
-    "SELECT {DEAD_COLUMNS}, is_plain_requeue FROM __alkstore_dead_jobs WHERE id = ?1 AND queue = ?2"
+    "SELECT {DEAD_WITH_REQUEUE_FLAG} FROM __alkstore_dead_jobs WHERE id = ?1 AND queue = ?2"
 );
 const DELETE_DEAD: &str = "DELETE FROM __alkstore_dead_jobs WHERE id = ?1";
 const FREE_ENDED_KEY: &str = "DELETE FROM __alkstore_unique_keys

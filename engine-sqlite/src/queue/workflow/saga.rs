@@ -5,7 +5,7 @@ use alkstore::Step;
 use alkstore::engine::{MAX_PER_STEP, NewStep, Rollback, RunFilter, SavedStep, TopicSet};
 use const_format::formatcp;
 
-use super::{JOB, RESET_ATTEMPTS, SAVE, SET_STARTED, step_from_row};
+use super::{JOB, RESET_ATTEMPTS, SAVE, SET_STARTED, STEP_COLUMNS, step_from_row};
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Value, values};
@@ -43,8 +43,10 @@ const SET_HEADERS: &str =
     formatcp!("UPDATE __alkstore_jobs SET {SET_STARTED}, headers = ?2 WHERE id = ?1");
 const SET_DEAD_HEADERS: &str = "UPDATE __alkstore_dead_jobs SET headers = ?2 WHERE id = ?1";
 
-const OUTLINE: &str = "SELECT *, NULL FROM __alkstore_steps
-    WHERE run_id = ?1 AND kind IN ('join', 'compensation', 'pivot', 'cancelled') ORDER BY number";
+pub(super) const OUTLINE: &str = formatcp!(
+    "SELECT {STEP_COLUMNS}, NULL FROM __alkstore_steps
+    WHERE run_id = ?1 AND kind IN ('join', 'compensation', 'pivot', 'cancelled') ORDER BY number"
+);
 const BEGUN_MEMBERS: &str = "SELECT id FROM __alkstore_jobs WHERE member_of = ?1 AND has_begun";
 const CUT_OFF_MEMBERS: &str = "SELECT job FROM __alkstore_ended_members
     WHERE fan_in = ?1 AND how <> 'done' AND CAST(output AS INTEGER) >= ?2";

@@ -14,9 +14,10 @@ use alkstore::{Job, Step};
 use const_format::formatcp;
 
 use super::{FIRST_SIGNAL, step_from_row};
+use crate::columns::{Columns, position};
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values, within_bytes};
-use crate::queue::row::{LIVE_COLUMNS, count, job};
+use crate::queue::row::{LIVE_COLUMNS, job};
 
 /// Adds the entry for step `?2` of workflow `?1`. Also binds the claim count, job, queue and time.
 pub(super) const ADD: &str = "INSERT OR REPLACE INTO __alkstore_suspensions
@@ -53,9 +54,9 @@ macro_rules! list {
 const LIST: &str = list!("__alkstore_suspensions_by_time", "?2 IS NULL");
 const LIST_BY_NAME: &str = list!("__alkstore_suspensions_by_name", "name = ?2");
 
-const FIND: &str = formatcp!(
+pub(super) const FIND: &str = formatcp!(
     "SELECT step.run_id, step.number, step.name, kind, deadline, ended_at, step.fan_in, suspended_by,
-        CASE kind WHEN 'retry' THEN value END, suspended_at
+        CASE kind WHEN 'retry' THEN value END AS value, suspended_at
     FROM __alkstore_suspensions AS entry {JOIN_JOB} {JOIN_STEP}
     WHERE entry.run_id IN (SELECT json_each.value FROM json_each(?1))"
 );
@@ -95,7 +96,8 @@ pub(crate) async fn list(
     let values = values![
         page.queue, page.name, after_time, after_id, latest, page.limit
     ];
-    let read = |row: &Row<'_>| Ok((job(row)?, row.get(const { count(LIVE_COLUMNS) })?));
+    let suspended_at = position!([Columns::of(LIST)], "suspended_at");
+    let read = |row: &Row<'_>| Ok((job(row)?, row.get(suspended_at)?));
     let read = within_bytes(page.bytes, read, |(job, _): &(Job, i64)| job.page_bytes());
     conn.rows_while(sql, &values, read).await
 }
