@@ -58,19 +58,19 @@ fn imports<'c>(code: &'c str, root: &'c str) -> impl Iterator<Item = &'c str> {
     })
 }
 
-#[test]
-fn no_import_of_core_runs_upward() {
+/// Returns the imports under `root` that don't come from a lower layer in the list after `heading`.
+fn upward_imports(heading: &str, root: &str) -> Vec<String> {
     let mut layers = BTreeMap::new();
-    for (layer, line) in block("## Layers of core").lines().rev().enumerate() {
+    for (layer, line) in block(heading).lines().rev().enumerate() {
         let (modules, _) = line.split_once("   ").expect("a description");
         layers.extend(modules.split_whitespace().map(|module| (module, layer)));
     }
-    let root = Path::new("../../core/src");
+    let root = Path::new(root);
     let (mut checked, mut upward) = (0, Vec::new());
     for file in sources(root) {
         let path = file
             .strip_prefix(root)
-            .expect("a file of core")
+            .expect("a file of the crate")
             .with_extension("");
         let module = path
             .iter()
@@ -91,7 +91,20 @@ fn no_import_of_core_runs_upward() {
             }
         }
     }
-    assert!(checked > 0 && upward.is_empty(), "{upward:#?}");
+    assert!(checked > 0, "{} has no imports", root.display());
+    upward
+}
+
+#[test]
+fn no_import_of_core_runs_upward() {
+    let upward = upward_imports("## Layers of core", "../../core/src");
+    assert!(upward.is_empty(), "{upward:#?}");
+}
+
+#[test]
+fn only_the_documented_import_of_the_postgres_engine_runs_upward() {
+    let upward = upward_imports("## Layers of the Postgres engine", "../../engine-pg/src");
+    assert_eq!(upward, ["database imports features"]);
 }
 
 const ENGINES: [&str; 2] = ["../../engine-sqlite/src", "../../engine-pg/src"];
