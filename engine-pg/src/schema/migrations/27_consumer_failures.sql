@@ -115,21 +115,106 @@ BEGIN
 END
 {quote};
 
-{function forget_failure}
+CREATE OR REPLACE FUNCTION {schema}.forget_failure(of_stream text, of_consumer text)
+RETURNS boolean LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS {quote}
+BEGIN
+    DELETE FROM {schema}.consumer_failures WHERE stream = of_stream AND consumer = of_consumer;
+    RETURN true;
+END
+{quote};
 
-{function has_failed_step}
+CREATE OR REPLACE FUNCTION {schema}.has_failed_step(workflow_id bigint) RETURNS boolean LANGUAGE plpgsql STRICT SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS {quote}
+BEGIN
+    RETURN EXISTS (SELECT FROM {schema}.steps WHERE run_id = workflow_id AND kind = 'failed');
+END
+{quote};
 
-{function end_dead_key}
+CREATE OR REPLACE FUNCTION {schema}.end_dead_key(now bigint, of_queue text, of_key text, of_job bigint, workflow_id bigint)
+RETURNS boolean LANGUAGE plpgsql AS {quote}
+DECLARE
+    has_rerun boolean := {schema}.end_key(now, of_queue, of_key, of_job);
+BEGIN
+    IF {schema}.has_failed_step(workflow_id) THEN
+        INSERT INTO {schema}.unique_keys (queue, key, job, unique_for_s, free_at) VALUES (of_queue, of_key, of_job, 0, (-9223372036854775808)::bigint)
+        ON CONFLICT DO NOTHING;
+    END IF;
+    RETURN has_rerun;
+END
+{quote};
 
-{function remembers_key}
+CREATE OR REPLACE FUNCTION {schema}.remembers_key(of_job bigint) RETURNS boolean
+LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET enable_sort = off AS {quote}
+BEGIN
+    RETURN {schema}.has_failed_step((SELECT run_id FROM {schema}.dead_jobs WHERE id BETWEEN of_job AND of_job ORDER BY id LIMIT 1)) IS TRUE;
+END
+{quote};
 
-{function last_with_key}
+CREATE OR REPLACE FUNCTION {schema}.last_with_key(of_queue text, ids bigint[], locks boolean)
+RETURNS SETOF bigint LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS {quote}
+DECLARE
+    dead record;
+BEGIN
+    FOR dead IN
+        SELECT keyed.* FROM unnest(ids) AS job CROSS JOIN LATERAL (
+            SELECT id, queue, unique_key FROM {schema}.dead_jobs WHERE id BETWEEN job AND job ORDER BY id LIMIT 1
+        ) AS keyed WHERE queue = of_queue AND unique_key IS NOT NULL ORDER BY unique_key
+    LOOP
+        IF locks THEN
+            PERFORM {schema}.lock_key(of_queue, dead.unique_key, true);
+        END IF;
+        IF (SELECT job FROM {schema}.unique_keys WHERE queue = of_queue AND key = dead.unique_key) = dead.id THEN
+            RETURN NEXT dead.id;
+        END IF;
+    END LOOP;
+END
+{quote};
 
 GRANT EXECUTE ON FUNCTION {schema}.forget_failure(text, text), {schema}.has_failed_step(bigint),
     {schema}.end_dead_key(bigint, text, text, bigint, bigint), {schema}.remembers_key(bigint),
     {schema}.last_with_key(text, bigint[], boolean) TO PUBLIC;
 
-{function ack_before_claim}
+CREATE OR REPLACE FUNCTION {schema}.ack_before_claim(
+    now bigint, of_queue text, ids bigint[], numbers bigint[], purges bigint, OUT acked bigint[], OUT has_effects boolean,
+    OUT first_deadline bigint
+) LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET lock_timeout = '100ms' AS {quote}
+DECLARE
+    its_key text;
+BEGIN
+    -- Take the claim's locks first, because a policy change may hold them and be waiting for these jobs.
+    LOCK TABLE {schema}.jobs IN ROW EXCLUSIVE MODE;
+    PERFORM pg_advisory_xact_lock(hashtextextended({name} || ' queue ' || of_queue, 0));
+    WITH held AS MATERIALIZED (
+        SELECT job, nth FROM unnest(ids, numbers) WITH ORDINALITY AS given (job, claims, nth) CROSS JOIN LATERAL (
+            SELECT FROM {schema}.jobs
+            WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND coalesce(claim_expires_at, (-9223372036854775808)::bigint) >= now AND worker_id IS NOT NULL
+                AND num_nonnulls(unique_key, member_of, fan_in) = 0
+            FOR UPDATE SKIP LOCKED
+        ) AS locked WHERE (SELECT keep_done_s FROM {schema}.policies WHERE queue = of_queue) IS NULL
+    ), ended AS (
+        DELETE FROM {schema}.jobs WHERE id = ANY (ARRAY(SELECT job FROM held)) RETURNING group_key, claim_expires_at
+    ), checks AS (
+        INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
+        SELECT of_queue, group_key, (-9223372036854775808)::bigint, now, 9223372036854775807 FROM ended WHERE group_key IS NOT NULL
+    )
+    SELECT ARRAY(SELECT nth FROM held), (SELECT min(claim_expires_at) FROM ended) INTO acked, first_deadline;
+    has_effects := cardinality(acked) < cardinality(ids);
+    IF NOT has_effects THEN
+        RETURN;
+    END IF;
+    FOR other IN 1..cardinality(ids) LOOP
+        CONTINUE WHEN other = ANY (acked);
+        SELECT unique_key INTO its_key FROM {schema}.jobs WHERE id = ids[other] FOR UPDATE SKIP LOCKED;
+        IF FOUND AND its_key IS NOT NULL THEN
+            PERFORM FROM {schema}.unique_keys WHERE queue = of_queue AND key = its_key FOR UPDATE SKIP LOCKED;
+        END IF;
+        CONTINUE WHEN NOT FOUND;
+        IF ({schema}.end_job(now, of_queue, ids[other], 'done', numbers[other], NULL, purges)).has_ended THEN
+            acked := acked || other::bigint;
+            purges := 0;
+        END IF;
+    END LOOP;
+END
+{quote};
 
 GRANT EXECUTE ON FUNCTION {schema}.ack_before_claim(bigint, text, bigint[], bigint[], bigint) TO PUBLIC;
 
