@@ -30,6 +30,8 @@ const SQLITE: &[u64] = &[
     0x7772eaa830b8b5d3,
     0x671eabcc42f91fd5,
     0xeffe7a4c0709df6c,
+    0x66828bf9a7990802,
+    0x5f2f6e20302ba054,
 ];
 const POSTGRES: &[u64] = &[
     0xb385b7ff14d6516f,
@@ -57,6 +59,8 @@ const POSTGRES: &[u64] = &[
     0xc523ba5e10332d89,
     0xfe8643901c02f3cf,
     0xac48660e521e512c,
+    0x56b18a8511dbf1b7,
+    0x6f8dc84118caed46,
 ];
 
 const HEADER: &str =
@@ -137,8 +141,8 @@ fn assert_same(target: &Target, found: &str, expected: &str, source: &str) {
 async fn assert_upgrades_match(current: &str, prefix: &str, create: fn() -> Target) -> Result<()> {
     let files = fs::read_dir("tests/releases/stored").expect("the folder");
     let names = files.filter_map(|file| file.ok()?.file_name().into_string().ok());
-    let stored =
-        Vec::from_iter(names.filter(|name| name.starts_with(prefix) && !name.ends_with(".jsonl")));
+    let databases = names.filter_map(|name| name.strip_suffix(".gz").map(str::to_owned));
+    let stored = Vec::from_iter(databases.filter(|name| name.starts_with(prefix)));
     assert!(stored.len() >= 4, "{stored:?}");
     for file in stored {
         let old = create().restore(&file);

@@ -4,7 +4,11 @@
 //! `pg_dump`. Some databases have their own export beside them, under the same name. The others were
 //! filled by the same calls as the database of their commit's export, and those of bb61c16 like that
 //! of 1658019.
+//!
+//! Databases and dumps are compressed with `gzip -9n`, and the tests name them without the `.gz`.
+//! Exports aren't compressed, because the frozen programs read them directly.
 
+mod compensations;
 mod expected;
 mod jobs;
 mod sagas;
@@ -16,6 +20,7 @@ use alkstore::{Result, StepKind};
 use rstest::rstest;
 use serde_json::Value;
 
+use self::compensations::finish_sagas;
 use self::expected::*;
 use self::jobs::{check_keys, check_plain, check_policies};
 use self::sagas::check_first_saga_call;
@@ -29,6 +34,8 @@ pub(crate) const NOW: i64 = 1_798_193_000;
 const NOW_AE310F8: i64 = 1_798_380_200;
 /// Clock time for the files of c3c0658, about a minute after they were written.
 const NOW_C3C0658: i64 = 1_798_607_270;
+/// Clock time for the files of 33470df, about a minute after they were written.
+const NOW_33470DF: i64 = 1_798_739_730;
 /// Length of the leases and delays in the files: twenty years.
 const LEASE: i64 = 630_720_000;
 /// Length of the leases and retentions in queues with a policy: nine years.
@@ -143,7 +150,26 @@ async fn the_data_of_c3c0658_opens_whole_and_its_workflows_finish(
     check_workflows(copies, NOW_C3C0658, &expected).await?;
     let checkout = job_with_key(&expected, "order 7");
     check_replays(target().await?, NOW_C3C0658, checkout).await?;
-    check_workflow_control(target().await?, &expected).await
+    check_workflow_control(target().await?, NOW_C3C0658, &expected).await
+}
+
+#[rstest]
+#[case::sqlite_21(Target::sqlite, "sqlite-33470df.db", "export-33470df.jsonl")]
+#[case::postgres_27(Target::postgres, "postgres-33470df.sql", "postgres-33470df.jsonl")]
+#[case::export_on_sqlite(Target::sqlite, "export-33470df.jsonl", "export-33470df.jsonl")]
+#[case::export_on_postgres(Target::postgres, "export-33470df.jsonl", "export-33470df.jsonl")]
+#[tokio::test]
+async fn the_data_of_33470df_opens_whole_and_its_sagas_finish(
+    #[case] empty: fn() -> Target,
+    #[case] file: &str,
+    #[case] export: &str,
+) -> Result<()> {
+    let expected = records(export);
+    let target = || empty().load(file, NOW_33470DF);
+    let copies = [target().await?, target().await?, target().await?];
+    check_workflows(copies, NOW_33470DF, &expected).await?;
+    check_workflow_control(target().await?, NOW_33470DF, &expected).await?;
+    finish_sagas(target().await?, &expected).await
 }
 
 #[rstest]

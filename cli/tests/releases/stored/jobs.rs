@@ -154,10 +154,12 @@ pub(super) async fn check_policies(target: Target, now: i64, expected: &[Value])
     assert_eq!(drain(&store, "sync").await?, [0]);
     store.close().await;
 
-    // The schedule fires on weekdays. No stored tick is on a Friday.
+    // The schedule fires on weekdays. The Unix epoch was on a Thursday.
     let report = expected.iter().find(|record| record["name"] == "report");
     let stored_tick = report.and_then(|schedule| schedule["next_at"].as_i64());
-    let next_tick = stored_tick.expect("a time") + 86_400;
+    let stored_tick = stored_tick.expect("a time");
+    let is_friday = stored_tick / 86_400 % 7 == 1;
+    let next_tick = stored_tick + if is_friday { 3 * 86_400 } else { 86_400 };
     let store = target.open(next_tick + 60).await?;
     let exports = store.queue("exports", QueueOpts::default())?;
     store.worker("new", ()).schedules().drain().await?;

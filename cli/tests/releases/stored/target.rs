@@ -1,14 +1,15 @@
 //! Temporary databases that are filled from the stored files.
 
-use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 use std::time::UNIX_EPOCH;
+use std::{fs, io};
 
 use alkstore::{BoxedStore, ExportReader, Result, Store};
 use alkstore_contract_tests::postgres_server::{Database, PostgresServer};
 use alkstore_postgres::PostgresOptions;
 use alkstore_sqlite::SqliteOptions;
+use flate2::read::GzDecoder;
 use tempfile::TempDir;
 
 const FOLDER: &str = "tests/releases/stored";
@@ -27,13 +28,19 @@ impl Target {
         Self::Postgres(PostgresServer::shared().create_database())
     }
 
-    /// Restores a database file or a dump.
+    /// Restores a database file or a dump from `{file}.gz`.
     pub(crate) fn restore(self, file: &str) -> Self {
+        let compressed = fs::File::open(format!("{FOLDER}/{file}.gz")).expect("the file exists");
+        let mut content = GzDecoder::new(compressed);
         match &self {
             Self::Sqlite(folder) => {
-                fs::copy(format!("{FOLDER}/{file}"), folder.path().join("app.db")).expect("a copy");
+                let mut copy = fs::File::create(folder.path().join("app.db")).expect("a new file");
+                io::copy(&mut content, &mut copy).expect("a gzipped database");
             }
-            Self::Postgres(database) => drop(database.sql(&with_inserts(&read(file)))),
+            Self::Postgres(database) => {
+                let dump = io::read_to_string(content).expect("a gzipped dump");
+                database.sql(&with_inserts(&dump));
+            }
         }
         self
     }

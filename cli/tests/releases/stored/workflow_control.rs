@@ -11,16 +11,20 @@ use alkstore::{
 };
 use serde_json::Value;
 
+use super::Target;
 use super::expected::job_with_key;
-use super::{NOW_C3C0658, Target};
 
-const GO: SignalName<i64> = SignalName::new("go");
+pub(super) const GO: SignalName<i64> = SignalName::new("go");
 
 /// The steps whose bodies have run.
-type Log = Arc<Mutex<Vec<String>>>;
+pub(super) type Log = Arc<Mutex<Vec<String>>>;
 
-pub(super) async fn check_workflow_control(target: Target, records: &[Value]) -> Result<()> {
-    let store = target.open(NOW_C3C0658).await?;
+pub(super) async fn check_workflow_control(
+    target: Target,
+    now: i64,
+    records: &[Value],
+) -> Result<()> {
+    let store = target.open(now).await?;
     let preorders = ["p1", "p2", "p3"].map(|key| job_with_key(records, key));
     finish_cancellations(&store, preorders).await?;
     finish_saga(&store).await?;
@@ -30,11 +34,11 @@ pub(super) async fn check_workflow_control(target: Target, records: &[Value]) ->
     Ok(())
 }
 
-fn queue(store: &BoxedStore, name: &str) -> Result<TypedQueue<BoxedEngine, i64>> {
+pub(super) fn queue(store: &BoxedStore, name: &str) -> Result<TypedQueue<BoxedEngine, i64>> {
     Ok(store.queue(name, QueueOpts::default())?.typed())
 }
 
-async fn logged_step(run: &Attempt<Log>, name: &str, order: i64) -> Result<(), Failure> {
+pub(super) async fn logged_step(run: &Attempt<Log>, name: &str, order: i64) -> Result<(), Failure> {
     let log = async || {
         locked(&run.state).push(format!("{name} {order}"));
         Ok(())

@@ -136,7 +136,9 @@ async fn finish_fan_in(store: &BoxedStore) -> Result<()> {
         [MemberEnd::Done, MemberEnd::Dead, MemberEnd::Done]
     );
     assert!(follow_up.ack().await?);
-    assert!(store.fan_ins(0, 10).await?.is_empty());
+    // The files of 33470df have another fan-in, which runs a saga's compensations in sequence.
+    let remaining = store.fan_ins(0, 10).await?;
+    assert!(remaining.iter().all(|fan_in| fan_in.queue == "saga-undo"));
     Ok(())
 }
 
