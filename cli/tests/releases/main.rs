@@ -45,6 +45,13 @@ mod at_c3c0658 {
     mod test_kit;
     mod types;
 }
+mod at_33470df {
+    mod command;
+    mod engine;
+    pub(crate) mod harness;
+    mod service;
+    mod types;
+}
 mod contract;
 mod renamed;
 mod schema;
