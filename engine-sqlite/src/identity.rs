@@ -178,14 +178,15 @@ fn check_files<'f>(files: impl IntoIterator<Item = &'f (PathBuf, FileId)>) -> Sq
 
 /// Identity of a file. It is read without opening the file: closing any handle of a file would drop
 /// the locks that SQLite holds on it.
+///
+/// Windows doesn't allow replacing a file that SQLite has open, so there it only has to exist. Its
+/// creation time is no identity: programs can set it, and under Wine every write changes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct FileId {
     #[cfg(unix)]
     device: u64,
     #[cfg(unix)]
     inode: u64,
-    #[cfg(not(unix))]
-    created: Option<std::time::SystemTime>,
 }
 
 impl FileId {
@@ -201,9 +202,7 @@ impl FileId {
             })
         }
         #[cfg(not(unix))]
-        Some(Self {
-            created: metadata.created().ok(),
-        })
+        metadata.is_file().then_some(Self {})
     }
 }
 
@@ -231,6 +230,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(windows, ignore = "an open database can't be replaced")]
     fn the_error_names_a_removed_or_replaced_file() {
         let (_folder, database, wal) = files();
         for (gone, replace) in [

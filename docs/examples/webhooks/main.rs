@@ -47,7 +47,7 @@ async fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            eprintln!("webhooks: {error}");
+            eprintln!("webhooks: {error:#}");
             ExitCode::FAILURE
         }
     }
