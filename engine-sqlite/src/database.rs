@@ -79,6 +79,8 @@ pub(crate) struct Settings {
     pub(crate) readers: usize,
     pub(crate) reread_interval: Duration,
     pub(crate) wake_debounce: Duration,
+    /// Whether to use file events on systems that have them.
+    pub(crate) file_events: bool,
     pub(crate) clock: Clock,
 }
 

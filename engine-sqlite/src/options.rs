@@ -89,6 +89,7 @@ impl Default for SqliteOptions {
                 readers: 4,
                 reread_interval: Duration::from_secs(5),
                 wake_debounce: Duration::from_millis(1),
+                file_events: true,
                 clock: Clock::new(),
             },
             migrate: Migrate::default(),
@@ -156,11 +157,19 @@ impl SqliteOptions {
     /// Sets the fallback polling interval, which bounds the delay after a missed notification. The
     /// default is 5 seconds and the minimum is 1 millisecond.
     ///
-    /// If the database file can't be watched, other processes' commits are detected at this
-    /// interval.
+    /// Linux detects other processes' commits by watching the database file, or at this interval if
+    /// that fails. Other systems check for them at least every 25 milliseconds.
     #[doc(alias = "poll_interval")]
     pub fn reread_interval(mut self, interval: Duration) -> Self {
         self.settings.reread_interval = interval.max(Duration::from_millis(1));
+        self
+    }
+
+    /// Makes Linux poll for commits as other systems do, for alkstore's own tests. Not part of the
+    /// stable API.
+    #[doc(hidden)]
+    pub fn __without_file_events(mut self) -> Self {
+        self.settings.file_events = false;
         self
     }
 

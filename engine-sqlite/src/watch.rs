@@ -5,10 +5,14 @@
 //! [`WakeVersions`] finds the topics that changed. That step is skipped if all commits came from
 //! our own write connection, which wakes receivers directly.
 //!
-//! The thread also polls at the re-read interval, in case file events are lost or unavailable. See
+//! The thread also polls at the re-read interval, in case file events are lost. Only Linux reports
+//! SQLite's writes promptly, so other systems poll more often instead. See
 //! `docs/decisions/wakes.md`.
 
-use std::path::{Path, PathBuf};
+#[cfg(any(target_os = "linux", target_os = "android"))]
+mod inotify;
+
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
@@ -17,13 +21,11 @@ use std::time::{Duration, Instant};
 
 use alkstore::engine::locked;
 use alkstore::{Error, Result};
-use notify::{EventKind, RecommendedWatcher, RecursiveMode, Watcher as _, WatcherKind};
 use rusqlite::Connection;
 use tokio::sync::oneshot;
 
 use crate::database::Database;
 use crate::error::SqlResult;
-use crate::identity;
 use crate::location::{Location, Role};
 use crate::wake_versions::WakeVersions;
 use crate::writer_lock::WriterLock;
@@ -47,12 +49,10 @@ fn recheck_pause(checks: u32) -> Option<Duration> {
     })
 }
 
-/// The polling interval for in-memory databases, which have no file to watch. It only matters for
-/// transactions that the application commits itself.
-const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(25);
-
-/// Pause between events of a burst.
-const EVENT_PAUSE: Duration = Duration::from_millis(1);
+/// The polling interval without file events: on systems other than Linux, and for in-memory
+/// databases. It only delays commits that the store didn't make itself. A poll takes microseconds,
+/// so this rate costs well under one percent of a core.
+const UNWATCHED_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Longest sleep without checking whether the watch was stopped.
 const MAX_SLEEP: Duration = Duration::from_millis(50);
@@ -102,11 +102,19 @@ enum FileWatcher {
     /// The database has no file, or the system cannot watch it.
     Unsupported,
     /// Not started yet, or failed to start, for example at the system's watch limit. Retried later.
-    Missing,
+    Missing(WatchFile),
     Running {
-        _watcher: RecommendedWatcher,
+        _watcher: Box<dyn Send>,
     },
 }
+
+/// Sends a signal after each write to the database at a path, until the returned value is dropped.
+type WatchFile = fn(&Path, SyncSender<()>) -> std::io::Result<Box<dyn Send>>;
+
+#[cfg(any(target_os = "linux", target_os = "android"))]
+const WATCH_FILE: Option<WatchFile> = Some(inotify::watch);
+#[cfg(not(any(target_os = "linux", target_os = "android")))]
+const WATCH_FILE: Option<WatchFile> = None;
 
 /// What to do if the file watcher can't start. Only the first attempt warns, so that retries don't
 /// flood the log.
@@ -114,40 +122,6 @@ enum FileWatcher {
 enum OnFailure {
     Warn,
     Ignore,
-}
-
-/// Watches the database and its write-ahead log.
-fn watch_file(path: &Path, signals: SyncSender<()>) -> notify::Result<FileWatcher> {
-    let watched = identity::files(path);
-    let files = watched.clone();
-    let on_event = move |event: notify::Result<notify::Event>| {
-        // Treat an error as a write, because it may hide a commit.
-        let is_write = event.map_or(true, |event| {
-            let ours = |path: &PathBuf| files.iter().any(|own| own.file_name() == path.file_name());
-            !matches!(event.kind, EventKind::Access(_))
-                && (event.need_rescan() || event.paths.iter().any(ours))
-        });
-        if is_write && signals.try_send(()).is_err() {
-            // A check is already pending. Each commit raises several events, so sleep to let the
-            // operating system coalesce them.
-            thread::sleep(EVENT_PAUSE);
-        }
-    };
-    let targets: &[PathBuf] = match RecommendedWatcher::kind() {
-        // Watch just the two files, so that other writes in the directory cost nothing. inotify
-        // still reports when an open file is deleted.
-        WatcherKind::Inotify => &watched,
-        WatcherKind::Fsevent | WatcherKind::ReadDirectoryChangesWatcher => {
-            &[path.parent().unwrap_or(path).to_owned()]
-        }
-        // Other backends either poll, or open and close the files, which drops SQLite's locks.
-        _ => return Ok(FileWatcher::Unsupported),
-    };
-    let mut watcher = notify::recommended_watcher(on_event)?;
-    for target in targets {
-        watcher.watch(target, RecursiveMode::NonRecursive)?;
-    }
-    Ok(FileWatcher::Running { _watcher: watcher })
 }
 
 /// The watcher thread's state.
@@ -173,9 +147,16 @@ struct Watcher {
 impl Watcher {
     fn new(database: &Database) -> Result<Self> {
         let mut poll_interval = database.settings.reread_interval;
-        if database.location.memory {
-            poll_interval = poll_interval.min(MEMORY_POLL_INTERVAL);
+        let wants_events = database.settings.file_events && !database.location.memory;
+        let watch_file = WATCH_FILE.filter(|_| wants_events);
+        if watch_file.is_none() {
+            poll_interval = poll_interval.min(UNWATCHED_POLL_INTERVAL);
         }
+        // An in-memory database has no other processes, whose commits the debounce is meant for.
+        let max_debounce = match database.location.memory {
+            true => poll_interval,
+            false => database.settings.reread_interval,
+        };
         let connection = database.location.connect(Role::Reader);
         let connection = connection.map_err(|failure| failure.into_error("listening"))?;
         // One pending signal is enough to trigger a check.
@@ -185,12 +166,12 @@ impl Watcher {
             location: database.location.clone(),
             wake_versions: Arc::clone(&database.wake_versions),
             writer_lock: Arc::downgrade(&database.writer_lock),
-            files: FileWatcher::Missing,
+            files: watch_file.map_or(FileWatcher::Unsupported, FileWatcher::Missing),
             events,
             signals,
             stopped: Arc::default(),
             poll_interval,
-            debounce: database.settings.wake_debounce.min(poll_interval),
+            debounce: database.settings.wake_debounce.min(max_debounce),
             version: None,
             writer_version: None,
         })
@@ -264,15 +245,15 @@ impl Watcher {
 
     /// Starts the file watcher if it is missing.
     fn start_file_watcher(&mut self, on_failure: OnFailure) {
-        if !matches!(self.files, FileWatcher::Missing) {
+        let FileWatcher::Missing(watch_file) = self.files else {
             return;
-        }
+        };
         let Some(path) = self.location.identity.database() else {
             self.files = FileWatcher::Unsupported;
             return;
         };
         match watch_file(path, self.events.clone()) {
-            Ok(files) => self.files = files,
+            Ok(watcher) => self.files = FileWatcher::Running { _watcher: watcher },
             Err(error) if on_failure == OnFailure::Warn => tracing::warn!(
                 error = %format_args!("{error:#}"),
                 path = %path.display(),
