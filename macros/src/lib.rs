@@ -83,7 +83,8 @@ pub fn facade(arguments: TokenStream, item: TokenStream) -> TokenStream {
 /// error.
 ///
 /// Put `#[needs(Policies, Cron)]` before a case in the list to run it only on engines with those
-/// variants of `crate::Extension`.
+/// variants of `crate::Extension`. `#[cover]` adds a case to the *cover*, a quick subset that has
+/// at least one case for every guarantee.
 ///
 /// The macro generates:
 ///
@@ -147,6 +148,12 @@ pub fn cases(input: TokenStream) -> TokenStream {
 /// The statically dispatched tests account for most of the build time, because they are compiled
 /// separately for each engine. After `crate`, add `static_dispatch: sample` to keep only a few of
 /// them for each feature, or `only: boxed` to omit them all.
+///
+/// The *cover* is about a quarter of the cases, with at least one for every guarantee.
+/// `static_dispatch: cover` limits the statically dispatched tests to it, and `only: cover` runs
+/// nothing but the cover, on the boxed store.
+///
+/// Attributes before the engine's name, such as `#[ignore = "needs a server"]`, apply to every test.
 ///
 /// If the engine implements only some extensions, list their groups just before `skip`:
 /// `extensions: [Workers, Schedules]`. The list also accepts single extensions, such as `Cron`.

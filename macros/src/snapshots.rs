@@ -1,5 +1,5 @@
-//! Snapshots: one expansion of each macro, formatted. `ALKSTORE_BLESS=1 cargo test` rewrites the
-//! files; review the difference before you commit it.
+//! Snapshots: one expansion of each macro, formatted. `ALKSTORE_BLESS=1 cargo test --workspace --lib`
+//! rewrites the files; review the difference before you commit it.
 #![allow(
     clippy::unwrap_used,
     clippy::panic,
@@ -47,7 +47,7 @@ fn facade_adds_an_object_safe_variant() {
 fn cases_makes_the_listed_cases_public() {
     let expansion = contract::cases(quote! {
         queue:
-        a_claim_goes_to_one_worker,
+        #[cover] a_claim_goes_to_one_worker,
         a_job_is_done_once,
     });
     check("cases", expansion);
@@ -108,6 +108,22 @@ fn a_sample_has_a_case_for_each_set_of_extensions() {
         sample {}
     });
     assert_eq!(tests, ["a", "c", "e"]);
+}
+
+#[test]
+fn the_cover_has_only_the_marked_cases() {
+    for variant in [quote!(cover), quote!(static_cover)] {
+        let tests = enabled_tests(quote! {
+            [queue: a, #[cover] b, #[needs(Cron)] c, #[cover] #[needs(Cron)] d] #variant {}
+        });
+        assert_eq!(tests, ["b", "d"]);
+    }
+}
+
+#[test]
+fn attributes_apply_to_every_test() {
+    let tests = enabled_tests(quote! { [queue: a, #[needs(Cron)] b] #[ignore] boxed {} [Cron] });
+    assert_eq!(tests, [""; 0]);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use syn::ext::IdentExt;
 
 use super::MECHANISMS;
 use super::parse::{
-    Case, CaseList, Contract, Extensions, MechanismTests, Skip, StaticCases, default_path,
+    Case, CaseList, Contract, Extensions, MechanismTests, Selection, Skip, default_path,
 };
 
 /// Generates a public wrapper for each listed case. A case that is not listed stays private, so the
@@ -17,6 +17,13 @@ pub(super) fn cases(list: &CaseList) -> TokenStream {
     let CaseList { mechanism, cases } = list;
     let names = Vec::from_iter(cases.iter().map(|case| &case.name));
     let paths = names.iter().map(|name| case_path(mechanism, name));
+    let cover = cases
+        .iter()
+        .filter(|case| case.in_cover)
+        .map(|Case { name, .. }| {
+            let path = case_path(mechanism, name);
+            quote! { (#path, cases::#name) }
+        });
     let guards = cases.iter().map(|Case { needs, .. }| {
         quote! {#(
             if crate::Extension::#needs.skips(harness) {
@@ -49,6 +56,12 @@ pub(super) fn cases(list: &CaseList) -> TokenStream {
         }
 
         #[doc(hidden)]
+        pub fn __cover<H: crate::Harness>() -> ::std::vec::Vec<(&'static str, crate::CaseFn<H>)> {
+            let cases: &[(&str, crate::CaseFn<H>)] = &[#(#cover),*];
+            cases.to_vec()
+        }
+
+        #[doc(hidden)]
         #[macro_export]
         macro_rules! #cases_macro {
             ($($variant:tt)*) => {
@@ -65,17 +78,15 @@ pub(super) fn contract(contract: &Contract) -> TokenStream {
         engine, harness, ..
     } = contract;
     let alias = format_ident!("{}UnderTest", camel_case(engine));
-    let unboxed = match contract.static_cases {
-        StaticCases::All => Some(variant(
-            contract,
-            &alias,
-            "static_dispatch",
-            "static_dispatch",
-        )),
-        StaticCases::Sample => Some(variant(contract, &alias, "static_dispatch", "sample")),
-        StaticCases::None => None,
+    let (unboxed, boxed) = match contract.selection {
+        Selection::All => (Some("static_dispatch"), "boxed"),
+        Selection::StaticSample => (Some("sample"), "boxed"),
+        Selection::StaticCover => (Some("static_cover"), "boxed"),
+        Selection::OnlyBoxed => (None, "boxed"),
+        Selection::OnlyCover => (None, "cover"),
     };
-    let boxed = variant(contract, &alias, "boxed", "boxed");
+    let unboxed = unboxed.map(|cases| variant(contract, &alias, "static_dispatch", cases));
+    let boxed = variant(contract, &alias, "boxed", boxed);
     // Naming the variants makes a misspelled extension a compile error.
     let extensions = contract.extensions.as_ref().map(|Extensions(names)| {
         let path = contract.path.clone().unwrap_or_else(default_path);
@@ -99,6 +110,7 @@ fn variant(contract: &Contract, alias: &Ident, module: &str, variant: &str) -> T
     let module = format_ident!("{module}");
     let variant = format_ident!("{variant}");
     let extensions = &contract.extensions;
+    let attributes = &contract.attributes;
     let given = &contract.path;
     let path = given.clone().unwrap_or_else(default_path);
     let calls = MECHANISMS.iter().map(|mechanism| {
@@ -106,7 +118,7 @@ fn variant(contract: &Contract, alias: &Ident, module: &str, variant: &str) -> T
         let skips = contract.skips.iter();
         let skips = skips.filter(|skip| skip.mechanism == mechanism);
         quote! {
-            #path::#cases_macro! { #variant { #(#skips),* } #extensions #given }
+            #path::#cases_macro! { #(#attributes)* #variant { #(#skips),* } #extensions #given }
         }
     });
     quote! {
@@ -121,6 +133,7 @@ fn variant(contract: &Contract, alias: &Ident, module: &str, variant: &str) -> T
 pub(super) fn tests(tests: &MechanismTests) -> TokenStream {
     let mechanism = &tests.list.mechanism;
     let crate_path = &tests.path;
+    let attributes = &tests.attributes;
     let run = if tests.is_boxed() {
         quote! { #crate_path::Erased::run }
     } else {
@@ -144,6 +157,7 @@ pub(super) fn tests(tests: &MechanismTests) -> TokenStream {
         quote! {
             #[test]
             #ignore
+            #(#attributes)*
             fn #case() {
                 #run::<super::Harness>(#path, |harness| {
                     #crate_path::#mechanism::cases::#case(harness)
@@ -164,9 +178,11 @@ fn extensions_test(tests: &MechanismTests) -> Option<TokenStream> {
         return None;
     }
     let crate_path = &tests.path;
+    let attributes = &tests.attributes;
     let is_listed = needed.iter().map(|name| listed.contains(name));
     Some(quote! {
         #[test]
+        #(#attributes)*
         fn the_listed_extensions_match_the_harness() {
             #crate_path::run::<super::Harness>("extensions", |harness| {
                 for (extension, is_listed) in [#((#crate_path::Extension::#needed, #is_listed)),*] {
@@ -210,9 +226,14 @@ fn camel_case(name: &Ident) -> String {
 
 impl ToTokens for Case {
     fn to_tokens(&self, tokens: &mut TokenStream) {
-        let Self { name, needs } = self;
+        let Self {
+            name,
+            in_cover,
+            needs,
+        } = self;
+        let cover = in_cover.then(|| quote! { #[cover] });
         let attribute = (!needs.is_empty()).then(|| quote! { #[needs(#(#needs),*)] });
-        tokens.extend(quote! { #attribute #name });
+        tokens.extend(quote! { #cover #attribute #name });
     }
 }
 

@@ -6,18 +6,18 @@ use proc_macro2::Ident;
 use syn::parse::{Parse, ParseStream};
 use syn::punctuated::Punctuated;
 use syn::{
-    LitStr, Path, Result, Token, Type, braced, bracketed, parenthesized, parse_quote, token,
+    Attribute, Error, LitStr, Path, Result, Token, Type, braced, bracketed, parenthesized,
+    parse_quote, token,
 };
 
 use super::groups::extensions_of;
 use crate::errors::Errors;
 
 mod keyword {
-    syn::custom_keyword!(boxed);
+    syn::custom_keyword!(cover);
     syn::custom_keyword!(extensions);
     syn::custom_keyword!(needs);
     syn::custom_keyword!(only);
-    syn::custom_keyword!(sample);
     syn::custom_keyword!(skip);
     syn::custom_keyword!(static_dispatch);
 }
@@ -28,9 +28,11 @@ pub(super) struct CaseList {
     pub(super) cases: Vec<Case>,
 }
 
-/// `#[needs(Policies, Cron)] a_case`
+/// `#[cover] #[needs(Policies, Cron)] a_case`
 pub(super) struct Case {
     pub(super) name: Ident,
+    /// Whether the case is in the cover, the subset that has a case for every guarantee.
+    pub(super) in_cover: bool,
     /// The extensions without which the case can't run.
     pub(super) needs: Vec<Ident>,
 }
@@ -38,16 +40,25 @@ pub(super) struct Case {
 impl Parse for Case {
     fn parse(input: ParseStream) -> Result<Self> {
         let mut needs = Vec::new();
-        if input.parse::<Option<Token![#]>>()?.is_some() {
+        let mut in_cover = false;
+        while input.parse::<Option<Token![#]>>()?.is_some() {
             let attribute;
             bracketed!(attribute in input);
+            if attribute.parse::<Option<keyword::cover>>()?.is_some() {
+                in_cover = true;
+                continue;
+            }
             attribute.parse::<keyword::needs>()?;
             let list;
             parenthesized!(list in attribute);
             needs.extend(list.parse_terminated(Ident::parse, Token![,])?);
         }
         let name = input.parse()?;
-        Ok(Self { name, needs })
+        Ok(Self {
+            name,
+            in_cover,
+            needs,
+        })
     }
 }
 
@@ -92,36 +103,44 @@ impl CaseList {
 
 /// `sqlite: SqliteHarness, crate: renamed, only: boxed, extensions: [..], skip: {..}`
 pub(super) struct Contract {
+    /// Attributes for every generated test.
+    pub(super) attributes: Vec<Attribute>,
     pub(super) engine: Ident,
     pub(super) harness: Type,
     /// Path of the crate with the cases, if not the default.
     pub(super) path: Option<Path>,
-    pub(super) static_cases: StaticCases,
+    pub(super) selection: Selection,
     pub(super) extensions: Option<Extensions>,
     pub(super) skips: Vec<Skip>,
 }
 
-/// The cases that also run with static dispatch.
+/// The cases that run on the boxed store, and those that run with static dispatch.
 #[derive(Clone, Copy)]
-pub(super) enum StaticCases {
+pub(super) enum Selection {
     All,
     /// `static_dispatch: sample`
-    Sample,
+    StaticSample,
+    /// `static_dispatch: cover`
+    StaticCover,
     /// `only: boxed`
-    None,
+    OnlyBoxed,
+    /// `only: cover`
+    OnlyCover,
 }
 
-impl Parse for StaticCases {
+impl Parse for Selection {
     fn parse(input: ParseStream) -> Result<Self> {
-        if input.parse::<Option<keyword::only>>()?.is_some() {
-            input.parse::<Token![:]>()?;
-            input.parse::<keyword::boxed>()?;
-            return Ok(Self::None);
-        }
-        input.parse::<keyword::static_dispatch>()?;
+        let option = input.parse::<Ident>()?;
         input.parse::<Token![:]>()?;
-        input.parse::<keyword::sample>()?;
-        Ok(Self::Sample)
+        let value = input.parse::<Ident>()?;
+        match (&*option.to_string(), &*value.to_string()) {
+            ("only", "boxed") => Ok(Self::OnlyBoxed),
+            ("only", "cover") => Ok(Self::OnlyCover),
+            ("only", _) => Err(Error::new(value.span(), "expected `boxed` or `cover`")),
+            (_, "sample") => Ok(Self::StaticSample),
+            (_, "cover") => Ok(Self::StaticCover),
+            _ => Err(Error::new(value.span(), "expected `sample` or `cover`")),
+        }
     }
 }
 
@@ -134,6 +153,7 @@ pub(super) struct Skip {
 
 impl Parse for Contract {
     fn parse(input: ParseStream) -> Result<Self> {
+        let attributes = input.call(Attribute::parse_outer)?;
         let engine = input.parse()?;
         if !input.peek(Token![:]) {
             return Err(input.error("the contract needs a harness; write `engine: Harness`"));
@@ -148,9 +168,9 @@ impl Parse for Contract {
             path = Some(input.call(Path::parse_mod_style)?);
             more = input.parse::<Option<Token![,]>>()?.is_some();
         }
-        let mut static_cases = StaticCases::All;
+        let mut selection = Selection::All;
         if more && (input.peek(keyword::only) || input.peek(keyword::static_dispatch)) {
-            static_cases = input.parse()?;
+            selection = input.parse()?;
             more = input.parse::<Option<Token![,]>>()?.is_some();
         }
         let mut extensions = None;
@@ -174,10 +194,11 @@ impl Parse for Contract {
             input.parse::<Option<Token![,]>>()?;
         }
         Ok(Self {
+            attributes,
             engine,
             harness,
             path,
-            static_cases,
+            selection,
             extensions,
             skips,
         })
@@ -229,6 +250,7 @@ impl Contract {
 /// `[queue: a_case, another_case] static_dispatch { queue::a_case = "reason" } [Cron] renamed`
 pub(super) struct MechanismTests {
     pub(super) list: CaseList,
+    pub(super) attributes: Vec<Attribute>,
     variant: Ident,
     skips: Vec<Skip>,
     pub(super) extensions: Option<Extensions>,
@@ -241,6 +263,7 @@ impl Parse for MechanismTests {
         bracketed!(list in input);
         Ok(Self {
             list: list.parse()?,
+            attributes: input.call(Attribute::parse_outer)?,
             variant: input.parse()?,
             skips: parse_skips(input)?,
             extensions: input
@@ -264,7 +287,7 @@ pub(super) fn default_path() -> Path {
 impl MechanismTests {
     /// Returns `true` for the tests on the boxed store.
     pub(super) fn is_boxed(&self) -> bool {
-        self.variant == "boxed"
+        self.variant == "boxed" || self.variant == "cover"
     }
 
     /// Returns the cases that become tests.
@@ -273,8 +296,11 @@ impl MechanismTests {
     /// including the empty set. It thus touches every feature without a list to maintain.
     pub(super) fn cases(&self) -> impl Iterator<Item = &Case> {
         let mut sampled = BTreeSet::new();
-        self.list.cases.iter().filter(move |case| {
-            self.variant != "sample" || sampled.insert(BTreeSet::from_iter(&case.needs))
+        let variant = self.variant.to_string();
+        self.list.cases.iter().filter(move |case| match &*variant {
+            "sample" => sampled.insert(BTreeSet::from_iter(&case.needs)),
+            "cover" | "static_cover" => case.in_cover,
+            _ => true,
         })
     }
 

@@ -33,10 +33,19 @@ pub fn table<H: crate::Harness>() -> ::std::vec::Vec<(&'static str, crate::CaseF
     ::std::iter::zip(CASES.iter().copied(), cases).collect()
 }
 #[doc(hidden)]
+pub fn __cover<H: crate::Harness>() -> ::std::vec::Vec<
+    (&'static str, crate::CaseFn<H>),
+> {
+    let cases: &[(&str, crate::CaseFn<H>)] = &[
+        ("queue::a_claim_goes_to_one_worker", cases::a_claim_goes_to_one_worker),
+    ];
+    cases.to_vec()
+}
+#[doc(hidden)]
 #[macro_export]
 macro_rules! __alkstore_queue_cases {
     ($($variant:tt)*) => {
-        $crate::__contract_tests! { [queue : a_claim_goes_to_one_worker,
+        $crate::__contract_tests! { [queue : #[cover] a_claim_goes_to_one_worker,
         a_job_is_done_once] $($variant)* }
     };
 }
