@@ -14,22 +14,22 @@ use wait::*;
 
 alkstore_macros::cases! {
     batch:
-    a_stopped_runtime_blocks_no_other_call,
+    #[cover] a_stopped_runtime_blocks_no_other_call,
     calls_on_many_short_lived_runtimes_end,
     a_runtime_shut_down_in_the_background_does_not_affect_others,
     a_transaction_dropped_on_a_stopped_runtime_releases_its_locks,
     a_transaction_can_commit_on_another_runtime,
 
     a_claim_dropped_while_it_waits_takes_no_job,
-    a_claim_dropped_midway_returns_its_job,
+    #[cover] a_claim_dropped_midway_returns_its_job,
     claims_that_time_out_return_their_jobs,
-    a_call_that_is_not_polled_blocks_no_other,
+    #[cover] a_call_that_is_not_polled_blocks_no_other,
     a_write_holds_no_row_between_its_polls,
     a_call_may_be_dropped_by_its_waker,
 
     a_retry_that_waits_for_its_row_blocks_no_other_call,
-    concurrent_large_payloads_are_all_stored,
-    each_call_has_its_own_timeout,
+    #[cover] concurrent_large_payloads_are_all_stored,
+    #[cover] each_call_has_its_own_timeout,
     close_ends_waiting_calls,
 }
 

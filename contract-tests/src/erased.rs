@@ -53,14 +53,14 @@ impl Erased {
         Self(Box::new(Boxed(harness)))
     }
 
-    /// Makes the compiler instantiate the cases in this crate. It need not be called.
+    /// Makes the compiler instantiate the cover's cases in this crate. It need not be called.
     ///
     /// An unoptimized test program links the instances that its dependencies have. An optimized one
     /// makes its own, and so does one that needs only those of `ALKSTORE_CASES`.
     #[doc(hidden)]
     pub fn instantiate_cases() {
         if const { cfg!(debug_assertions) && option_env!("ALKSTORE_CASES").is_none() } {
-            crate::table::<Self>();
+            crate::__cover::<Self>();
         }
     }
 }

@@ -164,8 +164,15 @@ macro_rules! all_cases {
         }
 
         /// Returns all cases with their names.
-        fn table<H: Harness>() -> Vec<(&'static str, CaseFn<H>)> {
+        #[doc(hidden)]
+        pub fn __table<H: Harness>() -> Vec<(&'static str, CaseFn<H>)> {
             [$($mechanism::table()),*].concat()
+        }
+
+        /// Returns the cover's cases with their names.
+        #[doc(hidden)]
+        pub fn __cover<H: Harness>() -> Vec<(&'static str, CaseFn<H>)> {
+            [$($mechanism::__cover()),*].concat()
         }
     };
 }

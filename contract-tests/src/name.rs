@@ -8,13 +8,13 @@ use unusual::*;
 
 alkstore_macros::cases! {
     name:
-    invalid_shared_names_are_refused_by_every_method,
+    #[cover] invalid_shared_names_are_refused_by_every_method,
     invalid_shared_names_are_refused_by_a_transaction,
     invalid_shared_names_are_refused_by_an_applications_transaction,
-    reserved_names_are_refused_by_every_method,
+    #[cover] reserved_names_are_refused_by_every_method,
     reserved_names_are_refused_by_a_transaction,
     reserved_names_are_refused_by_an_applications_transaction,
-    invalid_local_names_are_refused_by_every_method,
+    #[cover] invalid_local_names_are_refused_by_every_method,
     invalid_local_names_are_refused_by_a_transaction,
     local_names_may_start_with_the_reserved_prefix,
     the_reserved_prefix_must_match_exactly_at_the_start,
@@ -26,6 +26,6 @@ alkstore_macros::cases! {
     unusual_names_work_for_schedules,
     unusual_names_work_for_channels,
     unusual_names_work_in_a_transaction,
-    long_names_are_compared_to_their_end,
+    #[cover] long_names_are_compared_to_their_end,
     names_are_compared_byte_by_byte,
 }

@@ -13,7 +13,7 @@ use send::*;
 
 alkstore_macros::cases! {
     notify:
-    a_notify_wakes_receivers_of_its_channel,
+    #[cover] a_notify_wakes_receivers_of_its_channel,
     a_notify_wakes_receivers_in_every_process,
     a_receiver_gets_no_earlier_wake,
     a_receiver_gets_wakes_of_its_own_channel_only,
@@ -23,15 +23,15 @@ alkstore_macros::cases! {
     reads_saves_and_trims_wake_no_receiver,
     wakes_merge_but_the_last_one_arrives,
     a_wake_is_kept_until_it_is_received,
-    a_dropped_recv_loses_no_wake,
-    try_recv_returns_none_a_wake_or_closed,
+    #[cover] a_dropped_recv_loses_no_wake,
+    #[cover] try_recv_returns_none_a_wake_or_closed,
     recv_timeout_returns_none_a_wake_or_closed,
     recv_returns_a_wake_or_none_once_closed,
     a_receiver_is_a_stream_of_wakes,
     every_receiver_of_a_channel_is_woken,
     a_dropped_receiver_does_not_affect_others,
     a_receiver_may_be_dropped_by_its_waker,
-    a_notify_in_a_transaction_wakes_at_the_commit,
+    #[cover] a_notify_in_a_transaction_wakes_at_the_commit,
     a_rolled_back_notify_wakes_no_receiver,
     a_notify_in_an_applications_transaction_wakes_at_the_commit,
     a_refused_notify_wakes_no_receiver,
@@ -39,7 +39,7 @@ alkstore_macros::cases! {
     a_receiver_can_move_between_tasks,
     losing_the_database_closes_its_receivers,
     a_dropped_listen_does_not_affect_later_ones,
-    the_notify_limit_applies_to_the_encoded_payload,
+    #[cover] the_notify_limit_applies_to_the_encoded_payload,
     a_payload_that_is_too_large_leaves_the_transaction_usable,
 }
 

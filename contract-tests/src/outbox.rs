@@ -16,7 +16,7 @@ use isolation::*;
 
 alkstore_macros::cases! {
     outbox:
-    an_empty_outbox_delivers_nothing,
+    #[cover] an_empty_outbox_delivers_nothing,
     a_successful_delivery_completes_the_message,
     a_failed_delivery_is_retried_later,
     a_panic_is_a_failed_delivery,
@@ -24,13 +24,13 @@ alkstore_macros::cases! {
     a_panic_whose_payload_panics_is_a_failed_delivery,
     a_message_is_dead_after_five_attempts,
     messages_are_delivered_in_the_order_of_a_queue,
-    a_delivery_can_extend_its_claim,
+    #[cover] a_delivery_can_extend_its_claim,
     a_delivery_that_outlives_its_claim_is_repeated,
     a_dropped_delivery_is_repeated_after_its_lease,
     an_invalid_worker_name_is_refused,
     concurrent_runners_deliver_each_message_once,
     outbox_enqueue_tx_commits_with_the_transaction,
-    outboxes_and_queues_of_one_name_are_separate,
+    #[cover] outboxes_and_queues_of_one_name_are_separate,
     a_message_wakes_the_receivers_of_its_outbox,
     a_transaction_reads_its_own_messages,
     an_outbox_shows_its_own_name,

@@ -17,17 +17,17 @@ use refusal::*;
 
 alkstore_macros::cases! {
     payload:
-    events_store_the_bytes_of_serde_json,
+    #[cover] events_store_the_bytes_of_serde_json,
     jobs_store_the_bytes_of_serde_json,
     messages_store_the_bytes_of_serde_json,
     a_transaction_stores_the_bytes_of_serde_json,
     a_batch_stores_the_bytes_of_each_payload,
     a_payload_may_have_a_megabyte,
     payloads_keep_their_key_order,
-    payloads_read_back_as_their_type,
-    floats_read_back_with_the_same_bits,
+    #[cover] payloads_read_back_as_their_type,
+    #[cover] floats_read_back_with_the_same_bits,
     reading_a_payload_as_another_type_is_a_codec_error,
-    payloads_with_127_levels_read_back,
+    #[cover] payloads_with_127_levels_read_back,
     payloads_with_128_levels_are_refused,
     very_deep_nesting_does_not_exhaust_the_stack,
     serialization_stops_at_the_nesting_limit,
@@ -35,7 +35,7 @@ alkstore_macros::cases! {
     a_payload_that_fails_to_serialize_stores_nothing,
     maps_with_keys_that_are_not_strings_are_refused,
     a_refused_payload_leaves_the_transaction_usable,
-    a_payload_at_the_limit_is_refused,
+    #[cover] a_payload_at_the_limit_is_refused,
     a_stored_payload_above_the_limit_stays_usable,
     keys_specs_and_errors_have_limits,
 }

@@ -20,9 +20,9 @@ use validation::*;
 
 alkstore_macros::cases! {
     store:
-    a_store_and_its_handles_can_be_shared_between_threads,
+    #[cover] a_store_and_its_handles_can_be_shared_between_threads,
     clones_share_one_store,
-    stores_on_one_database_share_its_data,
+    #[cover] stores_on_one_database_share_its_data,
     many_processes_open_a_database_at_once,
     opening_a_database_again_changes_nothing,
     everything_survives_close_and_reopen,
@@ -34,7 +34,7 @@ alkstore_macros::cases! {
     a_transaction_reports_invalid_arguments_before_a_closed_store,
     handles_of_a_closed_store_refuse_every_operation,
     a_closed_store_still_validates_names,
-    closing_a_store_does_not_affect_others,
+    #[cover] closing_a_store_does_not_affect_others,
     a_transaction_open_at_close_commits_all_or_nothing,
     calls_that_wait_at_close_finish_or_fail,
     handles_keep_a_dropped_store_alive,

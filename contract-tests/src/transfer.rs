@@ -15,14 +15,14 @@ alkstore_macros::cases! {
     transfer:
     a_copy_to_another_engine_and_back_changes_nothing,
     any_database_can_be_copied,
-    cron_and_paused_schedules_are_copied_or_refused,
-    schedules_with_rules_are_copied_or_refused,
-    notices_of_deaths_are_copied_or_refused,
+    #[cover] cron_and_paused_schedules_are_copied_or_refused,
+    #[cover] schedules_with_rules_are_copied_or_refused,
+    #[cover] notices_of_deaths_are_copied_or_refused,
     numbers_continue_after_a_copy,
-    a_copied_claim_lapses_and_its_job_runs_again,
-    only_an_empty_database_is_a_target,
+    #[cover] a_copied_claim_lapses_and_its_job_runs_again,
+    #[cover] only_an_empty_database_is_a_target,
     an_interrupted_copy_can_be_started_again,
-    an_import_that_is_cut_off_does_not_finish,
+    #[cover] an_import_that_is_cut_off_does_not_finish,
     events_are_copied_while_others_are_published,
 }
 

@@ -14,6 +14,7 @@ mod workflow_log;
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
+use alkstore_all_cases as _;
 use alkstore_contract_tests::reference::ReferenceHarness;
 use alkstore_contract_tests::{cases, contract};
 use tracing::Dispatch;

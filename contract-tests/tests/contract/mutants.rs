@@ -1,7 +1,8 @@
 //! Mutants: engines with one fault each. At least one case of the mechanism beside a fault must
 //! notice it.
 //!
-//! `cargo test --test contract -- mutants --nocapture` shows which case noticed which mutant.
+//! `cargo test --workspace --test contract -- mutants --show-output` shows which case noticed which
+//! mutant, and whether that case is in the cover.
 #![allow(
     clippy::expect_used,
     clippy::panic,
@@ -17,8 +18,8 @@ use std::time::Duration;
 
 use alkstore_contract_tests::reference::{Fault, ReferenceHarness};
 use alkstore_contract_tests::{
-    CaseFn, Erased, batch, fan_in, lock, name, notify, operate, outbox, payload, policy, queue,
-    scheduler, steps, store, stream, transfer, tx, worker,
+    __cover, CaseFn, Erased, batch, fan_in, lock, name, notify, operate, outbox, payload, policy,
+    queue, scheduler, steps, store, stream, transfer, tx, worker,
 };
 
 type Case = (&'static str, CaseFn<Erased>);
@@ -216,9 +217,14 @@ fn without_a_fault_nothing_is_noticed() {
 }
 
 fn assert_noticed(fault: Fault, cases: &[Case]) {
+    let cover = __cover::<Erased>();
+    let in_cover = |name| cover.iter().any(|case| case.0 == name);
+    let mut cases = cases.to_vec();
+    cases.sort_by_key(|case| !in_cover(case.0));
     // Faults of shared commits show only if calls overlap, which a busy host can prevent.
     let mut rounds = cases.iter().cycle().take(4 * cases.len());
     match rounds.find(|case| !passes(Some(fault), case)) {
+        Some((name, _)) if in_cover(name) => println!("{fault:?} is noticed by {name} (cover)"),
         Some((name, _)) => println!("{fault:?} is noticed by {name}"),
         None => panic!(
             "{fault:?} survives: none of {} cases noticed it",

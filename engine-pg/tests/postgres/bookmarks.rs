@@ -10,8 +10,7 @@ use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::{Connection as _, Executor as _, PgConnection};
 
 use crate::cost::options;
-use crate::support::{database, eventually, open, open_with, poll_sql, queue};
-use crate::watermark::hold_old_snapshot;
+use crate::support::{database, eventually, hold_old_snapshot, open, open_with, poll_sql, queue};
 
 /// Sends jobs to a number of groups, or as members, and ends them.
 async fn work(queue: &Queue<Postgres>, jobs: usize, groups: usize, are_members: bool) {

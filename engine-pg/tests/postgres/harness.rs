@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use alkstore::engine::Backend as _;
 use alkstore::testing::Clock;
 use alkstore::{Error, Result, Store};
 use alkstore_contract_tests::postgres_server::{Database, PostgresServer};
@@ -15,9 +14,8 @@ use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::postgres::PgPoolOptions;
 use sqlx::{Connection as _, PgConnection, PgPool, Row as _};
 
-use crate::bouncer::{Bouncer, Neighbours};
-use crate::support::{Role, database, empty_database};
-use crate::watermark::hold_old_snapshot;
+use super::bouncer::{Bouncer, Neighbours};
+use super::support::{Role, database, empty_database, hold_old_snapshot};
 
 /// Variable that selects the connections of the suite: unset, the engine's own; `pool`, an
 /// application's pool; `uncached`, sessions without state, as behind a pooler; `pooler`, a PgBouncer in
@@ -114,7 +112,7 @@ impl Harness for PostgresHarness {
         }
         let mut role = None;
         if mode == "grants" {
-            crate::support::open(&database).await.close().await;
+            super::support::open(&database).await.close().await;
             let role = role.insert(Role::with_documented_grants(&database));
             database.sql(&format!("GRANT SELECT, INSERT ON business TO {role}"));
         }
@@ -280,18 +278,4 @@ impl Harness for PostgresHarness {
     fn concurrent_writers(&self) -> bool {
         true
     }
-}
-
-#[tokio::test]
-async fn downcast_accepts_the_drivers_connection_types() {
-    let database = PostgresServer::shared().create_database();
-    let pool = PgPool::connect(&database.url())
-        .await
-        .expect("the database is there");
-    let mut tx = pool.begin().await.expect("a transaction begins");
-    assert!(Postgres::downcast(&mut tx).is_some());
-    assert!(Postgres::downcast(&mut *tx).is_some());
-    let mut pooled = pool.acquire().await.expect("a connection is free");
-    assert!(Postgres::downcast(&mut pooled).is_some());
-    assert!(Postgres::downcast(&mut 1).is_none());
 }

@@ -89,6 +89,7 @@ mod worker;
 mod workers_down;
 mod workflow_races;
 
+use alkstore_all_cases as _;
 use alkstore_contract_tests::contract;
 use harness::PostgresHarness;
 

@@ -7,6 +7,7 @@ use alkstore::engine::Backend as _;
 use alkstore::{EnqueueOpts, Queue, QueueOpts, Store};
 use alkstore_contract_tests::postgres_server::{Database, PostgresServer};
 use alkstore_postgres::{Postgres, PostgresOptions};
+use sqlx::{Connection as _, Executor as _, PgConnection};
 
 /// Creates a database on the shared server.
 pub(crate) fn empty_database() -> Database<'static> {
@@ -59,6 +60,17 @@ pub(crate) async fn in_time<T>(mut call: impl AsyncFnMut() -> alkstore::Result<T
         }
     })
     .await
+}
+
+/// Holds a snapshot that counts as old from the beginning, and locks no table.
+pub(crate) async fn hold_old_snapshot(database: &Database<'_>) -> PgConnection {
+    let mut connection = PgConnection::connect(&database.url()).await.unwrap();
+    let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT";
+    connection.execute(begin).await.unwrap();
+    database.sql(
+        "DO 'BEGIN FOR n IN 0..1000 LOOP PERFORM pg_current_xact_id(); COMMIT; END LOOP; END'",
+    );
+    connection
 }
 
 /// A role that can log in. Dropping it removes it from the server.

@@ -1,9 +1,10 @@
 //! Transactions on Postgres.
 
 use alkstore::EnqueueOpts;
-use alkstore_postgres::PostgresOptions;
+use alkstore::engine::Backend as _;
+use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::postgres::PgPoolOptions;
-use sqlx::{Connection as _, Executor as _, PgConnection};
+use sqlx::{Connection as _, Executor as _, PgConnection, PgPool};
 
 use crate::support::{assert_works, database, enqueue, open, open_with, queue, soon};
 
@@ -334,4 +335,18 @@ async fn sessions_keep_their_settings_after_transactions() {
         let seen = database.sql("SELECT DISTINCT settings FROM seen; TRUNCATE seen");
         assert_eq!(seen, expected);
     }
+}
+
+#[tokio::test]
+async fn downcast_accepts_the_drivers_connection_types() {
+    let database = database();
+    let pool = PgPool::connect(&database.url())
+        .await
+        .expect("the database is there");
+    let mut tx = pool.begin().await.expect("a transaction begins");
+    assert!(Postgres::downcast(&mut tx).is_some());
+    assert!(Postgres::downcast(&mut *tx).is_some());
+    let mut pooled = pool.acquire().await.expect("a connection is free");
+    assert!(Postgres::downcast(&mut pooled).is_some());
+    assert!(Postgres::downcast(&mut 1).is_none());
 }

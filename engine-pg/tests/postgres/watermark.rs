@@ -23,17 +23,6 @@ pub(crate) async fn hold_snapshot(database: &Database<'_>) -> PgConnection {
     connection
 }
 
-/// Holds a snapshot that counts as old from the beginning, and locks no table.
-pub(crate) async fn hold_old_snapshot(database: &Database<'_>) -> PgConnection {
-    let mut connection = PgConnection::connect(&database.url()).await.unwrap();
-    let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT";
-    connection.execute(begin).await.unwrap();
-    database.sql(
-        "DO 'BEGIN FOR n IN 0..1000 LOOP PERFORM pg_current_xact_id(); COMMIT; END LOOP; END'",
-    );
-    connection
-}
-
 /// Two processes with random operations on a queue, and sometimes on an earlier one.
 struct Processes {
     /// Number of the queue.

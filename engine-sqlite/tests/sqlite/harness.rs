@@ -12,7 +12,10 @@ use alkstore_sqlite::{Sqlite, SqliteOptions};
 use sqlx::{Connection as _, SqliteConnection, SqlitePool};
 use tokio::sync::OnceCell;
 
-use crate::support::{Files, short_timeout};
+use super::support::{Files, short_timeout};
+
+/// Set this variable to `polling` to detect commits as macOS and Windows do.
+const MODE: &str = "ALKSTORE_TEST_SQLITE_MODE";
 
 /// The tables whose rows outlive jobs. Any other counts as bookkeeping.
 const LASTING: &str = "consumer_failures cancelled_jobs death_notices done_jobs events jobs last_job meta offsets policies queue_activity \
@@ -32,9 +35,17 @@ impl SqliteHarness {
     }
 
     async fn open_with(&self, options: SqliteOptions) -> Store<Sqlite> {
-        self.files
-            .open_with(options.clock_offset(Arc::clone(&self.clock)))
+        self.open_as_is(options.clock_offset(Arc::clone(&self.clock)))
             .await
+    }
+
+    async fn open_as_is(&self, options: SqliteOptions) -> Store<Sqlite> {
+        let options = match std::env::var(MODE).as_deref() {
+            Err(_) => options,
+            Ok("polling") => options.__without_file_events(),
+            Ok(other) => panic!("{MODE} has no mode `{other}`"),
+        };
+        self.files.open_with(options).await
     }
 }
 
@@ -76,9 +87,7 @@ impl Harness for SqliteHarness {
     }
 
     async fn open_with_stopped_clock(&self, clock: &Clock) -> Store<Sqlite> {
-        self.files
-            .open_with(SqliteOptions::new().clock(clock))
-            .await
+        self.open_as_is(SqliteOptions::new().clock(clock)).await
     }
 
     fn has(&self, _: Extension) -> bool {
@@ -193,6 +202,10 @@ impl Harness for SqliteHarness {
     }
 
     async fn remove_database(&self) -> bool {
+        // Windows doesn't allow removing a database that is open.
+        if cfg!(windows) {
+            return false;
+        }
         std::fs::remove_file(self.files.database()).expect("the file is removed");
         true
     }

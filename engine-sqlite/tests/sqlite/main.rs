@@ -50,5 +50,6 @@ mod worker;
 mod workflow_control;
 mod yielding;
 
-// `tests/static_matrix.rs` has the other statically dispatched cases.
-alkstore_contract_tests::contract!(sqlite: crate::harness::SqliteHarness, static_dispatch: sample);
+use alkstore_all_cases as _;
+
+alkstore_contract_tests::contract!(sqlite: crate::harness::SqliteHarness, static_dispatch: cover);

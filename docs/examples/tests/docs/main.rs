@@ -13,7 +13,6 @@ mod deprecated;
 // Formatted for the page.
 #[rustfmt::skip]
 mod error_types;
-mod guarantees;
 mod links;
 mod orders;
 mod programs;

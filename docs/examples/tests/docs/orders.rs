@@ -10,11 +10,11 @@ use alkstore::testing::{
     Clock, assert_enqueued, assert_enqueued_tx, assert_published, refute_enqueued,
 };
 use alkstore::{HOUR, JobState};
-use alkstore_contract_tests::postgres_server::PostgresServer;
 use alkstore_examples::orders::partner::{self, Partner};
 use alkstore_examples::orders::{App, Customer, Order, Shop, http, jobs};
 use alkstore_postgres::{Postgres, PostgresOptions};
 use alkstore_sqlite::{Sqlite, SqliteOptions};
+use alkstore_test_postgres::PostgresServer;
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
 use sqlx::sqlite::SqliteConnectOptions;

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use alkstore_contract_tests::postgres_server::PostgresServer;
+use alkstore_test_postgres::PostgresServer;
 
 /// Runs a program with a fresh folder as its working directory, and returns its output.
 fn output(program: &str, target: &str) -> String {

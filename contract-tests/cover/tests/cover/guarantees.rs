@@ -1,13 +1,12 @@
 //! Checks `GUARANTEES.md` against the `// Guarantees: Q3, Q7` comments on the contract cases.
-#![allow(clippy::unwrap_used, reason = "these are tests")]
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use alkstore_contract_tests::cases;
+use alkstore_contract_tests::{__cover, Erased, cases};
 
-const PAGE: &str = include_str!("../../../GUARANTEES.md");
+const PAGE: &str = include_str!("../../../../docs/GUARANTEES.md");
 
 /// Returns the ids in the first column of the page's tables.
 fn listed_ids() -> impl Iterator<Item = &'static str> {
@@ -29,7 +28,7 @@ fn read_all(path: &Path) -> String {
 
 /// Returns a `(case, id)` pair for each id in a comment. A comment belongs to the next function.
 fn tags() -> Vec<(String, String)> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../contract-tests/src");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../src");
     let mut tags = Vec::new();
     for entry in fs::read_dir(root).unwrap() {
         let path = entry.unwrap().path();
@@ -47,12 +46,19 @@ fn tags() -> Vec<(String, String)> {
 }
 
 #[test]
-fn each_guarantee_is_listed_once_and_has_a_case() {
-    let tested: BTreeSet<_> = tags().into_iter().map(|(_, id)| id).collect();
+fn each_guarantee_is_listed_once_and_has_a_case_in_the_cover() {
+    let cover = BTreeSet::from_iter(__cover::<Erased>().into_iter().map(|(case, _)| case));
+    let in_cover = tags()
+        .into_iter()
+        .filter(|(case, _)| cover.contains(&**case));
+    let tested = BTreeSet::from_iter(in_cover.map(|(_, id)| id));
     let mut ids = BTreeSet::new();
     for id in listed_ids() {
         assert!(ids.insert(id), "{id} is listed twice");
-        assert!(tested.contains(id), "{id} has no case");
+        assert!(
+            tested.contains(id),
+            "mark one of the cases for {id} with `#[cover]`"
+        );
     }
     assert!(!ids.is_empty());
 }
