@@ -33,7 +33,7 @@ jobs:
           - name: drivers
             stages: drivers
           - name: tests
-            stages: tests slow-tests static-matrix no-postgres pooler sessions snapshot crossings clients bank example features newest-postgres sqlite-versions tls
+            stages: cover no-postgres tests pooler sessions snapshot crossings clients bank example features newest-postgres sqlite-versions tls
     steps:
       - uses: actions/checkout@v5
         with:
