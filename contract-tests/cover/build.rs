@@ -16,7 +16,7 @@ fn main() {
     for variable in [FOLDER_VARIABLE, URL_VARIABLE, "PATH"] {
         println!("cargo::rerun-if-env-changed={variable}");
     }
-    if has_postgres() {
+    if var_os("CARGO_CFG_UNIX").is_some() && has_postgres() {
         println!("cargo::rustc-cfg=has_postgres");
     }
 }

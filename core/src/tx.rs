@@ -120,8 +120,8 @@ impl<E: Engine> Store<E> {
     /// the driver's transaction or pooled connection directly. Roll back if an operation fails or
     /// its future is dropped before completing.
     ///
-    /// On SQLite, the commit is detected by the file watcher, like a commit from another process.
-    /// Listeners are therefore woken slightly later than with [`Store::begin_tx`].
+    /// On SQLite, the commit is detected like one from another process. Listeners are therefore woken
+    /// later than with [`Store::begin_tx`]: slightly on Linux, and by up to 25 ms elsewhere.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store, TypedQueue};

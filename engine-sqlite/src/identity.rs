@@ -179,8 +179,8 @@ fn check_files<'f>(files: impl IntoIterator<Item = &'f (PathBuf, FileId)>) -> Sq
 /// Identity of a file. It is read without opening the file: closing any handle of a file would drop
 /// the locks that SQLite holds on it.
 ///
-/// Windows doesn't allow replacing a file that SQLite has open, so there it only has to exist. Its
-/// creation time is no identity: programs can set it, and under Wine every write changes it.
+/// On Windows we only check that the file exists, because it can't be replaced while SQLite has it
+/// open. Creation times are unreliable: programs can set them, and under Wine every write does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct FileId {
     #[cfg(unix)]

@@ -158,7 +158,7 @@ impl SqliteOptions {
     /// default is 5 seconds and the minimum is 1 millisecond.
     ///
     /// Linux detects other processes' commits by watching the database file, or at this interval if
-    /// that fails. Other systems check for them at least every 25 milliseconds.
+    /// that fails. Other systems poll every 25 milliseconds, or at this interval if it is shorter.
     #[doc(alias = "poll_interval")]
     pub fn reread_interval(mut self, interval: Duration) -> Self {
         self.settings.reread_interval = interval.max(Duration::from_millis(1));
@@ -176,7 +176,8 @@ impl SqliteOptions {
     /// Sets the debounce interval for other processes' commits. Defaults to 1 millisecond, and is
     /// capped at [`SqliteOptions::reread_interval`].
     ///
-    /// The first commit in a burst wakes listeners immediately. Later ones are reported together.
+    /// The first commit in a burst wakes listeners as soon as it is detected. Later ones are
+    /// reported together.
     pub fn wake_debounce(mut self, debounce: Duration) -> Self {
         self.settings.wake_debounce = debounce;
         self

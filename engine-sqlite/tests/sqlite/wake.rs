@@ -155,6 +155,18 @@ async fn commits_after_a_checkpoint_wake_receivers() {
 }
 
 #[tokio::test]
+async fn systems_without_file_events_do_not_wait_for_the_reread_interval() {
+    let files = Files::new();
+    let options = SqliteOptions::new().reread_interval(alkstore::HOUR);
+    let here = files.open_with(options.__without_file_events()).await;
+    let mut wakes = here.listen("c").await.expect("a receiver");
+    // Outlast the checks that any watcher makes in its first five seconds.
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    files.open().await.notify("c", "x").await.expect("notified");
+    assert!(woken(&mut wakes).await);
+}
+
+#[tokio::test]
 async fn polls_replace_a_missing_watcher() {
     let files = Files::new();
     let fast = SqliteOptions::new().reread_interval(Duration::from_millis(20));
