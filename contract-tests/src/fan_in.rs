@@ -25,7 +25,7 @@ alkstore_macros::cases! {
     #[needs(FanIns)] a_follow_up_expires_and_is_requeued,
     #[needs(FanIns)] a_fan_in_is_cancelled_with_its_members,
     #[needs(FanIns)] members_cut_their_fan_in_short,
-    #[cover] #[needs(FanIns)] a_cancelled_member_cuts_nothing_short,
+    #[needs(FanIns)] a_cancelled_member_cuts_nothing_short,
     #[needs(FanIns)] a_copied_follow_up_keeps_its_place,
     #[needs(FanIns)] members_and_follow_ups_have_groups_and_delays,
     #[needs(FanIns)] a_drain_follows_members_that_expire,

@@ -16,15 +16,15 @@ use token::*;
 
 alkstore_macros::cases! {
     lock:
-    #[cover] a_lock_has_one_owner_until_it_is_released,
+    a_lock_has_one_owner_until_it_is_released,
     #[cover] a_lock_holds_through_its_deadline_and_lapses_after_it,
     renew_counts_from_now,
     #[cover] #[needs(LeaseCorrection)] a_lock_of_a_clock_ahead_lapses_after_its_ttl,
     a_lapsed_lock_cannot_be_renewed_or_released,
-    #[cover] a_previous_holder_cannot_renew_or_release_the_lock,
+    a_previous_holder_cannot_renew_or_release_the_lock,
     a_released_lock_cannot_be_renewed_or_released_again,
     #[cover] an_owner_that_locks_again_gets_the_same_lock,
-    tokens_grow_with_each_acquisition,
+    #[cover] tokens_grow_with_each_acquisition,
     tokens_grow_across_a_restart,
     a_paused_holder_has_a_lower_token_than_the_next,
     #[cover] a_transaction_can_rely_on_a_lock,

@@ -13,12 +13,12 @@ use send::*;
 
 alkstore_macros::cases! {
     notify:
-    #[cover] a_notify_wakes_receivers_of_its_channel,
-    a_notify_wakes_receivers_in_every_process,
+    a_notify_wakes_receivers_of_its_channel,
+    #[cover] a_notify_wakes_receivers_in_every_process,
     a_receiver_gets_no_earlier_wake,
     a_receiver_gets_wakes_of_its_own_channel_only,
     channels_streams_queues_and_outboxes_of_one_name_are_separate,
-    an_enqueue_wakes_receivers_of_the_queue,
+    #[cover] an_enqueue_wakes_receivers_of_the_queue,
     a_publish_wakes_receivers_of_the_stream,
     reads_saves_and_trims_wake_no_receiver,
     wakes_merge_but_the_last_one_arrives,
@@ -35,7 +35,7 @@ alkstore_macros::cases! {
     a_rolled_back_notify_wakes_no_receiver,
     a_notify_in_an_applications_transaction_wakes_at_the_commit,
     a_refused_notify_wakes_no_receiver,
-    closing_a_store_closes_its_own_receivers_only,
+    #[cover] closing_a_store_closes_its_own_receivers_only,
     a_receiver_can_move_between_tasks,
     losing_the_database_closes_its_receivers,
     a_dropped_listen_does_not_affect_later_ones,

@@ -13,13 +13,13 @@ use crate::{Extension, Harness, model};
 
 alkstore_macros::cases! {
     transfer:
-    a_copy_to_another_engine_and_back_changes_nothing,
+    #[cover] a_copy_to_another_engine_and_back_changes_nothing,
     any_database_can_be_copied,
     #[cover] cron_and_paused_schedules_are_copied_or_refused,
     #[cover] schedules_with_rules_are_copied_or_refused,
     #[cover] notices_of_deaths_are_copied_or_refused,
     numbers_continue_after_a_copy,
-    #[cover] a_copied_claim_lapses_and_its_job_runs_again,
+    a_copied_claim_lapses_and_its_job_runs_again,
     #[cover] only_an_empty_database_is_a_target,
     an_interrupted_copy_can_be_started_again,
     #[cover] an_import_that_is_cut_off_does_not_finish,
