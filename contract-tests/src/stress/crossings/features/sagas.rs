@@ -10,7 +10,7 @@ mod handlers;
 use std::fmt;
 use std::sync::Mutex;
 
-use alkstore::engine::locked;
+use alkstore::engine::{Queues as _, locked};
 use alkstore::{
     CancelOutcome, SECOND, SignalName, SignalOutcome, StepKind, TypedQueue, Waited, Workflow,
 };
@@ -207,7 +207,9 @@ impl Sagas {
                 let record = &mut locked(&self.records)[number];
                 record.is_cancel_requested = true;
                 record.must_be_cancelled |= record.committed_signals < record.script.generations;
-                record.may_end_unstarted |= record.committed_signals == 0;
+                // Only an engine with sagas spares an unstarted job that has signals.
+                record.may_end_unstarted |= record.committed_signals == 0
+                    || outcome == CancelOutcome::Cancelled && !store.engine().has_sagas();
                 record.is_cancelled_unstarted |= outcome == CancelOutcome::Cancelled;
             }
             None => {}
