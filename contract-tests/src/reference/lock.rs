@@ -104,7 +104,7 @@ impl Work<'_> {
         if held && record.owner != owner && !rules.breaks(Fault::LockGivenTwice) {
             // The correction would hide the faults that set a deadline too late.
             if let Some(lease_s) = record.lease_s
-                && rules.fault.is_none()
+                && !matches!(rules.fault, Some(Fault::RelockExtends | Fault::RenewAdds))
             {
                 record.held_until = record.held_until.min(Some(rules.after(lease_s)));
             }
