@@ -21,7 +21,7 @@ alkstore_macros::cases! {
     #[cover] an_enqueue_wakes_receivers_of_the_queue,
     a_publish_wakes_receivers_of_the_stream,
     reads_saves_and_trims_wake_no_receiver,
-    wakes_merge_but_the_last_one_arrives,
+    #[cover] wakes_merge_but_the_last_one_arrives,
     a_wake_is_kept_until_it_is_received,
     #[cover] a_dropped_recv_loses_no_wake,
     #[cover] try_recv_returns_none_a_wake_or_closed,

@@ -165,7 +165,7 @@ alkstore_macros::cases! {
     #[needs(Upkeep)] leases_are_kept_while_transactions_hold_all_connections,
     #[cover] #[needs(Upkeep)] transactions_longer_than_their_lease_run_once,
     #[needs(Upkeep)] a_request_waits_for_one_handler_at_most,
-    #[needs(Upkeep)] a_handler_that_blocks_its_thread_keeps_its_claim_up_to_its_limit,
+    #[cover] #[needs(Upkeep)] a_handler_that_blocks_its_thread_keeps_its_claim_up_to_its_limit,
     #[cover] a_cancelled_handler_that_ignores_its_token_frees_its_slot,
     #[cover] #[needs(Upkeep)] a_job_that_kills_its_process_dies_alone,
     #[needs(AttemptRefunds)] a_long_job_does_not_delay_recovery_from_a_crash,
