@@ -40,6 +40,7 @@ alkstore_macros::cases! {
     a_live_job_is_not_requeued,
     a_requeued_job_keeps_its_key,
     jobs_that_satisfy_a_filter_are_requeued,
+    a_bulk_requeue_keeps_the_order_of_jobs_with_and_without_keys,
     jobs_that_satisfy_a_filter_are_purged,
     a_purged_job_frees_no_key_of_a_later_one,
     dead_messages_of_an_outbox_are_requeued,

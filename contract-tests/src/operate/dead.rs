@@ -213,3 +213,31 @@ pub(super) async fn a_purged_job_frees_no_key_of_a_later_one<H: Harness>(h: &H) 
     assert_eq!(queue.purge_dead(|_| true, 10).await.unwrap(), 1);
     assert_eq!(enqueue().await, EnqueueOutcome::Kept);
 }
+
+// Guarantees: A4
+pub(super) async fn a_bulk_requeue_keeps_the_order_of_jobs_with_and_without_keys<H: Harness>(
+    h: &H,
+) {
+    let store = h.open().await;
+    let queue = queue(&store).typed::<i64>();
+    for number in 1..=7 {
+        let (job, key) = (queue.job(&number), number.to_string());
+        if number % 3 == 1 {
+            job.unique(&key, alkstore::OnConflict::Keep)
+                .send()
+                .await
+                .unwrap();
+        } else {
+            job.send().await.unwrap();
+        }
+    }
+    for claim in queue.claim_batch("w", 9).await.unwrap().into_iter().rev() {
+        assert!(claim.fail(None).await.unwrap());
+    }
+    assert_eq!(queue.requeue_where(|_| true, 9).await.unwrap(), 7);
+    let claims = queue.claim_batch("w", 9).await.unwrap();
+    let numbers = claims
+        .iter()
+        .map(|claim| claim.job().payload_as::<i64>().unwrap());
+    assert_eq!(Vec::from_iter(numbers), [1, 2, 3, 4, 5, 6, 7]);
+}

@@ -67,8 +67,8 @@ impl<E: Engine> Queue<E> {
 
     /// Requeues up to `limit` dead jobs that match `filter`, and returns how many were requeued.
     ///
-    /// See [`Queue::requeue`] for what each job keeps. A job that dies again during the call is not
-    /// requeued a second time.
+    /// See [`Queue::requeue`] for what each job keeps. Jobs are requeued in the order of their ids.
+    /// One that dies again during the call is not requeued a second time.
     ///
     /// # Errors
     ///
@@ -103,17 +103,16 @@ impl<E: Engine> Queue<E> {
                 .await?;
             let is_old = |job: &&Job| job.id < first_new && filter(job);
             let left = usize::try_from(limit - requeued).unwrap_or(usize::MAX);
-            let (unique, plain): (Vec<_>, Vec<_>) = jobs
-                .iter()
-                .filter(is_old)
-                .take(left)
-                .partition(|job| job.unique_key.is_some());
-            let plain: Vec<_> = plain.iter().map(|job| job.id).collect();
-            let mut new = self.requeue_dead(&plain, None).await?.into_ids();
-            for job in unique {
+            let matches = Vec::from_iter(jobs.iter().filter(is_old).take(left));
+            // Only consecutive plain jobs share a transaction. A key conflict would roll back the
+            // whole batch, and `requeue_with` inserts follow-ups first, which would change the order.
+            let is_plain = |job: &Job| job.unique_key.is_none() && job.fan_in.is_none();
+            let batches = matches.chunk_by(|job, next| is_plain(job) && is_plain(next));
+            let mut new = Vec::new();
+            for batch in Vec::from_iter(batches) {
+                let ids = Vec::from_iter(batch.iter().map(|job| job.id));
+                new.extend(self.requeue_dead(&ids, None).await?.into_ids());
                 yield_between_chunks().await;
-                // One transaction each, because a key conflict would roll back the whole batch.
-                new.extend(self.requeue_dead(&[job.id], None).await?.into_ids());
             }
             requeued += new.len() as u64;
             first_new = new.into_iter().fold(first_new, i64::min);
@@ -229,7 +228,8 @@ impl<E: Engine> Queue<E> {
                 (tx.run(async |engine, scope| engine.find_runs(scope, filter).await)).await?;
         }
         let dead = tx.run(async |engine, scope| engine.take_dead(scope, queue, ids).await);
-        let dead = dead.await?;
+        let mut dead = dead.await?;
+        dead.sort_unstable_by_key(|job| job.id);
         let needs_unused_key = restart.is_some_and(|restart| restart.needs_unused_key);
         if needs_unused_key && last_with_key.len() < dead.len() {
             tx.rollback().await?;
