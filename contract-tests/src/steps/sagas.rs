@@ -6,6 +6,7 @@ mod children;
 mod deletions;
 mod repairs;
 mod rollbacks;
+mod timing;
 
 use alkstore::SagaState::{self, InDoubt, Owing, RolledBack};
 
@@ -15,6 +16,7 @@ pub(super) use children::*;
 pub(super) use deletions::*;
 pub(super) use repairs::*;
 pub(super) use rollbacks::*;
+pub(super) use timing::*;
 
 /// Steps log their name when their body runs, and compensations log theirs when they run.
 #[derive(Clone, Copy)]

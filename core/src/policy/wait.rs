@@ -15,7 +15,9 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::engine::{Engine, Job, JobState, LONGEST_WAIT, POLICY_REREAD, Scope, Topic, locked};
+use crate::engine::{
+    Engine, Job, JobState, LONGEST_WAIT, POLICY_REREAD, RunIds, Scope, Topic, locked,
+};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
 use crate::queue::workflow::Workflow;
@@ -223,7 +225,8 @@ impl<E: Engine> Queue<E> {
 }
 
 impl<E: Engine> Workflow<E> {
-    /// Waits up to `timeout` for the workflow to finish or die, like [`Queue::wait`].
+    /// Waits up to `timeout` for the workflow to finish or die, like [`Queue::wait`]. If a key has no
+    /// live or dead job, this returns the result of its [latest](Workflow::latest) kept one.
     ///
     /// # Errors
     ///
@@ -232,7 +235,11 @@ impl<E: Engine> Workflow<E> {
     pub async fn wait(&self, timeout: Duration) -> Result<Waited> {
         let started_at = Instant::now();
         let engine = self.queue.engine_if_open()?;
-        let Some(mut ids) = self.locate(engine, Scope::AutoCommit).await? else {
+        let ids_of = |job: Job| RunIds {
+            run_id: job.run_or_own_id(),
+            job: job.id,
+        };
+        let Some(mut ids) = self.current_or_kept().await?.map(ids_of) else {
             return self
                 .queue
                 .check_keeps_done()

@@ -19,6 +19,7 @@ use crate::engine::{
 use crate::error::Result;
 use crate::faults::Write;
 use crate::saga::children::{DeadChildren, Reached, awaited_joins, forward_request};
+use crate::saga::rules::Phase;
 use crate::tx::{HasConnection, Tx};
 use crate::{name, telemetry};
 
@@ -69,11 +70,13 @@ impl<T> fmt::Debug for SignalName<T> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SignalOutcome {
-    /// The workflow is live, and the signal is stored.
+    /// The workflow is live, and the signal is stored. The workflow may still end without receiving
+    /// it, so keep facts such as payments in your own table too.
     Live,
     /// The workflow is dead or expired. The signal is stored, and is received after a requeue.
     Dead,
-    /// There is no such live or dead workflow. Nothing was stored.
+    /// There is no such live or dead workflow, or it is dead after a
+    /// [rollback](crate::SagaState::RolledBack). Nothing was stored.
     NotFound,
 }
 
@@ -97,7 +100,7 @@ pub enum SignalOutcome {
 /// # async fn example<E: Engine>(trips: Queue<E>, id: i64) -> Result<()> {
 /// let trip = trips.workflow(id);
 /// if trip.signal(PAID, &250).await? == SignalOutcome::NotFound {
-///     println!("the trip is over, so refund the payment");
+///     println!("the trip is over");
 /// }
 /// if let Waited::Live(_) = trip.wait(MINUTE).await? {
 ///     println!("still running after {} steps", trip.steps().await?.len());
@@ -200,13 +203,14 @@ impl<E: Engine> Workflow<E> {
             .await
     }
 
-    /// Returns the workflow's recorded steps in order, or none if the workflow doesn't exist.
+    /// Returns the workflow's recorded steps in order, or none if the workflow doesn't exist. A key
+    /// without a live or dead job finds its [latest](Workflow::latest) kept one.
     ///
     /// # Errors
     ///
     /// See [`Workflow`].
     pub async fn steps(&self) -> Result<Vec<Step>> {
-        match self.get().await? {
+        match self.current_or_kept().await? {
             Some(job) => self.queue.store.steps(&job).await,
             None => Ok(Vec::new()),
         }
@@ -360,6 +364,14 @@ impl<E: Engine> Workflow<E> {
         self.queue.store.cancel_requested_at(run_id).await
     }
 
+    /// Falls back to [`Workflow::latest`], if the engine can find a kept job by its key.
+    pub(crate) async fn current_or_kept(&self) -> Result<Option<Job>> {
+        match self.get().await? {
+            None if self.queue.engine_if_open()?.has_sagas() => self.latest().await,
+            current => Ok(current),
+        }
+    }
+
     pub(crate) async fn locate(
         &self,
         engine: &E,
@@ -427,7 +439,11 @@ impl<E: Engine> Workflow<E> {
                 return Ok(SignalOutcome::Live);
             }
             signal.reaches_dead = true;
-            if engine.send_signal(scope.reborrow(), &signal).await? {
+            // A rolled-back workflow never runs again, so not even a requeue would deliver the signal.
+            let by_id = self.queue.workflow(id);
+            let job = Box::pin(by_id.get_in(engine, scope.reborrow())).await?;
+            let is_rolled_back = job.is_some_and(|job| job.phase() == Phase::RolledBack);
+            if !is_rolled_back && engine.send_signal(scope.reborrow(), &signal).await? {
                 return Ok(SignalOutcome::Dead);
             }
             tried = Some(id);

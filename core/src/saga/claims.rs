@@ -36,20 +36,31 @@ impl<E: Engine> Store<E> {
     pub(crate) async fn screen(&self, job: &Job) -> Result<OnClaim> {
         let engine = self.engine_if_open()?;
         let (run_id, phase) = (job.run_or_own_id(), job.phase());
-        if !phase.hears_requests() || self.cancel_requested_at(run_id).await?.is_none() {
-            return Ok(phase.on_claim(false));
+        if phase != Phase::Plain {
+            let has_request = phase.hears_requests() && self.has_pending_request(run_id).await?;
+            return Ok(phase.on_claim(has_request));
         }
-        if phase == Phase::Plain {
-            // A signal may stand for a payment, which the handler's clean-up must see.
-            let signals = only(engine.count_signals(&[run_id]).await?.into())?;
-            return Ok(if signals == 0 {
-                OnClaim::Cancel
-            } else {
-                OnClaim::Run
-            });
+        if self.cancel_requested_at(run_id).await?.is_none() {
+            return Ok(OnClaim::Run);
         }
-        let outline = engine.outline_run(Scope::AutoCommit, run_id).await?;
-        Ok(phase.on_claim(hears_requests(&outline)))
+        // A signal may stand for a payment, which the handler's clean-up must see.
+        let signals = only(engine.count_signals(&[run_id]).await?.into())?;
+        Ok(if signals == 0 {
+            OnClaim::Cancel
+        } else {
+            OnClaim::Run
+        })
+    }
+
+    /// Returns whether a saga has a request that can still cancel it.
+    pub(crate) async fn has_pending_request(&self, run_id: i64) -> Result<bool> {
+        if self.cancel_requested_at(run_id).await?.is_none() {
+            return Ok(false);
+        }
+        let outline = self
+            .engine_if_open()?
+            .outline_run(Scope::AutoCommit, run_id);
+        Ok(hears_requests(&outline.await?))
     }
 
     /// Screens a job that was claimed without a worker. Returns whether the caller may have it.

@@ -27,6 +27,9 @@ const ROLLED_BACK: &str = "the workflow was rolled back: ";
 pub(crate) enum Cause {
     /// The job ends as cancelled.
     Cancelled,
+    /// `add_compensation` saw the request, and stored nothing. Its encoded job runs too, because the
+    /// effect may have come first, as a payment by signal does.
+    CancelledWhileAdding { step: i64, compensation: Box<[u8]> },
     /// The job dies with this error.
     Failed(String),
 }
@@ -76,8 +79,7 @@ impl<E: Engine> Store<E> {
         let Some(mut job) = job.filter(is_claimed) else {
             return tx.rollback().await.map(|()| false);
         };
-        let cancels = matches!(cause, Cause::Cancelled);
-        tx.roll_back(claim.queue, &job, None, cancels).await?;
+        tx.roll_back(claim.queue, &job, None, Some(cause)).await?;
         if let Cause::Failed(error) = cause {
             // `find_job` doesn't say whether the queue has a policy. If we wrongly assume that it has,
             // the engine only does one needless lookup.
@@ -165,7 +167,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             OnDeletion::Keep => Ok(false),
             OnDeletion::Delete => Ok(true),
             OnDeletion::RollBackFirst => self
-                .roll_back(queue, job, lease_end, false)
+                .roll_back(queue, job, lease_end, None)
                 .await
                 .map(|()| true),
         }
@@ -179,13 +181,14 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         .await
     }
 
-    /// Enqueues a locked job's compensations, the first of them to run after `lease_end`.
+    /// Enqueues a locked job's compensations, the first of them to run after `lease_end`. A deletion
+    /// has no `cause`.
     async fn roll_back(
         &mut self,
         queue: &str,
         job: &Job,
         lease_end: Option<i64>,
-        cancels: bool,
+        cause: Option<&Cause>,
     ) -> Result<()> {
         let cut_off = job.errors.iter().rfind(|error| error.message == EXPIRED);
         let lease_end = lease_end.max(cut_off.map(|error| lease_end_after(job, error.at)));
@@ -198,7 +201,13 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             let owed = (outline.iter().rev())
                 .filter(|step| step.kind == StepKind::Compensation && job.phase().owes())
                 .map(|step| payload::decode(step.value.as_deref().unwrap_or_default()));
-            let owed = owed.collect::<Result<Vec<Compensation>>>()?;
+            let mut owed = owed.collect::<Result<Vec<Compensation>>>()?;
+            // An earlier try at the save may have committed after all.
+            if let Some(Cause::CancelledWhileAdding { step, compensation }) = cause
+                && outline.iter().all(|stored| stored.number != *step)
+            {
+                owed.insert(0, payload::decode(compensation)?);
+            }
 
             let joins = Vec::from_iter(unsettled_joins(&outline));
             let reached =
@@ -214,7 +223,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
                 compensations: &engine.enqueue_jobs(scope.reborrow(), &jobs).await?,
                 joins: &joins,
                 requeued_children: &reached.requeued,
-                cancels,
+                cancels: cause.is_some_and(|cause| !matches!(cause, Cause::Failed(_))),
             };
             engine.roll_back_run(scope, &rollback).await?;
             drop(jobs);

@@ -42,6 +42,21 @@ pub(crate) enum OnClaim {
     Cancel,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StoredPivot {
+    Unfinished,
+    Succeeded,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnCompensation {
+    /// Store it, and enter this phase.
+    Store(Phase),
+    /// Let the handler go on without it.
+    Skip,
+    Refuse,
+}
+
 /// How a handler wants its workflow to end. Ordinary failures and deaths need no decision, because
 /// they change nothing that is owed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,9 +123,16 @@ impl Phase {
         matches!(self, Self::Plain | Self::Owing)
     }
 
-    /// Returns the phase after a new compensation, or `None` if it is refused.
-    pub(crate) fn add_compensation(self) -> Option<Self> {
-        self.hears_requests().then_some(Self::Owing)
+    /// Decides what to do with a compensation that isn't stored yet. If the replay has yet to reach a
+    /// stored pivot, a deploy has added the call, and refusing it would kill the workflow.
+    pub(crate) fn on_compensation(self, upcoming_pivot: Option<StoredPivot>) -> OnCompensation {
+        match (self, upcoming_pivot) {
+            (Self::Plain | Self::Owing, _) => OnCompensation::Store(Self::Owing),
+            (Self::RolledBack, _) | (_, None) => OnCompensation::Refuse,
+            (_, Some(StoredPivot::Succeeded)) => OnCompensation::Skip,
+            // The pivot may yet be refused, and the new step's effect must then be undone too.
+            (_, Some(StoredPivot::Unfinished)) => OnCompensation::Store(Self::InDoubt),
+        }
     }
 
     /// Returns the phase once a new pivot is stored, or `None` if it is refused.

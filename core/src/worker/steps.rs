@@ -64,7 +64,8 @@ pub(crate) async fn execute<E: Engine>(
     // Boxed, because each layer around this future would hold another copy of it.
     let handler = Box::pin(async move { running.run(handler).await });
     let result = attempt::run(tracker, job, handler).await;
-    tracker.finish(job, workflow.replay().verdict(result));
+    let verdict = workflow.replay().verdict(result);
+    tracker.finish(job, workflow.apply_late_request(verdict).await);
 }
 
 /// An attempt's link to its workflow. It is weak, because a handler can keep an `Attempt` forever.

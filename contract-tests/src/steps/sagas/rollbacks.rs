@@ -167,7 +167,9 @@ pub(in crate::steps) async fn a_request_during_a_step_is_seen_by_the_next_call<H
         });
         let drained = runs.drain(&runs.with_undo(worker), NOW).await;
         assert_eq!((drained.cancelled, errors(&drained)), (1, vec![]));
-        assert_eq!(runs.log.all(), Vec::from_iter(owes.then_some("refund")));
+        let release = matches!(next[0], Owe(_)).then_some("release");
+        let expected = release.into_iter().chain(owes.then_some("refund"));
+        assert_eq!(runs.log.all(), Vec::from_iter(expected));
     }
     runs.assert_all_tidy(h).await;
 }
@@ -180,14 +182,9 @@ pub(in crate::steps) async fn only_its_own_refusal_rolls_back_a_pivot<H: Harness
     runs.cancel(id).await;
     runs.play(&[Sleep("new wait"), FailForGood], 2 * DAY).await;
     assert_eq!(runs.state(id).await, (JobState::Dead, Some(InDoubt)));
-    for (script, error) in [
-        (&[Pivot("renamed")] as Script, "already has"),
-        (&[Owe("late")], "has begun"),
-    ] {
-        runs.requeue(id).await;
-        assert_failed(&runs.play(script, NOW).await, &[error]);
-        runs.play(script, HOUR).await;
-    }
+    runs.requeue(id).await;
+    assert_failed(&runs.play(&[Pivot("renamed")], NOW).await, &["already has"]);
+    runs.play(&[Pivot("renamed")], HOUR).await;
     runs.requeue(id).await;
     let script = &[Owe("refund"), Pivot("ship"), Sleep("review"), Do("mail")];
     assert_eq!(runs.done(&runs.deploy(script), 2 * DAY).await, 1);
@@ -327,11 +324,11 @@ pub(in crate::steps) async fn a_saga_can_continue_after_its_pivot<H: Harness>(h:
     ];
     let id = runs.start(script).await;
     runs.play(script, DAY + HOUR).await;
-    // The request waits for the next continuation, which then owes nothing.
+    // The request waits for the next continuation, which only runs its own compensation.
     runs.cancel(id).await;
     assert_eq!(runs.play(script, HOUR).await.cancelled, 0);
     assert_eq!(runs.play(script, DAY).await.cancelled, 1);
-    assert_eq!(runs.log.all(), ["ship"]);
+    assert_eq!(runs.log.all(), ["ship", "refund"]);
     runs.assert_all_tidy(h).await;
 }
 

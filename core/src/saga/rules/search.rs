@@ -7,7 +7,7 @@
 use std::collections::hash_map::{Entry, HashMap};
 use std::collections::{HashSet, VecDeque};
 
-use super::{Deletion, Ending, OnClaim, OnDeletion, OnEnding, Phase};
+use super::{Deletion, Ending, OnClaim, OnCompensation, OnDeletion, OnEnding, Phase, StoredPivot};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Call {
@@ -108,6 +108,15 @@ impl World {
         self.phase = Phase::of(phase.state(), self.begun_pivot.is_some());
     }
 
+    fn upcoming_pivot(self, attempt: Attempt) -> Option<StoredPivot> {
+        let passed = &HANDLERS[attempt.handler][..attempt.position];
+        let pivot = self.begun_pivot.filter(|pivot| !passed.contains(pivot))?;
+        Some(match self.has(pivot) {
+            true => StoredPivot::Succeeded,
+            false => StoredPivot::Unfinished,
+        })
+    }
+
     fn is_request_pending(self) -> bool {
         self.has_request && self.phase.hears_requests()
     }
@@ -138,6 +147,10 @@ impl World {
     }
 
     fn fail(self, moves: &mut Moves) {
+        // Before a death the worker looks for a request, but one can arrive just after that.
+        if self.has_request && self.phase.on_ending(Ending::Cancellation) == OnEnding::RollBack {
+            self.end(Ending::Cancellation, moves);
+        }
         moves.push(("retry", self.end_attempt(Job::Pending)));
         moves.push(("die", self.end_attempt(Job::Dead)));
     }
@@ -212,7 +225,19 @@ impl World {
             None => return self.end(Ending::Success, moves),
         };
         let is_new_saga_step = match call {
-            AddRefund | AddRelease => Some(self.phase.add_compensation()),
+            AddRefund | AddRelease => {
+                match self.phase.on_compensation(self.upcoming_pivot(attempt)) {
+                    OnCompensation::Store(phase) => Some(Some(phase)),
+                    OnCompensation::Refuse => Some(None),
+                    OnCompensation::Skip => {
+                        let skipped = Self {
+                            stored: self.stored,
+                            ..self.advance(attempt, call)
+                        };
+                        return moves.push(("skip", skipped));
+                    }
+                }
+            }
             Pivot | RenamedPivot if self.begun_pivot != Some(call) => {
                 Some(self.phase.begin_pivot())
             }
@@ -221,10 +246,10 @@ impl World {
         match (call, is_new_saga_step) {
             (_, Some(None)) => self.fail(moves),
             (_, Some(_)) if self.is_request_pending() => {
-                moves.push((
-                    "roll back",
-                    self.with(Self::roll_back).end_attempt(Job::Gone),
-                ));
+                let mut ended = self.with(Self::roll_back).end_attempt(Job::Gone);
+                ended.charge.is_compensation_queued |= call == AddRefund;
+                ended.reservation.is_compensation_queued |= call == AddRelease;
+                moves.push(("roll back", ended));
             }
             (AddRefund | AddRelease, Some(Some(phase))) => {
                 let added = self.with(|world| world.set_phase(phase));
@@ -512,6 +537,14 @@ fn workflows_end_when_they_safely_can() {
         OnDeletion::RollBackFirst
     );
     assert_eq!(RolledBack.on_deletion(Deletion::Purge), OnDeletion::Delete);
+    assert_eq!(
+        Committed.on_compensation(Some(StoredPivot::Succeeded)),
+        OnCompensation::Skip
+    );
+    assert_eq!(
+        InDoubt.on_compensation(Some(StoredPivot::Unfinished)),
+        OnCompensation::Store(InDoubt)
+    );
     assert_eq!(Plain.begin_pivot(), Some(Committed));
     assert_eq!(
         (Phase::of(None, true), Phase::of(None, false)),

@@ -31,7 +31,11 @@ impl<S> Attempt<S> {
     /// The effect may never have happened, and the job must then do nothing. Identify the effect by its
     /// [`step_key`](Attempt::step_key).
     ///
-    /// This is a step, so `name` must be distinct, and replays don't store the job again.
+    /// This is a step, so `name` must be distinct, and replays don't store the job again. If a
+    /// cancellation request rolls the workflow back at this call, `job` runs too.
+    ///
+    /// A deploy may add this call before a point of no return that some workflows have begun. They
+    /// skip the call if that step has succeeded, and otherwise store the job.
     ///
     /// # Errors
     ///
@@ -40,7 +44,7 @@ impl<S> Attempt<S> {
     /// - the builder has a delay, an expiry, a group or a unique key, or doesn't have exactly one job;
     /// - its queue wasn't created from the worker's [`Store`](crate::Store) or a clone of it;
     /// - the job's JSON reaches 1 MiB;
-    /// - the point of no return has begun;
+    /// - the call comes after the point of no return;
     /// - the engine doesn't support sagas.
     ///
     /// # Cancel safety

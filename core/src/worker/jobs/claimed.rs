@@ -132,6 +132,11 @@ impl ClaimedJob {
         claim_id(&self.reports.queue, self.key())
     }
 
+    /// Returns whether the job was lost or has expired, or the shutdown grace period has ended.
+    pub(crate) fn is_interrupted(&self) -> bool {
+        self.interrupt.is_cancelled()
+    }
+
     /// Returns the handler's cancellation token.
     pub(crate) fn token(&self) -> StopToken {
         match &self.run_limit {
@@ -154,7 +159,7 @@ impl ClaimedJob {
         self.attempts.store(1, Ordering::Relaxed);
     }
 
-    pub(super) fn is_last_attempt(&self) -> bool {
+    pub(crate) fn is_last_attempt(&self) -> bool {
         self.attempts() >= self.job.max_attempts
     }
 

@@ -17,7 +17,7 @@ use crate::engine::{Step, StepKind, locked};
 use crate::faults::FaultInjector;
 use crate::name;
 use crate::saga::children::unsettled_joins;
-use crate::saga::rules::Phase;
+use crate::saga::rules::{Phase, StoredPivot};
 use crate::worker::Failure;
 pub(super) use halt::Halt;
 pub(crate) use halt::StepError;
@@ -63,6 +63,8 @@ struct State {
     returned_cancellation: Option<Failure>,
     /// Assumes that a compensation or the start of a pivot was stored, unless it is known not to be.
     phase: Phase,
+    /// The name of the pivot, if an earlier attempt has stored it.
+    pivot: Option<String>,
     /// The fan-ins of the joins that may still have live or dead children.
     fan_ins: Vec<i64>,
     /// Dropped when the attempt ends, which wakes any task still waiting in a halted step.
@@ -129,6 +131,16 @@ impl ReplayState {
 
     pub(super) fn set_phase(&self, phase: Phase) {
         locked(&self.state).phase = phase;
+    }
+
+    /// Returns the stored pivot, unless the handler has reached it in this attempt.
+    pub(super) fn upcoming_pivot(&self) -> Option<StoredPivot> {
+        let state = locked(&self.state);
+        let entry = state.names.get(state.pivot.as_ref()?)?;
+        Some(match entry.stored.front()?.ended_at {
+            Some(_) => StoredPivot::Succeeded,
+            None => StoredPivot::Unfinished,
+        })
     }
 
     /// Begins a step, unless another is running.
@@ -207,8 +219,9 @@ impl ReplayState {
         state.is_loaded = true;
         state.has_begun = is_snapshot && !steps.is_empty();
         state.fan_ins.extend(unsettled_joins(&steps));
-        let has_pivot = steps.iter().any(|step| step.kind == StepKind::Pivot);
-        state.phase = Phase::of(state.phase.state(), has_pivot);
+        let pivot = steps.iter().find(|step| step.kind == StepKind::Pivot);
+        state.pivot = pivot.map(|step| step.name.clone());
+        state.phase = Phase::of(state.phase.state(), pivot.is_some());
         for step in steps {
             state.last_number = step.number;
             state.bytes += step.page_bytes();
@@ -381,6 +394,13 @@ impl<'s> StepGuard<'s> {
         let entry = state.name(self.name, self.kind);
         entry.is_used = false;
         entry.stored.push_back(unfinished);
+    }
+
+    /// Finishes the step without storing it.
+    pub(super) fn skip(self) {
+        let state = &mut *locked(&self.replay.state);
+        state.name(self.name, self.kind).is_used = true;
+        state.unfinished.retain(|other| other != self.name);
     }
 
     pub(super) fn open_checkpoint(&self) {

@@ -77,7 +77,7 @@ impl ReplayState {
         match state.halt.clone() {
             Some(Halt::Suspend { duration, .. }) => Ok(Outcome::Snooze(duration)),
             Some(Halt::Shutdown | Halt::Continue(_)) => NOT_RUN,
-            Some(Halt::RollBack(Cause::Cancelled)) => {
+            Some(Halt::RollBack(Cause::Cancelled | Cause::CancelledWhileAdding { .. })) => {
                 Err(Failure::from("the workflow was cancelled").into_cancelled())
             }
             Some(Halt::RollBack(Cause::Failed(error))) => Err(Failure::permanent(error)),
@@ -133,10 +133,14 @@ impl State {
         self.check_cancellation_reached()
     }
 
-    fn verdict_for_failure(&mut self, failure: Failure) -> Verdict {
+    fn verdict_for_failure(&mut self, mut failure: Failure) -> Verdict {
         let returned = self.returned_cancellation.as_ref();
         if returned.is_some_and(|cancellation| failure.passes_on(cancellation)) {
             return Verdict::Cancelled;
+        }
+        // The retry repeats the failed step, so its delay applies even if the handler rewords the error.
+        if let Some(cause) = &self.blocking_failure {
+            failure.after = failure.after.max(cause.after);
         }
         // Adding context turns a permanent failure into an ordinary one with a longer text.
         let wraps = |cause: &Failure| failure.message().contains(cause.message());

@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use super::{Runner as _, WorkflowRunner};
-use crate::engine::{Engine, SavedStep};
+use crate::engine::{Engine, SavedStep, StepKind};
 use crate::operate::restart::{has_cut_off_child, has_live_child};
-use crate::saga::header;
 use crate::saga::rollback::Cause;
-use crate::saga::rules::{Ending, OnEnding, Phase};
-use crate::worker::jobs::claimed::CLAIM_LOST;
+use crate::saga::rules::{Ending, OnCompensation, OnEnding, Phase};
+use crate::saga::{STILL_OWES, header};
+use crate::worker::jobs::claimed::{CLAIM_LOST, Verdict};
 use crate::worker::steps::replay::{Halt, StepError, StepGuard, failure, in_step};
 use crate::worker::{Failure, Outcome};
 
 const TOO_LATE: &str = "the point of no return has begun, so nothing would run this compensation; \
-    add it earlier, and only for new workflows";
+    add it earlier";
 const LIVE_GRANDCHILDREN: &str = "this workflow is a saga's child and still has live children, which could take effect \
     after the parent's compensations; let them finish first, or fail permanently to roll back";
 /// How often a pivot checks whether the lease of a deleted or requeued grandchild has ended.
@@ -27,8 +27,14 @@ impl<E: Engine> WorkflowRunner<E> {
         mut step: StepGuard<'_>,
         value: &[u8],
     ) -> Result<(), StepError> {
-        let Some(phase) = self.replay.phase().add_compensation() else {
-            return Err(failure(step.name, &TOO_LATE).into());
+        let pivot = self.replay.upcoming_pivot();
+        let phase = match self.replay.phase().on_compensation(pivot) {
+            OnCompensation::Store(phase) => phase,
+            OnCompensation::Skip => {
+                step.skip();
+                return Ok(());
+            }
+            OnCompensation::Refuse => return Err(failure(step.name, &TOO_LATE).into()),
         };
         // If the handler drops this future, the step may still be stored. Assume that it was.
         self.replay.set_phase(phase);
@@ -99,6 +105,34 @@ impl<E: Engine> WorkflowRunner<E> {
         failure.into()
     }
 
+    /// Replaces the last attempt's failure with a rollback if a request came during that attempt. A
+    /// dead job has no next claim that would see the request.
+    pub(in crate::worker::steps) async fn apply_late_request(&self, verdict: Verdict) -> Verdict {
+        let has_request = || async {
+            let run_id = self.claimed.job.run_or_own_id();
+            let read = || self.store().has_pending_request(run_id);
+            // After an error, the request stays stored for the next claim.
+            matches!(
+                self.tracker.retry_while_leased(&self.claimed, read).await,
+                Ok(true)
+            )
+        };
+        let has_failed = match &verdict {
+            // A handler whose `Ok` was refused may have shipped in a plain step.
+            Verdict::Returned(Err(failure)) => failure.message() != STILL_OWES,
+            Verdict::Returned(Ok(Outcome::Retry { .. })) => true,
+            _ => false,
+        };
+        let would_roll_back = has_failed
+            && self.claimed.is_last_attempt()
+            && self.replay.phase().on_ending(Ending::Cancellation) == OnEnding::RollBack
+            && !self.claimed.is_interrupted();
+        if would_roll_back && Box::pin(has_request()).await {
+            return Verdict::RolledBack(Cause::Cancelled);
+        }
+        verdict
+    }
+
     /// Saves a step together with the header for `phase`. Halts if that fails or a request is pending.
     async fn save_in_phase(
         &self,
@@ -112,7 +146,16 @@ impl<E: Engine> WorkflowRunner<E> {
         new.headers = headers.as_deref();
         new.changes_job = true;
         match self.save_without_tx(&new).await? {
-            SavedStep::CancelRequested => Err(self.replay.halt(Halt::RollBack(Cause::Cancelled))),
+            SavedStep::CancelRequested => {
+                let cause = match (new.kind, value) {
+                    (StepKind::Compensation, Some(value)) => Cause::CancelledWhileAdding {
+                        step: new.number,
+                        compensation: value.into(),
+                    },
+                    _ => Cause::Cancelled,
+                };
+                Err(self.replay.halt(Halt::RollBack(cause)))
+            }
             SavedStep::ClaimLost => Err(self.end_with(CLAIM_LOST.into())),
             saved => Ok(saved),
         }
