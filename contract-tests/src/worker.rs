@@ -21,6 +21,7 @@ mod panics;
 mod per_commit;
 mod prefetch;
 mod restart;
+mod retry_after;
 mod retry_for;
 mod rules;
 mod setup;
@@ -68,6 +69,7 @@ use panics::*;
 use per_commit::*;
 use prefetch::*;
 use restart::*;
+use retry_after::*;
 use retry_for::*;
 use rules::*;
 use setup::*;
@@ -102,6 +104,7 @@ alkstore_macros::cases! {
     #[cover] a_cancelled_job_cancels_its_attempt,
     #[cover] invalid_workers_are_refused,
     #[cover] a_busy_worker_is_healthy_until_shutdown_begins,
+    #[needs(StartAtEnd)] a_healthy_worker_has_registered_its_new_consumers,
 
     an_expiry_cancels_its_attempt,
     #[needs(Policies)] a_rated_job_is_claimed_when_it_can_start,
@@ -117,6 +120,10 @@ alkstore_macros::cases! {
 
     an_outbox_outlasts_an_outage_of_a_day,
     #[needs(StoppedClock)] retries_last_for_the_given_time_and_then_end,
+    a_short_retry_after_does_not_shorten_retry_for,
+    #[cover] retry_after_delays_jobs_and_events,
+    retry_after_delays_only_the_throttled_job_of_a_batch,
+    #[needs(Sagas)] retry_after_delays_every_kind_of_step,
     #[cover] retry_for_is_stored_as_attempts,
     #[cover] retry_options_that_only_the_worker_has_cause_one_warning,
     #[cover] #[needs(Policies)] a_backlog_keeps_its_limit_and_order_across_instances,
@@ -138,6 +145,7 @@ alkstore_macros::cases! {
     #[needs(Policies)] run_until_idle_forwards_more_than_one_backlog,
     #[needs(ConsumerState)] run_until_idle_tries_a_failing_event_once_per_call,
     run_until_idle_skips_a_consumer_that_runs_elsewhere,
+    #[needs(ConsumerState)] run_until_idle_skips_an_event_that_poisons_its_transaction,
     run_until_idle_does_maintenance_once,
     run_until_idle_shuts_down_as_usual,
 

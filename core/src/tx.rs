@@ -316,8 +316,7 @@ impl<E: Engine> Tx<E> {
     /// # Ok(()) }
     /// ```
     pub async fn commit(self) -> Result<()> {
-        // A savepoint is only open here if its future was leaked.
-        if self.in_doubt || !self.savepoints.is_empty() {
+        if self.is_poisoned() {
             self.inner.rollback().await?;
             return Err(interrupted_error("the transaction was rolled back"));
         }
@@ -339,6 +338,12 @@ impl<E: Engine> Tx<E> {
     #[doc(alias = "set_rollback_only")]
     pub fn poison(&mut self) {
         self.in_doubt = true;
+    }
+
+    /// Returns whether [`Tx::commit`] would roll back.
+    pub(crate) fn is_poisoned(&self) -> bool {
+        // A savepoint is only open here if its future was leaked.
+        self.in_doubt || !self.savepoints.is_empty()
     }
 
     /// Returns `true` if the handler has cancelled one of its own jobs.

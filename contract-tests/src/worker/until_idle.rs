@@ -301,3 +301,24 @@ pub(super) async fn run_until_idle_takes_over_a_consumer<H: Harness>(h: &H) {
     assert_eq!(futures::join!(first, second).1.done, 2);
     assert_eq!(stream.get_offset("c").await.unwrap(), 2);
 }
+
+// Guarantees: K18
+pub(super) async fn run_until_idle_skips_an_event_that_poisons_its_transaction<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let events = store.stream("stream").unwrap().typed::<i64>();
+    events.each(&[1, 2]).send().await.unwrap();
+    let mut calls = Vec::new();
+    for _ in 0..2 {
+        let worker = store.worker("w", ());
+        let worker = worker.handle_tx(skipping(&store, 2), async |tx, _, number| {
+            if number == 1 {
+                // A timeout around a savepoint has the same effect.
+                tx.poison();
+            }
+            Ok(())
+        });
+        let summary = worker.run_until_idle(StopToken::new()).await.unwrap();
+        calls.push((summary.retried, summary.dead, summary.done));
+    }
+    assert_eq!(calls, [(1, 0, 0), (0, 1, 1)]);
+}

@@ -28,7 +28,7 @@ use crate::user_code;
 pub struct Failure {
     error: String,
     kind: Kind,
-    /// The retry delay that an event's handler requested.
+    /// The retry delay that the handler requested, or zero.
     pub(crate) after: Duration,
 }
 
@@ -61,6 +61,8 @@ enum Kind {
     Cancelled,
     /// See [`Failure::not_yet`].
     NotYet,
+    /// A consumer's `Outcome::Retry`, whose delay replaces the backoff.
+    ExactDelay,
 }
 
 impl Failure {
@@ -118,8 +120,47 @@ impl Failure {
         self
     }
 
-    pub(crate) fn not_before(self, after: Duration) -> Self {
-        Self { after, ..self }
+    /// Creates an ordinary failure whose retry comes after `delay` or the usual backoff, whichever is
+    /// longer. Use it to pass on a `Retry-After` header.
+    ///
+    /// Unlike [`Outcome::Retry`](super::Outcome::Retry), it never shortens the backoff, so retries
+    /// last at least as long as [`retry_for`](crate::QueueOpts::retry_for) says. Return it from a job's or
+    /// consumer's handler, or from a step's body. Jobs and steps round the delay up to whole seconds.
+    /// Converting the failure to another error type loses the delay.
+    ///
+    /// As with any failure, the jobs of a batch or shared transaction are first rerun alone, without a
+    /// delay. To avoid that in a batch, return one result per job. A consumer keeps its delay in memory,
+    /// so another instance, a restart or the next `run_until_idle` may retry sooner.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use alkstore::worker::Failure;
+    /// fn throttled(retry_after: Option<&str>) -> Failure {
+    ///     let seconds = retry_after.and_then(|header| header.parse().ok()).unwrap_or(0);
+    ///     Failure::retry_after(Duration::from_secs(seconds).min(alkstore::HOUR), "429 Too Many Requests")
+    /// }
+    /// assert_eq!(throttled(Some("10")).message(), "429 Too Many Requests");
+    /// ```
+    #[doc(alias = "429")]
+    pub fn retry_after(delay: Duration, error: impl Into<Self>) -> Self {
+        Self {
+            kind: Kind::Ordinary,
+            after: delay,
+            ..error.into()
+        }
+    }
+
+    /// Returns the delay given to [`Failure::retry_after`], unless it is zero.
+    pub(crate) fn min_delay(&self) -> Option<Duration> {
+        (self.kind != Kind::ExactDelay && !self.after.is_zero()).then_some(self.after)
+    }
+
+    pub(crate) fn with_exact_delay(self, after: Duration) -> Self {
+        Self {
+            kind: Kind::ExactDelay,
+            after,
+            ..self
+        }
     }
 
     pub(crate) fn is_interrupted(&self) -> bool {
@@ -268,7 +309,7 @@ impl From<Failure> for Box<dyn std::error::Error + Send + Sync> {
     fn from(Failure { error, kind, .. }: Failure) -> Self {
         match kind {
             Kind::Permanent | Kind::Cancelled => Box::new(Boxed { text: error, kind }),
-            Kind::Ordinary | Kind::Interrupted | Kind::NotYet => error.into(),
+            Kind::Ordinary | Kind::Interrupted | Kind::NotYet | Kind::ExactDelay => error.into(),
         }
     }
 }

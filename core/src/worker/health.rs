@@ -29,7 +29,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Unhealthy {
-    /// The worker isn't running yet, or hasn't polled all of its queues once.
+    /// The worker isn't running yet, hasn't registered its `start_at_end` consumers, or hasn't polled
+    /// all of its queues once.
     #[error("the worker is starting")]
     Starting,
     /// The worker is shutting down, or [`Worker::run`](super::Worker::run) has ended.
@@ -63,6 +64,8 @@ enum Phase {
 
 struct Running {
     stop: StopToken,
+    /// Until this is set, a `start_at_end` consumer could skip an event that is published now.
+    is_prepared: bool,
     queues: Vec<Arc<ClaimHealth>>,
     /// Hides the engine's type.
     probe: Box<dyn Fn() -> BoxFuture<'static, Result<(), Unhealthy>> + Send>,
@@ -97,6 +100,9 @@ impl Health {
         let probe = match &*locked(&self.0) {
             Phase::NotStarted => return Err(Unhealthy::Starting),
             Phase::Running(running) if !running.stop.is_cancelled() => {
+                if !running.is_prepared {
+                    return Err(Unhealthy::Starting);
+                }
                 running.queues.iter().try_for_each(|queue| queue.check())?;
                 (running.probe)()
             }
@@ -104,6 +110,12 @@ impl Health {
         };
         let result = timeout(PING_TIMEOUT, probe).await;
         result.unwrap_or_else(|_| Err(Unhealthy::Database("the ping timed out".to_owned())))
+    }
+
+    pub(super) fn set_prepared(&self) {
+        if let Phase::Running(running) = &mut *locked(&self.0) {
+            running.is_prepared = true;
+        }
     }
 
     /// Returns the queue's record, or `None` during a drain.
@@ -144,6 +156,7 @@ impl HealthGuard {
             queues.is_empty() && has_other_writers && !store.engine().batching().inline;
         *locked(&self.0.0) = Phase::Running(Running {
             stop,
+            is_prepared: false,
             queues,
             probe: Box::new(move || Box::pin(probe(store.clone(), tries_write))),
         });

@@ -110,6 +110,7 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
     }
     if !shared.stop.is_cancelled() {
         shared.idle.note_success();
+        shared.health.set_prepared();
     }
     let _progress = shared.reporter.start(&shared.store)?;
     let recorder = Recorder::start(&shared);

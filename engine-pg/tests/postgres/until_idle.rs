@@ -80,3 +80,26 @@ async fn a_deadline_does_not_hide_that_a_consumer_cannot_save() {
     });
     worker.run_until_idle(deadline).await.unwrap_err();
 }
+
+#[tokio::test]
+async fn an_event_whose_commit_always_conflicts_is_skipped() {
+    let database = database();
+    let store = open(&database).await;
+    let events = store.stream("s").unwrap().typed::<i64>();
+    events.each(&[1, 2]).send().await.unwrap();
+    database.sql(
+        "CREATE TABLE seen (n bigint);
+        CREATE FUNCTION conflict() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE serialization_failure; END';
+        CREATE CONSTRAINT TRIGGER conflict AFTER INSERT ON seen INITIALLY DEFERRED
+            FOR EACH ROW WHEN (new.n = 1) EXECUTE FUNCTION conflict()",
+    );
+    let skipped = crate::support::queue(&store, "skipped").typed();
+    let consumer = events.consumer("c").skip_after(2, &skipped);
+    let worker = store.worker("w", ()).handle_tx(consumer, async |tx, _, n| {
+        let insert = sqlx::query("INSERT INTO seen VALUES ($1)").bind(n);
+        insert.execute(tx.connection()).await?;
+        Ok(())
+    });
+    let summary = worker.run_until_idle(StopToken::new()).await.unwrap();
+    assert_eq!((summary.dead, summary.done), (1, 1));
+}

@@ -88,6 +88,10 @@ impl<E: Engine> Instance<'_, E> {
             }
             Ok(Processed::Moved) => {}
             Ok(Processed::NotStarted(error)) => return Err(error),
+            Ok(Processed::NotCommitted(error)) => {
+                self.unbatched_up_to = last;
+                return Err(error);
+            }
             Ok(Processed::Postponed(time)) => {
                 self.unbatched_up_to = last;
                 self.requested_delay = time;
@@ -103,7 +107,7 @@ impl<E: Engine> Instance<'_, E> {
                     "a batch failed, retrying its events one by one"
                 );
                 self.unbatched_up_to = last;
-                self.requested_delay = failure.after;
+                self.request_delay(&failure);
                 // Without a delay, the single retries report the event that is to blame at once.
                 if !failure.after.is_zero() {
                     let error = format!("events {offset} to {last}: {}", failure.message());

@@ -85,7 +85,7 @@ pub(super) async fn advance<E: Engine>(
     Ok(None)
 }
 
-/// The results of a chunk that don't count as a failed attempt.
+/// The results of a chunk, other than an ordinary failure.
 pub(crate) enum Processed {
     Committed {
         /// Events left unprocessed because the batch had to commit early.
@@ -97,6 +97,9 @@ pub(crate) enum Processed {
     Postponed(Duration),
     /// A database error that the handler can't have caused.
     NotStarted(Error),
+    /// A commit that failed transiently in `run_until_idle`. It uses an attempt, because the handler may
+    /// cause it every time. It may also be an outage, so the worker must not stop and report success.
+    NotCommitted(Error),
 }
 
 /// [`process`] or [`process_batch`] with its handler, type-erased.
@@ -333,7 +336,7 @@ impl<'p, E: Engine> Commit<'p, E> {
     ) -> Result<Processed, Failure> {
         let result = match outcome {
             Outcome::Done => return self.commit(last, left).await,
-            Outcome::Retry { error, after } => Err(Failure::from(error).not_before(after)),
+            Outcome::Retry { error, after } => Err(Failure::from(error).with_exact_delay(after)),
             Outcome::Fail { error } => Err(error.into()),
             Outcome::Snooze(time) => Ok(Processed::Postponed(time)),
         };
@@ -366,10 +369,10 @@ impl<'p, E: Engine> Commit<'p, E> {
             tx.save_offset_tx(self.part.stream.name(), &self.part.consumer, last)
                 .await?;
         }
+        let may_be_outage = self.shared.idle.is_enabled() && !tx.is_poisoned();
         match tx.commit().await {
-            // `run_until_idle` would take a failed attempt as a reason to stop, and report success.
-            Err(error) if error.is_transient() && self.shared.idle.is_enabled() => {
-                Ok(Processed::NotStarted(error))
+            Err(error) if error.is_transient() && may_be_outage => {
+                Ok(Processed::NotCommitted(error))
             }
             result => Ok(result.map(|()| committed)?),
         }

@@ -12,7 +12,7 @@ use super::{Instance, SkippedEvent};
 use crate::engine::{Engine, JobSettings, TxOwner};
 use crate::error::Result;
 use crate::options::EnqueueOpts;
-use crate::worker::failure::catch_panic;
+use crate::worker::failure::{Failure, catch_panic};
 use crate::worker::summary::End;
 use crate::{payload, telemetry};
 
@@ -115,26 +115,47 @@ impl<E: Engine> Instance<'_, E> {
                 self.warn(&error, offset, attempt);
                 End::Retried
             }
-            Err(failure) => {
-                self.count.fail();
-                self.requested_delay = failure.after;
-                self.stores_attempt = true;
-                let error = failure.message();
-                let max = part.rules.max_attempts;
-                shared.record_failure(part.stream.name(), offset, attempt, error);
-                self.report_failure(offset, error).await;
-                if max.is_some_and(|max| attempt >= i64::from(max) || failure.is_permanent()) {
-                    return self
-                        .give_up(chunk, error.to_owned(), started_at)
-                        .await
-                        .map(Some);
-                }
-                self.warn(error, offset, attempt);
-                End::Retried
+            Ok(Processed::NotCommitted(error)) => {
+                let failed = self.fail(chunk, Failure::from(&error), started_at);
+                return Box::pin(failed).await?.map(Some).ok_or(error);
             }
+            Err(failure) => return self.fail(chunk, failure, started_at).await,
         };
         self.record(end, started_at);
         self.refund_attempt().await.map(|()| None)
+    }
+
+    /// Counts a failed attempt. Returns `None` if the chunk should be retried.
+    async fn fail(
+        &mut self,
+        chunk: &Chunk,
+        failure: Failure,
+        started_at: Instant,
+    ) -> Result<Option<Handled>> {
+        self.count.fail();
+        self.request_delay(&failure);
+        self.stores_attempt = true;
+        let (offset, attempt) = (chunk.event.offset, self.count.ended);
+        let error = failure.message();
+        let stream = self.part.stream.name();
+        self.shared.record_failure(stream, offset, attempt, error);
+        self.report_failure(offset, error).await;
+        let max = self.part.rules.max_attempts;
+        if max.is_some_and(|max| attempt >= i64::from(max) || failure.is_permanent()) {
+            let handled = self.give_up(chunk, error.to_owned(), started_at);
+            return handled.await.map(Some);
+        }
+        self.warn(error, offset, attempt);
+        self.record(End::Retried, started_at);
+        Ok(None)
+    }
+
+    /// Applies the delay that a failure asks for, if any.
+    pub(super) fn request_delay(&mut self, failure: &Failure) {
+        self.requested_delay = match failure.min_delay() {
+            Some(delay) => delay.max(self.backoff.pause()),
+            None => failure.after,
+        };
     }
 
     /// Waits out the delay that a batch's handler requested. Returns `false` if the consumer should

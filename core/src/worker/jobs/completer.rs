@@ -25,6 +25,7 @@ use crate::engine::{self, EXPIRED, Engine, RunEnd, Settlement, only};
 use crate::error::Result;
 use crate::error::storable;
 use crate::faults::Write;
+use crate::options::backoff;
 use crate::queue::handle::after_failure;
 use crate::saga::rollback::Cause;
 use crate::worker::catch_engine_panic;
@@ -110,7 +111,7 @@ async fn write_verdict<E: Engine>(tracker: &Tracker<E>, job: Arc<ClaimedJob>, ve
         verdict,
         Verdict::Returned(Ok(Outcome::Done))
             | Verdict::Cancelled
-            | Verdict::RolledBack(Cause::Cancelled)
+            | Verdict::RolledBack(Cause::Cancelled | Cause::CancelledWhileAdding { .. })
     ) {
         count_unconsumed(&tracker.shared, from_ref(&job)).await;
     } else {
@@ -212,7 +213,7 @@ async fn write_result<E: Engine>(
     });
 
     let dead = (Dead { error }, End::Dead, Some(Report::Dead));
-    let retry = |delay| match after_failure(job, attempts, error, delay) {
+    let retry = |delay| match after_failure(job, attempts, error, Some(delay)) {
         Dead { .. } => dead,
         _ if has_expired => dead,
         retry => (retry, End::Retried, Some(Report::Retried)),
@@ -223,7 +224,7 @@ async fn write_result<E: Engine>(
             let delay = shared.store.seconds_for(*after);
             (Release { delay }, End::Snoozed, None)
         }
-        Ok(Outcome::Retry { after, .. }) => retry(Some(shared.store.seconds_for(*after))),
+        Ok(Outcome::Retry { after, .. }) => retry(shared.store.seconds_for(*after)),
         Ok(Outcome::Fail { .. }) => dead,
         Err(failure) if failure.is_permanent() => dead,
         Err(failure) if failure.is_interrupted() => {
@@ -232,7 +233,10 @@ async fn write_result<E: Engine>(
         }
         // Shutdown cancelled the handler's token, so the failure isn't the job's fault.
         Err(_) if shared.cancel.is_cancelled() => (Release { delay: 0 }, End::Released, None),
-        Err(_) => retry(None),
+        Err(failure) => {
+            let usual = backoff::delay(job.backoff_base_s, job.backoff_max_s, attempts);
+            retry(usual.max(shared.store.seconds_for(failure.after)))
+        }
     };
 
     if failure.is_some() {

@@ -48,7 +48,8 @@ impl<E: Engine> WorkflowRunner<E> {
             return Err(self.end_with(in_step(name, failure.message().into())));
         }
         let mut failed = FailedTries::new(step.failed_tries.saturating_add(1), &failure);
-        let delay = retry.delay_after(&failed);
+        let requested = self.store().seconds_for(failure.after);
+        let delay = retry.delay_after(&failed).map(|usual| usual.max(requested));
         failed.is_cancellable =
             delay.is_some() && (retry.is_cancellable || self.replay.phase().owes());
         let streak = step
