@@ -13,7 +13,7 @@ use runtimes::*;
 use wait::*;
 
 alkstore_macros::cases! {
-    batch:
+    batch in crate::run::sendable:
     #[cover] a_stopped_runtime_blocks_no_other_call,
     calls_on_many_short_lived_runtimes_end,
     a_runtime_shut_down_in_the_background_does_not_affect_others,

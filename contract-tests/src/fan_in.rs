@@ -14,7 +14,7 @@ use ends::*;
 use follow_ups::*;
 
 alkstore_macros::cases! {
-    fan_in:
+    fan_in in crate::run::sendable:
     #[cover] #[needs(FanIns)] each_way_to_end_tells_the_fan_in,
     #[needs(FanIns)] a_fan_in_without_members_is_ready_at_once,
     #[cover] #[needs(FanIns)] the_first_end_of_a_member_is_final,

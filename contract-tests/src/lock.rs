@@ -15,7 +15,7 @@ use renewing::*;
 use token::*;
 
 alkstore_macros::cases! {
-    lock:
+    lock in crate::run::sendable:
     a_lock_has_one_owner_until_it_is_released,
     #[cover] a_lock_holds_through_its_deadline_and_lapses_after_it,
     renew_counts_from_now,

@@ -7,7 +7,7 @@ use refusal::*;
 use unusual::*;
 
 alkstore_macros::cases! {
-    name:
+    name in crate::run::sendable:
     #[cover] invalid_shared_names_are_refused_by_every_method,
     invalid_shared_names_are_refused_by_a_transaction,
     invalid_shared_names_are_refused_by_an_applications_transaction,

@@ -12,7 +12,7 @@ use receiver::*;
 use send::*;
 
 alkstore_macros::cases! {
-    notify:
+    notify in crate::run::sendable:
     a_notify_wakes_receivers_of_its_channel,
     #[cover] a_notify_wakes_receivers_in_every_process,
     a_receiver_gets_no_earlier_wake,

@@ -17,7 +17,7 @@ use pause::*;
 use stats::*;
 
 alkstore_macros::cases! {
-    operate:
+    operate in crate::run::sendable:
     #[needs(DeathNotices)] each_death_leaves_one_notice,
     #[needs(DeathNotices)] the_notice_of_the_deepest_payload_can_be_decoded,
     #[needs(DeathNotices)] notices_last_from_the_first_start_to_their_deletion,

@@ -15,7 +15,7 @@ use heartbeat::*;
 use isolation::*;
 
 alkstore_macros::cases! {
-    outbox:
+    outbox in crate::run::sendable:
     an_empty_outbox_delivers_nothing,
     a_successful_delivery_completes_the_message,
     #[cover] a_failed_delivery_is_retried_later,

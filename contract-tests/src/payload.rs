@@ -16,7 +16,7 @@ use limits::*;
 use refusal::*;
 
 alkstore_macros::cases! {
-    payload:
+    payload in crate::run::sendable:
     #[cover] events_store_the_bytes_of_serde_json,
     jobs_store_the_bytes_of_serde_json,
     messages_store_the_bytes_of_serde_json,

@@ -25,7 +25,7 @@ use results::*;
 use stored::*;
 
 alkstore_macros::cases! {
-    policy:
+    policy in crate::run::sendable:
     #[cover] #[needs(Policies)] a_group_opens_its_jobs_in_order,
     #[needs(Policies)] a_retried_job_keeps_its_place,
     #[needs(Policies)] a_delayed_job_joins_when_it_is_ready,

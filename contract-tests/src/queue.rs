@@ -46,7 +46,7 @@ use unique::*;
 use wake::*;
 
 alkstore_macros::cases! {
-    queue:
+    queue in crate::run::sendable:
     #[cover] a_job_is_pending_then_processing_then_deleted,
     #[cover] ids_grow_and_are_never_reused,
     #[cover] a_batch_keeps_the_order_of_its_payloads,

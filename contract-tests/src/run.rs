@@ -7,6 +7,8 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
+#[cfg(not(clippy))]
+use {futures::future::LocalBoxFuture, send_wrapper::SendWrapper};
 
 use crate::Harness;
 
@@ -50,6 +52,21 @@ pub fn run_on<H: Harness>(
     // Dropping the runtime would wait for all tasks that the case has left.
     runtime.shutdown_timeout(Duration::from_secs(1));
     outcome.unwrap_or_else(|panic| resume_unwind(panic));
+}
+
+/// Makes a case's future `Send` without a proof, which for all cases takes the compiler half a
+/// minute. [`run_on`] polls a case on the thread that created it.
+#[cfg(not(clippy))]
+pub(crate) fn sendable<'h>(
+    case: impl Future<Output = ()> + 'h,
+) -> SendWrapper<LocalBoxFuture<'h, ()>> {
+    SendWrapper::new(Box::pin(case))
+}
+
+/// Clippy does make the proofs, which show that the library's futures are `Send` on any engine.
+#[cfg(clippy)]
+pub(crate) fn sendable<F: Future + Send>(case: F) -> F {
+    case
 }
 
 /// Creates a runtime whose threads have the name of the test, so that panics in them show it.

@@ -31,7 +31,7 @@ use register::*;
 use stop::*;
 
 alkstore_macros::cases! {
-    scheduler:
+    scheduler in crate::run::sendable:
     valid_specs_are_accepted,
     #[cover] invalid_specs_are_refused,
     schedule_names_and_queues_are_shared_names,

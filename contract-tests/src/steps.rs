@@ -58,7 +58,7 @@ use tries::*;
 use waits::*;
 
 alkstore_macros::cases! {
-    steps:
+    steps in crate::run::sendable:
     #[cover] #[needs(Runs, StoppedClock)] a_step_that_has_ended_is_not_run_again,
     #[cover] #[needs(Runs, StoppedClock)] a_step_commits_with_its_effects,
     #[needs(Runs, StoppedClock)] a_lost_claim_stores_no_step,

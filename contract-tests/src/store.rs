@@ -19,7 +19,7 @@ use restart::*;
 use validation::*;
 
 alkstore_macros::cases! {
-    store:
+    store in crate::run::sendable:
     #[cover] a_store_and_its_handles_can_be_shared_between_threads,
     clones_share_one_store,
     stores_on_one_database_share_its_data,

@@ -26,7 +26,7 @@ use subscribe::*;
 use trim::*;
 
 alkstore_macros::cases! {
-    stream:
+    stream in crate::run::sendable:
     #[cover] offsets_count_from_one_in_each_stream,
     #[cover] an_event_has_the_published_values,
     a_key_is_stored_as_it_is_given,

@@ -12,7 +12,7 @@ use crate::support::{offsets, read_all};
 use crate::{Extension, Harness, model};
 
 alkstore_macros::cases! {
-    transfer:
+    transfer in crate::run::sendable:
     #[cover] a_copy_to_another_engine_and_back_changes_nothing,
     any_database_can_be_copied,
     #[cover] cron_and_paused_schedules_are_copied_or_refused,

@@ -33,7 +33,7 @@ use waiting::*;
 use write::*;
 
 alkstore_macros::cases! {
-    tx:
+    tx in crate::run::sendable:
     #[cover] commit_keeps_everything,
     #[cover] rollback_leaves_nothing,
     #[cover] drop_leaves_nothing,

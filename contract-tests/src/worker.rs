@@ -84,7 +84,7 @@ use until_idle::*;
 use upkeep::*;
 
 alkstore_macros::cases! {
-    worker:
+    worker in crate::run::sendable:
     #[cover] a_worker_runs_all_jobs,
     #[cover] a_handler_decides_about_its_job,
     a_failed_handler_does_not_affect_other_jobs,

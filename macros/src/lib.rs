@@ -86,6 +86,8 @@ pub fn facade(arguments: TokenStream, item: TokenStream) -> TokenStream {
 /// variants of `crate::Extension`. `#[cover]` adds a case to the *cover*, a quick subset that has
 /// at least one case for every guarantee.
 ///
+/// With `lock in crate::wrap:` in place of `lock:`, each case's future passes through that function.
+///
 /// The macro generates:
 ///
 /// - `CASES`, a constant with all the case names;

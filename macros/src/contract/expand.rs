@@ -14,7 +14,11 @@ use super::parse::{
 /// Generates a public wrapper for each listed case. A case that is not listed stays private, so the
 /// compiler reports it as unused.
 pub(super) fn cases(list: &CaseList) -> TokenStream {
-    let CaseList { mechanism, cases } = list;
+    let CaseList {
+        wrapper,
+        mechanism,
+        cases,
+    } = list;
     let names = Vec::from_iter(cases.iter().map(|case| &case.name));
     let paths = names.iter().map(|name| case_path(mechanism, name));
     let cover = cases
@@ -24,6 +28,10 @@ pub(super) fn cases(list: &CaseList) -> TokenStream {
             let path = case_path(mechanism, name);
             quote! { (#path, cases::#name) }
         });
+    let calls = names.iter().map(|name| match wrapper {
+        Some(wrapper) => quote! { #wrapper(super::#name(harness)) },
+        None => quote! { super::#name(harness) },
+    });
     let guards = cases.iter().map(|Case { needs, .. }| {
         quote! {#(
             if crate::Extension::#needs.skips(harness) {
@@ -44,7 +52,7 @@ pub(super) fn cases(list: &CaseList) -> TokenStream {
             #(
                 pub fn #names<H: crate::Harness>(harness: &H) -> #future {
                     #guards
-                    ::std::boxed::Box::pin(super::#names(harness))
+                    ::std::boxed::Box::pin(#calls)
                 }
             )*
         }

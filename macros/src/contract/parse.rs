@@ -24,6 +24,8 @@ mod keyword {
 
 /// `queue: a_case, another_case`
 pub(super) struct CaseList {
+    /// The function in `queue in crate::wrap: …`, through which each case's future passes.
+    pub(super) wrapper: Option<Path>,
     pub(super) mechanism: Ident,
     pub(super) cases: Vec<Case>,
 }
@@ -77,9 +79,14 @@ impl Parse for Extensions {
 impl Parse for CaseList {
     fn parse(input: ParseStream) -> Result<Self> {
         let mechanism = input.parse()?;
+        let wrapper = input.parse::<Option<Token![in]>>()?;
+        let wrapper = wrapper
+            .map(|_| input.call(Path::parse_mod_style))
+            .transpose()?;
         input.parse::<Token![:]>()?;
         let cases = Punctuated::<Case, Token![,]>::parse_terminated(input)?;
         Ok(Self {
+            wrapper,
             mechanism,
             cases: cases.into_iter().collect(),
         })
@@ -320,7 +327,9 @@ impl MechanismTests {
         if !self.is_boxed() {
             return;
         }
-        let CaseList { mechanism, cases } = &self.list;
+        let CaseList {
+            mechanism, cases, ..
+        } = &self.list;
         for Skip { case, .. } in &self.skips {
             if cases.iter().any(|listed| listed.name == *case) {
                 continue;
