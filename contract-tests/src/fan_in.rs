@@ -30,7 +30,7 @@ alkstore_macros::cases! {
     #[needs(FanIns)] members_and_follow_ups_have_groups_and_delays,
     #[needs(FanIns)] a_drain_follows_members_that_expire,
     #[cover] a_fan_in_is_stored_wholly_or_not_at_all,
-    fan_ins_are_copied_or_refused,
+    #[cover] fan_ins_are_copied_or_refused,
 }
 
 /// A store with the queues of the members and of the follow-ups. Jobs have one attempt.

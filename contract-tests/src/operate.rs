@@ -24,7 +24,7 @@ alkstore_macros::cases! {
     #[cover] #[needs(DeathNotices)] a_notice_shares_the_commit_of_its_death,
     #[needs(DeathNotices)] a_worker_handles_each_death_once,
     #[cover] #[needs(DeathNotices)] a_drain_handles_the_deaths_that_it_causes,
-    senseless_deaths_are_refused,
+    #[cover] senseless_deaths_are_refused,
     #[cover] a_paused_queue_hands_out_nothing,
     a_paused_queue_has_no_next_job,
     a_resumed_queue_wakes_its_workers,

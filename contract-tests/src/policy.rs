@@ -52,7 +52,7 @@ alkstore_macros::cases! {
     #[needs(GroupRates, Policies)] many_rated_groups_and_jobs_hide_no_other,
     #[cover] #[needs(GroupRates, Policies)] a_changed_group_rate_strands_no_job,
     #[needs(GroupRates, StoppedClock)] workers_follow_the_rates_of_groups,
-    a_group_rate_is_stored_or_refused,
+    #[cover] a_group_rate_is_stored_or_refused,
     #[cover] #[needs(Policies)] acks_keep_done_jobs,
     #[needs(Policies)] a_handler_sets_the_output,
     #[cover] #[needs(Policies)] wait_answers_with_the_end_of_a_job,
