@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
-#[cfg(not(clippy))]
+#[cfg(all(feature = "__quick-build", not(clippy)))]
 use {futures::future::LocalBoxFuture, send_wrapper::SendWrapper};
 
 use crate::Harness;
@@ -54,17 +54,17 @@ pub fn run_on<H: Harness>(
     outcome.unwrap_or_else(|panic| resume_unwind(panic));
 }
 
-/// Makes a case's future `Send` without a proof, which for all cases takes the compiler half a
-/// minute. [`run_on`] polls a case on the thread that created it.
-#[cfg(not(clippy))]
+/// Skips the compiler's `Send` check, which takes half a minute for all cases. The future panics if
+/// another thread polls or drops it, which [`run_on`] never does.
+#[cfg(all(feature = "__quick-build", not(clippy)))]
 pub(crate) fn sendable<'h>(
     case: impl Future<Output = ()> + 'h,
 ) -> SendWrapper<LocalBoxFuture<'h, ()>> {
     SendWrapper::new(Box::pin(case))
 }
 
-/// Clippy does make the proofs, which show that the library's futures are `Send` on any engine.
-#[cfg(clippy)]
+/// Requires `Send`, so that Clippy checks that the library's futures are `Send` on any engine.
+#[cfg(any(not(feature = "__quick-build"), clippy))]
 pub(crate) fn sendable<F: Future + Send>(case: F) -> F {
     case
 }
