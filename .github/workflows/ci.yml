@@ -13,7 +13,7 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 env:
-  # Pinned, because lints, compiler messages and rustdoc's JSON format change between versions.
+  # Pinned, because compiler messages and the drivers' lints change between versions. `checks` installs its own toolchain.
   RUSTUP_TOOLCHAIN: 1.95.0
 
 jobs:

@@ -23,11 +23,11 @@ fn main() {
 
 fn has_postgres() -> bool {
     // If a variable is wrong, the tests should fail and say so.
-    if var_os(URL_VARIABLE).is_some() {
-        return true;
-    }
     if let Some(folder) = var_os(FOLDER_VARIABLE) {
         return folder != "none";
+    }
+    if var_os(URL_VARIABLE).is_some() {
+        return true;
     }
     let found = Binaries::find();
     match &found {
