@@ -176,7 +176,7 @@ struct Instance<'w, E: Engine> {
     /// Number of handler and database failures at this offset, used to throttle warnings.
     failures: u64,
     backoff: Backoff,
-    /// Delay that the handler requested with `Snooze` or `Retry`.
+    /// Delay that the handler requested with `Snooze`, `Retry` or `Failure::retry_after`.
     requested_delay: Duration,
 }
 

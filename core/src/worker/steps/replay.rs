@@ -53,6 +53,8 @@ struct State {
     last_number: i64,
     bytes: usize,
     halt: Option<Halt>,
+    /// Whether the handler has tried to complete or continue the workflow, even if that was refused.
+    has_reported_success: bool,
     /// Whether a step is stored as failed.
     has_failed_step: bool,
     /// Why the first unfinished step last failed.
@@ -200,9 +202,13 @@ impl ReplayState {
     }
 
     pub(super) fn check_can_continue(&self) -> Result<(), String> {
-        let state = &*locked(&self.state);
+        let state = &mut *locked(&self.state);
         state.check_can_succeed()?;
         self.check_not_blocked(state, None)
+    }
+
+    pub(super) fn has_reported_success(&self) -> bool {
+        locked(&self.state).has_reported_success
     }
 
     pub(super) fn is_loaded(&self) -> bool {

@@ -73,7 +73,7 @@ impl ReplayState {
             result = handler => result,
             () = self.halted.notified() => None,
         };
-        let state = &*locked(&self.state);
+        let state = &mut *locked(&self.state);
         match state.halt.clone() {
             Some(Halt::Suspend { duration, .. }) => Ok(Outcome::Snooze(duration)),
             Some(Halt::Shutdown | Halt::Continue(_)) => NOT_RUN,
@@ -126,7 +126,8 @@ impl ReplayState {
 
 impl State {
     /// Fails if the workflow must not be acked or continued.
-    pub(super) fn check_can_succeed(&self) -> Result<(), String> {
+    pub(super) fn check_can_succeed(&mut self) -> Result<(), String> {
+        self.has_reported_success = true;
         if self.phase.on_ending(Ending::Success) != OnEnding::Accept {
             return Err(STILL_OWES.to_owned());
         }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use super::{Runner as _, WorkflowRunner};
 use crate::engine::{Engine, SavedStep, StepKind};
 use crate::operate::restart::{has_cut_off_child, has_live_child};
+use crate::saga::header;
 use crate::saga::rollback::Cause;
 use crate::saga::rules::{Ending, OnCompensation, OnEnding, Phase};
-use crate::saga::{STILL_OWES, header};
 use crate::worker::jobs::claimed::{CLAIM_LOST, Verdict};
 use crate::worker::steps::replay::{Halt, StepError, StepGuard, failure, in_step};
 use crate::worker::{Failure, Outcome};
@@ -111,19 +111,19 @@ impl<E: Engine> WorkflowRunner<E> {
         let has_request = || async {
             let run_id = self.claimed.job.run_or_own_id();
             let read = || self.store().has_pending_request(run_id);
-            // After an error, the request stays stored for the next claim.
+            // If the read fails, the job dies, and the request takes effect after a requeue.
             matches!(
                 self.tracker.retry_while_leased(&self.claimed, read).await,
                 Ok(true)
             )
         };
-        let has_failed = match &verdict {
-            // A handler whose `Ok` was refused may have shipped in a plain step.
-            Verdict::Returned(Err(failure)) => failure.message() != STILL_OWES,
-            Verdict::Returned(Ok(Outcome::Retry { .. })) => true,
-            _ => false,
-        };
+        let has_failed = matches!(
+            verdict,
+            Verdict::Returned(Err(_) | Ok(Outcome::Retry { .. }))
+        );
         let would_roll_back = has_failed
+            // Such a handler may have shipped in a plain step.
+            && !self.replay.has_reported_success()
             && self.claimed.is_last_attempt()
             && self.replay.phase().on_ending(Ending::Cancellation) == OnEnding::RollBack
             && !self.claimed.is_interrupted();
