@@ -35,7 +35,10 @@ pub(super) async fn a_batch_waits_until_it_is_full_or_its_time_is_up<H: Harness>
     assert_eq!(calls.first(h, 1).await, [[1, 2, 3]]);
     let attempts = async || queue.get_job(last).await.unwrap().unwrap().attempts;
     eventually(h, async || (attempts().await == 1).then_some(())).await;
-    assert_eq!(running.stop(h).await.released, 1);
+    let released = running.stop(h).await.released;
+    // A claim that is in flight at shutdown can take the released job, which is then released again.
+    let job = queue.get_job(last).await.unwrap().unwrap();
+    assert_eq!((job.attempts, job.claims), (0, released.cast_signed()));
     let (begun, running) = (Instant::now(), start(brief));
     assert_eq!(calls.first(h, 2).await[1], [4]);
     assert!(begun.elapsed() >= brief);
