@@ -38,6 +38,7 @@ mod why;
 
 use std::process::ExitCode;
 
+use alkstore::BoxedStore;
 use clap::Parser as _;
 
 use crate::Result;
@@ -75,49 +76,61 @@ async fn execute(arguments: Arguments) -> Result<u8> {
         _ => {}
     }
     let store = open::existing(&database, database.url()?).await?;
-    let status = match arguments.command {
-        Command::Stats { watch } => stats::stats(&store, watch, &output).await,
-        Command::Queues => stats::queues(&store, &output).await,
-        Command::Schedules => schedules::list(&store, &output).await,
+    let status = execute_on(&store, arguments.command, &output).await;
+    store.close().await;
+    status
+}
+
+/// Runs a command line on an open store, and returns its exit status and standard output. Our tests
+/// use this for a store with a test clock, which another process can't share.
+pub async fn run_on(store: &BoxedStore, words: &[&str]) -> Result<(u8, String)> {
+    let arguments = Arguments::try_parse_from(words)?;
+    let output = Output::new(arguments.json);
+    let run = Box::pin(execute_on(store, arguments.command, &output));
+    let (status, printed) = terminal::capture(run).await;
+    Ok((status?, printed))
+}
+
+async fn execute_on(store: &BoxedStore, command: Command, output: &Output) -> Result<u8> {
+    match command {
+        Command::Stats { watch } => stats::stats(store, watch, output).await,
+        Command::Queues => stats::queues(store, output).await,
+        Command::Schedules => schedules::list(store, output).await,
         Command::Schedule { name, action } => {
-            schedules::schedule(&store, &name, action.map(Into::into), &output).await
+            schedules::schedule(store, &name, action.map(Into::into), output).await
         }
-        Command::Enqueue(new) => produce::enqueue(&store, &new, &output).await,
-        Command::Publish(new) => produce::publish(&store, &new, &output).await,
-        Command::Signal(new) => signal::signal(&store, &new, &output).await,
-        Command::Policy(rules) => policy::policy(&store, &rules, &output).await,
-        Command::Locks => stats::locks(&store, &output).await,
-        Command::Jobs(list) if list.by_error => {
-            error_groups::by_error(&store, &list, &output).await
-        }
-        Command::Jobs(list) => jobs::jobs(&store, &list, &output).await,
-        Command::Job(address) => jobs::job(&store, &address, &output).await,
-        Command::Why { job, queue } => why::why(&store, queue.as_deref(), &job, &output).await,
+        Command::Enqueue(new) => produce::enqueue(store, &new, output).await,
+        Command::Publish(new) => produce::publish(store, &new, output).await,
+        Command::Signal(new) => signal::signal(store, &new, output).await,
+        Command::Policy(rules) => policy::policy(store, &rules, output).await,
+        Command::Locks => stats::locks(store, output).await,
+        Command::Jobs(list) if list.by_error => error_groups::by_error(store, &list, output).await,
+        Command::Jobs(list) => jobs::jobs(store, &list, output).await,
+        Command::Job(address) => jobs::job(store, &address, output).await,
+        Command::Why { job, queue } => why::why(store, queue.as_deref(), &job, output).await,
         Command::RequestCancel(request) => {
-            request_cancel::request_cancel(&store, &request, &output).await
+            request_cancel::request_cancel(store, &request, output).await
         }
-        Command::Requeue(selection) => change::requeue(&store, &selection, &output).await,
-        Command::Purge(selection) => change::purge(&store, &selection, &output).await,
-        Command::Cancel(request) => cancel::cancel(&store, &request, &output).await,
-        Command::RunNow(request) => run_now::run_now(&store, &request, &output).await,
-        Command::Restart(request) => restart::restart(&store, &request, &output).await,
-        Command::Pause { queue } => change::pause(&store, &queue, &output).await,
-        Command::Resume { queue } => change::resume(&store, &queue, &output).await,
-        Command::Deaths { delete } => deaths::deaths(&store, delete.as_deref(), &output).await,
+        Command::Requeue(selection) => change::requeue(store, &selection, output).await,
+        Command::Purge(selection) => change::purge(store, &selection, output).await,
+        Command::Cancel(request) => cancel::cancel(store, &request, output).await,
+        Command::RunNow(request) => run_now::run_now(store, &request, output).await,
+        Command::Restart(request) => restart::restart(store, &request, output).await,
+        Command::Pause { queue } => change::pause(store, &queue, output).await,
+        Command::Resume { queue } => change::resume(store, &queue, output).await,
+        Command::Deaths { delete } => deaths::deaths(store, delete.as_deref(), output).await,
         Command::FanIns {
             cancel: Some(id),
             yes,
             ..
-        } => fan_ins::cancel(&store, id, yes, &output).await,
-        Command::FanIns { after, .. } => fan_ins::list(&store, after, &output).await,
-        Command::Consumers { stream } => streams::consumers(&store, stream, &output).await,
-        Command::Tail(tail) => streams::tail(&store, &tail, &output).await,
-        Command::Rewind(rewind) => streams::rewind(&store, &rewind, &output).await,
-        Command::Doctor => doctor::doctor(&store, &output).await,
-        Command::Export => export::export(&store).await,
-        Command::Serve(serve) => serve::serve(&store, serve).await,
+        } => fan_ins::cancel(store, id, yes, output).await,
+        Command::FanIns { after, .. } => fan_ins::list(store, after, output).await,
+        Command::Consumers { stream } => streams::consumers(store, stream, output).await,
+        Command::Tail(tail) => streams::tail(store, &tail, output).await,
+        Command::Rewind(rewind) => streams::rewind(store, &rewind, output).await,
+        Command::Doctor => doctor::doctor(store, output).await,
+        Command::Export => export::export(store).await,
+        Command::Serve(serve) => serve::serve(store, serve).await,
         Command::Migrate(_) | Command::Copy(_) | Command::Import(_) => Ok(SUCCESS),
-    };
-    store.close().await;
-    status
+    }
 }

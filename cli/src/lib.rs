@@ -31,6 +31,8 @@ mod commands;
 
 pub use alkstore_dashboard::serve;
 pub use commands::run;
+#[doc(hidden)]
+pub use commands::run_on as __run_on;
 
 use alkstore_dashboard::{
     children, doctor, fan_ins, jobs, label, outages, output, payload, policy, privacy, repair,

@@ -2,6 +2,7 @@
 
 mod escape;
 
+use std::cell::RefCell;
 use std::io::{self, ErrorKind, Write as _, stdout};
 
 use alkstore::Job;
@@ -77,8 +78,19 @@ impl Output {
     }
 }
 
+tokio::task_local! {
+    static CAPTURED: RefCell<String>;
+}
+
+/// Returns what a command prints, instead of writing it to stdout.
+pub(crate) async fn capture<T>(command: impl Future<Output = T>) -> (T, String) {
+    let run = async { (command.await, CAPTURED.with(RefCell::take)) };
+    CAPTURED.scope(RefCell::default(), run).await
+}
+
 pub(crate) fn print(line: &str) -> Result<()> {
-    Ok(writeln!(stdout().lock(), "{line}")?)
+    let captured = CAPTURED.try_with(|text| text.borrow_mut().extend([line, "\n"]));
+    Ok(captured.or_else(|_| writeln!(stdout().lock(), "{line}"))?)
 }
 
 /// Formats warnings to follow a preview's last line.
