@@ -52,6 +52,8 @@ pub enum ExtensionGroup {
     Diagnosis,
     /// Consumers that start at the end of their stream. Also needs `Streams`.
     Consumers,
+    /// Backoffs that hold up neither groups nor rollbacks. Also needs `Diagnosis`.
+    Retries,
 }
 
 /// An optional part of the contract. Its cases run only if [`Harness::has`] returns `true` for it.
@@ -229,6 +231,12 @@ pub enum Extension {
     ///
     /// Without it, a new consumer with `start_at_end` reports an error and receives nothing.
     StartAtEnd,
+    /// A backoff can free its group, and a cancellation request ends a saga's backoff. These cases also
+    /// need everything that [`Extension::Outages`] does.
+    ///
+    /// Without it, policies reject `free_group_on_retry`, a rollback waits for the next retry, and
+    /// only dead workflows can be restarted.
+    LongRetries,
 }
 
 impl Extension {

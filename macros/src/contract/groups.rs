@@ -7,7 +7,7 @@ use quote::{format_ident, quote};
 
 /// A released group never gains a member, because the engines that list it would start to fail.
 #[rustfmt::skip]
-const GROUPS: [(&str, &[&str]); 13] = [
+const GROUPS: [(&str, &[&str]); 14] = [
     ("Workers", &["Upkeep", "LeaseCorrection", "BoundedClaims", "FreeSlots", "StoppedClock"]),
     ("Jobs", &["CancelInTx", "Debounce", "DeathNotices"]),
     ("Streams", &["ConsumerState", "StagedEvents", "Rewind"]),
@@ -24,6 +24,7 @@ const GROUPS: [(&str, &[&str]); 13] = [
     ("Compensation", &["Sagas"]),
     ("Diagnosis", &["Outages"]),
     ("Consumers", &["StartAtEnd"]),
+    ("Retries", &["LongRetries"]),
 ];
 
 /// Returns the members if `name` is a group, and otherwise `name` itself.
