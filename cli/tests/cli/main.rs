@@ -13,6 +13,7 @@
     reason = "a test fails with a panic, in its helpers too"
 )]
 
+mod advice;
 mod bloat;
 mod browser;
 mod bulk_cancel;

@@ -48,7 +48,7 @@ fn with_dead_mail(ids: Range<i64>) -> Target {
     target
 }
 
-async fn submit(site: &Router, path: &str, fields: &[(&str, &str)]) -> Response {
+pub(crate) async fn submit(site: &Router, path: &str, fields: &[(&str, &str)]) -> Response {
     let form = form_urlencoded::Serializer::new(String::new())
         .extend_pairs(fields)
         .finish();
@@ -56,7 +56,7 @@ async fn submit(site: &Router, path: &str, fields: &[(&str, &str)]) -> Response 
     send(site, request.body(Body::from(form)).expect("a request")).await
 }
 
-fn location(response: &Response) -> String {
+pub(crate) fn location(response: &Response) -> String {
     let url = response.headers()["location"].to_str().expect("a URL");
     url.strip_prefix('.').expect("a relative URL").to_owned()
 }
