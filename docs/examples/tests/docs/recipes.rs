@@ -1,4 +1,4 @@
-//! The workflow recipes of the guide. Each file has a recipe, followed by its crash tests.
+//! The workflow recipes of the guide. Most files have a recipe, followed by its crash tests.
 
 // The recipes are formatted for the page, where rustfmt would spread each step over four lines.
 #[rustfmt::skip]
@@ -17,6 +17,7 @@ mod new_code;
 mod polling;
 #[rustfmt::skip]
 mod saga;
+mod signals;
 #[rustfmt::skip]
 mod subscription;
 mod support;
@@ -27,6 +28,8 @@ fn the_page_shows_the_tested_code() {
         include_str!("recipes/saga.rs"),
         include_str!("recipes/approval.rs"),
         include_str!("recipes/cancellation.rs"),
+        include_str!("recipes/payment.rs"),
+        include_str!("recipes/mailbox.rs"),
         include_str!("recipes/subscription.rs"),
         include_str!("recipes/cart.rs"),
         include_str!("recipes/polling.rs"),

@@ -1,0 +1,198 @@
+//! Every payment ships or is refunded, once.
+
+use std::collections::BTreeSet;
+
+use alkstore::testing::{Clock, Effects};
+use alkstore::worker::{Failure, Worker};
+use alkstore::{DAY, HOUR, JobState, MINUTE, OnConflict, Policy, QueueOpts, StopToken, Store};
+
+use super::payment::{Shop, TABLE, checkout};
+use super::{Api, Database, Db, explorer};
+use crate::recipes::signals::processes::{as_worker, kill_workers_during, short_leases};
+
+async fn open(database: &Database, clock: &Clock, effects: Effects) -> Result<Shop, Failure> {
+    let shop = Shop {
+        store: database.reset(clock).await?,
+        api: Api::new(effects),
+        opts: QueueOpts::default(),
+    };
+    let keep = Policy::default().keep_done(1000 * DAY);
+    shop.queue("refunds")?.set_policy(keep).await?;
+    Ok(shop)
+}
+
+fn worker(shop: &Shop) -> Result<Worker<Db, Shop>, Failure> {
+    Ok(shop
+        .worker()?
+        .handle(shop.queue("orders")?.slots(4), checkout))
+}
+
+async fn place(shop: &Shop, order: &str) -> Result<i64, Failure> {
+    let (orders, payload) = (shop.queue("orders")?, order.to_owned());
+    Ok(orders
+        .job(&payload)
+        .unique(order, OnConflict::Keep)
+        .send()
+        .await?
+        .id)
+}
+
+/// The provider's idempotency would hide a second job, until it forgets the key.
+async fn assert_one_job_per_refund(shop: &Shop) -> Result<(), Failure> {
+    let queue = shop.queue("refunds")?;
+    let mut page = queue.jobs(JobState::Done, None, 500).await?;
+    let mut jobs = page.jobs.len();
+    while page.next.is_some() {
+        page = queue.jobs(JobState::Done, page.next, 500).await?;
+        jobs += page.jobs.len();
+    }
+    let requests = shop.api.requests();
+    let refunds = requests.iter().filter(|path| path.starts_with("/refund/"));
+    assert_eq!(jobs, refunds.count());
+    Ok(())
+}
+
+async fn explore(
+    set_up: impl AsyncFn(&mut Shop) -> Result<(), Failure>,
+    expected: &str,
+) -> Result<(), Failure> {
+    let database = Database::with_tables(TABLE).await?;
+    let explored = explorer().explore(
+        async |clock, effects| {
+            let mut shop = open(&database, &clock, effects).await?;
+            set_up(&mut shop).await?;
+            Ok((shop.store.clone(), shop))
+        },
+        |store, shop| {
+            let shop = Shop {
+                store: store.clone(),
+                ..shop.clone()
+            };
+            // Like a provider, this job repeats the webhook until it gets a response.
+            let webhooks = shop.queue("webhooks")?.slots(1);
+            Ok(worker(&shop)?.handle(webhooks, async |attempt, payment| {
+                attempt.state.webhook("tea", payment).await
+            }))
+        },
+        async |_, shop| {
+            shop.api.assert_effects(&[expected]);
+            assert_one_job_per_refund(shop).await
+        },
+    );
+    Ok(explored.await.map(drop)?)
+}
+
+#[tokio::test]
+async fn a_paid_order_ships_despite_any_crash() -> Result<(), Failure> {
+    let set_up = async |shop: &mut Shop| {
+        place(shop, "tea").await?;
+        shop.queue("webhooks")?
+            .job(&"a".to_owned())
+            .delay(HOUR)
+            .send()
+            .await?;
+        Ok(())
+    };
+    explore(set_up, "/ship/tea").await
+}
+
+#[tokio::test]
+async fn a_failed_order_is_refunded_despite_any_crash() -> Result<(), Failure> {
+    let set_up = async |shop: &mut Shop| {
+        shop.api.refused = Some("/ship/tea");
+        place(shop, "tea").await?;
+        shop.webhook("tea", "a".into()).await
+    };
+    explore(set_up, "/refund/a").await
+}
+
+#[tokio::test]
+async fn a_payment_without_an_order_is_refunded_despite_any_crash() -> Result<(), Failure> {
+    explore(
+        async |shop| shop.webhook("tea", "a".into()).await,
+        "/refund/a",
+    )
+    .await
+}
+
+#[tokio::test]
+async fn only_payments_that_did_not_ship_are_refunded() -> Result<(), Failure> {
+    let (database, clock) = (Database::with_tables(TABLE).await?, Clock::stopped());
+    let shop = open(&database, &clock, Effects::default()).await?;
+    place(&shop, "tea").await?;
+    for payment in ["first", "first", "second"] {
+        shop.webhook("tea", payment.into()).await?;
+    }
+    worker(&shop)?.drain_for(&clock, DAY).await?;
+
+    // This order reuses the key, and has no worker until its payment has been settled.
+    place(&shop, "tea").await?;
+    shop.webhook("tea", "third".into()).await?;
+    shop.worker()?.drain_for(&clock, DAY).await?;
+    worker(&shop)?.drain_for(&clock, DAY).await?;
+
+    shop.api
+        .assert_effects(&["/ship/tea", "/refund/second", "/refund/third"]);
+    assert_one_job_per_refund(&shop).await
+}
+
+#[tokio::test]
+async fn killed_workers_ship_or_refund_every_payment_once() -> Result<(), Failure> {
+    let opts = short_leases();
+    if let Some((url, api)) = as_worker() {
+        let store = Store::open(&url).await?;
+        worker(&Shop { store, api, opts })?
+            .run(StopToken::new())
+            .await?;
+        return Ok(());
+    }
+    let (database, clock) = (Database::with_tables(TABLE).await?, Clock::new());
+    let shop = Shop {
+        opts,
+        ..open(&database, &clock, Effects::default()).await?
+    };
+    let (orders, settlements) = (shop.queue("orders")?, shop.queue("settlements")?);
+    let mut placed = Vec::new();
+
+    let traffic = async |round: usize| {
+        placed.push((place(&shop, &round.to_string()).await?, BTreeSet::new()));
+        for _ in 0..3 {
+            let order = round.saturating_sub(fastrand::usize(..3));
+            let (id, payments) = &mut placed[order];
+            match fastrand::u8(..10) {
+                0 => _ = orders.workflow(*id).request_cancel().await?,
+                1 => _ = orders.cancel_running(*id).await?,
+                2 => {
+                    // Lets `settle` race with the workflows.
+                    for job in settlements.jobs(JobState::Pending, None, 100).await?.jobs {
+                        settlements.run_now(job.id).await?;
+                    }
+                }
+                _ => {
+                    // With two ids per order, webhooks repeat and some customers pay twice.
+                    let payment = format!("{order}-{}", fastrand::u8(..2));
+                    payments.insert(payment.clone());
+                    shop.webhook(&order.to_string(), payment).await?;
+                }
+            }
+        }
+        Ok(())
+    };
+    kill_workers_during(module_path!(), &database.url(), &shop.api, traffic).await?;
+    for _ in 0..3 {
+        worker(&shop)?.drain_for(&clock, MINUTE).await?;
+        clock.advance(2 * DAY);
+    }
+
+    let requests = shop.api.requests();
+    let count = |path: String| requests.iter().filter(|other| **other == path).count();
+    for (order, (_, payments)) in placed.iter().enumerate() {
+        let kept = payments
+            .iter()
+            .filter(|id| count(format!("/refund/{id}")) == 0);
+        let shipped = count(format!("/ship/{order}"));
+        assert!(shipped <= 1, "order {order} shipped twice");
+        assert_eq!(kept.count(), shipped, "order {order}: {payments:?}");
+    }
+    assert_one_job_per_refund(&shop).await
+}
