@@ -69,6 +69,7 @@
 //! - **Sagas** (which need repairs and cancelling in a transaction): [`Queues::has_sagas`],
 //!   [`Queues::outline_run`], [`Queues::find_runs`], [`Queues::lock_run`],
 //!   [`Queues::roll_back_run`], [`Queues::drop_rerun`].
+//! - **Long retries** (which need sagas and outages): [`Queues::has_long_retries`].
 //! - **Commands** for other drivers (which need workflows): [`Queues::apply_statement`].
 //! - **Savepoints**: [`Transaction::savepoint`].
 //! - **Recovery next to a long job** (which needs repairs): [`Queues::refund_attempt`].

@@ -2,7 +2,7 @@
 
 pub(crate) mod wait;
 
-use crate::engine::policy::Policy;
+use crate::engine::policy::{LACKS_LONG_RETRIES, Policy};
 use crate::engine::run::LACKS_RUN_CONTROL;
 use crate::engine::{Engine, HeldGroup};
 use crate::error::{Error, Result};
@@ -20,8 +20,8 @@ impl<E: Engine> Queue<E> {
     ///
     /// # Errors
     ///
-    /// - [`Error::InvalidArgument`] if a number is less than 1, a burst is set without a rate, or
-    ///   `hold_on_dead` is set without a group limit.
+    /// - [`Error::InvalidArgument`] if a number is less than 1, a burst is set without a rate, an option
+    ///   for groups is set without a group limit, or `free_group_on_retry` is set with `hold_on_dead`.
     /// - [`Error::Database`] if the database call fails, or the engine doesn't support policies or
     ///   one of the rules.
     ///
@@ -41,6 +41,12 @@ impl<E: Engine> Queue<E> {
             return Err(Error::database(
                 "setting a policy failed",
                 LACKS_RUN_CONTROL,
+            ));
+        }
+        if policy.free_group_on_retry && !self.engine_if_open()?.has_long_retries() {
+            return Err(Error::database(
+                "setting a policy failed",
+                LACKS_LONG_RETRIES,
             ));
         }
         if policy.group_rate.is_some() && !self.engine_if_open()?.has_group_rates() {

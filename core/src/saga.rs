@@ -22,6 +22,7 @@ pub(crate) mod header;
 pub(crate) mod rollback;
 pub(crate) mod rules;
 
-/// The error for an ack or a continuation of a workflow that owes.
+/// The error for an ack or a continuation of a workflow that owes. It must contain
+/// [`JobError::REFUSED_SUCCESS`](crate::JobError::REFUSED_SUCCESS).
 pub(crate) const STILL_OWES: &str = "the workflow has stored compensations, so it can only succeed after `point_of_no_return`; \
     call that in a `handle` handler, with an empty body if no step is irreversible";

@@ -132,9 +132,25 @@ pub(crate) fn unconsumed_signals(queue: &str, workflow: i64, signals: u64) {
         signals,
         "a workflow finished with unconsumed signals"
     );
+    count_unconsumed_signals(queue, signals);
+}
+
+pub(crate) fn signals_before_rerun(queue: &str, workflow: i64, signals: u64) {
+    tracing::debug!(
+        queue,
+        workflow,
+        signals,
+        "a workflow finished with unconsumed signals, and runs again"
+    );
+    count_unconsumed_signals(queue, signals);
+}
+
+fn count_unconsumed_signals(queue: &str, signals: u64) {
     #[cfg(feature = "metrics")]
     metrics::counter!("alkstore_unconsumed_signals_total", "destination" => queue.to_owned())
         .increment(signals);
+    #[cfg(not(feature = "metrics"))]
+    let _ = (queue, signals);
 }
 
 fn record(name: &'static str, destination: &str, time: Duration) {

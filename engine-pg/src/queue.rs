@@ -338,6 +338,10 @@ impl Queues for Postgres {
         self.read_signal_counts(run_ids).await
     }
 
+    fn has_long_retries(&self) -> bool {
+        true
+    }
+
     fn has_sagas(&self) -> bool {
         true
     }

@@ -506,6 +506,10 @@ impl Queues for Sqlite {
         self.database().read("reading signals", count).await
     }
 
+    fn has_long_retries(&self) -> bool {
+        true
+    }
+
     fn has_sagas(&self) -> bool {
         true
     }

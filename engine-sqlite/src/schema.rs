@@ -39,6 +39,7 @@ const MIGRATIONS: &[&str] = &[
     include_str!("schema/migrations/19_workflow_control.sql"),
     include_str!("schema/migrations/20_sagas.sql"),
     include_str!("schema/migrations/21_consumer_failures.sql"),
+    include_str!("schema/migrations/22_long_retries.sql"),
 ];
 
 /// The result of all migrations. Installing it takes a fifth of the time of replaying them, which

@@ -17,6 +17,9 @@ pub fn show(policy: &Policy) -> String {
             .free_group_on_wait
             .then(|| "free-group-on-wait".to_owned()),
         policy
+            .free_group_on_retry
+            .then(|| "free-group-on-retry".to_owned()),
+        policy
             .resume_priority
             .map(|priority| format!("resume-priority {priority}")),
         policy

@@ -37,6 +37,9 @@ pub(crate) struct Rules {
     /// Let a group's next job start while a workflow sleeps or waits
     #[arg(long)]
     free_group_on_wait: bool,
+    /// Let a group's next job start while a job backs off or is snoozed, which gives up the group's order
+    #[arg(long)]
+    free_group_on_retry: bool,
     /// Raise a workflow's priority to at least this value when it suspends
     #[arg(long, value_name = "N")]
     resume_priority: Option<i64>,
@@ -57,6 +60,7 @@ enum Rule {
     GroupRate,
     HoldOnDead,
     FreeGroupOnWait,
+    FreeGroupOnRetry,
     ResumePriority,
     KeepDone,
     All,
@@ -92,10 +96,12 @@ impl Rules {
                     policy.group_limit = None;
                     policy.hold_on_dead = false;
                     policy.free_group_on_wait = false;
+                    policy.free_group_on_retry = false;
                 }
                 Rule::GroupRate => policy.group_rate = None,
                 Rule::HoldOnDead => policy.hold_on_dead = false,
                 Rule::FreeGroupOnWait => policy.free_group_on_wait = false,
+                Rule::FreeGroupOnRetry => policy.free_group_on_retry = false,
                 Rule::ResumePriority => policy.resume_priority = None,
                 Rule::KeepDone => policy.keep_done_s = None,
                 Rule::All => policy = Policy::default(),
@@ -106,6 +112,7 @@ impl Rules {
         policy.group_limit = self.group_limit.or(policy.group_limit);
         policy.hold_on_dead |= self.hold_on_dead;
         policy.free_group_on_wait |= self.free_group_on_wait;
+        policy.free_group_on_retry |= self.free_group_on_retry;
         policy.resume_priority = self.resume_priority.or(policy.resume_priority);
         if let Some((claims, period)) = self.rate {
             policy = policy.rate(claims, period);

@@ -62,7 +62,10 @@ impl Harness for ReferenceHarness {
 
     fn has(&self, extension: Extension) -> bool {
         // This also makes it the engine on which the suite checks that sagas are refused.
-        !matches!(extension, Extension::Sagas | Extension::Outages)
+        !matches!(
+            extension,
+            Extension::Sagas | Extension::Outages | Extension::LongRetries
+        )
     }
 
     fn advance(&self, seconds: i64) {

@@ -103,3 +103,6 @@ pub(crate) fn lacks_policies(context: &'static str) -> Error {
         "the engine lacks policies, see `Queues::has_policies`",
     )
 }
+
+pub(crate) const LACKS_LONG_RETRIES: &str =
+    "the engine lacks `free_group_on_retry`, see `Queues::has_long_retries`";

@@ -725,6 +725,23 @@ pub trait Queues: Backend {
         false
     }
 
+    /// Returns `true` if the engine follows these rules, which matter when jobs are retried for days.
+    ///
+    /// **Optional** (long retries). The default returns `false`.
+    ///
+    /// - Under [`free_group_on_retry`](crate::Policy::free_group_on_retry()), a grouped job becomes a delayed, waiting
+    ///   job if it is retried or released with a delay, or suspended at a [`Retry`](super::StepKind::Retry).
+    ///   A by-key consumer's policy never has that option.
+    /// - [`Queues::request_cancel`] makes an unclaimed job due if it is [`Owing`](crate::SagaState::Owing) and
+    ///   the request is pending, even if it repeats an earlier request.
+    /// - [`RunFilter::OwingPastRetention`] leaves out the jobs whose error history contains
+    ///   [`JobError::REFUSED_SUCCESS`](super::JobError::REFUSED_SUCCESS).
+    /// - [`Operate::forget_steps`](super::Operate::forget_steps) also works for a live job that is neither claimed
+    ///   nor suspended, after [`Queues::lock_run`].
+    fn has_long_retries(&self) -> bool {
+        false
+    }
+
     /// Returns a workflow's joins, compensations, pivot and cancelled wait, in order and from one
     /// snapshot.
     ///

@@ -166,9 +166,9 @@ impl<E: Engine> Queue<E> {
             let matches = Vec::from_iter(page.jobs.iter().filter(|job| filter(job)).take(left));
             let mut ids = Vec::new();
             for job in matches {
-                let release =
-                    self.store()
-                        .release_dead(self.shared_name(), job.id, Deletion::Purge);
+                let release = self
+                    .store()
+                    .release_dead(self.shared_name(), job.id, |_| Deletion::Purge);
                 if !job.phase().owes() || Box::pin(release).await? {
                     ids.push(job.id);
                 }

@@ -4,6 +4,7 @@
 //! gives the job a new id. So a plan stays accurate for as long as the dead job exists. A purge may roll
 //! the workflow back meanwhile, but the restarted job then ends without running.
 
+pub(super) mod live;
 mod retry;
 mod risks;
 
@@ -16,7 +17,7 @@ use crate::queue::Queue;
 use crate::queue::workflow::Workflow;
 use crate::saga::children::hears_requests;
 pub use risks::RestartRisk;
-use risks::{Children, children, compensation, has_effects, kept_compensations};
+use risks::{Children, children, compensation, has_effects, kept_compensations, replaced_signal};
 pub(crate) use risks::{has_cut_off_child, has_live_child};
 
 /// Identifies a stored step. Converts from a name or a [number](Step::number).
@@ -44,7 +45,8 @@ impl From<i64> for StepRef<'_> {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RestartError {
-    /// The workflow doesn't exist, isn't dead, or was requeued after the restart was planned.
+    /// The workflow doesn't exist, is live and isn't replaying this step's failure, or was requeued or
+    /// claimed after the restart was planned.
     #[error("there is no such dead workflow")]
     NotDead,
     /// No stored step has this name or number. A step that failed is usually not stored.
@@ -107,6 +109,9 @@ impl<E: Engine> Workflow<E> {
     ///
     /// [Compensations](crate::worker::Attempt::add_compensation) are never forgotten.
     ///
+    /// An unclaimed workflow that is still retrying can be restarted too, but only from its last stored step, and
+    /// only if that step failed or timed out. Its retries would just replay that result.
+    ///
     /// Prefer a handle by id. Without `keep_done`, a key finds the latest dead workflow even if a later one
     /// has succeeded.
     ///
@@ -131,14 +136,20 @@ impl<E: Engine> Workflow<E> {
         if !self.queue.engine_if_open()?.has_repairs() {
             return Err(lacks_repairs());
         }
-        let Some(job) = self.get().await?.filter(|job| job.state == JobState::Dead) else {
+        let restarts_live = self.queue.engine_if_open()?.has_long_retries();
+        let is_stuck =
+            |job: &Job| job.state == JobState::Dead || restarts_live && live::is_retrying(job);
+        let Some(job) = self.get().await?.filter(is_stuck) else {
             return Ok(Err(RestartError::NotDead));
         };
         let mut steps = self.queue.store().steps(&job).await?;
-        let first = match position(&steps, from.into()) {
-            Ok(first) => first,
-            Err(error) => return Ok(Err(error)),
+        let first = match (position(&steps, from.into()), job.state) {
+            (Ok(first), JobState::Dead) => first,
+            (Err(error), JobState::Dead) => return Ok(Err(error)),
+            (Ok(first), _) if live::may_forget(&steps[first..]) => first,
+            _ => return Ok(Err(RestartError::NotDead)),
         };
+        let signal_risk = replaced_signal(&job, &steps, first);
         let mut forgotten = steps.split_off(first);
         forgotten.retain(|step| step.kind != StepKind::Compensation);
         let pivot = forgotten.iter().find(|step| step.kind == StepKind::Pivot);
@@ -163,10 +174,11 @@ impl<E: Engine> Workflow<E> {
             accepts_risks: false,
             returns_signals: true,
         };
-        let risks = match restart.check().await? {
+        let mut risks = match restart.check().await? {
             Ok(risks) => risks,
             Err(error) => return Ok(Err(error)),
         };
+        risks.extend(signal_risk);
         let only_retries =
             risks.is_empty() && retry::is_plain(&self.queue, &restart.job, &restart.steps).await?;
         Ok(Ok(Restart {
@@ -178,7 +190,7 @@ impl<E: Engine> Workflow<E> {
 }
 
 impl<E: Engine> Restart<E> {
-    /// Returns the dead job.
+    /// Returns the job, as it was when the plan was made.
     #[must_use]
     pub fn job(&self) -> &Job {
         &self.job
@@ -203,8 +215,8 @@ impl<E: Engine> Restart<E> {
     /// Returns `true` if the restart only tries a failed [`try_step`](crate::worker::Attempt::try_step)
     /// again, and we see no reason to review it first. Use this to restart workflows in bulk. It requires that:
     ///
-    /// - the workflow died with that step's error, and began no later step;
-    /// - it was never a child or a fan-in's member, because whoever waited for it has seen it die;
+    /// - the workflow last failed with that step's error, and began no later step;
+    /// - it never died as a child or a fan-in's member, because whoever waited for it has then moved on;
     /// - nobody has requested its cancellation;
     /// - no other job has had its unique key since it first died.
     ///
@@ -251,7 +263,7 @@ impl<E: Engine> Restart<E> {
     }
 
     /// Forgets the steps and [requeues](Queue::requeue) the job in one transaction. Returns the new
-    /// job's id.
+    /// job's id. A job that is still live keeps its id, and its backoff ends.
     ///
     /// # Errors
     ///
@@ -281,6 +293,9 @@ impl<E: Engine> Restart<E> {
             from: self.steps[0].number,
             returns_signals: self.returns_signals,
         };
+        if self.job.state != JobState::Dead {
+            return Box::pin(live::restart(&self.queue, &self.job, forget)).await;
+        }
         let restart = Restarting {
             steps: forget,
             is_standalone: (self.steps.iter()).any(|step| retry::is_standalone(&self.job, step)),

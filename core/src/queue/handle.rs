@@ -273,7 +273,7 @@ impl<E: Engine> JobHandle<E> {
         );
         // A job without a key or group blocks no other job, so we save a round trip and let its next claim cancel it.
         let may_block_others = self.job.unique_key.is_some() || self.job.group.is_some();
-        if applied && is_delayed && may_block_others {
+        if applied && is_delayed && (may_block_others || self.job.phase().owes()) {
             let queue = self.claim().queue;
             self.store.cancel_if_requested(queue, &self.job).await;
         }

@@ -52,7 +52,7 @@ impl<E: Engine> Store<E> {
         })
     }
 
-    /// Returns whether a saga has a request that can still cancel it.
+    /// Returns whether a job has a request that can still cancel it.
     pub(crate) async fn has_pending_request(&self, run_id: i64) -> Result<bool> {
         if self.cancel_requested_at(run_id).await?.is_none() {
             return Ok(false);
@@ -83,13 +83,13 @@ impl<E: Engine> Store<E> {
         Ok(false)
     }
 
-    /// Cancels a job that has just failed or snoozed, if a request came during the attempt. It would otherwise
-    /// keep its unique key and its place in its group until the delay ends.
+    /// Repeats a request that came during an attempt which has just failed or snoozed. That cancels a plain job, which
+    /// would keep its unique key and its place in its group until the delay ends, and it ends a saga's delay.
     pub(crate) async fn cancel_if_requested(&self, queue: &str, job: &Job) {
         let id = job.run_or_own_id();
         let cancel = async {
             let engine = self.engine_if_open()?;
-            if !engine.has_sagas() || self.cancel_requested_at(id).await?.is_none() {
+            if !engine.has_sagas() || !self.has_pending_request(id).await? {
                 return Ok::<_, Error>(());
             }
             // A new job can replace this one under the same id, which deletes the request. So look again

@@ -28,7 +28,7 @@ impl Compensation {
         }
     }
 
-    pub(super) fn to_enqueue(&self) -> Enqueue<'_> {
+    pub(crate) fn to_enqueue(&self) -> Enqueue<'_> {
         Enqueue {
             priority: self.priority,
             headers: self.headers.as_deref(),

@@ -3,11 +3,11 @@
 //! A saga's header is `<workflow id>/<state>`, so that it has no effect on another job to which the
 //! application, or a death notice, copies it. Engines match its text, so the format must not change.
 
-use super::rules::{Phase, SagaState};
-use crate::engine::Job;
+use super::rules::{Deletion, Phase, SagaState};
 use crate::engine::deaths::NOTICES;
+use crate::engine::{Job, JobError};
 use crate::error::Result;
-use crate::headers::{COMPENSATES, Headers, SAGA};
+use crate::headers::{COMPENSATES, Headers, SAGA, SAGA_CHILD};
 
 const STATES: [(SagaState, &str); 3] = [
     (SagaState::Owing, "owes"),
@@ -68,6 +68,21 @@ impl Job {
         let id = self.headers.get(COMPENSATES)?.parse().ok();
         // A death notice has a copy of the dead job's headers.
         id.filter(|_| !self.queue.ends_with(NOTICES))
+    }
+
+    /// Returns whether a workflow that owed has started this job. `queue` is the stored name of the job's queue.
+    pub(crate) fn is_sagas_child(&self, queue: &str) -> bool {
+        self.headers.get(SAGA_CHILD) == Some(queue)
+    }
+
+    /// Returns what kind of deletion the end of this dead job's retention is.
+    pub(crate) fn retention(&self) -> Deletion {
+        let is_refusal = |error: &JobError| error.message.contains(JobError::REFUSED_SUCCESS);
+        if self.errors.iter().any(is_refusal) {
+            Deletion::RetentionAfterSuccess
+        } else {
+            Deletion::Retention
+        }
     }
 
     /// Returns the phase as far as the header shows it. That leaves out [`Phase::Committed`].

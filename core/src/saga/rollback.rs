@@ -97,13 +97,13 @@ impl<E: Engine> Store<E> {
         &self,
         queue: &str,
         id: i64,
-        deletion: Deletion,
+        deletion: fn(&Job) -> Deletion,
     ) -> Result<bool> {
         let mut tx = self.begin_store_tx().await?;
         let may_delete = match tx.lock_job(queue, id).await? {
             Some(job) if job.state == JobState::Dead => {
                 let lease_end = cut_off_at(&job).map(|at| lease_end_after(&job, at));
-                tx.prepare_deletion(queue, &job, deletion, lease_end)
+                tx.prepare_deletion(queue, &job, deletion(&job), lease_end)
                     .await?
             }
             _ => false,
@@ -118,7 +118,7 @@ impl<E: Engine> Store<E> {
         let ids = self.engine_if_open()?.find_runs(Scope::AutoCommit, overdue);
         let mut has_released = false;
         for id in ids.await? {
-            has_released |= self.release_dead(queue, id, Deletion::Retention).await?;
+            has_released |= self.release_dead(queue, id, Job::retention).await?;
         }
         Ok(has_released)
     }
@@ -173,7 +173,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         }
     }
 
-    async fn lock_job(&mut self, queue: &str, id: i64) -> Result<Option<Job>> {
+    pub(crate) async fn lock_job(&mut self, queue: &str, id: i64) -> Result<Option<Job>> {
         self.run(async |engine, mut scope| {
             engine.lock_run(scope.reborrow(), queue, id).await?;
             engine.find_job(scope, queue, id).await

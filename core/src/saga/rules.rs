@@ -85,6 +85,8 @@ pub(crate) enum Deletion {
     /// Of a dead job, by an operator.
     Purge,
     Retention,
+    /// Retention, for a workflow whose errors show that its handler returned `Ok` while it owed.
+    RetentionAfterSuccess,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -171,8 +173,16 @@ impl Phase {
             _ if !self.owes() => OnDeletion::Delete,
             // Only an operator can find out whether the pivot took effect, and only once it has died.
             (Self::InDoubt, Deletion::Retention | Deletion::Cancel) => OnDeletion::Keep,
+            // After a reverted deploy, the old handler may have shipped in a plain step.
+            (_, Deletion::RetentionAfterSuccess) => OnDeletion::Keep,
             _ => OnDeletion::RollBackFirst,
         }
+    }
+
+    /// Returns whether the tools may requeue a saga's dead child in bulk. A request means that the parent may
+    /// have been rolled back, so the child's handler must not run.
+    pub(crate) fn may_requeue_child(self, has_request: bool) -> bool {
+        !has_request || self.on_claim(has_request) != OnClaim::Run
     }
 
     pub(crate) fn may_restart(self, forgets_pivot: bool) -> bool {

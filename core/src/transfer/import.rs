@@ -9,6 +9,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
+use crate::engine::policy::LACKS_LONG_RETRIES;
 use crate::engine::run::{LACKS_RUN_CONTROL, LACKS_SAGAS};
 use crate::engine::{Engine, JobError, JobState, MemberEnd, Record, Scope, Step, StepKind, locked};
 use crate::error::{Error, Result};
@@ -236,6 +237,11 @@ fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
         Record::Step(_) | Record::Signal(_) if !engine.has_runs() => LACKS_RUNS,
         Record::ExtendedJob(job) if job.run_id.is_some() && !engine.has_runs() => LACKS_RUNS,
         Record::FanIn(fan_in) if fan_in.run_id.is_some() && !engine.has_runs() => LACKS_RUNS,
+        Record::Policy { policy, .. }
+            if policy.free_group_on_retry && !engine.has_long_retries() =>
+        {
+            LACKS_LONG_RETRIES
+        }
         _ if needs_run_control(record) && !engine.has_run_control() => LACKS_RUN_CONTROL,
         Record::Step(step) if !is_consistent(step) => {
             "`number` must be at least 1, a plain step needs `ended_at`, `deadline` must be set \

@@ -10,6 +10,7 @@
 //!
 //! A loop is identified by its task, so it must call the detector from that task.
 
+mod backlog;
 mod lifecycle;
 
 use std::future::pending;

@@ -57,6 +57,7 @@ impl<E: Engine> Store<E> {
             config_error: None,
             death_notices: Vec::new(),
             records_activity: true,
+            waits_for_rates: false,
             health: Health::new(),
             around: None,
             prepare_span: None,
@@ -80,6 +81,7 @@ pub struct Worker<E: Engine, S> {
     /// The queues whose dead job notices this worker handles.
     pub(crate) death_notices: Vec<crate::engine::DeathNotices>,
     pub(crate) records_activity: bool,
+    waits_for_rates: bool,
     health: Health,
     around: Option<Around>,
     prepare_span: Option<PrepareSpan>,
@@ -119,8 +121,24 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
 
     /// Sets how long a cancelled attempt has to return before its future is dropped. Defaults to 5
     /// seconds.
+    ///
+    /// The handler of a saga or of its child is dropped sooner if its job was deleted or lost and the lease
+    /// ends first, because compensations may then start.
     pub fn abort_after(mut self, time: Duration) -> Self {
         self.limits.abort = time;
+        self
+    }
+
+    /// Makes [`Worker::run_until_idle`] wait for the jobs that a queue's [`rate`](crate::Policy::rate()) or
+    /// [`group_rate`](crate::Policy::group_rate()) holds back, however long that takes.
+    ///
+    /// ```
+    /// # async fn example<E: alkstore::Engine>(worker: alkstore::worker::Worker<E, ()>) -> alkstore::Result<()> {
+    /// worker.wait_for_rates().run_until_idle(alkstore::StopToken::new()).await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn wait_for_rates(mut self) -> Self {
+        self.waits_for_rates = true;
         self
     }
 
@@ -246,7 +264,8 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// become due before other jobs finish. Cancel `stop` to limit its time.
     ///
     /// - It doesn't wait for delayed jobs, retries or suspended workflows, nor for jobs that are held
-    ///   back by a pause, a rate limit or another process. A partial batch starts at once.
+    ///   back by a pause, a rate limit or another process. See [`Summary::has_work_left`] and
+    ///   [`Worker::wait_for_rates`]. A partial batch starts at once.
     /// - If a consumer's handler fails or snoozes an event, that consumer does no more in this call.
     ///   The next call tries the event again, whatever delay the handler asked for. Stored attempts
     ///   add up across calls.
@@ -324,7 +343,8 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             max_backlog: self.max_backlog,
             consumers: self.parts.iter().filter_map(Part::consumer).collect(),
             suspect_events: Default::default(),
-            long_handlers: Default::default(),
+            warned: Default::default(),
+            waits_for_rates: self.waits_for_rates,
             failures: None,
             honors_delays: true,
             death_notices: self.death_notices.clone(),
@@ -363,7 +383,7 @@ fn wrap(
     Box::pin(catch_panic(async move { wrapper(job, attempt).await }))
 }
 
-fn queues<E: Engine>(parts: &[Part<E>]) -> impl Iterator<Item = &Queue<E>> {
+pub(super) fn queues<E: Engine>(parts: &[Part<E>]) -> impl Iterator<Item = &Queue<E>> {
     parts.iter().filter_map(|part| match part {
         Part::Queue(part) => Some(&part.queue),
         _ => None,

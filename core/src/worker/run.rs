@@ -119,6 +119,7 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
     let mut tasks = JoinSet::new();
     let check = super::setup::MaintenanceCheck::new(&parts);
     let orders = Vec::from_iter(parts.iter().map(|part| part.ordered_by(&parts)));
+    let queues = Vec::from_iter(super::registration::queues(&parts).cloned());
     let mut run_once = Vec::new();
     for (part, ordered_by) in std::iter::zip(parts, orders) {
         let is_maintenance = matches!(part, Part::Schedules | Part::Sweep(_) | Part::Trim(_));
@@ -130,7 +131,12 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
     }
     if shared.idle.is_enabled() {
         let loops = tasks.len();
-        tasks.spawn(idle::run(Arc::clone(&shared), run_once, loops));
+        tasks.spawn(idle::run(
+            Arc::clone(&shared),
+            run_once,
+            queues.clone(),
+            loops,
+        ));
     }
     let mut work = pin!(async {
         let mut result = Ok(());
@@ -168,8 +174,10 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
     Box::pin(settle_leftovers(&leases)).await;
     recorder.finish().await;
     result?;
-    Box::pin(idle::final_result(&shared)).await?;
-    Ok(shared.counters.summary())
+    Ok(Summary {
+        has_work_left: Box::pin(idle::final_result(&shared, &queues)).await?,
+        ..shared.counters.summary()
+    })
 }
 
 struct CancelOnDrop(StopToken);

@@ -21,6 +21,8 @@ use crate::error::Result;
 use crate::name;
 use crate::options::QueueOpts;
 use crate::queue::Queue;
+use crate::saga::compensation::Compensation;
+use crate::saga::rules::OnDeletion;
 use crate::times::{DAY, HOUR, MINUTE};
 
 /// The pauses before each check of the database. There are only three, so that an idle worker makes
@@ -116,7 +118,8 @@ fn is_long_past_retention(job: &Job, now: i64) -> bool {
     let (Some(died_at), Some(retention)) = (job.died_at, job.dead_letter_retention_s) else {
         return false;
     };
-    now.saturating_sub(died_at.saturating_add(retention)) > RETENTION_OVERDUE_S
+    let is_spared = job.phase().on_deletion(job.retention()) == OnDeletion::Keep;
+    !is_spared && now.saturating_sub(died_at.saturating_add(retention)) > RETENTION_OVERDUE_S
 }
 
 /// `max_attempts`, `backoff_base_s` and `backoff_max_s`.
@@ -183,9 +186,53 @@ impl RetryCheck {
     }
 }
 
-/// The handlers that have been reported for running long, by queue or by stream and consumer.
+/// A warning that is logged once for each queue, or for each stream and consumer.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Warning {
+    LongHandler { consumer: Option<String> },
+    ShortLease,
+    CompensationRetention,
+}
+
+/// The warnings that have been logged, with their queue or stream.
 #[derive(Default)]
-pub(crate) struct LongHandlers(Mutex<BTreeSet<(String, Option<String>)>>);
+pub(crate) struct Warned(Mutex<BTreeSet<(Warning, String)>>);
+
+fn is_first<E: Engine>(shared: &Shared<E>, warning: Warning, destination: &str) -> bool {
+    !is_drain(shared) && locked(&shared.warned.0).insert((warning, destination.to_owned()))
+}
+
+/// Warns if a saga's handler would get less than `abort_after` to return. A third of the lease can
+/// pass before a heartbeat finds that the job was deleted.
+pub(super) fn warn_if_lease_is_short<E: Engine>(shared: &Shared<E>, claimed: &ClaimedJob) {
+    let job = &claimed.job;
+    if claimed.may_be_compensated()
+        && claimed.lease() * 2 / 3 < shared.limits.abort
+        && is_first(shared, Warning::ShortLease, &job.queue)
+    {
+        tracing::warn!(
+            queue = job.queue.as_str(),
+            lease_s = job.visibility_timeout_s,
+            "a deleted saga's handler is dropped when its lease ends, which can be before `abort_after`: lengthen the `lease`"
+        );
+    }
+}
+
+/// Warns if retention would delete this compensation after it died. It is the last trace of the debt.
+pub(super) fn warn_if_compensation_expires<E: Engine>(
+    shared: &Shared<E>,
+    compensation: &Compensation,
+) {
+    let job = compensation.to_enqueue();
+    if job.settings.dead_letter_retention_s.is_some()
+        && is_first(shared, Warning::CompensationRetention, job.queue)
+    {
+        tracing::warn!(
+            queue = job.queue,
+            "a dead compensation would be deleted although it has undone nothing: remove `dead_letter_retention` from its queue"
+        );
+    }
+}
 
 /// Warns if it is still being polled after [`LONG_RUN`]. Never returns.
 ///
@@ -199,9 +246,10 @@ pub(super) async fn warn_if_long<E: Engine>(
     // In a test with paused Tokio time, the timer would fire as soon as a handler waited for I/O.
     if !is_drain(shared) {
         sleep(LONG_RUN).await;
-        let handler = (destination.to_owned(), consumer.map(str::to_owned));
-        let is_first = locked(&shared.long_handlers.0).insert(handler);
-        if is_first {
+        let warning = Warning::LongHandler {
+            consumer: consumer.map(str::to_owned),
+        };
+        if is_first(shared, warning, destination) {
             tracing::warn!(
                 destination,
                 consumer,

@@ -14,7 +14,7 @@ use super::idle::IdleDetector;
 use super::jobs::state::Prefetch;
 use super::maintenance::activity::Unrecorded;
 use super::report::Reporter;
-use super::setup::LongHandlers;
+use super::setup::Warned;
 use super::summary::Counters;
 use crate::engine::{Engine, Job, Spawner};
 use crate::headers::Headers;
@@ -53,6 +53,7 @@ pub(crate) struct Shared<E: Engine> {
     pub(crate) cancel: StopToken,
     /// Only enabled in `Worker::run_until_idle`.
     pub(crate) idle: IdleDetector,
+    pub(crate) waits_for_rates: bool,
     pub(crate) limits: Limits,
     pub(crate) prefetch: Prefetch,
     /// Number of live jobs at which the forwarding of a stream pauses.
@@ -64,7 +65,7 @@ pub(crate) struct Shared<E: Engine> {
     /// The queues to sweep.
     pub(crate) queues: Vec<Queue<E>>,
     pub(crate) suspect_events: SuspectEvents,
-    pub(crate) long_handlers: LongHandlers,
+    pub(crate) warned: Warned,
     /// Failed attempts, collected only during a drain.
     pub(crate) failures: Option<std::sync::Mutex<Vec<super::FailedAttempt>>>,
     /// Whether consumers honour the delay in an `Outcome`. False only in the deprecated drains.

@@ -27,6 +27,10 @@ pub struct Summary {
     pub cancelled: u64,
     /// Signals that done or cancelled workflows never received.
     pub unconsumed_signals: u64,
+    /// Whether [`run_until_idle`](super::Worker::run_until_idle) left jobs that are due, because of a rate,
+    /// a limit, a pause or its stop token. Delays and backoffs don't count. It is also `true` if a queue has
+    /// too many waiting jobs to check, and is always `false` after `run`.
+    pub has_work_left: bool,
 }
 
 /// How an attempt ended.
@@ -88,6 +92,7 @@ impl Counters {
             stopped: count(End::Stopped),
             cancelled: count(End::Cancelled),
             unconsumed_signals: self.unconsumed_signals.load(Ordering::Relaxed),
+            has_work_left: false,
         }
     }
 }

@@ -137,6 +137,7 @@ pub(crate) fn expand_placeholders(sql: &str) -> String {
         ("{has_no_signals}", control::has_no_signals(schema)),
         ("{trims_early_signals}", "hashint8(workflow_id) & 63 = 0".into()),
         ("{may_be_skipped}", saga::may_be_skipped(schema)),
+        ("{is_owing}", saga::IS_OWING.into()),
         ("{owes_nothing}", saga::OWES_NOTHING.into()),
         ("{keep_cancelled}", end::keep_cancelled(schema, "now")),
         ("{errors_with_message}", errors::append("message", "now")),

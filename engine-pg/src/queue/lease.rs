@@ -22,7 +22,10 @@ use const_format::formatcp;
 use super::end::{End, WAKES, end, expired};
 use super::errors;
 use super::policy::QueueKind;
-use super::row::{CLAIMED, IN_QUEUE, JOB_EXPIRED_AT, LEASE_EXPIRED_AT, TO_PENDING, lease_is_valid};
+use super::row::{
+    CLAIMED, IMMEDIATELY, IN_QUEUE, JOB_EXPIRED_AT, LEASE_EXPIRED_AT, NO_PLACE, TO_PENDING,
+    WAITING, lease_is_valid,
+};
 use super::wake::waking;
 use super::workflow::suspensions;
 use crate::Postgres;
@@ -384,21 +387,31 @@ fn settle(schema: &str, channel: &str) -> Statement {
     //
     // A snooze differs from a backoff only in that it was claimed after the last error. If both were
     // in the same second, we round `claimed_at` up.
+    //
+    // Under `free_group_on_retry`, the job is parked as a delayed member of its group.
     let text = format!(
         "WITH {GIVEN}, settled AS MATERIALIZED (
             SELECT id, {ORDINAL} AS ordinal, {delay} IS NOT NULL AS stays_live FROM {schema}.jobs WHERE {held} AND {lock_timeout}
             ORDER BY id FOR UPDATE
         ), {end}, freed AS (
-            UPDATE {schema}.jobs SET {TO_PENDING}, (last_error, attempts, released, run_at, created_at, claimed_at, errors) = (
+            UPDATE {schema}.jobs SET worker_id = NULL,
+                (last_error, attempts, released, run_at, created_at, claimed_at, errors, claim_expires_at, joins_at) = (
                 SELECT coalesce(error, last_error), attempts - (error IS NULL)::int, released + (error IS NULL)::int,
                     CASE WHEN error IS NULL AND delay = 0 THEN run_at ELSE {run_at} END,
-                    CASE WHEN error IS NULL AND delay > 0 THEN least(created_at, {SAME_NOW}) ELSE created_at END,
+                    CASE WHEN error IS NULL AND delay > 0 OR parks THEN least(created_at, {SAME_NOW}) ELSE created_at END,
                     claimed_at + ((error IS NULL AND delay > 0 AND attempts > 1 AND errors -> -1 -> 'at' = to_jsonb(claimed_at)) IS TRUE)::int,
-                    CASE WHEN error IS NULL THEN errors ELSE {errors} END
-                FROM (SELECT {delay} AS delay, {error} AS error OFFSET 0) AS outcome
+                    CASE WHEN error IS NULL THEN errors ELSE {errors} END,
+                    CASE WHEN parks THEN {WAITING} END, CASE WHEN parks THEN {run_at} END
+                FROM (
+                    SELECT {delay} AS delay, {error} AS error,
+                        CASE WHEN group_key IS NOT NULL AND {delay} > 0 THEN {schema}.frees_group_on_retry(queue) END AS parks OFFSET 0
+                ) AS outcome
             )
-            WHERE id = ANY (ARRAY(SELECT id FROM settled WHERE stays_live)) RETURNING run_id
-        ), resumed AS ({resumed})
+            WHERE id = ANY (ARRAY(SELECT id FROM settled WHERE stays_live)) RETURNING run_id, queue, group_key, joins_at
+        ), resumed AS ({resumed}), freed_groups AS (
+            INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
+            SELECT queue, group_key, {IMMEDIATELY}, {SAME_NOW}, {NO_PLACE} FROM freed WHERE joins_at IS NOT NULL
+        )
         SELECT ordinal, {waking} FROM settled"
     );
     Statement::waiting(SETTLING, text)

@@ -36,10 +36,10 @@ pub(super) struct Policies {
 
 impl Policies {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
-        let waking = waking(channel, "true", 19);
-        let lock_timeout = set_lock_timeout(20);
+        let waking = waking(channel, "true", 20);
+        let lock_timeout = set_lock_timeout(21);
         let set = format!(
-            "SELECT {schema}.set_workflow_policy($2, $17, $18),
+            "SELECT {schema}.set_workflow_policy($2, $17, $18), {schema}.set_retry_policy($2, $19),
                 {schema}.set_queue_policy({NOW}, ROW($2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, 0)),
                 {schema}.set_group_rate({NOW}, ROW($2, $13, $14, $15, $16)), {waking}
             WHERE {lock_timeout}"
@@ -72,7 +72,8 @@ impl Policies {
 /// caller's join from reading all policies.
 pub(super) fn policy_of(schema: &str, queue: &str) -> String {
     format!(
-        "SELECT policies.*, claims AS group_rate, group_rates.period_ms AS group_period_ms, resume_priority, free_group_on_wait
+        "SELECT policies.*, claims AS group_rate, group_rates.period_ms AS group_period_ms, resume_priority, free_group_on_wait,
+            free_group_on_retry AND NOT hold_on_dead AS free_group_on_retry
         FROM {schema}.policies LEFT JOIN {schema}.group_rates ON group_rates.queue = {queue}
             LEFT JOIN {schema}.workflow_policies ON workflow_policies.queue = {queue}
         WHERE policies.queue = {queue} OFFSET 0"
@@ -128,6 +129,7 @@ pub(super) fn policy(row: &PgRow) -> Result<Policy> {
     policy.group_rate = rate.map(|(claims, period_ms)| Rate::new(claims, period_ms));
     policy.resume_priority = get(row, "resume_priority")?;
     policy.free_group_on_wait = get::<Option<bool>>(row, "free_group_on_wait")? == Some(true);
+    policy.free_group_on_retry = get::<Option<bool>>(row, "free_group_on_retry")? == Some(true);
     Ok(policy)
 }
 
@@ -209,7 +211,7 @@ impl Postgres {
                 pace.or(groups).map(|pace| pace.interval_us), pace.map(|pace| pace.credit_us), pace.map(|pace| pace.tolerance_us),
                 rate.map(|rate| rate.claims), rate.map(|rate| rate.period_ms),
                 groups.map(|pace| pace.interval_us), groups.map(|pace| pace.tolerance_us),
-                policy.resume_priority, policy.free_group_on_wait]
+                policy.resume_priority, policy.free_group_on_wait, policy.free_group_on_retry]
         };
         let set = &self.sql().policies.set;
         self.run_waking(scope, set, &[queue], arguments).await?;

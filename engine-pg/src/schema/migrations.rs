@@ -45,6 +45,7 @@ const MIGRATIONS: &[&str] = &[
     include_str!("migrations/25_workflow_control.sql"),
     include_str!("migrations/26_sagas.sql"),
     include_str!("migrations/27_consumer_failures.sql"),
+    include_str!("migrations/28_long_retries.sql"),
 ];
 
 /// Version of a new schema. The migrations after it are additive. Only development builds before

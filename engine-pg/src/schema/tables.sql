@@ -323,11 +323,12 @@ CREATE TABLE {schema}.group_rates (
     PRIMARY KEY (queue)
 ) WITH (vacuum_truncate = false);
 
--- A policy's options for workflows. Older releases depend on the row type of `policies`.
+-- A policy's options for workflows and retries. Older releases depend on the row type of `policies`.
 CREATE TABLE {schema}.workflow_policies (
     queue text COLLATE "C" NOT NULL,
     resume_priority bigint,
     free_group_on_wait boolean NOT NULL,
+    free_group_on_retry boolean NOT NULL DEFAULT false,
     PRIMARY KEY (queue)
 ) WITH (vacuum_truncate = false);
 

@@ -12,9 +12,11 @@ use alkstore::engine::{
 };
 use const_format::formatcp;
 
+use super::claim::groups;
 use super::end::{Selection, ack, finish};
 use super::errors::{self, LEASE_EXPIRED, with_error};
-use super::row::{CLAIM_IS_VALID, CLAIMED, LEASE_EXPIRED_AT, TO_PENDING};
+use super::policy::FREES_GROUP_ON_RETRY;
+use super::row::{CLAIM_IS_VALID, CLAIMED, LEASE_EXPIRED_AT, TO_PENDING, WAITING};
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Value, values};
@@ -53,6 +55,12 @@ pub(super) const RETRY_OR_RELEASE: &str = formatcp!("UPDATE __alkstore_jobs SET 
              THEN claimed_at + (json_extract(errors, '$[#-1].at') IS claimed_at) ELSE claimed_at END,
          errors = CASE WHEN ?8 IS NULL THEN errors ELSE {} END
      WHERE {CLAIM_IS_VALID} AND id = ?4", with_error!("?7", "?8"));
+
+/// Parks job `?1` as a delayed member of its group, if `free_group_on_retry` applies.
+pub(super) const PARK_RETRY: &str = formatcp!(
+    "UPDATE __alkstore_jobs AS job SET claim_expires_at = '{WAITING}', joins_at = run_at
+    WHERE id = ?1 AND +group_key IS NOT NULL AND (SELECT {FREES_GROUP_ON_RETRY} FROM __alkstore_policies WHERE queue = job.queue)"
+);
 
 /// Makes up to `?3` jobs pending if their leases expired before `?2`. `?5` is the current time.
 pub(super) const RECLAIM: &str = formatcp!("UPDATE __alkstore_jobs SET {TO_PENDING},
@@ -142,6 +150,12 @@ pub(crate) async fn settle(
         ];
         let applied = conn.update(RETRY_OR_RELEASE, &pending).await?;
         if applied {
+            let may_free_group = chunk[0].has_effects && delay > Some(0);
+            if may_free_group && conn.update(PARK_RETRY, &values![id]).await? {
+                // The claim that processes this check also schedules one for the end of the delay.
+                conn.execute(groups::CHECK_GROUP_OF_JOB, &values![id, time.now])
+                    .await?;
+            }
             wake_queue(conn, queue, wakes).await?;
         }
         results.push(applied);

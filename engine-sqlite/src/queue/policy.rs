@@ -31,13 +31,16 @@ pub(crate) const MAY_START: &str = formatcp!(
         SELECT 1 FROM __alkstore_policies WHERE queue = ?1 AND coalesce(claim_limit, rate, group_rate) IS NOT NULL))"
 );
 
-const READ: &str = "SELECT keep_done_s, claim_limit, rate, period_ms, burst, group_limit, hold_on_dead, next_claim_us,
-        group_rate, group_period_ms, resume_priority, free_group_on_wait
-    FROM __alkstore_policies WHERE queue = ?1";
+/// Whether a policy's `free_group_on_retry` applies. A by-key consumer overrides it by setting `hold_on_dead`.
+pub(super) const FREES_GROUP_ON_RETRY: &str = "(free_group_on_retry AND NOT hold_on_dead)";
+
+const READ: &str = formatcp!("SELECT keep_done_s, claim_limit, rate, period_ms, burst, group_limit, hold_on_dead, next_claim_us,
+        group_rate, group_period_ms, resume_priority, free_group_on_wait, {FREES_GROUP_ON_RETRY}
+    FROM __alkstore_policies WHERE queue = ?1");
 const WRITE: &str = "INSERT OR REPLACE INTO __alkstore_policies
     (queue, keep_done_s, claim_limit, rate, period_ms, burst, group_limit, hold_on_dead, next_claim_us, group_rate, group_period_ms,
-        resume_priority, free_group_on_wait)
-    VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)";
+        resume_priority, free_group_on_wait, free_group_on_retry)
+    VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)";
 const DELETE: &str = "DELETE FROM __alkstore_policies WHERE queue = ?1";
 const SET_NEXT_CLAIM: &str = "UPDATE __alkstore_policies SET next_claim_us = ?2 WHERE queue = ?1";
 pub(super) const SHIFT_RATE: &str =
@@ -71,6 +74,7 @@ impl Limiter {
             policy.group_rate = rate.map(|(claims, period_ms)| Rate::new(claims, period_ms));
             policy.resume_priority = row.get(10)?;
             policy.free_group_on_wait = row.get(11)?;
+            policy.free_group_on_retry = row.get(12)?;
             Ok(Self {
                 policy,
                 next_claim_us: row.get(7)?,
@@ -165,7 +169,8 @@ pub(crate) async fn set_policy(
             policy.group_rate.map(|rate| rate.claims),
             policy.group_rate.map(|rate| rate.period_ms),
             policy.resume_priority,
-            i64::from(policy.free_group_on_wait)
+            i64::from(policy.free_group_on_wait),
+            i64::from(policy.free_group_on_retry)
         ];
         conn.execute(WRITE, &row).await?;
     }

@@ -17,7 +17,7 @@ use super::end::{
     EXPIRE_ONE, FAIL, FAIL_EXPIRED_LEASES, UNLEASED_EXPIRED,
 };
 use super::insert::keyed::{DELETE_RERUN, ENQUEUE_RERUN, HOLDER, REPLACE};
-use super::lease::{EXTEND, RECLAIM, RETRY_OR_RELEASE};
+use super::lease::{EXTEND, PARK_RETRY, RECLAIM, RETRY_OR_RELEASE};
 use super::*;
 use crate::executor::{CHUNKS, run_sync};
 use crate::location::{Location, Role};
@@ -95,6 +95,7 @@ fn no_statement_of_a_claim_scans_or_sorts() {
         ("claims", &CLAIM[0], "INTEGER PRIMARY KEY"),
         ("ack", ACK, "INTEGER PRIMARY KEY"),
         ("acks", &ACK_MANY[0], "INTEGER PRIMARY KEY"),
+        ("park a retry", PARK_RETRY, "INTEGER PRIMARY KEY"),
         ("return", RETRY_OR_RELEASE, "INTEGER PRIMARY KEY"),
         ("fail", FAIL, "INTEGER PRIMARY KEY"),
         ("extend", EXTEND, "INTEGER PRIMARY KEY"),

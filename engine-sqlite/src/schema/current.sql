@@ -741,7 +741,7 @@ CREATE TABLE __alkstore_policies (
     hold_on_dead INTEGER NOT NULL,
     -- Time at which the rate allows the next claim, in microseconds.
     next_claim_us INTEGER NOT NULL DEFAULT 0
-, group_rate INTEGER, group_period_ms INTEGER, resume_priority INTEGER, free_group_on_wait INTEGER NOT NULL DEFAULT 0) WITHOUT ROWID;
+, group_rate INTEGER, group_period_ms INTEGER, resume_priority INTEGER, free_group_on_wait INTEGER NOT NULL DEFAULT 0, free_group_on_retry INTEGER NOT NULL DEFAULT 0) WITHOUT ROWID;
 
 CREATE TRIGGER __alkstore_policy_added AFTER INSERT ON __alkstore_policies BEGIN UPDATE __alkstore_meta SET value = 7 WHERE key = 'schema_version' AND value < 7; END;
 
@@ -765,6 +765,10 @@ CREATE TRIGGER __alkstore_workflow_policy_added AFTER INSERT ON __alkstore_polic
     WHEN new.resume_priority IS NOT NULL OR new.free_group_on_wait
 BEGIN
     UPDATE __alkstore_meta SET value = 19 WHERE key = 'schema_version' AND value < 19;
+END;
+
+CREATE TRIGGER __alkstore_retry_policy_added AFTER INSERT ON __alkstore_policies WHEN new.free_group_on_retry BEGIN
+    UPDATE __alkstore_meta SET value = 22 WHERE key = 'schema_version' AND value < 22;
 END;
 
 CREATE TABLE __alkstore_queue_activity (

@@ -34,6 +34,8 @@ impl JobError {
     pub const MAX_CHARS: usize = 500;
     /// The message for an attempt that never reported a result, usually because its worker crashed.
     pub const LEASE_EXPIRED: &str = "the lease expired";
+    /// Part of the message for a handler that returned `Ok` while its workflow owed compensations.
+    pub const REFUSED_SUCCESS: &str = "so it can only succeed after `point_of_no_return`";
 }
 
 /// The result of [`Queue::run_now`](crate::Queue::run_now). Only `Ready` means that the job changed.

@@ -44,6 +44,9 @@ pub struct Policy {
     /// Whether a workflow stops counting towards `group_limit` during a wait.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub free_group_on_wait: bool,
+    /// Whether a job stops counting towards `group_limit` during a backoff or snooze.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub free_group_on_retry: bool,
 }
 
 /// A number of claims in a period, see [`Policy::rate()`].
@@ -171,7 +174,7 @@ impl Policy {
     ///
     /// The workflow becomes a [waiting](crate::JobState::Waiting) job. When its wait ends, it joins
     /// the back of the group like a delayed job, and resumes once the group has room. A workflow
-    /// still keeps its place during a retry backoff, and in the queue of a by-key consumer.
+    /// keeps its place in the queue of a by-key consumer. For backoffs, see [`Policy::free_group_on_retry()`].
     ///
     /// If [`Policy::resume_priority()`] is set too, a group admits resumed workflows, and other
     /// delayed jobs that are due, before its backlog.
@@ -182,6 +185,26 @@ impl Policy {
     #[must_use]
     pub fn free_group_on_wait(mut self) -> Self {
         self.free_group_on_wait = true;
+        self
+    }
+
+    /// Lets a group's next job start while a job backs off, is snoozed or waits for a step's next try.
+    /// Requires [`Policy::group_limit()`].
+    ///
+    /// Use this for fairness between tenants, so that a few jobs that keep failing don't stop a tenant's other
+    /// work. **It gives up the group's order:** the job becomes a [waiting](crate::JobState::Waiting) job, and joins the back
+    /// of the group when its delay ends. So it can't be combined with [`Policy::hold_on_dead()`], and the queue of a
+    /// by-key consumer ignores it.
+    ///
+    /// A job keeps its place if it has no delay, as after a shutdown or a crash. One that is already
+    /// backing off when you set this keeps its place until it fails again.
+    ///
+    /// ```
+    /// let per_tenant = alkstore::Policy::default().group_limit(5).free_group_on_wait().free_group_on_retry();
+    /// ```
+    #[must_use]
+    pub fn free_group_on_retry(mut self) -> Self {
+        self.free_group_on_retry = true;
         self
     }
 
@@ -228,6 +251,16 @@ impl Policy {
                 "free_group_on_wait",
                 true.to_string(),
                 "it requires `group_limit` to be set",
+            ),
+            _ if self.free_group_on_retry && self.group_limit.is_none() => (
+                "free_group_on_retry",
+                true.to_string(),
+                "it requires `group_limit` to be set",
+            ),
+            _ if self.free_group_on_retry && self.hold_on_dead => (
+                "free_group_on_retry",
+                true.to_string(),
+                "it lets later jobs overtake a failing one, which `hold_on_dead` is meant to prevent",
             ),
             _ => return Ok(()),
         };

@@ -10,7 +10,7 @@
 use serde::Deserialize;
 
 use super::risks::died_of;
-use crate::engine::{Engine, Job, RunFilter, Scope, Step, StepKind};
+use crate::engine::{Engine, Job, JobState, RunFilter, Scope, Step, StepKind};
 use crate::error::Result;
 use crate::headers::{Headers, STANDALONE};
 use crate::queue::Queue;
@@ -61,29 +61,35 @@ pub(super) fn is_standalone(dead: &Job, step: &Step) -> bool {
 
 pub(super) async fn is_plain<E: Engine>(
     queue: &Queue<E>,
-    dead: &Job,
+    job: &Job,
     forgotten: &[Step],
 ) -> Result<bool> {
     let [step] = forgotten else { return Ok(false) };
     // The handler may have ignored the failure, and then died for another reason.
-    let error = dead.last_error.as_deref().unwrap_or_default();
+    let error = job.last_error.as_deref().unwrap_or_default();
     let is_named = error.contains(&format!("step {:?}", step.name));
-    if !(is_named && died_of(dead, step) && is_standalone(dead, step)) {
+    // Whoever waits for a live job is still waiting, unless the job has been requeued.
+    let is_awaited =
+        job.state != JobState::Dead && step.kind == StepKind::Failed && job.has_known_past();
+    if !(is_named && died_of(job, step) && (is_awaited || is_standalone(job, step))) {
         return Ok(false);
     }
-    let request = queue.store().cancel_requested_at(dead.run_or_own_id());
-    Ok(request.await?.is_none() && !may_have_duplicate(queue, dead).await?)
+    let request = queue.store().cancel_requested_at(job.run_or_own_id());
+    Ok(request.await?.is_none() && !may_have_duplicate(queue, job).await?)
 }
 
 /// A dead job frees its key, so the application may have sent the same work again.
-async fn may_have_duplicate<E: Engine>(queue: &Queue<E>, dead: &Job) -> Result<bool> {
-    if dead.unique_key.is_none() {
+async fn may_have_duplicate<E: Engine>(queue: &Queue<E>, job: &Job) -> Result<bool> {
+    if job.unique_key.is_none() {
         return Ok(false);
+    }
+    if job.state != JobState::Dead {
+        return Ok(!job.has_known_past());
     }
     let last = RunFilter::LastWithKey {
         queue: queue.shared_name(),
-        ids: &[dead.id],
+        ids: &[job.id],
     };
     let last = queue.engine_if_open()?.find_runs(Scope::AutoCommit, last);
-    Ok(last.await?.is_empty() || !dead.has_known_past())
+    Ok(last.await?.is_empty() || !job.has_known_past())
 }

@@ -81,6 +81,18 @@ pub enum RestartRisk {
         /// The name of the first step that is repeated.
         step: String,
     },
+    /// The workflow owes, and the restart repeats a wait for a signal that came before a compensation.
+    ///
+    /// Suppose the signal said 9000, and the workflow stored a refund of that amount. If you replace the
+    /// signal with 90, a rollback still refunds 9000.
+    #[error(
+        "the compensations that were stored after the signal {step:?} stay as they are; if they depend on its \
+         value, don't replace the signal, but purge the workflow and start a new one"
+    )]
+    ReplacedSignal {
+        /// The signal's name.
+        step: String,
+    },
 }
 
 pub(super) fn has_effects(step: &Step) -> bool {
@@ -125,6 +137,22 @@ pub(super) fn kept_compensations(dead: &Job, forgotten: &[Step]) -> Option<Resta
     Some(RestartRisk::KeptCompensations { step })
 }
 
+/// Returns the risk that a compensation was built from a signal whose wait the restart forgets. `steps` are all of the
+/// workflow's steps, and `first` is the position of the first that is forgotten.
+pub(super) fn replaced_signal(dead: &Job, steps: &[Step], first: usize) -> Option<RestartRisk> {
+    let signal = steps[first..]
+        .iter()
+        .find(|step| step.kind == StepKind::Signal)?;
+    // An earlier restart leaves a gap in the numbers, and stores the repeated wait after the compensations that it kept.
+    let may_follow = |(position, step): (i64, &Step)| {
+        step.kind == StepKind::Compensation
+            && (step.number > signal.number || step.number > position)
+    };
+    let step = signal.name.clone();
+    (dead.phase().owes() && (1..).zip(steps).any(may_follow))
+        .then_some(RestartRisk::ReplacedSignal { step })
+}
+
 /// Returns whether the job's recorded errors show no attempt at another step since `failed` ended.
 pub(super) fn died_of(dead: &Job, failed: &Step) -> bool {
     let own = format!("step {:?}", failed.name);
@@ -135,7 +163,8 @@ pub(super) fn died_of(dead: &Job, failed: &Step) -> bool {
     let last = dead.last_error.as_deref().unwrap_or_default();
     let was_cut_off = dead.has_lapsed() || last == EXPIRED || last.starts_with("timed out");
     // A step can panic, and the handler can reword its error. Either way, it uses up the attempts.
-    let is_unexplained = dead.attempts >= dead.max_attempts && !last.contains(&own);
+    let was_retried = dead.state != JobState::Dead || dead.attempts >= dead.max_attempts;
+    let is_unexplained = was_retried && !last.contains(&own);
     !was_cut_off
         && !is_unexplained
         && !is_of_other_step(last)

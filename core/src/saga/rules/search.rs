@@ -59,6 +59,8 @@ struct Child {
     job: Job,
     is_running: bool,
     has_request: bool,
+    /// Whether it has begun a workflow, which a request doesn't keep from running.
+    has_steps: bool,
     /// Whether it ended its join, and how.
     succeeded: Option<bool>,
 }
@@ -87,6 +89,8 @@ struct World {
     charge: Effect,
     reservation: Effect,
     is_shipped: bool,
+    /// Whether the order has shipped, and the job's errors show a refused `Ok`.
+    has_refused_success: bool,
     /// Whether one of the two documented mistakes was made.
     is_excused: bool,
 }
@@ -162,7 +166,11 @@ impl World {
         };
         match self.phase.on_ending(ending) {
             OnEnding::Accept => moves.push(("end", self.end_attempt(job))),
-            OnEnding::Refuse => self.fail(moves),
+            OnEnding::Refuse => {
+                let is_success = ending == Ending::Success && self.is_shipped;
+                self.with(|world| world.has_refused_success |= is_success)
+                    .fail(moves);
+            }
             OnEnding::RollBack => {
                 moves.push(("roll back", self.with(Self::roll_back).end_attempt(job)))
             }
@@ -316,6 +324,11 @@ impl World {
             OnDeletion::Keep => return,
             OnDeletion::Delete => {}
             OnDeletion::RollBackFirst => {
+                assert_ne!(
+                    deletion,
+                    Deletion::RetentionAfterSuccess,
+                    "retention refunds a shipped order"
+                );
                 let is_deliberate = deletion == Deletion::Purge;
                 self.is_excused |= self.phase == Phase::InDoubt && self.is_shipped && is_deliberate;
                 self.roll_back();
@@ -368,19 +381,29 @@ impl World {
             next
         };
         match child.job {
-            Job::Pending if child.has_request => {
+            Job::Pending if child.has_request && !child.has_steps => {
                 moves.push(("cancel the child", to(Job::Gone, Some(false))))
             }
             Job::Pending => moves.push(("claim the child", to(Job::Leased, None))),
             Job::Leased => {
                 let reserve = |world: &mut Self| world.reservation.is_done = true;
+                let begun = Some(Child {
+                    has_steps: true,
+                    ..child
+                });
+                moves.push((
+                    "begin the child's steps",
+                    self.with(|world| world.child = begun),
+                ));
                 moves.push(("reserve", self.with(reserve)));
                 moves.push(("finish the child", to(Job::Gone, Some(true)).with(reserve)));
                 moves.push(("retry the child", to(Job::Pending, None)));
                 moves.push(("kill the child", to(Job::Dead, Some(false))));
             }
-            Job::Dead => moves.push(("requeue the child", to(Job::Pending, None))),
-            Job::Gone => {}
+            Job::Dead if !child.has_steps || Phase::Plain.may_requeue_child(child.has_request) => {
+                moves.push(("requeue the child", to(Job::Pending, None)))
+            }
+            Job::Dead | Job::Gone => {}
         }
     }
 
@@ -439,7 +462,11 @@ impl World {
                 moves.push(("requeue", self.end_attempt(Job::Pending)));
                 self.restart(&mut moves);
                 self.delete(Deletion::Purge, &mut moves);
-                self.delete(Deletion::Retention, &mut moves);
+                let retention = match self.has_refused_success {
+                    true => Deletion::RetentionAfterSuccess,
+                    false => Deletion::Retention,
+                };
+                self.delete(retention, &mut moves);
             }
             Job::Gone => moves.push(("end the lease", self.end_attempt(Job::Gone))),
         }
@@ -545,6 +572,7 @@ fn workflows_end_when_they_safely_can() {
         InDoubt.on_compensation(Some(StoredPivot::Unfinished)),
         OnCompensation::Store(InDoubt)
     );
+    assert!(Owing.may_requeue_child(true) && Plain.may_requeue_child(false));
     assert_eq!(Plain.begin_pivot(), Some(Committed));
     assert_eq!(
         (Phase::of(None, true), Phase::of(None, false)),

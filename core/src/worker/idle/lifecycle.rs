@@ -4,10 +4,12 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
+use super::backlog::{has_due_jobs, rate_delay};
 use crate::engine::{Backoff, Engine};
 use crate::error::{Error, Result};
+use crate::queue::Queue;
 use crate::scheduler::fire_due;
 use crate::worker::run::Part;
 use crate::worker::{Shared, catch_engine_panic};
@@ -23,26 +25,39 @@ const LAST_PING_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) async fn run<E: Engine>(
     shared: Arc<Shared<E>>,
     maintenance: Vec<Part<E>>,
+    queues: Vec<Queue<E>>,
     loops: usize,
 ) -> Result<()> {
     let result = tokio::select! {
         biased;
         () = shared.stop.cancelled() => Ok(()),
-        result = Box::pin(until_idle(&shared, &maintenance, loops)) => result,
+        result = Box::pin(until_idle(&shared, &maintenance, &queues, loops)) => result,
     };
     shared.stop.cancel();
     result
 }
 
-/// Returns the reason why a worker that has shut down didn't finish its work, if any. The caller's
+/// Returns whether a worker that has shut down leaves due jobs, or the error that stopped it. The caller's
 /// deadline may have come before a failing call gave up, and must not hide the outage.
-pub(crate) async fn final_result<E: Engine>(shared: &Shared<E>) -> Result<()> {
+pub(crate) async fn final_result<E: Engine>(
+    shared: &Shared<E>,
+    queues: &[Queue<E>],
+) -> Result<bool> {
     shared.idle.take_result()?;
     if !shared.idle.is_enabled() || shared.dropped.is_cancelled() {
-        return Ok(());
+        return Ok(false);
     }
-    match timeout(LAST_PING_TIMEOUT, catch_engine_panic(shared.store.ping())).await {
-        Ok(Err(Error::Closed)) => Ok(()),
+    let check = async {
+        shared.store.ping().await?;
+        for queue in queues {
+            if has_due_jobs(queue).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    };
+    match timeout(LAST_PING_TIMEOUT, catch_engine_panic(check)).await {
+        Ok(Err(Error::Closed)) => Ok(false),
         Ok(result) => result,
         Err(elapsed) => Err(Error::transient("the database doesn't respond", elapsed)),
     }
@@ -51,6 +66,7 @@ pub(crate) async fn final_result<E: Engine>(shared: &Shared<E>) -> Result<()> {
 async fn until_idle<E: Engine>(
     shared: &Shared<E>,
     maintenance: &[Part<E>],
+    queues: &[Queue<E>],
     loops: usize,
 ) -> Result<()> {
     // Schedules and sweeps can make jobs ready, so they come first. Firing schedules again later
@@ -70,7 +86,7 @@ async fn until_idle<E: Engine>(
             _ => {}
         }
     }
-    shared.idle.settle(loops).await;
+    settle(shared, queues, loops).await?;
     // Trims come last, because they keep the events that consumers have yet to process.
     for part in maintenance {
         if let Part::Trim(trim) = part {
@@ -84,7 +100,25 @@ async fn until_idle<E: Engine>(
         if !shared.idle.take_has_worked() {
             return Ok(());
         }
+        settle(shared, queues, loops).await?;
+    }
+}
+
+/// Waits until the worker is idle, and has no rate to wait for.
+async fn settle<E: Engine>(shared: &Shared<E>, queues: &[Queue<E>], loops: usize) -> Result<()> {
+    // The queue's loop may claim its last job while we look for due ones. So only trust an answer
+    // that is the same before and after the worker becomes idle.
+    let mut was_clear = !shared.waits_for_rates;
+    loop {
         shared.idle.settle(loops).await;
+        let throttled = if shared.waits_for_rates { queues } else { &[] };
+        let delay = retry(shared, || rate_delay(throttled)).await?;
+        match delay {
+            Some(delay) => sleep(delay).await,
+            None if was_clear => return Ok(()),
+            None => {}
+        }
+        was_clear = delay.is_none();
     }
 }
 

@@ -55,7 +55,13 @@ pub(crate) struct ClaimedJob {
     pub(crate) is_workflow: AtomicBool,
     /// Whether a try of a `try_step` has failed in this attempt.
     pub(crate) has_failed_try: AtomicBool,
+    /// Whether this attempt has added a compensation.
+    pub(crate) has_new_debt: AtomicBool,
+    /// Set once heartbeats have lost the lease. The deadline in the database is no earlier.
+    pub(super) lost_lease_end: OnceLock<Instant>,
     pub(super) unconsumed_signals: AtomicU64,
+    /// Whether another job had the unique key right after the ack. Only set if there are unconsumed signals.
+    pub(super) has_rerun: AtomicBool,
     attempts: AtomicI64,
     output: OnceLock<Option<Vec<u8>>>,
 }
@@ -73,7 +79,10 @@ impl ClaimedJob {
             attempts: AtomicI64::new(job.attempts),
             is_workflow: AtomicBool::new(job.run_id.is_some()),
             has_failed_try: AtomicBool::new(false),
+            has_new_debt: AtomicBool::new(false),
+            lost_lease_end: OnceLock::new(),
             unconsumed_signals: AtomicU64::new(0),
+            has_rerun: AtomicBool::new(false),
             job: Arc::new(job),
             claimed_at,
             reports: Arc::new(Reports::new(&shared.reporter, queue)),
@@ -91,6 +100,16 @@ impl ClaimedJob {
     pub(super) fn has_own_cancel(&self) -> bool {
         let flag = locked(&self.own_cancel).upgrade();
         flag.is_some_and(|flag| flag.load(Ordering::Relaxed))
+    }
+
+    /// Returns whether the workflow has owed at any time during this attempt.
+    pub(super) fn may_owe(&self) -> bool {
+        self.has_new_debt.load(Ordering::Relaxed) || self.job.phase().owes()
+    }
+
+    /// Returns whether compensations may start as soon as this job is gone and its lease has ended.
+    pub(crate) fn may_be_compensated(&self) -> bool {
+        self.may_owe() || self.job.is_sagas_child(self.claim_id().queue)
     }
 
     /// Describes the job to the state machine. The claim's reply came at `replied_at`.

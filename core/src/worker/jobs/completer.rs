@@ -17,7 +17,7 @@ use tokio::task::yield_now;
 
 use super::claimed::{ClaimedJob, Verdict};
 use super::hand_over::HandOver;
-use super::signals::count_unconsumed;
+use super::signals::{count_unconsumed, look_for_rerun};
 use super::state::Revoked;
 use super::tracker::{State, Tracker, Verdicts};
 use crate::engine::log::Report;
@@ -247,11 +247,14 @@ async fn write_result<E: Engine>(
         shared.store.attempt_log().log(report, job, attempts, error);
     }
     let may_be_plain = job.is_unstarted || !claimed.is_workflow.load(Ordering::Relaxed);
-    if matches!(end, End::Retried | End::Snoozed) && may_be_plain {
+    if matches!(end, End::Retried | End::Snoozed) && (may_be_plain || claimed.may_owe()) {
         shared
             .store
             .cancel_if_requested(claimed.claim_id().queue, job)
             .await;
+    }
+    if end == End::Done {
+        Box::pin(look_for_rerun(shared, claimed)).await;
     }
     tracker.remove(claimed, end, written);
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::claimed::ClaimedJob;
-use crate::engine::Engine;
+use crate::engine::{Engine, Scope};
 use crate::telemetry;
 use crate::worker::{Shared, catch_engine_panic};
 
@@ -31,10 +31,34 @@ pub(super) async fn count_unconsumed<E: Engine>(shared: &Shared<E>, jobs: &[Arc<
     }
 }
 
+/// After an ack, notes whether a rerun has taken over from a workflow that missed signals. That is how a mailbox
+/// works, so it deserves no warning.
+pub(super) async fn look_for_rerun<E: Engine>(shared: &Shared<E>, claimed: &ClaimedJob) {
+    let has_missed = claimed.unconsumed_signals.load(Ordering::Relaxed) > 0;
+    let Some(key) = claimed.job.unique_key.as_deref().filter(|_| has_missed) else {
+        return;
+    };
+    let queue = claimed.claim_id().queue;
+    let find = async {
+        shared
+            .store
+            .engine_if_open()?
+            .find_unique(Scope::AutoCommit, queue, key)
+            .await
+    };
+    let has_rerun = matches!(catch_engine_panic(find).await, Ok(Some(_)));
+    claimed.has_rerun.store(has_rerun, Ordering::Relaxed);
+}
+
 pub(super) fn report_unconsumed<E: Engine>(shared: &Shared<E>, claimed: &ClaimedJob) {
     let signals = claimed.unconsumed_signals.load(Ordering::Relaxed);
     if signals > 0 {
-        telemetry::unconsumed_signals(&claimed.job.queue, claimed.job.run_or_own_id(), signals);
+        let report = if claimed.has_rerun.load(Ordering::Relaxed) {
+            telemetry::signals_before_rerun
+        } else {
+            telemetry::unconsumed_signals
+        };
+        report(&claimed.job.queue, claimed.job.run_or_own_id(), signals);
         shared.counters.add_unconsumed_signals(signals);
     }
 }

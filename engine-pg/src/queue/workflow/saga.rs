@@ -1,7 +1,7 @@
 //! Statements for sagas. Most of the logic is in `schema/functions/sagas.sql`.
 
 use alkstore::engine::{MAX_PER_STEP, Rollback, RunFilter};
-use alkstore::{Result, Step};
+use alkstore::{JobError, Result, Step};
 use const_format::formatcp;
 use sqlx::postgres::PgRow;
 
@@ -15,6 +15,9 @@ const FINDING: &str = "finding a workflow";
 
 /// The start of a saga's header, up to the part that all states which owe have in common.
 const OWES_HEADER: &str = "'\"alkstore-saga\":\"' || run_id || '/owes'";
+
+/// Matches jobs that owe and aren't in doubt.
+pub(in crate::queue) const IS_OWING: &str = formatcp!("strpos(headers, {OWES_HEADER} || '\"') > 0");
 
 /// Matches live or dead jobs that may be deleted. It only reads the job's own row, so Postgres checks it
 /// again after waiting for a transaction that adds a compensation.
@@ -66,8 +69,10 @@ impl Sagas {
         let requested = format!("SELECT $1::bigint AS id WHERE {schema}.lock_if_requested($1)");
         let owing_past_retention = format!(
             "SELECT id FROM {schema}.dead_jobs
-            WHERE queue = $2 AND purge_at IS NOT NULL AND purge_at <= {NOW} AND strpos(headers, {OWES_HEADER} || '\"') > 0
-            ORDER BY purge_at, id LIMIT {MAX_PER_STEP}"
+            WHERE queue = $2 AND purge_at IS NOT NULL AND purge_at <= {NOW} AND {IS_OWING}
+                AND (strpos(errors::text, '{}') > 0) IS NOT TRUE
+            ORDER BY purge_at, id LIMIT {MAX_PER_STEP}",
+            JobError::REFUSED_SUCCESS
         );
         let last_with_key = format!("SELECT id FROM {schema}.last_with_key($1, $2, $3) AS id");
         let roll_back = format!(

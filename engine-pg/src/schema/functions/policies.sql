@@ -82,4 +82,25 @@ BEGIN
 END
 {quote};
 
-GRANT EXECUTE ON FUNCTION {schema}.register_by_key(bigint, text, text) TO PUBLIC;
+-- Stores `free_group_on_retry`. Call it between `set_workflow_policy`, which clears the option, and `set_queue_policy`.
+CREATE OR REPLACE FUNCTION {schema}.set_retry_policy(of_queue text, frees_group boolean) RETURNS boolean LANGUAGE plpgsql AS {quote}
+BEGIN
+    IF frees_group THEN
+        INSERT INTO {schema}.workflow_policies VALUES (of_queue, NULL, false, true) ON CONFLICT (queue) DO UPDATE SET free_group_on_retry = true;
+        -- Raises the schema version at commit; see `require_policies`.
+        INSERT INTO {schema}.group_checks VALUES ('', gen_random_uuid(), 28, 0);
+    END IF;
+    RETURN true;
+END
+{quote};
+
+-- Returns whether `free_group_on_retry` applies. A `by_key` consumer overrides it by setting `hold_on_dead`.
+CREATE OR REPLACE FUNCTION {schema}.frees_group_on_retry(of_queue text) RETURNS boolean LANGUAGE plpgsql STABLE {planner} AS {quote}
+BEGIN
+    RETURN EXISTS (SELECT FROM {schema}.workflow_policies WHERE queue = of_queue AND free_group_on_retry)
+        AND EXISTS (SELECT FROM {schema}.policies WHERE queue = of_queue AND NOT hold_on_dead);
+END
+{quote};
+
+GRANT EXECUTE ON FUNCTION {schema}.register_by_key(bigint, text, text), {schema}.set_retry_policy(text, boolean),
+    {schema}.frees_group_on_retry(text) TO PUBLIC;

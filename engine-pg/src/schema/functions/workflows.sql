@@ -133,7 +133,8 @@ END
 {quote};
 
 -- Makes a suspended job ready if its signal has arrived, its join is complete or a cancellation is
--- pending. A parked job rejoins its group instead. The caller must have locked the job.
+-- pending. A cancellation also ends a saga's backoff. A parked job rejoins its group instead.
+-- The caller must have locked the job.
 --
 -- The job becomes a delayed job that is due now, which means moving `created_at` back if it was
 -- enqueued this second. It then sorts after the watermark for delayed jobs, so the `late_job`
@@ -146,8 +147,9 @@ DECLARE
     live record;
     wait record;
     woken record;
+    must_roll_back boolean;
 BEGIN
-    SELECT queue, run_at, attempts + released AS claims INTO live FROM {schema}.jobs
+    SELECT queue, run_at, attempts + released AS claims, {is_owing} AS is_owing INTO live FROM {schema}.jobs
     WHERE id = job AND coalesce(claim_expires_at, {waiting}) = {waiting};
     IF NOT FOUND THEN
         RETURN;
@@ -157,15 +159,17 @@ BEGIN
         CASE kind WHEN 'retry' THEN substring(encode(substr(value, 1, 64), 'escape') FROM '"since":([0-9]+),')::numeric END AS since
     INTO wait FROM {schema}.steps WHERE run_id = this AND suspended_by = live.claims
     ORDER BY number DESC LIMIT 1;
-    IF NOT FOUND THEN
-        RETURN;
+    IF FOUND THEN
+        INSERT INTO {schema}.suspensions AS stored VALUES (this, job, live.claims, wait.number, least(wait.since, now), live.queue, wait.name)
+        {replace_suspension} WHERE (stored.job, stored.claims) <> (excluded.job, excluded.claims);
     END IF;
-    INSERT INTO {schema}.suspensions AS stored VALUES (this, job, live.claims, wait.number, least(wait.since, now), live.queue, wait.name)
-    {replace_suspension} WHERE (stored.job, stored.claims) <> (excluded.job, excluded.claims);
     IF live.run_at <= now THEN
         RETURN;
+    ELSIF live.is_owing THEN
+        must_roll_back := EXISTS (SELECT FROM {schema}.signals WHERE run_id = this AND number < 0)
+            AND NOT EXISTS (SELECT FROM {schema}.steps WHERE run_id = this AND kind = 'cancelled');
     END IF;
-    IF wait.must_cancel
+    IF wait.must_cancel OR must_roll_back
         OR wait.kind = 'signal' AND EXISTS (SELECT FROM {schema}.signals WHERE run_id = this AND number > 0 AND name = wait.name)
         OR wait.kind = 'join' AND NOT {schema}.has_member(wait.fan_in)
     THEN
@@ -181,7 +185,7 @@ END
 
 -- Releases a job until the wait in step `nth` is over. Returns false if the claim was lost.
 --
--- With `free_group_on_wait`, the job is parked as a delayed member of its group.
+-- With `free_group_on_wait` or `free_group_on_retry`, the job is parked as a delayed member of its group.
 CREATE OR REPLACE FUNCTION {schema}.suspend_run(now bigint, of_queue text, job bigint, claims bigint, nth bigint)
 RETURNS boolean LANGUAGE plpgsql {generic_planner} AS {quote}
 DECLARE
@@ -198,7 +202,7 @@ BEGIN
     UPDATE {schema}.jobs SET {to_pending}, attempts = attempts - 1, released = released + 1,
         run_at = greatest(until, now), created_at = least(created_at, now), priority = greatest(priority, policy.resume_priority)
     WHERE id = job;
-    IF policy.free_group_on_wait AND its_kind <> 'retry' THEN
+    IF (CASE its_kind WHEN 'retry' THEN {schema}.frees_group_on_retry(of_queue) ELSE policy.free_group_on_wait END) THEN
         -- Policy changes and imports recognize a delayed job by `run_at > created_at`.
         WITH parked AS (
             UPDATE {schema}.jobs SET claim_expires_at = {waiting}, joins_at = run_at, created_at = least(created_at, run_at - 1)

@@ -1,8 +1,8 @@
 //! Storing compensations and rolling workflows back. Core makes the decisions; see
 //! `docs/decisions/sagas.md`.
 
-use alkstore::Step;
 use alkstore::engine::{MAX_PER_STEP, NewStep, Rollback, RunFilter, SavedStep, TopicSet};
+use alkstore::{JobError, Step};
 use const_format::formatcp;
 
 use super::{JOB, RESET_ATTEMPTS, SAVE, SET_STARTED, STEP_COLUMNS, step_from_row};
@@ -25,6 +25,12 @@ const OWES_HEADER: &str = "'\"alkstore-saga\":\"' || run_id || '/owes'";
 /// Matches live or dead jobs that may be deleted.
 pub(in crate::queue) const OWES_NOTHING: &str =
     formatcp!("coalesce(instr(headers, {OWES_HEADER}), 0) = 0");
+
+/// Matches a `job` that its next claim will roll back, because it owes and has a pending request.
+pub(super) const MUST_ROLL_BACK: &str = formatcp!(
+    "instr(headers, {OWES_HEADER} || '\"') AND EXISTS (SELECT 1 FROM __alkstore_signals WHERE run_id = job.run_id AND number < 0)
+        AND NOT EXISTS (SELECT 1 FROM __alkstore_steps WHERE run_id = job.run_id AND kind = 'cancelled')"
+);
 
 /// Matches jobs other than a compensation whose turn hasn't come at time `?3`. Deleting that would release the next one.
 pub(in crate::queue) const MAY_BE_SKIPPED: &str = formatcp!(
@@ -53,7 +59,9 @@ const CUT_OFF_MEMBERS: &str = "SELECT job FROM __alkstore_ended_members
 const REQUESTED: &str = "SELECT run_id FROM __alkstore_signals WHERE run_id = ?1 AND number < 0";
 const OWING_PAST_RETENTION: &str = formatcp!(
     "SELECT id FROM __alkstore_dead_jobs WHERE queue = ?1 AND purge_at <= ?2 AND instr(headers, {OWES_HEADER} || '\"')
-    ORDER BY purge_at LIMIT {MAX_PER_STEP}"
+        AND coalesce(instr(errors, '{}'), 0) = 0
+    ORDER BY purge_at LIMIT {MAX_PER_STEP}",
+    JobError::REFUSED_SUCCESS
 );
 const KEPT_WITH_KEY: &str =
     "WHERE queue = ?1 AND unique_key = ?2 AND +kept_until > ?3 ORDER BY id DESC LIMIT 1";

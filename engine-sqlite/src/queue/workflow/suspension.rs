@@ -1,7 +1,7 @@
 //! Suspending and resuming workflows.
 //!
 //! A suspended workflow is a pending job delayed until its wait's deadline. Under
-//! `free_group_on_wait`, it is instead parked as a delayed member of its group; see [`groups`].
+//! `free_group_on_wait` or `free_group_on_retry`, it is instead parked as a delayed member of its group; see [`groups`].
 //!
 //! [`wake`] resumes it early, in the transaction that sends a signal, requests a cancellation or
 //! finishes the last child job. Suspending also calls [`wake`], in case that event came while the
@@ -10,6 +10,7 @@
 use alkstore::engine::{ClaimId, TopicSet};
 use const_format::formatcp;
 
+use super::saga::MUST_ROLL_BACK;
 use super::{FIRST_SIGNAL, IS_CANCEL_PENDING, IS_JOINED, JOB, waits};
 use crate::database::Time;
 use crate::error::SqlResult;
@@ -17,6 +18,7 @@ use crate::executor::{Executor, tuple, values};
 use crate::notify::wake_queue;
 use crate::queue::claim::groups;
 use crate::queue::lease::claim_values;
+use crate::queue::policy::FREES_GROUP_ON_RETRY;
 use crate::queue::row::{CLAIM_IS_VALID, TO_PENDING, WAITING};
 
 /// Returns the workflow's id, whether the queue's policy has options for suspensions, and the step's
@@ -26,7 +28,7 @@ const SUSPEND: &str = formatcp!(
         run_at = max(?6, coalesce((SELECT deadline FROM __alkstore_steps WHERE run_id = __alkstore_jobs.run_id AND number = ?5), ?6))
     WHERE {CLAIM_IS_VALID} AND id = ?4
     RETURNING run_id, EXISTS (SELECT 1 FROM __alkstore_policies
-        WHERE queue = ?1 AND (resume_priority IS NOT NULL OR free_group_on_wait)),
+        WHERE queue = ?1 AND (resume_priority IS NOT NULL OR free_group_on_wait OR free_group_on_retry)),
         (SELECT value FROM __alkstore_steps WHERE run_id = __alkstore_jobs.run_id AND number = ?5)"
 );
 const RECORD_SUSPENSION: &str =
@@ -37,24 +39,24 @@ const RESUME_PRIORITY: &str =
 const RAISE_PRIORITY: &str = formatcp!(
     "UPDATE __alkstore_jobs AS job SET priority = {RESUME_PRIORITY} WHERE id = ?1 AND priority < {RESUME_PRIORITY}"
 );
-/// Parks job `?1`, which is suspended at step `?2`, if `free_group_on_wait` applies.
+/// Parks job `?1`, which is suspended at step `?2`, if the policy frees its group for that kind of step.
 const PARK: &str = formatcp!(
     "UPDATE __alkstore_jobs AS job SET claim_expires_at = '{WAITING}', joins_at = run_at
     WHERE id = ?1 AND +group_key IS NOT NULL
-        AND (SELECT free_group_on_wait FROM __alkstore_policies WHERE queue = job.queue)
-        AND (SELECT kind <> 'retry' FROM __alkstore_steps WHERE run_id = job.run_id AND number = ?2)
+        AND (SELECT CASE (SELECT kind FROM __alkstore_steps WHERE run_id = job.run_id AND number = ?2)
+            WHEN 'retry' THEN {FREES_GROUP_ON_RETRY} ELSE free_group_on_wait END FROM __alkstore_policies WHERE queue = job.queue)
         AND NOT EXISTS (SELECT 1 FROM __alkstore_offsets WHERE consumer = job.queue AND by_key)"
 );
 
-/// Selects the suspended jobs whose wait has ended before its deadline, and whether each is parked.
+/// Selects the jobs whose wait or backoff has ended before its deadline, and whether each is parked.
 /// `?2` is the current time. Callers append the jobs to examine.
 const RESUMABLE: &str = formatcp!(
     "SELECT id, claim_expires_at IS NOT NULL FROM __alkstore_jobs AS job
-    WHERE (+claim_expires_at IS NULL OR +claim_expires_at = '{WAITING}') AND +run_at > ?2 AND (
+    WHERE (+claim_expires_at IS NULL OR +claim_expires_at = '{WAITING}') AND +run_at > ?2 AND ({MUST_ROLL_BACK} OR (
         SELECT CASE WHEN {FIRST_SIGNAL} IS NOT NULL OR {IS_JOINED} OR {IS_CANCEL_PENDING} THEN 1 END
         FROM __alkstore_steps AS step
         WHERE run_id = job.run_id AND suspended_by = attempts + released ORDER BY number DESC LIMIT 1
-    )"
+    ))"
 );
 const RESUMABLE_WORKFLOW: &str = formatcp!("{RESUMABLE} AND id = {JOB}");
 const RESUMABLE_MEMBERS: &str = formatcp!("{RESUMABLE} AND member_of = ?1");
@@ -115,7 +117,8 @@ pub(in crate::queue) async fn suspend(
 }
 
 /// Resumes a suspended workflow if its signal has arrived, its children have finished or a
-/// cancellation is pending. Returns `true` if it did, and then the caller must wake the queue.
+/// cancellation is pending. A cancellation also ends a saga's backoff. Returns `true` if the job became due,
+/// and then the caller must wake the queue.
 pub(in crate::queue) async fn wake(
     conn: &mut Executor<'_>,
     now: i64,

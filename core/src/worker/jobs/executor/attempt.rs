@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::Instrument as _;
 
 use crate::engine::{Engine, LONGEST_WAIT};
@@ -15,10 +15,13 @@ use crate::worker::handler::AttemptResult;
 use crate::worker::jobs::claimed::ClaimedJob;
 use crate::worker::jobs::run_limit::RunLimit;
 use crate::worker::jobs::tracker::Tracker;
-use crate::worker::setup::warn_if_long;
+use crate::worker::setup::{warn_if_lease_is_short, warn_if_long};
 
 /// How often to check whether a handler that has cancelled its own job may still commit.
 const OWN_CANCEL_CHECK: Duration = Duration::from_millis(250);
+
+/// How often a cancelled handler's lease is checked. Heartbeats notice a deletion with at least 0.6 s of it left.
+const LOST_LEASE_CHECK: Duration = Duration::from_millis(50);
 
 /// How often a wait wakes to push the paused run limit back. If the handler stops polling the wait,
 /// the limit resumes by itself.
@@ -34,6 +37,7 @@ pub(crate) async fn run<E: Engine>(
     claimed: &ClaimedJob,
     handler: impl Future<Output = AttemptResult> + Send + 'static,
 ) -> AttemptResult {
+    warn_if_lease_is_short(&tracker.shared, claimed);
     let shared = Arc::clone(&tracker.shared);
     let job = Arc::clone(&claimed.job);
     let work = catch_panic(async move {
@@ -76,16 +80,36 @@ async fn supervise<E: Engine>(
             return result;
         }
     }
-    if let Ok(result) = timeout(tracker.shared.limits.abort, work).await {
-        return result;
+    let deadline = Box::pin(timeout(
+        tracker.shared.limits.abort,
+        compensations_may_start(tracker, job),
+    ));
+    tokio::select! {
+        biased;
+        result = work => return result,
+        _ = deadline => {}
     }
-    if tracker.shared.cancel.is_cancelled() {
+    if tracker.shared.cancel.is_cancelled() && job.lost_lease_end.get().is_none() {
         // The producer is about to abort all slots, and releases their jobs in one statement.
         return pending().await;
     }
     match limit.filter(|limit| limit.remaining().is_zero()) {
         Some(limit) => Err(format!("timed out after {:?}", limit.duration).into()),
         None => Err("the attempt was cancelled".into()),
+    }
+}
+
+/// Waits for the end of the lost lease of a saga or its child. If the handler ran any longer, its step
+/// could take effect after the compensation.
+async fn compensations_may_start<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) {
+    if !job.may_be_compensated() {
+        return pending().await;
+    }
+    loop {
+        match job.lost_lease_end.get() {
+            Some(end) => return sleep(end.saturating_duration_since(tracker.shared.now())).await,
+            None => sleep(LOST_LEASE_CHECK).await,
+        }
     }
 }
 

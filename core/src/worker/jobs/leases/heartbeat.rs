@@ -63,7 +63,11 @@ impl<E: Engine> Leases<E> {
                 Err(error) if is_expiry_paused && error.is_transient() => Renewal::ExpiryPaused,
                 Err(_) => Renewal::Failed,
             };
-            tracker.update(|state| state.heartbeat_returned(key, renewal, sent_at, now));
+            tracker.update(|state| {
+                if let Some((job, end)) = state.heartbeat_returned(key, renewal, sent_at, now) {
+                    job.lost_lease_end.set(end).ok();
+                }
+            });
         }
         // Jobs with another lease duration may be due as well.
         Some(now)

@@ -71,22 +71,21 @@ impl<J: Clone> State<J> {
             .collect()
     }
 
+    /// If the lease is lost, returns the job and the time until which it was leased.
     pub(crate) fn heartbeat_returned(
         &mut self,
         key: Key,
         renewal: Renewal,
         sent_at: Instant,
         now: Instant,
-    ) {
-        let Some(entry) = self.jobs.get_mut(&key) else {
-            return;
-        };
-        if let Some(lease) = &mut entry.lease
-            && !lease.apply(renewal, sent_at, now)
-        {
-            entry.lease = None;
-            self.revoke(key, Revoked::Lost);
-        }
+    ) -> Option<(J, Instant)> {
+        let entry = self.jobs.get_mut(&key)?;
+        let lost = entry
+            .lease
+            .take_if(|lease| !lease.apply(renewal, sent_at, now))?;
+        let job = entry.job.clone();
+        self.revoke(key, Revoked::Lost);
+        Some((job, lost.expires_at))
     }
 
     /// Brings a job's next heartbeat forward, to find out whether its claim still holds.

@@ -144,7 +144,9 @@ impl<E: Engine> WorkflowRunner<E> {
     }
 
     pub(super) fn is_sagas_child(&self) -> bool {
-        self.claimed.job.headers.get(SAGA_CHILD) == Some(self.claimed.claim_id().queue)
+        self.claimed
+            .job
+            .is_sagas_child(self.claimed.claim_id().queue)
     }
 
     /// Returns a fan-in that still has live children. A finished child never becomes a member again, so

@@ -1,14 +1,17 @@
 //! Storing compensations and the pivot. See [`crate::saga`].
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::{Runner as _, WorkflowRunner};
 use crate::engine::{Engine, SavedStep, StepKind};
 use crate::operate::restart::{has_cut_off_child, has_live_child};
+use crate::payload;
 use crate::saga::header;
 use crate::saga::rollback::Cause;
 use crate::saga::rules::{Ending, OnCompensation, OnEnding, Phase};
 use crate::worker::jobs::claimed::{CLAIM_LOST, Verdict};
+use crate::worker::setup::{warn_if_compensation_expires, warn_if_lease_is_short};
 use crate::worker::steps::replay::{Halt, StepError, StepGuard, failure, in_step};
 use crate::worker::{Failure, Outcome};
 
@@ -38,6 +41,11 @@ impl<E: Engine> WorkflowRunner<E> {
         };
         // If the handler drops this future, the step may still be stored. Assume that it was.
         self.replay.set_phase(phase);
+        self.claimed.has_new_debt.store(true, Ordering::Relaxed);
+        warn_if_lease_is_short(&self.tracker.shared, &self.claimed);
+        if let Ok(compensation) = payload::decode(value) {
+            warn_if_compensation_expires(&self.tracker.shared, &compensation);
+        }
         let saved = self.save_in_phase(&mut step, Some(value), phase).await?;
         self.apply_saved(step, Some(value), saved).map(drop)
     }

@@ -1,0 +1,181 @@
+//! Requesting a workflow's cancellation.
+
+use std::pin::pin;
+
+use super::{Address, Workflow};
+use crate::engine::run::lacks_sagas;
+use crate::engine::{
+    CancelOutcome, CancelTarget, Engine, RunAddress, RunIds, Scope, StepKind, Topic, only,
+};
+use crate::error::Result;
+use crate::faults::Write;
+use crate::saga::children::{DeadChildren, Reached, awaited_joins, forward_request};
+use crate::saga::rules::Phase;
+use crate::tx::{HasConnection, Tx};
+use crate::{name, telemetry};
+
+impl<E: Engine> Workflow<E> {
+    /// Asks the workflow to clean up and stop. To delete it instead, use [`Queue::cancel`].
+    ///
+    /// A workflow that owes [compensations](crate::worker::Attempt::add_compensation) is rolled back at
+    /// its next claim, wait, compensation or point of no return, and the request ends its backoff. Once that
+    /// point has begun, requests are ignored, but still answered with [`CancelOutcome::Requested`]. To tell a
+    /// customer that it is too late, use [`Workflow::is_past_point_of_no_return_tx`].
+    ///
+    /// In any other workflow, the current or next wait (a sleep, signal wait, join or call) fails with an
+    /// error for which [`is_cancelled`](crate::worker::Failure::is_cancelled) is true. At most one wait
+    /// fails per continuation, so a repeated request can't interrupt the clean-up. Steps are never
+    /// interrupted, so a workflow with no wait left completes normally.
+    ///
+    /// The children that the workflow is waiting for get the request at once, and its other children when
+    /// the workflow sees it. If the workflow is dead, they all get it at once.
+    ///
+    /// A job that has no signals, and hasn't started any step or wait, is cancelled instead of being
+    /// claimed again. If it is unclaimed and live, that happens immediately. On Postgres, a lock or an
+    /// uncommitted signal can put it off until the queue's next claim, and a paused queue has none. A
+    /// handle by key also drops the key's pending rerun.
+    ///
+    /// # Errors
+    ///
+    /// See [`Workflow`].
+    pub async fn request_cancel(&self) -> Result<CancelOutcome> {
+        let engine = self.queue.engine_if_open()?;
+        let Some(RunIds { run_id, .. }) = self.locate(engine, Scope::AutoCommit).await? else {
+            return Ok(CancelOutcome::NotFound);
+        };
+        // If the job is cancelled at once, no worker will report its signals.
+        let signals = only(engine.count_signals(&[run_id]).await?.into())?;
+        let call = pin!(self.request_cancel_in(engine, Scope::AutoCommit));
+        let (outcome, _) = self
+            .queue
+            .store
+            .with_fault_point(Write::Cancel, call)
+            .await?;
+        if outcome == CancelOutcome::Cancelled && signals > 0 {
+            telemetry::unconsumed_signals(self.queue.name(), run_id, signals);
+        }
+        Ok(outcome)
+    }
+
+    /// Like [`Workflow::request_cancel`], but as part of a transaction.
+    ///
+    /// # Errors
+    ///
+    /// See [`Workflow`].
+    pub async fn request_cancel_tx<C: HasConnection<E::Conn>>(
+        &self,
+        tx: &mut Tx<E, C>,
+    ) -> Result<CancelOutcome> {
+        tx.wakes.add(Topic::queue(&self.queue.name));
+        let requested = tx.run(async |engine, scope| self.request_cancel_in(engine, scope).await);
+        let (outcome, reached) = requested.await?;
+        for queue in &reached.queues {
+            tx.wakes.add(Topic::queue(queue));
+        }
+        Ok(outcome)
+    }
+
+    /// Returns the unix second of a cancellation request that no wait has received yet.
+    ///
+    /// # Errors
+    ///
+    /// See [`Workflow`].
+    pub async fn cancel_requested_at(&self) -> Result<Option<i64>> {
+        let engine = self.queue.engine_if_open()?;
+        let Some(RunIds { run_id, .. }) = self.locate(engine, Scope::AutoCommit).await? else {
+            return Ok(None);
+        };
+        self.queue.store.cancel_requested_at(run_id).await
+    }
+
+    /// Returns `true` if the workflow ignores cancellation requests, because its
+    /// [point of no return](crate::worker::Attempt::point_of_no_return) has begun. Returns `false` if it was rolled back
+    /// or doesn't exist.
+    ///
+    /// This locks the job and its children until the transaction ends, so that the point of no return can't begin
+    /// between this call and your request. Commit promptly.
+    ///
+    /// # Errors
+    ///
+    /// See [`Workflow`]. Also fails if the engine doesn't support sagas.
+    ///
+    /// ```
+    /// # use alkstore::{CancelOutcome, Engine, Result, Tx, Workflow};
+    /// async fn cancel_if_in_time<E: Engine>(order: &Workflow<E>, tx: &mut Tx<E>) -> Result<bool> {
+    ///     let is_too_late = order.is_past_point_of_no_return_tx(tx).await?;
+    ///     Ok(!is_too_late && order.request_cancel_tx(tx).await? != CancelOutcome::NotFound)
+    /// }
+    /// ```
+    pub async fn is_past_point_of_no_return_tx<C: HasConnection<E::Conn>>(
+        &self,
+        tx: &mut Tx<E, C>,
+    ) -> Result<bool> {
+        if !self.queue.engine_if_open()?.has_sagas() {
+            return Err(lacks_sagas());
+        }
+        tx.run(async |engine, mut scope| {
+            let Some(RunIds { run_id, .. }) = self.locate(engine, scope.reborrow()).await? else {
+                return Ok(false);
+            };
+            engine
+                .lock_run(scope.reborrow(), &self.queue.name, run_id)
+                .await?;
+            let job = self
+                .queue
+                .workflow(run_id)
+                .get_in(engine, scope.reborrow())
+                .await?;
+            let outline = engine.outline_run(scope, run_id).await?;
+            let has_pivot = outline.iter().any(|step| step.kind == StepKind::Pivot);
+            Ok(has_pivot && job.is_some_and(|job| job.phase() != Phase::RolledBack))
+        })
+        .await
+    }
+
+    async fn request_cancel_in(
+        &self,
+        engine: &E,
+        mut scope: Scope<'_, E::Conn>,
+    ) -> Result<(CancelOutcome, Reached)> {
+        let queue = &*self.queue.name;
+        if let Address::Key(key) = &self.address {
+            name::check_local(key)?;
+            // Do this first, because the rerun takes over the key as soon as the job ends.
+            engine.drop_rerun(scope.reborrow(), queue, key).await?;
+        }
+        let mut tried = None;
+        while let Some(id) = self.next_target(engine, scope.reborrow(), tried).await? {
+            match engine
+                .request_cancel(scope.reborrow(), CancelTarget::Run { queue, id })
+                .await?
+            {
+                CancelOutcome::NotFound => tried = Some(id),
+                outcome @ (CancelOutcome::Requested | CancelOutcome::Dead)
+                    if engine.has_sagas() =>
+                {
+                    let is_dead = outcome == CancelOutcome::Dead;
+                    let reached = Box::pin(self.forward_request(engine, scope, id, is_dead));
+                    return Ok((outcome, reached.await?));
+                }
+                outcome => return Ok((outcome, Reached::default())),
+            }
+        }
+        Ok((CancelOutcome::NotFound, Reached::default()))
+    }
+
+    /// Passes a request on without waiting for the workflow, which may be paused, dead or behind a backlog.
+    async fn forward_request(
+        &self,
+        engine: &E,
+        mut scope: Scope<'_, E::Conn>,
+        id: i64,
+        is_dead: bool,
+    ) -> Result<Reached> {
+        let found = engine.locate_run(scope.reborrow(), &self.queue.name, RunAddress::Id(id));
+        let Some(RunIds { run_id, .. }) = found.await? else {
+            return Ok(Reached::default());
+        };
+        let joins = awaited_joins(engine, scope.reborrow(), run_id, is_dead).await?;
+        forward_request(engine, scope, &joins, DeadChildren::LeaveUnlocked).await
+    }
+}
