@@ -23,7 +23,6 @@ mod migrate;
 mod open;
 mod policy;
 mod produce;
-mod replays;
 mod request_cancel;
 mod restart;
 mod run_now;
@@ -111,7 +110,7 @@ async fn execute_on(store: &BoxedStore, command: Command, output: &Output) -> Re
         Command::RequestCancel(request) => {
             request_cancel::request_cancel(store, &request, output).await
         }
-        Command::Requeue(selection) => change::requeue(store, &selection, output).await,
+        Command::Requeue(request) => change::requeue(store, &request, output).await,
         Command::Purge(selection) => change::purge(store, &selection, output).await,
         Command::Cancel(request) => cancel::cancel(store, &request, output).await,
         Command::RunNow(request) => run_now::run_now(store, &request, output).await,

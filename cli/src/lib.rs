@@ -35,8 +35,8 @@ pub use commands::run;
 pub use commands::run_on as __run_on;
 
 use alkstore_dashboard::{
-    children, doctor, fan_ins, jobs, label, outages, output, payload, policy, privacy, repair,
-    sagas, schedules, selection, timeline, waits, why, workflows,
+    bulk, children, doctor, fan_ins, jobs, label, outages, output, payload, policy, privacy,
+    repair, sagas, schedules, timeline, waits, why, workflows,
 };
 
 /// The CLI only prints errors, so it doesn't need their types.

@@ -159,6 +159,17 @@ pub use stop::StopToken;
 pub use store::Store;
 pub use times::{DAY, HOUR, MINUTE, SECOND};
 
+/// What the CLI and the dashboard share with this crate. It isn't stable API.
+#[doc(hidden)]
+pub mod __tools {
+    pub use crate::operate::bulk::{
+        Action, Bulk, BulkOpts, Changed, Choice, SkipReason, Skipped, Totals,
+    };
+    pub use crate::operate::dead_saga::DeadSaga;
+    pub use crate::operate::requeue::key_holder;
+    pub use crate::operate::restart::stored_failure::{failed_step, replayed_failure};
+}
+
 // These modules group the documentation by topic. Their names are long so that `use alkstore::*`
 // doesn't conflict with an application's own `jobs` or `errors` module.
 #[doc(no_inline)]
@@ -178,7 +189,8 @@ pub mod queues_and_jobs {
         RunNowOutcome, Swept,
     };
     pub use crate::headers::Headers;
-    pub use crate::operate::cancel::{BulkCancel, CancelCounts, CancelCursor};
+    pub use crate::operate::bulk::CancelCursor;
+    pub use crate::operate::cancel::{BulkCancel, CancelCounts};
     pub use crate::options::{EnqueueOpts, QueueOpts};
     pub use crate::outbox::{Delivery, Outbox};
     pub use crate::policy::wait::Waited;

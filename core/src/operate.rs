@@ -4,7 +4,9 @@
 //! are paginated. See `docs/decisions/operating.md`.
 
 pub(crate) mod activity;
+pub(crate) mod bulk;
 pub(crate) mod cancel;
+pub(crate) mod dead_saga;
 pub(crate) mod jobs;
 mod lists;
 pub(crate) mod requeue;

@@ -24,6 +24,19 @@ pub struct JobSettings {
     pub dead_letter_retention_s: Option<i64>,
 }
 
+impl JobSettings {
+    /// Raises the attempts as [`QueueOpts::retry_for`] does. A backoff of zero becomes the default.
+    pub(crate) fn extend_retries(&mut self, time: Duration) -> Result<()> {
+        let mut opts = QueueOpts::default().retry_for(time);
+        if self.backoff_base_s > 0 && self.backoff_max_s != Some(0) {
+            (opts.backoff_base_s, opts.backoff_max_s) = (self.backoff_base_s, self.backoff_max_s);
+        }
+        (self.backoff_base_s, self.backoff_max_s) = (opts.backoff_base_s, opts.backoff_max_s);
+        self.max_attempts = self.max_attempts.max(opts.attempts_for_retry_time()?);
+        Ok(())
+    }
+}
+
 /// Options for jobs sent through a queue handle.
 ///
 /// These options are copied into each job when it is enqueued, so changing them doesn't affect

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use alkstore::engine::Operate as _;
-use alkstore::{BoxedStore, FanIn, MemberEnd, Step};
+use alkstore::{BoxedStore, FanIn, Job, JobState, MemberEnd, Step, StepKind};
 use serde::Serialize;
 
+use crate::outages::Failing;
 use crate::workflows::Workflow;
-use crate::{Result, jobs, label};
+use crate::{Result, jobs, label, sagas};
 
 /// Each join costs a few queries, so only this many of the latest are read.
 const MAX_JOINS: usize = 10;
@@ -121,4 +122,51 @@ async fn since_death(store: &BoxedStore, queue: &str, id: i64) -> Result<Option<
         Some(job) => Some(format!("requeued as job {}, now {}", job.id, job.state)),
         None => Some("since deleted, or requeued and finished".to_owned()),
     })
+}
+
+/// The first live child that a compensation is waiting for.
+pub(crate) struct AwaitedChild {
+    /// Its `queue` is a label.
+    pub(crate) job: Job,
+    pub(crate) failing: Option<Failing>,
+    /// Whether it is failing in work that the rollback has made pointless, rather than in a clean-up.
+    pub(crate) may_be_deleted: bool,
+    /// The first live children, including this one.
+    pub(crate) unfinished: Vec<i64>,
+}
+
+impl AwaitedChild {
+    /// Returns `None` unless `job` is a compensation that is waiting for children.
+    pub(crate) async fn of(store: &BoxedStore, job: &Job) -> Result<Option<Self>> {
+        let (JobState::Waiting, Some(fan_in), Some(_)) = (job.state, job.fan_in, job.compensates())
+        else {
+            return Ok(None);
+        };
+        let unfinished = store
+            .engine()
+            .list_live_members(fan_in, MAX_LISTED.into())
+            .await?;
+        let Some(&first) = unfinished.first() else {
+            return Ok(None);
+        };
+        let member = jobs::find::by_id(store, None, first).await?;
+        let Some(child) = member.filter(|member| member.compensates() != job.compensates()) else {
+            return Ok(None);
+        };
+        let wait = store
+            .waits(std::slice::from_ref(&child))
+            .await?
+            .pop()
+            .flatten();
+        let failing = Failing::of(&child, wait.as_ref());
+        let outline = sagas::outline(store, &child).await?;
+        let is_cleaning_up = outline.iter().any(|step| step.kind == StepKind::Cancelled);
+        let may_be_deleted = failing.is_some() && !sagas::owes(&child) && !is_cleaning_up;
+        Ok(Some(Self {
+            job: child,
+            failing,
+            may_be_deleted,
+            unfinished,
+        }))
+    }
 }

@@ -59,6 +59,17 @@ impl Remedy {
         }
     }
 
+    fn restart(advice: &'static str, label: &str) -> Self {
+        let name = String::from_iter(form_urlencoded::byte_serialize(label.as_bytes()));
+        Self {
+            advice,
+            link: Some((
+                "Preview the restart",
+                format!("repair?queue={name}&action=restart"),
+            )),
+        }
+    }
+
     fn job(advice: &'static str, id: i64) -> Self {
         Self {
             advice,

@@ -11,6 +11,8 @@ pub mod serve;
 // The CLI shares these modules, so that both tools describe jobs in the same words. They aren't
 // stable API, which is why the CLI depends on an exact version of this crate.
 #[doc(hidden)]
+pub mod bulk;
+#[doc(hidden)]
 pub mod children;
 #[doc(hidden)]
 pub mod doctor;
@@ -36,8 +38,6 @@ pub mod repair;
 pub mod sagas;
 #[doc(hidden)]
 pub mod schedules;
-#[doc(hidden)]
-pub mod selection;
 #[doc(hidden)]
 pub mod timeline;
 #[doc(hidden)]

@@ -1,18 +1,17 @@
-//! Finding the jobs that keep failing, grouping them by error, and repairing them in bulk.
+//! Finding the jobs that keep failing, and grouping them by error.
 //!
 //! Nothing here is redacted, so callers must apply [`Privacy`](crate::privacy::Privacy).
 
-mod bulk;
 mod cursor;
 mod failing;
 mod group_id;
 mod groups;
 mod scan;
 
-pub use bulk::{Bulk, FirstIds, Progress, Repair, Selection};
+pub use alkstore::__tools::{failed_step, replayed_failure};
 pub use cursor::Cursor;
 pub(crate) use failing::Tries;
-pub use failing::{Failing, failed_step, is_polling};
+pub use failing::{Failing, cause_of_death, is_polling};
 pub use group_id::GroupId;
 pub(crate) use groups::Tally;
 pub use groups::{ErrorGroup, Groups, dead_groups, retrying_groups};

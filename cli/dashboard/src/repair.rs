@@ -1,9 +1,37 @@
 //! The explanations that the CLI and the dashboard give for a repair.
 
-use alkstore::{BoxedEngine, Restart, RestartError, RunNowOutcome, Step, StepKind};
+use alkstore::engine::Operate as _;
+use alkstore::{
+    BoxedEngine, BoxedStore, Restart, RestartError, RestartRisk, RunNowOutcome, Step, StepKind,
+};
+
+use crate::label;
+
+pub const DEATH_HANDLER: &str = "This queue has a death handler, which may already have acted on a dead job, for example with \
+     a refund. Check that before you run the job again.";
 
 pub const RESTART_WARNING: &str = "Nothing is undone first. Steps keep their step keys, so a service that checks the key can \
      ignore the repeat, but database writes happen again.";
+
+pub async fn has_death_handler(store: &BoxedStore, label: &str) -> alkstore::Result<bool> {
+    let stored = label::to_stored(label);
+    let notices = store.engine().list_death_notices().await?;
+    Ok(notices.iter().any(|notices| notices.queue == stored))
+}
+
+pub(crate) async fn death_handler_warning(
+    store: &BoxedStore,
+    label: &str,
+) -> alkstore::Result<Option<&'static str>> {
+    Ok(has_death_handler(store, label)
+        .await?
+        .then_some(DEATH_HANDLER))
+}
+
+/// Scripts have long replaced signals without accepting a risk, which is harmless unless a compensation uses the value.
+pub fn needs_acceptance(risk: &RestartRisk) -> bool {
+    !matches!(risk, RestartRisk::ReplacedSignal { .. })
+}
 
 pub fn has_consumed_signal(step: &Step) -> bool {
     step.kind == StepKind::Signal && step.value.is_some()
@@ -20,12 +48,17 @@ pub fn restart_effect(step: &Step) -> &'static str {
     }
 }
 
-/// Refuses a restart with any risk that the operator hasn't accepted. The library only insists on some.
+/// Refuses a restart with a risk that the operator hasn't accepted. The library insists on fewer.
 pub fn confirm_risks(
     plan: Restart<BoxedEngine>,
     are_accepted: bool,
 ) -> Result<Restart<BoxedEngine>, RestartError> {
-    match plan.risks().first().cloned() {
+    match plan
+        .risks()
+        .iter()
+        .find(|risk| needs_acceptance(risk))
+        .cloned()
+    {
         _ if are_accepted => Ok(plan.accept_risks()),
         Some(risk) => Err(RestartError::Unconfirmed(risk)),
         None => Ok(plan),

@@ -4,7 +4,6 @@ use alkstore::engine::{Queues as _, Scope};
 use alkstore::{BoxedEngine, BoxedStore, FanIn, Job, JobState, Queue, SagaState, Step, StepKind};
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::List;
 use crate::label;
 use crate::output::truncate;
 
@@ -13,9 +12,6 @@ pub const SPARED: &str = "A workflow that is in doubt can't be cancelled, becaus
      taken effect. Let it finish. If it dies, check that step, and then requeue or purge it.";
 const SPARED_COMPENSATION: &str = "A compensation can't be cancelled before its turn, because the next one would start \
      too early. Request its cancellation instead.";
-
-/// Limits the scans of dead jobs that repeat every few seconds to 5,000 jobs or 5 MiB.
-pub const QUICK_SCAN_BATCHES: usize = 5;
 
 /// A summary names at most this many compensations. The timeline has the others.
 const MAX_NAMED: usize = 5;
@@ -170,7 +166,7 @@ pub fn request_effect(job: &Job, steps: &[Step]) -> Option<&'static str> {
 }
 
 /// The sagas and compensations among some jobs.
-#[derive(Default, Clone, Copy)]
+#[derive(Default, Clone, Copy, Serialize, Deserialize)]
 pub struct Counts {
     /// Includes those in doubt.
     pub owing: u64,
@@ -225,26 +221,4 @@ impl Counts {
             )
         })
     }
-}
-
-/// Passes a queue's dead jobs to `visit` until it returns `false`. Returns whether it saw them all.
-pub async fn scan_dead(
-    queue: &Queue<BoxedEngine>,
-    max_batches: usize,
-    mut visit: impl FnMut(&Job) -> bool,
-) -> alkstore::Result<bool> {
-    let mut after = None;
-    for _ in 0..max_batches {
-        let page = List::State(JobState::Dead)
-            .batch(queue, after, 1000)
-            .await?;
-        if !page.jobs.iter().all(&mut visit) {
-            break;
-        }
-        after = page.next;
-        if after.is_none() {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }

@@ -2,8 +2,7 @@
 
 mod actions;
 mod activity;
-mod bulk_cancel;
-mod bulk_repair;
+mod bulk;
 mod error_groups;
 mod find;
 mod findings;
@@ -163,14 +162,8 @@ pub fn router(store: BoxedStore, opts: PageOpts) -> Router {
         .route("/signal", post(workflow::signal))
         .route("/run-now", post(run_now::run_now))
         .route("/restart", get(restart::preview).post(restart::restart))
-        .route(
-            "/cancel-jobs",
-            get(bulk_cancel::preview).post(bulk_cancel::cancel),
-        )
-        .route(
-            "/repair",
-            get(bulk_repair::preview).post(bulk_repair::repair),
-        )
+        .route("/cancel-jobs", get(bulk::cancel).post(bulk::cancel))
+        .route("/repair", get(bulk::repair).post(bulk::repair))
         .route("/purge", post(actions::purge))
         .route("/pause", post(actions::pause))
         .route("/resume", post(actions::resume))

@@ -6,6 +6,7 @@
 
 mod dead;
 mod queue;
+mod stored_failure;
 mod waits;
 
 use alkstore::{BoxedStore, Job, JobState};
@@ -57,6 +58,13 @@ pub enum Action {
     RunNow,
     /// Requeue this dead job, which is in the same queue.
     Requeue(i64),
+    /// Delete this dead job.
+    Purge,
+    /// Delete another job, which is live.
+    Cancel {
+        queue: String,
+        id: i64,
+    },
     /// Restart from the step with this number.
     Restart(i64),
     /// Send the signal with this name.

@@ -11,7 +11,7 @@ mod workflows;
 
 use clap::{Args, Parser, Subcommand};
 
-pub(crate) use self::change::{Cancel, Selection};
+pub(crate) use self::change::{Cancel, Requeue, Selection};
 pub(crate) use self::database::{Copy, Import, Migrate};
 pub(crate) use self::durations::parse_duration;
 pub(crate) use self::jobs::{JobAddress, Jobs};
@@ -87,10 +87,10 @@ pub(crate) enum Command {
     RequestCancel(RequestCancel),
     /// End a job's delay or backoff, or a workflow's sleep, early; or the backoff of all retrying jobs
     RunNow(RunNow),
-    /// Requeue a dead workflow so that it repeats a step and all later ones; or all that died of a failed step
+    /// Requeue a dead workflow so that it repeats a step and all later ones; or all that are stuck at a failed step
     Restart(Restart),
     /// Retry dead jobs by enqueuing them again
-    Requeue(Selection),
+    Requeue(Requeue),
     /// Delete dead jobs, which runs any compensations that they owe
     Purge(Selection),
     /// Cancel and delete unfinished jobs; workflows run their compensations, but no clean-up code

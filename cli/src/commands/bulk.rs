@@ -1,94 +1,163 @@
-//! `run-now --retrying` and `restart --failed`.
+//! Running a bulk operation and printing its result. Each command keeps its own JSON, which scripts rely on.
+
+use std::ops::ControlFlow;
 
 use alkstore::{BoxedStore, JobState};
-use serde::Serialize;
+use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::{Map, Value, json};
 
 use super::SUCCESS;
-use super::change::progress;
 use super::job_table::JobTable;
-use super::terminal::Output;
-use crate::outages::{Bulk, FirstIds, Progress, Repair, Selection};
+use super::shell::quote;
+use super::terminal::{Output, warning_lines};
+use crate::bulk::{Action, BulkOpts, Report, Request, Selection, describe, verbs};
 use crate::{Result, label, output};
 
-/// The result as JSON.
-#[derive(Serialize)]
-struct Report<'a> {
-    dry_run: bool,
-    #[serde(flatten)]
-    total: &'a Progress,
-    first_ids: Vec<i64>,
-}
-
-/// Repairs the queue's jobs whose error contains `error`, or only counts them unless `yes` is set.
+/// `run-now --retrying` and `restart --failed`.
 pub(crate) async fn repair(
     store: &BoxedStore,
     label: &str,
-    repair: Repair,
+    action: Action,
     error: Option<&str>,
     yes: bool,
     output: &Output,
 ) -> Result<u8> {
-    let (state, verb, done) = match repair {
-        Repair::RunNow => (
-            JobState::Pending,
-            "end the backoff of",
-            "ended the backoff of",
-        ),
-        Repair::Requeue => (JobState::Dead, "requeue", "requeued"),
-        Repair::Restart => (JobState::Dead, "restart", "restarted"),
+    let opts = BulkOpts {
+        is_dry_run: !yes,
+        ..BulkOpts::new(action)
     };
-    let bulk = Bulk {
+    let request = Request {
         store,
         label,
-        repair,
-        selection: Selection { error, group: None },
-        is_dry_run: !yes,
+        opts,
+        selection: Selection {
+            error,
+            ..Selection::default()
+        },
     };
-    let total = all_batches(&bulk).await?;
-    let jobs = output::jobs(total.changed);
-    let mut lines = vec![if yes {
-        format!("{done} {jobs}")
+    let report = run(&request).await?;
+    let text = if yes {
+        done(action, &report) + &warning_lines(&remarks(&request, &report))
     } else {
-        let queue = label::queue(store, label)?;
-        let examples = JobTable::of_examples(store, &queue, &total.examples).await?;
-        let examples = examples.show(state);
-        format!("{examples}\n\nthis would {verb} {jobs}: add --yes to do it")
-    }];
-    for (reason, count) in &total.skipped {
-        let ids = total.skipped_ids.get(reason).map(FirstIds::ids);
-        let names = name_jobs(ids.unwrap_or_default(), *count);
-        lines.push(format!("{count} skipped: {reason} ({names})"));
-    }
-    let report = Report {
-        dry_run: !yes,
-        total: &total,
-        first_ids: total.examples.iter().map(|job| job.id).collect(),
+        preview(&request, &report).await?
     };
-    output.print(&report, || lines.join("\n"))?;
+    let mut answer = json!({
+        "dry_run": !yes,
+        "examined": report.totals.examined,
+        "changed": report.totals.changed,
+        "skipped": {},
+        "skipped_ids": {},
+        "replays_failure": report.replays_failure,
+        "first_ids": first_ids(&report),
+    });
+    add_skipped(&mut answer, "skipped", &report);
+    output.print(&answer, || text)?;
     Ok(SUCCESS)
 }
 
-/// Names the first of `count` jobs, as in "job 4, job 5 and others".
-fn name_jobs(first: &[i64], count: u64) -> String {
-    let names = Vec::from_iter(first.iter().map(|id| format!("job {id}"))).join(", ");
-    if count > first.len() as u64 {
-        format!("{names} and others")
-    } else {
-        names
+pub(super) async fn run(request: &Request<'_>) -> Result<Report> {
+    let spinner = ProgressBar::new_spinner().with_style(ProgressStyle::with_template(
+        "{spinner} {pos} examined, {per_sec}",
+    )?);
+    let on_page = |examined| {
+        spinner.set_position(examined);
+        ControlFlow::Continue(())
+    };
+    request.run_from(Report::default(), &on_page).await
+}
+
+pub(super) fn first_ids(report: &Report) -> Vec<i64> {
+    report.examples.iter().map(|job| job.id).collect()
+}
+
+/// If jobs were skipped, adds their counts by reason as `field`, and the first of their ids.
+pub(super) fn add_skipped(answer: &mut Value, field: &str, report: &Report) {
+    let (mut counts, mut ids) = (Map::new(), Map::new());
+    for (reason, jobs) in &report.totals.skipped {
+        let (text, _) = describe(*reason);
+        counts.insert(text.to_owned(), json!(jobs.count));
+        ids.insert(text.to_owned(), json!(jobs.first_ids));
+    }
+    if !counts.is_empty() {
+        answer[field] = counts.into();
+        answer["skipped_ids"] = ids.into();
     }
 }
 
-async fn all_batches(bulk: &Bulk<'_>) -> Result<Progress> {
-    let spinner = progress("examined");
-    let mut total = Progress::default();
-    let mut after = None;
-    loop {
-        let batch = bulk.batch(after).await?;
-        after = batch.next;
-        total.add(batch);
-        spinner.set_position(total.examined);
-        if after.is_none() {
-            return Ok(total);
+pub(super) fn done(action: Action, report: &Report) -> String {
+    format!(
+        "{} {}",
+        verbs(action).1.to_lowercase(),
+        output::jobs(report.totals.changed)
+    )
+}
+
+pub(super) async fn preview(request: &Request<'_>, report: &Report) -> Result<String> {
+    let action = request.opts.action;
+    let changed = report.totals.changed;
+    let (state, jobs) = match action {
+        Action::Cancel | Action::RunNow => (JobState::Pending, output::jobs(changed)),
+        Action::Restart => (JobState::Dead, output::jobs(changed)),
+        _ if changed > report.examples.len() as u64 => {
+            (JobState::Dead, "these jobs and others".to_owned())
         }
+        _ => (JobState::Dead, "these jobs".to_owned()),
+    };
+    let queue = label::queue(request.store, request.label)?;
+    let examples = JobTable::of_examples(request.store, &queue, &report.examples).await?;
+    Ok(format!(
+        "{}\n\nthis would {} {jobs}: add --yes to do it{}",
+        examples.show(state),
+        verbs(action).0.to_lowercase(),
+        warning_lines(&remarks(request, report))
+    ))
+}
+
+/// Returns the lines that say what was skipped and what to watch out for.
+pub(super) fn remarks(request: &Request<'_>, report: &Report) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (reason, jobs) in &report.totals.skipped {
+        let (text, advice) = describe(*reason);
+        let names = Vec::from_iter(jobs.first_ids.iter().map(|id| format!("job {id}"))).join(", ");
+        let others = if jobs.count > jobs.first_ids.len() as u64 {
+            " and others"
+        } else {
+            ""
+        };
+        lines.push(format!("{} skipped: {text} ({names}{others})", jobs.count));
+        lines.extend(advice.map(|advice| format!("    {advice}")));
     }
+    let BulkOpts {
+        action, is_dry_run, ..
+    } = request.opts;
+    // After a deletion, it is too late for warnings.
+    if is_dry_run || !matches!(action, Action::Cancel | Action::Purge) {
+        lines.extend(report.warnings(action));
+    }
+    lines.extend(
+        (report.replays_failure > 0).then(|| stored_failures(request, report.replays_failure)),
+    );
+    lines
+}
+
+fn stored_failures(request: &Request<'_>, count: u64) -> String {
+    let (workflows, cure) = match request.opts.action {
+        Action::Requeue => ("that died of a failed step", "A requeue"),
+        _ => ("with a failed step", "Running them"),
+    };
+    let when = if request.opts.is_dry_run {
+        "Instead"
+    } else {
+        "Once they have failed again"
+    };
+    let filter = request
+        .selection
+        .error
+        .map(|text| format!(" --error={}", quote(text)));
+    format!(
+        "Workflows {workflows}: {count}. {cure} replays the stored failure without trying the step again. \
+         {when}, run: alkstore restart {} --failed{}",
+        quote(request.label),
+        filter.unwrap_or_default()
+    )
 }

@@ -4,11 +4,10 @@ use alkstore::{BoxedStore, JobState};
 use serde_json::json;
 
 use super::arguments::Cancel;
-use super::change::progress;
 use super::job_table::JobTable;
 use super::terminal::{Output, warning_lines};
-use super::{NOT_FOUND, SUCCESS};
-use crate::selection::{Filter, Matches, pause_warning};
+use super::{NOT_FOUND, SUCCESS, bulk};
+use crate::bulk::{Action, BulkOpts, Report, Request, Selection};
 use crate::{Result, jobs, label, output, sagas};
 
 pub(crate) async fn cancel(store: &BoxedStore, request: &Cancel, output: &Output) -> Result<u8> {
@@ -19,65 +18,55 @@ pub(crate) async fn cancel(store: &BoxedStore, request: &Cancel, output: &Output
     }
 }
 
-async fn in_bulk(store: &BoxedStore, request: &Cancel, output: &Output) -> Result<u8> {
-    let queue = label::queue(store, &request.queue)?;
-    let filter = Filter {
-        group: request.group.as_deref(),
-        error: request.error.as_deref(),
+async fn in_bulk(store: &BoxedStore, cancel: &Cancel, output: &Output) -> Result<u8> {
+    let opts = BulkOpts {
+        is_dry_run: !cancel.yes,
+        limit: cancel.limit.unwrap_or(u64::MAX),
+        state: cancel.state.map(Into::into),
+        ..BulkOpts::new(Action::Cancel)
     };
-    let progress = progress(if request.yes { "cancelled" } else { "found" });
-    let mut matches = Matches::default();
-    let limit = request.limit.unwrap_or(u64::MAX);
-    let mut cancel = queue
-        .cancel_where(|job| {
-            let is_match = filter.matches(job);
-            if is_match {
-                matches.add(job);
-            }
-            is_match
-        })
-        .limit(limit)
-        .on_progress(move |counts| progress.set_position(counts.cancelled));
-    if let Some(state) = request.state {
-        cancel = cancel.state(state.into());
-    }
-    if request.yes {
-        let counts = cancel.run().await?;
-        output.print(&counts, || {
-            format!("cancelled {}", output::jobs(counts.cancelled))
-        })?;
-        if counts.skipped > 0 {
-            let skipped = output::jobs(counts.skipped);
-            let mut error =
-                format!("skipped {skipped} that stayed locked or kept changing: try again");
-            if matches.sagas.in_doubt > 0 {
-                error = format!("{error}\n{}", sagas::SPARED);
-            }
-            return Err(error.into());
-        }
-        return Ok(SUCCESS);
-    }
-    let count = cancel.dry_run().await?.cancelled;
-    let examples = JobTable::of_examples(store, &queue, &matches.examples).await?;
-    let pause = pause_warning(&queue, request.state.map(Into::into)).await?;
-    let ids = Vec::from_iter(matches.examples.iter().map(|job| job.id));
-    let answer = json!({
-        "matched": count,
-        "workflows": matches.workflows,
-        "owing": matches.sagas.owing,
-        "in_doubt": matches.sagas.in_doubt,
-        "first_ids": ids,
-        "needs_pause": pause.is_some(),
-    });
-    output.print(&answer, || {
-        let shown = examples.show(JobState::Pending);
-        let pause = pause.map(|text| format!("\n{text}")).unwrap_or_default();
-        format!(
-            "{shown}\n\nthis would cancel {}: add --yes to do it{pause}{}",
-            output::jobs(count),
-            warning_lines(&matches.warnings())
+    let selection = Selection {
+        group: cancel.group.as_deref(),
+        error: cancel.error.as_deref(),
+        ..Selection::default()
+    };
+    let request = Request {
+        store,
+        label: &cancel.queue,
+        opts,
+        selection,
+    };
+    let report = bulk::run(&request).await?;
+    let (mut answer, text) = if cancel.yes {
+        (
+            json!({ "cancelled": report.totals.changed, "skipped": report.missed }),
+            bulk::done(Action::Cancel, &report),
         )
-    })?;
+    } else {
+        let answer = json!({
+            "matched": report.totals.changed,
+            "workflows": report.workflows,
+            "owing": report.sagas.owing,
+            "in_doubt": report.sagas.in_doubt,
+            "first_ids": bulk::first_ids(&report),
+            "needs_pause": report.needs_pause,
+        });
+        (answer, bulk::preview(&request, &report).await?)
+    };
+    bulk::add_skipped(&mut answer, "skipped_by_reason", &report);
+    output.print(&answer, || text)?;
+    if cancel.yes {
+        let remarks = bulk::remarks(&request, &report);
+        if report.missed > 0 {
+            return Err(format!(
+                "skipped {}{}",
+                output::jobs(report.missed),
+                warning_lines(&remarks)
+            )
+            .into());
+        }
+        remarks.iter().for_each(|line| output.note(line));
+    }
     Ok(SUCCESS)
 }
 
@@ -103,15 +92,15 @@ async fn by_id(store: &BoxedStore, request: &Cancel, output: &Output) -> Result<
     };
     if !request.yes {
         let table = JobTable::read(store, unfinished.clone()).await?;
-        let mut matches = Matches::default();
+        let mut report = Report::default();
         for job in &unfinished {
-            matches.add(job);
+            report.count(job);
         }
         output.print(&unfinished, || {
             let shown = table.show(JobState::Pending);
             format!(
                 "{shown}\n\nthis would cancel these jobs: add --yes to do it{}",
-                warning_lines(&matches.warnings())
+                warning_lines(&report.warnings(Action::Cancel))
             )
         })?;
         return Ok(status);

@@ -1,133 +1,20 @@
 //! The `requeue`, `purge`, `pause` and `resume` commands.
 
-use std::collections::{BTreeMap, HashSet};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
-
-use alkstore::{BoxedEngine, BoxedStore, Job, JobState, Queue};
-use indicatif::{ProgressBar, ProgressStyle};
+use alkstore::BoxedStore;
 use serde_json::json;
 
-use super::arguments::Selection;
-use super::job_table::JobTable;
-use super::replays::Replays;
-use super::terminal::{Output, warning_lines};
-use super::{NOT_FOUND, SUCCESS};
-use crate::sagas::{self, Counts};
-use crate::{Result, jobs, label, output};
+use super::arguments::{Requeue, Selection};
+use super::terminal::Output;
+use super::{NOT_FOUND, SUCCESS, bulk};
+use crate::bulk::{Action, BulkOpts, Request, verbs};
+use crate::{Result, jobs, label};
 
-/// Maximum number of jobs in a preview.
-const MAX_PREVIEW_JOBS: usize = 20;
-
-impl Selection {
-    fn exit_status(&self, changed: u64) -> u8 {
-        let expected = self.limit.min(self.ids.len() as u64);
-        if changed < expected {
-            NOT_FOUND
-        } else {
-            SUCCESS
-        }
-    }
-
-    /// Returns a predicate that matches the selected jobs and advances `progress` on each match.
-    fn filter(&self, progress: ProgressBar) -> impl Fn(&Job) -> bool + Send + Sync {
-        let ids: HashSet<_> = self.ids.iter().copied().collect();
-        let text = self.error.as_deref().unwrap_or_default();
-        move |job| {
-            let is_selected = if ids.is_empty() {
-                job.last_error.as_deref().unwrap_or_default().contains(text)
-            } else {
-                ids.contains(&job.id)
-            };
-            progress.inc(is_selected.into());
-            is_selected
-        }
-    }
-}
-
-pub(crate) async fn requeue(
-    store: &BoxedStore,
-    selection: &Selection,
-    output: &Output,
-) -> Result<u8> {
-    let queue = label::queue(store, &selection.queue)?;
-    let given_ids = &selection.ids;
-    let selection = &with_current_ids(store, selection).await?;
-    if !selection.yes {
-        let preview = Preview::scan(&queue, selection, output).await?;
-        let mut warnings = Vec::from_iter(preview.counts.requeue_warning());
-        warnings.extend(preview.replays.warning(store, selection).await?);
-        return preview.print(store, "requeue", &warnings, output).await;
-    }
-    // Requeue directly by id only if all the ids fit within the limit. Otherwise scan the dead jobs
-    // in order, so that we pick the same ones as the preview.
-    if (1..=selection.limit).contains(&(selection.ids.len() as u64)) {
-        return requeue_by_id(store, &queue, selection, given_ids, output).await;
-    }
-    let replays = Mutex::new(Replays::default());
-    // The block ends the progress display before we print the result.
-    let requeued = {
-        let matches = selection.filter(progress("requeued"));
-        let filter = |job: &Job| {
-            let is_selected = matches(job);
-            if is_selected {
-                let mut replays = replays.lock().unwrap_or_else(PoisonError::into_inner);
-                replays.add(job);
-            }
-            is_selected
-        };
-        queue.requeue_where(filter, selection.limit).await?
+pub(crate) async fn requeue(store: &BoxedStore, request: &Requeue, output: &Output) -> Result<u8> {
+    let opts = BulkOpts {
+        retry_for: request.retry_for,
+        ..BulkOpts::new(Action::Requeue)
     };
-    let status = report("requeued", requeued, selection, output)?;
-    let replays = replays.into_inner().unwrap_or_else(PoisonError::into_inner);
-    if let Some(warning) = replays.warning(store, selection).await? {
-        output.note(&warning);
-    }
-    Ok(status)
-}
-
-/// Replaces the original ids of requeued jobs with their current ones.
-async fn with_current_ids(store: &BoxedStore, selection: &Selection) -> Result<Selection> {
-    let mut current = selection.clone();
-    for id in &mut current.ids {
-        if let Some(job) = jobs::find::by_id(store, Some(&selection.queue), *id).await? {
-            *id = job.id;
-        }
-    }
-    Ok(current)
-}
-
-async fn requeue_by_id(
-    store: &BoxedStore,
-    queue: &Queue<BoxedEngine>,
-    selection: &Selection,
-    given_ids: &[i64],
-    output: &Output,
-) -> Result<u8> {
-    let mut new_ids = BTreeMap::new();
-    let mut replays = Replays::default();
-    for (&id, &current) in given_ids.iter().zip(&selection.ids) {
-        let dead = queue.get_job(current).await?;
-        if let Some(new) = queue.requeue(current).await? {
-            // Not on stdout, where scripts expect only the count.
-            output.note(&format!("job {id} is now job {new}"));
-            if dead.as_ref().is_some_and(sagas::is_rolled_back) {
-                output.note("it was rolled back, so it will end as cancelled without running");
-            }
-            if let Some(dead) = &dead {
-                replays.add(dead);
-            }
-            new_ids.insert(id, new);
-        }
-    }
-    let count = new_ids.len() as u64;
-    output.print(&json!({ "requeued": count, "new_ids": new_ids }), || {
-        format!("requeued {}", output::jobs(count))
-    })?;
-    if let Some(warning) = replays.warning(store, selection).await? {
-        output.note(&warning);
-    }
-    Ok(selection.exit_status(count))
+    change_dead(store, &request.selection, opts, output).await
 }
 
 pub(crate) async fn purge(
@@ -135,96 +22,82 @@ pub(crate) async fn purge(
     selection: &Selection,
     output: &Output,
 ) -> Result<u8> {
-    let queue = label::queue(store, &selection.queue)?;
-    let selection = &with_current_ids(store, selection).await?;
-    if !selection.yes {
-        let preview = Preview::scan(&queue, selection, output).await?;
-        let warnings = preview.counts.deletion_warnings();
-        return preview.print(store, "delete", &warnings, output).await;
+    change_dead(store, selection, BulkOpts::new(Action::Purge), output).await
+}
+
+async fn change_dead(
+    store: &BoxedStore,
+    given: &Selection,
+    opts: BulkOpts,
+    output: &Output,
+) -> Result<u8> {
+    let current_ids = current_ids(store, given).await?;
+    let takes_all_ids = (1..=given.limit).contains(&(given.ids.len() as u64));
+    let mut ids = current_ids.clone();
+    // A preview lists jobs in order, and a limit must pick the same ones.
+    if !(given.yes && takes_all_ids) {
+        ids.sort_unstable();
+        ids.dedup();
     }
-    let filter = selection.filter(progress("purged"));
-    let has_spared = AtomicBool::new(false);
-    let filter = |job: &Job| {
-        let is_spared = selection.ids.is_empty() && sagas::is_in_doubt(job);
-        has_spared.fetch_or(is_spared, Ordering::Relaxed);
-        !is_spared && filter(job)
+    let request = Request {
+        store,
+        label: &given.queue,
+        opts: BulkOpts {
+            is_dry_run: !given.yes,
+            limit: given.limit,
+            ..opts
+        },
+        selection: crate::bulk::Selection {
+            ids: &ids,
+            error: given.error.as_deref(),
+            includes_rolled_back: true,
+            ..Default::default()
+        },
     };
-    let purged = queue.purge_dead(filter, selection.limit).await?;
-    if has_spared.into_inner() {
-        output.note("workflows that are in doubt were kept: check each one, then requeue it or purge it by id");
+    let report = bulk::run(&request).await?;
+    if !given.yes {
+        let queue = label::queue(store, &given.queue)?;
+        let mut jobs = Vec::new();
+        for id in bulk::first_ids(&report) {
+            jobs.extend(queue.get_job(id).await?.map(|job| output.listed(job)));
+        }
+        let text = bulk::preview(&request, &report).await?;
+        return output.print(&jobs, || text).map(|()| SUCCESS);
     }
-    report("purged", purged, selection, output)
-}
 
-/// The first jobs that a change would affect, and what the warnings need to know about all of them.
-#[derive(Default)]
-struct Preview {
-    shown: Vec<Job>,
-    selected: u64,
-    counts: Counts,
-    replays: Replays,
-}
-
-impl Preview {
-    async fn scan(
-        queue: &Queue<BoxedEngine>,
-        selection: &Selection,
-        output: &Output,
-    ) -> Result<Self> {
-        let filter = selection.filter(ProgressBar::hidden());
-        let mut preview = Self::default();
-        sagas::scan_dead(queue, usize::MAX, |job| {
-            if preview.selected < selection.limit && filter(job) {
-                preview.selected += 1;
-                preview.counts.add(job);
-                preview.replays.add(job);
-                if preview.shown.len() < MAX_PREVIEW_JOBS {
-                    preview.shown.push(output.listed(job.clone()));
-                }
+    let mut answer = json!({ verbs(opts.action).1.to_lowercase(): report.totals.changed });
+    if opts.action == Action::Requeue && takes_all_ids {
+        answer["new_ids"] = json!({});
+        for (id, current) in given.ids.iter().zip(&current_ids) {
+            if let Some(new) = report.new_ids.get(current) {
+                // Not on stdout, where scripts expect only the count.
+                output.note(&format!("job {id} is now job {new}"));
+                answer["new_ids"][id.to_string()] = json!(new);
             }
-            preview.selected < selection.limit
-        })
-        .await?;
-        Ok(preview)
+        }
     }
-
-    async fn print(
-        &self,
-        store: &BoxedStore,
-        verb: &str,
-        warnings: &[String],
-        output: &Output,
-    ) -> Result<u8> {
-        let table = JobTable::read(store, self.shown.clone()).await?;
-        output.print(&self.shown, || {
-            let others = if self.selected > self.shown.len() as u64 {
-                " and others"
-            } else {
-                ""
-            };
-            format!(
-                "{}\n\nthis would {verb} these jobs{others}: add --yes to do it{}",
-                table.show(JobState::Dead),
-                warning_lines(warnings)
-            )
-        })?;
-        Ok(SUCCESS)
-    }
+    bulk::add_skipped(&mut answer, "skipped", &report);
+    output.print(&answer, || bulk::done(opts.action, &report))?;
+    bulk::remarks(&request, &report)
+        .iter()
+        .for_each(|line| output.note(line));
+    let expected = given.limit.min(given.ids.len() as u64);
+    Ok(if report.totals.changed < expected {
+        NOT_FOUND
+    } else {
+        SUCCESS
+    })
 }
 
-pub(super) fn progress(verb: &'static str) -> ProgressBar {
-    let progress = ProgressBar::new_spinner();
-    if let Ok(style) = ProgressStyle::with_template("{spinner} {pos} {msg}, {per_sec}") {
-        progress.set_style(style);
+/// Replaces the original ids of requeued jobs with their current ones.
+async fn current_ids(store: &BoxedStore, selection: &Selection) -> Result<Vec<i64>> {
+    let mut ids = selection.ids.clone();
+    for id in &mut ids {
+        if let Some(job) = jobs::find::by_id(store, Some(&selection.queue), *id).await? {
+            *id = job.id;
+        }
     }
-    progress.with_message(verb)
-}
-
-fn report(verb: &'static str, count: u64, selection: &Selection, output: &Output) -> Result<u8> {
-    output.print(&json!({ verb: count }), || {
-        format!("{verb} {}", output::jobs(count))
-    })?;
-    Ok(selection.exit_status(count))
+    Ok(ids)
 }
 
 pub(crate) async fn pause(store: &BoxedStore, name: &str, output: &Output) -> Result<u8> {

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::arguments::Restart;
 use super::terminal::{Output, table};
 use super::{NOT_FOUND, SUCCESS, bulk};
-use crate::outages::Repair;
+use crate::bulk::Action;
 use crate::output::time;
 use crate::privacy::Privacy;
 use crate::{Result, label, repair, timeline};
@@ -17,7 +17,7 @@ pub(crate) async fn restart(store: &BoxedStore, request: &Restart, output: &Outp
         return bulk::repair(
             store,
             &request.queue,
-            Repair::Restart,
+            Action::Restart,
             error,
             request.yes,
             output,
@@ -50,6 +50,8 @@ pub(crate) async fn restart(store: &BoxedStore, request: &Restart, output: &Outp
     if request.dead_job.is_some_and(|previewed| previewed != id) {
         return Err(format!("the workflow is now dead job {id}: preview the restart again").into());
     }
+    let has_death_handler = repair::has_death_handler(store, &request.queue).await?;
+    let warnings = warnings(&plan, has_death_handler);
     if !request.yes {
         let answer = json!({
             "dead_job": id,
@@ -57,7 +59,7 @@ pub(crate) async fn restart(store: &BoxedStore, request: &Restart, output: &Outp
             "risks": Vec::from_iter(plan.risks().iter().map(ToString::to_string)),
             "unconsumed_signals": plan.unconsumed_signals(),
         });
-        output.print(&answer, || preview(&plan, request))?;
+        output.print(&answer, || preview(&plan, request, warnings))?;
         return Ok(SUCCESS);
     }
     if request.discard_signals {
@@ -75,12 +77,38 @@ pub(crate) async fn restart(store: &BoxedStore, request: &Restart, output: &Outp
         Err(error) => return refused(error),
     };
     output.print(&json!({ "dead_job": id, "new_id": new }), || {
-        format!("restarted the workflow: job {id} is now job {new}")
+        let fate = if new == id {
+            "due".to_owned()
+        } else {
+            format!("job {new}")
+        };
+        format!("restarted the workflow: job {id} is now {fate}")
     })?;
+    if !request.accept_risks {
+        warnings.iter().for_each(|warning| output.note(warning));
+    }
     Ok(SUCCESS)
 }
 
-fn preview(plan: &alkstore::Restart<BoxedEngine>, request: &Restart) -> String {
+fn warnings(plan: &alkstore::Restart<BoxedEngine>, has_death_handler: bool) -> Vec<String> {
+    let risks = plan.risks().iter().map(|risk| {
+        let way_out = if repair::needs_acceptance(risk) {
+            " To go ahead, add --accept-risks."
+        } else {
+            ""
+        };
+        format!("Warning: {risk}.{way_out}")
+    });
+    risks
+        .chain(has_death_handler.then(|| repair::DEATH_HANDLER.to_owned()))
+        .collect()
+}
+
+fn preview(
+    plan: &alkstore::Restart<BoxedEngine>,
+    request: &Restart,
+    warnings: Vec<String>,
+) -> String {
     let id = plan.job().id;
     let steps = plan.steps();
     let rows = steps.iter().map(|step| {
@@ -122,13 +150,11 @@ fn preview(plan: &alkstore::Restart<BoxedEngine>, request: &Restart) -> String {
         };
         parts.push(fate.to_owned());
     }
-    for risk in plan.risks() {
-        parts.push(format!("Warning: {risk}. To go ahead, add --accept-risks."));
-    }
-    let accept = if plan.risks().is_empty() {
-        ""
-    } else {
+    parts.extend(warnings);
+    let accept = if plan.risks().iter().any(repair::needs_acceptance) {
         "--accept-risks "
+    } else {
+        ""
     };
     parts.push(format!(
         "this would restart the workflow: add {accept}--dead-job {id} --yes to do it"
@@ -146,6 +172,8 @@ fn refused(error: RestartError) -> Result<u8> {
     if error != RestartError::NotDead {
         return Err(error.into());
     }
-    eprintln!("alkstore: {error}; if it is still retrying, `alkstore run-now` skips the backoff");
+    eprintln!(
+        "alkstore: {error}; if it is still retrying, `alkstore why` says whether `alkstore run-now` would help"
+    );
     Ok(NOT_FOUND)
 }

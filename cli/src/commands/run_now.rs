@@ -6,7 +6,7 @@ use serde_json::json;
 use super::arguments::RunNow;
 use super::terminal::Output;
 use super::{NOT_FOUND, SUCCESS, bulk};
-use crate::outages::Repair;
+use crate::bulk::Action;
 use crate::{Result, label, repair};
 
 pub(crate) async fn run_now(store: &BoxedStore, request: &RunNow, output: &Output) -> Result<u8> {
@@ -15,7 +15,7 @@ pub(crate) async fn run_now(store: &BoxedStore, request: &RunNow, output: &Outpu
         return bulk::repair(
             store,
             &request.queue,
-            Repair::RunNow,
+            Action::RunNow,
             error,
             request.yes,
             output,

@@ -2,10 +2,12 @@
 
 use std::time::UNIX_EPOCH;
 
+use alkstore::__tools::Totals;
 use alkstore::worker::{Failure, StepRetry};
 use alkstore::{BoxedEngine, BoxedStore, DAY, OnConflict, Queue, QueueOpts};
+use alkstore_dashboard::bulk::{Action, BulkOpts, Request, Selection, SkipReason};
 use alkstore_dashboard::doctor::examine;
-use alkstore_dashboard::outages::{self, Bulk, Depth, GroupId, Progress, Repair, Selection};
+use alkstore_dashboard::outages::{self, Depth, GroupId};
 use alkstore_dashboard::output::store_now;
 use alkstore_dashboard::privacy::Privacy;
 use alkstore_dashboard::timeline;
@@ -53,23 +55,20 @@ async fn play(store: &BoxedStore, roles: &[&str]) -> Result {
     Ok(())
 }
 
-fn bulk(store: &BoxedStore, repair: Repair, is_dry_run: bool) -> Bulk<'_> {
-    Bulk {
+fn bulk(store: &BoxedStore, action: Action, is_dry_run: bool) -> Request<'_> {
+    Request {
         store,
         label: "orders",
-        repair,
+        opts: BulkOpts {
+            is_dry_run,
+            ..BulkOpts::new(action)
+        },
         selection: Selection::default(),
-        is_dry_run,
     }
 }
 
-async fn finish(bulk: Bulk<'_>) -> Result<Progress> {
-    let mut progress = bulk.batch(None).await?;
-    while progress.next.is_some() {
-        let later = bulk.batch(progress.next).await?;
-        progress.add(later);
-    }
-    Ok(progress)
+async fn finish(bulk: Request<'_>) -> Result<Totals> {
+    Ok(bulk.run().await?.totals)
 }
 
 /// Imports jobs that failed `age_s` ago. They are dead, or will be retried in the far future.
@@ -163,12 +162,12 @@ async fn a_bulk_run_now_only_ends_backoffs(#[case] target: Target) -> Result {
         (2, 1, None)
     );
 
-    assert_eq!(finish(bulk(&store, Repair::RunNow, true)).await?.changed, 3);
-    let mut selected = bulk(&store, Repair::RunNow, false);
-    selected.selection.group = Some(groups.groups[0].id);
+    assert_eq!(finish(bulk(&store, Action::RunNow, true)).await?.changed, 3);
+    let mut selected = bulk(&store, Action::RunNow, false);
+    selected.selection.error_group = Some(groups.groups[0].id);
     assert_eq!(finish(selected).await?.changed, 2);
     assert_eq!(
-        finish(bulk(&store, Repair::RunNow, false)).await?.changed,
+        finish(bulk(&store, Action::RunNow, false)).await?.changed,
         1
     );
     assert_eq!(store.stats().await?.queues[0].delayed.at_least, 3);
@@ -176,26 +175,28 @@ async fn a_bulk_run_now_only_ends_backoffs(#[case] target: Target) -> Result {
 }
 
 #[rstest]
-#[case::run_now(Repair::RunNow, "pending")]
-#[case::requeue(Repair::Requeue, "dead")]
+#[case::run_now(Action::RunNow, "pending")]
+#[case::requeue(Action::Requeue, "dead")]
 #[tokio::test]
 async fn a_job_that_fails_again_is_not_repaired_twice(
-    #[case] repair: Repair,
+    #[case] repair: Action,
     #[case] state: &str,
 ) -> Result {
     let target = Target::sqlite();
     let store = import_failed(&target, state, 201, 0).await?;
-    let bulk = bulk(&store, repair, false);
-    let first = bulk.batch(None).await?;
-    assert_eq!(first.changed, 200);
+    let mut bulk = bulk(&store, repair, false);
+    bulk.opts.max_pages = 1;
+    let first = bulk.run().await?;
+    assert_eq!(first.totals.changed, 200);
     let job = orders(&store).claim_one("w").await?.expect("a job");
     // Either way, the job ends up after the cursor.
     assert!(match repair {
-        Repair::RunNow => job.retry("refused", Some(4_000_000_000)).await?,
+        Action::RunNow => job.retry("refused", Some(4_000_000_000)).await?,
         _ => job.fail(Some("refused")).await?,
     });
-    let second = bulk.batch(first.next).await?;
-    assert_eq!((second.changed, second.next), (1, None));
+    (bulk.opts.resume, bulk.opts.max_pages) = (first.next, u64::MAX);
+    let second = bulk.run().await?;
+    assert_eq!((second.totals.changed, second.next), (201, None));
     Ok(())
 }
 
@@ -213,12 +214,15 @@ async fn a_bulk_restart_only_retries_failed_steps(#[case] target: Target) -> Res
     );
 
     play(&store, &["refunds", "invalid"]).await?;
-    let requeue = finish(bulk(&store, Repair::Requeue, true)).await?;
-    assert_eq!((requeue.changed, requeue.replays_failure), (4, 3));
+    let requeue = bulk(&store, Action::Requeue, true).run().await?;
+    assert_eq!((requeue.totals.changed, requeue.replays_failure), (4, 3));
     for is_dry_run in [true, false] {
-        let restart = finish(bulk(&store, Repair::Restart, is_dry_run)).await?;
+        let restart = finish(bulk(&store, Action::Restart, is_dry_run)).await?;
         assert_eq!(restart.changed, 2);
-        assert_eq!(Vec::from_iter(restart.skipped.into_values()), [1, 1]);
+        assert_eq!(
+            Vec::from_iter(restart.skipped.values().map(|jobs| jobs.count)),
+            [1, 1]
+        );
     }
     let stats = store.stats().await?.queues.remove(0);
     assert_eq!((stats.ready.at_least, stats.dead.at_least), (2, 2));
@@ -240,9 +244,9 @@ async fn a_bulk_requeue_skips_a_job_whose_key_is_taken() -> Result {
         let job = queue.claim_one("w").await?.expect("a job");
         assert!(job.fail(Some("refused")).await?);
     }
-    let progress = finish(bulk(&store, Repair::Requeue, false)).await?;
+    let progress = finish(bulk(&store, Action::Requeue, false)).await?;
     assert_eq!(progress.changed, 1);
-    assert_eq!(progress.skipped["another job has the same unique key"], 1);
+    assert_eq!(progress.skipped[&SkipReason::KeyIsTaken].count, 1);
     Ok(())
 }
 
@@ -288,7 +292,7 @@ async fn running_retries_now_never_ends_a_snooze(#[case] target: Target) -> Resu
             true => second.snooze(3600).await?,
             false => second.retry("503", Some(3600)).await?,
         });
-        let repaired = finish(bulk(&store, Repair::RunNow, false)).await?;
+        let repaired = finish(bulk(&store, Action::RunNow, false)).await?;
         assert_eq!(repaired.changed, u64::from(!snoozes));
     }
     Ok(())

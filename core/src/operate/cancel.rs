@@ -1,29 +1,13 @@
-//! Cancelling many jobs in short transactions.
-//!
-//! We page through the queue's lists and delete each page's matches.
-
-mod cursor;
+//! The public interface to a [bulk](super::bulk) cancel.
 
 use std::fmt;
-use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::engine::operate::repair::lacks_repairs;
+use super::bulk::{Action, Bulk, BulkOpts, CancelCursor};
 use crate::engine::{Engine, Job, JobState};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::queue::Queue;
-use crate::runtime::yield_between_chunks;
-use crate::saga::rules::{Deletion, OnDeletion};
-pub use cursor::CancelCursor;
-use cursor::LIVE_STATES;
-
-/// Jobs per transaction. On SQLite, other writers wait for at most one such batch.
-const PAGE: usize = 500;
-/// A page ends early once it reaches this size.
-const PAGE_BYTES: usize = 1 << 20;
-/// Long enough for a claim or an ack to release its row locks.
-const WAIT_FOR_LOCKS: Duration = Duration::from_millis(100);
 
 /// The progress or result of a [`BulkCancel`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
@@ -39,39 +23,20 @@ pub struct CancelCounts {
     pub next: Option<CancelCursor>,
 }
 
-impl CancelCounts {
-    fn at(cursor: &CancelCursor) -> Self {
-        Self {
-            cancelled: cursor.cancelled,
-            skipped: cursor.skipped,
-            next: None,
-        }
-    }
-}
-
 /// A prepared bulk cancel. See [`Queue::cancel_where`].
 #[must_use = "call `run` or `dry_run`"]
 pub struct BulkCancel<'a, E> {
     queue: &'a Queue<E>,
     filter: Box<dyn FnMut(&Job) -> bool + Send + 'a>,
     on_progress: Box<dyn FnMut(CancelCounts) + Send + 'a>,
-    state: Option<JobState>,
-    limit: u64,
-    max_batches: u64,
-    resume: Option<CancelCursor>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Action {
-    Count,
-    Delete,
+    opts: BulkOpts,
 }
 
 impl<E> fmt::Debug for BulkCancel<'_, E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("BulkCancel")
-            .field("state", &self.state)
-            .field("limit", &self.limit)
+            .field("state", &self.opts.state)
+            .field("limit", &self.opts.limit)
             .finish_non_exhaustive()
     }
 }
@@ -108,21 +73,8 @@ impl<E: Engine> Queue<E> {
             queue: self,
             filter: Box::new(filter),
             on_progress: Box::new(drop),
-            state: None,
-            limit: u64::MAX,
-            max_batches: u64::MAX,
-            resume: None,
+            opts: BulkOpts::new(Action::Cancel),
         }
-    }
-
-    /// Whether claims would replace cancelled jobs in this state with the jobs behind them.
-    async fn refills(&self, state: JobState) -> Result<bool> {
-        let may_refill = match state {
-            JobState::Processing => true,
-            JobState::Pending => !self.jobs(JobState::Waiting, None, 1).await?.jobs.is_empty(),
-            _ => false,
-        };
-        Ok(may_refill && !self.is_paused().await?)
     }
 }
 
@@ -134,13 +86,13 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
     /// cancelled too. So the queue must be [paused](Queue::pause) to cancel only processing jobs, or
     /// only pending jobs while others are waiting.
     pub fn state(mut self, state: JobState) -> Self {
-        self.state = Some(state);
+        self.opts.state = Some(state);
         self
     }
 
     /// Stops after this many jobs.
     pub fn limit(mut self, limit: u64) -> Self {
-        self.limit = limit;
+        self.opts.limit = limit;
         self
     }
 
@@ -153,14 +105,14 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
     /// Returns after this many batches, but at least one. Use this to spread the work over several
     /// HTTP requests, for example.
     pub fn max_batches(mut self, batches: u64) -> Self {
-        self.max_batches = batches.max(1);
+        self.opts.max_pages = batches.max(1);
         self
     }
 
     /// Continues from the [`CancelCounts::next`] of an earlier call, if any. Use the same filter
     /// and options. The counts include the earlier calls.
     pub fn resume(mut self, cursor: Option<CancelCursor>) -> Self {
-        self.resume = cursor;
+        self.opts.resume = cursor;
         self
     }
 
@@ -174,128 +126,35 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
     /// # Cancel safety
     ///
     /// This method only reads, so it is cancel safe.
-    pub async fn dry_run(self) -> Result<CancelCounts> {
-        self.scan(Action::Count).await
+    pub async fn dry_run(mut self) -> Result<CancelCounts> {
+        self.opts.is_dry_run = true;
+        self.run().await
     }
 
     /// Cancels the matching jobs, in one transaction per batch.
     ///
     /// # Errors
     ///
-    /// - [`Error::InvalidArgument`] if the [state](Self::state) isn't that of a live job or needs
+    /// - [`Error::InvalidArgument`](crate::Error::InvalidArgument) if the [state](Self::state) isn't that of a live job or needs
     ///   a paused queue, or if a dry run and a real one share a cursor.
-    /// - [`Error::Database`] if a database call fails or the engine doesn't support bulk cancels.
+    /// - [`Error::Database`](crate::Error::Database) if a database call fails or the engine doesn't support bulk cancels.
     ///   Earlier batches stay cancelled.
     ///
     /// # Cancel safety
     ///
     /// If the future is dropped, some of the jobs may have been cancelled.
-    pub async fn run(self) -> Result<CancelCounts> {
-        self.scan(Action::Delete).await
+    pub async fn run(mut self) -> Result<CancelCounts> {
+        let counts = |bulk: &Bulk<'_, E>, next| CancelCounts {
+            cancelled: bulk.totals.changed,
+            skipped: bulk.missed(),
+            next,
+        };
+        let mut choose = |job: &Job| (job.compensates().is_none() && (self.filter)(job)).into();
+        let mut bulk = Bulk::start(self.queue, self.opts).await?;
+        while let Some(page) = bulk.next_page().await? {
+            bulk.apply(page, &mut choose).await?;
+            (self.on_progress)(counts(&bulk, None));
+        }
+        Ok(counts(&bulk, bulk.next()))
     }
-
-    async fn scan(mut self, action: Action) -> Result<CancelCounts> {
-        let mut cursor = self.start(action).await?;
-        let mut batches = 0;
-        while cursor.cancelled < self.limit {
-            match cursor.state() {
-                Some(state) if self.state.is_some_and(|wanted| wanted != state) => {
-                    cursor.advance(None)
-                }
-                Some(_) if batches == self.max_batches => {
-                    return Ok(CancelCounts {
-                        next: Some(cursor),
-                        ..CancelCounts::at(&cursor)
-                    });
-                }
-                Some(state) => {
-                    yield_between_chunks().await;
-                    self.batch(action, state, &mut cursor).await?;
-                    batches += 1;
-                    (self.on_progress)(CancelCounts::at(&cursor));
-                }
-                None if action == Action::Delete && cursor.needs_another_pass() => {
-                    if cursor.skipped > 0 {
-                        tokio::time::sleep(WAIT_FOR_LOCKS).await;
-                    }
-                    cursor.start_pass();
-                }
-                None => return Ok(CancelCounts::at(&cursor)),
-            }
-        }
-        // The limit was reached, so no skipped job is left to cancel.
-        cursor.skipped = 0;
-        Ok(CancelCounts::at(&cursor))
-    }
-
-    /// Validates the request, and returns the position to start from.
-    async fn start(&mut self, action: Action) -> Result<CancelCursor> {
-        if let Some(state) = self.state.filter(|state| !LIVE_STATES.contains(state)) {
-            return Err(Error::InvalidArgument {
-                argument: "state",
-                value: state.to_string(),
-                reason: "only waiting, pending and processing jobs can be cancelled".into(),
-            });
-        }
-        let engine = self.queue.engine_if_open()?;
-        if !engine.has_repairs() {
-            return Err(lacks_repairs());
-        }
-        let is_dry_run = action == Action::Count;
-        if let Some(state) = self.state.filter(|_| !is_dry_run)
-            && self.queue.refills(state).await?
-        {
-            return Err(Error::InvalidArgument {
-                argument: "state",
-                value: state.to_string(),
-                reason: "pause the queue first, or the jobs that move up into this state would be cancelled too".into(),
-            });
-        }
-        match self.resume {
-            Some(cursor) if cursor.is_dry_run != is_dry_run => Err(Error::InvalidArgument {
-                argument: "cursor",
-                value: cursor.to_string(),
-                reason: "a dry run and a real cancel can't share a cursor".into(),
-            }),
-            Some(cursor) => Ok(cursor),
-            None => Ok(CancelCursor::new(engine.last_ids().await?.job, is_dry_run)),
-        }
-    }
-
-    async fn batch(
-        &mut self,
-        action: Action,
-        state: JobState,
-        cursor: &mut CancelCursor,
-    ) -> Result<()> {
-        let queue = self.queue;
-        let page = queue
-            .jobs_within(state, cursor.after, PAGE, PAGE_BYTES)
-            .await?;
-        cursor.advance(page.next);
-        let mut jobs = page.jobs.into_iter();
-        // Skipped jobs don't use up the limit, so that a locked job can't hide later ones.
-        while jobs.len() > 0 && cursor.cancelled < self.limit {
-            let left = usize::try_from(self.limit - cursor.cancelled).unwrap_or(usize::MAX);
-            let matches: Vec<_> = jobs
-                .by_ref()
-                .filter(|job| {
-                    job.id <= cursor.last_id && job.compensates().is_none() && (self.filter)(job)
-                })
-                .take(left)
-                .collect();
-            let cancelled = match action {
-                Action::Count => matches.iter().filter(|job| !is_in_doubt(job)).count(),
-                Action::Delete => queue.cancel_unchanged(&matches).await?,
-            };
-            let skipped = matches.len() - cancelled;
-            cursor.cancelled += cancelled as u64;
-            cursor.skipped = cursor.skipped.saturating_add(skipped as u64);
-        }
-        Ok(())
-    }
-}
-
-fn is_in_doubt(job: &Job) -> bool {
-    job.phase().on_deletion(Deletion::Cancel) == OnDeletion::Keep
 }

@@ -41,6 +41,32 @@ enum List {
 }
 
 impl JobCursor {
+    /// Skips the pending jobs that were ready when they were enqueued.
+    pub(super) const OPENED: Self = Self {
+        list: List::Policy(PolicyList::Opened),
+        after: JobList::START,
+    };
+
+    /// Skips the pending jobs that are due at `second`, as far as the lists' order allows.
+    pub(super) fn delayed_after(second: i64) -> Self {
+        Self {
+            list: List::Jobs(JobList::Delayed),
+            after: [second, i64::MAX, i64::MAX],
+        }
+    }
+
+    pub(super) fn dead_from(id: i64) -> Self {
+        Self {
+            list: List::Jobs(JobList::Dead),
+            after: [0, 0, id.saturating_sub(1)],
+        }
+    }
+
+    /// Returns the id of the last job that was listed.
+    pub(super) fn id(self) -> i64 {
+        self.after[2]
+    }
+
     pub(super) fn suspension(suspended_at: i64, run_id: i64) -> Self {
         Self {
             list: List::Suspended,

@@ -3,22 +3,18 @@
 //! A requeue deletes the dead job and enqueues a copy in one transaction. The copy gets a new id,
 //! so that an id always refers to a single lifecycle. See `docs/decisions/operating.md`.
 
-use super::jobs::JobPage;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::bulk::{Action, Bulk, BulkOpts};
 use crate::engine::{
-    Engine, Enqueue, EnqueueOutcome, ForgetSteps, Job, JobState, KeyedEnqueue, NewFanIn,
-    OnConflict, RequeuedJob, RunAt, RunFilter, Scope, Topic,
+    Engine, Enqueue, EnqueueOutcome, ForgetSteps, Job, KeyedEnqueue, NewFanIn, OnConflict,
+    RequeuedJob, RunAt, RunFilter, Scope, Topic,
 };
 use crate::error::Result;
 use crate::queue::Queue;
-use crate::runtime::yield_between_chunks;
 use crate::saga::rollback::errors_after_requeue;
-use crate::saga::rules::Deletion;
 use crate::tx::Tx;
-
-/// Maximum number of dead jobs per read, and therefore per commit.
-const PAGE: usize = 100;
-/// A page ends early once it reaches this size.
-const PAGE_BYTES: usize = 1 << 20;
 
 /// Whether requeued jobs keep their unique keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -62,13 +58,21 @@ impl<E: Engine> Queue<E> {
     /// ```
     #[doc(alias = "redrive")]
     pub async fn requeue(&self, id: i64) -> Result<Option<i64>> {
-        Ok(self.requeue_dead(&[id], None).await?.into_ids().pop())
+        Ok(
+            match self.requeue_dead(&[id], RequeueOpts::default()).await? {
+                Requeued::As(mut new_ids) => new_ids.remove(&id),
+                Requeued::KeyIsTaken { .. } => None,
+            },
+        )
     }
 
     /// Requeues up to `limit` dead jobs that match `filter`, and returns how many were requeued.
     ///
     /// See [`Queue::requeue`] for what each job keeps. Jobs are requeued in the order of their ids.
     /// One that dies again during the call is not requeued a second time.
+    ///
+    /// If a job's unique key is taken, it stays dead, and so do the key's later jobs. Call this again once the live job
+    /// has finished. Unlike the CLI, this doesn't skip the children of a saga that was rolled back.
     ///
     /// # Errors
     ///
@@ -94,38 +98,46 @@ impl<E: Engine> Queue<E> {
         filter: impl Fn(&Job) -> bool + Send,
         limit: u64,
     ) -> Result<u64> {
-        let mut requeued = 0;
-        let mut after = None;
-        let mut first_new = i64::MAX;
-        while requeued < limit {
-            let JobPage { jobs, next } = self
-                .jobs_within(JobState::Dead, after, PAGE, PAGE_BYTES)
-                .await?;
-            let is_old = |job: &&Job| job.id < first_new && filter(job);
-            let left = usize::try_from(limit - requeued).unwrap_or(usize::MAX);
-            let matches = Vec::from_iter(jobs.iter().filter(is_old).take(left));
-            // Only consecutive plain jobs share a transaction. A key conflict would roll back the
-            // whole batch, and `requeue_with` inserts follow-ups first, which would change the order.
-            let is_plain = |job: &Job| job.unique_key.is_none() && job.fan_in.is_none();
-            let batches = matches.chunk_by(|job, next| is_plain(job) && is_plain(next));
-            let mut new = Vec::new();
-            for batch in Vec::from_iter(batches) {
-                let ids = Vec::from_iter(batch.iter().map(|job| job.id));
-                new.extend(self.requeue_dead(&ids, None).await?.into_ids());
-                yield_between_chunks().await;
-            }
-            requeued += new.len() as u64;
-            first_new = new.into_iter().fold(first_new, i64::min);
-            // Jobs from `first_new` on were enqueued during this call. Stop there, or jobs that
-            // keep dying would be requeued over and over.
-            let is_last = jobs.last().is_none_or(|job| job.id >= first_new);
-            if next.is_none() || is_last {
-                break;
-            }
-            after = next;
-            yield_between_chunks().await;
-        }
-        Ok(requeued)
+        self.change_dead(
+            BulkOpts {
+                limit,
+                ..BulkOpts::new(Action::Requeue)
+            },
+            filter,
+        )
+        .await
+    }
+
+    /// Like [`Queue::requeue_where`], but the new jobs keep retrying for at least `time`, as with
+    /// [`QueueOpts::retry_for`](crate::QueueOpts::retry_for). A job with a backoff of zero gets the default backoff.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Queue::requeue_where`], and [`Error::InvalidArgument`](crate::Error::InvalidArgument) if `time` is zero.
+    ///
+    /// # Cancel safety
+    ///
+    /// Same as [`Queue::requeue_where`].
+    ///
+    /// ```
+    /// # use alkstore::{DAY, Engine, Queue, Result};
+    /// # async fn example<E: Engine>(mail: Queue<E>) -> Result<()> {
+    /// // The mail server is still down.
+    /// mail.requeue_with_retries(|_| true, 10_000, DAY).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn requeue_with_retries(
+        &self,
+        filter: impl Fn(&Job) -> bool + Send,
+        limit: u64,
+        time: Duration,
+    ) -> Result<u64> {
+        let opts = BulkOpts {
+            limit,
+            retry_for: Some(time),
+            ..BulkOpts::new(Action::Requeue)
+        };
+        self.change_dead(opts, filter).await
     }
 
     /// Deletes up to `limit` dead jobs that match `filter`, and returns how many were deleted.
@@ -156,55 +168,44 @@ impl<E: Engine> Queue<E> {
         filter: impl Fn(&Job) -> bool + Send,
         limit: u64,
     ) -> Result<u64> {
-        let mut purged = 0;
-        let mut after = None;
-        while purged < limit {
-            let page = self
-                .jobs_within(JobState::Dead, after, PAGE, PAGE_BYTES)
-                .await?;
-            let left = usize::try_from(limit - purged).unwrap_or(usize::MAX);
-            let matches = Vec::from_iter(page.jobs.iter().filter(|job| filter(job)).take(left));
-            let mut ids = Vec::new();
-            for job in matches {
-                let release = self
-                    .store()
-                    .release_dead(self.shared_name(), job.id, |_| Deletion::Purge);
-                if !job.phase().owes() || Box::pin(release).await? {
-                    ids.push(job.id);
-                }
-            }
-            if !ids.is_empty() {
-                let engine = self.engine_if_open()?;
-                let queue = self.shared_name();
-                let purge = engine.take_dead(Scope::AutoCommit, queue, &ids);
-                purged += purge.await?.len() as u64;
-            }
-            after = page.next;
-            if after.is_none() {
-                break;
-            }
-            yield_between_chunks().await;
-        }
-        Ok(purged)
+        self.change_dead(
+            BulkOpts {
+                limit,
+                ..BulkOpts::new(Action::Purge)
+            },
+            filter,
+        )
+        .await
     }
-}
 
-impl<E: Engine> Queue<E> {
+    async fn change_dead(
+        &self,
+        opts: BulkOpts,
+        filter: impl Fn(&Job) -> bool + Send,
+    ) -> Result<u64> {
+        let mut choose = move |job: &Job| filter(job).into();
+        let mut bulk = Bulk::start(self, opts).await?;
+        while let Some(page) = bulk.next_page().await? {
+            bulk.apply(page, &mut choose).await?;
+        }
+        Ok(bulk.totals.changed)
+    }
+
     /// Requeues dead jobs in one transaction and returns the new ids. A unique key conflict leaves
     /// all of them dead, unless they are blocking their groups.
     pub(super) async fn requeue_dead(
         &self,
         ids: &[i64],
-        restart: Option<Restarting<'_>>,
+        opts: RequeueOpts<'_>,
     ) -> Result<Requeued> {
-        match self.requeue_with(ids, UniqueKeys::Keep, restart).await? {
+        match self.requeue_with(ids, UniqueKeys::Keep, opts).await? {
             // The key's holder may be waiting behind this dead job in the same group. Refusing would
             // then block the group forever, so requeue without the key. We do refuse a restart,
             // because the job that holds the key may do the same work.
             Requeued::KeyIsTaken { is_grouped: true }
-                if restart.is_none() && self.policy().await?.hold_on_dead =>
+                if opts.restart.is_none() && self.policy().await?.hold_on_dead =>
             {
-                self.requeue_with(ids, UniqueKeys::Discard, restart).await
+                self.requeue_with(ids, UniqueKeys::Discard, opts).await
             }
             requeued => Ok(requeued),
         }
@@ -214,11 +215,8 @@ impl<E: Engine> Queue<E> {
         &self,
         ids: &[i64],
         keys: UniqueKeys,
-        restart: Option<Restarting<'_>>,
+        RequeueOpts { retry_for, restart }: RequeueOpts<'_>,
     ) -> Result<Requeued> {
-        if ids.is_empty() {
-            return Ok(Requeued::As(Vec::new()));
-        }
         let queue = self.shared_name();
         let mut tx = self.store().begin_store_tx().await?;
         let mut last_with_key = Vec::new();
@@ -248,7 +246,10 @@ impl<E: Engine> Queue<E> {
         let mut plain_origins = Vec::new();
         let mut unique_origins = Vec::new();
         for (dead, headers) in dead.iter().zip(&headers) {
-            let job = to_enqueue(queue, dead, headers.as_deref());
+            let mut job = to_enqueue(queue, dead, headers.as_deref());
+            if let Some(time) = retry_for {
+                job.settings.extend_retries(time)?;
+            }
             match dead
                 .unique_key
                 .as_ref()
@@ -306,8 +307,16 @@ impl<E: Engine> Queue<E> {
                 .await?;
         }
         tx.commit().await?;
-        Ok(Requeued::As(new))
+        Ok(Requeued::As(
+            origins.iter().map(|dead| dead.id).zip(new).collect(),
+        ))
     }
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct RequeueOpts<'a> {
+    pub(super) retry_for: Option<Duration>,
+    pub(super) restart: Option<Restarting<'a>>,
 }
 
 /// What a restart adds to a requeue.
@@ -321,16 +330,34 @@ pub(super) struct Restarting<'a> {
 }
 
 pub(super) enum Requeued {
-    As(Vec<i64>),
-    KeyIsTaken { is_grouped: bool },
+    /// The new id for each dead job's id.
+    As(BTreeMap<i64, i64>),
+    KeyIsTaken {
+        is_grouped: bool,
+    },
 }
 
-impl Requeued {
-    fn into_ids(self) -> Vec<i64> {
-        match self {
-            Self::As(ids) => ids,
-            Self::KeyIsTaken { .. } => Vec::new(),
+/// Returns the unique key that must be free for a dead job to be requeued, if the engine can look keys up.
+pub(super) async fn needed_key<'j, E: Engine>(
+    queue: &Queue<E>,
+    dead: &'j Job,
+) -> Result<Option<&'j str>> {
+    let key = dead.unique_key.as_deref();
+    let blocks_group = key.is_some() && dead.group.is_some() && queue.policy().await?.hold_on_dead;
+    let can_look_up = queue.engine_if_open()?.has_run_control();
+    Ok(key.filter(|_| can_look_up && !blocks_group))
+}
+
+/// Returns the live job whose unique key keeps a dead job from being requeued.
+pub async fn key_holder<E: Engine>(queue: &Queue<E>, dead: &Job) -> Result<Option<i64>> {
+    match needed_key(queue, dead).await? {
+        Some(key) => {
+            queue
+                .engine_if_open()?
+                .find_unique(Scope::AutoCommit, queue.shared_name(), key)
+                .await
         }
+        None => Ok(None),
     }
 }
 

@@ -7,8 +7,9 @@
 pub(super) mod live;
 mod retry;
 mod risks;
+pub(crate) mod stored_failure;
 
-use super::requeue::{Requeued, Restarting};
+use super::requeue::{RequeueOpts, Requeued, Restarting};
 use crate::engine::operate::repair::lacks_repairs;
 use crate::engine::run::lacks_sagas;
 use crate::engine::{Engine, ForgetSteps, Job, JobState, Signal, Step, StepKind};
@@ -302,8 +303,12 @@ impl<E: Engine> Restart<E> {
             needs_unused_key: self.only_retries && self.job.unique_key.is_some(),
         };
         let ids = [self.job.id];
-        Ok(match self.queue.requeue_dead(&ids, Some(restart)).await? {
-            Requeued::As(mut new) => new.pop().ok_or(RestartError::NotDead),
+        let opts = RequeueOpts {
+            retry_for: None,
+            restart: Some(restart),
+        };
+        Ok(match self.queue.requeue_dead(&ids, opts).await? {
+            Requeued::As(mut new) => new.remove(&self.job.id).ok_or(RestartError::NotDead),
             Requeued::KeyIsTaken { .. } => Err(RestartError::KeyIsTaken),
         })
     }

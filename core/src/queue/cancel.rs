@@ -104,10 +104,7 @@ impl<E: Engine> Queue<E> {
     }
 
     /// Cancels the jobs that haven't changed since they were listed, and returns their number.
-    pub(crate) async fn cancel_unchanged(&self, jobs: &[Job]) -> Result<usize> {
-        if jobs.is_empty() {
-            return Ok(0);
-        }
+    pub(crate) async fn cancel_unchanged(&self, jobs: &[Job]) -> Result<Vec<i64>> {
         let call = pin!(
             self.store
                 .engine_if_open()?
@@ -122,7 +119,7 @@ impl<E: Engine> Queue<E> {
         if !ids.is_empty() && jobs.iter().any(|job| job.state == JobState::Processing) {
             self.interrupt(&ids).await?;
         }
-        Ok(ids.len())
+        Ok(ids)
     }
 
     /// Tells the workers that these jobs have been deleted.

@@ -9,7 +9,7 @@ use super::{Finding, MAX_NAMED, NamedJob, Remedy, outages, sagas};
 use crate::jobs::List;
 use crate::output::duration;
 use crate::privacy::Privacy;
-use crate::{Result, label, output};
+use crate::{Result, label, output, repair};
 
 /// A job that has been ready for this many seconds suggests that the queue is short of workers.
 const OLD_JOB_S: i64 = 300;
@@ -34,15 +34,27 @@ pub(super) async fn examine(
             backlog_s = None;
         }
         findings.extend(outages::retrying(store, queue, now, privacy).await?);
+        findings.extend(sagas::awaited_children(store, queue, now, privacy).await?);
+        let has_death_handler = queue.dead.at_least > 0
+            && repair::has_death_handler(store, &label::from_stats(queue)).await?;
+        let about_dead = |mut finding: Finding| {
+            if has_death_handler {
+                finding.finding += "; a death handler may already have acted";
+            }
+            finding
+        };
         let (failed_steps, are_all_failed_steps) =
             outages::failed_steps(store, queue, privacy).await?;
-        findings.extend(failed_steps);
+        findings.extend(failed_steps.map(about_dead));
         let (dead_sagas, are_all_sagas) = sagas::examine(store, queue, privacy).await?;
-        findings.extend(dead_sagas);
+        findings.extend(dead_sagas.into_iter().map(about_dead));
         let covers_all_dead = are_all_failed_steps || are_all_sagas;
         for (mut finding, state) in check_queue(queue, backlog_s) {
-            if covers_all_dead && state == Some(JobState::Dead) {
-                continue;
+            if state == Some(JobState::Dead) {
+                if covers_all_dead {
+                    continue;
+                }
+                finding = about_dead(finding);
             }
             if let Some(state) = state {
                 finding.jobs = examples(store, queue, state, now, privacy).await?;

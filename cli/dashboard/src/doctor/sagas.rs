@@ -1,24 +1,39 @@
-//! Reports dead sagas and dead compensations, which need different advice from other dead jobs.
+//! Reports dead sagas and compensations, which need different advice from other dead jobs, and compensations
+//! that are held up by a child.
 
+use alkstore::__tools::DeadSaga;
 use alkstore::engine::Queues as _;
-use alkstore::{BoxedStore, Job, QueueStats, SagaState};
+use alkstore::{BoxedStore, Job, JobState, QueueStats};
 
 use super::{Finding, MAX_NAMED, NamedJob, Remedy};
+use crate::children::AwaitedChild;
+use crate::jobs::List;
+use crate::output::{duration, truncate};
 use crate::privacy::Privacy;
 use crate::{Result, label, sagas};
 
+/// Jobs per read. The dashboard repeats these checks every few seconds, so a scan of dead jobs
+/// stops after 5,000 jobs or 5 MiB.
+const BATCH_JOBS: usize = 1000;
+const MAX_BATCHES: usize = 5;
+/// How many of a queue's dead workflows, and of its waiting compensations, may cost queries of their own.
+const MAX_DEAD_LOOKUPS: usize = 200;
+const MAX_WAITING_LOOKUPS: usize = 20;
+/// A compensation is reported once it has waited this many seconds for a child.
+const LONG_WAIT_S: i64 = 300;
+
 /// A kind of dead job.
 struct Kind {
-    matches: fn(&Job) -> bool,
+    matches: fn(&Job, Option<DeadSaga>) -> bool,
     singular: &'static str,
     plural: &'static str,
     advice: &'static str,
     remedy: &'static str,
 }
 
-const KINDS: [Kind; 4] = [
+const KINDS: [Kind; 7] = [
     Kind {
-        matches: sagas::is_in_doubt,
+        matches: |job, _| sagas::is_in_doubt(job),
         singular: "dead workflow is in doubt",
         plural: "dead workflows are in doubt",
         advice: "its point of no return may have taken effect: retry that step with `alkstore \
@@ -29,14 +44,37 @@ const KINDS: [Kind; 4] = [
                  no effect, delete it to run the compensations",
     },
     Kind {
-        matches: |job| job.saga_state() == Some(SagaState::Owing),
+        matches: |_, saga| saga == Some(DeadSaga::Requested),
+        singular: "dead workflow owes compensations and has a cancellation request",
+        plural: "dead workflows owe compensations and have a cancellation request",
+        advice: "roll it back with `alkstore requeue`, which doesn't call its handler",
+        remedy: "requeue it, which rolls it back without calling its handler",
+    },
+    Kind {
+        matches: |_, saga| matches!(saga, Some(DeadSaga::RefusedSuccess { .. })),
+        singular: "dead workflow returned `Ok` without a point of no return",
+        plural: "dead workflows returned `Ok` without a point of no return",
+        advice: "it may have done its work, but still owes: deploy the handler that has the point of no return, \
+                 then ask `alkstore why`",
+        remedy: "it may have done its work, but still owes: deploy the handler that has the point of no return, \
+                 then see the job's page",
+    },
+    Kind {
+        matches: |_, saga| saga == Some(DeadSaga::CancelledChild),
+        singular: "dead child of a parent that was rolled back or is being cancelled",
+        plural: "dead children of parents that were rolled back or are being cancelled",
+        advice: "it could take effect after the compensations: delete it by id with `alkstore purge`, unless it has clean-up to do",
+        remedy: "it could take effect after the compensations: delete it, unless it has clean-up to do",
+    },
+    Kind {
+        matches: |_, saga| saga == Some(DeadSaga::Owing),
         singular: "dead workflow still owes compensations",
         plural: "dead workflows still owe compensations",
         advice: "carry on with `alkstore requeue`, or run the compensations with `alkstore purge`",
         remedy: "requeue it to carry on, or delete it to run the compensations",
     },
     Kind {
-        matches: |job| job.compensates().is_some() && !sagas::is_rolled_back(job),
+        matches: |job, _| job.compensates().is_some() && !sagas::is_rolled_back(job),
         singular: "dead compensation",
         plural: "dead compensations",
         advice: "an effect has not been undone: see the error with `alkstore job`, then retry \
@@ -44,7 +82,7 @@ const KINDS: [Kind; 4] = [
         remedy: "an effect has not been undone: look at the error, then requeue the job",
     },
     Kind {
-        matches: sagas::is_rolled_back,
+        matches: |_, saga| saga == Some(DeadSaga::RolledBack),
         singular: "dead workflow was rolled back",
         plural: "dead workflows were rolled back",
         advice: "it can't run again: see the error with `alkstore job`, then delete it with \
@@ -66,21 +104,40 @@ pub(super) async fn examine(
     let queue = label::queue(store, &name)?;
     let mut found: [(u64, Vec<NamedJob>); KINDS.len()] = Default::default();
     let mut has_others = false;
-    let is_complete = sagas::scan_dead(&queue, sagas::QUICK_SCAN_BATCHES, |job| {
-        match KINDS.iter().position(|kind| (kind.matches)(job)) {
-            Some(kind) => {
-                let (count, jobs) = &mut found[kind];
-                *count += 1;
-                if jobs.len() < MAX_NAMED {
-                    jobs.push(NamedJob::new(job, privacy));
-                }
+    let mut lookups = 0;
+    let mut after = None;
+    for _ in 0..MAX_BATCHES {
+        let page = List::State(JobState::Dead)
+            .batch(&queue, after, BATCH_JOBS)
+            .await?;
+        for job in &page.jobs {
+            lookups += usize::from(DeadSaga::needs_query(&queue, job));
+            let saga = if lookups <= MAX_DEAD_LOOKUPS {
+                DeadSaga::read(&queue, job).await?
+            } else {
+                DeadSaga::of(job)
+            };
+            let Some(kind) = KINDS.iter().position(|kind| (kind.matches)(job, saga)) else {
+                has_others = true;
+                continue;
+            };
+            let (count, jobs) = &mut found[kind];
+            *count += 1;
+            if jobs.len() < MAX_NAMED {
+                jobs.push(NamedJob::new(job, privacy));
             }
-            None => has_others = true,
         }
-        true
-    })
-    .await?;
-    let at_least = if is_complete { "" } else { "at least " };
+        after = page.next;
+        if after.is_none() {
+            break;
+        }
+    }
+    let is_complete = after.is_none();
+    let at_least = if is_complete && lookups <= MAX_DEAD_LOOKUPS {
+        ""
+    } else {
+        "at least "
+    };
     let mut findings = Vec::new();
     for (kind, (count, jobs)) in KINDS.iter().zip(found) {
         let what = match count {
@@ -99,4 +156,64 @@ pub(super) async fn examine(
     }
     let covers_all = is_complete && !has_others && !findings.is_empty();
     Ok((findings, covers_all))
+}
+
+/// Reports the children that a queue's oldest compensations have long been waiting for.
+pub(super) async fn awaited_children(
+    store: &BoxedStore,
+    stats: &QueueStats,
+    now: i64,
+    privacy: Privacy,
+) -> Result<Option<Finding>> {
+    if stats.waiting.at_least == 0 || !store.engine().has_sagas() {
+        return Ok(None);
+    }
+    let name = label::from_stats(stats);
+    let queue = label::queue(store, &name)?;
+    let age_s = |job: &Job| now.saturating_sub(job.created_at);
+    let mut waiting = List::State(JobState::Waiting)
+        .batch(&queue, None, BATCH_JOBS / 2)
+        .await?
+        .jobs;
+    waiting.retain(|job| job.compensates().is_some() && age_s(job) >= LONG_WAIT_S);
+    let mut children = Vec::new();
+    for job in waiting.iter().take(MAX_WAITING_LOOKUPS) {
+        children.extend(
+            AwaitedChild::of(store, job)
+                .await?
+                .map(|child| (job, child)),
+        );
+        if children.len() == MAX_NAMED {
+            break;
+        }
+    }
+    let Some((first, child)) = children.first() else {
+        return Ok(None);
+    };
+    let mut finding = format!(
+        "job {} has waited {} for a child in {}",
+        first.id,
+        duration(age_s(first)),
+        child.job.queue
+    );
+    if let Some(failing) = &child.failing {
+        finding += &format!(
+            ", which is failing: {}",
+            truncate(privacy.text(&failing.error), 200)
+        );
+    }
+    Ok(Some(Finding {
+        subject: format!("compensation in {name}"),
+        finding,
+        advice: "an effect has not been undone: let the child finish, or delete it with `alkstore cancel` if it has no clean-up to do",
+        remedy: Some(Remedy::job(
+            "an effect has not been undone: let the child finish, or delete it if it has no clean-up to do",
+            child.job.id,
+        )),
+        jobs: children
+            .iter()
+            .map(|(_, child)| NamedJob::new(&child.job, privacy))
+            .collect(),
+        ..Finding::default()
+    }))
 }

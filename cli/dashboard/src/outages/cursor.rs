@@ -1,4 +1,4 @@
-//! A position in a scan or a bulk repair.
+//! A position in a scan of retrying or dead jobs.
 
 use std::fmt;
 use std::str::FromStr;
@@ -46,9 +46,6 @@ impl List {
 pub struct Cursor {
     pub(super) list: List,
     pub(super) after: JobPosition,
-    /// Keeps a bulk repair from taking a job twice. For dead jobs, this is the first id that the repair
-    /// has created. For retrying jobs, it is the second in which the repair began.
-    pub(super) bound: i64,
 }
 
 impl Cursor {
@@ -56,7 +53,6 @@ impl Cursor {
         Self {
             list,
             after: JobList::START,
-            bound: i64::MAX,
         }
     }
 
@@ -86,18 +82,15 @@ impl Cursor {
             List::Expiring => List::Waiting,
             List::Waiting | List::Dead => return None,
         };
-        Some(Self {
-            bound: self.bound,
-            ..Self::start(list)
-        })
+        Some(Self::start(list))
     }
 }
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [first, second, id] = self.after;
-        let (list, bound) = (self.list.name(), self.bound);
-        write!(f, "{list}.{first}.{second}.{id}.{bound}")
+        // The last part tells this apart from a `JobCursor`, which the same flag accepts.
+        write!(f, "{}.{first}.{second}.{id}.0", self.list.name())
     }
 }
 
@@ -111,8 +104,8 @@ impl FromStr for Cursor {
             let list = List::ALL.into_iter().find(|list| list.name() == name)?;
             let mut number = || parts.next()?.parse::<i64>().ok();
             let after = [number()?, number()?, number()?];
-            let bound = number()?;
-            let cursor = Self { list, after, bound };
+            number()?;
+            let cursor = Self { list, after };
             parts.next().is_none().then_some(cursor)
         };
         parse().ok_or_else(|| "invalid page cursor".into())
@@ -141,11 +134,11 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_never_goes_back_and_keeps_its_bound() {
+    fn a_cursor_never_goes_back() {
         let cursor: Cursor = "delayed.50.0.7.40".parse().unwrap();
         assert_eq!(cursor.skip_until(49), cursor);
         assert_eq!(cursor.skip_until(60).after[0], 60);
         let next = cursor.next_list().unwrap();
-        assert_eq!((next.list, next.bound), (List::Expiring, 40));
+        assert_eq!(next.list, List::Expiring);
     }
 }

@@ -1,13 +1,15 @@
 //! Form handlers that modify jobs and queues. On success, they redirect to the queue's page.
 
-use alkstore::{BoxedEngine, Job, Queue};
+use alkstore::__tools::Totals;
+use alkstore::{BoxedEngine, BoxedStore, Queue};
 use axum::Form;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 
 use super::page::{Page, RequestContext};
-use super::{list_query, search};
+use super::{bulk, list_query, search};
+use crate::bulk::{Action, BulkOpts, Request, Selection};
 use crate::{Result, label, sagas};
 
 /// Maximum number of jobs that one request changes. The queue's page then offers to continue.
@@ -26,11 +28,29 @@ pub(super) struct Change {
 }
 
 impl Change {
-    fn contains(&self, job: &Job) -> bool {
-        job.last_error
-            .as_deref()
-            .unwrap_or_default()
-            .contains(&self.error)
+    async fn apply_to_dead(&self, store: &BoxedStore, action: Action) -> Result<Changed> {
+        let selection = Selection {
+            ids: self.id.as_slice(),
+            error: self.id.is_none().then_some(self.error.as_str()),
+            includes_rolled_back: true,
+            ..Selection::default()
+        };
+        let opts = BulkOpts {
+            limit: MAX_JOBS,
+            ..BulkOpts::new(action)
+        };
+        let report = Request {
+            store,
+            label: &self.queue,
+            opts,
+            selection,
+        }
+        .run()
+        .await?;
+        Ok(match report.new_ids.into_values().next() {
+            Some(id) => Changed::RequeuedAs(id),
+            None => Changed::Dead(report.totals),
+        })
     }
 }
 
@@ -45,8 +65,8 @@ struct Confirmation {
 /// What a change did.
 enum Changed {
     Count(u64),
-    /// The number of dead jobs that a filter selected. More may remain.
-    Filtered(u64),
+    /// What became of the selected dead jobs. More may remain.
+    Dead(Totals),
     RequeuedAs(i64),
     /// The cancel was refused for this reason.
     Spared(&'static str),
@@ -65,9 +85,16 @@ async fn change(
     let changed = async { apply(label::queue(&dashboard.store, &change.queue)?).await };
     match changed.await {
         Ok(changed) => {
+            let mut skipped = None;
             let (count, detail) = match changed {
                 Changed::Count(count) => (count, None),
-                Changed::Filtered(count) => (count, Some(("error", change.error.clone()))),
+                Changed::Dead(totals) => {
+                    skipped = bulk::encode_skipped(&totals);
+                    (
+                        totals.changed,
+                        change.id.is_none().then(|| ("error", change.error.clone())),
+                    )
+                }
                 Changed::RequeuedAs(id) => (1, Some(("new", id.to_string()))),
                 Changed::Spared(reason) => {
                     return Page::error(StatusCode::CONFLICT, base, reason).into_response();
@@ -76,6 +103,7 @@ async fn change(
             let count = count.to_string();
             let mut confirmation = vec![("done", done), ("count", count.as_str())];
             confirmation.extend(detail.as_ref().map(|(name, value)| (*name, value.as_str())));
+            confirmation.extend(skipped.as_deref().map(|skipped| ("skipped", skipped)));
             let tab = format!("queue?state={state}");
             let back = change.back.as_deref().unwrap_or(&tab);
             list_query::redirect(&base, &change.queue, back, &confirmation)
@@ -92,18 +120,9 @@ pub(super) async fn requeue(visit: RequestContext, Form(form): Form<Change>) -> 
         state: "dead",
         done: "requeued",
     };
-    change(visit, &form, confirmation, async |queue| {
-        Ok(match form.id {
-            Some(id) => queue
-                .requeue(id)
-                .await?
-                .map_or(Changed::Count(0), Changed::RequeuedAs),
-            None => Changed::Filtered(
-                queue
-                    .requeue_where(|job| form.contains(job), MAX_JOBS)
-                    .await?,
-            ),
-        })
+    let store = visit.dashboard.store.clone();
+    change(visit, &form, confirmation, async |_| {
+        form.apply_to_dead(&store, Action::Requeue).await
     })
     .await
 }
@@ -113,16 +132,9 @@ pub(super) async fn purge(visit: RequestContext, Form(form): Form<Change>) -> Re
         state: "dead",
         done: "purged",
     };
-    change(visit, &form, confirmation, async |queue| {
-        let is_selected = |job: &Job| match form.id {
-            Some(id) => job.id == id,
-            None => form.contains(job) && !sagas::is_in_doubt(job),
-        };
-        let count = queue.purge_dead(is_selected, MAX_JOBS).await?;
-        Ok(match form.id {
-            Some(_) => Changed::Count(count),
-            None => Changed::Filtered(count),
-        })
+    let store = visit.dashboard.store.clone();
+    change(visit, &form, confirmation, async |_| {
+        form.apply_to_dead(&store, Action::Purge).await
     })
     .await
 }

@@ -4,9 +4,10 @@ use alkstore::engine::Operate as _;
 use maud::{Markup, html};
 
 use super::Dashboard;
-use super::bulk_repair::{preview_link, title};
+use super::bulk::{preview_link, title};
 use super::page::{job_link, text};
-use crate::outages::{ErrorGroup, Groups, Repair};
+use crate::bulk::Action;
+use crate::outages::{ErrorGroup, Groups};
 use crate::output::{duration, truncate};
 
 pub(super) const REQUEUE_REPLAYS: &str = "A requeue only replays a step's stored failure: the step isn't tried again. \
@@ -20,12 +21,12 @@ fn can_repair(dashboard: &Dashboard) -> bool {
 }
 
 pub(super) fn retrying(dashboard: &Dashboard, queue: &str, groups: &Groups, now: i64) -> Markup {
-    let repairs = |_: &ErrorGroup| Vec::from_iter(can_repair(dashboard).then_some(Repair::RunNow));
+    let repairs = |_: &ErrorGroup| Vec::from_iter(can_repair(dashboard).then_some(Action::RunNow));
     html! { @if !groups.groups.is_empty() {
         div.notice {
             p { "These jobs have failed, and will try again by themselves after a backoff. Once the cause is fixed, you can skip the wait." }
             @if can_repair(dashboard) {
-                a.button.primary href=(preview_link(queue, Repair::RunNow, None)) { "Run all now…" }
+                a.button.primary href=(preview_link(queue, Action::RunNow, None)) { "Run all now…" }
             }
         }
         (table(dashboard, queue, groups, now, repairs))
@@ -34,8 +35,8 @@ pub(super) fn retrying(dashboard: &Dashboard, queue: &str, groups: &Groups, now:
 
 pub(super) fn dead(dashboard: &Dashboard, queue: &str, groups: &Groups, now: i64) -> Markup {
     let repairs = |group: &ErrorGroup| {
-        let restart = (group.step.is_some() && can_repair(dashboard)).then_some(Repair::Restart);
-        let requeue = dashboard.opts.allow_changes.then_some(Repair::Requeue);
+        let restart = (group.step.is_some() && can_repair(dashboard)).then_some(Action::Restart);
+        let requeue = dashboard.opts.allow_changes.then_some(Action::Requeue);
         Vec::from_iter(restart.into_iter().chain(requeue))
     };
     table(dashboard, queue, groups, now, repairs)
@@ -47,7 +48,7 @@ pub(super) fn failed_steps(dashboard: &Dashboard, queue: Option<&str>, dead: &Gr
         div.notice {
             p { strong { "Workflows in this queue died of a failed step." } " " (REQUEUE_REPLAYS) }
             @if let Some(queue) = queue.filter(|_| can_repair(dashboard)) {
-                a.button.primary href=(preview_link(queue, Repair::Restart, None)) { (title(Repair::Restart)) "…" }
+                a.button.primary href=(preview_link(queue, Action::Restart, None)) { (title(Action::Restart)) "…" }
             }
         }
     } }
@@ -58,7 +59,7 @@ fn table(
     queue: &str,
     groups: &Groups,
     now: i64,
-    repairs: impl Fn(&ErrorGroup) -> Vec<Repair>,
+    repairs: impl Fn(&ErrorGroup) -> Vec<Action>,
 ) -> Markup {
     // A group's id is a hash of its error, so it could confirm a guess about hidden data.
     if dashboard.opts.privacy.hides() || groups.groups.is_empty() {

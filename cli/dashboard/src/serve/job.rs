@@ -12,7 +12,7 @@ use crate::output::{store_now, time};
 use crate::sagas::{self, Saga};
 use crate::why::{Action, Answer, Cause, Question};
 use crate::workflows::Workflow;
-use crate::{children, fan_ins, jobs};
+use crate::{children, fan_ins, jobs, repair};
 
 /// A payload of up to this size fits on the screen, so it is shown without a request.
 const MAX_INLINE_BYTES: usize = 1000;
@@ -62,6 +62,10 @@ pub(super) async fn show(
     let job = dashboard.opts.privacy.job(job);
     let former_parent = or_error!(base, fan_ins::former_parent(&dashboard.store, &job).await);
     let joins = or_error!(base, children::of(&dashboard.store, &workflow).await);
+    let requeue_warning = or_error!(
+        base,
+        repair::death_handler_warning(&dashboard.store, &job.queue).await
+    );
     let state = if workflow.wait(&job).is_some() {
         format!("suspended ({})", job.state)
     } else {
@@ -113,8 +117,9 @@ pub(super) async fn show(
             div.actions {
                 (super::run_now::form(&dashboard, &job.queue, &job, workflow.wait(&job), now))
                 (super::workflow::forms(&dashboard, &job, &workflow))
-                (action_form(&job.queue, &job, &workflow))
+                (action_form(&job.queue, &job, &workflow, requeue_warning))
                 @if job.state == JobState::Dead && sagas::owes(&job) { (rollback_form("purge", &job.queue, &job)) }
+                @else if answer.cause.action == Some(Action::Purge) { (form("purge", "Delete", Some("Permanently delete this job?"), &job.queue, &job)) }
             }
         }
         dl.details {
@@ -180,7 +185,10 @@ fn pointer(job: &Job, action: &Action, allows_changes: bool) -> Markup {
         Action::RunNow => html! { "Use “Run now” below." },
         Action::Signal(_) => html! { "Use “Send signal” below." },
         Action::Requeue(id) if *id == job.id => html! { "Use “Requeue” below." },
-        Action::Requeue(_) => html! { "The buttons are on that job's page." },
+        Action::Purge => html! { "Use “Delete” below." },
+        Action::Requeue(_) | Action::Cancel { .. } => {
+            html! { "The buttons are on that job's page." }
+        }
         Action::Restart(step) => html! {
             a href=(super::restart::preview_link(job, *step)) { "Restart from the failed step…" }
         },
@@ -202,7 +210,12 @@ fn on_request(id: &str, part: &str, json: &[u8], is_requested: bool) -> Markup {
 }
 
 /// Renders the button that requeues a dead job, or deletes a job that is live or was rolled back.
-pub(super) fn action_form(queue: &str, job: &Job, workflow: &Workflow) -> Markup {
+pub(super) fn action_form(
+    queue: &str,
+    job: &Job,
+    workflow: &Workflow,
+    requeue_warning: Option<&str>,
+) -> Markup {
     let (route, label, question) = match job.state {
         JobState::Done | JobState::Cancelled => return html! {},
         JobState::Dead if sagas::is_rolled_back(job) => (
@@ -210,7 +223,7 @@ pub(super) fn action_form(queue: &str, job: &Job, workflow: &Workflow) -> Markup
             "Delete",
             Some("Permanently delete this workflow? Its compensations aren't affected."),
         ),
-        JobState::Dead => ("requeue", "Requeue", None),
+        JobState::Dead => ("requeue", "Requeue", requeue_warning),
         _ if sagas::owes(job) => return rollback_form("cancel", queue, job),
         _ if job.compensates().is_some() => (
             "cancel",

@@ -20,6 +20,8 @@ pub(super) struct JobTable {
     sagas: Vec<Saga>,
     /// Why each job is backing off. Empty unless this is a list of retrying jobs.
     failing: Vec<Failing>,
+    /// What a row's "Requeue" button asks the user to confirm.
+    pub(super) requeue_warning: Option<&'static str>,
 }
 
 impl JobTable {
@@ -39,6 +41,7 @@ impl JobTable {
             waits,
             sagas,
             failing: Vec::new(),
+            requeue_warning: None,
         })
     }
 
@@ -83,6 +86,7 @@ impl JobTable {
             waits,
             sagas,
             failing,
+            requeue_warning,
         } = self;
         let Some(first) = jobs.first() else {
             return html! {};
@@ -150,7 +154,7 @@ impl JobTable {
                 @if has_errors { (cell(errors[index].as_deref())) }
                 @if let Some(list) = list { td { div.buttons {
                     (run_now::row_form(dashboard, list, job, wait, now))
-                    (action(list, job))
+                    (action(list, job, *requeue_warning))
                 } } }
             } } }
         } } }
@@ -158,14 +162,14 @@ impl JobTable {
 }
 
 /// Renders a row's main button, which returns to `list`.
-fn action(list: &ListQuery, job: &Job) -> Markup {
+fn action(list: &ListQuery, job: &Job, requeue_warning: Option<&str>) -> Markup {
     let (route, label, question) = match job.state {
         JobState::Dead if sagas::is_rolled_back(job) => (
             "purge",
             "Delete",
             Some("Permanently delete this workflow? Its compensations aren't affected."),
         ),
-        JobState::Dead => ("requeue", "Requeue", None),
+        JobState::Dead => ("requeue", "Requeue", requeue_warning),
         // Deleting is rarely the right fix for a workflow, and its page has better ones.
         _ if job.run_id.is_some() || sagas::owes(job) => {
             return html! { a href=(job_link(job.id)) aria-label={ "Open job " (job.id) } { "Open" } };

@@ -13,7 +13,7 @@ use super::tabs::Tabs;
 use super::{Dashboard, activity, error_groups, search};
 use crate::outages::{self, Cursor, Depth, Groups};
 use crate::privacy::Privacy;
-use crate::{Result, jobs, label, output, policy};
+use crate::{Result, jobs, label, output, policy, repair};
 
 /// Number of jobs on a page.
 pub(super) const PAGE_SIZE: usize = 50;
@@ -61,8 +61,10 @@ impl Listing {
             let found = search::find(store, &query.name, list, after, query.search()).await?;
             (Some(found.summary()), found.page)
         };
+        let mut table = JobTable::read(dashboard, page.jobs).await?;
+        table.requeue_warning = repair::death_handler_warning(store, &query.name).await?;
         Ok(Self {
-            table: JobTable::read(dashboard, page.jobs).await?,
+            table,
             next: page.next.map(|cursor| cursor.to_string()),
             summary,
         })
@@ -92,7 +94,7 @@ pub(super) async fn show(
     };
     let offers_purge = dashboard.opts.allow_changes && !is_search && tab == DEAD;
     let warnings = if offers_purge && store.engine().has_sagas() {
-        or_error!(base, DeadWarnings::read(&queue).await)
+        or_error!(base, DeadWarnings::read(store, name, &queue).await)
     } else {
         DeadWarnings::default()
     };

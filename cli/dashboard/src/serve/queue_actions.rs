@@ -1,7 +1,7 @@
 //! The queue page's actions on the whole queue, and the confirmation of the last action.
 
 use alkstore::engine::Operate as _;
-use alkstore::{BoxedEngine, Count, JobState, Queue, RunNowOutcome};
+use alkstore::{BoxedEngine, BoxedStore, Count, JobState, Queue, RunNowOutcome};
 use maud::{Markup, html};
 use serde::Deserialize;
 
@@ -9,6 +9,7 @@ use super::Dashboard;
 use super::actions::MAX_JOBS;
 use super::list_query::Tab;
 use super::page::{job_link, link};
+use crate::jobs::List;
 use crate::{output, repair, sagas};
 
 /// The part of the URL that says what an action has just done.
@@ -21,6 +22,8 @@ pub(super) struct Confirmation {
     new: Option<i64>,
     /// The filter of a "Requeue all" or "Delete all", which may be empty. Other actions have none.
     error: Option<String>,
+    /// The totals of a bulk operation that has skipped jobs, as JSON.
+    skipped: Option<String>,
 }
 
 impl Confirmation {
@@ -50,12 +53,17 @@ impl Confirmation {
         let count = self.count.unwrap_or(0);
         let unfinished = self.error.as_deref().filter(|_| dead.at_least > 0);
         let repeat = repeat.filter(|_| count >= MAX_JOBS && dashboard.opts.allow_changes);
+        let totals = self
+            .skipped
+            .as_deref()
+            .and_then(|json| serde_json::from_str(json).ok());
         html! {
             p.notice role="status" {
                 (done) " " (output::jobs(count)) "."
                 @if let Some(id) = self.new { span { " It is now " a href=(job_link(id)) { "job " (id) } "." } }
                 @if unfinished.is_some() { span { " Dead jobs that remain: " (dead) "." } }
             }
+            @if let Some(totals) = &totals { (super::bulk::skipped(totals)) }
             @if let Some((error, (route, label, question))) = unfinished.zip(repeat) {
                 form.actions method="post" action=(route) {
                     input type="hidden" name="queue" value=(queue);
@@ -71,7 +79,7 @@ impl Confirmation {
     }
 }
 
-/// What to know about sagas before deleting or requeuing all dead jobs.
+/// What to know before deleting or requeuing all dead jobs.
 #[derive(Default)]
 pub(super) struct DeadWarnings {
     purge: Vec<String>,
@@ -79,22 +87,27 @@ pub(super) struct DeadWarnings {
 }
 
 impl DeadWarnings {
-    pub(super) async fn read(queue: &Queue<BoxedEngine>) -> alkstore::Result<Self> {
+    pub(super) async fn read(
+        store: &BoxedStore,
+        name: &str,
+        queue: &Queue<BoxedEngine>,
+    ) -> alkstore::Result<Self> {
         const UNEXAMINED: &str = "Not all dead jobs were examined. Deleting a workflow that owes \
-             compensations runs them, even if its point of no return may have taken effect.";
-        // One batch has up to 1000 jobs, like the page's other scans.
-        const BATCHES: usize = 1;
+             compensations runs them.";
+        // As many as the page's other scans read.
+        const JOBS: usize = 1000;
+        let page = List::State(JobState::Dead).batch(queue, None, JOBS).await?;
         let mut counts = sagas::Counts::default();
-        let is_complete = sagas::scan_dead(queue, BATCHES, |job| {
-            counts.add(job);
-            true
-        })
-        .await?;
+        page.jobs.iter().for_each(|job| counts.add(job));
         let mut purge = counts.deletion_warnings();
-        purge.extend((!is_complete).then(|| UNEXAMINED.to_owned()));
+        purge.extend(page.next.map(|_| UNEXAMINED.to_owned()));
+        let mut requeue = Vec::from_iter(counts.requeue_warning());
+        if repair::has_death_handler(store, name).await? {
+            requeue.push(repair::DEATH_HANDLER.to_owned());
+        }
         Ok(Self {
             purge,
-            requeue: counts.requeue_warning(),
+            requeue: (!requeue.is_empty()).then(|| requeue.join(" ")),
         })
     }
 

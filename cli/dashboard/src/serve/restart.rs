@@ -59,6 +59,10 @@ pub(super) async fn preview(
         Ok(plan) => plan,
         Err(error) => return refused(base, &error),
     };
+    let has_death_handler = match repair::has_death_handler(&dashboard.store, &form.queue).await {
+        Ok(has_handler) => has_handler,
+        Err(error) => return failed(base, &error.into()),
+    };
     let unconsumed = plan.unconsumed_signals();
     let content = html! {
         p { "The workflow will forget these steps and go through them again." }
@@ -73,6 +77,7 @@ pub(super) async fn preview(
                 strong { (text(&signal.name)) } " " code { (timeline::cell(&signal.value, dashboard.opts.privacy)) }
             } } }
         }
+        @if has_death_handler { p.notice.bad { (repair::DEATH_HANDLER) } }
         @for risk in plan.risks() { p.notice.bad { "Warning: " (risk) "." } }
         @if dashboard.opts.allow_changes { form.stacked method="post" action="restart" {
             input type="hidden" name="queue" value=(form.queue);

@@ -1,10 +1,11 @@
 //! Answers about dead jobs and workflows that were rolled back.
 
+use alkstore::__tools::{DeadSaga, key_holder};
 use alkstore::engine::{EXPIRED, Operate as _};
 use alkstore::{Step, StepRef};
 
 use super::{Action, Cause, Question, Reason, quoted};
-use crate::{Result, jobs, label, outages, sagas};
+use crate::{Result, jobs, label, outages, repair, sagas};
 
 pub(super) fn rolled_back(question: &Question<'_>) -> Cause {
     let error = last_error(question);
@@ -14,6 +15,63 @@ pub(super) fn rolled_back(question: &Question<'_>) -> Cause {
 }
 
 pub(super) async fn explain(question: &Question<'_>) -> Result<Cause> {
+    let Question { store, job, .. } = *question;
+    let queue = label::queue(store, &job.queue)?;
+    let saga = DeadSaga::read(&queue, job).await?;
+    let mut cause = match saga.and_then(|saga| unusual_saga(question, saga)) {
+        Some(cause) => cause,
+        None => failure(question).await?,
+    };
+    if cause.action == Some(Action::Requeue(job.id))
+        && let Some(holder) = key_holder(&queue, job).await?
+    {
+        cause = cause.naming("Its unique key is taken by", &[holder]).advise(
+            "It can't be requeued until that job has finished. Then requeue it if the work is still needed, or else delete it.",
+            Some(Action::Ask(holder)),
+        );
+    }
+    if repair::has_death_handler(store, &job.queue).await? {
+        cause.explanation += &format!(" {}", repair::DEATH_HANDLER);
+    }
+    Ok(cause)
+}
+
+/// Explains the sagas and children for which a requeue wouldn't simply carry on.
+fn unusual_saga(question: &Question<'_>, saga: DeadSaga) -> Option<Cause> {
+    let job = question.job;
+    let (fact, advice, action) = match saga {
+        DeadSaga::CancelledChild if !sagas::is_in_doubt(job) => (
+            "Its parent was rolled back or is being cancelled, so it could now take effect after the compensations.",
+            "Delete it, unless it has clean-up to do.",
+            Some(Action::Purge),
+        ),
+        DeadSaga::CancelledChild => (
+            "Its parent was rolled back or is being cancelled, and its own point of no return may have taken effect.",
+            "Check that step. If it had no effect, delete this job to run its compensations. Otherwise requeue it.",
+            None,
+        ),
+        DeadSaga::Requested => (
+            "It owes compensations, and has a cancellation request.",
+            "Requeue it, which rolls it back without calling its handler.",
+            Some(Action::Requeue(job.id)),
+        ),
+        DeadSaga::RefusedSuccess { has_request } => (
+            "Its handler returned `Ok` without a point of no return, as after a reverted deploy, so it may have done its work.",
+            if has_request {
+                "Check that first. It has a cancellation request, so both a requeue and a deletion run its compensations."
+            } else {
+                "Deploy the handler that has the point of no return, then requeue the workflow. Deleting it runs its compensations."
+            },
+            (!has_request).then_some(Action::Requeue(job.id)),
+        ),
+        DeadSaga::Owing | DeadSaga::InDoubt | DeadSaga::RolledBack => return None,
+    };
+    let age = question.since(job.died_at.unwrap_or(question.now));
+    let text = format!("The job died {age} ago. {fact}{}", last_error(question));
+    Some(Cause::new(Reason::Dead, text).advise(advice, action))
+}
+
+async fn failure(question: &Question<'_>) -> Result<Cause> {
     let job = question.job;
     let age = question.since(job.died_at.unwrap_or(question.now));
     let error = last_error(question);
@@ -32,7 +90,10 @@ pub(super) async fn explain(question: &Question<'_>) -> Result<Cause> {
         ));
     }
     let (reason, mut text) = if job.last_error.as_deref() == Some(EXPIRED) {
-        let text = format!("The job expired before it finished, and has been dead for {age}.");
+        let mut text = format!("The job expired before it finished, and has been dead for {age}.");
+        if let Some((_, error)) = outages::cause_of_death(job).split_once(": ") {
+            text += &format!(" Last error: {}.", question.data(error));
+        }
         (Reason::Expired, text)
     } else {
         (Reason::Dead, format!("The job died {age} ago.{error}"))
@@ -63,8 +124,7 @@ pub(super) async fn explain(question: &Question<'_>) -> Result<Cause> {
         return Ok(Cause::new(reason, text).advise(advice, None));
     }
     let advice = if sagas::is_in_doubt(job) {
-        "Check whether the point of no return took effect. A requeue retries that step, so don't \
-         requeue if a parent workflow has been rolled back meanwhile."
+        "Check whether the point of no return took effect. A requeue retries that step."
     } else if sagas::owes(job) {
         "Fix the cause, then requeue the workflow. Deleting it instead runs its compensations."
     } else if reason == Reason::Expired {

@@ -139,10 +139,17 @@ impl<'a> Sample<'a> {
             output::jobs(limit.unsigned_abs())
         );
         let cause = Cause::new(Reason::GroupFull, text).naming("Held by", &open);
-        Some(cause.advise(
-            "Find out what is holding up the group's earlier jobs.",
-            open.first().copied().map(Action::Ask),
-        ))
+        let is_backing_off = |job: &Job| {
+            is_in_group(job) && job.run_at > self.question.now && !job.errors.is_empty()
+        };
+        let could_be_freed = !self.policy.free_group_on_retry && !self.policy.hold_on_dead;
+        let advice = if could_be_freed && self.pending.jobs.iter().any(is_backing_off) {
+            "Find out what is holding up the group's earlier jobs. A job keeps its place while it backs off, so if \
+             the group's order doesn't matter, add `free_group_on_retry` to the queue's policy."
+        } else {
+            "Find out what is holding up the group's earlier jobs."
+        };
+        Some(cause.advise(advice, open.first().copied().map(Action::Ask)))
     }
 
     async fn limit(&self) -> Result<Option<Cause>> {

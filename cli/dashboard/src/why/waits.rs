@@ -3,18 +3,21 @@
 use alkstore::engine::Operate as _;
 use alkstore::{JobState, Step, StepKind};
 
-use super::{Action, Cause, MAX_NAMED, Question, Reason, quoted};
+use super::{Action, Cause, MAX_NAMED, Question, Reason, quoted, stored_failure};
+use crate::children::AwaitedChild;
 use crate::outages::{self, Failing};
 use crate::{Result, fan_ins};
 
 pub(super) async fn explain(question: &Question<'_>) -> Result<Vec<Cause>> {
     let job = question.job;
     let mut causes = Vec::new();
-    if job.state == JobState::Waiting {
+    if let Some(child) = AwaitedChild::of(question.store, job).await? {
+        causes.push(awaited_child(question, &child));
+    } else if job.state == JobState::Waiting {
         let (reason, text) = match job.compensates() {
             Some(_) => (
                 Reason::Compensation,
-                "This compensation waits for the one before it, or for its workflow's children",
+                "This compensation waits for the one before it",
             ),
             None => (Reason::Members, "The job follows a fan-in"),
         };
@@ -33,9 +36,36 @@ pub(super) async fn explain(question: &Question<'_>) -> Result<Vec<Cause>> {
             causes.extend(unfinished(question, wait.fan_in, Reason::Children, &text).await?);
         }
         Some(wait) if wait.kind == StepKind::Signal => causes.push(signal(question, wait)),
+        None if question.store.engine().has_repairs() => {
+            let stored = stored_failure::explain(question).await?;
+            causes.push(stored.unwrap_or_else(|| delay(question, None)));
+        }
         wait => causes.push(delay(question, wait)),
     }
     Ok(causes)
+}
+
+fn awaited_child(question: &Question<'_>, child: &AwaitedChild) -> Cause {
+    let (queue, id) = (child.job.queue.clone(), child.job.id);
+    let mut text = format!(
+        "This compensation waits for its workflow's children in {}.",
+        quoted(&queue)
+    );
+    if let Some(failing) = &child.failing {
+        let (age, error) = (question.since(failing.since), question.data(&failing.error));
+        text += &format!(" Job {id} has been failing for {age}. Last error: {error}.");
+    }
+    let cause = Cause::new(Reason::Compensation, text).naming("Unfinished", &child.unfinished);
+    if child.may_be_deleted {
+        let advice = "The compensation starts once the child has ended. Fix the cause of its error, or delete the child \
+             if it has no clean-up to do.";
+        cause.advise(advice, Some(Action::Cancel { queue, id }))
+    } else {
+        cause.advise(
+            "Find out what is holding up the unfinished jobs.",
+            Some(Action::Ask(id)),
+        )
+    }
 }
 
 /// Returns a cause if the fan-in has unfinished members.

@@ -1,5 +1,7 @@
 //! Arguments that select the jobs to cancel, requeue or purge.
 
+use std::time::Duration;
+
 use alkstore::JobState;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
@@ -32,6 +34,16 @@ pub(crate) struct Cancel {
     /// Apply the change instead of previewing the affected jobs
     #[arg(long)]
     pub(crate) yes: bool,
+}
+
+/// Arguments for `requeue`.
+#[derive(Debug, Args)]
+pub(crate) struct Requeue {
+    #[command(flatten)]
+    pub(crate) selection: Selection,
+    /// Give the jobs enough attempts to keep retrying for this long, such as `6h` or `1d`
+    #[arg(long, value_name = "TIME", value_parser = super::parse_duration)]
+    pub(crate) retry_for: Option<Duration>,
 }
 
 /// The dead jobs that `requeue` or `purge` applies to.

@@ -10,9 +10,15 @@ use crate::engine::{Engine, ForgetSteps, Job, JobState, Step};
 use crate::error::Result;
 use crate::queue::Queue;
 
-/// Returns whether the job is live and unclaimed, and has failed since its last step was stored.
+/// Returns whether the job is live and unclaimed, and its last attempt has failed.
 pub(crate) fn is_retrying(job: &Job) -> bool {
-    matches!(job.state, JobState::Pending | JobState::Waiting)
+    // A snooze keeps the last error, but was claimed after that error was recorded.
+    let is_snoozed = job
+        .errors
+        .last()
+        .is_some_and(|last| job.claimed_at > Some(last.at));
+    !is_snoozed
+        && matches!(job.state, JobState::Pending | JobState::Waiting)
         && job.attempts > 0
         && job.last_error.is_some()
 }

@@ -1,0 +1,218 @@
+//! Selecting the jobs for a bulk operation, and sparing those that need an operator's attention.
+//!
+//! Core does the paging and the changes. Nothing here is redacted, so callers must apply
+//! [`Privacy`](crate::privacy::Privacy).
+
+mod report;
+
+use std::collections::HashMap;
+use std::ops::ControlFlow;
+
+pub use alkstore::__tools::{Action, BulkOpts, SkipReason};
+use alkstore::__tools::{Bulk, Changed, Choice, DeadSaga};
+use alkstore::{BoxedEngine, BoxedStore, Job, JobState, Queue};
+
+pub use self::report::{Report, describe, verbs};
+use crate::outages::{Failing, GroupId, cause_of_death, failed_step, replayed_failure};
+use crate::output::{preview, store_now};
+use crate::{Result, label, repair, sagas};
+
+/// Which jobs to change. The default selects all.
+#[derive(Clone, Copy, Default)]
+pub struct Selection<'a> {
+    /// If not empty, exactly these dead jobs, in this order. None of them is spared.
+    pub ids: &'a [i64],
+    pub group: Option<&'a str>,
+    /// Text that the error must contain.
+    pub error: Option<&'a str>,
+    pub error_group: Option<GroupId>,
+    /// The highest job id at the time of a preview.
+    pub last_id: Option<i64>,
+    /// Whether a requeue takes sagas that were rolled back, which ends them as cancelled.
+    pub includes_rolled_back: bool,
+}
+
+impl Selection<'_> {
+    fn matches(self, job: &Job, error: &str) -> bool {
+        self.group
+            .is_none_or(|group| job.group.as_deref() == Some(group))
+            && self.error.is_none_or(|text| error.contains(text))
+            && self
+                .error_group
+                .is_none_or(|group| GroupId::of(error) == group)
+            && self.last_id.is_none_or(|id| job.id <= id)
+    }
+}
+
+pub struct Request<'a> {
+    pub store: &'a BoxedStore,
+    pub label: &'a str,
+    pub opts: BulkOpts,
+    pub selection: Selection<'a>,
+}
+
+impl Request<'_> {
+    /// Does the whole operation, or as many pages as the options allow.
+    pub async fn run(&self) -> Result<Report> {
+        self.run_from(Report::default(), &|_| ControlFlow::Continue(()))
+            .await
+    }
+
+    /// Adds to the `report` of earlier calls. After each page, `on_page` gets the number of examined jobs.
+    pub async fn run_from(
+        &self,
+        mut report: Report,
+        on_page: &(dyn Fn(u64) -> ControlFlow<()> + Sync),
+    ) -> Result<Report> {
+        let queue = label::queue(self.store, self.label)?;
+        let mut bulk = Bulk::start(&queue, self.opts).await?;
+        bulk.totals = std::mem::take(&mut report.totals);
+        let blocks_key = |job: &Job| {
+            !sagas::is_rolled_back(job) && self.selection.matches(job, &cause_of_death(job))
+        };
+        bulk.recall_skipped_keys(&blocks_key).await?;
+
+        for id in self.selection.ids {
+            let dead = queue
+                .get_job(*id)
+                .await?
+                .filter(|job| job.state == JobState::Dead);
+            self.apply(&queue, &mut bulk, Vec::from_iter(dead), &mut report)
+                .await?;
+        }
+        if self.selection.ids.is_empty() {
+            while let Some(page) = bulk.next_page().await? {
+                self.apply(&queue, &mut bulk, page, &mut report).await?;
+                if on_page(bulk.totals.examined).is_break() {
+                    break;
+                }
+            }
+            report.next = bulk.next();
+        }
+        report.needs_pause = self.opts.is_dry_run && self.opts.needs_pause(&queue).await?;
+        let revives = matches!(self.opts.action, Action::Requeue | Action::Restart);
+        report.has_death_handler =
+            revives && repair::has_death_handler(self.store, self.label).await?;
+        report.missed = bulk.missed();
+        report.totals = bulk.totals;
+        Ok(report)
+    }
+
+    async fn apply(
+        &self,
+        queue: &Queue<BoxedEngine>,
+        bulk: &mut Bulk<'_, BoxedEngine>,
+        page: Vec<Job>,
+        report: &mut Report,
+    ) -> Result<()> {
+        let mut choices = HashMap::new();
+        // Read before the change, after which a worker may finish the job and delete its steps.
+        let mut replaying = Vec::new();
+        for (job, error) in page.iter().zip(self.errors(&page).await?) {
+            if !error.is_some_and(|error| self.selection.matches(job, &error)) {
+                continue;
+            }
+            let has_stored_failure = self.has_stored_failure(job).await?;
+            if self.opts.action != Action::Restart {
+                replaying.extend(has_stored_failure.then_some(job.id));
+            } else if job.state != JobState::Dead && !has_stored_failure {
+                continue;
+            }
+            let spared = self.reason_to_spare(queue, job).await?;
+            choices.insert(job.id, spared.map_or(Choice::Change, Choice::Skip));
+        }
+        let mut choose = |job: &Job| {
+            let choice = choices.get(&job.id).copied().unwrap_or(Choice::Ignore);
+            if matches!(choice, Choice::Change | Choice::Skip(SkipReason::InDoubt)) {
+                report.count(job);
+            }
+            choice
+        };
+        let changed = bulk.apply(page, &mut choose).await?;
+        for Changed { mut job, new_id } in changed {
+            report.replays_failure = report
+                .replays_failure
+                .saturating_add(replaying.contains(&job.id).into());
+            if let Some(new_id) = new_id.filter(|_| !self.selection.ids.is_empty()) {
+                report.new_ids.insert(job.id, new_id);
+            }
+            if report.examples.len() < self.max_examples() {
+                self.label.clone_into(&mut job.queue);
+                report.examples.push(preview(job));
+            }
+        }
+        Ok(())
+    }
+
+    fn max_examples(&self) -> usize {
+        match self.opts.action {
+            Action::Requeue | Action::Purge => 20,
+            Action::Cancel | Action::RunNow | Action::Restart => 10,
+        }
+    }
+
+    /// Returns the error to match for each job, or `None` if the action isn't for that job.
+    async fn errors(&self, jobs: &[Job]) -> Result<Vec<Option<String>>> {
+        Ok(match self.opts.action {
+            // A deletion must not select a job by an error that it no longer has.
+            Action::Cancel | Action::Purge => jobs
+                .iter()
+                .map(|job| Some(job.last_error.clone().unwrap_or_default()))
+                .collect(),
+            Action::Requeue | Action::Restart => {
+                jobs.iter().map(|job| Some(cause_of_death(job))).collect()
+            }
+            Action::RunNow => {
+                let now = store_now(self.store).await?;
+                let waits = self.store.waits(jobs).await?;
+                let is_delayed =
+                    |job: &Job| job.run_at > now && job.expires_at.is_none_or(|at| at > now);
+                let failing = jobs
+                    .iter()
+                    .zip(waits)
+                    .map(|(job, wait)| Failing::of(job, wait.as_ref()).filter(|_| is_delayed(job)));
+                failing.map(|failing| Some(failing?.error)).collect()
+            }
+        })
+    }
+
+    /// Returns whether running the job would only replay a failure. Skips the query where the answer isn't needed.
+    async fn has_stored_failure(&self, job: &Job) -> Result<bool> {
+        let find = match self.opts.action {
+            _ if job.run_id.is_none() || job.last_error.is_none() || sagas::is_rolled_back(job) => {
+                return Ok(false);
+            }
+            Action::Requeue => failed_step,
+            Action::RunNow | Action::Restart if job.state != JobState::Dead => replayed_failure,
+            _ => return Ok(false),
+        };
+        Ok(find(job, &self.store.steps(job).await?).is_some())
+    }
+
+    async fn reason_to_spare(
+        &self,
+        queue: &Queue<BoxedEngine>,
+        job: &Job,
+    ) -> Result<Option<SkipReason>> {
+        Ok(match self.opts.action {
+            _ if !self.selection.ids.is_empty() => None,
+            Action::RunNow => None,
+            Action::Cancel => job.compensates().map(|_| SkipReason::Compensation),
+            Action::Purge => match DeadSaga::of(job) {
+                Some(DeadSaga::InDoubt) => Some(SkipReason::InDoubt),
+                Some(DeadSaga::RefusedSuccess { .. }) => Some(SkipReason::RefusedSuccess),
+                _ => None,
+            },
+            Action::Requeue | Action::Restart => match DeadSaga::read(queue, job).await? {
+                Some(DeadSaga::CancelledChild) => Some(SkipReason::CancelledChild),
+                Some(DeadSaga::RefusedSuccess { has_request: true }) => {
+                    Some(SkipReason::RefusedSuccess)
+                }
+                Some(DeadSaga::RolledBack) if !self.selection.includes_rolled_back => {
+                    Some(SkipReason::RolledBack)
+                }
+                _ => None,
+            },
+        })
+    }
+}

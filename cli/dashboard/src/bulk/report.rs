@@ -1,0 +1,135 @@
+//! The result of a bulk operation, and the words that both tools use for it.
+
+use std::collections::BTreeMap;
+
+use alkstore::__tools::{Action, SkipReason, Totals};
+use alkstore::{CancelCursor, Job};
+use serde::{Deserialize, Serialize};
+
+use crate::{repair, sagas};
+
+const PAUSE_FIRST: &str = "Pause the queue first. Until then this cancel is refused, because it would also delete the \
+     jobs that move up into this state.";
+const ASK_WHY: &str = "Look up each job to see why it is stuck.";
+
+/// The serialized fields add up over the requests of one operation.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Report {
+    pub totals: Totals,
+    /// Includes requeued plain jobs, which look like workflows in a list.
+    pub workflows: u64,
+    pub sagas: sagas::Counts,
+    /// Changed workflows that will only replay a stored failure.
+    pub replays_failure: u64,
+    /// The skipped jobs, without those that we spared on purpose.
+    #[serde(skip)]
+    pub missed: u64,
+    #[serde(skip)]
+    pub needs_pause: bool,
+    #[serde(skip)]
+    pub has_death_handler: bool,
+    /// Previews of the first changed jobs.
+    #[serde(skip)]
+    pub examples: Vec<Job>,
+    /// The replacements of the jobs that were selected by id.
+    #[serde(skip)]
+    pub new_ids: BTreeMap<i64, i64>,
+    #[serde(skip)]
+    pub next: Option<CancelCursor>,
+}
+
+impl Report {
+    /// Counts a selected job for the warnings.
+    pub fn count(&mut self, job: &Job) {
+        self.workflows = self.workflows.saturating_add(job.run_id.is_some().into());
+        self.sagas.add(job);
+    }
+
+    /// Returns what to know before going ahead.
+    pub fn warnings(&self, action: Action) -> Vec<String> {
+        let mut warnings = Vec::from_iter(self.needs_pause.then(|| PAUSE_FIRST.to_owned()));
+        match action {
+            Action::Cancel | Action::Purge => warnings.extend(self.sagas.deletion_warnings()),
+            Action::Requeue => warnings.extend(self.sagas.requeue_warning()),
+            Action::RunNow | Action::Restart => {}
+        }
+        let others = self.workflows.saturating_sub(self.sagas.owing);
+        if action == Action::Cancel && others > 0 {
+            let workflows = if self.sagas.owing > 0 {
+                "Other workflows"
+            } else {
+                "Workflows"
+            };
+            warnings.push(format!(
+                "{workflows} or requeued jobs among them: {others}. A deleted workflow runs no clean-up, \
+                 and its children keep running. To let it clean up, request cancellation instead."
+            ));
+        }
+        warnings.extend(
+            self.has_death_handler
+                .then(|| repair::DEATH_HANDLER.to_owned()),
+        );
+        warnings
+    }
+}
+
+/// Returns the words for an action before and after it is done.
+pub fn verbs(action: Action) -> (&'static str, &'static str) {
+    match action {
+        Action::Cancel => ("Cancel", "Cancelled"),
+        Action::RunNow => ("End the backoff of", "Ended the backoff of"),
+        Action::Requeue => ("Requeue", "Requeued"),
+        Action::Restart => ("Restart", "Restarted"),
+        Action::Purge => ("Delete", "Purged"),
+    }
+}
+
+/// Returns a text that fits after "12 skipped: ", and what to do about it. The first is also a key in the CLI's JSON.
+pub fn describe(reason: SkipReason) -> (&'static str, Option<&'static str>) {
+    match reason {
+        SkipReason::Busy => (
+            "stayed locked or kept changing",
+            Some("To include them, run this again."),
+        ),
+        SkipReason::NotDelayed => ("already due, running or changed in the meantime", None),
+        SkipReason::NotDead => ("no longer dead", None),
+        SkipReason::KeyIsTaken => (
+            "another job has the same unique key",
+            Some(
+                "A key's jobs are retried one at a time, oldest first. If these are still needed, run this again once that job has finished.",
+            ),
+        ),
+        SkipReason::RolledBack => (
+            "rolled back, and can't run again",
+            Some("Delete these, and start new workflows if the work is still needed."),
+        ),
+        SkipReason::InDoubt => (
+            "in doubt",
+            Some(
+                "Such a workflow's point of no return may have taken effect. Let it finish. If it is dead, check that step, then requeue it or purge it by id.",
+            ),
+        ),
+        SkipReason::RefusedSuccess => (
+            "returned `Ok` without a point of no return",
+            Some(
+                "Check whether each one has done its work. If it hasn't, purge it by id to run its compensations.",
+            ),
+        ),
+        SkipReason::CancelledChild => (
+            "its parent was rolled back or is being cancelled",
+            Some(
+                "Such a child could take effect after the compensations. Delete it, or requeue it by id if it has clean-up to do.",
+            ),
+        ),
+        SkipReason::Compensation => ("a compensation, which can only be cancelled by id", None),
+        SkipReason::NoFailedStep => (
+            "no failed step to restart from",
+            Some("Requeue these instead."),
+        ),
+        SkipReason::NeedsReview => (
+            "not safe to restart in bulk, so check each one that stays dead",
+            Some(ASK_WHY),
+        ),
+        SkipReason::Refused => ("can't be restarted from the failed step", Some(ASK_WHY)),
+    }
+}

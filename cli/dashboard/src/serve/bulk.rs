@@ -1,0 +1,265 @@
+//! The pages that preview a bulk operation and show its progress. Only a POST changes anything.
+
+mod query;
+
+use alkstore::__tools::Totals;
+use alkstore::JobState;
+use axum::extract::Query;
+use axum::http::Method;
+use axum::response::{IntoResponse as _, Redirect, Response};
+use maud::{Markup, html};
+
+use self::query::BulkQuery;
+use super::error_groups::REQUEUE_REPLAYS;
+use super::job_table::JobTable;
+use super::list_query::{ListQuery, Tab};
+use super::page::{Page, RequestContext, failed, job_link, link};
+use super::tabs::Tabs;
+use super::{Dashboard, search};
+use crate::bulk::{Action, Report, describe, verbs};
+use crate::outages::GroupId;
+use crate::{Result, label, output};
+
+pub(super) fn title(action: Action) -> &'static str {
+    match action {
+        Action::RunNow => "Run now",
+        Action::Restart => "Restart from the failed step",
+        _ => verbs(action).0,
+    }
+}
+
+fn effect(action: Action) -> &'static str {
+    match action {
+        Action::Cancel | Action::Purge => "Jobs enqueued after this preview are left alone.",
+        Action::RunNow => {
+            "Each job makes its next try now. If the cause isn't fixed yet, that uses up a try. \
+             Pauses, limits and group order still apply."
+        }
+        Action::Requeue => {
+            "Each job gets a new id and all its attempts again. A workflow keeps its stored steps."
+        }
+        Action::Restart => {
+            "Each workflow tries its failed step again, with the same step key, and then continues. \
+             Earlier steps aren't repeated. Workflows that need a review are skipped, \
+             such as those whose key has been used again."
+        }
+    }
+}
+
+pub(super) fn preview_link(queue: &str, action: Action, group: Option<GroupId>) -> String {
+    BulkQuery::new(queue, group).link(action, None)
+}
+
+pub(super) async fn cancel(
+    visit: RequestContext,
+    method: Method,
+    Query(query): Query<BulkQuery>,
+) -> Response {
+    respond(visit, &method, query, Action::Cancel).await
+}
+
+pub(super) async fn repair(
+    visit: RequestContext,
+    method: Method,
+    Query(query): Query<BulkQuery>,
+) -> Response {
+    match query.repair() {
+        Some(action) => respond(visit, &method, query, action).await,
+        None => failed(
+            visit.base,
+            &"The action must be run-now, requeue or restart.".into(),
+        ),
+    }
+}
+
+async fn respond(
+    RequestContext { dashboard, base }: RequestContext,
+    method: &Method,
+    mut query: BulkQuery,
+    action: Action,
+) -> Response {
+    if dashboard.opts.privacy.hides() && query.filters_by_data() {
+        return search::rejection(base).into_response();
+    }
+    let is_dry_run = method != Method::POST;
+    let report = match query.advance(&dashboard.store, action, is_dry_run).await {
+        Ok(report) => report,
+        Err(error) => return failed(base, &error),
+    };
+    let view = View {
+        dashboard: &dashboard,
+        query: &query,
+        action,
+        report: &report,
+    };
+    let content = if is_dry_run {
+        view.preview().await
+    } else if report.next.is_some() {
+        Ok(view.progress())
+    } else if action == Action::Cancel && report.missed == 0 {
+        let (count, skipped) = (
+            report.totals.changed.to_string(),
+            encode_skipped(&report.totals),
+        );
+        let mut done = vec![
+            ("name", &*query.queue),
+            ("done", "cancelled"),
+            ("count", &count),
+        ];
+        done.extend(skipped.as_deref().map(|skipped| ("skipped", skipped)));
+        return Redirect::to(&(base + &link("queue", &done))).into_response();
+    } else {
+        view.result().await
+    };
+    let title = match action {
+        Action::Cancel => format!("Cancel jobs in {}", query.queue),
+        _ => format!("{}: {}", title(action), query.queue),
+    };
+    match content {
+        Ok(content) => Page::new(title, base, content).into_response(),
+        Err(error) => failed(base, &error),
+    }
+}
+
+#[derive(Clone, Copy)]
+struct View<'a> {
+    dashboard: &'a Dashboard,
+    query: &'a BulkQuery,
+    action: Action,
+    report: &'a Report,
+}
+
+impl View<'_> {
+    async fn preview(self) -> Result<Markup> {
+        let Self {
+            dashboard,
+            query,
+            action,
+            report,
+        } = self;
+        let is_cancel = action == Action::Cancel;
+        let now = output::store_now(&dashboard.store).await?;
+        let is_paused = label::queue(&dashboard.store, &query.queue)?
+            .is_paused()
+            .await?;
+        let examples = JobTable::read(dashboard, report.examples.clone()).await?;
+        let (verb, _) = verbs(action);
+        let at_least = if report.next.is_some() {
+            "at least "
+        } else {
+            ""
+        };
+        let jobs = format!("{at_least}{}", output::jobs(report.totals.changed));
+        let question = is_cancel.then(|| format!("Cancel and permanently delete {jobs}?"));
+        Ok(html! {
+            (query.form(action, dashboard.opts.privacy))
+            p role="status" {
+                "This would " (verb.to_lowercase()) " " strong { (jobs) } ". Nothing has been changed yet."
+                @if report.next.is_some() {
+                    " Not all jobs have been examined, "
+                    @if is_cancel { "and the rest may include workflows. Deleting one runs any compensations that it owes. " }
+                    @else { "but the repair covers them all. " }
+                    a href=(query.link(action, Some(report))) { "Count further" }
+                }
+            }
+            (skipped(&report.totals))
+            p { (effect(action)) }
+            @for warning in report.warnings(action) { p.notice.bad { (warning) } }
+            @if is_paused && !is_cancel { p.notice.bad { "The queue is paused, so these jobs won't run until you resume it." } }
+            (self.stored_failures())
+            @if dashboard.opts.allow_changes && (report.totals.changed > 0 || report.next.is_some()) {
+                form #previewed.actions method="post" action=(query.link(action, None)) {
+                    button.danger[is_cancel].primary[!is_cancel && report.replays_failure == 0] data-confirm=[question] { (verb) " " (jobs) }
+                    (self.back("Back to the queue"))
+                }
+            } @else {
+                p { (self.back("Back to the queue")) }
+            }
+            @if !examples.is_empty() { h2 { "Examples" } (examples.show(dashboard, None, now)) }
+        })
+    }
+
+    fn progress(self) -> Markup {
+        let totals = &self.report.totals;
+        html! {
+            p.notice role="status" { (verbs(self.action).1) " " (output::jobs(totals.changed)) " so far, of " (totals.examined) " examined." }
+            (skipped(totals))
+            p { "Keep this page open until it has finished." }
+            form #continue.actions method="post" action=(self.query.link(self.action, Some(self.report))) {
+                progress aria-label="Working" {}
+                button { "Continue" }
+                (self.back("Stop"))
+            }
+        }
+    }
+
+    async fn result(self) -> Result<Markup> {
+        let Self {
+            dashboard,
+            query,
+            action,
+            report,
+        } = self;
+        // An outage leaves both dead and retrying jobs, so show what is left to repair.
+        let now = output::store_now(&dashboard.store).await?;
+        let tabs = Tabs::read(&dashboard.store, &query.queue, now).await?;
+        Ok(html! {
+            p.notice role="status" { "Finished. " (verbs(action).1) " " (output::jobs(report.totals.changed)) "." }
+            (skipped(&report.totals))
+            @if report.missed > 0 { p { a href=(query.link(action, None)) { "Preview the remaining jobs" } } }
+            (self.stored_failures())
+            h2 { "The queue now" }
+            (tabs.show(&ListQuery::of(&query.queue), None))
+        })
+    }
+
+    fn stored_failures(self) -> Markup {
+        let count = self.report.replays_failure;
+        // A retrying job's error group leaves out the step's name, so it would select nothing to restart.
+        let restart = match self.action {
+            Action::Requeue => self.query.link(Action::Restart, None),
+            _ => preview_link(&self.query.queue, Action::Restart, None),
+        };
+        html! { @if count > 0 { div.notice {
+            @if self.action == Action::Requeue {
+                p { strong { "Workflows that died of a failed step: " (count) "." } " " (REQUEUE_REPLAYS) }
+            } @else {
+                p { strong { "Workflows whose failure is stored: " (count) "." } " Running them only replays it, without trying the step again." }
+            }
+            a.button.primary href=(restart) { (title(Action::Restart)) "…" }
+        } } }
+    }
+
+    /// Links to the tab that lists the action's jobs.
+    fn back(self, text: &str) -> Markup {
+        let tab = match self.action {
+            Action::Cancel => Tab::State(JobState::Pending),
+            Action::RunNow => Tab::Retrying,
+            Action::Requeue | Action::Restart | Action::Purge => Tab::State(JobState::Dead),
+        };
+        html! { a href=(ListQuery::of(&self.query.queue).link(tab, "")) { (text) } }
+    }
+}
+
+/// Returns the `skipped` parameter for a redirect to the queue's page, if any job was skipped.
+pub(super) fn encode_skipped(totals: &Totals) -> Option<String> {
+    serde_json::to_string(totals)
+        .ok()
+        .filter(|_| !totals.skipped.is_empty())
+}
+
+pub(super) fn skipped(totals: &Totals) -> Markup {
+    html! { @if !totals.skipped.is_empty() { ul { @for (reason, jobs) in &totals.skipped {
+        @let (text, advice) = describe(*reason);
+        li {
+            (jobs.count) " skipped: " (text) " ("
+            @for (index, id) in jobs.first_ids.iter().enumerate() {
+                @if index > 0 { ", " }
+                a href=(job_link(*id)) { "job " (id) }
+            }
+            @if jobs.count > jobs.first_ids.len() as u64 { " and others" }
+            ")"
+            @if let Some(advice) = advice { ". " (advice) }
+        }
+    } } } }
+}

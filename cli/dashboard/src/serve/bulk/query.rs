@@ -1,0 +1,244 @@
+//! One request's share of a bulk operation. The selection, the position and the totals travel in the
+//! URL, so the server keeps no state between requests.
+
+use std::ops::ControlFlow;
+use std::time::{Duration, Instant};
+
+use alkstore::engine::Transfer as _;
+use alkstore::{BoxedStore, CancelCursor, JobState};
+use maud::{Markup, html};
+use serde::Deserialize;
+
+use crate::Result;
+use crate::bulk::{Action, BulkOpts, Report, Request, Selection};
+use crate::outages::GroupId;
+use crate::privacy::Privacy;
+use crate::serve::page::link;
+
+/// About 1,000 jobs per request, as for the other scans that a page makes. A cancel needs no
+/// query per job, and examines 5,000.
+const MAX_PAGES: u64 = 5;
+const MAX_CANCEL_PAGES: u64 = 10;
+/// A request starts no further page after this time, to stay within the timeouts of proxies.
+const MAX_TIME: Duration = Duration::from_secs(3);
+
+const STATES: [JobState; 3] = [JobState::Waiting, JobState::Pending, JobState::Processing];
+const REPAIRS: [(Action, &str); 3] = [
+    (Action::RunNow, "run-now"),
+    (Action::Requeue, "requeue"),
+    (Action::Restart, "restart"),
+];
+
+/// An empty field matches every job.
+// A misspelled filter must not select the whole queue.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(in crate::serve) struct BulkQuery {
+    pub(super) queue: String,
+    /// Empty for a cancel.
+    action: String,
+    state: String,
+    /// For a cancel, the jobs' group. For a repair, the id of an error group.
+    group: String,
+    /// Text that the error must contain.
+    error: String,
+    #[serde(deserialize_with = "empty_as_none")]
+    limit: Option<u64>,
+    /// In seconds.
+    #[serde(deserialize_with = "empty_as_none")]
+    retry_for: Option<u64>,
+    /// The highest job id at the time of a cancel's preview.
+    #[serde(deserialize_with = "empty_as_none")]
+    last_id: Option<i64>,
+    #[serde(deserialize_with = "empty_as_none")]
+    after: Option<CancelCursor>,
+    /// The [`Report`] of the earlier requests, as JSON.
+    tally: Option<String>,
+}
+
+impl BulkQuery {
+    pub(super) fn new(queue: &str, group: Option<GroupId>) -> Self {
+        Self {
+            queue: queue.to_owned(),
+            group: or_empty(group),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn repair(&self) -> Option<Action> {
+        REPAIRS
+            .iter()
+            .find(|(_, name)| *name == self.action)
+            .map(|(action, _)| *action)
+    }
+
+    pub(super) fn filters_by_data(&self) -> bool {
+        !self.group.is_empty() || !self.error.is_empty()
+    }
+
+    /// Does one request's share of the work.
+    pub(super) async fn advance(
+        &mut self,
+        store: &BoxedStore,
+        action: Action,
+        is_dry_run: bool,
+    ) -> Result<Report> {
+        if action == Action::Cancel && self.last_id.is_none() {
+            if !is_dry_run {
+                return Err("Preview the jobs before cancelling them.".into());
+            }
+            self.last_id = Some(store.engine().last_ids().await?.job);
+        }
+        let opts = BulkOpts {
+            is_dry_run,
+            ..self.opts(action)?
+        };
+        let request = Request {
+            store,
+            label: &self.queue,
+            opts,
+            selection: self.selection(action)?,
+        };
+        let earlier = self
+            .tally
+            .as_deref()
+            .map(serde_json::from_str)
+            .transpose()?;
+        let started = Instant::now();
+        let on_page = |_| {
+            if started.elapsed() < MAX_TIME {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        };
+        request
+            .run_from(earlier.unwrap_or_default(), &on_page)
+            .await
+    }
+
+    fn opts(&self, action: Action) -> Result<BulkOpts> {
+        let is_cancel = action == Action::Cancel;
+        let foreign = if is_cancel { &self.action } else { &self.state };
+        if !foreign.is_empty() || self.retry_for.is_some() && action != Action::Requeue {
+            return Err("The request has an option that belongs to another action.".into());
+        }
+        let state = STATES
+            .into_iter()
+            .find(|state| state.to_string() == self.state);
+        if state.is_none() && !self.state.is_empty() {
+            return Err("Only waiting, pending and processing jobs can be cancelled.".into());
+        }
+        Ok(BulkOpts {
+            limit: self.limit.unwrap_or(u64::MAX),
+            max_pages: if is_cancel {
+                MAX_CANCEL_PAGES
+            } else {
+                MAX_PAGES
+            },
+            state,
+            retry_for: self.retry_for.map(Duration::from_secs),
+            resume: self.after,
+            ..BulkOpts::new(action)
+        })
+    }
+
+    fn selection(&self, action: Action) -> Result<Selection<'_>> {
+        let mut selection = Selection {
+            error: Some(&self.error),
+            last_id: self.last_id,
+            ..Selection::default()
+        };
+        match action {
+            _ if self.group.is_empty() => {}
+            Action::Cancel => selection.group = Some(&self.group),
+            _ => {
+                selection.error_group = Some(self.group.parse().map_err(|_| "invalid error group")?)
+            }
+        }
+        Ok(selection)
+    }
+
+    /// Links to the start of an operation on this selection, or to its continuation after `report`.
+    pub(super) fn link(&self, action: Action, report: Option<&Report>) -> String {
+        let name = REPAIRS
+            .iter()
+            .find(|(repair, _)| *repair == action)
+            .map(|(_, name)| name);
+        let query = [
+            ("queue", self.queue.clone()),
+            ("action", or_empty(name)),
+            ("state", self.state.clone()),
+            ("group", self.group.clone()),
+            ("error", self.error.clone()),
+            ("limit", or_empty(self.limit)),
+            (
+                "retry_for",
+                or_empty(self.retry_for.filter(|_| action == Action::Requeue)),
+            ),
+            ("last_id", or_empty(self.last_id)),
+            ("after", or_empty(report.and_then(|report| report.next))),
+            (
+                "tally",
+                or_empty(report.and_then(|report| serde_json::to_string(report).ok())),
+            ),
+        ];
+        let given = query.iter().filter(|(_, value)| !value.is_empty());
+        link(
+            route(action),
+            &Vec::from_iter(given.map(|(name, value)| (*name, value.as_str()))),
+        )
+    }
+
+    pub(super) fn form(&self, action: Action, privacy: Privacy) -> Markup {
+        let fields = html! {
+            @if action == Action::Cancel {
+                label { "State " select name="state" {
+                    option value="" { "any" }
+                    @for state in STATES { option selected[self.state == state.to_string()] { (state) } }
+                } }
+                @if !privacy.hides() {
+                    label { "Group " input name="group" value=(self.group) placeholder="any group"; }
+                    label { "Last error contains " input name="error" value=(self.error); }
+                }
+                label { "Limit " input type="number" min="1" name="limit" value=[self.limit] placeholder="none"; }
+            } @else if !privacy.hides() {
+                @if !self.group.is_empty() {
+                    label { input type="checkbox" name="group" value=(self.group) checked; " Only the error that you selected" }
+                }
+                label { "Error contains " input name="error" value=(self.error) placeholder="any text"; }
+            }
+            @if action == Action::Requeue {
+                label { "Keep retrying for (seconds) " input type="number" min="1" name="retry_for" value=[self.retry_for] placeholder="as before"; }
+            }
+        };
+        html! { @if !fields.0.is_empty() { form.filter action=(route(action)) {
+            input type="hidden" name="queue" value=(self.queue);
+            @if action != Action::Cancel { input type="hidden" name="action" value=(self.action); }
+            (fields)
+            button { "Preview" }
+        } } }
+    }
+}
+
+fn route(action: Action) -> &'static str {
+    if action == Action::Cancel {
+        "cancel-jobs"
+    } else {
+        "repair"
+    }
+}
+
+fn or_empty(value: Option<impl ToString>) -> String {
+    value.map(|value| value.to_string()).unwrap_or_default()
+}
+
+fn empty_as_none<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
+where
+    D: serde::Deserializer<'de>,
+    T: std::str::FromStr<Err: std::fmt::Display>,
+{
+    let text = String::deserialize(deserializer)?;
+    let value = (!text.is_empty()).then(|| text.parse());
+    value.transpose().map_err(serde::de::Error::custom)
+}

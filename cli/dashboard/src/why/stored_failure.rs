@@ -1,0 +1,52 @@
+//! Answers about a live workflow whose retries only replay a stored failure.
+
+use alkstore::StepKind;
+
+use super::{Action, Cause, Question, Reason, quoted};
+use crate::{Result, label, outages, sagas};
+
+pub(super) async fn explain(question: &Question<'_>) -> Result<Option<Cause>> {
+    let Question {
+        store,
+        job,
+        workflow,
+        ..
+    } = *question;
+    let Some(step) = outages::replayed_failure(job, &workflow.steps) else {
+        return Ok(None);
+    };
+    let text = format!(
+        "The step {} failed {} ago, and that failure is stored. The workflow's retries only replay it, without trying \
+         the step again. Last error: {}.",
+        quoted(&step.name),
+        question.since(step.ended_at.unwrap_or(question.now)),
+        question.data(job.last_error.as_deref().unwrap_or_default())
+    );
+    let cause = Cause::new(Reason::FailedStep, text);
+    let plan = label::queue(store, &job.queue)?
+        .workflow(job.id)
+        .plan_restart(step.number)
+        .await?;
+    let advice = match plan {
+        Ok(plan) if plan.only_retries() => {
+            let advice =
+                "If the cause is fixed, restart from that step. Earlier steps won't repeat.";
+            return Ok(Some(
+                cause.advise(advice, Some(Action::Restart(step.number))),
+            ));
+        }
+        _ if workflow.cancel_requested_at.is_some() && sagas::pivot(&workflow.steps).is_none() => {
+            "Its cancellation was requested, but it will never get to a wait. Delete it."
+        }
+        Ok(_) if step.kind == StepKind::Join => {
+            "Check what its children did. Then restart from that step, which sends new ones, or delete the workflow."
+        }
+        Ok(_) => {
+            "Check whether the work is still needed, and hasn't been undone. Then restart from that step, or delete the workflow."
+        }
+        Err(_) => {
+            "Delete the workflow, or deploy a handler that deals with the failure. Otherwise it dies when its attempts run out."
+        }
+    };
+    Ok(Some(cause.advise(advice, None)))
+}

@@ -1,0 +1,407 @@
+//! Changing many of a queue's jobs in short transactions.
+//!
+//! The library, the CLI and the dashboard all cancel, requeue, restart, run and purge jobs through [`Bulk`]. It pages
+//! through the lists that can hold such jobs, and its caller chooses from each page. A [cursor](CancelCursor) lets
+//! another call continue.
+//!
+//! # Invariants
+//!
+//! - No job is changed twice, even if it fails again during the operation.
+//! - Every chosen job is counted as changed, or as skipped for a reason.
+
+mod actions;
+mod cursor;
+mod totals;
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use super::jobs::JobCursor;
+use super::restart::live::is_retrying;
+use crate::engine::operate::repair::lacks_repairs;
+use crate::engine::{Engine, Job, JobState, Scope};
+use crate::error::{Error, Result};
+use crate::queue::Queue;
+use crate::runtime::yield_between_chunks;
+pub use cursor::CancelCursor;
+pub use totals::{SkipReason, Skipped, Totals};
+
+/// A page ends early once it reaches this size.
+const PAGE_BYTES: usize = 1 << 20;
+/// Long enough for a claim or an ack to release its row locks.
+const WAIT_FOR_LOCKS: Duration = Duration::from_millis(100);
+
+/// What to do with the chosen jobs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Action {
+    /// Deletes live jobs.
+    Cancel,
+    /// Ends the delays of jobs that have run before.
+    RunNow,
+    /// Requeues dead jobs.
+    Requeue,
+    /// Restarts dead and retrying workflows from a failed `try_step`.
+    Restart,
+    /// Deletes dead jobs.
+    Purge,
+}
+
+impl Action {
+    fn states(self) -> &'static [JobState] {
+        use JobState::{Dead, Pending, Processing, Waiting};
+        match self {
+            // Waiting jobs come first, so that cancelling a group's head or a fan-in's members doesn't start
+            // the jobs behind them.
+            Self::Cancel => &[Waiting, Pending, Processing],
+            Self::RunNow => &[Pending, Waiting],
+            Self::Requeue | Self::Purge => &[Dead],
+            Self::Restart => &[Dead, Pending, Waiting],
+        }
+    }
+
+    /// Jobs per page, and so per transaction. On SQLite, other writers wait for at most one page.
+    fn page_size(self) -> usize {
+        if self == Self::Cancel { 500 } else { 200 }
+    }
+}
+
+/// The options of a bulk operation.
+#[derive(Debug, Clone, Copy)]
+pub struct BulkOpts {
+    /// What to do.
+    pub action: Action,
+    /// Whether to only count.
+    pub is_dry_run: bool,
+    /// The most jobs to change, including those of earlier calls.
+    pub limit: u64,
+    /// The most pages to read in this call.
+    pub max_pages: u64,
+    /// For a cancel, the only state to examine.
+    pub state: Option<JobState>,
+    /// For a requeue, how long the new jobs keep retrying.
+    pub retry_for: Option<Duration>,
+    /// Where an earlier call has stopped.
+    pub resume: Option<CancelCursor>,
+}
+
+impl BulkOpts {
+    /// Returns the options that apply `action` to all chosen jobs.
+    #[must_use]
+    pub fn new(action: Action) -> Self {
+        Self {
+            action,
+            is_dry_run: false,
+            limit: u64::MAX,
+            max_pages: u64::MAX,
+            state: None,
+            retry_for: None,
+            resume: None,
+        }
+    }
+
+    /// Returns whether claims would replace the cancelled jobs with those behind them, unless the queue is paused first.
+    pub async fn needs_pause<E: Engine>(&self, queue: &Queue<E>) -> Result<bool> {
+        let may_refill = match self.state {
+            Some(JobState::Processing) => true,
+            Some(JobState::Pending) => !queue
+                .jobs(JobState::Waiting, None, 1)
+                .await?
+                .jobs
+                .is_empty(),
+            _ => false,
+        };
+        Ok(may_refill && !queue.is_paused().await?)
+    }
+
+    async fn check<E: Engine>(&self, queue: &Queue<E>) -> Result<()> {
+        let refuse = |argument, value: String, reason: &'static str| {
+            Err(Error::InvalidArgument {
+                argument,
+                value,
+                reason: reason.into(),
+            })
+        };
+        let state = || {
+            self.state
+                .map(|state| state.to_string())
+                .unwrap_or_default()
+        };
+        if self
+            .state
+            .is_some_and(|state| !Action::Cancel.states().contains(&state))
+        {
+            return refuse(
+                "state",
+                state(),
+                "only waiting, pending and processing jobs can be cancelled",
+            );
+        }
+        if let Some(time) = self.retry_for.filter(Duration::is_zero) {
+            return refuse(
+                "retry_for",
+                format!("{time:?}"),
+                "it must be longer than zero",
+            );
+        }
+        if !queue.engine_if_open()?.has_repairs()
+            && !matches!(self.action, Action::Requeue | Action::Purge)
+        {
+            return Err(lacks_repairs());
+        }
+        if !self.is_dry_run && self.needs_pause(queue).await? {
+            return refuse(
+                "state",
+                state(),
+                "pause the queue first, or the jobs that move up into this state would be cancelled too",
+            );
+        }
+        if let Some(cursor) = self
+            .resume
+            .filter(|cursor| cursor.is_dry_run != self.is_dry_run)
+        {
+            return refuse(
+                "cursor",
+                cursor.to_string(),
+                "a dry run and a real one can't share a cursor",
+            );
+        }
+        Ok(())
+    }
+}
+
+/// The caller's decision about a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Choice {
+    /// The job isn't selected.
+    Ignore,
+    /// Apply the action.
+    Change,
+    /// The job is selected, but must be left alone.
+    Skip(SkipReason),
+}
+
+impl From<bool> for Choice {
+    fn from(is_selected: bool) -> Self {
+        if is_selected {
+            Self::Change
+        } else {
+            Self::Ignore
+        }
+    }
+}
+
+/// A job that was changed, or would be in a dry run.
+#[derive(Debug)]
+pub struct Changed {
+    /// The job before the change.
+    pub job: Job,
+    /// The id of its replacement, if it has one.
+    pub new_id: Option<i64>,
+}
+
+/// A bulk operation in progress. Pass each [page](Self::next_page) to [`Bulk::apply`].
+#[derive(Debug)]
+pub struct Bulk<'q, E> {
+    /// After a resume, set this to the earlier calls' totals, or only `changed` will include them.
+    pub totals: Totals,
+    queue: &'q Queue<E>,
+    opts: BulkOpts,
+    cursor: CancelCursor,
+    pages: u64,
+    is_finished: bool,
+    /// The unique keys whose further jobs must stay dead, so that they don't overtake an earlier one.
+    blocked_keys: HashSet<String>,
+}
+
+impl<'q, E: Engine> Bulk<'q, E> {
+    /// Validates the options.
+    pub async fn start(queue: &'q Queue<E>, opts: BulkOpts) -> Result<Self> {
+        opts.check(queue).await?;
+        let engine = queue.engine_if_open()?;
+        let mut cursor = opts.resume.unwrap_or(CancelCursor::new(opts.is_dry_run));
+        match opts.action {
+            _ if opts.resume.is_some() => {}
+            Action::Cancel => cursor.last_id = engine.last_ids().await?.job,
+            Action::RunNow | Action::Restart => {
+                cursor.started_at = Some(engine.read_clock(Scope::AutoCommit).await?)
+            }
+            Action::Requeue | Action::Purge => {}
+        }
+        let totals = Totals {
+            changed: cursor.changed,
+            ..Totals::default()
+        };
+        Ok(Self {
+            totals,
+            queue,
+            opts,
+            cursor,
+            pages: 0,
+            is_finished: false,
+            blocked_keys: HashSet::new(),
+        })
+    }
+
+    /// Returns where to continue, unless the operation has finished.
+    #[must_use]
+    pub fn next(&self) -> Option<CancelCursor> {
+        (!self.is_finished).then_some(self.cursor)
+    }
+
+    /// Returns how many of the jobs to change were skipped, in this pass and including earlier calls.
+    #[must_use]
+    pub fn missed(&self) -> u64 {
+        self.cursor.skipped
+    }
+
+    /// Reads the next jobs to choose from. Returns `None` at the end, or after the last page that is allowed.
+    pub async fn next_page(&mut self) -> Result<Option<Vec<Job>>> {
+        let BulkOpts {
+            action,
+            is_dry_run,
+            limit,
+            max_pages,
+            ..
+        } = self.opts;
+        while self.cursor.changed < limit {
+            match action.states().get(self.cursor.list).copied() {
+                Some(state) if self.opts.state.is_some_and(|wanted| wanted != state) => {
+                    self.cursor.advance(None)
+                }
+                Some(_) if self.pages == max_pages => return Ok(None),
+                Some(state) => return self.read(state).await.map(Some),
+                None if action == Action::Cancel
+                    && !is_dry_run
+                    && self.cursor.needs_another_pass() =>
+                {
+                    if self.cursor.skipped > 0 {
+                        tokio::time::sleep(WAIT_FOR_LOCKS).await;
+                    }
+                    self.cursor.start_pass();
+                    self.totals.skipped.clear();
+                }
+                None => break,
+            }
+        }
+        if self.cursor.changed >= limit {
+            // No skipped job is needed any more.
+            self.cursor.skipped = 0;
+        }
+        self.is_finished = true;
+        Ok(None)
+    }
+
+    async fn read(&mut self, state: JobState) -> Result<Vec<Job>> {
+        yield_between_chunks().await;
+        let CancelCursor {
+            after,
+            last_id,
+            started_at,
+            ..
+        } = self.cursor;
+        let action = self.opts.action;
+        // A backlog of new jobs has nothing to repair, so start after it.
+        let first = match (action, state) {
+            (Action::RunNow, JobState::Pending) => started_at.map(JobCursor::delayed_after),
+            (Action::Restart, JobState::Pending) => Some(JobCursor::OPENED),
+            _ => None,
+        };
+        let page = self
+            .queue
+            .jobs_within(state, after.or(first), action.page_size(), PAGE_BYTES)
+            .await?;
+        let mut jobs = page.jobs;
+        // Dead jobs are ordered by id, and those that we requeue may keep making the list longer.
+        let is_last = state == JobState::Dead && jobs.last().is_some_and(|job| job.id > last_id);
+        self.cursor.advance(page.next.filter(|_| !is_last));
+        self.pages += 1;
+
+        jobs.retain(|job| job.id <= last_id);
+        self.totals.examined = self.totals.examined.saturating_add(jobs.len() as u64);
+        let has_run_since = |job: &Job| job.claimed_at > started_at;
+        jobs.retain(|job| match action {
+            Action::RunNow => job.claims > 0 && !has_run_since(job),
+            Action::Restart if state != JobState::Dead => {
+                job.run_id.is_some() && is_retrying(job) && !has_run_since(job)
+            }
+            _ => true,
+        });
+        Ok(jobs)
+    }
+
+    /// Changes the jobs that `choose` selects, up to the limit, and returns them.
+    pub async fn apply(
+        &mut self,
+        page: Vec<Job>,
+        choose: &mut (dyn FnMut(&Job) -> Choice + Send),
+    ) -> Result<Vec<Changed>> {
+        let mut changed = Vec::new();
+        let mut page = page.into_iter();
+        // Skipped jobs don't use up the limit, so that a locked job can't hide later ones.
+        while page.len() > 0 && self.cursor.changed < self.opts.limit {
+            let room = self.opts.limit - self.cursor.changed;
+            let mut chosen = Vec::new();
+            while (chosen.len() as u64) < room
+                && let Some(job) = page.next()
+            {
+                match choose(&job) {
+                    Choice::Ignore => {}
+                    Choice::Change => chosen.push(job),
+                    Choice::Skip(reason) => self.totals.skip(job.id, reason),
+                }
+            }
+            if chosen.is_empty() {
+                break;
+            }
+            let outcomes = self.change(&chosen).await?;
+            for (job, outcome) in chosen.into_iter().zip(outcomes) {
+                match outcome {
+                    Ok(new_id) => {
+                        self.cursor.count_change(new_id);
+                        changed.push(Changed { job, new_id });
+                    }
+                    Err(reason) => {
+                        self.cursor.skipped = self.cursor.skipped.saturating_add(1);
+                        self.totals.skip(job.id, reason);
+                    }
+                }
+            }
+        }
+        self.totals.changed = self.cursor.changed;
+        Ok(changed)
+    }
+
+    /// After a resume, finds the keys that earlier calls have skipped. They are too many for a cursor, but their jobs
+    /// are still dead, from the first skipped one up to the cursor.
+    pub async fn recall_skipped_keys(
+        &mut self,
+        is_selected: &(dyn Fn(&Job) -> bool + Sync),
+    ) -> Result<()> {
+        let first = self
+            .totals
+            .skipped
+            .get(&SkipReason::KeyIsTaken)
+            .and_then(|skipped| skipped.first_ids.first());
+        let (Action::Requeue, Some(first), Some(end)) =
+            (self.opts.action, first, self.cursor.after)
+        else {
+            return Ok(());
+        };
+        let mut after = Some(JobCursor::dead_from(*first));
+        while after.is_some_and(|after| after.id() < end.id()) {
+            let page = self
+                .queue
+                .jobs_within(JobState::Dead, after, usize::MAX, PAGE_BYTES)
+                .await?;
+            let skipped = page
+                .jobs
+                .into_iter()
+                .filter(|job| job.id <= end.id() && is_selected(job));
+            self.blocked_keys
+                .extend(skipped.filter_map(|job| job.unique_key));
+            after = page.next;
+            yield_between_chunks().await;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,72 @@
+//! Telling apart the dead sagas and children, each kind of which needs a different repair.
+
+use crate::engine::{Engine, Job, Scope, StepKind};
+use crate::error::Result;
+use crate::queue::Queue;
+use crate::saga::rules::{Deletion, Phase};
+
+/// A dead job's part in a saga.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DeadSaga {
+    /// A requeue carries on with it.
+    Owing,
+    /// It owes and has a request, so a requeue rolls it back.
+    Requested,
+    /// It owes, but its handler has returned `Ok`, and may have shipped in a plain step.
+    RefusedSuccess {
+        /// Whether a requeue would roll it back.
+        has_request: bool,
+    },
+    /// Its pivot may have taken effect.
+    InDoubt,
+    /// It can't run again.
+    RolledBack,
+    /// A child with a request. After a requeue, it could take effect after its parent's compensations.
+    CancelledChild,
+}
+
+impl DeadSaga {
+    /// Classifies a job without a query, as if it had no cancellation request.
+    #[must_use]
+    pub fn of(job: &Job) -> Option<Self> {
+        Self::with_request(job, false)
+    }
+
+    /// Returns whether [`DeadSaga::read`] has to look for a request.
+    pub fn needs_query<E: Engine>(queue: &Queue<E>, job: &Job) -> bool {
+        job.phase() == Phase::Owing || job.is_sagas_child(queue.shared_name())
+    }
+
+    /// Classifies a job.
+    pub async fn read<E: Engine>(queue: &Queue<E>, job: &Job) -> Result<Option<Self>> {
+        let is_child = job.is_sagas_child(queue.shared_name());
+        let has_request = Self::needs_query(queue, job) && has_request(queue, job).await?;
+        if is_child && !job.phase().may_requeue_child(has_request) {
+            return Ok(Some(Self::CancelledChild));
+        }
+        Ok(Self::with_request(job, has_request))
+    }
+
+    fn with_request(job: &Job, has_request: bool) -> Option<Self> {
+        Some(match job.phase() {
+            Phase::Owing if job.retention() == Deletion::RetentionAfterSuccess => {
+                Self::RefusedSuccess { has_request }
+            }
+            Phase::Owing if has_request => Self::Requested,
+            Phase::Owing => Self::Owing,
+            Phase::InDoubt => Self::InDoubt,
+            Phase::RolledBack => Self::RolledBack,
+            Phase::Plain | Phase::Committed => return None,
+        })
+    }
+}
+
+/// A workflow that has received a request is cleaning up, so further ones don't count.
+async fn has_request<E: Engine>(queue: &Queue<E>, job: &Job) -> Result<bool> {
+    let (engine, id) = (queue.engine_if_open()?, job.run_or_own_id());
+    if !engine.has_sagas() || queue.store().cancel_requested_at(id).await?.is_none() {
+        return Ok(false);
+    }
+    let outline = engine.outline_run(Scope::AutoCommit, id).await?;
+    Ok(outline.iter().all(|step| step.kind != StepKind::Cancelled))
+}

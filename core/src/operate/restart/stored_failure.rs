@@ -1,0 +1,35 @@
+//! Finding the stored failure that keeps a workflow from succeeding, however often it runs.
+
+use super::live::is_retrying;
+use crate::engine::{Job, Step, StepKind};
+
+fn mention(step: &Step) -> String {
+    format!("step {:?}", step.name)
+}
+
+/// Returns a dead job's last stored step if that is a failed `try_step`, or else the one that its error names.
+#[must_use]
+pub fn failed_step<'s>(job: &Job, steps: &'s [Step]) -> Option<&'s Step> {
+    let error = job.last_error.as_deref().unwrap_or_default();
+    let is_named = |step: &&Step| error.contains(&mention(step));
+    let is_failed = |step: &&Step| step.kind == StepKind::Failed;
+    let last = (steps.iter()).rfind(|step| step.kind != StepKind::Compensation);
+    (last.filter(is_failed)).or_else(|| steps.iter().filter(is_failed).rfind(is_named))
+}
+
+/// Returns the failed `try_step`, `call` or `join` that a retrying workflow replays in each attempt. There is none
+/// if the handler has gone on to another step, and is failing in that.
+#[must_use]
+pub fn replayed_failure<'s>(job: &Job, steps: &'s [Step]) -> Option<&'s Step> {
+    let error = job.last_error.as_deref().filter(|_| is_retrying(job))?;
+    let last = steps.last().filter(|last| last.ended_at.is_some())?;
+    let is_failed_join = last.kind == StepKind::Join && last.was_unsuccessful();
+    let step = if is_failed_join {
+        last
+    } else {
+        failed_step(job, steps)?
+    };
+    // The rest of the error may quote a child's step.
+    let own_part = error.split("the child job").next().unwrap_or(error);
+    (!own_part.replace(&mention(step), "").contains("step \"")).then_some(step)
+}
