@@ -4,6 +4,7 @@ mod activity;
 mod dead;
 pub(crate) mod deaths;
 mod lists;
+mod outages;
 mod pause;
 mod stats;
 
@@ -13,6 +14,7 @@ use activity::*;
 use dead::*;
 use deaths::*;
 use lists::*;
+use outages::*;
 use pause::*;
 use stats::*;
 
@@ -44,6 +46,10 @@ alkstore_macros::cases! {
     jobs_that_satisfy_a_filter_are_purged,
     a_purged_job_frees_no_key_of_a_later_one,
     dead_messages_of_an_outbox_are_requeued,
+    #[cover] a_requeue_with_retries_outlasts_the_outage,
+    a_requeue_with_retries_gives_the_attempts_of_retry_for,
+    a_requeue_with_retries_checks_its_time_filter_and_limit,
+    #[cover] repeated_bulk_requeues_deliver_a_keys_jobs_in_order,
 
     #[cover] statistics_count_the_jobs_of_each_state,
     every_ready_job_has_an_age,

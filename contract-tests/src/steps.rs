@@ -8,9 +8,11 @@ mod copies;
 mod deploys;
 mod failures;
 mod fairness;
+mod group_retries;
 mod handle;
 mod life;
 mod locks;
+mod mailbox;
 mod remembered;
 mod repairs;
 mod requests;
@@ -35,7 +37,7 @@ use futures::future::BoxFuture;
 use tokio::sync::Notify;
 
 use crate::Harness;
-use crate::support::{count_rows, error_of, eventually, within};
+use crate::support::{block_on, count_rows, error_of, eventually, within};
 use calls::*;
 use cancellation::*;
 use checkpoints::*;
@@ -44,9 +46,11 @@ use copies::*;
 use deploys::*;
 use failures::*;
 use fairness::*;
+use group_retries::*;
 use handle::*;
 use life::*;
 use locks::*;
+use mailbox::*;
 use remembered::*;
 use repairs::*;
 use requests::*;
@@ -96,6 +100,7 @@ alkstore_macros::cases! {
     #[needs(RunControl)] a_workflow_handle_joins_a_transaction,
     #[cover] #[needs(RunControl)] a_dead_workflow_keeps_what_it_is_sent,
     #[needs(RunControl)] no_signal_is_dropped_silently,
+    #[cover] #[needs(RunControl)] unconsumed_signals_cause_no_warning_if_a_rerun_follows,
     #[needs(RunControl)] invalid_workflow_input_stores_nothing,
     #[cover] workflow_control_is_refused_if_the_engine_lacks_it,
     #[needs(RunControl)] a_cancellation_ends_exactly_one_wait,
@@ -230,6 +235,16 @@ alkstore_macros::cases! {
     #[needs(Sagas)] a_rollback_reaches_dead_and_requeued_children,
     #[needs(Sagas)] a_request_after_the_pivot_spares_the_children,
     #[cover] #[needs(Sagas)] a_restart_keeps_the_compensations,
+    #[needs(Sagas)] a_restart_lists_a_signal_that_a_compensation_may_depend_on,
+    #[cover] #[needs(Sagas)] retention_does_not_refund_what_a_reverted_handler_shipped,
+    #[needs(Sagas)] retention_spares_a_saga_whose_refused_ok_is_not_its_last_error,
+    #[needs(LongRetries)] spared_sagas_do_not_block_the_retention_of_others,
+    #[cover] #[needs(Sagas)] a_cancel_endpoint_can_tell_that_the_pivot_has_begun,
+    #[needs(Sagas)] a_saga_stays_past_its_pivot_after_a_requeue_and_when_done,
+    #[needs(Sagas)] no_pivot_begins_between_the_check_and_the_request,
+    #[cover] #[needs(Sagas)] a_sagas_handler_is_dropped_when_its_lost_lease_ends,
+    #[needs(Sagas)] a_sagas_short_lease_causes_one_warning_per_queue,
+    #[needs(Sagas)] a_compensations_retention_causes_one_warning,
     #[cover] #[needs(Sagas)] sagas_survive_a_copy,
     #[cover] #[needs(RunControl)] an_engine_without_sagas_refuses_them,
 
@@ -248,6 +263,33 @@ alkstore_macros::cases! {
     #[cover] #[needs(Repairs)] a_restart_lists_steps_that_may_have_been_undone,
     #[needs(Repairs)] a_restart_lists_a_child_that_was_requeued,
     #[needs(Sagas)] a_restart_can_discard_the_unconsumed_signals_it_has_shown,
+
+    #[cover] #[needs(LongRetries)] failing_jobs_do_not_hold_up_their_tenant,
+    #[needs(LongRetries)] a_parked_job_rejoins_the_back_of_its_group,
+    #[needs(LongRetries)] only_a_grouped_job_with_a_delay_is_parked,
+    #[needs(LongRetries)] a_shutdown_or_an_expired_lease_parks_no_job,
+    #[needs(LongRetries)] free_group_on_retry_does_not_apply_to_waits,
+    #[needs(LongRetries, ConsumerOrder)] free_group_on_retry_does_not_reorder_keyed_events,
+    #[needs(LongRetries)] a_job_already_in_backoff_is_parked_at_its_next_failure,
+    #[needs(LongRetries)] a_parked_job_retries_on_time_after_its_policy_is_removed,
+    #[needs(LongRetries)] a_parked_unique_job_can_be_replaced,
+    #[needs(LongRetries, GroupRates)] a_parked_job_obeys_its_groups_rate,
+    #[needs(LongRetries)] a_parked_job_can_expire_or_be_cancelled,
+    #[needs(LongRetries)] parked_jobs_and_their_policy_survive_a_copy,
+    #[needs(LongRetries)] free_group_on_retry_needs_a_group_limit_without_hold_on_dead,
+    #[cover] #[needs(Policies)] an_engine_without_long_retries_refuses_the_policy,
+    #[cover] #[needs(LongRetries)] a_request_refunds_a_failing_saga_at_once,
+    #[needs(LongRetries)] a_request_ends_every_kind_of_retry_delay,
+    #[needs(LongRetries)] a_request_ends_the_backoff_of_a_manual_claim,
+    #[needs(LongRetries)] a_request_in_a_backoff_respects_pauses_and_limits,
+    #[needs(LongRetries)] a_rollback_ends_the_backoff_of_a_child_that_owes,
+    #[needs(Sagas)] a_workflow_that_is_in_doubt_or_owes_nothing_keeps_its_backoff,
+    #[needs(Sagas)] only_a_committed_request_ends_a_sagas_backoff,
+    #[cover] #[needs(LongRetries)] a_restart_repairs_a_workflow_that_replays_a_stored_failure,
+    #[needs(LongRetries)] a_retrying_workflow_restarts_from_a_failed_wait,
+    #[needs(Repairs)] other_live_workflows_cannot_be_restarted,
+    #[needs(LongRetries)] a_claim_outdates_the_plan_for_a_retrying_workflow,
+    #[needs(LongRetries)] a_live_restart_knows_whether_it_only_retries,
 
     // These wait in real time. They come last because the mutant tests try the cases in order.
     #[needs(Runs, StoppedClock)] a_late_attempt_asks_before_its_next_effect,
@@ -271,6 +313,11 @@ impl Log {
 
     fn all(&self) -> Vec<String> {
         self.0.lock().unwrap().clone()
+    }
+
+    /// Returns the entries and clears the log.
+    fn take(&self) -> Vec<String> {
+        std::mem::take(&mut self.0.lock().unwrap())
     }
 
     /// A step that logs its name, and remembers the times that it has run.

@@ -3,6 +3,7 @@
 mod application;
 mod clock;
 mod drops;
+mod logs;
 mod wait;
 
 use std::error::Error as _;
@@ -19,7 +20,8 @@ use crate::Harness;
 pub(crate) use application::Application;
 pub(crate) use clock::{Clock, attempts, since_epoch};
 pub(crate) use drops::{DropPoint, drop_when_woken};
-pub(crate) use wait::{despite_timeouts, eventually, never, within};
+pub(crate) use logs::Logs;
+pub(crate) use wait::{block_on, despite_timeouts, eventually, never, within};
 
 /// Creates a job from another one, or from the default, with the given fields.
 macro_rules! job_of {

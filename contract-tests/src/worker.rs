@@ -34,6 +34,7 @@ mod transaction;
 mod trim;
 mod until_idle;
 mod upkeep;
+mod work_left;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -82,6 +83,7 @@ use transaction::*;
 use trim::*;
 use until_idle::*;
 use upkeep::*;
+use work_left::*;
 
 alkstore_macros::cases! {
     worker in crate::run::sendable:
@@ -148,6 +150,11 @@ alkstore_macros::cases! {
     #[needs(ConsumerState)] run_until_idle_skips_an_event_that_poisons_its_transaction,
     run_until_idle_does_maintenance_once,
     run_until_idle_shuts_down_as_usual,
+    #[cover] #[needs(Policies)] run_until_idle_reports_or_waits_for_rate_limited_jobs,
+    only_due_jobs_in_the_workers_queues_count_as_work_left,
+    #[needs(Policies)] jobs_behind_a_full_limit_count_as_work_left,
+    #[needs(Policies)] wait_for_rates_waits_for_no_delay_backoff_pause_or_shutdown,
+    #[needs(LongRetries)] a_backoff_outside_its_group_is_work_left_only_when_due,
 
     a_drained_worker_has_nothing_left,
     #[cover] a_worker_is_drained_through_time,

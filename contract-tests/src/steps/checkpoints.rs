@@ -417,6 +417,6 @@ pub(super) async fn the_explorer_finds_writes_outside_a_checkpoint<H: Harness>(_
         },
     );
     // The explorer's future isn't `Send`, so a case can't await it.
-    let finding = super::repairs::block_on(explored).unwrap_err().to_string();
+    let finding = block_on(explored).unwrap_err().to_string();
     assert!(finding.contains("a refusal of the checkpoint"), "{finding}");
 }

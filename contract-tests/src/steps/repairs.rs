@@ -5,10 +5,11 @@ mod engines;
 mod history;
 mod outages;
 mod restart;
+mod retrying;
 mod run_now;
 mod suspended;
 
-use alkstore::{Error, JobError, JobHandle, RestartError, RunNowOutcome, StepRef, WaitFilter};
+use alkstore::{Error, JobError, RestartError, RunNowOutcome, StepRef, WaitFilter};
 
 use super::*;
 pub(super) use bulk_cancel::*;
@@ -16,16 +17,12 @@ pub(super) use engines::*;
 pub(super) use history::*;
 pub(super) use outages::*;
 pub(super) use restart::*;
+pub(super) use retrying::*;
 pub(super) use run_now::*;
 pub(super) use suspended::*;
 
 fn die() -> Result<(), Failure> {
     Err(Failure::permanent("stuck"))
-}
-
-/// Runs a future where we can't await it, such as in a bulk cancel's filter.
-pub(super) fn block_on<T>(call: impl Future<Output = T>) -> T {
-    tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(call))
 }
 
 fn ids(jobs: &[Job]) -> Vec<i64> {
@@ -36,42 +33,6 @@ impl<E: Engine> Runs<E> {
     async fn now(&self) -> i64 {
         let scope = alkstore::engine::Scope::AutoCommit;
         self.store.engine().read_clock(scope).await.unwrap()
-    }
-
-    /// Claims every claimable job, and asserts that they have these ids.
-    async fn claim_all(&self, expected: &[i64]) -> Vec<JobHandle<E>> {
-        let claims = self.queue.claim_batch("w", 99).await.unwrap();
-        assert_eq!(
-            Vec::from_iter(claims.iter().map(|claim| claim.id)),
-            expected
-        );
-        claims
-    }
-
-    async fn claim_only(&self, id: i64) -> JobHandle<E> {
-        self.claim_all(&[id]).await.remove(0)
-    }
-
-    async fn ack_only(&self, id: i64) {
-        assert!(self.claim_only(id).await.ack().await.unwrap());
-    }
-
-    async fn retry_only(&self, id: i64, error: &str, delay_s: i64) {
-        assert!(
-            self.claim_only(id)
-                .await
-                .retry(error, Some(delay_s))
-                .await
-                .unwrap()
-        );
-    }
-
-    async fn run_now(&self, id: i64) -> RunNowOutcome {
-        self.queue.run_now(id).await.unwrap()
-    }
-
-    async fn end_delay(&self, id: i64) {
-        assert_eq!(self.run_now(id).await, RunNowOutcome::Ready);
     }
 
     async fn restart(&self, id: i64, from: &str) -> Result<i64, RestartError> {

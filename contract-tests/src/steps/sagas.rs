@@ -2,21 +2,29 @@
 //!
 //! A handler is a script, so that a case can deploy another version of it.
 
+mod backoffs;
 mod children;
 mod deletions;
 mod repairs;
+mod retention;
 mod rollbacks;
+mod settings;
 mod timing;
+mod too_late;
 
 use alkstore::SagaState::{self, InDoubt, Owing, RolledBack};
 
 use super::*;
 use Call::*;
+pub(super) use backoffs::*;
 pub(super) use children::*;
 pub(super) use deletions::*;
 pub(super) use repairs::*;
+pub(super) use retention::*;
 pub(super) use rollbacks::*;
+pub(super) use settings::*;
 pub(super) use timing::*;
+pub(super) use too_late::*;
 
 /// Steps log their name when their body runs, and compensations log theirs when they run.
 #[derive(Clone, Copy)]
@@ -24,6 +32,8 @@ enum Call {
     Owe(&'static str),
     Do(&'static str),
     Sleep(&'static str),
+    /// Waits a day for the signal `paid`.
+    Receive,
     /// Joins this many children for an hour, and carries on whatever their result.
     Join(i64),
     /// Joins one child that expires after a second.
@@ -70,6 +80,7 @@ async fn play<E: Engine>(
             }
             Do(name) => drop(log.step(&run, name).await?),
             Sleep(name) => run.sleep(name, DAY).await?,
+            Receive => drop(run.receive(PAID, DAY).await?),
             Join(count) => drop(
                 run.join("join", children.each(&Vec::from_iter(0..count)), HOUR)
                     .await?,

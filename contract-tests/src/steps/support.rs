@@ -1,5 +1,8 @@
 //! Helpers for the cases on workflow control.
 
+use alkstore::worker::Summary;
+use alkstore::{JobHandle, RunNowOutcome, StopToken};
+
 use super::*;
 
 pub(super) const PAID: SignalName<i64> = SignalName::new("paid");
@@ -10,6 +13,15 @@ pub(super) const HOURLY: StepRetry = StepRetry::attempts(3).backoff(HOUR).backof
 
 pub(super) fn freeing_groups() -> Policy {
     Policy::default().group_limit(1).free_group_on_wait()
+}
+
+pub(super) fn freeing_on_retry() -> Policy {
+    Policy::default().group_limit(1).free_group_on_retry()
+}
+
+pub(super) async fn until_idle<E: Engine>(worker: Worker<E, ()>) -> Summary {
+    let run = Box::pin(worker.run_until_idle(StopToken::new()));
+    run.await.unwrap()
 }
 
 pub(super) fn fail(error: &str) -> Result<(), Failure> {
@@ -38,6 +50,16 @@ pub(super) fn assert_failed(drained: &Drained, parts: &[&str]) {
 }
 
 impl<E: Engine> Runs<E> {
+    /// Sends later jobs with these options.
+    pub(super) fn with_opts(mut self, opts: QueueOpts) -> Self {
+        self.queue = self.store.queue("runs", opts).unwrap().typed();
+        self
+    }
+
+    pub(super) fn retrying_for_a_day(self) -> Self {
+        self.with_opts(QueueOpts::default().retry_for(DAY))
+    }
+
     pub(super) async fn set_policy(&self, policy: Policy) {
         self.queue.set_policy(policy).await.unwrap();
     }
@@ -54,6 +76,42 @@ impl<E: Engine> Runs<E> {
 
     pub(super) async fn send_grouped(&self, payload: i64) -> i64 {
         self.queue.job(&payload).group("a").send().await.unwrap()
+    }
+
+    /// Claims every claimable job, and asserts that they have these ids.
+    pub(super) async fn claim_all(&self, expected: &[i64]) -> Vec<JobHandle<E>> {
+        let claims = self.queue.claim_batch("w", 99).await.unwrap();
+        assert_eq!(
+            Vec::from_iter(claims.iter().map(|claim| claim.id)),
+            expected
+        );
+        claims
+    }
+
+    pub(super) async fn claim_only(&self, id: i64) -> JobHandle<E> {
+        self.claim_all(&[id]).await.remove(0)
+    }
+
+    pub(super) async fn ack_only(&self, id: i64) {
+        assert!(self.claim_only(id).await.ack().await.unwrap());
+    }
+
+    pub(super) async fn retry_only(&self, id: i64, error: &str, delay_s: i64) {
+        assert!(
+            self.claim_only(id)
+                .await
+                .retry(error, Some(delay_s))
+                .await
+                .unwrap()
+        );
+    }
+
+    pub(super) async fn run_now(&self, id: i64) -> RunNowOutcome {
+        self.queue.run_now(id).await.unwrap()
+    }
+
+    pub(super) async fn end_delay(&self, id: i64) {
+        assert_eq!(self.run_now(id).await, RunNowOutcome::Ready);
     }
 
     /// Claims the next job and makes it die, without running a handler.

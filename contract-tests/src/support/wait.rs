@@ -73,3 +73,8 @@ where
     })
     .await
 }
+
+/// Runs a future where we can't await it, such as in a bulk cancel's filter.
+pub(crate) fn block_on<T>(call: impl Future<Output = T>) -> T {
+    tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(call))
+}

@@ -1,40 +1,9 @@
 //! Warnings about a worker's setup. The core tests those that take minutes or days, on paused time.
 
-use std::fmt::Debug;
-
-use tracing::field::Field;
-use tracing::span::{Attributes, Id, Record};
-use tracing::{Event, Level, Metadata, Subscriber};
+use tracing::Level;
 
 use super::*;
-
-/// Collects the fields of each warning.
-#[derive(Clone, Default)]
-struct Warnings(Arc<std::sync::Mutex<Vec<String>>>);
-
-impl Subscriber for Warnings {
-    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.is_event() && *metadata.level() == Level::WARN
-    }
-
-    fn event(&self, event: &Event<'_>) {
-        let mut line = String::new();
-        event.record(&mut |_: &Field, value: &dyn Debug| line += &format!("{value:?} "));
-        self.0.lock().unwrap().push(line);
-    }
-
-    fn new_span(&self, _: &Attributes<'_>) -> Id {
-        Id::from_u64(1)
-    }
-
-    fn record(&self, _: &Id, _: &Record<'_>) {}
-
-    fn record_follows_from(&self, _: &Id, _: &Id) {}
-
-    fn enter(&self, _: &Id) {}
-
-    fn exit(&self, _: &Id) {}
-}
+use crate::support::Logs;
 
 // Guarantees: K20
 pub(super) async fn retry_options_that_only_the_worker_has_cause_one_warning<H: Harness>(h: &H) {
@@ -51,13 +20,8 @@ pub(super) async fn retry_options_that_only_the_worker_has_cause_one_warning<H: 
         let source = handle(name, patient()).slots(1);
         worker = worker.handle(source, async |attempt, _| Ok(attempt.state.send(())?));
     }
-    let (warnings, stop) = (Warnings::default(), StopToken::new());
-    // A subscriber only hears its own thread, so the worker gets a runtime with one.
-    let running = tokio::task::spawn_blocking({
-        let (warnings, stop) = (warnings.clone(), stop.clone());
-        let run = move || crate::run::current_thread().block_on(worker.run(stop));
-        move || tracing::subscriber::with_default(warnings, run)
-    });
+    let stop = StopToken::new();
+    let running = tokio::spawn(Logs::capture(Box::pin(worker.run(stop.clone()))));
     // Jobs only count once they are certainly younger than the worker, in whole seconds.
     put(&senders[1], [0]).await;
     jobs.recv().await;
@@ -67,10 +31,10 @@ pub(super) async fn retry_options_that_only_the_worker_has_cause_one_warning<H: 
         jobs.recv().await;
     }
     stop.cancel();
-    running.await.unwrap().unwrap();
+    let (summary, logs) = running.await.unwrap();
+    summary.unwrap();
 
-    let mut warnings = warnings.0.lock().unwrap().clone();
-    warnings.retain(|line| line.contains("retry options"));
+    let warnings = logs.lines(Level::WARN, "retry options");
     assert!(
         matches!(&warnings[..], [only] if only.contains("wrong")),
         "{warnings:?}"

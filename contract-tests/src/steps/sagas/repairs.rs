@@ -49,6 +49,42 @@ pub(in crate::steps) async fn a_restart_keeps_the_compensations<H: Harness>(h: &
     assert!(plan(id, "mail").await.is_ok());
 }
 
+/// A compensation that was added after the wait may hold the old signal's value.
+// Guarantees: RP12
+pub(in crate::steps) async fn a_restart_lists_a_signal_that_a_compensation_may_depend_on<
+    H: Harness,
+>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    let cases: [(Script, &str, bool); 5] = [
+        (&[Receive, Fail], "paid", false),
+        (&[Owe("refund"), Receive, Fail], "paid", false),
+        (
+            &[Receive, Owe("refund"), Sleep("wait"), Fail],
+            "wait",
+            false,
+        ),
+        (&[Receive, Owe("refund"), Fail], "paid", true),
+        (
+            &[Owe("release"), Receive, Owe("refund"), Fail],
+            "paid",
+            true,
+        ),
+    ];
+    for (script, from, has_risk) in cases {
+        let id = runs.send(0).await;
+        runs.pay(id, 9000).await;
+        runs.play(script, 2 * DAY).await;
+        let workflow = runs.queue.workflow(id);
+        let restart = workflow.plan_restart(from).await.unwrap().unwrap();
+        let risk = RestartRisk::ReplacedSignal { step: from.into() };
+        assert_eq!(restart.risks(), has_risk.then_some(risk).as_slice());
+        let new_id = restart.discard_signals().run().await.unwrap().unwrap();
+        assert!(runs.queue.cancel(new_id).await.unwrap());
+    }
+}
+
 // Guarantees: SG10
 pub(in crate::steps) async fn sagas_survive_a_copy<H: Harness>(h: &H) {
     let source = open(h).await;

@@ -87,6 +87,10 @@ impl Sagas {
     async fn change_policy(&self, round: &Round, rng: &mut Rng) -> Result<()> {
         let mut policy = self.policy;
         policy.free_group_on_wait |= policy.group_limit.is_some() && rng.bool();
+        policy.free_group_on_retry = round.store().engine().has_long_retries()
+            && policy.group_limit.is_some()
+            && !policy.hold_on_dead
+            && rng.bool();
         policy.limit = one_in(rng, 3).then_some(2);
         if one_in(rng, 4) {
             policy = policy.group_rate(100, SECOND);

@@ -1,0 +1,123 @@
+//! Bulk requeues during and after an outage.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use alkstore::worker::Failure;
+use alkstore::{DAY, Error, HOUR, Job, MINUTE, OnConflict};
+
+use super::*;
+use crate::Harness;
+use crate::support::{block_on, error_of};
+
+// Guarantees: RP17
+pub(super) async fn a_requeue_with_retries_outlasts_the_outage<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let queue = queue(&store).typed::<i64>();
+    queue.job(&0).send().await.unwrap();
+    let keyed = queue.job(&1).unique("k", OnConflict::Keep);
+    keyed.send().await.unwrap();
+    let worker = |is_up: bool| {
+        let call = async move |_, _| is_up.then_some(()).ok_or(Failure::from("503"));
+        store.worker("w", ()).handle(queue.slots(2), call)
+    };
+    let (down, up, clock) = (worker(false), worker(true), h.clock());
+    assert_eq!(down.drain_for(&clock, HOUR).await.unwrap().dead, 2);
+    let requeued = queue.requeue_with_retries(|_| true, 9, 2 * HOUR).await;
+    assert_eq!(requeued.unwrap(), 2);
+    assert_eq!(down.drain_for(&clock, 2 * HOUR).await.unwrap().dead, 0);
+    assert_eq!(up.drain_for(&clock, 2 * HOUR).await.unwrap().done, 2);
+}
+
+/// The job's own options count, not those of the handle that requeues it.
+// Guarantees: RP17
+pub(super) async fn a_requeue_with_retries_gives_the_attempts_of_retry_for<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let opts = QueueOpts::default;
+    for (sent_with, expected) in [
+        (opts().max_attempts(999), opts().max_attempts(999)),
+        (opts(), opts()),
+        (
+            opts().constant_backoff(MINUTE),
+            opts().constant_backoff(MINUTE),
+        ),
+        (opts().backoff_base(Duration::ZERO), opts()),
+        (opts().constant_backoff(Duration::ZERO), opts()),
+    ] {
+        let sender = store.queue("work", sent_with).unwrap();
+        kill(&sender, "requeued", EnqueueOpts::default(), "503").await;
+        let requeued = queue(&store).requeue_with_retries(|_| true, 9, HOUR).await;
+        assert_eq!(requeued.unwrap(), 1);
+        let patient = store.queue("work", expected.retry_for(HOUR)).unwrap();
+        patient
+            .enqueue("new", EnqueueOpts::default())
+            .await
+            .unwrap();
+
+        let claims = patient.claim_batch("w", 2).await.unwrap();
+        let retries = |job: &Job| (job.max_attempts, job.backoff_base_s, job.backoff_max_s);
+        assert_eq!(retries(claims[0].job()), retries(claims[1].job()));
+        patient.ack_batch(&claims).await.unwrap();
+    }
+}
+
+// Guarantees: RP17
+pub(super) async fn a_requeue_with_retries_checks_its_time_filter_and_limit<H: Harness>(h: &H) {
+    let queue = queue(&h.open().await);
+    let mut dead = Vec::new();
+    for error in ["404", "503", "503"] {
+        dead.push(kill(&queue, "hook", EnqueueOpts::default(), error).await);
+    }
+    let is_outage = |job: &Job| job.last_error.as_deref() == Some("503");
+    let error = error_of(
+        queue
+            .requeue_with_retries(is_outage, 9, Duration::ZERO)
+            .await,
+    );
+    assert!(matches!(error, Error::InvalidArgument { .. }), "{error}");
+    assert_eq!(list(&queue, JobState::Dead, 9).await, dead);
+
+    let requeued = queue.requeue_with_retries(is_outage, 1, DAY).await;
+    assert_eq!(requeued.unwrap(), 1);
+    assert_eq!(list(&queue, JobState::Dead, 9).await, [dead[0], dead[2]]);
+}
+
+/// Three versions of a price are dead. Version 1 is requeued, so version 2 is skipped. Version 1 then
+/// finishes and frees the key before the requeue reaches version 3.
+// Guarantees: RP18
+pub(super) async fn repeated_bulk_requeues_deliver_a_keys_jobs_in_order<H: Harness>(h: &H) {
+    let queue = queue(&h.open().await).typed::<i64>();
+    for version in 1..=3 {
+        let job = queue.job(&version).unique("price", OnConflict::RunAgain);
+        job.send().await.unwrap();
+        let claim = queue.claim_one("w").await.unwrap().unwrap();
+        assert!(claim.fail(None).await.unwrap());
+        if version == 2 {
+            // These dead jobs put version 3 on a later page of the requeue.
+            queue.each(&[0; 500]).expires(MINUTE).send().await.unwrap();
+            h.advance(120);
+            queue.sweep_expired().await.unwrap();
+        }
+    }
+    let delivered = Mutex::new(Vec::<i64>::new());
+    let deliver = async || {
+        if let Some(claim) = queue.claim_one("w").await.unwrap() {
+            let version = claim.job().payload_as().unwrap();
+            assert!(claim.ack().await.unwrap());
+            delivered.lock().unwrap().push(version);
+        }
+    };
+    let is_price = |job: &Job| {
+        if job.payload == b"3" {
+            block_on(deliver());
+        }
+        job.unique_key.is_some()
+    };
+    queue.requeue_where(is_price, u64::MAX).await.unwrap();
+    assert_eq!(*delivered.lock().unwrap(), [1], "the key was freed midway");
+    for _ in 0..2 {
+        queue.requeue_where(is_price, u64::MAX).await.unwrap();
+        deliver().await;
+    }
+    assert_eq!(*delivered.lock().unwrap(), [1, 2, 3]);
+}

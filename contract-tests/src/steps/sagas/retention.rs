@@ -1,0 +1,92 @@
+//! Retention spares a saga whose handler returned `Ok` while it owed, because it may have shipped.
+
+use alkstore::engine::MAX_PER_STEP;
+
+use super::*;
+
+/// The handler from before the workflow became a saga.
+const REVERTED: Script = &[Do("ship in a plain step")];
+
+async fn open_with_retention<H: Harness>(h: &H) -> Runs<H::Engine> {
+    let opts = QueueOpts::default().dead_letter_retention(DAY);
+    open(h).await.with_opts(opts)
+}
+
+impl<E: Engine> Runs<E> {
+    /// Sweeps once the retention period is over, and returns the number of purged jobs.
+    async fn sweep_later(&self) -> u64 {
+        self.clock.advance(2 * DAY);
+        self.queue.sweep_expired().await.unwrap().purged
+    }
+}
+
+// Guarantees: SG14
+pub(in crate::steps) async fn retention_does_not_refund_what_a_reverted_handler_shipped<
+    H: Harness,
+>(
+    h: &H,
+) {
+    let runs = open_with_retention(h).await;
+    for repair in ["requeue", "request", "purge"] {
+        let id = runs.start(&[Owe("refund"), Sleep("wait")]).await;
+        assert_eq!(runs.play(REVERTED, DAY + HOUR).await.dead, 1);
+        runs.log.take();
+        assert_eq!(runs.sweep_later().await, 0);
+        assert_eq!(runs.state(id).await, (JobState::Dead, Some(Owing)));
+        assert_eq!(runs.compensate(NOW).await, [""; 0]);
+
+        if repair == "request" {
+            runs.cancel(id).await;
+        }
+        if repair == "purge" {
+            assert_eq!(runs.queue.purge_dead(|_| true, 9).await.unwrap(), 1);
+        } else {
+            runs.requeue(id).await;
+        }
+        runs.play(&[Owe("refund"), Pivot("ship")], NOW).await;
+        let expected = if repair == "requeue" {
+            "ship"
+        } else {
+            "refund"
+        };
+        assert_eq!(runs.log.all(), [expected], "{repair}");
+    }
+    runs.assert_all_tidy(h).await;
+}
+
+// Guarantees: SG14
+pub(in crate::steps) async fn retention_spares_a_saga_whose_refused_ok_is_not_its_last_error<
+    H: Harness,
+>(
+    h: &H,
+) {
+    let runs = open_with_retention(h).await;
+    let id = runs.start(&[Owe("refund"), Fail]).await;
+    runs.clock.advance(MINUTE);
+    assert_failed(&runs.play(REVERTED, NOW).await, &["point_of_no_return"]);
+    assert_eq!(errors(&runs.play(&[Fail], HOUR).await), ["outage"; 2]);
+    assert_eq!(runs.sweep_later().await, 0);
+    assert_eq!(runs.state(id).await, (JobState::Dead, Some(Owing)));
+}
+
+/// The spared sagas are older, and would fill a whole step of the sweep.
+// Guarantees: SG14
+pub(in crate::steps) async fn spared_sagas_do_not_block_the_retention_of_others<H: Harness>(h: &H) {
+    let runs = open_with_retention(h).await;
+    let orders = Vec::from_iter(0..MAX_PER_STEP);
+    runs.queue
+        .each(&orders)
+        .max_attempts(1)
+        .send()
+        .await
+        .unwrap();
+    let (log, queues) = (runs.log.clone(), (runs.undo(), runs.children()));
+    let returns_ok = move |run, _| play(&[Owe("spared")], run, log, queues);
+    let worker = (runs.store.worker("w", ())).handle(runs.queue.slots(100), returns_ok);
+    assert_eq!(until_idle(worker).await.dead, orders.len() as u64);
+
+    runs.send(0).await;
+    runs.play(&[Owe("refund"), Fail], HOUR).await;
+    assert_eq!(runs.sweep_later().await, 1);
+    assert_eq!(runs.compensate(NOW).await, ["refund"]);
+}
