@@ -33,7 +33,7 @@ jobs:
           - name: drivers
             stages: drivers
           - name: tests
-            stages: cover no-postgres tests pooler sessions snapshot crossings clients bank example features newest-postgres sqlite-versions tls
+            stages: cover no-postgres tests pooler sessions snapshot crossings clients bank example features oldest-postgres tls
     steps:
       - uses: actions/checkout@v5
         with:
@@ -46,3 +46,5 @@ jobs:
       - name: Install Rust
         run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - run: .ci/run ${{ matrix.stages }}
+      - if: matrix.name == 'tests'
+        run: .ci/variants

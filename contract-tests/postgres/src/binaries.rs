@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 pub(super) const FOLDER_VARIABLE: &str = "ALKSTORE_TEST_POSTGRES_BIN";
 
 /// The folder of the programs.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Binaries(PathBuf);
 
 impl Binaries {

@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -48,10 +48,57 @@ struct User {
 
 impl Cluster {
     pub(super) fn start(binaries: Binaries, options: &ServerOptions) -> Self {
-        let mut cluster = Self::in_temporary_folder(binaries);
+        // Copying a new cluster is much cheaper than another `initdb`.
+        static TEMPLATE: OnceLock<Cluster> = OnceLock::new();
+        let template = TEMPLATE.get_or_init(|| Self::create(binaries.clone()));
+        let mut cluster = if template.binaries == binaries {
+            template.copy()
+        } else {
+            Self::create(binaries)
+        };
         cluster.is_durable = options.durable;
         cluster.initialize(options);
         cluster.started()
+    }
+
+    fn create(binaries: Binaries) -> Self {
+        let cluster = Self::in_temporary_folder(binaries);
+        let mut initdb = cluster.command(&[], "initdb");
+        initdb.args([
+            "-U",
+            "postgres",
+            "-A",
+            "trust",
+            "-E",
+            "UTF8",
+            "--locale=C",
+            "--no-sync",
+        ]);
+        let said = initdb
+            .arg("-D")
+            .arg(cluster.data())
+            .output()
+            .expect("initdb runs");
+        assert!(
+            said.status.success(),
+            "initdb: {}",
+            String::from_utf8_lossy(&said.stderr)
+        );
+        cluster
+    }
+
+    /// The server must not be running.
+    fn copy(&self) -> Self {
+        let copy = Self::in_temporary_folder(self.binaries.clone());
+        let copied = Command::new("cp")
+            .arg("-a")
+            .args([self.data(), copy.data()])
+            .status();
+        assert!(
+            copied.is_ok_and(|status| status.success()),
+            "the cluster's folder cannot be copied"
+        );
+        copy
     }
 
     fn in_temporary_folder(binaries: Binaries) -> Self {
@@ -89,15 +136,7 @@ impl Cluster {
 
     /// Copies this cluster, whose server must be stopped, as a standby.
     pub(super) fn copy_as_standby(&self) -> Self {
-        let standby = Self::in_temporary_folder(self.binaries.clone());
-        let copied = Command::new("cp")
-            .arg("-a")
-            .args([self.data(), standby.data()])
-            .status();
-        assert!(
-            copied.is_ok_and(|status| status.success()),
-            "the cluster's folder cannot be copied"
-        );
+        let standby = self.copy();
         let primary = format!("host={} port={} user=postgres", self.sockets, self.port);
         let settings = [
             ("unix_socket_directories", standby.sockets.as_str()),
@@ -177,27 +216,6 @@ impl Cluster {
     }
 
     fn initialize(&self, options: &ServerOptions) {
-        let mut initdb = self.command(&[], "initdb");
-        initdb.args([
-            "-U",
-            "postgres",
-            "-A",
-            "trust",
-            "-E",
-            "UTF8",
-            "--locale=C",
-            "--no-sync",
-        ]);
-        let said = initdb
-            .arg("-D")
-            .arg(self.data())
-            .output()
-            .expect("initdb runs");
-        assert!(
-            said.status.success(),
-            "initdb: {}",
-            String::from_utf8_lossy(&said.stderr)
-        );
         let setting = |name: &str, value: &str| (name.to_owned(), value.to_owned());
         let mut settings = vec![
             setting("unix_socket_directories", &self.sockets),
