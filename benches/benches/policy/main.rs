@@ -1,5 +1,5 @@
 //! Policies against plain queues, in turns. Arguments select engines (`sqlite`, `postgres`) and sections (`claims`,
-//! `throughput`, `keyed`, `retention`, `fan-ins`, `rates`).
+//! `throughput`, `keyed`, `retention`, `fan-ins`, `rates`, `backoffs`).
 //!
 //! ```sh
 //! TMPDIR=/dev/shm cargo bench -p alkstore-benches --bench policy
@@ -69,6 +69,7 @@
     reason = "a bench panics if its database does not open"
 )]
 
+mod backoffs;
 mod fan_ins;
 mod rates;
 
@@ -96,6 +97,7 @@ async fn main() -> Result<()> {
             "retention",
             "fan-ins",
             "rates",
+            "backoffs",
         ]) {
             match section {
                 "claims" => claims(engine).await?,
@@ -103,6 +105,7 @@ async fn main() -> Result<()> {
                 "keyed" => keyed(engine).await?,
                 "fan-ins" => fan_ins::run(engine).await?,
                 "rates" => rates::run(engine).await?,
+                "backoffs" => backoffs::run(engine).await?,
                 _ => retention(engine).await?,
             }
         }
