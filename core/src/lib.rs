@@ -167,7 +167,9 @@ pub mod __tools {
     };
     pub use crate::operate::dead_saga::DeadSaga;
     pub use crate::operate::requeue::key_holder;
-    pub use crate::operate::restart::stored_failure::{failed_step, replayed_failure};
+    pub use crate::operate::restart::stored_failure::{
+        failed_step, replayed_failure, suspected_failure,
+    };
 }
 
 // These modules group the documentation by topic. Their names are long so that `use alkstore::*`

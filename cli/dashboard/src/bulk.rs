@@ -13,7 +13,9 @@ use alkstore::__tools::{Bulk, Changed, Choice, DeadSaga};
 use alkstore::{BoxedEngine, BoxedStore, Job, JobState, Queue};
 
 pub use self::report::{Report, describe, verbs};
-use crate::outages::{Failing, GroupId, cause_of_death, failed_step, replayed_failure};
+use crate::outages::{
+    Failing, GroupId, cause_of_death, failed_step, replayed_failure, suspected_failure,
+};
 use crate::output::{preview, store_now};
 use crate::{Result, label, repair, sagas};
 
@@ -77,6 +79,9 @@ impl Request<'_> {
                 .get_job(*id)
                 .await?
                 .filter(|job| job.state == JobState::Dead);
+            if dead.is_none() {
+                bulk.totals.skip(*id, SkipReason::NotDead);
+            }
             self.apply(&queue, &mut bulk, Vec::from_iter(dead), &mut report)
                 .await?;
         }
@@ -183,7 +188,8 @@ impl Request<'_> {
                 return Ok(false);
             }
             Action::Requeue => failed_step,
-            Action::RunNow | Action::Restart if job.state != JobState::Dead => replayed_failure,
+            Action::RunNow => replayed_failure,
+            Action::Restart if job.state != JobState::Dead => suspected_failure,
             _ => return Ok(false),
         };
         Ok(find(job, &self.store.steps(job).await?).is_some())
@@ -205,9 +211,7 @@ impl Request<'_> {
             },
             Action::Requeue | Action::Restart => match DeadSaga::read(queue, job).await? {
                 Some(DeadSaga::CancelledChild) => Some(SkipReason::CancelledChild),
-                Some(DeadSaga::RefusedSuccess { has_request: true }) => {
-                    Some(SkipReason::RefusedSuccess)
-                }
+                Some(DeadSaga::RefusedSuccess { .. }) => Some(SkipReason::RefusedSuccess),
                 Some(DeadSaga::RolledBack) if !self.selection.includes_rolled_back => {
                     Some(SkipReason::RolledBack)
                 }

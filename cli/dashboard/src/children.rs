@@ -129,7 +129,7 @@ pub(crate) struct AwaitedChild {
     /// Its `queue` is a label.
     pub(crate) job: Job,
     pub(crate) failing: Option<Failing>,
-    /// Whether it is failing in work that the rollback has made pointless, rather than in a clean-up.
+    /// Whether it is failing in work that the rollback has made pointless, rather than in a clean-up or after its pivot.
     pub(crate) may_be_deleted: bool,
     /// The first live children, including this one.
     pub(crate) unfinished: Vec<i64>,
@@ -160,8 +160,10 @@ impl AwaitedChild {
             .flatten();
         let failing = Failing::of(&child, wait.as_ref());
         let outline = sagas::outline(store, &child).await?;
-        let is_cleaning_up = outline.iter().any(|step| step.kind == StepKind::Cancelled);
-        let may_be_deleted = failing.is_some() && !sagas::owes(&child) && !is_cleaning_up;
+        let must_finish = outline
+            .iter()
+            .any(|step| matches!(step.kind, StepKind::Cancelled | StepKind::Pivot));
+        let may_be_deleted = failing.is_some() && !sagas::owes(&child) && !must_finish;
         Ok(Some(Self {
             job: child,
             failing,

@@ -8,12 +8,12 @@ mod group_id;
 mod groups;
 mod scan;
 
-pub use alkstore::__tools::{failed_step, replayed_failure};
+pub use alkstore::__tools::{failed_step, replayed_failure, suspected_failure};
 pub use cursor::Cursor;
 pub(crate) use failing::Tries;
 pub use failing::{Failing, cause_of_death, is_polling};
 pub use group_id::GroupId;
-pub(crate) use groups::Tally;
 pub use groups::{ErrorGroup, Groups, dead_groups, retrying_groups};
+pub(crate) use groups::{Tally, dead_groups_without};
 pub(crate) use scan::visit_retrying;
 pub use scan::{Depth, Retrying, RetryingPage, retrying};

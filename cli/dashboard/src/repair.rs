@@ -8,7 +8,7 @@ use alkstore::{
 use crate::label;
 
 pub const DEATH_HANDLER: &str = "This queue has a death handler, which may already have acted on a dead job, for example with \
-     a refund. Check that before you run the job again.";
+     a refund. Running the job again doesn't undo that.";
 
 pub const RESTART_WARNING: &str = "Nothing is undone first. Steps keep their step keys, so a service that checks the key can \
      ignore the repeat, but database writes happen again.";
@@ -28,7 +28,7 @@ pub(crate) async fn death_handler_warning(
         .then_some(DEATH_HANDLER))
 }
 
-/// Scripts have long replaced signals without accepting a risk, which is harmless unless a compensation uses the value.
+/// Replacing a signal is harmless unless a compensation uses its value, so scripts may do it without `--accept-risks`.
 pub fn needs_acceptance(risk: &RestartRisk) -> bool {
     !matches!(risk, RestartRisk::ReplacedSignal { .. })
 }
@@ -48,7 +48,7 @@ pub fn restart_effect(step: &Step) -> &'static str {
     }
 }
 
-/// Refuses a restart with a risk that the operator hasn't accepted. The library insists on fewer.
+/// Refuses a restart with a risk that the operator hasn't accepted. `Restart::run` itself refuses only some risks.
 pub fn confirm_risks(
     plan: Restart<BoxedEngine>,
     are_accepted: bool,

@@ -87,7 +87,7 @@ pub(crate) enum Command {
     RequestCancel(RequestCancel),
     /// End a job's delay or backoff, or a workflow's sleep, early; or the backoff of all retrying jobs
     RunNow(RunNow),
-    /// Requeue a dead workflow so that it repeats a step and all later ones; or all that are stuck at a failed step
+    /// Requeue a dead workflow so that it repeats a step and all later ones, or retry failed steps in bulk
     Restart(Restart),
     /// Retry dead jobs by enqueuing them again
     Requeue(Requeue),

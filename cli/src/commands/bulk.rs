@@ -48,6 +48,7 @@ pub(crate) async fn repair(
         "skipped": {},
         "skipped_ids": {},
         "replays_failure": report.replays_failure,
+        "has_death_handler": report.has_death_handler,
         "first_ids": first_ids(&report),
     });
     add_skipped(&mut answer, "skipped", &report);
@@ -97,7 +98,15 @@ pub(super) async fn preview(request: &Request<'_>, report: &Report) -> Result<St
     let changed = report.totals.changed;
     let (state, jobs) = match action {
         Action::Cancel | Action::RunNow => (JobState::Pending, output::jobs(changed)),
-        Action::Restart => (JobState::Dead, output::jobs(changed)),
+        Action::Restart
+            if report
+                .examples
+                .iter()
+                .any(|job| job.state != JobState::Dead) =>
+        {
+            (JobState::Pending, output::jobs(changed))
+        }
+        _ if action == Action::Restart || changed == 0 => (JobState::Dead, output::jobs(changed)),
         _ if changed > report.examples.len() as u64 => {
             (JobState::Dead, "these jobs and others".to_owned())
         }

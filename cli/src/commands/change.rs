@@ -1,5 +1,7 @@
 //! The `requeue`, `purge`, `pause` and `resume` commands.
 
+use std::collections::HashSet;
+
 use alkstore::BoxedStore;
 use serde_json::json;
 
@@ -34,10 +36,11 @@ async fn change_dead(
     let current_ids = current_ids(store, given).await?;
     let takes_all_ids = (1..=given.limit).contains(&(given.ids.len() as u64));
     let mut ids = current_ids.clone();
-    // A preview lists jobs in order, and a limit must pick the same ones.
-    if !(given.yes && takes_all_ids) {
+    let mut seen = HashSet::new();
+    ids.retain(|id| seen.insert(*id));
+    // A limit takes the oldest jobs.
+    if !takes_all_ids {
         ids.sort_unstable();
-        ids.dedup();
     }
     let request = Request {
         store,
@@ -61,6 +64,9 @@ async fn change_dead(
         for id in bulk::first_ids(&report) {
             jobs.extend(queue.get_job(id).await?.map(|job| output.listed(job)));
         }
+        jobs.sort_by_key(|job| job.id);
+        // This preview's JSON is a list of jobs, with no room for remarks.
+        output.note_beside_json(&bulk::remarks(&request, &report));
         let text = bulk::preview(&request, &report).await?;
         return output.print(&jobs, || text).map(|()| SUCCESS);
     }

@@ -55,6 +55,7 @@ pub(crate) async fn restart(store: &BoxedStore, request: &Restart, output: &Outp
     if !request.yes {
         let answer = json!({
             "dead_job": id,
+            "has_death_handler": has_death_handler,
             "steps": plan.steps(),
             "risks": Vec::from_iter(plan.risks().iter().map(ToString::to_string)),
             "unconsumed_signals": plan.unconsumed_signals(),

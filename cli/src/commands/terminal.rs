@@ -55,6 +55,13 @@ impl Output {
         }
     }
 
+    /// Prints remarks on stderr if the output is JSON.
+    pub(crate) fn note_beside_json(self, lines: &[String]) {
+        for line in lines.iter().filter(|_| self.json) {
+            Self::new(false).note(line);
+        }
+    }
+
     /// Clears the screen as `watch` does, unless the output is JSON.
     pub(crate) fn clear_screen(self) -> Result<()> {
         if !self.json {

@@ -202,7 +202,7 @@ pub struct Changed {
 /// A bulk operation in progress. Pass each [page](Self::next_page) to [`Bulk::apply`].
 #[derive(Debug)]
 pub struct Bulk<'q, E> {
-    /// After a resume, set this to the earlier calls' totals, or only `changed` will include them.
+    /// The counts so far. A cursor only carries `changed`, so a caller that resumes must restore the rest.
     pub totals: Totals,
     queue: &'q Queue<E>,
     opts: BulkOpts,
@@ -248,7 +248,7 @@ impl<'q, E: Engine> Bulk<'q, E> {
         (!self.is_finished).then_some(self.cursor)
     }
 
-    /// Returns how many of the jobs to change were skipped, in this pass and including earlier calls.
+    /// Returns how many of the chosen jobs couldn't be changed. A cancel counts only its latest pass.
     #[must_use]
     pub fn missed(&self) -> u64 {
         self.cursor.skipped
@@ -284,7 +284,7 @@ impl<'q, E: Engine> Bulk<'q, E> {
             }
         }
         if self.cursor.changed >= limit {
-            // No skipped job is needed any more.
+            // The caller has all the changes that it asked for, so it needn't try the skipped jobs again.
             self.cursor.skipped = 0;
         }
         self.is_finished = true;
@@ -371,8 +371,8 @@ impl<'q, E: Engine> Bulk<'q, E> {
         Ok(changed)
     }
 
-    /// After a resume, finds the keys that earlier calls have skipped. They are too many for a cursor, but their jobs
-    /// are still dead, from the first skipped one up to the cursor.
+    /// After a resume, finds the keys that earlier calls have skipped. A cursor has no room for them, so we read
+    /// the jobs that are still dead between the first skipped one and the cursor.
     pub async fn recall_skipped_keys(
         &mut self,
         is_selected: &(dyn Fn(&Job) -> bool + Sync),

@@ -1,4 +1,4 @@
-//! Telling apart the dead sagas and children, each kind of which needs a different repair.
+//! Classifying dead sagas and their children by the repair that they need.
 
 use crate::engine::{Engine, Job, Scope, StepKind};
 use crate::error::Result;
@@ -61,7 +61,7 @@ impl DeadSaga {
     }
 }
 
-/// A workflow that has received a request is cleaning up, so further ones don't count.
+/// Returns `false` if a wait has already received a request, because the workflow is then cleaning up.
 async fn has_request<E: Engine>(queue: &Queue<E>, job: &Job) -> Result<bool> {
     let (engine, id) = (queue.engine_if_open()?, job.run_or_own_id());
     if !engine.has_sagas() || queue.store().cancel_requested_at(id).await?.is_none() {

@@ -12,6 +12,7 @@ use crate::engine::{
     RequeuedJob, RunAt, RunFilter, Scope, Topic,
 };
 use crate::error::Result;
+use crate::options::whole_seconds;
 use crate::queue::Queue;
 use crate::saga::rollback::errors_after_requeue;
 use crate::tx::Tx;
@@ -109,7 +110,8 @@ impl<E: Engine> Queue<E> {
     }
 
     /// Like [`Queue::requeue_where`], but the new jobs keep retrying for at least `time`, as with
-    /// [`QueueOpts::retry_for`](crate::QueueOpts::retry_for). A job with a backoff of zero gets the default backoff.
+    /// [`QueueOpts::retry_for`](crate::QueueOpts::retry_for). A job with a backoff of zero gets the default backoff,
+    /// and an expiry period is extended to `time` if it is shorter.
     ///
     /// # Errors
     ///
@@ -249,6 +251,9 @@ impl<E: Engine> Queue<E> {
             let mut job = to_enqueue(queue, dead, headers.as_deref());
             if let Some(time) = retry_for {
                 job.settings.extend_retries(time)?;
+                job.expires = job
+                    .expires
+                    .map(|lifetime| lifetime.max(whole_seconds(time)));
             }
             match dead
                 .unique_key

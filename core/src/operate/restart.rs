@@ -46,8 +46,8 @@ impl From<i64> for StepRef<'_> {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RestartError {
-    /// The workflow doesn't exist, is live and isn't replaying this step's failure, or was requeued or
-    /// claimed after the restart was planned.
+    /// There is no such dead workflow, nor a live one that is stuck at this step. Also returned if the job
+    /// was requeued or claimed after the restart was planned.
     #[error("there is no such dead workflow")]
     NotDead,
     /// No stored step has this name or number. A step that failed is usually not stored.
@@ -147,7 +147,7 @@ impl<E: Engine> Workflow<E> {
         let first = match (position(&steps, from.into()), job.state) {
             (Ok(first), JobState::Dead) => first,
             (Err(error), JobState::Dead) => return Ok(Err(error)),
-            (Ok(first), _) if live::may_forget(&steps[first..]) => first,
+            (Ok(first), _) if live::may_forget(&job, &steps[first..]) => first,
             _ => return Ok(Err(RestartError::NotDead)),
         };
         let signal_risk = replaced_signal(&job, &steps, first);
@@ -217,7 +217,7 @@ impl<E: Engine> Restart<E> {
     /// again, and we see no reason to review it first. Use this to restart workflows in bulk. It requires that:
     ///
     /// - the workflow last failed with that step's error, and began no later step;
-    /// - it never died as a child or a fan-in's member, because whoever waited for it has then moved on;
+    /// - if it is a child or a fan-in's member, it has never died, and is still being waited for;
     /// - nobody has requested its cancellation;
     /// - no other job has had its unique key since it first died.
     ///

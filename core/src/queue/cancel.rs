@@ -103,7 +103,7 @@ impl<E: Engine> Queue<E> {
         Ok(was_live)
     }
 
-    /// Cancels the jobs that haven't changed since they were listed, and returns their number.
+    /// Cancels the jobs that haven't changed since they were listed, and returns their ids.
     pub(crate) async fn cancel_unchanged(&self, jobs: &[Job]) -> Result<Vec<i64>> {
         let call = pin!(
             self.store

@@ -75,7 +75,7 @@ impl Job {
         self.headers.get(SAGA_CHILD) == Some(queue)
     }
 
-    /// Returns what kind of deletion the end of this dead job's retention is.
+    /// Returns the kind of deletion that applies when this dead job's retention ends.
     pub(crate) fn retention(&self) -> Deletion {
         let is_refusal = |error: &JobError| error.message.contains(JobError::REFUSED_SUCCESS);
         if self.errors.iter().any(is_refusal) {

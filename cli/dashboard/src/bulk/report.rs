@@ -10,7 +10,7 @@ use crate::{repair, sagas};
 
 const PAUSE_FIRST: &str = "Pause the queue first. Until then this cancel is refused, because it would also delete the \
      jobs that move up into this state.";
-const ASK_WHY: &str = "Look up each job to see why it is stuck.";
+const ASK_WHY: &str = "See `alkstore why` or each job's page for what to do.";
 
 /// The serialized fields add up over the requests of one operation.
 #[derive(Default, Serialize, Deserialize)]
@@ -96,7 +96,7 @@ pub fn describe(reason: SkipReason) -> (&'static str, Option<&'static str>) {
         SkipReason::KeyIsTaken => (
             "another job has the same unique key",
             Some(
-                "A key's jobs are retried one at a time, oldest first. If these are still needed, run this again once that job has finished.",
+                "A key's jobs are retried one at a time, oldest first. If these are still needed, run this again once the live job with that key has finished.",
             ),
         ),
         SkipReason::RolledBack => (
@@ -112,13 +112,13 @@ pub fn describe(reason: SkipReason) -> (&'static str, Option<&'static str>) {
         SkipReason::RefusedSuccess => (
             "returned `Ok` without a point of no return",
             Some(
-                "Check whether each one has done its work. If it hasn't, purge it by id to run its compensations.",
+                "Such a workflow may have done its work. See `alkstore why` or its page before you requeue or purge it by id.",
             ),
         ),
         SkipReason::CancelledChild => (
             "its parent was rolled back or is being cancelled",
             Some(
-                "Such a child could take effect after the compensations. Delete it, or requeue it by id if it has clean-up to do.",
+                "Such a child could take effect after the compensations. Delete it, unless it has clean-up to do.",
             ),
         ),
         SkipReason::Compensation => ("a compensation, which can only be cancelled by id", None),

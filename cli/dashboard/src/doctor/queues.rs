@@ -43,12 +43,12 @@ pub(super) async fn examine(
             }
             finding
         };
+        let dead_sagas = sagas::examine(store, queue, privacy).await?;
         let (failed_steps, are_all_failed_steps) =
-            outages::failed_steps(store, queue, privacy).await?;
+            outages::failed_steps(store, queue, &dead_sagas.cancelled, privacy).await?;
         findings.extend(failed_steps.map(about_dead));
-        let (dead_sagas, are_all_sagas) = sagas::examine(store, queue, privacy).await?;
-        findings.extend(dead_sagas.into_iter().map(about_dead));
-        let covers_all_dead = are_all_failed_steps || are_all_sagas;
+        findings.extend(dead_sagas.findings.into_iter().map(about_dead));
+        let covers_all_dead = are_all_failed_steps || dead_sagas.covers_all;
         for (mut finding, state) in check_queue(queue, backlog_s) {
             if state == Some(JobState::Dead) {
                 if covers_all_dead {
@@ -58,6 +58,9 @@ pub(super) async fn examine(
             }
             if let Some(state) = state {
                 finding.jobs = examples(store, queue, state, now, privacy).await?;
+                finding
+                    .jobs
+                    .retain(|job| !dead_sagas.cancelled.contains(&job.id));
             }
             findings.push(finding);
         }

@@ -16,7 +16,7 @@ use crate::{Result, label, sagas};
 /// stops after 5,000 jobs or 5 MiB.
 const BATCH_JOBS: usize = 1000;
 const MAX_BATCHES: usize = 5;
-/// How many of a queue's dead workflows, and of its waiting compensations, may cost queries of their own.
+/// How many of a queue's dead workflows and waiting compensations we look up one by one.
 const MAX_DEAD_LOOKUPS: usize = 200;
 const MAX_WAITING_LOOKUPS: usize = 20;
 /// A compensation is reported once it has waited this many seconds for a child.
@@ -54,10 +54,8 @@ const KINDS: [Kind; 7] = [
         matches: |_, saga| matches!(saga, Some(DeadSaga::RefusedSuccess { .. })),
         singular: "dead workflow returned `Ok` without a point of no return",
         plural: "dead workflows returned `Ok` without a point of no return",
-        advice: "it may have done its work, but still owes: deploy the handler that has the point of no return, \
-                 then ask `alkstore why`",
-        remedy: "it may have done its work, but still owes: deploy the handler that has the point of no return, \
-                 then see the job's page",
+        advice: "it may have done its work, but still owes: check that, and ask `alkstore why` how to finish it",
+        remedy: "it may have done its work, but still owes: check that, and see the job's page for how to finish it",
     },
     Kind {
         matches: |_, saga| saga == Some(DeadSaga::CancelledChild),
@@ -70,8 +68,8 @@ const KINDS: [Kind; 7] = [
         matches: |_, saga| saga == Some(DeadSaga::Owing),
         singular: "dead workflow still owes compensations",
         plural: "dead workflows still owe compensations",
-        advice: "carry on with `alkstore requeue`, or run the compensations with `alkstore purge`",
-        remedy: "requeue it to carry on, or delete it to run the compensations",
+        advice: "carry on with `alkstore requeue`, or run the compensations with `alkstore purge`; a failed step needs a restart instead",
+        remedy: "requeue it to carry on, or delete it to run the compensations; a failed step needs a restart instead",
     },
     Kind {
         matches: |job, _| job.compensates().is_some() && !sagas::is_rolled_back(job),
@@ -91,19 +89,28 @@ const KINDS: [Kind; 7] = [
     },
 ];
 
-/// Returns the findings for a queue, and whether they account for all of its dead jobs.
+#[derive(Default)]
+pub(super) struct DeadSagas {
+    pub(super) findings: Vec<Finding>,
+    /// Whether the findings account for all of the queue's dead jobs.
+    pub(super) covers_all: bool,
+    /// The jobs with a cancellation request, which other findings must not advise running again.
+    pub(super) cancelled: Vec<i64>,
+}
+
 pub(super) async fn examine(
     store: &BoxedStore,
     stats: &QueueStats,
     privacy: Privacy,
-) -> Result<(Vec<Finding>, bool)> {
+) -> Result<DeadSagas> {
     if stats.dead.at_least == 0 || !store.engine().has_sagas() {
-        return Ok((Vec::new(), false));
+        return Ok(DeadSagas::default());
     }
     let name = label::from_stats(stats);
     let queue = label::queue(store, &name)?;
     let mut found: [(u64, Vec<NamedJob>); KINDS.len()] = Default::default();
     let mut has_others = false;
+    let mut cancelled = Vec::new();
     let mut lookups = 0;
     let mut after = None;
     for _ in 0..MAX_BATCHES {
@@ -117,6 +124,9 @@ pub(super) async fn examine(
             } else {
                 DeadSaga::of(job)
             };
+            if matches!(saga, Some(DeadSaga::CancelledChild | DeadSaga::Requested)) {
+                cancelled.push(job.id);
+            }
             let Some(kind) = KINDS.iter().position(|kind| (kind.matches)(job, saga)) else {
                 has_others = true;
                 continue;
@@ -155,7 +165,11 @@ pub(super) async fn examine(
         });
     }
     let covers_all = is_complete && !has_others && !findings.is_empty();
-    Ok((findings, covers_all))
+    Ok(DeadSagas {
+        findings,
+        covers_all,
+        cancelled,
+    })
 }
 
 /// Reports the children that a queue's oldest compensations have long been waiting for.
@@ -202,14 +216,22 @@ pub(super) async fn awaited_children(
             truncate(privacy.text(&failing.error), 200)
         );
     }
+    let (advice, remedy) = if children.iter().all(|(_, child)| child.may_be_deleted) {
+        (
+            "an effect has not been undone: let the child finish, or delete it with `alkstore cancel` if it has no clean-up to do",
+            "an effect has not been undone: let the child finish, or delete it if it has no clean-up to do",
+        )
+    } else {
+        (
+            "an effect has not been undone: ask `alkstore why` what is holding up the child",
+            "an effect has not been undone: find out what is holding up the child",
+        )
+    };
     Ok(Some(Finding {
         subject: format!("compensation in {name}"),
         finding,
-        advice: "an effect has not been undone: let the child finish, or delete it with `alkstore cancel` if it has no clean-up to do",
-        remedy: Some(Remedy::job(
-            "an effect has not been undone: let the child finish, or delete it if it has no clean-up to do",
-            child.job.id,
-        )),
+        advice,
+        remedy: Some(Remedy::job(remedy, child.job.id)),
         jobs: children
             .iter()
             .map(|(_, child)| NamedJob::new(&child.job, privacy))

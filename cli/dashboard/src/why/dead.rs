@@ -2,9 +2,9 @@
 
 use alkstore::__tools::{DeadSaga, key_holder};
 use alkstore::engine::{EXPIRED, Operate as _};
-use alkstore::{Step, StepRef};
+use alkstore::{Step, StepKind, StepRef};
 
-use super::{Action, Cause, Question, Reason, quoted};
+use super::{Action, Cause, Question, Reason, quoted, stored_failure};
 use crate::{Result, jobs, label, outages, repair, sagas};
 
 pub(super) fn rolled_back(question: &Question<'_>) -> Cause {
@@ -22,13 +22,17 @@ pub(super) async fn explain(question: &Question<'_>) -> Result<Cause> {
         Some(cause) => cause,
         None => failure(question).await?,
     };
-    if cause.action == Some(Action::Requeue(job.id))
-        && let Some(holder) = key_holder(&queue, job).await?
-    {
-        cause = cause.naming("Its unique key is taken by", &[holder]).advise(
-            "It can't be requeued until that job has finished. Then requeue it if the work is still needed, or else delete it.",
-            Some(Action::Ask(holder)),
-        );
+    if cause.action == Some(Action::Requeue(job.id)) && job.unique_key.is_some() {
+        if let Some(holder) = key_holder(&queue, job).await? {
+            cause = cause.naming(
+                "It can't be requeued until the live job with its unique key has finished",
+                &[holder],
+            );
+            cause.action = Some(Action::Ask(holder));
+        } else if saga.is_none() {
+            cause.explanation +=
+                " If other jobs have had its unique key, a requeue may run them out of order.";
+        }
     }
     if repair::has_death_handler(store, &job.queue).await? {
         cause.explanation += &format!(" {}", repair::DEATH_HANDLER);
@@ -56,11 +60,12 @@ fn unusual_saga(question: &Question<'_>, saga: DeadSaga) -> Option<Cause> {
             Some(Action::Requeue(job.id)),
         ),
         DeadSaga::RefusedSuccess { has_request } => (
-            "Its handler returned `Ok` without a point of no return, as after a reverted deploy, so it may have done its work.",
+            "Its handler returned `Ok` without a point of no return, so it may have done its work. A reverted deploy can cause this.",
             if has_request {
                 "Check that first. It has a cancellation request, so both a requeue and a deletion run its compensations."
             } else {
-                "Deploy the handler that has the point of no return, then requeue the workflow. Deleting it runs its compensations."
+                "Check that first. Only requeue it once a handler is deployed that ends with a point of no return and won't repeat \
+                 the work. An empty one with a new name will do. Deleting the workflow runs its compensations."
             },
             (!has_request).then_some(Action::Requeue(job.id)),
         ),
@@ -108,10 +113,7 @@ async fn failure(question: &Question<'_>) -> Result<Cause> {
     let own_error = job.last_error.as_deref().unwrap_or_default();
     let names_other_step =
         |step: &Step| (own_error.replace(&format!("step {:?}", step.name), "")).contains("step \"");
-    if reason == Reason::Dead
-        && !sagas::is_in_doubt(job)
-        && failed.is_some_and(|step| !names_other_step(step))
-    {
+    if !sagas::is_in_doubt(job) && failed.is_some_and(|step| !names_other_step(step)) {
         if question.workflow.cancel_requested_at.is_some() {
             text += " Its cancellation was requested.";
         }
@@ -122,6 +124,13 @@ async fn failure(question: &Question<'_>) -> Result<Cause> {
              have moved on, or another job with its key may have done it. If it is safe, restart from the failed step. \
              Otherwise delete this job, and send a new one if necessary.";
         return Ok(Cause::new(reason, text).advise(advice, None));
+    }
+    if failed.is_none() {
+        text += &stored_failure::suspicion(question).unwrap_or_default();
+        let replayed = outages::replayed_failure(job, &question.workflow.steps);
+        if replayed.is_some_and(|step| step.kind == StepKind::Join) {
+            return Ok(Cause::new(reason, text).advise(stored_failure::FAILED_CHILDREN, None));
+        }
     }
     let advice = if sagas::is_in_doubt(job) {
         "Check whether the point of no return took effect. A requeue retries that step."

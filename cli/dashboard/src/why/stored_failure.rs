@@ -1,9 +1,20 @@
 //! Answers about a live workflow whose retries only replay a stored failure.
 
-use alkstore::StepKind;
+use alkstore::{RestartError, StepKind};
 
 use super::{Action, Cause, Question, Reason, quoted};
 use crate::{Result, label, outages, sagas};
+
+pub(super) const FAILED_CHILDREN: &str = "Check what its children did. Then restart from that step, which sends new ones, or delete the workflow.";
+
+/// Returns a sentence to append if the job's error may come from a stored failure, but doesn't say so.
+pub(super) fn suspicion(question: &Question<'_>) -> Option<String> {
+    let step = outages::suspected_failure(question.job, &question.workflow.steps)?;
+    Some(format!(
+        " The step {} failed or timed out, and that result is stored. If it causes this error, only a restart from that step helps.",
+        quoted(&step.name)
+    ))
+}
 
 pub(super) async fn explain(question: &Question<'_>) -> Result<Option<Cause>> {
     let Question {
@@ -36,10 +47,11 @@ pub(super) async fn explain(question: &Question<'_>) -> Result<Option<Cause>> {
             ));
         }
         _ if workflow.cancel_requested_at.is_some() && sagas::pivot(&workflow.steps).is_none() => {
-            "Its cancellation was requested, but it will never get to a wait. Delete it."
+            "Its cancellation was requested, but it fails before any wait could receive the request. Delete it."
         }
-        Ok(_) if step.kind == StepKind::Join => {
-            "Check what its children did. Then restart from that step, which sends new ones, or delete the workflow."
+        Ok(_) if step.kind == StepKind::Join => FAILED_CHILDREN,
+        Err(RestartError::LiveChildren(_)) => {
+            "One of its children may still be running. Wait for that to end, and ask again."
         }
         Ok(_) => {
             "Check whether the work is still needed, and hasn't been undone. Then restart from that step, or delete the workflow."

@@ -135,7 +135,10 @@ fn delay(question: &Question<'_>, wait: Option<&Step>) -> Cause {
             failing.tries,
             question.data(&failing.error)
         );
-        Cause::new(Reason::Backoff, text)
+        Cause::new(
+            Reason::Backoff,
+            text + &stored_failure::suspicion(question).unwrap_or_default(),
+        )
     } else if let Some(wait) = wait {
         let name = quoted(&wait.name);
         if outages::is_polling(wait) {

@@ -80,7 +80,7 @@ pub(crate) struct Restart {
     /// Unique key of the job
     #[arg(long)]
     key: Option<String>,
-    /// Restart every dead or retrying workflow that has a failed step from that step, skipping any that need a review
+    /// Try the failed step again in every dead or retrying workflow, skipping any that need a review
     #[arg(long, group = "step", conflicts_with_all = ["id", "key", "dead_job", "accept_risks"])]
     #[arg(conflicts_with_all = ["discard_signals", "discard_unconsumed_signals"])]
     pub(crate) failed: bool,

@@ -196,7 +196,9 @@ impl Policy {
     /// of the group when its delay ends. So it can't be combined with [`Policy::hold_on_dead()`], and the queue of a
     /// by-key consumer ignores it.
     ///
-    /// A job keeps its place if it has no delay, as after a shutdown or a crash. One that is already
+    /// With both `free_group_on_wait` and `resume_priority`, due retries go before the group's backlog instead.
+    ///
+    /// A job keeps its place after a shutdown or a crash. One that is already
     /// backing off when you set this keeps its place until it fails again.
     ///
     /// ```

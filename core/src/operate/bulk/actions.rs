@@ -8,7 +8,7 @@ use crate::engine::{Engine, Job, JobState, Scope};
 use crate::error::Result;
 use crate::operate::requeue::{RequeueOpts, Requeued, key_holder, needed_key};
 use crate::operate::restart::RestartError;
-use crate::operate::restart::stored_failure::failed_step;
+use crate::operate::restart::stored_failure::{failed_step, suspected_failure};
 use crate::runtime::yield_between_chunks;
 use crate::saga::rules::{Deletion, OnDeletion};
 use crate::times::SECOND;
@@ -162,7 +162,7 @@ impl<E: Engine> Bulk<'_, E> {
             self.leave_first_second().await?;
         }
         let outcome = self.retry_failed_step(job).await?;
-        // Another operator's restart deletes the step, which looks like any of the refusals.
+        // If another operator has restarted the job meanwhile, its step is gone, and our reason would mislead.
         let is_unchanged = |now: Job| now.claims == job.claims;
         if outcome.is_err() && !self.queue.get_job(job.id).await?.is_some_and(is_unchanged) {
             return Ok(Err(if is_dead {
@@ -176,7 +176,7 @@ impl<E: Engine> Bulk<'_, E> {
 
     async fn retry_failed_step(&self, job: &Job) -> Result<Outcome> {
         let steps = self.queue.store().steps(job).await?;
-        let Some(step) = failed_step(job, &steps) else {
+        let Some(step) = failed_step(job, &steps).or(suspected_failure(job, &steps)) else {
             return Ok(Err(SkipReason::NoFailedStep));
         };
         let restarted = match self

@@ -57,7 +57,8 @@ pub struct Totals {
 }
 
 impl Totals {
-    pub(super) fn skip(&mut self, id: i64, reason: SkipReason) {
+    /// Counts a skipped job.
+    pub fn skip(&mut self, id: i64, reason: SkipReason) {
         let skipped = self.skipped.entry(reason).or_default();
         skipped.count = skipped.count.saturating_add(1);
         if skipped.first_ids.len() < MAX_SKIPPED_IDS {

@@ -6,7 +6,8 @@
 use std::slice::from_ref;
 
 use super::RestartError;
-use crate::engine::{Engine, ForgetSteps, Job, JobState, Step};
+use super::stored_failure::suspected_failure;
+use crate::engine::{Engine, ForgetSteps, Job, JobState, Scope, Step};
 use crate::error::Result;
 use crate::queue::Queue;
 
@@ -24,8 +25,33 @@ pub(crate) fn is_retrying(job: &Job) -> bool {
 }
 
 /// Returns whether a live workflow may forget these last steps.
-pub(super) fn may_forget(steps: &[Step]) -> bool {
-    matches!(steps, [step] if step.ended_at.is_some() && step.was_unsuccessful())
+pub(super) fn may_forget(job: &Job, steps: &[Step]) -> bool {
+    steps.len() == 1 && suspected_failure(job, steps).is_some()
+}
+
+/// Returns `false` if the job's parent or follow-up has stopped waiting for it, for example after a timeout.
+pub(super) async fn is_still_wanted<E: Engine>(queue: &Queue<E>, job: &Job) -> Result<bool> {
+    let Some(id) = job.member_of else {
+        return Ok(job.has_known_past());
+    };
+    let Some(fan_in) = queue.store().fan_in(id).await? else {
+        return Ok(false);
+    };
+    let engine = queue.engine_if_open()?;
+    Ok(match fan_in.run_id {
+        Some(parent) => {
+            let joins = engine.outline_run(Scope::AutoCommit, parent).await?;
+            joins
+                .iter()
+                .any(|join| join.fan_in == Some(id) && join.ended_at.is_none())
+        }
+        None => {
+            let follow_up = engine
+                .find_job(Scope::AutoCommit, &fan_in.queue, fan_in.job)
+                .await?;
+            follow_up.is_some_and(|job| job.fan_in == Some(id) && job.state == JobState::Waiting)
+        }
+    })
 }
 
 pub(super) async fn restart<E: Engine>(

@@ -9,6 +9,7 @@
 
 use serde::Deserialize;
 
+use super::live::is_still_wanted;
 use super::risks::died_of;
 use crate::engine::{Engine, Job, JobState, RunFilter, Scope, Step, StepKind};
 use crate::error::Result;
@@ -68,9 +69,9 @@ pub(super) async fn is_plain<E: Engine>(
     // The handler may have ignored the failure, and then died for another reason.
     let error = job.last_error.as_deref().unwrap_or_default();
     let is_named = error.contains(&format!("step {:?}", step.name));
-    // Whoever waits for a live job is still waiting, unless the job has been requeued.
-    let is_awaited =
-        job.state != JobState::Dead && step.kind == StepKind::Failed && job.has_known_past();
+    let is_awaited = job.state != JobState::Dead
+        && step.kind == StepKind::Failed
+        && is_still_wanted(queue, job).await?;
     if !(is_named && died_of(job, step) && (is_awaited || is_standalone(job, step))) {
         return Ok(false);
     }

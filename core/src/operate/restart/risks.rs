@@ -143,7 +143,8 @@ pub(super) fn replaced_signal(dead: &Job, steps: &[Step], first: usize) -> Optio
     let signal = steps[first..]
         .iter()
         .find(|step| step.kind == StepKind::Signal)?;
-    // An earlier restart leaves a gap in the numbers, and stores the repeated wait after the compensations that it kept.
+    // After an earlier restart, the repeated wait is stored behind the compensations that used its first value. Such a
+    // compensation has lost steps before it, so its number is higher than its position.
     let may_follow = |(position, step): (i64, &Step)| {
         step.kind == StepKind::Compensation
             && (step.number > signal.number || step.number > position)

@@ -1,7 +1,10 @@
 //! Finding the stored failure that keeps a workflow from succeeding, however often it runs.
 
 use super::live::is_retrying;
-use crate::engine::{Job, Step, StepKind};
+use crate::engine::{Job, JobState, Step, StepKind};
+
+/// How the text of every `CallError` starts.
+const CALL_ERROR: &str = "the child job";
 
 fn mention(step: &Step) -> String {
     format!("step {:?}", step.name)
@@ -17,19 +20,29 @@ pub fn failed_step<'s>(job: &Job, steps: &'s [Step]) -> Option<&'s Step> {
     (last.filter(is_failed)).or_else(|| steps.iter().filter(is_failed).rfind(is_named))
 }
 
-/// Returns the failed `try_step`, `call` or `join` that a retrying workflow replays in each attempt. There is none
-/// if the handler has gone on to another step, and is failing in that.
+/// Returns the failed `try_step`, `call` or `join`, or the timed-out wait, that the job's error may come from. There
+/// is none if the handler has gone on to another step, and failed in that.
 #[must_use]
-pub fn replayed_failure<'s>(job: &Job, steps: &'s [Step]) -> Option<&'s Step> {
-    let error = job.last_error.as_deref().filter(|_| is_retrying(job))?;
+pub fn suspected_failure<'s>(job: &Job, steps: &'s [Step]) -> Option<&'s Step> {
+    let has_failed = job.state == JobState::Dead || is_retrying(job);
+    let error = job.last_error.as_deref().filter(|_| has_failed)?;
     let last = steps.last().filter(|last| last.ended_at.is_some())?;
-    let is_failed_join = last.kind == StepKind::Join && last.was_unsuccessful();
-    let step = if is_failed_join {
+    let step = if last.was_unsuccessful() {
         last
     } else {
         failed_step(job, steps)?
     };
     // The rest of the error may quote a child's step.
-    let own_part = error.split("the child job").next().unwrap_or(error);
+    let own_part = error.split(CALL_ERROR).next().unwrap_or(error);
     (!own_part.replace(&mention(step), "").contains("step \"")).then_some(step)
+}
+
+/// Like [`suspected_failure`], but only if the error shows that the handler passes that failure on.
+#[must_use]
+pub fn replayed_failure<'s>(job: &Job, steps: &'s [Step]) -> Option<&'s Step> {
+    let error = job.last_error.as_deref()?;
+    let is_passed_on = |step: &&Step| {
+        error.contains(&mention(step)) || step.kind == StepKind::Join && error.contains(CALL_ERROR)
+    };
+    suspected_failure(job, steps).filter(is_passed_on)
 }

@@ -15,7 +15,7 @@ use crate::tx::{HasConnection, Tx};
 use crate::{name, telemetry};
 
 impl<E: Engine> Workflow<E> {
-    /// Asks the workflow to clean up and stop. To delete it instead, use [`Queue::cancel`].
+    /// Asks the workflow to clean up and stop. To delete it instead, use [`Queue::cancel`](crate::Queue::cancel).
     ///
     /// A workflow that owes [compensations](crate::worker::Attempt::add_compensation) is rolled back at
     /// its next claim, wait, compensation or point of no return, and the request ends its backoff. Once that
@@ -90,7 +90,7 @@ impl<E: Engine> Workflow<E> {
 
     /// Returns `true` if the workflow ignores cancellation requests, because its
     /// [point of no return](crate::worker::Attempt::point_of_no_return) has begun. Returns `false` if it was rolled back
-    /// or doesn't exist.
+    /// or doesn't exist. That includes a workflow that has completed, for which a request returns `NotFound`.
     ///
     /// This locks the job and its children until the transaction ends, so that the point of no return can't begin
     /// between this call and your request. Commit promptly.

@@ -1,14 +1,15 @@
 //! The jobs that are due, although a worker has found nothing to claim.
 
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use crate::engine::{Engine, Job, JobState, Pace, Scope};
 use crate::error::Result;
 use crate::queue::Queue;
 
-/// Limits on how many waiting jobs are read. They have no index by time.
-const MAX_WAITING: usize = 1000;
-const MAX_WAITING_BYTES: usize = 8 << 20;
+/// Limits on how many jobs are read in each state. Waiting jobs have no index by time.
+const MAX_JOBS: usize = 1000;
+const MAX_BYTES: usize = 8 << 20;
 
 /// Keeps a job that looks ready, but is locked, from causing a busy loop.
 const MIN_RATE_DELAY: Duration = Duration::from_millis(100);
@@ -16,6 +17,13 @@ const MIN_RATE_DELAY: Duration = Duration::from_millis(100);
 const MAX_RATE_DELAY: Duration = Duration::from_secs(5);
 
 pub(super) async fn has_due_jobs<E: Engine>(queue: &Queue<E>) -> Result<bool> {
+    has_due_jobs_outside(queue, &HashSet::new()).await
+}
+
+async fn has_due_jobs_outside<E: Engine>(
+    queue: &Queue<E>,
+    ignored_groups: &HashSet<String>,
+) -> Result<bool> {
     let engine = queue.engine_if_open()?;
     let name = [&**queue.shared_name()];
     let counts = engine.count_jobs(&name, 1).await?.pop().unwrap_or_default();
@@ -32,11 +40,38 @@ pub(super) async fn has_due_jobs<E: Engine>(queue: &Queue<E>) -> Result<bool> {
     }
     let now = engine.read_clock(Scope::AutoCommit).await?;
     let page = queue
-        .jobs_within(JobState::Waiting, None, MAX_WAITING, MAX_WAITING_BYTES)
+        .jobs_within(JobState::Waiting, None, MAX_JOBS, MAX_BYTES)
         .await?;
     // A waiting job without a group is a follow-up whose members haven't finished.
-    let is_due = |job: &Job| job.group.is_some() && job.run_at <= now;
-    Ok(page.next.is_some() || page.jobs.iter().any(is_due))
+    let is_due = |job: &Job| {
+        job.run_at <= now
+            && job
+                .group
+                .as_ref()
+                .is_some_and(|group| !ignored_groups.contains(group))
+    };
+    let may_hold_back =
+        counts.is_paused || grouped.policy.is_limited() || grouped.unclaimed_s.is_some();
+    Ok(page.next.is_some() && may_hold_back || page.jobs.iter().any(is_due))
+}
+
+/// Returns the groups that have no room, for example because their first jobs are backing off.
+async fn full_groups<E: Engine>(
+    queue: &Queue<E>,
+    group_limit: Option<i64>,
+) -> Result<HashSet<String>> {
+    let Some(limit) = group_limit else {
+        return Ok(HashSet::new());
+    };
+    let mut open = HashMap::<String, i64>::new();
+    for state in [JobState::Pending, JobState::Processing] {
+        let page = queue.jobs_within(state, None, MAX_JOBS, MAX_BYTES).await?;
+        for group in page.jobs.into_iter().filter_map(|job| job.group) {
+            *open.entry(group).or_default() += 1;
+        }
+    }
+    open.retain(|_, jobs| *jobs >= limit);
+    Ok(open.into_keys().collect())
 }
 
 /// Returns when to look again, if a rate is holding back some of these queues' jobs.
@@ -57,7 +92,7 @@ pub(super) async fn rate_delay<E: Engine>(queues: &[Queue<E>]) -> Result<Option<
             .await?;
         if let Some(next) = next.filter(|next| *next <= longest)
             && !is_blocked(queue, policy.limit).await?
-            && has_due_jobs(queue).await?
+            && has_due_jobs_outside(queue, &full_groups(queue, policy.group_limit).await?).await?
         {
             return Ok(Some(next.clamp(MIN_RATE_DELAY, MAX_RATE_DELAY)));
         }

@@ -57,7 +57,7 @@ pub(crate) struct ClaimedJob {
     pub(crate) has_failed_try: AtomicBool,
     /// Whether this attempt has added a compensation.
     pub(crate) has_new_debt: AtomicBool,
-    /// Set once heartbeats have lost the lease. The deadline in the database is no earlier.
+    /// The earliest time at which the lease can end in the database. Only set once it can no longer be renewed.
     pub(super) lost_lease_end: OnceLock<Instant>,
     pub(super) unconsumed_signals: AtomicU64,
     /// Whether another job had the unique key right after the ack. Only set if there are unconsumed signals.

@@ -20,7 +20,7 @@ use crate::worker::setup::{warn_if_lease_is_short, warn_if_long};
 /// How often to check whether a handler that has cancelled its own job may still commit.
 const OWN_CANCEL_CHECK: Duration = Duration::from_millis(250);
 
-/// How often a cancelled handler's lease is checked. Heartbeats notice a deletion with at least 0.6 s of it left.
+/// How often a cancelled handler's lease is checked. This is far below the shortest lease, one second.
 const LOST_LEASE_CHECK: Duration = Duration::from_millis(50);
 
 /// How often a wait wakes to push the paused run limit back. If the handler stops polling the wait,
