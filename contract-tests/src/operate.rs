@@ -49,6 +49,7 @@ alkstore_macros::cases! {
     #[cover] a_requeue_with_retries_outlasts_the_outage,
     a_requeue_with_retries_gives_the_attempts_of_retry_for,
     a_requeue_with_retries_checks_its_time_filter_and_limit,
+    a_requeue_with_retries_extends_a_shorter_expiry,
     #[cover] repeated_bulk_requeues_deliver_a_keys_jobs_in_order,
 
     #[cover] statistics_count_the_jobs_of_each_state,

@@ -290,6 +290,7 @@ alkstore_macros::cases! {
     #[needs(Repairs)] other_live_workflows_cannot_be_restarted,
     #[needs(LongRetries)] a_claim_outdates_the_plan_for_a_retrying_workflow,
     #[needs(LongRetries)] a_live_restart_knows_whether_it_only_retries,
+    #[needs(LongRetries)] a_live_child_needs_a_review_once_nothing_waits_for_it,
 
     // These wait in real time. They come last because the mutant tests try the cases in order.
     #[needs(Runs, StoppedClock)] a_late_attempt_asks_before_its_next_effect,

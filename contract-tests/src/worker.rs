@@ -155,6 +155,8 @@ alkstore_macros::cases! {
     #[needs(Policies)] jobs_behind_a_full_limit_count_as_work_left,
     #[needs(Policies)] wait_for_rates_waits_for_no_delay_backoff_pause_or_shutdown,
     #[needs(LongRetries)] a_backoff_outside_its_group_is_work_left_only_when_due,
+    #[needs(Policies)] wait_for_rates_ignores_a_group_that_a_backoff_fills,
+    #[needs(LongRetries)] many_backoffs_in_an_unlimited_queue_are_not_work_left,
 
     a_drained_worker_has_nothing_left,
     #[cover] a_worker_is_drained_through_time,

@@ -14,7 +14,7 @@ use alkstore::{BoxedEngine, BoxedStore, Job, JobState, Queue};
 
 pub use self::report::{Report, describe, verbs};
 use crate::outages::{
-    Failing, GroupId, cause_of_death, failed_step, replayed_failure, suspected_failure,
+    Failing, GroupId, cause_of_death, failed_step_or_call, replayed_failure, suspected_failure,
 };
 use crate::output::{preview, store_now};
 use crate::{Result, label, repair, sagas};
@@ -187,7 +187,7 @@ impl Request<'_> {
             _ if job.run_id.is_none() || job.last_error.is_none() || sagas::is_rolled_back(job) => {
                 return Ok(false);
             }
-            Action::Requeue => failed_step,
+            Action::Requeue => failed_step_or_call,
             Action::RunNow => replayed_failure,
             Action::Restart if job.state != JobState::Dead => suspected_failure,
             _ => return Ok(false),

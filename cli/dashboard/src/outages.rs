@@ -8,6 +8,10 @@ mod group_id;
 mod groups;
 mod scan;
 
+use alkstore::{Job, Step};
+
+use crate::sagas;
+
 pub use alkstore::__tools::{failed_step, replayed_failure, suspected_failure};
 pub use cursor::Cursor;
 pub(crate) use failing::Tries;
@@ -17,3 +21,9 @@ pub use groups::{ErrorGroup, Groups, dead_groups, retrying_groups};
 pub(crate) use groups::{Tally, dead_groups_without};
 pub(crate) use scan::visit_retrying;
 pub use scan::{Depth, Retrying, RetryingPage, retrying};
+
+/// Returns the failed `try_step` or `call` that a dead workflow would replay after a requeue.
+pub(crate) fn failed_step_or_call<'s>(job: &Job, steps: &'s [Step]) -> Option<&'s Step> {
+    let call = || replayed_failure(job, steps).filter(|_| !sagas::is_rolled_back(job));
+    failed_step(job, steps).or_else(call)
+}

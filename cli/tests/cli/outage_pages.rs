@@ -259,7 +259,8 @@ async fn a_row_action_returns_to_its_tab_search_and_position() -> Result<()> {
     for back in ["//other.example/", "https://other.example/?name=x&new=1"] {
         let fields = [("queue", "mail"), ("id", "999"), ("back", back)];
         let url = location(&submit(&site, "/requeue", &fields).await);
-        assert_eq!(url, "/queue?name=mail&done=requeued&count=0");
+        let expected = "/queue?name=mail&done=requeued&count=0&skipped=";
+        assert!(url.starts_with(expected), "{url}");
     }
     Ok(())
 }

@@ -82,6 +82,25 @@ pub(super) async fn a_requeue_with_retries_checks_its_time_filter_and_limit<H: H
     assert_eq!(list(&queue, JobState::Dead, 9).await, [dead[0], dead[2]]);
 }
 
+// Guarantees: RP17
+pub(super) async fn a_requeue_with_retries_extends_a_shorter_expiry<H: Harness>(h: &H) {
+    let queue = queue(&h.open().await);
+    let opts = EnqueueOpts::default;
+    for (sent_with, expected_s) in [
+        (opts().expires(HOUR), Some(7200)),
+        (opts().expires(DAY), Some(86_400)),
+        (opts(), None),
+    ] {
+        kill(&queue, "hook", sent_with, "503").await;
+        let requeued = queue.requeue_with_retries(|_| true, 9, 2 * HOUR).await;
+        assert_eq!(requeued.unwrap(), 1);
+        let claim = queue.claim_one("w").await.unwrap().unwrap();
+        let job = claim.job();
+        assert_eq!(job.expires_at.map(|at| at - job.created_at), expected_s);
+        assert!(claim.ack().await.unwrap());
+    }
+}
+
 /// Three versions of a price are dead. Version 1 is requeued, so version 2 is skipped. Version 1 then
 /// finishes and frees the key before the requeue reaches version 3.
 // Guarantees: RP18

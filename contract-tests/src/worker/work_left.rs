@@ -144,3 +144,32 @@ pub(super) async fn a_backoff_outside_its_group_is_work_left_only_when_due<H: Ha
     h.advance(7200);
     assert_eq!(run(h, &store, false).await, (0, true));
 }
+
+/// The burst takes longer to refill than the backoff lasts, so the length of the wait doesn't reveal its cause.
+// Guarantees: K22
+pub(super) async fn wait_for_rates_ignores_a_group_that_a_backoff_fills<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let queue = jobs_with_long_backoff(&store);
+    let policy = Policy::default().group_limit(1).rate(1, HOUR).burst(5);
+    queue.set_policy(policy).await.unwrap();
+    let jobs = queue.each(&[FAILS, SUCCEEDS]).group("a");
+    jobs.send().await.unwrap();
+    assert_eq!(run(h, &store, true).await, (0, true));
+}
+
+/// The worker only reads the first 1,000 waiting jobs.
+// Guarantees: K22, LR1
+pub(super) async fn many_backoffs_in_an_unlimited_queue_are_not_work_left<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let queue = jobs_with_long_backoff(&store);
+    let policy = Policy::default().group_limit(1).free_group_on_retry();
+    queue.set_policy(policy).await.unwrap();
+    queue.each(&[FAILS; 2]).group("a").send().await.unwrap();
+    // Delayed jobs wait in the same way as those in backoff, and are much quicker to create.
+    let delayed = queue.each(&[SUCCEEDS; 1000]).group("a").delay(HOUR);
+    delayed.send().await.unwrap();
+    assert_eq!(run(h, &store, false).await, (0, false));
+    // In a paused queue, the unread jobs are assumed to be due.
+    queue.pause().await.unwrap();
+    assert_eq!(run(h, &store, false).await, (0, true));
+}

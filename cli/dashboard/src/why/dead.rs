@@ -110,7 +110,7 @@ async fn failure(question: &Question<'_>) -> Result<Cause> {
         );
     }
     // A requeue would end with the same error, unless the workflow died in a later step that it can retry.
-    let own_error = job.last_error.as_deref().unwrap_or_default();
+    let own_error = outages::cause_of_death(job);
     let names_other_step =
         |step: &Step| (own_error.replace(&format!("step {:?}", step.name), "")).contains("step \"");
     if !sagas::is_in_doubt(job) && failed.is_some_and(|step| !names_other_step(step)) {

@@ -6,7 +6,7 @@ use rstest::rstest;
 
 use super::output::{assert_omits, assert_says, assert_skips};
 use super::service::{ERROR, Jobs, Service, TOOLS, Worker, ids_in, long_retries, one_attempt};
-use crate::support::Target;
+use crate::support::{Target, check};
 
 // An order's number selects how its payment calls the provider.
 const PLAIN_STEP: u32 = 1;
@@ -14,6 +14,7 @@ const TRY_STEP: u32 = 2;
 const OWES: u32 = 3;
 const IN_DOUBT: u32 = 4;
 const CLEANS_UP: u32 = 5;
+const PAST_PIVOT: u32 = 6;
 
 /// Each order is a saga that calls a payment as its child.
 struct Shop {
@@ -38,8 +39,11 @@ impl Shop {
         let undo = refunds.clone();
         let worker = worker.handle(payments.slots(1), async move |mut run, order| {
             run.step("prepare", async || Ok(())).await?;
-            if matches!(order, OWES | IN_DOUBT) {
+            if matches!(order, OWES | IN_DOUBT | PAST_PIVOT) {
                 run.add_compensation("refund", undo.job(&order)).await?;
+            }
+            if order == PAST_PIVOT {
+                run.point_of_no_return("commit", async || Ok(())).await?;
             }
             if order == CLEANS_UP {
                 let slept = run.sleep("settle", DAY).await;
@@ -201,14 +205,42 @@ async fn a_waiting_refund_names_the_failing_child_and_the_way_out(
     // A compensation may wait for the end of a deleted child's lease.
     service.clock.advance(MINUTE);
     assert_eq!(service.effects(&shop.worker).await?, ["refund 1"]);
+    Ok(())
+}
 
-    // Deleting these children would lose a clean-up, or refund a charge whose outcome is unknown.
-    for order in [CLEANS_UP, IN_DOUBT] {
-        let (refund, child) = shop.blocked_refund(&service, order).await?;
-        let answer = service.why(refund).await;
-        assert_says(&answer, &format!("job {child}"));
-        assert_says(&answer, ERROR);
-        assert_omits(&answer, "alkstore cancel");
-    }
+/// Deleting these children would lose a clean-up, or interrupt work that can't be undone.
+#[rstest]
+#[case::cleans_up(CLEANS_UP)]
+#[case::in_doubt(IN_DOUBT)]
+#[case::past_pivot(PAST_PIVOT)]
+#[tokio::test]
+async fn there_is_no_advice_to_cancel_a_child_that_must_finish(#[case] order: u32) -> Result<()> {
+    let service = Service::open(Target::sqlite()).await?;
+    let shop = Shop::new(&service, long_retries())?;
+    let (refund, child) = shop.blocked_refund(&service, order).await?;
+    let answer = service.says(&format!("why {refund}"), ERROR);
+    assert_says(&answer, &format!("job {child}"));
+    assert_omits(&answer, "alkstore cancel");
+
+    service.clock.advance(10 * MINUTE);
+    let findings = service.findings_about(child).await;
+    assert_says(&findings, "holding up the child");
+    assert_omits(&findings, "alkstore cancel");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_cancelled_child_does_not_hide_the_restart_advice_for_its_error() -> Result<()> {
+    let service = Service::open(Target::sqlite()).await?;
+    let shop = Shop::new(&service, one_attempt())?;
+    let child = shop.dead_child(&service, TRY_STEP).await?;
+    service.provider.set_available(false);
+    shop.payments.each(&[TRY_STEP; 2]).send().await?;
+    assert_eq!(shop.worker.drain_now().await?.dead, 2);
+
+    let findings = check(&service.target, "doctor", 3, "restart QUEUE --failed");
+    assert_says(&findings, "2 workflows died of a failed step");
+    assert_omits(&findings, "alkstore requeue");
+    assert_omits(&service.findings_about(child).await, "alkstore restart");
     Ok(())
 }

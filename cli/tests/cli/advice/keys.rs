@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::output::{assert_omits, assert_says, assert_skips, next_request, press};
 use super::service::{Jobs, Service, TOOLS, one_attempt};
-use crate::support::Target;
+use crate::support::{Target, check};
 
 const KEY_IS_TAKEN: &str = "another job has the same unique key";
 const REQUEUE: &str = "/repair?queue=prices&action=requeue";
@@ -142,6 +142,35 @@ async fn a_key_that_is_freed_between_two_requests_stays_skipped() -> Result<()> 
             ["1", "2", "3"],
             "{key}"
         );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_requeue_by_id_and_its_preview_both_follow_the_given_order() -> Result<()> {
+    let service = Service::open(Target::sqlite()).await?;
+    let prices = service.queue("prices", one_attempt())?;
+    let ids = dead_versions(&service, &prices).await?;
+    let requeue = format!("requeue prices {} {}", ids[2], ids[0]);
+    for (flag, status) in [("", 0), (" --yes", 4)] {
+        let report = check(&service.target, &format!("{requeue}{flag}"), status, "");
+        assert_skips(&report, &ids[..1], KEY_IS_TAKEN);
+    }
+    assert_eq!(service.effects(&service.sender(&prices)).await?, ["send 3"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn ids_that_are_not_dead_are_reported() -> Result<()> {
+    let service = Service::open(Target::sqlite()).await?;
+    let prices = service.queue("prices", one_attempt())?;
+    let live = prices.job(&1).send().await?;
+    let skipped = format!("2 skipped: no longer dead (job {live}, job 99)");
+    for command in ["requeue", "purge"] {
+        for (flag, status) in [("", 0), (" --json", 0), (" --yes", 4)] {
+            let line = format!("{command} prices {live} 99{flag}");
+            check(&service.target, &line, status, &skipped);
+        }
     }
     Ok(())
 }

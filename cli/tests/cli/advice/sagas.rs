@@ -1,11 +1,11 @@
 //! Sagas for which the usual repair would refund too much, too late or wrongly.
 
-use alkstore::{DAY, JobState, RestartRisk, Result};
+use alkstore::{DAY, JobState, OnConflict, RestartRisk, Result};
 use rstest::rstest;
 use serde_json::json;
 
 use super::output::{assert_omits, assert_says, assert_skips, next_request};
-use super::service::{Jobs, Service, Worker, ids_in, long_retries, one_attempt};
+use super::service::{Jobs, Service, TOOLS, Worker, ids_in, long_retries, one_attempt};
 use crate::site::shows;
 use crate::support::{Target, check};
 
@@ -198,5 +198,52 @@ async fn replacing_a_signal_that_a_compensation_used_warns_but_is_not_refused(
         .cli(&format!("signal orders amount 90 --id {id}"))
         .await;
     assert_eq!(service.effects(&worker).await?, ["charge 90"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_saga_whose_ok_was_refused_is_only_requeued_by_id() -> Result<()> {
+    let service = Service::open(Target::sqlite()).await?;
+    let orders = service.queue("orders", one_attempt())?;
+    let id = orders.job(&1).send().await?;
+    shop(&service, &orders)?.drain_now().await?;
+    let id = orders.requeue(id).await?.expect("a new job");
+    let deploy = |has_pivot| {
+        service
+            .worker()
+            .handle(orders.slots(1), async move |run, order| {
+                run.step("ship", async || run.state.record("ship", order))
+                    .await?;
+                if has_pivot {
+                    run.point_of_no_return("finish", async || Ok(())).await?;
+                }
+                Ok(())
+            })
+    };
+    assert_eq!(service.effects(&deploy(false)).await?, ["ship 1"]);
+    for tool in TOOLS {
+        let report = service.requeue_all(tool, "orders").await;
+        assert_skips(&report, &[id], "returned `Ok`");
+    }
+
+    assert_says(&service.why(id).await, "An empty one with a new name");
+    service.follow_why(id, "requeue orders").await;
+    assert_eq!(deploy(true).drain_now().await?.done, 1);
+    assert_eq!(service.effects(&service.refunds()?.1).await?, [""; 0]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_taken_key_does_not_hide_that_a_saga_is_in_doubt() -> Result<()> {
+    let service = Service::open(Target::sqlite()).await?;
+    let orders = service.queue("orders", one_attempt())?;
+    let order = || orders.job(&PREPAID).unique("order-7", OnConflict::Keep);
+    let dead = order().send().await?.id;
+    shop(&service, &orders)?.drain_now().await?;
+    let holder = order().send().await?.id;
+
+    let answer = service.says(&format!("why {dead}"), "point of no return took effect");
+    assert_says(&answer, &format!("alkstore why {holder}"));
+    assert_omits(&answer, "delete");
     Ok(())
 }

@@ -164,6 +164,12 @@ impl Service {
         [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).expect("UTF-8"))
     }
 
+    /// Runs a command in its own process, checks that it succeeds and prints `words`, and returns its output.
+    #[track_caller]
+    pub(super) fn says(&self, line: &str, words: &str) -> String {
+        check(&self.target, line, 0, words)
+    }
+
     pub(super) async fn why(&self, id: i64) -> String {
         self.cli(&format!("why {id}")).await
     }

@@ -9,6 +9,7 @@ const REFUNDS: i64 = 2;
 const HIDES_A_FAILED_REFUND: i64 = 3;
 const SLEEPS: i64 = 4;
 const HAS_TRIES_LEFT: i64 = 5;
+const FAILS_TO_REFUND: i64 = 6;
 
 /// Fails at "pay out". The payload says what the handler does about that.
 async fn pay_out(mut run: Attempt<()>, reaction: i64, log: Log) -> Result<(), Failure> {
@@ -22,6 +23,7 @@ async fn pay_out(mut run: Attempt<()>, reaction: i64, log: Log) -> Result<(), Fa
         FAILS_OTHERWISE => fail("blocked")?,
         REFUNDS => drop(log.step(&run, "refund").await?),
         HIDES_A_FAILED_REFUND => drop(run.step("refund", async || fail("no reply")).await),
+        FAILS_TO_REFUND => run.step("refund", async || fail("no reply")).await?,
         SLEEPS => run.sleep("pause", DAY).await?,
         _ => {}
     }
@@ -120,6 +122,8 @@ pub(in crate::steps) async fn other_live_workflows_cannot_be_restarted<H: Harnes
     for (reaction, from) in [
         (REFUNDS, "pay out"),
         (REFUNDS, "refund"),
+        (FAILS_TO_REFUND, "pay out"),
+        (HIDES_A_FAILED_REFUND, "pay out"),
         (SLEEPS, "pay out"),
         (SLEEPS, "pause"),
         (HAS_TRIES_LEFT, "pay out"),
@@ -163,7 +167,6 @@ pub(in crate::steps) async fn a_live_restart_knows_whether_it_only_retries<H: Ha
         restart.only_retries()
     };
     assert!(!only_retries(runs.send(FAILS_OTHERWISE).await).await);
-    assert!(!only_retries(runs.send(HIDES_A_FAILED_REFUND).await).await);
 
     // The outage may outlast a repair.
     let id = runs.send(RETURNS_IT).await;
@@ -188,5 +191,48 @@ pub(in crate::steps) async fn a_live_restart_knows_whether_it_only_retries<H: Ha
             runs.requeue(child).await;
         }
         assert_eq!(only_retries(child).await, !has_died);
+    }
+}
+
+// Guarantees: LR3
+pub(in crate::steps) async fn a_live_child_needs_a_review_once_nothing_waits_for_it<H: Harness>(
+    h: &H,
+) {
+    let runs = open(h).await.retrying_for_a_day();
+    let worker = runs.worker(pay_out);
+    let only_retries = async |id| {
+        runs.drain(&worker, NOW).await;
+        let restart = runs.plan(id, "pay out".into()).await.unwrap();
+        restart.only_retries()
+    };
+    let (parents, queue) = (runs.children(), runs.queue.clone());
+    let sent = queue.each(&[RETURNS_IT]).then(parents.job(&0));
+    let sent = sent.send().await.unwrap();
+    assert!(only_retries(sent.members[0]).await);
+    assert!(parents.cancel(sent.id).await.unwrap());
+    assert!(!only_retries(sent.members[0]).await);
+
+    let parent = (runs.store.worker("w", ())).handle(parents.slots(1), async move |mut run, _| {
+        let _paid = run
+            .call::<()>("pay", queue.job(&RETURNS_IT), MINUTE)
+            .await?;
+        run.sleep("invoice", MINUTE).await
+    });
+    for fate in ["completes", "is deleted", "expires", "times out"] {
+        let id = parents.job(&0).expires(HOUR).send().await.unwrap();
+        runs.drain(&parent, NOW).await;
+        let pending = runs.listed(JobState::Pending).await;
+        let child = pending.into_iter().max().unwrap();
+        assert!(only_retries(child).await, "before the parent {fate}");
+        match fate {
+            "completes" => assert_eq!(runs.drain(&parent, 5 * MINUTE).await.done, 1),
+            "is deleted" => assert!(parents.cancel(id).await.unwrap()),
+            "expires" => {
+                runs.clock.advance(2 * HOUR);
+                parents.sweep_expired().await.unwrap();
+            }
+            _ => assert_eq!(runs.drain(&parent, MINUTE).await.snoozed, 1),
+        }
+        assert!(!only_retries(child).await, "after the parent {fate}");
     }
 }

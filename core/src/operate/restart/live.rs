@@ -7,7 +7,7 @@ use std::slice::from_ref;
 
 use super::RestartError;
 use super::stored_failure::suspected_failure;
-use crate::engine::{Engine, ForgetSteps, Job, JobState, Scope, Step};
+use crate::engine::{Engine, ForgetSteps, Job, JobState, RunAddress, Scope, Step};
 use crate::error::Result;
 use crate::queue::Queue;
 
@@ -41,9 +41,9 @@ pub(super) async fn is_still_wanted<E: Engine>(queue: &Queue<E>, job: &Job) -> R
     Ok(match fan_in.run_id {
         Some(parent) => {
             let joins = engine.outline_run(Scope::AutoCommit, parent).await?;
-            joins
-                .iter()
-                .any(|join| join.fan_in == Some(id) && join.ended_at.is_none())
+            let is_open = |join: &Step| join.fan_in == Some(id) && join.ended_at.is_none();
+            // A parent that expires during the join leaves it open.
+            joins.iter().any(is_open) && is_live(engine, &fan_in.queue, parent).await?
         }
         None => {
             let follow_up = engine
@@ -52,6 +52,15 @@ pub(super) async fn is_still_wanted<E: Engine>(queue: &Queue<E>, job: &Job) -> R
             follow_up.is_some_and(|job| job.fan_in == Some(id) && job.state == JobState::Waiting)
         }
     })
+}
+
+async fn is_live<E: Engine>(engine: &E, queue: &str, run_id: i64) -> Result<bool> {
+    let ids = engine.locate_run(Scope::AutoCommit, queue, RunAddress::Id(run_id));
+    let Some(ids) = ids.await? else {
+        return Ok(false);
+    };
+    let job = engine.find_job(Scope::AutoCommit, queue, ids.job).await?;
+    Ok(job.is_some_and(|job| job.state != JobState::Dead && !job.state.is_kept()))
 }
 
 pub(super) async fn restart<E: Engine>(

@@ -46,7 +46,7 @@ pub async fn mailbox(mut run: Attempt<Chats>, chat: String) -> Result<(), Failur
     if let Some((id, body)) = next {
         // Not a `step_key`: if this workflow dies, the next one handles the same message.
         let key = format!("message-{id}");
-        run.step("reply", async || run.state.api.post(&format!("/{chat}/{body}"), &key).await).await?;
+        run.step("reply", async || run.state.api.reply(&chat, &body, &key).await).await?;
         run.step_tx("delete", async |tx: &mut Tx<Db>| {
             sqlx::query("DELETE FROM messages WHERE id = $1").bind(id).execute(tx.connection()).await?;
             Ok(())

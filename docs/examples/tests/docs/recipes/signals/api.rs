@@ -52,6 +52,11 @@ impl Api {
         Ok(())
     }
 
+    /// Records a reply, which the tests see as `/{chat}/{body}`. A real client would send the text in the request's body.
+    pub(super) async fn reply(&self, chat: &str, body: &str, key: &str) -> Result<(), Failure> {
+        self.post(&format!("/{chat}/{body}"), key).await
+    }
+
     /// Returns the requested paths in order, ignoring requests that repeat an idempotency key.
     pub(super) fn requests(&self) -> Vec<String> {
         let log = std::fs::read_to_string(&self.log).expect("a readable log");
