@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use alkstore::{Policy, Result};
 use alkstore_benches::table::{micros, print_header, print_row, quantile};
+use alkstore_test_postgres::Database;
 use futures::future::try_join_all;
 
 use super::Fresh;
@@ -32,6 +33,12 @@ pub(super) async fn run(engine: &str) -> Result<()> {
         healthy.fill(1, 2 * CLAIMS).await?,
         failing.fill(1, 2 * CLAIMS).await?,
     ];
+    for tenant in &tenants {
+        // The set-up has been too quick for autovacuum.
+        if let Some(database) = tenant.database.downcast_ref::<Database<'static>>() {
+            database.sql("VACUUM ANALYZE");
+        }
+    }
     for limit in [1, 3] {
         let mut times = [Vec::new(), Vec::new()];
         for tenant in &tenants {

@@ -39,6 +39,17 @@
 //! The p99 is high when thousands of groups become ready at once, because the first claims each
 //! examine hundreds of them. A rate of one claim per 5 s held for all of 10,000 groups.
 //!
+//! Under `free_group_on_retry`, this is the median time to claim a tenant's job, in milliseconds,
+//! without / with 100,000 of its other jobs in backoff:
+//!
+//! | | SQLite | Postgres |
+//! |---|---:|---:|
+//! | `group_limit(1)` | 0.08 / 0.10 | 1.3 / 2.4 |
+//! | `group_limit(3)` | 0.08 / 0.10 | 1.2 / 1.2 |
+//!
+//! Postgres is vacuumed first. Until then, the dead index entries from 100,000 claims in one group
+//! make that group's claims take 7 to 10 ms.
+//!
 //! A `by_key` stream consumer handles different keys concurrently. With 50 keys, 8 slots and a 10
 //! ms `handle_tx` handler, it is 6.8 times as fast as a serial consumer on Postgres. It is 8%
 //! slower on SQLite, which runs one transaction at a time. Switching it to `handle` makes it about
@@ -73,6 +84,7 @@ mod backoffs;
 mod fan_ins;
 mod rates;
 
+use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -132,12 +144,12 @@ fn selected(names: &[&'static str]) -> Vec<&'static str> {
 struct Fresh {
     store: BoxedStore,
     queue: Queue<BoxedEngine>,
-    _database: Box<dyn Send>,
+    database: Box<dyn Any + Send>,
 }
 
 impl Fresh {
     async fn new(engine: &str, policy: Policy) -> Result<Self> {
-        let (store, _database): (_, Box<dyn Send>) = if engine == "sqlite" {
+        let (store, database): (_, Box<dyn Any + Send>) = if engine == "sqlite" {
             let folder = tempfile::tempdir().expect("a temporary folder");
             (
                 Store::<Sqlite>::open(&folder.path().join("bench.db").to_string_lossy())
@@ -157,7 +169,7 @@ impl Fresh {
         Ok(Self {
             store,
             queue,
-            _database,
+            database,
         })
     }
 
