@@ -130,13 +130,14 @@ END
 {quote};
 
 -- Deletes rows that are older than every snapshot, because anyone can then read the signal or see that the job is gone.
--- Finding the oldest snapshot is slow, so we only do this for one workflow in 64.
-CREATE OR REPLACE FUNCTION {schema}.trim_early_signals() RETURNS void LANGUAGE plpgsql {generic_planner} AS {quote}
+-- Finding the oldest snapshot is slow, so we only do this for one workflow in 64. The limit counts workflows rather than
+-- rows, so that trimming keeps up however many signals each one has.
+CREATE OR REPLACE FUNCTION {schema}.trim_early_signals() RETURNS void LANGUAGE plpgsql {generic_planner} SET enable_sort = off AS {quote}
 BEGIN
     DELETE FROM {schema}.early_signals WHERE ctid = ANY (ARRAY(
         SELECT ctid FROM {schema}.early_signals WHERE ctid = ANY (ARRAY(
             SELECT ctid FROM {schema}.early_signals
-            WHERE run_id <= (SELECT max(run_id) FROM (SELECT run_id FROM {schema}.early_signals ORDER BY run_id LIMIT 256) AS oldest)
+            WHERE run_id <= (SELECT max(run_id) FROM (SELECT DISTINCT run_id FROM {schema}.early_signals ORDER BY run_id LIMIT 256) AS oldest)
                 AND age(xmin) > {snapshot_age}
         )) FOR UPDATE SKIP LOCKED
     ));

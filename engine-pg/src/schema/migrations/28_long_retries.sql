@@ -87,6 +87,8 @@ ALTER TABLE {schema}.workflow_policies ADD COLUMN free_group_on_retry boolean NO
 
 {function suspend_run}
 
+{function trim_early_signals}
+
 GRANT EXECUTE ON FUNCTION {schema}.set_retry_policy(text, boolean), {schema}.frees_group_on_retry(text) TO PUBLIC;
 
 ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 28;

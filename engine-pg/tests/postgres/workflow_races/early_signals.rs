@@ -272,3 +272,29 @@ async fn a_request_is_heard_behind_a_backlog_of_checks() {
     assert!(orders.claim_one("w").await.unwrap().is_none());
     assert_eq!(order.get().await.unwrap(), None);
 }
+
+#[tokio::test]
+async fn trimming_keeps_up_with_many_signals_per_workflow() {
+    const ROWS: &str = "SELECT count(*) FROM alkstore.early_signals";
+    let database = database();
+    let store = open(&database).await;
+    let mut payments = store.begin_tx().await.unwrap();
+    for _ in 0..150 {
+        let order = send(&store, "orders").await;
+        for _ in 0..10 {
+            order.signal_tx(&mut payments, PAID, &250).await.unwrap();
+        }
+    }
+    payments.commit().await.unwrap();
+    // Other tests' transactions can keep the rows from being trimmed for a while.
+    let trial = format!("BEGIN; SELECT alkstore.trim_early_signals(); {ROWS}; ROLLBACK");
+    crate::support::eventually(async || !database.sql(&trial).contains("1500")).await;
+    assert_eq!(database.sql(ROWS), "1500");
+
+    queue(&store, "orders")
+        .claim_one("w")
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(database.sql(ROWS), "0");
+}
