@@ -38,7 +38,9 @@ mod why;
 use std::process::ExitCode;
 
 use alkstore::BoxedStore;
+use alkstore::engine::without_login;
 use clap::Parser as _;
+use clap::error::ContextValue;
 
 use crate::Result;
 use arguments::{Arguments, Command};
@@ -52,7 +54,7 @@ const NOT_FOUND: u8 = 4;
 
 /// Runs the CLI with the process's command-line arguments and returns the exit code.
 pub async fn run() -> ExitCode {
-    let arguments = Arguments::parse();
+    let arguments = Arguments::try_parse().unwrap_or_else(|error| without_passwords(error).exit());
     match execute(arguments).await {
         Ok(status) => status.into(),
         Err(error) if terminal::is_broken_pipe(&error) => ExitCode::SUCCESS,
@@ -62,6 +64,33 @@ pub async fn run() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Replaces a usage error that quotes what may be a connection string. Changing only the quoted
+/// value wouldn't do, because clap's tips and the parsers' errors can repeat it.
+fn without_passwords(error: clap::Error) -> clap::Error {
+    // A mistyped time has up to three colons, and needs its parser's explanation.
+    let may_have_login = |text: &str| {
+        ["@", "=", "://", "password"]
+            .iter()
+            .any(|part| text.contains(part))
+            || text.matches(':').count() > 3
+    };
+    let redacted = error.context().find_map(|(_, value)| match value {
+        ContextValue::String(text) if may_have_login(text) => {
+            Some(without_login(text)).filter(|redacted| redacted != text)
+        }
+        _ => None,
+    });
+    let Some(redacted) = redacted else {
+        return error;
+    };
+    let kind = error.kind();
+    let message = format!(
+        "{kind}: '{redacted}' (shortened, because it may contain a password)\n\n\
+         Pass the database with '--url'. For more information, try '--help'.\n"
+    );
+    clap::Error::raw(kind, message)
 }
 
 async fn execute(arguments: Arguments) -> Result<u8> {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use alkstore::engine::scheme;
+use alkstore::engine::{scheme, without_login};
 use alkstore::{BoxedStore, Drivers, Migrate, Store};
 use alkstore_postgres::{Postgres, PostgresOptions};
 use alkstore_sqlite::{Sqlite, SqliteOptions};
@@ -60,9 +60,16 @@ fn is_sqlite(url: &str) -> bool {
 fn check_file(url: &str) -> Result<()> {
     let path = url.strip_prefix("sqlite:").unwrap_or(url);
     let path = path.strip_prefix("//").unwrap_or(path);
-    let path = path.split('?').next().unwrap_or(path);
-    if is_sqlite(url) && !Path::new(path).exists() {
-        return Err(format!("there is no database at {path}").into());
+    let file = path.split('?').next().unwrap_or(path);
+    if !is_sqlite(url) || Path::new(file).exists() {
+        return Ok(());
     }
-    Ok(())
+    // This may be a mistyped connection string.
+    let shown = without_login(path);
+    let advice = if shown == file {
+        ""
+    } else {
+        ": pass an existing file, or a URL such as postgres://role:password@host:port/database"
+    };
+    Err(format!("there is no database at {shown}{advice}").into())
 }

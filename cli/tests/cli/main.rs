@@ -32,6 +32,7 @@ mod outage_browser;
 mod outage_pages;
 mod outage_shop;
 mod outages;
+mod passwords;
 mod policies;
 mod produce;
 mod repairs;

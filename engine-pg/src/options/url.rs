@@ -14,6 +14,8 @@ use crate::connect_options::APPLICATION_NAME;
 use parameters::Parameters;
 
 const EXAMPLE: &str = "postgres://role:password@host:port/database";
+const UNESCAPED: &str =
+    "a `/`, `?`, `#` or `@` in the password or database name must be percent-encoded";
 
 #[derive(Debug)]
 pub(crate) struct ParsedUrl {
@@ -34,15 +36,14 @@ pub(crate) fn parse(url: &str) -> Result<ParsedUrl> {
     }
     let invalid = |reason: String| match url.split_once(['?', '#']) {
         // Hide the original reason, which may quote part of the password.
-        Some((_, rest)) if rest.contains('@') => {
-            refused("a `?`, `#` or `@` in the password must be percent-encoded".to_owned())
-        }
+        Some((_, rest)) if rest.contains('@') => refused(UNESCAPED.to_owned()),
         _ => refused(reason),
     };
     let malformed = |error: &dyn std::error::Error| {
         invalid(format!("expected a URL such as `{EXAMPLE}`: {error}"))
     };
     let mut parsed = Url::parse(url).map_err(|error| malformed(&error))?;
+    check_password_position(&parsed).map_err(|reason| refused(reason.to_owned()))?;
     let parameters = Parameters::of(&parsed).map_err(invalid)?;
     // Pass on only the parameters that sqlx knows. It logs unknown ones with their values, which
     // could be secrets.
@@ -69,6 +70,32 @@ pub(crate) fn parse(url: &str) -> Result<ParsedUrl> {
     })
 }
 
+/// Refuses a URL whose password would become part of the host, role, database or another parameter,
+/// because errors from us, sqlx and the server quote those.
+fn check_password_position(url: &Url) -> Result<(), &'static str> {
+    let sets_password = |text: &str| {
+        let text = text.to_ascii_lowercase().replace("%3d", "=");
+        let text = text.replace("%20", "").replace(' ', "");
+        text.contains("password=") || text.contains("pwd=")
+    };
+    let before_query = url.as_str().split('?').next().unwrap_or_default();
+    // `options` may set a server setting with such a name.
+    let mut others = url
+        .query_pairs()
+        .filter(|(name, _)| name != "password" && !name.starts_with("options"));
+    if sets_password(before_query) || others.any(|(_, value)| sets_password(&value)) {
+        return Err("parameters must follow a `?` and be separated by `&`");
+    }
+    // Without a `:` after the scheme's and before the `@`, there is no password.
+    let before_at = url.as_str().rsplit_once('@').unwrap_or_default().0;
+    let has_late_at =
+        url.path().contains('@') || url.fragment().is_some_and(|text| text.contains('@'));
+    if has_late_at && before_at.matches(':').count() > 1 {
+        return Err(UNESCAPED);
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -82,6 +109,11 @@ mod tests {
             "postgres://app:se?c=ret@host/db",
             "postgres://app:se#c?cret@host:notaport/db",
             "postgres://app:12?secret=x@host/db",
+            "postgres://app:a@secret/b@host/db",
+            "postgres://app:a@secret#b@host/db",
+            "postgres://app:a@secret?b=c@host/db",
+            "postgres://host;password=secret",
+            "postgres:host=db password=secret",
             "mysql://app:secret@host/db",
             "sqlite:app.db",
             "secret",
@@ -120,6 +152,8 @@ mod tests {
             "postgres://host/app?sslmode=disable&options=-c%20jit%3Doff",
             "postgres://host/app?options[jit]=off&options%5Bwork_mem%5D=1MB",
             "postgres:///app?host=/run/postgresql&",
+            "postgres://app:p@ss@host/a%40b?user=me@corp&options=-c%20app.password%3Dx",
+            "postgres://host/a@b",
         ] {
             parse(url).expect("the URL is valid");
         }

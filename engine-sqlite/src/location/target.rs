@@ -28,12 +28,17 @@ impl Location {
                 &without_login(target),
                 "a URL must begin with its scheme: remove the quotes or spaces around it",
             )),
-            "" => Self::from_path(target),
+            "" => {
+                check_no_login(target)?;
+                Self::from_path(target)
+            }
             scheme if scheme.eq_ignore_ascii_case("sqlite") => {
+                let rest = &target[scheme.len() + 1..];
+                check_no_login(rest.strip_prefix("//").unwrap_or(rest))?;
                 Self::from_url(target, &target[scheme.len()..])
             }
             scheme if scheme.eq_ignore_ascii_case("file") => Err(invalid(
-                target,
+                &without_login(target),
                 "SQLite's own URIs are not supported: write sqlite://app.db?mode=rwc, or the \
                  path alone",
             )),
@@ -160,6 +165,30 @@ impl Location {
     }
 }
 
+/// Refuses a connection string in place of a path. Its password would otherwise appear in messages
+/// and in the name of a new file.
+fn check_no_login(text: &str) -> Result<()> {
+    let path = text.split('?').next().unwrap_or_default();
+    let has_drive = path
+        .get(1..3)
+        .is_some_and(|text| [":\\", ":/"].contains(&text));
+    let is_explicit = has_drive || (path.starts_with(['/', '\\', '.']) && !path.starts_with("//"));
+    let compact = path.to_ascii_lowercase().replace([' ', '"', '\''], "");
+    let has_keyword = ["password=", "password:", "pwd="]
+        .iter()
+        .any(|key| compact.contains(key));
+    let has_url_login = path.contains(':') && text.contains('@');
+    let is_pgpass_line = path.matches(':').count() >= 4;
+    if (has_keyword || has_url_login || is_pgpass_line) && !is_explicit && !Path::new(path).exists()
+    {
+        let reason = "it looks like a connection string with a password: use a URL such as \
+                      postgres://role:password@host:port/database for Postgres, or put `./` \
+                      before a SQLite path";
+        return Err(invalid("…", reason));
+    }
+    Ok(())
+}
+
 /// Returns the `mode` and `vfs` options, which sqlx only exposes through a URL.
 fn mode_and_vfs(options: &SqliteConnectOptions) -> (String, Option<String>) {
     // `to_url_lossy` panics on some filenames, so substitute a safe one.
@@ -174,7 +203,8 @@ fn mode_and_vfs(options: &SqliteConnectOptions) -> (String, Option<String>) {
 fn invalid(target: &str, reason: impl Into<std::borrow::Cow<'static, str>>) -> Error {
     Error::InvalidArgument {
         argument: "target",
-        value: target.into(),
+        // Other drivers take an encryption key as a parameter.
+        value: target.split('?').next().unwrap_or_default().into(),
         reason: reason.into(),
     }
 }

@@ -47,8 +47,9 @@ impl Parameters {
         let may_be_secret =
             url.password().is_none() && url.query().is_some_and(|query| query.contains('@'));
         let mut parameters = Vec::new();
+        let mut follows_password = false;
         for (name, value) in url.query_pairs() {
-            let name = match &*name {
+            let mut name = match &*name {
                 "" => continue,
                 "ssl-mode" => "sslmode",
                 "ssl-root-cert" | "ssl-ca" => "sslrootcert",
@@ -56,15 +57,24 @@ impl Parameters {
                 "ssl-key" => "sslkey",
                 name => name,
             };
+            let lowercase = name.to_ascii_lowercase();
+            let is_password = lowercase.starts_with("pass") || lowercase == "pwd";
             if !is_driver_parameter(name) && !known().any(|known| known == name) {
+                let meant = similar(name);
+                let may_end_login = name.contains('@') || value.contains('@');
+                // After an unescaped `&` or without its `=`, a password ends up in a name.
+                if follows_password || value.is_empty() || name.contains([':', ' ', '=']) {
+                    name = "…";
+                }
                 let unknown = format!("it has the unknown parameter {name:?}");
-                if let Some(meant) = similar(name) {
+                if let Some(meant) = meant {
                     return Err(format!("{unknown}; did you mean {meant}?"));
                 }
-                if may_be_secret || name.contains('@') {
+                if may_be_secret || may_end_login {
                     return Err(unknown);
                 }
             }
+            follows_password |= is_password;
             if !(value.is_empty() && ["sslrootcert", "sslcert", "sslkey"].contains(&name)) {
                 parameters.push((name.to_owned(), value.into_owned()));
             }
