@@ -18,10 +18,10 @@ use std::time::Duration;
 
 use alkstore::{Error, Result};
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use super::Schema;
 use super::migrate::MIGRATING;
+use super::{NEWEST, Schema};
 use crate::error::{failed, was_blocked};
 
 /// The first try's lock timeout, which is also what the printed migrations use.
@@ -38,6 +38,9 @@ const HOLDERS: &str = "SELECT DISTINCT virtualtransaction, pid FROM pg_locks JOI
         AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = $1) AND relkind = 'r' AND relname::text = ANY ($2)
         AND granted AND mode NOT IN ('ShareUpdateExclusiveLock', 'SIReadLock') AND pid IS DISTINCT FROM pg_backend_pid()";
 
+const ALLOW_MORE_TIME: &str =
+    "allow more time with `operation_timeout` or `alkstore migrate --timeout`";
+
 /// A virtual transaction id and its backend's pid. A prepared transaction has no pid.
 type Holder = (String, Option<i32>);
 
@@ -50,15 +53,38 @@ pub(super) struct Deadline {
 
 impl Deadline {
     pub(super) fn after(limit: Duration) -> Self {
+        // End just before the caller's own timeout, whose error doesn't mention the migration.
+        let margin = (limit / 20).min(Duration::from_secs(1));
         Self {
-            end: Instant::now() + limit,
+            end: Instant::now() + limit.saturating_sub(margin),
             limit,
+        }
+    }
+
+    /// Runs a migration from `revision` until the deadline.
+    pub(super) async fn enforce<T>(
+        self,
+        revision: i64,
+        migrating: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let context = format!(
+            "{MIGRATING} from revision {revision} to {NEWEST} timed out: {ALLOW_MORE_TIME}"
+        );
+        match timeout_at(self.end, migrating).await {
+            // The server's statement timeout can fire before our timer.
+            Ok(Err(error)) if error.is_transient() && Instant::now() >= self.end => {
+                Err(Error::transient(context, error))
+            }
+            Ok(result) => result,
+            Err(elapsed) => Err(Error::transient(context, elapsed)),
         }
     }
 
     /// Returns SQL that keeps the server from working on after the caller has timed out.
     pub(super) fn statement_timeout(self) -> String {
         let left = self.end.saturating_duration_since(Instant::now());
+        // Round up, so that the server doesn't cancel before the deadline.
+        let left = left + Duration::from_millis(1);
         format!("SET LOCAL statement_timeout = {}", timeout_ms(left))
     }
 
@@ -176,8 +202,7 @@ fn gave_up(holders: &[Holder], blocked: Error) -> Error {
         format!(" (pid {pids})")
     };
     let context = format!(
-        "{MIGRATING} timed out waiting for other transactions{which}: end them, or allow more time \
-         with `operation_timeout` or `alkstore migrate --timeout`"
+        "{MIGRATING} timed out waiting for other transactions{which}: end them, or {ALLOW_MORE_TIME}"
     );
     Error::locked(context, blocked)
 }

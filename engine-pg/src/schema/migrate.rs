@@ -26,6 +26,11 @@ const KEY_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '500ms'";
 /// start. It is long enough for a slow client, and leaves the others half of their default timeout.
 const IDLE_TIMEOUT: &str = "SET LOCAL idle_in_transaction_session_timeout = '15s'";
 
+/// Lifts the role's `transaction_timeout`, which exists from Postgres 17. Only zero stops the running
+/// timer: a longer value wouldn't restart it.
+const NO_TRANSACTION_TIMEOUT: &str = "SELECT set_config('transaction_timeout', '0', true)
+    WHERE current_setting('transaction_timeout', true) IS NOT NULL";
+
 pub(super) const MIGRATING: &str = "migrating the schema";
 
 impl Schema {
@@ -35,7 +40,7 @@ impl Schema {
     ///
     /// To work through a connection pooler, all statements are unnamed and run in transactions,
     /// which keeps their messages on one server session. A transaction is only left open if the
-    /// future is dropped.
+    /// future is dropped or times out.
     pub(crate) async fn migrate(
         &self,
         connection: &mut PgConnection,
@@ -66,15 +71,20 @@ impl Schema {
             self.add_key(connection).await?;
         }
         let mut replacements = found.functions.replacements;
-        if found.revision == migrations::UPGRADES_IN_TWO_STEPS && !found.is_early {
-            begin(connection).await?;
-            let migrated = self.apply_next(connection, found.revision, deadline).await;
-            end(connection, migrated).await?;
-        }
         if !is_current {
-            begin(connection).await?;
-            let migrated = self.migrate_under_lock(connection, deadline).await;
-            replacements = end(connection, migrated).await?;
+            let migrating = async {
+                if found.revision == migrations::UPGRADES_IN_TWO_STEPS && !found.is_early {
+                    begin(connection).await?;
+                    let migrated = self.apply_next(connection, found.revision, deadline).await;
+                    end(connection, migrated).await?;
+                }
+                begin(connection).await?;
+                let migrated = self.migrate_under_lock(connection, deadline).await;
+                end(connection, migrated).await
+            };
+            replacements = deadline
+                .enforce(found.revision, Box::pin(migrating))
+                .await?;
         }
         if !replacements.is_empty() {
             tracing::warn!(
@@ -104,7 +114,7 @@ impl Schema {
         let fail = |error| failed(MIGRATING, error);
         // The lock's holder may be waiting for tables, so the role's lock timeout could be too short.
         let limits = format!(
-            "{}; SET LOCAL lock_timeout = 0; {IDLE_TIMEOUT}",
+            "{}; SET LOCAL lock_timeout = 0; {IDLE_TIMEOUT}; {NO_TRANSACTION_TIMEOUT}",
             deadline.statement_timeout()
         );
         let limited = connection.execute(AssertSqlSafe(limits)).await;
@@ -133,6 +143,7 @@ impl Schema {
         }
         let mut sql = String::from_iter(found.is_early.then(early_repairs));
         sql.extend(migrations::after(found.revision));
+        sql = migrations::keep_prebuilt_indexes(sql);
         if found.has_leftovers {
             sql = sql
                 .replace("CREATE FUNCTION {", "CREATE OR REPLACE FUNCTION {")

@@ -81,6 +81,40 @@ pub(super) fn after(revision: i64) -> impl Iterator<Item = String> {
         .map(with_definitions)
 }
 
+/// Makes migration 26 keep the indexes that an operator has built concurrently, as the upgrade guide
+/// describes. Its printed text can't do this, because it is released.
+pub(super) fn keep_prebuilt_indexes(mut sql: String) -> String {
+    for (index, table) in [
+        ("done_jobs_keys", "done_jobs"),
+        ("ended_members_dead", "ended_members"),
+    ] {
+        let start = sql.find(&format!("CREATE INDEX {index} ON"));
+        let Some((create, _)) = start.and_then(|start| sql[start..].split_once(';')) else {
+            continue;
+        };
+        // A failed concurrent build leaves an invalid index, which `IF NOT EXISTS` would keep.
+        let unless_built = format!(
+            "DO {{quote}}
+            DECLARE
+                is_valid boolean := (
+                    SELECT indisvalid FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid
+                    WHERE relname = '{index}' AND indrelid = format('%I.{table}', {{name}})::regclass
+                );
+            BEGIN
+                IF NOT is_valid THEN
+                    DROP INDEX {{schema}}.{index};
+                END IF;
+                IF is_valid IS NOT TRUE THEN
+                    {create};
+                END IF;
+            END
+            {{quote}}"
+        );
+        sql = sql.replace(create, &unless_built);
+    }
+    sql
+}
+
 impl Schema {
     pub(crate) fn install_sql(&self) -> String {
         self.text(&install())

@@ -3,6 +3,7 @@
 mod data;
 mod functions;
 mod grants;
+mod large_tables;
 mod leases;
 mod printed;
 mod suspensions;
