@@ -21,8 +21,9 @@ pub(super) fn drop_views(connection: &Connection) -> SqlResult<()> {
     for (kind, name) in rows.collect::<Result<Vec<(String, String)>, _>>()? {
         if kind == "table" {
             return Err(SqlError::new(format!(
-                "it has the table {name}, but not __alkstore_meta: restore a backup, or drop all \
-                 tables whose names begin with __alkstore_"
+                "it has the table {name}, but not __alkstore_meta: the table may hold jobs of the \
+                 other project named alkstore, on crates.io, so use another file; if this library \
+                 created it, restore a backup"
             )));
         }
         connection.execute_batch(&format!("DROP VIEW \"{}\"", name.replace('"', "\"\"")))?;

@@ -154,3 +154,19 @@ async fn no_write_to_a_replaced_file_is_acknowledged() {
     every_operation_fails(&over_pool).await;
     assert_eq!(count(&files.open().await).await.expect("read"), 0);
 }
+
+#[tokio::test]
+async fn tables_of_the_other_alkstore_project_are_left_alone() {
+    let files = Files::new();
+    let connection = rusqlite::Connection::open(files.database()).expect("a connection");
+    let create = "CREATE TABLE __alkstore_live AS SELECT 7 AS id";
+    connection.execute_batch(create).expect("a table");
+
+    let opened = SqliteOptions::new().open(&files.database()).await;
+    let error = format!("{:#}", opened.expect_err("the tables aren't ours"));
+    assert!(error.contains("crates.io"), "{error}");
+    assert!(error.contains("use another file"), "{error}");
+    assert!(!error.contains("drop"), "{error}");
+    let id = connection.query_row("SELECT id FROM __alkstore_live", [], |row| row.get(0));
+    assert_eq!(id, Ok(7));
+}
