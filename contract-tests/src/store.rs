@@ -38,6 +38,8 @@ alkstore_macros::cases! {
     a_transaction_open_at_close_commits_all_or_nothing,
     calls_that_wait_at_close_finish_or_fail,
     handles_keep_a_dropped_store_alive,
+    each_wake_receiver_outlives_its_store,
+    each_handle_outlives_its_store,
     all_processes_use_one_clock,
     error_messages_escape_control_characters,
 }

@@ -73,11 +73,12 @@ impl Database {
     }
 }
 
-/// A handle to the watcher thread. Dropping it stops the thread.
+/// A handle to the watcher thread. Once it is dropped, the thread stops with the last receiver.
 #[derive(Debug)]
 pub(crate) struct Watch {
     signals: SyncSender<()>,
     stopped: Arc<AtomicBool>,
+    store_dropped: Arc<AtomicBool>,
     /// Closed when the thread has closed its connection.
     exited: Option<oneshot::Receiver<()>>,
 }
@@ -85,13 +86,14 @@ pub(crate) struct Watch {
 impl Watch {
     /// Stops the thread. The returned channel closes once the thread has closed its connection.
     pub(crate) fn stop(mut self) -> Option<oneshot::Receiver<()>> {
+        self.stopped.store(true, Ordering::Release);
         self.exited.take()
     }
 }
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        self.stopped.store(true, Ordering::Release);
+        self.store_dropped.store(true, Ordering::Release);
         // If the channel is full the thread is awake anyway.
         self.signals.try_send(()).ok();
     }
@@ -136,6 +138,7 @@ struct Watcher {
     events: SyncSender<()>,
     signals: Receiver<()>,
     stopped: Arc<AtomicBool>,
+    store_dropped: Arc<AtomicBool>,
     poll_interval: Duration,
     debounce: Duration,
     /// Data version at the last call of [`Watcher::has_commits`].
@@ -170,6 +173,7 @@ impl Watcher {
             events,
             signals,
             stopped: Arc::default(),
+            store_dropped: Arc::default(),
             poll_interval,
             debounce: database.settings.wake_debounce.min(max_debounce),
             version: None,
@@ -182,6 +186,7 @@ impl Watcher {
         let watch = Watch {
             signals: self.events.clone(),
             stopped: Arc::clone(&self.stopped),
+            store_dropped: Arc::clone(&self.store_dropped),
             exited: Some(exited),
         };
         // Take a baseline before any receiver attaches. Reading also creates the WAL, which must
@@ -201,6 +206,10 @@ impl Watcher {
         // Start as if an event had just arrived, because a commit may already be flushing.
         let mut checks = 0;
         loop {
+            if self.store_dropped.load(Ordering::Acquire) {
+                // Nothing signals that the last receiver is gone, and we keep the file open.
+                self.poll_interval = self.poll_interval.min(MAX_SLEEP);
+            }
             let pause = recheck_pause(checks)
                 .unwrap_or(self.poll_interval)
                 .min(self.poll_interval);
@@ -231,6 +240,8 @@ impl Watcher {
 
     fn is_stopped(&self) -> bool {
         self.stopped.load(Ordering::Acquire)
+            || (self.store_dropped.load(Ordering::Acquire)
+                && !self.wake_versions.hub().is_attached())
     }
 
     fn sleep(&self, pause: Duration) {
@@ -311,7 +322,7 @@ impl Watcher {
 }
 
 /// Reads a number that changes when another connection has committed.
-fn data_version(connection: &Connection) -> SqlResult<i64> {
+pub(crate) fn data_version(connection: &Connection) -> SqlResult<i64> {
     let mut pragma = connection.prepare_cached("PRAGMA data_version")?;
     Ok(pragma.query_row([], |row| row.get(0))?)
 }

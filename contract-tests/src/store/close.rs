@@ -299,3 +299,57 @@ pub(super) async fn handles_keep_a_dropped_store_alive<H: Harness>(h: &H) {
     other.stream("stream").unwrap().publish(&3).await.unwrap();
     assert_eq!(number(&within(h, events.recv()).await.unwrap().unwrap()), 3);
 }
+
+/// A receiver that is all that remains of its store is still woken by other processes.
+// Guarantees: S1
+pub(super) async fn each_wake_receiver_outlives_its_store<H: Harness>(h: &H) {
+    let queue = |store: Store<H::Engine>| store.queue("queue", QueueOpts::default()).unwrap();
+    let stream = |store: Store<H::Engine>| store.stream("stream").unwrap();
+    let outbox = |store: Store<H::Engine>| store.outbox("outbox").unwrap();
+    let mut receivers = [
+        h.open().await.listen("channel").await.unwrap(),
+        queue(h.open().await).listen().await.unwrap(),
+        stream(h.open().await).listen().await.unwrap(),
+        outbox(h.open().await).listen().await.unwrap(),
+    ];
+    // Background work that stops with the store would have stopped by now.
+    tokio::time::sleep(h.quiet_period()).await;
+
+    let other = h.open().await;
+    let opts = EnqueueOpts::default;
+    other.notify("channel", &1).await.unwrap();
+    queue(other.clone()).enqueue(&1, opts()).await.unwrap();
+    stream(other.clone()).publish(&1).await.unwrap();
+    outbox(other.clone()).enqueue(&1, opts()).await.unwrap();
+    for receiver in &mut receivers {
+        assert!(within(h, receiver.recv()).await.is_some(), "{receiver:?}");
+    }
+}
+
+/// Each handle has a store of its own here, so that no other handle can keep that store alive.
+// Guarantees: S1
+pub(super) async fn each_handle_outlives_its_store<H: Harness>(h: &H) {
+    let queue = h.open().await.queue("queue", QueueOpts::default()).unwrap();
+    queue.enqueue(&1, EnqueueOpts::default()).await.unwrap();
+    let job = queue.claim_one("worker").await.unwrap().unwrap();
+    drop(queue);
+    assert!(job.heartbeat(60).await.unwrap());
+    assert!(job.ack().await.unwrap());
+
+    let outbox = h.open().await.outbox("outbox").unwrap();
+    let id = outbox.enqueue(&1, EnqueueOpts::default()).await.unwrap();
+    assert!(outbox.get_job(id).await.unwrap().is_some());
+
+    let lock = h.open().await.try_lock("lock", "owner", 60).await;
+    let lock = lock.unwrap().unwrap();
+    assert!(lock.renew(60).await.unwrap());
+    assert!(lock.release().await.unwrap());
+
+    let stream = h.open().await.stream("stream").unwrap();
+    let mut events = stream.subscribe("consumer").await.unwrap();
+    drop(stream);
+    let mut tx = h.open().await.begin_tx().await.unwrap();
+    tx.publish_tx("stream", &1).await.unwrap();
+    tx.commit().await.unwrap();
+    assert_eq!(number(&within(h, events.recv()).await.unwrap().unwrap()), 1);
+}

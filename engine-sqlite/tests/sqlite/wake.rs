@@ -6,7 +6,7 @@ use alkstore::{EnqueueOpts, QueueOpts, Store, WakeReceiver};
 use alkstore_sqlite::{Sqlite, SqliteOptions};
 use sqlx::Executor as _;
 
-use crate::support::{Files, PATIENCE};
+use crate::support::{Files, PATIENCE, soon};
 
 /// Time in which a test expects no wake.
 const QUIET: Duration = Duration::from_millis(60);
@@ -307,4 +307,21 @@ async fn commits_of_others_wake_beside_a_busy_writer() {
         assert!(woken(&mut wakes).await, "round {round}");
     }
     busy.abort();
+}
+
+#[tokio::test]
+async fn the_last_receiver_of_a_dropped_store_closes_the_database() {
+    let files = Files::new();
+    let wakes = files.open().await.listen("c").await.expect("a receiver");
+    let wal = std::path::PathBuf::from(format!("{}-wal", files.database()));
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    assert!(wal.exists());
+    drop(wakes);
+    // SQLite deletes the WAL when the last connection closes.
+    soon(async {
+        while wal.exists() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    })
+    .await;
 }
