@@ -6,6 +6,7 @@ use alkstore::Result;
 use alkstore::engine::current_runtime;
 
 use crate::error::Busy;
+use crate::fairness::Wait;
 use crate::writer_lock::Priority;
 
 /// The retry state and deadline of one operation.
@@ -15,6 +16,7 @@ pub(crate) struct Backoff {
     deadline: Option<Instant>,
     attempts: u32,
     blocked_since: Option<Instant>,
+    pub(crate) commits: Wait,
     pub(crate) priority: Priority,
 }
 
@@ -24,6 +26,7 @@ impl Backoff {
             deadline: Instant::now().checked_add(timeout),
             attempts: 0,
             blocked_since: None,
+            commits: Wait::New,
             priority: Priority::Normal,
         }
     }

@@ -12,7 +12,8 @@
 //! - A store starts its pause when it finds the lock free, so all pauses start when the same
 //!   transaction ends, however long that takes.
 //!
-//! Lease renewals never pause. See `docs/decisions/sqlite.md`.
+//! Lease renewals never pause, and a store that waited for the application uses the
+//! [`first_gap`]. See `docs/decisions/sqlite.md`.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -21,11 +22,15 @@ use alkstore::Result;
 use alkstore::engine::{current_runtime, locked};
 use tokio::time::sleep;
 
+use self::first_gap::{LONG_WAIT, is_marked};
+pub(crate) use self::first_gap::{Wait, mark_long_transaction};
 use crate::backoff::Backoff;
 use crate::database::Database;
 use crate::options::is_locked;
+use crate::watch::data_version;
 use crate::writer_lock::{Priority, WriterGuard};
 
+mod first_gap;
 #[cfg(test)]
 mod tests;
 
@@ -39,6 +44,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(110);
 const MAX_PAUSE: Duration = Duration::from_millis(130);
 /// Usage is averaged over at least this long, so that a short burst doesn't cause a pause.
 const MIN_SAMPLE: Duration = Duration::from_millis(400);
+/// Most waits are shorter than this, and don't need the queries that find the first gap.
+const BRIEF_WAIT: Duration = Duration::from_millis(20);
 
 /// Decides when a store pauses.
 #[derive(Debug)]
@@ -51,6 +58,13 @@ struct State {
     paused_at: Option<Instant>,
     /// The end of the last wait that was added to a sample. Concurrent waits only count once.
     blocked_until: Instant,
+    /// No write pauses before this time. Calls that are queued behind a blocked batch need the
+    /// first gap too.
+    postponed_until: Instant,
+    /// The clocks at the previous try for the lock.
+    previous: Reading,
+    /// When a long write of this store last ended.
+    long_write_at: Option<Instant>,
 }
 
 /// The store's use of the write lock since its last pause, or its last decision against one.
@@ -110,6 +124,9 @@ impl State {
             sample: reading.start_sample(),
             paused_at: None,
             blocked_until: reading.now,
+            postponed_until: reading.now,
+            previous: reading,
+            long_write_at: None,
         }
     }
 
@@ -128,7 +145,22 @@ impl State {
         used >= elapsed.max(MIN_SAMPLE) * 3 / 4
     }
 
+    fn use_first_gap(&mut self, now: Instant) {
+        // Stores that alternate long bulk writes would mistake each other for the application.
+        if self.long_write_at.is_none_or(|at| now > at + 3 * PERIOD) {
+            self.postponed_until = now + MAX_PAUSE;
+        }
+    }
+
     fn next_step(&mut self, reading: Reading, is_locked: impl FnOnce() -> bool) -> Step {
+        let last_write = reading.held.saturating_sub(self.previous.held);
+        if last_write > LONG_WAIT {
+            self.long_write_at = Some(self.previous.now + last_write);
+        }
+        self.previous = reading;
+        if reading.now < self.postponed_until {
+            return Step::Write;
+        }
         if let Some(started) = self.paused_at.filter(|at| reading.now < *at + MAX_PAUSE) {
             return Step::Pause { started };
         }
@@ -209,14 +241,27 @@ impl Database {
         }
     }
 
-    fn next_step(&self, guard: &WriterGuard, backoff: &Backoff) -> Step {
+    fn next_step(&self, guard: &WriterGuard, backoff: &mut Backoff) -> Step {
         let reading = Reading::now(guard.held_before);
         let mut state = locked(&self.fairness.0);
+        let mut was_locked = None;
         if let Some(since) = backoff.blocked_since() {
             state.add_wait(since, reading.now);
+            if reading.now > since + BRIEF_WAIT
+                && let Some(connection) = &guard.writer().connection
+            {
+                // Check the lock first, or a commit between the two checks would start a pause.
+                was_locked = Some(is_locked(connection));
+                if let Ok(version) = data_version(connection)
+                    && backoff.commits.observe(version, reading.now)
+                    && !is_marked(connection)
+                {
+                    state.use_first_gap(reading.now);
+                }
+            }
         }
         state.next_step(reading, || {
-            guard.writer().connection.as_ref().is_some_and(is_locked)
+            was_locked.unwrap_or_else(|| guard.writer().connection.as_ref().is_some_and(is_locked))
         })
     }
 

@@ -180,7 +180,7 @@ fn version(connection: &Connection) -> SqlResult<Option<i64>> {
     meta(connection, "schema_version")
 }
 
-fn meta(connection: &Connection, key: &str) -> SqlResult<Option<i64>> {
+pub(crate) fn meta(connection: &Connection, key: &str) -> SqlResult<Option<i64>> {
     let sql = "SELECT value FROM __alkstore_meta WHERE key = ?1";
     Ok(connection
         .query_row(sql, [key], |row| row.get(0))

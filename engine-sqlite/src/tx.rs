@@ -10,6 +10,7 @@ use sqlx::SqliteConnection;
 
 use crate::database::Database;
 use crate::error::Busy;
+use crate::fairness::mark_long_transaction;
 use crate::handover::Handovers;
 use crate::session::SessionGuard;
 use crate::writer_lock::WriterGuard;
@@ -99,6 +100,9 @@ impl Transaction for SqliteTx {
         const OPERATION: &str = "committing";
         let verified = self.handovers.verify(&mut self.session).await;
         verified.map_err(|failure| failure.into_error(OPERATION))?;
+        if self.started.elapsed() >= LONG_TRANSACTION && self.session.check_open().is_ok() {
+            mark_long_transaction(self.conn());
+        }
         self.guard.set_ending();
         let committed = self.session.commit().await;
         let location = &self.database.location;

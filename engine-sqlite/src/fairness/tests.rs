@@ -92,3 +92,28 @@ fn writes_that_have_waited_resume_first(
 ) {
     assert_eq!(pause_length(blocked, ms(remaining_ms)), expected);
 }
+
+#[test]
+fn only_the_first_commit_after_a_long_wait_is_a_first_gap() {
+    let (origin, mut wait) = (Instant::now(), Wait::New);
+    let mut observe = |version, at_ms| wait.observe(version, origin + ms(at_ms));
+    assert!(!observe(1, 0) && !observe(2, 200) && !observe(3, 400));
+    assert!(!observe(3, 2000));
+    assert!(observe(4, 3000));
+    assert!(!observe(5, 6000));
+}
+
+#[test]
+fn the_first_gap_postpones_the_pause_unless_the_store_has_long_writes() {
+    for held_ms in [0, 500] {
+        let mut store = Store::new();
+        store.wait(held_ms, 3000);
+        assert_eq!(store.step(2999, held_ms, true), Step::Retry);
+        store.state.use_first_gap(store.origin + ms(3000));
+        assert_eq!(
+            store.step(3000, held_ms, false) == Step::Write,
+            held_ms == 0
+        );
+        assert!(matches!(store.step(3130, held_ms, false), Step::Pause { .. }) == (held_ms == 0));
+    }
+}
