@@ -17,4 +17,5 @@ mod links;
 mod orders;
 mod programs;
 mod recipes;
+mod scaling;
 mod telemetry;
