@@ -185,7 +185,7 @@ async fn a_job_that_fails_again_is_not_repaired_twice(
     let target = Target::sqlite();
     let store = import_failed(&target, state, 201, 0).await?;
     let mut bulk = bulk(&store, repair, false);
-    bulk.opts.max_pages = 1;
+    bulk.opts.max_pages = 2;
     let first = bulk.run().await?;
     assert_eq!(first.totals.changed, 200);
     let job = orders(&store).claim_one("w").await?.expect("a job");

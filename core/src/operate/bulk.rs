@@ -61,7 +61,7 @@ impl Action {
 
     /// Jobs per page, and so per transaction. On SQLite, other writers wait for at most one page.
     fn page_size(self) -> usize {
-        if self == Self::Cancel { 500 } else { 200 }
+        if self == Self::Cancel { 500 } else { 100 }
     }
 }
 

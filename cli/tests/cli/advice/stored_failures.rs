@@ -30,7 +30,7 @@ fn shop(service: &Service) -> Result<(Jobs, Worker)> {
                 return run.step("charge", charge).await;
             }
             let retry = StepRetry::attempts(3).backoff(Duration::ZERO);
-            Ok(run.try_step("charge", retry, charge).await??)
+            run.try_step("charge", retry, charge).await?
         });
     Ok((orders, worker))
 }

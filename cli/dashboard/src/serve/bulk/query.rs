@@ -17,8 +17,7 @@ use crate::serve::page::link;
 
 /// About 1,000 jobs per request, as for the other scans that a page makes. A cancel needs no
 /// query per job, and examines 5,000.
-const MAX_PAGES: u64 = 5;
-const MAX_CANCEL_PAGES: u64 = 10;
+const MAX_PAGES: u64 = 10;
 /// A request starts no further page after this time, to stay within the timeouts of proxies.
 const MAX_TIME: Duration = Duration::from_secs(3);
 
@@ -131,11 +130,7 @@ impl BulkQuery {
         }
         Ok(BulkOpts {
             limit: self.limit.unwrap_or(u64::MAX),
-            max_pages: if is_cancel {
-                MAX_CANCEL_PAGES
-            } else {
-                MAX_PAGES
-            },
+            max_pages: MAX_PAGES,
             state,
             retry_for: self.retry_for.map(Duration::from_secs),
             resume: self.after,
