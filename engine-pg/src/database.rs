@@ -33,8 +33,13 @@ pub(crate) struct Settings {
     pub(crate) operation_timeout: Duration,
     pub(crate) sessions: Sessions,
     /// Whether a transaction may change its session, if it undoes that afterwards. Besides
-    /// [`Sessions::Own`], this holds for a pooler that resets sessions between clients.
+    /// [`Sessions::Own`], this holds for a pooler that resets sessions between clients, and doesn't
+    /// depend on the statement cache.
     pub(crate) keeps_sessions: bool,
+    /// Whether a session keeps its lease mark between transactions. Behind a pooler it must not,
+    /// because the next client could inherit the mark and be taken for a frozen process.
+    pub(crate) keeps_marks: bool,
+    pub(crate) pooler_guards: bool,
     /// SQL to append to `BEGIN`, on sessions that don't log in with the settings for transactions.
     pub(crate) local_settings: String,
     /// How long the store's own transactions may wait for this process, in case it has frozen.
@@ -55,6 +60,13 @@ pub(crate) struct Settings {
     /// Follows the server's time unless a test has replaced it.
     pub(crate) clock: Clock,
     pub(crate) thresholds: Thresholds,
+}
+
+impl Settings {
+    /// Returns whether a `Tx` runs in the savepoint that guards it behind a transaction pooler.
+    pub(crate) fn has_trap(&self) -> bool {
+        !self.keeps_sessions && self.pooler_guards
+    }
 }
 
 impl Inner {

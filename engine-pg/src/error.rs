@@ -212,6 +212,11 @@ pub(crate) fn lacks_privilege(error: &Error) -> bool {
     server_error_in(error).is_some_and(|server| server.code() == INSUFFICIENT_PRIVILEGE)
 }
 
+/// Returns whether the server rejected a statement for good, and not for lack of a grant.
+pub(crate) fn is_rejected(error: &Error) -> bool {
+    !error.is_transient() && server_error_in(error).is_some() && !lacks_privilege(error)
+}
+
 /// Returns whether a failed auto-commit statement may have taken effect. Only an ordinary error
 /// from the server proves a rollback: a fatal one can arrive after the commit.
 pub(crate) fn may_have_committed(error: &Error) -> bool {

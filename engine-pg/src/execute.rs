@@ -26,7 +26,7 @@ use tracing::Instrument as _;
 
 use crate::database::Inner;
 use crate::error::{self, failed};
-use crate::pool::{Checkout, Process, Purpose, Route};
+use crate::pool::{Checkout, Process, Purpose, Route, read_only};
 use crate::statement::{Arguments, Scope, Statement};
 use crate::{tag, tx};
 
@@ -276,6 +276,9 @@ impl Inner {
             // Not calling `finish` closes the connection, which may be in a failed transaction.
             // `fetch_and_commit` has already called it if it rolled back.
             Err(_) if self.settings.begin_statement.is_some() => {}
+            Err(error) if error::is_read_only(error) => {
+                Box::pin(read_only::evict(checkout.connection())).await
+            }
             Err(error) if error::is_session_error(error) && !error::is_stale(error) => {}
             Err(_) => checkout.finish(),
         }

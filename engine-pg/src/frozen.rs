@@ -17,7 +17,7 @@
 pub(crate) mod lease;
 mod search;
 
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, Once, Weak};
 use std::time::Duration;
 
 use alkstore::Result;
@@ -50,6 +50,8 @@ pub(crate) struct Watchdog {
     schema: String,
     /// When one of this store's statements last hit its lock timeout.
     blocked_at: Mutex<Option<Instant>>,
+    /// Limits the warning about missing grants to one per store.
+    grants_warning: Once,
     task: Mutex<Option<Task>>,
 }
 
@@ -65,6 +67,7 @@ impl Watchdog {
             leases: Leases::new(schema),
             schema: schema.quoted(),
             blocked_at: Mutex::default(),
+            grants_warning: Once::new(),
             task: Mutex::default(),
         }
     }

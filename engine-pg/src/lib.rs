@@ -59,7 +59,7 @@
 //! fencing tokens past any that the old database issued.
 //!
 //! Connections that reach a read-only server during a failover are replaced. A store that you open
-//! on a standby keeps its connections, unless a write or a statement in a `Tx` fails.
+//! on a standby keeps its connections, unless a write, a savepoint or a statement in a `Tx` fails.
 //!
 //! Behind a pooler such as PgBouncer, the engine keeps no state in server sessions unless you
 //! declare a [session pooler](PostgresOptions::session_pooler). `LISTEN` doesn't work through a
@@ -117,10 +117,12 @@
 //! | `notify_queue_percent` | how full the server's `NOTIFY` queue is |
 //! | `listening` | 1 while this process's listener is connected |
 //! | `connections_in_use`, `max_connections` | this process's pool usage and limit |
+//! | `unreadable_system_views` | how many of `pg_stat_activity` and `pg_locks` the role can't read, if any |
+//! | `citus_unprotected_tables` | tables whose writes lack two-phase commit on Citus, if any |
 //!
 //! `oldest_snapshot_s` includes other roles' sessions only if your role has `pg_read_all_stats`.
 //! `oldest_snapshot_xids` covers the sessions of all roles, as well as prepared transactions,
-//! replicas and replication slots.
+//! replicas and replication slots. Both are missing if the role can't read `pg_stat_activity`.
 //!
 //! [`Store::join_tx`]: alkstore::Store::join_tx
 

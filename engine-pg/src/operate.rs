@@ -3,9 +3,9 @@
 mod activity;
 mod bloat;
 mod deaths;
+mod facts;
 
 use std::collections::BTreeMap;
-use std::time::SystemTime;
 
 use alkstore::engine::{
     ActivityRow, AttemptCounts, BloatedIndex, ConsumerFailure, ConsumerInfo, DeathNotices,
@@ -17,11 +17,9 @@ use sqlx::postgres::PgRow;
 
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_all};
-use crate::old_snapshot::{AGE, HOLDERS};
 use crate::queue::Page;
 use crate::scheduler::row;
-use crate::schema::NEWEST;
-use crate::sql::{get, literal};
+use crate::sql::get;
 use crate::statement::{Arguments, Scope, Statement, reborrow};
 
 #[derive(Debug)]
@@ -29,7 +27,7 @@ pub(crate) struct Statements {
     activity: activity::Statements,
     deaths: deaths::Statements,
     ping: Statement,
-    facts: Statement,
+    facts: facts::Statements,
     large_indexes: Statement,
     /// Returns a row if a claimed job must not start, because its queue is paused or has a limit or
     /// rate that the claim wasn't checked against.
@@ -67,7 +65,7 @@ impl Statements {
             deaths: deaths::Statements::new(schema),
             // Must use the pool: a worker pings to wait for a free connection before a limited claim.
             ping: Statement::reading("checking the database", "SELECT 1".to_owned()).with_any_planner(),
-            facts: facts(schema, name),
+            facts: facts::Statements::new(schema, name),
             large_indexes: bloat::large_indexes(name),
             is_stopped: Statement::reading(
                 "reading a queue's settings",
@@ -135,37 +133,6 @@ fn streams(schema: &str) -> String {
     )
 }
 
-/// Reads statistics about the server and the tables in schema `name`.
-fn facts(schema: &str, name: &str) -> Statement {
-    let name = literal(name);
-    let text = format!(
-        "SELECT
-             greatest(floor(extract(epoch FROM now() - min(since))), 0)::bigint AS oldest_snapshot_s,
-             {AGE} AS oldest_snapshot_xids,
-             coalesce((SELECT sum(n_dead_tup) FROM pg_stat_all_tables
-                 WHERE schemaname = {name}), 0)::bigint AS dead_tuples,
-             coalesce((SELECT sum(pg_total_relation_size(relid)) FROM pg_stat_all_tables
-                 WHERE schemaname = {name}), 0)::bigint AS schema_bytes,
-             round(100 * pg_notification_queue_usage())::bigint AS notify_queue_percent,
-             floor(extract(epoch FROM clock_timestamp()))::bigint AS time,
-             (SELECT coalesce(max(version), {NEWEST}) FROM {schema}.schema_version) AS schema_version,
-             (SELECT coalesce(max(revision), {NEWEST}) FROM {schema}.schema_version) AS schema_revision
-         FROM {HOLDERS} WHERE pid IS DISTINCT FROM pg_backend_pid()"
-    );
-    Statement::reading("reading database statistics", text)
-}
-
-/// The columns of [`facts`].
-const FACTS: [&str; 7] = [
-    "oldest_snapshot_s",
-    "oldest_snapshot_xids",
-    "dead_tuples",
-    "schema_bytes",
-    "notify_queue_percent",
-    "schema_version",
-    "schema_revision",
-];
-
 impl Operate for Postgres {
     async fn ping(&self) -> Result<()> {
         let inner = self.inner();
@@ -175,22 +142,7 @@ impl Operate for Postgres {
     }
 
     async fn facts(&self) -> Result<BTreeMap<&'static str, i64>> {
-        let inner = self.inner();
-        let facts = &inner.statements.operate.facts;
-        let rows = inner.run(Scope::AutoCommit, facts, Arguments::default);
-        let rows = rows.await?;
-        let mut facts = inner.pool.facts();
-        facts.insert("listening", i64::from(inner.listener.is_connected()));
-        let host = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-        let host = i64::try_from(host.unwrap_or_default().as_secs()).unwrap_or(i64::MAX);
-        for row in &rows {
-            let ahead = get::<i64>(row, "time")?.saturating_sub(host);
-            facts.insert("clock_ahead_s", ahead);
-            for name in FACTS {
-                facts.insert(name, get(row, name)?);
-            }
-        }
-        Ok(facts)
+        self.read_facts().await
     }
 
     async fn list_bloated_indexes(&self) -> Result<Vec<BloatedIndex>> {

@@ -65,6 +65,7 @@ pub struct PostgresOptions {
     listen: bool,
     statement_cache: bool,
     session_pooler: Option<bool>,
+    pooler_guards: bool,
     refresh: Option<Refresh>,
     clock: Clock,
     migrate: Migrate,
@@ -85,6 +86,7 @@ impl Default for PostgresOptions {
             listen: true,
             statement_cache: true,
             session_pooler: None,
+            pooler_guards: true,
             refresh: None,
             clock: Clock::new(),
             migrate: Migrate::default(),
@@ -278,7 +280,7 @@ impl PostgresOptions {
         self
     }
 
-    /// Sets whether the engine may use prepared statements and other session state.
+    /// Sets whether the engine may keep prepared statements and other session state between transactions.
     ///
     /// By default it does, as far as any [pooler](PostgresOptions::session_pooler) allows. With
     /// `false`, each operation takes more round trips.
@@ -301,6 +303,21 @@ impl PostgresOptions {
     #[doc(alias = "pool_mode", alias = "pgbouncer")]
     pub fn session_pooler(mut self, is_session_mode: bool) -> Self {
         self.session_pooler = Some(is_session_mode);
+        self
+    }
+
+    /// Sets whether a [`Tx`](alkstore::Tx) is guarded behind a transaction pooler. The default is `true`.
+    ///
+    /// The guards keep a `Tx` from setting its isolation level or calling `pg_export_snapshot()`.
+    /// With `false`, both work, but you lose two protections:
+    ///
+    /// - If a nested sqlx `begin` fails or is cancelled and you carry on, **later writes can commit on
+    ///   their own**, although the `Tx` fails. Use [`Tx::savepoint`](alkstore::Tx::savepoint) instead.
+    /// - Other processes no longer end a frozen handler's transaction, so it keeps its locks.
+    ///
+    /// This has no effect on direct connections or behind a [session pooler](Self::session_pooler).
+    pub fn pooler_guards(mut self, is_guarded: bool) -> Self {
+        self.pooler_guards = is_guarded;
         self
     }
 

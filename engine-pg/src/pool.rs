@@ -28,6 +28,7 @@ mod planner;
 pub(crate) mod read_only;
 mod route;
 mod session;
+pub(crate) mod tcp;
 mod types;
 
 use std::collections::BTreeMap;

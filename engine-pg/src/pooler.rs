@@ -23,7 +23,7 @@ use sqlx::{Connection as _, Executor as _, PgConnection, Row as _};
 use tokio::time::timeout;
 
 use crate::connect_options::ConnectTarget;
-use crate::pool::{Connector, disconnect};
+use crate::pool::{Connector, disconnect, tcp};
 
 /// Limits each wait for the second connection, which a full pooler may never serve.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -112,21 +112,14 @@ impl Mapping {
         }
     }
 
-    pub(crate) fn can_listen(self) -> bool {
+    /// Returns whether we may `LISTEN`, and change a session for the length of a transaction.
+    pub(crate) fn keeps_sessions(self) -> bool {
         matches!(self, Self::Own | Self::ProbablyOwn)
     }
 }
 
-/// Returns whether the server received sqlx's startup message directly. A pooler applies these
-/// settings with `SET`, which changes their `source`.
-///
-/// PgBouncer can be configured to send the first two itself, so one of the others is needed too.
-/// Our own connections always have a name, and sqlx sends `extra_float_digits` by default.
-async fn is_direct(connection: &mut PgConnection) -> sqlx::Result<bool> {
-    let text = "SELECT count(*) FILTER (WHERE name IN ('DateStyle', 'client_encoding')) = 2
-            AND count(*) FILTER (WHERE name IN ('application_name', 'extra_float_digits')) > 0
-        FROM pg_settings WHERE source = 'client'";
-    sqlx::raw_sql(text).fetch_one(connection).await?.try_get(0)
+pub(crate) async fn is_direct(connection: &mut PgConnection) -> sqlx::Result<bool> {
+    connection.fetch_one(tcp::IS_DIRECT).await?.try_get(0)
 }
 
 /// Returns whether the pooler manages prepared statements, which shows in it renaming them. The

@@ -2,6 +2,7 @@
 
 pub(crate) mod backfill;
 mod batches;
+pub(crate) mod citus;
 mod functions;
 mod inspect;
 mod locking;

@@ -59,7 +59,7 @@ pub(crate) async fn ended(connection: &mut PgConnection) -> Option<sqlx::Error> 
 pub(crate) async fn restart(connection: &mut PgConnection, settings: &Settings) -> Result<()> {
     // Behind a pooler, the isolation level can't be set anyway. Restarting would also remove the
     // transaction's guards.
-    if !settings.keeps_sessions {
+    if settings.has_trap() {
         return Ok(());
     }
     let set = &settings.local_settings;
@@ -230,7 +230,7 @@ impl Transaction for PostgresTx {
         let open = self.open.as_mut().expect("the transaction is open");
         if self.is_miscounted {
             open.checkout.lost = true;
-            if !self.inner.settings.keeps_sessions {
+            if self.inner.settings.has_trap() {
                 nesting::fail_fast(open.checkout.connection());
             }
         }
@@ -260,6 +260,11 @@ impl Transaction for PostgresTx {
     async fn savepoint(&mut self, action: SavepointAction) -> Result<()> {
         self.check_open()?;
         let limit = self.inner.settings.operation_timeout;
+        if let (SavepointAction::RollBack | SavepointAction::QueueRollBack, Some(open)) =
+            (&action, &mut self.open)
+        {
+            open.begun.has_failed_savepoint = true;
+        }
         let connection = self.conn();
         let applied = match action {
             SavepointAction::Create => timeout(limit, nesting::create_savepoint(connection)).await,
@@ -357,7 +362,6 @@ impl Transaction for PostgresTx {
                     failed(COMMITTING, error)
                 });
             }
-            open.checkout.finish();
             // With a listener, local receivers are woken by the server's notification instead.
             if !inner.listener.is_enabled() {
                 wakes.iter().for_each(|topic| inner.hub().wake(topic));
@@ -429,7 +433,7 @@ impl Open {
         checkout.lost |= is_cancelled;
         let rolled_back = rolled_back.map_err(|_| error::timed_out(ROLLING_BACK, limit))?;
         match &rolled_back {
-            Ok(true) => checkout.finish_read_only(),
+            Ok(true) => checkout.finish_read_only().await,
             Ok(false) => checkout.finish(),
             Err(error) => checkout.note_error(error),
         }

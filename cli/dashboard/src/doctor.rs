@@ -151,7 +151,17 @@ fn bloat_hint(index: BloatedIndex) -> Finding {
 }
 
 /// Thresholds for `Stats::facts`, as `(name, lowest value to report, advice)`.
-const THRESHOLDS: [(&str, i64, &str); 7] = [
+const THRESHOLDS: [(&str, i64, &str); 9] = [
+    (
+        "citus_unprotected_tables",
+        1,
+        "a crash can commit half of a transaction: migrate the store as the schema's owner",
+    ),
+    (
+        "unreadable_system_views",
+        1,
+        "frozen processes keep their locks: grant this role SELECT on pg_stat_activity and pg_locks",
+    ),
     (
         "oldest_snapshot_s",
         600,

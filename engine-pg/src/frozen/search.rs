@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::lease;
 use crate::database::Inner;
+use crate::error::lacks_privilege;
 use crate::mark::Mark;
 use crate::sql::{get, literal};
 use crate::tag;
@@ -68,6 +69,14 @@ pub(super) async fn search_forever(store: &Weak<Inner>) {
             continue;
         }
         pause = search(&inner, &mut sightings).await.unwrap_or_else(|error| {
+            if lacks_privilege(&error) {
+                inner.features.watchdog.grants_warning.call_once(|| {
+                    tracing::warn!(
+                        error = %format_args!("{error:#}"),
+                        "cannot look for frozen processes: grant this role SELECT on pg_stat_activity and pg_locks"
+                    );
+                });
+            }
             // The store's other calls report an outage.
             tracing::debug!(error = %format_args!("{error:#}"), "the search for frozen sessions failed");
             sightings.clear();
@@ -194,15 +203,32 @@ async fn is_blocking(inner: &Inner, id: &TransactionId) -> Result<bool> {
     let was_blocked =
         locked(&inner.features.watchdog.blocked_at).is_some_and(|at| at.elapsed() < INTERVAL);
     let text = format!(
-        "SELECT FROM pg_locks WHERE CASE
+        "{AS_LOGIN_ROLE}; SELECT EXISTS (SELECT FROM pg_locks WHERE CASE
             WHEN NOT granted THEN {pid} = ANY (pg_blocking_pids(pid))
             ELSE {was_blocked} AND pid = {pid} AND mode IN ('RowShareLock', 'RowExclusiveLock')
                 AND relation IN (SELECT oid FROM pg_class WHERE relnamespace = {}::regnamespace) END
-        LIMIT 1",
+        ) AS is_blocking, to_regclass('pg_catalog.citus_lock_waits') IS NOT NULL AS has_citus",
         literal(&inner.features.watchdog.schema)
     );
     let waiting = inner.query_reserved("looking for blocked sessions", text);
-    Ok(!waiting.await?.is_empty())
+    let Some(row) = waiting.await?.pop() else {
+        return Ok(false);
+    };
+    let [blocks_locally, has_citus]: [bool; 2] =
+        [get(&row, "is_blocking")?, get(&row, "has_citus")?];
+    Ok(blocks_locally || has_citus && is_blocking_on_shard(inner, pid).await)
+}
+
+/// Asks the nodes of a Citus cluster. One that is down must neither fail the search nor keep
+/// heartbeats from the reserved connection for long.
+async fn is_blocking_on_shard(inner: &Inner, pid: i32) -> bool {
+    // A global pid is the local one plus an offset for its server.
+    let text = format!(
+        "SET LOCAL statement_timeout = '1s'; SET LOCAL jit = off; SELECT FROM pg_catalog.citus_lock_waits
+        WHERE blocking_gpid = pg_catalog.citus_backend_gpid() - pg_backend_pid() + {pid}"
+    );
+    let waiting = inner.query_reserved("looking for blocked sessions", text);
+    waiting.await.is_ok_and(|rows| !rows.is_empty())
 }
 
 /// Ends the session, unless it has moved on to another transaction.

@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::LISTENING;
 use crate::error::{self, failed};
+use crate::pool::tcp;
 use crate::sql::identifier;
 
 /// Maximum number of channels per statement, so that it finishes within the timeout. `LISTEN` gets
@@ -117,8 +118,11 @@ impl Session {
             driver.eager_reconnect(false);
             Ok((driver, pool))
         };
-        let (driver, pool) = limit.apply(connecting).await?;
+        let (mut driver, pool) = limit.apply(connecting).await?;
         limit.set_from_connect(began.elapsed());
+        limit
+            .apply(driver.execute(AssertSqlSafe(tcp::limit_listener())))
+            .await?;
         let now = Instant::now();
         Ok(Self {
             driver,

@@ -19,8 +19,9 @@ use crate::error::{self, failed};
 use crate::features::{Features, Statements};
 use crate::listener::{Config, Listener};
 use crate::notify::internal_channel;
-use crate::pool::{Connector, LOCK_TIMEOUT, PLANNER, Pool, Process, Source, disconnect};
-use crate::pooler::{Mapping, Sessions};
+use crate::pool::{Connector, LOCK_TIMEOUT, PLANNER, Pool, Process, Source, disconnect, tcp};
+use crate::pooler::{self, Mapping, Sessions};
+use crate::schema::citus;
 use crate::schema_name::Schema;
 use crate::sql::BEGIN;
 use crate::tls_provider;
@@ -39,14 +40,6 @@ const LISTENER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the server lets the store's own transactions idle. They only do so if the process has
 /// frozen or its runtime is blocked.
 const IDLE_LIMIT: Duration = Duration::from_secs(10);
-
-/// These make the server close a session 25 seconds after its host has vanished. The application's
-/// own transactions have no lease, so nothing else would end them.
-const KEEPALIVES: [(&str, &str); 3] = [
-    ("tcp_keepalives_idle", "10"),
-    ("tcp_keepalives_interval", "5"),
-    ("tcp_keepalives_count", "3"),
-];
 
 /// What the first connection found out about the database.
 struct Prepared {
@@ -198,9 +191,17 @@ impl PostgresOptions {
         target: &ConnectTarget,
     ) -> Result<Prepared> {
         let fail = |error| failed(OPENING, error);
-        let should_backfill = schema
+        let should_backfill = match schema
             .migrate(connection, self.migrate, self.operation_timeout)
-            .await?;
+            .await
+        {
+            Ok(should_backfill) => should_backfill,
+            Err(error) => return Err(citus::explain(connection, error).await),
+        };
+        schema
+            .set_up_citus(connection, self.migrate)
+            .await
+            .map_err(fail)?;
         let mapping = match self.session_pooler {
             Some(is_session_mode) => Mapping::declared(is_session_mode),
             None => Mapping::detect(connection, target).await.map_err(fail)?,
@@ -223,12 +224,18 @@ impl PostgresOptions {
             .settings(connection, schema, sessions, over_pool, tx_lock_timeout_ms)
             .await;
         let mut settings = settings.map_err(fail)?;
-        settings.keeps_sessions |= self.statement_cache && mapping == Mapping::ProbablyOwn;
+        settings.keeps_sessions = mapping.keeps_sessions();
+        let is_dedicated = sessions == Sessions::Own && !over_pool;
+        let mut keepalives = Vec::new();
+        if is_dedicated && pooler::is_direct(connection).await.map_err(fail)? {
+            settings.keeps_marks = true;
+            keepalives = tcp::keepalives(connection).await.map_err(fail)?;
+        }
         Ok(Prepared {
             settings,
             tx_lock_timeout_ms,
-            keepalives: keepalives(connection).await.map_err(fail)?,
-            can_listen: mapping.can_listen(),
+            keepalives,
+            can_listen: mapping.keeps_sessions(),
             is_writable: read_only == "off",
             should_backfill,
         })
@@ -269,6 +276,8 @@ impl PostgresOptions {
             operation_timeout: self.operation_timeout,
             sessions,
             keeps_sessions: is_own,
+            keeps_marks: false,
+            pooler_guards: self.pooler_guards,
             local_settings,
             idle_limit,
             limit_idle_time: limit_idle_time(idle_limit),
@@ -302,7 +311,7 @@ impl PostgresOptions {
         let detecting = Mapping::detect(&mut session.connection, &target);
         let mapping = timeout(self.acquire_timeout, detecting).await;
         disconnect(session.connection).await;
-        let can_listen = matches!(mapping, Ok(Ok(mapping)) if mapping.can_listen());
+        let can_listen = matches!(mapping, Ok(Ok(mapping)) if mapping.keeps_sessions());
         Ok(can_listen.then_some(target))
     }
 
@@ -409,22 +418,6 @@ async fn tx_lock_timeout_ms(
     } else {
         timeout
     })
-}
-
-/// Returns the [`KEEPALIVES`], unless the operator has configured any of them. Behind a session
-/// pooler they would only watch the pooler's connection, so there are none either.
-async fn keepalives(connection: &mut PgConnection) -> sqlx::Result<Vec<(&'static str, String)>> {
-    let text =
-        "SELECT bool_and(source = CASE name WHEN 'DateStyle' THEN 'client' ELSE 'default' END)
-        FROM pg_settings WHERE name = 'DateStyle' OR starts_with(name, 'tcp_keepalives_')";
-    let are_useful: bool = sqlx::raw_sql(text)
-        .fetch_one(connection)
-        .await?
-        .try_get(0)?;
-    let settings = KEEPALIVES.into_iter().filter(|_| are_useful);
-    Ok(settings
-        .map(|(name, value)| (name, value.to_owned()))
-        .collect())
 }
 
 async fn setting(connection: &mut PgConnection, name: &str) -> sqlx::Result<String> {

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::mode::FOR_STATEMENTS;
 use super::session::{self, Connector, Session, State};
 
-use super::{Checkout, Pool, Purpose, Source, cancel, disconnect, locked};
+use super::{Checkout, Pool, Purpose, Source, cancel, disconnect, locked, read_only};
 use crate::error::{self, failed};
 
 /// Timeout for a connection's health check.
@@ -122,6 +122,7 @@ impl Pool {
         purpose: Purpose,
     ) -> Option<Session> {
         if self.is_unexpectedly_read_only(&old) {
+            read_only::evict(&mut old.connection).await;
             disconnect(old.connection).await;
             return None;
         }
@@ -179,7 +180,11 @@ impl Pool {
             }
             let state = session::state(&mut session.connection).await;
             session.checked = std::time::Instant::now();
-            state.is_ok_and(|state| !state.is_read_only)
+            let Ok(state) = state else { return false };
+            if state.is_read_only {
+                read_only::evict(&mut session.connection).await;
+            }
+            !state.is_read_only
         };
         let usable = timeout(CHECK_TIMEOUT, checking).await.unwrap_or(false);
         if !usable {
@@ -208,6 +213,12 @@ impl Pool {
             match state {
                 Ok(state) => return Ok(Checkout::shared(self, connection, state.as_ref())),
                 Err(error) => {
+                    // Even if we are cancelled, it must not return to the pool in a transaction.
+                    connection.close_on_drop();
+                    let may_be_read_only = locked(&self.idle).found_read_only_lately();
+                    if may_be_read_only {
+                        read_only::evict(&mut connection).await;
+                    }
                     cancel::close(connection).await;
                     if replaced == MAX_REPLACED {
                         return Err(error);

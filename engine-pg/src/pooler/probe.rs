@@ -48,7 +48,8 @@ pub(super) async fn run(
     };
     let before = last_query(observer, pid).await;
     disconnect(watched).await;
-    match before?.as_deref() {
+    // The role may not be allowed to read `pg_stat_activity`.
+    match before.unwrap_or_default().as_deref() {
         Some(IDENTIFY) => await_reset(observer, pid).await,
         Some(_) => Ok(Mapping::Shared),
         None => Ok(Mapping::Unknown),

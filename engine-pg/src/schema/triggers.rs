@@ -50,19 +50,20 @@ impl TriggerRepair {
 
     /// Each table gets its own transaction, so we can't deadlock with the application.
     async fn apply(&self, connection: &mut PgConnection) -> Result<()> {
-        // The first lock delays no writer, and waits long enough for autovacuum to back off. Writers
-        // do queue behind `ALTER TABLE`, so its timeout is short.
-        let text = format!(
-            "SET LOCAL lock_timeout = '3s'; LOCK TABLE {} IN SHARE UPDATE EXCLUSIVE MODE;
-             SET LOCAL lock_timeout = '500ms'; {}",
-            self.table,
-            self.sql()
-        );
+        let text = format!("{}; {}", lock_for_change(&self.table), self.sql());
         begin(connection).await?;
         let altered = connection.execute(AssertSqlSafe(text)).await;
         let fail = |error| failed("enabling the schema's triggers", error);
         end(connection, altered.map(drop).map_err(fail)).await
     }
+}
+
+/// Returns SQL to run before changing a table's triggers. Its lock delays no writer, and waits long enough
+/// for autovacuum to back off. Writers do queue behind the change itself, so that gets a short timeout.
+pub(super) fn lock_for_change(table: &str) -> String {
+    format!(
+        "SET LOCAL lock_timeout = '3s'; LOCK TABLE {table} IN SHARE UPDATE EXCLUSIVE MODE; SET LOCAL lock_timeout = '500ms'"
+    )
 }
 
 impl Schema {

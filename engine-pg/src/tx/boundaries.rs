@@ -6,13 +6,15 @@
 //! | Session | Lease mark and read-only default | sqlx's depth |
 //! |---|---|---|
 //! | the engine's | the mark stays until another is needed; the default is reset with everything else | raised once |
+//! | the engine's, behind a session pooler or without a statement cache | both are undone after the transaction | raised once |
 //! | the application's | both are undone after the transaction | raised and lowered each time |
 //! | either, behind a transaction pooler | the mark ends with the transaction; a [`nesting`] trap replaces the default | as above |
+//! | the same, without `pooler_guards` | neither, if the application's code runs | as above |
 
 use std::sync::Arc;
 
 use alkstore::engine::TxOwner;
-use sqlx::{AssertSqlSafe, Executor as _};
+use sqlx::{AssertSqlSafe, Executor as _, Row as _};
 
 use super::nesting::{self, Guard};
 use crate::database::Inner;
@@ -36,7 +38,9 @@ const CHAIN: &str = "; COMMIT AND CHAIN";
 pub(super) struct Begun {
     /// sqlx's nesting depth outside any savepoint.
     pub(super) depth: usize,
-    /// Statements that give the application its session back unchanged.
+    /// Whether a savepoint was rolled back, which can hide that the session is [`read_only`].
+    pub(super) has_failed_savepoint: bool,
+    /// Statements that undo what the session's next user must not inherit.
     restore: String,
     /// The keys of a mark that the session keeps, and that the handler may release by accident.
     pub(super) kept_mark: Option<String>,
@@ -61,7 +65,9 @@ pub(super) async fn begin(
     let runs_user_code = owner != TxOwner::Internal;
 
     let old_mark = checkout.mark();
-    let mark = Mark::for_owner(owner, old_mark);
+    // Behind a pooler, taking the mark is the transaction's first query, which fixes its isolation level.
+    let is_unguarded = is_behind_pooler && runs_user_code && !settings.pooler_guards;
+    let mark = Mark::for_owner(owner, old_mark).filter(|_| !is_unguarded);
     let lease = mark.map(|mark| Lease::start(inner, mark));
     let call = |function, mark: Option<Mark>| {
         mark.map_or_else(String::new, |mark| leases.call(function, mark))
@@ -87,7 +93,7 @@ pub(super) async fn begin(
         if mark != old_mark {
             setup += &call("pg_advisory_unlock_shared", old_mark);
             setup += &call("pg_try_advisory_lock_shared", mark);
-            checkout.set_mark(mark);
+            checkout.set_mark(mark.filter(|_| settings.keeps_marks));
         }
         if runs_user_code && !checkout.is_read_only {
             setup.extend(["; SET ", READ_ONLY_DEFAULT, " = on"]);
@@ -95,12 +101,8 @@ pub(super) async fn begin(
                 restore.extend(["; SELECT ", &restoring(READ_ONLY_DEFAULT, "off")]);
             }
         }
-        if is_borrowed {
+        if !settings.keeps_marks {
             restore += &call("pg_advisory_unlock_shared", mark);
-        }
-        if needs_process {
-            // Select it before the chain, so that the transaction still has run no query.
-            setup += Process::SELECT;
         }
         if !setup.is_empty() {
             text.extend([&setup, CHAIN]);
@@ -113,7 +115,7 @@ pub(super) async fn begin(
     }
 
     // Our own connections keep their depth, so they must be ready for any later transaction.
-    let guard = match (runs_user_code || !is_borrowed, is_behind_pooler) {
+    let guard = match (runs_user_code || !is_borrowed, settings.has_trap()) {
         (false, _) => Guard::None,
         (true, false) => Guard::SpareLevel,
         (true, true) => Guard::Trap,
@@ -122,23 +124,29 @@ pub(super) async fn begin(
     if is_first {
         text = guard.raise_depth(connection, text).await?;
     }
-    if runs_user_code && is_behind_pooler {
+    if runs_user_code && settings.has_trap() {
         text += &nesting::set_trap();
     }
 
     if is_borrowed {
         nesting::send_without_waiting(connection, text);
-    } else if is_behind_pooler {
-        let text = AssertSqlSafe(text + Process::SELECT);
-        checkout.process = Some(Process::select(connection, text).await?);
-    } else if needs_process && !is_first {
+    } else if needs_process {
+        if runs_user_code && !settings.has_trap() {
+            // Chain after the query, so that the actual transaction has run none. Transactions that
+            // begin in one message have the same start time, but the first began in an earlier one.
+            let restart = if is_first { CHAIN } else { "" };
+            text.extend([restart, Process::SELECT, CHAIN, &settings.local_settings]);
+        } else {
+            text += Process::SELECT;
+        }
         checkout.process = Some(Process::select(connection, AssertSqlSafe(text)).await?);
     } else {
         connection.execute(AssertSqlSafe(text)).await?;
     }
-    let kept_mark = mark.filter(|_| runs_user_code && !is_borrowed && !is_behind_pooler);
+    let kept_mark = mark.filter(|_| runs_user_code && settings.keeps_marks);
     Ok(Begun {
         depth: guard.depth(),
+        has_failed_savepoint: false,
         restore,
         kept_mark: kept_mark.map(|mark| leases.keys(mark)),
         lease,
@@ -156,9 +164,23 @@ impl Begun {
     ) -> sqlx::Result<()> {
         // The prepared last writes take the mark again, which is much cheaper than another statement.
         let mark = self.kept_mark.as_deref().filter(|_| !has_last_writes);
-        let text = before + "; COMMIT" + &self.after_end(checkout, inner, mark);
-        checkout.connection().execute(AssertSqlSafe(text)).await?;
+        let mut text = before + "; COMMIT" + &self.after_end(checkout, inner, mark);
+        if self.has_failed_savepoint && !checkout.is_shared() {
+            text += read_only::CHECK;
+        }
+        let last_row = checkout
+            .connection()
+            .fetch_all(AssertSqlSafe(text))
+            .await?
+            .pop();
         self.leave(checkout).await;
+        let is_read_only = checkout.is_read_only
+            || last_row.is_some_and(|row| row.try_column("is_read_only").is_ok());
+        if self.has_failed_savepoint && is_read_only {
+            checkout.finish_read_only().await;
+        } else {
+            checkout.finish();
+        }
         Ok(())
     }
 
@@ -169,7 +191,7 @@ impl Begun {
         checkout: &mut Checkout,
         inner: &Inner,
     ) -> sqlx::Result<bool> {
-        let may_need_writes = checkout.may_need_writes().await;
+        let may_need_writes = self.has_failed_savepoint || checkout.may_need_writes().await;
         // The application's connections were checked before the transaction.
         let is_borrowed = checkout.is_shared();
         let check = if is_borrowed { "" } else { read_only::CHECK };
@@ -201,7 +223,7 @@ impl Begun {
             format!("; SELECT WHERE {}", retake(keys))
         });
         if checkout.is_dedicated() {
-            return checkout.reset() + &retake;
+            return checkout.reset() + &retake + &self.restore;
         }
         if !checkout.is_shared() {
             let reset = if inner.settings.keeps_sessions {
@@ -209,7 +231,7 @@ impl Begun {
             } else {
                 ""
             };
-            return [reset, &retake].concat();
+            return [reset, &self.restore].concat();
         }
         // sqlx only lowers its depth by ending a transaction itself, so give it an empty one.
         let mut text = "; BEGIN".to_owned();

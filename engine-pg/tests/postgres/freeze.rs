@@ -14,7 +14,7 @@ mod long_lease;
 mod scenarios;
 mod search;
 mod site;
-mod stall;
+pub(crate) mod stall;
 mod trial;
 mod unruly;
 

@@ -22,7 +22,8 @@ use super::support::{Role, database, empty_database, hold_old_snapshot};
 /// transaction mode that other clients keep busy; `repeatable-read` and `serializable`, that default
 /// isolation level; `grants`, a role with the documented grants only; `one-connection`, a pool of one that
 /// the stores share with the application's transactions; `snapshot`, the engine's own beside an old snapshot;
-/// `low-thresholds`, the engine's own with the early watermarks that `snapshot` also has.
+/// `low-thresholds`, the engine's own with the early watermarks that `snapshot` also has; `citus`, the engine's own
+/// on an external server that has Citus, where each database becomes a coordinator without other nodes.
 const MODE: &str = "ALKSTORE_TEST_POSTGRES_MODE";
 
 /// The tables whose rows outlive jobs. Any other counts as bookkeeping.
@@ -72,7 +73,9 @@ impl PostgresHarness {
     async fn try_open(&self, options: PostgresOptions) -> Result<Store<Postgres>> {
         let url = self.url();
         let engine = match std::env::var(MODE).as_deref() {
-            Err(_) | Ok("repeatable-read" | "serializable" | "grants") => options.open(&url).await,
+            Err(_) | Ok("repeatable-read" | "serializable" | "grants" | "citus") => {
+                options.open(&url).await
+            }
             Ok("snapshot" | "low-thresholds") => options.low_thresholds().open(&url).await,
             Ok("uncached") => options.statement_cache(false).open(&url).await,
             Ok("pooler") => {
@@ -109,6 +112,13 @@ impl Harness for PostgresHarness {
             database.sql(&format!(
                 "ALTER DATABASE {name} SET default_transaction_isolation = '{level}'"
             ));
+        }
+        if mode == "citus" {
+            database.sql("CREATE EXTENSION citus");
+            database.sql("SELECT citus_set_coordinator_host('127.0.0.1')");
+            super::support::open(&database).await.close().await;
+            let registered = database.sql("SELECT logicalrelid FROM pg_dist_partition");
+            assert_eq!(registered, "alkstore.two_phase_commit");
         }
         let mut role = None;
         if mode == "grants" {

@@ -33,7 +33,10 @@ async fn nothing_commits_after_a_cancelled_nested_begin(
     let database = database();
     database.sql("CREATE TABLE writes ()");
     let pool = PgPool::connect(&database.url()).await.unwrap();
-    let options = PostgresOptions::new().statement_cache(opened_by != "pooler");
+    let options = match opened_by {
+        "pooler" => PostgresOptions::new().session_pooler(false),
+        _ => PostgresOptions::new(),
+    };
     let engine = if opened_by == "pool" {
         options.over_pool(pool.clone()).await
     } else {

@@ -23,7 +23,10 @@ async fn drain(url: &str, opened_by: &str, source: &str, statements: &[String]) 
         Ok(())
     }
 
-    let options = PostgresOptions::new().statement_cache(opened_by != "pooler");
+    let options = match opened_by {
+        "pooler" => PostgresOptions::new().session_pooler(false),
+        _ => PostgresOptions::new(),
+    };
     let engine = if opened_by == "pool" {
         options.over_pool(PgPool::connect(url).await.unwrap()).await
     } else {

@@ -9,7 +9,8 @@ use rstest::rstest;
 use sqlx::Executor as _;
 use sqlx::postgres::PgPoolOptions;
 
-use crate::support::{database, eventually, open, open_with, queue};
+use crate::bouncer::Bouncer;
+use crate::support::{database, eventually, open, queue};
 
 #[derive(Debug, Clone, Copy)]
 enum Connections {
@@ -20,13 +21,24 @@ enum Connections {
 }
 
 async fn open_on(database: &Database<'_>, connections: Connections, size: u32) -> Store<Postgres> {
-    let options = PostgresOptions::new().pool(size).listen(false);
+    open_url(&database.url(), PostgresOptions::new(), connections, size).await
+}
+
+async fn open_url(
+    url: &str,
+    options: PostgresOptions,
+    connections: Connections,
+    size: u32,
+) -> Store<Postgres> {
+    let options = options.pool(size).listen(false);
     match connections {
-        Connections::Dedicated => open_with(database, options).await,
-        Connections::Stateless => open_with(database, options.statement_cache(false)).await,
+        Connections::Dedicated => Store::new(options.open(url).await.unwrap()),
+        Connections::Stateless => {
+            Store::new(options.statement_cache(false).open(url).await.unwrap())
+        }
         Connections::ApplicationPool => {
             let pool = PgPoolOptions::new().max_connections(size);
-            let pool = pool.connect_lazy(&database.url()).unwrap();
+            let pool = pool.connect_lazy(url).unwrap();
             Store::new(options.over_pool(pool).await.unwrap())
         }
     }
@@ -160,4 +172,75 @@ async fn rollbacks_keep_the_session(store: &Store<Postgres>) -> bool {
         }
     }
     pids == [pids[0]; 3]
+}
+
+#[rstest]
+#[tokio::test]
+async fn requests_that_write_in_a_savepoint_recover(
+    #[values(
+        Connections::Dedicated,
+        Connections::Stateless,
+        Connections::ApplicationPool
+    )]
+    connections: Connections,
+    #[values(false, true)] opened_read_only: bool,
+) {
+    let database = shop().await;
+    for commits in [false, true] {
+        set_read_only(&database, opened_read_only);
+        let store = open_on(&database, connections, 1).await;
+        set_read_only(&database, true);
+        store.ping().await.unwrap();
+        set_read_only(&database, false);
+        eventually(async || {
+            let mut tx = store.begin_tx().await.unwrap();
+            let written = tx.savepoint(async |tx| {
+                tx.connection()
+                    .execute("INSERT INTO orders VALUES (1)")
+                    .await?;
+                Ok::<_, alkstore::worker::Failure>(())
+            });
+            let has_written = written.await.is_ok();
+            let ended = if commits {
+                tx.commit().await
+            } else {
+                tx.rollback().await
+            };
+            has_written && ended.is_ok()
+        })
+        .await;
+    }
+    assert_eq!(database.sql("SELECT count(*) FROM orders"), "1");
+}
+
+/// The pooler would give the same read-only session to our next connection.
+#[rstest]
+#[tokio::test]
+#[ignore = "needs pgbouncer: apt-get install -y pgbouncer, then run with --ignored"]
+async fn requests_recover_behind_a_session_pooler(
+    #[values(
+        Connections::Dedicated,
+        Connections::Stateless,
+        Connections::ApplicationPool
+    )]
+    connections: Connections,
+    #[values(false, true)] opened_read_only: bool,
+    #[values(false, true)] in_tx: bool,
+) {
+    let database = shop().await;
+    let bouncer = Bouncer::before(&database, "session\ndefault_pool_size = 5");
+    set_read_only(&database, opened_read_only);
+    let options = PostgresOptions::new().session_pooler(true);
+    let store = open_url(&bouncer.url, options, connections, 1).await;
+    set_read_only(&database, true);
+    database.terminate("true");
+    eventually(async || store.ping().await.is_ok()).await;
+    set_read_only(&database, false);
+    let receipts = queue(&store, "receipts").typed::<i64>();
+    eventually(async || match in_tx {
+        true => place_order(&store).await.is_ok(),
+        false => receipts.job(&1).send().await.is_ok(),
+    })
+    .await;
+    assert_eq!(database.sql("SELECT count(*) FROM alkstore.jobs"), "1");
 }

@@ -49,7 +49,7 @@ pub(crate) use in_each_setup;
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Route {
     Direct,
-    /// Direct, but the engine keeps no session state, as if it were behind a pooler.
+    /// Direct, but the engine keeps no session state between transactions.
     Uncached,
     /// Through PgBouncer in transaction mode.
     Pooler,

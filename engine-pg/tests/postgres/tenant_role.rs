@@ -71,7 +71,10 @@ async fn handlers_commit_under_another_role(#[values("url", "pool", "pooler")] o
          CREATE CONSTRAINT TRIGGER checked AFTER INSERT ON writes INITIALLY DEFERRED
              FOR EACH ROW EXECUTE FUNCTION check_writer()"
     ));
-    let options = PostgresOptions::new().statement_cache(opened_by != "pooler");
+    let options = match opened_by {
+        "pooler" => PostgresOptions::new().session_pooler(false),
+        _ => PostgresOptions::new(),
+    };
     let engine = if opened_by == "pool" {
         options
             .over_pool(PgPool::connect(&database.url()).await.unwrap())

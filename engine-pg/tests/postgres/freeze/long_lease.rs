@@ -21,11 +21,20 @@ const PAUSE: Duration = Duration::from_secs(25);
 
 const LOCK_ROW: &str = "UPDATE totals SET total = total + 1";
 
+/// Reports a waiter for each transaction that has run [`LOCK_ROW`].
+const CITUS_LOCK_WAITS: &str = "SET allow_system_table_mods = on;
+    CREATE FUNCTION pg_catalog.citus_backend_gpid() RETURNS bigint RETURN 10000000000 + pg_backend_pid();
+    CREATE VIEW pg_catalog.citus_lock_waits AS SELECT 10000000000 + pid AS blocking_gpid
+        FROM pg_locks JOIN pg_database ON oid = database
+        WHERE datname = current_database() AND relation = 'totals'::regclass";
+
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Kind {
     NobodyWaits,
     RequestWaitsForRow,
     RequestRetriesBriefly,
+    /// Only a stand-in for `citus_lock_waits` shows this wait.
+    RequestWaitsOnShard,
     /// The server rarely sees this wait, because a publish backs off between short tries.
     PublishWaitsForStream,
     /// The application's own transaction is stuck in the reply to one of our statements.
@@ -46,6 +55,7 @@ pub(super) fn run(setups: &[Setup]) {
         NobodyWaits,
         RequestWaitsForRow,
         RequestRetriesBriefly,
+        RequestWaitsOnShard,
         PublishWaitsForStream,
         ApplicationReadsSlowly,
     ];
@@ -109,6 +119,16 @@ async fn trial(site: &Site, kind: Kind) {
             let brief = || sqlx::AssertSqlSafe(format!("SET LOCAL lock_timeout = 400; {LOCK_ROW}"));
             within(TAKEOVER, async {
                 while record.observer.execute(brief()).await.is_err() {
+                    sleep(Duration::from_millis(400)).await;
+                }
+            })
+            .await;
+        }
+        Kind::RequestWaitsOnShard => {
+            site.database.sql(CITUS_LOCK_WAITS);
+            within(TAKEOVER, async {
+                let waits = || record.observer.fetch_all("TABLE citus_lock_waits");
+                while !waits().await.unwrap().is_empty() {
                     sleep(Duration::from_millis(400)).await;
                 }
             })

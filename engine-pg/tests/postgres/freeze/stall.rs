@@ -40,8 +40,8 @@ pub(super) struct Counts {
 }
 
 #[derive(Clone)]
-pub(super) struct StallingRelay {
-    pub(super) port: u16,
+pub(crate) struct StallingRelay {
+    pub(crate) port: u16,
     plan: Arc<Mutex<(Stall, Counts)>>,
     is_stalled: watch::Sender<bool>,
     observer: PgPool,
@@ -49,7 +49,7 @@ pub(super) struct StallingRelay {
 
 impl StallingRelay {
     /// Starts a relay to a local port. `observer` must connect to the same database directly.
-    pub(super) async fn to(port: u16, observer: PgPool) -> Self {
+    pub(crate) async fn to(port: u16, observer: PgPool) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let relay = Self {
             port: listener.local_addr().unwrap().port(),
@@ -74,16 +74,16 @@ impl StallingRelay {
         self.plan.lock().unwrap().1
     }
 
-    pub(super) fn stall(&self) {
+    pub(crate) fn stall(&self) {
         self.is_stalled.send_replace(true);
     }
 
-    pub(super) fn resume(&self) {
+    pub(crate) fn resume(&self) {
         self.arm(Stall::Never);
         self.is_stalled.send_replace(false);
     }
 
-    pub(super) async fn stalled(&self) {
+    pub(crate) async fn stalled(&self) {
         self.is_stalled.subscribe().wait_for(|is| *is).await.ok();
     }
 

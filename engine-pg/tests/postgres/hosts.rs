@@ -1,0 +1,102 @@
+//! Servers with a hosting provider's TCP settings and restricted privileges.
+
+use alkstore::Store;
+use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
+use alkstore_postgres::Postgres;
+
+use crate::support::{Role, Warnings, database, enqueue, eventually, open, queue};
+
+#[tokio::test]
+async fn keepalives_are_tightened_unless_set_for_the_application() {
+    // RDS documents these defaults.
+    let options = ServerOptions::new()
+        .setting("tcp_keepalives_idle", "300")
+        .setting("tcp_keepalives_interval", "30")
+        .setting("tcp_keepalives_count", "2");
+    let Some(server) = PostgresServer::start_or_skip(&options) else {
+        return;
+    };
+    let database = server.create_database();
+    let keepalives = async |parameters| -> String {
+        let store = Store::<Postgres>::open(&(database.url() + parameters))
+            .await
+            .unwrap();
+        let mut tx = store.begin_tx().await.unwrap();
+        let text = "SELECT concat_ws('/', current_setting('tcp_keepalives_idle'),
+            current_setting('tcp_keepalives_interval'), current_setting('tcp_keepalives_count'))";
+        sqlx::query_scalar(text)
+            .fetch_one(tx.connection())
+            .await
+            .unwrap()
+    };
+    assert_eq!(keepalives("").await, "10/5/2");
+    assert_eq!(
+        keepalives("?options=-ctcp_keepalives_count%3D9").await,
+        "10/5/9"
+    );
+    database.sql(&format!(
+        "ALTER ROLE postgres SET tcp_keepalives_idle = 600;
+         ALTER DATABASE {} SET tcp_keepalives_interval = 60",
+        database.name()
+    ));
+    assert_eq!(keepalives("").await, "600/60/2");
+}
+
+/// Until then, its backend holds a snapshot that blocks vacuum.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn the_server_ends_a_listening_session_that_stops_reading() {
+    use alkstore::{MINUTE, SECOND};
+    use tokio::time::sleep;
+
+    use crate::freeze::stall::StallingRelay;
+    use crate::support::{poll_sql, within};
+
+    // The stuck session would hold back the shared server's `NOTIFY` queue.
+    let Some(server) = PostgresServer::start_or_skip(&ServerOptions::new()) else {
+        return;
+    };
+    let database = server.create_database();
+    let observer = sqlx::PgPool::connect_lazy(&database.url()).unwrap();
+    let relay = StallingRelay::to(server.address().1, observer).await;
+    let url = format!(
+        "postgres://postgres@127.0.0.1:{}/{}?sslmode=disable",
+        relay.port,
+        database.name()
+    );
+    let store = Store::<Postgres>::open(&url).await.unwrap();
+    let _receiver = store.listen("channel").await.unwrap();
+    relay.stall();
+    database.sql("SELECT count(pg_notify('channel', repeat('x', 7000) || n)) FROM generate_series(1, 1500) n");
+    let stuck = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'ClientWrite'";
+    poll_sql(&database, stuck, |count| count == "1").await;
+    within(MINUTE / 2, async {
+        while database.sql(stuck) != "0" {
+            sleep(SECOND).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn revoked_system_views_are_reported() {
+    const FACT: &str = "unreadable_system_views";
+    let database = database();
+    open(&database).await.close().await;
+    let role = Role::with_documented_grants(&database);
+    database.sql("REVOKE SELECT ON pg_stat_activity, pg_locks FROM PUBLIC");
+    let warnings = Warnings::capture();
+    let store = Store::<Postgres>::open(&role.url).await.unwrap();
+    enqueue(&queue(&store, "work"), 1).await;
+    assert_eq!(store.stats().await.unwrap().facts[FACT], 2);
+    eventually(async || warnings.count("SELECT on pg_stat_activity and pg_locks") == 1).await;
+
+    database.sql(&format!(
+        "GRANT SELECT ON pg_stat_activity, pg_locks TO {role}"
+    ));
+    let facts = store.stats().await.unwrap().facts;
+    assert!(
+        !facts.contains_key(FACT) && facts.contains_key("oldest_snapshot_s"),
+        "{facts:?}"
+    );
+}
