@@ -12,18 +12,19 @@
 //! - A store starts its pause when it finds the lock free, so all pauses start when the same
 //!   transaction ends, however long that takes.
 //!
-//! Lease renewals never pause, and a store that waited for the application uses the
-//! [`first_gap`]. See `docs/decisions/sqlite.md`.
+//! Lease renewals never pause. A store also postpones its pause after waiting for one of the
+//! application's long transactions; see [`first_gap`] and `docs/decisions/sqlite.md`.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use alkstore::Result;
 use alkstore::engine::{current_runtime, locked};
+use rusqlite::Connection;
 use tokio::time::sleep;
 
-use self::first_gap::{LONG_WAIT, is_marked};
-pub(crate) use self::first_gap::{Wait, mark_long_transaction};
+use self::first_gap::{BRIEF_WAIT, LONG_WAIT, read_marker};
+pub(crate) use self::first_gap::{Wait, mark_long_transaction, mark_write};
 use crate::backoff::Backoff;
 use crate::database::Database;
 use crate::options::is_locked;
@@ -44,8 +45,6 @@ const MIN_PAUSE: Duration = Duration::from_millis(110);
 const MAX_PAUSE: Duration = Duration::from_millis(130);
 /// Usage is averaged over at least this long, so that a short burst doesn't cause a pause.
 const MIN_SAMPLE: Duration = Duration::from_millis(400);
-/// Most waits are shorter than this, and don't need the queries that find the first gap.
-const BRIEF_WAIT: Duration = Duration::from_millis(20);
 
 /// Decides when a store pauses.
 #[derive(Debug)]
@@ -58,10 +57,10 @@ struct State {
     paused_at: Option<Instant>,
     /// The end of the last wait that was added to a sample. Concurrent waits only count once.
     blocked_until: Instant,
-    /// No write pauses before this time. Calls that are queued behind a blocked batch need the
-    /// first gap too.
+    /// No write pauses before this time. It applies to the whole store, so that writes queued
+    /// behind the one that found a gap can use that gap too.
     postponed_until: Instant,
-    /// The clocks at the previous try for the lock.
+    /// The clocks when a write last took the writer lock.
     previous: Reading,
     /// When a long write of this store last ended.
     long_write_at: Option<Instant>,
@@ -146,18 +145,19 @@ impl State {
     }
 
     fn use_first_gap(&mut self, now: Instant) {
-        // Stores that alternate long bulk writes would mistake each other for the application.
-        if self.long_write_at.is_none_or(|at| now > at + 3 * PERIOD) {
-            self.postponed_until = now + MAX_PAUSE;
-        }
+        self.postponed_until = now + MAX_PAUSE;
     }
 
-    fn next_step(&mut self, reading: Reading, is_locked: impl FnOnce() -> bool) -> Step {
+    /// Records whether the writer lock's previous holder kept it for long.
+    fn record_last_write(&mut self, reading: Reading) {
         let last_write = reading.held.saturating_sub(self.previous.held);
         if last_write > LONG_WAIT {
             self.long_write_at = Some(self.previous.now + last_write);
         }
         self.previous = reading;
+    }
+
+    fn next_step(&mut self, reading: Reading, is_locked: impl FnOnce() -> bool) -> Step {
         if reading.now < self.postponed_until {
             return Step::Write;
         }
@@ -192,6 +192,14 @@ impl Fairness {
         (locked(&self.0).paused_at? + MAX_PAUSE).checked_duration_since(Instant::now())
     }
 
+    /// Returns whether a write that has just begun must update the marker, because the transaction
+    /// before it may have been long without doing so.
+    pub(crate) fn needs_marker(&self, wait: &Wait, connection: &Connection) -> bool {
+        let long_write_at = locked(&self.0).long_write_at.take();
+        long_write_at.is_some_and(|at| at.elapsed() < LONG_WAIT)
+            || wait.ended_in_rollback(connection)
+    }
+
     async fn sit_out(&self, started: Instant, length: Duration) {
         sleep(length.saturating_sub(started.elapsed())).await;
         // End the pause explicitly: this write may resume early, or Tokio's clock may be paused.
@@ -220,9 +228,6 @@ impl Database {
     ) -> Result<WriterGuard> {
         loop {
             let guard = self.lock_writer(operation, backoff).await?;
-            if backoff.priority == Priority::LeaseRenewal {
-                return Ok(guard);
-            }
             let pause_started = match self.next_step(&guard, backoff) {
                 Step::Write => return Ok(guard),
                 Step::Retry => None,
@@ -244,6 +249,7 @@ impl Database {
     fn next_step(&self, guard: &WriterGuard, backoff: &mut Backoff) -> Step {
         let reading = Reading::now(guard.held_before);
         let mut state = locked(&self.fairness.0);
+        state.record_last_write(reading);
         let mut was_locked = None;
         if let Some(since) = backoff.blocked_since() {
             state.add_wait(since, reading.now);
@@ -253,12 +259,16 @@ impl Database {
                 // Check the lock first, or a commit between the two checks would start a pause.
                 was_locked = Some(is_locked(connection));
                 if let Ok(version) = data_version(connection)
-                    && backoff.commits.observe(version, reading.now)
-                    && !is_marked(connection)
+                    && backoff
+                        .commits
+                        .observe(version, reading.now, || read_marker(connection))
                 {
                     state.use_first_gap(reading.now);
                 }
             }
+        }
+        if backoff.priority == Priority::LeaseRenewal {
+            return Step::Write;
         }
         state.next_step(reading, || {
             was_locked.unwrap_or_else(|| guard.writer().connection.as_ref().is_some_and(is_locked))

@@ -16,7 +16,8 @@ use crate::session::SessionGuard;
 use crate::writer_lock::WriterGuard;
 
 /// After a transaction this long, the next one is delayed so that other processes can write.
-const LONG_TRANSACTION: Duration = Duration::from_millis(100);
+/// It is also marked as a store's; see `fairness::first_gap`.
+pub(crate) const LONG_TRANSACTION: Duration = Duration::from_millis(100);
 
 /// The shortest such delay. A waiting writer retries at least twice in this time.
 pub(crate) const MIN_TRANSACTION_DELAY: Duration = Duration::from_millis(10);

@@ -73,7 +73,7 @@ impl Database {
     }
 }
 
-/// A handle to the watcher thread. Once it is dropped, the thread stops with the last receiver.
+/// A handle to the watcher thread. The thread runs until this and all receivers are dropped.
 #[derive(Debug)]
 pub(crate) struct Watch {
     signals: SyncSender<()>,
@@ -207,7 +207,7 @@ impl Watcher {
         let mut checks = 0;
         loop {
             if self.store_dropped.load(Ordering::Acquire) {
-                // Nothing signals that the last receiver is gone, and we keep the file open.
+                // Dropping a receiver sends no signal, so poll often to close the file promptly.
                 self.poll_interval = self.poll_interval.min(MAX_SLEEP);
             }
             let pause = recheck_pause(checks)

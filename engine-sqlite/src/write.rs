@@ -16,8 +16,9 @@ use crate::backoff::Backoff;
 use crate::database::Database;
 use crate::error::{SqlError, SqlResult};
 use crate::executor::{Executor, run_sync};
+use crate::fairness::mark_write;
 use crate::scope::Statements;
-use crate::tx::MIN_TRANSACTION_DELAY;
+use crate::tx::{LONG_TRANSACTION, MIN_TRANSACTION_DELAY};
 use crate::writer_lock::{Priority, WriterGuard};
 
 /// The write connection, or `None` once the database is closed.
@@ -146,7 +147,16 @@ impl Database {
             self.check_files_before_write(operation)?;
             self.check_statistics_before_write(&guard);
             let result = match &guard.writer().connection {
-                Some(connection) => begin(connection, statements),
+                Some(connection) => begin(connection, statements).and_then(|()| {
+                    if statements == Statements::Several
+                        && self.fairness.needs_marker(&backoff.commits, connection)
+                    {
+                        mark_write(connection).inspect_err(|_| {
+                            connection.execute_batch("ROLLBACK").ok();
+                        })?;
+                    }
+                    Ok(())
+                }),
                 None => return Err(Error::store_closed()),
             };
             match result {
@@ -174,12 +184,16 @@ impl Database {
         };
         // Read the clock only now, so that time spent waiting for the lock doesn't shorten a lease.
         let now = self.now();
+        let started = Instant::now();
         let run = || run_sync(run(&mut Executor::Sync(connection), now));
         let result = match statements {
             Statements::One => charge_coop_budget(run),
             Statements::Several => run(),
         };
         let result = result.map_err(RolledBack::from).and_then(|value| {
+            if statements == Statements::Several && started.elapsed() >= LONG_TRANSACTION {
+                mark_write(connection)?;
+            }
             // Commit, but don't report success if the file has been deleted.
             let committed = match statements {
                 Statements::One => Ok(()),

@@ -3,10 +3,11 @@
 //! A store that has only been waiting counts as saturated, so it would pause through every gap that
 //! the application leaves between the batches of an import. But a gap after another store's
 //! transaction is meant for the application, and SQLite doesn't say who held the lock. So a store
-//! leaves a timestamp in each long `Tx`, and waiters postpone their pause only if they find none.
+//! updates a marker row in each long transaction. A waiting write postpones its store's pause only
+//! if it sees a commit that left the marker unchanged, and does so at most once.
 //!
-//! Auto-commit writes and earlier releases leave no timestamp. To limit the gaps that this costs the
-//! application, each waiting write postpones the pause only once.
+//! A transaction that rolls back can't update the marker, so the auto-commit write after it does.
+//! Otherwise, waiters would mistake that write's commit for the application's.
 
 use std::pin::pin;
 use std::task::{Context, Waker};
@@ -15,59 +16,85 @@ use std::time::{Duration, Instant};
 use rusqlite::Connection;
 use sqlx::SqliteConnection;
 
+use crate::error::SqlResult;
 use crate::notify::unix_micros;
 use crate::schema::meta;
+use crate::watch::data_version;
 
+/// Most waits are shorter than this, and skip the queries that look for commits.
+pub(super) const BRIEF_WAIT: Duration = Duration::from_millis(20);
 /// A little less than the shortest wait that can saturate a store.
 pub(super) const LONG_WAIT: Duration = Duration::from_millis(250);
-/// The timestamp's key in `__alkstore_meta`.
+/// The marker's key in `__alkstore_meta`. Its value is a timestamp, but only changes matter.
 const KEY: &str = "long_transaction_at";
-/// How old the timestamp can be when a waiter sees the commit. Allows for a slow flush.
-const MAX_AGE_US: u64 = 1_000_000;
+const MARK: &str = "INSERT OR REPLACE INTO __alkstore_meta (key, value) VALUES (?1, ?2)";
 
 /// Marks the open transaction as a store's. It is only a hint, so errors are ignored.
 pub(crate) fn mark_long_transaction(connection: &mut SqliteConnection) {
-    let mark = sqlx::query("INSERT OR REPLACE INTO __alkstore_meta (key, value) VALUES (?1, ?2)");
+    let mark = sqlx::query(MARK);
     let mark = pin!(mark.bind(KEY).bind(unix_micros()).execute(connection));
     // One poll queues the statement on sqlx's thread. If we awaited it, a caller that stopped
     // polling its commit would keep the write lock.
     drop(mark.poll(&mut Context::from_waker(Waker::noop())));
 }
 
-/// Returns whether a store has just committed a long transaction.
-pub(super) fn is_marked(connection: &Connection) -> bool {
-    matches!(meta(connection, KEY), Ok(Some(at)) if at.abs_diff(unix_micros()) < MAX_AGE_US)
+/// Marks an auto-commit write as a store's. An error may mean that SQLite has rolled it back.
+pub(crate) fn mark_write(connection: &Connection) -> SqlResult<()> {
+    connection
+        .prepare_cached(MARK)?
+        .execute((KEY, unix_micros()))?;
+    Ok(())
+}
+
+pub(super) fn read_marker(connection: &Connection) -> Option<i64> {
+    meta(connection, KEY).ok().flatten()
 }
 
 /// What one blocked write has seen of other connections' commits.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Wait {
     New,
-    /// Nobody has committed since this time.
+    /// The database has had this `data_version` and marker since the given time.
     Behind {
         version: i64,
+        marker: Option<i64>,
         since: Instant,
     },
     HadFirstGap,
 }
 
 impl Wait {
-    /// Takes the current `data_version`. Returns `true` at the first commit that ends a long wait.
-    pub(super) fn observe(&mut self, version: i64, now: Instant) -> bool {
+    /// Records the current `data_version`. Returns `true` the first time that an unmarked commit
+    /// ends a long wait.
+    pub(super) fn observe(
+        &mut self,
+        version: i64,
+        now: Instant,
+        read_marker: impl Fn() -> Option<i64>,
+    ) -> bool {
         match *self {
             Self::HadFirstGap => {}
             Self::Behind { version: seen, .. } if seen == version => {}
-            Self::Behind { since, .. } if now >= since + LONG_WAIT => {
+            Self::Behind { since, marker, .. }
+                if now >= since + LONG_WAIT && marker == read_marker() =>
+            {
                 *self = Self::HadFirstGap;
                 return true;
             }
             _ => {
                 *self = Self::Behind {
                     version,
+                    marker: read_marker(),
                     since: now,
                 }
             }
         }
         false
+    }
+
+    /// Returns whether the write got the lock after a wait in which nobody committed.
+    pub(super) fn ended_in_rollback(&self, connection: &Connection) -> bool {
+        matches!(*self, Self::Behind { version, since, .. }
+            if since.elapsed() >= BRIEF_WAIT && data_version(connection).ok() == Some(version))
     }
 }

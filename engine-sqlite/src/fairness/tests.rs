@@ -96,7 +96,7 @@ fn writes_that_have_waited_resume_first(
 #[test]
 fn only_the_first_commit_after_a_long_wait_is_a_first_gap() {
     let (origin, mut wait) = (Instant::now(), Wait::New);
-    let mut observe = |version, at_ms| wait.observe(version, origin + ms(at_ms));
+    let mut observe = |version, at_ms| wait.observe(version, origin + ms(at_ms), || None);
     assert!(!observe(1, 0) && !observe(2, 200) && !observe(3, 400));
     assert!(!observe(3, 2000));
     assert!(observe(4, 3000));
@@ -104,16 +104,22 @@ fn only_the_first_commit_after_a_long_wait_is_a_first_gap() {
 }
 
 #[test]
-fn the_first_gap_postpones_the_pause_unless_the_store_has_long_writes() {
-    for held_ms in [0, 500] {
-        let mut store = Store::new();
-        store.wait(held_ms, 3000);
-        assert_eq!(store.step(2999, held_ms, true), Step::Retry);
-        store.state.use_first_gap(store.origin + ms(3000));
-        assert_eq!(
-            store.step(3000, held_ms, false) == Step::Write,
-            held_ms == 0
-        );
-        assert!(matches!(store.step(3130, held_ms, false), Step::Pause { .. }) == (held_ms == 0));
-    }
+fn a_marked_commit_is_no_first_gap_however_late_it_is_seen() {
+    let (origin, mut wait) = (Instant::now(), Wait::New);
+    assert!(!wait.observe(1, origin, || None));
+    assert!(!wait.observe(2, origin + ms(9000), || Some(1)));
+    assert!(wait.observe(3, origin + ms(9300), || Some(1)));
+}
+
+#[test]
+fn the_first_gap_postpones_the_pause_even_after_a_long_write() {
+    let mut store = Store::new();
+    store
+        .state
+        .record_last_write(reading(store.origin, 500, 500));
+    store.wait(500, 3000);
+    assert_eq!(store.step(2999, 500, true), Step::Retry);
+    store.state.use_first_gap(store.origin + ms(3000));
+    assert_eq!(store.step(3000, 500, false), Step::Write);
+    assert_eq!(store.step(3130, 500, false), store.pause(3130));
 }

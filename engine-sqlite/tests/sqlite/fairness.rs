@@ -173,3 +173,51 @@ async fn the_gap_after_another_stores_long_transaction_stays_free() {
     sent.expect("a notification");
     assert!(committed_at.elapsed() > BUSY_HANDLER_SLEEP);
 }
+
+/// Waiters see the renewal's commit, and must not mistake it for the end of an import's batch.
+#[rstest]
+#[tokio::test]
+async fn the_gap_after_a_rollback_and_a_renewal_stays_free(
+    #[values(false, true)] holder_renews: bool,
+) {
+    let files = Files::new();
+    let holder = files.open_with(long_timeout()).await;
+    let other = files.open_with(long_timeout()).await;
+    let renewer = if holder_renews { &holder } else { &other };
+    let queue = renewer.queue("work", QueueOpts::default());
+    let jobs = queue.expect("a queue").typed::<u8>();
+    jobs.job(&0).send().await.expect("a job");
+    let claims = jobs.claim_batch("w", 1).await.expect("a claim");
+    let opened = Instant::now();
+    let waiter = files.open_with(long_timeout()).await;
+
+    let tx = holder.begin_tx().await.expect("a transaction");
+    let mut renew = Box::pin(claims[0].heartbeat(600));
+    let mut notify = Box::pin(waiter.notify("c", &0));
+    let wait = Duration::from_millis(2100) + 4 * opened.elapsed();
+    let both = async { tokio::join!(&mut renew, &mut notify) };
+    assert!(tokio::time::timeout(wait, both).await.is_err());
+    tx.rollback().await.expect("the rollback");
+    assert!(renew.await.expect("a heartbeat"));
+    let renewed_at = Instant::now();
+    notify.await.expect("a notification");
+    assert!(renewed_at.elapsed() > BUSY_HANDLER_SLEEP);
+}
+
+#[tokio::test]
+async fn a_long_auto_commit_write_is_marked_as_a_stores() {
+    let files = Files::new();
+    let connection = rusqlite::Connection::open(files.database()).expect("a connection");
+    let marker = "SELECT 1 FROM __alkstore_meta WHERE key = 'long_transaction_at'";
+    // Double the send until it is long on this machine.
+    for exponent in 13..20 {
+        let queue = files.open().await.queue("work", QueueOpts::default());
+        let jobs = queue.expect("a queue").typed::<u8>();
+        let payloads = vec![0; 1 << exponent];
+        jobs.each(&payloads).send().await.expect("the jobs");
+        if connection.query_row(marker, [], |_| Ok(())).is_ok() {
+            return;
+        }
+    }
+    panic!("other stores would mistake these sends for an import");
+}

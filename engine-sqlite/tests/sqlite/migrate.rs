@@ -319,7 +319,10 @@ async fn a_database_whose_tables_were_dropped_opens_as_a_new_one() {
     run("DROP TABLE __alkstore_meta");
     let error = SqliteOptions::new().open(&files.database()).await;
     let error = format!("{:#}", error.expect_err("the schema is incomplete"));
-    assert!(error.len() < 400 && error.contains("restore a backup"), "{error}");
+    assert!(
+        error.len() < 400 && error.contains("restore a backup"),
+        "{error}"
+    );
     run("DROP VIEW alkstore_users; DROP VIEW alkstore_enqueue");
 }
 
