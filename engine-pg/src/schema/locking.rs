@@ -61,7 +61,7 @@ impl Deadline {
         }
     }
 
-    /// Runs a migration from `revision` until the deadline.
+    /// Runs a migration. If the deadline passes, the error names `revision` and says how to allow more time.
     pub(super) async fn enforce<T>(
         self,
         revision: i64,

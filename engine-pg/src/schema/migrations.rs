@@ -82,29 +82,40 @@ pub(super) fn after(revision: i64) -> impl Iterator<Item = String> {
 }
 
 /// Makes migration 26 keep the indexes that an operator has built concurrently, as the upgrade guide
-/// describes. Its printed text can't do this, because it is released.
+/// describes. The SQL is patched here because a released migration's file never changes.
 pub(super) fn keep_prebuilt_indexes(mut sql: String) -> String {
-    for (index, table) in [
-        ("done_jobs_keys", "done_jobs"),
-        ("ended_members_dead", "ended_members"),
+    // Each definition is what `pg_get_indexdef` prints after `USING`.
+    for (index, table, definition) in [
+        (
+            "done_jobs_keys",
+            "done_jobs",
+            "btree (hashtextextended(unique_key, hashtextextended(queue, (0)::bigint)), ((id + 0))) \
+             WHERE (num_nonnulls(unique_key) = 1)",
+        ),
+        (
+            "ended_members_dead",
+            "ended_members",
+            "btree (((job + 0))) WHERE (how = ANY (ARRAY[''dead''::text, ''expired''::text]))",
+        ),
     ] {
         let start = sql.find(&format!("CREATE INDEX {index} ON"));
         let Some((create, _)) = start.and_then(|start| sql[start..].split_once(';')) else {
             continue;
         };
-        // A failed concurrent build leaves an invalid index, which `IF NOT EXISTS` would keep.
+        // `IF NOT EXISTS` would also keep a mistyped index, or the invalid one that a failed build leaves.
         let unless_built = format!(
             "DO {{quote}}
             DECLARE
-                is_valid boolean := (
-                    SELECT indisvalid FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid
+                is_usable boolean := (
+                    SELECT indisvalid AND NOT indisunique AND split_part(pg_get_indexdef(indexrelid), ' USING ', -1) = '{definition}'
+                    FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid
                     WHERE relname = '{index}' AND indrelid = format('%I.{table}', {{name}})::regclass
                 );
             BEGIN
-                IF NOT is_valid THEN
+                IF NOT is_usable THEN
                     DROP INDEX {{schema}}.{index};
                 END IF;
-                IF is_valid IS NOT TRUE THEN
+                IF is_usable IS NOT TRUE THEN
                     {create};
                 END IF;
             END

@@ -33,6 +33,20 @@ async fn indexes_built_as_documented_are_kept_unless_they_are_invalid() {
     }
 }
 
+#[tokio::test]
+async fn wrongly_defined_indexes_are_rebuilt() {
+    const INDEXES: &str = "SELECT indexdef FROM pg_indexes
+        WHERE indexname IN ('done_jobs_keys', 'ended_members_dead') ORDER BY 1";
+    let old = empty_database();
+    create_revision(&old, 25);
+    old.sql(
+        "CREATE INDEX done_jobs_keys ON alkstore.done_jobs (queue);
+         CREATE UNIQUE INDEX ended_members_dead ON alkstore.ended_members ((job + 0)) WHERE how IN ('dead', 'expired')",
+    );
+    open(&old).await.close().await;
+    assert_eq!(old.sql(INDEXES), database().sql(INDEXES));
+}
+
 #[test]
 fn later_migrations_scan_no_table_that_can_be_large() {
     let database = empty_database();
@@ -40,7 +54,7 @@ fn later_migrations_scan_no_table_that_can_be_large() {
     let migrations = PostgresOptions::new().migrations().unwrap();
     let later = String::from_iter(migrations[27..].iter().map(|migration| &*migration.sql));
     // Index builds, rewrites and constraint checks all count as scans. The search for the shortest
-    // lease reads `jobs` and `locks` before it blocks anyone, so the locking blocks are left out.
+    // lease reads `jobs` and `locks` before it blocks anyone, so we disable that search.
     let later = later.replace("IF tables <> '{}' AND", "IF false AND");
     let scanned = database.sql(&format!(
         "{later} SELECT relname FROM pg_stat_xact_user_tables WHERE seq_scan + idx_scan > 0"
