@@ -69,7 +69,7 @@ pub async fn run() -> ExitCode {
 /// Replaces a usage error that quotes what may be a connection string. Changing only the quoted
 /// value wouldn't do, because clap's tips and the parsers' errors can repeat it.
 fn without_passwords(error: clap::Error) -> clap::Error {
-    // A mistyped time has up to three colons, and needs its parser's explanation.
+    // A `.pgpass` line has four colons. A mistyped time has at most three, so it keeps its usual error.
     let may_have_login = |text: &str| {
         ["@", "=", "://", "password"]
             .iter()

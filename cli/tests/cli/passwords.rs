@@ -91,11 +91,20 @@ fn connection_strings(target: &Target, variants: usize, seed: u64) -> Vec<String
         }
     }
     // Never connect to another host, or to the role's default database.
+    let is_ours = |parsed: &PgConnectOptions| {
+        (parsed.get_host(), parsed.get_port()) == (server.get_host(), server.get_port())
+            && parsed.get_socket().is_none()
+            && parsed.get_database().is_some()
+    };
     strings.retain(|string| match string.parse::<PgConnectOptions>() {
-        Ok(parsed) if scheme(string).to_lowercase().starts_with("postgres") => {
-            (parsed.get_host(), parsed.get_port()) == (server.get_host(), server.get_port())
-                && parsed.get_socket().is_none()
-                && parsed.get_database().is_some()
+        Ok(parsed) if scheme(string).to_lowercase().starts_with("postgres") => is_ours(&parsed),
+        // The engine drops some parameters that sqlx rejects, so it might still connect.
+        Err(_) if scheme(string).to_lowercase().starts_with("postgres") => {
+            let address = string.split('?').next().unwrap_or_default();
+            address
+                .parse::<PgConnectOptions>()
+                .ok()
+                .is_none_or(|parsed| is_ours(&parsed))
         }
         _ => true,
     });
@@ -189,5 +198,67 @@ fn the_cli_never_shows_a_postgres_password() {
     for line in ["migrate", "stats"] {
         let output = run("user=app password=secret", line);
         assert!(output.contains("postgres://"), "{output}");
+    }
+}
+
+#[tokio::test]
+async fn ambiguous_postgres_urls_open_or_fail_without_the_password() {
+    let target = Target::postgres();
+    let server: PgConnectOptions = target.url().parse().expect("the server's URL");
+    let (role, database) = (
+        server.get_username(),
+        server.get_database().expect("a database"),
+    );
+    let address = format!("{}:{}", server.get_host(), server.get_port());
+    for url in [
+        format!("postgres://{role}:pwd=x@{address}/{database}"),
+        format!("postgres://{role}:x@{address}/a@b?dbname={database}"),
+        format!("postgres://{role}:x@{address}/{database}?contact=a@b"),
+        format!("postgres://{role}:x@{address}/{database}?sslpassword=pwd=x"),
+    ] {
+        let output = crate::support::run(&url, &["migrate"], "");
+        assert!(output.status.success(), "{url}: {output:?}");
+    }
+
+    let missing = format!("postgres://{role}:x@{address}/{SECRET}@b");
+    let error = PostgresOptions::new().open(&missing).await.unwrap_err();
+    assert!(
+        !error.is_transient() && error.to_string().contains("3D000"),
+        "{error}"
+    );
+
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let url = format!(
+        "postgres://{}/{SECRET}@b",
+        silent.local_addr().expect("an address")
+    );
+    let impatient = PostgresOptions::new().acquire_timeout(std::time::Duration::from_millis(50));
+    let timed_out = impatient.open(&url).await.unwrap_err();
+    assert!(timed_out.is_transient(), "{timed_out}");
+
+    let options = PostgresOptions::new().listener_url(&missing);
+    let store = alkstore::Store::new(options.open(&target.url()).await.expect("the store opens"));
+    let listening = store.listen("news").await.map(drop);
+    let output = format!("{error:?} {timed_out:?} {listening:?} {store:?}");
+    assert!(!output.contains(SECRET), "{output}");
+}
+
+#[cfg(unix)]
+#[test]
+fn file_names_that_resemble_connection_strings_open() {
+    let folder = tempfile::tempdir().expect("a folder");
+    for target in [
+        "sqlite:aa:bb:cc:dd:ee:ff.db",
+        "00:11:22:33:44:55",
+        "2001:4860:0:1::8888",
+        "a:b@c.db",
+        "backup@12:30",
+        "has_password=true.db",
+        "pwd=1.db",
+        "t_1:2024:eu:orders:v1",
+    ] {
+        let output = run_in(folder.path(), target, "migrate");
+        let file = folder.path().join(target.trim_start_matches("sqlite:"));
+        assert!(file.exists(), "{target}: {output}");
     }
 }

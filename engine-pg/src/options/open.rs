@@ -8,10 +8,10 @@ use alkstore::engine::{Background, check_runtime};
 use alkstore::{Error, Result};
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{AssertSqlSafe, PgConnection, PgPool, Row as _};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::PostgresOptions;
-use super::url::parse;
+use super::url::{ambiguous, parse};
 use crate::Postgres;
 use crate::connect_options::ConnectTarget;
 use crate::database::{Inner, Settings};
@@ -94,12 +94,17 @@ impl PostgresOptions {
         self.session_pooler = self.session_pooler.or(url.session_pooler);
         let options = url.options;
         let target = self.target(options.clone());
+        let began = Instant::now();
         let opening = async {
             let session = Connector::pooled(target.clone())
                 .connect(self.acquire_timeout)
                 .await;
-            let mut connection = session.map_err(|error| error.error)?.connection;
-            let prepared = self.prepare(&mut connection, &schema, &target).await;
+            let mut connection = match session {
+                Ok(session) => session.connection,
+                Err(failure) if url.is_ambiguous => return Err(ambiguous::redact(&failure.error)),
+                Err(failure) => return Err(failure.error),
+            };
+            let prepared = self.prepare(&mut connection, &schema, &target, began).await;
             disconnect(connection).await;
             prepared
         };
@@ -165,6 +170,7 @@ impl PostgresOptions {
         let schema = self.check()?;
         let target = ConnectTarget::Pool(pool.clone());
         tls_provider::install_if_needed(&pool.connect_options());
+        let began = Instant::now();
         let opening = async {
             let mut connection = pool
                 .acquire()
@@ -172,7 +178,7 @@ impl PostgresOptions {
                 .map_err(|error| failed(OPENING, error))?;
             // A failed migration leaves its transaction open.
             connection.close_on_drop();
-            self.prepare(&mut connection, &schema, &target).await
+            self.prepare(&mut connection, &schema, &target, began).await
         };
         let prepared = self.with_timeout(opening).await?;
         self.build(&schema, Source::Shared(pool), target, prepared)
@@ -189,12 +195,12 @@ impl PostgresOptions {
         connection: &mut PgConnection,
         schema: &Schema,
         target: &ConnectTarget,
+        began: Instant,
     ) -> Result<Prepared> {
         let fail = |error| failed(OPENING, error);
-        let should_backfill = match schema
-            .migrate(connection, self.migrate, self.operation_timeout)
-            .await
-        {
+        // Subtract the time spent connecting, so that the migration's more specific timeout fires first.
+        let time_left = self.operation_timeout.saturating_sub(began.elapsed());
+        let should_backfill = match schema.migrate(connection, self.migrate, time_left).await {
             Ok(should_backfill) => should_backfill,
             Err(error) => return Err(citus::explain(connection, error).await),
         };
@@ -298,15 +304,22 @@ impl PostgresOptions {
         if !self.listen {
             return Ok(None);
         }
+        let unverified = |target| {
+            if url.is_ambiguous {
+                ambiguous::with_trial_login(target, self.acquire_timeout)
+            } else {
+                target
+            }
+        };
         if let Some(is_session_mode) = url.session_pooler {
-            return Ok(is_session_mode.then_some(target));
+            return Ok(is_session_mode.then(|| unverified(target)));
         }
         let connector = Connector::pooled(target.clone());
         let Ok(Ok(mut session)) =
             timeout(LISTENER_TIMEOUT, connector.connect(LISTENER_TIMEOUT)).await
         else {
             // Keep an unreachable target. The listener tries it again when a receiver needs it.
-            return Ok(Some(target));
+            return Ok(Some(unverified(target)));
         };
         let detecting = Mapping::detect(&mut session.connection, &target);
         let mapping = timeout(self.acquire_timeout, detecting).await;

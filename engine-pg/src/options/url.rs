@@ -1,5 +1,6 @@
 //! Parsing of database URLs.
 
+pub(super) mod ambiguous;
 mod parameters;
 mod tls;
 
@@ -14,14 +15,14 @@ use crate::connect_options::APPLICATION_NAME;
 use parameters::Parameters;
 
 const EXAMPLE: &str = "postgres://role:password@host:port/database";
-const UNESCAPED: &str =
-    "a `/`, `?`, `#` or `@` in the password or database name must be percent-encoded";
 
 #[derive(Debug)]
 pub(crate) struct ParsedUrl {
     pub(crate) options: PgConnectOptions,
     /// See [`PostgresOptions::session_pooler`](crate::PostgresOptions::session_pooler).
     pub(crate) session_pooler: Option<bool>,
+    /// Whether connection errors could show the password; see [`ambiguous`].
+    pub(crate) is_ambiguous: bool,
 }
 
 pub(crate) fn parse(url: &str) -> Result<ParsedUrl> {
@@ -34,17 +35,22 @@ pub(crate) fn parse(url: &str) -> Result<ParsedUrl> {
     if !Postgres::SCHEMES.iter().any(is_scheme) {
         return Err(refused(format!("expected a URL such as `{EXAMPLE}`")));
     }
-    let invalid = |reason: String| match url.split_once(['?', '#']) {
-        // Hide the original reason, which may quote part of the password.
-        Some((_, rest)) if rest.contains('@') => refused(UNESCAPED.to_owned()),
-        _ => refused(reason),
+    let parsed = Url::parse(url);
+    let is_ambiguous = parsed.as_ref().is_ok_and(ambiguous::is_ambiguous);
+    let after_path = url.split_once(['?', '#']).unwrap_or_default().1;
+    let invalid = |reason: String| {
+        // The reason may quote part of the password.
+        if is_ambiguous || after_path.contains('@') {
+            refused(ambiguous::ADVICE.to_owned())
+        } else {
+            refused(reason)
+        }
     };
     let malformed = |error: &dyn std::error::Error| {
         invalid(format!("expected a URL such as `{EXAMPLE}`: {error}"))
     };
-    let mut parsed = Url::parse(url).map_err(|error| malformed(&error))?;
-    check_password_position(&parsed).map_err(|reason| refused(reason.to_owned()))?;
-    let parameters = Parameters::of(&parsed).map_err(invalid)?;
+    let mut parsed = parsed.map_err(|error| malformed(&error))?;
+    let parameters = Parameters::of(&parsed, is_ambiguous).map_err(invalid)?;
     // Pass on only the parameters that sqlx knows. It logs unknown ones with their values, which
     // could be secrets.
     parsed
@@ -67,33 +73,8 @@ pub(crate) fn parse(url: &str) -> Result<ParsedUrl> {
     Ok(ParsedUrl {
         options,
         session_pooler,
+        is_ambiguous,
     })
-}
-
-/// Refuses a URL whose password would become part of the host, role, database or another parameter,
-/// because errors from us, sqlx and the server quote those.
-fn check_password_position(url: &Url) -> Result<(), &'static str> {
-    let sets_password = |text: &str| {
-        let text = text.to_ascii_lowercase().replace("%3d", "=");
-        let text = text.replace("%20", "").replace(' ', "");
-        text.contains("password=") || text.contains("pwd=")
-    };
-    let before_query = url.as_str().split('?').next().unwrap_or_default();
-    // `options` may set a server setting with such a name.
-    let mut others = url
-        .query_pairs()
-        .filter(|(name, _)| name != "password" && !name.starts_with("options"));
-    if sets_password(before_query) || others.any(|(_, value)| sets_password(&value)) {
-        return Err("parameters must follow a `?` and be separated by `&`");
-    }
-    // Without a `:` after the scheme's and before the `@`, there is no password.
-    let before_at = url.as_str().rsplit_once('@').unwrap_or_default().0;
-    let has_late_at =
-        url.path().contains('@') || url.fragment().is_some_and(|text| text.contains('@'));
-    if has_late_at && before_at.matches(':').count() > 1 {
-        return Err(UNESCAPED);
-    }
-    Ok(())
 }
 
 #[cfg(test)]
@@ -109,17 +90,25 @@ mod tests {
             "postgres://app:se?c=ret@host/db",
             "postgres://app:se#c?cret@host:notaport/db",
             "postgres://app:12?secret=x@host/db",
-            "postgres://app:a@secret/b@host/db",
-            "postgres://app:a@secret#b@host/db",
-            "postgres://app:a@secret?b=c@host/db",
-            "postgres://host;password=secret",
-            "postgres:host=db password=secret",
             "mysql://app:secret@host/db",
             "sqlite:app.db",
             "secret",
         ] {
             let shown = parse(url).expect_err("the URL is invalid").to_string();
             assert!(url == "secret" || !shown.contains("ret"), "{shown}");
+        }
+    }
+
+    #[test]
+    fn a_password_that_parses_as_a_host_or_database_is_ambiguous() {
+        for url in [
+            "postgres://app:a@secret/b@host/db",
+            "postgres://app:a@secret#b@host/db",
+            "postgres://app:a@secret?b=c@host/db",
+            "postgres://host;password=secret",
+            "postgres:host=db password=secret",
+        ] {
+            assert!(parse(url).expect("the URL is valid").is_ambiguous, "{url}");
         }
     }
 

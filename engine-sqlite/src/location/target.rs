@@ -28,14 +28,11 @@ impl Location {
                 &without_login(target),
                 "a URL must begin with its scheme: remove the quotes or spaces around it",
             )),
-            "" => {
-                check_no_login(target)?;
-                Self::from_path(target)
-            }
+            "" => refuse_login(target, Self::from_path(target)),
             scheme if scheme.eq_ignore_ascii_case("sqlite") => {
                 let rest = &target[scheme.len() + 1..];
-                check_no_login(rest.strip_prefix("//").unwrap_or(rest))?;
-                Self::from_url(target, &target[scheme.len()..])
+                let parsed = Self::from_url(target, &target[scheme.len()..]);
+                refuse_login(rest.strip_prefix("//").unwrap_or(rest), parsed)
             }
             scheme if scheme.eq_ignore_ascii_case("file") => Err(invalid(
                 &without_login(target),
@@ -165,9 +162,59 @@ impl Location {
     }
 }
 
-/// Refuses a connection string in place of a path. Its password would otherwise appear in messages
-/// and in the name of a new file.
-fn check_no_login(text: &str) -> Result<()> {
+/// Refuses a connection string that was passed as a path, to keep its password out of messages and
+/// file names. A path that only resembles one, such as `12:30@site.db`, is accepted if its directory
+/// exists. An existing file is always accepted.
+fn refuse_login(text: &str, parsed: Result<Location>) -> Result<Location> {
+    let is_usable = |location: &Location| {
+        let has_directory = location.name.parent().is_some_and(Path::exists);
+        let may_not_be_on_disk = location.memory || location.vfs.is_some();
+        may_not_be_on_disk
+            || location.name.exists()
+            || (has_directory && !is_connection_string(text))
+    };
+    if !may_have_password(text) || parsed.as_ref().is_ok_and(is_usable) {
+        return parsed;
+    }
+    let reason = "it looks like a connection string with a password: use a URL such as \
+                  postgres://role:password@host:port/database for Postgres, or put `./` \
+                  before a SQLite path";
+    Err(invalid("…", reason))
+}
+
+/// Returns whether `text` clearly has the syntax of a connection string, rather than a file name.
+fn is_connection_string(text: &str) -> bool {
+    let text = text
+        .to_ascii_lowercase()
+        .replace(['"', '\''], "")
+        .replace(" =", "=");
+    let before_slash = text.split('/').next().unwrap_or_default();
+    let sets_password = |field: &str| field.starts_with("password=") || field.starts_with("pwd=");
+    let fields = Vec::from_iter(text.split([' ', ';']).filter(|field| field.contains('=')));
+    // The first field may have a prefix, as in `DATABASE_URL=password=…`.
+    let has_password = fields.iter().copied().any(sets_password) || text.contains("=password=");
+    let is_keyword_list = before_slash.contains('=') && fields.len() > 1 && has_password;
+    let is_json = before_slash.contains('{') && text.contains("password:");
+
+    // Shorter numbers are more likely part of a time or a MAC address.
+    let is_port = |text: &str| text.len() >= 4 && text.parse::<u16>().is_ok();
+    let ends_with_ipv4 = |text: &str| {
+        let last = text.rsplit([' ', '=']).next().unwrap_or_default();
+        last.parse::<std::net::Ipv4Addr>().is_ok()
+    };
+    let has_address = match Vec::from_iter(before_slash.split(':'))[..] {
+        // `role:password@host:port`
+        [_, .., host, port] if host.contains('@') && is_port(port) => true,
+        // A line of `.pgpass`.
+        [host, port, _, _, _, ..] => port == "5432" || (ends_with_ipv4(host) && is_port(port)),
+        _ => false,
+    };
+    let has_extension = text.contains(".db") || text.contains(".sqlite");
+    is_keyword_list || is_json || (has_address && !has_extension)
+}
+
+/// Returns whether an error that quotes `text` could show a password.
+fn may_have_password(text: &str) -> bool {
     let path = text.split('?').next().unwrap_or_default();
     let has_drive = path
         .get(1..3)
@@ -179,14 +226,7 @@ fn check_no_login(text: &str) -> Result<()> {
         .any(|key| compact.contains(key));
     let has_url_login = path.contains(':') && text.contains('@');
     let is_pgpass_line = path.matches(':').count() >= 4;
-    if (has_keyword || has_url_login || is_pgpass_line) && !is_explicit && !Path::new(path).exists()
-    {
-        let reason = "it looks like a connection string with a password: use a URL such as \
-                      postgres://role:password@host:port/database for Postgres, or put `./` \
-                      before a SQLite path";
-        return Err(invalid("…", reason));
-    }
-    Ok(())
+    (has_keyword || has_url_login || is_pgpass_line) && !is_explicit
 }
 
 /// Returns the `mode` and `vfs` options, which sqlx only exposes through a URL.
@@ -203,7 +243,7 @@ fn mode_and_vfs(options: &SqliteConnectOptions) -> (String, Option<String>) {
 fn invalid(target: &str, reason: impl Into<std::borrow::Cow<'static, str>>) -> Error {
     Error::InvalidArgument {
         argument: "target",
-        // Other drivers take an encryption key as a parameter.
+        // Omit the parameters: a URL written for another driver may have an encryption key there.
         value: target.split('?').next().unwrap_or_default().into(),
         reason: reason.into(),
     }

@@ -42,7 +42,7 @@ pub(super) struct Parameters(Vec<(String, String)>);
 impl Parameters {
     /// Parses the parameters. Rejects likely typos, because a misspelt `sslmode` could disable
     /// encryption.
-    pub(super) fn of(url: &Url) -> Result<Self, String> {
+    pub(super) fn of(url: &Url, is_ambiguous: bool) -> Result<Self, String> {
         // An unescaped `?` turns the rest of a password into the query, which must not be logged.
         let may_be_secret =
             url.password().is_none() && url.query().is_some_and(|query| query.contains('@'));
@@ -61,9 +61,13 @@ impl Parameters {
             let is_password = lowercase.starts_with("pass") || lowercase == "pwd";
             if !is_driver_parameter(name) && !known().any(|known| known == name) {
                 let meant = similar(name);
-                let may_end_login = name.contains('@') || value.contains('@');
-                // After an unescaped `&` or without its `=`, a password ends up in a name.
-                if follows_password || value.is_empty() || name.contains([':', ' ', '=']) {
+                let may_end_login = name.contains('@');
+                // The name may be part of a password, as in `password=a&b` or `password:a`.
+                if is_ambiguous
+                    || follows_password
+                    || value.is_empty()
+                    || name.contains([':', ' ', '='])
+                {
                     name = "…";
                 }
                 let unknown = format!("it has the unknown parameter {name:?}");
@@ -111,7 +115,7 @@ pub(super) fn warn_ignored(parameter: &str, advice: &str) {
     tracing::warn!(parameter, advice, "a URL parameter has no effect");
 }
 
-fn is_driver_parameter(name: &str) -> bool {
+pub(super) fn is_driver_parameter(name: &str) -> bool {
     DRIVER.contains(&name) || name.starts_with("options[")
 }
 
