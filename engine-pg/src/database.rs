@@ -32,9 +32,8 @@ pub(crate) struct Settings {
     pub(crate) reread_interval: Duration,
     pub(crate) operation_timeout: Duration,
     pub(crate) sessions: Sessions,
-    /// Whether a transaction may change its session, if it undoes that afterwards. Besides
-    /// [`Sessions::Own`], this holds for a pooler that resets sessions between clients, and doesn't
-    /// depend on the statement cache.
+    /// Whether a transaction may change its session, if it undoes that afterwards. This is true
+    /// on direct connections and behind a session pooler, with or without the statement cache.
     pub(crate) keeps_sessions: bool,
     /// Whether a session keeps its lease mark between transactions. Behind a pooler it must not,
     /// because the next client could inherit the mark and be taken for a frozen process.

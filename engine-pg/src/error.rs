@@ -212,7 +212,7 @@ pub(crate) fn lacks_privilege(error: &Error) -> bool {
     server_error_in(error).is_some_and(|server| server.code() == INSUFFICIENT_PRIVILEGE)
 }
 
-/// Returns whether the server rejected a statement for good, and not for lack of a grant.
+/// Returns whether the server reported a permanent error other than a missing privilege.
 pub(crate) fn is_rejected(error: &Error) -> bool {
     !error.is_transient() && server_error_in(error).is_some() && !lacks_privilege(error)
 }

@@ -55,11 +55,14 @@
 //! GRANT USAGE ON ALL SEQUENCES IN SCHEMA alkstore TO app;
 //! ```
 //!
+//! The owner and these roles also need `SELECT` on `pg_locks` and `pg_stat_activity`, which Postgres grants by default.
+//!
 //! If you move the database with logical replication or a dump, the first open advances job ids and
 //! fencing tokens past any that the old database issued.
 //!
 //! Connections that reach a read-only server during a failover are replaced. A store that you open
-//! on a standby keeps its connections, unless a write, a savepoint or a statement in a `Tx` fails.
+//! on a standby replaces a connection when a write, a savepoint or a statement in a `Tx` fails, and
+//! otherwise at most one per second.
 //!
 //! Behind a pooler such as PgBouncer, the engine keeps no state in server sessions unless you
 //! declare a [session pooler](PostgresOptions::session_pooler). `LISTEN` doesn't work through a

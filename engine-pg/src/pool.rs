@@ -62,6 +62,8 @@ pub(crate) struct Pool {
     acquire_timeout: Duration,
     /// Whether the server accepted writes when the store was opened; see [`read_only`].
     expects_writes: bool,
+    /// When a read-only session was last replaced as a precaution; see [`read_only`].
+    read_only_replaced_at: Mutex<std::time::Instant>,
     idle: Mutex<IdleSessions>,
     /// Notified when a connection is returned.
     returned: Notify,
@@ -147,6 +149,7 @@ impl Pool {
             max_connections,
             acquire_timeout,
             expects_writes,
+            read_only_replaced_at: Mutex::new(std::time::Instant::now()),
             idle: Mutex::default(),
             returned: Notify::new(),
             background,

@@ -160,7 +160,8 @@ const THRESHOLDS: [(&str, i64, &str); 9] = [
     (
         "unreadable_system_views",
         1,
-        "frozen processes keep their locks: grant this role SELECT on pg_stat_activity and pg_locks",
+        "streams and queues with a limit can stall, and frozen processes keep their locks: \
+         grant this role SELECT on pg_stat_activity and pg_locks",
     ),
     (
         "oldest_snapshot_s",

@@ -73,6 +73,7 @@ pub(super) async fn search_forever(store: &Weak<Inner>) {
                 inner.features.watchdog.grants_warning.call_once(|| {
                     tracing::warn!(
                         error = %format_args!("{error:#}"),
+                        impact = "without pg_locks, streams and queues with a limit can also stall",
                         "cannot look for frozen processes: grant this role SELECT on pg_stat_activity and pg_locks"
                     );
                 });
@@ -219,8 +220,8 @@ async fn is_blocking(inner: &Inner, id: &TransactionId) -> Result<bool> {
     Ok(blocks_locally || has_citus && is_blocking_on_shard(inner, pid).await)
 }
 
-/// Asks the nodes of a Citus cluster. One that is down must neither fail the search nor keep
-/// heartbeats from the reserved connection for long.
+/// Returns whether `pid` blocks a session on a Citus node. In case a node is down, errors count as
+/// `false`, and the timeout is short because heartbeats share this connection.
 async fn is_blocking_on_shard(inner: &Inner, pid: i32) -> bool {
     // A global pid is the local one plus an offset for its server.
     let text = format!(

@@ -213,7 +213,7 @@ impl Pool {
             match state {
                 Ok(state) => return Ok(Checkout::shared(self, connection, state.as_ref())),
                 Err(error) => {
-                    // Even if we are cancelled, it must not return to the pool in a transaction.
+                    // `evict` opens a transaction, so the connection must close even if we are cancelled.
                     connection.close_on_drop();
                     let may_be_read_only = locked(&self.idle).found_read_only_lately();
                     if may_be_read_only {

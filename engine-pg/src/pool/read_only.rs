@@ -2,14 +2,15 @@
 //!
 //! During a failover, new connections can briefly reach a standby, and a demoted primary can keep
 //! its sessions. The engine's own statements report that with an error. The application's SQL in a
-//! `Tx` fails without our seeing it, so there are two more checks, neither of which costs a
-//! successful transaction anything:
+//! `Tx` fails without our seeing it, so there are more checks:
 //!
 //! - A dedicated session that is read-only at login expires after [`MAX_AGE`].
-//! - Any other session that is read-only when its transaction or a savepoint rolls back is closed.
+//! - Any other read-only session is closed if its transaction or a savepoint was rolled back.
+//! - A nested sqlx transaction hides even its rollback. As a precaution, we also close a read-only
+//!   session whose transaction seemed to succeed, but at most one per [`MAX_AGE`].
 //!
-//! A store that was opened on a read-only server is probably meant to be there. It keeps its
-//! sessions, unless a statement or savepoint in the transaction has failed.
+//! A store that was opened on a read-only server is probably meant to be there. Its sessions don't
+//! expire early, and a rollback only counts if a statement or savepoint has failed.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +18,7 @@ use sqlx::{Executor as _, PgConnection};
 use tokio::time::timeout;
 
 use super::session::Session;
-use super::{CLOSE_TIMEOUT, Checkout, Pool};
+use super::{CLOSE_TIMEOUT, Checkout, Pool, locked};
 
 /// Short enough to recover quickly, without a login for every read while the server stays read-only.
 const MAX_AGE: Duration = Duration::from_secs(1);
@@ -29,8 +30,8 @@ const MAX_AGE: Duration = Duration::from_secs(1);
 /// `default_transaction_read_only` instead.
 pub(crate) const CHECK: &str = "; SELECT true AS is_read_only WHERE pg_is_in_recovery() OR current_setting('default_transaction_read_only')::bool";
 
-/// Call this before closing a read-only connection. A pooler would keep the server session and give it
-/// to our next connection, but it has to close one whose client leaves inside a transaction.
+/// Makes a pooler drop the server session when we close `connection`, instead of giving it to our
+/// next connection. A pooler can't reuse a session whose client disconnects inside a transaction.
 pub(crate) async fn evict(connection: &mut PgConnection) {
     timeout(CLOSE_TIMEOUT, connection.execute("BEGIN"))
         .await
@@ -59,6 +60,22 @@ impl Checkout {
     pub(crate) async fn may_need_writes(&mut self) -> bool {
         // Every statement fails in an aborted transaction.
         self.pool.expects_writes || self.connection().execute("SELECT").await.is_err()
+    }
+
+    /// Returns whether this session would expire by itself if it had been read-only at login.
+    pub(crate) fn expires_if_read_only(&mut self) -> bool {
+        self.pool.expects_writes && self.is_dedicated()
+    }
+
+    /// Returns whether to replace a read-only session that showed no failure. This is rate-limited,
+    /// so that transactions that only read don't each cost a login.
+    pub(crate) fn take_replacement_permit(&self) -> bool {
+        let mut replaced_at = locked(&self.pool.read_only_replaced_at);
+        let is_due = replaced_at.elapsed() >= MAX_AGE;
+        if is_due {
+            *replaced_at = Instant::now();
+        }
+        is_due
     }
 
     /// Replaces [`Checkout::finish`] for a read-only session. Unless the session is about to expire,

@@ -22,11 +22,11 @@ const KEEPALIVES: [(&str, u32); 3] = [
     ("tcp_keepalives_count", 3),
 ];
 
-/// By default, a live listener gives up on a silent connection sooner than this.
+/// Longer than a listener's own default timeout, so a live listener reconnects before the server ends its session.
 const LISTENER_TIMEOUT_MS: u32 = 10_000;
 
-/// Returns a condition for whether to apply our `value`. It may tighten the server's configuration,
-/// which is often just a host's default, but not a choice for this role, database or connection.
+/// Returns a SQL condition for whether to set `name` to `value`. We override a looser server-wide
+/// setting, which is often a host's default, but never one for the role, database or connection.
 fn should_apply(name: &str, value: u32) -> String {
     format!(
         "EXISTS (SELECT FROM pg_settings WHERE CASE WHEN name = '{name}'

@@ -5,7 +5,7 @@
 //!
 //! Any write to a local table in Citus's metadata forces two phases. So we register an empty table, and
 //! give each of our tables a statement trigger that deletes from it once per transaction. Triggers
-//! cover every driver and older releases too, and plain Postgres has none of them.
+//! cover every driver and older releases too. They aren't installed on plain Postgres.
 
 use alkstore::{Error, Migrate};
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Row as _};
@@ -67,8 +67,8 @@ impl Schema {
         Ok(())
     }
 
-    /// Returns `false` if we may not change a table. Each message is a transaction of its own, so we
-    /// lock one table at a time and can't deadlock with the application.
+    /// Adds the missing triggers, or returns `false` if the role or `migrate` doesn't allow that.
+    /// Each table gets its own transaction, so we can't deadlock with the application.
     async fn protect_tables(
         &self,
         connection: &mut PgConnection,

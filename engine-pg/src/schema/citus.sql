@@ -18,7 +18,7 @@ END
 CREATE OR REPLACE FUNCTION {schema}.force_two_phase_commit() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS {quote}
 BEGIN
-    -- Opening a renamed schema writes to it before it replaces this function.
+    -- After a schema rename, the table name below is stale, and opening writes before it updates this function.
     IF TG_TABLE_SCHEMA = {name} THEN
         DELETE FROM {schema}.two_phase_commit;
         PERFORM set_config('alkstore.two_phase_commit', 'on', true);

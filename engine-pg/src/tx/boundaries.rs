@@ -9,7 +9,7 @@
 //! | the engine's, behind a session pooler or without a statement cache | both are undone after the transaction | raised once |
 //! | the application's | both are undone after the transaction | raised and lowered each time |
 //! | either, behind a transaction pooler | the mark ends with the transaction; a [`nesting`] trap replaces the default | as above |
-//! | the same, without `pooler_guards` | neither, if the application's code runs | as above |
+//! | either, behind a transaction pooler with `pooler_guards(false)` | only internal transactions have a mark; there is no default or trap | as above |
 
 use std::sync::Arc;
 
@@ -132,8 +132,9 @@ pub(super) async fn begin(
         nesting::send_without_waiting(connection, text);
     } else if needs_process {
         if runs_user_code && !settings.has_trap() {
-            // Chain after the query, so that the actual transaction has run none. Transactions that
-            // begin in one message have the same start time, but the first began in an earlier one.
+            // A query fixes the isolation level, so we select the process and then chain a new transaction.
+            // Both must begin in this message, so that the selected start time is also the new one's.
+            // `raise_depth` began a transaction in an earlier message, so that case needs another chain.
             let restart = if is_first { CHAIN } else { "" };
             text.extend([restart, Process::SELECT, CHAIN, &settings.local_settings]);
         } else {
@@ -165,7 +166,9 @@ impl Begun {
         // The prepared last writes take the mark again, which is much cheaper than another statement.
         let mark = self.kept_mark.as_deref().filter(|_| !has_last_writes);
         let mut text = before + "; COMMIT" + &self.after_end(checkout, inner, mark);
-        if self.has_failed_savepoint && !checkout.is_shared() {
+        let needs_check = self.has_failed_savepoint
+            || (inner.settings.keeps_sessions && !checkout.expires_if_read_only());
+        if needs_check && !checkout.is_shared() {
             text += read_only::CHECK;
         }
         let last_row = checkout
@@ -176,7 +179,10 @@ impl Begun {
         self.leave(checkout).await;
         let is_read_only = checkout.is_read_only
             || last_row.is_some_and(|row| row.try_column("is_read_only").is_ok());
-        if self.has_failed_savepoint && is_read_only {
+        if needs_check
+            && is_read_only
+            && (self.has_failed_savepoint || checkout.take_replacement_permit())
+        {
             checkout.finish_read_only().await;
         } else {
             checkout.finish();
@@ -213,7 +219,9 @@ impl Begun {
         } else {
             checked.rows_affected() > 0
         };
-        Ok(may_need_writes && is_read_only)
+        Ok(is_read_only
+            && (may_need_writes
+                || (inner.settings.keeps_sessions && checkout.take_replacement_permit())))
     }
 
     /// Returns the SQL to append to `COMMIT` or `ROLLBACK`. It takes `mark` again, after the reset, because the

@@ -42,7 +42,7 @@ async fn keepalives_are_tightened_unless_set_for_the_application() {
     assert_eq!(keepalives("").await, "600/60/2");
 }
 
-/// Until then, its backend holds a snapshot that blocks vacuum.
+/// A stuck listener's backend holds a snapshot that blocks vacuum.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn the_server_ends_a_listening_session_that_stops_reading() {
@@ -91,9 +91,17 @@ async fn revoked_system_views_are_reported() {
     assert_eq!(store.stats().await.unwrap().facts[FACT], 2);
     eventually(async || warnings.count("SELECT on pg_stat_activity and pg_locks") == 1).await;
 
+    // Appended events wait for the grant, as the warning says.
+    assert_eq!(warnings.count("can also stall"), 1);
+    database.sql("SELECT count(alkstore.append('log', '1')) FROM generate_series(1, 64)");
+    let log = store.stream("log").unwrap();
+    let error = log.publish(&1).await.unwrap_err();
+    assert!(format!("{error:#}").contains("pg_locks"), "{error:#}");
+
     database.sql(&format!(
         "GRANT SELECT ON pg_stat_activity, pg_locks TO {role}"
     ));
+    assert_eq!(log.publish(&1).await.unwrap(), 65);
     let facts = store.stats().await.unwrap().facts;
     assert!(
         !facts.contains_key(FACT) && facts.contains_key("oldest_snapshot_s"),

@@ -6,8 +6,8 @@ use alkstore::Store;
 use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::{Postgres, PostgresOptions};
 use rstest::rstest;
-use sqlx::Executor as _;
 use sqlx::postgres::PgPoolOptions;
+use sqlx::{Connection as _, Executor as _};
 
 use crate::bouncer::Bouncer;
 use crate::support::{database, eventually, open, queue};
@@ -211,6 +211,41 @@ async fn requests_that_write_in_a_savepoint_recover(
         .await;
     }
     assert_eq!(database.sql("SELECT count(*) FROM orders"), "1");
+}
+
+/// The engine sees neither the error nor the rollback of sqlx's savepoint.
+#[rstest]
+#[tokio::test]
+async fn requests_that_write_in_a_nested_sqlx_transaction_recover(
+    #[values(
+        Connections::Dedicated,
+        Connections::Stateless,
+        Connections::ApplicationPool
+    )]
+    connections: Connections,
+    #[values(false, true)] commits: bool,
+    #[values(false, true)] opened_read_only: bool,
+) {
+    let database = shop().await;
+    set_read_only(&database, opened_read_only);
+    let store = open_on(&database, connections, 1).await;
+    set_read_only(&database, true);
+    store.ping().await.unwrap();
+    set_read_only(&database, false);
+    eventually(async || {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        let mut tx = store.begin_tx().await.unwrap();
+        let mut nested = tx.connection().begin().await.unwrap();
+        let written = nested.execute("INSERT INTO orders VALUES (1)").await;
+        nested.rollback().await.unwrap();
+        let ended = if commits {
+            tx.commit().await
+        } else {
+            tx.rollback().await
+        };
+        written.is_ok() && ended.is_ok()
+    })
+    .await;
 }
 
 /// The pooler would give the same read-only session to our next connection.
