@@ -238,7 +238,8 @@ async fn ambiguous_postgres_urls_open_or_fail_without_the_password() {
 
     let options = PostgresOptions::new().listener_url(&missing);
     let store = alkstore::Store::new(options.open(&target.url()).await.expect("the store opens"));
-    let listening = store.listen("news").await.map(drop);
+    let listening = store.listen("news").await.map(drop).unwrap_err();
+    assert!(!listening.is_transient(), "{listening}");
     let output = format!("{error:?} {timed_out:?} {listening:?} {store:?}");
     assert!(!output.contains(SECRET), "{output}");
 }

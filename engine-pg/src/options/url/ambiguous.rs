@@ -16,7 +16,7 @@ use sqlx::postgres::PgConnectOptions;
 use sqlx_core::Url;
 
 use super::parameters::is_driver_parameter;
-use crate::connect_options::{ConnectTarget, Refresh, Refreshed};
+use crate::connect_options::{ConnectTarget, LoginFailed, Refresh, Refreshed};
 use crate::pool::{Connector, disconnect};
 
 pub(super) const ADVICE: &str = "details are hidden because they could show the password: write \
@@ -73,7 +73,7 @@ pub(crate) fn with_trial_login(target: ConnectTarget, limit: Duration) -> Connec
         let target = target.clone();
         Box::pin(async move {
             let session = Connector::pooled(target.clone()).connect(limit).await;
-            let session = session.map_err(|failure| redact(&failure.error))?;
+            let session = session.map_err(|failure| LoginFailed(redact(&failure.error)))?;
             disconnect(session.connection).await;
             Ok(target.options(limit).await?)
         })
