@@ -94,7 +94,7 @@ async fn the_watcher_stops_during_a_long_debounce_interval() {
     let mut wakes = store.listen("c").await.expect("a receiver");
     there.notify("c", "x").await.expect("notified");
     assert!(wakes.recv_timeout(PATIENCE).await.expect("open").is_some());
-    drop((store, there));
+    drop((store, there, wakes));
     let log = files.path("app.db-wal");
     let gone = async {
         while log.exists() {
