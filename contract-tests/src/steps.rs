@@ -266,6 +266,7 @@ alkstore_macros::cases! {
 
     #[cover] #[needs(LongRetries)] failing_jobs_do_not_hold_up_their_tenant,
     #[needs(LongRetries)] a_parked_job_rejoins_the_back_of_its_group,
+    #[needs(LongRetries)] a_resumed_workflow_overtakes_the_backlog_but_a_retry_does_not,
     #[needs(LongRetries)] only_a_grouped_job_with_a_delay_is_parked,
     #[needs(LongRetries)] a_shutdown_or_an_expired_lease_parks_no_job,
     #[needs(LongRetries)] free_group_on_retry_does_not_apply_to_waits,

@@ -177,7 +177,7 @@ impl Policy {
     /// keeps its place in the queue of a by-key consumer. For backoffs, see [`Policy::free_group_on_retry()`].
     ///
     /// If [`Policy::resume_priority()`] is set too, a group admits resumed workflows, and other
-    /// delayed jobs that are due, before its backlog.
+    /// delayed jobs that are due, before its backlog and its retries.
     ///
     /// ```
     /// let per_tenant = alkstore::Policy::default().group_limit(5).free_group_on_wait();
@@ -195,8 +195,6 @@ impl Policy {
     /// work. **It gives up the group's order:** the job becomes a [waiting](crate::JobState::Waiting) job, and joins the back
     /// of the group when its delay ends. So it can't be combined with [`Policy::hold_on_dead()`], and the queue of a
     /// by-key consumer ignores it.
-    ///
-    /// With both `free_group_on_wait` and `resume_priority`, due retries go before the group's backlog instead.
     ///
     /// A job keeps its place after a shutdown or a crash. One that is already
     /// backing off when you set this keeps its place until it fails again.
