@@ -81,6 +81,22 @@ impl StepKind {
         let found = others.into_iter().find(|kind| kind.name() == name);
         found.unwrap_or(Self::Step)
     }
+
+    /// Returns whether a step that ended with this value failed or timed out, or any of its children did.
+    pub(crate) fn is_unsuccessful(self, value: Option<&[u8]>) -> bool {
+        match (self, value) {
+            (Self::Failed, _) | (Self::Signal | Self::Join, None) => true,
+            // A `join` stores its counts, and a `call` its result.
+            (Self::Join, Some(value)) => match payload::decode::<FanIn>(value) {
+                Ok(counts) => counts.done < counts.members,
+                Err(_) => !matches!(
+                    payload::decode::<Result<IgnoredAny, IgnoredAny>>(value),
+                    Ok(Ok(_))
+                ),
+            },
+            _ => false,
+        }
+    }
 }
 
 impl fmt::Display for StepKind {
@@ -163,19 +179,7 @@ impl Step {
 
     /// Returns whether a finished step failed or timed out, or any of its children did.
     pub(crate) fn was_unsuccessful(&self) -> bool {
-        match self.kind {
-            StepKind::Failed => true,
-            StepKind::Signal => self.value.is_none(),
-            // A `join` stores its counts, and a `call` its result.
-            StepKind::Join => match self.value_as::<FanIn>() {
-                Ok(Some(counts)) => counts.done < counts.members,
-                _ => !matches!(
-                    self.value_as::<Result<IgnoredAny, IgnoredAny>>(),
-                    Ok(Some(Ok(_)))
-                ),
-            },
-            _ => false,
-        }
+        self.kind.is_unsuccessful(self.value.as_deref())
     }
 
     /// Returns the step's size for page limits: the bytes in its value.

@@ -214,9 +214,11 @@ impl Failure {
         self.kind == Kind::NotYet
     }
 
-    pub(crate) fn with_suffix(mut self, text: &str) -> Self {
-        self.error.push_str(text);
-        self
+    pub(crate) fn map_message(self, map: impl FnOnce(String) -> String) -> Self {
+        Self {
+            error: map(self.error),
+            ..self
+        }
     }
 
     pub(crate) fn into_cancelled(self) -> Self {

@@ -134,6 +134,47 @@ pub(in crate::steps) async fn other_live_workflows_cannot_be_restarted<H: Harnes
     }
 }
 
+/// The handler hides a refund whose reply was lost. In the last case, the child's error names a step of the same name.
+// Guarantees: LR3
+pub(in crate::steps) async fn a_failed_wait_cannot_be_restarted_once_a_later_step_has_begun<
+    H: Harness,
+>(
+    h: &H,
+) {
+    let runs = open(h).await.retrying_for_a_day();
+    let children = runs.children();
+    let worker = runs.worker(async move |mut run, kind, log| {
+        log.step(&run, "debit").await?;
+        let error: Failure = match kind {
+            0 => format!("{:?}", run.receive(PAID, MINUTE).await?).into(),
+            1 => format!("{:?}", run.join("paid", children.each(&[7]), DAY).await?).into(),
+            _ => {
+                let called = run.call::<()>("paid", children.job(&7), DAY).await?;
+                called.unwrap_err().into()
+            }
+        };
+        run.step("refund", async || fail("no reply")).await.ok();
+        Err(error)
+    });
+    for (kind, child_error) in [(0, ""), (1, "503"), (2, "503"), (2, "step \"refund\": 503")] {
+        let id = runs.send(kind).await;
+        runs.drain(&worker, NOW).await;
+        if let Some(child) = runs.children().claim_one("w").await.unwrap() {
+            assert!(child.fail(Some(child_error)).await.unwrap());
+        } else {
+            runs.clock.advance(MINUTE);
+        }
+        // The first attempt stores the failure, and the second replays it.
+        for _ in 0..2 {
+            assert_eq!(runs.drain(&worker, NOW).await.retried, 1);
+            let refusal = runs.plan(id, "paid".into()).await.err();
+            assert_eq!(refusal, Some(RestartError::NotDead), "{kind} {child_error}");
+            runs.end_delay(id).await;
+        }
+        assert!(runs.queue.cancel(id).await.unwrap());
+    }
+}
+
 /// The plan stays outdated after that attempt has failed, and after the job has died.
 // Guarantees: LR3
 pub(in crate::steps) async fn a_claim_outdates_the_plan_for_a_retrying_workflow<H: Harness>(h: &H) {

@@ -10,6 +10,23 @@ fn mention(step: &Step) -> String {
     format!("step {:?}", step.name)
 }
 
+/// Returns the start of a workflow's error. The rest may quote a child's step.
+fn own_part(error: &str) -> &str {
+    error.split(CALL_ERROR).next().unwrap_or(error)
+}
+
+/// Makes an error name the step that was left unfinished, in a place where [`suspected_failure`] finds it.
+pub(crate) fn with_unfinished_step(error: String, name: &str) -> String {
+    let step = format!("step {name:?}");
+    if own_part(&error).contains(&step) {
+        error
+    } else if error.contains(CALL_ERROR) {
+        format!("({step} is unfinished) {error}")
+    } else {
+        format!("{error} ({step} is unfinished)")
+    }
+}
+
 /// Returns a dead job's last stored step if that is a failed `try_step`, or else the one that its error names.
 #[must_use]
 pub fn failed_step<'s>(job: &Job, steps: &'s [Step]) -> Option<&'s Step> {
@@ -32,9 +49,8 @@ pub fn suspected_failure<'s>(job: &Job, steps: &'s [Step]) -> Option<&'s Step> {
     } else {
         failed_step(job, steps)?
     };
-    // The rest of the error may quote a child's step.
-    let own_part = error.split(CALL_ERROR).next().unwrap_or(error);
-    (!own_part.replace(&mention(step), "").contains("step \"")).then_some(step)
+    let others = own_part(error).replace(&mention(step), "");
+    (!others.contains("step \"")).then_some(step)
 }
 
 /// Like [`suspected_failure`], but only if the error shows that the handler passes that failure on.

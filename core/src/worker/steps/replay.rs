@@ -55,7 +55,7 @@ struct State {
     halt: Option<Halt>,
     /// Whether the handler has tried to complete or continue the workflow, even if that was refused.
     has_reported_success: bool,
-    /// Whether a step is stored as failed.
+    /// Whether a stored step has failed or timed out, or one of its children has.
     has_failed_step: bool,
     /// Why the first unfinished step last failed.
     blocking_failure: Option<Failure>,
@@ -231,7 +231,7 @@ impl ReplayState {
         for step in steps {
             state.last_number = step.number;
             state.bytes += step.page_bytes();
-            state.has_failed_step |= step.kind == StepKind::Failed;
+            state.has_failed_step |= step.ended_at.is_some() && step.was_unsuccessful();
             if step.kind == StepKind::Cancelled {
                 state.cancelled_wait = Some(step.name.clone());
             }
@@ -254,13 +254,14 @@ impl ReplayState {
         state.confirmed_at = Some(requested);
     }
 
-    pub(super) fn record_completion(&self, name: &str, bytes: usize) {
+    pub(super) fn record_completion(&self, step: &StepGuard<'_>, value: Option<&[u8]>) {
         let state = &mut *locked(&self.state);
+        state.has_failed_step |= step.kind.is_unsuccessful(value);
         state.has_progressed = true;
         state.has_open_checkpoint = false;
         state.blocking_failure = None;
-        state.unfinished.retain(|other| other != name);
-        state.bytes += bytes;
+        state.unfinished.retain(|other| other != step.name);
+        state.bytes += value.map_or(0, <[u8]>::len);
     }
 
     pub(super) fn record_final_try(&self) {

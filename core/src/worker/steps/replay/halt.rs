@@ -12,6 +12,7 @@ use super::{ReplayState, State};
 use crate::engine::locked;
 use crate::error::truncated;
 use crate::name::MAX_NAME_BYTES;
+use crate::operate::restart::stored_failure::with_unfinished_step;
 use crate::saga::STILL_OWES;
 use crate::saga::rollback::Cause;
 use crate::saga::rules::{Ending, OnEnding};
@@ -160,16 +161,15 @@ impl State {
         let Some(name) = self.unfinished.first().filter(|_| self.has_failed_step) else {
             return result;
         };
-        let step = format!("step {:?}", truncated(name, MAX_NAME_BYTES));
-        let note = format!(" ({step} is unfinished)");
+        let name = truncated(name, MAX_NAME_BYTES);
         match result {
-            Err(failure) if !failure.message().contains(&step) => Err(failure.with_suffix(&note)),
-            Ok(Outcome::Fail { error }) if !error.contains(&step) => Ok(Outcome::Fail {
-                error: error + &note,
+            Err(failure) => Err(failure.map_message(|error| with_unfinished_step(error, name))),
+            Ok(Outcome::Fail { error }) => Ok(Outcome::Fail {
+                error: with_unfinished_step(error, name),
             }),
-            Ok(Outcome::Retry { after, error }) if !error.contains(&step) => Ok(Outcome::Retry {
+            Ok(Outcome::Retry { after, error }) => Ok(Outcome::Retry {
                 after,
-                error: error + &note,
+                error: with_unfinished_step(error, name),
             }),
             result => result,
         }

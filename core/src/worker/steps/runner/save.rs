@@ -80,8 +80,8 @@ impl<E: Engine> WorkflowRunner<E> {
     ) -> Result<Option<Vec<u8>>, StepError> {
         match saved {
             SavedStep::Ended(signal) => {
-                let bytes = given.or(signal.as_deref()).map_or(0, <[u8]>::len);
-                self.replay.record_completion(step.name, bytes);
+                self.replay
+                    .record_completion(&step, given.or(signal.as_deref()));
                 self.claimed.reset_attempts();
                 match self.store().fault_injector() {
                     Some(injector) if injector.take_restart() => Err(self
