@@ -266,7 +266,6 @@ alkstore_macros::cases! {
 
     #[cover] #[needs(LongRetries)] failing_jobs_do_not_hold_up_their_tenant,
     #[needs(LongRetries)] a_parked_job_rejoins_the_back_of_its_group,
-    #[needs(LongRetries)] a_resumed_workflow_overtakes_the_backlog_but_a_retry_does_not,
     #[needs(LongRetries)] only_a_grouped_job_with_a_delay_is_parked,
     #[needs(LongRetries)] a_shutdown_or_an_expired_lease_parks_no_job,
     #[needs(LongRetries)] free_group_on_retry_does_not_apply_to_waits,
@@ -277,7 +276,7 @@ alkstore_macros::cases! {
     #[needs(LongRetries, GroupRates)] a_parked_job_obeys_its_groups_rate,
     #[needs(LongRetries)] a_parked_job_can_expire_or_be_cancelled,
     #[needs(LongRetries)] parked_jobs_and_their_policy_survive_a_copy,
-    #[needs(LongRetries)] free_group_on_retry_needs_a_group_limit_without_hold_on_dead,
+    #[needs(LongRetries)] free_group_on_retry_is_refused_where_it_would_defeat_another_option,
     #[cover] #[needs(Policies)] an_engine_without_long_retries_refuses_the_policy,
     #[cover] #[needs(LongRetries)] a_request_refunds_a_failing_saga_at_once,
     #[needs(LongRetries)] a_request_ends_every_kind_of_retry_delay,

@@ -93,46 +93,6 @@ pub(super) async fn a_parked_job_rejoins_the_back_of_its_group<H: Harness>(h: &H
     runs.assert_tidy(h).await;
 }
 
-/// The workflow's wait ends after all the retries are due, and there are more of them than a group
-/// examines at once.
-// Guarantees: LR1, WC9
-pub(super) async fn a_resumed_workflow_overtakes_the_backlog_but_a_retry_does_not<H: Harness>(
-    h: &H,
-) {
-    let runs = open(h).await;
-    let policy = freeing_on_retry().free_group_on_wait().resume_priority(1);
-    runs.set_policy(policy).await;
-    let handler = async |mut run: Attempt<()>, kind| {
-        match kind {
-            0 => fail("503")?,
-            1 => run.try_step("call", HOURLY, async || fail("503")).await??,
-            2 => return Ok(Outcome::Snooze(MINUTE)),
-            3 => run.sleep("pause", 2 * HOUR).await?,
-            _ => run.receive(PAID, DAY).await.map(drop)?,
-        }
-        Ok(Outcome::Done)
-    };
-    let worker = (runs.store.worker("w", ())).handle(runs.queue.slots(1), handler);
-    for (failing, waiting, count) in [(0, 3, 130), (1, 4, 2), (2, 3, 2)] {
-        let broken = vec![failing; count];
-        let retries = runs.queue.each(&broken).group("a").send().await.unwrap();
-        let resumed = runs.send_grouped(waiting).await;
-        runs.drain(&worker, NOW).await;
-        let earlier = runs.send_grouped(9).await;
-        runs.clock.advance(2 * HOUR);
-        if waiting == 4 {
-            runs.pay(resumed, 5).await;
-        }
-        let later = runs.send_grouped(9).await;
-        let order = [resumed, earlier].into_iter().chain(retries).chain([later]);
-        for next in order {
-            runs.ack_only(next).await;
-        }
-    }
-    runs.set_policy(Policy::default()).await;
-    runs.assert_tidy(h).await;
-}
-
 // Guarantees: LR1
 pub(super) async fn only_a_grouped_job_with_a_delay_is_parked<H: Harness>(h: &H) {
     let runs = open(h).await;
@@ -366,11 +326,17 @@ pub(super) async fn parked_jobs_and_their_policy_survive_a_copy<H: Harness>(h: &
 }
 
 // Guarantees: LR1
-pub(super) async fn free_group_on_retry_needs_a_group_limit_without_hold_on_dead<H: Harness>(
+pub(super) async fn free_group_on_retry_is_refused_where_it_would_defeat_another_option<
+    H: Harness,
+>(
     h: &H,
 ) {
     let without_limit = Policy::default().free_group_on_retry();
-    for policy in [without_limit, freeing_on_retry().hold_on_dead()] {
+    for policy in [
+        without_limit,
+        freeing_on_retry().hold_on_dead(),
+        freeing_on_retry().resume_priority(1),
+    ] {
         let error = refusal_of(h, policy).await;
         assert!(matches!(error, Error::InvalidArgument { .. }), "{error}");
         assert!(error.to_string().contains("free_group_on_retry"), "{error}");

@@ -24,7 +24,7 @@ use super::errors;
 use super::policy::QueueKind;
 use super::row::{
     CLAIMED, IMMEDIATELY, IN_QUEUE, JOB_EXPIRED_AT, LEASE_EXPIRED_AT, NO_PLACE, TO_PENDING,
-    WAITING, lease_is_valid, retry_joins_at,
+    WAITING, lease_is_valid,
 };
 use super::wake::waking;
 use super::workflow::suspensions;
@@ -374,7 +374,6 @@ fn settle(schema: &str, channel: &str) -> Statement {
     let errors = errors::append("error", SAME_NOW);
     let resumed = suspensions::delete(schema, "freed");
     let run_at = saturating_add(SAME_NOW, "delay");
-    let joins_at = retry_joins_at(&run_at);
     let waking = waking(
         channel,
         &format!("EXISTS (SELECT FROM settled WHERE stays_live) OR {WAKES}"),
@@ -402,7 +401,7 @@ fn settle(schema: &str, channel: &str) -> Statement {
                     CASE WHEN error IS NULL AND delay > 0 OR parks THEN least(created_at, {SAME_NOW}) ELSE created_at END,
                     claimed_at + ((error IS NULL AND delay > 0 AND attempts > 1 AND errors -> -1 -> 'at' = to_jsonb(claimed_at)) IS TRUE)::int,
                     CASE WHEN error IS NULL THEN errors ELSE {errors} END,
-                    CASE WHEN parks THEN {WAITING} END, CASE WHEN parks THEN {joins_at} END
+                    CASE WHEN parks THEN {WAITING} END, CASE WHEN parks THEN {run_at} END
                 FROM (
                     SELECT {delay} AS delay, {error} AS error,
                         CASE WHEN group_key IS NOT NULL AND {delay} > 0 THEN {schema}.frees_group_on_retry(queue) END AS parks OFFSET 0

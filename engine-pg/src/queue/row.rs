@@ -74,15 +74,6 @@ pub(crate) const IMMEDIATELY: &str = MIN;
 pub(crate) const JOINS_AT: &str =
     formatcp!("CASE WHEN run_at > created_at THEN run_at ELSE {IMMEDIATELY} END");
 
-/// Where the `joins_at` of parked retries begins. A range of their own in the groups' index lets a claim
-/// find a resumed workflow behind any number of them. The value is arbitrary, so that no job is delayed to it.
-pub(super) const FIRST_RETRY: i64 = 7_314_159_265_358_979_323;
-
-/// Returns the `joins_at` of a parked retry that is due at `run_at`. The bounds keep it within that range.
-pub(super) fn retry_joins_at(run_at: &str) -> String {
-    format!("{FIRST_RETRY} + greatest(0, least({run_at}, 1::bigint << 56))")
-}
-
 /// The `joins_at` of a grouped follow-up, which only joins its group once its members finish.
 pub(crate) const NEVER: i64 = i64::MAX;
 

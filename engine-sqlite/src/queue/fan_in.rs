@@ -23,7 +23,7 @@ use crate::executor::{Executor, Row, values, within_bytes};
 use crate::notify::wake_queue;
 
 /// The `joins_at` that keeps a follow-up out of its group until all members have finished.
-pub(super) const NEVER: i64 = i64::MAX;
+const NEVER: i64 = i64::MAX;
 
 const PUT: &str = "INSERT OR REPLACE INTO __alkstore_fan_ins VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
 const REPLACE_FOLLOW_UP: &str = "UPDATE __alkstore_fan_ins SET job = ?2 WHERE id = ?1";

@@ -16,7 +16,7 @@ use super::claim::groups;
 use super::end::{Selection, ack, finish};
 use super::errors::{self, LEASE_EXPIRED, with_error};
 use super::policy::FREES_GROUP_ON_RETRY;
-use super::row::{CLAIM_IS_VALID, CLAIMED, LEASE_EXPIRED_AT, RETRY_JOINS_AT, TO_PENDING, WAITING};
+use super::row::{CLAIM_IS_VALID, CLAIMED, LEASE_EXPIRED_AT, TO_PENDING, WAITING};
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Value, values};
@@ -58,7 +58,7 @@ pub(super) const RETRY_OR_RELEASE: &str = formatcp!("UPDATE __alkstore_jobs SET 
 
 /// Parks job `?1` as a delayed member of its group, if `free_group_on_retry` applies.
 pub(super) const PARK_RETRY: &str = formatcp!(
-    "UPDATE __alkstore_jobs AS job SET claim_expires_at = '{WAITING}', joins_at = {RETRY_JOINS_AT}
+    "UPDATE __alkstore_jobs AS job SET claim_expires_at = '{WAITING}', joins_at = run_at
     WHERE id = ?1 AND +group_key IS NOT NULL AND (SELECT {FREES_GROUP_ON_RETRY} FROM __alkstore_policies WHERE queue = job.queue)"
 );
 

@@ -112,12 +112,6 @@ pub(super) const OPENED: &str = "opened";
 /// it stays due even if the clock is set back.
 pub(super) const IMMEDIATELY: i64 = i64::MIN;
 
-/// Where the `joins_at` of parked retries begins. A range of their own in the groups' index lets a claim
-/// find a resumed workflow behind any number of them. The value is arbitrary, so that no job is delayed to it.
-pub(super) const FIRST_RETRY: i64 = 7_314_159_265_358_979_323;
-/// The `joins_at` of a parked retry. The bounds keep it within that range.
-pub(super) const RETRY_JOINS_AT: &str = formatcp!("{FIRST_RETRY} + max(0, min(run_at, 1 << 56))");
-
 /// Conditions on live jobs, written so that SQLite can use the partial indexes.
 pub(super) const PENDING: &str = "claim_expires_at IS NULL";
 pub(super) const CLAIMED: &str = "claim_expires_at <= 9223372036854775807";

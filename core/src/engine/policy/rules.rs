@@ -177,7 +177,7 @@ impl Policy {
     /// keeps its place in the queue of a by-key consumer. For backoffs, see [`Policy::free_group_on_retry()`].
     ///
     /// If [`Policy::resume_priority()`] is set too, a group admits resumed workflows, and other
-    /// delayed jobs that are due, before its backlog and its retries.
+    /// delayed jobs that are due, before its backlog.
     ///
     /// ```
     /// let per_tenant = alkstore::Policy::default().group_limit(5).free_group_on_wait();
@@ -195,6 +195,9 @@ impl Policy {
     /// work. **It gives up the group's order:** the job becomes a [waiting](crate::JobState::Waiting) job, and joins the back
     /// of the group when its delay ends. So it can't be combined with [`Policy::hold_on_dead()`], and the queue of a
     /// by-key consumer ignores it.
+    ///
+    /// Nor can it be combined with [`Policy::resume_priority()`]. A workflow keeps its raised priority when it fails, so
+    /// its retries would go before every tenant's new jobs.
     ///
     /// A job keeps its place after a shutdown or a crash. One that is already
     /// backing off when you set this keeps its place until it fails again.
@@ -261,6 +264,11 @@ impl Policy {
                 "free_group_on_retry",
                 true.to_string(),
                 "it lets later jobs overtake a failing one, which `hold_on_dead` is meant to prevent",
+            ),
+            _ if self.free_group_on_retry && self.resume_priority.is_some() => (
+                "free_group_on_retry",
+                true.to_string(),
+                "with `resume_priority`, workflows that keep failing would starve new jobs; remove one of the two",
             ),
             _ => return Ok(()),
         };

@@ -85,7 +85,7 @@ BEGIN
         due := ARRAY({due_checks} LIMIT 128);
         EXIT WHEN due = '{}';
         -- A workflow that has freed its place rejoins as a delayed job, so its priority requires that
-        -- delayed jobs go before the backlog and the retries. Requeued jobs stay first.
+        -- delayed jobs go before the backlog. Requeued jobs stay first.
         SELECT EXISTS (SELECT FROM {schema}.group_rates WHERE queue = of_queue),
             EXISTS (SELECT FROM {schema}.workflow_policies WHERE queue = of_queue AND free_group_on_wait AND resume_priority IS NOT NULL)
         INTO is_rated, delayed_first;
@@ -120,26 +120,21 @@ BEGIN
             FROM groups
         ), next AS MATERIALIZED (
             SELECT name, first.* FROM rooms CROSS JOIN LATERAL (
-                SELECT id, place, joins_at, ready_at, row_number() OVER (
-                    ORDER BY ready_at > now,
-                        delayed_first AND (joins_at = {immediately} AND joined_at > {immediately} OR joins_at >= {first_retry}), joined_at, place
+                SELECT id, place, joins_at, row_number() OVER (
+                    ORDER BY joins_at > now, delayed_first AND joins_at = {immediately} AND joined_at > {immediately}, joined_at, place
                 ) AS nth
                 FROM (
                     -- The running maximum keeps undelayed jobs in order even if the clock was set back.
                     -- A requeued job sorts before all delayed ones.
-                    (SELECT id, coalesce(place, id) AS place, joins_at, joins_at AS ready_at,
+                    (SELECT id, coalesce(place, id) AS place, joins_at,
                         max(CASE WHEN place IS NULL THEN created_at ELSE coalesce(joined_at, joins_at) END)
                             OVER (ORDER BY coalesce(place, id) ROWS UNBOUNDED PRECEDING) AS joined_at
                     FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at = {immediately}
                         AND coalesce(place, id) >= start
                     ORDER BY 2 LIMIT room)
                     UNION ALL
-                    (SELECT id, coalesce(place, id), joins_at, joins_at, joins_at
-                    FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at > {immediately} AND joins_at < {first_retry}
-                    ORDER BY 3, 2 LIMIT room)
-                    UNION ALL
-                    (SELECT id, coalesce(place, id), joins_at, run_at, run_at
-                    FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at >= {first_retry} AND joins_at < {never}
+                    (SELECT id, coalesce(place, id), joins_at, joins_at
+                    FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at > {immediately}
                     ORDER BY 3, 2 LIMIT room)
                 ) AS lines
             ) AS first
@@ -151,7 +146,7 @@ BEGIN
                     SELECT (jobs.group_key, jobs.joins_at) = (name, next.joins_at) FROM {schema}.jobs
                     WHERE jobs.id = next.id FOR NO KEY UPDATE SKIP LOCKED
                 ) IS TRUE AS is_locked
-                FROM next WHERE ready_at <= now OFFSET 0
+                FROM next WHERE joins_at <= now OFFSET 0
             ) AS tried
         ), turns AS MATERIALIZED (
             -- Round-robin: every group's first job comes before any group's second.
@@ -162,8 +157,8 @@ BEGIN
             WHERE id = ANY (ARRAY(SELECT job FROM turns))
         ), later AS (
             INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
-            SELECT of_queue, name, min(ready_at), greatest(min(ready_at), now), {no_place} FROM next
-            WHERE ready_at > now OR nth = 128 AND id IN (SELECT job FROM turns) GROUP BY name
+            SELECT of_queue, name, min(joins_at), greatest(min(joins_at), now), {no_place} FROM next
+            WHERE joins_at > now OR nth = 128 AND id IN (SELECT job FROM turns) GROUP BY name
         )
         SELECT count(*) FILTER (WHERE is_free), blocked || array_agg(DISTINCT name) FILTER (WHERE NOT is_free),
             skipped || array_agg(id) FILTER (WHERE NOT is_locked), (

@@ -205,8 +205,7 @@ BEGIN
     IF (CASE its_kind WHEN 'retry' THEN {schema}.frees_group_on_retry(of_queue) ELSE policy.free_group_on_wait END) THEN
         -- Policy changes and imports recognize a delayed job by `run_at > created_at`.
         WITH parked AS (
-            UPDATE {schema}.jobs SET claim_expires_at = {waiting}, created_at = least(created_at, run_at - 1),
-                joins_at = CASE its_kind WHEN 'retry' THEN {retry_joins_at} ELSE run_at END
+            UPDATE {schema}.jobs SET claim_expires_at = {waiting}, joins_at = run_at, created_at = least(created_at, run_at - 1)
             WHERE id = job AND num_nonnulls(group_key) = 1
                 AND NOT EXISTS (SELECT FROM {schema}.offsets WHERE consumer = of_queue AND by_key)
             RETURNING group_key

@@ -83,8 +83,6 @@ ALTER TABLE {schema}.workflow_policies ADD COLUMN free_group_on_retry boolean NO
 
 {function frees_group_on_retry}
 
-{function open_groups}
-
 {function wake_run}
 
 {function suspend_run}

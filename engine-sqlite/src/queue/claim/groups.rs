@@ -20,8 +20,7 @@ use super::rates::GroupRates;
 use crate::columns::{Columns, position};
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, tuple, values};
-use crate::queue::fan_in::NEVER;
-use crate::queue::row::{CLAIM_COLUMNS, FIRST_RETRY, IMMEDIATELY, IS_OPENED, OPENED};
+use crate::queue::row::{CLAIM_COLUMNS, IMMEDIATELY, IS_OPENED, OPENED};
 
 /// The batch size for [`open`]: groups per round, jobs per group in a round, and roughly how many
 /// jobs to open beyond those the claim wants.
@@ -66,7 +65,7 @@ const DELETE_CHECKS: &str = formatcp!(
 );
 
 /// Selects the group's free capacity under limit `?3`, whether a dead job is blocking the group,
-/// and the lowest `joins_at` of its delayed jobs and retries.
+/// and when its next delayed job is due.
 const STATE: &str = formatcp!(
     "SELECT CASE WHEN ?3 THEN ?3 - (SELECT count(*) {GROUP_JOBS} AND joins_at IS NULL) END,
         ?4 AND EXISTS (SELECT 1 FROM __alkstore_dead_jobs INDEXED BY __alkstore_dead_jobs_groups
@@ -80,11 +79,7 @@ const UNDELAYED: &str = formatcp!(
     "SELECT CASE WHEN place IS NULL THEN created_at ELSE coalesce(joined_at, joins_at) END, coalesce(place, id), id {GROUP_JOBS} AND joins_at = {IMMEDIATELY} ORDER BY coalesce(place, id) LIMIT +?3"
 );
 const DELAYED: &str = formatcp!(
-    "SELECT joins_at, coalesce(place, id), id {GROUP_JOBS} AND joins_at > {IMMEDIATELY} AND joins_at < {FIRST_RETRY}
-     ORDER BY joins_at, coalesce(place, id) LIMIT +?3"
-);
-const RETRIES: &str = formatcp!(
-    "SELECT run_at, coalesce(place, id), id {GROUP_JOBS} AND joins_at >= {FIRST_RETRY} AND joins_at < {NEVER}
+    "SELECT joins_at, coalesce(place, id), id {GROUP_JOBS} AND joins_at > {IMMEDIATELY}
      ORDER BY joins_at, coalesce(place, id) LIMIT +?3"
 );
 /// Gives a job the last round-robin position for its priority. `OR FAIL` saves SQLite from copying
@@ -128,8 +123,6 @@ impl DueGroup {
 /// A waiting job. The derived ordering is the order in which a group opens its jobs.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Waiting {
-    /// Whether resumed workflows go first, even if they joined later.
-    is_overtaken: bool,
     joined_at: i64,
     place: i64,
     id: i64,
@@ -215,7 +208,6 @@ async fn next_jobs(
     }
     let read = |row: &Row<'_>| {
         Ok(Waiting {
-            is_overtaken: false,
             joined_at: row.get(0)?,
             place: row.get(1)?,
             id: row.get(2)?,
@@ -223,31 +215,31 @@ async fn next_jobs(
     };
     let first = values![queue, group, capacity];
     let mut jobs = conn.rows(UNDELAYED, &first, read).await?;
-    if let Some(next_delayed_at) = next_delayed_at {
-        // A workflow that has freed its place rejoins as a delayed job, so its priority requires that
-        // delayed jobs go before the backlog and the retries. Requeued jobs stay first.
+    if next_delayed_at.is_some() {
+        // Make join times monotonic, so that sorting keeps enqueue order even if the clock went
+        // back. A workflow that has freed its place rejoins as a delayed job, so its priority
+        // requires that delayed jobs go before the backlog. Requeued jobs stay first.
         let delayed_first = policy.free_group_on_wait && policy.resume_priority.is_some();
-        // Make join times monotonic, so that sorting keeps enqueue order even if the clock went back.
         let mut latest = IMMEDIATELY;
         for job in &mut jobs {
             latest = latest.max(job.joined_at);
             let is_requeued = latest == IMMEDIATELY;
-            (job.is_overtaken, job.joined_at) = (delayed_first && !is_requeued, latest);
+            job.joined_at = if delayed_first && !is_requeued {
+                i64::MAX
+            } else {
+                latest
+            };
         }
-        let has_only_retries = next_delayed_at >= FIRST_RETRY;
-        let lists = [(DELAYED, false), (RETRIES, delayed_first)];
-        for &(list, is_overtaken) in &lists[usize::from(has_only_retries)..] {
-            for job in conn.rows(list, &first, read).await? {
-                if job.joined_at > now {
-                    let check = values![queue, group, job.joined_at, job.joined_at];
-                    conn.execute(INSERT_CHECK, &check).await?;
-                    break;
-                }
-                jobs.push(Waiting {
-                    is_overtaken,
-                    ..job
-                });
+        for job in conn.rows(DELAYED, &first, read).await? {
+            if job.joined_at > now {
+                conn.execute(
+                    INSERT_CHECK,
+                    &values![queue, group, job.joined_at, job.joined_at],
+                )
+                .await?;
+                break;
             }
+            jobs.push(job);
         }
         jobs.sort_unstable();
         jobs.truncate(max_jobs);

@@ -19,7 +19,7 @@ use crate::notify::wake_queue;
 use crate::queue::claim::groups;
 use crate::queue::lease::claim_values;
 use crate::queue::policy::FREES_GROUP_ON_RETRY;
-use crate::queue::row::{CLAIM_IS_VALID, RETRY_JOINS_AT, TO_PENDING, WAITING};
+use crate::queue::row::{CLAIM_IS_VALID, TO_PENDING, WAITING};
 
 /// Returns the workflow's id, whether the queue's policy has options for suspensions, and the step's
 /// value, which only a retry has.
@@ -39,13 +39,12 @@ const RESUME_PRIORITY: &str =
 const RAISE_PRIORITY: &str = formatcp!(
     "UPDATE __alkstore_jobs AS job SET priority = {RESUME_PRIORITY} WHERE id = ?1 AND priority < {RESUME_PRIORITY}"
 );
-const IS_RETRY: &str =
-    "(SELECT kind = 'retry' FROM __alkstore_steps WHERE run_id = job.run_id AND number = ?2)";
 /// Parks job `?1`, which is suspended at step `?2`, if the policy frees its group for that kind of step.
 const PARK: &str = formatcp!(
-    "UPDATE __alkstore_jobs AS job SET claim_expires_at = '{WAITING}', joins_at = CASE WHEN {IS_RETRY} THEN {RETRY_JOINS_AT} ELSE run_at END
+    "UPDATE __alkstore_jobs AS job SET claim_expires_at = '{WAITING}', joins_at = run_at
     WHERE id = ?1 AND +group_key IS NOT NULL
-        AND (SELECT CASE WHEN {IS_RETRY} THEN {FREES_GROUP_ON_RETRY} ELSE free_group_on_wait END FROM __alkstore_policies WHERE queue = job.queue)
+        AND (SELECT CASE (SELECT kind FROM __alkstore_steps WHERE run_id = job.run_id AND number = ?2)
+            WHEN 'retry' THEN {FREES_GROUP_ON_RETRY} ELSE free_group_on_wait END FROM __alkstore_policies WHERE queue = job.queue)
         AND NOT EXISTS (SELECT 1 FROM __alkstore_offsets WHERE consumer = job.queue AND by_key)"
 );
 

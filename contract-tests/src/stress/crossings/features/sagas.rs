@@ -90,6 +90,7 @@ impl Sagas {
         policy.free_group_on_retry = round.store().engine().has_long_retries()
             && policy.group_limit.is_some()
             && !policy.hold_on_dead
+            && policy.resume_priority.is_none()
             && rng.bool();
         policy.limit = one_in(rng, 3).then_some(2);
         if one_in(rng, 4) {
