@@ -289,6 +289,7 @@ alkstore_macros::cases! {
     #[needs(LongRetries)] a_retrying_workflow_restarts_from_a_failed_wait,
     #[needs(Repairs)] other_live_workflows_cannot_be_restarted,
     #[needs(LongRetries)] a_failed_wait_cannot_be_restarted_once_a_later_step_has_begun,
+    #[needs(LongRetries)] a_live_restart_must_be_confirmed_if_a_later_step_may_have_run,
     #[needs(LongRetries)] a_claim_outdates_the_plan_for_a_retrying_workflow,
     #[needs(LongRetries)] a_live_restart_knows_whether_it_only_retries,
     #[needs(LongRetries)] a_live_child_needs_a_review_once_nothing_waits_for_it,

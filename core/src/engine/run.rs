@@ -82,7 +82,7 @@ impl StepKind {
         found.unwrap_or(Self::Step)
     }
 
-    /// Returns whether a step that ended with this value failed or timed out, or any of its children did.
+    /// Like [`Step::was_unsuccessful`], for a step of this kind that has ended with `value`.
     pub(crate) fn is_unsuccessful(self, value: Option<&[u8]>) -> bool {
         match (self, value) {
             (Self::Failed, _) | (Self::Signal | Self::Join, None) => true,

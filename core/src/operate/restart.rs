@@ -207,7 +207,8 @@ impl<E: Engine> Restart<E> {
     /// value isn't detected.
     ///
     /// [`Restart::run`] needs [`Restart::accept_risks`] only for [`RestartRisk::Compensation`],
-    /// [`RestartRisk::DeadChild`] and [`RestartRisk::KeptCompensations`], so look at this list yourself.
+    /// [`RestartRisk::DeadChild`] and [`RestartRisk::KeptCompensations`], and for a live workflow's
+    /// [`RestartRisk::UnsavedStep`]. So look at this list yourself.
     #[must_use]
     pub fn risks(&self) -> &[RestartRisk] {
         &self.risks
@@ -279,7 +280,8 @@ impl<E: Engine> Restart<E> {
         }
         // Someone may have requeued a child or requested a cancellation since the plan was made.
         let risks = self.check().await?;
-        match risks.map(|risks| risks.into_iter().find(RestartRisk::needs_confirmation)) {
+        let needs_confirmation = |risk: &RestartRisk| risk.needs_confirmation(&self.job);
+        match risks.map(|risks| risks.into_iter().find(needs_confirmation)) {
             Err(error) => return Ok(Err(error)),
             Ok(Some(risk)) if !self.accepts_risks => {
                 return Ok(Err(RestartError::Unconfirmed(risk)));

@@ -134,7 +134,7 @@ pub(in crate::steps) async fn other_live_workflows_cannot_be_restarted<H: Harnes
     }
 }
 
-/// The handler hides a refund whose reply was lost. In the last case, the child's error names a step of the same name.
+/// The handler ignores the error of a refund that may have taken effect. In the last case, the child's error names a step of the same name.
 // Guarantees: LR3
 pub(in crate::steps) async fn a_failed_wait_cannot_be_restarted_once_a_later_step_has_begun<
     H: Harness,
@@ -173,6 +173,27 @@ pub(in crate::steps) async fn a_failed_wait_cannot_be_restarted_once_a_later_ste
         }
         assert!(runs.queue.cancel(id).await.unwrap());
     }
+}
+
+/// The last attempt fails before its first step, so only the error history shows the refund.
+// Guarantees: LR3
+pub(in crate::steps) async fn a_live_restart_must_be_confirmed_if_a_later_step_may_have_run<
+    H: Harness,
+>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    let id = runs.send(HIDES_A_FAILED_REFUND).await;
+    runs.drain(&runs.worker(pay_out), NOW).await;
+    runs.end_delay(id).await;
+    runs.drain(&runs.worker(async |_, _, _| fail("no settings")), NOW)
+        .await;
+
+    let step = "pay out".to_owned();
+    let refusal = RestartError::Unconfirmed(alkstore::RestartRisk::UnsavedStep { step });
+    assert_eq!(runs.restart(id, "pay out").await, Err(refusal));
+    let restart = runs.plan(id, "pay out".into()).await.unwrap();
+    assert_eq!(restart.accept_risks().run().await.unwrap(), Ok(id));
 }
 
 /// The plan stays outdated after that attempt has failed, and after the job has died.

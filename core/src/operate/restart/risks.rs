@@ -101,11 +101,15 @@ pub(super) fn has_effects(step: &Step) -> bool {
 
 impl RestartRisk {
     /// Returns whether [`Restart::run`](super::Restart::run) refuses this risk unless it is accepted.
-    pub(super) fn needs_confirmation(&self) -> bool {
-        matches!(
-            self,
-            Self::Compensation { .. } | Self::DeadChild { .. } | Self::KeptCompensations { .. }
-        )
+    pub(super) fn needs_confirmation(&self, job: &Job) -> bool {
+        match self {
+            Self::Compensation { .. } | Self::DeadChild { .. } | Self::KeptCompensations { .. } => {
+                true
+            }
+            // Programs already restart dead workflows without accepting this.
+            Self::UnsavedStep { .. } => job.state != JobState::Dead,
+            _ => false,
+        }
     }
 }
 

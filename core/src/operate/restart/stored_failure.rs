@@ -10,7 +10,7 @@ fn mention(step: &Step) -> String {
     format!("step {:?}", step.name)
 }
 
-/// Returns the start of a workflow's error. The rest may quote a child's step.
+/// Returns a workflow's error up to any `CallError`, which may name a child's step.
 fn own_part(error: &str) -> &str {
     error.split(CALL_ERROR).next().unwrap_or(error)
 }
