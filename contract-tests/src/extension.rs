@@ -232,7 +232,8 @@ pub enum Extension {
     /// Without it, a new consumer with `start_at_end` reports an error and receives nothing.
     StartAtEnd,
     /// A backoff can free its group, and a cancellation request ends a saga's backoff. These cases also
-    /// need everything that [`Extension::Outages`] does.
+    /// need everything that [`Extension::Outages`] does. They include concurrent steps, for which a workflow must be
+    /// able to have several unfinished retries.
     ///
     /// Without it, policies reject `free_group_on_retry`, a rollback waits for the next retry, and
     /// only dead workflows can be restarted.

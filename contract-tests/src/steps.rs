@@ -1,5 +1,6 @@
 //! Runs: steps that are remembered, sleeps, signals and joins.
 
+mod branches;
 mod calls;
 mod cancellation;
 mod checkpoints;
@@ -38,6 +39,7 @@ use tokio::sync::Notify;
 
 use crate::Harness;
 use crate::support::{block_on, count_rows, error_of, eventually, within};
+use branches::*;
 use calls::*;
 use cancellation::*;
 use checkpoints::*;
@@ -293,6 +295,29 @@ alkstore_macros::cases! {
     #[needs(LongRetries)] a_claim_outdates_the_plan_for_a_retrying_workflow,
     #[needs(LongRetries)] a_live_restart_knows_whether_it_only_retries,
     #[needs(LongRetries)] a_live_child_needs_a_review_once_nothing_waits_for_it,
+
+    #[cover] #[needs(LongRetries)] all_runs_its_branches_concurrently_and_stores_ordinary_steps,
+    #[needs(LongRetries)] all_of_starts_its_branches_in_order_and_within_its_limit,
+    #[cover] #[needs(LongRetries)] a_branch_refuses_everything_but_steps,
+    #[needs(LongRetries)] steps_that_overlap_without_all_are_refused,
+    #[cover] #[needs(LongRetries)] a_failure_stops_only_its_own_branch,
+    #[needs(LongRetries)] every_replay_gets_the_first_error_by_position,
+    #[cover] #[needs(LongRetries)] an_unfinished_step_fails_all,
+    #[cover] #[needs(LongRetries)] each_branch_keeps_its_own_tries_and_deadline,
+    #[cover] #[needs(LongRetries)] a_halt_lets_running_steps_finish_and_starts_no_other,
+    #[needs(LongRetries)] a_rollback_waits_for_the_running_branches,
+    #[needs(LongRetries)] no_step_follows_an_all_that_was_dropped,
+    #[needs(LongRetries)] branches_write_one_at_a_time,
+    #[cover] #[needs(LongRetries)] a_restart_knows_that_a_sibling_may_have_been_undone,
+    #[needs(LongRetries)] one_restart_retries_all_the_branches_that_failed_last,
+    #[cover] #[needs(LongRetries)] the_explorer_names_each_branchs_step,
+    #[cover] #[needs(LongRetries)] strict_steps_starts_nothing_new_until_all_steps_are_replayed,
+    #[needs(LongRetries)] strict_steps_accepts_restarts_reordering_and_later_additions,
+    #[needs(LongRetries)] in_a_branch_only_a_skipped_wait_counts,
+    #[cover] #[needs(LongRetries)] strict_steps_refuses_a_changed_compensation_before_the_pivot,
+    #[needs(LongRetries)] retention_spares_a_saga_that_strict_steps_has_stopped,
+    #[cover] #[needs(LongRetries)] a_changed_handler_is_logged_once_for_each_step,
+    #[cover] #[needs(LongRetries)] several_waits_can_share_one_deadline,
 
     // These wait in real time. They come last because the mutant tests try the cases in order.
     #[needs(Runs, StoppedClock)] a_late_attempt_asks_before_its_next_effect,

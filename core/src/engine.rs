@@ -191,6 +191,7 @@ pub use queue::{
     MAX_ATTEMPTS_EXCEEDED, MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM,
     Outcome, Queues, RunAt, Settlement, SweepStep, Swept,
 };
+pub(crate) use run::BranchId;
 pub use run::{
     CancelOutcome, CancelTarget, NewSignal, NewStep, Rollback, RunAddress, RunEnd, RunFilter,
     RunIds, RunPage, SavedStep, Signal, Step, StepKind,

@@ -67,6 +67,7 @@ mod summary;
 mod untyped;
 
 pub use consumer::SkippedEvent;
+pub use context::all::Branches;
 pub use context::checkpoint::Checkpoint;
 pub use context::{Attempt, AttemptBatch, Received, ReceivedBatch};
 #[allow(deprecated, reason = "former names")]

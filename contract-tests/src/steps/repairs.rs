@@ -1,5 +1,6 @@
 //! Finding and repairing stuck work.
 
+mod branches;
 mod bulk_cancel;
 mod engines;
 mod history;
@@ -12,6 +13,7 @@ mod suspended;
 use alkstore::{Error, JobError, RestartError, RunNowOutcome, StepRef, WaitFilter};
 
 use super::*;
+pub(super) use branches::*;
 pub(super) use bulk_cancel::*;
 pub(super) use engines::*;
 pub(super) use history::*;

@@ -9,6 +9,7 @@ mod repairs;
 mod retention;
 mod rollbacks;
 mod settings;
+mod strict;
 mod timing;
 mod too_late;
 
@@ -23,6 +24,7 @@ pub(super) use repairs::*;
 pub(super) use retention::*;
 pub(super) use rollbacks::*;
 pub(super) use settings::*;
+pub(super) use strict::*;
 pub(super) use timing::*;
 pub(super) use too_late::*;
 

@@ -308,3 +308,25 @@ pub(super) async fn a_signalled_workflow_counts_as_ready<H: Harness>(h: &H) {
     let stats = runs.store.stats().await.unwrap();
     assert_eq!(stats.queues[0].oldest_ready_s, Some(600));
 }
+
+/// A signal that is already stored is still received after the deadline.
+// Guarantees: DP5
+pub(super) async fn several_waits_can_share_one_deadline<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let (id, deadline) = (runs.send(0).await, runs.store.now().await.unwrap() + HOUR);
+    let worker = runs.worker(async move |mut run, _, log| {
+        let mut bids = Vec::new();
+        while let Some(bid) = run.receive_until(PAID, deadline).await? {
+            bids.push(bid);
+        }
+        log.add(format!("{bids:?}"));
+        Ok(())
+    });
+    runs.done(&worker, 40 * MINUTE).await;
+    runs.pay(id, 5).await;
+    assert_eq!(runs.done(&worker, 20 * MINUTE - SECOND).await, 0);
+    assert_eq!(runs.done(&worker, SECOND).await, 1);
+    runs.pay(runs.send(0).await, 6).await;
+    assert_eq!(runs.done(&worker, NOW).await, 1);
+    assert_eq!(runs.log.all(), ["[5]", "[6]"]);
+}

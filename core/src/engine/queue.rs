@@ -735,7 +735,8 @@ pub trait Queues: Backend {
     /// - [`Queues::request_cancel`] makes an unclaimed job due if it is [`Owing`](crate::SagaState::Owing) and
     ///   the request is pending, even if it repeats an earlier request.
     /// - [`RunFilter::OwingPastRetention`] leaves out the jobs whose error history contains
-    ///   [`JobError::REFUSED_SUCCESS`](super::JobError::REFUSED_SUCCESS).
+    ///   [`JobError::REFUSED_SUCCESS`](super::JobError::REFUSED_SUCCESS) or
+    ///   [`JobError::REFUSED_CHANGE`](super::JobError::REFUSED_CHANGE).
     /// - [`Operate::forget_steps`](super::Operate::forget_steps) also works for a live job that is neither claimed
     ///   nor suspended, after [`Queues::lock_run`].
     fn has_long_retries(&self) -> bool {

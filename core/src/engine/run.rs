@@ -105,6 +105,11 @@ impl fmt::Display for StepKind {
     }
 }
 
+/// A branch of [`Attempt::all`](crate::worker::Attempt::all): the call's number within the attempt, and the branch's
+/// position in that call. Both are the same on every replay.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct BranchId(pub(crate) usize, pub(crate) usize);
+
 /// An entry in a workflow's history. See [`Store::steps`](crate::Store::steps).
 ///
 /// A plain step is recorded when it completes. A *wait* (a sleep, signal or join) is recorded when
@@ -180,6 +185,16 @@ impl Step {
     /// Returns whether a finished step failed or timed out, or any of its children did.
     pub(crate) fn was_unsuccessful(&self) -> bool {
         self.kind.is_unsuccessful(self.value.as_deref())
+    }
+
+    /// Returns the branch in which a `try_step` failed for the last time, if it was in one.
+    pub(crate) fn failed_branch(&self) -> Option<BranchId> {
+        #[derive(Deserialize)]
+        struct Marked {
+            branch: BranchId,
+        }
+        let marked = (self.kind == StepKind::Failed).then(|| self.value_as::<Marked>())?;
+        Some(marked.ok()??.branch)
     }
 
     /// Returns the step's size for page limits: the bytes in its value.

@@ -18,8 +18,8 @@ use crate::queue::Queue;
 use crate::queue::workflow::Workflow;
 use crate::saga::children::hears_requests;
 pub use risks::RestartRisk;
-use risks::{Children, children, compensation, has_effects, kept_compensations, replaced_signal};
-pub(crate) use risks::{has_cut_off_child, has_live_child};
+use risks::{Children, children, has_effects, kept_compensations, replaced_signal};
+pub(crate) use risks::{compensation, has_cut_off_child, has_live_child};
 
 /// Identifies a stored step. Converts from a name or a [number](Step::number).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,8 +90,8 @@ pub struct Restart<E> {
     steps: Vec<Step>,
     /// Whether a step that we keep has already received a cancellation, or is the pivot.
     ignores_requests: bool,
-    /// Whether a step that we keep has effects that a later one could have undone.
-    keeps_effects: bool,
+    /// The risk that later steps have undone earlier ones.
+    undone: Option<RestartRisk>,
     risks: Vec<RestartRisk>,
     only_retries: bool,
     accepts_risks: bool,
@@ -111,7 +111,8 @@ impl<E: Engine> Workflow<E> {
     /// [Compensations](crate::worker::Attempt::add_compensation) are never forgotten.
     ///
     /// An unclaimed workflow that is still retrying can be restarted too, but only from its last stored step, and
-    /// only if that step failed or timed out. Its retries would just replay that result.
+    /// only if that step failed or timed out. Its retries would just replay that result. If several branches of
+    /// [`all`](crate::worker::Attempt::all) failed last, restart from the first of them.
     ///
     /// Prefer a handle by id. Without `keep_done`, a key finds the latest dead workflow even if a later one
     /// has succeeded.
@@ -166,10 +167,10 @@ impl<E: Engine> Workflow<E> {
             queue: self.queue.clone(),
             unconsumed_signals: self.queue.store().signals(&job).await?,
             discards_unconsumed: false,
+            undone: compensation(&job, &steps, &forgotten),
             job,
             steps: forgotten,
             ignores_requests: !hears_requests(&steps),
-            keeps_effects: steps.iter().any(has_effects),
             risks: Vec::new(),
             only_retries: false,
             accepts_risks: false,
@@ -319,7 +320,7 @@ impl<E: Engine> Restart<E> {
         if let Some(wait) = self.wait_needed_for_clean_up().await? {
             return Ok(Err(RestartError::Cancelling(wait.name.clone())));
         }
-        let mut risks = Vec::from_iter(compensation(&self.job, &self.steps, self.keeps_effects));
+        let mut risks = Vec::from_iter(self.undone.clone());
         risks.extend(kept_compensations(&self.job, &self.steps));
         for step in &self.steps {
             let Some(fan_in) = step.fan_in else { continue };

@@ -36,7 +36,7 @@ pub(crate) fn attempts_to_cover(base: i64, max: Option<i64>, seconds: i64) -> Op
     Some(attempts.saturating_add(further_attempts))
 }
 
-fn possible_delays(base: i64, max: Option<i64>, attempts: i64) -> RangeInclusive<i64> {
+pub(crate) fn possible_delays(base: i64, max: Option<i64>, attempts: i64) -> RangeInclusive<i64> {
     if let Some(max) = max
         && base >= max
     {

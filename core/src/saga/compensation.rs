@@ -28,6 +28,14 @@ impl Compensation {
         }
     }
 
+    /// Returns whether both have the same queue and JSON value. A map's keys may be in any order.
+    pub(crate) fn is_like(&self, other: &Self) -> bool {
+        let value = |job: &Self| payload::decode::<serde_json::Value>(&job.payload).ok();
+        self.queue == other.queue
+            && (self.payload == other.payload
+                || value(self).is_some_and(|own| Some(own) == value(other)))
+    }
+
     pub(crate) fn to_enqueue(&self) -> Enqueue<'_> {
         Enqueue {
             priority: self.priority,

@@ -87,6 +87,8 @@ pub(crate) enum Deletion {
     Retention,
     /// Retention, for a workflow whose errors show that its handler returned `Ok` while it owed.
     RetentionAfterSuccess,
+    /// Retention, for a workflow whose errors show that `strict_steps` has refused its handler.
+    RetentionAfterChange,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -175,6 +177,8 @@ impl Phase {
             (Self::InDoubt, Deletion::Retention | Deletion::Cancel) => OnDeletion::Keep,
             // After a reverted deploy, the old handler may have shipped in a plain step.
             (_, Deletion::RetentionAfterSuccess) => OnDeletion::Keep,
+            // A bad deploy must not refund everyone.
+            (_, Deletion::RetentionAfterChange) => OnDeletion::Keep,
             _ => OnDeletion::RollBackFirst,
         }
     }

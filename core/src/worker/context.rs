@@ -1,5 +1,6 @@
 //! The context that a handler receives along with its payload.
 
+pub(super) mod all;
 pub(super) mod checkpoint;
 mod saga;
 mod steps;

@@ -50,6 +50,9 @@ const JOBS_WITH_DEFAULTS: i32 = 3;
 /// How long a handler without a `run_limit` runs before we suspect that it hangs.
 const LONG_RUN: Duration = HOUR;
 
+/// How many changed steps to warn of in each queue. Names can contain ids, so there may be any number.
+const MAX_CHANGED_STEPS: usize = 20;
+
 /// Checks that some process does the maintenance that this worker doesn't.
 pub(super) struct MaintenanceCheck {
     schedules: bool,
@@ -192,6 +195,7 @@ enum Warning {
     LongHandler { consumer: Option<String> },
     ShortLease,
     CompensationRetention,
+    ChangedHandler { step: String },
 }
 
 /// The warnings that have been logged, with their queue or stream.
@@ -230,6 +234,31 @@ pub(super) fn warn_if_compensation_expires<E: Engine>(
         tracing::warn!(
             queue = job.queue,
             "a dead compensation would be deleted although it has undone nothing: remove `dead_letter_retention` from its queue"
+        );
+    }
+}
+
+/// Warns of a change that `strict_steps` would refuse. Unlike the other warnings, this is logged in a drain too.
+pub(super) fn warn_of_changed_handler<E: Engine>(
+    shared: &Shared<E>,
+    job: &Job,
+    step: &str,
+    problem: &str,
+) {
+    let warning = Warning::ChangedHandler { step: step.into() };
+    let warned = &mut *locked(&shared.warned.0);
+    let is_change = |(warning, queue): &&(Warning, String)| {
+        matches!(warning, Warning::ChangedHandler { .. }) && *queue == job.queue
+    };
+    if warned.iter().filter(is_change).count() < MAX_CHANGED_STEPS
+        && warned.insert((warning, job.queue.clone()))
+    {
+        tracing::warn!(
+            queue = job.queue.as_str(),
+            workflow = job.run_or_own_id(),
+            step,
+            problem,
+            "a workflow's handler has changed, so it may repeat an effect: `strict_steps` would refuse this"
         );
     }
 }

@@ -12,12 +12,13 @@
 //! # Invariants
 //!
 //! - A step is saved only while the claim is valid.
-//! - Steps run one at a time, and a step can't be skipped unless its failure is stored.
+//! - A step can't be skipped unless its failure is stored, and only `all` runs steps concurrently. See [`rules`].
 //! - Once the attempt has halted, no step starts and the handler's result is ignored.
 
 pub(crate) mod continuation;
 mod replay;
 mod retry;
+mod rules;
 mod runner;
 
 use std::any::{Any, type_name};
@@ -37,8 +38,10 @@ use crate::payload;
 use crate::queue::run::VALUE_LIMIT;
 pub(crate) use replay::{Lookup, StepError, failure, in_step};
 pub use retry::StepRetry;
+pub(crate) use rules::Call;
 pub(crate) use runner::Runner;
 use runner::WorkflowRunner;
+pub(crate) use runner::all::Branch;
 pub use runner::children::CallError;
 pub(crate) use runner::children::JoinValue;
 
@@ -49,11 +52,12 @@ pub(crate) async fn execute<E: Engine>(
     tracker: &Arc<Tracker<E>>,
     job: &Arc<ClaimedJob>,
     handler: Arc<JobHandler<E>>,
+    is_strict: bool,
 ) {
     if !gate::pass(tracker, job).await {
         return;
     }
-    let workflow = Arc::new(WorkflowRunner::new(tracker, job, handler.decode));
+    let workflow = Arc::new(WorkflowRunner::new(tracker, job, handler.decode, is_strict));
     let mut context = Attempt::of(job);
     context.steps = Steps(Some(Arc::<WorkflowRunner<E>>::downgrade(&workflow)));
     let handler = async move {
@@ -112,8 +116,11 @@ impl Steps {
             }
             Err(StepError::Halted) => {}
         }
-        let runner = self.0.as_ref().and_then(Weak::upgrade);
-        if let Some(mut alive) = runner.map(|runner| runner.replay().alive()) {
+        let alive = self.0.as_ref().and_then(Weak::upgrade).map(|runner| {
+            runner.replay().halt_branch();
+            runner.replay().alive()
+        });
+        if let Some(mut alive) = alive {
             alive.changed().await.ok();
         }
         Err(ENDED.into())

@@ -111,9 +111,13 @@ async fn failure(question: &Question<'_>) -> Result<Cause> {
     }
     // A requeue would end with the same error, unless the workflow died in a later step that it can retry.
     let own_error = outages::cause_of_death(job);
-    let names_other_step =
-        |step: &Step| (own_error.replace(&format!("step {:?}", step.name), "")).contains("step \"");
-    if !sagas::is_in_doubt(job) && failed.is_some_and(|step| !names_other_step(step)) {
+    let stored_failures =
+        (question.workflow.steps.iter()).filter(|step| step.kind == StepKind::Failed);
+    let without = |error: String, step: &Step| error.replace(&format!("step {:?}", step.name), "");
+    let names_other_step = stored_failures
+        .fold(own_error.to_string(), without)
+        .contains("step \"");
+    if !sagas::is_in_doubt(job) && failed.is_some() && !names_other_step {
         if question.workflow.cancel_requested_at.is_some() {
             text += " Its cancellation was requested.";
         }

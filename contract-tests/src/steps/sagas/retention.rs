@@ -7,14 +7,14 @@ use super::*;
 /// The handler from before the workflow became a saga.
 const REVERTED: Script = &[Do("ship in a plain step")];
 
-async fn open_with_retention<H: Harness>(h: &H) -> Runs<H::Engine> {
+pub(super) async fn open_with_retention<H: Harness>(h: &H) -> Runs<H::Engine> {
     let opts = QueueOpts::default().dead_letter_retention(DAY);
     open(h).await.with_opts(opts)
 }
 
 impl<E: Engine> Runs<E> {
     /// Sweeps once the retention period is over, and returns the number of purged jobs.
-    async fn sweep_later(&self) -> u64 {
+    pub(super) async fn sweep_later(&self) -> u64 {
         self.clock.advance(2 * DAY);
         self.queue.sweep_expired().await.unwrap().purged
     }

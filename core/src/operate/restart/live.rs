@@ -6,7 +6,7 @@
 use std::slice::from_ref;
 
 use super::RestartError;
-use super::stored_failure::suspected_failure;
+use super::stored_failure::{last_results, suspected_failure};
 use crate::engine::{Engine, ForgetSteps, Job, JobState, RunAddress, Scope, Step};
 use crate::error::Result;
 use crate::queue::Queue;
@@ -25,8 +25,8 @@ pub(crate) fn is_retrying(job: &Job) -> bool {
 }
 
 /// Returns whether a live workflow may forget these last steps.
-pub(super) fn may_forget(job: &Job, steps: &[Step]) -> bool {
-    steps.len() == 1 && suspected_failure(job, steps).is_some()
+pub(super) fn may_forget(job: &Job, forgotten: &[Step]) -> bool {
+    last_results(forgotten).len() == forgotten.len() && suspected_failure(job, forgotten).is_some()
 }
 
 /// Returns `false` if the job's parent or follow-up has stopped waiting for it, for example after a timeout.

@@ -11,6 +11,7 @@ use serde::Deserialize;
 
 use super::live::is_still_wanted;
 use super::risks::died_of;
+use super::stored_failure::{last_results, names_any};
 use crate::engine::{Engine, Job, JobState, RunFilter, Scope, Step, StepKind};
 use crate::error::Result;
 use crate::headers::{Headers, STANDALONE};
@@ -65,14 +66,19 @@ pub(super) async fn is_plain<E: Engine>(
     job: &Job,
     forgotten: &[Step],
 ) -> Result<bool> {
-    let [step] = forgotten else { return Ok(false) };
+    let failures = last_results(forgotten);
+    let Some(step) = failures
+        .first()
+        .filter(|_| failures.len() == forgotten.len())
+    else {
+        return Ok(false);
+    };
     // The handler may have ignored the failure, and then died for another reason.
-    let error = job.last_error.as_deref().unwrap_or_default();
-    let is_named = error.contains(&format!("step {:?}", step.name));
+    let is_named = names_any(job.last_error.as_deref().unwrap_or_default(), failures);
     let is_awaited = job.state != JobState::Dead
         && step.kind == StepKind::Failed
         && is_still_wanted(queue, job).await?;
-    if !(is_named && died_of(job, step) && (is_awaited || is_standalone(job, step))) {
+    if !(is_named && died_of(job, failures) && (is_awaited || is_standalone(job, step))) {
         return Ok(false);
     }
     let request = queue.store().cancel_requested_at(job.run_or_own_id());

@@ -1,5 +1,6 @@
 //! The ways in which a restart can do harm beyond repeating its steps.
 
+use super::stored_failure::{last_results, names_any, names_other_step};
 use crate::engine::{
     EXPIRED, Engine, Job, JobError, JobState, MemberEnd, RunFilter, Scope, Step, StepKind,
 };
@@ -16,6 +17,9 @@ pub enum RestartRisk {
     ///
     /// Suppose a workflow ran "debit", failed at "pay out" and ran "refund". After a restart from
     /// "pay out", it would pay out money that it has refunded.
+    ///
+    /// If a step has failed in a branch of [`all`](crate::worker::Attempt::all), every restart that repeats a
+    /// successful step has this risk.
     #[error(
         "step {step:?} failed or timed out, and later steps may have undone earlier ones; make sure \
          that every step that was undone will run again"
@@ -114,18 +118,26 @@ impl RestartRisk {
 }
 
 /// Returns the risk that the handler's own code has undone some steps.
-pub(super) fn compensation(
-    dead: &Job,
-    forgotten: &[Step],
-    keeps_effects: bool,
-) -> Option<RestartRisk> {
+pub(crate) fn compensation(dead: &Job, kept: &[Step], forgotten: &[Step]) -> Option<RestartRisk> {
+    // A branch's steps can be stored after a sibling's failure, so the order doesn't show what a clean-up has undone.
+    let in_branch = |step: &&Step| step.failed_branch().is_some();
+    if let Some(failed) = kept.iter().chain(forgotten).find(in_branch)
+        && forgotten.iter().any(has_effects)
+    {
+        let step = failed.name.clone();
+        return Some(RestartRisk::Compensation { step });
+    }
+    let keeps_effects = kept.iter().any(has_effects);
     let position = forgotten.iter().position(Step::was_unsuccessful)?;
     let (before, after) = (&forgotten[..position], &forgotten[position + 1..]);
     let step = forgotten[position].name.clone();
     let repeats_effects = before.iter().any(has_effects);
     if !after.iter().any(has_effects) {
-        let may_have_undone =
-            (keeps_effects || repeats_effects) && !died_of(dead, &forgotten[position]);
+        let failures = match last_results(forgotten) {
+            last if last.len() == 1 + after.len() => last,
+            _ => &forgotten[position..=position],
+        };
+        let may_have_undone = (keeps_effects || repeats_effects) && !died_of(dead, failures);
         may_have_undone.then_some(RestartRisk::UnsavedStep { step })
     } else if keeps_effects {
         Some(RestartRisk::Compensation { step })
@@ -158,18 +170,17 @@ pub(super) fn replaced_signal(dead: &Job, steps: &[Step], first: usize) -> Optio
         .then_some(RestartRisk::ReplacedSignal { step })
 }
 
-/// Returns whether the job's recorded errors show no attempt at another step since `failed` ended.
-pub(super) fn died_of(dead: &Job, failed: &Step) -> bool {
-    let own = format!("step {:?}", failed.name);
-    let is_of_other_step = |error: &str| {
-        error == JobError::LEASE_EXPIRED || error.replace(&own, "").contains("step \"")
-    };
-    let mut since = (dead.errors.iter()).filter(|error| Some(error.at) >= failed.ended_at);
+/// Returns whether the job's recorded errors show no attempt at another step since the first of `failures` ended.
+pub(super) fn died_of(dead: &Job, failures: &[Step]) -> bool {
+    let is_of_other_step =
+        |error: &str| error == JobError::LEASE_EXPIRED || names_other_step(error, failures);
+    let first_end = failures.iter().filter_map(|step| step.ended_at).min();
+    let mut since = (dead.errors.iter()).filter(|error| Some(error.at) >= first_end);
     let last = dead.last_error.as_deref().unwrap_or_default();
     let was_cut_off = dead.has_lapsed() || last == EXPIRED || last.starts_with("timed out");
     // A step can panic, and the handler can reword its error. Either way, it uses up the attempts.
     let was_retried = dead.state != JobState::Dead || dead.attempts >= dead.max_attempts;
-    let is_unexplained = was_retried && !last.contains(&own);
+    let is_unexplained = was_retried && !names_any(last, failures);
     !was_cut_off
         && !is_unexplained
         && !is_of_other_step(last)

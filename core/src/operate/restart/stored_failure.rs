@@ -1,7 +1,10 @@
 //! Finding the stored failure that keeps a workflow from succeeding, however often it runs.
 
+use std::collections::HashSet;
+use std::slice::from_ref;
+
 use super::live::is_retrying;
-use crate::engine::{Job, JobState, Step, StepKind};
+use crate::engine::{BranchId, Job, JobState, Step, StepKind};
 
 /// How the text of every `CallError` starts.
 const CALL_ERROR: &str = "the child job";
@@ -27,13 +30,36 @@ pub(crate) fn with_unfinished_step(error: String, name: &str) -> String {
     }
 }
 
-/// Returns a dead job's last stored step if that is a failed `try_step`, or else the one that its error names.
+/// Returns the last step. If that failed in a branch of `all`, also returns the siblings' failures directly before it. None
+/// of these can have depended on another, so a restart can treat them as one.
+pub(super) fn last_results(steps: &[Step]) -> &[Step] {
+    let mut branches = steps.iter().rev().map_while(Step::failed_branch);
+    let siblings = branches.next().map_or(0, |BranchId(all, position)| {
+        let mut seen = HashSet::from([position]);
+        let is_sibling = |other: &BranchId| other.0 == all && seen.insert(other.1);
+        branches.take_while(is_sibling).count()
+    });
+    &steps[steps.len().saturating_sub(1 + siblings)..]
+}
+
+pub(super) fn names_any(error: &str, steps: &[Step]) -> bool {
+    steps.iter().any(|step| error.contains(&mention(step)))
+}
+
+pub(super) fn names_other_step(error: &str, steps: &[Step]) -> bool {
+    let without = |rest: String, step| rest.replace(&mention(step), "");
+    (steps.iter().fold(error.to_owned(), without)).contains("step \"")
+}
+
+/// Returns a dead job's last stored step if that is a failed `try_step`, or else the one that its error names. Of several
+/// branches that failed last, it returns the first.
 #[must_use]
 pub fn failed_step<'s>(job: &Job, steps: &'s [Step]) -> Option<&'s Step> {
     let error = job.last_error.as_deref().unwrap_or_default();
     let is_named = |step: &&Step| error.contains(&mention(step));
     let is_failed = |step: &&Step| step.kind == StepKind::Failed;
-    let last = (steps.iter()).rfind(|step| step.kind != StepKind::Compensation);
+    let end = (steps.iter()).rposition(|step| step.kind != StepKind::Compensation);
+    let last = last_results(&steps[..=end?]).first();
     (last.filter(is_failed)).or_else(|| steps.iter().filter(is_failed).rfind(is_named))
 }
 
@@ -41,24 +67,32 @@ pub fn failed_step<'s>(job: &Job, steps: &'s [Step]) -> Option<&'s Step> {
 /// is none if the handler has gone on to another step, and failed in that.
 #[must_use]
 pub fn suspected_failure<'s>(job: &Job, steps: &'s [Step]) -> Option<&'s Step> {
+    suspected_failures(job, steps)?.first()
+}
+
+fn suspected_failures<'s>(job: &Job, steps: &'s [Step]) -> Option<&'s [Step]> {
     let has_failed = job.state == JobState::Dead || is_retrying(job);
     let error = job.last_error.as_deref().filter(|_| has_failed)?;
     let last = steps.last().filter(|last| last.ended_at.is_some())?;
-    let step = if last.was_unsuccessful() {
-        last
-    } else {
-        failed_step(job, steps)?
+    let is_failed_sibling =
+        |step: &&Step| step.failed_branch().is_some() && error.contains(&mention(step));
+    let results = last_results(steps);
+    // The error may come from a branch that failed before a sibling stored another step.
+    let earlier = (steps.iter().find(is_failed_sibling)).filter(|_| !names_any(error, results));
+    let suspects = match earlier {
+        Some(earlier) => from_ref(earlier),
+        None if last.was_unsuccessful() => results,
+        None => from_ref(failed_step(job, steps)?),
     };
-    let others = own_part(error).replace(&mention(step), "");
-    (!others.contains("step \"")).then_some(step)
+    (!names_other_step(own_part(error), suspects)).then_some(suspects)
 }
 
 /// Like [`suspected_failure`], but only if the error shows that the handler passes that failure on.
 #[must_use]
 pub fn replayed_failure<'s>(job: &Job, steps: &'s [Step]) -> Option<&'s Step> {
     let error = job.last_error.as_deref()?;
-    let is_passed_on = |step: &&Step| {
-        error.contains(&mention(step)) || step.kind == StepKind::Join && error.contains(CALL_ERROR)
-    };
-    suspected_failure(job, steps).filter(is_passed_on)
+    let suspects = suspected_failures(job, steps)?;
+    let first = suspects.first()?;
+    let is_failed_call = first.kind == StepKind::Join && error.contains(CALL_ERROR);
+    (is_failed_call || names_any(error, suspects)).then_some(first)
 }

@@ -14,7 +14,7 @@ use crate::error::Result;
 use crate::payload;
 use crate::queue::run::VALUE_LIMIT;
 use crate::worker::Failure;
-use crate::worker::steps::{Lookup, decode, failure};
+use crate::worker::steps::{Call, Lookup, decode, failure};
 
 /// Creates the command that stores a step with a value of type `T`. See [`Attempt::step_sql`].
 ///
@@ -113,7 +113,7 @@ impl<S> Attempt<S> {
     {
         let step = async {
             let runner = self.steps.runner(name)?;
-            let running = match runner.find_checkpoint(name).await? {
+            let running = match runner.find(name, Call::SqlStep).await? {
                 Lookup::Completed(value) => return Ok(decode(name, value.as_deref())?),
                 Lookup::Failed(failure) => return Err(failure.into()),
                 Lookup::Open(running) => running,

@@ -4,7 +4,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Attempt;
-use crate::engine::{Engine, StepKind, only};
+use crate::engine::{Engine, only};
 use crate::error::{Error, refused};
 use crate::headers::COMPENSATES;
 use crate::queue::builder::JobBuilder;
@@ -12,7 +12,7 @@ use crate::queue::request::Sent;
 use crate::saga::compensation::Compensation;
 use crate::store::StoreId;
 use crate::worker::Failure;
-use crate::worker::steps::{Lookup, decode, encode, failure};
+use crate::worker::steps::{Call, Lookup, decode, encode, failure};
 
 impl<S> Attempt<S> {
     /// Stores `job`, which is enqueued only if the workflow is *rolled back*. Call this **before** the
@@ -77,8 +77,10 @@ impl<S> Attempt<S> {
                 .and_then(|()| compensation(job, runner.store_id(), self.job.run_or_own_id()));
             let compensation = checked.map_err(|error| failure(name, &error))?;
             let value = encode(name, &compensation)?;
-            match runner.find(name, StepKind::Compensation).await? {
-                Lookup::Completed(_) => Ok(()),
+            match runner.find(name, Call::Compensation).await? {
+                Lookup::Completed(stored) => {
+                    runner.replay_compensation(name, &stored.unwrap_or_default(), &compensation)
+                }
                 Lookup::Failed(failure) => Err(failure.into()),
                 Lookup::Open(running) => runner.add_compensation(running, &value).await,
             }
@@ -119,7 +121,7 @@ impl<S> Attempt<S> {
             runner
                 .check_sagas()
                 .map_err(|error| failure(name, &error))?;
-            let mut running = match runner.find(name, StepKind::Pivot).await? {
+            let mut running = match runner.find(name, Call::Pivot).await? {
                 Lookup::Completed(value) => return Ok(decode(name, value.as_deref())?),
                 Lookup::Failed(failure) => return Err(failure.into()),
                 Lookup::Open(running) => running,

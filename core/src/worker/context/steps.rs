@@ -4,13 +4,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Attempt;
-use crate::engine::{Engine, StepKind};
+use crate::engine::Engine;
 use crate::name::stable_hash;
 use crate::payload;
 use crate::tx::Tx;
 use crate::worker::Failure;
 use crate::worker::steps::{
-    Lookup, Runner as _, StepRetry, continuation, decode, encode, failure, in_step,
+    Call, Lookup, Runner as _, StepRetry, continuation, decode, encode, failure, in_step,
 };
 
 impl<S> Attempt<S> {
@@ -22,7 +22,8 @@ impl<S> Attempt<S> {
     /// A job that uses steps is a workflow (a *run* in the API). Its handler restarts from the top
     /// after every failure, crash or wait, so put all side effects and non-deterministic code in
     /// steps. Steps are identified by name: a new name runs, and a stored step that is no longer
-    /// called is ignored. Each completed step resets the job's attempt count.
+    /// called is ignored, unless the worker has [`strict_steps`](crate::worker::Slots::strict_steps). Each
+    /// completed step resets the job's attempt count. To run steps concurrently, use [`Attempt::all`].
     ///
     /// The value is always decoded from its JSON encoding, even the first time, and that JSON must
     /// be smaller than 1 MiB. A workflow can have up to 10,000 steps and waits, and can't start a
@@ -65,7 +66,7 @@ impl<S> Attempt<S> {
     {
         let step = async {
             let runner = self.steps.runner(name)?;
-            let running = match runner.find(name, StepKind::Step).await? {
+            let running = match runner.find(name, Call::Step).await? {
                 Lookup::Completed(value) => return Ok(decode(name, value.as_deref())?),
                 Lookup::Failed(failure) => return Err(failure.into()),
                 Lookup::Open(running) => running,
@@ -128,11 +129,13 @@ impl<S> Attempt<S> {
         let step = async {
             let runner = self.steps.runner(name)?;
             let mut checked = retry.check().and(runner.check_control());
+            let mut call = Call::Step;
             if retry.is_cancellable {
+                call = Call::CancellableStep;
                 checked = checked.and(runner.check_sagas());
             }
             checked.map_err(|error| failure(name, &error))?;
-            let running = match runner.find(name, StepKind::Step).await? {
+            let running = match runner.find(name, call).await? {
                 Lookup::Completed(value) => return Ok(Ok(decode(name, value.as_deref())?)),
                 Lookup::Failed(failure) if failure.is_cancelled() => return Err(failure.into()),
                 Lookup::Failed(failure) => return Ok(Err(failure)),
@@ -194,11 +197,12 @@ impl<S> Attempt<S> {
     {
         let step = async {
             let workflow = self.steps.workflow::<E>(name)?;
-            let running = match workflow.find(name, StepKind::Step).await? {
+            let running = match workflow.find(name, Call::Step).await? {
                 Lookup::Completed(value) => return Ok(decode(name, value.as_deref())?),
                 Lookup::Failed(failure) => return Err(failure.into()),
                 Lookup::Open(running) => running,
             };
+            let _writing = workflow.lock_writes().await;
             let (mut tx, _permit) = workflow.begin_step(name).await?;
             let result = body(&mut tx)
                 .await

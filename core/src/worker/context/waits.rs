@@ -6,13 +6,15 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Attempt;
-use crate::engine::{Engine, FanIn, StepKind};
+use crate::engine::{Engine, FanIn};
 use crate::queue::builder::JobBuilder;
 use crate::queue::request::Sent;
 use crate::queue::workflow::SignalName;
 use crate::times::second_from;
 use crate::worker::Failure;
-use crate::worker::steps::{CallError, JoinValue, Lookup, Runner as _, StepError, Steps, decode};
+use crate::worker::steps::{
+    Call, CallError, JoinValue, Lookup, Runner as _, StepError, Steps, decode,
+};
 
 impl<S> Attempt<S> {
     /// Suspends the workflow until `time` has passed since the first call with this name.
@@ -40,7 +42,7 @@ impl<S> Attempt<S> {
     pub async fn sleep(&mut self, name: &str, time: Duration) -> Result<(), Failure> {
         let steps = &self.steps;
         steps
-            .unless_halted(name, wait(steps, name, StepKind::Sleep, time))
+            .unless_halted(name, wait(steps, name, Call::Sleep, WaitEnd::After(time)))
             .await?;
         Ok(())
     }
@@ -64,15 +66,8 @@ impl<S> Attempt<S> {
     /// ```
     pub async fn sleep_until(&mut self, name: &str, time: SystemTime) -> Result<(), Failure> {
         let steps = &self.steps;
-        let sleep = async {
-            let runner = steps.runner(name)?;
-            match runner.find(name, StepKind::Sleep).await? {
-                Lookup::Completed(_) => Ok(()),
-                Lookup::Failed(failure) => Err(failure.into()),
-                Lookup::Open(running) => runner.sleep_until(running, second_from(time)).await,
-            }
-        };
-        steps.unless_halted(name, sleep).await
+        let sleep = wait(steps, name, Call::Sleep, WaitEnd::At(time));
+        steps.unless_halted(name, sleep).await.map(drop)
     }
 
     /// Waits for a signal from [`Workflow::signal`](crate::Workflow::signal), or returns `None`
@@ -102,6 +97,38 @@ impl<S> Attempt<S> {
         timeout: Duration,
     ) -> Result<Option<T>, Failure> {
         self.signal(name.name(), timeout).await
+    }
+
+    /// Like [`Attempt::receive`], but times out at a point in time on the database's clock, so that several
+    /// waits can share one deadline. After that time, it still returns a signal that is already stored.
+    ///
+    /// # Errors
+    ///
+    /// Same as for [`Attempt::signal`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Same as for [`Attempt::signal`].
+    ///
+    /// ```
+    /// # use alkstore::SignalName;
+    /// # use alkstore::worker::{Attempt, Failure};
+    /// const BID: SignalName<u64> = SignalName::new("bid");
+    ///
+    /// async fn auction(mut run: Attempt<()>, closes_at: std::time::SystemTime) -> Result<(), Failure> {
+    ///     let mut highest = 0;
+    ///     while let Some(bid) = run.receive_until(BID, closes_at).await? {
+    ///         highest = highest.max(bid);
+    ///     }
+    ///     Ok(run.output(&highest)?)
+    /// }
+    /// ```
+    pub async fn receive_until<T: DeserializeOwned>(
+        &mut self,
+        name: SignalName<T>,
+        deadline: SystemTime,
+    ) -> Result<Option<T>, Failure> {
+        signal(&self.steps, name.name(), WaitEnd::At(deadline)).await
     }
 
     /// Waits for a [signal](crate::Workflow::signal_untyped) with this name, or returns `None`
@@ -140,14 +167,7 @@ impl<S> Attempt<S> {
         name: &str,
         timeout: Duration,
     ) -> Result<Option<T>, Failure> {
-        let steps = &self.steps;
-        let signal = async {
-            match wait(steps, name, StepKind::Signal, timeout).await? {
-                None => Ok(None),
-                value => Ok(Some(decode(name, value.as_deref())?)),
-            }
-        };
-        steps.unless_halted(name, signal).await
+        signal(&self.steps, name, WaitEnd::After(timeout)).await
     }
 
     /// Enqueues child jobs and waits until they have all finished or `timeout` has passed.
@@ -241,7 +261,7 @@ async fn join<E: Engine, T: Serialize + Sync, R: Sent>(
     value: JoinValue,
 ) -> Result<Option<Vec<u8>>, StepError> {
     let workflow = steps.workflow::<E>(name)?;
-    match workflow.find(name, StepKind::Join).await? {
+    match workflow.find(name, Call::Join).await? {
         Lookup::Completed(value) => Ok(value),
         Lookup::Failed(failure) => Err(failure.into()),
         Lookup::Open(running) => workflow
@@ -251,16 +271,41 @@ async fn join<E: Engine, T: Serialize + Sync, R: Sent>(
     }
 }
 
+/// When a sleep ends, or a wait for a signal times out.
+#[derive(Clone, Copy)]
+enum WaitEnd {
+    After(Duration),
+    At(SystemTime),
+}
+
+async fn signal<T: DeserializeOwned>(
+    steps: &Steps,
+    name: &str,
+    end: WaitEnd,
+) -> Result<Option<T>, Failure> {
+    let signal = async {
+        match wait(steps, name, Call::Signal, end).await? {
+            None => Ok(None),
+            value => Ok(Some(decode(name, value.as_deref())?)),
+        }
+    };
+    steps.unless_halted(name, signal).await
+}
+
 async fn wait(
     steps: &Steps,
     name: &str,
-    kind: StepKind,
-    timeout: Duration,
+    call: Call,
+    end: WaitEnd,
 ) -> Result<Option<Vec<u8>>, StepError> {
     let runner = steps.runner(name)?;
-    match runner.find(name, kind).await? {
-        Lookup::Completed(value) => Ok(value),
-        Lookup::Failed(failure) => Err(failure.into()),
-        Lookup::Open(running) => runner.save(running, None, Some(timeout)).await,
+    let running = match runner.find(name, call).await? {
+        Lookup::Completed(value) => return Ok(value),
+        Lookup::Failed(failure) => return Err(failure.into()),
+        Lookup::Open(running) => running,
+    };
+    match end {
+        WaitEnd::After(time) => runner.save(running, None, Some(time)).await,
+        WaitEnd::At(time) => runner.wait_until(running, second_from(time)).await,
     }
 }

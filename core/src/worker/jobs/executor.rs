@@ -21,6 +21,7 @@ use futures::future::BoxFuture;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
+use super::SourceOptions;
 use super::claimed::{ClaimedJob, Verdict};
 use super::tracker::Tracker;
 use crate::engine::Engine;
@@ -42,7 +43,12 @@ pub(crate) type Execute<E> = Arc<
 >;
 
 /// Returns the executor for a handler that takes one job at a time.
-pub(crate) fn for_jobs<E: Engine>(handler: JobHandler<E>, per_commit: usize) -> Execute<E> {
+pub(crate) fn for_jobs<E: Engine>(handler: JobHandler<E>, options: SourceOptions) -> Execute<E> {
+    let SourceOptions {
+        per_commit,
+        has_strict_steps,
+        ..
+    } = options;
     let handler = Arc::new(handler);
     let steps = if handler.in_tx {
         Steps::Unavailable
@@ -62,7 +68,12 @@ pub(crate) fn for_jobs<E: Engine>(handler: JobHandler<E>, per_commit: usize) -> 
         })
     } else {
         Arc::new(move |tracker, jobs| {
-            Box::pin(steps::execute(tracker, &jobs[0], Arc::clone(&handler)))
+            Box::pin(steps::execute(
+                tracker,
+                &jobs[0],
+                Arc::clone(&handler),
+                has_strict_steps,
+            ))
         })
     };
     screened(execute, steps)

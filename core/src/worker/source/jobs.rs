@@ -90,6 +90,7 @@ impl<E: Engine, T> TypedQueue<E, T> {
             per_commit: 1,
             prefetch: Some(prefetch),
             run_limit: None,
+            has_strict_steps: false,
         };
         (Queue::clone(self), options)
     }
@@ -113,6 +114,35 @@ impl<E, T> Slots<E, T> {
     #[doc(alias = "timeout")]
     pub fn run_limit(mut self, limit: Duration) -> Self {
         self.options.run_limit = Some(limit);
+        self
+    }
+
+    /// Stops a workflow whose handler no longer matches its stored [steps](Attempt::step), so that a deploy
+    /// can't repeat an effect. Without this option, the worker only logs a warning.
+    ///
+    /// The attempt fails if the handler starts anything new, succeeds or continues before it has replayed every
+    /// stored step. Until its point of no return, a saga also fails if it passes another queue or payload to a stored
+    /// [compensation](Attempt::add_compensation).
+    ///
+    /// The handler can't catch that failure. The job is retried as usual, so reverting the deploy heals it, or a
+    /// requeue if it has died. Retention doesn't roll back such a saga.
+    ///
+    /// Two renamed steps still run again: one that was running but not yet stored, and one in a branch of
+    /// [`all`](Attempt::all). The latter is only noticed at the first new step after `all`.
+    ///
+    /// [`Worker::run`] fails if you use this with [`Worker::handle_tx`], which has no steps.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Store, TypedQueue};
+    /// # fn example<E: Engine>(store: Store<E>, orders: TypedQueue<E, u64>) {
+    /// let worker = store.worker("shop", ()).handle(orders.slots(8).strict_steps(), async |run, order| {
+    ///     run.step("charge", async || Ok(println!("charging for {order}"))).await
+    /// });
+    /// # }
+    /// ```
+    #[doc(alias = "nondeterminism", alias = "versioning")]
+    pub fn strict_steps(mut self) -> Self {
+        self.options.has_strict_steps = true;
         self
     }
 
@@ -190,7 +220,7 @@ where
         let handler = JobHandler::new(handler, worker.state.clone());
         worker.parts.push(Part::Queue(QueuePart {
             in_tx: handler.in_tx,
-            execute: executor::for_jobs(handler, self.options.per_commit),
+            execute: executor::for_jobs(handler, self.options),
             queue: self.queue,
             options: self.options,
         }));

@@ -1,24 +1,27 @@
 //! A workflow's in-memory state during one attempt, and the checks on step names and limits.
 
+mod branches;
 mod cancellation;
 mod halt;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use tokio::sync::{Notify, watch};
 
 use super::decode;
 use super::retry::FailedTries;
-use crate::engine::{Step, StepKind, locked};
+use super::rules::strict::{Novelty, Unreplayed};
+use super::rules::{Call, REPEATED_NAME, Sequences};
+use crate::engine::{BranchId, Step, StepKind, locked};
 use crate::faults::FaultInjector;
 use crate::name;
 use crate::saga::children::unsettled_joins;
 use crate::saga::rules::{Phase, StoredPivot};
 use crate::worker::Failure;
+pub(super) use branches::{AllGuard, BranchStop};
 pub(super) use halt::Halt;
 pub(crate) use halt::StepError;
 
@@ -31,7 +34,6 @@ const MAX_BYTES: usize = 16 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct ReplayState {
     state: Mutex<State>,
-    is_running: AtomicBool,
     halted: Notify,
 }
 
@@ -45,20 +47,20 @@ struct State {
     /// When the last successful write was sent. The claim was still valid at that time.
     confirmed_at: Option<Instant>,
     names: BTreeMap<String, NameEntry>,
-    /// Steps that were called but haven't completed. Only the first may run. Failures aren't
-    /// stored, so that step might succeed on replay, and no other step may depend on its failure.
-    unfinished: Vec<String>,
+    sequences: Sequences,
+    branches: branches::Branches,
+    unreplayed: Unreplayed,
     /// Whether the first unfinished step has handed out a checkpoint, which may commit at any time.
     has_open_checkpoint: bool,
     last_number: i64,
+    /// How many new steps have begun, but have no number yet.
+    unnumbered: i64,
     bytes: usize,
     halt: Option<Halt>,
     /// Whether the handler has tried to complete or continue the workflow, even if that was refused.
     has_reported_success: bool,
     /// Whether a stored step has failed or timed out, or one of its children has.
     has_failed_step: bool,
-    /// Why the first unfinished step last failed.
-    blocking_failure: Option<Failure>,
     /// The name of a wait that is stored as cancelled, until the replay reaches it.
     cancelled_wait: Option<String>,
     /// The error that the cancelled wait has returned in this attempt.
@@ -91,12 +93,13 @@ pub(crate) enum Lookup<'s> {
     Open(StepGuard<'s>),
 }
 
-/// A guard for the step in progress. An attempt has at most one.
+/// A guard for a step in progress. The handler and each of its branches have at most one.
 pub(crate) struct StepGuard<'s> {
     replay: &'s ReplayState,
     injector: Option<&'s FaultInjector>,
     pub(super) name: &'s str,
     pub(super) kind: StepKind,
+    pub(super) branch: Option<BranchId>,
     /// False if an earlier call with this name was left unfinished.
     is_first_call: bool,
     /// The fan-in's id, if this is a join whose children have been enqueued.
@@ -109,6 +112,8 @@ pub(crate) struct StepGuard<'s> {
     /// Whether a request ends the delay before that try.
     pub(super) is_cancellable: bool,
     number: Option<i64>,
+    /// Whether the step counts in [`State::unnumbered`].
+    is_unnumbered: bool,
 }
 
 pub(crate) fn failure(name: &str, reason: &impl Display) -> Failure {
@@ -145,11 +150,11 @@ impl ReplayState {
         })
     }
 
-    /// Begins a step, unless another is running.
+    /// Begins a step, if the [rules](super::rules) allow it.
     pub(super) fn start<'s>(
         &'s self,
         name: &'s str,
-        kind: StepKind,
+        call: Call,
         injector: Option<&'s FaultInjector>,
     ) -> Result<StepGuard<'s>, StepError> {
         let state = &mut *locked(&self.state);
@@ -157,54 +162,27 @@ impl ReplayState {
             return Err(StepError::Halted);
         }
         name::check_local(name).map_err(|error| failure(name, &error))?;
-        let is_first_call = !state.unfinished.iter().any(|other| other == name);
-        if is_first_call {
-            state.unfinished.push(name.to_owned());
-        }
-        self.check_not_blocked(state, Some(name))
-            .map_err(|reason| failure(name, &reason))?;
-        self.is_running.store(true, Ordering::Release);
-        injector.inspect(|injector| injector.set_step(Some(name)));
-        Ok(StepGuard {
-            replay: self,
-            injector,
-            name,
-            kind,
-            is_first_call,
-            fan_in: None,
-            failed_tries: 0,
-            streak: None,
-            next_try_at: None,
-            is_cancellable: false,
-            number: None,
-        })
-    }
-
-    /// Fails if a step is running, or if any step other than `next` is left unfinished.
-    fn check_not_blocked(&self, state: &State, next: Option<&str>) -> Result<(), String> {
-        if self.is_running.load(Ordering::Acquire) {
-            return Err("another step is running; steps run one after the other".to_owned());
-        }
-        let Some(other) = state
-            .unfinished
-            .first()
-            .filter(|other| Some(other.as_str()) != next)
-        else {
-            return Ok(());
-        };
-        let cause = state
-            .blocking_failure
-            .as_ref()
-            .map_or(String::new(), |cause| format!(" ({cause})"));
-        Err(format!(
-            "step {other:?} has failed or was dropped{cause}, and would run again after a restart; to go on without it, use `try_step`"
-        ))
+        let branch = state.branches.current();
+        let is_first_call =
+            (state.sequences.start(branch, name, call)).map_err(|reason| failure(name, &reason))?;
+        let mut step = StepGuard::new(self, injector, name, call.kind());
+        (step.branch, step.is_first_call) = (branch, is_first_call);
+        Ok(step)
     }
 
     pub(super) fn check_can_continue(&self) -> Result<(), String> {
         let state = &mut *locked(&self.state);
         state.check_can_succeed()?;
-        self.check_not_blocked(state, None)
+        state.sequences.check_handler_is_free(None)
+    }
+
+    /// Returns the first stored step that unchanged code would have replayed by now. Each is only returned once.
+    pub(super) fn take_skipped(&self, novelty: Novelty) -> Option<String> {
+        let unreplayed = &mut locked(&self.state).unreplayed;
+        let (number, name) = unreplayed.skipped_by(novelty)?;
+        let name = name.to_owned();
+        unreplayed.remove(number);
+        Some(name)
     }
 
     pub(super) fn has_reported_success(&self) -> bool {
@@ -228,15 +206,16 @@ impl ReplayState {
         let pivot = steps.iter().find(|step| step.kind == StepKind::Pivot);
         state.pivot = pivot.map(|step| step.name.clone());
         state.phase = Phase::of(state.phase.state(), pivot.is_some());
-        for step in steps {
+        for mut step in steps {
             state.last_number = step.number;
             state.bytes += step.page_bytes();
             state.has_failed_step |= step.ended_at.is_some() && step.was_unsuccessful();
             if step.kind == StepKind::Cancelled {
                 state.cancelled_wait = Some(step.name.clone());
             }
-            let name = state.name(&step.name, called_as(&step));
-            name.stored.push_back(step);
+            let (number, name, kind) = (step.number, std::mem::take(&mut step.name), step.kind);
+            state.name(&name, called_as(&step)).stored.push_back(step);
+            state.unreplayed.add(number, name, kind);
         }
     }
 
@@ -259,8 +238,7 @@ impl ReplayState {
         state.has_failed_step |= step.kind.is_unsuccessful(value);
         state.has_progressed = true;
         state.has_open_checkpoint = false;
-        state.blocking_failure = None;
-        state.unfinished.retain(|other| other != step.name);
+        state.sequences.finish(step.branch, step.name);
         state.bytes += value.map_or(0, <[u8]>::len);
     }
 
@@ -271,9 +249,9 @@ impl ReplayState {
     /// Remembers a step's failure if that step now blocks the others.
     pub(super) fn record_failure(&self, name: &str, failure: &Failure) {
         let state = &mut *locked(&self.state);
-        if state.unfinished.first().is_some_and(|first| first == name) {
-            state.blocking_failure = Some(failure.clone());
-        }
+        state
+            .sequences
+            .fail(state.branches.current(), name, failure);
     }
 
     pub(super) fn add_fan_in(&self, id: i64) {
@@ -309,22 +287,57 @@ impl State {
 }
 
 impl<'s> StepGuard<'s> {
+    fn new(
+        replay: &'s ReplayState,
+        injector: Option<&'s FaultInjector>,
+        name: &'s str,
+        kind: StepKind,
+    ) -> Self {
+        injector.inspect(|injector| injector.set_step(Some(name)));
+        Self {
+            replay,
+            injector,
+            name,
+            kind,
+            branch: None,
+            is_first_call: true,
+            fan_in: None,
+            failed_tries: 0,
+            streak: None,
+            next_try_at: None,
+            is_cancellable: false,
+            number: None,
+            is_unnumbered: false,
+        }
+    }
+
+    /// Returns what this call would do for the first time, or `None` if it is stored or repeats a name.
+    pub(super) fn novelty(&self) -> Option<Novelty> {
+        let state = locked(&self.replay.state);
+        let is_new = state.names.get(self.name).is_none_or(|known| {
+            [known.kind, self.kind] == [StepKind::Signal; 2] && known.stored.is_empty()
+        });
+        is_new.then_some(match self.kind {
+            StepKind::Compensation => Novelty::Compensation,
+            _ if self.branch.is_some() => Novelty::StepInBranch,
+            _ => Novelty::Other,
+        })
+    }
+
     /// Looks the step up by its name.
     pub(super) fn find(self) -> Result<Lookup<'s>, Failure> {
-        let replay = self.replay;
-        let name = self.name;
+        let (replay, name, branch) = (self.replay, self.name, self.branch);
         let is_first_call = self.is_first_call;
         let found = self.look_up();
         let is_finished = match &found {
             Ok(Lookup::Completed(_) | Lookup::Failed(_)) => true,
             Ok(Lookup::Open(_)) => false,
-            // An error such as a duplicate name recurs on replay, so it needn't block later steps.
-            Err(_) => is_first_call,
+            // An error such as a duplicate name recurs on replay, so it needn't block later steps. But
+            // which branch gets it can depend on timing.
+            Err(_) => is_first_call && branch.is_none(),
         };
         if is_finished {
-            locked(&replay.state)
-                .unfinished
-                .retain(|other| other != name);
+            locked(&replay.state).sequences.finish(branch, name);
         }
         found
     }
@@ -340,7 +353,7 @@ impl<'s> StepGuard<'s> {
                 ));
             }
             Some(known) if known.is_used && self.kind != StepKind::Signal => {
-                return refuse("the name is repeated; in a loop, add a number to it");
+                return refuse(REPEATED_NAME);
             }
             Some(known) => {
                 known.is_used = true;
@@ -348,6 +361,9 @@ impl<'s> StepGuard<'s> {
             }
             None => None,
         };
+        if let Some(step) = &stored {
+            state.unreplayed.remove(step.number);
+        }
         let failed_tries = |step: &Step| decode::<FailedTries>(self.name, step.value.as_deref());
         match stored {
             Some(step) if step.kind == StepKind::Cancelled => {
@@ -369,7 +385,7 @@ impl<'s> StepGuard<'s> {
                 self.number = Some(wait.number);
                 self.fan_in = wait.fan_in;
             }
-            None if state.last_number >= MAX_STEPS => {
+            None if state.last_number + state.unnumbered >= MAX_STEPS => {
                 return refuse(&format!(
                     "a run has at most {MAX_STEPS} steps; use `continue_with` in long loops"
                 ));
@@ -377,7 +393,10 @@ impl<'s> StepGuard<'s> {
             None if state.bytes >= MAX_BYTES => {
                 return refuse("the values of the run have reached 16 MiB");
             }
-            None => {}
+            None => {
+                state.unnumbered += 1;
+                self.is_unnumbered = true;
+            }
         }
         match state.check_cancellation_reached() {
             Ok(()) => Ok(Lookup::Open(self)),
@@ -407,7 +426,7 @@ impl<'s> StepGuard<'s> {
     pub(super) fn skip(self) {
         let state = &mut *locked(&self.replay.state);
         state.name(self.name, self.kind).is_used = true;
-        state.unfinished.retain(|other| other != self.name);
+        state.sequences.finish(self.branch, self.name);
     }
 
     pub(super) fn open_checkpoint(&self) {
@@ -438,6 +457,7 @@ impl<'s> StepGuard<'s> {
         *self.number.get_or_insert_with(|| {
             let state = &mut *locked(&self.replay.state);
             state.name(self.name, self.kind).is_used = true;
+            state.unnumbered -= i64::from(std::mem::take(&mut self.is_unnumbered));
             state.last_number += 1;
             state.last_number
         })
@@ -452,6 +472,8 @@ impl<'s> StepGuard<'s> {
 impl Drop for StepGuard<'_> {
     fn drop(&mut self) {
         self.injector.inspect(|injector| injector.set_step(None));
-        self.replay.is_running.store(false, Ordering::Release);
+        let state = &mut *locked(&self.replay.state);
+        state.unnumbered -= i64::from(self.is_unnumbered);
+        state.sequences.stop(self.branch);
     }
 }

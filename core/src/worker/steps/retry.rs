@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::engine::LONGEST_WAIT;
+use crate::engine::{BranchId, LONGEST_WAIT};
 use crate::error::{Result, refused, truncated};
 use crate::options::{at_least, backoff, whole_seconds};
 use crate::times::SECOND;
@@ -93,16 +93,22 @@ impl StepRetry {
     }
 
     /// Returns the seconds until the next try, or `None` if this failure is final.
-    pub(super) fn delay_after(self, failed: &FailedTries) -> Option<i64> {
-        let longest = self.backoff_max.map(whole_seconds);
-        let delay = || backoff::delay(whole_seconds(self.backoff), longest, failed.tries);
+    pub(super) fn delay_after(self, failed: &FailedTries, has_jitter: bool) -> Option<i64> {
+        let (first, longest) = (
+            whole_seconds(self.backoff),
+            self.backoff_max.map(whole_seconds),
+        );
+        let delay = || match has_jitter {
+            true => backoff::delay(first, longest, failed.tries),
+            false => *backoff::possible_delays(first, longest, failed.tries).end(),
+        };
         (!failed.is_permanent && failed.tries < self.attempts).then(delay)
     }
 }
 
 /// The value of a step whose kind is `Retry` or `Failed`.
-#[derive(Serialize, Deserialize)]
-pub(super) struct FailedTries {
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct FailedTries {
     /// Whether a request ends the delay. Engines look for this at the start of the value.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_cancellable: bool,
@@ -122,6 +128,9 @@ pub(super) struct FailedTries {
     /// Set on the final failure if the job has a unique key, which a requeue can discard.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_key: bool,
+    /// Tells a restart that the order of the stored steps may not be the order of their effects.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) branch: Option<BranchId>,
 }
 
 impl FailedTries {
@@ -131,6 +140,7 @@ impl FailedTries {
             since: None,
             is_standalone: false,
             has_key: false,
+            branch: None,
             is_polling: last.is_not_yet(),
             tries,
             error: shortened(last.message()),

@@ -3,12 +3,14 @@
 //! Database errors halt the attempt instead of being returned, so that the handler can't mistake an
 //! outage for a failed step.
 
+pub(super) mod all;
 mod checkpoint;
 pub(super) mod children;
 mod erased;
 mod lookup;
 mod saga;
 mod save;
+mod strict;
 mod transaction;
 mod tries;
 
@@ -16,11 +18,13 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures::future::OptionFuture;
+use tokio::sync::{Mutex, MutexGuard};
 
 pub(crate) use self::erased::Runner;
 use super::replay::{Halt, ReplayState, StepError, failure};
 use crate::engine::Engine;
 use crate::error::{Error, Result};
+use crate::faults::FaultInjector;
 use crate::lock::dropped::locks_dropped_by;
 use crate::store::Store;
 use crate::worker::jobs::claimed::ClaimedJob;
@@ -35,6 +39,8 @@ pub(crate) struct WorkflowRunner<E: Engine> {
     replay: ReplayState,
     /// Checks that the handler could decode a continuation's payload.
     decode: Decode,
+    is_strict: bool,
+    write_lock: Mutex<()>,
 }
 
 impl<E: Engine> WorkflowRunner<E> {
@@ -42,13 +48,26 @@ impl<E: Engine> WorkflowRunner<E> {
         tracker: &Arc<Tracker<E>>,
         claimed: &Arc<ClaimedJob>,
         decode: Decode,
+        is_strict: bool,
     ) -> Self {
         Self {
             tracker: Arc::clone(tracker),
             claimed: Arc::clone(claimed),
             replay: ReplayState::new(claimed.job.phase()),
             decode,
+            is_strict,
+            write_lock: Mutex::default(),
         }
+    }
+
+    /// Lets one branch of `all` write at a time. Take this before a transaction and its permit. Otherwise a sibling
+    /// could hold this lock while it waits for that transaction, as it would for SQLite's only writer.
+    pub(crate) async fn lock_writes(&self) -> MutexGuard<'_, ()> {
+        self.write_lock.lock().await
+    }
+
+    fn injector(&self) -> Option<&FaultInjector> {
+        self.store().fault_injector().map(|injector| &**injector)
     }
 
     fn store(&self) -> &Store<E> {
@@ -59,7 +78,13 @@ impl<E: Engine> WorkflowRunner<E> {
     pub(super) async fn run(&self, handler: impl Future<Output = AttemptResult>) -> AttemptResult {
         // The `Option` lets us choose the moment at which the pinned handler is dropped.
         let mut handler = pin!(OptionFuture::from(Some(handler)));
-        let result = self.replay.run(handler.as_mut()).await;
+        let mut result = self.replay.run(handler.as_mut()).await;
+        if matches!(result, Ok(Outcome::Done))
+            && self.may_have_history()
+            && Box::pin(self.check_ending()).await.is_err()
+        {
+            result = self.replay.attempt_result(None);
+        }
         if matches!(result, Ok(Outcome::Snooze(_))) && self.replay.is_suspending() {
             for lock in locks_dropped_by(|| handler.set(None.into())) {
                 self.report_released_lock(&lock);
@@ -123,6 +148,9 @@ impl<E: Engine> WorkflowRunner<E> {
     /// The check before a step's body, repeated after every wait. A step that began during
     /// shutdown could be cut off, and the next worker would repeat its effects.
     fn check_can_run(&self, name: &str) -> Result<(), StepError> {
+        if self.replay.has_halted() {
+            return Err(StepError::Halted);
+        }
         self.check_not_cancelled(name)?;
         if self.tracker.shared.stop.is_cancelled() {
             return Err(self.replay.halt(Halt::Shutdown));

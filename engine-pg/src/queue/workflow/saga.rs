@@ -70,9 +70,10 @@ impl Sagas {
         let owing_past_retention = format!(
             "SELECT id FROM {schema}.dead_jobs
             WHERE queue = $2 AND purge_at IS NOT NULL AND purge_at <= {NOW} AND {IS_OWING}
-                AND (strpos(errors::text, '{}') > 0) IS NOT TRUE
+                AND (strpos(errors::text, '{}') + strpos(errors::text, '{}') > 0) IS NOT TRUE
             ORDER BY purge_at, id LIMIT {MAX_PER_STEP}",
-            JobError::REFUSED_SUCCESS
+            JobError::REFUSED_SUCCESS,
+            JobError::REFUSED_CHANGE
         );
         let last_with_key = format!("SELECT id FROM {schema}.last_with_key($1, $2, $3) AS id");
         let roll_back = format!(

@@ -43,7 +43,8 @@ impl ReplayState {
             .iter()
             .filter(|(_, entry)| entry.kind != StepKind::Sleep && !entry.stored.is_empty());
         let skipped = state
-            .unfinished
+            .sequences
+            .unfinished()
             .iter()
             .chain(unreached.map(|(name, _)| name));
         skipped.take(MAX_LOGGED_STEPS).cloned().collect()

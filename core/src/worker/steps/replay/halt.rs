@@ -40,7 +40,7 @@ pub(crate) enum Halt {
 pub(crate) enum StepError {
     /// The failure is returned to the handler.
     Failed(Failure),
-    /// The handler is dropped.
+    /// The handler is dropped, or the branch if the step is in one.
     Halted,
 }
 
@@ -53,9 +53,17 @@ impl<X: Into<Failure>> From<X> for StepError {
 impl ReplayState {
     /// Tells the worker to drop the handler. The first halt wins.
     pub(crate) fn halt(&self, halt: Halt) -> StepError {
-        locked(&self.state).halt.get_or_insert(halt);
-        self.halted.notify_one();
+        let state = &mut *locked(&self.state);
+        state.halt.get_or_insert(halt);
+        // `all` notifies the worker itself, once the other branches' steps have ended.
+        if state.branches.current().is_none() {
+            self.halted.notify_one();
+        }
         StepError::Halted
+    }
+
+    pub(crate) fn has_halted(&self) -> bool {
+        locked(&self.state).halt.is_some()
     }
 
     /// Returns a channel that closes when the attempt is over.
@@ -74,6 +82,11 @@ impl ReplayState {
             result = handler => result,
             () = self.halted.notified() => None,
         };
+        self.attempt_result(result)
+    }
+
+    /// Returns the result of the halt if there is one, and otherwise checks the handler's.
+    pub(crate) fn attempt_result(&self, result: Option<AttemptResult>) -> AttemptResult {
         let state = &mut *locked(&self.state);
         match state.halt.clone() {
             Some(Halt::Suspend { duration, .. }) => Ok(Outcome::Snooze(duration)),
@@ -135,30 +148,23 @@ impl State {
         self.check_cancellation_reached()
     }
 
-    fn verdict_for_failure(&mut self, mut failure: Failure) -> Verdict {
+    fn verdict_for_failure(&mut self, failure: Failure) -> Verdict {
         let returned = self.returned_cancellation.as_ref();
         if returned.is_some_and(|cancellation| failure.passes_on(cancellation)) {
             return Verdict::Cancelled;
         }
-        // The retry repeats the failed step, so its delay applies even if the handler rewords the error.
-        if let Some(cause) = &self.blocking_failure {
-            failure.after = failure.after.max(cause.after);
-        }
-        // Adding context turns a permanent failure into an ordinary one with a longer text.
-        let wraps = |cause: &Failure| failure.message().contains(cause.message());
-        Verdict::Returned(Err(
-            match self.blocking_failure.take().filter(Failure::is_permanent) {
-                Some(cause) if wraps(&cause) => Failure::permanent(failure),
-                Some(cause) => cause,
-                None => failure,
-            },
-        ))
+        Verdict::Returned(Err(self.sequences.failure_of_handler(failure)))
     }
 
     /// Makes sure that the error names a step which began after a stored failure. That step may have undone
     /// earlier ones, and only the error can tell a restart so.
     fn name_unfinished_step(&self, result: AttemptResult) -> AttemptResult {
-        let Some(name) = self.unfinished.first().filter(|_| self.has_failed_step) else {
+        let Some(name) = self
+            .sequences
+            .unfinished()
+            .first()
+            .filter(|_| self.has_failed_step)
+        else {
             return result;
         };
         let name = truncated(name, MAX_NAME_BYTES);

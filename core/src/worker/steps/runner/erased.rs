@@ -8,17 +8,20 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 
 use super::WorkflowRunner;
+use super::all::Branch;
 use crate::command::StepAddress;
 use crate::engine::run::{lacks_run_control, lacks_sagas};
-use crate::engine::{Engine, Scope, StepKind};
+use crate::engine::{Engine, Scope};
 use crate::error::Result;
 use crate::faults::Write;
+use crate::saga::compensation::Compensation;
 use crate::store::StoreId;
 use crate::worker::Failure;
 use crate::worker::jobs::claimed::CLAIM_LOST;
 use crate::worker::steps::continuation::Continuation;
 use crate::worker::steps::replay::{Halt, Lookup, ReplayState, StepError, StepGuard};
 use crate::worker::steps::retry::StepRetry;
+use crate::worker::steps::rules::Call;
 
 /// How long after a successful write a step may start without rechecking the claim. We can't rely
 /// on heartbeats, which may take much longer to notice a cancel or an expired lease.
@@ -29,7 +32,7 @@ type StepFuture<'s, T> = BoxFuture<'s, Result<T, StepError>>;
 /// A type-erased [`WorkflowRunner`], so that `Attempt` needn't be generic over the engine.
 pub(crate) trait Runner: Any + Send + Sync {
     /// Returns a completed step's stored value, or a guard for running the step.
-    fn find<'s>(&'s self, name: &'s str, kind: StepKind) -> StepFuture<'s, Lookup<'s>>;
+    fn find<'s>(&'s self, name: &'s str, call: Call) -> StepFuture<'s, Lookup<'s>>;
 
     /// Prepares for a step with external side effects. Marks the job as a workflow, so that a
     /// requeue or replacement can't change the idempotency key or payload. Also verifies the claim,
@@ -50,8 +53,8 @@ pub(crate) trait Runner: Any + Send + Sync {
         timeout: Option<Duration>,
     ) -> StepFuture<'s, Option<Vec<u8>>>;
 
-    /// Like [`Runner::find`], but may repeat a call whose checkpoint can still commit.
-    fn find_checkpoint<'s>(&'s self, name: &'s str) -> StepFuture<'s, Lookup<'s>>;
+    /// Runs up to `limit` branches at a time.
+    fn all<'s>(&'s self, limit: usize, branches: Vec<Branch<'s>>) -> StepFuture<'s, ()>;
 
     /// Returns what a checkpoint needs to store this step. Fails if the engine lacks commands.
     fn address_of(&self, step: &StepGuard<'_>) -> Result<StepAddress>;
@@ -73,6 +76,14 @@ pub(crate) trait Runner: Any + Send + Sync {
 
     fn add_compensation<'s>(&'s self, step: StepGuard<'s>, value: &'s [u8]) -> StepFuture<'s, ()>;
 
+    /// Halts if the worker is strict, and the handler's compensation differs from the stored one.
+    fn replay_compensation(
+        &self,
+        name: &str,
+        stored: &[u8],
+        given: &Compensation,
+    ) -> Result<(), StepError>;
+
     /// Like [`Runner::begin`], but also stores the pivot as unfinished.
     fn begin_pivot<'s>(&'s self, step: &'s mut StepGuard<'_>) -> StepFuture<'s, ()>;
 
@@ -83,8 +94,12 @@ pub(crate) trait Runner: Any + Send + Sync {
 
     fn payload_limit(&self) -> usize;
 
-    /// Saves a sleep until this unix second, and halts if it isn't over.
-    fn sleep_until<'s>(&'s self, step: StepGuard<'s>, second: i64) -> StepFuture<'s, ()>;
+    /// Like [`Runner::save`], for a wait that lasts until this unix second.
+    fn wait_until<'s>(
+        &'s self,
+        step: StepGuard<'s>,
+        second: i64,
+    ) -> StepFuture<'s, Option<Vec<u8>>>;
 
     /// Saves a failed try. Returns the stored failure if it is final, and otherwise halts.
     fn fail_try<'s>(
@@ -98,11 +113,20 @@ pub(crate) trait Runner: Any + Send + Sync {
     fn continue_with(&self, payload: Vec<u8>) -> StepFuture<'_, ()>;
 }
 
+impl<E: Engine> WorkflowRunner<E> {
+    fn is_recently_confirmed(&self) -> bool {
+        let confirmed_at = (self.replay.confirmed_at()).unwrap_or(self.claimed.claimed_at);
+        self.replay.has_begun() && self.tracker.shared.now() - confirmed_at <= CONFIRMED_FOR
+    }
+}
+
 impl<E: Engine> Runner for WorkflowRunner<E> {
-    fn find<'s>(&'s self, name: &'s str, kind: StepKind) -> StepFuture<'s, Lookup<'s>> {
+    fn find<'s>(&'s self, name: &'s str, call: Call) -> StepFuture<'s, Lookup<'s>> {
         Box::pin(async move {
-            let running = self.start_step(name, kind)?;
-            running.check_no_open_checkpoint()?;
+            let running = self.start_step(name, call)?;
+            if call != Call::SqlStep {
+                running.check_no_open_checkpoint()?;
+            }
             self.look_up(running).await
         })
     }
@@ -110,13 +134,13 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
     fn begin<'s>(&'s self, name: &'s str) -> StepFuture<'s, ()> {
         Box::pin(async move {
             self.check_can_run(name)?;
+            if self.is_recently_confirmed() {
+                return Ok(());
+            }
+            let _writing = self.lock_writes().await;
             let store = self.store();
             let claim = self.claimed.claim_id();
             let confirm = || async { store.engine_if_open()?.begin_run(&claim).await };
-            let confirmed_at = self
-                .replay
-                .confirmed_at()
-                .unwrap_or(self.claimed.claimed_at);
             let requested = self.tracker.shared.now();
             let is_claim_valid = if !self.replay.has_begun() {
                 self.with_retries(|| async {
@@ -125,12 +149,13 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
                         .await
                 })
                 .await?
-            } else if requested - confirmed_at > CONFIRMED_FOR {
+            } else if self.is_recently_confirmed() {
+                // A sibling has written while we waited for the lock.
+                return self.check_can_run(name);
+            } else {
                 // Not a fault injection point: this call depends on real time, so the crash
                 // explorer couldn't reproduce it.
                 self.with_retries(confirm).await?
-            } else {
-                return Ok(());
             };
             if !is_claim_valid {
                 return Err(self.end_with(CLAIM_LOST.into()));
@@ -155,6 +180,7 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
         timeout: Option<Duration>,
     ) -> StepFuture<'s, Option<Vec<u8>>> {
         Box::pin(async move {
+            let _writing = self.lock_writes().await;
             let saved = self
                 .save_without_tx(&self.new_step(&mut step, value, timeout))
                 .await?;
@@ -162,8 +188,8 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
         })
     }
 
-    fn find_checkpoint<'s>(&'s self, name: &'s str) -> StepFuture<'s, Lookup<'s>> {
-        Box::pin(async move { self.look_up(self.start_step(name, StepKind::Step)?).await })
+    fn all<'s>(&'s self, limit: usize, branches: Vec<Branch<'s>>) -> StepFuture<'s, ()> {
+        Box::pin(self.run_all(limit, branches))
     }
 
     fn address_of(&self, step: &StepGuard<'_>) -> Result<StepAddress> {
@@ -199,6 +225,15 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
         Box::pin(self.store_compensation(step, value))
     }
 
+    fn replay_compensation(
+        &self,
+        name: &str,
+        stored: &[u8],
+        given: &Compensation,
+    ) -> Result<(), StepError> {
+        self.check_compensation(name, stored, given)
+    }
+
     fn begin_pivot<'s>(&'s self, step: &'s mut StepGuard<'_>) -> StepFuture<'s, ()> {
         Box::pin(self.store_pivot(step))
     }
@@ -215,7 +250,11 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
         self.store().payload_limit()
     }
 
-    fn sleep_until<'s>(&'s self, mut step: StepGuard<'s>, second: i64) -> StepFuture<'s, ()> {
+    fn wait_until<'s>(
+        &'s self,
+        mut step: StepGuard<'s>,
+        second: i64,
+    ) -> StepFuture<'s, Option<Vec<u8>>> {
         Box::pin(async move {
             let read_clock = || async {
                 self.store()
@@ -224,10 +263,10 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
                     .await
             };
             let now = self.with_retries(read_clock).await?;
-            let mut sleep = self.new_step(&mut step, None, None);
-            sleep.timeout_s = Some(second.saturating_sub(now).max(0));
-            let saved = self.save_without_tx(&sleep).await?;
-            self.apply_or_cancel(step, None, saved).await.map(drop)
+            let mut wait = self.new_step(&mut step, None, None);
+            wait.timeout_s = Some(second.saturating_sub(now).max(0));
+            let saved = self.save_without_tx(&wait).await?;
+            self.apply_or_cancel(step, None, saved).await
         })
     }
 
@@ -247,6 +286,7 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
             let next = Continuation::new(&self.claimed.job, payload)?;
             self.load_steps().await?;
             self.replay.check_can_continue()?;
+            self.check_ending().await?;
             if let Some(id) = self.live_fan_in().await? {
                 return Err(
                     format!("fan-in {id} still has live children; cancel them first").into(),

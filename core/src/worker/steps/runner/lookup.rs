@@ -9,22 +9,18 @@ use crate::engine::run::lacks_runs;
 use crate::engine::{Engine, StepKind};
 use crate::faults::Write;
 use crate::worker::steps::replay::{Lookup, StepError, StepGuard, failure};
+use crate::worker::steps::rules::Call;
 
 impl<E: Engine> WorkflowRunner<E> {
     pub(super) fn start_step<'s>(
         &'s self,
         name: &'s str,
-        kind: StepKind,
+        call: Call,
     ) -> Result<StepGuard<'s>, StepError> {
-        let store = self.store();
-        if !store.engine().has_runs() {
+        if !self.store().engine().has_runs() {
             return Err(failure(name, &lacks_runs()).into());
         }
-        self.replay.start(
-            name,
-            kind,
-            store.fault_injector().map(|injector| &**injector),
-        )
+        self.replay.start(name, call, self.injector())
     }
 
     pub(super) async fn look_up<'s>(
@@ -32,6 +28,7 @@ impl<E: Engine> WorkflowRunner<E> {
         running: StepGuard<'s>,
     ) -> Result<Lookup<'s>, StepError> {
         self.load_steps().await?;
+        self.check_step(&running)?;
         let step = match running.find()? {
             Lookup::Open(step) => step,
             stored => return Ok(stored),

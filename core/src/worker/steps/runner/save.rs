@@ -111,12 +111,14 @@ impl<E: Engine> WorkflowRunner<E> {
     }
 
     pub(super) fn suspend(&self, mut step: StepGuard<'_>, deadline: i64) -> StepError {
-        let seconds = deadline.saturating_sub(self.claimed.job.claimed_at.unwrap_or(deadline));
-        let halt = Halt::Suspend {
-            step: step.number(),
-            duration: Duration::from_secs(seconds.max(0).unsigned_abs()),
-        };
+        let number = step.number();
         step.drop_keeping_fault_label();
-        self.replay.halt(halt)
+        self.suspend_at(number, deadline)
+    }
+
+    pub(super) fn suspend_at(&self, step: i64, deadline: i64) -> StepError {
+        let seconds = deadline.saturating_sub(self.claimed.job.claimed_at.unwrap_or(deadline));
+        let duration = Duration::from_secs(seconds.max(0).unsigned_abs());
+        self.replay.halt(Halt::Suspend { step, duration })
     }
 }

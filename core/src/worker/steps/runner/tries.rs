@@ -1,7 +1,8 @@
 //! Storing the failed tries of a `try_step`.
 //!
 //! The step has one row. Between tries its kind is `Retry`, and the workflow is suspended on it as
-//! on a sleep. The row ends up as an ordinary step, or as `Failed`.
+//! on a sleep. The row ends up as an ordinary step, or as `Failed`. In a branch of `all`, only the
+//! branch stops between tries, and `all` suspends the workflow once the others have ended.
 
 use std::sync::atomic::Ordering;
 
@@ -10,6 +11,7 @@ use crate::engine::log::Report;
 use crate::engine::{Engine, SavedStep, StepKind};
 use crate::payload;
 use crate::worker::Failure;
+use crate::worker::jobs::claimed::CLAIM_LOST;
 use crate::worker::steps::encode;
 use crate::worker::steps::replay::{Lookup, StepError, StepGuard, in_step};
 use crate::worker::steps::retry::{FailedTries, StepRetry};
@@ -25,13 +27,23 @@ impl<E: Engine> WorkflowRunner<E> {
             let run_id = self.claimed.job.run_or_own_id();
             let request = self.with_retries(|| self.store().cancel_requested_at(run_id));
             if Box::pin(request).await?.is_some() {
+                // A deploy has moved a cancellable step into a branch, which can't store a cancellation. Try it
+                // now, because the request would end every suspension at this step.
+                if step.branch.is_some() && !self.replay.phase().owes() {
+                    return Ok(Lookup::Open(step));
+                }
                 return Box::pin(self.cancel_wait(step)).await.map(Lookup::Failed);
             }
         }
-        match step.next_try_at {
-            Some(at) if Some(at) > self.claimed.job.claimed_at => Err(self.suspend(step, at)),
-            _ => Ok(Lookup::Open(step)),
+        let is_ahead = |at: &i64| Some(*at) > self.claimed.job.claimed_at;
+        let Some(at) = step.next_try_at.filter(is_ahead) else {
+            return Ok(Lookup::Open(step));
+        };
+        if step.await_try().is_none() {
+            return Err(self.suspend(step, at));
         }
+        self.replay.schedule_try(step, at);
+        Err(StepError::Halted)
     }
 
     pub(super) async fn store_failed_try(
@@ -49,7 +61,10 @@ impl<E: Engine> WorkflowRunner<E> {
         }
         let mut failed = FailedTries::new(step.failed_tries.saturating_add(1), &failure);
         let requested = self.store().seconds_for(failure.after);
-        let delay = retry.delay_after(&failed).map(|usual| usual.max(requested));
+        // Jitter would change the order of branches' tries, which the crash explorer must reproduce.
+        let has_jitter = step.branch.is_none() || self.injector().is_none();
+        let delay = (retry.delay_after(&failed, has_jitter)).map(|usual| usual.max(requested));
+        failed.branch = step.branch;
         failed.is_cancellable =
             delay.is_some() && (retry.is_cancellable || self.replay.phase().owes());
         let streak = step
@@ -64,23 +79,13 @@ impl<E: Engine> WorkflowRunner<E> {
             failed.is_standalone = job.member_of.is_none() && job.has_known_past();
             failed.has_key = job.unique_key.is_some();
         }
-        let value = encode(name, &failed)?;
-        // Postgres can't store NUL in text.
-        let error = failed.error.replace('\0', "\u{fffd}");
-        let error = format!("step {name:?}, try {}: {error}", failed.tries);
-        let mut new = self.new_step(&mut step, Some(&value), None);
-        new.error = (!failed.is_polling).then_some(&error);
-        new.changes_job = true;
-        new.timeout_s = delay;
-        new.kind = new.timeout_s.map_or(StepKind::Failed, |_| StepKind::Retry);
-        let saved = self.save_without_tx(&new).await?;
-        if saved != SavedStep::ClaimLost && !failed.is_polling {
-            self.claimed.has_failed_try.store(true, Ordering::Relaxed);
-            if delay.is_some() {
-                let log = self.store().attempt_log();
-                log.log(Report::FailedTry, &self.claimed.job, failed.tries, &error);
-            }
+        if let Some(delay) = delay
+            && let Some(branch) = step.await_try()
+        {
+            step.hold_back(branch, failed, delay, self.tracker.shared.now());
+            return Err(StepError::Halted);
         }
+        let (saved, value) = self.save_try(&mut step, &failed, delay).await?;
         if delay.is_none() {
             self.replay.record_final_try();
         }
@@ -94,6 +99,52 @@ impl<E: Engine> WorkflowRunner<E> {
             "a step failed for the last time"
         );
         Ok(failed.into_failure(name))
+    }
+
+    /// Stores the tries that failed in the branches of `all`.
+    pub(super) async fn store_held_back_tries(&self) -> Result<(), StepError> {
+        for failed in self.replay.take_failed_tries() {
+            let mut delay = failed.delay_s;
+            if !self.store().engine().clock_is_stopped() {
+                let elapsed = self.tracker.shared.now() - failed.failed_at;
+                delay = delay.saturating_sub_unsigned(elapsed.as_secs()).max(0);
+            }
+            let mut step = self.replay.reopen(&failed, self.injector());
+            match self.save_try(&mut step, &failed.tries, Some(delay)).await? {
+                (SavedStep::Waits(at), _) => self.replay.schedule_try(step, at),
+                _ => return Err(self.end_with(CLAIM_LOST.into())),
+            }
+        }
+        Ok(())
+    }
+
+    /// Saves and reports a failed try, which is the last if there is no delay. Also returns the step's value.
+    async fn save_try(
+        &self,
+        step: &mut StepGuard<'_>,
+        failed: &FailedTries,
+        delay_s: Option<i64>,
+    ) -> Result<(SavedStep, Vec<u8>), StepError> {
+        let name = step.name;
+        let value = encode(name, failed)?;
+        // Postgres can't store NUL in text.
+        let error = failed.error.replace('\0', "\u{fffd}");
+        let error = format!("step {name:?}, try {}: {error}", failed.tries);
+        let _writing = self.lock_writes().await;
+        let mut new = self.new_step(step, Some(&value), None);
+        new.error = (!failed.is_polling).then_some(&error);
+        new.changes_job = true;
+        new.timeout_s = delay_s;
+        new.kind = delay_s.map_or(StepKind::Failed, |_| StepKind::Retry);
+        let saved = self.save_without_tx(&new).await?;
+        if saved != SavedStep::ClaimLost && !failed.is_polling {
+            self.claimed.has_failed_try.store(true, Ordering::Relaxed);
+            if delay_s.is_some() {
+                let log = self.store().attempt_log();
+                log.log(Report::FailedTry, &self.claimed.job, failed.tries, &error);
+            }
+        }
+        Ok((saved, value))
     }
 
     /// Estimates the database's clock from the time of the claim, without a query.

@@ -1,0 +1,242 @@
+//! Deploys that change a handler, with and without `strict_steps`.
+
+use alkstore::JobError;
+use tracing::Level;
+
+use super::*;
+use crate::support::Logs;
+
+const CHARGED: Script = &[Do("charge"), Sleep("wait"), Do("ship")];
+
+impl<E: Engine> Runs<E> {
+    /// The handler turns every error into a permanent failure, which a refusal must not become.
+    fn strict_worker<Fut>(
+        &self,
+        handler: impl FnOnce(Attempt<()>) -> Fut + Clone + Send + Sync + 'static,
+    ) -> Worker<E, ()>
+    where
+        Fut: Future<Output = Result<(), Failure>> + Send + 'static,
+    {
+        let handler: Arc<Handler> = Arc::new(move |run, _, _| {
+            let result = handler.clone()(run);
+            Box::pin(async { result.await.map_err(Failure::permanent) })
+        });
+        let log = self.log.clone();
+        let source = self.queue.slots(1).strict_steps();
+        self.with_undo(
+            (self.store.worker("w", ()))
+                .handle(source, move |run, payload| handler(run, payload, log)),
+        )
+    }
+
+    fn deploy_strict(&self, script: Script) -> Worker<E, ()> {
+        let (log, queues) = (self.log.clone(), (self.undo(), self.children()));
+        self.strict_worker(move |run| play(script, run, log, queues))
+    }
+}
+
+// Guarantees: DP1, DP3
+pub(in crate::steps) async fn strict_steps_starts_nothing_new_until_all_steps_are_replayed<
+    H: Harness,
+>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    let changes: [(Script, [&str; 2]); 9] = [
+        (&[Do("charge v2")], ["charge v2", "charge"]),
+        (
+            &[Do("charge"), Do("check"), Sleep("wait")],
+            ["check", "wait"],
+        ),
+        (&[Sleep("wait"), Do("ship")], ["ship", "charge"]),
+        (&[Do("charge"), Receive], ["paid", "wait"]),
+        (&[Owe("refund")], ["refund", "charge"]),
+        (&[Do("charge"), Pivot("ship")], ["ship", "wait"]),
+        (&[Do("charge"), Continue], ["its end", "wait"]),
+        (&[Do("charge")], ["its end", "wait"]),
+        (&[], ["its end", "charge"]),
+    ];
+    for (change, [new, stored]) in changes {
+        let id = runs.start(CHARGED).await;
+        runs.end_delay(id).await;
+        let drained = runs.drain(&runs.deploy_strict(change), NOW).await;
+        assert_failed(
+            &drained,
+            &[
+                JobError::REFUSED_CHANGE,
+                new,
+                &format!("stored step {stored:?}"),
+            ],
+        );
+        assert_eq!(runs.names(id).await, ["charge", "wait"]);
+        assert_eq!(runs.done(&runs.deploy_strict(CHARGED), MINUTE).await, 1);
+        assert_eq!(runs.log.all(), ["charge", "ship"]);
+    }
+    runs.assert_all_tidy(h).await;
+
+    let in_tx = (runs.store.worker("w", ()))
+        .handle_tx(runs.queue.slots(1).strict_steps(), async |_, _, _| Ok(()));
+    assert!(
+        error_of(in_tx.drain_now().await)
+            .to_string()
+            .contains("strict_steps")
+    );
+}
+
+/// The restart keeps "release", which comes after the step that it repeats.
+// Guarantees: DP1
+pub(in crate::steps) async fn strict_steps_accepts_restarts_reordering_and_later_additions<
+    H: Harness,
+>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    let id = runs
+        .start(&[Owe("refund"), Do("charge"), Owe("release"), Fail])
+        .await;
+    runs.play(&[Fail], HOUR).await;
+    let restart = runs
+        .queue
+        .workflow(id)
+        .plan_restart("charge")
+        .await
+        .unwrap();
+    restart
+        .unwrap()
+        .accept_risks()
+        .run()
+        .await
+        .unwrap()
+        .unwrap();
+    let renamed = runs.deploy_strict(&[Owe("refund"), Do("charge"), Owe("release v2")]);
+    assert_failed(
+        &runs.drain(&renamed, NOW).await,
+        &["release v2", r#""release""#],
+    );
+
+    let reordered = &[
+        Owe("release"),
+        Do("charge"),
+        Owe("refund"),
+        Pivot("ship"),
+        Sleep("wait"),
+    ];
+    runs.done(&runs.deploy_strict(reordered), MINUTE).await;
+    let with_skipped = &[
+        Owe("late"),
+        Do("charge"),
+        Pivot("ship"),
+        Sleep("wait"),
+        Do("survey"),
+    ];
+    assert_eq!(runs.done(&runs.deploy_strict(with_skipped), DAY).await, 1);
+    assert_eq!(runs.log.all(), ["charge", "charge", "ship", "survey"]);
+}
+
+/// The first branch starts its new step before the second has replayed its stored one.
+// Guarantees: DP1
+pub(in crate::steps) async fn in_a_branch_only_a_skipped_wait_counts<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let log = runs.log.clone();
+    let worker = runs.strict_worker(async move |run| {
+        let branches = ["new", "charge"].map(|name| log.step(&run, name));
+        run.all_of(1, branches).await.map(drop)
+    });
+    runs.start(&[Do("charge"), Fail]).await;
+    assert_eq!(runs.done(&worker, MINUTE).await, 1);
+    assert_eq!(runs.log.all(), ["charge", "new"]);
+
+    runs.end_delay(runs.start(CHARGED).await).await;
+    assert_failed(&runs.drain(&worker, NOW).await, &["new", "wait"]);
+    assert_eq!(runs.log.all(), ["charge"]);
+}
+
+// Guarantees: DP2
+pub(in crate::steps) async fn strict_steps_refuses_a_changed_compensation_before_the_pivot<
+    H: Harness,
+>(
+    h: &H,
+) {
+    #[derive(serde::Serialize, Clone, Copy)]
+    #[serde(untagged)]
+    enum Refund {
+        Original { cents: i64, key: i64 },
+        Reordered { key: i64, cents: i64 },
+    }
+    let runs = open(h).await;
+    let deploy = |queue, refund: Refund| {
+        let refunds = runs
+            .store
+            .queue(queue, QueueOpts::default())
+            .unwrap()
+            .typed();
+        runs.strict_worker(async move |mut run| {
+            run.add_compensation("refund", refunds.job(&refund)).await?;
+            run.sleep("before", DAY).await?;
+            run.point_of_no_return("ship", async || Ok(())).await?;
+            run.sleep("after", DAY).await
+        })
+    };
+    let original = Refund::Original { cents: 90, key: 1 };
+    let changes = [
+        deploy("refunds v2", original),
+        deploy("refunds", Refund::Original { cents: 9, key: 1 }),
+    ];
+    let id = runs.send(0).await;
+    runs.done(&deploy("refunds", original), NOW).await;
+    for changed in &changes {
+        runs.end_delay(id).await;
+        let drained = runs.drain(changed, NOW).await;
+        assert_failed(
+            &drained,
+            &[
+                JobError::REFUSED_CHANGE,
+                "refund",
+                "if the change is intended",
+            ],
+        );
+    }
+    runs.done(
+        &deploy("refunds", Refund::Reordered { key: 1, cents: 90 }),
+        MINUTE,
+    )
+    .await;
+    assert_eq!(runs.done(&changes[0], DAY).await, 1);
+}
+
+// Guarantees: DP3
+pub(in crate::steps) async fn retention_spares_a_saga_that_strict_steps_has_stopped<H: Harness>(
+    h: &H,
+) {
+    let runs = open_with_retention(h).await;
+    let id = runs.start(ORDER).await;
+    let renamed = runs.deploy_strict(&[Owe("refund"), Do("charge v2")]);
+    assert_eq!(runs.drain(&renamed, DAY + HOUR).await.dead, 1);
+    assert_eq!(runs.sweep_later().await, 0);
+    assert_eq!(runs.state(id).await, (JobState::Dead, Some(Owing)));
+
+    runs.requeue(id).await;
+    assert_eq!(runs.done(&runs.deploy_strict(ORDER), NOW).await, 1);
+    assert_eq!(runs.log.all(), SHIPPED);
+}
+
+// Guarantees: DP4
+pub(in crate::steps) async fn a_changed_handler_is_logged_once_for_each_step<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    runs.queue.each(&[0; 3]).send().await.unwrap();
+    let refunds = runs.children();
+    let before = runs.worker(async move |mut run, _, log| {
+        run.add_compensation("refund", refunds.job(&7)).await?;
+        log.step(&run, "charge").await?;
+        log.step(&run, "reserve").await?;
+        run.sleep("wait", DAY).await
+    });
+    runs.done(&before, NOW).await;
+    let renamed = runs.deploy(&[Owe("refund"), Sleep("wait"), Do("charge v2"), Pivot("ship")]);
+    let (done, logs) = Logs::capture(async move { runs.done(&renamed, DAY).await }).await;
+    let lines = logs.lines(Level::WARN, "`strict_steps` would refuse");
+    assert_eq!((done, lines.len()), (3, 3), "{lines:?}");
+    for (line, step) in lines.iter().zip(["refund", "charge", "reserve"]) {
+        assert!(line.contains(&format!("{step:?}")), "{line}");
+    }
+}

@@ -1,0 +1,56 @@
+//! Noticing that a deploy has changed a workflow's handler.
+//!
+//! Unchanged code replays every stored step before it does anything new. If it skips one, that step
+//! may have been renamed, and the new step would repeat its effect under another idempotency key.
+
+use std::collections::BTreeMap;
+
+use crate::engine::StepKind;
+
+/// Something that a handler is about to do for the first time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Novelty {
+    StepInBranch,
+    Compensation,
+    /// Any other step or wait, the pivot, success or a continuation.
+    Other,
+}
+
+/// The names of the stored steps that this attempt hasn't replayed, by number.
+#[derive(Debug, Default)]
+pub(crate) struct Unreplayed {
+    /// Steps that a branch could run.
+    steps: BTreeMap<i64, String>,
+    compensations: BTreeMap<i64, String>,
+    waits_and_pivot: BTreeMap<i64, String>,
+}
+
+impl Unreplayed {
+    pub(crate) fn add(&mut self, number: i64, name: String, kind: StepKind) {
+        let class = match kind {
+            StepKind::Step | StepKind::Retry | StepKind::Failed => &mut self.steps,
+            StepKind::Compensation => &mut self.compensations,
+            _ => &mut self.waits_and_pivot,
+        };
+        class.insert(number, name);
+    }
+
+    pub(crate) fn remove(&mut self, number: i64) {
+        self.steps.remove(&number);
+        self.compensations.remove(&number);
+        self.waits_and_pivot.remove(&number);
+    }
+
+    /// Returns the number and name of the first step that unchanged code would have replayed by now.
+    pub(crate) fn skipped_by(&self, novelty: Novelty) -> Option<(i64, &str)> {
+        let classes: &[_] = match novelty {
+            // A sibling may simply not have reached its stored steps yet.
+            Novelty::StepInBranch => &[&self.waits_and_pivot],
+            // A restart forgets steps but keeps the compensations that followed them.
+            Novelty::Other => &[&self.waits_and_pivot, &self.steps],
+            Novelty::Compensation => &[&self.waits_and_pivot, &self.steps, &self.compensations],
+        };
+        let firsts = classes.iter().filter_map(|class| class.first_key_value());
+        firsts.min().map(|(number, name)| (*number, name.as_str()))
+    }
+}

@@ -1,0 +1,81 @@
+//! Running the branches of `all` concurrently, in the handler's task. See [`rules`](crate::worker::steps::rules).
+
+use std::future::poll_fn;
+use std::task::Poll;
+
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+
+use super::WorkflowRunner;
+use crate::engine::Engine;
+use crate::lock::dropped::locks_dropped_by;
+use crate::worker::Failure;
+use crate::worker::steps::replay::{AllGuard, BranchStop, StepError};
+use crate::worker::steps::rules::AllEnding;
+
+/// A branch that passes its value on by itself.
+pub(crate) type Branch<'a> = BoxFuture<'a, Result<(), Failure>>;
+
+impl<E: Engine> WorkflowRunner<E> {
+    pub(super) async fn run_all(
+        &self,
+        limit: usize,
+        branches: Vec<Branch<'_>>,
+    ) -> Result<(), StepError> {
+        let all = self.replay.begin_all(branches.len())?;
+        self.load_steps().await?;
+        self.run_branches(&all, limit, branches).await;
+        self.store_held_back_tries().await?;
+        match all.end() {
+            AllEnding::Halted => Err(StepError::Halted),
+            AllEnding::Unfinished(failure) => Err(failure.into()),
+            AllEnding::Suspend(next) => {
+                (self.injector()).inspect(|injector| injector.set_step(Some(&next.name)));
+                Err(self.suspend_at(next.number, next.at))
+            }
+            AllEnding::Finished(result) => Ok(result?),
+        }
+    }
+
+    /// Returns once no branch is left, or the attempt has halted and no step is running.
+    async fn run_branches(&self, all: &AllGuard<'_>, limit: usize, branches: Vec<Branch<'_>>) {
+        let mut queued = branches.into_iter().enumerate();
+        // Polls only the branches that were woken, so the cost doesn't grow with the square of their number.
+        let mut started = FuturesUnordered::new();
+        poll_fn(|context| {
+            loop {
+                if !self.replay.has_halted() {
+                    let next = queued.by_ref().take(limit - started.len());
+                    started.extend(
+                        next.map(|(position, branch)| self.run_branch(all, position, branch)),
+                    );
+                }
+                match started.poll_next_unpin(context) {
+                    _ if all.is_drained() => return Poll::Ready(()),
+                    Poll::Ready(Some(())) => {}
+                    Poll::Ready(None) => return Poll::Ready(()),
+                    Poll::Pending => return Poll::Pending,
+                }
+            }
+        })
+        .await;
+    }
+
+    /// Drops a branch as soon as it can't go on, because it may hold a mutex that a sibling needs.
+    async fn run_branch(&self, all: &AllGuard<'_>, position: usize, mut branch: Branch<'_>) {
+        let stop = poll_fn(|context| {
+            match all.in_branch(position, self.injector(), || branch.as_mut().poll(context)) {
+                (Poll::Ready(result), _) => all.end_branch(position, result),
+                (Poll::Pending, None) => return Poll::Pending,
+                (Poll::Pending, stop) => return Poll::Ready(stop),
+            }
+            Poll::Ready(None)
+        });
+        if stop.await == Some(BranchStop::BetweenTries) {
+            for lock in locks_dropped_by(|| drop(branch)) {
+                self.report_released_lock(&lock);
+            }
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Refusing or reporting a handler that has changed. See [`rules::strict`](crate::worker::steps::rules::strict).
+
+use super::WorkflowRunner;
+use crate::engine::{Engine, JobError};
+use crate::payload;
+use crate::saga::compensation::Compensation;
+use crate::saga::rules::{OnCompensation, Phase};
+use crate::worker::setup::warn_of_changed_handler;
+use crate::worker::steps::replay::{StepError, StepGuard};
+use crate::worker::steps::rules::strict::Novelty;
+
+impl<E: Engine> WorkflowRunner<E> {
+    /// Checks a step before it is looked up.
+    pub(super) fn check_step(&self, step: &StepGuard<'_>) -> Result<(), StepError> {
+        let Some(novelty) = self.may_have_history().then(|| step.novelty()).flatten() else {
+            return Ok(());
+        };
+        if novelty == Novelty::Compensation {
+            // A call that is skipped or refused starts nothing.
+            let decision = self
+                .replay
+                .phase()
+                .on_compensation(self.replay.upcoming_pivot());
+            if !matches!(decision, OnCompensation::Store(_)) {
+                return Ok(());
+            }
+        }
+        self.check_nothing_skipped(novelty, || format!("step {:?}", step.name))
+    }
+
+    /// Checks a handler that has returned `Ok`, or wants to continue. It may not have called any step.
+    pub(super) async fn check_ending(&self) -> Result<(), StepError> {
+        if self.is_strict {
+            self.load_steps().await?;
+        }
+        self.check_nothing_skipped(Novelty::Other, || "its end".to_owned())
+    }
+
+    /// Checks that a replayed compensation would still enqueue the same job. Once the pivot has begun, no
+    /// effect can follow that the stored job would fail to undo.
+    pub(super) fn check_compensation(
+        &self,
+        name: &str,
+        stored: &[u8],
+        given: &Compensation,
+    ) -> Result<(), StepError> {
+        let has_changed = || payload::decode(stored).is_ok_and(|stored| !given.is_like(&stored));
+        if self.replay.phase() != Phase::Owing || !has_changed() {
+            return Ok(());
+        }
+        let problem = format!(
+            "the compensation {name:?} has another queue or payload than the stored one, which would still run"
+        );
+        let remedy = "revert the deploy or, if the change is intended, cancel the workflow and send a new one";
+        self.on_change(name, &problem, remedy)
+    }
+
+    pub(super) fn may_have_history(&self) -> bool {
+        self.claimed.job.run_id.is_some()
+    }
+
+    fn check_nothing_skipped(
+        &self,
+        novelty: Novelty,
+        reached: impl Fn() -> String,
+    ) -> Result<(), StepError> {
+        while let Some(skipped) = self.replay.take_skipped(novelty) {
+            let problem = format!(
+                "the handler reached {} without replaying the stored step {skipped:?}",
+                reached()
+            );
+            let remedy = "revert the deploy, and make the change for new workflows only";
+            self.on_change(&skipped, &problem, remedy)?;
+        }
+        Ok(())
+    }
+
+    /// Halts instead of returning an error, which the handler could turn into a rollback.
+    fn on_change(&self, stored: &str, problem: &str, remedy: &str) -> Result<(), StepError> {
+        if self.is_strict {
+            let error = format!("{}: {problem}; {remedy}", JobError::REFUSED_CHANGE);
+            return Err(self.end_with(error.into()));
+        }
+        warn_of_changed_handler(&self.tracker.shared, &self.claimed.job, stored, problem);
+        Ok(())
+    }
+}
