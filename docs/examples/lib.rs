@@ -8,6 +8,8 @@
     reason = "the service shows its work"
 )]
 
+#[cfg(feature = "agent")]
+pub mod agent;
 #[cfg(feature = "orders")]
 pub mod orders;
 

@@ -7,6 +7,7 @@
     reason = "a test fails with a panic, in its helpers too"
 )]
 
+mod agent;
 mod architecture;
 mod checkout;
 mod deprecated;

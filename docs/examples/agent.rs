@@ -1,0 +1,82 @@
+//! An example chat agent whose turns survive crashes, rate limits and long waits for approval.
+//!
+//! Each chat is a mailbox: its messages are rows in a table, and one workflow answers them in order.
+//!
+//! Start with `workflow.rs`. Then see [`chats`] for what users can do, and [`http`] for the routes.
+//! [`model`] and [`tools`] are fakes, so the example needs no network or API key.
+
+pub mod chats;
+pub mod http;
+pub mod model;
+pub mod tools;
+mod transcript;
+// Formatted as in the guide, where a step takes one line.
+#[rustfmt::skip]
+mod workflow;
+
+use alkstore::worker::{Failure, Worker};
+use alkstore::{DAY, MINUTE, Policy, QueueOpts, SECOND, Store, TypedQueue};
+use alkstore_sqlite::Sqlite;
+
+use chats::Chat;
+use model::Model;
+use tools::Tools;
+
+/// How many of a tenant's chats can run at once, out of a worker's [`SLOTS`].
+const CHATS_PER_TENANT: i64 = 4;
+const SLOTS: usize = 16;
+
+/// State that requests and jobs share. It is cheap to clone.
+#[derive(Clone)]
+pub struct App {
+    /// The database. For the dashboard, use `store.clone().boxed()`.
+    pub store: Store<Sqlite>,
+    /// One workflow for each active chat.
+    pub chats: TypedQueue<Sqlite, Chat>,
+    /// Topics for the slow tool, which runs as a child job.
+    pub reports: TypedQueue<Sqlite, String>,
+    model: Model,
+    tools: Tools,
+}
+
+impl App {
+    /// Creates the application's table and sets the queues' policies.
+    pub async fn open(store: Store<Sqlite>, model: Model, tools: Tools) -> Result<Self, Failure> {
+        let mut tx = store.begin_tx().await?;
+        transcript::create_table(&mut tx).await?;
+        tx.commit().await?;
+
+        // The lease is short so that you can watch a killed process's chats resume.
+        let opts = QueueOpts::default().retry_for(DAY).lease(3 * SECOND);
+        let chats = store.queue("chats", opts.clone())?.typed();
+        let reports = store.queue("reports", opts)?.typed();
+
+        // A chat that is idle, backing off or waiting for approval doesn't hold up its tenant's others.
+        let fair = Policy::default()
+            .group_limit(CHATS_PER_TENANT)
+            .free_group_on_wait()
+            .free_group_on_retry()
+            .keep_done(DAY);
+        chats.set_policy(fair).await?;
+        reports.set_policy(fair).await?;
+        Ok(Self {
+            store,
+            chats,
+            reports,
+            model,
+            tools,
+        })
+    }
+
+    /// Builds the worker. Any number of instances can run it concurrently.
+    pub fn worker(&self) -> Worker<Sqlite, Self> {
+        // With `strict_steps`, a deploy that renames a step stops the chat instead of repeating a tool call.
+        let chats = self.chats.slots(SLOTS).strict_steps();
+        let reports = self.reports.slots(SLOTS).strict_steps();
+        self.store
+            .worker("agent", self.clone())
+            .handle(chats.run_limit(10 * MINUTE), workflow::mailbox)
+            .handle(reports.run_limit(MINUTE), tools::write_report)
+            .sweep(10 * MINUTE)
+    }
+}
