@@ -11,6 +11,7 @@ use super::{App, Export, Imported, Mail, Order, Shop, partner};
 /// Builds the worker. Any number of instances can run it concurrently.
 pub fn worker<E: Shop>(app: &Arc<App<E>>) -> Worker<E, Arc<App<E>>> {
     let totals = app.orders.consumer("totals").per_commit(50);
+    let checkouts = app.checkouts.slots(8).strict_steps();
     app.store
         .worker("orders", Arc::clone(app))
         .handle_tx(app.packing.slots(4).run_limit(10 * SECOND), pack)
@@ -18,7 +19,7 @@ pub fn worker<E: Shop>(app: &Arc<App<E>>) -> Worker<E, Arc<App<E>>> {
         .handle_tx(app.rows.slots(4).run_limit(10 * SECOND), import_row)
         .handle_tx(app.imports.slots(1).run_limit(MINUTE), sum_up)
         .handle_tx(app.packing.deaths().run_limit(10 * SECOND), refund)
-        .handle(app.checkouts.slots(8).run_limit(MINUTE), checkout)
+        .handle(checkouts.run_limit(MINUTE), checkout)
         .handle(app.mail.slots(8).run_limit(MINUTE), send_mail)
         .handle(app.bills.slots(4).run_limit(MINUTE), bill)
         .handle(app.exports.slots(2).run_limit(10 * MINUTE), export)
