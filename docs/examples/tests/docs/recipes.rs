@@ -10,7 +10,11 @@ mod cart;
 #[rustfmt::skip]
 mod child;
 #[rustfmt::skip]
+mod concurrent;
+#[rustfmt::skip]
 mod fan_out;
+#[rustfmt::skip]
+mod locks;
 #[rustfmt::skip]
 mod new_code;
 #[rustfmt::skip]
@@ -18,14 +22,17 @@ mod polling;
 #[rustfmt::skip]
 mod saga;
 mod signals;
+mod strict;
 #[rustfmt::skip]
 mod subscription;
 mod support;
+mod tenants;
 
 #[test]
 fn the_page_shows_the_tested_code() {
     let files = [
         include_str!("recipes/saga.rs"),
+        include_str!("recipes/concurrent.rs"),
         include_str!("recipes/approval.rs"),
         include_str!("recipes/cancellation.rs"),
         include_str!("recipes/payment.rs"),
@@ -33,6 +40,7 @@ fn the_page_shows_the_tested_code() {
         include_str!("recipes/subscription.rs"),
         include_str!("recipes/cart.rs"),
         include_str!("recipes/polling.rs"),
+        include_str!("recipes/locks.rs"),
         include_str!("recipes/child.rs"),
         include_str!("recipes/fan_out.rs"),
         include_str!("recipes/new_code.rs"),

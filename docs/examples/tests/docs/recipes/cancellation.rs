@@ -37,7 +37,7 @@ async fn refund(attempt: Attempt<App>, (order, key): (u64, String)) -> Result<()
 async fn a_preorder_is_either_refunded_or_shipped() -> Result<(), Finding> {
     for (cancel_after, state, expected) in [
         (DAY, JobState::Cancelled, [1, 1, 0]),
-        (15 * DAY, JobState::Done, [1, 0, 1]),
+        (90 * DAY, JobState::Done, [1, 0, 1]),
     ] {
         explore(
             all_faults(),
@@ -46,7 +46,7 @@ async fn a_preorder_is_either_refunded_or_shipped() -> Result<(), Finding> {
                 user_acts_after(app, cancel_after).await
             },
             |app| worker(app)
-                .handle(workflows(app).slots(1), preorder)
+                .handle(workflows(app).slots(1).strict_steps(), preorder)
                 .handle(queue(app, "refunds").slots(1), refund)
                 .handle_tx(user(app).slots(1), user_cancels),
             |api, job| {

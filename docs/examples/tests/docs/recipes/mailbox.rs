@@ -36,7 +36,7 @@ pub async fn send_message(chats: &Chats, chat: &str, body: &str) -> Result<(), F
     Ok(tx.commit().await?)
 }
 
-/// Register this with `handle(chats.queue.slots(8), mailbox)`.
+/// Register this with `handle(chats.queue.slots(8).strict_steps(), mailbox)`.
 pub async fn mailbox(mut run: Attempt<Chats>, chat: String) -> Result<(), Failure> {
     let next: Option<(i64, String)> = run.step_tx("read", async |tx: &mut Tx<Db>| {
         let oldest = sqlx::query_as("SELECT id, body FROM messages WHERE chat = $1 ORDER BY id LIMIT 1");

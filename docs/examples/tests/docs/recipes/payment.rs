@@ -36,7 +36,7 @@ impl Shop {
         Ok(tx.commit().await?)
     }
 
-    /// Add your workflow with `.handle(shop.queue("orders")?.slots(8), checkout)`.
+    /// Add your workflow with `.handle(shop.queue("orders")?.slots(8).strict_steps(), checkout)`.
     pub fn worker(&self) -> alkstore::Result<Worker<Db, Self>> {
         Ok(self.store.worker("shop", self.clone())
             .handle_tx(self.queue("settlements")?.slots(4), settle)

@@ -39,7 +39,7 @@ async fn polling_ends_with_the_result_or_the_last_try() -> Result<(), Finding> {
                 workflows(app).job(&7_u64).send().await?;
                 Ok(())
             },
-            |app| worker(app).handle(workflows(app).slots(1), export),
+            |app| worker(app).handle(workflows(app).slots(1).strict_steps(), export),
             |api, job| {
                 if api.was_unhappy(&job) {
                     assert!(matches!(job.state, JobState::Dead | JobState::Cancelled));
@@ -65,7 +65,7 @@ async fn a_request_ends_the_polling() -> Result<(), Finding> {
             user_acts_after(app, 3 * MINUTE).await
         },
         |app| worker(app)
-            .handle(workflows(app).slots(1), export)
+            .handle(workflows(app).slots(1).strict_steps(), export)
             .handle_tx(user(app).slots(1), user_cancels),
         |_, job| assert_eq!(job.state, JobState::Cancelled),
     ).await

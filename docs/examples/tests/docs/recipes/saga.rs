@@ -1,4 +1,4 @@
-//! A saga that undoes its bookings.
+//! A saga that makes its bookings concurrently, and undoes them if one fails.
 
 use alkstore::testing::Finding;
 use alkstore::{JobState, SagaState};
@@ -22,12 +22,15 @@ async fn book_trip(run: Attempt<App>, trip: u64) -> Result<(), Failure> {
     let cancellations = store.queue("cancellations", for_days)?.typed::<Booking>();
     let retry = StepRetry::attempts(3).timeout(MINUTE);
 
-    for part in ["hotel", "flight", "car"] {
-        let booking = Booking { path: format!("/{part}/{trip}"), key: run.step_key(part) };
-        run.add_compensation(&format!("cancel {part}"), cancellations.job(&booking)).await?;
-        let book = async || api.post(&booking.path, &booking.key).await;
-        run.try_step(part, retry, book).await?.map_err(Failure::permanent)?;
+    let bookings = ["hotel", "flight", "car"]
+        .map(|part| Booking { path: format!("/{part}/{trip}"), key: run.step_key(part) });
+    // A branch can't add a compensation, so add them all first.
+    for booking in &bookings {
+        run.add_compensation(&format!("cancel {}", booking.path), cancellations.job(booking)).await?;
     }
+    run.all_of(3, bookings.iter().map(async |Booking { path, key }| {
+        run.try_step(path, retry, async || api.post(path, key).await).await?.map_err(Failure::permanent)
+    })).await?;
     run.point_of_no_return("booked", async || Ok(())).await
 }
 
@@ -41,8 +44,8 @@ async fn cancel_booking(attempt: Attempt<App>, booking: Booking) -> Result<(), F
 #[tokio::test]
 async fn a_trip_is_booked_completely_or_undone() -> Result<(), Finding> {
     for (explorer, failures, state, saga_state, booked, cancelled) in [
-        (all_faults(), u32::MAX, JobState::Dead, Some(SagaState::RolledBack), [1, 0, 0], [1, 1, 0]),
-        (restarts(), 2, JobState::Done, None, [1, 1, 1], [0, 0, 0]),
+        (all_faults(), u32::MAX, JobState::Dead, Some(SagaState::RolledBack), [1, 0, 1], [1, 1, 1]),
+        (all_faults(), 1, JobState::Done, None, [1, 1, 1], [0, 0, 0]),
     ] {
         explore(
             explorer,
@@ -52,11 +55,12 @@ async fn a_trip_is_booked_completely_or_undone() -> Result<(), Finding> {
                 Ok(())
             },
             |app| worker(app)
-                .handle(workflows(app).slots(1), book_trip)
+                .handle(workflows(app).slots(1).strict_steps(), book_trip)
                 .handle(queue(app, "cancellations").slots(1), cancel_booking),
             |api, job| {
                 let parts = ["/hotel/7", "/flight/7", "/car/7"];
                 if api.was_unhappy(&job) {
+                    assert_ne!(job.state, JobState::Done);
                     for part in parts {
                         assert!(api.counts([part]) == [0] || api.was_compensated(part), "{part} is still booked");
                     }

@@ -9,6 +9,8 @@ use alkstore::worker::{Attempt, Failure, Worker};
 use alkstore::{CancelOutcome, DAY, Job, JobState, Policy, QueueOpts, Store, Tx, TypedQueue};
 use alkstore_sqlite::{Sqlite, SqliteOptions};
 
+use super::strict::{assert_none_refused, restart_from_each_step};
+
 /// The id of the first job that a test sends.
 pub(super) const FIRST: i64 = 1;
 
@@ -169,7 +171,7 @@ pub(super) fn restarts() -> Explorer {
     all_faults().only("a restart after each step")
 }
 
-/// Explores a scenario. `check` gets the final state of the first job.
+/// Explores a scenario, and then restarts it from each step. `check` gets the final state of the first job.
 pub(super) async fn explore(
     explorer: Explorer,
     set_up: impl AsyncFn(&App) -> Result<(), Failure>,
@@ -194,10 +196,13 @@ pub(super) async fn explore(
             api: app.api.clone(),
         }))
     };
-    let check = async |_: &Store<Sqlite>, app: &App| {
+    let check = async |store: &Store<Sqlite>, app: &App| {
+        assert_none_refused(store, "workflows").await?;
+        assert_none_refused(store, "shipments").await?;
         let job = workflows::<()>(app).workflow(FIRST).get().await?;
         check(&app.api, job.ok_or("the workflow is gone")?);
         Ok(())
     };
-    explorer.explore(open, start, check).await.map(drop)
+    explorer.explore(&open, start, check).await?;
+    restart_from_each_step("workflows", open, start).await
 }

@@ -13,6 +13,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use super::mailbox::{Chats, TABLE, mailbox, send_message};
 use super::{Api, Database, Db, explorer};
 use crate::recipes::signals::processes::{as_worker, kill_workers_during, short_leases};
+use crate::recipes::strict::{assert_none_refused, restart_from_each_step};
 
 /// Without an idle timeout, workflows end as often as possible, which is when signals are missed.
 fn new_chats(store: Store<Db>, api: Api, opts: QueueOpts) -> Result<Chats, Failure> {
@@ -34,7 +35,7 @@ async fn open(database: &Database, clock: &Clock, effects: Effects) -> Result<Ch
 
 fn worker(chats: &Chats) -> Worker<Db, Chats> {
     let worker = chats.store.worker("test", chats.clone());
-    worker.handle(chats.queue.slots(4), mailbox)
+    worker.handle(chats.queue.slots(4).strict_steps(), mailbox)
 }
 
 #[tokio::test]
@@ -58,12 +59,27 @@ async fn messages_keep_their_order_despite_any_crash() -> Result<(), Failure> {
                 QueueOpts::default(),
             )?))
         },
-        async |_, api| {
+        async |store, api| {
             api.assert_effects(&["/ada/1", "/ada/2", "/ada/3"]);
-            Ok(())
+            assert_none_refused(store, "chats").await
         },
     );
     Ok(explored.await.map(drop)?)
+}
+
+#[tokio::test]
+async fn no_restart_of_a_chat_is_refused() -> Result<(), Failure> {
+    let database = Database::with_tables(TABLE).await?;
+    let set_up = async |clock, effects| {
+        let chats = open(&database, &clock, effects).await?;
+        send_message(&chats, "ada", "1").await?;
+        Ok((chats.store, chats.api))
+    };
+    let start = |store: &Store<Db>, api: &Api| {
+        let opts = QueueOpts::default();
+        Ok(worker(&new_chats(store.clone(), api.clone(), opts)?))
+    };
+    Ok(restart_from_each_step("chats", set_up, start).await?)
 }
 
 #[tokio::test]
@@ -122,7 +138,7 @@ async fn a_hundred_messages_arrive_without_warnings_while_workflows_end() -> Res
     let worker = chats.store.worker("test", chats.clone());
     let running = tokio::spawn(
         worker
-            .handle(chats.queue.slots(1), handler)
+            .handle(chats.queue.slots(1).strict_steps(), handler)
             .run(stop.clone()),
     );
 
@@ -184,5 +200,5 @@ async fn killed_workers_handle_every_message_once_and_in_order() -> Result<(), F
         handled.chunks_mut(2).for_each(<[_]>::sort_unstable);
         assert_eq!(handled, rounds.concat(), "chat {chat}");
     }
-    Ok(())
+    assert_none_refused(&chats.store, "chats").await
 }

@@ -9,6 +9,7 @@ use alkstore::{DAY, HOUR, JobState, MINUTE, OnConflict, Policy, QueueOpts, StopT
 use super::payment::{Shop, TABLE, checkout};
 use super::{Api, Database, Db, explorer};
 use crate::recipes::signals::processes::{as_worker, kill_workers_during, short_leases};
+use crate::recipes::strict::{assert_none_refused, restart_from_each_step};
 
 async fn open(database: &Database, clock: &Clock, effects: Effects) -> Result<Shop, Failure> {
     let shop = Shop {
@@ -17,6 +18,7 @@ async fn open(database: &Database, clock: &Clock, effects: Effects) -> Result<Sh
         opts: QueueOpts::default(),
     };
     let keep = Policy::default().keep_done(1000 * DAY);
+    shop.queue("orders")?.set_policy(keep).await?;
     shop.queue("refunds")?.set_policy(keep).await?;
     Ok(shop)
 }
@@ -24,7 +26,7 @@ async fn open(database: &Database, clock: &Clock, effects: Effects) -> Result<Sh
 fn worker(shop: &Shop) -> Result<Worker<Db, Shop>, Failure> {
     Ok(shop
         .worker()?
-        .handle(shop.queue("orders")?.slots(4), checkout))
+        .handle(shop.queue("orders")?.slots(4).strict_steps(), checkout))
 }
 
 async fn place(shop: &Shop, order: &str) -> Result<i64, Failure> {
@@ -76,6 +78,7 @@ async fn explore(
         },
         async |_, shop| {
             shop.api.assert_effects(&[expected]);
+            assert_none_refused(&shop.store, "orders").await?;
             assert_one_job_per_refund(shop).await
         },
     );
@@ -116,6 +119,24 @@ async fn a_payment_without_an_order_is_refunded_despite_any_crash() -> Result<()
 }
 
 #[tokio::test]
+async fn no_restart_of_an_order_is_refused() -> Result<(), Failure> {
+    let database = Database::with_tables(TABLE).await?;
+    let set_up = async |clock, effects| {
+        let shop = open(&database, &clock, effects).await?;
+        place(&shop, "tea").await?;
+        shop.webhook("tea", "a".into()).await?;
+        Ok((shop.store.clone(), shop))
+    };
+    let start = |store: &Store<Db>, shop: &Shop| {
+        worker(&Shop {
+            store: store.clone(),
+            ..shop.clone()
+        })
+    };
+    Ok(restart_from_each_step("orders", set_up, start).await?)
+}
+
+#[tokio::test]
 async fn only_payments_that_did_not_ship_are_refunded() -> Result<(), Failure> {
     let (database, clock) = (Database::with_tables(TABLE).await?, Clock::stopped());
     let shop = open(&database, &clock, Effects::default()).await?;
@@ -133,6 +154,7 @@ async fn only_payments_that_did_not_ship_are_refunded() -> Result<(), Failure> {
 
     shop.api
         .assert_effects(&["/ship/tea", "/refund/second", "/refund/third"]);
+    assert_none_refused(&shop.store, "orders").await?;
     assert_one_job_per_refund(&shop).await
 }
 
@@ -194,5 +216,6 @@ async fn killed_workers_ship_or_refund_every_payment_once() -> Result<(), Failur
         assert!(shipped <= 1, "order {order} shipped twice");
         assert_eq!(kept.count(), shipped, "order {order}: {payments:?}");
     }
+    assert_none_refused(&shop.store, "orders").await?;
     assert_one_job_per_refund(&shop).await
 }

@@ -1,0 +1,69 @@
+//! Concurrent calls: a bounded map that collects each result, and a race.
+
+use alkstore::JobState;
+use alkstore::testing::Finding;
+
+use super::support::*;
+
+// Recipe
+
+use alkstore::worker::{Attempt, Failure, StepRetry};
+
+async fn get_quotes(run: Attempt<App>, insurers: Vec<String>) -> Result<(), Failure> {
+    let quotes = run.all_of(8, insurers.iter().enumerate().map(async |(n, insurer)| {
+        let ask = async || run.state.api.get(&format!("/quotes/{insurer}")).await;
+        let quote = run.try_step(&format!("quote {n}"), StepRetry::attempts(3), ask).await?;
+        Ok(quote.map_err(|failure| failure.to_string())) // Return `quote` itself to fail if any call does.
+    })).await?;
+    Ok(run.output(&quotes)?)
+}
+
+async fn get_rate(run: Attempt<App>, (): ()) -> Result<(), Failure> {
+    let api = &run.state.api;
+    let rate = run.step("rate", async || tokio::select! {
+        Ok(rate) = api.get("/bank/rate") => Ok(rate),
+        Ok(rate) = api.get("/broker/rate") => Ok(rate),
+        else => Err("both providers failed".into()),
+    }).await?;
+    Ok(run.output(&rate)?)
+}
+
+// Tests
+
+#[tokio::test]
+async fn each_branch_reports_its_quote_or_its_failure() -> Result<(), Finding> {
+    explore(
+        restarts(),
+        async |app| {
+            app.api.fail("/quotes/a", 1);
+            app.api.fail("/quotes/b", u32::MAX);
+            workflows(app).job(&["a", "b", "c"]).send().await?;
+            Ok(())
+        },
+        |app| worker(app).handle(workflows(app).slots(1).strict_steps(), get_quotes),
+        |_, job| {
+            let quotes = job.output_as::<Vec<Result<String, String>>>().expect("a list").expect("an output");
+            let [Ok(a), Err(b), Ok(c)] = &quotes[..] else { panic!("{quotes:?}") };
+            assert_eq!([a, c], ["reply to /quotes/a", "reply to /quotes/c"]);
+            assert!(b.contains("unavailable"), "{b}");
+        },
+    ).await
+}
+
+#[tokio::test]
+async fn the_first_answer_wins_and_an_error_does_not() -> Result<(), Finding> {
+    explore(
+        restarts(),
+        async |app| {
+            app.api.fail("/bank/rate", u32::MAX);
+            app.api.fail("/broker/rate", 1);
+            workflows(app).job(&()).send().await?;
+            Ok(())
+        },
+        |app| worker(app).handle(workflows(app).slots(1).strict_steps(), get_rate),
+        |_, job| {
+            assert_eq!(job.state, JobState::Done);
+            assert_eq!(job.output_as::<String>().expect("a string").as_deref(), Some("reply to /broker/rate"));
+        },
+    ).await
+}
