@@ -1,6 +1,6 @@
 //! Card purchases, each handled by a saga.
 //!
-//! The workflow stores a refund, charges the payer, authorizes the purchase with `try_step`, and waits
+//! The workflow stores a refund, charges the payer while it authorizes the purchase with `try_step`, and waits
 //! for the customer's confirmation. Its point of no return is the shipment, which pays the payee.
 //! Meanwhile the [operator](crate::operator) interferes, and each process runs another [`Version`].
 //!
@@ -175,7 +175,10 @@ pub(crate) fn register(
     worker: Worker<BoxedEngine, Load>,
 ) -> Result<Worker<BoxedEngine, Load>> {
     let purchases = bank.queue(Kind::Purchase)?;
-    let purchase_slots = purchases.slots(bank.load.slots).no_prefetch();
+    let purchase_slots = purchases
+        .slots(bank.load.slots)
+        .no_prefetch()
+        .strict_steps();
     let decision_slots = bank.queue(Kind::Decision)?.slots(1).no_prefetch();
     let refund_slots = refunds(bank)?.slots(bank.load.slots).no_prefetch();
     let pays_back = !bank.config.has(Plant::NoCompensation);
@@ -229,10 +232,14 @@ async fn saga(
     let (key, refunds) = (run.step_key("charge"), refunds(&bank)?);
     let charge = Charge { key, purchase };
     run.add_compensation("refund", refunds.job(&charge)).await?;
-    run.step("charge", async || {
+    let charging = run.step("charge", async || {
         Ok(provider::charge(&bank, &charge).await?)
-    })
-    .await?;
+    });
+    let authorizing = run.try_step("authorize", StepRetry::attempts(2), async || {
+        load.linger(fastrand::u64(..50)).await;
+        authorize(scenario)
+    });
+    let ((), authorized) = run.all((charging, authorizing)).await?;
 
     match version {
         Version::FraudCheck if scenario == Scenario::Suspicious => {
@@ -241,15 +248,11 @@ async fn saga(
         Version::EarlyExit => return Ok(()),
         _ => {}
     }
-    let authorized = run
-        .try_step("authorize", StepRetry::attempts(2), async || {
-            load.linger(fastrand::u64(..50)).await;
-            authorize(scenario)
-        })
-        .await?;
     authorized.map_err(Failure::permanent)?;
     run.receive(CONFIRMED, DAY).await?.ok_or("no signal")?;
-    if version == Version::CoolingOff {
+    // Once a process has stored the sleep, `strict_steps` needs every version to replay it.
+    let steps = bank.store.steps(&run).await?;
+    if version == Version::CoolingOff || steps.iter().any(|step| step.name == "cooling off") {
         run.sleep("cooling off", SECOND).await?;
     }
 

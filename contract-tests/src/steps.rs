@@ -308,6 +308,7 @@ alkstore_macros::cases! {
     #[needs(LongRetries)] a_rollback_waits_for_the_running_branches,
     #[needs(LongRetries)] no_step_follows_an_all_that_was_dropped,
     #[needs(LongRetries)] branches_write_one_at_a_time,
+    #[needs(LongRetries)] branches_cannot_exceed_the_limit_on_steps,
     #[cover] #[needs(LongRetries)] a_restart_knows_that_a_sibling_may_have_been_undone,
     #[needs(LongRetries)] one_restart_retries_all_the_branches_that_failed_last,
     #[cover] #[needs(LongRetries)] the_explorer_names_each_branchs_step,

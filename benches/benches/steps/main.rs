@@ -1,5 +1,5 @@
 //! Runs against plain jobs, in turns. Arguments select engines (`sqlite`, `postgres`) and sections (`transactions`,
-//! `signals`, `sleepers`, `continuations`, `compensations`). `--quick` does a tenth of the work, once.
+//! `signals`, `sleepers`, `continuations`, `compensations`, `branches`). `--quick` does a tenth of the work, once.
 //!
 //! SQLite has `synchronous=NORMAL`. On Postgres each commit waits for the disk.
 //!
@@ -35,6 +35,7 @@
 //! Postgres (medians of 100). SQLite's tables don't grow. On Postgres, dead rows grow the tables
 //! and indexes from 0.9 to 1.8 MiB, all of which `VACUUM FULL` reclaims.
 
+mod branches;
 mod compensations;
 mod continuations;
 mod saga;
@@ -75,6 +76,7 @@ async fn main() -> Result<()> {
             "sleepers",
             "continuations",
             "compensations",
+            "branches",
         ]) {
             match (section, server) {
                 ("transactions", _) => transactions(engine, server).await?,
@@ -84,6 +86,8 @@ async fn main() -> Result<()> {
                 ("continuations", _) => continuations::compare::<Postgres>(engine, server).await?,
                 ("compensations", None) => compensations::compare::<Sqlite>(engine, server).await?,
                 ("compensations", _) => compensations::compare::<Postgres>(engine, server).await?,
+                ("branches", None) => branches::compare::<Sqlite>(engine, server).await?,
+                ("branches", _) => branches::compare::<Postgres>(engine, server).await?,
                 (_, None) => sleepers::<Sqlite>(engine, server).await?,
                 _ => sleepers::<Postgres>(engine, server).await?,
             }

@@ -69,7 +69,15 @@ impl Simulation<'_> {
             if self.is_repairable(one) && !one.is_rolled_back() && !given_up.contains(&one.label())
             {
                 let answer = self.why(&one.job).await?;
-                self.violation("no advice", one, &format!("`why` says: {answer}"));
+                let holds_key = |other: &Unfinished| {
+                    !other.is_dead()
+                        && other.job.unique_key.is_some()
+                        && names(&answer, other.job.id)
+                };
+                // A requeue has to wait for that job, and a later visit does it.
+                if !(one.is_dead() && jobs.iter().any(holds_key)) {
+                    self.violation("no advice", one, &format!("`why` says: {answer}"));
+                }
             }
         }
         Ok(())

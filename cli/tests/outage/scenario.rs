@@ -102,6 +102,7 @@ impl Scenario {
         let releases = [
             Release::Stable,
             Release::NewCompensation,
+            Release::Renamed,
             Release::Broken,
             Release::NoPivot,
         ];

@@ -49,7 +49,7 @@ fn worker(shop: &Shop) -> Result<Worker<Db, Shop>> {
     // One slot keeps the order of attempts reproducible.
     let jobs = |name| {
         shop.queue(name)
-            .map(|queue| queue.slots(1).run_limit(MINUTE))
+            .map(|queue| queue.slots(1).run_limit(MINUTE).strict_steps())
     };
     Ok(shop
         .worker()?
@@ -88,21 +88,31 @@ async fn checkout(mut run: Attempt<Shop>, order: String) -> Result {
         return Err("a setting is missing".into());
     }
     take_payment(&mut run).await?;
+    // Every release must replay the steps that a reverted one has stored.
+    let steps = run.state.store.steps(&run).await?;
+    let has_step = |name: &str| steps.iter().any(|step| step.name == name);
     for child in ["reserve", "invoice"] {
         add_undo(&run, child, &order).await?;
-        let queue = run.state.queue(child)?;
-        run.call::<()>(child, queue.job(&order), DAY)
+        let (queue, renamed) = (run.state.queue(child)?, format!("{child} v2"));
+        let is_renamed = release == Release::Renamed || has_step(&renamed);
+        let name = if is_renamed { &renamed } else { child };
+        run.call::<()>(name, queue.job(&order), DAY)
             .await?
             .map_err(Failure::permanent)?;
     }
+    add_undo(&run, "label", &order).await?;
     if release == Release::NewCompensation {
         add_undo(&run, "pack", &order).await?;
     }
-    post_in_step(&run, "pack", &order).await?;
+    let branches = ["pack", "label"].map(|provider| post_in_step(&run, provider, &order));
+    run.all_of(2, branches).await?;
 
     let ship = async || post(&run, "ship", &order).await;
+    if release == Release::NoPivot || has_step("dispatch") {
+        run.step("dispatch", ship).await?;
+    }
     if release == Release::NoPivot {
-        return run.step("dispatch", ship).await;
+        return Ok(());
     }
     run.point_of_no_return("ship", ship).await?;
     run.sleep("delivery", 2 * HOUR).await
@@ -121,11 +131,16 @@ async fn invoice(run: Attempt<Shop>, order: String) -> Result {
     post_in_step(&run, "invoice", &order).await
 }
 
-/// After its last try, every attempt replays the stored failure.
+/// After their last tries, every attempt replays the branches' stored failures.
 async fn report(run: Attempt<Shop>, name: String) -> Result {
-    let retry = StepRetry::attempts(2).backoff(30 * MINUTE);
-    run.try_step("file", retry, async || post(&run, "reports", &name).await)
-        .await??;
+    let retry = (StepRetry::attempts(2).backoff(30 * MINUTE)).backoff_max(30 * MINUTE);
+    let file = async |step: &str, name: &str| {
+        (run.try_step(step, retry, async || post(&run, "reports", name).await)).await?
+    };
+    let copy = format!("{name}/copy");
+    let archive = run.step("archive", async || Ok(()));
+    run.all((file("file", &name), file("file a copy", &copy), archive))
+        .await?;
     Ok(())
 }
 

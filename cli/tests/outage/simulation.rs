@@ -158,6 +158,12 @@ impl Simulation<'_> {
             if !name.starts_with("broken") {
                 self.api.world().expected.push(format!("/{queue}/{name}"));
             }
+            if queue == "reports" {
+                self.api
+                    .world()
+                    .expected
+                    .push(format!("/{queue}/{name}/copy"));
+            }
         }
         Ok(())
     }

@@ -8,13 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use alkstore::JobError;
 use alkstore::testing::Clock;
 use alkstore::worker::Failure;
 
 use crate::Result;
 
-pub(crate) const PROVIDERS: [&str; 8] = [
-    "reserve", "invoice", "pack", "ship", "refund", "hooks", "reports", "prices",
+pub(crate) const PROVIDERS: [&str; 9] = [
+    "reserve", "invoice", "pack", "label", "ship", "refund", "hooks", "reports", "prices",
 ];
 const BROKEN_ADDRESS: &str = "no such host";
 
@@ -32,6 +33,8 @@ pub(crate) enum Release {
     #[default]
     Stable,
     NewCompensation,
+    /// Renames the calls of its children, which would run again without `strict_steps`.
+    Renamed,
     /// Fails before its first step.
     Broken,
     /// Ships in a plain step, as the code did before it became a saga.
@@ -141,7 +144,12 @@ impl World {
             .faults
             .keys()
             .any(|provider| error.contains(&host(provider)));
-        !(is_down || error.contains(BROKEN_ADDRESS) || queue == "orders" && self.has_bad_release())
+        let is_refused =
+            error.contains(JobError::REFUSED_CHANGE) && self.release != Release::Stable;
+        !(is_down
+            || is_refused
+            || error.contains(BROKEN_ADDRESS)
+            || queue == "orders" && self.has_bad_release())
     }
 
     fn request(&mut self, path: &str, effect: impl FnOnce(&mut Self)) -> Result {
@@ -194,13 +202,13 @@ impl World {
             let mut kept = order.payments;
             kept.retain(|payment| !self.has_happened(&format!("/refund/{payment}")));
             let mut in_force =
-                Vec::from(["reserve", "invoice"].map(|step| format!("/{step}/{name}")));
+                Vec::from(["reserve", "invoice", "label"].map(|step| format!("/{step}/{name}")));
             in_force.retain(|path| self.has_happened(path) && !self.undone.contains(path));
 
             let detail = format!(
                 "shipped: {has_shipped}, payments kept: {kept:?}, not undone: {in_force:?}"
             );
-            if (kept.len(), in_force.len()) != if has_shipped { (1, 2) } else { (0, 0) } {
+            if (kept.len(), in_force.len()) != if has_shipped { (1, 3) } else { (0, 0) } {
                 self.violation("unbalanced books", &name, &detail);
             }
             if has_shipped && order.is_cancelled {

@@ -1,6 +1,7 @@
 //! Concurrent steps: `all` and `all_of`.
 
 use alkstore::StopToken;
+use alkstore::engine::Transfer as _;
 use alkstore::testing::{Effects, Explorer};
 use tokio::sync::Barrier;
 use tokio::time::{sleep, timeout};
@@ -450,6 +451,31 @@ pub(super) async fn branches_write_one_at_a_time<H: Harness>(h: &H) {
         (runs.log.all().len(), count_rows::<H>(&runs.store).await),
         (24, 24)
     );
+}
+
+/// All branches begin before any has a number. One of them waits for its next try.
+// Guarantees: CS7, RU3
+pub(super) async fn branches_cannot_exceed_the_limit_on_steps<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let mut job = runs.job(runs.send(0).await).await;
+    job.run_id = Some(job.id);
+    let mut step = alkstore::Step::default();
+    (step.run_id, step.number, step.ended_at) = (job.id, 9_997, Some(0));
+    let records = [job.into(), alkstore::Record::Step(step)];
+    let import = (runs.store.engine()).import(alkstore::engine::Scope::AutoCommit, &records);
+    import.await.unwrap();
+    let worker = runs.worker(async |run, _, log| {
+        let others = ["b", "c", "d"].map(async |name: &str| {
+            sleep(MOMENT).await;
+            log.slow_step(&run, name).await
+        });
+        let [b, c, d] = others;
+        run.all((log.failing(&run, "a", HOURLY), b, c, d))
+            .await
+            .map(drop)
+    });
+    assert_failed(&runs.drain(&worker, NOW).await, &["10000 steps"]);
+    assert_eq!(runs.log.all().len(), 3);
 }
 
 /// The quick step starts later and ends earlier, so it would take over the slow step's label.

@@ -2,7 +2,7 @@
 
 use alkstore::__tools::{DeadSaga, key_holder};
 use alkstore::engine::{EXPIRED, Operate as _};
-use alkstore::{Step, StepKind, StepRef};
+use alkstore::{JobError, Step, StepKind, StepRef};
 
 use super::{Action, Cause, Question, Reason, quoted, stored_failure};
 use crate::{Result, jobs, label, outages, repair, sagas};
@@ -80,6 +80,13 @@ async fn failure(question: &Question<'_>) -> Result<Cause> {
     let job = question.job;
     let age = question.since(job.died_at.unwrap_or(question.now));
     let error = last_error(question);
+    if outages::cause_of_death(job).contains(JobError::REFUSED_CHANGE) {
+        let text = format!(
+            "The workflow died {age} ago, because its handler no longer matches its stored steps.{error}"
+        );
+        let advice = "Revert the deploy, or deploy a handler that repeats the stored calls. Then requeue the workflow.";
+        return Ok(Cause::new(Reason::Dead, text).advise(advice, Some(Action::Requeue(job.id))));
+    }
     let failed = outages::failed_step(job, &question.workflow.steps);
     if let Some(step) = failed
         && restart_only_retries(question, step).await?

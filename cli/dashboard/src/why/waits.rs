@@ -1,7 +1,7 @@
 //! What an unclaimed job itself is waiting for: a time, a signal or other jobs.
 
 use alkstore::engine::Operate as _;
-use alkstore::{JobState, Step, StepKind};
+use alkstore::{JobError, JobState, Step, StepKind};
 
 use super::{Action, Cause, MAX_NAMED, Question, Reason, quoted, stored_failure};
 use crate::children::AwaitedChild;
@@ -121,6 +121,9 @@ fn delay(question: &Question<'_>, wait: Option<&Step>) -> Cause {
     let cause = if let Some(failing) = Failing::of(job, wait) {
         advice = if job.expires_at.is_some_and(|expiry| expiry <= job.run_at) {
             "The job expires before that retry. Fix the cause, and run it now."
+        } else if failing.error.contains(JobError::REFUSED_CHANGE) {
+            "A deploy has changed the handler. Revert it, or deploy a handler that repeats the stored calls. Then wait for the \
+             retry, or run it now."
         } else {
             "Fix the cause. Then wait for the retry, or run it now."
         };

@@ -69,7 +69,7 @@ impl<E: Engine> WorkflowRunner<E> {
                 "the handler reached {} without replaying the stored step {skipped:?}",
                 reached()
             );
-            let remedy = "revert the deploy, and make the change for new workflows only";
+            let remedy = "revert the deploy, or deploy a handler that still calls the stored step";
             self.on_change(&skipped, &problem, remedy)?;
         }
         Ok(())

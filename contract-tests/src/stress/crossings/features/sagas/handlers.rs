@@ -110,7 +110,7 @@ pub(super) fn register(
     let store = store.clone();
     let records = Arc::clone(records);
     Ok(worker.handle(
-        queue::<Input>(&store, SAGAS)?.slots(3),
+        queue::<Input>(&store, SAGAS)?.slots(3).strict_steps(),
         move |run, input| {
             let script = locked(&records)[input.number].script;
             let round = Arc::clone(&run.state);
@@ -160,8 +160,8 @@ impl Saga {
     async fn run_generation(&mut self) -> Result<(), Failure> {
         let Input { number, generation } = self.input;
         self.maybe_die()?;
-        self.effect("reserve").await?;
-        let is_booked = self.try_booking().await?;
+        let branches = (self.effect("reserve"), self.try_booking());
+        let ((), is_booked) = self.run.all(branches).await?;
         self.effect(if is_booked { "confirm" } else { "compensate" })
             .await?;
 

@@ -1,0 +1,92 @@
+//! The cost of `all_of`, from the handler's start to its end. Postgres is slowed down like a hosted database.
+
+use std::time::{Duration, Instant};
+
+use alkstore::{Open, QueueOpts, Store, TypedQueue};
+use alkstore_benches::table::{print_header, print_row, quantile};
+use alkstore_test_postgres::{PostgresServer, Proxy};
+use tokio::sync::mpsc;
+
+use super::{Fresh, Result, scaled};
+
+pub(super) async fn compare<E: Open>(engine: &str, server: Option<&PostgresServer>) -> Result<()> {
+    let fresh = Fresh::<E>::new(server).await?;
+    let proxy = server.map(|server| Proxy::to(server.address()));
+    let mut url = fresh.url.clone();
+    if let (Some(proxy), Some(database)) = (&proxy, &fresh.database) {
+        let name = database.name();
+        proxy.set_delay(Duration::from_micros(400));
+        database.sql(&format!("ALTER DATABASE {name} SET commit_delay = 2000"));
+        database.sql(&format!("ALTER DATABASE {name} SET commit_siblings = 0"));
+        url = format!("postgres://postgres@127.0.0.1:{}/{name}", proxy.port());
+    }
+    let store = Store::<E>::open(&url).await?;
+    let queue = store.queue("work", QueueOpts::default())?.typed();
+    print_header(
+        &format!("{engine}: concurrent steps, medians"),
+        &["steps", "fewer", "more", "ratio"],
+    );
+    for (counts, body_ms) in [([1, 8], 100), ([100, 1000], 0)] {
+        let (mut times, mut peaks) = ([Vec::new(), Vec::new()], [0; 2]);
+        for _ in 0..scaled(9, 0).0 {
+            for (position, count) in counts.into_iter().enumerate() {
+                let (time, peak) = run(&store, &queue, (count, body_ms)).await?;
+                times[position].push(time);
+                peaks[position] = peak;
+            }
+        }
+        let name = format!("{} and {} of {body_ms} ms", counts[0], counts[1]);
+        let ms = times.map(|mut times| quantile(&mut times, 0.5).as_secs_f64() * 1e3);
+        for (unit, [fewer, more]) in [
+            ("ms", ms),
+            ("peak KiB", peaks.map(|bytes| bytes as f64 / 1024.0)),
+        ] {
+            let ratio = format!("{:.2}", more / fewer);
+            print_row(&[
+                format!("{name}, {unit}"),
+                format!("{fewer:.1}"),
+                format!("{more:.1}"),
+                ratio,
+            ]);
+        }
+    }
+    store.close().await;
+    fresh.store.close().await;
+    Ok(())
+}
+
+/// Returns the time that one workflow spends in `all_of`, and the most memory that its task holds meanwhile.
+async fn run<E: Open>(
+    store: &Store<E>,
+    queue: &TypedQueue<E, (usize, u64)>,
+    payload: (usize, u64),
+) -> Result<(Duration, i64)> {
+    queue.job(&payload).send().await?;
+    let (sender, mut measured) = mpsc::unbounded_channel();
+    let worker =
+        store
+            .worker("w", ())
+            .handle(queue.slots(1), async move |run, (count, body_ms)| {
+                let steps = async {
+                    let body =
+                        async || Ok(tokio::time::sleep(Duration::from_millis(body_ms)).await);
+                    let branches =
+                        (0..count).map(async |number| run.step(&number.to_string(), body).await);
+                    run.all_of(count, branches).await
+                };
+                let (mut steps, begun) = (std::pin::pin!(steps), Instant::now());
+                let (mut held, mut peak) = (0, 0);
+                std::future::poll_fn(|context| {
+                    let mut poll = std::task::Poll::Pending;
+                    let allocated =
+                        allocation_counter::measure(|| poll = steps.as_mut().poll(context));
+                    peak = peak.max(held + allocated.bytes_max.cast_signed());
+                    held += allocated.bytes_current;
+                    poll
+                })
+                .await?;
+                Ok(sender.send((begun.elapsed(), peak))?)
+            });
+    worker.drain_now().await?;
+    Ok(measured.try_recv()?)
+}
