@@ -315,11 +315,10 @@ pub(super) async fn each_branch_keeps_its_own_tries_and_deadline<H: Harness>(h: 
     assert_eq!(tried_within(19 * MINUTE).await, ["slow", "quick", "fine"]);
     assert_eq!(runs.names(id).await, ["fine", "slow", "quick"]);
     runs.end_delay(id).await;
-    assert_eq!(tried_within(19 * MINUTE).await, ["quick"]);
-    assert_eq!(tried_within(11 * MINUTE).await, ["quick"]);
-    assert_eq!(tried_within(MINUTE).await, ["slow"]);
+    assert_eq!(tried_within(19 * MINUTE).await, ["slow", "quick"]);
+    assert_eq!(tried_within(30 * MINUTE).await, ["quick"]);
     assert_eq!(runs.job(id).await.attempts, 0);
-    assert_eq!(tried_within(50 * MINUTE).await, ["slow"]);
+    assert_eq!(tried_within(MINUTE).await, ["slow"]);
     runs.assert_tidy(h).await;
 }
 

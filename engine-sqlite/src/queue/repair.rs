@@ -22,6 +22,9 @@ const FIND_LIVE: &str = formatcp!(
 const CURRENT_WAIT: &str = "SELECT step.rowid, kind FROM __alkstore_jobs CROSS JOIN __alkstore_steps AS step USING (run_id)
     WHERE id = ?1 AND suspended_by = attempts + released ORDER BY number DESC LIMIT 1";
 const END_TIMER: &str = "UPDATE __alkstore_steps SET deadline = ?2 WHERE rowid = ?1";
+/// The branches of `all` back off separately, but an operator means them all.
+const END_RETRIES: &str = "UPDATE __alkstore_steps SET deadline = ?2
+    WHERE run_id = (SELECT run_id FROM __alkstore_jobs WHERE id = ?1) AND kind = 'retry' AND deadline > ?2";
 const END_DELAY: &str = "UPDATE __alkstore_jobs SET run_at = ?2 WHERE id = ?1";
 /// Lets a parked job join its group now, unless it is a follow-up that still has live members.
 ///
@@ -74,6 +77,7 @@ pub(super) const ALL: &[&str] = &[
     FIND_LIVE,
     CURRENT_WAIT,
     END_TIMER,
+    END_RETRIES,
     END_DELAY,
     JOIN_GROUP,
     IS_UNCLAIMED_SINCE,
@@ -110,6 +114,9 @@ pub(crate) async fn run_now(
             return Ok(RunNowOutcome::Waiting);
         }
         conn.execute(END_TIMER, &values![step, now]).await?;
+        if kind == StepKind::Retry {
+            conn.execute(END_RETRIES, &values![id, now]).await?;
+        }
     }
     let job = values![id, now];
     conn.execute(END_DELAY, &job).await?;

@@ -52,9 +52,9 @@ pub(in crate::steps) async fn strict_steps_starts_nothing_new_until_all_steps_ar
         (&[Do("charge"), Receive], ["paid", "wait"]),
         (&[Owe("refund")], ["refund", "charge"]),
         (&[Do("charge"), Pivot("ship")], ["ship", "wait"]),
-        (&[Do("charge"), Continue], ["its end", "wait"]),
-        (&[Do("charge")], ["its end", "wait"]),
-        (&[], ["its end", "charge"]),
+        (&[Do("charge"), Continue], ["finished", "wait"]),
+        (&[Do("charge")], ["finished", "wait"]),
+        (&[], ["finished", "charge"]),
     ];
     for (change, [new, stored]) in changes {
         let id = runs.start(CHARGED).await;
@@ -133,9 +133,75 @@ pub(in crate::steps) async fn strict_steps_accepts_restarts_reordering_and_later
     assert_eq!(runs.log.all(), ["charge", "charge", "ship", "survey"]);
 }
 
+// Guarantees: DP1, DP3
+pub(in crate::steps) async fn strict_steps_refuses_a_step_that_was_renamed_in_a_branch<
+    H: Harness,
+>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    let deploy = |limit, names: [&'static str; 3]| {
+        let log = runs.log.clone();
+        runs.strict_worker(async move |run| {
+            run.all_of(limit, names.map(|name| log.step(&run, name)))
+                .await
+                .map(drop)
+        })
+    };
+    for (limit, renamed) in [
+        (3, ["charge v2", "reserve", "new"]),
+        (2, ["charge v2", "reserve", "audit"]),
+    ] {
+        let id = runs
+            .start(&[Do("charge"), Do("reserve"), Do("audit"), Fail])
+            .await;
+        runs.end_delay(id).await;
+        let drained = runs.drain(&deploy(limit, renamed), NOW).await;
+        assert_failed(
+            &drained,
+            &[JobError::REFUSED_CHANGE, r#"stored step "charge""#],
+        );
+        assert_eq!(
+            runs.done(&deploy(limit, ["charge", "reserve", "audit"]), MINUTE)
+                .await,
+            1
+        );
+        assert_eq!(runs.log.all(), ["charge", "reserve", "audit"]);
+    }
+}
+
+/// The parent's error quotes the refusal, but its own handler hasn't changed.
+// Guarantees: DP3
+pub(in crate::steps) async fn retention_rolls_back_the_parent_of_a_refused_child<H: Harness>(
+    h: &H,
+) {
+    let runs = open_with_retention(h).await;
+    let deploy = |name: &'static str| {
+        let (undo, children) = (runs.undo(), runs.children());
+        let parent = runs.worker(async move |mut run, _, _| {
+            run.add_compensation("refund", undo.job(&"refund".to_owned()))
+                .await?;
+            Ok(run.call::<()>("child", children.job(&0), DAY).await??)
+        });
+        parent.handle(
+            runs.children().slots(1).strict_steps(),
+            async move |mut run, _| {
+                run.step(name, async || Ok(())).await?;
+                run.sleep("wait", MINUTE).await
+            },
+        )
+    };
+    runs.send(0).await;
+    runs.drain(&deploy("book"), NOW).await;
+    assert_eq!(runs.drain(&deploy("book v2"), HOUR).await.dead, 2);
+    assert_eq!(runs.sweep_later().await, 1);
+}
+
 /// The first branch starts its new step before the second has replayed its stored one.
 // Guarantees: DP1
-pub(in crate::steps) async fn in_a_branch_only_a_skipped_wait_counts<H: Harness>(h: &H) {
+pub(in crate::steps) async fn a_sibling_that_has_not_started_may_still_replay_a_step<H: Harness>(
+    h: &H,
+) {
     let runs = open(h).await;
     let log = runs.log.clone();
     let worker = runs.strict_worker(async move |run| {

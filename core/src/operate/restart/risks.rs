@@ -110,7 +110,7 @@ impl RestartRisk {
             Self::Compensation { .. } | Self::DeadChild { .. } | Self::KeptCompensations { .. } => {
                 true
             }
-            // Programs already restart dead workflows without accepting this.
+            // For a dead workflow, refusing it would break programs written against earlier releases.
             Self::UnsavedStep { .. } => job.state != JobState::Dead,
             _ => false,
         }

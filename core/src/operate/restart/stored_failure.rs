@@ -59,8 +59,14 @@ pub fn failed_step<'s>(job: &Job, steps: &'s [Step]) -> Option<&'s Step> {
     let is_named = |step: &&Step| error.contains(&mention(step));
     let is_failed = |step: &&Step| step.kind == StepKind::Failed;
     let end = (steps.iter()).rposition(|step| step.kind != StepKind::Compensation);
-    let last = last_results(&steps[..=end?]).first();
-    (last.filter(is_failed)).or_else(|| steps.iter().filter(is_failed).rfind(is_named))
+    let last = last_results(&steps[..=end?]);
+    // The error may come from a branch that failed before a sibling stored another step.
+    let mut in_branches = steps.iter().filter(|step| step.failed_branch().is_some());
+    let earlier = in_branches
+        .find(is_named)
+        .filter(|_| !names_any(error, last));
+    (earlier.or(last.first().filter(is_failed)))
+        .or_else(|| steps.iter().filter(is_failed).rfind(is_named))
 }
 
 /// Returns the failed `try_step`, `call` or `join`, or the timed-out wait, that the job's error may come from. There
@@ -74,15 +80,17 @@ fn suspected_failures<'s>(job: &Job, steps: &'s [Step]) -> Option<&'s [Step]> {
     let has_failed = job.state == JobState::Dead || is_retrying(job);
     let error = job.last_error.as_deref().filter(|_| has_failed)?;
     let last = steps.last().filter(|last| last.ended_at.is_some())?;
-    let is_failed_sibling =
-        |step: &&Step| step.failed_branch().is_some() && error.contains(&mention(step));
     let results = last_results(steps);
-    // The error may come from a branch that failed before a sibling stored another step.
-    let earlier = (steps.iter().find(is_failed_sibling)).filter(|_| !names_any(error, results));
-    let suspects = match earlier {
-        Some(earlier) => from_ref(earlier),
-        None if last.was_unsuccessful() => results,
-        None => from_ref(failed_step(job, steps)?),
+    let suspects = match failed_step(job, steps) {
+        Some(earlier)
+            if earlier.failed_branch().is_some()
+                && earlier.number < results[0].number
+                && error.contains(&mention(earlier)) =>
+        {
+            from_ref(earlier)
+        }
+        _ if last.was_unsuccessful() => results,
+        failed => from_ref(failed?),
     };
     (!names_other_step(own_part(error), suspects)).then_some(suspects)
 }

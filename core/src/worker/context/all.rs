@@ -21,17 +21,18 @@ impl<S> Attempt<S> {
     /// [`step_tx`](Attempt::step_tx) one after another. Branches share the handler's task, slot and run limit. Their
     /// steps are stored like any others, so a deploy can move a step into or out of `all`.
     ///
-    /// **Every branch runs to its end, even if another has failed.** A branch whose `try_step` has a try left is dropped,
+    /// **`all` never drops a running step because another branch has failed.** A branch whose `try_step` has a try left is dropped,
     /// and the workflow is suspended once the others have ended. At a shutdown or a rollback, no further step starts,
     /// but the running ones finish.
     ///
-    /// A workflow writes one thing at a time, so a `step_tx` keeps other branches from saving their steps. Its body
-    /// must not wait for another branch.
+    /// **Branches must be independent.** Don't connect them with a channel or a notification. Since a branch is dropped between
+    /// tries, its sibling would store a partial result or wait forever. Pass values on after `all` instead. They can share
+    /// a mutex, but the body of a `step_tx` must not wait for one: it keeps the other branches from saving their steps.
     ///
     /// # Errors
     ///
-    /// If a branch leaves a step failed or dropped, `all` fails even if the branch ignored that. It returns the first such
-    /// error that is [permanent](Failure::permanent), or else the first, and no further step can start in this attempt.
+    /// If a `step` or `step_tx` fails, or any step is dropped, `all` fails even if the branch ignored that. No further step can
+    /// start in this attempt, so pass the error on. It is the first [permanent](Failure::permanent) one, if there is any.
     ///
     /// Otherwise it returns the error of the first branch in the tuple that has one. Every replay gets that error, so
     /// you can clean up in further steps.

@@ -100,7 +100,10 @@ impl<S> Attempt<S> {
     }
 
     /// Like [`Attempt::receive`], but times out at a point in time on the database's clock, so that several
-    /// waits can share one deadline. After that time, it still returns a signal that is already stored.
+    /// waits can share one deadline.
+    ///
+    /// If the workflow runs late, it still receives the signals that were sent after the deadline. To exclude those, check the
+    /// time where you send them.
     ///
     /// # Errors
     ///
@@ -113,14 +116,14 @@ impl<S> Attempt<S> {
     /// ```
     /// # use alkstore::SignalName;
     /// # use alkstore::worker::{Attempt, Failure};
-    /// const BID: SignalName<u64> = SignalName::new("bid");
+    /// const COMMENT: SignalName<String> = SignalName::new("comment");
     ///
-    /// async fn auction(mut run: Attempt<()>, closes_at: std::time::SystemTime) -> Result<(), Failure> {
-    ///     let mut highest = 0;
-    ///     while let Some(bid) = run.receive_until(BID, closes_at).await? {
-    ///         highest = highest.max(bid);
+    /// async fn digest(mut run: Attempt<()>, due_at: std::time::SystemTime) -> Result<(), Failure> {
+    ///     let mut comments = Vec::new();
+    ///     while let Some(comment) = run.receive_until(COMMENT, due_at).await? {
+    ///         comments.push(comment);
     ///     }
-    ///     Ok(run.output(&highest)?)
+    ///     Ok(run.output(&comments)?)
     /// }
     /// ```
     pub async fn receive_until<T: DeserializeOwned>(

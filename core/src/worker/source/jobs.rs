@@ -121,14 +121,14 @@ impl<E, T> Slots<E, T> {
     /// can't repeat an effect. Without this option, the worker only logs a warning.
     ///
     /// The attempt fails if the handler starts anything new, succeeds or continues before it has replayed every
-    /// stored step. Until its point of no return, a saga also fails if it passes another queue or payload to a stored
+    /// stored step. Until its point of no return, a saga also fails if it passes a different queue or payload to a stored
     /// [compensation](Attempt::add_compensation).
     ///
     /// The handler can't catch that failure. The job is retried as usual, so reverting the deploy heals it, or a
     /// requeue if it has died. Retention doesn't roll back such a saga.
     ///
-    /// Two renamed steps still run again: one that was running but not yet stored, and one in a branch of
-    /// [`all`](Attempt::all). The latter is only noticed at the first new step after `all`.
+    /// A renamed step still runs again if it was running but not yet stored. So can one in [`all`](Attempt::all), while
+    /// another branch is queued or awaits something other than a step. That is only noticed after `all`.
     ///
     /// [`Worker::run`] fails if you use this with [`Worker::handle_tx`], which has no steps.
     ///

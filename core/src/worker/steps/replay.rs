@@ -35,6 +35,8 @@ const MAX_BYTES: usize = 16 << 20;
 pub(crate) struct ReplayState {
     state: Mutex<State>,
     halted: Notify,
+    /// Notified whenever `all` has polled its branches as far as they can go.
+    branches_polled: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -319,8 +321,7 @@ impl<'s> StepGuard<'s> {
         });
         is_new.then_some(match self.kind {
             StepKind::Compensation => Novelty::Compensation,
-            _ if self.branch.is_some() => Novelty::StepInBranch,
-            _ => Novelty::Other,
+            _ => state.sequences.novelty_of_step(),
         })
     }
 
@@ -379,6 +380,8 @@ impl<'s> StepGuard<'s> {
                 self.streak = failed.since.map(|since| (since, failed.is_polling));
                 self.is_cancellable = failed.is_cancellable;
                 self.next_try_at = step.deadline;
+                self.branch
+                    .inspect(|branch| state.sequences.catch_up(*branch));
             }
             Some(step) if step.ended_at.is_some() => return Ok(Lookup::Completed(step.value)),
             Some(wait) => {

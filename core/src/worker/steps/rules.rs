@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use crate::engine::{BranchId, StepKind};
 use crate::worker::Failure;
+use strict::Novelty;
 
 pub(super) const REPEATED_NAME: &str = "the name is repeated; in a loop, add a number to it";
 const ANOTHER_IS_RUNNING: &str = "another step is running; steps run one after the other, unless they are \
@@ -103,6 +104,8 @@ struct All {
     /// The position of the branch that has started each name.
     names: HashMap<String, usize>,
     running_steps: usize,
+    /// How many branches have no stored step left to replay.
+    caught_up: usize,
     next_try: Option<NextTry>,
 }
 
@@ -110,6 +113,7 @@ struct All {
 struct Branch {
     steps: Sequence,
     is_between_tries: bool,
+    has_caught_up: bool,
     error: Option<Failure>,
 }
 
@@ -262,7 +266,28 @@ impl Sequences {
         }
     }
 
+    /// Records that a branch has reached a step without a stored result, so none of its later steps is stored either.
+    pub(super) fn catch_up(&mut self, id: BranchId) {
+        let is_news = (self.branch(id))
+            .is_some_and(|branch| !std::mem::replace(&mut branch.has_caught_up, true));
+        if let Some(all) = &mut self.all {
+            all.caught_up += usize::from(is_news);
+        }
+    }
+
+    /// Classifies a new step of the handler, or of one of its branches.
+    pub(super) fn novelty_of_step(&self) -> Novelty {
+        match &self.all {
+            Some(all) if all.caught_up < all.branches.len() => Novelty::AheadOfSibling,
+            _ => Novelty::Other,
+        }
+    }
+
     pub(super) fn end_branch(&mut self, id: BranchId, result: Result<(), Failure>) {
+        // A branch can fail outside its steps, before it has replayed them all.
+        if result.is_ok() {
+            self.catch_up(id);
+        }
         if let Some(branch) = self.branch(id) {
             branch.error = result.err();
         }

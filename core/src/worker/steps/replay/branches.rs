@@ -8,6 +8,7 @@ use crate::engine::{BranchId, StepKind, locked};
 use crate::faults::FaultInjector;
 use crate::worker::Failure;
 use crate::worker::steps::retry::FailedTries;
+use crate::worker::steps::rules::strict::Novelty;
 use crate::worker::steps::rules::{AllEnding, NextTry};
 
 #[derive(Debug, Default)]
@@ -31,8 +32,8 @@ pub(crate) enum BranchStop {
     BetweenTries,
 }
 
-/// A failed try that is stored once the other branches have ended. The step then comes after theirs, so a
-/// restart from it doesn't repeat them.
+/// A failed try that is stored once the other branches have ended. The step then comes after those that have succeeded
+/// so far, so a restart from it doesn't repeat them.
 #[derive(Debug)]
 pub(crate) struct FailedTry {
     name: String,
@@ -113,6 +114,28 @@ impl ReplayState {
 }
 
 impl StepGuard<'_> {
+    /// Before a branch's new step, lets its siblings replay what they can. That shows whether a stored step was skipped.
+    ///
+    /// It doesn't wait for a sibling that is blocked or queued, which may need this branch's mutex or place.
+    pub(crate) async fn let_siblings_replay(&self) -> Result<(), StepError> {
+        let Some(branch) = self.branch.filter(|_| self.novelty().is_some()) else {
+            return Ok(());
+        };
+        let may_have_skipped = {
+            let state = &mut *locked(&self.replay.state);
+            state.sequences.catch_up(branch);
+            state.unreplayed.skipped_by(Novelty::Other).is_some()
+        };
+        if may_have_skipped {
+            self.replay.branches_polled.notified().await;
+        }
+        if self.replay.has_halted() {
+            Err(StepError::Halted)
+        } else {
+            Ok(())
+        }
+    }
+
     /// Tells `all` to drop the step's branch until its next try, and returns that branch. Returns `None` if no
     /// `all` is polling the step.
     pub(crate) fn await_try(&self) -> Option<BranchId> {
@@ -173,6 +196,11 @@ impl AllGuard<'_> {
     pub(crate) fn end_branch(&self, position: usize, result: Result<(), Failure>) {
         let branch = BranchId(self.number, position);
         (locked(&self.replay.state).sequences).end_branch(branch, result);
+    }
+
+    /// Resumes the steps in [`StepGuard::let_siblings_replay`].
+    pub(crate) fn notify_polled(&self) {
+        self.replay.branches_polled.notify_waiters();
     }
 
     /// Returns whether the attempt has halted, and no step is left to wait for.

@@ -10,7 +10,8 @@ use crate::engine::StepKind;
 /// Something that a handler is about to do for the first time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Novelty {
-    StepInBranch,
+    /// A step in a branch of `all`, while another branch may still have steps to replay.
+    AheadOfSibling,
     Compensation,
     /// Any other step or wait, the pivot, success or a continuation.
     Other,
@@ -44,8 +45,7 @@ impl Unreplayed {
     /// Returns the number and name of the first step that unchanged code would have replayed by now.
     pub(crate) fn skipped_by(&self, novelty: Novelty) -> Option<(i64, &str)> {
         let classes: &[_] = match novelty {
-            // A sibling may simply not have reached its stored steps yet.
-            Novelty::StepInBranch => &[&self.waits_and_pivot],
+            Novelty::AheadOfSibling => &[&self.waits_and_pivot],
             // A restart forgets steps but keeps the compensations that followed them.
             Novelty::Other => &[&self.waits_and_pivot, &self.steps],
             Novelty::Compensation => &[&self.waits_and_pivot, &self.steps, &self.compensations],

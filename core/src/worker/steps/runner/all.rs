@@ -14,7 +14,7 @@ use crate::worker::Failure;
 use crate::worker::steps::replay::{AllGuard, BranchStop, StepError};
 use crate::worker::steps::rules::AllEnding;
 
-/// A branch that passes its value on by itself.
+/// A branch without its value, which it sends through a channel so that all branches have one type.
 pub(crate) type Branch<'a> = BoxFuture<'a, Result<(), Failure>>;
 
 impl<E: Engine> WorkflowRunner<E> {
@@ -55,7 +55,10 @@ impl<E: Engine> WorkflowRunner<E> {
                     _ if all.is_drained() => return Poll::Ready(()),
                     Poll::Ready(Some(())) => {}
                     Poll::Ready(None) => return Poll::Ready(()),
-                    Poll::Pending => return Poll::Pending,
+                    Poll::Pending => {
+                        all.notify_polled();
+                        return Poll::Pending;
+                    }
                 }
             }
         })

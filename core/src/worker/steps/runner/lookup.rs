@@ -28,6 +28,9 @@ impl<E: Engine> WorkflowRunner<E> {
         running: StepGuard<'s>,
     ) -> Result<Lookup<'s>, StepError> {
         self.load_steps().await?;
+        if running.branch.is_some() {
+            Box::pin(running.let_siblings_replay()).await?;
+        }
         self.check_step(&running)?;
         let step = match running.find()? {
             Lookup::Open(step) => step,

@@ -25,7 +25,7 @@ impl<E: Engine> WorkflowRunner<E> {
                 return Ok(());
             }
         }
-        self.check_nothing_skipped(novelty, || format!("step {:?}", step.name))
+        self.check_nothing_skipped(novelty, || format!("reached step {:?}", step.name))
     }
 
     /// Checks a handler that has returned `Ok`, or wants to continue. It may not have called any step.
@@ -33,11 +33,11 @@ impl<E: Engine> WorkflowRunner<E> {
         if self.is_strict {
             self.load_steps().await?;
         }
-        self.check_nothing_skipped(Novelty::Other, || "its end".to_owned())
+        self.check_nothing_skipped(Novelty::Other, || "finished".to_owned())
     }
 
-    /// Checks that a replayed compensation would still enqueue the same job. Once the pivot has begun, no
-    /// effect can follow that the stored job would fail to undo.
+    /// Checks that a replayed compensation would still enqueue the same job. That no longer matters once the
+    /// pivot has begun, because the handler only moves forward from there.
     pub(super) fn check_compensation(
         &self,
         name: &str,
@@ -49,7 +49,7 @@ impl<E: Engine> WorkflowRunner<E> {
             return Ok(());
         }
         let problem = format!(
-            "the compensation {name:?} has another queue or payload than the stored one, which would still run"
+            "the compensation {name:?} has a different queue or payload than the stored one, which would still run"
         );
         let remedy = "revert the deploy or, if the change is intended, cancel the workflow and send a new one";
         self.on_change(name, &problem, remedy)
@@ -66,10 +66,11 @@ impl<E: Engine> WorkflowRunner<E> {
     ) -> Result<(), StepError> {
         while let Some(skipped) = self.replay.take_skipped(novelty) {
             let problem = format!(
-                "the handler reached {} without replaying the stored step {skipped:?}",
+                "the handler {} without replaying the stored step {skipped:?}",
                 reached()
             );
-            let remedy = "revert the deploy, or deploy a handler that still calls the stored step";
+            let remedy =
+                "deploy a handler that calls the stored step, usually by reverting the last deploy";
             self.on_change(&skipped, &problem, remedy)?;
         }
         Ok(())

@@ -376,11 +376,13 @@ impl<'w> Attempt<'w> {
     fn look_up(&mut self, name: &str, branch: Option<BranchId>, call: Call) -> Result<Step, Halt> {
         let step = self.stored_or_new(name, call);
         self.unreplayed.remove(step.number);
+        if let Some(branch) = branch.filter(|_| step.ended_at.is_none()) {
+            self.sequences.catch_up(branch);
+        }
         if step.number == 0 {
             self.check_strict(match call {
                 Call::Compensation => Novelty::Compensation,
-                _ if branch.is_some() => Novelty::StepInBranch,
-                _ => Novelty::Other,
+                _ => self.sequences.novelty_of_step(),
             })?;
             if self
                 .world
