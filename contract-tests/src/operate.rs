@@ -59,6 +59,7 @@ alkstore_macros::cases! {
     a_closed_store_has_no_statistics,
 
     #[cover] #[needs(Activity)] a_worker_records_its_activity_at_its_stop,
+    #[needs(LongRetries)] a_worker_that_saves_steps_is_active,
     #[needs(Activity)] concurrent_records_of_activity_add_up,
     #[cover] #[needs(Activity)] activity_keeps_the_latest_workers,
     #[needs(Activity)] old_activity_is_deleted,

@@ -37,6 +37,23 @@ fn a_file_that_is_cut_off_fails_and_the_import_can_be_repeated(#[case] target: T
     assert_eq!(entries(&target), entries(&source));
 }
 
+#[test]
+fn events_whose_stream_has_another_name_are_reported_with_their_line() {
+    let file = Target::sqlite().seed().run(&["export"]);
+    let line = 1 + file
+        .lines()
+        .position(|line| line.contains(r#""record":"event""#))
+        .expect("an event");
+    let renamed = file.replace(r#""name":"orders""#, r#""name":"sales""#);
+    let error = import(&Target::sqlite(), renamed, 1);
+    assert!(
+        error.contains(&format!("line {line}"))
+            && error.contains("\"orders\"")
+            && !error.contains("cut off"),
+        "{error}"
+    );
+}
+
 #[rstest]
 #[case::sqlite(Target::sqlite())]
 #[case::postgres(Target::postgres())]

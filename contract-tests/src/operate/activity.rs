@@ -63,6 +63,27 @@ pub(super) async fn a_worker_records_its_activity_at_its_stop<H: Harness>(h: &H)
     assert!(mail.workers[0].name.starts_with("w-"));
 }
 
+/// The workflow's attempt is released at the shutdown, so it is never counted.
+// Guarantees: AC1
+pub(super) async fn a_worker_that_saves_steps_is_active<H: Harness>(h: &H) {
+    let (store, stop) = (h.open().await, StopToken::new());
+    let agents = store.queue("agents", QueueOpts::default()).unwrap().typed();
+    agents.job(&()).send().await.unwrap();
+    let worker = store
+        .worker("w", stop.clone())
+        .handle(agents.slots(1), async |run, ()| {
+            run.step("think", async || Ok(())).await?;
+            run.state.cancel();
+            run.cancel.cancelled().await;
+            run.step("act", async || Ok(())).await
+        });
+    within(h, worker.run(stop)).await.unwrap();
+    let [active] = &store.activity().await.unwrap()[..] else {
+        panic!("one queue was active")
+    };
+    assert_eq!((active.workers.len(), active.last_hour().failed()), (1, 0));
+}
+
 /// No record is lost, whatever the order of its queues.
 // Guarantees: AC1
 pub(super) async fn concurrent_records_of_activity_add_up<H: Harness>(h: &H) {

@@ -67,7 +67,7 @@ impl QueueActivity {
 }
 
 impl<E: Engine> Store<E> {
-    /// Returns the activity of each queue in which a worker finished an attempt in the last day.
+    /// Returns the activity of each queue in which a worker finished an attempt or a step in the last day.
     ///
     /// Queues are in the same order as in [`Store::stats`]. Unlike that method, this one also
     /// reports queues that have no jobs left.

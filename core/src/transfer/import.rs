@@ -83,7 +83,7 @@ impl Written {
                 argument: "records",
                 value: "cut off".to_owned(),
                 reason: format!(
-                    "the stream {stream:?} is incomplete; repeat the import with the whole export"
+                    "the stream {stream:?} is incomplete: it has events, but no `stream` record of that name; repeat the import with the whole export"
                 )
                 .into(),
             }),

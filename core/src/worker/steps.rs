@@ -34,7 +34,7 @@ use super::jobs::tracker::Tracker;
 use super::untyped::JobHandler;
 use super::{Attempt, Failure};
 use crate::engine::Engine;
-use crate::payload;
+use crate::payload::{self, OTHER_TYPE};
 use crate::queue::run::VALUE_LIMIT;
 pub(crate) use replay::{Lookup, StepError, failure, in_step};
 pub use retry::StepRetry;
@@ -149,9 +149,9 @@ pub(crate) fn encode<T: Serialize>(name: &str, value: &T) -> Result<Vec<u8>, Fai
 
 pub(crate) fn decode<T: DeserializeOwned>(name: &str, value: Option<&[u8]>) -> Result<T, Failure> {
     payload::decode(value.unwrap_or_default()).map_err(|error| {
-        failure(
-            name,
-            &format!("its value or signal does not decode: {error:#}"),
-        )
+        let cause = std::error::Error::source(&error).map_or(String::new(), ToString::to_string);
+        let reason =
+            format!("its value or signal does not decode, because it {OTHER_TYPE}: {cause}");
+        failure(name, &reason)
     })
 }

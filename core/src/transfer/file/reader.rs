@@ -1,6 +1,8 @@
 //! Reads an export file and verifies that it is complete.
 
+use std::collections::BTreeMap;
 use std::io::{self, BufRead, Read as _};
+use std::sync::Arc;
 
 use serde::Deserialize;
 use serde_json::from_slice;
@@ -84,6 +86,8 @@ pub struct ExportReader<R> {
     records: u64,
     needs_end_mark: bool,
     is_verified: bool,
+    /// The first line of each stream whose events haven't been followed by its `stream` record yet.
+    open_streams: BTreeMap<Arc<str>, u64>,
 }
 
 impl<R: io::Read> ExportReader<R> {
@@ -96,6 +100,7 @@ impl<R: io::Read> ExportReader<R> {
             records: 0,
             needs_end_mark: false,
             is_verified: false,
+            open_streams: BTreeMap::new(),
         }
     }
 
@@ -183,6 +188,13 @@ impl<R: io::Read> ExportReader<R> {
             return Err(self.invalid("it follows the end marker; import one export at a time"));
         }
         let record = record(line).map_err(|error| self.malformed(&error, line))?;
+        match &record {
+            Record::Event(event) => {
+                _ = (self.open_streams.entry(Arc::clone(&event.stream))).or_insert(self.lines)
+            }
+            Record::Stream(stream) => _ = self.open_streams.remove(stream.name.as_str()),
+            _ => {}
+        }
         if self.records > 0 && !matches!(record, Record::LastIds(_)) {
             return Ok(Some(record));
         }
@@ -195,6 +207,12 @@ impl<R: io::Read> ExportReader<R> {
                 Err(ExportFileError::WrongCount { records, expected })
             }
             Some(_) => {
+                if let Some((stream, &line)) = self.open_streams.first_key_value() {
+                    let reason = format!(
+                        "it is an event of the stream {stream:?}, but no later `stream` record has that name"
+                    );
+                    return Err(ExportFileError::InvalidLine { line, reason });
+                }
                 self.is_verified = true;
                 Ok(None)
             }

@@ -43,7 +43,7 @@ pub(super) type Verdicts = mpsc::UnboundedReceiver<(Arc<ClaimedJob>, Verdict)>;
 
 pub(crate) struct Tracker<E: Engine> {
     pub(crate) shared: Arc<Shared<E>>,
-    pub(super) queue: Queue<E>,
+    pub(crate) queue: Queue<E>,
     /// Held during a recheck, so that slots share one instead of each running their own.
     pub(super) recheck_lock: tokio::sync::Mutex<()>,
     pub(super) slot_usage: Mutex<SlotUsage>,

@@ -53,8 +53,18 @@ impl Unrecorded {
             End::Done => AttemptCounts::new(1, 0, 0),
             End::Retried => AttemptCounts::new(0, 1, 0),
             End::Dead => AttemptCounts::new(0, 0, 1),
-            End::Snoozed | End::Released | End::Lost | End::Stopped | End::Cancelled => return,
+            End::Snoozed | End::Cancelled => AttemptCounts::default(),
+            End::Released | End::Lost | End::Stopped => return,
         };
+        self.add_counts(queue, attempt);
+    }
+
+    /// Shows the worker as active although no attempt has ended, as during a long workflow.
+    pub(crate) fn touch(&self, queue: &Arc<str>) {
+        self.add_counts(queue, AttemptCounts::default());
+    }
+
+    fn add_counts(&self, queue: &Arc<str>, attempt: AttemptCounts) {
         let mut queues = locked(&self.queues);
         if queues.is_empty() {
             self.first_added.notify_one();

@@ -15,6 +15,9 @@ impl<E: Engine> WorkflowRunner<E> {
         let key = self.claimed.key();
         self.tracker.update(|state| state.step_saved(key, sent_at));
         self.replay.record_write(sent_at);
+        if let Some(activity) = &self.tracker.shared.activity {
+            activity.touch(self.tracker.queue.shared_name());
+        }
     }
 
     pub(super) fn new_step<'s, 'g: 's>(
