@@ -36,7 +36,7 @@ pub use commands::run_on as __run_on;
 
 use alkstore_dashboard::{
     bulk, children, doctor, fan_ins, jobs, label, outages, output, payload, policy, privacy,
-    repair, sagas, schedules, timeline, waits, why, workflows,
+    repair, sagas, scan, schedules, tenants, timeline, waits, why, workflows,
 };
 
 /// The CLI only prints errors, so it doesn't need their types.

@@ -1,7 +1,7 @@
 //! Temporary databases with a backlog in one queue.
 
 use alkstore::engine::LastIds;
-use alkstore::{BoxedStore, Job, QueueOpts, Record, Step, StepKind, Store};
+use alkstore::{BoxedStore, Job, JobState, Policy, QueueOpts, Record, Step, StepKind, Store};
 use alkstore_benches::PAYLOAD;
 use alkstore_postgres::Postgres;
 use alkstore_sqlite::Sqlite;
@@ -23,6 +23,8 @@ pub(crate) enum Backlog {
     Jobs,
     /// Workflows that are waiting for the signal `paid` or, rarely, `approved`.
     Workflows,
+    /// Jobs under a group limit, with this many in each group. A twentieth are dead, and as many are retrying.
+    Groups(i64),
 }
 
 pub(crate) struct Fixture<'s> {
@@ -47,6 +49,7 @@ impl<'s> Fixture<'s> {
         match backlog {
             Backlog::Jobs => send_jobs(&store, jobs).await?,
             Backlog::Workflows => import_workflows(&store, jobs.try_into()?).await?,
+            Backlog::Groups(size) => import_groups(&store, jobs.try_into()?, size).await?,
         }
         if let Some(database) = &database {
             // The server would otherwise do these during the measurement.
@@ -100,6 +103,45 @@ async fn import_workflows(store: &BoxedStore, workflows: i64) -> Result {
         import.write(&waits).await?;
     }
     import.finish().await?;
+    Ok(())
+}
+
+async fn import_groups(store: &BoxedStore, jobs: i64, group_size: i64) -> Result {
+    let now = i64::try_from(std::time::UNIX_EPOCH.elapsed()?.as_secs())?;
+    let import = store.import("bench").await?;
+    import
+        .write(&[Record::LastIds(LastIds {
+            job: jobs,
+            lock_token: 0,
+        })])
+        .await?;
+    let record = |&id: &i64| {
+        let mut job = Job::new(id, QUEUE, format!("{PAYLOAD:?}").into_bytes());
+        job.group = Some(format!("tenant-{}", (id - 1) / group_size));
+        (job.created_at, job.run_at) = (now, now);
+        (job.max_attempts, job.visibility_timeout_s) = (3, 300);
+        if id % 10 == 0 {
+            (job.attempts, job.claims) = (1, 1);
+            job.last_error = Some(format!("HTTP 503 for order {id}"));
+        }
+        match id % 20 {
+            0 => (job.state, job.died_at) = (JobState::Dead, Some(now)),
+            10 => job.run_at = now + DAY_S,
+            _ => {}
+        }
+        Record::from(job)
+    };
+    for ids in Vec::from_iter(1..=jobs).chunks(BATCH) {
+        import
+            .write(&Vec::from_iter(ids.iter().map(record)))
+            .await?;
+    }
+    import.finish().await?;
+    let fair = Policy::default().group_limit(3).free_group_on_retry();
+    store
+        .queue(QUEUE, QueueOpts::default())?
+        .set_policy(fair)
+        .await?;
     Ok(())
 }
 

@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use alkstore_benches::PAYLOAD;
 use alkstore_benches::table::{millis, print_header, print_row, quantile};
 use alkstore_dashboard::serve::{PageOpts, router};
 use alkstore_test_postgres::PostgresServer;
@@ -12,55 +11,84 @@ use axum::http::Request;
 use tower::ServiceExt as _;
 
 use crate::Result;
-use crate::fixture::{Backlog, Fixture, QUEUE};
+use crate::fixture::{Backlog, Fixture};
 
 const BASELINE: usize = 1000;
 /// Postgres may switch to a generic plan after a statement's fifth execution.
 const WARM_UP_ROUNDS: usize = 10;
 
-/// Each page's label, query and number of jobs. A filter without matches is the worst case for a
-/// query that scans.
-const PAGES: [(&str, &str, usize); 6] = [
-    ("suspended", "state=suspended", 50),
-    ("by a rare wait", "state=suspended&wait=approved", 50),
-    ("by age", "state=suspended&older_than=3600", 50),
-    ("by age, no match", "state=suspended&older_than=604800", 0),
-    ("by an unknown wait", "state=suspended&wait=unknown", 0),
-    ("pending", "state=pending", 50),
+/// A page's label, path and number of jobs.
+type Page = (&'static str, &'static str, usize);
+
+/// A filter without matches is the worst case for a query that scans. The overview goes last, because it starts
+/// `doctor` in the background. On a large database it shows cached counts.
+const WORKFLOW_PAGES: &[Page] = &[
+    ("suspended", "/queue?name=checkouts&state=suspended", 50),
+    (
+        "by a rare wait",
+        "/queue?name=checkouts&state=suspended&wait=approved",
+        50,
+    ),
+    (
+        "by age",
+        "/queue?name=checkouts&state=suspended&older_than=3600",
+        50,
+    ),
+    (
+        "by age, no match",
+        "/queue?name=checkouts&state=suspended&older_than=604800",
+        0,
+    ),
+    (
+        "by an unknown wait",
+        "/queue?name=checkouts&state=suspended&wait=unknown",
+        0,
+    ),
+    ("all", "/queue?name=checkouts", 50),
+    ("overview", "/", 0),
+];
+const GROUP_PAGES: &[Page] = &[
+    ("all", "/queue?name=checkouts", 50),
+    ("dead", "/queue?name=checkouts&state=dead", 50),
+    ("waiting", "/queue?name=checkouts&state=waiting", 50),
+    (
+        "by an unknown group",
+        "/queue?name=checkouts&group=unknown",
+        0,
+    ),
+    ("search for a group", "/find?text=tenant-0", 0),
+    ("a waiting job", "/job?id=999", 0),
+    ("overview", "/", 0),
 ];
 
 pub(crate) async fn compare(
     engine: &str,
     server: Option<&PostgresServer>,
-    workflows: usize,
+    backlog: Backlog,
+    jobs: usize,
     rounds: usize,
 ) -> Result {
+    let (kind, pages) = match backlog {
+        Backlog::Groups(i64::MAX) => ("jobs in one group".to_owned(), GROUP_PAGES),
+        Backlog::Groups(size) => (format!("jobs in groups of {size}"), GROUP_PAGES),
+        _ => ("waiting workflows".to_owned(), WORKFLOW_PAGES),
+    };
     let fixtures = [
-        Fixture::new(server, Backlog::Workflows, BASELINE).await?,
-        Fixture::new(server, Backlog::Workflows, workflows).await?,
+        Fixture::new(server, backlog, BASELINE).await?,
+        Fixture::new(server, backlog, jobs).await?,
     ];
     let dashboards = fixtures
         .each_ref()
         .map(|fixture| router(fixture.store.clone(), PageOpts::default()));
     print_header(
-        &format!("{engine}: list pages by number of waiting workflows, median of {rounds}, ms"),
-        &[
-            "page",
-            &BASELINE.to_string(),
-            &workflows.to_string(),
-            "ratio",
-        ],
+        &format!("{engine}: pages by number of {kind}, median of {rounds}, ms"),
+        &["page", &BASELINE.to_string(), &jobs.to_string(), "ratio"],
     );
-    let lists =
-        PAGES.map(|(label, query, jobs)| (label, format!("/queue?name={QUEUE}&{query}"), jobs));
-    // The overview goes last, because it starts `doctor` in the background. On a large database
-    // it shows cached counts.
-    let overview = ("overview", "/".to_owned(), 0);
-    for (label, path, jobs) in lists.into_iter().chain([overview]) {
+    for &(label, path, rows) in pages {
         let mut times = [Vec::new(), Vec::new()];
         for _ in 0..WARM_UP_ROUNDS + rounds {
             for (dashboard, times) in dashboards.iter().zip(&mut times) {
-                times.push(render(dashboard, &path, jobs).await?);
+                times.push(render(dashboard, path, rows).await?);
             }
         }
         let [small, large] = times.map(|mut times| quantile(&mut times[WARM_UP_ROUNDS..], 0.5));
@@ -73,7 +101,47 @@ pub(crate) async fn compare(
     Ok(())
 }
 
-async fn render(dashboard: &Router, path: &str, jobs: usize) -> Result<Duration> {
+/// Prints the size of the page of a workflow whose steps and children have values of nearly 1 MB.
+pub(crate) async fn large_values(engine: &str, server: Option<&PostgresServer>) -> Result {
+    let fixture = Fixture::new(server, Backlog::Jobs, 0).await?;
+    let queue = |name| {
+        Ok::<_, alkstore::Error>(
+            fixture
+                .store
+                .queue(name, alkstore::QueueOpts::default())?
+                .typed::<()>(),
+        )
+    };
+    let (agents, tools) = (queue("agents")?, queue("tools")?);
+    let id = agents.job(&()).send().await?;
+    let worker = (fixture.store.worker("w", "x".repeat(1_000_000)))
+        .handle(tools.slots(1), async |job, ()| Ok(job.output(&job.state)?))
+        .handle(agents.slots(1), async move |mut run, ()| {
+            for turn in 0..15 {
+                run.step(&format!("turn {turn}"), async || Ok(run.state.clone()))
+                    .await?;
+            }
+            run.join("tools", tools.each(&[(); 10]), alkstore::DAY)
+                .await?;
+            run.sleep("wait", alkstore::DAY).await
+        });
+    assert_eq!(worker.drain_now().await?.failures, []);
+    let request = Request::get(format!("/job?id={id}")).body(Body::empty())?;
+    let response = router(fixture.store.clone(), PageOpts::default())
+        .oneshot(request)
+        .await?;
+    assert!(response.status().is_success());
+    let bytes = to_bytes(response.into_body(), usize::MAX).await?.len();
+    print_header(
+        &format!("{engine}: a workflow's page"),
+        &["values of 1 MB", "KB"],
+    );
+    print_row(&["25".to_owned(), (bytes / 1000).to_string()]);
+    fixture.store.close().await;
+    Ok(())
+}
+
+async fn render(dashboard: &Router, path: &str, rows: usize) -> Result<Duration> {
     let request = Request::get(path).body(Body::empty())?;
     let started = Instant::now();
     let response = dashboard.clone().oneshot(request).await?;
@@ -83,7 +151,11 @@ async fn render(dashboard: &Router, path: &str, jobs: usize) -> Result<Duration>
 
     // An error page or an ignored filter would also be fast.
     let html = str::from_utf8(&body)?;
-    assert!(status.is_success(), "{path}: {html}");
-    assert_eq!(html.matches(PAYLOAD).count(), jobs, "{path}");
+    assert!(status.as_u16() < 400, "{path}: {html}");
+    assert_eq!(
+        html.matches("<th class=\"job\" scope=\"row\">").count(),
+        rows,
+        "{path}"
+    );
     Ok(time)
 }

@@ -1,6 +1,6 @@
 //! Compares the dashboard's lists and bulk cancels on a small and a large database.
 //!
-//! Arguments select engines (`sqlite`, `postgres`) and sections (`lists`, `cancel-jobs`,
+//! Arguments select engines (`sqlite`, `postgres`) and sections (`lists`, `groups`, `values`, `cancel-jobs`,
 //! `cancel-workflows`). The large database has a million jobs, or 100,000 with `--quick`.
 //!
 //! SQLite has `synchronous=NORMAL`. On Postgres each commit waits for the disk.
@@ -49,9 +49,21 @@ async fn main() -> Result {
         let options = ServerOptions::new().durable(true);
         let server = (engine == "postgres").then(|| PostgresServer::start(&options));
         let server = server.as_ref();
-        for section in arguments.selected(&["lists", "cancel-jobs", "cancel-workflows"]) {
+        for section in arguments.selected(&[
+            "lists",
+            "groups",
+            "values",
+            "cancel-jobs",
+            "cancel-workflows",
+        ]) {
             match section {
-                "lists" => lists::compare(engine, server, jobs, rounds).await?,
+                "lists" => lists::compare(engine, server, Backlog::Workflows, jobs, rounds).await?,
+                "groups" => {
+                    for size in [i64::MAX, 10] {
+                        lists::compare(engine, server, Backlog::Groups(size), jobs, rounds).await?;
+                    }
+                }
+                "values" => lists::large_values(engine, server).await?,
                 "cancel-jobs" => cancel::compare(engine, server, Backlog::Jobs, jobs).await?,
                 _ => cancel::compare(engine, server, Backlog::Workflows, jobs).await?,
             }

@@ -68,8 +68,10 @@ async fn run<E: Open>(
             .worker("w", ())
             .handle(queue.slots(1), async move |run, (count, body_ms)| {
                 let steps = async {
-                    let body =
-                        async || Ok(tokio::time::sleep(Duration::from_millis(body_ms)).await);
+                    let body = async || {
+                        tokio::time::sleep(Duration::from_millis(body_ms)).await;
+                        Ok(())
+                    };
                     let branches =
                         (0..count).map(async |number| run.step(&number.to_string(), body).await);
                     run.all_of(count, branches).await

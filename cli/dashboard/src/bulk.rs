@@ -24,6 +24,8 @@ use crate::{Result, label, repair, sagas};
 pub struct Selection<'a> {
     /// If not empty, exactly these dead jobs, in this order. None of them is spared.
     pub ids: &'a [i64],
+    /// If not empty, only these jobs, which the caller has just read. They are spared like any others.
+    pub jobs: &'a [Job],
     pub group: Option<&'a str>,
     /// Text that the error must contain.
     pub error: Option<&'a str>,
@@ -39,9 +41,10 @@ impl Selection<'_> {
         self.group
             .is_none_or(|group| job.group.as_deref() == Some(group))
             && self.error.is_none_or(|text| error.contains(text))
-            && self
-                .error_group
-                .is_none_or(|group| GroupId::of(error) == group)
+            && self.error_group.is_none_or(|group| match job.state {
+                JobState::Dead => GroupId::of(&cause_of_death(job)) == group,
+                _ => GroupId::of(error) == group,
+            })
             && self.last_id.is_none_or(|id| job.id <= id)
     }
 }
@@ -85,7 +88,9 @@ impl Request<'_> {
             self.apply(&queue, &mut bulk, Vec::from_iter(dead), &mut report)
                 .await?;
         }
-        if self.selection.ids.is_empty() {
+        if !self.selection.jobs.is_empty() {
+            (self.apply(&queue, &mut bulk, self.selection.jobs.to_vec(), &mut report)).await?;
+        } else if self.selection.ids.is_empty() {
             while let Some(page) = bulk.next_page().await? {
                 self.apply(&queue, &mut bulk, page, &mut report).await?;
                 if on_page(bulk.totals.examined).is_break() {
@@ -151,6 +156,7 @@ impl Request<'_> {
 
     fn max_examples(&self) -> usize {
         match self.opts.action {
+            _ if !self.selection.jobs.is_empty() => self.selection.jobs.len(),
             Action::Requeue | Action::Purge => 20,
             Action::Cancel | Action::RunNow | Action::Restart => 10,
         }
@@ -169,7 +175,7 @@ impl Request<'_> {
             }
             Action::RunNow => {
                 let now = store_now(self.store).await?;
-                let waits = self.store.waits(jobs).await?;
+                let waits = crate::outages::waits(self.store, jobs).await?;
                 let is_delayed =
                     |job: &Job| job.run_at > now && job.expires_at.is_none_or(|at| at > now);
                 let failing = jobs

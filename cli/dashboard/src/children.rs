@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use alkstore::engine::Operate as _;
-use alkstore::{BoxedStore, FanIn, Job, JobState, MemberEnd, Step, StepKind};
+use alkstore::engine::{Operate as _, Queues as _};
+use alkstore::{BoxedStore, EndedMember, FanIn, Job, JobState, MemberEnd, Step, StepKind};
 use serde::Serialize;
 
 use crate::outages::Failing;
@@ -11,11 +11,13 @@ use crate::workflows::Workflow;
 use crate::{Result, jobs, label, sagas};
 
 /// Each join costs a few queries, so only this many of the latest are read.
-const MAX_JOINS: usize = 10;
+pub(crate) const MAX_JOINS: usize = 10;
 /// The most live children, and the most finished ones, to list for each join.
 const MAX_LISTED: u8 = 20;
 /// How many finished children are searched for failures, which are listed first.
 const MAX_EXAMINED: usize = 1000;
+/// How much of a child's output, error or payload is kept in memory.
+const MAX_VALUE_BYTES: usize = 4000;
 
 #[derive(Serialize)]
 pub struct Join {
@@ -32,9 +34,59 @@ pub struct Child {
     /// For a child that died, whether it has since been requeued or deleted.
     #[serde(skip)]
     note: Option<String>,
+    /// The start of its output, or of its error.
+    #[serde(skip)]
+    pub(crate) result: Excerpt,
+    /// The start of its payload, which is only kept if it didn't succeed.
+    #[serde(skip)]
+    pub(crate) payload: Excerpt,
+    /// Whether it is known to have been deleted.
+    #[serde(skip)]
+    pub(crate) is_gone: bool,
+}
+
+/// The start of a value that has `len` bytes.
+#[derive(Default)]
+pub(crate) struct Excerpt {
+    pub(crate) start: Vec<u8>,
+    pub(crate) len: usize,
+}
+
+impl Excerpt {
+    pub(crate) fn of(value: &[u8]) -> Self {
+        Self {
+            start: value[..value.len().min(MAX_VALUE_BYTES)].to_vec(),
+            len: value.len(),
+        }
+    }
+}
+
+pub(crate) fn result_of(member: &EndedMember) -> &[u8] {
+    let error = member.error.as_deref().map(str::as_bytes);
+    member.output.as_deref().or(error).unwrap_or_default()
 }
 
 impl Child {
+    fn live(id: i64) -> Self {
+        Self {
+            id,
+            end: None,
+            note: None,
+            result: Excerpt::default(),
+            payload: Excerpt::default(),
+            is_gone: false,
+        }
+    }
+
+    fn ended(member: &EndedMember) -> Self {
+        Self {
+            end: Some(member.end),
+            result: Excerpt::of(result_of(member)),
+            payload: Excerpt::of(member.payload.as_deref().unwrap_or_default()),
+            ..Self::live(member.id)
+        }
+    }
+
     pub fn state(&self) -> String {
         let state = self.end.map_or("live", MemberEnd::name);
         match &self.note {
@@ -46,43 +98,75 @@ impl Child {
 
 pub async fn of(store: &BoxedStore, workflow: &Workflow) -> Result<Vec<Join>> {
     let mut joins = Vec::new();
-    for (step, id) in latest_joins(&workflow.steps) {
-        let Some(fan_in) = store.fan_in(id).await? else {
-            continue;
-        };
-        let live = store
-            .engine()
-            .list_live_members(id, MAX_LISTED.into())
-            .await?;
-        let mut ended = store.ended_members(id, 0, MAX_EXAMINED).await?;
-        ended.sort_by_key(|child| child.end == MemberEnd::Done);
-        ended.truncate(MAX_LISTED.into());
-        let mut children = Vec::from_iter(live.into_iter().map(|id| Child {
-            id,
-            end: None,
-            note: None,
-        }));
-        let queue = label::from_stored(&fan_in.member_queue);
-        for child in ended {
-            let note = match child.end {
-                MemberEnd::Dead | MemberEnd::Expired => {
-                    since_death(store, &queue, child.id).await?
-                }
-                _ => None,
-            };
-            children.push(Child {
-                id: child.id,
-                end: Some(child.end),
-                note,
-            });
-        }
-        joins.push(Join {
-            step: step.name.clone(),
-            fan_in,
-            children,
-        });
+    for (step, _) in latest_joins(&workflow.steps) {
+        joins.extend(of_step(store, step).await?);
     }
     Ok(joins)
+}
+
+/// Returns `None` unless the step is a join whose children are still known.
+pub(crate) async fn of_step(store: &BoxedStore, step: &Step) -> Result<Option<Join>> {
+    let Some(id) = step.fan_in else {
+        return Ok(None);
+    };
+    let Some(fan_in) = store.fan_in(id).await? else {
+        return Ok(None);
+    };
+    let live = store
+        .engine()
+        .list_live_members(id, MAX_LISTED.into())
+        .await?;
+    let mut children = Vec::from_iter(live.into_iter().map(Child::live));
+    let queue = label::from_stored(&fan_in.member_queue);
+    let keeps_jobs = label::queue(store, &queue)?
+        .policy()
+        .await?
+        .keep_done_s
+        .is_some();
+    for mut child in ended(store, &fan_in).await? {
+        let has_died = matches!(child.end, Some(MemberEnd::Dead | MemberEnd::Expired));
+        let job = if has_died || keeps_jobs {
+            jobs::find::by_id(store, Some(&queue), child.id).await?
+        } else {
+            None
+        };
+        child.is_gone = job.is_none();
+        child.note = since_death(child.id, job.as_ref()).filter(|_| has_died);
+        children.push(child);
+    }
+    Ok(Some(Join {
+        step: step.name.clone(),
+        fan_in,
+        children,
+    }))
+}
+
+/// Lists a fan-in's first failures, and then its first successes.
+async fn ended(store: &BoxedStore, fan_in: &FanIn) -> Result<Vec<Child>> {
+    /// Small, because each member comes with its whole output.
+    const PAGE_SIZE: usize = 40;
+    let failures = usize::try_from(fan_in.ended() - fan_in.done)?.min(MAX_LISTED.into());
+    let (mut failed, mut done, mut after) = (Vec::new(), Vec::new(), 0);
+    for _ in 0..MAX_EXAMINED / PAGE_SIZE {
+        let page = store.ended_members(fan_in.id, after, PAGE_SIZE).await?;
+        for member in &page {
+            after = member.id;
+            let list = if member.end == MemberEnd::Done {
+                &mut done
+            } else {
+                &mut failed
+            };
+            list.extend((list.len() < MAX_LISTED.into()).then(|| Child::ended(member)));
+        }
+        if page.len() < PAGE_SIZE || failed.len() >= failures {
+            break;
+        }
+    }
+    Ok(failed
+        .into_iter()
+        .chain(done)
+        .take(MAX_LISTED.into())
+        .collect())
 }
 
 /// Returns the children of the latest joins that have only one, as a `call` does, by step number.
@@ -109,6 +193,20 @@ pub(crate) async fn only_children(
     Ok(children)
 }
 
+/// Returns the labels of the queues to which workflows have sent children. A dead child doesn't name its parent, so this
+/// only knows the workflows that are still stored.
+pub(crate) async fn queues(store: &BoxedStore) -> Result<Vec<String>> {
+    if !store.engine().has_fan_ins() {
+        return Ok(Vec::new());
+    }
+    let mut fan_ins = store.fan_ins(0, MAX_EXAMINED).await?;
+    fan_ins.retain(|fan_in| fan_in.run_id.is_some());
+    let labels = fan_ins
+        .iter()
+        .map(|fan_in| label::from_stored(&fan_in.member_queue));
+    Ok(labels.collect())
+}
+
 /// Returns the latest joins in order, each with its fan-in's id.
 fn latest_joins(steps: &[Step]) -> Vec<(&Step, i64)> {
     let mut joins = Vec::from_iter(steps.iter().filter_map(|step| Some((step, step.fan_in?))));
@@ -116,12 +214,12 @@ fn latest_joins(steps: &[Step]) -> Vec<(&Step, i64)> {
 }
 
 /// Says what became of a dead child. A join keeps the first outcome, whatever happens later.
-async fn since_death(store: &BoxedStore, queue: &str, id: i64) -> Result<Option<String>> {
-    Ok(match jobs::find::by_id(store, Some(queue), id).await? {
+fn since_death(id: i64, job: Option<&Job>) -> Option<String> {
+    match job {
         Some(job) if job.id == id => None,
         Some(job) => Some(format!("requeued as job {}, now {}", job.id, job.state)),
         None => Some("since deleted, or requeued and finished".to_owned()),
-    })
+    }
 }
 
 /// The first live child that a compensation is waiting for.
@@ -153,8 +251,7 @@ impl AwaitedChild {
         let Some(child) = member.filter(|member| member.compensates() != job.compensates()) else {
             return Ok(None);
         };
-        let wait = store
-            .waits(std::slice::from_ref(&child))
+        let wait = crate::outages::waits(store, std::slice::from_ref(&child))
             .await?
             .pop()
             .flatten();

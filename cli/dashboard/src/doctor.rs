@@ -8,7 +8,7 @@ mod streams;
 mod workflows;
 
 use alkstore::engine::{BloatedIndex, Operate as _};
-use alkstore::{BoxedStore, Count, Job, Stats};
+use alkstore::{BoxedStore, Job, Stats};
 use serde::Serialize;
 
 use crate::Result;
@@ -29,14 +29,16 @@ pub struct Finding {
     pub sql: Option<String>,
     /// Whether a healthy service could cause this too. Hints don't affect the exit status or metrics.
     pub is_hint: bool,
+    /// Whether work is held up now, or an effect is waiting to be undone.
+    pub is_urgent: bool,
     /// Up to `MAX_NAMED` of the jobs concerned.
     pub jobs: Vec<NamedJob>,
     /// Replaces `advice` in the dashboard. Present whenever that names a CLI command.
     #[serde(skip)]
     pub remedy: Option<Remedy>,
-    /// For a finding about retrying jobs, the queue's label and how many of its jobs are retrying.
+    /// Whether it only reports that jobs have died, with nothing left to undo.
     #[serde(skip)]
-    pub retrying: Option<(String, Count)>,
+    pub is_about_deaths: bool,
 }
 
 /// Advice for the dashboard's users.
@@ -73,7 +75,7 @@ impl Remedy {
     fn job(advice: &'static str, id: i64) -> Self {
         Self {
             advice,
-            link: Some(("Show the job", format!("job?id={id}"))),
+            link: Some(("Show the job", format!("job?id={id}&seen"))),
         }
     }
 }
@@ -112,12 +114,22 @@ pub fn count_problems(findings: &[Finding]) -> usize {
     findings.iter().filter(|one| !one.is_hint).count()
 }
 
-/// Runs all checks. Each backlogged queue with a concurrency or rate limit can add half a second.
+/// Runs all checks, and returns the most urgent findings first. Each backlogged queue with a concurrency or rate limit
+/// can add half a second.
 pub async fn examine(store: &BoxedStore, privacy: Privacy) -> Result<Vec<Finding>> {
+    examine_expecting(store, privacy, &[]).await
+}
+
+/// Like [`examine`], but dead jobs are only hints in the queues with these labels.
+pub async fn examine_expecting(
+    store: &BoxedStore,
+    privacy: Privacy,
+    expect_deaths: &[String],
+) -> Result<Vec<Finding>> {
     store.ping().await?;
     let stats = store.stats().await?;
     let now = store_now(store).await?;
-    let mut findings = queues::examine(store, &stats.queues, now, privacy).await?;
+    let mut findings = queues::examine(store, &stats.queues, now, privacy, expect_deaths).await?;
     findings.extend(fan_ins::examine(store, &stats.queues, now).await?);
     for stream in &stats.streams {
         findings.extend(streams::examine(store, stream, privacy).await?);
@@ -128,6 +140,7 @@ pub async fn examine(store: &BoxedStore, privacy: Privacy) -> Result<Vec<Finding
             subject: format!("schedule {}", schedule.name),
             finding: format!("{} late", duration(now.saturating_sub(schedule.next_at))),
             advice: "run a worker with `schedules()` enabled",
+            is_urgent: true,
             ..Finding::default()
         });
     }
@@ -135,6 +148,7 @@ pub async fn examine(store: &BoxedStore, privacy: Privacy) -> Result<Vec<Finding
     findings.extend(workflows::examine(store, &stats.queues, now, privacy).await?);
     let bloated = store.engine().list_bloated_indexes().await?;
     findings.extend(bloated.into_iter().map(bloat_hint));
+    findings.sort_by_key(|one| (one.is_hint, !one.is_urgent));
     Ok(findings)
 }
 

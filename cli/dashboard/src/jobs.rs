@@ -44,14 +44,14 @@ impl<'a> List<'a> {
     }
 }
 
-/// Reads up to `limit` jobs in size-limited batches. Each job passes through `keep`, which can drop
+/// Reads up to `limit` jobs in size-limited batches. Each job passes through `keep`, which can skip it, or drop
 /// large fields before the next batch is read.
 pub async fn read(
     queue: &Queue<BoxedEngine>,
     list: List<'_>,
     after: Option<JobCursor>,
     limit: usize,
-    keep: impl Fn(Job) -> Job,
+    keep: impl Fn(Job) -> Option<Job>,
 ) -> alkstore::Result<JobPage> {
     let mut page = JobPage::default();
     let limit = limit.min(MAX_JOBS);
@@ -59,7 +59,7 @@ pub async fn read(
     loop {
         let missing = limit - page.jobs.len();
         let batch = list.batch(queue, page.next, missing).await?;
-        page.jobs.extend(batch.jobs.into_iter().map(&keep));
+        page.jobs.extend(batch.jobs.into_iter().filter_map(&keep));
         page.next = batch.next;
         if page.next.is_none() || page.jobs.len() >= limit {
             return Ok(page);

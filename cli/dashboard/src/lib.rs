@@ -37,7 +37,11 @@ pub mod repair;
 #[doc(hidden)]
 pub mod sagas;
 #[doc(hidden)]
+pub mod scan;
+#[doc(hidden)]
 pub mod schedules;
+#[doc(hidden)]
+pub mod tenants;
 #[doc(hidden)]
 pub mod timeline;
 #[doc(hidden)]

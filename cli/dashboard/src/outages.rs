@@ -2,7 +2,6 @@
 //!
 //! Nothing here is redacted, so callers must apply [`Privacy`](crate::privacy::Privacy).
 
-mod cursor;
 mod failing;
 mod group_id;
 mod groups;
@@ -12,13 +11,13 @@ use alkstore::{Job, Step};
 
 use crate::sagas;
 
+pub use crate::scan::Cursor;
 pub use alkstore::__tools::{failed_step, replayed_failure, suspected_failure};
-pub use cursor::Cursor;
-pub(crate) use failing::Tries;
-pub use failing::{Failing, cause_of_death, is_polling};
+pub use failing::{Failing, cause_of_death, is_polling, waits};
+pub(crate) use failing::{Tries, most_telling};
 pub use group_id::GroupId;
 pub use groups::{ErrorGroup, Groups, dead_groups, retrying_groups};
-pub(crate) use groups::{Tally, dead_groups_without};
+pub(crate) use groups::{Tally, dead_groups_without, find_failed_steps};
 pub(crate) use scan::visit_retrying;
 pub use scan::{Depth, Retrying, RetryingPage, retrying};
 

@@ -70,16 +70,20 @@ impl Saga {
         }
     }
 
-    /// Reads the sagas of listed jobs, at the cost of a query for each job that owes.
+    /// Reads a listed job's saga, at the cost of a query if it owes.
+    pub async fn read(store: &BoxedStore, job: &Job) -> alkstore::Result<Self> {
+        let steps = if owes(job) {
+            outline(store, job).await?
+        } else {
+            Vec::new()
+        };
+        Ok(Self::new(job, &steps))
+    }
+
     pub async fn of_all(store: &BoxedStore, jobs: &[Job]) -> alkstore::Result<Vec<Self>> {
         let mut sagas = Vec::new();
         for job in jobs {
-            let steps = if owes(job) {
-                outline(store, job).await?
-            } else {
-                Vec::new()
-            };
-            sagas.push(Self::new(job, &steps));
+            sagas.push(Self::read(store, job).await?);
         }
         Ok(sagas)
     }

@@ -3,6 +3,7 @@
 mod actions;
 mod activity;
 mod bulk;
+mod confirmation;
 mod error_groups;
 mod find;
 mod findings;
@@ -17,15 +18,17 @@ mod metrics;
 mod overview;
 mod page;
 mod queue;
-mod queue_actions;
 mod queues;
 mod restart;
 mod run_now;
 mod schedules;
 mod search;
+mod selection;
 mod streams;
 mod tabs;
 mod timeline;
+mod value;
+mod widgets;
 mod workflow;
 
 use std::sync::{Arc, Mutex};
@@ -52,6 +55,7 @@ use history::History;
 #[derive(Clone, Default)]
 pub struct PageOpts {
     allow_changes: bool,
+    expect_deaths: Vec<String>,
     privacy: Privacy,
     token: Option<String>,
     /// Whether the `Host` header must be `localhost` or a loopback address.
@@ -64,6 +68,7 @@ impl std::fmt::Debug for PageOpts {
         let has_token = self.token.is_some();
         f.debug_struct("PageOpts")
             .field("allow_changes", &self.allow_changes)
+            .field("expect_deaths", &self.expect_deaths)
             .field("hide_data", &self.privacy.hides())
             .field("has_token", &has_token)
             .finish_non_exhaustive()
@@ -76,6 +81,20 @@ impl PageOpts {
     #[must_use]
     pub fn allow_changes(mut self, allow: bool) -> Self {
         self.allow_changes = allow;
+        self
+    }
+
+    /// Reports this queue's dead jobs as a hint rather than a problem. Call it once for each such queue.
+    ///
+    /// Use it where deaths are routine, as with carts that are never paid. Jobs that keep failing, and dead
+    /// workflows that still owe compensations, remain problems.
+    ///
+    /// ```
+    /// let opts = alkstore_dashboard::serve::PageOpts::default().expect_deaths("carts");
+    /// ```
+    #[must_use]
+    pub fn expect_deaths(mut self, queue: impl Into<String>) -> Self {
+        self.expect_deaths.push(queue.into());
         self
     }
 
@@ -124,7 +143,7 @@ struct Dashboard {
 /// This spawns a task on the current Tokio runtime that samples statistics every few seconds for
 /// the backlog charts. The task stops after the router is dropped.
 ///
-/// A text search ignores case. It scans about 2,000 jobs or 16 MiB, and then offers to continue.
+/// A text search ignores case. A search or filter scans about 2,000 jobs or 16 MiB, and then offers to continue.
 /// A bulk cancel examines about 5,000 jobs per request, so it stops if its page is closed.
 ///
 /// Mount it with `nest_service`. With `nest`, axum serves `/queues` but not `/queues/`.
@@ -151,6 +170,8 @@ pub fn router(store: BoxedStore, opts: PageOpts) -> Router {
         .route(&format!("/{}", page::HOME), get(queues::show))
         .route("/queue", get(queue::show))
         .route("/job", get(job::show))
+        .route("/value", get(value::show))
+        .route("/selection", get(selection::preview))
         .route("/find", get(find::show))
         .route("/streams", get(streams::show))
         .route("/schedules", get(schedules::list).post(schedules::change))

@@ -1,6 +1,8 @@
 //! A job's steps, waits, signals and errors, merged in order of time.
 
-use alkstore::{Job, Step, StepKind};
+use std::ops::Range;
+
+use alkstore::{FanIn, Job, Step, StepKind};
 use serde::de::IgnoredAny;
 
 use crate::outages::{Tries, is_polling};
@@ -13,7 +15,7 @@ use crate::workflows::Workflow;
 const MAX_CELL_CHARS: usize = 100;
 
 /// A table shows at most this many of the latest steps, and this many of the oldest signals.
-const MAX_ROWS: usize = 200;
+pub(crate) const MAX_ROWS: usize = 200;
 
 /// What an entry describes. Times are whole seconds, so this order also breaks ties.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,15 +37,29 @@ pub struct Entry {
     pub kind: &'static str,
     pub state: String,
     pub value: String,
-    /// The step's only child, which `value` names too.
-    pub child: Option<i64>,
+    /// The position in the list of steps, errors or signals that `source` refers to.
+    pub(crate) index: Option<usize>,
 }
 
 pub fn of(job: &Job, workflow: &Workflow, privacy: Privacy) -> Vec<Entry> {
+    of_steps(job, workflow, window(workflow.steps.len()), privacy)
+}
+
+/// Returns the positions of the steps that fit into a table which ends before position `end`.
+pub(crate) fn window(end: usize) -> Range<usize> {
+    end.saturating_sub(MAX_ROWS)..end
+}
+
+/// Like [`of`], for the steps at these positions.
+pub(crate) fn of_steps(
+    job: &Job,
+    workflow: &Workflow,
+    positions: Range<usize>,
+    privacy: Privacy,
+) -> Vec<Entry> {
     let mut entries = Vec::new();
-    let earlier = workflow.steps.len().saturating_sub(MAX_ROWS);
     let mut previous = None;
-    for step in &workflow.steps[earlier..] {
+    for (index, step) in positions.clone().zip(&workflow.steps[positions]) {
         // Steps stay in order even if one has no time, or the clock went backwards.
         previous = previous.max(step.ended_at.or(step.suspended_at));
         let child = workflow.only_children.get(&step.number).copied();
@@ -69,10 +85,10 @@ pub fn of(job: &Job, workflow: &Workflow, privacy: Privacy) -> Vec<Entry> {
                 Some(id) => format!("job {id}"),
                 None => value(step, privacy),
             },
-            child,
+            index: Some(index),
         });
     }
-    entries.extend(job.errors.iter().map(|error| Entry {
+    entries.extend(job.errors.iter().enumerate().map(|(index, error)| Entry {
         at: error.at,
         source: Source::Error,
         step: None,
@@ -83,18 +99,25 @@ pub fn of(job: &Job, workflow: &Workflow, privacy: Privacy) -> Vec<Entry> {
             None => String::new(),
         },
         value: privacy.text(&error.message).to_owned(),
-        child: None,
+        index: Some(index),
     }));
-    entries.extend(workflow.signals.iter().take(MAX_ROWS).map(|signal| Entry {
-        at: signal.sent_at,
-        source: Source::Unconsumed,
-        step: None,
-        name: format!("\"{}\"", signal.name),
-        kind: "signal",
-        state: "sent, not consumed".to_owned(),
-        value: cell(&signal.value, privacy),
-        child: None,
-    }));
+    entries.extend(
+        workflow
+            .signals
+            .iter()
+            .take(MAX_ROWS)
+            .enumerate()
+            .map(|(index, signal)| Entry {
+                at: signal.sent_at,
+                source: Source::Unconsumed,
+                step: None,
+                name: format!("\"{}\"", signal.name),
+                kind: "signal",
+                state: "sent, not consumed".to_owned(),
+                value: cell(&signal.value, privacy),
+                index: Some(index),
+            }),
+    );
     entries.extend(workflow.cancel_requested_at.map(|at| {
         Entry {
             at,
@@ -106,7 +129,7 @@ pub fn of(job: &Job, workflow: &Workflow, privacy: Privacy) -> Vec<Entry> {
                 .unwrap_or("pending until a wait receives it")
                 .to_owned(),
             value: String::new(),
-            child: None,
+            index: None,
         }
     }));
     entries.sort_by_key(|entry| (entry.at, entry.source));
@@ -115,15 +138,53 @@ pub fn of(job: &Job, workflow: &Workflow, privacy: Privacy) -> Vec<Entry> {
 
 /// Says what the timeline may have left out.
 pub fn omissions(job: &Job, workflow: &Workflow) -> Vec<String> {
+    let steps = (workflow.steps.len() > MAX_ROWS)
+        .then(|| format!("Only the last {MAX_ROWS} steps are shown."));
+    steps
+        .into_iter()
+        .chain(omitted_events(job, workflow))
+        .collect()
+}
+
+pub(crate) fn omitted_events(job: &Job, workflow: &Workflow) -> Vec<String> {
     let notes = [
-        (workflow.steps.len() > MAX_ROWS)
-            .then(|| format!("Only the last {MAX_ROWS} steps are shown.")),
         (workflow.signals.len() > MAX_ROWS)
             .then(|| format!("Only the first {MAX_ROWS} unconsumed signals are shown.")),
         (job.errors.len() >= alkstore::JobError::MAX_ENTRIES)
             .then(|| "Only the first error and the last four are kept.".to_owned()),
     ];
     notes.into_iter().flatten().collect()
+}
+
+/// Returns when each step began and ended. A wait that hasn't ended lasts until `now`.
+///
+/// Only the end is stored, so a step is taken to begin when the previous one ended.
+pub(crate) fn spans(job: &Job, steps: &[Step], now: i64) -> Vec<Range<i64>> {
+    let first = steps
+        .first()
+        .and_then(|step| step.ended_at.or(step.suspended_at));
+    // A requeued job is younger than its workflow.
+    let mut previous = first.map_or(job.created_at, |first| first.min(job.created_at));
+    let span = |step: &Step| {
+        let start = previous;
+        previous = previous.max(step.ended_at.unwrap_or(previous));
+        start..step.ended_at.unwrap_or(now).max(start)
+    };
+    steps.iter().map(span).collect()
+}
+
+/// Returns whether a step failed, timed out, lost a child, or stored an `Err` as its value.
+pub(crate) fn has_failed(step: &Step) -> bool {
+    match (step.kind, &step.value) {
+        (StepKind::Failed, _) => true,
+        (StepKind::Retry, _) => !is_polling(step),
+        (StepKind::Signal | StepKind::Join, None) => step.ended_at.is_some(),
+        (_, Some(value)) if value.starts_with(br#"{"Err":"#) => true,
+        (StepKind::Join, Some(_)) => {
+            matches!(step.value_as::<FanIn>(), Ok(Some(counts)) if counts.done < counts.members)
+        }
+        _ => false,
+    }
 }
 
 /// Summarizes a step's stored value.
@@ -164,8 +225,10 @@ fn name(step: &Step) -> String {
 }
 
 pub fn cell(value: &[u8], privacy: Privacy) -> String {
+    // A character has at most four bytes, and one more shows that the text goes on.
+    let start = &value[..value.len().min(4 * MAX_CELL_CHARS + 1)];
     truncate(
-        privacy.text(&String::from_utf8_lossy(value)),
+        privacy.text(&String::from_utf8_lossy(start)),
         MAX_CELL_CHARS,
     )
 }
@@ -192,7 +255,7 @@ fn state(job: &Job, step: &Step) -> String {
 }
 
 /// Returns whether a step is a finished `call`, which stores a `Result`. A `join` stores its counts.
-fn has_call_result(step: &Step) -> bool {
+pub(crate) fn has_call_result(step: &Step) -> bool {
     step.kind == StepKind::Join
         && matches!(
             step.value_as::<Result<IgnoredAny, IgnoredAny>>(),

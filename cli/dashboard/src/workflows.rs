@@ -64,7 +64,8 @@ impl Workflow {
 
     /// Returns the step that the job is suspended at.
     pub fn wait(&self, job: &Job) -> Option<&Step> {
-        self.steps.iter().find(|step| step.suspends(job))
+        let wait = self.steps.iter().find(|step| step.suspends(job))?;
+        Some(outages::most_telling(wait, &self.steps))
     }
 
     /// Returns the name of the signal that the job is suspended for, if any.

@@ -16,7 +16,7 @@ pub(crate) use self::database::{Copy, Import, Migrate};
 pub(crate) use self::durations::parse_duration;
 pub(crate) use self::jobs::{JobAddress, Jobs};
 pub(crate) use self::produce::{Enqueue, Publish};
-pub(crate) use self::serve::Serve;
+pub(crate) use self::serve::{Expectations, Serve};
 pub(crate) use self::streams::{Rewind, Tail};
 pub(crate) use self::workflows::{NewSignal, RequestCancel, Restart, RunNow};
 use crate::Result;
@@ -153,7 +153,7 @@ pub(crate) enum Command {
     /// Create or upgrade alkstore's tables
     Migrate(Migrate),
     /// Check the database for problems and suggest fixes
-    Doctor,
+    Doctor(Expectations),
     /// Serve the web dashboard
     Serve(Serve),
     /// Copy a database to an empty one, which may use a different engine

@@ -5,14 +5,22 @@ use alkstore::BoxedStore;
 use super::terminal::{Output, table};
 use super::{FINDINGS, SUCCESS};
 use crate::Result;
-use crate::doctor::{NamedJob, count_problems, examine};
+use crate::doctor::{NamedJob, count_problems, examine_expecting};
 use crate::privacy::Privacy;
 
-pub(crate) async fn doctor(store: &BoxedStore, output: &Output) -> Result<u8> {
-    let findings = examine(store, Privacy::Shown).await?;
+pub(crate) async fn doctor(
+    store: &BoxedStore,
+    expect_deaths: &[String],
+    output: &Output,
+) -> Result<u8> {
+    let findings = examine_expecting(store, Privacy::Shown, expect_deaths).await?;
     output.print(&findings, || {
         let rows = findings.iter().map(|one| {
-            let prefix = if one.is_hint { "hint: " } else { "" };
+            let prefix = match (one.is_hint, one.is_urgent) {
+                (true, _) => "hint: ",
+                (false, true) => "urgent: ",
+                (false, false) => "",
+            };
             [
                 one.subject.clone(),
                 format!("{prefix}{}", one.finding),

@@ -1,4 +1,4 @@
-//! `jobs --by-error`.
+//! `jobs --by-error` and `jobs --by-group`.
 
 use alkstore::{BoxedStore, JobState};
 
@@ -8,6 +8,7 @@ use super::terminal::{Output, table};
 use crate::Result;
 use crate::outages::{Depth, dead_groups, retrying_groups};
 use crate::output::{duration, store_now, truncate};
+use crate::tenants::Ranking;
 
 /// Longer than in a job table, because the error is all that tells two rows apart.
 const MAX_ERROR_CHARS: usize = 200;
@@ -36,6 +37,28 @@ pub(crate) async fn by_error(store: &BoxedStore, list: &Jobs, output: &Output) -
             0 => shown,
             others => format!("{shown}\n\njobs with other errors: {others}"),
         }
+    })?;
+    Ok(SUCCESS)
+}
+
+pub(crate) async fn by_group(store: &BoxedStore, list: &Jobs, output: &Output) -> Result<u8> {
+    let ranking = Ranking::read(store, &list.queue, store_now(store).await?).await?;
+    output.print(&ranking, || {
+        let rows = ranking.groups.iter().map(|one| {
+            let [live, backlog, retrying, dead] =
+                [one.live, one.backlog, one.retrying, one.dead].map(|count| count.to_string());
+            [
+                one.group.clone(),
+                live,
+                backlog,
+                retrying,
+                dead,
+                one.error.clone().unwrap_or_default(),
+            ]
+        });
+        let headings = ["group", "live", "backlog", "retrying", "dead", "error"];
+        let shown = table(headings, &[1, 2, 3, 4], rows.collect(), "no groups");
+        format!("{shown}\n\n{}", ranking.basis())
     })?;
     Ok(SUCCESS)
 }

@@ -62,7 +62,7 @@ async fn stored_page(store: &BoxedStore, list: &Jobs, output: &Output) -> Result
         .map(str::parse::<JobCursor>)
         .transpose()?;
     let page = read(&queue, list.list(), after, list.limit, |job| {
-        output.listed(job)
+        list.includes(&job).then(|| output.listed(job))
     })
     .await?;
     Ok(Page {
@@ -83,7 +83,7 @@ async fn retrying_page(store: &BoxedStore, list: &Jobs, output: &Output) -> Resu
     while jobs.len() < list.limit {
         let missing = list.limit - jobs.len();
         let batch = outages::retrying(store, &list.queue, after, missing, now).await?;
-        for retrying in batch.jobs {
+        for retrying in batch.jobs.into_iter().filter(|one| list.includes(&one.job)) {
             jobs.push(output.listed(retrying.job));
             waits.push(retrying.wait);
         }

@@ -26,6 +26,7 @@ pub(crate) async fn serve(store: &BoxedStore, serve: Serve) -> Result<u8> {
     let mut opts = PageOpts::default()
         .allow_changes(serve.allow_changes)
         .hide_data(serve.hide_data);
+    opts = (serve.expected.expect_deaths.into_iter()).fold(opts, PageOpts::expect_deaths);
     match token {
         Some(token) => opts = opts.token(token),
         None => opts.only_local = true,

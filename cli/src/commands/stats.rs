@@ -7,7 +7,8 @@ use alkstore::{BoxedStore, Count, QueueStats, Stats};
 use super::SUCCESS;
 use super::terminal::{Output, sparse_table, table};
 use crate::output::{duration, fact, store_now};
-use crate::{Result, label, policy, waits};
+use crate::scan::{Counts, Status};
+use crate::{Result, label, policy};
 
 /// Refresh interval for `--watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
@@ -17,13 +18,13 @@ const PAGE_SIZE: usize = 1000;
 pub(crate) async fn stats(store: &BoxedStore, watch: bool, output: &Output) -> Result<u8> {
     loop {
         let stats = store.stats().await?;
-        let delayed = waits::count_delayed(store, &stats.queues, store_now(store).await?).await?;
+        let counts = Counts::of_queues(store, &stats.queues, store_now(store).await?).await?;
         if !watch {
-            output.print(&stats, || show(&stats, &delayed))?;
+            output.print(&stats, || show(&stats, &counts))?;
             return Ok(SUCCESS);
         }
         output.clear_screen()?;
-        output.print_line(&stats, || show(&stats, &delayed))?;
+        output.print_line(&stats, || show(&stats, &counts))?;
         tokio::select! {
             () = tokio::time::sleep(WATCH_INTERVAL) => {}
             _ = tokio::signal::ctrl_c() => return Ok(SUCCESS),
@@ -31,7 +32,7 @@ pub(crate) async fn stats(store: &BoxedStore, watch: bool, output: &Output) -> R
     }
 }
 
-fn show(stats: &Stats, delayed: &[Count]) -> String {
+fn show(stats: &Stats, counts: &[Counts]) -> String {
     let streams = stats.streams.iter().map(|stream| {
         let lag = stream.consumers.iter().map(|consumer| consumer.lag).max();
         [
@@ -54,7 +55,7 @@ fn show(stats: &Stats, delayed: &[Count]) -> String {
         "",
     );
     let parts = [
-        show_queues(&stats.queues, delayed),
+        show_queues(&stats.queues, counts),
         streams,
         super::schedules::show(&stats.schedules),
         facts,
@@ -64,12 +65,12 @@ fn show(stats: &Stats, delayed: &[Count]) -> String {
 
 pub(crate) async fn queues(store: &BoxedStore, output: &Output) -> Result<u8> {
     let queues = store.stats().await?.queues;
-    let delayed = waits::count_delayed(store, &queues, store_now(store).await?).await?;
-    output.print(&queues, || show_queues(&queues, &delayed))?;
+    let counts = Counts::of_queues(store, &queues, store_now(store).await?).await?;
+    output.print(&queues, || show_queues(&queues, &counts))?;
     Ok(SUCCESS)
 }
 
-fn show_queues(queues: &[QueueStats], delayed: &[Count]) -> String {
+fn show_queues(queues: &[QueueStats], counts: &[Counts]) -> String {
     let has_policies = policy::is_used(queues);
     let optional = |count: Count| {
         if has_policies {
@@ -78,20 +79,28 @@ fn show_queues(queues: &[QueueStats], delayed: &[Count]) -> String {
             String::new()
         }
     };
-    let rows = queues.iter().zip(delayed).map(|(queue, delayed)| {
+    let has_retries = counts
+        .iter()
+        .any(|counts| counts[Status::Retrying].at_least > 0);
+    let rows = queues.iter().zip(counts).map(|(queue, counts)| {
         [
             label::from_stats(queue),
             queue.ready.to_string(),
             queue.oldest_ready_s.map_or("-".to_owned(), duration),
-            delayed.to_string(),
+            counts[Status::Delayed].to_string(),
             queue.processing.to_string(),
             queue.lapsed.to_string(),
             queue.dead.to_string(),
-            optional(queue.waiting),
+            optional(counts[Status::Waiting]),
             optional(queue.done),
             if queue.is_paused { "paused" } else { "" }.to_owned(),
             policy::show(&queue.policy),
-            queue.suspended.to_string(),
+            counts[Status::Suspended].to_string(),
+            if has_retries {
+                counts[Status::Retrying].to_string()
+            } else {
+                String::new()
+            },
         ]
     });
     let headings = [
@@ -107,11 +116,12 @@ fn show_queues(queues: &[QueueStats], delayed: &[Count]) -> String {
         "state",
         "policy",
         "suspended",
+        "retrying",
     ];
     sparse_table(
         headings,
-        &[1, 2, 3, 4, 5, 6, 7, 8, 11],
-        &[7, 8, 10],
+        &[1, 2, 3, 4, 5, 6, 7, 8, 11, 12],
+        &[7, 8, 10, 12],
         rows.collect(),
         "no queues",
     )

@@ -1,5 +1,6 @@
 //! What the CLI and the dashboard advise after an outage, and what happens if an operator follows it.
 
+mod branches;
 mod children;
 mod death_handlers;
 mod expired;

@@ -121,7 +121,7 @@ impl Browser {
         value.as_str().expect("a text").to_owned()
     }
 
-    async fn post(&self, path: &str, body: &Value) -> Value {
+    pub(crate) async fn post(&self, path: &str, body: &Value) -> Value {
         let body = Body::from(body.to_string());
         self.send(Method::POST, path, body).await
     }
@@ -159,19 +159,37 @@ impl Browser {
         target.as_str().expect("a URL").to_owned()
     }
 
+    /// Runs the body of an async function, and returns its result.
+    pub(crate) async fn eval(&self, body: &str) -> Value {
+        let script = format!("return (async () => {{ {body} }})()");
+        self.post("/execute/sync", &json!({ "script": script, "args": [] }))
+            .await
+    }
+
+    /// Presses keys, wherever the focus is.
+    pub(crate) async fn press(&self, keys: &str) {
+        let strokes = keys
+            .chars()
+            .flat_map(|key| ["keyDown", "keyUp"].map(|kind| json!({ "type": kind, "value": key })));
+        let keyboard =
+            json!({ "type": "key", "id": "keyboard", "actions": Vec::from_iter(strokes) });
+        self.post("/actions", &json!({ "actions": [keyboard] }))
+            .await;
+    }
+
     pub(crate) async fn fill(&self, name: &str, text: &str) {
         let field = self.find(&format!("//input[@name='{name}']")).await;
         self.post(&format!("{field}/value"), &json!({ "text": text }))
             .await;
     }
 
-    async fn confirm(&self, button: &str) {
+    pub(crate) async fn confirm(&self, button: &str) {
         self.click(&format!("//button[starts-with(., '{button}')]"))
             .await;
         self.post("/alert/accept", &json!({})).await;
     }
 
-    async fn status(&self, text: &str) {
+    pub(crate) async fn status(&self, text: &str) {
         self.find(&format!("//*[@role='status'][contains(., '{text}')]"))
             .await;
     }
@@ -245,8 +263,14 @@ async fn three_of_300_checkouts_are_found_and_repaired_by_clicks() -> alkstore::
     }
 
     browser.open(&links[0]).await;
-    browser.find("//li[contains(., 'does not decode')]").await;
-    browser.click("//li[contains(., 'received')]/a").await;
+    browser
+        .find(
+            "//li[contains(., 'its value or signal does not decode')][not(contains(., 'payload'))]",
+        )
+        .await;
+    browser
+        .click("//li[contains(., 'received')]/a[@class='restart']")
+        .await;
     browser.click("//input[@name='discard_signals']").await;
     browser
         .click("//button[text()='Restart the workflow']")
@@ -311,17 +335,18 @@ async fn jobs_are_requeued_signalled_and_cancelled_by_clicks() {
     browser
         .find("//*[@aria-label='Findings']//li[contains(., '2 dead jobs')]")
         .await;
-    browser.click("//a[text()='mail']").await;
+    browser.click("//th/a[.='mail']").await;
     browser.click("//a[text()='Dead']").await;
     browser.find("//a[@aria-current][text()='Dead']").await;
     let field = browser.find("//input[@name='search']").await;
     browser
         .post(&format!("{field}/value"), &json!({ "text": "refused" }))
         .await;
-    browser.click("//button[text()='Search']").await;
+    browser.click("//button[text()='Filter']").await;
     browser
         .find("//p[text()='Found the text in 1 of 2 jobs.']")
         .await;
+    browser.click("//tbody/tr/th/a[.='Job 6']").await;
     browser.click("//button[@aria-label='Requeue job 6']").await;
     browser
         .find("//*[@role='status'][text()='Requeued 1 job.']")
@@ -352,7 +377,7 @@ async fn jobs_are_requeued_signalled_and_cancelled_by_clicks() {
         browser
             .open(&format!("{address}/queue?name=checkouts&search={key}"))
             .await;
-        browser.click("//td/a").await;
+        browser.click("//table[@class='jobs']//th/a").await;
     };
     open_checkout("ada").await;
     browser

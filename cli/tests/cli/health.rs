@@ -51,7 +51,10 @@ async fn findings_are_reused_until_the_page_changes_something() -> Result<()> {
     assert!(get(&site, "/").await.1.contains("No problems found"));
     post(&site, "/pause", &[], "queue=<b>").await;
     let page = wait_for(&site, "/", "2 findings").await;
-    assert!(page.contains("queue &lt;b&gt;</strong>: paused"), "{page}");
+    assert!(
+        page.contains("queue &lt;b&gt;</bdi></strong>: <bdi dir=\"ltr\">paused"),
+        "{page}"
+    );
     assert!(
         get(&site, "/metrics")
             .await

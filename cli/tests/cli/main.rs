@@ -20,6 +20,7 @@ mod bulk_cancel;
 mod checkouts;
 mod commands;
 mod copy;
+mod debugging;
 mod failing_consumer;
 mod files;
 mod health;

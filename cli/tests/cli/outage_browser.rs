@@ -8,10 +8,10 @@ use crate::browser::launch;
 use crate::outage_shop::Shop;
 
 /// Serves the dashboard in this process, so that it uses the test clock. Returns its address.
-async fn serve(store: &BoxedStore) -> String {
+pub(crate) async fn serve(store: &BoxedStore, opts: PageOpts) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
-    let site = router(store.clone(), PageOpts::default().allow_changes(true));
+    let site = router(store.clone(), opts.allow_changes(true));
     tokio::spawn(async move { axum::serve(listener, site).await });
     format!("http://{address}")
 }
@@ -26,23 +26,23 @@ async fn an_outage_of_500_checkouts_is_seen_and_repaired_by_clicks() -> Result<(
     let shop = Shop::open().await?;
     shop.order(0..200).await?;
     shop.clock.advance(MINUTE);
-    let address = serve(&shop.store).await;
+    let address = serve(&shop.store, PageOpts::default()).await;
     browser.open(&address).await;
     browser
         .find("//*[@aria-label='Findings']//li[contains(., 'HTTP 503 from <acquirer>')]")
         .await;
     browser
-        .find("//td/a[contains(@href, 'state=retrying')][.='200']")
+        .find("//td//a[contains(@href, 'state=retrying')][.='200 retrying']")
         .await;
 
     shop.clock.advance(HOUR);
     assert_eq!(shop.order(200..500).await?.dead, 200);
     // A new dashboard has no cached findings from an hour ago.
-    let address = serve(&shop.store).await;
+    let address = serve(&shop.store, PageOpts::default()).await;
     browser.open(&address).await;
     browser.fill("text", "order-13").await;
     browser.click("//button[text()='Find']").await;
-    browser.find("//dd[.='order-13']").await;
+    browser.find("//h1[.='order-13']").await;
     browser.find("//dd[.='dead']").await;
 
     shop.end_outage();

@@ -84,12 +84,12 @@ async fn tabs_show_counts_errors_and_ages_by_the_stores_clock() -> Result<()> {
         "Dead<span class=\"count warn\"> 3<",
     ];
     shows(&site, "/queue?name=checkouts", &counts).await;
-    let expected = [ERROR, "<td>10 min</td>", "in 50 min", "Run all now"];
+    let expected = [ERROR, ", for 10 min<", "in 50 min", "Run all now"];
     let page = shows(&site, RETRYING, &expected).await;
-    assert_eq!(page.matches("action=run-now&amp;group=").count(), 1);
+    assert_eq!(page.matches("state=retrying&amp;cause=").count(), 1);
     let expected = [ERROR, "10 min ago", "A requeue only replays"];
     let page = shows(&site, DEAD, &expected).await;
-    assert_eq!(page.matches("action=requeue&amp;group=").count(), 1);
+    assert_eq!(page.matches("state=dead&amp;cause=").count(), 1);
     let requeue = "/repair?queue=checkouts&action=requeue";
     shows(
         &site,
@@ -97,7 +97,7 @@ async fn tabs_show_counts_errors_and_ages_by_the_stores_clock() -> Result<()> {
         &["died of a failed step: 3.", "action=restart"],
     )
     .await;
-    let home = wait_for(&site, "/", "state=retrying\">2</a>").await;
+    let home = wait_for(&site, "/", ">2 retrying</a>").await;
     assert!(!home.contains("<code>alkstore"), "{home}");
     Ok(())
 }
@@ -108,7 +108,7 @@ async fn an_exact_key_is_found_in_any_queue_and_state() -> Result<()> {
     let [site, _] = dashboards(&shop.store);
     let request = Request::get("/find?text=+order-13").body(Body::empty());
     let found = location(&send(&site, request.expect("a request")).await);
-    assert_eq!(found, "/job?id=3&queue=checkouts");
+    assert_eq!(found, "/job?id=3&queue=checkouts&seen");
     shows(
         &site,
         "/queue?name=checkouts&search=order-13",
@@ -160,7 +160,7 @@ async fn a_repair_is_guarded_and_only_changes_the_selected_jobs() -> Result<()> 
     let (_, page) = repair(&site, &format!("{RESTART}&error=order-12")).await;
     assert!(page.contains("Restarted 1 job."), "{page}");
     assert_eq!(shop.drain().await?.done, 1);
-    let group = values(&shows(&site, DEAD, &[]).await, "action=restart&amp;group=").concat();
+    let group = values(&shows(&site, DEAD, &[]).await, "state=dead&amp;cause=").concat();
     let (_, page) = repair(&site, &format!("{RESTART}&group={group}")).await;
     assert!(page.contains("Restarted 2 jobs."), "{page}");
     assert_eq!(shop.drain().await?.done, 2);
@@ -171,13 +171,13 @@ async fn a_repair_is_guarded_and_only_changes_the_selected_jobs() -> Result<()> 
 async fn an_outage_is_repaired_without_revealing_hidden_data() -> Result<()> {
     let shop = outage().await?;
     let [site, hidden] = dashboards(&shop.store);
-    let mut pages = wait_for(&hidden, "/", "state=retrying\">2</a>").await;
-    let suspended = "/queue?name=checkouts&state=suspended";
+    let mut pages = wait_for(&hidden, "/", ">2 retrying</a>").await;
+    let suspended = "/queue?name=checkouts&state=suspended&wait=charge";
     let cancel = "/cancel-jobs?queue=checkouts";
     for path in [DEAD, RETRYING, RESTART, RUN_NOW, suspended, cancel] {
         pages += &shows(&hidden, path, &["job?id="]).await;
     }
-    let group = values(&shows(&site, DEAD, &[]).await, "action=restart&amp;group=").concat();
+    let group = values(&shows(&site, DEAD, &[]).await, "state=dead&amp;cause=").concat();
     for secret in ["acquirer", "order-", group.as_str()] {
         assert!(!pages.contains(secret), "{secret}: {pages}");
     }
@@ -209,7 +209,7 @@ async fn an_outage_is_repaired_without_revealing_hidden_data() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_row_action_returns_to_its_tab_search_and_position() -> Result<()> {
+async fn an_action_returns_to_its_tab_search_and_position() -> Result<()> {
     let target = with_dead_mail(1..61);
     let store = target.open().await;
     let [site, _] = dashboards(&store);
@@ -219,15 +219,15 @@ async fn a_row_action_returns_to_its_tab_search_and_position() -> Result<()> {
         .iter()
         .find(|link| link.contains("after="))
         .expect("a link");
-    let page = shows(&site, &format!("/{second}"), &["Requeue job 55"]).await;
+    let page = shows(&site, &format!("/{second}"), &["Select job 55"]).await;
     let back = values(&page, "name=\"back\" value=\"").remove(0);
     for (path, id) in [("/requeue", "55"), ("/purge", "56")] {
         let fields = [("queue", "mail"), ("id", id), ("back", back.as_str())];
         let url = location(&submit(&site, path, &fields).await);
         assert!(url.starts_with(&format!("/{second}&done=")), "{url}");
-        let page = shows(&site, &url, &[" 1 job.", "Requeue job 57"]).await;
+        let page = shows(&site, &url, &[" 1 job.", "Select job 57"]).await;
         assert!(
-            !page.contains("Delete all") && !page.contains("Requeue job 1\""),
+            !page.contains("Delete all") && !page.contains("Select job 1\""),
             "{page}"
         );
     }
@@ -240,12 +240,8 @@ async fn a_row_action_returns_to_its_tab_search_and_position() -> Result<()> {
         .await?
         .to_string();
     let list = "/queue?name=mail&state=pending&search=later";
-    let backs = values(
-        &shows(&site, list, &["Run now"]).await,
-        "name=\"back\" value=\"",
-    );
-    assert_eq!(backs.len(), 2);
-    for (path, back) in ["/run-now", "/cancel"].into_iter().zip(&backs) {
+    let back = values(&shows(&site, list, &[]).await, "name=\"back\" value=\"").concat();
+    for path in ["/run-now", "/cancel"] {
         let fields = [
             ("queue", "mail"),
             ("id", id.as_str()),
@@ -275,12 +271,7 @@ async fn requeue_all_and_delete_all_offer_to_continue() {
         let site = router(target.open().await, PageOpts::default().allow_changes(true));
         let fields = [("queue", "mail"), ("error", "refused")];
         let url = location(&submit(&site, path, &fields).await);
-        let expected = [
-            " 10000 jobs.",
-            "remain: 2.",
-            button,
-            "name=\"error\" value=\"refused\"",
-        ];
+        let expected = [" 10000 jobs.", "remain: 2.", button, "&amp;error=refused"];
         shows(&site, &url, &expected).await;
         let url = location(&submit(&site, path, &fields).await);
         let page = shows(&site, &url, &[" 2 jobs.", "No dead jobs"]).await;
@@ -315,7 +306,7 @@ async fn a_repair_names_the_first_jobs_that_it_skips() {
         assert_eq!(report["skipped"][reason], count);
         assert_eq!(report["skipped_ids"][reason], json!(ids));
 
-        let links = (ids.iter()).map(|id| format!("<a href=\"job?id={id}\">job {id}</a>"));
+        let links = (ids.iter()).map(|id| format!("<a href=\"job?id={id}&amp;seen\">job {id}</a>"));
         let links = Vec::from_iter(links).join(", ");
         let expected = format!("{count} skipped: {reason} ({links}{more})");
         let [site, _] = dashboards(&target.open().await);

@@ -115,7 +115,6 @@ async fn doctor_reports_many_retries_but_not_a_few_or_polls(#[case] target: Targ
     let hidden = examine(&store, Privacy::Hidden).await?.remove(0);
     assert!(!hidden.finding.contains("HTTP"), "{hidden:?}");
     assert_eq!(hidden.jobs.len(), 3);
-    assert_eq!(hidden.retrying.expect("a count").1.at_least, 10);
     let link = hidden.remedy.and_then(|remedy| remedy.link);
     assert_eq!(link.expect("a link").1, "queue?name=orders&state=retrying");
 

@@ -128,7 +128,7 @@ async fn commands_know_waiting_and_done_jobs_also_after_a_copy(
         (
             "doctor",
             3,
-            "group <ada> of sync dead job #2 holds up 1 job",
+            "group <ada> of sync urgent: dead job #2 holds up 1 job",
         ),
         ("cancel sync #1 --yes", 4, "cancelled 0 jobs"),
         ("requeue sync #2 --yes", 0, "requeued 1 job"),
@@ -147,12 +147,11 @@ async fn pages_escape_groups_and_hide_outputs(#[case] target: Target) {
     let with_ids = hold_a_group(&target).await;
     let site = router(target.open().await, PageOpts::default().allow_changes(true));
     for (path, present, absent) in [
-        ("/", "keep-done 1h", "receipt"),
+        ("/queue?name=sync", "keep-done 1h", "receipt"),
         ("/queue?name=sync", "is blocking 1 job in group", "<ada>"),
-        ("/queue?name=sync&state=waiting", "Cancel job #3", "<ada>"),
+        ("/queue?name=sync&state=waiting", "Select job #3", "<ada>"),
         ("/queue?name=sync&state=done", "job?id=#1", "Cancel"),
         ("/job?id=#1", "&lt;ada&gt;", "Cancel"),
-        ("/job?id=#1&payload=show", "Show the output", "receipt"),
         ("/job?id=#1&output=show", "&lt;receipt&gt;", "<receipt>"),
     ] {
         let (_, page) = get(&site, &with_ids(path)).await;

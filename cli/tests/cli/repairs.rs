@@ -107,7 +107,7 @@ async fn the_dashboard_signals_and_cancels_workflows(#[case] target: Target) -> 
         !get(&read_only, &format!("/job?id={ada}"))
             .await
             .1
-            .contains("<form")
+            .contains("method=\"post\"")
     );
 
     let pay = &format!("queue=checkouts&id={ada}&name=%3Cpaid%3E&value=250");

@@ -72,8 +72,8 @@ async fn the_cli_shows_sagas_and_warns_before_deleting_them(#[case] target: Targ
         [
             "1 dead workflow is in doubt",
             "1 dead workflow still owes compensations",
-            "1 dead workflow was rolled back",
             "1 dead compensation",
+            "1 dead workflow was rolled back",
         ]
     );
 
@@ -123,14 +123,9 @@ async fn the_dashboard_warns_about_sagas_even_if_data_is_hidden() -> Result<()> 
             page.contains("Requeue") && !page.contains("Restart"),
             "{page}"
         );
-        let link = format!(r#"undoes <a href="job?id={undone}">"#);
+        let link = format!("undoes workflow {undone}");
         shows(site, "/queue?name=undo", &[link.as_str()]).await;
-        shows(
-            site,
-            "/queue?name=orders&state=dead",
-            &["in doubt: 1.", "rolled back: 1."],
-        )
-        .await;
+        shows(site, "/repair?queue=orders&action=purge", &["in doubt: 1."]).await;
         shows(
             site,
             "/cancel-jobs?queue=orders",

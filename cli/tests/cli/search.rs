@@ -14,12 +14,20 @@ async fn jobs_are_found_by_id_or_text() {
     let site = router(target.open().await, PageOpts::default().allow_changes(true));
     for (query, present, absent) in [
         ("search=", "&lt;script&gt;", "Found"),
-        ("search=%3Cscript%3E", "in 3 of 3 jobs", "<script>"),
-        ("search=acme", "in 3 of 3 jobs", "Search further"),
+        (
+            "state=pending&search=%3Cscript%3E",
+            "in 3 of 3 jobs",
+            "<script>",
+        ),
+        (
+            "state=pending&search=acme",
+            "in 3 of 3 jobs",
+            "Search further",
+        ),
         ("search=6", "Job 6</a> is dead", "job?id=1"),
-        ("search=8", "in 0 of 3 jobs", "job?id=8"),
+        ("state=pending&search=8", "in 0 of 3 jobs", "job?id=8"),
         ("state=dead&search=MailBox", "job?id=7", "job?id=6"),
-        ("state=dead&search=refused", "Requeue job 6", "Delete all"),
+        ("state=dead&search=refused", "Select job 6", "Delete all"),
     ] {
         let (_, page) = get(&site, &format!("/queue?name=mail&{query}")).await;
         assert!(
@@ -86,7 +94,7 @@ async fn hidden_data_is_on_no_page() {
                 "refused",
                 "key-7",
                 "type=\"search",
-                "name=\"error",
+                "cause=",
             ][..],
         ),
         (grouped, "sync", &["&lt;ada", "receipt", "refused"]),

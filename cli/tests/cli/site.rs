@@ -96,7 +96,7 @@ async fn pages_show_everything_and_escape_it() {
     let site = Router::new().nest("/ops", router(target.open().await, PageOpts::default()));
     for (path, expected) in [
         ("/ops", "outbox:invoices"),
-        ("/ops/queue?name=mail", "Pending"),
+        ("/ops/queue?name=mail", "Ready"),
         ("/ops/queue?name=mail&state=processing", "mailer-1"),
         ("/ops/queue?name=mail&state=dead", "connection refused"),
         ("/ops/streams", "billing"),

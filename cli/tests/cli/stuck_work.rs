@@ -214,7 +214,7 @@ async fn a_job_runs_early_and_keeps_its_first_error(#[case] target: Target) -> R
     let form = &format!("queue=mail&id={id}&claims=0");
     let path = &format!("/job?id={id}");
     assert_guarded(&store, "/run-now", form).await;
-    shows(&site, "/queue?name=mail", &["&lt;k&gt;", "Run now"]).await;
+    shows(&site, path, &["&lt;k&gt;", "Run now"]).await;
     assert_eq!(post(&site, "/run-now", &[], form).await, 303);
     check(&target, "run-now mail --key <k>", 0, "already due");
     for error in ["<key expired>\u{1b}", "rate limited"] {

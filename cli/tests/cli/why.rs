@@ -416,8 +416,12 @@ async fn the_page_escapes_errors_and_hides_data() -> Result<()> {
         let id = texts.job(&"secret".repeat(repeats)).send().await?;
         let path = format!("/job?id={id}");
         let page = shows(&site, &path, &[]).await;
-        assert_eq!(page.contains("secret"), is_inline, "{page}");
-        assert_eq!(page.contains("Show the payload"), !is_inline, "{page}");
+        assert_eq!(
+            page.contains(&"secret".repeat(repeats)),
+            is_inline,
+            "{page}"
+        );
+        assert_eq!(page.contains("part=payload"), !is_inline, "{page}");
         assert!(!shows(&hidden, &path, &[]).await.contains("secret"));
     }
     Ok(())

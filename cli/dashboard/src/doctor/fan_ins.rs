@@ -71,6 +71,7 @@ fn paused_compensation(fan_in: &FanIn, job: &Job, queues: &[QueueStats]) -> Opti
         && !fan_in.is_over()
         && queues.iter().any(is_paused);
     is_blocked.then(|| Finding {
+        is_urgent: true,
         subject: format!("compensation in {}", label::from_stored(&fan_in.queue)),
         finding: format!("waits for jobs in the paused queue {name}"),
         advice: "an effect has not been undone: resume that queue with `alkstore resume`",

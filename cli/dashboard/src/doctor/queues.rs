@@ -9,7 +9,7 @@ use super::{Finding, MAX_NAMED, NamedJob, Remedy, outages, sagas};
 use crate::jobs::List;
 use crate::output::duration;
 use crate::privacy::Privacy;
-use crate::{Result, label, output, repair};
+use crate::{Result, children, label, output, repair};
 
 /// A job that has been ready for this many seconds suggests that the queue is short of workers.
 const OLD_JOB_S: i64 = 300;
@@ -24,9 +24,17 @@ pub(super) async fn examine(
     queues: &[QueueStats],
     now: i64,
     privacy: Privacy,
+    expect_deaths: &[String],
 ) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
+    let has_deaths = queues.iter().any(|queue| queue.dead.at_least > 0);
+    let child_queues = if has_deaths {
+        children::queues(store).await?
+    } else {
+        Vec::new()
+    };
     for queue in queues {
+        let name = label::from_stats(queue);
         let mut backlog_s = queue
             .oldest_ready_s
             .filter(|age| *age >= OLD_JOB_S && !queue.is_paused);
@@ -35,12 +43,13 @@ pub(super) async fn examine(
         }
         findings.extend(outages::retrying(store, queue, now, privacy).await?);
         findings.extend(sagas::awaited_children(store, queue, now, privacy).await?);
-        let has_death_handler = queue.dead.at_least > 0
-            && repair::has_death_handler(store, &label::from_stats(queue)).await?;
+        let has_death_handler =
+            queue.dead.at_least > 0 && repair::has_death_handler(store, &name).await?;
         let about_dead = |mut finding: Finding| {
             if has_death_handler {
                 finding.finding += "; a death handler may already have acted";
             }
+            finding.is_hint = finding.is_about_deaths && expect_deaths.contains(&name);
             finding
         };
         let dead_sagas = sagas::examine(store, queue, privacy).await?;
@@ -54,6 +63,9 @@ pub(super) async fn examine(
                 if covers_all_dead {
                     continue;
                 }
+                if child_queues.contains(&name) {
+                    finding = about_children(finding, &name);
+                }
                 finding = about_dead(finding);
             }
             if let Some(state) = state {
@@ -65,10 +77,22 @@ pub(super) async fn examine(
             findings.push(finding);
         }
         if queue.policy.hold_on_dead {
-            findings.extend(check_groups(store, &label::from_stats(queue), privacy).await?);
+            findings.extend(check_groups(store, &name, privacy).await?);
         }
     }
     Ok(findings)
+}
+
+/// Changes the advice for dead jobs in a queue to which workflows send their children.
+fn about_children(finding: Finding, name: &str) -> Finding {
+    let remedy = "a parent workflow moves on when its child dies, and never sees the result of a requeue: open a job to see \
+        whether it was a child, and requeue it only if its effect is still needed";
+    Finding {
+        advice: "a parent workflow moves on when its child dies, and never sees the result of a requeue: ask `alkstore why` \
+                 about each job, or pass this queue to `alkstore doctor --expect-deaths`",
+        remedy: Some(Remedy::jobs(remedy, name, "dead")),
+        ..finding
+    }
 }
 
 /// Names the first jobs that a finding about this state refers to.
@@ -142,6 +166,7 @@ async fn check_groups(store: &BoxedStore, name: &str, privacy: Privacy) -> Resul
             held.dead_job,
         )),
         jobs: vec![NamedJob::without_key(held.dead_job)],
+        is_urgent: true,
         ..Finding::default()
     }));
     if held.len() > MAX_GROUPS {
@@ -170,6 +195,8 @@ fn check_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<(Finding, Opti
             finding,
             advice,
             remedy,
+            is_urgent: matches!(state, Some(JobState::Pending | JobState::Waiting)),
+            is_about_deaths: state == Some(JobState::Dead),
             ..Finding::default()
         };
         findings.push((finding, state));
@@ -187,7 +214,7 @@ fn check_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<(Finding, Opti
         add(
             "paused".to_owned(),
             "resume the queue with `alkstore resume`",
-            Some(Remedy::jobs("resume the queue", &name, "pending")),
+            Some(Remedy::jobs("resume the queue", &name, "all")),
             None,
         );
     } else if let Some(age) = backlog_s {

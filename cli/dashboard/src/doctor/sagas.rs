@@ -29,10 +29,13 @@ struct Kind {
     plural: &'static str,
     advice: &'static str,
     remedy: &'static str,
+    /// Whether an effect may be left that was neither completed nor undone.
+    leaves_debt: bool,
 }
 
 const KINDS: [Kind; 7] = [
     Kind {
+        leaves_debt: true,
         matches: |job, _| sagas::is_in_doubt(job),
         singular: "dead workflow is in doubt",
         plural: "dead workflows are in doubt",
@@ -44,6 +47,7 @@ const KINDS: [Kind; 7] = [
                  no effect, delete it to run the compensations",
     },
     Kind {
+        leaves_debt: true,
         matches: |_, saga| saga == Some(DeadSaga::Requested),
         singular: "dead workflow owes compensations and has a cancellation request",
         plural: "dead workflows owe compensations and have a cancellation request",
@@ -51,6 +55,7 @@ const KINDS: [Kind; 7] = [
         remedy: "requeue it, which rolls it back without calling its handler",
     },
     Kind {
+        leaves_debt: true,
         matches: |_, saga| matches!(saga, Some(DeadSaga::RefusedSuccess { .. })),
         singular: "dead workflow returned `Ok` without a point of no return",
         plural: "dead workflows returned `Ok` without a point of no return",
@@ -58,6 +63,7 @@ const KINDS: [Kind; 7] = [
         remedy: "it may have done its work, but still owes: check that, and see the job's page for how to finish it",
     },
     Kind {
+        leaves_debt: false,
         matches: |_, saga| saga == Some(DeadSaga::CancelledChild),
         singular: "dead child of a parent that was rolled back or is being cancelled",
         plural: "dead children of parents that were rolled back or are being cancelled",
@@ -65,6 +71,7 @@ const KINDS: [Kind; 7] = [
         remedy: "it could take effect after the compensations: delete it, unless it has clean-up to do",
     },
     Kind {
+        leaves_debt: true,
         matches: |_, saga| saga == Some(DeadSaga::Owing),
         singular: "dead workflow still owes compensations",
         plural: "dead workflows still owe compensations",
@@ -72,6 +79,7 @@ const KINDS: [Kind; 7] = [
         remedy: "requeue it to carry on, or delete it to run the compensations; a failed step needs a restart instead",
     },
     Kind {
+        leaves_debt: true,
         matches: |job, _| job.compensates().is_some() && !sagas::is_rolled_back(job),
         singular: "dead compensation",
         plural: "dead compensations",
@@ -80,6 +88,7 @@ const KINDS: [Kind; 7] = [
         remedy: "an effect has not been undone: look at the error, then requeue the job",
     },
     Kind {
+        leaves_debt: false,
         matches: |_, saga| saga == Some(DeadSaga::RolledBack),
         singular: "dead workflow was rolled back",
         plural: "dead workflows were rolled back",
@@ -161,6 +170,8 @@ pub(super) async fn examine(
             advice: kind.advice,
             remedy: Some(Remedy::jobs(kind.remedy, &name, "dead")),
             jobs,
+            is_urgent: kind.leaves_debt,
+            is_about_deaths: !kind.leaves_debt,
             ..Finding::default()
         });
     }
@@ -232,6 +243,7 @@ pub(super) async fn awaited_children(
         finding,
         advice,
         remedy: Some(Remedy::job(remedy, child.job.id)),
+        is_urgent: true,
         jobs: children
             .iter()
             .map(|(_, child)| NamedJob::new(&child.job, privacy))

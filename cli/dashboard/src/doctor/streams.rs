@@ -33,6 +33,7 @@ pub(super) async fn examine(
                 subject,
                 finding,
                 advice,
+                is_urgent: true,
                 ..Finding::default()
             });
         };

@@ -141,7 +141,7 @@ pub(super) async fn purge(visit: RequestContext, Form(form): Form<Change>) -> Re
 
 pub(super) async fn cancel(visit: RequestContext, Form(form): Form<Change>) -> Response {
     let confirmation = Confirmation {
-        state: "pending",
+        state: "all",
         done: "cancelled",
     };
     change(visit, &form, confirmation, async |queue| {
@@ -157,7 +157,7 @@ pub(super) async fn cancel(visit: RequestContext, Form(form): Form<Change>) -> R
 
 pub(super) async fn pause(visit: RequestContext, Form(form): Form<Change>) -> Response {
     let confirmation = Confirmation {
-        state: "pending",
+        state: "all",
         done: "paused",
     };
     change(visit, &form, confirmation, async |queue| {
@@ -168,7 +168,7 @@ pub(super) async fn pause(visit: RequestContext, Form(form): Form<Change>) -> Re
 
 pub(super) async fn resume(visit: RequestContext, Form(form): Form<Change>) -> Response {
     let confirmation = Confirmation {
-        state: "pending",
+        state: "all",
         done: "resumed",
     };
     change(visit, &form, confirmation, async |queue| {

@@ -3,21 +3,19 @@
 mod query;
 
 use alkstore::__tools::Totals;
-use alkstore::JobState;
-use axum::extract::Query;
 use axum::http::Method;
-use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::response::{IntoResponse as _, Response};
 use maud::{Markup, html};
 
 use self::query::BulkQuery;
 use super::error_groups::REQUEUE_REPLAYS;
 use super::job_table::JobTable;
-use super::list_query::{ListQuery, Tab};
-use super::page::{Page, RequestContext, failed, job_link, link};
-use super::tabs::Tabs;
-use super::{Dashboard, search};
+use super::list_query::{self, ListQuery, Tab};
+use super::page::{Page, Params, RequestContext, failed, job_link};
+use super::{Dashboard, search, tabs};
 use crate::bulk::{Action, Report, describe, verbs};
 use crate::outages::GroupId;
+use crate::scan::{Counts, Listed, Sample};
 use crate::{Result, label, output};
 
 pub(super) fn title(action: Action) -> &'static str {
@@ -46,14 +44,19 @@ fn effect(action: Action) -> &'static str {
     }
 }
 
-pub(super) fn preview_link(queue: &str, action: Action, group: Option<GroupId>) -> String {
-    BulkQuery::new(queue, group).link(action, None)
+pub(super) fn preview_link(
+    queue: &str,
+    action: Action,
+    group: Option<&str>,
+    cause: Option<GroupId>,
+) -> String {
+    BulkQuery::new(queue, group, cause).link(action, None)
 }
 
 pub(super) async fn cancel(
     visit: RequestContext,
     method: Method,
-    Query(query): Query<BulkQuery>,
+    Params(query): Params<BulkQuery>,
 ) -> Response {
     respond(visit, &method, query, Action::Cancel).await
 }
@@ -61,13 +64,13 @@ pub(super) async fn cancel(
 pub(super) async fn repair(
     visit: RequestContext,
     method: Method,
-    Query(query): Query<BulkQuery>,
+    Params(query): Params<BulkQuery>,
 ) -> Response {
     match query.repair() {
         Some(action) => respond(visit, &method, query, action).await,
         None => failed(
             visit.base,
-            &"The action must be run-now, requeue or restart.".into(),
+            &"The action must be run-now, requeue, restart or purge.".into(),
         ),
     }
 }
@@ -96,18 +99,8 @@ async fn respond(
         view.preview().await
     } else if report.next.is_some() {
         Ok(view.progress())
-    } else if action == Action::Cancel && report.missed == 0 {
-        let (count, skipped) = (
-            report.totals.changed.to_string(),
-            encode_skipped(&report.totals),
-        );
-        let mut done = vec![
-            ("name", &*query.queue),
-            ("done", "cancelled"),
-            ("count", &count),
-        ];
-        done.extend(skipped.as_deref().map(|skipped| ("skipped", skipped)));
-        return Redirect::to(&(base + &link("queue", &done))).into_response();
+    } else if query.selected().is_some() || action == Action::Cancel && report.missed == 0 {
+        return view.redirect(&base);
     } else {
         view.result().await
     };
@@ -137,12 +130,18 @@ impl View<'_> {
             action,
             report,
         } = self;
-        let is_cancel = action == Action::Cancel;
+        let deletes = matches!(action, Action::Cancel | Action::Purge);
         let now = output::store_now(&dashboard.store).await?;
         let is_paused = label::queue(&dashboard.store, &query.queue)?
             .is_paused()
             .await?;
-        let examples = JobTable::read(dashboard, report.examples.clone()).await?;
+        let examples = Listed::of_all(&dashboard.store, report.examples.clone(), now).await?;
+        let examples = JobTable::new(dashboard, examples).await?;
+        let skipped_jobs: u64 = report.totals.skipped.values().map(|jobs| jobs.count).sum();
+        let unaffected = query
+            .selected()
+            .unwrap_or(0)
+            .saturating_sub(report.totals.changed + skipped_jobs);
         let (verb, _) = verbs(action);
         let at_least = if report.next.is_some() {
             "at least "
@@ -150,32 +149,36 @@ impl View<'_> {
             ""
         };
         let jobs = format!("{at_least}{}", output::jobs(report.totals.changed));
-        let question = is_cancel.then(|| format!("Cancel and permanently delete {jobs}?"));
+        let question = match action {
+            Action::Cancel => Some(format!("Cancel and permanently delete {jobs}?")),
+            _ => deletes.then(|| format!("Permanently delete {jobs}?")),
+        };
         Ok(html! {
             (query.form(action, dashboard.opts.privacy))
             p role="status" {
                 "This would " (verb.to_lowercase()) " " strong { (jobs) } ". Nothing has been changed yet."
                 @if report.next.is_some() {
                     " Not all jobs have been examined, "
-                    @if is_cancel { "and the rest may include workflows. Deleting one runs any compensations that it owes. " }
+                    @if deletes { "and the rest may include workflows. Deleting one runs any compensations that it owes. " }
                     @else { "but the repair covers them all. " }
                     a href=(query.link(action, Some(report))) { "Count further" }
                 }
             }
             (skipped(&report.totals))
-            p { (effect(action)) }
+            @if unaffected > 0 { p { "The action doesn't apply to " (unaffected) " of the selected jobs, which are left alone." } }
+            @if !deletes || query.selected().is_none() { p { (effect(action)) } }
             @for warning in report.warnings(action) { p.notice.bad { (warning) } }
-            @if is_paused && !is_cancel { p.notice.bad { "The queue is paused, so these jobs won't run until you resume it." } }
+            @if is_paused && !deletes { p.notice.bad { "The queue is paused, so these jobs won't run until you resume it." } }
             (self.stored_failures())
             @if dashboard.opts.allow_changes && (report.totals.changed > 0 || report.next.is_some()) {
                 form #previewed.actions method="post" action=(query.link(action, None)) {
-                    button.danger[is_cancel].primary[!is_cancel && report.replays_failure == 0] data-confirm=[question] { (verb) " " (jobs) }
+                    button.danger[deletes].primary[!deletes && report.replays_failure == 0] data-confirm=[question] { (verb) " " (jobs) }
                     (self.back("Back to the queue"))
                 }
             } @else {
                 p { (self.back("Back to the queue")) }
             }
-            @if !examples.is_empty() { h2 { "Examples" } (examples.show(dashboard, None, now)) }
+            @if !examples.is_empty() { h2 { @if report.examples.len() as u64 == report.totals.changed { "These jobs" } @else { "Examples" } } (examples.show(dashboard, None, now)) }
         })
     }
 
@@ -202,14 +205,15 @@ impl View<'_> {
         } = self;
         // An outage leaves both dead and retrying jobs, so show what is left to repair.
         let now = output::store_now(&dashboard.store).await?;
-        let tabs = Tabs::read(&dashboard.store, &query.queue, now).await?;
+        let sample = Sample::of_queue(&dashboard.store, &query.queue, Sample::JOBS, now).await?;
+        let counts = Counts::of_queue(&dashboard.store, &query.queue, &sample).await?;
         Ok(html! {
             p.notice role="status" { "Finished. " (verbs(action).1) " " (output::jobs(report.totals.changed)) "." }
             (skipped(&report.totals))
             @if report.missed > 0 { p { a href=(query.link(action, None)) { "Preview the remaining jobs" } } }
             (self.stored_failures())
             h2 { "The queue now" }
-            (tabs.show(&ListQuery::of(&query.queue), None))
+            (tabs::show(&ListQuery::of(&query.queue), &counts, None))
         })
     }
 
@@ -218,7 +222,12 @@ impl View<'_> {
         // A retrying job's error group leaves out the step's name, so it would select nothing to restart.
         let restart = match self.action {
             Action::Requeue => self.query.link(Action::Restart, None),
-            _ => preview_link(&self.query.queue, Action::Restart, None),
+            _ => preview_link(
+                &self.query.queue,
+                Action::Restart,
+                self.query.job_group(),
+                None,
+            ),
         };
         html! { @if count > 0 { div.notice {
             @if self.action == Action::Requeue {
@@ -230,14 +239,34 @@ impl View<'_> {
         } } }
     }
 
-    /// Links to the tab that lists the action's jobs.
-    fn back(self, text: &str) -> Markup {
-        let tab = match self.action {
-            Action::Cancel => Tab::State(JobState::Pending),
-            Action::RunNow => Tab::Retrying,
-            Action::Requeue | Action::Restart | Action::Purge => Tab::State(JobState::Dead),
+    /// Returns to the queue's page, which confirms the change.
+    fn redirect(self, base: &str) -> Response {
+        let done = match self.action {
+            Action::Cancel => "cancelled",
+            Action::RunNow => "retried",
+            Action::Requeue => "requeued",
+            Action::Restart => "restarted",
+            Action::Purge => "purged",
         };
-        html! { a href=(ListQuery::of(&self.query.queue).link(tab, "")) { (text) } }
+        let totals = &self.report.totals;
+        let (count, skipped) = (totals.changed.to_string(), encode_skipped(totals));
+        let mut confirmation = vec![("done", done), ("count", &count)];
+        confirmation.extend(skipped.as_deref().map(|skipped| ("skipped", skipped)));
+        list_query::redirect(base, &self.query.queue, &self.query.back, &confirmation)
+    }
+
+    /// Links to the list that the jobs were selected from, or else to the tab that has the action's jobs.
+    fn back(self, text: &str) -> Markup {
+        let BulkQuery { queue, back, .. } = self.query;
+        let target = match self.action {
+            _ if !back.is_empty() => list_query::back_link(queue, back, &[]),
+            Action::Cancel => ListQuery::of(queue).link(Tab::All),
+            Action::RunNow => ListQuery::of(queue).link(Tab::RETRYING),
+            Action::Requeue | Action::Restart | Action::Purge => {
+                ListQuery::of(queue).link(Tab::DEAD)
+            }
+        };
+        html! { a href=(target) { (text) } }
     }
 }
 

@@ -6,38 +6,26 @@
 use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
-use alkstore::Count;
 use maud::{Markup, html};
 use tokio::task::{AbortHandle, JoinHandle};
 
 use super::Dashboard;
 use super::page::job_link;
 use crate::Result;
-use crate::doctor::{Finding, count_problems, examine};
+use crate::doctor::{Finding, count_problems, examine_expecting};
 use crate::output::duration;
 
 /// A request starts a new check if the previous one started at least this long ago.
 const INTERVAL: Duration = Duration::from_secs(15);
 /// How long the request that starts a check waits before falling back to the cached report.
 const MAX_WAIT: Duration = Duration::from_millis(200);
-/// Findings beyond this many are collapsed.
+/// Findings beyond this many are collapsed. So are all others while any is urgent.
 const MAX_EXPANDED: usize = 5;
 
 /// The result of a check.
 pub(super) struct Report {
     finished_at: Instant,
     pub(super) findings: Result<Vec<Finding>, String>,
-}
-
-impl Report {
-    /// Returns the number of retrying jobs that the check found in the queue with this label.
-    pub(super) fn retrying(&self, queue: &str) -> Option<Count> {
-        let findings = self.findings.as_deref().unwrap_or_default();
-        let mut counts = findings.iter().filter_map(|one| one.retrying.as_ref());
-        counts
-            .find(|(label, _)| label == queue)
-            .map(|(_, count)| *count)
-    }
 }
 
 #[derive(Default)]
@@ -75,7 +63,12 @@ impl Dashboard {
         }
         let dashboard = Arc::clone(self);
         let task = tokio::spawn(async move {
-            let findings = examine(&dashboard.store, dashboard.opts.privacy).await;
+            let findings = examine_expecting(
+                &dashboard.store,
+                dashboard.opts.privacy,
+                &dashboard.opts.expect_deaths,
+            )
+            .await;
             let findings = findings.map_err(|error| format!("{error:#}"));
             dashboard.checks().report = Some(Arc::new(Report {
                 finished_at: Instant::now(),
@@ -94,10 +87,14 @@ pub(super) fn show(report: Option<&Report>) -> Markup {
     };
     let age = duration(i64::try_from(report.finished_at.elapsed().as_secs()).unwrap_or(i64::MAX));
     let findings = report.findings.as_deref().unwrap_or_default();
-    let (expanded, collapsed) = findings.split_at(findings.len().min(MAX_EXPANDED));
+    let urgent = findings.iter().filter(|one| one.is_urgent).count();
+    let first = if urgent > 0 { urgent } else { findings.len() };
+    let (expanded, collapsed) = findings.split_at(first.min(MAX_EXPANDED));
     let (class, title) = match report.findings.as_deref() {
         Ok([]) => ("healthy", "No problems found".to_owned()),
         Ok(all) if count_problems(all) == 0 => ("hints", "Worth a look".to_owned()),
+        Ok([_]) if urgent > 0 => ("urgent", "1 urgent finding".to_owned()),
+        Ok(all) if urgent > 0 => ("urgent", format!("{} findings, {urgent} urgent", all.len())),
         Ok([_]) => ("unhealthy", "1 finding".to_owned()),
         Ok(all) => ("unhealthy", format!("{} findings", all.len())),
         Err(error) => ("unhealthy", format!("The check failed: {error}")),
@@ -105,16 +102,16 @@ pub(super) fn show(report: Option<&Report>) -> Markup {
     html! { section.findings.(class) aria-label="Findings" {
         h2 { (title) " " span.note { "checked " (age) " ago" } }
         @if !expanded.is_empty() { (list(expanded)) }
-        @if !collapsed.is_empty() { details { summary { (collapsed.len()) " more" } (list(collapsed)) } }
+        @if !collapsed.is_empty() { details #more-findings { summary { (collapsed.len()) " more" } (list(collapsed)) } }
     } }
 }
 
 fn list(findings: &[Finding]) -> Markup {
-    html! { ul { @for one in findings { li {
+    html! { ul { @for one in findings { li.urgent[one.is_urgent].hints[one.is_hint].unhealthy[!one.is_urgent && !one.is_hint] {
         span {
-            @if one.is_hint { span.badge { "hint" } " " }
-            strong { (one.subject) } ": " (one.finding)
-            @for job in &one.jobs { " · " a href=(job_link(job.id)) { "job " (job.name()) } }
+            @if one.is_urgent { span.badge { "urgent" } " " } @else if one.is_hint { span.badge { "hint" } " " }
+            strong { bdi { (one.subject) } } ": " bdi dir="ltr" { (one.finding) }
+            @for job in &one.jobs { " · " a href=(job_link(job.id)) { "job " bdi dir="ltr" { (job.name()) } } }
         }
         span.note {
             @let remedy = one.remedy.as_ref();

@@ -52,7 +52,14 @@ impl History {
             self.depths.pop_front();
         }
         let depth = |queue: &QueueStats| {
-            queue.ready.at_least + queue.lapsed.at_least + queue.waiting.at_least
+            // A workflow that has given up its place in a group counts as waiting, but isn't due.
+            let parked = queue
+                .suspended
+                .at_least
+                .saturating_sub(queue.delayed.at_least);
+            queue.ready.at_least
+                + queue.lapsed.at_least
+                + queue.waiting.at_least.saturating_sub(parked)
         };
         let depths = stats
             .queues

@@ -1,218 +1,208 @@
-//! The table of jobs on list pages.
+//! The table of jobs on list pages, with one line for each job.
 
-use alkstore::{Job, JobState, Step};
+use alkstore::JobState;
+use alkstore::engine::Operate as _;
 use maud::{Markup, html};
 
-use super::list_query::ListQuery;
-use super::page::{job_link, text};
-use super::{Dashboard, run_now};
-use crate::outages::{Failing, Retrying};
-use crate::output::{self, duration, time, truncate};
-use crate::sagas::{self, Saga};
+use super::list_query::{ListQuery, Tab};
+use super::page::job_link;
+use super::widgets::{ago, badge, hidden_field, text, text_up_to};
+use super::{Dashboard, selection};
+use crate::bulk::Action;
+use crate::output::{duration, time};
+use crate::sagas::Saga;
+use crate::scan::{Listed, Status};
 use crate::{jobs, waits};
 
-const MAX_ERROR_CHARS: usize = 2000;
+/// More than fits into a cell. The tooltip has the rest.
+const MAX_CELL_CHARS: usize = 200;
 
-/// Redacted jobs, and for each of them its wait and its saga.
-pub(super) struct JobTable {
-    jobs: Vec<Job>,
-    waits: Vec<Option<Step>>,
-    sagas: Vec<Saga>,
-    /// Why each job is backing off. Empty unless this is a list of retrying jobs.
-    failing: Vec<Failing>,
-    /// What a row's "Requeue" button asks the user to confirm.
-    pub(super) requeue_warning: Option<&'static str>,
+const ACTIONS: [(Action, &str, &str); 5] = [
+    (Action::RunNow, "run-now", "Run now…"),
+    (Action::Restart, "restart", "Restart…"),
+    (Action::Requeue, "requeue", "Requeue…"),
+    (Action::Cancel, "cancel", "Cancel…"),
+    (Action::Purge, "purge", "Delete…"),
+];
+
+/// Redacted jobs, each with its saga.
+pub(super) struct JobTable(Vec<(Listed, Saga)>);
+
+/// The optional columns that any row needs.
+#[derive(Clone, Copy)]
+struct Columns {
+    checkboxes: bool,
+    groups: bool,
+    details: bool,
+    payloads: bool,
 }
 
 impl JobTable {
-    pub(super) async fn read(dashboard: &Dashboard, jobs: Vec<Job>) -> alkstore::Result<Self> {
+    pub(super) async fn new(dashboard: &Dashboard, jobs: Vec<Listed>) -> alkstore::Result<Self> {
         let privacy = dashboard.opts.privacy;
-        let jobs = Vec::from_iter(jobs.into_iter().map(|job| privacy.job(job)));
-        let mut waits = dashboard.store.waits(&jobs).await?;
-        if privacy.hides() {
-            // A retry's value holds its error.
-            for wait in waits.iter_mut().flatten() {
-                wait.value = None;
+        let mut rows = Vec::new();
+        for mut listed in jobs {
+            listed.job = privacy.job(listed.job);
+            if let Some(failing) = &mut listed.failing {
+                failing.error = privacy.text(&failing.error).to_owned();
             }
+            let saga = Saga::read(&dashboard.store, &listed.job).await?;
+            rows.push((listed, saga));
         }
-        let sagas = Saga::of_all(&dashboard.store, &jobs).await?;
-        Ok(Self {
-            jobs,
-            waits,
-            sagas,
-            failing: Vec::new(),
-            requeue_warning: None,
-        })
-    }
-
-    pub(super) async fn retrying(
-        dashboard: &Dashboard,
-        retrying: Vec<Retrying>,
-    ) -> alkstore::Result<Self> {
-        let (mut jobs, mut failing) = (Vec::new(), Vec::new());
-        for one in retrying {
-            let error = truncate(
-                dashboard.opts.privacy.text(&one.failing.error),
-                MAX_ERROR_CHARS,
-            );
-            jobs.push(output::preview(one.job));
-            failing.push(Failing {
-                error,
-                ..one.failing
-            });
-        }
-        let table = Self::read(dashboard, jobs).await?;
-        Ok(Self { failing, ..table })
+        Ok(Self(rows))
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.jobs.is_empty()
+        self.0.is_empty()
     }
 
-    /// Returns the error to show in a row. A failing step's error is in its wait, not in the job.
-    fn error(&self, index: usize) -> Option<String> {
-        let job = &self.jobs[index];
-        let of_step = || Failing::of(job, Some(self.waits[index].as_ref()?));
-        match self.failing.get(index).cloned().or_else(of_step) {
-            Some(failing) => Some(truncate(&failing.error, MAX_ERROR_CHARS)),
-            None => job.last_error.clone(),
-        }
-    }
-
-    /// Rows only get buttons if `list`, the page that they return to, is given.
+    /// Rows can only be selected if `list`, the page to return to, is given.
     pub(super) fn show(&self, dashboard: &Dashboard, list: Option<&ListQuery>, now: i64) -> Markup {
-        let Self {
-            jobs,
-            waits,
-            sagas,
-            failing,
-            requeue_warning,
-        } = self;
-        let Some(first) = jobs.first() else {
+        if self.is_empty() {
             return html! {};
+        }
+        let is_offered = |action: Action| {
+            dashboard.opts.allow_changes
+                && (dashboard.store.engine().has_repairs()
+                    || matches!(action, Action::Requeue | Action::Purge))
+                && self
+                    .0
+                    .iter()
+                    .any(|(listed, _)| selection::applies(action, listed))
         };
-        let is_retrying = !failing.is_empty();
-        let detail = match first.state {
-            _ if is_retrying => "Next try",
-            JobState::Dead => "Died",
-            JobState::Done => "Done",
-            JobState::Cancelled => "Cancelled",
-            JobState::Processing => "Worker",
-            _ => "Ready",
+        let actions = Vec::from_iter(
+            ACTIONS
+                .into_iter()
+                .filter(|(action, ..)| is_offered(*action)),
+        );
+        let details = Vec::from_iter(
+            self.0
+                .iter()
+                .map(|(listed, saga)| details(listed, saga, now)),
+        );
+        let is_shown = !dashboard.opts.privacy.hides();
+        let columns = Columns {
+            checkboxes: list.is_some() && !actions.is_empty(),
+            groups: is_shown && self.0.iter().any(|(listed, _)| listed.job.group.is_some()),
+            details: details.iter().any(|cell| !cell.0.is_empty()),
+            payloads: is_shown,
         };
-        let is_finished = matches!(first.state, JobState::Done | JobState::Cancelled);
-        let list = list.filter(|_| dashboard.opts.allow_changes && !is_finished);
-        let has_payloads = !dashboard.opts.privacy.hides();
-        let has_keys = has_payloads && jobs.iter().any(|job| job.unique_key.is_some());
-        let has_steps = failing.iter().any(|one| one.step.is_some());
-        let has_waits = !is_retrying && waits.iter().any(Option::is_some);
-        let is_in_saga = |job: &Job| job.saga_state().is_some() || job.compensates().is_some();
-        let has_sagas = jobs.iter().any(is_in_saga);
-        let has_groups = jobs.iter().any(|job| job.group.is_some());
-        let has_progress = jobs.iter().any(|job| job.progress.is_some());
-        let errors = Vec::from_iter((0..jobs.len()).map(|index| self.error(index)));
-        let has_errors = errors.iter().any(Option::is_some);
-        let cell = |value: Option<&str>| html! { td { (text(value.unwrap_or("–"))) } };
-        html! { div.scroll { table {
+        let table = html! { div.card.flush { table.jobs {
             thead { tr {
-                th.number scope="col" { "Id" }
-                @if has_keys { th scope="col" { "Key" } }
-                @if has_waits { th scope="col" { "Waits for" } }
-                @if has_sagas { th scope="col" { "Saga" } }
-                @if has_steps { th scope="col" { "Step" } }
-                @if is_retrying { th.number scope="col" { "Tries" } th scope="col" { "Failing for" } }
-                @else { th.number scope="col" { "Attempts" } }
-                th scope="col" { (detail) }
-                @if has_payloads { th scope="col" { "Payload" } }
-                @if has_groups { th scope="col" { "Group" } }
-                @if has_progress { th scope="col" { "Progress" } }
-                @if has_errors { th scope="col" { "Last error" } }
-                @if list.is_some() { th scope="col" { span.hidden { "Change" } } }
+                @if columns.checkboxes { td.check { input #all type="checkbox" aria-label="Select all jobs on this page" hidden; } }
+                th.job scope="col" { "Job" }
+                th.status scope="col" { "State" }
+                @if columns.groups { th.group scope="col" { "Group" } }
+                @if columns.details { th.what scope="col" { "Error or wait" } }
+                @if columns.payloads { th.payload scope="col" { "Payload" } }
+                th.tries.number scope="col" { "Tries" }
+                th.when.number scope="col" { "When" }
             } }
-            tbody { @for (index, ((job, wait), saga)) in jobs.iter().zip(waits).zip(sagas).enumerate() { tr {
-                @let wait = wait.as_ref();
-                @let failing = failing.get(index);
-                td.number { a href=(job_link(job.id)) { (job.id) } }
-                @if has_keys { (cell(job.unique_key.as_deref())) }
-                @if has_waits { td { (wait.map_or("–".to_owned(), |wait| waits::describe(wait, now))) } }
-                @if has_sagas { td {
-                    @if let Some(summary) = saga.summary(job) { div { (text(&summary)) } }
-                    @if let Some(id) = job.compensates() { "undoes " a href=(job_link(id)) { "workflow " (id) } }
-                    @if !is_in_saga(job) { "–" }
-                } }
-                @if let Some(failing) = failing {
-                    @if has_steps { (cell(failing.step.as_deref())) }
-                    td.number { (failing.tries) }
-                    td { (duration(now.saturating_sub(failing.since).max(0))) }
-                } @else {
-                    td.number { (job.attempts) " of " (job.max_attempts) }
+            tbody { @for ((listed, _), details) in self.0.iter().zip(details) { (row(listed, &details, columns, list, now)) } }
+        } } };
+        let Some(list) = list.filter(|_| columns.checkboxes) else {
+            return table;
+        };
+        html! { form #selection action="selection" {
+            (hidden_field("queue", &list.name))
+            (list.back_field())
+            (table)
+            div.buttons {
+                span #selected role="status" { "Selected jobs:" }
+                @for (action, name, label) in actions {
+                    button.danger[matches!(action, Action::Cancel | Action::Purge)] name="action" value=(name) { (label) }
                 }
-                td { (when(job, wait, now)) }
-                @if has_payloads { td { code { (text(&String::from_utf8_lossy(&job.payload))) } } }
-                @if has_groups { (cell(job.group.as_deref())) }
-                @if has_progress { (cell(jobs::progress(job).as_deref())) }
-                @if has_errors { (cell(errors[index].as_deref())) }
-                @if let Some(list) = list { td { div.buttons {
-                    (run_now::row_form(dashboard, list, job, wait, now))
-                    (action(list, job, *requeue_warning))
-                } } }
-            } } }
-        } } }
+            }
+        } }
     }
 }
 
-/// Renders a row's main button, which returns to `list`.
-fn action(list: &ListQuery, job: &Job, requeue_warning: Option<&str>) -> Markup {
-    let (route, label, question) = match job.state {
-        JobState::Dead if sagas::is_rolled_back(job) => (
-            "purge",
-            "Delete",
-            Some("Permanently delete this workflow? Its compensations aren't affected."),
-        ),
-        JobState::Dead => ("requeue", "Requeue", requeue_warning),
-        // Deleting is rarely the right fix for a workflow, and its page has better ones.
-        _ if job.run_id.is_some() || sagas::owes(job) => {
-            return html! { a href=(job_link(job.id)) aria-label={ "Open job " (job.id) } { "Open" } };
-        }
-        _ if job.compensates().is_some() => (
-            "cancel",
-            "Cancel",
-            Some("Permanently delete this compensation? You must then undo its effect yourself."),
-        ),
-        _ => (
-            "cancel",
-            "Cancel",
-            Some("Cancel and permanently delete this job?"),
-        ),
-    };
-    html! { form method="post" action=(route) {
-        input type="hidden" name="queue" value=(list.name);
-        input type="hidden" name="id" value=(job.id);
-        (list.back_field())
-        button.danger[question.is_some()] type="submit" data-confirm=[question]
-            aria-label={ (label) " job " (job.id) } { (label) }
+fn row(
+    listed: &Listed,
+    details: &Markup,
+    columns: Columns,
+    list: Option<&ListQuery>,
+    now: i64,
+) -> Markup {
+    let job = &listed.job;
+    html! { tr {
+        @if columns.checkboxes { td.check {
+            input type="checkbox" name="job" value=(selection::token(job)) aria-label={ "Select job " (job.id) };
+        } }
+        th.job scope="row" { a href=(job_link(job.id)) {
+            @if let Some(key) = job.unique_key.as_ref().filter(|_| columns.payloads) { span.note { (job.id) } " " (text(key)) }
+            @else { "Job " (job.id) }
+        } }
+        td.status { (badge(listed.status)) }
+        @if columns.groups { td.group { @if let Some(group) = &job.group {
+            @if let Some(list) = list { a href=(list.with_group(group).link(Tab::All)) { (text(group)) } } @else { (text(group)) }
+        } } }
+        @if columns.details { td.what { (details) } }
+        @if columns.payloads { td.payload { code { (text(&String::from_utf8_lossy(&job.payload))) } } }
+        td.tries.number { @match &listed.failing {
+            // A step's tries don't count against the job's attempts.
+            Some(failing) if listed.wait.is_some() => { (failing.tries) }
+            _ if job.attempts == 0 => {}
+            _ => { (job.attempts) " of " (job.max_attempts) }
+        } }
+        td.when.number { (when(listed, now)) }
     } }
 }
 
-fn when(job: &Job, wait: Option<&Step>, now: i64) -> Markup {
-    let ago = |second: i64| format!("{} ago", duration(now.saturating_sub(second).max(0)));
-    match (job.died_at.or(job.done_at), job.claim_expires_at) {
-        (Some(ended), _) => html! { time datetime=(time(ended)) { (ago(ended)) } },
-        (None, Some(until)) => {
-            let left = until.saturating_sub(now);
-            let left = if left < 0 {
-                "lease expired".to_owned()
-            } else {
-                format!("{} left", duration(left))
-            };
-            html! { (job.worker_id.as_deref().unwrap_or_default()) ", " (left) }
+/// Says what a job is doing or waiting for, the most telling part first.
+fn details(listed: &Listed, saga: &Saga, now: i64) -> Markup {
+    let Listed {
+        job, wait, failing, ..
+    } = listed;
+    let cell = |value: &str| text_up_to(value, MAX_CELL_CHARS);
+    let rolled_back = saga
+        .summary(job)
+        .filter(|_| crate::sagas::is_rolled_back(job));
+    let parts = [
+        rolled_back.as_deref().map(cell),
+        match (failing, wait, &job.last_error) {
+            (Some(failing), ..) => Some(html! {
+                span.warn { (cell(&failing.error)) }
+                @if let Some(step) = &failing.step { " in step " (text(step)) }
+                ", for " (duration(now.saturating_sub(failing.since).max(0)))
+            }),
+            (_, Some(wait), _) => Some(cell(&waits::describe(wait, now))),
+            (_, _, Some(error)) => {
+                Some(html! { span.bad[job.state == JobState::Dead] { (cell(error)) } })
+            }
+            _ => None,
+        },
+        jobs::progress(job).as_deref().map(cell),
+        job.worker_id
+            .as_ref()
+            .filter(|_| job.state == JobState::Processing)
+            .map(|worker| html! { "on " (text(worker)) }),
+        job.compensates()
+            .map(|id| html! { "undoes workflow " (id) }),
+        saga.summary(job)
+            .filter(|_| rolled_back.is_none())
+            .as_deref()
+            .map(cell),
+    ];
+    html! { @for (index, part) in parts.into_iter().flatten().enumerate() { @if index > 0 { " · " } (part) } }
+}
+
+fn when(
+    Listed {
+        job, wait, status, ..
+    }: &Listed,
+    now: i64,
+) -> Markup {
+    match (job.died_at.or(job.done_at), status) {
+        (Some(ended), _) => ago(ended, now),
+        (_, Status::Lapsed) => html! { "lease expired" },
+        (_, Status::Processing) => {
+            html! { "for " (duration(now.saturating_sub(job.claimed_at.unwrap_or(now)).max(0))) }
         }
-        _ if job.state == JobState::Waiting && job.fan_in.is_some() => {
-            html! { "after its members" }
-        }
-        _ if job.run_at <= now => html! { time datetime=(time(job.run_at)) { (ago(job.run_at)) } },
+        (_, Status::Waiting) if job.fan_in.is_some() => html! { "after its members" },
+        _ if job.run_at <= now => ago(job.run_at, now),
         _ => {
-            html! { time datetime=(time(job.run_at)) { (waits::due_in(job, wait, now)) } }
+            html! { time datetime=(time(job.run_at)) title=(time(job.run_at)) { (waits::due_in(job, wait.as_ref(), now)) } }
         }
     }
 }

@@ -4,27 +4,28 @@ const interval = 5000;
 const isInUse = (live) =>
   (live.contains(document.activeElement) && !document.activeElement.matches("summary")) ||
   !getSelection().isCollapsed ||
-  [...live.querySelectorAll("input")].some((field) => field.value !== field.defaultValue) ||
+  [...live.querySelectorAll("input")].some((field) => (field.type === "checkbox" ? field.checked : field.value !== field.defaultValue)) ||
   [...live.querySelectorAll("option[selected]")].some((option) => !option.selected);
 
 async function refresh() {
   const live = document.querySelector(".live");
   if (!live || isInUse(live) || document.hidden) return;
-  const next = await load().catch(() => null);
+  const next = await load(location.href, ".live").catch(() => null);
   document.getElementById("stale").hidden = Boolean(next);
   if (next && !isInUse(live)) replace(live, next);
 }
 
-async function load() {
-  const answer = await fetch(location.href, { signal: AbortSignal.timeout(4 * interval) });
-  return new DOMParser().parseFromString(await answer.text(), "text/html").querySelector(".live");
+async function load(url, selector) {
+  const answer = await fetch(url, { signal: AbortSignal.timeout(4 * interval) });
+  return new DOMParser().parseFromString(await answer.text(), "text/html").querySelector(selector);
 }
 
-// Keeps tables scrolled and findings unfolded.
+// Keeps tables scrolled and sections open.
 function replace(live, next) {
   const positions = [...live.querySelectorAll(".scroll")].map((box) => ({ left: box.scrollLeft, top: box.scrollTop }));
-  if (live.querySelector("details[open]")) next.querySelector("details")?.setAttribute("open", "");
+  for (const open of live.querySelectorAll("details[id][open]")) next.querySelector(`#${open.id}`)?.setAttribute("open", "");
   live.replaceWith(next);
+  showSelection();
   next.querySelectorAll(".scroll").forEach((box, index) => box.scrollTo(positions[index]));
 }
 
@@ -54,10 +55,33 @@ document.addEventListener("click", (event) => {
   if (question && !confirm(question)) event.preventDefault();
 });
 
+// Large values are only loaded when they are opened. If that fails, the link to them remains.
+document.addEventListener("toggle", async (event) => {
+  const link = event.target.open && event.target.querySelector(":scope > a.load");
+  const value = link && (await load(link.href, "#value").catch(() => null));
+  if (value) link.replaceWith(...value.children);
+}, true);
+
+function showSelection() {
+  const form = document.getElementById("selection");
+  if (!form) return;
+  const boxes = [...form.querySelectorAll("[name=job]")];
+  const count = boxes.filter((box) => box.checked).length;
+  Object.assign(form.querySelector("#all"), { hidden: false, checked: count === boxes.length });
+  form.querySelector("#selected").textContent = count ? `${count} selected:` : "Tick jobs to change them:";
+  form.querySelectorAll("button").forEach((button) => (button.disabled = count === 0));
+  form.classList.toggle("active", count > 0);
+}
+document.addEventListener("change", ({ target }) => {
+  if (target.id === "all") target.form.querySelectorAll("[name=job]").forEach((box) => (box.checked = target.checked));
+  showSelection();
+});
+addEventListener("pageshow", showSelection);
+
 // After a filter is edited, the button would still apply the previous one.
-document.addEventListener("input", () => {
+document.addEventListener("input", (event) => {
   const button = document.querySelector("#previewed button");
-  if (!button) return;
+  if (!button || !event.target.closest(".filter")) return;
   button.disabled = true;
   button.textContent = "Preview again to continue";
 });

@@ -1,16 +1,16 @@
-//! The dashboard's page layout and shared components.
+//! The dashboard's page layout, links and error pages.
 
 use std::sync::Arc;
 
-use axum::extract::{FromRequestParts, OriginalUri};
+use axum::extract::{FromRequestParts, OriginalUri, Query};
 use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderMap, StatusCode, Uri};
 use axum::response::{Html, IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
+use serde::de::DeserializeOwned;
 
 use super::Dashboard;
 use crate::BoxError;
-use crate::output::truncate;
 
 /// Extractor for the dashboard's shared state and the request's base URL.
 pub(super) struct RequestContext {
@@ -32,10 +32,36 @@ impl<S: Send + Sync> FromRequestParts<S> for RequestContext {
     }
 }
 
+/// Like [`Query`], but rejects invalid parameters with a page.
+pub(super) struct Params<T>(pub(super) T);
+
+impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Params<T> {
+    type Rejection = Page;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Page> {
+        Query::try_from_uri(&parts.uri)
+            .map(|Query(params)| Self(params))
+            .map_err(|error| {
+                let text = error.body_text();
+                let cause = text.split_once(": ").map_or(&*text, |(_, cause)| cause);
+                let message = format!(
+                    "This address has an invalid parameter, so nothing was changed: {cause}"
+                );
+                Page::error(
+                    StatusCode::BAD_REQUEST,
+                    base(&parts.uri, &parts.extensions, &parts.headers),
+                    &message,
+                )
+            })
+    }
+}
+
 /// Content to render inside the shared layout.
 pub(super) struct Page {
     status: StatusCode,
     title: String,
+    /// Shown after the title.
+    badge: Markup,
     base: String,
     content: Markup,
 }
@@ -43,6 +69,9 @@ pub(super) struct Page {
 /// Link target for the home page. Links can't use `./`, because a router nested at `/ops` doesn't
 /// match `/ops/`.
 pub(super) const HOME: &str = "all-queues";
+
+/// Part of the assets' URLs, so that a browser doesn't use an earlier release's from its cache.
+const ASSETS: usize = include_str!("style.css").len() + include_str!("page.js").len();
 
 /// The pages in the navigation.
 const PAGES: [(&str, &str); 4] = [
@@ -57,25 +86,28 @@ impl Page {
         Self {
             status: StatusCode::OK,
             title: title.into(),
+            badge: html! {},
             base,
             content,
         }
     }
 
-    pub(super) fn titled(self, title: &str) -> Self {
-        Self {
-            title: title.to_owned(),
-            ..self
-        }
+    pub(super) fn with_badge(self, badge: Markup) -> Self {
+        Self { badge, ..self }
     }
 
     pub(super) fn error(status: StatusCode, base: String, message: &str) -> Self {
         let content = html! {
             p.notice role="alert" { (message) }
         };
+        let title = match status {
+            StatusCode::NOT_FOUND => "Not found",
+            StatusCode::CONFLICT => "Nothing was changed",
+            _ => "Error",
+        };
         Self {
             status,
-            ..Self::new("Error", base, content)
+            ..Self::new(title, base, content)
         }
     }
 }
@@ -90,8 +122,8 @@ impl IntoResponse for Page {
                     meta name="viewport" content="width=device-width, initial-scale=1";
                     title { (self.title) " · alkstore" }
                     @if self.base != "./" { base href=(self.base); }
-                    link rel="stylesheet" href="style.css";
-                    script src="page.js" defer {}
+                    link rel="stylesheet" href={ "style.css?" (ASSETS) };
+                    script src={ "page.js?" (ASSETS) } defer {}
                 }
                 body {
                     a.skip href={ @if self.base != "./" { (HOME) } "#content" } { "Skip to the content" }
@@ -104,17 +136,39 @@ impl IntoResponse for Page {
                                 }
                             }
                         }
+                        form role="search" action="find" aria-label="All queues" {
+                            input name="text" aria-label="Job id, key or group" placeholder="Job id, key or group" required;
+                            button { "Find" }
+                        }
                     }
                     main #content tabindex="-1" {
                         p #stale.notice.bad role="alert" hidden { "The last refresh failed, so this page is out of date." }
-                        h1 { (self.title) }
+                        div.title { h1 { (self.title) } (self.badge) }
                         (self.content)
                     }
                 }
             }
         };
-        (self.status, Html(page.into_string())).into_response()
+        (self.status, Html(reveal_bidi_controls(&page.0))).into_response()
     }
+}
+
+/// Spells out the characters that change the direction of the text after them, such as U+202E in a key.
+///
+/// Doing this to the finished page also covers users' text inside our own sentences. Attributes stay as they are,
+/// because forms send them back. maud has escaped every `<` and `>` that isn't part of a tag.
+fn reveal_bidi_controls(html: &str) -> String {
+    let mut page = String::with_capacity(html.len());
+    let mut is_in_tag = false;
+    for next in html.chars() {
+        is_in_tag = next == '<' || is_in_tag && next != '>';
+        if !is_in_tag && matches!(next, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            page += &format!("\\u{:04x}", u32::from(next));
+        } else {
+            page.push(next);
+        }
+    }
+    page
 }
 
 /// Returns the dashboard's base URL, with a trailing slash. It is relative to the request where
@@ -153,32 +207,6 @@ pub(super) fn link(page: &str, query: &[(&str, &str)]) -> String {
         .finish()
 }
 
-/// Draws a sparkline of a queue's backlog.
-pub(super) fn sparkline(numbers: &[u64]) -> Markup {
-    const WIDTH: f64 = 120.0;
-    const HEIGHT: f64 = 24.0;
-    let peak = numbers.iter().copied().max().unwrap_or(0).max(1);
-    #[expect(clippy::cast_precision_loss, reason = "a pixel has fewer digits")]
-    let points = numbers.iter().enumerate().map(|(index, number)| {
-        let x = WIDTH * index as f64 / (numbers.len() - 1).max(1) as f64;
-        let y = HEIGHT - 1.0 - (HEIGHT - 2.0) * *number as f64 / peak as f64;
-        format!("{x:.1},{y:.1}")
-    });
-    let points: Vec<_> = points.collect();
-    let last = numbers.last().copied().unwrap_or(0);
-    html! {
-        svg.curve viewBox="0 0 120 24" preserveAspectRatio="none" role="img"
-            aria-label=(format!("waiting jobs in the last ten minutes: now {last}, at most {peak}")) {
-            polyline points=(points.join(" ")) {}
-        }
-    }
-}
-
-/// Renders truncated text, with the full text as a tooltip.
-pub(super) fn text(text: &str) -> Markup {
-    html! { span.text title=(text) { (truncate(text, 80)) } }
-}
-
 /// Unwraps a result, or returns an error page from the enclosing handler.
 macro_rules! or_error {
     ($base:expr, $result:expr) => {
@@ -198,6 +226,7 @@ pub(super) use or_error;
 
 pub(super) fn failed(base: String, error: &BoxError) -> Response {
     let status = match error.downcast_ref() {
+        _ if error.is::<super::selection::Stale>() => StatusCode::CONFLICT,
         Some(alkstore::Error::Database(_) | alkstore::Error::Closed) => {
             StatusCode::SERVICE_UNAVAILABLE
         }
@@ -210,8 +239,9 @@ pub(super) fn error_page(status: StatusCode, base: String, message: &str) -> Res
     Page::error(status, base, message).into_response()
 }
 
+/// Links to a job that we have seen. If it finishes before the click, its page says so instead of answering 404.
 pub(super) fn job_link(id: i64) -> String {
-    format!("job?id={id}")
+    format!("job?id={id}&seen")
 }
 
 #[cfg(test)]

@@ -1,176 +1,185 @@
-//! The queue details page, which lists jobs by state.
+//! A queue's page, which answers "which jobs, and whose?".
+//!
+//! One [`Sample`] feeds the counts, the errors and the groups, so they agree with each other.
 
-use alkstore::engine::Queues as _;
-use alkstore::{HeldGroup, JobCursor, JobState};
-use axum::extract::Query;
+mod filter;
+mod groups;
+mod listing;
+
+use alkstore::engine::Operate as _;
+use alkstore::{JobState, QueueActivity};
+use axum::response::{IntoResponse as _, Response};
 use maud::{Markup, html};
 
+use self::listing::Listing;
+use super::confirmation::Confirmation;
+use super::error_groups::Errors;
 use super::job_table::JobTable;
 use super::list_query::{ListQuery, Tab};
-use super::page::{Page, RequestContext, link, or_error, text};
-use super::queue_actions::{self, Confirmation, DeadWarnings};
-use super::tabs::Tabs;
-use super::{Dashboard, activity, error_groups, search};
-use crate::outages::{self, Cursor, Depth, Groups};
-use crate::privacy::Privacy;
-use crate::{Result, jobs, label, output, policy, repair};
-
-/// Number of jobs on a page.
-pub(super) const PAGE_SIZE: usize = 50;
-/// Maximum number of blocked groups to show.
-const MAX_GROUPS: usize = 10;
-
-/// The choices for `older_than`.
-const AGES: [(u64, &str); 6] = [
-    (0, "any time"),
-    (60, "1 minute"),
-    (600, "10 minutes"),
-    (3600, "1 hour"),
-    (86_400, "1 day"),
-    (604_800, "1 week"),
-];
-
-/// One page of a tab's jobs.
-struct Listing {
-    table: JobTable,
-    /// The cursor for the next page.
-    next: Option<String>,
-    /// What a search has found, if this is one.
-    summary: Option<Markup>,
-}
-
-impl Listing {
-    async fn read(dashboard: &Dashboard, query: &ListQuery, now: i64) -> Result<Self> {
-        let store = &dashboard.store;
-        let after = query.after.as_deref();
-        let Some(list) = query.list() else {
-            let after = after.map(str::parse::<Cursor>).transpose()?;
-            let page = outages::retrying(store, &query.name, after, PAGE_SIZE, now).await?;
-            return Ok(Self {
-                table: JobTable::retrying(dashboard, page.jobs).await?,
-                next: page.next.map(|cursor| cursor.to_string()),
-                summary: None,
-            });
-        };
-        let after = after.map(str::parse::<JobCursor>).transpose()?;
-        let (summary, page) = if query.search().is_empty() {
-            let queue = label::queue(store, &query.name)?;
-            let page = jobs::read(&queue, list, after, PAGE_SIZE, output::preview).await?;
-            (None, page)
-        } else {
-            let found = search::find(store, &query.name, list, after, query.search()).await?;
-            (Some(found.summary()), found.page)
-        };
-        let mut table = JobTable::read(dashboard, page.jobs).await?;
-        table.requeue_warning = repair::death_handler_warning(store, &query.name).await?;
-        Ok(Self {
-            table,
-            next: page.next.map(|cursor| cursor.to_string()),
-            summary,
-        })
-    }
-}
+use super::page::{Page, Params, RequestContext, failed, link};
+use super::{Dashboard, activity, search, tabs};
+use crate::jobs::find::by_id_or_key;
+use crate::output::duration;
+use crate::scan::{Counts, Sample, Status};
+use crate::tenants::Ranking;
+use crate::{Result, label, output, policy};
 
 pub(super) async fn show(
     RequestContext { dashboard, base }: RequestContext,
-    Query(query): Query<ListQuery>,
-    Query(confirmation): Query<Confirmation>,
-) -> Page {
-    const DEAD: Tab = Tab::State(JobState::Dead);
-    let (store, name, tab) = (&dashboard.store, query.name.as_str(), query.tab());
-    let queue = or_error!(base, label::queue(store, name));
-    let privacy = dashboard.opts.privacy;
-    let is_search = !query.search().is_empty();
-    if is_search && privacy.hides() {
-        return search::rejection(base);
+    Params(query): Params<ListQuery>,
+    Params(confirmation): Params<Confirmation>,
+) -> Response {
+    if dashboard.opts.privacy.hides() && query.filters_by_data() {
+        return search::rejection(base).into_response();
     }
-    let now = or_error!(base, output::store_now(store).await);
-    let listing = or_error!(base, Listing::read(&dashboard, &query, now).await);
-    let tabs = or_error!(base, Tabs::read(store, name, now).await);
-    let dead = if tab == DEAD {
-        or_error!(base, outages::dead_groups(store, name, Depth::Quick).await)
-    } else {
-        Groups::default()
+    match content(&dashboard, &query, &confirmation).await {
+        Ok(content) => Page::new(query.name, base, content).into_response(),
+        Err(error) => failed(base, &error),
+    }
+}
+
+async fn content(
+    dashboard: &Dashboard,
+    query: &ListQuery,
+    confirmation: &Confirmation,
+) -> Result<Markup> {
+    let (store, name, privacy) = (&dashboard.store, &*query.name, dashboard.opts.privacy);
+    let queue = label::queue(store, name)?;
+    let now = output::store_now(store).await?;
+    let listing = Listing::read(store, query, now).await?;
+    let mut sample = Sample::of_queue(store, name, Sample::JOBS, now).await?;
+    let ranking = Ranking::of(&sample);
+    let counts = match query.group() {
+        Some(group) => {
+            sample
+                .jobs
+                .retain(|listed| listed.job.group.as_deref() == Some(group));
+            Counts::of_jobs(&sample.jobs, !sample.is_complete())
+        }
+        None => Counts::of_queue(store, name, &sample).await?,
     };
-    let offers_purge = dashboard.opts.allow_changes && !is_search && tab == DEAD;
-    let warnings = if offers_purge && store.engine().has_sagas() {
-        or_error!(base, DeadWarnings::read(store, name, &queue).await)
-    } else {
-        DeadWarnings::default()
-    };
-    let active = or_error!(base, store.activity().await);
-    let active = active
-        .iter()
-        .find(|queue| label::from_activity(queue) == name);
-    let is_paused = or_error!(base, queue.is_paused().await);
-    let policy = or_error!(base, queue.policy().await);
-    let held = if policy.hold_on_dead {
-        or_error!(base, queue.held_groups(MAX_GROUPS + 1).await)
+    let errors = Errors::read(dashboard, query, &sample).await?;
+    let is_search = !query.search().is_empty();
+    let exact = if is_search {
+        by_id_or_key(store, Some(name), query.search()).await?
     } else {
         Vec::new()
     };
-    let needs_repair = matches!(tab, Tab::Retrying | DEAD) && !listing.table.is_empty();
-    let content = html! {
-        @if !privacy.hides() { (search::form(name, &tab.to_string(), query.search())) }
-        (confirmation.show(&dashboard, name, tabs.count(DEAD), &warnings))
+    let active = store.activity().await?;
+    let active = active
+        .iter()
+        .find(|queue| label::from_activity(queue) == name);
+    let (is_paused, policy) = (queue.is_paused().await?, queue.policy().await?);
+    let held = if policy.hold_on_dead {
+        queue.held_groups(groups::MAX_HELD + 1).await?
+    } else {
+        Vec::new()
+    };
+    let (progress, paging) = (progress(query, &listing), paging(query, &listing));
+    let table = JobTable::new(dashboard, listing.jobs).await?;
+    let needs_repair = matches!(query.tab, Tab::RETRYING | Tab::DEAD) && !table.is_empty();
+    Ok(html! {
+        (confirmation.show(name, counts[Status::Dead], dashboard.opts.allow_changes))
         // Searches are too expensive to auto-refresh.
         div.live[!is_search] {
-            @if !policy.is_empty() { p { "Policy: " (policy::show(&policy)) } }
-            @if !held.is_empty() { (held_groups(&held, privacy)) }
-            @if let Some(active) = active { (activity::show(active)) }
-            (tabs.show(&query, Some(tab)))
-            // Hide bulk actions during a search, where "Delete all" would appear to apply only to
-            // the results.
-            @if let Some(summary) = &listing.summary {
-                (summary)
-                (error_groups::failed_steps(&dashboard, None, &dead))
-            } @else {
-                (error_groups::failed_steps(&dashboard, Some(name), &dead))
-                (error_groups::dead(&dashboard, name, &dead, now))
-                @if tab == Tab::Retrying { (error_groups::retrying(&dashboard, name, &tabs.retrying, now)) }
-                @if dashboard.opts.allow_changes { (queue_actions::show(&dashboard, name, tab, is_paused, &warnings)) }
-                @else if is_paused { p { span.badge { "paused" } } }
+            div.subtitle {
+                @if is_paused { span.badge.paused { "paused" } }
+                @if let Some(active) = active { (last_hour(active)) }
+                @if !policy.is_empty() { span { "Policy: " (policy::show(&policy)) } }
+                @if dashboard.opts.allow_changes { (pause_form(name, is_paused)) }
             }
+            (groups::held(&held, privacy))
+            div.panels {
+                @if !privacy.hides() { (groups::ranking(query, &ranking)) }
+                (errors.table(now))
+            }
+            (tabs::show(query, &counts, Some(query.tab)))
+            div.toolbar {
+                (filter::form(query, privacy, ranking.total > 0))
+                // A bulk action ignores the search text, so it would take more than the list shows.
+                @if dashboard.opts.allow_changes && !is_search && !table.is_empty() {
+                    div.buttons { (errors.bulk_buttons()) (cancel_button(dashboard, query)) }
+                }
+            }
+            (errors.advice())
             @if needs_repair && !dashboard.opts.allow_changes { p.note { "This dashboard is read-only, so it can't repair these jobs." } }
-            @if tab == Tab::Suspended { (wait_filter(&query)) }
-            @if !listing.table.is_empty() { (listing.table.show(&dashboard, Some(&query), now)) }
-            @else if !query.wait.is_empty() || query.older_than > 0 { p.empty { "No workflows match this filter." } }
-            @else if !is_search { p.empty {
-                @if listing.next.is_some() || query.after.is_some() { "No " (tab) " jobs on this page." }
-                @else { "No " (tab) " jobs in " (queue.name()) "." }
-            } }
-            @if let Some(next) = &listing.next {
-                p { a href=(query.link(tab, next)) { @if is_search { "Search further" } @else { "Next page" } } }
-            }
+            (search::exact_matches(&exact))
+            (progress)
+            (table.show(dashboard, Some(query), now))
+            (paging)
+            @if let Some(active) = active { (activity::show(active)) }
         }
-    };
-    Page::new(name, base, content)
+    })
 }
 
-fn wait_filter(query: &ListQuery) -> Markup {
-    html! { form.filter action="queue" {
-        input type="hidden" name="name" value=(query.name);
-        input type="hidden" name="state" value="suspended";
-        label { "Waiting for " input name="wait" value=(query.wait) placeholder="any signal or step"; }
-        label { "for at least " select name="older_than" {
-            @for (seconds, label) in AGES {
-                option value=(seconds) selected[seconds == query.older_than] { (label) }
-            }
-            @if AGES.iter().all(|(seconds, _)| *seconds != query.older_than) {
-                option value=(query.older_than) selected { (query.older_than) " seconds" }
-            }
-        } }
-        button { "Filter" }
-        span.note { "Longest wait first" }
+fn last_hour(active: &QueueActivity) -> Markup {
+    let hour = active.last_hour();
+    html! {
+        span { "Last hour: " (hour.done) " done, " span.bad[hour.failed() > 0] { (hour.failed()) " failed" } }
+        @if let Some(worker) = active.workers.first() { span { "active " (duration(worker.age_s)) " ago" } }
+    }
+}
+
+fn pause_form(name: &str, is_paused: bool) -> Markup {
+    let (action, label) = if is_paused {
+        ("resume", "Resume the queue")
+    } else {
+        ("pause", "Pause the queue")
+    };
+    html! { form method="post" action=(action) {
+        input type="hidden" name="queue" value=(name);
+        button type="submit" { (label) }
     } }
 }
 
-fn held_groups(held: &[HeldGroup], privacy: Privacy) -> Markup {
-    html! { div.notice {
-        @for one in held.iter().take(MAX_GROUPS) { div {
-            a href=(link("job", &[("id", &one.dead_job.to_string())])) { "Dead job " (one.dead_job) }
-            " is blocking " (output::jobs(one.waiting.unsigned_abs())) " in group " strong { (text(privacy.text(&one.group))) } "."
+fn cancel_button(dashboard: &Dashboard, query: &ListQuery) -> Markup {
+    let state = match query.tab {
+        Tab::All => String::new(),
+        Tab::Pending => JobState::Pending.to_string(),
+        Tab::Status(status @ (Status::Waiting | Status::Processing)) => status.name().to_owned(),
+        // A bulk cancel can't select the other states, and would take more than this list.
+        Tab::Status(_) => return html! {},
+    };
+    let target = link(
+        "cancel-jobs",
+        &[
+            ("queue", &query.name),
+            ("state", &state),
+            ("group", &query.group),
+        ],
+    );
+    html! { @if dashboard.store.engine().has_repairs() { a.button href=(target) { "Cancel jobs in bulk…" } } }
+}
+
+/// Says what a scan has covered, unless the list speaks for itself.
+fn progress(query: &ListQuery, listing: &Listing) -> Markup {
+    let (found, examined) = (listing.jobs.len(), output::jobs(listing.examined as u64));
+    let which = if query.tab == Tab::All {
+        "live or dead".to_owned()
+    } else {
+        query.tab.to_string()
+    };
+    html! {
+        @if !query.search().is_empty() { p role="status" {
+            "Found the text in " (found) " of " (examined) "."
+            @if listing.next.is_some() { " Later jobs have not been searched yet." }
+        } } @else if listing.is_cut_off() {
+            p role="status" { (found) " of the " (examined) " examined match. Later jobs have not been examined yet." }
+        } @else if found == 0 { p.empty {
+            @if !query.after.is_empty() { "No further " (which) " jobs." }
+            @else if query.filters_by_data() { "No " (which) " jobs match this filter." }
+            @else if !query.wait.is_empty() || query.older_than > 0 { "No workflows match this filter." }
+            @else { "No " (which) " jobs in " bdi { (query.name) } "." }
         } }
-        @if held.len() > MAX_GROUPS { div { "More groups are blocked: see the dead jobs." } }
+    }
+}
+
+fn paging(query: &ListQuery, listing: &Listing) -> Markup {
+    let is_search = listing.is_cut_off() || !query.search().is_empty();
+    html! { p.actions {
+        @if !query.after.is_empty() { a href=(query.page_link("")) { "First page" } }
+        @if let Some(next) = &listing.next {
+            a href=(query.page_link(next)) { @if is_search { "Search further" } @else { "Next page" } }
+        }
     } }
 }

@@ -9,7 +9,8 @@ use axum::response::{IntoResponse as _, Response};
 use maud::html;
 use serde::Deserialize;
 
-use super::page::{Page, RequestContext, error_page, failed, job_link, link, text};
+use super::page::{Page, RequestContext, error_page, failed, job_link, link};
+use super::widgets::text;
 use super::workflow::to_job;
 use crate::{BoxError, Result, label, repair, timeline};
 

@@ -9,7 +9,7 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::Dashboard;
-use super::list_query::{self, ListQuery};
+use super::list_query;
 use super::page::{RequestContext, error_page, failed};
 use super::workflow::to_job;
 use crate::output::duration;
@@ -27,44 +27,15 @@ pub(super) struct RunNowForm {
 }
 
 /// Renders the button if the job has a delay that can be ended.
-pub(super) fn form(
-    dashboard: &Dashboard,
-    queue: &str,
-    job: &Job,
-    wait: Option<&Step>,
-    now: i64,
-) -> Markup {
-    form_with(dashboard, queue, job, wait, now, html! {})
-}
-
-/// Like [`form`], but returns to `list`.
-pub(super) fn row_form(
-    dashboard: &Dashboard,
-    list: &ListQuery,
-    job: &Job,
-    wait: Option<&Step>,
-    now: i64,
-) -> Markup {
-    form_with(dashboard, &list.name, job, wait, now, list.back_field())
-}
-
-fn form_with(
-    dashboard: &Dashboard,
-    queue: &str,
-    job: &Job,
-    wait: Option<&Step>,
-    now: i64,
-    fields: Markup,
-) -> Markup {
+pub(super) fn form(dashboard: &Dashboard, job: &Job, wait: Option<&Step>, now: i64) -> Markup {
     let is_delayed = matches!(job.state, JobState::Pending | JobState::Waiting)
         && job.run_at > now
         && !wait.is_some_and(waits::can_time_out);
     html! { @if is_delayed && dashboard.store.engine().has_repairs() {
         form method="post" action="run-now" {
-            input type="hidden" name="queue" value=(queue);
+            input type="hidden" name="queue" value=(job.queue);
             input type="hidden" name="id" value=(job.id);
             input type="hidden" name="claims" value=(job.claims);
-            (fields)
             button data-confirm={ "This job is due in " (duration(job.run_at.saturating_sub(now))) ". Run it now?" }
                 aria-label={ "Run now: job " (job.id) } { "Run now" }
         }

@@ -29,40 +29,47 @@ pub(super) struct CancelForm {
     id: i64,
 }
 
-pub(super) fn forms(dashboard: &Dashboard, job: &Job, workflow: &Workflow) -> Markup {
+/// Renders the fields that name a workflow, if it can still be signalled or cancelled.
+fn address(job: &Job, workflow: &Workflow) -> Option<Markup> {
     // Unlike the job's id, the workflow's id is still valid if someone requeues it meanwhile.
-    let Some(id) = job.run_id.filter(|_| !workflow.is_plain_requeue(job)) else {
-        return html! {};
-    };
-    if matches!(job.state, JobState::Done | JobState::Cancelled) || sagas::is_rolled_back(job) {
-        return html! {};
-    }
-    let has_run_control = dashboard.store.engine().has_run_control();
-    let confirm_request = match sagas::request_effect(job, &workflow.steps) {
+    let id = job.run_id.filter(|_| !workflow.is_plain_requeue(job))?;
+    let has_ended =
+        matches!(job.state, JobState::Done | JobState::Cancelled) || sagas::is_rolled_back(job);
+    (!has_ended).then(|| {
+        html! {
+            input type="hidden" name="queue" value=(job.queue);
+            input type="hidden" name="id" value=(id);
+        }
+    })
+}
+
+pub(super) fn signal_form(dashboard: &Dashboard, job: &Job, workflow: &Workflow) -> Markup {
+    let can_signal = dashboard.store.engine().has_run_control() || job.state != JobState::Dead;
+    html! { @if let Some(address) = address(job, workflow).filter(|_| can_signal) {
+        form method="post" action="signal" {
+            (address)
+            label { "Signal " input name="name" value=[workflow.awaited_signal(job)] required; }
+            // There is no default, because a value of the wrong type would fail the workflow.
+            label { "JSON value " input name="value" required; }
+            button type="submit" data-confirm=(CONFIRM_SIGNAL) { "Send signal" }
+        }
+    } }
+}
+
+pub(super) fn request_cancel_form(dashboard: &Dashboard, job: &Job, workflow: &Workflow) -> Markup {
+    let can_request = dashboard.store.engine().has_run_control()
+        && workflow.cancel_requested_at.is_none()
+        && !sagas::is_in_doubt(job);
+    let question = match sagas::request_effect(job, &workflow.steps) {
         Some(effect) => format!("Request cancellation? This {effect}."),
         None => "Ask this workflow to clean up and stop?".to_owned(),
     };
-    let address = html! {
-        input type="hidden" name="queue" value=(job.queue);
-        input type="hidden" name="id" value=(id);
-    };
-    html! {
-        @if has_run_control || job.state != JobState::Dead {
-            form method="post" action="signal" {
-                (address)
-                label { "Signal " input name="name" value=[workflow.awaited_signal(job)] required; }
-                // There is no default, because a value of the wrong type would fail the workflow.
-                label { "JSON value " input name="value" required; }
-                button type="submit" data-confirm=(CONFIRM_SIGNAL) { "Send signal" }
-            }
+    html! { @if let Some(address) = address(job, workflow).filter(|_| can_request) {
+        form method="post" action="request-cancel" {
+            (address)
+            button type="submit" data-confirm=(question) { "Request cancellation" }
         }
-        @if has_run_control && workflow.cancel_requested_at.is_none() && !sagas::is_in_doubt(job) {
-            form method="post" action="request-cancel" {
-                (address)
-                button type="submit" data-confirm=(confirm_request) { "Request cancellation" }
-            }
-        }
-    }
+    } }
 }
 
 /// Confirms the action that has redirected to the job's page.

@@ -5,7 +5,7 @@ use alkstore::engine::{EXPIRED, Operate as _};
 use alkstore::{JobError, Step, StepKind, StepRef};
 
 use super::{Action, Cause, Question, Reason, quoted, stored_failure};
-use crate::{Result, jobs, label, outages, repair, sagas};
+use crate::{Result, fan_ins, jobs, label, outages, repair, sagas};
 
 pub(super) fn rolled_back(question: &Question<'_>) -> Cause {
     let error = last_error(question);
@@ -20,7 +20,13 @@ pub(super) async fn explain(question: &Question<'_>) -> Result<Cause> {
     let saga = DeadSaga::read(&queue, job).await?;
     let mut cause = match saga.and_then(|saga| unusual_saga(question, saga)) {
         Some(cause) => cause,
-        None => failure(question).await?,
+        None => match fan_ins::former_parent(store, job)
+            .await?
+            .filter(|_| saga.is_none())
+        {
+            Some(parent) => abandoned_child(question, parent),
+            None => failure(question).await?,
+        },
     };
     if cause.action == Some(Action::Requeue(job.id)) && job.unique_key.is_some() {
         if let Some(holder) = key_holder(&queue, job).await? {
@@ -76,15 +82,32 @@ fn unusual_saga(question: &Question<'_>, saga: DeadSaga) -> Option<Cause> {
     Some(Cause::new(Reason::Dead, text).advise(advice, action))
 }
 
+fn abandoned_child(question: &Question<'_>, parent: i64) -> Cause {
+    let text = format!(
+        "The job died {} ago.{} Its parent gets this failure and moves on, so it would never see the result of a requeue.",
+        question.since(question.job.died_at.unwrap_or(question.now)),
+        last_error(question)
+    );
+    let advice =
+        "Delete it, unless its effect is needed without its parent. In that case, requeue it.";
+    (Cause::new(Reason::Dead, text).naming("Parent", &[parent])).advise(advice, Some(Action::Purge))
+}
+
 async fn failure(question: &Question<'_>) -> Result<Cause> {
     let job = question.job;
     let age = question.since(job.died_at.unwrap_or(question.now));
     let error = last_error(question);
-    if outages::cause_of_death(job).contains(JobError::REFUSED_CHANGE) {
+    let cause = outages::cause_of_death(job);
+    if cause
+        .strip_prefix("expired: ")
+        .unwrap_or(&cause)
+        .starts_with(JobError::REFUSED_CHANGE)
+    {
         let text = format!(
             "The workflow died {age} ago, because its handler no longer matches its stored steps.{error}"
         );
-        let advice = "Revert the deploy, or deploy a handler that repeats the stored calls. Then requeue the workflow.";
+        let advice = "Deploy a handler that matches them, usually by reverting the last deploy, and then requeue the workflow. \
+             If the change is intended, as after a restart with other data, delete the workflow and send a new one.";
         return Ok(Cause::new(Reason::Dead, text).advise(advice, Some(Action::Requeue(job.id))));
     }
     let failed = outages::failed_step(job, &question.workflow.steps);

@@ -57,7 +57,8 @@ pub(super) async fn explain(question: &Question<'_>) -> Result<Option<Cause>> {
             "Check whether the work is still needed, and hasn't been undone. Then restart from that step, or delete the workflow."
         }
         Err(_) => {
-            "Delete the workflow, or deploy a handler that deals with the failure. Otherwise it dies when its attempts run out."
+            "Delete the workflow, or deploy a handler that deals with the failure. Otherwise it dies when its attempts run out. \
+             Once it is dead, you can restart it, which also repeats the steps stored after that one."
         }
     };
     Ok(Some(cause.advise(advice, None)))

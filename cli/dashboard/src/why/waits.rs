@@ -121,9 +121,10 @@ fn delay(question: &Question<'_>, wait: Option<&Step>) -> Cause {
     let cause = if let Some(failing) = Failing::of(job, wait) {
         advice = if job.expires_at.is_some_and(|expiry| expiry <= job.run_at) {
             "The job expires before that retry. Fix the cause, and run it now."
-        } else if failing.error.contains(JobError::REFUSED_CHANGE) {
-            "A deploy has changed the handler. Revert it, or deploy a handler that repeats the stored calls. Then wait for the \
-             retry, or run it now."
+        } else if failing.error.starts_with(JobError::REFUSED_CHANGE) {
+            "The handler no longer matches the stored steps. Deploy one that does, usually by reverting the last deploy, \
+             and then run the workflow now. If the change is intended, as after a restart with other data, cancel the \
+             workflow and send a new one."
         } else {
             "Fix the cause. Then wait for the retry, or run it now."
         };
@@ -131,6 +132,12 @@ fn delay(question: &Question<'_>, wait: Option<&Step>) -> Cause {
             Some(step) => format!("The step {}", quoted(step)),
             None => "The job".to_owned(),
         };
+        // The job may wake earlier, for another branch.
+        let left = question.until(
+            wait.and_then(|wait| wait.deadline)
+                .unwrap_or(job.run_at)
+                .max(job.run_at),
+        );
         let text = format!(
             "{subject} has been failing for {}, and is backing off for another {left} after try \
              {}. Last error: {}.",

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use alkstore::{JobCursor, JobState};
+use alkstore::{Job, JobCursor, JobState};
 use clap::Args;
 
 use super::durations::parse_delay;
@@ -60,6 +60,12 @@ pub(crate) struct Jobs {
     /// List the workflows that have been suspended for at least this long, such as `10m`
     #[arg(long, value_name = "TIME", value_parser = parse_delay, conflicts_with = "state")]
     older_than: Option<Duration>,
+    /// Only the jobs in this group; this may read the whole list
+    #[arg(long, conflicts_with = "by_error")]
+    pub(crate) group: Option<String>,
+    /// Show the groups with the most errors and the largest backlogs, from a sample
+    #[arg(long, conflicts_with_all = ["state", "suspended", "wait", "older_than", "group", "by_error", "limit", "after"])]
+    pub(crate) by_group: bool,
     /// Maximum number of jobs
     #[arg(long, default_value_t = 50)]
     pub(crate) limit: usize,
@@ -69,6 +75,10 @@ pub(crate) struct Jobs {
 }
 
 impl Jobs {
+    pub(crate) fn includes(&self, job: &Job) -> bool {
+        self.group.is_none() || job.group == self.group
+    }
+
     pub(crate) fn list(&self) -> List<'_> {
         if self.suspended || self.wait.is_some() || self.older_than.is_some() {
             List::suspended(self.wait.as_deref(), self.older_than)

@@ -1,4 +1,4 @@
-//! Arguments for serving the dashboard.
+//! Arguments for the dashboard and its checks.
 
 use std::net::SocketAddr;
 
@@ -19,4 +19,14 @@ pub(crate) struct Serve {
     /// Hide job payloads, outputs, progress, errors, keys, groups and headers, and disable search
     #[arg(long)]
     pub(crate) hide_data: bool,
+    #[command(flatten)]
+    pub(crate) expected: Expectations,
+}
+
+/// What `doctor` and the dashboard don't report as a problem.
+#[derive(Debug, Args)]
+pub(crate) struct Expectations {
+    /// Report this queue's dead jobs as hints, unless they leave an effect to undo; can be repeated
+    #[arg(long, value_name = "QUEUE")]
+    pub(crate) expect_deaths: Vec<String>,
 }

@@ -61,10 +61,7 @@ async fn every_way_to_rerun_a_job_warns_if_its_queue_has_a_death_handler(
         ] {
             check(&path, &service.hidden_page(&path).await);
         }
-        for path in [
-            format!("/job?id={to_requeue}"),
-            format!("/queue?name={name}&state=dead"),
-        ] {
+        for path in [format!("/job?id={to_requeue}")] {
             let prompts = requeue_prompts(&shows(&service.site, &path, &[]).await);
             assert!(!prompts.is_empty(), "{path} has no requeue button");
             for prompt in prompts {

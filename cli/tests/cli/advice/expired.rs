@@ -63,10 +63,7 @@ async fn the_handlers_error_selects_expired_jobs_for_a_requeue_but_not_a_purge(
     // With two jobs, this error's group is the largest and is listed first.
     expire_in_outage(4).await?;
     expire_in_outage(5).await?;
-    let groups = values(
-        &shows(&service.site, DEAD, &[]).await,
-        "action=requeue&amp;group=",
-    );
+    let groups = values(&shows(&service.site, DEAD, &[]).await, "&amp;cause=");
     service
         .submit(&format!("{REQUEUE}&group={}", groups[0]), &[])
         .await;

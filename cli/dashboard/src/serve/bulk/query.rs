@@ -14,6 +14,8 @@ use crate::bulk::{Action, BulkOpts, Report, Request, Selection};
 use crate::outages::GroupId;
 use crate::privacy::Privacy;
 use crate::serve::page::link;
+use crate::serve::selection;
+use crate::serve::widgets::hidden_field;
 
 /// About 1,000 jobs per request, as for the other scans that a page makes. A cancel needs no
 /// query per job, and examines 5,000.
@@ -22,7 +24,8 @@ const MAX_PAGES: u64 = 10;
 const MAX_TIME: Duration = Duration::from_secs(3);
 
 const STATES: [JobState; 3] = [JobState::Waiting, JobState::Pending, JobState::Processing];
-const REPAIRS: [(Action, &str); 3] = [
+const REPAIRS: [(Action, &str); 4] = [
+    (Action::Purge, "purge"),
     (Action::RunNow, "run-now"),
     (Action::Requeue, "requeue"),
     (Action::Restart, "restart"),
@@ -39,6 +42,12 @@ pub(in crate::serve) struct BulkQuery {
     state: String,
     /// For a cancel, the jobs' group. For a repair, the id of an error group.
     group: String,
+    /// For a repair, the jobs' group.
+    job_group: String,
+    /// The [selected](selection) jobs, separated by commas.
+    jobs: String,
+    /// The list that the jobs were selected from.
+    pub(super) back: String,
     /// Text that the error must contain.
     error: String,
     #[serde(deserialize_with = "empty_as_none")]
@@ -46,7 +55,7 @@ pub(in crate::serve) struct BulkQuery {
     /// In seconds.
     #[serde(deserialize_with = "empty_as_none")]
     retry_for: Option<u64>,
-    /// The highest job id at the time of a cancel's preview.
+    /// The highest job id at the time of a deletion's preview.
     #[serde(deserialize_with = "empty_as_none")]
     last_id: Option<i64>,
     #[serde(deserialize_with = "empty_as_none")]
@@ -56,10 +65,11 @@ pub(in crate::serve) struct BulkQuery {
 }
 
 impl BulkQuery {
-    pub(super) fn new(queue: &str, group: Option<GroupId>) -> Self {
+    pub(super) fn new(queue: &str, group: Option<&str>, cause: Option<GroupId>) -> Self {
         Self {
             queue: queue.to_owned(),
-            group: or_empty(group),
+            job_group: or_empty(group),
+            group: or_empty(cause),
             ..Self::default()
         }
     }
@@ -72,7 +82,16 @@ impl BulkQuery {
     }
 
     pub(super) fn filters_by_data(&self) -> bool {
-        !self.group.is_empty() || !self.error.is_empty()
+        !(self.group.is_empty() && self.job_group.is_empty() && self.error.is_empty())
+    }
+
+    pub(super) fn job_group(&self) -> Option<&str> {
+        Some(&*self.job_group).filter(|group| !group.is_empty())
+    }
+
+    /// Returns how many jobs the user has ticked, if this is such a selection.
+    pub(super) fn selected(&self) -> Option<u64> {
+        (!self.jobs.is_empty()).then(|| self.jobs.split(',').count() as u64)
     }
 
     /// Does one request's share of the work.
@@ -82,9 +101,9 @@ impl BulkQuery {
         action: Action,
         is_dry_run: bool,
     ) -> Result<Report> {
-        if action == Action::Cancel && self.last_id.is_none() {
+        if matches!(action, Action::Cancel | Action::Purge) && self.last_id.is_none() {
             if !is_dry_run {
-                return Err("Preview the jobs before cancelling them.".into());
+                return Err("Preview the jobs before cancelling or deleting them.".into());
             }
             self.last_id = Some(store.engine().last_ids().await?.job);
         }
@@ -92,11 +111,18 @@ impl BulkQuery {
             is_dry_run,
             ..self.opts(action)?
         };
+        let jobs = match self.selected() {
+            Some(_) => selection::read(store, &self.queue, &self.jobs, action).await?,
+            None => Vec::new(),
+        };
         let request = Request {
             store,
             label: &self.queue,
             opts,
-            selection: self.selection(action)?,
+            selection: Selection {
+                jobs: &jobs,
+                ..self.selection(action)?
+            },
         };
         let earlier = self
             .tally
@@ -118,8 +144,12 @@ impl BulkQuery {
 
     fn opts(&self, action: Action) -> Result<BulkOpts> {
         let is_cancel = action == Action::Cancel;
-        let foreign = if is_cancel { &self.action } else { &self.state };
-        if !foreign.is_empty() || self.retry_for.is_some() && action != Action::Requeue {
+        let is_foreign = if is_cancel {
+            !self.action.is_empty() || !self.job_group.is_empty()
+        } else {
+            !self.state.is_empty()
+        };
+        if is_foreign || self.retry_for.is_some() && action != Action::Requeue {
             return Err("The request has an option that belongs to another action.".into());
         }
         let state = STATES
@@ -141,6 +171,7 @@ impl BulkQuery {
     fn selection(&self, action: Action) -> Result<Selection<'_>> {
         let mut selection = Selection {
             error: Some(&self.error),
+            group: self.job_group(),
             last_id: self.last_id,
             ..Selection::default()
         };
@@ -165,6 +196,9 @@ impl BulkQuery {
             ("action", or_empty(name)),
             ("state", self.state.clone()),
             ("group", self.group.clone()),
+            ("job_group", self.job_group.clone()),
+            ("jobs", self.jobs.clone()),
+            ("back", self.back.clone()),
             ("error", self.error.clone()),
             ("limit", or_empty(self.limit)),
             (
@@ -187,7 +221,8 @@ impl BulkQuery {
 
     pub(super) fn form(&self, action: Action, privacy: Privacy) -> Markup {
         let fields = html! {
-            @if action == Action::Cancel {
+            @if self.selected().is_some() {
+            } @else if action == Action::Cancel {
                 label { "State " select name="state" {
                     option value="" { "any" }
                     @for state in STATES { option selected[self.state == state.to_string()] { (state) } }
@@ -201,6 +236,7 @@ impl BulkQuery {
                 @if !self.group.is_empty() {
                     label { input type="checkbox" name="group" value=(self.group) checked; " Only the error that you selected" }
                 }
+                label { "Group " input name="job_group" value=(self.job_group) placeholder="any group"; }
                 label { "Error contains " input name="error" value=(self.error) placeholder="any text"; }
             }
             @if action == Action::Requeue {
@@ -210,6 +246,8 @@ impl BulkQuery {
         html! { @if !fields.0.is_empty() { form.filter action=(route(action)) {
             input type="hidden" name="queue" value=(self.queue);
             @if action != Action::Cancel { input type="hidden" name="action" value=(self.action); }
+            (hidden_field("jobs", &self.jobs))
+            (hidden_field("back", &self.back))
             (fields)
             button { "Preview" }
         } } }

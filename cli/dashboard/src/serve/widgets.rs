@@ -1,0 +1,28 @@
+//! Small parts that several pages use.
+
+use maud::{Markup, html};
+
+use crate::output::{duration, time, truncate};
+use crate::scan::Status;
+
+/// Renders a user's text, truncated. `bdi` keeps right-to-left text from reordering its neighbours.
+pub(super) fn text(text: &str) -> Markup {
+    text_up_to(text, 80)
+}
+
+pub(super) fn text_up_to(text: &str, max_chars: usize) -> Markup {
+    const MAX_TOOLTIP_CHARS: usize = 2000;
+    html! { bdi.text title=(truncate(text, MAX_TOOLTIP_CHARS)) { (truncate(text, max_chars)) } }
+}
+
+pub(super) fn badge(status: Status) -> Markup {
+    html! { span.badge.(status.name()) { (status.name()) } }
+}
+
+pub(super) fn ago(second: i64, now: i64) -> Markup {
+    html! { time datetime=(time(second)) title=(time(second)) { (duration(now.saturating_sub(second).max(0))) " ago" } }
+}
+
+pub(super) fn hidden_field(name: &str, value: &str) -> Markup {
+    html! { @if !value.is_empty() { input type="hidden" name=(name) value=(value); } }
+}

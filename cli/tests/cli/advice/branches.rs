@@ -1,0 +1,113 @@
+//! Workflows with concurrent steps, and those that `strict_steps` has stopped.
+
+use std::time::Duration;
+
+use alkstore::worker::{Failure, StepRetry};
+use alkstore::{DAY, HOUR, MINUTE, Result};
+
+use super::output::{assert_omits, assert_says};
+use super::service::{Service, long_retries, one_attempt};
+use crate::support::Target;
+
+const fn every(delay: Duration) -> StepRetry {
+    StepRetry::attempts(99).backoff(delay).backoff_max(delay)
+}
+
+#[tokio::test]
+async fn a_polling_branch_does_not_hide_failing_siblings() -> Result<()> {
+    let service = Service::open(Target::sqlite()).await?;
+    let orders = service.queue("orders", long_retries())?;
+    let worker = service
+        .worker()
+        .handle(orders.slots(1), async |run, order| {
+            let call =
+                |name| run.try_step(name, every(DAY), async || run.state.call("call", order));
+            let poll = run.try_step("poll", every(HOUR), async || {
+                Err::<(), _>(Failure::not_yet("pending"))
+            });
+            run.all((poll, call("charge"), call("reserve")))
+                .await
+                .map(drop)
+        });
+    let id = orders.job(&1).send().await?;
+    service.effects(&worker).await?;
+    service.clock.advance(20 * MINUTE);
+    assert_says(&service.why(id).await, "\"charge\" has been failing");
+    assert_says(&service.findings_about(id).await, "HTTP 503");
+    assert_says(&service.page("/queue?name=orders").await, "Retrying 1");
+
+    service.provider.set_available(true);
+    service.cli("run-now orders --retrying --yes").await;
+    assert_eq!(service.effects(&worker).await?, ["call 1", "call 1"]);
+    assert_says(&service.why(id).await, "polling");
+    Ok(())
+}
+
+/// The rows are "a" (failed), "b" (succeeded on its second try) and "c" (failed).
+#[tokio::test]
+async fn the_advice_names_the_branch_whose_error_the_workflow_died_of() -> Result<()> {
+    let service = Service::open(Target::sqlite()).await?;
+    let orders = service.queue("orders", long_retries())?;
+    let worker = service
+        .worker()
+        .handle(orders.slots(1), async |run, order| {
+            let call = async |name| {
+                let body = async || {
+                    if name == "b" && run.claims > 1 {
+                        Ok(())
+                    } else {
+                        run.state.call(name, order)
+                    }
+                };
+                run.try_step(name, StepRetry::attempts(2), body).await?
+            };
+            run.all((call("a"), call("b"), call("c"))).await.map(drop)
+        });
+    let id = orders.job(&1).send().await?;
+    worker.drain_for(&service.clock, MINUTE).await?;
+    assert_says(
+        &service.why(id).await,
+        "Once it is dead, you can restart it",
+    );
+    worker.drain_for(&service.clock, 2 * DAY).await?;
+    for advice in [
+        service.why(id).await,
+        service.findings_about(id).await.replace('\\', ""),
+    ] {
+        assert_says(&advice, "\"a\"");
+        assert_omits(&advice, "\"c\"");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn only_the_refused_child_is_said_to_have_changed() -> Result<()> {
+    let service = Service::open(Target::sqlite()).await?;
+    let (orders, hotels) = (
+        service.queue("orders", one_attempt())?,
+        service.queue("hotels", one_attempt())?,
+    );
+    let deploy = |name: &'static str| {
+        let children = hotels.clone();
+        let parent = service
+            .worker()
+            .handle(orders.slots(1), async move |mut run, order| {
+                Ok(run.call::<()>("hotel", children.job(&order), DAY).await??)
+            });
+        parent.handle(hotels.slots(1).strict_steps(), async move |mut run, _| {
+            run.step(name, async || Ok(())).await?;
+            run.sleep("wait", MINUTE).await
+        })
+    };
+    let id = orders.job(&1).send().await?;
+    deploy("book").drain_now().await?;
+    assert_eq!(
+        deploy("book v2")
+            .drain_for(&service.clock, HOUR)
+            .await?
+            .dead,
+        2
+    );
+    assert_omits(&service.why(id).await, "no longer matches");
+    Ok(())
+}
