@@ -1,7 +1,8 @@
-//! Runs the example agent's web page and worker. Kill it at any moment, and start it again.
+//! Runs the example agent's web page, worker and dashboard. Kill it at any moment, and start it again.
 //!
 //! ```text
 //! cargo run -p alkstore-examples --bin agent
+//! cargo run -p alkstore-examples --bin agent -- --demo
 //! ```
 
 #![allow(clippy::print_stdout, reason = "the program prints its URL")]
@@ -11,11 +12,13 @@ use std::time::Duration;
 
 use alkstore::worker::Failure;
 use alkstore::{StopToken, Store};
+use alkstore_dashboard::serve::{PageOpts, router};
 use alkstore_examples::agent::model::Model;
 use alkstore_examples::agent::tools::Tools;
-use alkstore_examples::agent::{App, http};
+use alkstore_examples::agent::{App, demo, http};
 use clap::Parser;
 use tokio::net::TcpListener;
+use tracing::level_filters::LevelFilter;
 
 /// Slow enough to watch.
 const LATENCY: Duration = Duration::from_millis(400);
@@ -30,31 +33,56 @@ struct Arguments {
     /// The port on 127.0.0.1, or 0 for any free one.
     #[arg(long, default_value_t = 3000)]
     port: u16,
+    /// Makes up traffic and an outage in a temporary database, to look at in the dashboard.
+    #[arg(long, conflicts_with = "database")]
+    demo: bool,
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
     let arguments = Arguments::parse();
+    // The demo's failures would scroll the URLs out of sight.
+    let level = if arguments.demo {
+        LevelFilter::OFF
+    } else {
+        LevelFilter::INFO
+    };
     tracing_subscriber::fmt()
+        .with_max_level(level)
         .with_writer(std::io::stderr)
         .init();
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, arguments.port)).await?;
-    let store = Store::open(&arguments.database).await?;
+    let folder = arguments.demo.then(tempfile::tempdir).transpose()?;
+    let temporary = folder
+        .as_ref()
+        .map(|folder| folder.path().join("demo.db").display().to_string());
+    let store = Store::open(&temporary.unwrap_or(arguments.database)).await?;
     let model = Model::new(LATENCY, THROTTLE_EVERY);
     let app = App::open(store, model, Tools { latency: LATENCY }).await?;
-    println!("http://{}", listener.local_addr()?);
+    let address = listener.local_addr()?;
+    println!("http://{address}\nThe dashboard is at http://{address}/dashboard");
+
+    // Anyone who can reach this port can change jobs. A real service must set a token.
+    let dashboard = router(
+        app.store.clone().boxed(),
+        PageOpts::default().allow_changes(true),
+    );
+    let routes = http::router(app.clone()).nest_service("/dashboard", dashboard);
 
     // On Ctrl-C, shut down the HTTP server first, then the worker.
     let stop = StopToken::new();
     let requests = async {
-        axum::serve(listener, http::router(app.clone()))
+        axum::serve(listener, routes)
             .with_graceful_shutdown(async { drop(tokio::signal::ctrl_c().await) })
             .await?;
         stop.cancel();
         Ok::<_, Failure>(())
     };
     let jobs = async { Ok(app.worker().run(stop.clone()).await?) };
-    tokio::try_join!(requests, jobs)?;
+    tokio::select! {
+        served = async { tokio::try_join!(requests, jobs) } => { served?; }
+        Err(error) = demo::send_messages(&app), if arguments.demo => return Err(error),
+    }
     app.store.close().await;
     Ok(())
 }

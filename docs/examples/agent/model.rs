@@ -1,7 +1,7 @@
 //! A fake language model, behind a provider that sometimes answers 429.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use alkstore::worker::Failure;
@@ -18,6 +18,8 @@ pub struct Model {
     latency: Duration,
     throttle_every: u64,
     requests: Arc<AtomicU64>,
+    /// A tenant whose requests are all refused.
+    over_quota: Arc<OnceLock<String>>,
 }
 
 /// The model's output in one turn.
@@ -35,6 +37,7 @@ impl Model {
             latency,
             throttle_every,
             requests: Arc::default(),
+            over_quota: Arc::default(),
         }
     }
 
@@ -44,16 +47,32 @@ impl Model {
         self.requests.load(Ordering::Relaxed)
     }
 
+    /// Refuses this tenant's requests from now on. Only the first call has an effect.
+    pub(super) fn exhaust_quota(&self, tenant: &str) {
+        self.over_quota.get_or_init(|| tenant.to_owned());
+    }
+
     /// Takes the tools' results from each earlier turn. A real model would also get the chat's history.
     ///
     /// The fake reads the message as a script: "search tea, search jam then mail Bob" makes two calls in
     /// the first turn and one in the second.
     pub(super) async fn reply(
         &self,
+        tenant: &str,
         message: &str,
         results: &[Vec<String>],
     ) -> Result<Reply, Failure> {
         let request = self.requests.fetch_add(1, Ordering::Relaxed) + 1;
+        if self
+            .over_quota
+            .get()
+            .is_some_and(|refused| refused == tenant)
+        {
+            return Err(Failure::retry_after(
+                5 * RETRY_AFTER,
+                "429 Too Many Requests: the quota is used up",
+            ));
+        }
         if request.is_multiple_of(self.throttle_every) {
             return Err(Failure::retry_after(RETRY_AFTER, "429 Too Many Requests"));
         }

@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::App;
 
+/// A search or report fails if its argument contains this word.
+const BROKEN: &str = "archive";
+
 /// A tool and its argument.
 #[derive(Serialize, Deserialize)]
 pub(super) enum ToolCall {
@@ -28,6 +31,14 @@ impl ToolCall {
         }
     }
 
+    pub(super) fn tool(&self) -> &'static str {
+        match self {
+            Self::Search(_) => "search",
+            Self::Mail(_) => "mail",
+            Self::Report(_) => "report",
+        }
+    }
+
     pub(super) fn needs_approval(&self) -> bool {
         matches!(self, Self::Mail(_))
     }
@@ -35,11 +46,8 @@ impl ToolCall {
 
 impl fmt::Display for ToolCall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Search(query) => write!(f, "search {query}"),
-            Self::Mail(to) => write!(f, "mail {to}"),
-            Self::Report(topic) => write!(f, "report {topic}"),
-        }
+        let (Self::Search(argument) | Self::Mail(argument) | Self::Report(argument)) = self;
+        write!(f, "{} {argument}", self.tool())
     }
 }
 
@@ -55,6 +63,9 @@ impl Tools {
     pub(super) async fn call(&self, call: &ToolCall, _key: &str) -> Result<String, Failure> {
         tokio::time::sleep(self.latency).await;
         match call {
+            ToolCall::Search(query) if query.contains(BROKEN) => {
+                Err(format!("502 Bad Gateway: no index has \"{query}\"").into())
+            }
             ToolCall::Search(query) => Ok(format!("{} results", query.len())),
             ToolCall::Mail(to) if to.contains('@') => Ok("sent".to_owned()),
             ToolCall::Mail(to) => Err(format!("invalid email address: {to}").into()),
@@ -66,5 +77,10 @@ impl Tools {
 /// The handler for `reports`. Its parent passes on a cancellation request, which ends the sleep.
 pub(super) async fn write_report(mut run: Attempt<App>, topic: String) -> Result<(), Failure> {
     run.sleep("write", 5 * SECOND).await?;
+    if topic.contains(BROKEN) {
+        return Err(Failure::permanent(format!(
+            "403 Forbidden: can't read \"{topic}\""
+        )));
+    }
     Ok(run.output(&format!("{} pages", topic.len()))?)
 }

@@ -65,7 +65,7 @@ async fn answer(run: &mut Attempt<App>, chat: &Chat, message: &Line) -> Result<S
     for turn in 1..=MAX_TURNS {
         // A zero sleep is a wait, so it fails if the user has pressed Stop.
         run.sleep(&format!("before turn {turn}"), Duration::ZERO).await?;
-        let ask = async || run.state.model.reply(&message.text, &results).await;
+        let ask = async || run.state.model.reply(&chat.tenant.0, &message.text, &results).await;
         let calls = match run.try_step(&format!("turn {turn}"), MODEL_RETRY, ask).await? {
             Ok(Reply::Calls(calls)) => calls,
             Ok(Reply::Answer(text)) => return Ok(text),
@@ -95,7 +95,7 @@ async fn call_tools(
     let app = run.state.clone();
     let (mut results, mut direct_calls) = (Vec::new(), Vec::new());
     for (index, call) in calls.iter().enumerate() {
-        let name = format!("tool {turn}.{index}");
+        let name = format!("{} {turn}.{index}", call.tool());
         if call.needs_approval() && !is_approved(run, chat, message, &name, call).await? {
             results.push(format!("{call}: not approved"));
         } else if let ToolCall::Report(topic) = call {

@@ -296,7 +296,7 @@ impl Program {
         let address = String::new();
         let mut program = Self { process, address };
         let mut url = String::new();
-        BufReader::new(program.process.stdout.take().ok_or("no output")?).read_line(&mut url)?;
+        BufReader::new(program.process.stdout.as_mut().ok_or("no output")?).read_line(&mut url)?;
         assert!(url.starts_with("http://127.0.0.1:"), "{url}");
         program.address = url.trim().replace("http://", "");
         Ok(program)
