@@ -60,6 +60,8 @@ alkstore_macros::cases! {
 
     #[cover] #[needs(Activity)] a_worker_records_its_activity_at_its_stop,
     #[needs(LongRetries)] a_worker_that_saves_steps_is_active,
+    #[needs(LongRetries)] only_a_queues_recent_workers_are_active,
+    #[cover] #[needs(LongRetries)] a_worker_that_stands_by_loses_no_wake,
     #[needs(Activity)] concurrent_records_of_activity_add_up,
     #[cover] #[needs(Activity)] activity_keeps_the_latest_workers,
     #[needs(Activity)] old_activity_is_deleted,

@@ -351,6 +351,10 @@ impl Operate for Postgres {
         self.read_activity(limit).await
     }
 
+    async fn active_workers(&self, queue: &str, max_age_s: i64) -> Result<Vec<String>> {
+        self.read_active_workers(queue, max_age_s).await
+    }
+
     fn has_repairs(&self) -> bool {
         true
     }

@@ -295,6 +295,13 @@ impl Operate for Sqlite {
         self.database().read(LISTING, list).await
     }
 
+    async fn active_workers(&self, queue: &str, max_age_s: i64) -> Result<Vec<String>> {
+        let list = async |conn: &mut Executor<'_>, now: i64| {
+            activity::active_workers(conn, queue, now.saturating_sub(max_age_s)).await
+        };
+        self.database().read(LISTING, list).await
+    }
+
     fn has_repairs(&self) -> bool {
         true
     }

@@ -84,6 +84,53 @@ pub(super) async fn a_worker_that_saves_steps_is_active<H: Harness>(h: &H) {
     assert_eq!((active.workers.len(), active.last_hour().failed()), (1, 0));
 }
 
+// Guarantees: AC4
+pub(super) async fn only_a_queues_recent_workers_are_active<H: Harness>(h: &H) {
+    let store = h.open().await;
+    record(&store, "old", &["mail"]).await;
+    h.advance(60);
+    record(&store, "new", &["mail"]).await;
+    record(&store, "other", &["sync"]).await;
+    let mut active = store.engine().active_workers("mail", 600).await.unwrap();
+    active.sort();
+    assert_eq!(active, ["new", "old"]);
+    let recent = store.engine().active_workers("mail", 30).await.unwrap();
+    assert_eq!(recent, ["new"]);
+}
+
+/// The delayed jobs wake the worker in vain until it stands by for "a", which never claims anything.
+// Guarantees: AC4
+pub(super) async fn a_worker_that_stands_by_loses_no_wake<H: Harness>(h: &H) {
+    let (store, stop) = (h.open().await, StopToken::new());
+    record(&store, "a", &["mail"]).await;
+    let mail = store.queue("mail", QueueOpts::default()).unwrap().typed();
+    let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
+    let worker = store
+        .worker("b", started)
+        .handle(mail.slots(1), async |job, round: u8| {
+            Ok(job.state.send(round)?)
+        });
+    let send = async {
+        for round in 0..2 {
+            for _ in 0..10 {
+                mail.job(&u8::MAX)
+                    .delay(Duration::from_secs(86_400))
+                    .send()
+                    .await
+                    .unwrap();
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            mail.job(&round).send().await.unwrap();
+            assert_eq!(starts.recv().await, Some(round));
+        }
+        stop.cancel();
+    };
+    within(h, async { tokio::join!(worker.run(stop.clone()), send) })
+        .await
+        .0
+        .unwrap();
+}
+
 /// No record is lost, whatever the order of its queues.
 // Guarantees: AC1
 pub(super) async fn concurrent_records_of_activity_add_up<H: Harness>(h: &H) {

@@ -266,6 +266,12 @@ impl Operate for Reference {
         .await
     }
 
+    async fn active_workers(&self, queue: &str, max_age_s: i64) -> Result<Vec<String>> {
+        let mut rows = self.list_activity(i64::MAX).await?;
+        rows.retain(|row| row.queue == queue && row.age_s <= max_age_s);
+        Ok(rows.into_iter().filter_map(|row| row.worker).collect())
+    }
+
     fn has_repairs(&self) -> bool {
         true
     }

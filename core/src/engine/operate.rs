@@ -514,6 +514,21 @@ pub trait Operate: Backend {
         async { Ok(Vec::new()) }
     }
 
+    /// Returns the workers that have [recorded activity](Operate::record_activity) in this queue within the last `max_age_s`
+    /// seconds, in any order.
+    ///
+    /// **Optional** (long retries). The default returns an empty list.
+    ///
+    /// Idle workers use this to leave new jobs to an active one. Without it, they all claim after every wake.
+    fn active_workers(
+        &self,
+        queue: &str,
+        max_age_s: i64,
+    ) -> impl Future<Output = Result<Vec<String>>> + Send {
+        let _ = (queue, max_age_s);
+        async { Ok(Vec::new()) }
+    }
+
     /// Returns `true` if the engine implements the methods below, keeps [`Job::errors`], and sets
     /// [`Step::suspended_at`] and [`PolicyCounts::suspended`]. This requires
     /// [workflow control](super::Queues::has_run_control).

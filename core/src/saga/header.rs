@@ -77,11 +77,10 @@ impl Job {
 
     /// Returns the kind of deletion that applies when this dead job's retention ends.
     pub(crate) fn retention(&self) -> Deletion {
-        if (self.errors.iter()).any(|error| error.message.contains(JobError::REFUSED_SUCCESS)) {
+        let has_error = |part| (self.errors.iter()).any(|error| error.message.contains(part));
+        if has_error(JobError::REFUSED_SUCCESS) {
             Deletion::RetentionAfterSuccess
-        } else if (self.errors.iter())
-            .any(|error| error.message.starts_with(JobError::REFUSED_CHANGE))
-        {
+        } else if has_error(JobError::REFUSED_CHANGE) {
             Deletion::RetentionAfterChange
         } else {
             Deletion::Retention

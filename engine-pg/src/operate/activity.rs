@@ -14,6 +14,7 @@ pub(super) struct Statements {
     add: Statement,
     trim: Statement,
     list: Statement,
+    active_workers: Statement,
 }
 
 impl Statements {
@@ -24,7 +25,11 @@ impl Statements {
              UNION ALL (SELECT queue, worker, {NOW} - recorded_at, done, retried, dead
                  FROM {schema}.worker_activity ORDER BY recorded_at DESC LIMIT $2)"
         );
+        let active_workers = format!(
+            "SELECT worker FROM {schema}.worker_activity WHERE queue = $2 AND recorded_at + $3 >= {NOW}"
+        );
         Self {
+            active_workers: Statement::reading("listing workers", active_workers),
             add: add(schema),
             trim: trim(schema),
             list: Statement::reading("listing entries", list),
@@ -116,6 +121,18 @@ impl Postgres {
             .run(Scope::AutoCommit, &statements.trim, names)
             .await?;
         Ok(())
+    }
+
+    pub(super) async fn read_active_workers(
+        &self,
+        queue: &str,
+        max_age_s: i64,
+    ) -> Result<Vec<String>> {
+        let inner = self.inner();
+        let statement = &inner.statements.operate.activity.active_workers;
+        let arguments = || inner.arguments().add(queue).add(max_age_s);
+        let rows = inner.run(Scope::AutoCommit, statement, arguments).await?;
+        rows.iter().map(|row| get(row, "worker")).collect()
     }
 
     pub(super) async fn read_activity(&self, limit: i64) -> Result<Vec<ActivityRow>> {

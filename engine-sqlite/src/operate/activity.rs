@@ -25,6 +25,8 @@ const LIST: &str = "SELECT * FROM (SELECT queue, NULL, minute_at, done, retried,
          FROM __alkstore_queue_activity ORDER BY minute_at DESC LIMIT ?1)
      UNION ALL SELECT * FROM (SELECT queue, worker, recorded_at, done, retried, dead
          FROM __alkstore_worker_activity ORDER BY recorded_at DESC LIMIT ?1)";
+const ACTIVE_WORKERS: &str =
+    "SELECT worker FROM __alkstore_worker_activity WHERE queue = ?1 AND +recorded_at >= ?2";
 
 pub(super) async fn record(
     conn: &mut Executor<'_>,
@@ -54,6 +56,17 @@ pub(super) async fn record(
             .await?;
     }
     Ok(())
+}
+
+pub(super) async fn active_workers(
+    conn: &mut Executor<'_>,
+    queue: &str,
+    since: i64,
+) -> SqlResult<Vec<String>> {
+    conn.rows(ACTIVE_WORKERS, &values![queue, since], |row: &Row<'_>| {
+        row.get(0)
+    })
+    .await
 }
 
 pub(super) async fn list(

@@ -71,6 +71,12 @@ pub(crate) struct Measurement {
     /// Number of worker processes in `trickle`.
     #[arg(long, default_value = "1", value_parser = parse_positive)]
     pub(crate) processes: usize,
+    /// Jobs per second in `trickle`.
+    #[arg(long, default_value = "50", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) per_second: u32,
+    /// Count the statements in `trickle`. Needs `psql`, and a server that has loaded `pg_stat_statements`.
+    #[arg(long)]
+    pub(crate) count_statements: bool,
     /// Process id of the local Postgres server, whose CPU time `trickle` measures.
     #[arg(long, value_name = "PID")]
     pub(crate) server_pid: Option<u32>,

@@ -25,6 +25,7 @@ mod pace;
 mod peer;
 mod prefill;
 mod reports;
+mod statements;
 mod trickle;
 mod wake;
 mod workload;

@@ -18,13 +18,10 @@ use crate::arguments::Measurement;
 use crate::handler::{Handler, Workers, start_workers};
 use crate::reports::{Report, WakeReporter, unix_nanos};
 use crate::wake::exit_at_end_of_input;
-use crate::{Caller, Engine, Outcome, PAYLOAD, Peer, Result, cpu};
+use crate::{Caller, Engine, Outcome, PAYLOAD, Peer, Result, cpu, statements};
 
-/// Average time between jobs, long enough for workers to go idle.
-const INTERVAL: Duration = Duration::from_millis(20);
-
-/// Jobs sent once the workers are running, so that they open connections and prepare statements.
-const WARMUP_JOBS: usize = 75;
+/// How long jobs are sent before the measurement. Workers open connections, prepare statements and learn of each other.
+const WARM_UP: Duration = Duration::from_secs(5);
 
 /// Time limit for the workers to start their first job.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -58,11 +55,16 @@ pub(crate) async fn measure<P: Peer>(peer: &P, measurement: &Measurement) -> Res
     processes.iter_mut().try_for_each(Process::start)?;
     let mut trickle = Trickle {
         caller,
+        interval: Duration::from_secs(1) / measurement.per_second,
         due: Instant::now(),
         starts,
         latencies: HashMap::new(),
     };
     trickle.warm_up().await?;
+
+    if measurement.count_statements {
+        statements::reset(&measurement.store)?;
+    }
 
     // Reading `/proc` takes our own CPU time, so the clients' readings are the inner ones.
     let server_before = server.map(cpu::with_children).transpose()?;
@@ -75,6 +77,10 @@ pub(crate) async fn measure<P: Peer>(peer: &P, measurement: &Measurement) -> Res
     let outcome = Outcome::new(sent.len(), start.elapsed());
     let clients_after = cpu::with_children(std::process::id())?;
     let server_after = server.map(cpu::with_children).transpose()?;
+    let calls = measurement
+        .count_statements
+        .then(|| statements::read(&measurement.store))
+        .transpose()?;
 
     let (latencies, lost) = trickle.finish(&sent).await?;
     processes.iter_mut().try_for_each(Process::check)?;
@@ -83,7 +89,15 @@ pub(crate) async fn measure<P: Peer>(peer: &P, measurement: &Measurement) -> Res
     let per_job =
         |(before, after): (Duration, Duration)| millis(after.saturating_sub(before) / jobs);
     let percentile = |percent: usize| millis(latencies[latencies.len() * percent / 100]);
+    let total = calls
+        .as_ref()
+        .map(|all| all.iter().map(|(calls, _)| calls).sum::<u32>());
     Ok(outcome
+        .with(
+            "statements_per_job",
+            json!(total.map(|total| f64::from(total) / f64::from(jobs))),
+        )
+        .with("statements", json!(calls))
         .with("processes", json!(measurement.processes))
         .with(
             "server_cpu_ms",
@@ -100,6 +114,8 @@ pub(crate) async fn measure<P: Peer>(peer: &P, measurement: &Measurement) -> Res
 
 struct Trickle<C> {
     caller: C,
+    /// The average time between jobs.
+    interval: Duration,
     due: Instant,
     starts: Receiver<Start>,
     /// The time until each job's first start, by its send time.
@@ -112,7 +128,7 @@ impl<C: Caller> Trickle<C> {
         // Jitter keeps the sends out of phase with a library that polls.
         let percent = 50 + u32::try_from(RandomState::new().hash_one(()) % 101)?;
         // Catching up after a slow send would cause a burst.
-        self.due = (self.due + INTERVAL * percent / 100).max(Instant::now());
+        self.due = (self.due + self.interval * percent / 100).max(Instant::now());
         tokio::time::sleep_until(self.due.into()).await;
         for Start { sent, started } in self.starts.try_iter() {
             let latency = Duration::from_nanos(started.saturating_sub(sent));
@@ -133,7 +149,8 @@ impl<C: Caller> Trickle<C> {
             }
             self.send().await?;
         }
-        for _ in 0..WARMUP_JOBS {
+        let end = Instant::now() + WARM_UP;
+        while Instant::now() < end {
             self.send().await?;
         }
         Ok(())

@@ -36,6 +36,8 @@ pub(crate) struct Case {
     pub(crate) tasks: usize,
     /// Number of worker processes that receive a trickle.
     pub(crate) processes: usize,
+    /// Jobs per second in a trickle.
+    pub(crate) per_second: u32,
     /// Maximum number of operations.
     pub(crate) operations: usize,
     /// Number of jobs behind the claimed ones, or in front of them.
@@ -101,6 +103,10 @@ const CASES: &[Spec] = &[
     ("worker-sleep", "worker, 64 slots of 1 ms", "worker_sleep", 64, 100_000, 0),
     ("trickle-1", "trickle, 1 worker process", "trickle", 8, 250, 0),
     ("trickle-8", "trickle, 8 worker processes", "trickle", 8, 250, 0),
+    ("fleet-1", "fleet of 1 worker process", "trickle", 8, 100, 0),
+    ("fleet-8", "fleet of 8 worker processes", "trickle", 8, 100, 0),
+    ("fleet-32", "fleet of 32 worker processes", "trickle", 8, 100, 0),
+    ("fleet-32-busy", "busy fleet of 32 worker processes", "trickle", 8, 1_000, 0),
     ("worker-idle", "idle worker, 20 queues, of one core", "worker_idle", 1, 1, 0),
     ("enqueue-tail", "enqueue, 16 tasks at half load, p99", "enqueue_at_half_load", 16, 120_000, 0),
     ("claim-tail", "claim + ack, 8 tasks at half load, p99", "claim_at_half_load", 8, 40_000, 0),
@@ -135,7 +141,7 @@ impl Case {
         let (metric, time, repeats) = match id {
             "idle" | "worker-idle" => (Metric::CpuShare, IDLE_TIME, Repeats::Nobody),
             "wake-same" | "wake-other" => (Metric::Latency, WAKE_TIME, Repeats::Contenders),
-            "trickle-1" | "trickle-8" => (Metric::CpuTime, TRICKLE_TIME, Repeats::Everyone),
+            _ if workload == "trickle" => (Metric::CpuTime, TRICKLE_TIME, Repeats::Everyone),
             "cost" => (Metric::Written, COST_TIME, Repeats::Nobody),
             _ => {
                 let time = Duration::from_secs_f64(options.seconds);
@@ -152,6 +158,14 @@ impl Case {
                 (metric, time, repeats)
             }
         };
+        let (processes, per_second) = match id {
+            "trickle-8" => (8, 50),
+            "fleet-1" => (1, 20),
+            "fleet-8" => (8, 20),
+            "fleet-32" => (32, 20),
+            "fleet-32-busy" => (32, 200),
+            _ => (1, 50),
+        };
         Self {
             index,
             id,
@@ -159,7 +173,8 @@ impl Case {
             workload,
             metric,
             tasks,
-            processes: if id == "trickle-8" { 8 } else { 1 },
+            processes,
+            per_second,
             operations: scaled(operations, options.scale),
             behind: scaled(behind, options.scale),
             time: time.mul_f64(options.scale),
@@ -176,9 +191,16 @@ impl Case {
         }
     }
 
-    /// Returns `true` if the case exists on an engine.
-    pub(crate) fn is_for(&self, engine: Engine) -> bool {
-        !self.full || engine == Engine::Sqlite
+    /// Returns `true` for a trickle that also counts statements on Postgres.
+    pub(crate) fn is_fleet(&self) -> bool {
+        self.id.starts_with("fleet-")
+    }
+
+    /// Returns `true` if the case is measured for this engine and peer.
+    pub(crate) fn is_for(&self, engine: Engine, peer: &str) -> bool {
+        // The other libraries already trail these with eight processes.
+        let is_in_fleet = ["ours", "riverqueue", "sqlxmq"].contains(&peer);
+        (!self.full || engine == Engine::Sqlite) && (!self.is_fleet() || is_in_fleet)
     }
 
     /// Returns `true` if a peer is measured again after the first round.

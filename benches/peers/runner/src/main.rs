@@ -127,6 +127,13 @@ fn measure_all(
     let steps = plan(options, peers, &cases);
     let (start, count) = (Instant::now(), steps.len());
     let mut results = Results::default();
+    // Counting statements takes time, so only the fleets pay for it.
+    let counting = ServerOptions::new()
+        .durable(true)
+        .setting("shared_preload_libraries", "pg_stat_statements");
+    let counting = server
+        .filter(|_| cases.iter().any(Case::is_fleet))
+        .map(|_| PostgresServer::start(&counting));
     for (number, step) in steps.into_iter().enumerate() {
         let (engine, case, name) = (step.engine, step.case, step.package.name);
         if step.round > 1 && !options.repeat_all && !case.is_repeated(engine, name, &results) {
@@ -138,6 +145,7 @@ fn measure_all(
             "{minutes:2}:{seconds:02} {number}/{count} round {round}: {engine} {case}, {name}: "
         );
         let result = match step.peer {
+            Ok(peer) if case.is_fleet() => measure::measure(peer, engine, case, counting.as_ref()),
             Ok(peer) => measure::measure(peer, engine, case, server),
             Err(error) => Err(error.as_str().into()),
         };
@@ -172,7 +180,7 @@ fn plan<'a>(
                     let has_failed = peer.is_err() && round == 1;
                     if options.includes_engine(engine)
                         && package.runs_on(engine)
-                        && case.is_for(engine)
+                        && case.is_for(engine, package.name)
                         && (is_supported || has_failed)
                     {
                         steps.push(Step {

@@ -81,6 +81,8 @@ pub(crate) fn run(
         .args(["--n", &case.operations.to_string()])
         .args(["--tasks", &case.tasks.to_string()])
         .args(["--processes", &case.processes.to_string()])
+        .args(["--per-second", &case.per_second.to_string()])
+        .args((case.is_fleet() && server_pid.is_some()).then_some("--count-statements"))
         .args(server_pid.map(|pid| format!("--server-pid={pid}")))
         .args(["--behind", &case.behind.to_string()])
         .args(["--seconds", &case.time.as_secs_f64().to_string()])

@@ -220,7 +220,15 @@ fn write_trickle(text: &mut String, results: &Results, engine: Engine) -> fmt::R
         .filter(|(other, case, _)| *other == engine && case.metric == Metric::CpuTime);
     for (_, case, rows) in cases {
         for row in rows {
-            write!(lines, "| {} | {} ", case.processes, row.peer)?;
+            write!(
+                lines,
+                "| {} | {} | {} ",
+                case.per_second, case.processes, row.peer
+            )?;
+            let statements = row
+                .median_of("statements_per_job")
+                .map(|count| format!("{count:.1}"));
+            write!(lines, "| {} ", statements.as_deref().unwrap_or("–"))?;
             for field in ["server_cpu_ms", "client_cpu_ms", "median_ms", "p99_ms"] {
                 let cell = row.median_of(field).map(|time| case.metric.format(time));
                 write!(lines, "| {} ", cell.as_deref().unwrap_or("–"))?;
@@ -228,7 +236,9 @@ fn write_trickle(text: &mut String, results: &Results, engine: Engine) -> fmt::R
             let rate = row.median_of("per_second").unwrap_or_default();
             let note = match &row.error {
                 Some(error) => format!("failed: {}", escape(error)),
-                None if rate < 45.0 => format!("sent only {rate:.0} jobs a second"),
+                None if rate < 0.9 * f64::from(case.per_second) => {
+                    format!("sent only {rate:.0} jobs a second")
+                }
                 None => String::new(),
             };
             writeln!(lines, "| {} | {note} |", row.runs.len())?;
@@ -239,10 +249,10 @@ fn write_trickle(text: &mut String, results: &Results, engine: Engine) -> fmt::R
     }
     write!(
         text,
-        "\n### A trickle of 50 jobs a second on {engine}\n\n\
-         | worker processes | peer | server CPU per job | sender and worker CPU per job \
+        "\n### Jobs that arrive one at a time on {engine}\n\n\
+         | jobs a second | worker processes | peer | statements per job | server CPU per job | sender and worker CPU per job \
          | send to start, median | p99 | rounds | |\n\
-         |---:|---|---:|---:|---:|---:|---:|---|\n{lines}"
+         |---:|---:|---|---:|---:|---:|---:|---:|---:|---|\n{lines}"
     )
 }
 

@@ -24,6 +24,7 @@ mod idle;
 mod permits;
 mod recovery;
 mod release;
+mod standby;
 mod suspects;
 mod wakes;
 

@@ -16,6 +16,8 @@ use crate::worker::{Shared, Worker, catch_engine_panic};
 
 /// Average time for which counts accumulate before they are written.
 const INTERVAL: Duration = Duration::from_secs(10);
+/// The first write comes sooner, so that other workers and the dashboard learn of this one.
+const FIRST_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for the final write on shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -27,6 +29,9 @@ impl<E: Engine, S> Worker<E, S> {
     /// spends up to two seconds on a final write at shutdown. Idle workers and
     /// [test drains](Worker::drain_now) write nothing. If a write fails, its counts are lost but no
     /// job is affected.
+    ///
+    /// Idle workers also use these records to leave new jobs to an active one. If no worker records, they all
+    /// claim after every enqueue.
     ///
     /// ```
     /// # use alkstore::{Engine, Store};
@@ -100,10 +105,12 @@ async fn record_all<E: Engine>(shared: Arc<Shared<E>>, stop: StopToken) {
         return;
     };
     let mut failures = Backoff::new(INTERVAL, INTERVAL);
+    let mut next_interval = FIRST_INTERVAL;
     loop {
+        let interval = std::mem::replace(&mut next_interval, INTERVAL);
         let due = async {
             unrecorded.first_added.notified().await;
-            sleep(with_jitter(INTERVAL)).await;
+            sleep(with_jitter(interval)).await;
         };
         tokio::select! {
             biased;

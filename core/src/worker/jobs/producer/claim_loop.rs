@@ -12,6 +12,7 @@ use super::claim::CarriedAcks;
 use super::idle::{self, IdleCheck};
 use super::permits::Permits;
 use super::recovery::Recovery;
+use super::standby::Standby;
 use super::suspects::Suspects;
 use super::wakes::{self, Wakes};
 use super::{Producer, batches};
@@ -37,6 +38,7 @@ pub(super) struct ClaimLoop<'a, E: Engine> {
     wakes: Wakes<'a, E>,
     permits: Permits,
     suspects: Suspects,
+    standby: Standby,
     idle: IdleCheck,
     health: Arc<ClaimHealth>,
     pub(super) recovery: Recovery,
@@ -54,6 +56,7 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
             wakes: Wakes::new(&producer.tracker),
             permits: Permits::default(),
             suspects: Suspects::default(),
+            standby: Standby::default(),
             idle: IdleCheck::default(),
             health: health.unwrap_or_default(),
             recovery: Recovery::default(),
@@ -112,7 +115,10 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
                 (self.is_mostly_grouped || self.producer.hand_over.is_on()) && self.shares_commit();
             let woken = async {
                 match next {
-                    Next::AwaitJobs => self.wakes.idle(claims_on_ack).await,
+                    Next::AwaitJobs => {
+                        self.standby.pause().await;
+                        self.wakes.idle(claims_on_ack).await
+                    }
                     Next::AwaitCapacityOrWake => self.wakes.recv().await,
                     _ => std::future::pending().await,
                 }
@@ -183,7 +189,16 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
         if !self.producer.part.in_tx && tracker.shared.store.engine().can_ack_and_claim() {
             (self.producer.hand_over).update(&jobs, has_acks, self.is_mostly_grouped);
         }
+        // In a group or under a limit, one of our own jobs may be what holds up the next.
+        let may_unblock =
+            |state: &State| state.holds_jobs() && (self.is_mostly_grouped || state.is_limited());
+        let is_needed = !jobs.is_empty() || tracker.read(may_unblock);
         self.admit(jobs).await;
+        if is_needed {
+            self.standby.reset();
+        } else {
+            self.standby.claim_was_empty(tracker).await;
+        }
         self.suspects.pause_claims(tracker).await;
         Ok(())
     }

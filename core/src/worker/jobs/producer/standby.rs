@@ -1,0 +1,154 @@
+//! Keeping idle workers from all racing for every job.
+//!
+//! Every enqueue wakes every idle worker, so a job would cost one claim per worker. A worker whose claims keep coming
+//! back empty therefore *stands by*: it pauses after each one, for longer each time. Any job ends that.
+//!
+//! An empty claim doesn't show that another worker won, because delayed and blocked jobs cause wakes too. So a worker only stands
+//! by if the activity records name another worker to rely on. Of several, all pick the same one, which then never pauses.
+//!
+//! # Invariants
+//!
+//! - No wake is lost: one that arrives during a pause stays in its receiver.
+//! - A pause is shorter than 300 ms, which bounds the delay if the other worker is busy or gone.
+//! - A worker that has had its queue to itself for a minute never pauses.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
+
+use crate::engine::Engine;
+use crate::worker::catch_engine_panic;
+use crate::worker::jobs::tracker::Tracker;
+
+/// A lone worker often has a few empty claims after a job, because wakes can repeat.
+const MIN_EMPTY_CLAIMS: u32 = 3;
+const FIRST_PAUSE: Duration = Duration::from_millis(4);
+const MAX_PAUSE: Duration = Duration::from_millis(275);
+
+/// Busy workers record their activity about every ten seconds, so this allows for one missed record.
+const ACTIVE_FOR_S: i64 = 30;
+/// The time between reading those records doubles within this range. It starts low for workers that start together.
+const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(super) struct Standby {
+    /// Claims since the last job.
+    empty_claims: u32,
+    /// Whether the last check found another worker to rely on.
+    is_covered: bool,
+    /// When the last check was made, and how long it holds.
+    checked: Option<(Instant, Duration)>,
+    paused_until: Option<Instant>,
+}
+
+impl Standby {
+    /// Stops standing by, for example after a claim that returned jobs.
+    pub(super) fn reset(&mut self) {
+        (self.empty_claims, self.paused_until) = (0, None);
+    }
+
+    pub(super) async fn claim_was_empty<E: Engine>(&mut self, tracker: &Tracker<E>) {
+        self.empty_claims = self.empty_claims.saturating_add(1);
+        if self.needs_check(Instant::now()) {
+            let (engine, queue) = (tracker.shared.store.engine(), tracker.queue.shared_name());
+            // After an error we claim at every wake, which is always correct.
+            let active = Box::pin(catch_engine_panic(
+                engine.active_workers(queue, ACTIVE_FOR_S),
+            ))
+            .await;
+            self.record_check(
+                &active.unwrap_or_default(),
+                &tracker.shared.worker,
+                Instant::now(),
+            );
+        }
+        self.paused_until = self.next_pause().map(|pause| Instant::now() + pause);
+    }
+
+    /// Waits until the worker should look for jobs again. Cancel safe.
+    pub(super) async fn pause(&self) {
+        if let Some(end) = self.paused_until {
+            sleep_until(end).await;
+        }
+    }
+
+    fn needs_check(&self, now: Instant) -> bool {
+        self.empty_claims >= MIN_EMPTY_CLAIMS
+            && self
+                .checked
+                .is_none_or(|(at, interval)| now >= at + interval)
+    }
+
+    fn record_check(&mut self, active: &[String], own_name: &str, now: Instant) {
+        self.is_covered = active.iter().min().is_some_and(|first| first != own_name);
+        let interval = self.checked.map_or(MIN_CHECK_INTERVAL, |(_, last)| {
+            MAX_CHECK_INTERVAL.min(2 * last)
+        });
+        self.checked = Some((now, interval));
+    }
+
+    fn next_pause(&self) -> Option<Duration> {
+        let doublings = self
+            .empty_claims
+            .checked_sub(MIN_EMPTY_CLAIMS)
+            .filter(|_| self.is_covered)?;
+        let pause = MAX_PAUSE.min(FIRST_PAUSE.saturating_mul(2_u32.saturating_pow(doublings)));
+        // Jitter spreads the workers out, so that one of them is always about to look.
+        Some(pause.mul_f64(0.75 + fastrand::f64() / 4.0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pause_of(own_name: &str, active: &[&str], empty_claims: u32) -> Option<Duration> {
+        let mut standby = Standby {
+            empty_claims,
+            ..Standby::default()
+        };
+        let active = Vec::from_iter(active.iter().map(|name| (*name).to_owned()));
+        standby.record_check(&active, own_name, Instant::now());
+        standby.next_pause()
+    }
+
+    #[test]
+    fn only_a_worker_that_can_rely_on_another_pauses() {
+        for active in [&[][..], &["b"], &["c", "b"]] {
+            assert_eq!(pause_of("b", active, u32::MAX), None, "{active:?}");
+        }
+        for active in [&["c"][..], &["b", "a"]] {
+            assert!(
+                pause_of("b", active, MIN_EMPTY_CLAIMS).is_some(),
+                "{active:?}"
+            );
+            assert_eq!(pause_of("b", active, MIN_EMPTY_CLAIMS - 1), None);
+        }
+    }
+
+    #[test]
+    fn pauses_grow_to_their_limit() {
+        assert!(pause_of("b", &["a"], MIN_EMPTY_CLAIMS) <= Some(FIRST_PAUSE));
+        let longest = pause_of("b", &["a"], u32::MAX).unwrap();
+        assert!((MAX_PAUSE / 2..=MAX_PAUSE).contains(&longest));
+    }
+
+    #[test]
+    fn checks_become_rare() {
+        let mut standby = Standby {
+            empty_claims: MIN_EMPTY_CLAIMS,
+            ..Standby::default()
+        };
+        let start = Instant::now();
+        let checks = (0..40).filter(|second| {
+            let now = start + Duration::from_secs(*second);
+            let is_due = standby.needs_check(now);
+            if is_due {
+                standby.record_check(&[], "a", now);
+            }
+            is_due
+        });
+        assert_eq!(Vec::from_iter(checks), [0, 1, 3, 7, 15, 25, 35]);
+    }
+}
