@@ -12,7 +12,9 @@ use alkstore::{Job, Step};
 use crate::sagas;
 
 pub use crate::scan::Cursor;
-pub use alkstore::__tools::{failed_step, replayed_failure, suspected_failure};
+pub use alkstore::__tools::{
+    blamed_step, failed_step, is_refused_change, replayed_failure, suspected_failure,
+};
 pub use failing::{Failing, cause_of_death, is_polling, waits};
 pub(crate) use failing::{Tries, most_telling};
 pub use group_id::GroupId;

@@ -36,7 +36,7 @@ struct Row {
 
 impl JobTable {
     pub(crate) async fn read(store: &BoxedStore, jobs: Vec<Job>) -> Result<Self> {
-        let waits = store.waits(&jobs).await?;
+        let waits = crate::outages::waits(store, &jobs).await?;
         Self::with_waits(store, jobs, waits).await
     }
 

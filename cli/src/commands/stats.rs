@@ -81,7 +81,7 @@ fn show_queues(queues: &[QueueStats], counts: &[Counts]) -> String {
     };
     let has_retries = counts
         .iter()
-        .any(|counts| counts[Status::Retrying].at_least > 0);
+        .any(|counts| counts[Status::Retrying] != alkstore::Count::default());
     let rows = queues.iter().zip(counts).map(|(queue, counts)| {
         [
             label::from_stats(queue),

@@ -322,6 +322,25 @@ pub(super) async fn each_branch_keeps_its_own_tries_and_deadline<H: Harness>(h: 
     runs.assert_tidy(h).await;
 }
 
+/// The plain step's failure makes the job back off, so it isn't suspended at the other branch's retry.
+// Guarantees: CS5
+pub(super) async fn run_now_ends_the_delays_of_branches_during_a_backoff<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let id = runs.send(0).await;
+    let worker = runs.worker(async |run, _, log| {
+        let daily = StepRetry::attempts(3).backoff(DAY).backoff_max(DAY);
+        let plain = run.step("plain", async || fail("503"));
+        run.all((log.failing(&run, "daily", daily), plain))
+            .await
+            .map(drop)
+    });
+    for _ in 0..2 {
+        runs.drain(&worker, NOW).await;
+        assert_eq!(runs.log.take(), ["daily"]);
+        runs.queue.run_now(id).await.unwrap();
+    }
+}
+
 /// The halting branch holds a mutex that the running body needs.
 // Guarantees: CS6
 pub(super) async fn a_halt_lets_running_steps_finish_and_starts_no_other<H: Harness>(h: &H) {

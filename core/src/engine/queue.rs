@@ -734,11 +734,12 @@ pub trait Queues: Backend {
     ///   A by-key consumer's policy never has that option.
     /// - [`Queues::request_cancel`] makes an unclaimed job due if it is [`Owing`](crate::SagaState::Owing) and
     ///   the request is pending, even if it repeats an earlier request.
-    /// - [`RunFilter::OwingPastRetention`] leaves out the jobs that have an error which contains
-    ///   [`JobError::REFUSED_SUCCESS`](super::JobError::REFUSED_SUCCESS), or starts with
+    /// - [`RunFilter::OwingPastRetention`] leaves out the jobs whose error history contains
+    ///   [`JobError::REFUSED_SUCCESS`](super::JobError::REFUSED_SUCCESS) or
     ///   [`JobError::REFUSED_CHANGE`](super::JobError::REFUSED_CHANGE).
-    /// - For a workflow that is suspended at a [`Retry`](super::StepKind::Retry), [`Operate::run_now`](super::Operate::run_now)
-    ///   also ends the delays of its other retries.
+    /// - [`Operate::run_job_now`](super::Operate::run_job_now) also ends the delays of all the workflow's
+    ///   [`Retry`](super::StepKind::Retry) steps.
+    /// - [`Operate::active_workers`](super::Operate::active_workers) is implemented.
     /// - [`Operate::forget_steps`](super::Operate::forget_steps) also works for a live job that is neither claimed
     ///   nor suspended, after [`Queues::lock_run`].
     fn has_long_retries(&self) -> bool {

@@ -150,8 +150,7 @@ pub(crate) fn encode<T: Serialize>(name: &str, value: &T) -> Result<Vec<u8>, Fai
 pub(crate) fn decode<T: DeserializeOwned>(name: &str, value: Option<&[u8]>) -> Result<T, Failure> {
     payload::decode(value.unwrap_or_default()).map_err(|error| {
         let cause = std::error::Error::source(&error).map_or(String::new(), ToString::to_string);
-        let reason =
-            format!("its value or signal does not decode, because it {OTHER_TYPE}: {cause}");
+        let reason = format!("its value or signal does not decode: it {OTHER_TYPE}: {cause}");
         failure(name, &reason)
     })
 }

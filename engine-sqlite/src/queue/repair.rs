@@ -114,11 +114,9 @@ pub(crate) async fn run_now(
             return Ok(RunNowOutcome::Waiting);
         }
         conn.execute(END_TIMER, &values![step, now]).await?;
-        if kind == StepKind::Retry {
-            conn.execute(END_RETRIES, &values![id, now]).await?;
-        }
     }
     let job = values![id, now];
+    conn.execute(END_RETRIES, &job).await?;
     conn.execute(END_DELAY, &job).await?;
     if conn.update(JOIN_GROUP, &job).await? {
         conn.execute(groups::CHECK_GROUP_OF_JOB, &job).await?;

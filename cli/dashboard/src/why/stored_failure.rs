@@ -29,7 +29,7 @@ pub(super) async fn explain(question: &Question<'_>) -> Result<Option<Cause>> {
     let text = format!(
         "The step {} failed {} ago, and that failure is stored. The workflow's retries only replay it, without trying \
          the step again. Last error: {}.",
-        quoted(&step.name),
+        quoted(&outages::blamed_step(job, &workflow.steps, step).name),
         question.since(step.ended_at.unwrap_or(question.now)),
         question.data(job.last_error.as_deref().unwrap_or_default())
     );

@@ -1,7 +1,7 @@
 //! What an unclaimed job itself is waiting for: a time, a signal or other jobs.
 
 use alkstore::engine::Operate as _;
-use alkstore::{JobError, JobState, Step, StepKind};
+use alkstore::{JobState, Step, StepKind};
 
 use super::{Action, Cause, MAX_NAMED, Question, Reason, quoted, stored_failure};
 use crate::children::AwaitedChild;
@@ -103,7 +103,7 @@ fn signal(question: &Question<'_>, wait: &Step) -> Cause {
     let signals = &question.workflow.signals;
     if let Some(other) = signals.iter().find(|signal| signal.name != wait.name) {
         text += &format!(
-            " It has received {}, which may be misspelled or meant for a later wait.",
+            " It has received {}, which is either meant for a later wait or misspelled.",
             quoted(&other.name)
         );
     }
@@ -121,7 +121,7 @@ fn delay(question: &Question<'_>, wait: Option<&Step>) -> Cause {
     let cause = if let Some(failing) = Failing::of(job, wait) {
         advice = if job.expires_at.is_some_and(|expiry| expiry <= job.run_at) {
             "The job expires before that retry. Fix the cause, and run it now."
-        } else if failing.error.starts_with(JobError::REFUSED_CHANGE) {
+        } else if outages::is_refused_change(&failing.error) {
             "The handler no longer matches the stored steps. Deploy one that does, usually by reverting the last deploy, \
              and then run the workflow now. If the change is intended, as after a restart with other data, cancel the \
              workflow and send a new one."

@@ -34,6 +34,7 @@ async fn a_polling_branch_does_not_hide_failing_siblings() -> Result<()> {
     service.clock.advance(20 * MINUTE);
     assert_says(&service.why(id).await, "\"charge\" has been failing");
     assert_says(&service.findings_about(id).await, "HTTP 503");
+    assert_says(&service.cli("jobs orders").await, "charge");
     assert_says(&service.page("/queue?name=orders").await, "Retrying 1");
 
     service.provider.set_available(true);
@@ -109,5 +110,30 @@ async fn only_the_refused_child_is_said_to_have_changed() -> Result<()> {
         2
     );
     assert_omits(&service.why(id).await, "no longer matches");
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_optional_branch_is_not_blamed_and_one_restart_retries_both() -> Result<()> {
+    let service = Service::open(Target::sqlite()).await?;
+    let orders = service.queue("orders", one_attempt())?;
+    let worker = service
+        .worker()
+        .handle(orders.slots(1), async |run, order| {
+            let call = async |name| {
+                run.try_step(name, StepRetry::attempts(1), async || {
+                    run.state.call(name, order)
+                })
+                .await
+            };
+            let (_optional, paid) = run.all((call("ads"), call("pay"))).await?;
+            paid
+        });
+    let id = orders.job(&1).send().await?;
+    service.effects(&worker).await?;
+    assert_says(&service.why(id).await, "the step \"pay\" failed");
+    service.provider.set_available(true);
+    service.follow_why(id, "restart").await;
+    assert_eq!(service.effects(&worker).await?, ["ads 1", "pay 1"]);
     Ok(())
 }

@@ -170,33 +170,6 @@ pub(in crate::steps) async fn strict_steps_refuses_a_step_that_was_renamed_in_a_
     }
 }
 
-/// The parent's error quotes the refusal, but its own handler hasn't changed.
-// Guarantees: DP3
-pub(in crate::steps) async fn retention_rolls_back_the_parent_of_a_refused_child<H: Harness>(
-    h: &H,
-) {
-    let runs = open_with_retention(h).await;
-    let deploy = |name: &'static str| {
-        let (undo, children) = (runs.undo(), runs.children());
-        let parent = runs.worker(async move |mut run, _, _| {
-            run.add_compensation("refund", undo.job(&"refund".to_owned()))
-                .await?;
-            Ok(run.call::<()>("child", children.job(&0), DAY).await??)
-        });
-        parent.handle(
-            runs.children().slots(1).strict_steps(),
-            async move |mut run, _| {
-                run.step(name, async || Ok(())).await?;
-                run.sleep("wait", MINUTE).await
-            },
-        )
-    };
-    runs.send(0).await;
-    runs.drain(&deploy("book"), NOW).await;
-    assert_eq!(runs.drain(&deploy("book v2"), HOUR).await.dead, 2);
-    assert_eq!(runs.sweep_later().await, 1);
-}
-
 /// The first branch starts its new step before the second has replayed its stored one.
 // Guarantees: DP1
 pub(in crate::steps) async fn a_sibling_that_has_not_started_may_still_replay_a_step<H: Harness>(

@@ -110,7 +110,7 @@ impl RestartRisk {
             Self::Compensation { .. } | Self::DeadChild { .. } | Self::KeptCompensations { .. } => {
                 true
             }
-            // For a dead workflow, refusing it would break programs written against earlier releases.
+            // Earlier releases restart a dead workflow without this confirmation, and programs rely on that.
             Self::UnsavedStep { .. } => job.state != JobState::Dead,
             _ => false,
         }

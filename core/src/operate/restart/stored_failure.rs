@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::slice::from_ref;
 
 use super::live::is_retrying;
-use crate::engine::{BranchId, Job, JobState, Step, StepKind};
+use crate::engine::{BranchId, Job, JobError, JobState, Step, StepKind};
 
 /// How the text of every `CallError` starts.
 const CALL_ERROR: &str = "the child job";
@@ -16,6 +16,25 @@ fn mention(step: &Step) -> String {
 /// Returns a workflow's error up to any `CallError`, which may name a child's step.
 fn own_part(error: &str) -> &str {
     error.split(CALL_ERROR).next().unwrap_or(error)
+}
+
+/// Returns whether `strict_steps` has stopped this workflow itself, rather than one of its children.
+#[must_use]
+pub fn is_refused_change(error: &str) -> bool {
+    own_part(error).contains(JobError::REFUSED_CHANGE)
+}
+
+/// Returns the step to name as the cause of the job's error. A restart begins at `first`, but the error may come from a sibling
+/// that failed after it.
+#[must_use]
+pub fn blamed_step<'s>(job: &Job, steps: &'s [Step], first: &'s Step) -> &'s Step {
+    let error = job.last_error.as_deref().unwrap_or_default();
+    let mut siblings = steps
+        .iter()
+        .filter(|step| step.number >= first.number && step.failed_branch().is_some());
+    siblings
+        .find(|step| own_part(error).contains(&mention(step)))
+        .unwrap_or(first)
 }
 
 /// Makes an error name the step that was left unfinished, in a place where [`suspected_failure`] finds it.

@@ -21,7 +21,7 @@ impl<S> Attempt<S> {
     /// [`step_tx`](Attempt::step_tx) one after another. Branches share the handler's task, slot and run limit. Their
     /// steps are stored like any others, so a deploy can move a step into or out of `all`.
     ///
-    /// **`all` never drops a running step because another branch has failed.** A branch whose `try_step` has a try left is dropped,
+    /// **A failure stops only its own branch.** If that branch's `try_step` has a try left, the branch is dropped,
     /// and the workflow is suspended once the others have ended. At a shutdown or a rollback, no further step starts,
     /// but the running ones finish.
     ///

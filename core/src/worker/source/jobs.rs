@@ -127,8 +127,8 @@ impl<E, T> Slots<E, T> {
     /// The handler can't catch that failure. The job is retried as usual, so reverting the deploy heals it, or a
     /// requeue if it has died. Retention doesn't roll back such a saga.
     ///
-    /// A renamed step still runs again if it was running but not yet stored. So can one in [`all`](Attempt::all), while
-    /// another branch is queued or awaits something other than a step. That is only noticed after `all`.
+    /// A renamed step still runs again if it was running but not yet stored. It can also run again in a branch of
+    /// [`all`](Attempt::all): while another branch waits for `all_of`'s limit, awaits something other than a step, or has failed.
     ///
     /// [`Worker::run`] fails if you use this with [`Worker::handle_tx`], which has no steps.
     ///

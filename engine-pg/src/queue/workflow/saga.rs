@@ -70,7 +70,7 @@ impl Sagas {
         let owing_past_retention = format!(
             "SELECT id FROM {schema}.dead_jobs
             WHERE queue = $2 AND purge_at IS NOT NULL AND purge_at <= {NOW} AND {IS_OWING}
-                AND (strpos(errors::text, '{}') + strpos(errors::text, '\"{}') > 0) IS NOT TRUE
+                AND (strpos(errors::text, '{}') + strpos(errors::text, '{}') > 0) IS NOT TRUE
             ORDER BY purge_at, id LIMIT {MAX_PER_STEP}",
             JobError::REFUSED_SUCCESS,
             JobError::REFUSED_CHANGE

@@ -61,10 +61,8 @@ BEGIN
         RETURN 'waiting';
     END IF;
     UPDATE {schema}.steps SET deadline = now WHERE run_id = live.run_id AND number = wait.number;
-    IF wait.kind = 'retry' THEN
-        -- The branches of `all` back off separately, but an operator means them all.
-        UPDATE {schema}.steps SET deadline = now WHERE run_id = live.run_id AND kind = 'retry' AND deadline > now;
-    END IF;
+    -- The branches of `all` back off separately, but an operator means them all.
+    UPDATE {schema}.steps SET deadline = now WHERE run_id = live.run_id AND kind = 'retry' AND deadline > now;
     -- The `late_job` trigger invalidates the watermarks if necessary. A job that is waiting for its
     -- group must keep `run_at > created_at`, or a policy change or an import would reorder it.
     UPDATE {schema}.jobs SET run_at = now, joins_at = CASE WHEN live.joins_group THEN least(joins_at, now) ELSE joins_at END,

@@ -89,6 +89,8 @@ ALTER TABLE {schema}.workflow_policies ADD COLUMN free_group_on_retry boolean NO
 
 {function trim_early_signals}
 
+{function run_job_now}
+
 GRANT EXECUTE ON FUNCTION {schema}.set_retry_policy(text, boolean), {schema}.frees_group_on_retry(text) TO PUBLIC;
 
 ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 28;

@@ -59,7 +59,7 @@ const CUT_OFF_MEMBERS: &str = "SELECT job FROM __alkstore_ended_members
 const REQUESTED: &str = "SELECT run_id FROM __alkstore_signals WHERE run_id = ?1 AND number < 0";
 const OWING_PAST_RETENTION: &str = formatcp!(
     "SELECT id FROM __alkstore_dead_jobs WHERE queue = ?1 AND purge_at <= ?2 AND instr(headers, {OWES_HEADER} || '\"')
-        AND coalesce(instr(errors, '{}') + instr(errors, '\"{}'), 0) = 0
+        AND coalesce(instr(errors, '{}') + instr(errors, '{}'), 0) = 0
     ORDER BY purge_at LIMIT {MAX_PER_STEP}",
     JobError::REFUSED_SUCCESS,
     JobError::REFUSED_CHANGE
