@@ -32,6 +32,8 @@ pub struct Selection<'a> {
     pub error_group: Option<GroupId>,
     /// The highest job id at the time of a preview.
     pub last_id: Option<i64>,
+    /// The time of a preview. Jobs that have died since aren't selected.
+    pub dead_by: Option<i64>,
     /// Whether a requeue takes sagas that were rolled back, which ends them as cancelled.
     pub includes_rolled_back: bool,
 }
@@ -45,6 +47,7 @@ impl Selection<'_> {
                 JobState::Dead => GroupId::of(&cause_of_death(job)) == group,
                 _ => GroupId::of(error) == group,
             })
+            && self.dead_by.is_none_or(|at| job.died_at <= Some(at))
             && self.last_id.is_none_or(|id| job.id <= id)
     }
 }

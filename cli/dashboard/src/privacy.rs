@@ -25,10 +25,15 @@ impl Privacy {
     pub fn job(self, mut job: Job) -> Job {
         if self.hides() {
             job.payload = Vec::new();
-            // These two hold only a workflow's id and state, without which we couldn't warn before
-            // a deletion runs compensations.
+            // These hold only a workflow's id and state. Without them, we couldn't warn before a deletion
+            // runs compensations, or time a continued workflow's first step.
             let is_kept = |name: &str| match name {
                 "alkstore-saga" => job.saga_state().is_some(),
+                "alkstore-continuation" => job.headers.get(name).is_some_and(|value| {
+                    value
+                        .bytes()
+                        .all(|byte| byte.is_ascii_digit() || byte == b'/')
+                }),
                 "alkstore-compensates" => job.compensates().is_some(),
                 _ => false,
             };

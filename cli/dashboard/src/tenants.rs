@@ -90,7 +90,7 @@ impl Ranking {
                 "{shown} of the {total} groups in a sample of {examined} jobs. The queue has more jobs, and may have other groups."
             )
         } else {
-            format!("{shown} of {total} groups, counting all live and dead jobs.")
+            format!("Showing {shown} of the {total} groups that have live or dead jobs.")
         }
     }
 }

@@ -163,8 +163,12 @@ pub(crate) fn spans(job: &Job, steps: &[Step], now: i64) -> Vec<Range<i64>> {
     let first = steps
         .first()
         .and_then(|step| step.ended_at.or(step.suspended_at));
-    // A requeued job is younger than its workflow.
-    let mut previous = first.map_or(job.created_at, |first| first.min(job.created_at));
+    // A requeued job is younger than its workflow, and a continued one is older than its current steps.
+    let is_continued = job.headers.get("alkstore-continuation").is_some();
+    let mut previous = match first {
+        Some(first) if is_continued || first < job.created_at => first,
+        _ => job.created_at,
+    };
     let span = |step: &Step| {
         let start = previous;
         previous = previous.max(step.ended_at.unwrap_or(previous));

@@ -85,8 +85,8 @@ pub(super) async fn examine(
 
 /// Changes the advice for dead jobs in a queue to which workflows send their children.
 fn about_children(finding: Finding, name: &str) -> Finding {
-    let remedy = "a parent workflow moves on when its child dies, and never sees the result of a requeue: open a job to see \
-        whether it was a child, and requeue it only if its effect is still needed";
+    let remedy = "a parent workflow moves on when its child dies, and never sees the result of a requeue: requeue such a job \
+        only if you still need its side effects";
     Finding {
         advice: "a parent workflow moves on when its child dies, and never sees the result of a requeue: ask `alkstore why` \
                  about each job, or pass this queue to `alkstore doctor --expect-deaths`",

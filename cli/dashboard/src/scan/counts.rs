@@ -17,19 +17,23 @@ const MAX_COUNT: i64 = 1000;
 const MAX_SAMPLED_QUEUES: usize = 24;
 
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Counts([Count; Status::ALL.len()]);
+pub struct Counts {
+    by_status: [Count; Status::ALL.len()],
+    /// Whether retrying jobs beyond the sample may be counted as delayed or waiting.
+    is_coarse: bool,
+}
 
 impl Index<Status> for Counts {
     type Output = Count;
 
     fn index(&self, status: Status) -> &Count {
-        &self.0[status as usize]
+        &self.by_status[status as usize]
     }
 }
 
 impl IndexMut<Status> for Counts {
     fn index_mut(&mut self, status: Status) -> &mut Count {
-        &mut self.0[status as usize]
+        &mut self.by_status[status as usize]
     }
 }
 
@@ -48,13 +52,16 @@ impl Counts {
                 .zip(&mut counts)
                 .filter(|(queue, _)| not_due(queue) > 0),
         );
-        // The small queues go first, and leave most of their share to the large ones.
+        // The largest queues are sampled. The smaller ones among them go first, and leave most of their share to the rest.
         sampled.sort_by_key(|(queue, _)| not_due(queue));
-        let (mut budget, last) = (Sample::JOBS, sampled.len().min(MAX_SAMPLED_QUEUES));
+        let (mut budget, total) = (Sample::JOBS, sampled.len());
         for (position, (queue, counts)) in sampled.into_iter().enumerate() {
-            let share = budget
-                .checked_div(last.saturating_sub(position))
-                .unwrap_or(0);
+            let left = total - position;
+            let share = if left <= MAX_SAMPLED_QUEUES {
+                budget / left
+            } else {
+                0
+            };
             let sample = Sample::of_not_due(store, &label::from_stats(queue), share, now).await?;
             budget -= sample.jobs.len();
             counts.refine(&sample);
@@ -96,16 +103,25 @@ impl Counts {
 
     /// Counts some of a sample's jobs.
     pub(crate) fn of_jobs<'j>(jobs: impl IntoIterator<Item = &'j Listed>, is_more: bool) -> Self {
-        let mut counts = Self(
-            [Count {
-                at_least: 0,
-                is_more,
-            }; Status::ALL.len()],
-        );
+        let mut counts = Self::default();
+        for status in Status::ALL {
+            // A sample has no finished jobs.
+            counts[status].is_more = is_more || matches!(status, Status::Done | Status::Cancelled);
+        }
         for listed in jobs {
             counts[listed.status].at_least += 1;
         }
         counts
+    }
+
+    /// Says what the jobs that are counted in this state are known to be.
+    pub(crate) fn label(&self, status: Status) -> String {
+        let may_be_retrying = self.is_coarse && matches!(status, Status::Delayed | Status::Waiting);
+        format!(
+            "{}{}",
+            status.name(),
+            if may_be_retrying { " or retrying" } else { "" }
+        )
     }
 
     pub fn sum(&self, includes: impl Fn(Status) -> bool) -> Count {
@@ -145,6 +161,7 @@ impl Counts {
         {
             unsampled = self.without(sample);
             unsampled[Status::Retrying].is_more = true;
+            self.is_coarse = true;
         }
         let sampled = Self::of_jobs(&sample.jobs, false);
         for status in [

@@ -41,7 +41,8 @@ impl Sample {
         let others = [List::READY, List::OPENED, List::PROCESSING, List::DEAD];
         let mut ranges = not_due(now);
         ranges.extend(others.map(|list| Range::from(Cursor::start(list))));
-        // A range of its own keeps a backlog of due retries from hiding those that are backing off.
+        // The delayed list starts with the jobs that are already due. They get their own share, so that they can't use up
+        // that of the later ones.
         ranges.push(Range {
             from: Cursor::start(List::DELAYED),
             is_due_only: true,

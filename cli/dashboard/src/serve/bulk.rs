@@ -28,7 +28,8 @@ pub(super) fn title(action: Action) -> &'static str {
 
 fn effect(action: Action) -> &'static str {
     match action {
-        Action::Cancel | Action::Purge => "Jobs enqueued after this preview are left alone.",
+        Action::Cancel => "Jobs enqueued after this preview are left alone.",
+        Action::Purge => "Jobs that die after this preview are left alone.",
         Action::RunNow => {
             "Each job makes its next try now. If the cause isn't fixed yet, that uses up a try. \
              Pauses, limits and group order still apply."

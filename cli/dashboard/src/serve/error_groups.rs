@@ -113,7 +113,7 @@ impl<'a> Errors<'a> {
                 } }
             }
             p.note {
-                "Each row shows one of its jobs' errors. Select it to list or repair those jobs."
+                "Similar errors are counted together. Select one to list or repair its jobs."
                 @if others > 0 { " Jobs with rarer errors: " (others) "." }
                 @if self.retrying.total.is_more || self.dead.total.is_more { " Not all jobs were examined, so there may be other errors." }
             }
@@ -171,7 +171,7 @@ impl<'a> Errors<'a> {
         (self.dead.groups.iter()).filter(|group| self.chosen.is_none_or(|id| id == group.id))
     }
 
-    fn has_failed_steps(&self) -> bool {
+    pub(super) fn has_failed_steps(&self) -> bool {
         self.listed_dead().any(|group| group.step.is_some())
     }
 }

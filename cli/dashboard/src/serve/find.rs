@@ -1,5 +1,7 @@
 //! The search box on every page, which finds a job by its exact id or key, or a group by its name.
 
+use std::collections::BTreeSet;
+
 use alkstore::{BoxedStore, Job};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
@@ -27,8 +29,8 @@ pub(super) struct FindQuery {
 #[derive(Default)]
 struct Found {
     jobs: Vec<Job>,
-    /// The queues that have a group of this name, each with the number of its sampled jobs.
-    groups: Vec<(String, usize)>,
+    /// The queues that have a group of this name, each with the group's exact name.
+    groups: Vec<(String, String)>,
     /// The queues that may have such a group among the jobs that we didn't examine.
     unfinished: Vec<String>,
 }
@@ -62,7 +64,7 @@ pub(super) async fn show(
             error_page(StatusCode::NOT_FOUND, base, &message)
         }
         ([job], [], _) => redirect(details_link(job)),
-        ([], [(queue, _)], []) => redirect(group_link(queue, wanted)),
+        ([], [(queue, group)], []) => redirect(group_link(queue, group)),
         ([], [], _) => (
             StatusCode::NOT_FOUND,
             Page::new("Not found", base, results(&found, wanted)),
@@ -107,10 +109,16 @@ impl Found {
                 .jobs
                 .iter()
                 .filter_map(|listed| listed.job.group.as_deref());
-            match groups.clone().filter(|group| *group == wanted).count() {
-                0 if !sample.is_complete() && groups.count() > 0 => self.unfinished.push(queue),
-                0 => {}
-                count => self.groups.push((queue, count)),
+            // The search text is trimmed.
+            let matches =
+                BTreeSet::from_iter(groups.clone().filter(|group| group.trim() == wanted));
+            self.groups.extend(
+                matches
+                    .iter()
+                    .map(|group| (queue.clone(), (*group).to_owned())),
+            );
+            if matches.is_empty() && !sample.is_complete() && groups.count() > 0 {
+                self.unfinished.push(queue);
             }
         }
         Ok(())
@@ -140,9 +148,7 @@ fn results(found: &Found, wanted: &str) -> Markup {
         }
         @if !found.groups.is_empty() {
             h2 { "Queues with the group “" (text(wanted)) "”" }
-            ul { @for (queue, count) in &found.groups {
-                li { a href=(group_link(queue, wanted)) { (text(queue)) } ": at least " (crate::output::jobs(*count as u64)) }
-            } }
+            p.actions { @for (queue, group) in &found.groups { a href=(group_link(queue, group)) { (text(queue)) } } }
         }
         @if !found.unfinished.is_empty() {
             p { "These queues were only searched in part for a group of that name. Select one to search further." }

@@ -26,7 +26,11 @@ const ACTIONS: [(Action, &str, &str); 5] = [
 ];
 
 /// Redacted jobs, each with its saga.
-pub(super) struct JobTable(Vec<(Listed, Saga)>);
+pub(super) struct JobTable {
+    rows: Vec<(Listed, Saga)>,
+    /// Whether some of the jobs died of a failed step, which takes further queries to find out.
+    pub(super) offers_restart: bool,
+}
 
 /// The optional columns that any row needs.
 #[derive(Clone, Copy)]
@@ -49,11 +53,14 @@ impl JobTable {
             let saga = Saga::read(&dashboard.store, &listed.job).await?;
             rows.push((listed, saga));
         }
-        Ok(Self(rows))
+        Ok(Self {
+            rows,
+            offers_restart: false,
+        })
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.rows.is_empty()
     }
 
     /// Rows can only be selected if `list`, the page to return to, is given.
@@ -63,10 +70,11 @@ impl JobTable {
         }
         let is_offered = |action: Action| {
             dashboard.opts.allow_changes
+                && (action != Action::Restart || self.offers_restart)
                 && (dashboard.store.engine().has_repairs()
                     || matches!(action, Action::Requeue | Action::Purge))
                 && self
-                    .0
+                    .rows
                     .iter()
                     .any(|(listed, _)| selection::applies(action, listed))
         };
@@ -76,14 +84,18 @@ impl JobTable {
                 .filter(|(action, ..)| is_offered(*action)),
         );
         let details = Vec::from_iter(
-            self.0
+            self.rows
                 .iter()
                 .map(|(listed, saga)| details(listed, saga, now)),
         );
         let is_shown = !dashboard.opts.privacy.hides();
         let columns = Columns {
             checkboxes: list.is_some() && !actions.is_empty(),
-            groups: is_shown && self.0.iter().any(|(listed, _)| listed.job.group.is_some()),
+            groups: is_shown
+                && self
+                    .rows
+                    .iter()
+                    .any(|(listed, _)| listed.job.group.is_some()),
             details: details.iter().any(|cell| !cell.0.is_empty()),
             payloads: is_shown,
         };
@@ -98,7 +110,7 @@ impl JobTable {
                 th.tries.number scope="col" { "Tries" }
                 th.when.number scope="col" { "When" }
             } }
-            tbody { @for ((listed, _), details) in self.0.iter().zip(details) { (row(listed, &details, columns, list, now)) } }
+            tbody { @for ((listed, _), details) in self.rows.iter().zip(details) { (row(listed, &details, columns, list, now)) } }
         } } };
         let Some(list) = list.filter(|_| columns.checkboxes) else {
             return table;
@@ -166,7 +178,10 @@ fn details(listed: &Listed, saga: &Saga, now: i64) -> Markup {
                 @if let Some(step) = &failing.step { " in step " (text(step)) }
                 ", for " (duration(now.saturating_sub(failing.since).max(0)))
             }),
-            (_, Some(wait), _) => Some(cell(&waits::describe(wait, now))),
+            (_, Some(wait), _) => Some(html! {
+                (cell(&waits::describe(wait, now)))
+                @if let Some(error) = &job.last_error { " · earlier: " span.bad { (text(error)) } }
+            }),
             (_, _, Some(error)) => {
                 Some(html! { span.bad[job.state == JobState::Dead] { (cell(error)) } })
             }

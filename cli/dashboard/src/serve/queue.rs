@@ -76,7 +76,8 @@ async fn content(
         Vec::new()
     };
     let (progress, paging) = (progress(query, &listing), paging(query, &listing));
-    let table = JobTable::new(dashboard, listing.jobs).await?;
+    let mut table = JobTable::new(dashboard, listing.jobs).await?;
+    table.offers_restart = errors.has_failed_steps();
     let needs_repair = matches!(query.tab, Tab::RETRYING | Tab::DEAD) && !table.is_empty();
     Ok(html! {
         (confirmation.show(name, counts[Status::Dead], dashboard.opts.allow_changes))
@@ -98,7 +99,7 @@ async fn content(
                 (filter::form(query, privacy, ranking.total > 0))
                 // A bulk action ignores the search text, so it would take more than the list shows.
                 @if dashboard.opts.allow_changes && !is_search && !table.is_empty() {
-                    div.buttons { (errors.bulk_buttons()) (cancel_button(dashboard, query)) }
+                    div.buttons { (errors.bulk_buttons()) @if counts.sum(Status::is_live).at_least > 0 { (cancel_button(dashboard, query)) } }
                 }
             }
             (errors.advice())
@@ -136,7 +137,7 @@ fn cancel_button(dashboard: &Dashboard, query: &ListQuery) -> Markup {
     let state = match query.tab {
         Tab::All => String::new(),
         Tab::Pending => JobState::Pending.to_string(),
-        Tab::Status(status @ (Status::Waiting | Status::Processing)) => status.name().to_owned(),
+        Tab::Status(Status::Processing) => JobState::Processing.to_string(),
         // A bulk cancel can't select the other states, and would take more than this list.
         Tab::Status(_) => return html! {},
     };

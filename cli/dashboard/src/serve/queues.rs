@@ -64,7 +64,7 @@ fn row(dashboard: &Dashboard, name: &str, queue: &Overview<'_>, counts: &Counts)
         }
         td { div.chips {
             @for status in &states {
-                a.badge.(status.name()) href=(list.link(Tab::Status(*status))) { (counts[*status]) " " (status.name()) }
+                a.badge.(status.name()) href=(list.link(Tab::Status(*status))) { (counts[*status]) " " (counts.label(*status)) }
             }
             @if states.is_empty() { span.note { "none" } }
         } }

@@ -20,9 +20,9 @@ pub(super) fn show(query: &ListQuery, counts: &Counts, current: Option<Tab>) -> 
     html! { nav.tabs aria-label="States" {
         @for (tab, count) in tabs {
             @let is_alarming = count.at_least > 0 && matches!(tab, Tab::RETRYING | Tab::DEAD | Tab::Status(Status::Lapsed));
-            @let name = tab.to_string();
+            @let name = match tab { Tab::Status(status) => counts.label(status), _ => tab.to_string() };
             a href=(query.link(tab)) aria-current=[(current == Some(tab)).then_some("page")] {
-                (name[..1].to_uppercase()) (name[1..]) span.count.warn[is_alarming] { " " (count) }
+                (name[..1].to_uppercase()) (name[1..]) @if count.at_least > 0 || !count.is_more { span.count.warn[is_alarming] { " " (count) } }
             }
         }
         @if current == Some(Tab::Pending) { a href=(query.link(Tab::Pending)) aria-current="page" { "Pending" } }

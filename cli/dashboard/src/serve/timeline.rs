@@ -17,18 +17,17 @@ use maud::{Markup, html};
 pub(super) use self::children::Children;
 use super::page::job_link;
 use super::value::Values;
-use super::widgets::text;
 use super::{Dashboard, restart};
 use crate::children::{Excerpt, MAX_JOINS};
 use crate::outages::Tries;
-use crate::output::{duration, time};
+use crate::output::{duration, time, truncate};
 use crate::sagas::Compensation;
 use crate::timeline::{self, Entry, Source, has_failed};
 use crate::workflows::Workflow;
 use crate::{Result, sagas};
 
 /// Once this many children are listed, further joins only load theirs on request.
-const MAX_CHILDREN: usize = 100;
+const MAX_CHILDREN: usize = 40;
 
 pub(super) struct Timeline<'a> {
     dashboard: &'a Dashboard,
@@ -140,8 +139,12 @@ impl<'a> Timeline<'a> {
                 ol { @for entry in &self.entries { (self.row(entry, &axis, values)) } }
             }
             @if total > 0 { p.note {
-                "A bar starts when the previous step ended, so it includes failed tries and any wait for a worker. "
-                "Of concurrent steps, each gets only the time since the one before it ended."
+                @for (class, label) in [("work", "step"), ("wait", "wait"), ("retrying", "retrying"), ("failed", "failed"), ("saga", "saga or signal")] {
+                    span.key.(class) { (label) } " "
+                }
+                br;
+                "Only the end of a step is stored, so its bar starts at the previous step's end. That includes failed tries and waiting "
+                "for a worker, and makes concurrent steps look shorter."
             } }
             @for note in timeline::omitted_events(job, workflow) { p.note { (note) } }
             @if self.offers_restarts() && is_retrying && total > 0 && !refuses_restarts {
@@ -191,7 +194,7 @@ impl<'a> Timeline<'a> {
         html! { li.(class) id=[entry.step.map(|number| format!("step-{number}"))] {
             div.what {
                 @if let Some(number) = entry.step { span.note { (number) ". " } }
-                strong { (text(&entry.name)) } " " span.note { (entry.kind) } " " span.state { (state) }
+                strong { bdi { (truncate(&entry.name, 80)) } } " " span.note { (entry.kind) } " " span.state { (state) }
             }
             (bar(&span, axis))
             span.took { @if step.is_some() { (span_of(span.end.saturating_sub(span.start))) } }

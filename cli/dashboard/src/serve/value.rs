@@ -18,8 +18,9 @@ use crate::{Result, jobs};
 
 /// About as much as fits on a line.
 const MAX_PREVIEW_CHARS: usize = 100;
-/// The most HTML that a page spends on values that start out closed.
+/// How much HTML a page spends on values. After that, it only shows short previews.
 const BUDGET_BYTES: usize = 100_000;
+const SHORT_PREVIEW_CHARS: usize = 24;
 
 /// Renders the values of one job's page.
 pub(super) struct Values<'j> {
@@ -37,8 +38,21 @@ impl<'j> Values<'j> {
 
     /// Shows the start of a value. `part` names it for [`read`].
     pub(super) fn show(&mut self, part: &str, value: &Excerpt) -> Markup {
+        let shown = self.render(part, value);
+        self.budget = self.budget.saturating_sub(shown.0.len());
+        shown
+    }
+
+    fn render(&self, part: &str, value: &Excerpt) -> Markup {
         let text = String::from_utf8_lossy(&value.start);
-        let preview = truncate(&text, MAX_PREVIEW_CHARS);
+        let preview = truncate(
+            &text,
+            if self.budget > 0 {
+                MAX_PREVIEW_CHARS
+            } else {
+                SHORT_PREVIEW_CHARS
+            },
+        );
         if preview == text {
             return html! { @if !text.is_empty() { code.value dir="ltr" { (text) } } };
         }
@@ -46,9 +60,8 @@ impl<'j> Values<'j> {
         let summary = html! { code dir="ltr" { (preview) } " " span.note { (size) } };
         let whole = (value.start.len() == value.len)
             .then(|| html! { pre tabindex="0" { (pretty(&value.start)) } });
-        match whole.filter(|whole| whole.0.len() <= self.budget) {
+        match whole.filter(|whole| whole.0.len() <= self.budget.saturating_sub(BUDGET_BYTES / 2)) {
             Some(whole) => {
-                self.budget -= whole.0.len();
                 html! { details.value { summary { (summary) } (whole) } }
             }
             None => self.on_request(part, &summary),
@@ -123,7 +136,7 @@ async fn read(dashboard: &Dashboard, query: &ValueQuery) -> Result<Option<Markup
         ("error", &[index]) => job
             .errors
             .into_iter()
-            .nth(index.try_into()?)
+            .nth(index.try_into().map_err(|_| UNKNOWN)?)
             .map(|error| error.message.into_bytes()),
         ("step", &[number]) => step(number)
             .await?

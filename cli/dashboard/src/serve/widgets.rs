@@ -11,7 +11,7 @@ pub(super) fn text(text: &str) -> Markup {
 }
 
 pub(super) fn text_up_to(text: &str, max_chars: usize) -> Markup {
-    const MAX_TOOLTIP_CHARS: usize = 2000;
+    const MAX_TOOLTIP_CHARS: usize = 500;
     html! { bdi.text title=(truncate(text, MAX_TOOLTIP_CHARS)) { (truncate(text, max_chars)) } }
 }
 
@@ -25,4 +25,12 @@ pub(super) fn ago(second: i64, now: i64) -> Markup {
 
 pub(super) fn hidden_field(name: &str, value: &str) -> Markup {
     html! { @if !value.is_empty() { input type="hidden" name=(name) value=(value); } }
+}
+
+pub(super) fn group_field(name: &str, group: &str) -> Markup {
+    // A text field drops line breaks, which could select another group.
+    if group.contains(['\n', '\r']) {
+        return html! { span { "Group " (text(group)) (hidden_field(name, group)) } };
+    }
+    html! { label { "Group " input name=(name) value=(group) placeholder="any"; } }
 }

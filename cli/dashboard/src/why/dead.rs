@@ -2,10 +2,10 @@
 
 use alkstore::__tools::{DeadSaga, key_holder};
 use alkstore::engine::{EXPIRED, Operate as _};
-use alkstore::{JobError, Step, StepKind, StepRef};
+use alkstore::{Step, StepKind, StepRef};
 
 use super::{Action, Cause, Question, Reason, quoted, stored_failure};
-use crate::{Result, fan_ins, jobs, label, outages, repair, sagas};
+use crate::{Result, children, fan_ins, jobs, label, outages, repair, sagas};
 
 pub(super) fn rolled_back(question: &Question<'_>) -> Cause {
     let error = last_error(question);
@@ -39,6 +39,11 @@ pub(super) async fn explain(question: &Question<'_>) -> Result<Cause> {
             cause.explanation +=
                 " If other jobs have had its unique key, a requeue may run them out of order.";
         }
+    }
+    let may_be_child = cause.reason == Reason::Dead && saga.is_none() && cause.jobs.is_empty();
+    if may_be_child && children::queues(store).await?.contains(&job.queue) {
+        cause.explanation += " Workflows send their children to this queue. If this job was one, its parent has moved on, \
+            and won't see the result of a requeue.";
     }
     if repair::has_death_handler(store, &job.queue).await? {
         cause.explanation += &format!(" {}", repair::DEATH_HANDLER);
@@ -88,8 +93,7 @@ fn abandoned_child(question: &Question<'_>, parent: i64) -> Cause {
         question.since(question.job.died_at.unwrap_or(question.now)),
         last_error(question)
     );
-    let advice =
-        "Delete it, unless its effect is needed without its parent. In that case, requeue it.";
+    let advice = "Delete it. Only requeue it if you still need its side effects.";
     (Cause::new(Reason::Dead, text).naming("Parent", &[parent])).advise(advice, Some(Action::Purge))
 }
 
@@ -97,12 +101,7 @@ async fn failure(question: &Question<'_>) -> Result<Cause> {
     let job = question.job;
     let age = question.since(job.died_at.unwrap_or(question.now));
     let error = last_error(question);
-    let cause = outages::cause_of_death(job);
-    if cause
-        .strip_prefix("expired: ")
-        .unwrap_or(&cause)
-        .starts_with(JobError::REFUSED_CHANGE)
-    {
+    if outages::is_refused_change(&outages::cause_of_death(job)) {
         let text = format!(
             "The workflow died {age} ago, because its handler no longer matches its stored steps.{error}"
         );
@@ -117,7 +116,7 @@ async fn failure(question: &Question<'_>) -> Result<Cause> {
         let text = format!(
             "The workflow died {age} ago because the step {} failed. That failure is stored, so a \
              requeue would only replay it.{error}",
-            quoted(&step.name)
+            quoted(&outages::blamed_step(job, &question.workflow.steps, step).name)
         );
         return Ok(Cause::new(Reason::FailedStep, text).advise(
             "Fix the cause, then restart from that step. Earlier steps won't repeat.",

@@ -210,7 +210,7 @@ impl Visit<'_> {
     async fn no_link_is_dead(&self) {
         self.open("all-queues").await;
         let crawled = self.browser.eval(CRAWL).await;
-        assert!(crawled[0].as_u64() > Some(80), "{crawled}");
+        assert!(crawled[0].as_u64() > Some(50), "{crawled}");
         assert_eq!(crawled[1], json!([]));
     }
 

@@ -4,7 +4,7 @@ use alkstore::{DAY, HOUR, JobState, QueueOpts, Result};
 use rstest::rstest;
 
 use super::service::{END_OF_PLAN, Service, THROTTLED};
-use crate::outage_pages::location;
+use crate::outage_pages::{location, submit};
 use crate::site::{assert_guarded, get, post, send, shows, values};
 use crate::stuck_work::dashboards;
 use crate::support::Target;
@@ -265,5 +265,113 @@ async fn a_large_queue_says_that_its_groups_come_from_a_sample() -> Result<()> {
         &[&format!("Select job {last}")],
     )
     .await;
+    Ok(())
+}
+
+#[rstest]
+#[case::delete("purge", "Purged 2 jobs.")]
+#[case::requeue("requeue", "Requeued 2 jobs.")]
+#[tokio::test]
+async fn a_bulk_change_spares_the_jobs_that_died_after_its_preview(
+    #[case] action: &str,
+    #[case] result: &str,
+) -> Result<()> {
+    let target = Target::sqlite();
+    let service = Service::open(&target).await?;
+    let carts = vec![String::new(); 2];
+    service.carts.each(&carts).send().await?;
+    service.carts.each(&carts).delay(HOUR).send().await?;
+    service.worker().drain_now().await?;
+    let [site, _] = dashboards(&service.store);
+    let preview = shows(
+        &site,
+        &format!("/repair?queue=carts&action={action}"),
+        &["<strong>2 jobs<"],
+    )
+    .await;
+    let button = format!(
+        "/{}",
+        values(&preview, "method=\"post\" action=\"").concat()
+    );
+    service.worker().drain_for(&service.clock, DAY).await?;
+    // The second click comes from another tab, after any requeued jobs have died again.
+    for expected in [result, " 0 jobs."] {
+        let page =
+            axum::body::to_bytes(submit(&site, &button, &[]).await.into_body(), usize::MAX).await;
+        assert!(
+            String::from_utf8_lossy(&page.expect("a page")).contains(expected),
+            "{expected}"
+        );
+        service.worker().drain_now().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_continued_workflow_is_not_charged_for_its_past() -> Result<()> {
+    let target = Target::sqlite();
+    let service = Service::open(&target).await?;
+    let id = service.agents.job(&"first".to_owned()).send().await?;
+    let worker =
+        service
+            .store
+            .worker("w", ())
+            .handle(service.agents.slots(1), async |mut run, turn| {
+                run.step("read", async || Ok(())).await?;
+                run.sleep("idle", if turn == "first" { HOUR } else { DAY })
+                    .await?;
+                run.continue_with(&"second").await
+            });
+    worker.drain_for(&service.clock, 4 * HOUR).await?;
+    let [site, _] = dashboards(&service.store);
+    let page = shows(&site, &format!("/job?id={id}"), &["(3 h)"]).await;
+    assert!(!page.contains("60 min"), "{page}");
+
+    // Once its sleep has ended, the workflow is only listed as ready.
+    service.clock.advance(DAY);
+    shows(
+        &site,
+        "/queue?name=agents&state=suspended",
+        &["No suspended jobs"],
+    )
+    .await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_child_without_a_stored_parent_is_not_simply_requeued() -> Result<()> {
+    let target = Target::sqlite();
+    let service = Service::busy(&target).await?;
+    service
+        .agents
+        .workflow_by_key("acme/1")
+        .signal_untyped("approved", &())
+        .await?;
+    assert_eq!(service.worker().drain_now().await?.done, 1);
+    service.agents.sweep_expired().await?;
+    for child in service.tools.jobs(JobState::Dead, None, 9).await?.jobs {
+        let (_, why) = cli(&service, &format!("why {}", child.id)).await;
+        assert!(why.contains("parent"), "{why}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn jobs_beyond_the_sample_are_not_said_to_be_delayed() -> Result<()> {
+    let target = Target::sqlite();
+    let service = Service::open(&target).await?;
+    service
+        .carts
+        .each(&vec![String::new(); 1300])
+        .delay(HOUR)
+        .send()
+        .await?;
+    let [site, _] = dashboards(&service.store);
+    shows(&site, "/", &["1300 delayed or retrying"]).await;
+    let (_, queues) = cli(&service, "queues").await;
+    assert!(
+        queues.contains("RETRYING") && queues.ends_with("0+"),
+        "{queues}"
+    );
     Ok(())
 }

@@ -15,7 +15,7 @@ use crate::outages::GroupId;
 use crate::privacy::Privacy;
 use crate::serve::page::link;
 use crate::serve::selection;
-use crate::serve::widgets::hidden_field;
+use crate::serve::widgets::{group_field, hidden_field};
 
 /// About 1,000 jobs per request, as for the other scans that a page makes. A cancel needs no
 /// query per job, and examines 5,000.
@@ -55,9 +55,12 @@ pub(in crate::serve) struct BulkQuery {
     /// In seconds.
     #[serde(deserialize_with = "empty_as_none")]
     retry_for: Option<u64>,
-    /// The highest job id at the time of a deletion's preview.
+    /// The highest job id at the time of the preview.
     #[serde(deserialize_with = "empty_as_none")]
     last_id: Option<i64>,
+    /// The time of the preview.
+    #[serde(deserialize_with = "empty_as_none")]
+    dead_by: Option<i64>,
     #[serde(deserialize_with = "empty_as_none")]
     after: Option<CancelCursor>,
     /// The [`Report`] of the earlier requests, as JSON.
@@ -101,11 +104,11 @@ impl BulkQuery {
         action: Action,
         is_dry_run: bool,
     ) -> Result<Report> {
-        if matches!(action, Action::Cancel | Action::Purge) && self.last_id.is_none() {
-            if !is_dry_run {
-                return Err("Preview the jobs before cancelling or deleting them.".into());
-            }
+        if self.last_id.is_none() && is_dry_run {
             self.last_id = Some(store.engine().last_ids().await?.job);
+            self.dead_by = Some(crate::output::store_now(store).await?);
+        } else if self.last_id.is_none() && matches!(action, Action::Cancel | Action::Purge) {
+            return Err("Preview the jobs before cancelling or deleting them.".into());
         }
         let opts = BulkOpts {
             is_dry_run,
@@ -173,14 +176,13 @@ impl BulkQuery {
             error: Some(&self.error),
             group: self.job_group(),
             last_id: self.last_id,
+            dead_by: self.dead_by,
             ..Selection::default()
         };
         match action {
             _ if self.group.is_empty() => {}
             Action::Cancel => selection.group = Some(&self.group),
-            _ => {
-                selection.error_group = Some(self.group.parse().map_err(|_| "invalid error group")?)
-            }
+            _ => selection.error_group = Some(self.group.parse()?),
         }
         Ok(selection)
     }
@@ -191,6 +193,8 @@ impl BulkQuery {
             .iter()
             .find(|(repair, _)| *repair == action)
             .map(|(_, name)| name);
+        // Another action needs a preview of its own.
+        let is_same_action = or_empty(name) == self.action;
         let query = [
             ("queue", self.queue.clone()),
             ("action", or_empty(name)),
@@ -205,7 +209,14 @@ impl BulkQuery {
                 "retry_for",
                 or_empty(self.retry_for.filter(|_| action == Action::Requeue)),
             ),
-            ("last_id", or_empty(self.last_id)),
+            ("last_id", or_empty(self.last_id.filter(|_| is_same_action))),
+            (
+                "dead_by",
+                or_empty(
+                    self.dead_by
+                        .filter(|_| is_same_action && action != Action::Cancel),
+                ),
+            ),
             ("after", or_empty(report.and_then(|report| report.next))),
             (
                 "tally",
@@ -228,7 +239,7 @@ impl BulkQuery {
                     @for state in STATES { option selected[self.state == state.to_string()] { (state) } }
                 } }
                 @if !privacy.hides() {
-                    label { "Group " input name="group" value=(self.group) placeholder="any group"; }
+                    (group_field("group", &self.group))
                     label { "Last error contains " input name="error" value=(self.error); }
                 }
                 label { "Limit " input type="number" min="1" name="limit" value=[self.limit] placeholder="none"; }
@@ -236,7 +247,7 @@ impl BulkQuery {
                 @if !self.group.is_empty() {
                     label { input type="checkbox" name="group" value=(self.group) checked; " Only the error that you selected" }
                 }
-                label { "Group " input name="job_group" value=(self.job_group) placeholder="any group"; }
+                (group_field("job_group", &self.job_group))
                 label { "Error contains " input name="error" value=(self.error) placeholder="any text"; }
             }
             @if action == Action::Requeue {

@@ -1,4 +1,4 @@
-//! A job's buttons. Those that help it on come after the explanation, and those that end it come last.
+//! A job's buttons. Repairs come after the explanation, and deletions at the end of the page.
 
 use alkstore::{Job, JobState};
 use maud::{Markup, html};
@@ -82,7 +82,7 @@ fn deletion(job: &Job, workflow: &Workflow) -> Markup {
     form(route, label, Some(question), job)
 }
 
-/// Renders the button that deletes a workflow that owes.
+/// Renders the button that deletes a saga, which runs its compensations.
 fn rollback_form(route: &str, job: &Job) -> Markup {
     let question = if sagas::is_in_doubt(job) {
         "This workflow's point of no return may have taken effect, so check that first. Delete it and run its compensations?"

@@ -4,10 +4,11 @@ use maud::{Markup, html};
 
 use crate::privacy::Privacy;
 use crate::serve::list_query::{ListQuery, Tab};
+use crate::serve::widgets::group_field;
 
 /// The choices for `older_than`.
 const AGES: [(u64, &str); 6] = [
-    (0, "any time"),
+    (0, "no minimum"),
     (60, "1 minute"),
     (600, "10 minutes"),
     (3600, "1 hour"),
@@ -21,11 +22,11 @@ pub(super) fn form(query: &ListQuery, privacy: Privacy, has_groups: bool) -> Mar
         (query.fixed_fields())
         @if !privacy.hides() {
             input type="search" name="search" value=(query.search()) aria-label="Id, key or text" placeholder="Id, key or text";
-            @if has_groups || query.group().is_some() { label { "Group " input name="group" value=(query.group) placeholder="any"; } }
+            @if has_groups || query.group().is_some() { (group_field("group", &query.group)) }
         }
         @if has_waits {
             label { "Waiting for " input name="wait" value=(query.wait) placeholder="any signal or step"; }
-            label { "for at least " select name="older_than" {
+            label { "Waited at least " select name="older_than" {
                 @for (seconds, label) in AGES {
                     option value=(seconds) selected[seconds == query.older_than] { (label) }
                 }

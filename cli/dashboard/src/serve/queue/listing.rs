@@ -189,8 +189,8 @@ fn first_cursor(query: &ListQuery) -> Result<Option<Cursor>> {
 impl Filter<'_> {
     fn matches(&self, listed: &Listed) -> bool {
         let is_on_tab = match self.query.tab {
-            // A step between two tries is a wait too, but has its own tab.
-            Tab::SUSPENDED => listed.status != Status::Retrying || !self.query.wait.is_empty(),
+            // The engine's list also has retrying steps and ended waits. A filter by name finds those too.
+            Tab::SUSPENDED if !self.query.wait.is_empty() => true,
             tab => tab.includes(listed),
         };
         is_on_tab

@@ -53,7 +53,7 @@ impl Children {
         let queue = label::from_stored(&fan_in.member_queue);
         html! { div.children {
             p.note {
-                "Children in " a href=(ListQuery::of(&queue).link(Tab::All)) { bdi { (queue) } } ": " (fan_ins::progress(fan_in)) "."
+                "Children in " a href=(ListQuery::of(&queue).link(Tab::All)) { bdi { (queue) } } @if fan_in.members > 1 { ": " (fan_ins::progress(fan_in)) "." }
                 @if (children.len() as u64) < fan_in.members.unsigned_abs() { " Not all children are listed." }
             }
             ul { @for child in children { li {

@@ -22,7 +22,7 @@ pub(super) fn show(
     privacy: Privacy,
 ) -> Markup {
     let link = |index: usize| {
-        // Each step has a fixed page, counted from the latest, unless it is on this one.
+        // Stay on this page if it has the step. Otherwise count pages back from the latest step.
         let pages_back = (steps.len() - 1 - index) / timeline::MAX_ROWS;
         let end = if shown.contains(&index) {
             shown.end
