@@ -54,6 +54,10 @@ pub struct OutboxGuide;
 pub struct StreamsGuide;
 
 #[cfg(doctest)]
+#[doc = include_str!("../guide/notifications.md")]
+pub struct NotificationsGuide;
+
+#[cfg(doctest)]
 #[doc = include_str!("../guide/testing.md")]
 pub struct TestingGuide;
 
