@@ -30,7 +30,7 @@ pub struct NothingDeprecated;
 pub struct Readme;
 
 #[cfg(doctest)]
-#[doc = include_str!("../guide/writing-an-engine.md")]
+#[doc = include_str!("../writing-an-engine.md")]
 pub struct WritingAnEngine;
 
 #[cfg(doctest)]

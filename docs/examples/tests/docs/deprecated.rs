@@ -1,4 +1,4 @@
-//! Checks that deprecated items are hidden from rustdoc, and that the guide names their successors.
+//! Checks that deprecated items are hidden from rustdoc, and that the reference names their successors.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::architecture::sources;
 
-const PAGE: &str = include_str!("../../../guide/contract.md");
+const PAGE: &str = include_str!("../../../reference/deprecated.md");
 const CRATES: [&str; 8] = [
     "core",
     "engine-sqlite",
@@ -90,8 +90,7 @@ fn deprecated(text: &str) -> Vec<String> {
 #[test]
 fn the_table_has_exactly_the_deprecated_names() {
     let found: BTreeSet<_> = files().flat_map(|(_, text)| deprecated(&text)).collect();
-    let (_, table) = PAGE.split_once("## Deprecated names").expect("the heading");
-    let listed: BTreeSet<_> = table
+    let listed: BTreeSet<_> = PAGE
         .lines()
         .filter_map(|line| line.strip_prefix("| ")?.split_once(" | "))
         .flat_map(|(names, _)| names.split('`').skip(1).step_by(2).map(str::to_owned))

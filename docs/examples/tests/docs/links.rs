@@ -44,7 +44,14 @@ fn has_anchor(page: &Path, anchor: &str) -> bool {
 
 #[test]
 fn each_link_leads_to_a_file_and_a_heading() {
-    let folders = [ROOT, "..", GUIDE, "../decisions", "../benchmarks"];
+    let folders = [
+        ROOT,
+        "..",
+        GUIDE,
+        "../reference",
+        "../decisions",
+        "../benchmarks",
+    ];
     let mut broken = Vec::new();
     for page in folders.into_iter().flat_map(pages) {
         for (path, anchor) in links(&page) {
