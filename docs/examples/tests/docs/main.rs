@@ -19,4 +19,5 @@ mod orders;
 mod programs;
 mod recipes;
 mod scaling;
+mod sending;
 mod telemetry;

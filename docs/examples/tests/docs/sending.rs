@@ -1,0 +1,66 @@
+//! Checks the guide's advice on finding and changing a job, and on running SQL through a `BoxedStore`.
+
+use alkstore::{
+    BoxedStore, DAY, Drivers, EnqueueOutcome, JobState, OnConflict, Policy, QueueOpts, Store,
+};
+use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
+use alkstore_postgres::Postgres;
+use alkstore_sqlite::Sqlite;
+
+type TestResult = Result<(), Box<dyn std::error::Error>>;
+
+async fn find_and_change(store: BoxedStore) -> TestResult {
+    let mail = store.queue("mail", QueueOpts::default())?.typed::<u32>();
+    mail.set_policy(Policy::default().keep_done(DAY)).await?;
+    let worker = store
+        .worker("test", ())
+        .handle_tx(mail.slots(1), async |tx, _, payload| {
+            let connection = tx.connection();
+            assert!(
+                connection.is::<sqlx::SqliteConnection>() || connection.is::<sqlx::PgConnection>()
+            );
+            match payload {
+                0 => Err("a bad payload".into()),
+                _ => Ok(()),
+            }
+        });
+
+    let first = mail.job(&0).unique("ada", OnConflict::Keep).send().await?;
+    assert_eq!(worker.drain_now().await?.failures.len(), 1);
+    let by_key = mail.workflow_by_key("ada");
+    let failing = by_key.get().await?.expect("a plain job");
+    assert_eq!((failing.id, failing.attempts), (first.id, 1));
+    assert!(failing.claimed_at.is_some() && failing.errors[0].at > 0);
+
+    let corrected = mail.job(&1).priority(5).unique("ada", OnConflict::Replace);
+    assert_eq!(corrected.send().await?.outcome, EnqueueOutcome::Replaced);
+    let replaced = by_key.get().await?.expect("the same job");
+    assert_eq!((replaced.priority, replaced.attempts), (5, 0));
+
+    let keyless = mail.job(&0).send().await?;
+    let mut tx = store.begin_tx().await?;
+    assert!(mail.cancel_tx(&mut tx, keyless).await?);
+    mail.job(&2).send_tx(&mut tx).await?;
+    tx.commit().await?;
+
+    assert_eq!(worker.drain_now().await?.done, 2);
+    assert!(by_key.get().await?.is_none());
+    let latest = by_key.latest().await?.expect("a kept job");
+    assert_eq!(latest.state, JobState::Done);
+    store.close().await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_job_can_be_found_and_changed_on_sqlite() -> TestResult {
+    find_and_change(Store::<Sqlite>::open(":memory:").await?.boxed()).await
+}
+
+#[tokio::test]
+async fn a_job_can_be_found_and_changed_on_postgres() -> TestResult {
+    let Some(server) = PostgresServer::start_or_skip(&ServerOptions::new()) else {
+        return Ok(());
+    };
+    let drivers = Drivers::new().with::<Postgres>();
+    find_and_change(drivers.open(&server.url("postgres")).await?).await
+}
