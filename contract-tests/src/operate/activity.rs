@@ -76,12 +76,12 @@ pub(super) async fn a_worker_that_saves_steps_is_active<H: Harness>(h: &H) {
             run.state.cancel();
             run.cancel.cancelled().await;
             run.step("act", async || Ok(())).await
-        });
+        }).grace(Duration::ZERO);
     within(h, worker.run(stop)).await.unwrap();
     let [active] = &store.activity().await.unwrap()[..] else {
         panic!("one queue was active")
     };
-    assert_eq!((active.workers.len(), active.last_hour().failed()), (1, 0));
+    assert_eq!((active.workers.len(), active.last_hour().done), (1, 0));
 }
 
 // Guarantees: AC4
