@@ -43,6 +43,7 @@ pub(crate) async fn import(database: &Database, arguments: &Import) -> Result<u8
         progress.tick();
         page = file.next_page().map_err(explain)?;
     }
+    file.check_streams().map_err(explain)?;
     import.finish().await?;
     progress.finish_and_clear();
     if !file.is_verified() {

@@ -76,7 +76,8 @@ pub(super) async fn a_worker_that_saves_steps_is_active<H: Harness>(h: &H) {
             run.state.cancel();
             run.cancel.cancelled().await;
             run.step("act", async || Ok(())).await
-        }).grace(Duration::ZERO);
+        })
+        .grace(Duration::ZERO);
     within(h, worker.run(stop)).await.unwrap();
     let [active] = &store.activity().await.unwrap()[..] else {
         panic!("one queue was active")

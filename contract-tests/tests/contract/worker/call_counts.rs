@@ -36,6 +36,10 @@ async fn activity_is_recorded_in_aggregate() {
         let jobs = queue(&store, "work");
         let worker = store.worker("w", ()).record_activity(records);
         let (stop, run) = start(worker.handle(jobs.slots(4), async |_, _| Ok(Done)));
+        // The first record comes early.
+        jobs.job(&0).send().await.unwrap();
+        sleep(Duration::from_secs(2)).await;
+        assert_eq!(store.activity().await.unwrap().len(), usize::from(records));
         for round in 1..=2 {
             jobs.each(&[0; 100]).send().await.unwrap();
             sleep(Duration::from_secs(5)).await;
@@ -48,7 +52,7 @@ async fn activity_is_recorded_in_aggregate() {
                 .unwrap()
                 .pop()
                 .map(|queue| queue.last_hour().done);
-            assert_eq!(done, records.then_some(100 * round));
+            assert_eq!(done, records.then_some(1 + 100 * round));
         }
         let before = database.calls();
         stop.cancel();

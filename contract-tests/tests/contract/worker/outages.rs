@@ -14,6 +14,8 @@ async fn a_failed_record_of_activity_harms_nothing() {
             .handle(jobs.slots(1), async |_, _| Ok(Done)),
     );
     for connectivity in [
+        // The first record comes early.
+        Connectivity::Up,
         Connectivity::Failing { transient: false },
         Connectivity::Up,
         Connectivity::Silent,
@@ -26,9 +28,9 @@ async fn a_failed_record_of_activity_harms_nothing() {
     }
     stop.cancel();
     let ended = tokio::time::timeout(Duration::from_millis(2100), run).await;
-    assert_eq!(ended.expect("it ends").unwrap().unwrap().done, 3);
+    assert_eq!(ended.expect("it ends").unwrap().unwrap().done, 4);
     database.set_connectivity(Connectivity::Up);
-    assert_eq!(store.activity().await.unwrap()[0].last_hour().done, 1);
+    assert_eq!(store.activity().await.unwrap()[0].last_hour().done, 2);
 }
 
 /// A worker outlives an outage: jobs that end meanwhile are acked after it, and later ones run.

@@ -119,6 +119,24 @@ impl<R: io::Read> ExportReader<R> {
         self.is_verified
     }
 
+    /// After the last page of a complete file, reports the first event whose stream has no record. For the CLI.
+    #[doc(hidden)]
+    pub fn check_streams(&self) -> Result<(), ExportFileError> {
+        match self
+            .open_streams
+            .first_key_value()
+            .filter(|_| self.is_verified)
+        {
+            Some((stream, &line)) => Err(ExportFileError::InvalidLine {
+                line,
+                reason: format!(
+                    "it is an event of the stream {stream:?}, but no later `stream` record has that name"
+                ),
+            }),
+            None => Ok(()),
+        }
+    }
+
     /// Returns the next page of records, or `None` at the end of the file.
     ///
     /// A page ends after 1000 records, or with the record that brings it to 4 MiB or more.
@@ -207,12 +225,6 @@ impl<R: io::Read> ExportReader<R> {
                 Err(ExportFileError::WrongCount { records, expected })
             }
             Some(_) => {
-                if let Some((stream, &line)) = self.open_streams.first_key_value() {
-                    let reason = format!(
-                        "it is an event of the stream {stream:?}, but no later `stream` record has that name"
-                    );
-                    return Err(ExportFileError::InvalidLine { line, reason });
-                }
                 self.is_verified = true;
                 Ok(None)
             }
