@@ -115,11 +115,21 @@ async fn import_groups(store: &BoxedStore, jobs: i64, group_size: i64) -> Result
             lock_token: 0,
         })])
         .await?;
+    let policy = Policy::default().group_limit(3).free_group_on_retry();
+    import
+        .write(&[Record::Policy {
+            queue: QUEUE.to_owned(),
+            policy,
+        }])
+        .await?;
     let record = |&id: &i64| {
         let mut job = Job::new(id, QUEUE, format!("{PAYLOAD:?}").into_bytes());
         job.group = Some(format!("tenant-{}", (id - 1) / group_size));
         (job.created_at, job.run_at) = (now, now);
         (job.max_attempts, job.visibility_timeout_s) = (3, 300);
+        if (id - 1) % group_size >= 3 {
+            job.state = JobState::Waiting;
+        }
         if id % 10 == 0 {
             (job.attempts, job.claims) = (1, 1);
             job.last_error = Some(format!("HTTP 503 for order {id}"));
@@ -137,11 +147,6 @@ async fn import_groups(store: &BoxedStore, jobs: i64, group_size: i64) -> Result
             .await?;
     }
     import.finish().await?;
-    let fair = Policy::default().group_limit(3).free_group_on_retry();
-    store
-        .queue(QUEUE, QueueOpts::default())?
-        .set_policy(fair)
-        .await?;
     Ok(())
 }
 
