@@ -15,12 +15,16 @@
 //!
 //! Pages have 50 rows and are rendered without an HTTP connection, after `VACUUM ANALYZE` on
 //! Postgres. Their times are medians of 101 requests that alternate between the two sizes. Each
-//! cancel ran once. Every list page also reads up to 2,000 jobs, to count the retrying ones.
+//! cancel ran once. Every list page also reads a sample of up to 1,200 jobs, for its counts, groups and errors.
 //!
 //! | | SQLite | Postgres |
 //! |---|---:|---:|
-//! | A page of suspended workflows, among a thousand / a million | 6.1 / 9.9 ms | 26 / 31 ms |
-//! | The same, filtered by a signal that few are waiting for | 7.2 / 11 ms | 25 / 29 ms |
+//! | A page of suspended workflows, among a thousand / a million | 3.9 / 7.1 ms | 18 / 24 ms |
+//! | A queue's page, with all jobs in one group | 3.2 / 4.2 ms | 13 / 15 ms |
+//! | The same, in groups of ten | 2.8 / 3.7 ms | 9.2 / 11 ms |
+//! | The same, filtered by a group that doesn't exist | 3.6 / 5.7 ms | 13 / 19 ms |
+//! | The highest ratio among all pages | 1.8 | 1.5 |
+//! | The page of a workflow with 25 values of 1 MB | 15 KB | 15 KB |
 //! | Cancelling 100,000 / a million jobs | 2.0 / 21 s | 2.6 / 27 s |
 //! | Peak memory of the cancelling process | 15 / 15 MiB | 14 / 14 MiB |
 //! | Send-to-handler latency on another queue during the cancel, p99 | 6.3 / 6.4 ms | 8.3 / 9.5 ms |

@@ -1,4 +1,16 @@
 //! The cost of `all_of`, from the handler's start to its end. Postgres is slowed down like a hosted database.
+//!
+//! ```sh
+//! cargo bench -p alkstore-benches --bench steps -- branches
+//! ```
+//!
+//! Medians on two AMD EPYC cores with Postgres 15:
+//!
+//! | | SQLite | Postgres |
+//! |---|---:|---:|
+//! | One / eight steps of 100 ms | 102 / 102 ms | 110 / 138 ms |
+//! | 100 / 1,000 empty steps | 6.3 / 60 ms | 0.39 / 3.8 s |
+//! | Their peak memory | 0.7 / 7.1 MiB | 0.8 / 8.4 MiB |
 
 use std::time::{Duration, Instant};
 
