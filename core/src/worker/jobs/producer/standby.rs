@@ -20,8 +20,10 @@ use crate::engine::Engine;
 use crate::worker::catch_engine_panic;
 use crate::worker::jobs::tracker::Tracker;
 
-/// A lone worker often has a few empty claims after a job, because wakes can repeat.
-const MIN_EMPTY_CLAIMS: u32 = 3;
+/// One empty claim after a job is normal, because wakes can repeat.
+const MIN_EMPTY_CLAIMS: u32 = 2;
+/// Each pause is this many times the previous one, so that a worker which won a job by chance soon stands by again.
+const GROWTH: u32 = 4;
 const FIRST_PAUSE: Duration = Duration::from_millis(4);
 const MAX_PAUSE: Duration = Duration::from_millis(275);
 
@@ -89,11 +91,12 @@ impl Standby {
     }
 
     fn next_pause(&self) -> Option<Duration> {
-        let doublings = self
+        let earlier_pauses = self
             .empty_claims
             .checked_sub(MIN_EMPTY_CLAIMS)
             .filter(|_| self.is_covered)?;
-        let pause = MAX_PAUSE.min(FIRST_PAUSE.saturating_mul(2_u32.saturating_pow(doublings)));
+        let pause =
+            MAX_PAUSE.min(FIRST_PAUSE.saturating_mul(GROWTH.saturating_pow(earlier_pauses)));
         // Jitter spreads the workers out, so that one of them is always about to look.
         Some(pause.mul_f64(0.75 + fastrand::f64() / 4.0))
     }
