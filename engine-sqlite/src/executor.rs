@@ -18,6 +18,7 @@ use sqlx::sqlite::{SqliteArguments, SqliteRow};
 use sqlx::{Arguments as _, ColumnIndex, Decode, Executor as _, Row as _, Sqlite, Type};
 
 use crate::error::{SqlError, SqlResult};
+use crate::spin::spinning;
 
 /// A value that is bound to a statement.
 #[derive(Debug, Clone, Copy)]
@@ -141,7 +142,7 @@ impl Executor<'_> {
             }
             Self::Async(connection) => {
                 let query = sqlx::query_with(sql, arguments(sql, values)?);
-                let result = (&mut **connection).execute(query).await?;
+                let result = spinning((&mut **connection).execute(query)).await?;
                 Ok(QueryResult {
                     changes: result.rows_affected(),
                     last_id: result.last_insert_rowid(),
@@ -222,7 +223,7 @@ impl Executor<'_> {
                 // Don't use `fetch_one` or `fetch_optional`. They return before the statement
                 // finishes, so they report success even if its commit then fails.
                 let query = sqlx::query_with(sql, arguments(sql, values)?);
-                let rows = (&mut **connection).fetch_all(query).await?;
+                let rows = spinning((&mut **connection).fetch_all(query)).await?;
                 let read = rows.iter().map(|row| read(&Row::Async(row)).transpose());
                 read.map_while(|row| row).collect()
             }

@@ -109,6 +109,7 @@ mod scheduler;
 mod schema;
 mod scope;
 mod session;
+mod spin;
 mod stale_rows;
 mod statistics;
 mod stream;

@@ -19,6 +19,7 @@ use sqlx_core::transaction::{TransactionManager, commit_ansi_transaction_sql};
 use tokio::time::timeout;
 
 use crate::error::{SqlError, SqlResult, TRANSACTION_ABORTED};
+use crate::spin::spinning;
 
 type Manager = <Sqlite as Database>::TransactionManager;
 
@@ -139,7 +140,7 @@ impl Session {
     /// Begins a write transaction. If this future is dropped, [`Session::abandon`] rolls back.
     pub(crate) async fn begin(&mut self) -> SqlResult<()> {
         let begin = Some(AssertSqlSafe(Arc::clone(&self.begin)).into_sql_str());
-        Manager::begin(&mut self.connection, begin).await?;
+        spinning(Manager::begin(&mut self.connection, begin)).await?;
         self.phase.set(Phase::OPEN);
         Ok(())
     }
@@ -191,7 +192,7 @@ impl Session {
         if !self.phase.transition(Phase::OPEN, Phase::COMMITTING) {
             return Err(SqlError::new(TRANSACTION_ABORTED));
         }
-        Manager::commit(&mut self.connection).await?;
+        spinning(Manager::commit(&mut self.connection)).await?;
         // A rollback may have been queued ahead of us, for example by cancelling a nested `begin`.
         // sqlx then skips the commit and reports success.
         if self.phase.is(Phase::ABORTED) {
