@@ -74,6 +74,9 @@ pub(crate) struct Measurement {
     /// Jobs per second in `trickle`.
     #[arg(long, default_value = "50", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) per_second: u32,
+    /// Calls per second in `..._at_half_load`, instead of half the library's maximum.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) rate: Option<u32>,
     /// Count the statements in `trickle`. Needs `psql`, and a server that has loaded `pg_stat_statements`.
     #[arg(long)]
     pub(crate) count_statements: bool,

@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::arguments::Measurement;
 use crate::{Outcome, Peer, Result, Workload, drive};
 
-/// Measures the greatest rate of an operation, and then its durations at half that rate.
+/// Measures the greatest rate of an operation, and then its durations at half that rate, or at `--rate`.
 pub(crate) async fn measure<P: Peer>(
     peer: &P,
     measurement: &Measurement,
@@ -17,9 +17,13 @@ pub(crate) async fn measure<P: Peer>(
         workload: operation,
         ..measurement.clone()
     };
+    // This also serves as the warm-up for a fixed rate.
     let greatest = drive::measure(peer, &measurement, None).await?;
-    let (tasks, calls) = (measurement.tasks, greatest.operations);
-    let period = greatest.time * 2 * u32::try_from(tasks)? / u32::try_from(calls)?;
+    let tasks = u32::try_from(measurement.tasks)?;
+    let period = match measurement.rate {
+        Some(rate) => Duration::from_secs(1) * tasks / rate,
+        None => greatest.time * 2 * tasks / u32::try_from(greatest.operations)?,
+    };
     let mut outcome = drive::measure(peer, &measurement, Some(period)).await?;
     outcome.calls.sort_unstable();
     let calls = std::mem::take(&mut outcome.calls);
