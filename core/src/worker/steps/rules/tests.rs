@@ -176,3 +176,37 @@ fn a_reworded_error_stays_permanent() {
         );
     }
 }
+
+#[test]
+fn a_step_with_a_try_left_does_not_fail_all() {
+    let (mut sequences, branches) = with_branches(1);
+    sequences.start(branches[0], "a", Call::Step).unwrap();
+    sequences.stop(branches[0]);
+    sequences.await_try(branches[0].unwrap());
+    assert!(!matches!(
+        sequences.end_all(false),
+        AllEnding::Unfinished(_)
+    ));
+}
+
+#[test]
+fn a_new_step_may_be_ahead_until_every_branch_has_caught_up() {
+    let (mut sequences, branches) = with_branches(3);
+    let [first, second, third] = [0, 1, 2].map(|position| branches[position].unwrap());
+    for branch in [first, first, first, second] {
+        sequences.catch_up(branch);
+        assert_eq!(sequences.novelty_of_step(), Novelty::AheadOfSibling);
+    }
+    sequences.end_branch(third, Ok(()));
+    assert_eq!(sequences.novelty_of_step(), Novelty::Other);
+}
+
+#[test]
+fn each_call_stores_its_own_kind_of_step() {
+    use Call::*;
+    let kinds = [SqlStep, Sleep, Signal, Join, Compensation, Pivot].map(Call::kind);
+    assert_eq!(
+        format!("{kinds:?}"),
+        "[Step, Sleep, Signal, Join, Compensation, Pivot]"
+    );
+}
