@@ -1,7 +1,8 @@
 //! Waiting for sqlx's thread without putting the caller's thread to sleep.
 //!
-//! A short statement takes about as long as waking a thread, and a transaction holds the write lock during both. So we keep
-//! polling for a moment. That is wasted if the statement is slow or the cores are busy, so misses make later waits skip it.
+//! Waking the caller's thread takes about as long as a short statement, and its transaction holds the write lock meanwhile. So we
+//! *spin*: we keep polling for a moment. If the statement is slow or the cores are busy, the reply doesn't come in time, which
+//! is a *miss*. After misses, most waits don't spin.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -45,7 +46,7 @@ pub(crate) async fn spinning<F: Future>(reply: F) -> F::Output {
     .await
 }
 
-/// Returns `false` if the task should yield. Waiting normally does that, after the request has been sent.
+/// Returns `false` if the task has used up Tokio's budget. It then waits without spinning, which lets other tasks run.
 fn charge_budget() -> bool {
     let charge =
         || poll_proceed(&mut Context::from_waker(Waker::noop())).map(|unit| unit.made_progress());
@@ -74,7 +75,7 @@ impl Misses {
         skipped.is_err()
     }
 
-    /// A miss wastes about as much as eight hits gain, so it takes that many to undo one.
+    /// A miss wastes about as much as eight hits gain. So a miss doubles the penalty, and eight hits halve it: (11/12)⁸ ≈ 1/2.
     fn record(&self, is_miss: bool) {
         let penalty = self.penalty.load(Relaxed);
         if is_miss {

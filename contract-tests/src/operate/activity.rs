@@ -103,7 +103,6 @@ pub(super) async fn only_a_queues_recent_workers_are_active<H: Harness>(h: &H) {
 // Guarantees: AC4
 pub(super) async fn a_worker_that_stands_by_loses_no_wake<H: Harness>(h: &H) {
     let (store, stop) = (h.open().await, StopToken::new());
-    record(&store, "a", &["mail"]).await;
     let mail = store.queue("mail", QueueOpts::default()).unwrap().typed();
     let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
     let worker = store
@@ -112,8 +111,11 @@ pub(super) async fn a_worker_that_stands_by_loses_no_wake<H: Harness>(h: &H) {
             Ok(job.state.send(round)?)
         });
     let send = async {
+        // A worker only trusts records that are newer than itself, in whole seconds.
+        tokio::time::sleep(Duration::from_millis(1100)).await;
         for round in 0..2 {
             for _ in 0..10 {
+                record(&store, "a", &["mail"]).await;
                 mail.job(&u8::MAX)
                     .delay(Duration::from_secs(86_400))
                     .send()

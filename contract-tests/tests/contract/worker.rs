@@ -10,6 +10,7 @@ mod call_counts;
 mod health;
 mod outages;
 mod setup;
+mod standby;
 mod workflows;
 
 use std::sync::Arc;

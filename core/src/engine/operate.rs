@@ -517,9 +517,9 @@ pub trait Operate: Backend {
     /// Returns the workers that have [recorded activity](Operate::record_activity) in this queue within the last `max_age_s`
     /// seconds, in any order.
     ///
-    /// **Optional** (long retries). The default returns an empty list.
+    /// **Optional**, and tested with the `LongRetries` extension, which is from the same release. The default returns an empty list.
     ///
-    /// Idle workers use this to leave new jobs to an active one. Without it, they all claim after every wake.
+    /// Idle workers use this to avoid all racing for each job. Without it, they all claim after every wake.
     fn active_workers(
         &self,
         queue: &str,

@@ -415,3 +415,26 @@ async fn a_locked_table_holds_up_only_its_own_mechanism() {
         in_time(async || save(&impatient, 0).await).await;
     }
 }
+
+/// The delayed jobs wake the worker in vain, so it reads the activity records.
+#[tokio::test]
+async fn locked_activity_records_do_not_hold_up_jobs() {
+    let database = database();
+    let patient = PostgresOptions::new().operation_timeout(alkstore::HOUR);
+    let store = open_migrated(&database, patient).await;
+    let holder = Holder::of(&database, "LOCK TABLE alkstore.worker_activity").await;
+    let (jobs, stop) = (queue(&store, "work").typed(), alkstore::StopToken::new());
+    let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
+    let worker = store.worker("w", started);
+    let worker = worker.handle(jobs.slots(1), async |job, ()| Ok(job.state.send(())?));
+    let run = tokio::spawn(worker.run(stop.clone()));
+    for _ in 0..30 {
+        jobs.job(&()).delay(alkstore::DAY).send().await.unwrap();
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    jobs.job(&()).send().await.unwrap();
+    soon(starts.recv()).await.unwrap();
+    holder.release().await;
+    stop.cancel();
+    run.await.unwrap().unwrap();
+}

@@ -38,7 +38,7 @@ async fn activity_is_recorded_in_aggregate() {
         let (stop, run) = start(worker.handle(jobs.slots(4), async |_, _| Ok(Done)));
         // The first record comes early.
         jobs.job(&0).send().await.unwrap();
-        sleep(Duration::from_secs(2)).await;
+        sleep(Duration::from_secs(3)).await;
         assert_eq!(store.activity().await.unwrap().len(), usize::from(records));
         for round in 1..=2 {
             jobs.each(&[0; 100]).send().await.unwrap();

@@ -17,7 +17,7 @@ use crate::worker::{Shared, Worker, catch_engine_panic};
 /// Average time for which counts accumulate before they are written.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The first write comes sooner, so that other workers and the dashboard learn of this one.
-const FIRST_INTERVAL: Duration = Duration::from_secs(1);
+const FIRST_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for the final write on shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -189,12 +189,12 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
         if !self.producer.part.in_tx && tracker.shared.store.engine().can_ack_and_claim() {
             (self.producer.hand_over).update(&jobs, has_acks, self.is_mostly_grouped);
         }
-        // In a group or under a limit, one of our own jobs may be what holds up the next.
+        // In a group or under a limit, finishing one of our jobs can make another ready, so don't stand by.
         let may_unblock =
             |state: &State| state.holds_jobs() && (self.is_mostly_grouped || state.is_limited());
-        let is_needed = !jobs.is_empty() || tracker.read(may_unblock);
+        let must_stay_alert = !jobs.is_empty() || tracker.read(may_unblock);
         self.admit(jobs).await;
-        if is_needed {
+        if must_stay_alert {
             self.standby.reset();
         } else {
             self.standby.claim_was_empty(tracker).await;

@@ -1,22 +1,23 @@
 //! Keeping idle workers from all racing for every job.
 //!
 //! Every enqueue wakes every idle worker, so a job would cost one claim per worker. A worker whose claims keep coming
-//! back empty therefore *stands by*: it pauses after each one, for longer each time. Any job ends that.
+//! back empty therefore *stands by*: it pauses after each one, for longer each time, until a claim returns a job.
 //!
 //! An empty claim doesn't show that another worker won, because delayed and blocked jobs cause wakes too. So a worker only stands
-//! by if the activity records name another worker to rely on. Of several, all pick the same one, which then never pauses.
+//! by if it can rely on another. It picks the alphabetically first worker with a recent activity record, which may be itself.
 //!
 //! # Invariants
 //!
 //! - No wake is lost: one that arrives during a pause stays in its receiver.
 //! - A pause is shorter than 300 ms, which bounds the delay if the other worker is busy or gone.
-//! - A worker that has had its queue to itself for a minute never pauses.
+//! - A worker never pauses if it has had its queue to itself since it started, or for a minute.
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::engine::Engine;
+use crate::error::Result;
 use crate::worker::catch_engine_panic;
 use crate::worker::jobs::tracker::Tracker;
 
@@ -29,6 +30,8 @@ const MAX_PAUSE: Duration = Duration::from_millis(275);
 
 /// Busy workers record their activity about every ten seconds, so this allows for one missed record.
 const ACTIVE_FOR_S: i64 = 30;
+/// No job is claimed during a check, so it must not take longer than a pause.
+const CHECK_TIMEOUT: Duration = MAX_PAUSE;
 /// The time between reading those records doubles within this range. It starts low for workers that start together.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -39,7 +42,7 @@ pub(super) struct Standby {
     empty_claims: u32,
     /// Whether the last check found another worker to rely on.
     is_covered: bool,
-    /// When the last check was made, and how long it holds.
+    /// The time of the last check, and the interval until the next.
     checked: Option<(Instant, Duration)>,
     paused_until: Option<Instant>,
 }
@@ -52,20 +55,16 @@ impl Standby {
 
     pub(super) async fn claim_was_empty<E: Engine>(&mut self, tracker: &Tracker<E>) {
         self.empty_claims = self.empty_claims.saturating_add(1);
-        if self.needs_check(Instant::now()) {
-            let (engine, queue) = (tracker.shared.store.engine(), tracker.queue.shared_name());
+        let now = Instant::now();
+        if self.needs_check(now)
+            && let Some(max_age_s) = max_record_age_s(tracker.uptime())
+        {
+            let check = catch_engine_panic(check_cover(tracker, max_age_s));
+            let checked = Box::pin(timeout(CHECK_TIMEOUT, check)).await;
             // After an error we claim at every wake, which is always correct.
-            let active = Box::pin(catch_engine_panic(
-                engine.active_workers(queue, ACTIVE_FOR_S),
-            ))
-            .await;
-            self.record_check(
-                &active.unwrap_or_default(),
-                &tracker.shared.worker,
-                Instant::now(),
-            );
+            self.record_check(matches!(checked, Ok(Ok(true))), now);
         }
-        self.paused_until = self.next_pause().map(|pause| Instant::now() + pause);
+        self.paused_until = self.next_pause().map(|pause| now + pause);
     }
 
     /// Waits until the worker should look for jobs again. Cancel safe.
@@ -82,8 +81,8 @@ impl Standby {
                 .is_none_or(|(at, interval)| now >= at + interval)
     }
 
-    fn record_check(&mut self, active: &[String], own_name: &str, now: Instant) {
-        self.is_covered = active.iter().min().is_some_and(|first| first != own_name);
+    fn record_check(&mut self, is_covered: bool, now: Instant) {
+        self.is_covered = is_covered;
         let interval = self.checked.map_or(MIN_CHECK_INTERVAL, |(_, last)| {
             MAX_CHECK_INTERVAL.min(2 * last)
         });
@@ -97,9 +96,30 @@ impl Standby {
             .filter(|_| self.is_covered)?;
         let pause =
             MAX_PAUSE.min(FIRST_PAUSE.saturating_mul(GROWTH.saturating_pow(earlier_pauses)));
-        // Jitter spreads the workers out, so that one of them is always about to look.
+        // Jitter spreads the workers out, which shortens the wait until one of them looks.
         Some(pause.mul_f64(0.75 + fastrand::f64() / 4.0))
     }
+}
+
+/// Ignores records from before this worker started, because its own previous process may have written them.
+fn max_record_age_s(uptime: Duration) -> Option<i64> {
+    // Records are dated in whole seconds.
+    let seconds = i64::try_from(uptime.as_secs().checked_sub(1)?).ok()?;
+    Some(seconds.min(ACTIVE_FOR_S))
+}
+
+/// Returns whether this worker can leave new jobs to another.
+async fn check_cover<E: Engine>(tracker: &Tracker<E>, max_age_s: i64) -> Result<bool> {
+    let (engine, queue) = (tracker.shared.store.engine(), &tracker.queue);
+    let active = engine
+        .active_workers(queue.shared_name(), max_age_s)
+        .await?;
+    // A rate doesn't catch up, so a late start would cost throughput.
+    Ok(relies_on_another(&tracker.shared.worker, &active) && !queue.policy().await?.has_rate())
+}
+
+fn relies_on_another(own_name: &str, active: &[String]) -> bool {
+    active.iter().min().is_some_and(|first| first != own_name)
 }
 
 #[cfg(test)]
@@ -112,7 +132,7 @@ mod tests {
             ..Standby::default()
         };
         let active = Vec::from_iter(active.iter().map(|name| (*name).to_owned()));
-        standby.record_check(&active, own_name, Instant::now());
+        standby.record_check(relies_on_another(own_name, &active), Instant::now());
         standby.next_pause()
     }
 
@@ -148,7 +168,7 @@ mod tests {
             let now = start + Duration::from_secs(*second);
             let is_due = standby.needs_check(now);
             if is_due {
-                standby.record_check(&[], "a", now);
+                standby.record_check(false, now);
             }
             is_due
         });
