@@ -20,7 +20,7 @@ const BUDGET_UNITS: u32 = 8;
 /// If spinning never helps, only one wait in this many tries it.
 const MAX_SKIPS: u32 = 1024;
 
-/// Shared by all stores, because it mostly describes the host's load.
+/// Shared by all stores, because misses depend mainly on the host's CPU load.
 static MISSES: Misses = Misses::new();
 
 /// Awaits a reply from sqlx's thread. Cancel safe if `reply` is.
@@ -53,7 +53,7 @@ fn charge_budget() -> bool {
     (0..BUDGET_UNITS).all(|_| charge() == Poll::Ready(()))
 }
 
-/// Races between threads only make this heuristic less exact.
+/// Backoff state for spinning. Updates can race, which is harmless because it only affects speed.
 struct Misses {
     skips_left: AtomicU32,
     /// The number of skips after the next miss.

@@ -519,7 +519,7 @@ pub trait Operate: Backend {
     ///
     /// **Optional**, and tested with the `LongRetries` extension, which is from the same release. The default returns an empty list.
     ///
-    /// Idle workers use this to avoid all racing for each job. Without it, they all claim after every wake.
+    /// Idle workers use this to decide whether to back off. Without it, every enqueue makes each of them attempt a claim.
     fn active_workers(
         &self,
         queue: &str,

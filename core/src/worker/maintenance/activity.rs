@@ -30,7 +30,7 @@ impl<E: Engine, S> Worker<E, S> {
     /// [test drains](Worker::drain_now) write nothing. If a write fails, its counts are lost but no
     /// job is affected.
     ///
-    /// Idle workers also use these records to leave new jobs to an active one. If no worker records, they all
+    /// Idle workers also read these records to decide whether to back off. If no worker records, they all
     /// claim after every enqueue.
     ///
     /// ```

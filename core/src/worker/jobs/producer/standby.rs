@@ -96,7 +96,7 @@ impl Standby {
             .filter(|_| self.is_covered)?;
         let pause =
             MAX_PAUSE.min(FIRST_PAUSE.saturating_mul(GROWTH.saturating_pow(earlier_pauses)));
-        // Jitter spreads the workers out, which shortens the wait until one of them looks.
+        // Jitter staggers the workers' claims, so a job usually waits for less than a full pause.
         Some(pause.mul_f64(0.75 + fastrand::f64() / 4.0))
     }
 }
@@ -108,7 +108,7 @@ fn max_record_age_s(uptime: Duration) -> Option<i64> {
     Some(seconds.min(ACTIVE_FOR_S))
 }
 
-/// Returns whether this worker can leave new jobs to another.
+/// Returns whether this worker may pause, because another is expected to claim new jobs.
 async fn check_cover<E: Engine>(tracker: &Tracker<E>, max_age_s: i64) -> Result<bool> {
     let (engine, queue) = (tracker.shared.store.engine(), &tracker.queue);
     let active = engine
