@@ -28,6 +28,9 @@ pub struct Report {
     pub needs_pause: bool,
     #[serde(skip)]
     pub has_death_handler: bool,
+    /// When the last of the selected jobs died.
+    #[serde(skip)]
+    pub latest_death: Option<i64>,
     /// Previews of the first changed jobs.
     #[serde(skip)]
     pub examples: Vec<Job>,
@@ -39,10 +42,11 @@ pub struct Report {
 }
 
 impl Report {
-    /// Counts a selected job for the warnings.
+    /// Records a selected job.
     pub fn count(&mut self, job: &Job) {
         self.workflows = self.workflows.saturating_add(job.run_id.is_some().into());
         self.sagas.add(job);
+        self.latest_death = self.latest_death.max(job.died_at);
     }
 
     /// Returns what to know before going ahead.
@@ -73,7 +77,7 @@ impl Report {
     }
 }
 
-/// Returns the words for an action before and after it is done.
+/// Returns the words for an action before and after it is done. The CLI also uses the second as a key in its JSON.
 pub fn verbs(action: Action) -> (&'static str, &'static str) {
     match action {
         Action::Cancel => ("Cancel", "Cancelled"),

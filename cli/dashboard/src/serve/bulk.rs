@@ -26,6 +26,14 @@ pub(super) fn title(action: Action) -> &'static str {
     }
 }
 
+fn past_tense(action: Action) -> &'static str {
+    match action {
+        // The dashboard's buttons say "Delete".
+        Action::Purge => "Deleted",
+        _ => verbs(action).1,
+    }
+}
+
 fn effect(action: Action) -> &'static str {
     match action {
         Action::Cancel => "Jobs enqueued after this preview are left alone.",
@@ -35,7 +43,8 @@ fn effect(action: Action) -> &'static str {
              Pauses, limits and group order still apply."
         }
         Action::Requeue => {
-            "Each job gets a new id and all its attempts again. A workflow keeps its stored steps."
+            "Each job gets a new id, and its attempt count is reset. A workflow keeps its stored steps. \
+             Jobs that die after this preview are left alone."
         }
         Action::Restart => {
             "Each workflow tries its failed step again, with the same step key, and then continues. \
@@ -159,9 +168,8 @@ impl View<'_> {
             p role="status" {
                 "This would " (verb.to_lowercase()) " " strong { (jobs) } ". Nothing has been changed yet."
                 @if report.next.is_some() {
-                    " Not all jobs have been examined, "
-                    @if deletes { "and the rest may include workflows. Deleting one runs any compensations that it owes. " }
-                    @else { "but the repair covers them all. " }
+                    " Counting stopped early, but the action applies to every matching job. "
+                    @if deletes { "The uncounted jobs may include workflows, and deleting a workflow runs any compensations that it owes. " }
                     a href=(query.link(action, Some(report))) { "Count further" }
                 }
             }
@@ -186,7 +194,7 @@ impl View<'_> {
     fn progress(self) -> Markup {
         let totals = &self.report.totals;
         html! {
-            p.notice role="status" { (verbs(self.action).1) " " (output::jobs(totals.changed)) " so far, of " (totals.examined) " examined." }
+            p.notice role="status" { (past_tense(self.action)) " " (output::jobs(totals.changed)) " so far, of " (totals.examined) " examined." }
             (skipped(totals))
             p { "Keep this page open until it has finished." }
             form #continue.actions method="post" action=(self.query.link(self.action, Some(self.report))) {
@@ -209,7 +217,7 @@ impl View<'_> {
         let sample = Sample::of_queue(&dashboard.store, &query.queue, Sample::JOBS, now).await?;
         let counts = Counts::of_queue(&dashboard.store, &query.queue, &sample).await?;
         Ok(html! {
-            p.notice role="status" { "Finished. " (verbs(action).1) " " (output::jobs(report.totals.changed)) "." }
+            p.notice role="status" { "Finished. " (past_tense(action)) " " (output::jobs(report.totals.changed)) "." }
             (skipped(&report.totals))
             @if report.missed > 0 { p { a href=(query.link(action, None)) { "Preview the remaining jobs" } } }
             (self.stored_failures())

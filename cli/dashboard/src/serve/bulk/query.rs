@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use alkstore::engine::Transfer as _;
 use alkstore::{BoxedStore, CancelCursor, JobState};
+use jiff::Timestamp;
 use maud::{Markup, html};
 use serde::Deserialize;
 
@@ -58,7 +59,7 @@ pub(in crate::serve) struct BulkQuery {
     /// The highest job id at the time of the preview.
     #[serde(deserialize_with = "empty_as_none")]
     last_id: Option<i64>,
-    /// The time of the preview.
+    /// The last second whose deaths the preview has counted.
     #[serde(deserialize_with = "empty_as_none")]
     dead_by: Option<i64>,
     #[serde(deserialize_with = "empty_as_none")]
@@ -104,12 +105,45 @@ impl BulkQuery {
         action: Action,
         is_dry_run: bool,
     ) -> Result<Report> {
-        if self.last_id.is_none() && is_dry_run {
-            self.last_id = Some(store.engine().last_ids().await?.job);
-            self.dead_by = Some(crate::output::store_now(store).await?);
-        } else if self.last_id.is_none() && matches!(action, Action::Cancel | Action::Purge) {
+        if is_dry_run && self.last_id.is_none() {
+            return self.start_preview(store, action).await;
+        }
+        let lacks_preview = match action {
+            Action::Cancel => self.last_id.is_none(),
+            Action::Purge => self.last_id.is_none() || self.dead_by.is_none(),
+            // Scripts may post these directly.
+            Action::Requeue | Action::Restart | Action::RunNow => false,
+        };
+        if lacks_preview {
             return Err("Preview the jobs before cancelling or deleting them.".into());
         }
+        self.run(store, action, is_dry_run).await
+    }
+
+    /// Counts the jobs, and sets the bounds that keep the change from reaching later ones.
+    ///
+    /// Deaths are timed in whole seconds, so `dead_by` must be a second that was over when we counted. That is the
+    /// previous one, unless it would leave out a job that has just died.
+    async fn start_preview(&mut self, store: &BoxedStore, action: Action) -> Result<Report> {
+        const SECOND: Duration = Duration::from_secs(1);
+        self.last_id = Some(store.engine().last_ids().await?.job);
+        let now = Timestamp::try_from(store.now().await?)?;
+        let rest_of_second = SECOND.saturating_sub(Duration::from_nanos(
+            now.subsec_nanosecond().unsigned_abs().into(),
+        ));
+        let second_ends = tokio::time::Instant::now() + rest_of_second;
+
+        self.dead_by = Some(now.as_second());
+        let report = self.run(store, action, true).await?;
+        if report.latest_death < self.dead_by {
+            self.dead_by = Some(now.as_second() - 1);
+            return Ok(report);
+        }
+        tokio::time::sleep_until(second_ends).await;
+        self.run(store, action, true).await
+    }
+
+    async fn run(&self, store: &BoxedStore, action: Action, is_dry_run: bool) -> Result<Report> {
         let opts = BulkOpts {
             is_dry_run,
             ..self.opts(action)?
@@ -131,7 +165,10 @@ impl BulkQuery {
             .tally
             .as_deref()
             .map(serde_json::from_str)
-            .transpose()?;
+            .transpose()
+            .map_err(
+                |_| "The totals in this address are invalid. Start again from the queue's page.",
+            )?;
         let started = Instant::now();
         let on_page = |_| {
             if started.elapsed() < MAX_TIME {
@@ -147,13 +184,17 @@ impl BulkQuery {
 
     fn opts(&self, action: Action) -> Result<BulkOpts> {
         let is_cancel = action == Action::Cancel;
-        let is_foreign = if is_cancel {
-            !self.action.is_empty() || !self.job_group.is_empty()
-        } else {
-            !self.state.is_empty()
-        };
-        if is_foreign || self.retry_for.is_some() && action != Action::Requeue {
-            return Err("The request has an option that belongs to another action.".into());
+        let foreign_options = [
+            ("action", is_cancel && !self.action.is_empty()),
+            ("job_group", is_cancel && !self.job_group.is_empty()),
+            ("state", !is_cancel && !self.state.is_empty()),
+            (
+                "retry_for",
+                action != Action::Requeue && self.retry_for.is_some(),
+            ),
+        ];
+        if let Some((name, _)) = foreign_options.iter().find(|(_, is_given)| *is_given) {
+            return Err(format!("This action doesn't take the option “{name}”.").into());
         }
         let state = STATES
             .into_iter()
