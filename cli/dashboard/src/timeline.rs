@@ -42,7 +42,13 @@ pub struct Entry {
 }
 
 pub fn of(job: &Job, workflow: &Workflow, privacy: Privacy) -> Vec<Entry> {
-    of_steps(job, workflow, window(workflow.steps.len()), privacy)
+    of_steps(
+        job,
+        workflow,
+        window(workflow.steps.len()),
+        MAX_ROWS,
+        privacy,
+    )
 }
 
 /// Returns the positions of the steps that fit into a table which ends before position `end`.
@@ -55,6 +61,7 @@ pub(crate) fn of_steps(
     job: &Job,
     workflow: &Workflow,
     positions: Range<usize>,
+    max_signals: usize,
     privacy: Privacy,
 ) -> Vec<Entry> {
     let mut entries = Vec::new();
@@ -105,7 +112,7 @@ pub(crate) fn of_steps(
         workflow
             .signals
             .iter()
-            .take(MAX_ROWS)
+            .take(max_signals)
             .enumerate()
             .map(|(index, signal)| Entry {
                 at: signal.sent_at,
@@ -142,14 +149,14 @@ pub fn omissions(job: &Job, workflow: &Workflow) -> Vec<String> {
         .then(|| format!("Only the last {MAX_ROWS} steps are shown."));
     steps
         .into_iter()
-        .chain(omitted_events(job, workflow))
+        .chain(omitted_events(job, workflow, MAX_ROWS))
         .collect()
 }
 
-pub(crate) fn omitted_events(job: &Job, workflow: &Workflow) -> Vec<String> {
+pub(crate) fn omitted_events(job: &Job, workflow: &Workflow, max_signals: usize) -> Vec<String> {
     let notes = [
-        (workflow.signals.len() > MAX_ROWS)
-            .then(|| format!("Only the first {MAX_ROWS} unconsumed signals are shown.")),
+        (workflow.signals.len() > max_signals)
+            .then(|| format!("Only the first {max_signals} unconsumed signals are shown.")),
         (job.errors.len() >= alkstore::JobError::MAX_ENTRIES)
             .then(|| "Only the first error and the last four are kept.".to_owned()),
     ];

@@ -399,7 +399,7 @@ async fn the_page_escapes_errors_and_hides_data() -> Result<()> {
     let target = Target::sqlite();
     let store = target.open().await;
     let [site, hidden] = dashboards(&store);
-    for (reason, pointer) in [("backoff", "“Run now”"), ("failed_step", "restart?queue=")] {
+    for (reason, pointer) in [("backoff", "“Run now”"), ("failed_step", "restart?id=")] {
         let (_, id) = stop_at(&store, reason).await?;
         let path = format!("/job?id={id}");
         let escaped = "Last error: &quot;";

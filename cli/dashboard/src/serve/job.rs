@@ -9,7 +9,6 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use self::controls::Controls;
-use super::json::pretty;
 use super::list_query::{ListQuery, Tab};
 use super::page::{Page, Params, RequestContext, job_link, or_error};
 use super::timeline::Timeline;
@@ -24,7 +23,7 @@ use crate::why::Question;
 use crate::workflows::Workflow;
 use crate::{Result, fan_ins, jobs, repair};
 
-/// A payload of up to this size fits on the screen, so it starts out open.
+/// A value of up to this size fits on the screen, so it starts out open.
 const MAX_OPEN_BYTES: usize = 1000;
 
 /// The library's own headers, whose meaning the page shows in words.
@@ -180,7 +179,7 @@ fn fan_in_progress(job: &Job, fan_in: &FanIn) -> Markup {
 
 fn data(values: &mut Values<'_>, part: &str, json: &[u8], is_requested: bool) -> Markup {
     if is_requested || json.len() <= MAX_OPEN_BYTES {
-        html! { pre id=(part) tabindex="0" { (pretty(json)) } }
+        values.open(part, json)
     } else {
         values.show(part, &Excerpt::of(json))
     }
@@ -228,13 +227,20 @@ fn details(job: &Job, workflow: &Workflow, values: &mut Values<'_>, now: i64) ->
         (end_label, job.done_at.map(time)),
         ("Kept until", job.kept_until.map(time)),
     ];
-    let headers = job
-        .headers
-        .iter()
-        .filter(|(name, _)| !INTERNAL_HEADERS.contains(name));
     html! { dl.details {
         @if let Some(error) = long_error { dt { "Last error" } dd { (values.show("error", &Excerpt::of(error.as_bytes()))) } }
         @for (name, value) in &fields { @if let Some(value) = value { dt { (name) } dd { (truncate(value, MAX_FIELD_CHARS)) } } }
-        @for (name, value) in headers { dt { "Header " code { (name) } } dd { (value) } }
+        (headers(job, values))
     } }
+}
+
+/// Lists the headers, or shows them as one value if they are long.
+fn headers(job: &Job, values: &mut Values<'_>) -> Markup {
+    let json = serde_json::to_vec(&job.headers).unwrap_or_default();
+    if json.len() > MAX_OPEN_BYTES {
+        return html! { dt { "Headers" } dd { (values.show("headers", &Excerpt::of(&json))) } };
+    }
+    html! { @for (name, value) in job.headers.iter() { @if !INTERNAL_HEADERS.contains(&name) {
+        dt { "Header " code { (name) } } dd { (value) }
+    } } }
 }

@@ -153,6 +153,11 @@ impl IntoResponse for Page {
     }
 }
 
+/// Returns how many bytes this markup takes in a finished page.
+pub(super) fn html_len(markup: &Markup) -> usize {
+    reveal_bidi_controls(&markup.0).len()
+}
+
 /// Spells out the characters that change the direction of the text after them, such as U+202E in a key.
 ///
 /// Doing this to the finished page also covers users' text inside our own sentences. Attributes stay as they are,

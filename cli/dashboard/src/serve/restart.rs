@@ -9,13 +9,15 @@ use axum::response::{IntoResponse as _, Response};
 use maud::html;
 use serde::Deserialize;
 
-use super::page::{Page, RequestContext, error_page, failed, job_link, link};
+use super::page::{Page, RequestContext, error_page, failed, job_link};
 use super::widgets::text;
 use super::workflow::to_job;
-use crate::{BoxError, Result, label, repair, timeline};
+use crate::{BoxError, Result, jobs, label, repair, timeline};
 
 #[derive(Deserialize)]
 pub(super) struct RestartForm {
+    /// Our links to the preview leave this out, because a timeline has one for each step.
+    #[serde(default)]
     queue: String,
     /// The dead job's own id. If the workflow has run again since, the preview no longer applies.
     id: i64,
@@ -33,17 +35,14 @@ pub(super) struct RestartForm {
 }
 
 pub(super) fn preview_link(job: &Job, step: i64) -> String {
-    link(
-        "restart",
-        &[
-            ("queue", &job.queue),
-            ("id", &job.id.to_string()),
-            ("step", &step.to_string()),
-        ],
-    )
+    format!("restart?id={}&step={step}", job.id)
 }
 
-async fn plan(store: &BoxedStore, form: &RestartForm) -> Result<Restart<BoxedEngine>> {
+async fn plan(store: &BoxedStore, form: &mut RestartForm) -> Result<Restart<BoxedEngine>> {
+    if form.queue.is_empty() {
+        let job = jobs::find::by_id(store, None, form.id).await?;
+        form.queue = job.ok_or(RestartError::NotDead)?.queue;
+    }
     let workflow = label::queue(store, &form.queue)?.workflow(form.id);
     let plan = workflow.plan_restart(form.step).await??;
     if plan.job().id != form.id {
@@ -54,9 +53,9 @@ async fn plan(store: &BoxedStore, form: &RestartForm) -> Result<Restart<BoxedEng
 
 pub(super) async fn preview(
     RequestContext { dashboard, base }: RequestContext,
-    Query(form): Query<RestartForm>,
+    Query(mut form): Query<RestartForm>,
 ) -> Response {
-    let plan = match plan(&dashboard.store, &form).await {
+    let plan = match plan(&dashboard.store, &mut form).await {
         Ok(plan) => plan,
         Err(error) => return refused(base, &error),
     };
@@ -107,10 +106,10 @@ pub(super) async fn preview(
 
 pub(super) async fn restart(
     RequestContext { dashboard, base }: RequestContext,
-    Form(form): Form<RestartForm>,
+    Form(mut form): Form<RestartForm>,
 ) -> Response {
     let restart = async {
-        let mut plan = plan(&dashboard.store, &form).await?;
+        let mut plan = plan(&dashboard.store, &mut form).await?;
         if form.discard_signals {
             plan = plan.discard_signals();
         }

@@ -20,7 +20,7 @@ use super::value::Values;
 use super::{Dashboard, restart};
 use crate::children::{Excerpt, MAX_JOINS};
 use crate::outages::Tries;
-use crate::output::{duration, time, truncate};
+use crate::output::{duration, time};
 use crate::sagas::Compensation;
 use crate::timeline::{self, Entry, Source, has_failed};
 use crate::workflows::Workflow;
@@ -28,6 +28,8 @@ use crate::{Result, sagas};
 
 /// Once this many children are listed, further joins only load theirs on request.
 const MAX_CHILDREN: usize = 40;
+/// Unconsumed signals have no pages of their own, so they add to the size of every page of steps.
+const MAX_SIGNALS: usize = 50;
 
 pub(super) struct Timeline<'a> {
     dashboard: &'a Dashboard,
@@ -55,7 +57,13 @@ impl<'a> Timeline<'a> {
         let shown =
             timeline::window(until.map_or(steps.len(), |until| until.max(1).min(steps.len())));
         let spans = timeline::spans(job, steps, job.died_at.or(job.done_at).unwrap_or(now));
-        let mut entries = timeline::of_steps(job, workflow, shown.clone(), dashboard.opts.privacy);
+        let mut entries = timeline::of_steps(
+            job,
+            workflow,
+            shown.clone(),
+            MAX_SIGNALS,
+            dashboard.opts.privacy,
+        );
         if shown.end < steps.len() {
             entries.retain(|entry| entry.step.is_some() || entry.at <= spans[shown.end - 1].end);
         }
@@ -143,10 +151,10 @@ impl<'a> Timeline<'a> {
                     span.key.(class) { (label) } " "
                 }
                 br;
-                "Only the end of a step is stored, so its bar starts at the previous step's end. That includes failed tries and waiting "
-                "for a worker, and makes concurrent steps look shorter."
+                "Each bar runs from the end of the previous step to the end of this one, because start times aren't stored. "
+                "So a bar includes failed tries and time spent waiting for a worker, and steps that ran in parallel look shorter than they were."
             } }
-            @for note in timeline::omitted_events(job, workflow) { p.note { (note) } }
+            @for note in timeline::omitted_events(job, workflow, MAX_SIGNALS) { p.note { (note) } }
             @if self.offers_restarts() && is_retrying && total > 0 && !refuses_restarts {
                 p.note { "You can restart from a step once the workflow is dead. “Run now” skips the wait for its next attempt." }
             }
@@ -194,7 +202,7 @@ impl<'a> Timeline<'a> {
         html! { li.(class) id=[entry.step.map(|number| format!("step-{number}"))] {
             div.what {
                 @if let Some(number) = entry.step { span.note { (number) ". " } }
-                strong { bdi { (truncate(&entry.name, 80)) } } " " span.note { (entry.kind) } " " span.state { (state) }
+                strong { (values.text(&entry.name)) } " " span.note { (entry.kind) } " " span.state { (state) }
             }
             (bar(&span, axis))
             span.took { @if step.is_some() { (span_of(span.end.saturating_sub(span.start))) } }
@@ -241,7 +249,7 @@ impl<'a> Timeline<'a> {
             (None, None) => return html! {},
         };
         html! { @if !value.is_empty() && (label.is_some() || *value != *b"null") { div.labelled {
-            @if let Some(label) = label { span.note { bdi { (label) } } }
+            @if let Some(label) = label { span.note { (values.text(&label)) } }
             (values.show(&part, &Excerpt::of(&value)))
         } } }
     }

@@ -1,7 +1,8 @@
 //! Stored values, which open in place.
 //!
 //! A workflow can hold many megabytes, so a page only includes small values, within a budget. The others are links to
-//! `/value`, which `page.js` loads when the user opens them.
+//! `/value`, which `page.js` loads when the user opens them. Names have a budget too, because each can take 1.5 KB as
+//! HTML.
 
 use alkstore::Job;
 use axum::http::StatusCode;
@@ -10,8 +11,8 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::json::pretty;
-use super::page::{Page, Params, RequestContext, error_page, failed, job_link, link};
-use super::{Dashboard, timeline};
+use super::page::{Page, Params, RequestContext, error_page, failed, html_len, job_link, link};
+use super::{Dashboard, timeline, widgets};
 use crate::children::{self, Excerpt};
 use crate::output::{fact, store_now, truncate};
 use crate::{Result, jobs};
@@ -20,12 +21,15 @@ use crate::{Result, jobs};
 const MAX_PREVIEW_CHARS: usize = 100;
 /// How much HTML a page spends on values. After that, it only shows short previews.
 const BUDGET_BYTES: usize = 100_000;
+/// The same for names and other text that doesn't open.
+const TEXT_BUDGET_BYTES: usize = 40_000;
 const SHORT_PREVIEW_CHARS: usize = 24;
 
 /// Renders the values of one job's page.
 pub(super) struct Values<'j> {
     job: &'j Job,
     budget: usize,
+    text_budget: usize,
 }
 
 impl<'j> Values<'j> {
@@ -33,13 +37,32 @@ impl<'j> Values<'j> {
         Self {
             job,
             budget: BUDGET_BYTES,
+            text_budget: TEXT_BUDGET_BYTES,
         }
+    }
+
+    /// Shows a user's text, such as a name. Once the budget is spent, long text is cut short and has no tooltip.
+    pub(super) fn text(&mut self, text: &str) -> Markup {
+        if self.text_budget == 0 {
+            let is_small = html_len(&html! { (text) }) <= MAX_PREVIEW_CHARS;
+            return html! { bdi.text { @if is_small { (text) } @else { (truncate(text, SHORT_PREVIEW_CHARS)) } } };
+        }
+        let shown = widgets::text(text);
+        self.text_budget = self.text_budget.saturating_sub(html_len(&shown));
+        shown
+    }
+
+    /// Shows a whole value, already open.
+    pub(super) fn open(&mut self, part: &str, json: &[u8]) -> Markup {
+        let shown = html! { pre id=(part) tabindex="0" { (pretty(json)) } };
+        self.budget = self.budget.saturating_sub(html_len(&shown));
+        shown
     }
 
     /// Shows the start of a value. `part` names it for [`read`].
     pub(super) fn show(&mut self, part: &str, value: &Excerpt) -> Markup {
         let shown = self.render(part, value);
-        self.budget = self.budget.saturating_sub(shown.0.len());
+        self.budget = self.budget.saturating_sub(html_len(&shown));
         shown
     }
 
@@ -60,7 +83,8 @@ impl<'j> Values<'j> {
         let summary = html! { code dir="ltr" { (preview) } " " span.note { (size) } };
         let whole = (value.start.len() == value.len)
             .then(|| html! { pre tabindex="0" { (pretty(&value.start)) } });
-        match whole.filter(|whole| whole.0.len() <= self.budget.saturating_sub(BUDGET_BYTES / 2)) {
+        match whole.filter(|whole| html_len(whole) <= self.budget.saturating_sub(BUDGET_BYTES / 2))
+        {
             Some(whole) => {
                 html! { details.value { summary { (summary) } (whole) } }
             }
@@ -132,6 +156,7 @@ async fn read(dashboard: &Dashboard, query: &ValueQuery) -> Result<Option<Markup
     let value = match (kind, &numbers[..]) {
         ("payload", []) => Some(job.payload),
         ("output", []) => job.output,
+        ("headers", []) => Some(serde_json::to_vec(&job.headers)?),
         ("error", []) => job.last_error.map(String::into_bytes),
         ("error", &[index]) => job
             .errors

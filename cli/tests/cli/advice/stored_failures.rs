@@ -98,7 +98,7 @@ async fn the_dashboard_restarts_retrying_workflows_without_showing_hidden_errors
     let job_page = format!("/job?id={}", ids[0]);
     assert_says(&service.hidden_page(&job_page).await, "stored");
     assert_says(&service.hidden_page("/").await, "restart");
-    let preview = format!("/restart?queue=orders&id={}&step=2", ids[0]);
+    let preview = format!("/restart?id={}&step=2", ids[0]);
     shows(
         &service.site,
         &job_page,

@@ -1,10 +1,10 @@
 //! Filters, selections and values, without a browser.
 
-use alkstore::{DAY, HOUR, JobState, QueueOpts, Result};
+use alkstore::{DAY, HOUR, JobState, Result};
 use rstest::rstest;
 
 use super::service::{END_OF_PLAN, Service, THROTTLED};
-use crate::outage_pages::{location, submit};
+use crate::outage_pages::location;
 use crate::site::{assert_guarded, get, post, send, shows, values};
 use crate::stuck_work::dashboards;
 use crate::support::Target;
@@ -201,46 +201,6 @@ async fn a_selection_changes_only_its_jobs_and_nothing_once_it_is_stale(
 }
 
 #[tokio::test]
-async fn a_long_workflow_with_large_values_has_a_small_page() -> Result<()> {
-    let store = Target::sqlite();
-    let store = (store.open().await, store);
-    let queue = store.0.queue("long", QueueOpts::default())?.typed::<()>();
-    let id = queue.job(&()).send().await?;
-    let worker = store
-        .0
-        .worker("w", ())
-        .handle(queue.slots(1), async |mut run, ()| {
-            run.step("first", async || {
-                Ok(Err::<(), _>("no such tool".to_owned()))
-            })
-            .await?
-            .ok();
-            for number in 0..300 {
-                let length = if number < 297 { 1500 } else { 500_000 };
-                run.step(&format!("turn {number}"), async || Ok("\"".repeat(length)))
-                    .await?;
-            }
-            run.sleep("wait", DAY).await
-        });
-    worker.drain_now().await?;
-    let [site, _] = dashboards(&store.0);
-    let expected = [
-        "Steps 103 to 302 of 302",
-        "until=102#step-1",
-        "no such tool",
-    ];
-    let page = shows(&site, &format!("/job?id={id}"), &expected).await;
-    assert!(page.len() < 500_000, "{} bytes", page.len());
-    shows(
-        &site,
-        &format!("/job?id={id}&until=102"),
-        &["returned an error", "Later steps"],
-    )
-    .await;
-    Ok(())
-}
-
-#[tokio::test]
 async fn a_large_queue_says_that_its_groups_come_from_a_sample() -> Result<()> {
     let target = Target::sqlite();
     let service = Service::open(&target).await?;
@@ -265,45 +225,6 @@ async fn a_large_queue_says_that_its_groups_come_from_a_sample() -> Result<()> {
         &[&format!("Select job {last}")],
     )
     .await;
-    Ok(())
-}
-
-#[rstest]
-#[case::delete("purge", "Purged 2 jobs.")]
-#[case::requeue("requeue", "Requeued 2 jobs.")]
-#[tokio::test]
-async fn a_bulk_change_spares_the_jobs_that_died_after_its_preview(
-    #[case] action: &str,
-    #[case] result: &str,
-) -> Result<()> {
-    let target = Target::sqlite();
-    let service = Service::open(&target).await?;
-    let carts = vec![String::new(); 2];
-    service.carts.each(&carts).send().await?;
-    service.carts.each(&carts).delay(HOUR).send().await?;
-    service.worker().drain_now().await?;
-    let [site, _] = dashboards(&service.store);
-    let preview = shows(
-        &site,
-        &format!("/repair?queue=carts&action={action}"),
-        &["<strong>2 jobs<"],
-    )
-    .await;
-    let button = format!(
-        "/{}",
-        values(&preview, "method=\"post\" action=\"").concat()
-    );
-    service.worker().drain_for(&service.clock, DAY).await?;
-    // The second click comes from another tab, after any requeued jobs have died again.
-    for expected in [result, " 0 jobs."] {
-        let page =
-            axum::body::to_bytes(submit(&site, &button, &[]).await.into_body(), usize::MAX).await;
-        assert!(
-            String::from_utf8_lossy(&page.expect("a page")).contains(expected),
-            "{expected}"
-        );
-        service.worker().drain_now().await?;
-    }
     Ok(())
 }
 

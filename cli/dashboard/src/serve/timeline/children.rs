@@ -10,7 +10,7 @@ use crate::serve::Dashboard;
 use crate::serve::list_query::{ListQuery, Tab};
 use crate::serve::page::job_link;
 use crate::serve::value::Values;
-use crate::serve::widgets::{badge, text};
+use crate::serve::widgets::badge;
 use crate::{Result, fan_ins, label, output};
 
 /// Not redacted.
@@ -53,7 +53,7 @@ impl Children {
         let queue = label::from_stored(&fan_in.member_queue);
         html! { div.children {
             p.note {
-                "Children in " a href=(ListQuery::of(&queue).link(Tab::All)) { bdi { (queue) } } @if fan_in.members > 1 { ": " (fan_ins::progress(fan_in)) "." }
+                "Children in " a href=(ListQuery::of(&queue).link(Tab::All)) { (values.text(&queue)) } @if fan_in.members > 1 { ": " (fan_ins::progress(fan_in)) "." }
                 @if (children.len() as u64) < fan_in.members.unsigned_abs() { " Not all children are listed." }
             }
             ul { @for child in children { li {
@@ -86,8 +86,8 @@ impl Children {
         let part = |kind: &str| format!("{kind}.{}.{}", self.join.fan_in.id, child.id);
         html! {
             @if let Some(Listed { job, failing, .. }) = self.live(child) {
-                @if let Some(failing) = failing { div.warn { (text(&failing.error)) } }
-                code { (text(&String::from_utf8_lossy(&job.payload))) }
+                @if let Some(failing) = failing { div.warn { (values.text(&failing.error)) } }
+                code { (values.text(&String::from_utf8_lossy(&job.payload))) }
             }
             div.bad[child.end != Some(MemberEnd::Done)] { (values.show(&part("result"), &child.result)) }
             @if child.payload.len > 0 { div.labelled { span.note { "payload" } (values.show(&part("input"), &child.payload)) } }

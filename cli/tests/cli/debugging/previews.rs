@@ -1,0 +1,109 @@
+//! A bulk change only reaches the dead jobs that its preview has counted.
+
+use std::time::Duration;
+
+use alkstore::{BoxedEngine, BoxedStore, EnqueueOpts, HOUR, JobState, Queue, QueueOpts, Result};
+use axum::Router;
+use rstest::rstest;
+
+use super::service::Service;
+use crate::outage_pages::submit;
+use crate::site::{get, post, shows, values};
+use crate::stuck_work::dashboards;
+use crate::support::Target;
+
+/// A queue with four jobs, which are older than any preview.
+struct Mail {
+    queue: Queue<BoxedEngine>,
+    site: Router,
+}
+
+impl Mail {
+    async fn open(store: &BoxedStore) -> Result<Self> {
+        let queue = store.queue("mail", QueueOpts::default())?;
+        queue.enqueue_batch(&[0; 4], EnqueueOpts::default()).await?;
+        let [site, _] = dashboards(store);
+        Ok(Self { queue, site })
+    }
+
+    async fn fail_two(&self) -> Result<()> {
+        for job in self.queue.claim_batch("w", 2).await? {
+            assert!(job.fail(Some("bounced")).await?);
+        }
+        Ok(())
+    }
+
+    /// Returns the URL that the preview's button posts to.
+    async fn preview(&self, action: &str) -> String {
+        let path = format!("/repair?queue=mail&action={action}");
+        let page = shows(&self.site, &path, &["<strong>2 jobs<"]).await;
+        format!("/{}", values(&page, "method=\"post\" action=\"").concat())
+    }
+
+    async fn press(&self, button: &str, expected: &str) {
+        let body = submit(&self.site, button, &[]).await.into_body();
+        let page = axum::body::to_bytes(body, usize::MAX).await;
+        let page = String::from_utf8_lossy(&page.expect("a page")).into_owned();
+        assert!(page.contains(expected), "{expected}: {page}");
+    }
+}
+
+#[rstest]
+#[tokio::test]
+async fn later_deaths_are_spared(
+    #[values(Target::sqlite(), Target::postgres())] target: Target,
+    #[values(("purge", "Deleted 2 jobs."), ("requeue", "Requeued 2 jobs."))] action: (&str, &str),
+    #[values(Duration::ZERO, HOUR)] delay: Duration,
+) -> Result<()> {
+    let service = Service::open(&target).await?;
+    let mail = Mail::open(&service.store).await?;
+    mail.fail_two().await?;
+    service.clock.advance(HOUR);
+    let button = mail.preview(action.0).await;
+    service.clock.advance(delay);
+    mail.fail_two().await?;
+    mail.press(&button, action.1).await;
+    // Another tab has the same preview, and any requeued jobs have died again.
+    mail.fail_two().await?;
+    mail.press(&button, " 0 jobs.").await;
+    Ok(())
+}
+
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
+#[tokio::test]
+async fn a_preview_separates_the_deaths_just_before_and_after_it(
+    #[case] target: Target,
+) -> Result<()> {
+    let mail = Mail::open(&target.open().await).await?;
+    mail.fail_two().await?;
+    let button = mail.preview("purge").await;
+    mail.fail_two().await?;
+    mail.press(&button, "Deleted 2 jobs.").await;
+    let dead = mail.queue.jobs(JobState::Dead, None, 9).await?.jobs;
+    assert_eq!(dead.len(), 2);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_damaged_link_is_refused_with_its_reason() -> Result<()> {
+    let target = Target::sqlite();
+    let mail = Mail::open(&target.open().await).await?;
+    mail.fail_two().await?;
+    let purge = "/repair?queue=mail&action=purge";
+    for bound in ["", "&last_id=9", "&dead_by=9999999999"] {
+        let status = post(&mail.site, &format!("{purge}{bound}"), &[], "").await;
+        assert_eq!(status, 400, "{bound}");
+    }
+    for (option, reason) in [
+        ("tally=x", "Start again from the queue"),
+        ("state=pending", "“state”"),
+        ("retry_for=9", "“retry_for”"),
+    ] {
+        let (status, page) = get(&mail.site, &format!("{purge}&{option}")).await;
+        assert!(status == 400 && page.contains(reason), "{option}: {page}");
+    }
+    mail.preview("purge").await;
+    Ok(())
+}
