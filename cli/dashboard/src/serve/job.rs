@@ -9,6 +9,7 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use self::controls::Controls;
+use super::json::pretty;
 use super::list_query::{ListQuery, Tab};
 use super::page::{Page, Params, RequestContext, job_link, or_error};
 use super::timeline::Timeline;
@@ -178,8 +179,10 @@ fn fan_in_progress(job: &Job, fan_in: &FanIn) -> Markup {
 }
 
 fn data(values: &mut Values<'_>, part: &str, json: &[u8], is_requested: bool) -> Markup {
-    if is_requested || json.len() <= MAX_OPEN_BYTES {
-        values.open(part, json)
+    // Indentation can make deeply nested JSON 60 times as long.
+    let is_short = json.len() <= MAX_OPEN_BYTES && pretty(json).len() <= 3 * MAX_OPEN_BYTES;
+    if is_requested || is_short {
+        html! { pre id=(part) tabindex="0" { (pretty(json)) } }
     } else {
         values.show(part, &Excerpt::of(json))
     }

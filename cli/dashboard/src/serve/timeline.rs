@@ -28,7 +28,7 @@ use crate::{Result, sagas};
 
 /// Once this many children are listed, further joins only load theirs on request.
 const MAX_CHILDREN: usize = 40;
-/// Unconsumed signals have no pages of their own, so they add to the size of every page of steps.
+/// Limits the page's size. Unlike steps, unconsumed signals aren't paginated.
 const MAX_SIGNALS: usize = 50;
 
 pub(super) struct Timeline<'a> {
@@ -151,8 +151,8 @@ impl<'a> Timeline<'a> {
                     span.key.(class) { (label) } " "
                 }
                 br;
-                "Each bar runs from the end of the previous step to the end of this one, because start times aren't stored. "
-                "So a bar includes failed tries and time spent waiting for a worker, and steps that ran in parallel look shorter than they were."
+                "Start times aren't stored, so each bar starts where the previous step ended. "
+                "A bar therefore includes failed tries and time spent waiting for a worker, and steps that ran in parallel look shorter than they were."
             } }
             @for note in timeline::omitted_events(job, workflow, MAX_SIGNALS) { p.note { (note) } }
             @if self.offers_restarts() && is_retrying && total > 0 && !refuses_restarts {

@@ -12,7 +12,8 @@ use serde::Deserialize;
 
 use super::json::pretty;
 use super::page::{Page, Params, RequestContext, error_page, failed, html_len, job_link, link};
-use super::{Dashboard, timeline, widgets};
+use super::widgets::{self, MAX_TEXT_CHARS};
+use super::{Dashboard, timeline};
 use crate::children::{self, Excerpt};
 use crate::output::{fact, store_now, truncate};
 use crate::{Result, jobs};
@@ -21,9 +22,11 @@ use crate::{Result, jobs};
 const MAX_PREVIEW_CHARS: usize = 100;
 /// How much HTML a page spends on values. After that, it only shows short previews.
 const BUDGET_BYTES: usize = 100_000;
-/// The same for names and other text that doesn't open.
+/// How much HTML a page spends on names with tooltips.
 const TEXT_BUDGET_BYTES: usize = 40_000;
 const SHORT_PREVIEW_CHARS: usize = 24;
+/// The length of `&quot;`.
+const MAX_BYTES_PER_CHAR: usize = 6;
 
 /// Renders the values of one job's page.
 pub(super) struct Values<'j> {
@@ -41,22 +44,18 @@ impl<'j> Values<'j> {
         }
     }
 
-    /// Shows a user's text, such as a name. Once the budget is spent, long text is cut short and has no tooltip.
+    /// Shows a user's text, such as a name. Once the budget is spent, the text has no tooltip.
     pub(super) fn text(&mut self, text: &str) -> Markup {
-        if self.text_budget == 0 {
-            let is_small = html_len(&html! { (text) }) <= MAX_PREVIEW_CHARS;
-            return html! { bdi.text { @if is_small { (text) } @else { (truncate(text, SHORT_PREVIEW_CHARS)) } } };
+        if self.text_budget > 0 {
+            let shown = widgets::text(text);
+            self.text_budget = self.text_budget.saturating_sub(html_len(&shown));
+            return shown;
         }
-        let shown = widgets::text(text);
-        self.text_budget = self.text_budget.saturating_sub(html_len(&shown));
-        shown
-    }
-
-    /// Shows a whole value, already open.
-    pub(super) fn open(&mut self, part: &str, json: &[u8]) -> Markup {
-        let shown = html! { pre id=(part) tabindex="0" { (pretty(json)) } };
-        self.budget = self.budget.saturating_sub(html_len(&shown));
-        shown
+        let mut start = truncate(text, MAX_TEXT_CHARS);
+        if html_len(&html! { (start) }) > SHORT_PREVIEW_CHARS * MAX_BYTES_PER_CHAR {
+            start = truncate(text, SHORT_PREVIEW_CHARS);
+        }
+        html! { bdi.text { (start) } }
     }
 
     /// Shows the start of a value. `part` names it for [`read`].

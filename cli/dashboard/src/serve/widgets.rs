@@ -5,9 +5,11 @@ use maud::{Markup, html};
 use crate::output::{duration, time, truncate};
 use crate::scan::Status;
 
+pub(super) const MAX_TEXT_CHARS: usize = 80;
+
 /// Renders a user's text, truncated. `bdi` keeps right-to-left text from reordering its neighbours.
 pub(super) fn text(text: &str) -> Markup {
-    text_up_to(text, 80)
+    text_up_to(text, MAX_TEXT_CHARS)
 }
 
 pub(super) fn text_up_to(text: &str, max_chars: usize) -> Markup {

@@ -1,6 +1,6 @@
 //! A workflow's page stays small, whatever the workflow has stored.
 
-use alkstore::worker::Failure;
+use alkstore::worker::{Failure, StepRetry};
 use alkstore::{DAY, MAX_NAME_BYTES, OnConflict, QueueOpts, Result};
 use rstest::rstest;
 
@@ -25,8 +25,8 @@ async fn a_long_workflow_with_large_values_has_a_small_page() -> Result<()> {
             .ok();
             for number in 0..300 {
                 let length = if number < 297 { 1500 } else { 500_000 };
-                run.step(&format!("turn {number}"), async || Ok("\"".repeat(length)))
-                    .await?;
+                let name = format!("turn {number} {}", "of a long name ".repeat(9));
+                run.step(&name, async || Ok("\"".repeat(length))).await?;
             }
             run.sleep("wait", DAY).await
         });
@@ -36,6 +36,7 @@ async fn a_long_workflow_with_large_values_has_a_small_page() -> Result<()> {
         "Steps 103 to 302 of 302",
         "until=102#step-1",
         "no such tool",
+        ">turn 299 of a long name of a long name of a long name of a long name",
     ];
     let page = shows(&site, &format!("/job?id={id}"), &expected).await;
     assert!(page.len() < 500_000, "{} bytes", page.len());
@@ -70,10 +71,12 @@ async fn the_longest_names_and_headers_also_fit(#[case] shape: Shape) -> Result<
     let store = target.open().await;
     let opts = QueueOpts::default().backoff_base(DAY).backoff_max(DAY);
     let queue = store.queue(&name("parent"), opts.clone())?.typed();
-    let children = store.queue(&name("child"), opts)?.typed::<String>();
-    let nested = "[".repeat(100) + &"0,".repeat(399) + "0" + &"]".repeat(100);
+    let children = store.queue(&name("child"), opts)?.typed::<(bool, String)>();
+    // Short, but 60 times as long once it is indented.
+    let nest = |depth, inner: &str| "[".repeat(depth) + inner + &"]".repeat(depth);
+    let nested = nest(31, &vec![nest(80, "0"); 5].join(","));
     let payload: serde_json::Value = serde_json::from_str(&nested).expect("JSON");
-    let (key, value) = (name("key"), "&".repeat(5000));
+    let (key, value) = (name("key"), "\"".repeat(5000));
     let job = queue.job(&payload).header("trace", "&".repeat(16_000));
     let job = job.group(&key).unique(&key, OnConflict::Keep);
     let id = job.send().await?.id;
@@ -85,26 +88,41 @@ async fn the_longest_names_and_headers_also_fit(#[case] shape: Shape) -> Result<
         .worker(name("w").split_at(200).0, (children.clone(), value))
         .handle(queue.slots(1), async move |mut run, _| {
             let (children, value) = run.state.clone();
+            run.progress(&"\"".repeat(2000))?;
             for number in 0..200 {
                 let name = name(number);
                 match shape {
-                    Shape::Dead => drop(run.step(&name, async || Ok(value.clone())).await?),
-                    Shape::Saga => run.add_compensation(&name, children.job(&value)).await?,
+                    Shape::Dead => {
+                        let fail = async || Err::<(), _>(value.clone().into());
+                        run.try_step(&name, StepRetry::attempts(1), fail)
+                            .await?
+                            .ok();
+                    }
+                    Shape::Saga => {
+                        run.add_compensation(&name, children.job(&(true, value.clone())))
+                            .await?
+                    }
                 }
             }
-            let payloads = vec![value; 30];
-            for join in ["first", "second", "third"] {
+            // The first 19 or 20 children of each join die, and the other 20 keep retrying.
+            for (join, deaths) in [("first", 20), ("second", 20), ("third", 19)] {
+                let payloads =
+                    Vec::from_iter((0..deaths + 20).map(|n| (n < deaths, value.clone())));
                 let timeout = std::time::Duration::ZERO;
                 run.join(&name(join), children.each(&payloads), timeout)
                     .await?;
             }
             match shape {
-                Shape::Dead => Err(Failure::permanent(payloads.concat())),
+                Shape::Dead => Err(Failure::permanent(value.repeat(30))),
                 Shape::Saga => run.sleep("wait", DAY).await,
             }
         })
-        .handle(children.slots(4), async |_, error| {
-            Err::<(), _>(Failure::from(error))
+        .handle(children.slots(4), async |_, (dies, error)| {
+            Err::<(), _>(if dies {
+                Failure::permanent(error)
+            } else {
+                error.into()
+            })
         });
     worker.drain_now().await?;
 
@@ -115,7 +133,8 @@ async fn the_longest_names_and_headers_also_fit(#[case] shape: Shape) -> Result<
     };
     let page = shows(&site, &format!("/job?id={id}"), &["retrying", "Children"]).await;
     assert!(page.matches(row).count() > 190);
-    assert!(page.len() < 500_000, "{} bytes", page.len());
+    // The limit is 500 KB. The rest is for parts that this workflow lacks, such as an output and more errors.
+    assert!(page.len() < 450_000, "{} bytes", page.len());
     let headers = format!("/value?id={id}&part=headers");
     assert!(page.contains(&headers[1..].replace('&', "&amp;")));
     shows(&site, &headers, &[&"&amp;".repeat(16_000)]).await;
