@@ -194,15 +194,15 @@ impl Counts {
     pub fn deletion_warnings(self) -> Vec<String> {
         let warnings = [
             (
-                self.owing,
+                self.owing.saturating_sub(self.in_doubt),
                 "Workflows that owe compensations",
                 "Deleting one rolls it back, which runs its compensations.",
             ),
             (
                 self.in_doubt,
                 "Workflows in doubt",
-                "Their point of no return may have taken effect, so cancels and bulk deletions keep them. \
-                 Check that step before you purge one by its id.",
+                "These are skipped, because their point of no return may have taken effect. \
+                 Check that step before you delete one on its own.",
             ),
             (
                 self.compensations,

@@ -82,7 +82,7 @@ async fn the_cli_shows_sagas_and_warns_before_deleting_them(#[case] target: Targ
         "runs its compensations",
     );
     ok("cancel orders --all", "owe compensations: 1.");
-    ok("purge orders --all", "owe compensations: 2.");
+    ok("purge orders --all", "owe compensations: 1.");
     ok("purge orders --all", "in doubt: 1.");
     ok("requeue orders --all", "rolled back: 1.");
     ok(
