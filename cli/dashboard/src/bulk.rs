@@ -32,7 +32,7 @@ pub struct Selection<'a> {
     pub error_group: Option<GroupId>,
     /// The highest job id at the time of a preview.
     pub last_id: Option<i64>,
-    /// Jobs that died after this second aren't selected.
+    /// Only jobs that died at or before this Unix time are selected.
     pub dead_by: Option<i64>,
     /// Whether a requeue takes sagas that were rolled back, which ends them as cancelled.
     pub includes_rolled_back: bool,

@@ -42,7 +42,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Records a selected job.
+    /// Adds a selected job to the counts for the warnings, and to `latest_death`.
     pub fn count(&mut self, job: &Job) {
         self.workflows = self.workflows.saturating_add(job.run_id.is_some().into());
         self.sagas.add(job);
@@ -77,7 +77,7 @@ impl Report {
     }
 }
 
-/// Returns the words for an action before and after it is done. The CLI also uses the second as a key in its JSON.
+/// Returns an action's verb and its past tense. The past tense is also a key in the CLI's JSON.
 pub fn verbs(action: Action) -> (&'static str, &'static str) {
     match action {
         Action::Cancel => ("Cancel", "Cancelled"),
@@ -110,7 +110,7 @@ pub fn describe(reason: SkipReason) -> (&'static str, Option<&'static str>) {
         SkipReason::InDoubt => (
             "in doubt",
             Some(
-                "Such a workflow's point of no return may have taken effect. Let it finish. If it is dead, check that step, then requeue it or purge it by id.",
+                "Such a workflow's point of no return may have taken effect. Let it finish if it is live. If it is dead, check that step, then requeue or delete that job on its own.",
             ),
         ),
         SkipReason::RefusedSuccess => (

@@ -44,9 +44,8 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Params<T> {
             .map_err(|error| {
                 let text = error.body_text();
                 let cause = text.split_once(": ").map_or(&*text, |(_, cause)| cause);
-                let message = format!(
-                    "This address has an invalid parameter, so nothing was changed: {cause}"
-                );
+                let message =
+                    format!("This URL has an invalid parameter, so nothing was changed: {cause}");
                 Page::error(
                     StatusCode::BAD_REQUEST,
                     base(&parts.uri, &parts.extensions, &parts.headers),

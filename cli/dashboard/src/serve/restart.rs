@@ -3,20 +3,19 @@
 use alkstore::engine::Queues as _;
 use alkstore::{BoxedEngine, BoxedStore, Job, Restart, RestartError};
 use axum::Form;
-use axum::extract::Query;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use maud::html;
 use serde::Deserialize;
 
-use super::page::{Page, RequestContext, error_page, failed, job_link};
+use super::page::{Page, Params, RequestContext, error_page, failed, job_link};
 use super::widgets::text;
 use super::workflow::to_job;
 use crate::{BoxError, Result, jobs, label, repair, timeline};
 
 #[derive(Deserialize)]
 pub(super) struct RestartForm {
-    /// Our links to the preview leave this out, because a timeline has one for each step.
+    /// Looked up if empty. A timeline has a restart link in each row, so a long queue name would inflate the page.
     #[serde(default)]
     queue: String,
     /// The dead job's own id. If the workflow has run again since, the preview no longer applies.
@@ -53,7 +52,7 @@ async fn plan(store: &BoxedStore, form: &mut RestartForm) -> Result<Restart<Boxe
 
 pub(super) async fn preview(
     RequestContext { dashboard, base }: RequestContext,
-    Query(mut form): Query<RestartForm>,
+    Params(mut form): Params<RestartForm>,
 ) -> Response {
     let plan = match plan(&dashboard.store, &mut form).await {
         Ok(plan) => plan,

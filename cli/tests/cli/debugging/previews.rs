@@ -12,7 +12,7 @@ use crate::site::{get, post, shows, values};
 use crate::stuck_work::dashboards;
 use crate::support::Target;
 
-/// A queue with four jobs, which are older than any preview.
+/// A queue with four jobs. They are all enqueued before the preview, so only their time of death tells them apart.
 struct Mail {
     queue: Queue<BoxedEngine>,
     site: Router,
@@ -37,7 +37,7 @@ impl Mail {
     async fn preview(&self, action: &str) -> String {
         let path = format!("/repair?queue=mail&action={action}");
         let page = shows(&self.site, &path, &["<strong>2 jobs<"]).await;
-        format!("/{}", values(&page, "method=\"post\" action=\"").concat())
+        button_of(&page)
     }
 
     async fn press(&self, button: &str, expected: &str) {
@@ -46,6 +46,10 @@ impl Mail {
         let page = String::from_utf8_lossy(&page.expect("a page")).into_owned();
         assert!(page.contains(expected), "{expected}: {page}");
     }
+}
+
+fn button_of(preview: &str) -> String {
+    format!("/{}", values(preview, "method=\"post\" action=\"").concat())
 }
 
 #[rstest]
@@ -86,6 +90,26 @@ async fn a_preview_separates_the_deaths_just_before_and_after_it(
     Ok(())
 }
 
+/// A frozen worker commits its deaths late, with the time at which it began to write them.
+#[rstest]
+#[tokio::test]
+async fn a_change_is_refused_if_more_jobs_match_than_were_previewed(
+    #[values(Target::sqlite(), Target::postgres())] target: Target,
+    #[values("purge", "requeue")] action: &str,
+) -> Result<()> {
+    // On a stopped clock, all four jobs die at the same time.
+    let mail = Mail::open(&Service::open(&target).await?.store).await?;
+    mail.fail_two().await?;
+    let button = mail.preview(action).await;
+    mail.fail_two().await?;
+    assert_eq!(post(&mail.site, &button, &[], "").await, 409);
+    let dead = mail.queue.jobs(JobState::Dead, None, 9).await?.jobs;
+    assert_eq!(dead.len(), 4);
+    let page = shows(&mail.site, &button, &["<strong>4 jobs<"]).await;
+    mail.press(&button_of(&page), " 4 jobs.").await;
+    Ok(())
+}
+
 #[tokio::test]
 async fn a_damaged_link_is_refused_with_its_reason() -> Result<()> {
     let target = Target::sqlite();
@@ -104,6 +128,11 @@ async fn a_damaged_link_is_refused_with_its_reason() -> Result<()> {
         let (status, page) = get(&mail.site, &format!("{purge}&{option}")).await;
         assert!(status == 400 && page.contains(reason), "{option}: {page}");
     }
+    let (status, page) = get(&mail.site, "/restart?id=x&step=1").await;
+    assert!(
+        status == 400 && page.contains("invalid parameter"),
+        "{page}"
+    );
     mail.preview("purge").await;
     Ok(())
 }

@@ -96,6 +96,11 @@ async fn the_dashboard_keeps_its_routes() -> Result<()> {
         ("POST /repair?queue=flaky&action=requeue&error=429", 200, ""),
         ("POST /repair?queue=refunds&action=run-now", 200, "1 job"),
         ("POST /repair?queue=refunds&action=restart", 200, ""),
+        (
+            "POST /cancel-jobs?queue=none&last_id=9&workflows=0&owing=0&in_doubt=0&compensations=0&after=false_9_5000_0_0_1_0",
+            303,
+            "",
+        ),
     ] {
         let (method, path) = line.split_once(' ').expect("a method and a path");
         let request = Request::builder().method(method).uri(path);

@@ -9,13 +9,14 @@ use alkstore::{BoxedStore, CancelCursor, JobState};
 use jiff::Timestamp;
 use maud::{Markup, html};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use crate::Result;
 use crate::bulk::{Action, BulkOpts, Report, Request, Selection};
 use crate::outages::GroupId;
 use crate::privacy::Privacy;
 use crate::serve::page::link;
-use crate::serve::selection;
+use crate::serve::selection::{self, Stale};
 use crate::serve::widgets::{group_field, hidden_field};
 
 /// About 1,000 jobs per request, as for the other scans that a page makes. A cancel needs no
@@ -59,13 +60,25 @@ pub(in crate::serve) struct BulkQuery {
     /// The highest job id at the time of the preview.
     #[serde(deserialize_with = "empty_as_none")]
     last_id: Option<i64>,
-    /// The last second whose deaths the preview has counted.
+    /// Only jobs that died at or before this Unix time are selected.
     #[serde(deserialize_with = "empty_as_none")]
     dead_by: Option<i64>,
+    /// How many dead jobs the preview found, if one request could count them all.
+    #[serde(deserialize_with = "empty_as_none")]
+    counted: Option<u64>,
     #[serde(deserialize_with = "empty_as_none")]
     after: Option<CancelCursor>,
     /// The [`Report`] of the earlier requests, as JSON.
     tally: Option<String>,
+    /// Version 0.1.5 has these totals in the URL that continues a cancel.
+    #[serde(rename = "workflows")]
+    _workflows: IgnoredAny,
+    #[serde(rename = "owing")]
+    _owing: IgnoredAny,
+    #[serde(rename = "in_doubt")]
+    _in_doubt: IgnoredAny,
+    #[serde(rename = "compensations")]
+    _compensations: IgnoredAny,
 }
 
 impl BulkQuery {
@@ -105,8 +118,15 @@ impl BulkQuery {
         action: Action,
         is_dry_run: bool,
     ) -> Result<Report> {
-        if is_dry_run && self.last_id.is_none() {
-            return self.start_preview(store, action).await;
+        if is_dry_run {
+            let report = match self.last_id {
+                None => self.start_preview(store, action).await?,
+                Some(_) => self.run(store, action, true).await?,
+            };
+            let is_whole = self.after.is_none() && report.next.is_none();
+            let is_for_dead_jobs = matches!(action, Action::Requeue | Action::Purge);
+            self.counted = (is_whole && is_for_dead_jobs).then_some(report.totals.changed);
+            return Ok(report);
         }
         let lacks_preview = match action {
             Action::Cancel => self.last_id.is_none(),
@@ -117,13 +137,20 @@ impl BulkQuery {
         if lacks_preview {
             return Err("Preview the jobs before cancelling or deleting them.".into());
         }
-        self.run(store, action, is_dry_run).await
+        // A worker that froze while it recorded a death can commit it after the preview, with an earlier time.
+        if let Some(counted) = self.counted.filter(|_| self.after.is_none())
+            && self.run(store, action, true).await?.totals.changed > counted
+        {
+            return Err(Stale::Preview.into());
+        }
+        self.run(store, action, false).await
     }
 
-    /// Counts the jobs, and sets the bounds that keep the change from reaching later ones.
+    /// Counts the matching jobs. Sets `last_id` and `dead_by`, which exclude jobs that are enqueued or die afterwards.
     ///
-    /// Deaths are timed in whole seconds, so `dead_by` must be a second that was over when we counted. That is the
-    /// previous one, unless it would leave out a job that has just died.
+    /// Times of death are whole seconds, and more jobs can still die in the current second. So `dead_by` is normally
+    /// the previous second. If that would exclude a job that we have found, we wait for the current second to end and
+    /// count again.
     async fn start_preview(&mut self, store: &BoxedStore, action: Action) -> Result<Report> {
         const SECOND: Duration = Duration::from_secs(1);
         self.last_id = Some(store.engine().last_ids().await?.job);
@@ -167,7 +194,7 @@ impl BulkQuery {
             .map(serde_json::from_str)
             .transpose()
             .map_err(
-                |_| "The totals in this address are invalid. Start again from the queue's page.",
+                |_| "The totals in this URL are invalid. Start again from the queue's page.",
             )?;
         let started = Instant::now();
         let on_page = |_| {
@@ -258,6 +285,7 @@ impl BulkQuery {
                         .filter(|_| is_same_action && action != Action::Cancel),
                 ),
             ),
+            ("counted", or_empty(self.counted.filter(|_| is_same_action))),
             ("after", or_empty(report.and_then(|report| report.next))),
             (
                 "tally",
