@@ -5,7 +5,7 @@
 
 mod report;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::ControlFlow;
 
 pub use alkstore::__tools::{Action, BulkOpts, SkipReason};
@@ -34,6 +34,8 @@ pub struct Selection<'a> {
     pub last_id: Option<i64>,
     /// Only jobs that died at or before this Unix time are selected.
     pub dead_by: Option<i64>,
+    /// The jobs that a dry run would have changed. No others are changed.
+    pub planned: Option<&'a BTreeSet<i64>>,
     /// Whether a requeue takes sagas that were rolled back, which ends them as cancelled.
     pub includes_rolled_back: bool,
 }
@@ -131,8 +133,7 @@ impl Request<'_> {
             } else if job.state != JobState::Dead && !has_stored_failure {
                 continue;
             }
-            let spared = self.reason_to_spare(queue, job).await?;
-            choices.insert(job.id, spared.map_or(Choice::Change, Choice::Skip));
+            choices.insert(job.id, self.choose(queue, job).await?);
         }
         let mut choose = |job: &Job| {
             let choice = choices.get(&job.id).copied().unwrap_or(Choice::Ignore);
@@ -146,6 +147,9 @@ impl Request<'_> {
             report.replays_failure = report
                 .replays_failure
                 .saturating_add(replaying.contains(&job.id).into());
+            if let Some(ids) = &mut report.changed_ids {
+                ids.insert(job.id);
+            }
             if let Some(new_id) = new_id.filter(|_| !self.selection.ids.is_empty()) {
                 report.new_ids.insert(job.id, new_id);
             }
@@ -202,6 +206,18 @@ impl Request<'_> {
             _ => return Ok(false),
         };
         Ok(find(job, &self.store.steps(job).await?).is_some())
+    }
+
+    async fn choose(&self, queue: &Queue<BoxedEngine>, job: &Job) -> Result<Choice> {
+        let is_planned = (self.selection.planned).is_none_or(|ids| ids.contains(&job.id));
+        let needs_key = self.opts.action == Action::Requeue && job.unique_key.is_some();
+        Ok(match self.reason_to_spare(queue, job).await? {
+            Some(reason) => Choice::Skip(reason),
+            None if is_planned => Choice::Change,
+            None if needs_key => Choice::Skip(SkipReason::KeyIsTaken),
+            // Its death was committed after the dry run.
+            None => Choice::Ignore,
+        })
     }
 
     async fn reason_to_spare(

@@ -194,15 +194,15 @@ impl Counts {
     pub fn deletion_warnings(self) -> Vec<String> {
         let warnings = [
             (
-                self.owing.saturating_sub(self.in_doubt),
+                self.owing,
                 "Workflows that owe compensations",
                 "Deleting one rolls it back, which runs its compensations.",
             ),
             (
                 self.in_doubt,
                 "Workflows in doubt",
-                "These are skipped, because their point of no return may have taken effect. \
-                 Check that step before you delete one on its own.",
+                "Their point of no return may have taken effect, so check that step before you delete one by its id. \
+                 Cancels and bulk deletions skip them.",
             ),
             (
                 self.compensations,

@@ -84,6 +84,10 @@ async fn the_cli_shows_sagas_and_warns_before_deleting_them(#[case] target: Targ
     ok("cancel orders --all", "owe compensations: 1.");
     ok("purge orders --all", "owe compensations: 1.");
     ok("purge orders --all", "in doubt: 1.");
+    ok(
+        &format!("purge orders {in_doubt}"),
+        "compensations: 1. Deleting one rolls it back",
+    );
     ok("requeue orders --all", "rolled back: 1.");
     ok(
         &format!("request-cancel orders --id {in_doubt}"),

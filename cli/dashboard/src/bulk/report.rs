@@ -1,6 +1,6 @@
 //! The result of a bulk operation, and the words that both tools use for it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use alkstore::__tools::{Action, SkipReason, Totals};
 use alkstore::{CancelCursor, Job};
@@ -34,6 +34,9 @@ pub struct Report {
     /// Previews of the first changed jobs.
     #[serde(skip)]
     pub examples: Vec<Job>,
+    /// Only collected if the caller starts with an empty set.
+    #[serde(skip)]
+    pub changed_ids: Option<BTreeSet<i64>>,
     /// The replacements of the jobs that were selected by id.
     #[serde(skip)]
     pub new_ids: BTreeMap<i64, i64>,
@@ -49,11 +52,25 @@ impl Report {
         self.latest_death = self.latest_death.max(job.died_at);
     }
 
+    /// Returns how many jobs were changed or skipped.
+    pub fn matched(&self) -> u64 {
+        let skipped = self.totals.skipped.values().map(|jobs| jobs.count);
+        skipped.fold(self.totals.changed, u64::saturating_add)
+    }
+
     /// Returns what to know before going ahead.
     pub fn warnings(&self, action: Action) -> Vec<String> {
         let mut warnings = Vec::from_iter(self.needs_pause.then(|| PAUSE_FIRST.to_owned()));
         match action {
-            Action::Cancel | Action::Purge => warnings.extend(self.sagas.deletion_warnings()),
+            Action::Cancel | Action::Purge => {
+                // A saga in doubt is skipped instead of rolled back, unless it was purged by id.
+                let spared = self.totals.skipped.get(&SkipReason::InDoubt);
+                let mut sagas = self.sagas;
+                sagas.owing = sagas
+                    .owing
+                    .saturating_sub(spared.map_or(0, |jobs| jobs.count));
+                warnings.extend(sagas.deletion_warnings());
+            }
             Action::Requeue => warnings.extend(self.sagas.requeue_warning()),
             Action::RunNow | Action::Restart => {}
         }
@@ -110,7 +127,7 @@ pub fn describe(reason: SkipReason) -> (&'static str, Option<&'static str>) {
         SkipReason::InDoubt => (
             "in doubt",
             Some(
-                "Such a workflow's point of no return may have taken effect. Let it finish if it is live. If it is dead, check that step, then requeue or delete that job on its own.",
+                "Such a workflow's point of no return may have taken effect. Let it finish if it is live. If it is dead, check whether the step took effect, then requeue or delete the workflow by its id or from its page.",
             ),
         ),
         SkipReason::RefusedSuccess => (

@@ -147,11 +147,10 @@ impl View<'_> {
             .await?;
         let examples = Listed::of_all(&dashboard.store, report.examples.clone(), now).await?;
         let examples = JobTable::new(dashboard, examples).await?;
-        let skipped_jobs: u64 = report.totals.skipped.values().map(|jobs| jobs.count).sum();
         let unaffected = query
             .selected()
             .unwrap_or(0)
-            .saturating_sub(report.totals.changed + skipped_jobs);
+            .saturating_sub(report.matched());
         let (verb, _) = verbs(action);
         let at_least = if report.next.is_some() {
             "at least "

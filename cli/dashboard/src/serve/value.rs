@@ -22,10 +22,10 @@ use crate::{Result, jobs};
 const MAX_PREVIEW_CHARS: usize = 100;
 /// How much HTML a page spends on values. After that, it only shows short previews.
 const BUDGET_BYTES: usize = 100_000;
-/// How much HTML a page spends on names with tooltips.
+/// How much HTML a page spends on names before it shortens them.
 const TEXT_BUDGET_BYTES: usize = 40_000;
 const SHORT_PREVIEW_CHARS: usize = 24;
-/// The length of `&quot;`.
+/// The length of the longest HTML escape, `&quot;`.
 const MAX_BYTES_PER_CHAR: usize = 6;
 
 /// Renders the values of one job's page.
@@ -44,10 +44,13 @@ impl<'j> Values<'j> {
         }
     }
 
-    /// Shows a user's text, such as a name. Once the budget is spent, the text has no tooltip.
+    /// Shows a user's text, such as a name. Once the budget is spent, text has no tooltip, and text that takes many
+    /// bytes is cut short.
     pub(super) fn text(&mut self, text: &str) -> Markup {
         if self.text_budget > 0 {
-            let shown = widgets::text(text);
+            let is_cut = text.chars().nth(MAX_TEXT_CHARS).is_some();
+            let shown =
+                html! { @if is_cut { (widgets::text(text)) } @else { bdi.text { (text) } } };
             self.text_budget = self.text_budget.saturating_sub(html_len(&shown));
             return shown;
         }

@@ -11,7 +11,7 @@ pub(super) const FAILED_CHILDREN: &str = "Check what its children did. Then rest
 pub(super) fn suspicion(question: &Question<'_>) -> Option<String> {
     let step = outages::suspected_failure(question.job, &question.workflow.steps)?;
     Some(format!(
-        " The step {} failed or timed out, and that result is stored. If that result causes the workflow's error, only a restart from the step helps.",
+        " The step {} failed or timed out, and that result is stored. If this is why the workflow fails, only a restart from that step helps.",
         quoted(&step.name)
     ))
 }

@@ -229,7 +229,7 @@ async fn an_error_that_does_not_name_the_step_gets_conditional_advice(
     assert_eq!(worker.drain_now().await?.retried, 1);
     service.says(
         &format!("why {id}"),
-        "causes the workflow's error, only a restart",
+        "why the workflow fails, only a restart",
     );
     assert_omits(&service.cli("run-now orders --retrying").await, "stored");
     service.clock.advance(10 * MINUTE);

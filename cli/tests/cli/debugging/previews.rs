@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use alkstore::{BoxedEngine, BoxedStore, EnqueueOpts, HOUR, JobState, Queue, QueueOpts, Result};
+use alkstore::{
+    BoxedEngine, BoxedStore, EnqueueOpts, HOUR, JobState, OnConflict, Queue, QueueOpts, Result,
+};
 use axum::Router;
 use rstest::rstest;
 
@@ -11,6 +13,8 @@ use crate::outage_pages::submit;
 use crate::site::{get, post, shows, values};
 use crate::stuck_work::dashboards;
 use crate::support::Target;
+
+const REQUEUE: &str = "/repair?queue=mail&action=requeue";
 
 /// A queue with four jobs. They are all enqueued before the preview, so only their time of death tells them apart.
 struct Mail {
@@ -107,6 +111,65 @@ async fn a_change_is_refused_if_more_jobs_match_than_were_previewed(
     assert_eq!(dead.len(), 4);
     let page = shows(&mail.site, &button, &["<strong>4 jobs<"]).await;
     mail.press(&button_of(&page), " 4 jobs.").await;
+    Ok(())
+}
+
+/// Lets a job with this key die.
+async fn fail_with_key(queue: &Queue<BoxedEngine>, key: &str) -> Result<()> {
+    let typed = queue.clone().typed();
+    typed.job(&0).unique(key, OnConflict::Keep).send().await?;
+    let job = queue.claim_one("w").await?.expect("the job");
+    assert!(job.fail(None).await?);
+    Ok(())
+}
+
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
+#[tokio::test]
+async fn a_requeue_takes_one_job_per_key_as_previewed(#[case] target: Target) -> Result<()> {
+    let service = Service::open(&target).await?;
+    let queue = service.store.queue("mail", QueueOpts::default())?;
+    // The key's two jobs are on different pages.
+    fail_with_key(&queue, "key").await?;
+    for number in 0..150 {
+        fail_with_key(&queue, &number.to_string()).await?;
+    }
+    fail_with_key(&queue, "key").await?;
+    service.clock.advance(HOUR);
+    let [site, _] = dashboards(&service.store);
+    let mail = Mail { queue, site };
+    let page = shows(&mail.site, REQUEUE, &["<strong>151 jobs<", "1 skipped"]).await;
+    let finish_jobs = async {
+        loop {
+            let jobs = mail.queue.claim_batch("w", 100).await?;
+            mail.queue.ack_batch(&jobs).await?;
+            tokio::task::yield_now().await;
+        }
+    };
+    let button = button_of(&page);
+    tokio::select! {
+        () = mail.press(&button, "Requeued 151 jobs.</p><ul><li>1 skipped") => Ok(()),
+        failure = finish_jobs => failure,
+    }
+}
+
+#[tokio::test]
+async fn a_key_that_is_freed_after_the_preview_does_not_stop_a_requeue() -> Result<()> {
+    let target = Target::sqlite();
+    let service = Service::open(&target).await?;
+    let queue = service.store.queue("mail", QueueOpts::default())?;
+    for key in ["a", "b"] {
+        fail_with_key(&queue, key).await?;
+    }
+    let typed = queue.clone().typed();
+    let live = typed.job(&0).unique("a", OnConflict::Keep).send().await?;
+    service.clock.advance(HOUR);
+    let [site, _] = dashboards(&service.store);
+    let page = shows(&site, REQUEUE, &["<strong>1 job<", "1 skipped"]).await;
+    assert!(queue.cancel(live.id).await?);
+    let mail = Mail { queue, site };
+    mail.press(&button_of(&page), "Requeued 2 jobs.").await;
     Ok(())
 }
 
