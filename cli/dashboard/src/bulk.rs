@@ -3,15 +3,17 @@
 //! Core does the paging and the changes. Nothing here is redacted, so callers must apply
 //! [`Privacy`](crate::privacy::Privacy).
 
+mod plan;
 mod report;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::ops::ControlFlow;
 
 pub use alkstore::__tools::{Action, BulkOpts, SkipReason};
 use alkstore::__tools::{Bulk, Changed, Choice, DeadSaga};
 use alkstore::{BoxedEngine, BoxedStore, Job, JobState, Queue};
 
+pub use self::plan::Plan;
 pub use self::report::{Report, describe, verbs};
 use crate::outages::{
     Failing, GroupId, cause_of_death, failed_step_or_call, replayed_failure, suspected_failure,
@@ -34,8 +36,8 @@ pub struct Selection<'a> {
     pub last_id: Option<i64>,
     /// Only jobs that died at or before this Unix time are selected.
     pub dead_by: Option<i64>,
-    /// The jobs that a dry run would have changed. No others are changed.
-    pub planned: Option<&'a BTreeSet<i64>>,
+    /// If set, matching jobs are only changed if they are in this plan.
+    pub planned: Option<&'a Plan>,
     /// Whether a requeue takes sagas that were rolled back, which ends them as cancelled.
     pub includes_rolled_back: bool,
 }
@@ -108,6 +110,8 @@ impl Request<'_> {
         let revives = matches!(self.opts.action, Action::Requeue | Action::Restart);
         report.has_death_handler =
             revives && repair::has_death_handler(self.store, self.label).await?;
+        report.deletes_in_doubt =
+            self.opts.action == Action::Purge && !self.selection.ids.is_empty();
         report.missed = bulk.missed();
         report.totals = bulk.totals;
         Ok(report)
@@ -147,8 +151,8 @@ impl Request<'_> {
             report.replays_failure = report
                 .replays_failure
                 .saturating_add(replaying.contains(&job.id).into());
-            if let Some(ids) = &mut report.changed_ids {
-                ids.insert(job.id);
+            if self.opts.is_dry_run && report.plan.len() < Plan::MAX_JOBS {
+                report.plan.push(job.id);
             }
             if let Some(new_id) = new_id.filter(|_| !self.selection.ids.is_empty()) {
                 report.new_ids.insert(job.id, new_id);
@@ -209,13 +213,13 @@ impl Request<'_> {
     }
 
     async fn choose(&self, queue: &Queue<BoxedEngine>, job: &Job) -> Result<Choice> {
-        let is_planned = (self.selection.planned).is_none_or(|ids| ids.contains(&job.id));
+        let is_planned = (self.selection.planned).is_none_or(|plan| plan.contains(job.id));
         let needs_key = self.opts.action == Action::Requeue && job.unique_key.is_some();
         Ok(match self.reason_to_spare(queue, job).await? {
             Some(reason) => Choice::Skip(reason),
             None if is_planned => Choice::Change,
+            // Report what the preview did, even if the key is free by now.
             None if needs_key => Choice::Skip(SkipReason::KeyIsTaken),
-            // Its death was committed after the dry run.
             None => Choice::Ignore,
         })
     }

@@ -191,18 +191,19 @@ impl Counts {
         }
     }
 
-    pub fn deletion_warnings(self) -> Vec<String> {
+    pub fn deletion_warnings(self, deletes_in_doubt: bool) -> Vec<String> {
+        let spared = if deletes_in_doubt { 0 } else { self.in_doubt };
         let warnings = [
             (
-                self.owing,
+                self.owing.saturating_sub(spared),
                 "Workflows that owe compensations",
                 "Deleting one rolls it back, which runs its compensations.",
             ),
             (
                 self.in_doubt,
                 "Workflows in doubt",
-                "Their point of no return may have taken effect, so check that step before you delete one by its id. \
-                 Cancels and bulk deletions skip them.",
+                "Their point of no return may have taken effect, so only a purge by id deletes them. \
+                 Check that step first.",
             ),
             (
                 self.compensations,

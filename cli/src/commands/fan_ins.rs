@@ -82,7 +82,7 @@ pub(crate) async fn cancel(store: &BoxedStore, id: i64, yes: bool, output: &Outp
         return Err(error.into());
     }
     if !yes {
-        let warnings = live_sagas(store, &fan_in).await?.deletion_warnings();
+        let warnings = live_sagas(store, &fan_in).await?.deletion_warnings(false);
         let shown = show(std::slice::from_ref(&fan_in));
         output.print(&fan_in, || {
             format!(

@@ -144,6 +144,8 @@ async fn the_dashboard_warns_about_sagas_even_if_data_is_hidden() -> Result<()> 
     assert_eq!(claim.id, id);
     let form = format!("queue=orders&id={id}");
     assert_eq!(post(&sites[0], "/cancel", &[], &form).await, 409);
+    let preview = check(&target, &format!("cancel orders {id}"), 0, "in doubt: 1.");
+    assert!(!preview.contains("rolls it back"), "{preview}");
     for selection in [id.to_string(), "--all".to_owned()] {
         let line = format!("cancel orders {selection} --yes");
         check(&target, &line, 1, "Let it finish");

@@ -1,6 +1,6 @@
 //! The result of a bulk operation, and the words that both tools use for it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use alkstore::__tools::{Action, SkipReason, Totals};
 use alkstore::{CancelCursor, Job};
@@ -21,6 +21,12 @@ pub struct Report {
     pub sagas: sagas::Counts,
     /// Changed workflows that will only replay a stored failure.
     pub replays_failure: u64,
+    /// The ids of the first jobs that a dry run would change, for a [`Plan`](super::Plan).
+    #[serde(default)]
+    pub plan: Vec<i64>,
+    /// Only a purge by id deletes sagas in doubt.
+    #[serde(skip)]
+    pub deletes_in_doubt: bool,
     /// The skipped jobs, without those that we spared on purpose.
     #[serde(skip)]
     pub missed: u64,
@@ -34,9 +40,6 @@ pub struct Report {
     /// Previews of the first changed jobs.
     #[serde(skip)]
     pub examples: Vec<Job>,
-    /// Only collected if the caller starts with an empty set.
-    #[serde(skip)]
-    pub changed_ids: Option<BTreeSet<i64>>,
     /// The replacements of the jobs that were selected by id.
     #[serde(skip)]
     pub new_ids: BTreeMap<i64, i64>,
@@ -63,13 +66,7 @@ impl Report {
         let mut warnings = Vec::from_iter(self.needs_pause.then(|| PAUSE_FIRST.to_owned()));
         match action {
             Action::Cancel | Action::Purge => {
-                // A saga in doubt is skipped instead of rolled back, unless it was purged by id.
-                let spared = self.totals.skipped.get(&SkipReason::InDoubt);
-                let mut sagas = self.sagas;
-                sagas.owing = sagas
-                    .owing
-                    .saturating_sub(spared.map_or(0, |jobs| jobs.count));
-                warnings.extend(sagas.deletion_warnings());
+                warnings.extend(self.sagas.deletion_warnings(self.deletes_in_doubt));
             }
             Action::Requeue => warnings.extend(self.sagas.requeue_warning()),
             Action::RunNow | Action::Restart => {}
@@ -127,7 +124,7 @@ pub fn describe(reason: SkipReason) -> (&'static str, Option<&'static str>) {
         SkipReason::InDoubt => (
             "in doubt",
             Some(
-                "Such a workflow's point of no return may have taken effect. Let it finish if it is live. If it is dead, check whether the step took effect, then requeue or delete the workflow by its id or from its page.",
+                "Such a workflow's point of no return may have taken effect. Let it finish if it is live. If it is dead, find out what happened, then requeue or delete it by its id or from its page.",
             ),
         ),
         SkipReason::RefusedSuccess => (

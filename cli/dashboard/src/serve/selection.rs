@@ -16,24 +16,16 @@ use crate::{Result, label, output, sagas};
 /// More than a page of a list can hold.
 const MAX_JOBS: usize = 200;
 
-/// What the user saw is out of date.
 #[derive(Debug)]
-pub(super) enum Stale {
-    Job(i64),
-    Preview,
-}
+pub(super) struct Stale(i64);
 
 impl std::fmt::Display for Stale {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Job(id) => write!(
-                f,
-                "Job {id} has run, finished or changed since you selected it. Go back, reload the list and select the jobs again."
-            ),
-            Self::Preview => f.write_str(
-                "More jobs match now than the preview showed. Go back and reload the preview.",
-            ),
-        }
+        write!(
+            f,
+            "Job {} has run, finished or changed since you selected it. Go back, reload the list and select the jobs again.",
+            self.0
+        )
     }
 }
 
@@ -83,7 +75,7 @@ pub(super) async fn read(
                 .get_job(id)
                 .await?
                 .filter(|job| token(job) == seen)
-                .ok_or(Stale::Job(id))?,
+                .ok_or(Stale(id))?,
         );
     }
     jobs.sort_by_key(|job| job.id);

@@ -44,8 +44,8 @@ impl<'j> Values<'j> {
         }
     }
 
-    /// Shows a user's text, such as a name. Once the budget is spent, text has no tooltip, and text that takes many
-    /// bytes is cut short.
+    /// Shows a user's text, such as a name. Once the budget is spent, there are no tooltips, and text whose HTML is
+    /// long is cut to a short preview.
     pub(super) fn text(&mut self, text: &str) -> Markup {
         if self.text_budget > 0 {
             let is_cut = text.chars().nth(MAX_TEXT_CHARS).is_some();

@@ -133,7 +133,7 @@ async fn the_longest_names_and_headers_also_fit(#[case] shape: Shape) -> Result<
     };
     let page = shows(&site, &format!("/job?id={id}"), &["retrying", "Children"]).await;
     assert!(page.matches(row).count() > 190);
-    // This leaves 50 KB for parts that this workflow lacks, such as an output and more errors.
+    // The limit is 500 KB, so this leaves 50 KB for parts that this workflow lacks, such as an output and more errors.
     assert!(page.len() < 450_000, "{} bytes", page.len());
     let headers = format!("/value?id={id}&part=headers");
     assert!(page.contains(&headers[1..].replace('&', "&amp;")));

@@ -45,9 +45,16 @@ impl Mail {
     }
 
     async fn press(&self, button: &str, expected: &str) {
-        let body = submit(&self.site, button, &[]).await.into_body();
-        let page = axum::body::to_bytes(body, usize::MAX).await;
-        let page = String::from_utf8_lossy(&page.expect("a page")).into_owned();
+        let mut target = button.to_owned();
+        let page = loop {
+            let body = submit(&self.site, &target, &[]).await.into_body();
+            let page = axum::body::to_bytes(body, usize::MAX).await;
+            let page = String::from_utf8_lossy(&page.expect("a page")).into_owned();
+            if !page.contains("id=\"continue\"") {
+                break page;
+            }
+            target = button_of(&page);
+        };
         assert!(page.contains(expected), "{expected}: {page}");
     }
 }
@@ -97,7 +104,7 @@ async fn a_preview_separates_the_deaths_just_before_and_after_it(
 /// A frozen worker commits its deaths late, with the time at which it began to write them.
 #[rstest]
 #[tokio::test]
-async fn a_change_is_refused_if_more_jobs_match_than_were_previewed(
+async fn a_death_that_commits_after_the_preview_is_spared(
     #[values(Target::sqlite(), Target::postgres())] target: Target,
     #[values("purge", "requeue")] action: &str,
 ) -> Result<()> {
@@ -106,11 +113,23 @@ async fn a_change_is_refused_if_more_jobs_match_than_were_previewed(
     mail.fail_two().await?;
     let button = mail.preview(action).await;
     mail.fail_two().await?;
-    assert_eq!(post(&mail.site, &button, &[], "").await, 409);
+    mail.press(&button, " 2 jobs.").await;
     let dead = mail.queue.jobs(JobState::Dead, None, 9).await?.jobs;
-    assert_eq!(dead.len(), 4);
-    let page = shows(&mail.site, &button, &["<strong>4 jobs<"]).await;
-    mail.press(&button_of(&page), " 4 jobs.").await;
+    assert_eq!(dead.len(), 2);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_preview_with_a_limit_is_only_applied_once() -> Result<()> {
+    let target = Target::sqlite();
+    let service = Service::open(&target).await?;
+    let mail = Mail::open(&service.store).await?;
+    mail.fail_two().await?;
+    mail.fail_two().await?;
+    service.clock.advance(HOUR);
+    let button = mail.preview("purge&limit=2").await;
+    mail.press(&button, "Deleted 2 jobs.").await;
+    mail.press(&button, "Deleted 0 jobs.").await;
     Ok(())
 }
 
@@ -130,7 +149,7 @@ async fn fail_with_key(queue: &Queue<BoxedEngine>, key: &str) -> Result<()> {
 async fn a_requeue_takes_one_job_per_key_as_previewed(#[case] target: Target) -> Result<()> {
     let service = Service::open(&target).await?;
     let queue = service.store.queue("mail", QueueOpts::default())?;
-    // The key's two jobs are on different pages.
+    // The key's two jobs are on different pages, so the worker can finish one before the other is read.
     fail_with_key(&queue, "key").await?;
     for number in 0..150 {
         fail_with_key(&queue, &number.to_string()).await?;
@@ -155,7 +174,7 @@ async fn a_requeue_takes_one_job_per_key_as_previewed(#[case] target: Target) ->
 }
 
 #[tokio::test]
-async fn a_key_that_is_freed_after_the_preview_does_not_stop_a_requeue() -> Result<()> {
+async fn a_key_that_is_freed_after_the_preview_stays_skipped() -> Result<()> {
     let target = Target::sqlite();
     let service = Service::open(&target).await?;
     let queue = service.store.queue("mail", QueueOpts::default())?;
@@ -169,7 +188,7 @@ async fn a_key_that_is_freed_after_the_preview_does_not_stop_a_requeue() -> Resu
     let page = shows(&site, REQUEUE, &["<strong>1 job<", "1 skipped"]).await;
     assert!(queue.cancel(live.id).await?);
     let mail = Mail { queue, site };
-    mail.press(&button_of(&page), "Requeued 2 jobs.").await;
+    mail.press(&button_of(&page), "Requeued 1 job.").await;
     Ok(())
 }
 
@@ -185,6 +204,7 @@ async fn a_damaged_link_is_refused_with_its_reason() -> Result<()> {
     }
     for (option, reason) in [
         ("tally=x", "Start again from the queue"),
+        ("planned=1.x", "invalid parameter"),
         ("state=pending", "“state”"),
         ("retry_for=9", "“retry_for”"),
     ] {

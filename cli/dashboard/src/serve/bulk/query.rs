@@ -1,7 +1,6 @@
 //! One request's share of a bulk operation. The selection, the position and the totals travel in the
 //! URL, so the server keeps no state between requests.
 
-use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
@@ -13,11 +12,11 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use crate::Result;
-use crate::bulk::{Action, BulkOpts, Report, Request, Selection};
+use crate::bulk::{Action, BulkOpts, Plan, Report, Request, Selection};
 use crate::outages::GroupId;
 use crate::privacy::Privacy;
 use crate::serve::page::link;
-use crate::serve::selection::{self, Stale};
+use crate::serve::selection;
 use crate::serve::widgets::{group_field, hidden_field};
 
 /// About 1,000 jobs per request, as for the other scans that a page makes. A cancel needs no
@@ -33,16 +32,6 @@ const REPAIRS: [(Action, &str); 4] = [
     (Action::Requeue, "requeue"),
     (Action::Restart, "restart"),
 ];
-
-#[derive(Clone, Copy)]
-enum Pass<'a> {
-    Preview,
-    /// A preview that records the ids of the jobs that it would change.
-    Plan,
-    Change,
-    /// Changes only these jobs.
-    Only(&'a BTreeSet<i64>),
-}
 
 /// An empty field matches every job.
 // A misspelled filter must not select the whole queue.
@@ -74,9 +63,9 @@ pub(in crate::serve) struct BulkQuery {
     /// Only jobs that died at or before this Unix time are selected.
     #[serde(deserialize_with = "empty_as_none")]
     dead_by: Option<i64>,
-    /// How many dead jobs matched in the preview, including skipped ones. Absent if it needed several requests.
+    /// The jobs that the preview would change, unless they are too many for a URL.
     #[serde(deserialize_with = "empty_as_none")]
-    counted: Option<u64>,
+    planned: Option<Plan>,
     #[serde(deserialize_with = "empty_as_none")]
     after: Option<CancelCursor>,
     /// The [`Report`] of the earlier requests, as JSON.
@@ -130,13 +119,15 @@ impl BulkQuery {
         is_dry_run: bool,
     ) -> Result<Report> {
         if is_dry_run {
+            self.planned = None;
             let report = match self.last_id {
                 None => self.start_preview(store, action).await?,
-                Some(_) => self.run(store, action, Pass::Preview).await?,
+                Some(_) => self.run(store, action, true).await?,
             };
-            let is_whole = self.after.is_none() && report.next.is_none();
-            let is_for_dead_jobs = matches!(action, Action::Requeue | Action::Purge);
-            self.counted = (is_whole && is_for_dead_jobs).then(|| report.matched());
+            // Ticked jobs are in the URL already.
+            if matches!(action, Action::Requeue | Action::Purge) && self.selected().is_none() {
+                self.planned = Plan::of(&report);
+            }
             return Ok(report);
         }
         let lacks_preview = match action {
@@ -148,36 +139,14 @@ impl BulkQuery {
         if lacks_preview {
             return Err("Preview the jobs before cancelling or deleting them.".into());
         }
-        match self.counted.filter(|_| self.after.is_none()) {
-            Some(counted) => self.change_as_previewed(store, action, counted).await,
-            None => self.run(store, action, Pass::Change).await,
-        }
-    }
-
-    /// Repeats the preview, and then changes only the jobs that it would change.
-    ///
-    /// `dead_by` isn't enough. A frozen worker can commit a death after the preview, with a time from before it. And
-    /// during a requeue, a fast worker can free a unique key for a job that the preview has skipped.
-    async fn change_as_previewed(
-        &self,
-        store: &BoxedStore,
-        action: Action,
-        counted: u64,
-    ) -> Result<Report> {
-        let plan = self.run(store, action, Pass::Plan).await?;
-        if plan.matched() > counted {
-            return Err(Stale::Preview.into());
-        }
-        let ids = plan.changed_ids.as_ref().filter(|_| plan.next.is_none());
-        self.run(store, action, ids.map_or(Pass::Change, Pass::Only))
-            .await
+        self.run(store, action, false).await
     }
 
     /// Counts the matching jobs. Sets `last_id` and `dead_by`, which exclude jobs that are enqueued or die afterwards.
     ///
     /// Times of death are whole seconds, and more jobs can still die in the current second. So `dead_by` is normally
     /// the previous second. If a matching job has already died in the current second, `dead_by` is that second instead,
-    /// and we count again once it has ended.
+    /// and we count again when the second is over.
     async fn start_preview(&mut self, store: &BoxedStore, action: Action) -> Result<Report> {
         const SECOND: Duration = Duration::from_secs(1);
         self.last_id = Some(store.engine().last_ids().await?.job);
@@ -188,18 +157,18 @@ impl BulkQuery {
         let second_ends = tokio::time::Instant::now() + rest_of_second;
 
         self.dead_by = Some(now.as_second());
-        let report = self.run(store, action, Pass::Preview).await?;
+        let report = self.run(store, action, true).await?;
         if report.latest_death < self.dead_by {
             self.dead_by = Some(now.as_second() - 1);
             return Ok(report);
         }
         tokio::time::sleep_until(second_ends).await;
-        self.run(store, action, Pass::Preview).await
+        self.run(store, action, true).await
     }
 
-    async fn run(&self, store: &BoxedStore, action: Action, pass: Pass<'_>) -> Result<Report> {
+    async fn run(&self, store: &BoxedStore, action: Action, is_dry_run: bool) -> Result<Report> {
         let opts = BulkOpts {
-            is_dry_run: matches!(pass, Pass::Preview | Pass::Plan),
+            is_dry_run,
             ..self.opts(action)?
         };
         let jobs = match self.selected() {
@@ -212,31 +181,24 @@ impl BulkQuery {
             opts,
             selection: Selection {
                 jobs: &jobs,
-                planned: match pass {
-                    Pass::Only(ids) => Some(ids),
-                    _ => None,
-                },
                 ..self.selection(action)?
             },
         };
-        let mut report: Report = match &self.tally {
+        let earlier = match &self.tally {
             Some(json) => serde_json::from_str(json).map_err(
                 |_| "The totals in this URL are invalid. Start again from the queue's page.",
             )?,
             None => Report::default(),
         };
-        report.changed_ids = matches!(pass, Pass::Plan).then(BTreeSet::new);
-        // A plan has too many ids for a URL, so it must be made and carried out in this request.
-        let has_deadline = matches!(pass, Pass::Preview | Pass::Change);
         let started = Instant::now();
         let on_page = |_| {
-            if has_deadline && started.elapsed() >= MAX_TIME {
+            if started.elapsed() >= MAX_TIME {
                 ControlFlow::Break(())
             } else {
                 ControlFlow::Continue(())
             }
         };
-        request.run_from(report, &on_page).await
+        request.run_from(earlier, &on_page).await
     }
 
     fn opts(&self, action: Action) -> Result<BulkOpts> {
@@ -275,6 +237,7 @@ impl BulkQuery {
             group: self.job_group(),
             last_id: self.last_id,
             dead_by: self.dead_by,
+            planned: self.planned.as_ref(),
             ..Selection::default()
         };
         match action {
@@ -315,7 +278,10 @@ impl BulkQuery {
                         .filter(|_| is_same_action && action != Action::Cancel),
                 ),
             ),
-            ("counted", or_empty(self.counted.filter(|_| is_same_action))),
+            (
+                "planned",
+                or_empty(self.planned.as_ref().filter(|_| is_same_action)),
+            ),
             ("after", or_empty(report.and_then(|report| report.next))),
             (
                 "tally",

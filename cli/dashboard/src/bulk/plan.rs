@@ -1,0 +1,45 @@
+//! The exact jobs that a small preview would change.
+//!
+//! A filter and a time limit can select other jobs when the user confirms. A frozen worker can commit a death late,
+//! with a time from before the preview. A unique key that was taken can become free.
+
+use std::fmt;
+use std::num::ParseIntError;
+use std::str::FromStr;
+
+use super::Report;
+
+/// Job ids. Their string form is safe in a URL.
+pub struct Plan(Vec<i64>);
+
+impl Plan {
+    /// Keeps a URL within about 4 KB. Proxies commonly allow 8 KB.
+    pub(super) const MAX_JOBS: usize = 200;
+
+    /// Returns `None` if the dry run is unfinished, or would change too many jobs.
+    pub fn of(report: &Report) -> Option<Self> {
+        let has_all = report.next.is_none() && report.plan.len() as u64 == report.totals.changed;
+        has_all.then(|| Self(report.plan.clone()))
+    }
+
+    pub(super) fn contains(&self, id: i64) -> bool {
+        self.0.contains(&id)
+    }
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&Vec::from_iter(self.0.iter().map(i64::to_string)).join("."))
+    }
+}
+
+impl FromStr for Plan {
+    type Err = ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, ParseIntError> {
+        text.split('.')
+            .map(str::parse)
+            .collect::<Result<_, _>>()
+            .map(Self)
+    }
+}
