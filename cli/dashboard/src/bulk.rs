@@ -218,8 +218,11 @@ impl Request<'_> {
         Ok(match self.reason_to_spare(queue, job).await? {
             Some(reason) => Choice::Skip(reason),
             None if is_planned => Choice::Change,
-            // Report what the preview did, even if the key is free by now.
+            // The preview skipped these two kinds of job, so report them with the same reasons.
             None if needs_key => Choice::Skip(SkipReason::KeyIsTaken),
+            None if self.opts.action == Action::Cancel && sagas::is_in_doubt(job) => {
+                Choice::Skip(SkipReason::InDoubt)
+            }
             None => Choice::Ignore,
         })
     }

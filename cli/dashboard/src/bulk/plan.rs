@@ -1,7 +1,7 @@
 //! The exact jobs that a small preview would change.
 //!
-//! A filter and a time limit can select other jobs when the user confirms. A frozen worker can commit a death late,
-//! with a time from before the preview. A unique key that was taken can become free.
+//! The preview's filters can match different jobs by the time the user confirms. For example, a transaction that began
+//! before the preview can commit after it, or a unique key can become free.
 
 use std::fmt;
 use std::num::ParseIntError;

@@ -1,4 +1,4 @@
-//! A bulk change only reaches the dead jobs that its preview has counted.
+//! A bulk change only reaches the jobs that its preview has counted.
 
 use std::time::Duration;
 
@@ -116,6 +116,22 @@ async fn a_death_that_commits_after_the_preview_is_spared(
     mail.press(&button, " 2 jobs.").await;
     let dead = mail.queue.jobs(JobState::Dead, None, 9).await?.jobs;
     assert_eq!(dead.len(), 2);
+    Ok(())
+}
+
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
+#[tokio::test]
+async fn confirming_a_cancel_twice_deletes_no_further_jobs(#[case] target: Target) -> Result<()> {
+    let mail = Mail::open(&target.open().await).await?;
+    let path = "/cancel-jobs?queue=mail&limit=2";
+    let button = button_of(&shows(&mail.site, path, &["<strong>2 jobs<"]).await);
+    for _ in 0..2 {
+        assert_eq!(post(&mail.site, &button, &[], "").await, 303);
+        let pending = mail.queue.jobs(JobState::Pending, None, 9).await?.jobs;
+        assert_eq!(pending.len(), 2);
+    }
     Ok(())
 }
 

@@ -124,8 +124,8 @@ impl BulkQuery {
                 None => self.start_preview(store, action).await?,
                 Some(_) => self.run(store, action, true).await?,
             };
-            // Ticked jobs are in the URL already.
-            if matches!(action, Action::Requeue | Action::Purge) && self.selected().is_none() {
+            // Run-now and restart only retry a failure, which is safe for any matching job. Ticked jobs are in the URL already.
+            if !matches!(action, Action::RunNow | Action::Restart) && self.selected().is_none() {
                 self.planned = Plan::of(&report);
             }
             return Ok(report);
