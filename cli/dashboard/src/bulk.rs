@@ -214,12 +214,15 @@ impl Request<'_> {
 
     async fn choose(&self, queue: &Queue<BoxedEngine>, job: &Job) -> Result<Choice> {
         let is_planned = (self.selection.planned).is_none_or(|plan| plan.contains(job.id));
-        let needs_key = self.opts.action == Action::Requeue && job.unique_key.is_some();
+        let is_past_limit =
+            (self.selection.planned).is_some_and(|plan| plan.ends_before(job.id, self.opts.limit));
+        let had_key_conflict =
+            self.opts.action == Action::Requeue && job.unique_key.is_some() && !is_past_limit;
         Ok(match self.reason_to_spare(queue, job).await? {
             Some(reason) => Choice::Skip(reason),
             None if is_planned => Choice::Change,
-            // The preview skipped these two kinds of job, so report them with the same reasons.
-            None if needs_key => Choice::Skip(SkipReason::KeyIsTaken),
+            // Core never sees unplanned jobs, so it can't report key conflicts and sagas in doubt as it did in the preview.
+            None if had_key_conflict => Choice::Skip(SkipReason::KeyIsTaken),
             None if self.opts.action == Action::Cancel && sagas::is_in_doubt(job) => {
                 Choice::Skip(SkipReason::InDoubt)
             }

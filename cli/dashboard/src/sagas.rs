@@ -197,13 +197,13 @@ impl Counts {
             (
                 self.owing.saturating_sub(spared),
                 "Workflows that owe compensations",
-                "Deleting one rolls it back, which runs its compensations.",
+                "Deleting one rolls it back, which runs its compensations. Its unfinished children can roll back too.",
             ),
             (
                 self.in_doubt,
                 "Workflows in doubt",
-                "Their point of no return may have taken effect, so only a purge by id deletes them. \
-                 Check that step first.",
+                "Their point of no return may have taken effect, so cancelling and bulk deletion skip them. \
+                 Check that step before you delete a dead one by its id.",
             ),
             (
                 self.compensations,

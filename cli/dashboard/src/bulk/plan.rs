@@ -25,6 +25,11 @@ impl Plan {
     pub(super) fn contains(&self, id: i64) -> bool {
         self.0.contains(&id)
     }
+
+    /// Returns whether the preview had reached its limit before this dead job. Dead jobs are read in order of id.
+    pub(super) fn ends_before(&self, id: i64, limit: u64) -> bool {
+        self.0.len() as u64 >= limit && self.0.last() < Some(&id)
+    }
 }
 
 impl fmt::Display for Plan {

@@ -21,10 +21,10 @@ pub struct Report {
     pub sagas: sagas::Counts,
     /// Changed workflows that will only replay a stored failure.
     pub replays_failure: u64,
-    /// The ids of the first jobs that a dry run would change, for a [`Plan`](super::Plan).
+    /// The ids of the jobs that a dry run would change, up to the maximum size of a [`Plan`](super::Plan).
     #[serde(default)]
     pub plan: Vec<i64>,
-    /// Only a purge by id deletes sagas in doubt.
+    /// Whether sagas in doubt are deleted too, which only a purge by id does.
     #[serde(skip)]
     pub deletes_in_doubt: bool,
     /// The skipped jobs, without those that we spared on purpose.
@@ -124,7 +124,7 @@ pub fn describe(reason: SkipReason) -> (&'static str, Option<&'static str>) {
         SkipReason::InDoubt => (
             "in doubt",
             Some(
-                "Such a workflow's point of no return may have taken effect. Let it finish if it is live. If it is dead, find out what happened, then requeue or delete it by its id or from its page.",
+                "Such a workflow's point of no return may have taken effect. Let it finish if it is live. If it is dead, check that step, then requeue or delete the workflow by its id or from its page.",
             ),
         ),
         SkipReason::RefusedSuccess => (

@@ -165,7 +165,7 @@ async fn fail_with_key(queue: &Queue<BoxedEngine>, key: &str) -> Result<()> {
 async fn a_requeue_takes_one_job_per_key_as_previewed(#[case] target: Target) -> Result<()> {
     let service = Service::open(&target).await?;
     let queue = service.store.queue("mail", QueueOpts::default())?;
-    // The key's two jobs are on different pages, so the worker can finish one before the other is read.
+    // The key's two jobs are read in different batches, so the worker can finish one before the other is read.
     fail_with_key(&queue, "key").await?;
     for number in 0..150 {
         fail_with_key(&queue, &number.to_string()).await?;
@@ -189,8 +189,11 @@ async fn a_requeue_takes_one_job_per_key_as_previewed(#[case] target: Target) ->
     }
 }
 
+#[rstest]
+#[case::all("")]
+#[case::ticked("&jobs=1.1.dead,2.1.dead")]
 #[tokio::test]
-async fn a_key_that_is_freed_after_the_preview_stays_skipped() -> Result<()> {
+async fn a_key_that_is_freed_after_the_preview_stays_skipped(#[case] jobs: &str) -> Result<()> {
     let target = Target::sqlite();
     let service = Service::open(&target).await?;
     let queue = service.store.queue("mail", QueueOpts::default())?;
@@ -201,10 +204,33 @@ async fn a_key_that_is_freed_after_the_preview_stays_skipped() -> Result<()> {
     let live = typed.job(&0).unique("a", OnConflict::Keep).send().await?;
     service.clock.advance(HOUR);
     let [site, _] = dashboards(&service.store);
-    let page = shows(&site, REQUEUE, &["<strong>1 job<", "1 skipped"]).await;
+    let page = shows(
+        &site,
+        &format!("{REQUEUE}{jobs}"),
+        &["<strong>1 job<", "1 skipped"],
+    )
+    .await;
     assert!(queue.cancel(live.id).await?);
+    post(&site, &button_of(&page), &[], "").await;
+    let dead = queue.jobs(JobState::Dead, None, 9).await?.jobs;
+    assert_eq!(Vec::from_iter(dead.iter().map(|job| job.id)), [1]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn jobs_beyond_a_limit_are_not_reported_as_key_conflicts() -> Result<()> {
+    let target = Target::sqlite();
+    let service = Service::open(&target).await?;
+    let queue = service.store.queue("mail", QueueOpts::default())?;
+    for key in ["a", "b", "c"] {
+        fail_with_key(&queue, key).await?;
+    }
+    service.clock.advance(HOUR);
+    let [site, _] = dashboards(&service.store);
     let mail = Mail { queue, site };
-    mail.press(&button_of(&page), "Requeued 1 job.").await;
+    let button = mail.preview("requeue&limit=2").await;
+    mail.press(&button, "Requeued 2 jobs.").await;
+    mail.press(&button, "Requeued 0 jobs.</p><h2>").await;
     Ok(())
 }
 

@@ -63,7 +63,7 @@ pub(in crate::serve) struct BulkQuery {
     /// Only jobs that died at or before this Unix time are selected.
     #[serde(deserialize_with = "empty_as_none")]
     dead_by: Option<i64>,
-    /// The jobs that the preview would change, unless they are too many for a URL.
+    /// The jobs to cancel, delete or requeue, if the preview has counted them all and they fit in a URL.
     #[serde(deserialize_with = "empty_as_none")]
     planned: Option<Plan>,
     #[serde(deserialize_with = "empty_as_none")]
@@ -124,8 +124,8 @@ impl BulkQuery {
                 None => self.start_preview(store, action).await?,
                 Some(_) => self.run(store, action, true).await?,
             };
-            // Run-now and restart only retry a failure, which is safe for any matching job. Ticked jobs are in the URL already.
-            if !matches!(action, Action::RunNow | Action::Restart) && self.selected().is_none() {
+            // Run-now and restart need no plan, because retrying a failure is safe for any matching job.
+            if !matches!(action, Action::RunNow | Action::Restart) {
                 self.planned = Plan::of(&report);
             }
             return Ok(report);
