@@ -35,12 +35,12 @@ mod policy;
 mod queue;
 mod repair;
 mod rules;
-mod run;
-mod run_control;
 mod scheduler;
 mod stream;
 mod transfer;
 mod tx;
+mod workflow;
+mod workflow_control;
 mod writer;
 
 pub use backend::Reference;

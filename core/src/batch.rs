@@ -27,6 +27,7 @@
 //! - Every claimed job is either returned to the caller or released. If the release fails, the job
 //!   stays claimed until its lease expires.
 
+mod execute;
 #[cfg_attr(all(test, alkstore_loom), path = "batch/interleavings/host.rs")]
 mod host;
 #[cfg(test)]
@@ -34,7 +35,6 @@ mod host;
 mod interleavings;
 mod lanes;
 mod owned;
-mod run;
 #[cfg(test)]
 #[cfg(not(alkstore_loom))]
 mod tests;
@@ -50,12 +50,12 @@ use crate::engine::{Batches, Change, Results, Written};
 use crate::error::{Error, Result};
 use crate::runtime::LONGEST_WAIT;
 
+use execute::{release_undelivered, run_batch};
 use host::{Instant, background_runtime, callers_runtime, timeout_at};
 use lanes::{Call, LaneGuard, LaneKey, Outcome, Position};
-use run::{release_undelivered, run_batch};
 
+pub(crate) use execute::{release_in_background, write_alone};
 pub(crate) use lanes::Lanes;
-pub(crate) use run::{release_in_background, write_alone};
 
 /// A call with more writes than this bypasses the lanes. It would gain nothing from a batch, and
 /// would delay smaller calls.

@@ -146,11 +146,11 @@ pub(crate) mod notify;
 pub(crate) mod operate;
 pub(crate) mod policy;
 pub(crate) mod queue;
-pub(crate) mod run;
 pub(crate) mod scheduler;
 pub(crate) mod stream;
 pub(crate) mod transfer;
 pub(crate) mod unique;
+pub(crate) mod workflow;
 
 pub use crate::background::{Background, Spawner};
 pub use crate::backoff::Backoff;
@@ -191,17 +191,17 @@ pub use queue::{
     MAX_ATTEMPTS_EXCEEDED, MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM,
     Outcome, Queues, RunAt, Settlement, SweepStep, Swept,
 };
-pub(crate) use run::BranchId;
-pub use run::{
-    CancelOutcome, CancelTarget, NewSignal, NewStep, Rollback, RunAddress, RunEnd, RunFilter,
-    RunIds, RunPage, SavedStep, Signal, Step, StepKind,
-};
 pub use scheduler::{
     Advance, CatchUp, DueSchedule, NewSchedule, ScheduleOutlook, ScheduleSnapshot, Schedules,
 };
 pub use stream::{After, NewEvent, StreamEvent, Streams, TrimStep};
 pub use transfer::{KeyInfo, LastIds, Record, Transfer};
 pub use unique::{EnqueueOutcome, Enqueued, KeyedEnqueue, OnConflict};
+pub(crate) use workflow::BranchId;
+pub use workflow::{
+    CancelOutcome, CancelTarget, NewSignal, NewStep, Rollback, RunAddress, RunEnd, RunFilter,
+    RunIds, RunPage, SavedStep, Signal, Step, StepKind,
+};
 
 /// A database that a store can run on.
 ///

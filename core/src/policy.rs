@@ -3,7 +3,7 @@
 pub(crate) mod wait;
 
 use crate::engine::policy::{LACKS_LONG_RETRIES, Policy};
-use crate::engine::run::LACKS_RUN_CONTROL;
+use crate::engine::workflow::LACKS_RUN_CONTROL;
 use crate::engine::{Engine, HeldGroup};
 use crate::error::{Error, Result};
 use crate::queue::Queue;

@@ -8,7 +8,6 @@ mod deprecated;
 pub(crate) mod fan_in;
 pub(crate) mod handle;
 pub(crate) mod request;
-pub(crate) mod run;
 mod sweep;
 mod tx;
 pub(crate) mod typed;

@@ -58,13 +58,13 @@ mod maintenance;
 mod registration;
 mod report;
 mod retry;
-mod run;
 mod setup;
 mod shared;
 mod source;
-mod steps;
 mod summary;
+mod supervisor;
 mod untyped;
+mod workflow;
 
 pub use consumer::SkippedEvent;
 pub use context::all::Branches;
@@ -89,8 +89,8 @@ pub use source::Source;
 pub use source::deaths::Deaths;
 pub use source::events::{ByKey, Consumer, InBatches, OneByOne};
 pub use source::jobs::{Batches, Slots};
-pub use steps::{CallError, StepRetry};
 pub use summary::Summary;
+pub use workflow::{CallError, StepRetry};
 
 pub(crate) use failure::catch_panic;
 pub(crate) use report::Reports;

@@ -20,7 +20,7 @@ pub(super) use unique::TakenKey;
 
 use super::database::Work;
 use super::rules::Rules;
-use super::{Fault, Reference, ReferenceConn, run};
+use super::{Fault, Reference, ReferenceConn, workflow};
 
 impl Queues for Reference {
     async fn insert_jobs(
@@ -401,7 +401,7 @@ impl Queues for Reference {
 
     async fn list_steps(&self, page: RunPage) -> Result<Vec<Step>> {
         self.read(Scope::AutoCommit, |work| {
-            run::page(&work.state.steps, page, Step::page_bytes)
+            workflow::page(&work.state.steps, page, Step::page_bytes)
         })
         .await
     }
@@ -409,7 +409,7 @@ impl Queues for Reference {
     async fn list_signals(&self, page: RunPage) -> Result<Vec<Signal>> {
         let size = |signal: &Signal| signal.value.len();
         self.read(Scope::AutoCommit, |work| {
-            run::page(&work.state.signals, page, size)
+            workflow::page(&work.state.signals, page, size)
         })
         .await
     }

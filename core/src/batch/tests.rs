@@ -13,8 +13,8 @@ use rstest::rstest;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, timeout};
 
+use super::execute::release_undelivered;
 use super::lanes::{EXCLUSIVE_PERIOD, MAX_BYTES, Outcome};
-use super::run::release_undelivered;
 use super::{CHECK_INTERVAL, MAX_BYTES_PER_CALL, batched};
 use crate::engine::{BatchError, Change, ClaimRequest, Written};
 use crate::error::{Error, Result};

@@ -14,11 +14,11 @@ use crate::engine::job::Job;
 use crate::engine::operate::repair::RequeuedJob;
 use crate::engine::policy::Policy;
 use crate::engine::policy::{Progress, lacks_policies};
-use crate::engine::run::{
+use crate::engine::unique::{Enqueued, KeyedEnqueue};
+use crate::engine::workflow::{
     CancelOutcome, CancelTarget, NewSignal, NewStep, Rollback, RunAddress, RunEnd, RunFilter,
     RunIds, RunPage, SavedStep, Signal, Step, lacks_run_control, lacks_runs, lacks_sagas,
 };
-use crate::engine::unique::{Enqueued, KeyedEnqueue};
 use crate::error::{Error, Result};
 pub use values::*;
 

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::engine::backend::{Backend, Scope};
 use crate::engine::job::Job;
 use crate::engine::operate::{ConsumerInfo, LockInfo, ScheduleInfo, StreamInfo};
-use crate::engine::run::StepKind;
 use crate::engine::stream::StreamEvent;
+use crate::engine::workflow::StepKind;
 use crate::error::Result;
 
 /// The highest job id and lock token ever issued. Exported so that the destination never reuses

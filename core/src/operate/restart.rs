@@ -11,7 +11,7 @@ pub(crate) mod stored_failure;
 
 use super::requeue::{RequeueOpts, Requeued, Restarting};
 use crate::engine::operate::repair::lacks_repairs;
-use crate::engine::run::lacks_sagas;
+use crate::engine::workflow::lacks_sagas;
 use crate::engine::{Engine, ForgetSteps, Job, JobState, Signal, Step, StepKind};
 use crate::error::Result;
 use crate::queue::Queue;

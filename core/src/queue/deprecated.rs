@@ -10,9 +10,9 @@ use serde::Serialize;
 
 use super::Queue;
 use super::request::{Prepared, Request, Sent, Unique};
-use super::run::encode_signal;
 use super::typed::TypedQueue;
-use crate::engine::run::lacks_runs;
+use super::workflow::history::encode_signal;
+use crate::engine::workflow::lacks_runs;
 use crate::engine::{Engine, Enqueued, NewSignal, OnConflict, RunAddress, Scope, Topic};
 use crate::error::Result;
 use crate::faults::Write;

@@ -4,6 +4,7 @@
 //! looks the job up anew, and does so again if the job is gone by the time it is used.
 
 mod cancel;
+pub(crate) mod history;
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -11,9 +12,9 @@ use std::pin::pin;
 
 use serde::Serialize;
 
+use self::history::encode_signal;
 use super::Queue;
-use super::run::encode_signal;
-use crate::engine::run::{lacks_run_control, lacks_sagas};
+use crate::engine::workflow::{lacks_run_control, lacks_sagas};
 use crate::engine::{Engine, Job, NewSignal, RunAddress, RunFilter, RunIds, Scope, Step, Topic};
 use crate::error::Result;
 use crate::faults::Write;

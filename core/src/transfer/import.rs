@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use crate::engine::policy::LACKS_LONG_RETRIES;
-use crate::engine::run::{LACKS_RUN_CONTROL, LACKS_SAGAS};
+use crate::engine::workflow::{LACKS_RUN_CONTROL, LACKS_SAGAS};
 use crate::engine::{Engine, JobError, JobState, MemberEnd, Record, Scope, Step, StepKind, locked};
 use crate::error::{Error, Result};
 use crate::name;

@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::jobs::claimed::ClaimedJob;
 use super::report::Reports;
-use super::steps::Steps;
+use super::workflow::Steps;
 use crate::engine::{Job, StreamEvent, locked};
 use crate::error::Result;
 use crate::stop::StopToken;

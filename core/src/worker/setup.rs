@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 use super::jobs::claimed::ClaimedJob;
-use super::run::Part;
+use super::supervisor::Part;
 use super::{Shared, catch_engine_panic};
 use crate::engine::{Engine, Job, JobList, locked};
 use crate::error::Result;

@@ -17,8 +17,8 @@ mod policies;
 mod reminders;
 mod restarts;
 mod rows;
-mod runs;
 mod sagas;
+mod workflows;
 
 use fastrand::Rng;
 
@@ -56,7 +56,7 @@ pub(super) fn draw(rng: &mut Rng, database: &dyn Database) -> Vec<Box<dyn Featur
         (50, Box::new(consumers::Trims)),
         (50, Box::new(fan_ins::FanIns::default())),
         (35, Box::new(group_rates::GroupRates::draw(rng))),
-        (50, Box::new(runs::Runs::draw(rng))),
+        (50, Box::new(workflows::Runs::draw(rng))),
         (backlog_chance, Box::new(backlog::Backlog::draw(rng))),
         (saga_chance, Box::new(sagas::Sagas::draw(rng))),
     ];

@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use super::{Address, Workflow};
-use crate::engine::run::lacks_sagas;
+use crate::engine::workflow::lacks_sagas;
 use crate::engine::{
     CancelOutcome, CancelTarget, Engine, RunAddress, RunIds, Scope, StepKind, Topic, only,
 };

@@ -9,7 +9,7 @@ use crate::backoff::Backoff;
 use crate::engine::Engine;
 use crate::error::{Error, Result};
 use crate::stream::Stream;
-use crate::worker::run::Part;
+use crate::worker::supervisor::Part;
 use crate::worker::{Shared, catch_engine_panic};
 
 /// Registers a consumer at the end of the stream, unless the store already knows it.

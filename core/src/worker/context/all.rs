@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use super::Attempt;
 use crate::error::refused;
 use crate::worker::Failure;
-use crate::worker::steps::{Branch, Steps};
+use crate::worker::workflow::{Branch, Steps};
 
 /// Boxed, so that the handler's own future doesn't name the branches' closures. The compiler often
 /// fails to prove that those are `Send` for every lifetime.

@@ -12,9 +12,9 @@ use super::Attempt;
 use crate::command::{Command, StepAddress, as_text};
 use crate::error::Result;
 use crate::payload;
-use crate::queue::run::VALUE_LIMIT;
+use crate::queue::workflow::history::VALUE_LIMIT;
 use crate::worker::Failure;
-use crate::worker::steps::{Call, Lookup, decode, failure};
+use crate::worker::workflow::{Call, Lookup, decode, failure};
 
 /// Creates the command that stores a step with a value of type `T`. See [`Attempt::step_sql`].
 ///

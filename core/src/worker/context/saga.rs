@@ -12,7 +12,7 @@ use crate::queue::request::Sent;
 use crate::saga::compensation::Compensation;
 use crate::store::StoreId;
 use crate::worker::Failure;
-use crate::worker::steps::{Call, Lookup, decode, encode, failure};
+use crate::worker::workflow::{Call, Lookup, decode, encode, failure};
 
 impl<S> Attempt<S> {
     /// Stores `job`, which is enqueued only if the workflow is *rolled back*. Call this **before** the

@@ -9,7 +9,7 @@ use crate::name::stable_hash;
 use crate::payload;
 use crate::tx::Tx;
 use crate::worker::Failure;
-use crate::worker::steps::{
+use crate::worker::workflow::{
     Call, Lookup, Runner as _, StepRetry, continuation, decode, encode, failure, in_step,
 };
 

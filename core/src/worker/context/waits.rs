@@ -12,7 +12,7 @@ use crate::queue::request::Sent;
 use crate::queue::workflow::SignalName;
 use crate::times::second_from;
 use crate::worker::Failure;
-use crate::worker::steps::{
+use crate::worker::workflow::{
     Call, CallError, JoinValue, Lookup, Runner as _, StepError, Steps, decode,
 };
 

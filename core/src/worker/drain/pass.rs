@@ -14,7 +14,7 @@ use crate::queue::Queue;
 use crate::scheduler;
 use crate::worker::Shared;
 use crate::worker::jobs::leases::Leases;
-use crate::worker::run::Part;
+use crate::worker::supervisor::Part;
 
 pub(super) struct Pass<'s, 'p, E: Engine> {
     shared: &'s Arc<Shared<E>>,

@@ -11,7 +11,7 @@ use crate::engine::{Backoff, Engine};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
 use crate::scheduler::fire_due;
-use crate::worker::run::Part;
+use crate::worker::supervisor::Part;
 use crate::worker::{Shared, catch_engine_panic};
 
 /// Bounds of the backoff after a failure, which allow several tries before the worker gives up.

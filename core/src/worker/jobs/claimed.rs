@@ -16,7 +16,7 @@ use crate::times::SECOND;
 use crate::worker::Shared;
 use crate::worker::handler::AttemptResult;
 use crate::worker::report::Reports;
-use crate::worker::steps::continuation::Continuation;
+use crate::worker::workflow::continuation::Continuation;
 
 /// The error of an attempt whose claim no longer holds.
 pub(crate) const CLAIM_LOST: &str = "its lease lapsed, or the job was cancelled";

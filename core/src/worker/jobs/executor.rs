@@ -26,8 +26,8 @@ use super::claimed::{ClaimedJob, Verdict};
 use super::tracker::Tracker;
 use crate::engine::Engine;
 use crate::worker::failure::catch_panic;
-use crate::worker::steps;
 use crate::worker::untyped::{JobBatchHandler, JobHandler};
+use crate::worker::workflow;
 use batch::BatchExecutor;
 use per_commit::PerCommitExecutor;
 use screening::Steps;
@@ -68,7 +68,7 @@ pub(crate) fn for_jobs<E: Engine>(handler: JobHandler<E>, options: SourceOptions
         })
     } else {
         Arc::new(move |tracker, jobs| {
-            Box::pin(steps::execute(
+            Box::pin(workflow::execute(
                 tracker,
                 &jobs[0],
                 Arc::clone(&handler),

@@ -6,7 +6,7 @@ use crate::engine::{Engine, MAX_PER_STEP, Scope, StreamInfo};
 use crate::error::Result;
 use crate::runtime::yield_between_chunks;
 use crate::stream::Stream;
-use crate::worker::run::Part;
+use crate::worker::supervisor::Part;
 use crate::worker::{Shared, Worker};
 
 pub use options::TrimOpts;

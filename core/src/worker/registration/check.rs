@@ -11,7 +11,7 @@ use crate::worker::consumer::ConsumerPart;
 use crate::worker::consumer::forward::ForwardPart;
 use crate::worker::jobs::QueuePart;
 use crate::worker::jobs::state::Prefetch;
-use crate::worker::run::Part;
+use crate::worker::supervisor::Part;
 
 pub(crate) fn check<E: Engine, S>(worker: &Worker<E, S>) -> Result<()> {
     let backlogs = worker.parts.iter().filter_map(|part| match part {

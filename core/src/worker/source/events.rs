@@ -16,7 +16,7 @@ use crate::stream::typed::TypedStream;
 use crate::worker::consumer::forward::ForwardPart;
 use crate::worker::consumer::{ConsumerPart, Process, Rules, for_batches, for_events};
 use crate::worker::handler::Handler;
-use crate::worker::run::Part;
+use crate::worker::supervisor::Part;
 use crate::worker::untyped::{EventBatchHandler, EventHandler};
 use crate::worker::{Attempt, Outcome, Received, ReceivedBatch, SkippedEvent, Worker};
 

@@ -13,7 +13,7 @@ use crate::worker::handler::Handler;
 use crate::worker::jobs::executor;
 use crate::worker::jobs::state::Prefetch;
 use crate::worker::jobs::{QueuePart, SourceOptions};
-use crate::worker::run::Part;
+use crate::worker::supervisor::Part;
 use crate::worker::untyped::{JobBatchHandler, JobHandler};
 use crate::worker::{Attempt, AttemptBatch, Outcome, Outcomes, Worker};
 

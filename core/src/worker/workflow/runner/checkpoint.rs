@@ -12,7 +12,7 @@ use crate::error::Result;
 use crate::faults::Write;
 use crate::worker::Failure;
 use crate::worker::jobs::claimed::CLAIM_LOST;
-use crate::worker::steps::replay::{StepError, StepGuard, failure, in_step};
+use crate::worker::workflow::replay::{StepError, StepGuard, failure, in_step};
 
 const NO_CHECKPOINT: &str = "the body returned `Ok` without committing its checkpoint; check \
     whether its writes were committed before you requeue this job";

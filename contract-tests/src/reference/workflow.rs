@@ -1,4 +1,4 @@
-//! Runs. Each operation ends by waking those whose waits are over, and by forgetting those whose jobs are gone.
+//! Workflows. Each operation ends by waking those whose waits are over, and by forgetting those whose jobs are gone.
 
 use alkstore::engine::{ClaimId, EXPORT_PAGE_BYTES, NewSignal, NewStep, RunPage, SavedStep, Topic};
 use alkstore::{Job, JobState, Signal, Step, StepKind};

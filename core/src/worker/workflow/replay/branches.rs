@@ -7,9 +7,9 @@ use super::{Halt, ReplayState, StepError, StepGuard};
 use crate::engine::{BranchId, StepKind, locked};
 use crate::faults::FaultInjector;
 use crate::worker::Failure;
-use crate::worker::steps::retry::FailedTries;
-use crate::worker::steps::rules::strict::Novelty;
-use crate::worker::steps::rules::{AllEnding, NextTry};
+use crate::worker::workflow::retry::FailedTries;
+use crate::worker::workflow::rules::strict::Novelty;
+use crate::worker::workflow::rules::{AllEnding, NextTry};
 
 #[derive(Debug, Default)]
 pub(super) struct Branches {
@@ -209,7 +209,7 @@ impl AllGuard<'_> {
         state.halt.is_some() && !state.sequences.has_running_branch()
     }
 
-    pub(in crate::worker::steps) fn end(self) -> AllEnding {
+    pub(in crate::worker::workflow) fn end(self) -> AllEnding {
         let state = &mut *locked(&self.replay.state);
         state.sequences.end_all(state.halt.is_some())
     }

@@ -12,9 +12,9 @@ use crate::engine::{Engine, SavedStep, StepKind};
 use crate::payload;
 use crate::worker::Failure;
 use crate::worker::jobs::claimed::CLAIM_LOST;
-use crate::worker::steps::encode;
-use crate::worker::steps::replay::{Lookup, StepError, StepGuard, in_step};
-use crate::worker::steps::retry::{FailedTries, StepRetry};
+use crate::worker::workflow::encode;
+use crate::worker::workflow::replay::{Lookup, StepError, StepGuard, in_step};
+use crate::worker::workflow::retry::{FailedTries, StepRetry};
 
 impl<E: Engine> WorkflowRunner<E> {
     /// Delivers a request that has ended the delay. Otherwise suspends again if the job was claimed before

@@ -11,7 +11,7 @@ use crate::tx::{OwnClaim, Tx};
 use crate::worker::Failure;
 use crate::worker::jobs::executor::attempt::with_limit_paused;
 use crate::worker::jobs::executor::transaction::commit_one;
-use crate::worker::steps::replay::{Halt, StepError, StepGuard};
+use crate::worker::workflow::replay::{Halt, StepError, StepGuard};
 
 impl<E: Engine> WorkflowRunner<E> {
     /// Waits for a transaction permit and begins the step's transaction. As with `handle_tx`, the

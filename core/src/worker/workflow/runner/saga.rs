@@ -12,7 +12,7 @@ use crate::saga::rollback::Cause;
 use crate::saga::rules::{Ending, OnCompensation, OnEnding, Phase};
 use crate::worker::jobs::claimed::{CLAIM_LOST, Verdict};
 use crate::worker::setup::{warn_if_compensation_expires, warn_if_lease_is_short};
-use crate::worker::steps::replay::{Halt, StepError, StepGuard, failure, in_step};
+use crate::worker::workflow::replay::{Halt, StepError, StepGuard, failure, in_step};
 use crate::worker::{Failure, Outcome};
 
 const TOO_LATE: &str = "the point of no return has begun, so nothing would run this compensation; \
@@ -115,7 +115,10 @@ impl<E: Engine> WorkflowRunner<E> {
 
     /// Replaces the last attempt's failure with a rollback if a request came during that attempt. A
     /// dead job has no next claim that would see the request.
-    pub(in crate::worker::steps) async fn apply_late_request(&self, verdict: Verdict) -> Verdict {
+    pub(in crate::worker::workflow) async fn apply_late_request(
+        &self,
+        verdict: Verdict,
+    ) -> Verdict {
         let has_request = || async {
             let run_id = self.claimed.job.run_or_own_id();
             let read = || self.store().has_pending_request(run_id);

@@ -7,7 +7,7 @@ use crate::engine::{Engine, NewStep, SavedStep, StepKind};
 use crate::telemetry;
 use crate::worker::Outcome;
 use crate::worker::jobs::claimed::CLAIM_LOST;
-use crate::worker::steps::replay::{Halt, StepError, StepGuard};
+use crate::worker::workflow::replay::{Halt, StepError, StepGuard};
 
 impl<E: Engine> WorkflowRunner<E> {
     /// A successful write proves that the claim held when the write was sent.

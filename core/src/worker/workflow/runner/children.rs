@@ -10,14 +10,14 @@ use crate::error::Error;
 use crate::headers::SAGA_CHILD;
 use crate::queue::builder::JobBuilder;
 use crate::queue::request::Sent;
-use crate::queue::run::VALUE_LIMIT;
+use crate::queue::workflow::history::VALUE_LIMIT;
 use crate::saga::children::{DeadChildren, forward_request};
 use crate::saga::rollback::Cause;
 use crate::saga::rules::{Ending, OnEnding};
 use crate::worker::Failure;
-use crate::worker::steps::encode;
-use crate::worker::steps::replay::{Halt, StepError, StepGuard, failure};
-use crate::worker::steps::retry::shortened;
+use crate::worker::workflow::encode;
+use crate::worker::workflow::replay::{Halt, StepError, StepGuard, failure};
+use crate::worker::workflow::retry::shortened;
 
 /// Once a child has ended or been deleted, its parent's rollback can't find its children. They could then
 /// take effect after the parent's compensations.

@@ -1,4 +1,4 @@
-//! Running the branches of `all` concurrently, in the handler's task. See [`rules`](crate::worker::steps::rules).
+//! Running the branches of `all` concurrently, in the handler's task. See [`rules`](crate::worker::workflow::rules).
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -11,8 +11,8 @@ use super::WorkflowRunner;
 use crate::engine::Engine;
 use crate::lock::dropped::locks_dropped_by;
 use crate::worker::Failure;
-use crate::worker::steps::replay::{AllGuard, BranchStop, StepError};
-use crate::worker::steps::rules::AllEnding;
+use crate::worker::workflow::replay::{AllGuard, BranchStop, StepError};
+use crate::worker::workflow::rules::AllEnding;
 
 /// A branch without its value, which it sends through a channel so that all branches have one type.
 pub(crate) type Branch<'a> = BoxFuture<'a, Result<(), Failure>>;

@@ -18,7 +18,7 @@ use crate::saga::rollback::Cause;
 use crate::saga::rules::{Ending, OnEnding};
 use crate::worker::jobs::claimed::Verdict;
 use crate::worker::jobs::executor::transaction::NOT_RUN;
-use crate::worker::steps::continuation::Continuation;
+use crate::worker::workflow::continuation::Continuation;
 use crate::worker::{AttemptResult, Failure, Outcome};
 
 /// Why a step ended the attempt.

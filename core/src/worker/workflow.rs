@@ -1,4 +1,4 @@
-//! Durable workflows (*runs* in the code): steps, sleeps, signals and joins.
+//! Durable workflows: steps, sleeps, signals and joins.
 //!
 //! A workflow must survive crashes and wait for days without occupying a slot. It is an ordinary
 //! job whose handler is replayed from the top on every claim. The first step loads the stored steps
@@ -35,7 +35,7 @@ use super::untyped::JobHandler;
 use super::{Attempt, Failure};
 use crate::engine::Engine;
 use crate::payload::{self, OTHER_TYPE};
-use crate::queue::run::VALUE_LIMIT;
+use crate::queue::workflow::history::VALUE_LIMIT;
 pub(crate) use replay::{Lookup, StepError, failure, in_step};
 pub use retry::StepRetry;
 pub(crate) use rules::Call;

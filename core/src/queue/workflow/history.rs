@@ -12,7 +12,7 @@ use crate::{name, payload};
 /// Exclusive limit on the encoded size of a step's or signal's value, in bytes.
 pub(crate) const VALUE_LIMIT: usize = 1 << 20;
 
-pub(super) fn encode_signal<V: Serialize + ?Sized>(name: &str, value: &V) -> Result<Vec<u8>> {
+pub(crate) fn encode_signal<V: Serialize + ?Sized>(name: &str, value: &V) -> Result<Vec<u8>> {
     name::check_local(name)?;
     payload::encode(value, VALUE_LIMIT)
 }

@@ -1,4 +1,4 @@
-//! Refusing or reporting a handler that has changed. See [`rules::strict`](crate::worker::steps::rules::strict).
+//! Refusing or reporting a handler that has changed. See [`rules::strict`](crate::worker::workflow::rules::strict).
 
 use super::WorkflowRunner;
 use crate::engine::{Engine, JobError};
@@ -6,8 +6,8 @@ use crate::payload;
 use crate::saga::compensation::Compensation;
 use crate::saga::rules::{OnCompensation, Phase};
 use crate::worker::setup::warn_of_changed_handler;
-use crate::worker::steps::replay::{StepError, StepGuard};
-use crate::worker::steps::rules::strict::Novelty;
+use crate::worker::workflow::replay::{StepError, StepGuard};
+use crate::worker::workflow::rules::strict::Novelty;
 
 impl<E: Engine> WorkflowRunner<E> {
     /// Checks a step before it is looked up.

@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use super::WorkflowRunner;
 use super::all::Branch;
 use crate::command::StepAddress;
-use crate::engine::run::{lacks_run_control, lacks_sagas};
+use crate::engine::workflow::{lacks_run_control, lacks_sagas};
 use crate::engine::{Engine, Scope};
 use crate::error::Result;
 use crate::faults::Write;
@@ -18,10 +18,10 @@ use crate::saga::compensation::Compensation;
 use crate::store::StoreId;
 use crate::worker::Failure;
 use crate::worker::jobs::claimed::CLAIM_LOST;
-use crate::worker::steps::continuation::Continuation;
-use crate::worker::steps::replay::{Halt, Lookup, ReplayState, StepError, StepGuard};
-use crate::worker::steps::retry::StepRetry;
-use crate::worker::steps::rules::Call;
+use crate::worker::workflow::continuation::Continuation;
+use crate::worker::workflow::replay::{Halt, Lookup, ReplayState, StepError, StepGuard};
+use crate::worker::workflow::retry::StepRetry;
+use crate::worker::workflow::rules::Call;
 
 /// How long after a successful write a step may start without rechecking the claim. We can't rely
 /// on heartbeats, which may take much longer to notice a cancel or an expired lease.

@@ -6,9 +6,9 @@ use super::{CLEAN_UP, MAX_TRIES, Method, Spec, Stage, World};
 use crate::engine::{BranchId, Step, StepKind};
 use crate::operate::restart::stored_failure::with_unfinished_step;
 use crate::worker::Failure;
-use crate::worker::steps::in_step;
-use crate::worker::steps::rules::strict::{Novelty, Unreplayed};
-use crate::worker::steps::rules::{AllEnding, Call, NextTry, Sequences};
+use crate::worker::workflow::in_step;
+use crate::worker::workflow::rules::strict::{Novelty, Unreplayed};
+use crate::worker::workflow::rules::{AllEnding, Call, NextTry, Sequences};
 
 #[derive(Debug, Clone)]
 pub(super) enum Halt {

@@ -5,11 +5,11 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 
 use super::WorkflowRunner;
-use crate::engine::run::lacks_runs;
+use crate::engine::workflow::lacks_runs;
 use crate::engine::{Engine, StepKind};
 use crate::faults::Write;
-use crate::worker::steps::replay::{Lookup, StepError, StepGuard, failure};
-use crate::worker::steps::rules::Call;
+use crate::worker::workflow::replay::{Lookup, StepError, StepGuard, failure};
+use crate::worker::workflow::rules::Call;
 
 impl<E: Engine> WorkflowRunner<E> {
     pub(super) fn start_step<'s>(
