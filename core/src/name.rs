@@ -45,6 +45,11 @@ pub(crate) fn cancellations(queue: &str) -> String {
     format!("{RESERVED_PREFIX}cancelled:{queue}")
 }
 
+/// Returns the channel on which a worker asks a queue's other workers not to stand by.
+pub(crate) fn alerts(queue: &str) -> String {
+    format!("{RESERVED_PREFIX}alert:{queue}")
+}
+
 /// Returns the unique key of a schedule's jobs.
 pub(crate) fn schedule_key(schedule: &str) -> String {
     let key = format!("{RESERVED_PREFIX}schedule:{schedule}");

@@ -124,14 +124,15 @@ pub(super) async fn a_worker_that_stands_by_loses_no_wake<H: Harness>(h: &H) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
             mail.job(&round).send().await.unwrap();
-            assert_eq!(starts.recv().await, Some(round));
+            assert_eq!(within(h, starts.recv()).await, Some(round));
+            if round == 0 {
+                // The worker now knows of "a", and listens for its alerts for two seconds before it pauses.
+                tokio::time::sleep(Duration::from_secs(2)).await;
+            }
         }
         stop.cancel();
     };
-    within(h, async { tokio::join!(worker.run(stop.clone()), send) })
-        .await
-        .0
-        .unwrap();
+    tokio::join!(worker.run(stop.clone()), send).0.unwrap();
 }
 
 /// No record is lost, whatever the order of its queues.

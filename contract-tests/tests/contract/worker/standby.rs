@@ -56,3 +56,78 @@ async fn no_worker_pauses_under_a_rate() {
     let policy = Policy::default().rate(10, SECOND);
     assert_eq!(longest_wait(policy, true).await, Duration::ZERO);
 }
+
+#[derive(Debug, Clone, Copy)]
+enum Host {
+    Healthy,
+    Failing,
+    FailingPermanently,
+    Slow,
+    Hanging,
+}
+
+/// Returns the percentage of attempts that go to the first of four hosts, after it has started to behave like `host`.
+///
+/// On paused time, the worker that subscribed first wins every race. Host "a" starts last, so it only gets a job if all
+/// the others are pausing. Delayed jobs make them lose the races that they would lose on a real server.
+async fn share_of_first_host(host: Host) -> usize {
+    let database = Database::on_tokio_time();
+    let store = process(&database);
+    let jobs = queue(&store, "work");
+    let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
+    for name in ["d", "c", "b", "a"] {
+        let store = process(&database);
+        let worker = store.worker(name, started.clone());
+        let source = queue(&store, "work").slots(500);
+        start(worker.handle(source, async move |job, number| {
+            if number < 0 {
+                return Ok(());
+            }
+            job.state.send(name)?;
+            match if name == "a" { host } else { Host::Healthy } {
+                Host::Healthy => {}
+                Host::Failing => return Err("the disk is full".into()),
+                Host::FailingPermanently => return Err(Failure::permanent("no credentials")),
+                Host::Slow => sleep(Duration::from_millis(30)).await,
+                Host::Hanging => sleep(alkstore::HOUR).await,
+            }
+            Ok(())
+        }));
+        sleep(Duration::from_millis(1)).await;
+    }
+    // The jobs with negative numbers succeed at once on every host.
+    for number in -100..300 {
+        record_other_worker(&store).await;
+        for _ in 0..6 {
+            sleep(Duration::from_millis(15)).await;
+            let id = jobs.job(&0).delay(alkstore::DAY).send().await.unwrap();
+            jobs.cancel(id).await.unwrap();
+        }
+        sleep(Duration::from_millis(1)).await;
+        jobs.job(&number).send().await.unwrap();
+    }
+    let attempts = Vec::from_iter(std::iter::from_fn(|| starts.try_recv().ok()));
+    100 * attempts.iter().filter(|name| **name == "a").count() / attempts.len()
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_workers_leave_quick_jobs_to_a_healthy_host() {
+    let share = share_of_first_host(Host::Healthy).await;
+    assert!(share > 80, "{share}%");
+}
+
+#[tokio::test(start_paused = true)]
+async fn jobs_do_not_pile_up_on_a_failing_host() {
+    for host in [Host::Failing, Host::FailingPermanently] {
+        let share = share_of_first_host(host).await;
+        assert!(share <= 5, "{host:?}: {share}%");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn jobs_do_not_pile_up_on_a_slow_host() {
+    for host in [Host::Slow, Host::Hanging] {
+        let share = share_of_first_host(host).await;
+        assert!(share <= 5, "{host:?}: {share}%");
+    }
+}

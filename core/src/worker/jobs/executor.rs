@@ -15,6 +15,7 @@ pub(crate) mod transaction;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -23,7 +24,7 @@ use tokio::time::Instant;
 
 use super::SourceOptions;
 use super::claimed::{ClaimedJob, Verdict};
-use super::tracker::Tracker;
+use super::tracker::{SLOW_JOB, Tracker};
 use crate::engine::Engine;
 use crate::worker::failure::catch_panic;
 use crate::worker::untyped::{JobBatchHandler, JobHandler};
@@ -130,6 +131,9 @@ pub(super) async fn run_slot<E: Engine>(tracker: Arc<Tracker<E>>, execute: Execu
         }
         let now = Instant::now();
         previous = Some(now - started_at);
+        if previous >= Some(SLOW_JOB) {
+            (tracker.had_slow_or_failed_job).store(true, Ordering::Relaxed);
+        }
 
         if has_yielded {
             slice_started_at = now;

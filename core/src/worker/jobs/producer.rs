@@ -15,6 +15,7 @@
 //!
 //! Every step has a time limit, so shutdown finishes even if the database doesn't answer.
 
+mod alerts;
 mod batches;
 mod cancels;
 mod claim;

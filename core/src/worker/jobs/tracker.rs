@@ -5,7 +5,7 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::task::{Poll, Waker, ready};
 use std::time::Duration;
@@ -36,6 +36,9 @@ use crate::worker::{Shared, catch_engine_panic};
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 
+/// A job counts as slow if it takes this long. It then costs more than the claims that idle workers save by standing by.
+pub(super) const SLOW_JOB: Duration = Duration::from_millis(10);
+
 pub(super) type State = state::State<Arc<ClaimedJob>>;
 
 /// The completer's inbox of jobs that need a write of their own.
@@ -48,6 +51,8 @@ pub(crate) struct Tracker<E: Engine> {
     pub(super) recheck_lock: tokio::sync::Mutex<()>,
     pub(super) slot_usage: Mutex<SlotUsage>,
     pub(super) retry_check: RetryCheck,
+    /// Whether an attempt has failed or been slow since the last claim. See `producer/alerts.rs`.
+    pub(super) had_slow_or_failed_job: AtomicBool,
     verdicts: mpsc::UnboundedSender<(Arc<ClaimedJob>, Verdict)>,
     started_at: Instant,
     inner: Mutex<Inner>,
@@ -102,6 +107,7 @@ impl<E: Engine> Tracker<E> {
             recheck_lock: tokio::sync::Mutex::default(),
             slot_usage: Mutex::default(),
             retry_check: RetryCheck::new(shared, queue),
+            had_slow_or_failed_job: AtomicBool::new(false),
             verdicts,
             started_at: Instant::now(),
             inner: Mutex::new(Inner {
@@ -272,6 +278,9 @@ impl<E: Engine> Tracker<E> {
         // To an operator, a failed try is a failed attempt, whatever the workflow did next.
         let hides_failure = claimed.has_failed_try.load(Ordering::Relaxed)
             && !matches!(end, End::Retried | End::Dead);
+        if hides_failure || matches!(end, End::Retried | End::Dead | End::Lost) {
+            self.had_slow_or_failed_job.store(true, Ordering::Relaxed);
+        }
         if let Some(activity) = &shared.activity {
             activity.add(self.queue.shared_name(), end);
             if hides_failure {

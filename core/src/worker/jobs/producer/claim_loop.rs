@@ -8,6 +8,7 @@ use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 
+use super::alerts::AlertSender;
 use super::claim::CarriedAcks;
 use super::idle::{self, IdleCheck};
 use super::permits::Permits;
@@ -39,6 +40,7 @@ pub(super) struct ClaimLoop<'a, E: Engine> {
     permits: Permits,
     suspects: Suspects,
     standby: Standby,
+    alerts: AlertSender,
     idle: IdleCheck,
     health: Arc<ClaimHealth>,
     pub(super) recovery: Recovery,
@@ -57,6 +59,7 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
             permits: Permits::default(),
             suspects: Suspects::default(),
             standby: Standby::default(),
+            alerts: AlertSender::default(),
             idle: IdleCheck::default(),
             health: health.unwrap_or_default(),
             recovery: Recovery::default(),
@@ -193,7 +196,10 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
         let may_unblock =
             |state: &State| state.holds_jobs() && (self.is_mostly_grouped || state.is_limited());
         let must_stay_alert = !jobs.is_empty() || tracker.read(may_unblock);
+        let was_busy = free_slots < capacity.slots;
+        (self.alerts).record_claim(tracker, started_at, was_busy, !jobs.is_empty());
         self.admit(jobs).await;
+        self.alerts.send_if_due(tracker).await;
         if must_stay_alert {
             self.standby.reset();
         } else {

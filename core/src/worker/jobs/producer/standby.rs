@@ -5,6 +5,7 @@
 //!
 //! An empty claim doesn't show that another worker won, because delayed and blocked jobs cause wakes too. So a worker only stands
 //! by if it can rely on another. It picks the alphabetically first worker with a recent activity record, which may be itself.
+//! That worker gets most of the jobs, so it [alerts](super::alerts) the others if its jobs are slow or fail.
 //!
 //! # Invariants
 //!
@@ -14,8 +15,9 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
+use super::alerts::AlertReceiver;
 use crate::engine::Engine;
 use crate::error::Result;
 use crate::worker::catch_engine_panic;
@@ -26,7 +28,7 @@ const MIN_EMPTY_CLAIMS: u32 = 2;
 /// Each pause is this many times the previous one, so that a worker which won a job by chance soon stands by again.
 const GROWTH: u32 = 4;
 const FIRST_PAUSE: Duration = Duration::from_millis(4);
-const MAX_PAUSE: Duration = Duration::from_millis(275);
+pub(super) const MAX_PAUSE: Duration = Duration::from_millis(275);
 
 /// Busy workers record their activity about every ten seconds, so this allows for one missed record.
 const ACTIVE_FOR_S: i64 = 30;
@@ -45,6 +47,7 @@ pub(super) struct Standby {
     /// The time of the last check, and the interval until the next.
     checked: Option<(Instant, Duration)>,
     paused_until: Option<Instant>,
+    alerts: AlertReceiver,
 }
 
 impl Standby {
@@ -59,7 +62,13 @@ impl Standby {
         if self.needs_check(now)
             && let Some(max_age_s) = max_record_age_s(tracker.uptime())
         {
-            let check = catch_engine_panic(check_cover(tracker, max_age_s));
+            let check = catch_engine_panic(async {
+                let is_covered = check_cover(tracker, max_age_s).await?;
+                if is_covered {
+                    self.alerts.subscribe(tracker).await?;
+                }
+                Ok(is_covered)
+            });
             let checked = Box::pin(timeout(CHECK_TIMEOUT, check)).await;
             // After an error we claim at every wake, which is always correct.
             self.record_check(matches!(checked, Ok(Ok(true))), now);
@@ -68,9 +77,9 @@ impl Standby {
     }
 
     /// Waits until the worker should look for jobs again. Cancel safe.
-    pub(super) async fn pause(&self) {
+    pub(super) async fn pause(&mut self) {
         if let Some(end) = self.paused_until {
-            sleep_until(end).await;
+            timeout_at(end, self.alerts.alerted()).await.ok();
         }
     }
 
