@@ -34,11 +34,6 @@ pub use commands::run;
 #[doc(hidden)]
 pub use commands::run_on as __run_on;
 
-use alkstore_dashboard::{
-    bulk, children, doctor, fan_ins, jobs, label, outages, output, payload, policy, privacy,
-    repair, sagas, scan, schedules, tenants, timeline, waits, why, workflows,
-};
-
 /// The CLI only prints errors, so it doesn't need their types.
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 

@@ -34,12 +34,11 @@ mod workflow;
 use std::sync::{Arc, Mutex};
 
 use alkstore::BoxedStore;
+use alkstore_diagnosis::privacy::Privacy;
 use axum::http::header;
 use axum::middleware::from_fn_with_state;
 use axum::routing::{get, post};
 use axum::{Extension, Router};
-
-use crate::privacy::Privacy;
 
 use findings::Checks;
 use history::History;

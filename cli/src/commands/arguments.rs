@@ -175,7 +175,7 @@ pub(crate) enum ScheduleAction {
     Run,
 }
 
-impl From<ScheduleAction> for crate::schedules::Action {
+impl From<ScheduleAction> for alkstore_diagnosis::schedules::Action {
     fn from(action: ScheduleAction) -> Self {
         match action {
             ScheduleAction::Pause => Self::Pause,

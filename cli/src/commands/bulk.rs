@@ -3,6 +3,8 @@
 use std::ops::ControlFlow;
 
 use alkstore::{BoxedStore, JobState};
+use alkstore_diagnosis::bulk::{Action, BulkOpts, Report, Request, Selection, describe, verbs};
+use alkstore_diagnosis::{label, output};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Map, Value, json};
 
@@ -10,8 +12,7 @@ use super::SUCCESS;
 use super::job_table::JobTable;
 use super::shell::quote;
 use super::terminal::{Output, warning_lines};
-use crate::bulk::{Action, BulkOpts, Report, Request, Selection, describe, verbs};
-use crate::{Result, label, output};
+use crate::Result;
 
 /// `run-now --retrying` and `restart --failed`.
 pub(crate) async fn repair(

@@ -1,14 +1,15 @@
 //! The `cancel` command.
 
 use alkstore::{BoxedStore, JobState};
+use alkstore_diagnosis::bulk::{Action, BulkOpts, Report, Request, Selection};
+use alkstore_diagnosis::{jobs, label, output, sagas};
 use serde_json::json;
 
 use super::arguments::Cancel;
 use super::job_table::JobTable;
 use super::terminal::{Output, warning_lines};
 use super::{NOT_FOUND, SUCCESS, bulk};
-use crate::bulk::{Action, BulkOpts, Report, Request, Selection};
-use crate::{Result, jobs, label, output, sagas};
+use crate::Result;
 
 pub(crate) async fn cancel(store: &BoxedStore, request: &Cancel, output: &Output) -> Result<u8> {
     if request.ids.is_empty() {

@@ -3,13 +3,14 @@
 use std::collections::HashSet;
 
 use alkstore::BoxedStore;
+use alkstore_diagnosis::bulk::{Action, BulkOpts, Request, verbs};
+use alkstore_diagnosis::{jobs, label};
 use serde_json::json;
 
 use super::arguments::{Requeue, Selection};
 use super::terminal::Output;
 use super::{NOT_FOUND, SUCCESS, bulk};
-use crate::bulk::{Action, BulkOpts, Request, verbs};
-use crate::{Result, jobs, label};
+use crate::Result;
 
 pub(crate) async fn requeue(store: &BoxedStore, request: &Requeue, output: &Output) -> Result<u8> {
     let opts = BulkOpts {
@@ -50,7 +51,7 @@ async fn change_dead(
             limit: given.limit,
             ..opts
         },
-        selection: crate::bulk::Selection {
+        selection: alkstore_diagnosis::bulk::Selection {
             ids: &ids,
             error: given.error.as_deref(),
             includes_rolled_back: true,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use alkstore::engine::{JobCounts, Operate as _};
 use alkstore::{BoxedStore, Copied, Migrate};
+use alkstore_diagnosis::label;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use tokio::task::spawn_blocking;
@@ -11,7 +12,7 @@ use tokio::task::spawn_blocking;
 use super::arguments::{Copy, Database};
 use super::terminal::{Output, without_secrets};
 use super::{SUCCESS, open};
-use crate::{Result, label};
+use crate::Result;
 
 /// How often `--follow` polls for new events.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);

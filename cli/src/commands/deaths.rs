@@ -2,11 +2,12 @@
 
 use alkstore::BoxedStore;
 use alkstore::engine::notices_queue;
+use alkstore_diagnosis::label;
 use serde_json::json;
 
 use super::SUCCESS;
 use super::terminal::{Output, table};
-use crate::{Result, label};
+use crate::Result;
 
 pub(crate) async fn deaths(
     store: &BoxedStore,

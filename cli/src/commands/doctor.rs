@@ -1,12 +1,12 @@
 //! The `doctor` command.
 
 use alkstore::BoxedStore;
+use alkstore_diagnosis::doctor::{NamedJob, count_problems, examine_expecting};
+use alkstore_diagnosis::privacy::Privacy;
 
 use super::terminal::{Output, table};
 use super::{FINDINGS, SUCCESS};
 use crate::Result;
-use crate::doctor::{NamedJob, count_problems, examine_expecting};
-use crate::privacy::Privacy;
 
 pub(crate) async fn doctor(
     store: &BoxedStore,

@@ -1,14 +1,14 @@
 //! `jobs --by-error` and `jobs --by-group`.
 
 use alkstore::{BoxedStore, JobState};
+use alkstore_diagnosis::outages::{Depth, dead_groups, retrying_groups};
+use alkstore_diagnosis::output::{duration, store_now, truncate};
+use alkstore_diagnosis::tenants::Ranking;
 
 use super::SUCCESS;
 use super::arguments::Jobs;
 use super::terminal::{Output, table};
 use crate::Result;
-use crate::outages::{Depth, dead_groups, retrying_groups};
-use crate::output::{duration, store_now, truncate};
-use crate::tenants::Ranking;
 
 /// Longer than in a job table, because the error is all that tells two rows apart.
 const MAX_ERROR_CHARS: usize = 200;

@@ -2,11 +2,12 @@
 
 use alkstore::engine::{Queues as _, RunFilter, Scope};
 use alkstore::{BoxedStore, FanIn, JobState};
+use alkstore_diagnosis::{fan_ins, label, sagas};
 use serde_json::json;
 
 use super::terminal::{Output, table, warning_lines};
 use super::{NOT_FOUND, SUCCESS};
-use crate::{Result, fan_ins, label, sagas};
+use crate::Result;
 
 /// Maximum number of fan-ins in a list.
 const PAGE_SIZE: usize = 100;

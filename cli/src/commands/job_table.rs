@@ -1,14 +1,15 @@
 //! The table of jobs that lists and previews print.
 
 use alkstore::{BoxedEngine, BoxedStore, Job, JobState, Queue, Step};
+use alkstore_diagnosis::jobs::progress;
+use alkstore_diagnosis::outages::Failing;
+use alkstore_diagnosis::output::{duration, store_now, time, truncate};
+use alkstore_diagnosis::sagas::Saga;
+use alkstore_diagnosis::waits;
 use serde::Serialize;
 
 use super::terminal::sparse_table;
-use crate::jobs::progress;
-use crate::outages::Failing;
-use crate::output::{duration, store_now, time, truncate};
-use crate::sagas::Saga;
-use crate::{Result, waits};
+use crate::Result;
 
 /// Errors and progress values in tables are truncated to this many characters.
 const MAX_CELL_CHARS: usize = 60;
@@ -36,7 +37,7 @@ struct Row {
 
 impl JobTable {
     pub(crate) async fn read(store: &BoxedStore, jobs: Vec<Job>) -> Result<Self> {
-        let waits = crate::outages::waits(store, &jobs).await?;
+        let waits = alkstore_diagnosis::outages::waits(store, &jobs).await?;
         Self::with_waits(store, jobs, waits).await
     }
 

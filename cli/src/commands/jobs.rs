@@ -1,19 +1,20 @@
 //! The `jobs` and `job` commands.
 
 use alkstore::{BoxedStore, Job, JobCursor, JobState};
+use alkstore_diagnosis::children::Join;
+use alkstore_diagnosis::jobs::{NOT_FOUND_HINT, find, last_error, progress, read};
+use alkstore_diagnosis::output::{store_now, time};
+use alkstore_diagnosis::privacy::Privacy;
+use alkstore_diagnosis::sagas::Saga;
+use alkstore_diagnosis::workflows::Workflow;
+use alkstore_diagnosis::{children, fan_ins, label, outages, timeline};
 use serde::Serialize;
 
 use super::arguments::{JobAddress, Jobs};
 use super::job_table::JobTable;
 use super::terminal::{Output, escape, sparse_table};
 use super::{NOT_FOUND, SUCCESS};
-use crate::children::Join;
-use crate::jobs::{NOT_FOUND_HINT, find, last_error, progress, read};
-use crate::output::{store_now, time};
-use crate::privacy::Privacy;
-use crate::sagas::Saga;
-use crate::workflows::Workflow;
-use crate::{Result, children, fan_ins, label, outages, timeline};
+use crate::Result;
 
 /// A page of jobs as JSON.
 #[derive(Serialize)]

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use alkstore::{BoxedStore, Policy};
+use alkstore_diagnosis::{label, policy};
 use clap::{Args, ValueEnum};
 
 use super::SUCCESS;
 use super::arguments::parse_duration;
 use super::terminal::Output;
-use crate::{Result, label, policy};
+use crate::Result;
 
 /// Changes to a policy.
 #[derive(Debug, Args)]

@@ -3,13 +3,14 @@
 use std::io::Read as _;
 
 use alkstore::BoxedStore;
+use alkstore_diagnosis::{label, output, payload};
 use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::arguments::{Enqueue, Publish};
 use super::terminal::Output;
 use super::{SUCCESS, export};
-use crate::{Result, label, output, payload};
+use crate::Result;
 
 /// Input from stdin is limited in size and payload count, because it is all held in memory for a
 /// single commit.

@@ -2,13 +2,14 @@
 
 use alkstore::engine::Queues as _;
 use alkstore::{BoxedStore, CancelOutcome, JobState};
+use alkstore_diagnosis::{label, sagas};
 use serde_json::json;
 
 use super::arguments::RequestCancel;
 use super::job_table::JobTable;
 use super::terminal::Output;
 use super::{NOT_FOUND, SUCCESS};
-use crate::{Result, label, sagas};
+use crate::Result;
 
 pub(crate) async fn request_cancel(
     store: &BoxedStore,

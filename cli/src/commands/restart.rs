@@ -1,15 +1,16 @@
 //! The `restart` command.
 
 use alkstore::{BoxedEngine, BoxedStore, RestartError, StepRef};
+use alkstore_diagnosis::bulk::Action;
+use alkstore_diagnosis::output::time;
+use alkstore_diagnosis::privacy::Privacy;
+use alkstore_diagnosis::{label, repair, timeline};
 use serde_json::json;
 
 use super::arguments::Restart;
 use super::terminal::{Output, table};
 use super::{NOT_FOUND, SUCCESS, bulk};
-use crate::bulk::Action;
-use crate::output::time;
-use crate::privacy::Privacy;
-use crate::{Result, label, repair, timeline};
+use crate::Result;
 
 pub(crate) async fn restart(store: &BoxedStore, request: &Restart, output: &Output) -> Result<u8> {
     if request.failed {

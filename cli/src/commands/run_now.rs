@@ -1,13 +1,14 @@
 //! The `run-now` command.
 
 use alkstore::{BoxedStore, RunNowOutcome};
+use alkstore_diagnosis::bulk::Action;
+use alkstore_diagnosis::{label, repair};
 use serde_json::json;
 
 use super::arguments::RunNow;
 use super::terminal::Output;
 use super::{NOT_FOUND, SUCCESS, bulk};
-use crate::bulk::Action;
-use crate::{Result, label, repair};
+use crate::Result;
 
 pub(crate) async fn run_now(store: &BoxedStore, request: &RunNow, output: &Output) -> Result<u8> {
     if request.retrying {

@@ -1,14 +1,15 @@
 //! The `schedules` and `schedule` commands.
 
 use alkstore::{BoxedStore, ScheduleInfo};
+use alkstore_diagnosis::label;
+use alkstore_diagnosis::output::time;
+use alkstore_diagnosis::schedules::{Action, Outcome, all, skips_while_live, spec};
 use serde::Serialize;
 use serde_json::json;
 
 use super::terminal::{Output, escape, table};
 use super::{NOT_FOUND, SUCCESS};
-use crate::output::time;
-use crate::schedules::{Action, Outcome, all, skips_while_live, spec};
-use crate::{Result, label};
+use crate::Result;
 
 #[derive(Serialize)]
 struct ScheduleDetails<'s> {

@@ -1,13 +1,14 @@
 //! The `signal` command.
 
 use alkstore::BoxedStore;
+use alkstore_diagnosis::workflows::SIGNAL_NOT_SENT;
+use alkstore_diagnosis::{label, payload};
 use serde_json::json;
 
 use super::arguments::NewSignal;
 use super::terminal::Output;
 use super::{NOT_FOUND, SUCCESS};
-use crate::workflows::SIGNAL_NOT_SENT;
-use crate::{Result, label, payload};
+use crate::Result;
 
 pub(crate) async fn signal(store: &BoxedStore, new: &NewSignal, output: &Output) -> Result<u8> {
     let queue = label::queue(store, &new.queue)?;

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use alkstore::{BoxedStore, Count, QueueStats, Stats};
+use alkstore_diagnosis::output::{duration, fact, store_now};
+use alkstore_diagnosis::scan::{Counts, Status};
+use alkstore_diagnosis::{label, policy};
 
 use super::SUCCESS;
 use super::terminal::{Output, sparse_table, table};
-use crate::output::{duration, fact, store_now};
-use crate::scan::{Counts, Status};
-use crate::{Result, label, policy};
+use crate::Result;
 
 /// Refresh interval for `--watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);

@@ -2,13 +2,13 @@
 
 use alkstore::engine::Streams as _;
 use alkstore::{BoxedStore, ConsumerStats, StreamEvent};
+use alkstore_diagnosis::output::{time, truncate};
 use serde_json::json;
 
 use super::arguments::{Rewind, Tail};
 use super::terminal::{Output, escape, sparse_table};
 use super::{NOT_FOUND, SUCCESS};
 use crate::Result;
-use crate::output::{time, truncate};
 
 /// Number of events that are read at a time.
 const PAGE_SIZE: i64 = 1000;

@@ -7,10 +7,10 @@ use std::io::{self, ErrorKind, Write as _, stdout};
 
 use alkstore::Job;
 use alkstore::engine::scheme;
+use alkstore_diagnosis::output::summary;
 use comfy_table::{CellAlignment, ColumnConstraint, Table, presets};
 use serde::Serialize;
 
-use crate::output::summary;
 use crate::{BoxError, Result};
 pub(crate) use escape::{escape, escape_message};
 

@@ -1,15 +1,15 @@
 //! The `why` command.
 
 use alkstore::{BoxedStore, Job};
+use alkstore_diagnosis::jobs::{NOT_FOUND_HINT, find};
+use alkstore_diagnosis::privacy::Privacy;
+use alkstore_diagnosis::why::{Action, Cause, explain};
 use serde::Serialize;
 
 use super::shell::command_line;
 use super::terminal::{Output, escape};
 use super::{NOT_FOUND, SUCCESS};
 use crate::Result;
-use crate::jobs::{NOT_FOUND_HINT, find};
-use crate::privacy::Privacy;
-use crate::why::{Action, Cause, explain};
 
 #[derive(Serialize)]
 struct Explained {

@@ -2,6 +2,8 @@
 
 use alkstore::__tools::Totals;
 use alkstore::{BoxedEngine, BoxedStore, Queue};
+use alkstore_diagnosis::bulk::{Action, BulkOpts, Request, Selection};
+use alkstore_diagnosis::{label, sagas};
 use axum::Form;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -9,8 +11,7 @@ use serde::Deserialize;
 
 use super::page::{Page, RequestContext};
 use super::{bulk, list_query, search};
-use crate::bulk::{Action, BulkOpts, Request, Selection};
-use crate::{Result, label, sagas};
+use crate::Result;
 
 /// Maximum number of jobs that one request changes. The queue's page then offers to continue.
 pub(super) const MAX_JOBS: u64 = 10_000;

@@ -1,9 +1,8 @@
 //! Charts of throughput, failures and backlog, and a queue's workers.
 
 use alkstore::{AttemptCounts, QueueActivity};
+use alkstore_diagnosis::output::duration;
 use maud::{Markup, html};
-
-use crate::output::duration;
 
 /// Adds up the minutes of several queues.
 pub(super) fn total(queues: &[QueueActivity]) -> Vec<AttemptCounts> {

@@ -3,6 +3,10 @@
 mod query;
 
 use alkstore::__tools::Totals;
+use alkstore_diagnosis::bulk::{Action, Report, describe, verbs};
+use alkstore_diagnosis::outages::GroupId;
+use alkstore_diagnosis::scan::{Counts, Listed, Sample};
+use alkstore_diagnosis::{label, output};
 use axum::http::Method;
 use axum::response::{IntoResponse as _, Response};
 use maud::{Markup, html};
@@ -13,10 +17,7 @@ use super::job_table::JobTable;
 use super::list_query::{self, ListQuery, Tab};
 use super::page::{Page, Params, RequestContext, failed, job_link};
 use super::{Dashboard, search, tabs};
-use crate::bulk::{Action, Report, describe, verbs};
-use crate::outages::GroupId;
-use crate::scan::{Counts, Listed, Sample};
-use crate::{Result, label, output};
+use crate::Result;
 
 pub(super) fn title(action: Action) -> &'static str {
     match action {

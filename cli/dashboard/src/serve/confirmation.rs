@@ -1,13 +1,13 @@
 //! The message on a queue's page that says what an action has just done.
 
 use alkstore::{Count, RunNowOutcome};
+use alkstore_diagnosis::{output, repair};
 use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::actions::MAX_JOBS;
 use super::bulk;
 use super::page::{job_link, link};
-use crate::{output, repair};
 
 #[derive(Deserialize)]
 pub(super) struct Confirmation {

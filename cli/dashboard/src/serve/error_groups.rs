@@ -1,6 +1,9 @@
 //! A queue's retrying and dead jobs by error, with links to the bulk repairs that fit them.
 
 use alkstore::engine::Operate as _;
+use alkstore_diagnosis::bulk::Action;
+use alkstore_diagnosis::outages::{ErrorGroup, GroupId, Groups, Tally, find_failed_steps};
+use alkstore_diagnosis::scan::{List, Sample, Status};
 use maud::{Markup, html};
 
 use super::Dashboard;
@@ -8,9 +11,6 @@ use super::bulk::{preview_link, title};
 use super::list_query::{ListQuery, Tab};
 use super::widgets::{ago, badge, text, text_up_to};
 use crate::Result;
-use crate::bulk::Action;
-use crate::outages::{ErrorGroup, GroupId, Groups, Tally, find_failed_steps};
-use crate::scan::{List, Sample, Status};
 
 pub(super) const REQUEUE_REPLAYS: &str = "A requeue only replays a step's stored failure: the step isn't tried again. \
      Once the cause is fixed, restart from the failed step instead, which doesn't repeat earlier steps.";

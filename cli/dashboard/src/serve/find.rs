@@ -3,6 +3,11 @@
 use std::collections::BTreeSet;
 
 use alkstore::{BoxedStore, Job};
+use alkstore_diagnosis::jobs::NOT_FOUND_HINT;
+use alkstore_diagnosis::jobs::find::{by_id, by_id_or_key};
+use alkstore_diagnosis::label;
+use alkstore_diagnosis::output::{store_now, truncate};
+use alkstore_diagnosis::scan::Sample;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
@@ -12,11 +17,7 @@ use super::list_query::{ListQuery, Tab};
 use super::page::{Page, Params, RequestContext, error_page, failed, link};
 use super::widgets::text;
 use super::{Dashboard, search};
-use crate::jobs::NOT_FOUND_HINT;
-use crate::jobs::find::{by_id, by_id_or_key};
-use crate::output::{store_now, truncate};
-use crate::scan::Sample;
-use crate::{Result, label};
+use crate::Result;
 
 /// Groups have no index, and each queue's sample takes several queries.
 const MAX_SAMPLED_QUEUES: usize = 24;

@@ -6,14 +6,14 @@
 use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
+use alkstore_diagnosis::doctor::{Finding, count_problems, examine_expecting};
+use alkstore_diagnosis::output::duration;
 use maud::{Markup, html};
 use tokio::task::{AbortHandle, JoinHandle};
 
 use super::Dashboard;
 use super::page::job_link;
 use crate::Result;
-use crate::doctor::{Finding, count_problems, examine_expecting};
-use crate::output::duration;
 
 /// A request starts a new check if the previous one started at least this long ago.
 const INTERVAL: Duration = Duration::from_secs(15);

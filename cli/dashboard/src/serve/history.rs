@@ -6,10 +6,10 @@ use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
 use alkstore::{QueueStats, Stats};
+use alkstore_diagnosis::label;
 use tokio::runtime::Handle;
 
 use super::Dashboard;
-use crate::label;
 
 /// Time between two samples.
 const INTERVAL: Duration = Duration::from_secs(5);

@@ -4,6 +4,13 @@ mod controls;
 mod explanation;
 
 use alkstore::{BoxedStore, FanIn, Job, JobState};
+use alkstore_diagnosis::children::Excerpt;
+use alkstore_diagnosis::output::{store_now, time, truncate};
+use alkstore_diagnosis::sagas::{self, Saga};
+use alkstore_diagnosis::scan::Listed;
+use alkstore_diagnosis::why::Question;
+use alkstore_diagnosis::workflows::Workflow;
+use alkstore_diagnosis::{fan_ins, jobs, repair};
 use axum::http::StatusCode;
 use maud::{Markup, html};
 use serde::Deserialize;
@@ -16,13 +23,7 @@ use super::timeline::Timeline;
 use super::value::Values;
 use super::widgets::{ago, badge, text};
 use super::{Dashboard, workflow};
-use crate::children::Excerpt;
-use crate::output::{store_now, time, truncate};
-use crate::sagas::{self, Saga};
-use crate::scan::Listed;
-use crate::why::Question;
-use crate::workflows::Workflow;
-use crate::{Result, fan_ins, jobs, repair};
+use crate::Result;
 
 /// A value of up to this size fits on the screen, so it starts out open.
 const MAX_OPEN_BYTES: usize = 1000;

@@ -2,17 +2,17 @@
 
 use alkstore::JobState;
 use alkstore::engine::Operate as _;
+use alkstore_diagnosis::bulk::Action;
+use alkstore_diagnosis::output::{duration, time};
+use alkstore_diagnosis::sagas::Saga;
+use alkstore_diagnosis::scan::{Listed, Status};
+use alkstore_diagnosis::{jobs, waits};
 use maud::{Markup, html};
 
 use super::list_query::{ListQuery, Tab};
 use super::page::job_link;
 use super::widgets::{ago, badge, hidden_field, text, text_up_to};
 use super::{Dashboard, selection};
-use crate::bulk::Action;
-use crate::output::{duration, time};
-use crate::sagas::Saga;
-use crate::scan::{Listed, Status};
-use crate::{jobs, waits};
 
 /// More than fits into a cell. The tooltip has the rest.
 const MAX_CELL_CHARS: usize = 200;
@@ -169,7 +169,7 @@ fn details(listed: &Listed, saga: &Saga, now: i64) -> Markup {
     let cell = |value: &str| text_up_to(value, MAX_CELL_CHARS);
     let rolled_back = saga
         .summary(job)
-        .filter(|_| crate::sagas::is_rolled_back(job));
+        .filter(|_| alkstore_diagnosis::sagas::is_rolled_back(job));
     let parts = [
         rolled_back.as_deref().map(cell),
         match (failing, wait, &job.last_error) {

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use alkstore_diagnosis::outages::GroupId;
+use alkstore_diagnosis::scan::{List, Listed, Status};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
 use serde::Deserialize;
@@ -9,8 +11,6 @@ use serde::Deserialize;
 use super::page::link;
 use super::widgets::hidden_field;
 use crate::Result;
-use crate::outages::GroupId;
-use crate::scan::{List, Listed, Status};
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(try_from = "String")]

@@ -1,9 +1,9 @@
 //! The locks page.
 
+use alkstore_diagnosis::output::{duration, store_now};
 use maud::{Markup, html};
 
 use super::page::{Page, RequestContext, or_error};
-use crate::output::{duration, store_now};
 
 /// Number of locks on the page.
 const PAGE_SIZE: usize = 1000;

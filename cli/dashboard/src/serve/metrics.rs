@@ -63,7 +63,11 @@ pub(super) async fn show(RequestContext { dashboard, .. }: RequestContext) -> Re
     };
     let mut samples = Samples::default();
     if let Some(Ok(findings)) = report.as_ref().map(|report| &report.findings) {
-        samples.add(FINDINGS, &[], crate::doctor::count_problems(findings));
+        samples.add(
+            FINDINGS,
+            &[],
+            alkstore_diagnosis::doctor::count_problems(findings),
+        );
     }
     for (name, queue) in overview::join(&stats, &activity) {
         samples.add_queue(&name, &queue);

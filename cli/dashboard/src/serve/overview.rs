@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use alkstore::{Count, QueueActivity, QueueStats, Stats};
-
-use crate::label;
+use alkstore_diagnosis::label;
 
 /// The most queues that `Store::stats` returns.
 const MAX_QUEUES: usize = 1000;

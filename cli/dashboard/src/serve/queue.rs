@@ -8,6 +8,11 @@ mod listing;
 
 use alkstore::engine::Operate as _;
 use alkstore::{JobState, QueueActivity};
+use alkstore_diagnosis::jobs::find::by_id_or_key;
+use alkstore_diagnosis::output::duration;
+use alkstore_diagnosis::scan::{Counts, Sample, Status};
+use alkstore_diagnosis::tenants::Ranking;
+use alkstore_diagnosis::{label, output, policy};
 use axum::response::{IntoResponse as _, Response};
 use maud::{Markup, html};
 
@@ -18,11 +23,7 @@ use super::job_table::JobTable;
 use super::list_query::{ListQuery, Tab};
 use super::page::{Page, Params, RequestContext, failed, link};
 use super::{Dashboard, activity, search, tabs};
-use crate::jobs::find::by_id_or_key;
-use crate::output::duration;
-use crate::scan::{Counts, Sample, Status};
-use crate::tenants::Ranking;
-use crate::{Result, label, output, policy};
+use crate::Result;
 
 pub(super) async fn show(
     RequestContext { dashboard, base }: RequestContext,

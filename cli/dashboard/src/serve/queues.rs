@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use alkstore::QueueActivity;
+use alkstore_diagnosis::label;
+use alkstore_diagnosis::output::{duration, fact, store_now};
+use alkstore_diagnosis::scan::{Counts, Status};
 use maud::{Markup, html};
 
 use super::list_query::{ListQuery, Tab};
 use super::overview::{self, Overview};
 use super::page::{Page, RequestContext, or_error};
 use super::{Dashboard, activity, findings};
-use crate::label;
-use crate::output::{duration, fact, store_now};
-use crate::scan::{Counts, Status};
 
 pub(super) async fn show(RequestContext { dashboard, base }: RequestContext) -> Page {
     let store = &dashboard.store;

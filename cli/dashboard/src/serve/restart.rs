@@ -2,6 +2,7 @@
 
 use alkstore::engine::Queues as _;
 use alkstore::{BoxedEngine, BoxedStore, Job, Restart, RestartError};
+use alkstore_diagnosis::{jobs, label, repair, timeline};
 use axum::Form;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
@@ -11,7 +12,7 @@ use serde::Deserialize;
 use super::page::{Page, Params, RequestContext, error_page, failed, job_link};
 use super::widgets::text;
 use super::workflow::to_job;
-use crate::{BoxError, Result, jobs, label, repair, timeline};
+use crate::{BoxError, Result};
 
 #[derive(Deserialize)]
 pub(super) struct RestartForm {

@@ -2,6 +2,8 @@
 
 use alkstore::engine::Operate as _;
 use alkstore::{Job, JobState, RunNowOutcome, Step};
+use alkstore_diagnosis::output::duration;
+use alkstore_diagnosis::{label, repair, waits};
 use axum::Form;
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -12,8 +14,6 @@ use super::Dashboard;
 use super::list_query;
 use super::page::{RequestContext, error_page, failed};
 use super::workflow::to_job;
-use crate::output::duration;
-use crate::{label, repair, waits};
 
 #[derive(Deserialize)]
 pub(super) struct RunNowForm {

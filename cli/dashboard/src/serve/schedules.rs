@@ -1,6 +1,9 @@
 //! The schedules page and its pause, resume and run actions.
 
 use alkstore::ScheduleInfo;
+use alkstore_diagnosis::label;
+use alkstore_diagnosis::output::{duration, store_now, time};
+use alkstore_diagnosis::schedules::{Action, Outcome, skips_while_live, spec};
 use axum::Form;
 use axum::extract::Query;
 use axum::http::StatusCode;
@@ -9,9 +12,6 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::page::{Page, RequestContext, link, or_error};
-use crate::label;
-use crate::output::{duration, store_now, time};
-use crate::schedules::{Action, Outcome, skips_while_live, spec};
 
 #[derive(Deserialize)]
 pub(super) struct Notice {

@@ -4,14 +4,15 @@
 //! died since, the whole action is refused.
 
 use alkstore::{BoxedStore, Job, JobState};
+use alkstore_diagnosis::bulk::Action;
+use alkstore_diagnosis::scan::{Listed, Status};
+use alkstore_diagnosis::{label, output, sagas};
 use axum::extract::RawQuery;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
 
 use super::page::{RequestContext, error_page, link};
-use crate::bulk::Action;
-use crate::scan::{Listed, Status};
-use crate::{Result, label, output, sagas};
+use crate::Result;
 
 /// More than a page of a list can hold.
 const MAX_JOBS: usize = 200;

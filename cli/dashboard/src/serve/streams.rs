@@ -4,12 +4,12 @@ use std::collections::HashMap;
 
 use alkstore::engine::{Schedules as _, Scope};
 use alkstore::{ConsumerFailure, StreamEvent, StreamStats};
+use alkstore_diagnosis::output::{duration, truncate};
+use alkstore_diagnosis::privacy::Privacy;
 use maud::{Markup, html};
 
 use super::Dashboard;
 use super::page::{Page, RequestContext, or_error};
-use crate::output::{duration, truncate};
-use crate::privacy::Privacy;
 
 /// Each preview of an event takes a query, so a page shows at most this many.
 const MAX_PREVIEWS: usize = 50;

@@ -1,9 +1,9 @@
 //! A queue's tabs, one for each state that has jobs.
 
+use alkstore_diagnosis::scan::{Counts, Status};
 use maud::{Markup, html};
 
 use super::list_query::{ListQuery, Tab};
-use crate::scan::{Counts, Status};
 
 pub(super) fn show(query: &ListQuery, counts: &Counts, current: Option<Tab>) -> Markup {
     let all = counts.sum(|status| status.is_live() || status == Status::Dead);

@@ -12,19 +12,20 @@ use std::ops::Range;
 
 use alkstore::engine::Operate as _;
 use alkstore::{Job, JobState, Step, StepKind};
+use alkstore_diagnosis::children::{Excerpt, MAX_JOINS};
+use alkstore_diagnosis::outages::Tries;
+use alkstore_diagnosis::output::{duration, time};
+use alkstore_diagnosis::sagas;
+use alkstore_diagnosis::sagas::Compensation;
+use alkstore_diagnosis::timeline::{self, Entry, Source, has_failed};
+use alkstore_diagnosis::workflows::Workflow;
 use maud::{Markup, html};
 
 pub(super) use self::children::Children;
 use super::page::job_link;
 use super::value::Values;
 use super::{Dashboard, restart};
-use crate::children::{Excerpt, MAX_JOINS};
-use crate::outages::Tries;
-use crate::output::{duration, time};
-use crate::sagas::Compensation;
-use crate::timeline::{self, Entry, Source, has_failed};
-use crate::workflows::Workflow;
-use crate::{Result, sagas};
+use crate::Result;
 
 /// Once this many children are listed, further joins only load theirs on request.
 const MAX_CHILDREN: usize = 40;

@@ -5,6 +5,9 @@
 //! HTML.
 
 use alkstore::Job;
+use alkstore_diagnosis::children::{self, Excerpt};
+use alkstore_diagnosis::jobs;
+use alkstore_diagnosis::output::{fact, store_now, truncate};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use maud::{Markup, html};
@@ -14,9 +17,7 @@ use super::json::pretty;
 use super::page::{Page, Params, RequestContext, error_page, failed, html_len, job_link, link};
 use super::widgets::{self, MAX_TEXT_CHARS};
 use super::{Dashboard, timeline};
-use crate::children::{self, Excerpt};
-use crate::output::{fact, store_now, truncate};
-use crate::{Result, jobs};
+use crate::Result;
 
 /// About as much as fits on a line.
 const MAX_PREVIEW_CHARS: usize = 100;

@@ -1,9 +1,8 @@
 //! Small parts that several pages use.
 
+use alkstore_diagnosis::output::{duration, time, truncate};
+use alkstore_diagnosis::scan::Status;
 use maud::{Markup, html};
-
-use crate::output::{duration, time, truncate};
-use crate::scan::Status;
 
 pub(super) const MAX_TEXT_CHARS: usize = 80;
 

@@ -2,6 +2,8 @@
 
 use alkstore::engine::Queues as _;
 use alkstore::{CancelOutcome, Job, JobState, RunNowOutcome, SignalOutcome};
+use alkstore_diagnosis::workflows::Workflow;
+use alkstore_diagnosis::{label, payload, repair, sagas, workflows};
 use axum::Form;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
@@ -10,8 +12,6 @@ use serde::Deserialize;
 
 use super::Dashboard;
 use super::page::{RequestContext, error_page, failed, link};
-use crate::workflows::Workflow;
-use crate::{label, payload, repair, sagas, workflows};
 
 const CONFIRM_SIGNAL: &str = "Send this signal? It can't be taken back, and a value of the wrong type will make the workflow fail.";
 

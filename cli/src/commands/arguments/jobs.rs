@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use alkstore::{Job, JobCursor, JobState};
+use alkstore_diagnosis::jobs::List;
+use alkstore_diagnosis::outages::Cursor;
 use clap::Args;
 
 use super::durations::parse_delay;
-use crate::jobs::List;
-use crate::outages::Cursor;
 
 /// Arguments for `job`.
 #[derive(Debug, Args)]

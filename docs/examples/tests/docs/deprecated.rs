@@ -7,13 +7,14 @@ use std::path::{Path, PathBuf};
 use crate::architecture::sources;
 
 const PAGE: &str = include_str!("../../../reference/deprecated.md");
-const CRATES: [&str; 8] = [
+const CRATES: [&str; 9] = [
     "core",
     "engine-sqlite",
     "engine-pg",
     "macros",
     "cli",
     "cli/dashboard",
+    "cli/diagnosis",
     "contract-tests",
     "drivers/sea-orm",
 ];

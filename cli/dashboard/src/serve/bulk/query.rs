@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 
 use alkstore::engine::Transfer as _;
 use alkstore::{BoxedStore, CancelCursor, JobState};
+use alkstore_diagnosis::bulk::{Action, BulkOpts, Plan, Report, Request, Selection};
+use alkstore_diagnosis::outages::GroupId;
+use alkstore_diagnosis::privacy::Privacy;
 use jiff::Timestamp;
 use maud::{Markup, html};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use crate::Result;
-use crate::bulk::{Action, BulkOpts, Plan, Report, Request, Selection};
-use crate::outages::GroupId;
-use crate::privacy::Privacy;
 use crate::serve::page::link;
 use crate::serve::selection;
 use crate::serve::widgets::{group_field, hidden_field};

@@ -1,11 +1,11 @@
 //! A job's buttons. Repairs come after the explanation, and deletions at the end of the page.
 
 use alkstore::{Job, JobState};
+use alkstore_diagnosis::sagas;
+use alkstore_diagnosis::workflows::Workflow;
 use maud::{Markup, html};
 
-use crate::sagas;
 use crate::serve::{Dashboard, run_now, workflow};
-use crate::workflows::Workflow;
 
 pub(super) struct Controls<'a> {
     pub(super) dashboard: &'a Dashboard,

@@ -1,11 +1,11 @@
 //! Why a job isn't running, and what would help.
 
 use alkstore::Job;
+use alkstore_diagnosis::why::{Action, Answer, Cause};
 use maud::{Markup, html};
 
 use crate::serve::page::{job_link, link};
 use crate::serve::restart;
-use crate::why::{Action, Answer, Cause};
 
 pub(super) fn show(job: &Job, answer: &Answer, allows_changes: bool) -> Markup {
     let paragraphs = |prefix: &str, cause: &Cause| {

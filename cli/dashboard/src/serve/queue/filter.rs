@@ -1,8 +1,8 @@
 //! The form that narrows a queue's list of jobs.
 
+use alkstore_diagnosis::privacy::Privacy;
 use maud::{Markup, html};
 
-use crate::privacy::Privacy;
 use crate::serve::list_query::{ListQuery, Tab};
 use crate::serve::widgets::group_field;
 

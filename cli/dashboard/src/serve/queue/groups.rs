@@ -1,14 +1,14 @@
 //! A queue's groups: those with the most errors and the largest backlogs, and those that a dead job blocks.
 
 use alkstore::HeldGroup;
+use alkstore_diagnosis::output;
+use alkstore_diagnosis::privacy::Privacy;
+use alkstore_diagnosis::tenants::Ranking;
 use maud::{Markup, html};
 
-use crate::output;
-use crate::privacy::Privacy;
 use crate::serve::list_query::{ListQuery, Tab};
 use crate::serve::page::job_link;
 use crate::serve::widgets::text;
-use crate::tenants::Ranking;
 
 /// Maximum number of blocked groups to show.
 pub(super) const MAX_HELD: usize = 10;

@@ -5,11 +5,12 @@
 use std::time::Duration;
 
 use alkstore::{BoxedStore, Job, JobCursor};
+use alkstore_diagnosis::outages::GroupId;
+use alkstore_diagnosis::scan::{self, Cursor, List, Listed, Status};
+use alkstore_diagnosis::{jobs, label, output};
 
-use crate::outages::GroupId;
-use crate::scan::{self, Cursor, List, Listed, Status};
+use crate::Result;
 use crate::serve::list_query::{ListQuery, Tab};
-use crate::{Result, jobs, label, output};
 
 const PAGE_SIZE: usize = 50;
 /// How many jobs to read at a time once the first read hasn't filled the page.

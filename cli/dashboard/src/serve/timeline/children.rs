@@ -1,17 +1,18 @@
 //! The children of one join, below its row in the timeline.
 
 use alkstore::{MemberEnd, Step};
+use alkstore_diagnosis::children::{self, Child, Join};
+use alkstore_diagnosis::privacy::Privacy;
+use alkstore_diagnosis::scan::Listed;
+use alkstore_diagnosis::{fan_ins, label, output};
 use maud::{Markup, html};
 
-use crate::children::{self, Child, Join};
-use crate::privacy::Privacy;
-use crate::scan::Listed;
+use crate::Result;
 use crate::serve::Dashboard;
 use crate::serve::list_query::{ListQuery, Tab};
 use crate::serve::page::job_link;
 use crate::serve::value::Values;
 use crate::serve::widgets::badge;
-use crate::{Result, fan_ins, label, output};
 
 /// Not redacted.
 pub(in crate::serve) struct Children {

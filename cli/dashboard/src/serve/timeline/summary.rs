@@ -4,12 +4,12 @@ use std::cmp::Reverse;
 use std::ops::Range;
 
 use alkstore::{FanIn, Job, Step};
+use alkstore_diagnosis::privacy::Privacy;
+use alkstore_diagnosis::timeline::{self, has_failed};
 use maud::{Markup, html};
 
 use super::{page_link, span_of, stored_value};
-use crate::privacy::Privacy;
 use crate::serve::widgets::text;
-use crate::timeline::{self, has_failed};
 
 const MAX_SLOWEST: usize = 3;
 const MAX_FAILED: usize = 5;
@@ -61,7 +61,7 @@ pub(super) fn show(
 fn failure(step: &Step, privacy: Privacy) -> String {
     match step.value_as::<FanIn>() {
         Ok(None) => "timed out".to_owned(),
-        Ok(Some(counts)) => crate::fan_ins::progress(&counts),
+        Ok(Some(counts)) => alkstore_diagnosis::fan_ins::progress(&counts),
         Err(_) => timeline::cell(&stored_value(step), privacy),
     }
 }

@@ -73,12 +73,12 @@ impl Status {
     }
 
     /// Returns whether such a job's `run_at` is in the future.
-    pub(crate) fn is_ahead(self) -> bool {
+    pub fn is_ahead(self) -> bool {
         matches!(self, Self::Retrying | Self::Suspended | Self::Delayed)
     }
 
     /// Returns the lists that can hold such jobs.
-    pub(crate) fn lists(self) -> &'static [List] {
+    pub fn lists(self) -> &'static [List] {
         match self {
             Self::Ready => &[List::READY, List::OPENED, List::DELAYED, List::EXPIRING],
             Self::Processing | Self::Lapsed => &[List::PROCESSING],

@@ -19,7 +19,7 @@ pub async fn has_death_handler(store: &BoxedStore, label: &str) -> alkstore::Res
     Ok(notices.iter().any(|notices| notices.queue == stored))
 }
 
-pub(crate) async fn death_handler_warning(
+pub async fn death_handler_warning(
     store: &BoxedStore,
     label: &str,
 ) -> alkstore::Result<Option<&'static str>> {

@@ -141,16 +141,16 @@ pub async fn explain(store: &BoxedStore, job: &Job, privacy: Privacy) -> Result<
 }
 
 /// The input of [`explain`], for a caller that has already read the workflow and the clock.
-pub(crate) struct Question<'a> {
-    pub(crate) store: &'a BoxedStore,
-    pub(crate) job: &'a Job,
-    pub(crate) workflow: &'a Workflow,
-    pub(crate) privacy: Privacy,
-    pub(crate) now: i64,
+pub struct Question<'a> {
+    pub store: &'a BoxedStore,
+    pub job: &'a Job,
+    pub workflow: &'a Workflow,
+    pub privacy: Privacy,
+    pub now: i64,
 }
 
 impl Question<'_> {
-    pub(crate) async fn answer(&self) -> Result<Answer> {
+    pub async fn answer(&self) -> Result<Answer> {
         let job = self.job;
         let has_expired = job.expires_at.is_some_and(|at| at <= self.now);
         let cause = match job.state {

@@ -42,7 +42,7 @@ impl Ranking {
         ))
     }
 
-    pub(crate) fn of(sample: &Sample) -> Self {
+    pub fn of(sample: &Sample) -> Self {
         let mut tenants = BTreeMap::<&str, Tenant>::new();
         for listed in &sample.jobs {
             let Some(group) = &listed.job.group else {

@@ -34,7 +34,7 @@ pub struct ErrorGroup {
     is_step_shared: bool,
     /// How many of these jobs are workflows that were rolled back, which no repair can run again.
     #[serde(skip)]
-    pub(crate) rolled_back: u64,
+    pub rolled_back: u64,
     /// The group of jobs, such as a tenant, that all these jobs belong to.
     #[serde(skip)]
     pub(crate) shared_group: Option<String>,
@@ -66,17 +66,17 @@ pub struct Groups {
 
 /// Collects jobs into groups.
 #[derive(Default)]
-pub(crate) struct Tally {
+pub struct Tally {
     groups: HashMap<GroupId, ErrorGroup>,
     total: u64,
 }
 
 impl Tally {
-    pub(crate) fn add_retrying(&mut self, job: &Job, failing: &Failing) -> GroupId {
+    pub fn add_retrying(&mut self, job: &Job, failing: &Failing) -> GroupId {
         self.add(job, &failing.error, failing.since, failing.step.as_deref())
     }
 
-    pub(crate) fn add_dead(&mut self, job: &Job) {
+    pub fn add_dead(&mut self, job: &Job) {
         let error = &cause_of_death(job);
         self.add(
             job,
@@ -113,7 +113,7 @@ impl Tally {
     }
 
     /// Returns the largest of the groups that `keep` accepts. The total includes all jobs.
-    pub(crate) fn finish(self, is_complete: bool, keep: impl Fn(&ErrorGroup) -> bool) -> Groups {
+    pub fn finish(self, is_complete: bool, keep: impl Fn(&ErrorGroup) -> bool) -> Groups {
         let mut groups = Vec::from_iter(self.groups.into_values().filter(keep));
         groups.sort_by_key(|group| (Reverse(group.count), group.job));
         groups.truncate(MAX_GROUPS);
@@ -165,7 +165,7 @@ pub(crate) async fn dead_groups_without(
 }
 
 /// Replaces each group's step with the stored failure that its example would replay, if any.
-pub(crate) async fn find_failed_steps(
+pub async fn find_failed_steps(
     store: &BoxedStore,
     label: &str,
     dead: &mut Groups,

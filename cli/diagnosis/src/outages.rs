@@ -15,11 +15,11 @@ pub use crate::scan::Cursor;
 pub use alkstore::__tools::{
     blamed_step, failed_step, is_refused_change, replayed_failure, suspected_failure,
 };
-pub use failing::{Failing, cause_of_death, is_polling, waits};
-pub(crate) use failing::{Tries, most_telling};
+pub(crate) use failing::most_telling;
+pub use failing::{Failing, Tries, cause_of_death, is_polling, waits};
 pub use group_id::GroupId;
-pub use groups::{ErrorGroup, Groups, dead_groups, retrying_groups};
-pub(crate) use groups::{Tally, dead_groups_without, find_failed_steps};
+pub(crate) use groups::dead_groups_without;
+pub use groups::{ErrorGroup, Groups, Tally, dead_groups, find_failed_steps, retrying_groups};
 pub(crate) use scan::visit_retrying;
 pub use scan::{Depth, Retrying, RetryingPage, retrying};
 

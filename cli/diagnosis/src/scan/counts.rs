@@ -69,7 +69,7 @@ impl Counts {
         Ok(counts)
     }
 
-    pub(crate) async fn of_queue(store: &BoxedStore, label: &str, sample: &Sample) -> Result<Self> {
+    pub async fn of_queue(store: &BoxedStore, label: &str, sample: &Sample) -> Result<Self> {
         let stored = label::to_stored(label);
         let names = [stored.as_str()];
         // Count one past the cap to find out whether it was exceeded.
@@ -102,7 +102,7 @@ impl Counts {
     }
 
     /// Counts some of a sample's jobs.
-    pub(crate) fn of_jobs<'j>(jobs: impl IntoIterator<Item = &'j Listed>, is_more: bool) -> Self {
+    pub fn of_jobs<'j>(jobs: impl IntoIterator<Item = &'j Listed>, is_more: bool) -> Self {
         let mut counts = Self::default();
         for status in Status::ALL {
             // A sample has no finished jobs.
@@ -115,7 +115,7 @@ impl Counts {
     }
 
     /// Says what the jobs that are counted in this state are known to be.
-    pub(crate) fn label(&self, status: Status) -> String {
+    pub fn label(&self, status: Status) -> String {
         let may_be_retrying = self.is_coarse && matches!(status, Status::Delayed | Status::Waiting);
         format!(
             "{}{}",

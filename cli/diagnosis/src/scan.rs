@@ -16,7 +16,7 @@ use crate::outages::{Failing, cause_of_death};
 use crate::{Result, label};
 pub use counts::Counts;
 pub use cursor::{Cursor, List};
-pub(crate) use sample::Sample;
+pub use sample::Sample;
 pub use status::Status;
 
 /// A read ends early at this size.
@@ -31,7 +31,7 @@ pub struct Listed {
 }
 
 impl Listed {
-    pub(crate) fn new(job: Job, wait: Option<Step>, now: i64) -> Self {
+    pub fn new(job: Job, wait: Option<Step>, now: i64) -> Self {
         let failing = Failing::of(&job, wait.as_ref()).filter(|_| job.run_at > now);
         Self {
             status: Status::of(&job, wait.is_some(), failing.is_some(), now),
@@ -41,7 +41,7 @@ impl Listed {
         }
     }
 
-    pub(crate) async fn of_all(store: &BoxedStore, jobs: Vec<Job>, now: i64) -> Result<Vec<Self>> {
+    pub async fn of_all(store: &BoxedStore, jobs: Vec<Job>, now: i64) -> Result<Vec<Self>> {
         let waits = crate::outages::waits(store, &jobs).await?;
         let listed = jobs.into_iter().zip(waits);
         Ok(listed
@@ -50,7 +50,7 @@ impl Listed {
     }
 
     /// Returns the error by which a retrying or dead job is grouped.
-    pub(crate) fn error(&self) -> Option<String> {
+    pub fn error(&self) -> Option<String> {
         match &self.failing {
             Some(failing) => Some(failing.error.clone()),
             None => (self.status == Status::Dead).then(|| cause_of_death(&self.job)),
@@ -58,19 +58,14 @@ impl Listed {
     }
 }
 
-pub(crate) struct Chunk {
-    pub(crate) jobs: Vec<Job>,
+pub struct Chunk {
+    pub jobs: Vec<Job>,
     /// Where the same list goes on.
-    pub(crate) next: Option<Cursor>,
+    pub next: Option<Cursor>,
 }
 
 /// Reads up to `limit` jobs of one list.
-pub(crate) async fn read(
-    store: &BoxedStore,
-    label: &str,
-    from: Cursor,
-    limit: usize,
-) -> Result<Chunk> {
+pub async fn read(store: &BoxedStore, label: &str, from: Cursor, limit: usize) -> Result<Chunk> {
     // The engine doesn't validate names.
     label::queue(store, label)?;
     let (engine, queue) = (store.engine(), label::to_stored(label));

@@ -15,7 +15,7 @@ use crate::workflows::Workflow;
 const MAX_CELL_CHARS: usize = 100;
 
 /// A table shows at most this many of the latest steps, and this many of the oldest signals.
-pub(crate) const MAX_ROWS: usize = 200;
+pub const MAX_ROWS: usize = 200;
 
 /// What an entry describes. Times are whole seconds, so this order also breaks ties.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,7 +38,7 @@ pub struct Entry {
     pub state: String,
     pub value: String,
     /// The position in the list of steps, errors or signals that `source` refers to.
-    pub(crate) index: Option<usize>,
+    pub index: Option<usize>,
 }
 
 pub fn of(job: &Job, workflow: &Workflow, privacy: Privacy) -> Vec<Entry> {
@@ -52,12 +52,12 @@ pub fn of(job: &Job, workflow: &Workflow, privacy: Privacy) -> Vec<Entry> {
 }
 
 /// Returns the positions of the steps that fit into a table which ends before position `end`.
-pub(crate) fn window(end: usize) -> Range<usize> {
+pub fn window(end: usize) -> Range<usize> {
     end.saturating_sub(MAX_ROWS)..end
 }
 
 /// Like [`of`], for the steps at these positions.
-pub(crate) fn of_steps(
+pub fn of_steps(
     job: &Job,
     workflow: &Workflow,
     positions: Range<usize>,
@@ -153,7 +153,7 @@ pub fn omissions(job: &Job, workflow: &Workflow) -> Vec<String> {
         .collect()
 }
 
-pub(crate) fn omitted_events(job: &Job, workflow: &Workflow, max_signals: usize) -> Vec<String> {
+pub fn omitted_events(job: &Job, workflow: &Workflow, max_signals: usize) -> Vec<String> {
     let notes = [
         (workflow.signals.len() > max_signals)
             .then(|| format!("Only the first {max_signals} unconsumed signals are shown.")),
@@ -166,7 +166,7 @@ pub(crate) fn omitted_events(job: &Job, workflow: &Workflow, max_signals: usize)
 /// Returns when each step began and ended. A wait that hasn't ended lasts until `now`.
 ///
 /// Only the end is stored, so a step is taken to begin when the previous one ended.
-pub(crate) fn spans(job: &Job, steps: &[Step], now: i64) -> Vec<Range<i64>> {
+pub fn spans(job: &Job, steps: &[Step], now: i64) -> Vec<Range<i64>> {
     let first = steps
         .first()
         .and_then(|step| step.ended_at.or(step.suspended_at));
@@ -185,7 +185,7 @@ pub(crate) fn spans(job: &Job, steps: &[Step], now: i64) -> Vec<Range<i64>> {
 }
 
 /// Returns whether a step failed, timed out, lost a child, or stored an `Err` as its value.
-pub(crate) fn has_failed(step: &Step) -> bool {
+pub fn has_failed(step: &Step) -> bool {
     match (step.kind, &step.value) {
         (StepKind::Failed, _) => true,
         (StepKind::Retry, _) => !is_polling(step),
@@ -266,7 +266,7 @@ fn state(job: &Job, step: &Step) -> String {
 }
 
 /// Returns whether a step is a finished `call`, which stores a `Result`. A `join` stores its counts.
-pub(crate) fn has_call_result(step: &Step) -> bool {
+pub fn has_call_result(step: &Step) -> bool {
     step.kind == StepKind::Join
         && matches!(
             step.value_as::<Result<IgnoredAny, IgnoredAny>>(),

@@ -85,18 +85,18 @@ fn first_failure(job: &Job) -> Option<i64> {
 
 /// The value of a step whose kind is `Retry` or `Failed`.
 #[derive(Deserialize)]
-pub(crate) struct Tries {
-    pub(crate) tries: i64,
-    pub(crate) error: String,
+pub struct Tries {
+    pub tries: i64,
+    pub error: String,
     #[serde(default)]
-    pub(crate) is_polling: bool,
+    pub is_polling: bool,
     since: Option<i64>,
     /// Present if the step is in a branch of `all`.
     branch: Option<serde::de::IgnoredAny>,
 }
 
 impl Tries {
-    pub(crate) fn of(step: &Step) -> Option<Self> {
+    pub fn of(step: &Step) -> Option<Self> {
         if !matches!(step.kind, StepKind::Retry | StepKind::Failed) {
             return None;
         }

@@ -13,10 +13,10 @@ const MAX_ROUNDS: usize = 3;
 
 /// Jobs without their payloads.
 #[derive(Default)]
-pub(crate) struct Sample {
-    pub(crate) jobs: Vec<Listed>,
+pub struct Sample {
+    pub jobs: Vec<Listed>,
     /// The lists that have further jobs.
-    pub(crate) unfinished: Vec<List>,
+    pub unfinished: Vec<List>,
 }
 
 /// Part of a list.
@@ -29,10 +29,10 @@ struct Range {
 
 impl Sample {
     /// The budget for a page: enough for exact counts in most queues, and quick enough to read for every request.
-    pub(crate) const JOBS: usize = 1200;
+    pub const JOBS: usize = 1200;
 
     /// Samples all live and dead jobs.
-    pub(crate) async fn of_queue(
+    pub async fn of_queue(
         store: &BoxedStore,
         label: &str,
         budget: usize,
@@ -60,7 +60,7 @@ impl Sample {
         Self::read(store, label, not_due(now), budget, now).await
     }
 
-    pub(crate) fn is_complete(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.unfinished.is_empty()
     }
 

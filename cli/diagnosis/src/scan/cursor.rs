@@ -47,12 +47,12 @@ impl List {
 /// Where to continue. Its string form is safe in a URL, and has no job data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cursor {
-    pub(crate) list: List,
+    pub list: List,
     pub(super) after: JobPosition,
 }
 
 impl Cursor {
-    pub(crate) fn start(list: List) -> Self {
+    pub fn start(list: List) -> Self {
         Self {
             list,
             after: JobList::START,
@@ -60,11 +60,11 @@ impl Cursor {
     }
 
     /// Also accepts a `JobCursor`, as in a bookmarked page.
-    pub(crate) fn parse_any(text: &str) -> Result<Self, BoxError> {
+    pub fn parse_any(text: &str) -> Result<Self, BoxError> {
         text.parse().or_else(|_| format!("{text}.0").parse())
     }
 
-    pub(crate) fn past(self, job: &Job) -> Self {
+    pub fn past(self, job: &Job) -> Self {
         let after = match self.list {
             List::Jobs(list) => list.position(job),
             List::Policy(list) => list.position(job),
@@ -73,7 +73,7 @@ impl Cursor {
     }
 
     /// Skips the jobs that are already due or have expired, where the list's order allows it.
-    pub(crate) fn skip_until(self, now: i64) -> Self {
+    pub fn skip_until(self, now: i64) -> Self {
         let first = match self.list {
             List::DELAYED => [now, i64::MAX, i64::MAX],
             List::EXPIRING => [0, now, i64::MAX],
@@ -84,7 +84,7 @@ impl Cursor {
     }
 
     /// Moves on to the start of the next of these lists.
-    pub(crate) fn next_list(self, lists: &[List]) -> Option<Self> {
+    pub fn next_list(self, lists: &[List]) -> Option<Self> {
         let mut rest = lists.iter().skip_while(|list| **list != self.list);
         rest.nth(1).copied().map(Self::start)
     }

@@ -11,7 +11,7 @@ use crate::workflows::Workflow;
 use crate::{Result, jobs, label, sagas};
 
 /// Each join costs a few queries, so only this many of the latest are read.
-pub(crate) const MAX_JOINS: usize = 10;
+pub const MAX_JOINS: usize = 10;
 /// The most live children, and the most finished ones, to list for each join.
 const MAX_LISTED: u8 = 20;
 /// How many finished children are searched for failures, which are listed first.
@@ -36,24 +36,24 @@ pub struct Child {
     note: Option<String>,
     /// The start of its output, or of its error.
     #[serde(skip)]
-    pub(crate) result: Excerpt,
+    pub result: Excerpt,
     /// The start of its payload, which is only kept if it didn't succeed.
     #[serde(skip)]
-    pub(crate) payload: Excerpt,
+    pub payload: Excerpt,
     /// Whether it is known to have been deleted.
     #[serde(skip)]
-    pub(crate) is_gone: bool,
+    pub is_gone: bool,
 }
 
 /// The start of a value that has `len` bytes.
 #[derive(Default)]
-pub(crate) struct Excerpt {
-    pub(crate) start: Vec<u8>,
-    pub(crate) len: usize,
+pub struct Excerpt {
+    pub start: Vec<u8>,
+    pub len: usize,
 }
 
 impl Excerpt {
-    pub(crate) fn of(value: &[u8]) -> Self {
+    pub fn of(value: &[u8]) -> Self {
         Self {
             start: value[..value.len().min(MAX_VALUE_BYTES)].to_vec(),
             len: value.len(),
@@ -61,7 +61,7 @@ impl Excerpt {
     }
 }
 
-pub(crate) fn result_of(member: &EndedMember) -> &[u8] {
+pub fn result_of(member: &EndedMember) -> &[u8] {
     let error = member.error.as_deref().map(str::as_bytes);
     member.output.as_deref().or(error).unwrap_or_default()
 }
@@ -105,7 +105,7 @@ pub async fn of(store: &BoxedStore, workflow: &Workflow) -> Result<Vec<Join>> {
 }
 
 /// Returns `None` unless the step is a join whose children are still known.
-pub(crate) async fn of_step(store: &BoxedStore, step: &Step) -> Result<Option<Join>> {
+pub async fn of_step(store: &BoxedStore, step: &Step) -> Result<Option<Join>> {
     let Some(id) = step.fan_in else {
         return Ok(None);
     };
