@@ -16,6 +16,7 @@ use crate::{name, payload};
 /// field.
 const VERSION: u8 = 1;
 
+/// # Writing through other drivers
 impl<E: Engine> Store<E> {
     /// Returns the SQL statement that applies a [job's](crate::JobBuilder::command),
     /// [event's](crate::EventBuilder::command) or [checkpoint's](crate::worker::Checkpoint::command)

@@ -104,6 +104,27 @@
 #![doc(test(attr(deny(deprecated))))]
 #![forbid(unsafe_code)]
 
+// Rustdoc lists a type's `impl` blocks in the order of these declarations, and a module's own blocks
+// after those of its submodules. What users need first is therefore declared first. The blank lines
+// stop rustfmt from sorting the list.
+mod store;
+mod tx;
+
+pub mod engine;
+mod queue;
+mod stream;
+pub mod worker;
+
+mod outbox;
+mod policy;
+mod scheduler;
+
+mod lock;
+mod notify;
+mod operate;
+mod transfer;
+
+// The order of the rest doesn't matter.
 mod background;
 mod backoff;
 mod batch;
@@ -112,36 +133,23 @@ mod clock;
 mod command;
 mod deprecated;
 mod drivers;
-pub mod engine;
 mod error;
 mod faults;
 mod headers;
 mod lease_clock;
-mod lock;
 mod name;
-mod notify;
-mod operate;
 mod options;
-mod outbox;
 mod payload;
 mod permits;
-mod policy;
 mod precompile;
-mod queue;
 mod runtime;
 mod saga;
-mod scheduler;
 mod stop;
-mod store;
-mod stream;
 mod telemetry;
 pub mod testing;
 mod times;
-mod transfer;
-mod tx;
 mod user_code;
 mod wake;
-pub mod worker;
 
 #[allow(deprecated, reason = "a former name")]
 #[doc(hidden)]

@@ -12,6 +12,9 @@ use crate::options::at_least;
 use crate::store::Store;
 use crate::tx::{HasConnection, Tx};
 
+/// # Low-level locks
+///
+/// [`Store::run_locked`] renews and releases the lock for you.
 impl<E: Engine> Store<E> {
     /// Tries to acquire a lock for `ttl` seconds. Returns `None` if another owner holds it.
     ///
@@ -72,6 +75,7 @@ impl<E: Engine> Store<E> {
     }
 }
 
+/// # Locks
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// Checks that `lock` is still held, and prevents anyone else from acquiring it until this
     /// transaction ends.

@@ -9,6 +9,7 @@ use crate::tx::{HasConnection, Tx};
 use crate::wake::WakeReceiver;
 use crate::{name, payload};
 
+/// # Notifications
 impl<E: Engine> Store<E> {
     /// Wakes everyone currently listening on `channel`. The notification isn't stored.
     ///
@@ -84,6 +85,7 @@ where
     payload::encode(payload, limit.min(store.payload_limit()))
 }
 
+/// # Notifications
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// Wakes everyone listening on `channel` when this transaction commits.
     ///

@@ -19,6 +19,7 @@ use crate::error::Result;
 use crate::queue::Queue;
 use crate::store::Store;
 
+/// # Health checks
 impl<E: Engine> Store<E> {
     /// Makes one round trip to the database, for a health check.
     ///
@@ -44,6 +45,7 @@ impl<E: Engine> Store<E> {
     }
 }
 
+/// # Running a job early, and pausing the queue
 impl<E: Engine> Queue<E> {
     /// Ends a job's delay or backoff, or a workflow's sleep, early. `id` may be the id that the job
     /// had before it was requeued.

@@ -22,6 +22,7 @@ use crate::store::Store;
 use crate::wake::WakeReceiver;
 use crate::{name, user_code};
 
+/// # Outboxes
 impl<E: Engine> Store<E> {
     /// Returns a handle to the named outbox.
     ///

@@ -8,6 +8,7 @@ use crate::engine::{Engine, HeldGroup};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
 
+/// # Policies
 impl<E: Engine> Queue<E> {
     /// Replaces the queue's policy and wakes its workers. Pass [`Policy::default`] to remove the
     /// policy.

@@ -1,6 +1,13 @@
 //! Queues: durable jobs, each claimed by one worker at a time.
 
+// In the order of their methods in rustdoc (see `lib.rs`).
+mod open;
+pub(crate) mod typed;
+
 pub(crate) mod builder;
+pub(crate) mod workflow;
+
+// The order of the rest doesn't matter.
 mod cancel;
 mod claim;
 pub(crate) mod deaths;
@@ -10,8 +17,6 @@ pub(crate) mod handle;
 pub(crate) mod request;
 mod sweep;
 mod tx;
-pub(crate) mod typed;
-pub(crate) mod workflow;
 
 use std::iter::once;
 use std::sync::Arc;
@@ -23,38 +28,13 @@ use crate::engine::{
 };
 use crate::error::Result;
 use crate::name;
-use crate::options::{EnqueueOpts, QueueOpts};
+use crate::options::EnqueueOpts;
 use crate::queue::handle::JobHandle;
 use crate::queue::request::{Request, Sent};
 use crate::queue::sweep::Sweep;
 use crate::runtime::yield_between_chunks;
 use crate::store::Store;
 use crate::wake::WakeReceiver;
-
-impl<E: Engine> Store<E> {
-    /// Returns a handle to the named queue. Queues don't need to be created, so this doesn't access
-    /// the database.
-    ///
-    /// # Errors
-    ///
-    /// - [`Error::InvalidName`](crate::Error::InvalidName) or
-    ///   [`Error::ReservedName`](crate::Error::ReservedName) if the name isn't allowed.
-    /// - [`Error::InvalidArgument`](crate::Error::InvalidArgument) if the lease or `max_attempts`
-    ///   is less than 1, if a backoff or retention setting is negative, or if `retry_for` is combined
-    ///   with a backoff of zero.
-    ///
-    /// ```
-    /// # use alkstore::{Engine, QueueOpts, Result, Store};
-    /// # async fn example<E: Engine>(store: Store<E>) -> Result<()> {
-    /// let receipts = store.queue("receipts", QueueOpts::default())?.typed::<u64>();
-    /// receipts.job(&7).send().await?;
-    /// # Ok(()) }
-    /// ```
-    pub fn queue(&self, name: &str, opts: QueueOpts) -> Result<Queue<E>> {
-        name::check_shared(name)?;
-        Ok(Queue::new(self.clone(), name, opts.settings()?))
-    }
-}
 
 /// An untyped handle to a queue. Cheap to clone.
 ///
@@ -76,6 +56,7 @@ impl<E: Engine> Clone for Queue<E> {
     }
 }
 
+/// # Lookups and maintenance
 impl<E: Engine> Queue<E> {
     pub(crate) fn new(store: Store<E>, name: &str, settings: JobSettings) -> Self {
         Self {
@@ -91,6 +72,75 @@ impl<E: Engine> Queue<E> {
         name::outbox_of(&self.name).unwrap_or(&self.name)
     }
 
+    /// Looks up a job by id. Finds live jobs, dead jobs, and done jobs if the queue keeps them.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Database`](crate::Error::Database).
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, JobState, Queue, Result};
+    /// # async fn example<E: Engine>(queue: Queue<E>, id: i64) -> Result<()> {
+    /// if let Some(job) = queue.get_job(id).await? && job.state == JobState::Dead {
+    ///     println!("died of {:?}", job.last_error);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub async fn get_job(&self, id: i64) -> Result<Option<Job>> {
+        let found = self
+            .engine_if_open()?
+            .find_job(Scope::AutoCommit, &self.name, id);
+        Ok(found.await?.map(|job| self.named(job)))
+    }
+
+    /// Marks expired jobs as dead, and deletes dead and done jobs that are past their retention.
+    ///
+    /// Setting a retention doesn't delete dead jobs by itself. Call this method periodically, or
+    /// use [`Worker::sweep`](crate::worker::Worker::sweep). The sweep commits in bounded batches so
+    /// that it doesn't block other writers for long.
+    ///
+    /// If the clock has been set back, existing leases would last too long. The sweep shortens
+    /// those that have had no heartbeat to one lease period from now.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Database`](crate::Error::Database). Earlier batches stay committed, so call again
+    /// to continue.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the sweep may be only partly done.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Queue, Result};
+    /// # async fn example<E: Engine>(queue: Queue<E>) -> Result<()> {
+    /// let swept = queue.sweep_expired().await?;
+    /// println!("{} expired, {} purged", swept.expired, swept.purged);
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias = "prune")]
+    pub async fn sweep_expired(&self) -> Result<Swept> {
+        self.store
+            .engine_if_open()?
+            .shorten_claims(&self.name)
+            .await?;
+        let mut sweep = Sweep::new(self);
+        while sweep.step().await? {
+            yield_between_chunks().await;
+        }
+        Ok(sweep.swept)
+    }
+}
+
+/// # Low-level enqueuing and claiming
+///
+/// Most applications send jobs with [`TypedQueue::job`](crate::TypedQueue::job) and run them with
+/// [`Worker::handle`](crate::worker::Worker::handle), which claims, renews leases and acks for you.
+impl<E: Engine> Queue<E> {
     /// Enqueues a job, commits, and returns the job's id.
     ///
     /// This is the low-level API, which takes times in whole seconds. Most applications should use
@@ -231,69 +281,6 @@ impl<E: Engine> Queue<E> {
         }
         let applied = self.store.settle_claims(&settlements).await?;
         Ok(applied.into_iter().filter(|applied| *applied).count())
-    }
-
-    /// Looks up a job by id. Finds live jobs, dead jobs, and done jobs if the queue keeps them.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Database`](crate::Error::Database).
-    ///
-    /// # Cancel safety
-    ///
-    /// This method is cancel safe.
-    ///
-    /// ```
-    /// # use alkstore::{Engine, JobState, Queue, Result};
-    /// # async fn example<E: Engine>(queue: Queue<E>, id: i64) -> Result<()> {
-    /// if let Some(job) = queue.get_job(id).await? && job.state == JobState::Dead {
-    ///     println!("died of {:?}", job.last_error);
-    /// }
-    /// # Ok(()) }
-    /// ```
-    pub async fn get_job(&self, id: i64) -> Result<Option<Job>> {
-        let found = self
-            .engine_if_open()?
-            .find_job(Scope::AutoCommit, &self.name, id);
-        Ok(found.await?.map(|job| self.named(job)))
-    }
-
-    /// Marks expired jobs as dead, and deletes dead and done jobs that are past their retention.
-    ///
-    /// Setting a retention doesn't delete dead jobs by itself. Call this method periodically, or
-    /// use [`Worker::sweep`](crate::worker::Worker::sweep). The sweep commits in bounded batches so
-    /// that it doesn't block other writers for long.
-    ///
-    /// If the clock has been set back, existing leases would last too long. The sweep shortens
-    /// those that have had no heartbeat to one lease period from now.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Database`](crate::Error::Database). Earlier batches stay committed, so call again
-    /// to continue.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the sweep may be only partly done.
-    ///
-    /// ```
-    /// # use alkstore::{Engine, Queue, Result};
-    /// # async fn example<E: Engine>(queue: Queue<E>) -> Result<()> {
-    /// let swept = queue.sweep_expired().await?;
-    /// println!("{} expired, {} purged", swept.expired, swept.purged);
-    /// # Ok(()) }
-    /// ```
-    #[doc(alias = "prune")]
-    pub async fn sweep_expired(&self) -> Result<Swept> {
-        self.store
-            .engine_if_open()?
-            .shorten_claims(&self.name)
-            .await?;
-        let mut sweep = Sweep::new(self);
-        while sweep.step().await? {
-            yield_between_chunks().await;
-        }
-        Ok(sweep.swept)
     }
 
     /// Subscribes to this queue's *wakes*: notifications that there may be jobs to claim.

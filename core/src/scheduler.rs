@@ -36,6 +36,10 @@ use crate::{name, payload};
 /// How long shutdown waits for an unresponsive database.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// # Low-level scheduling
+///
+/// Most applications create schedules with [`JobBuilder::every`](crate::JobBuilder::every) and run them
+/// with [`Worker::schedules`](crate::worker::Worker::schedules).
 impl<E: Engine> Store<E> {
     /// Creates or replaces the schedule `name`, which enqueues `payload` into `queue` at a fixed
     /// interval, with the options `opts`.

@@ -11,14 +11,16 @@ mod writes;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::SystemTime;
 
 use crate::batch::Lanes;
 use crate::boxed::BoxedEngine;
 use crate::engine::log::AttemptLog;
-use crate::engine::{Background, Engine, Open};
+use crate::engine::{Background, Engine, Open, Scope};
 use crate::error::{Error, Result};
 use crate::faults::FaultInjector;
 use crate::headers::Headers;
+use crate::times::system_time;
 use cancels::Cancels;
 use handler_limits::HandlerLimits;
 use waiters::Waiters;
@@ -104,9 +106,37 @@ impl<E: Engine> Clone for Store<E> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StoreId(usize);
 
+/// # Opening, configuring and closing
 impl<E: Engine> Store<E> {
     pub(crate) fn id(&self) -> StoreId {
         StoreId(Arc::as_ptr(&self.shared).addr())
+    }
+
+    /// Opens a database by URL or path and migrates alkstore's schema. Several processes can safely
+    /// do this concurrently.
+    ///
+    /// # Errors
+    ///
+    /// - [`Error::Database`] if the database can't be opened, or its schema is too new for this
+    ///   version of the library. A schema that is too new is left unchanged.
+    /// - [`Error::InvalidArgument`] if the engine doesn't support `target`.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the schema may already have been migrated.
+    ///
+    /// ```
+    /// # use alkstore::{Open, Result, Store};
+    /// # async fn example<Sqlite: Open>() -> Result<()> {
+    /// let store = Store::<Sqlite>::open("app.db").await?;
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias = "connect")]
+    pub async fn open(target: &str) -> Result<Self>
+    where
+        E: Open,
+    {
+        E::open(target).await.map(Self::new)
     }
 
     /// Creates a store from an open engine. Use this to set engine-specific options.
@@ -135,33 +165,6 @@ impl<E: Engine> Store<E> {
             context: None,
             payload_limit: crate::payload::DEFAULT_LIMIT,
         }
-    }
-
-    /// Opens a database by URL or path and migrates alkstore's schema. Several processes can safely
-    /// do this concurrently.
-    ///
-    /// # Errors
-    ///
-    /// - [`Error::Database`] if the database can't be opened, or its schema is too new for this
-    ///   version of the library. A schema that is too new is left unchanged.
-    /// - [`Error::InvalidArgument`] if the engine doesn't support `target`.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the schema may already have been migrated.
-    ///
-    /// ```
-    /// # use alkstore::{Open, Result, Store};
-    /// # async fn example<Sqlite: Open>() -> Result<()> {
-    /// let store = Store::<Sqlite>::open("app.db").await?;
-    /// # Ok(()) }
-    /// ```
-    #[doc(alias = "connect")]
-    pub async fn open(target: &str) -> Result<Self>
-    where
-        E: Open,
-    {
-        E::open(target).await.map(Self::new)
     }
 
     /// Returns the engine.
@@ -245,6 +248,31 @@ impl<E: Engine> Store<E> {
                 headers.encode()
             }
         }
+    }
+
+    /// Returns the database's current time, which governs delays, expiry, leases and schedules.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Database`](crate::Error::Database).
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, HOUR, Result, Store};
+    /// # async fn example<E: Engine>(store: Store<E>) -> Result<()> {
+    /// let deadline = store.now().await? + HOUR;
+    /// # Ok(()) }
+    /// ```
+    pub async fn now(&self) -> Result<SystemTime> {
+        let clock = self
+            .engine_if_open()?
+            .read_schedules(Scope::AutoCommit, 0)
+            .await?;
+        let second = system_time(clock.now);
+        Ok(second.checked_add(clock.subsec).unwrap_or(second))
     }
 
     /// Closes the store and all its clones. Idempotent.

@@ -1,11 +1,15 @@
 //! Streams: durable events that any number of consumers read in order.
 
+// In the order of their methods in rustdoc (see `lib.rs`).
+pub(crate) mod typed;
+
+pub(crate) mod subscription;
+
+// The order of the rest doesn't matter.
 mod deprecated;
 mod events;
 mod rewind;
-pub(crate) mod subscription;
 mod tx;
-pub(crate) mod typed;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,6 +26,7 @@ use crate::store::Store;
 use crate::wake::WakeReceiver;
 use events::Events;
 
+/// # Streams
 impl<E: Engine> Store<E> {
     /// Returns a handle to a stream. Streams needn't be created, so this writes nothing.
     ///
@@ -67,6 +72,7 @@ impl<E: Engine> Clone for Stream<E> {
     }
 }
 
+/// # Name and retention
 impl<E: Engine> Stream<E> {
     /// Returns the stream's name.
     #[must_use]
@@ -78,6 +84,49 @@ impl<E: Engine> Stream<E> {
         self.store.engine_if_open()
     }
 
+    /// Deletes events up to and including offset `up_to`, and returns how many were deleted.
+    /// Remaining events and consumers keep their offsets, and offsets are never reused.
+    ///
+    /// Events are deleted in bounded chunks, each in its own commit, to avoid blocking other
+    /// writers.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Database`](crate::Error::Database). Chunks that have committed stay deleted. Call
+    /// again to delete the rest.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, only some of the events may have been deleted.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Result, Stream};
+    /// # async fn example<E: Engine>(orders: Stream<E>) -> Result<()> {
+    /// let slowest = orders.get_offset("billing").await?;
+    /// let trimmed = orders.trim_to(slowest).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn trim_to(&self, up_to: i64) -> Result<u64> {
+        let mut trimmed = 0;
+        let mut after = 0;
+        loop {
+            let engine = self.engine_if_open()?;
+            let step = engine.trim_events(&self.name, after, up_to).await?;
+            trimmed += step.trimmed;
+            match step.next {
+                Some(next) if next < up_to => after = next,
+                _ => return Ok(trimmed),
+            }
+            yield_between_chunks().await;
+        }
+    }
+}
+
+/// # Low-level publishing and reading
+///
+/// Most applications publish with [`TypedStream::event`](crate::TypedStream::event), and pass a
+/// [`TypedStream::consumer`](crate::TypedStream::consumer) to a worker.
+impl<E: Engine> Stream<E> {
     /// Publishes an event, commits, and returns the event's offset. Offsets count up from 1 in
     /// commit order and are never reused.
     ///
@@ -242,43 +291,6 @@ impl<E: Engine> Stream<E> {
             .engine_if_open()?
             .find_offset(Scope::AutoCommit, &self.name, consumer)
             .await
-    }
-
-    /// Deletes events up to and including offset `up_to`, and returns how many were deleted.
-    /// Remaining events and consumers keep their offsets, and offsets are never reused.
-    ///
-    /// Events are deleted in bounded chunks, each in its own commit, to avoid blocking other
-    /// writers.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Database`](crate::Error::Database). Chunks that have committed stay deleted. Call
-    /// again to delete the rest.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, only some of the events may have been deleted.
-    ///
-    /// ```
-    /// # use alkstore::{Engine, Result, Stream};
-    /// # async fn example<E: Engine>(orders: Stream<E>) -> Result<()> {
-    /// let slowest = orders.get_offset("billing").await?;
-    /// let trimmed = orders.trim_to(slowest).await?;
-    /// # Ok(()) }
-    /// ```
-    pub async fn trim_to(&self, up_to: i64) -> Result<u64> {
-        let mut trimmed = 0;
-        let mut after = 0;
-        loop {
-            let engine = self.engine_if_open()?;
-            let step = engine.trim_events(&self.name, after, up_to).await?;
-            trimmed += step.trimmed;
-            match step.next {
-                Some(next) if next < up_to => after = next,
-                _ => return Ok(trimmed),
-            }
-            yield_between_chunks().await;
-        }
     }
 
     /// Returns a receiver that is woken whenever an event is published. To receive the events

@@ -35,6 +35,8 @@ pub(crate) fn system_time(second: i64) -> SystemTime {
     time.unwrap_or(SystemTime::UNIX_EPOCH)
 }
 
+/// # Timestamps
+///
 /// The job's timestamps as [`SystemTime`]. A time that the platform can't represent is returned as
 /// the Unix epoch.
 ///

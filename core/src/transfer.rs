@@ -50,6 +50,7 @@ pub struct DatabaseCopy<E: Engine, F: Engine> {
     copied: Copied,
 }
 
+/// # Copying to another database
 impl<E: Engine> Store<E> {
     /// Starts copying this database to an empty one, which may use a different engine.
     ///

@@ -22,6 +22,7 @@ use crate::name::OWN_CANCELS;
 use crate::store::Store;
 use crate::telemetry;
 
+/// # Transactions
 impl<E: Engine> Store<E> {
     /// Begins a read-write transaction.
     ///
@@ -211,6 +212,7 @@ impl<C: ?Sized + Send> HasConnection<C> for Joined<'_, C> {
     }
 }
 
+/// # Running your own SQL
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     fn new(store: Store<E>, inner: T) -> Self {
         Self {
@@ -294,6 +296,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     }
 }
 
+/// # Committing and rolling back
 impl<E: Engine> Tx<E> {
     /// Commits, then wakes listeners on the affected queues, streams and channels.
     ///

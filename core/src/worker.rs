@@ -45,6 +45,14 @@
 //! | The process crashes | Its jobs become ready when their leases expire. |
 //! | A job always crashes the process | It is isolated and dies. Jobs that ran with it survive. |
 
+// In the order of their methods in rustdoc (see `lib.rs`).
+mod source;
+
+mod registration;
+
+mod maintenance;
+
+// The order of the rest doesn't matter.
 mod consumer;
 mod context;
 mod deprecated;
@@ -54,13 +62,10 @@ mod handler;
 mod health;
 mod idle;
 mod jobs;
-mod maintenance;
-mod registration;
 mod report;
 mod retry;
 mod setup;
 mod shared;
-mod source;
 mod summary;
 mod supervisor;
 mod untyped;

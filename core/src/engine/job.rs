@@ -167,6 +167,7 @@ pub struct Job {
     pub is_unstarted: bool,
 }
 
+/// # Payload, output and state
 impl Job {
     /// Creates a pending job with empty fields, for engines to fill in.
     ///

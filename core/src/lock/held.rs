@@ -49,6 +49,7 @@ impl<E> Deref for HeldLock<E> {
     }
 }
 
+/// # Locks
 impl<E: Engine> Store<E> {
     /// Runs `body` while holding a lock, then releases the lock. If the lock is already held,
     /// returns `None` immediately.

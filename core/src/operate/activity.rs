@@ -66,6 +66,7 @@ impl QueueActivity {
     }
 }
 
+/// # Recent activity
 impl<E: Engine> Store<E> {
     /// Returns the activity of each queue in which a worker finished an attempt or a step in the last day.
     ///

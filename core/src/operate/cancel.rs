@@ -41,6 +41,7 @@ impl<E> fmt::Debug for BulkCancel<'_, E> {
     }
 }
 
+/// # Cancelling in bulk
 impl<E: Engine> Queue<E> {
     /// Prepares to cancel all live jobs that match `filter`, which may see a job more than once.
     ///

@@ -146,6 +146,7 @@ fn invalid(cursor: &str, reason: &'static str) -> Error {
     }
 }
 
+/// # Listing jobs
 impl<E: Engine> Queue<E> {
     /// Lists the jobs in `state`, one page at a time.
     ///

@@ -6,6 +6,8 @@ use crate::name;
 use crate::store::Store;
 use crate::stream::Stream;
 
+/// # Listing streams, locks and schedules
+///
 /// These methods return one page at a time: up to `limit` entries whose names sort after `after`,
 /// in ascending byte order. Pass an empty string for the first page.
 impl<E: Engine> Store<E> {
@@ -88,6 +90,7 @@ impl<E: Engine> Store<E> {
     }
 }
 
+/// # Managing consumers
 impl<E: Engine> Stream<E> {
     /// Lists up to `limit` consumers whose names sort after `after`, with their saved offsets.
     ///

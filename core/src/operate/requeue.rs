@@ -24,6 +24,7 @@ enum UniqueKeys {
     Discard,
 }
 
+/// # Requeuing and purging dead jobs
 impl<E: Engine> Queue<E> {
     /// Atomically replaces a dead job with a new one, and returns the new job's id.
     ///

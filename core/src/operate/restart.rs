@@ -100,6 +100,7 @@ pub struct Restart<E> {
     discards_unconsumed: bool,
 }
 
+/// # Restarting
 impl<E: Engine> Workflow<E> {
     /// Plans to requeue a dead workflow without the step `from` and all later ones, so that they
     /// run again. Nothing changes until you call [`Restart::run`].

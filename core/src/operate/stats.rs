@@ -153,6 +153,7 @@ impl Serialize for Count {
     }
 }
 
+/// # Statistics
 impl<E: Engine> Store<E> {
     /// Returns statistics for the database and its queues, streams and schedules.
     ///

@@ -33,6 +33,7 @@ impl<'a> WaitFilter<'a> {
     }
 }
 
+/// # Listing suspended workflows
 impl<E: Engine> Queue<E> {
     /// Lists suspended workflows, longest wait first. Pages work as in [`Queue::jobs`], and end
     /// early at about 4 MiB.
@@ -90,6 +91,7 @@ impl<E: Engine> Queue<E> {
     }
 }
 
+/// # Inspecting suspended workflows
 impl<E: Engine> Store<E> {
     /// Returns the step that each job is suspended at, or `None` for a job that isn't suspended. Only a
     /// [retry](crate::StepKind::Retry) comes with its value. This takes at most one query.

@@ -9,6 +9,9 @@ use crate::name;
 use crate::options::{EnqueueOpts, QueueOpts};
 use crate::tx::{HasConnection, Tx};
 
+/// # Low-level outbox operations
+///
+/// Most applications send messages through [`Outbox::typed`](crate::Outbox::typed).
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// Enqueues a message as part of this transaction and returns its job id. The outbox's
     /// listeners are woken on commit.

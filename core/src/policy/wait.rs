@@ -55,6 +55,7 @@ enum Expiry {
     },
 }
 
+/// # Waiting for a result
 impl<E: Engine> Queue<E> {
     /// Waits up to `timeout` for a job to finish, whichever process runs it.
     ///
@@ -224,6 +225,7 @@ impl<E: Engine> Queue<E> {
     }
 }
 
+/// # Waiting for a result
 impl<E: Engine> Workflow<E> {
     /// Waits up to `timeout` for the workflow to finish or die, like [`Queue::wait`]. If a key has no
     /// live or dead job, this returns the result of its [latest](Workflow::latest) kept one.

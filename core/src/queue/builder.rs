@@ -22,6 +22,7 @@ use crate::tx::{HasConnection, Tx};
 use options::{Debounce, Rounding};
 pub(crate) use options::{Options, seconds_from_any_time};
 
+/// # Sending jobs
 impl<E: Engine, T> TypedQueue<E, T> {
     /// Returns a builder for one job, starting from this handle's options.
     ///
@@ -68,6 +69,7 @@ pub struct JobBuilder<'a, E, T, R = i64> {
     result: PhantomData<fn() -> R>,
 }
 
+/// # Job options
 impl<'a, E: Engine, T, R> JobBuilder<'a, E, T, R> {
     fn new(queue: &'a Queue<E>, payloads: SmallVec<[&'a T; 1]>) -> Self {
         let options = Options {
@@ -158,6 +160,7 @@ impl<'a, E: Engine, T, R> JobBuilder<'a, E, T, R> {
     }
 }
 
+/// # Deduplicating one job
 impl<'a, E: Engine, T> JobBuilder<'a, E, T> {
     /// Gives the job a unique key of up to 255 bytes.
     ///
@@ -211,6 +214,7 @@ impl<'a, E: Engine, T> JobBuilder<'a, E, T> {
     }
 }
 
+/// # Grouping several jobs
 impl<'a, E: Engine, T, R> JobBuilder<'a, E, T, Vec<R>> {
     /// Computes each job's [group](Self::group) from its payload.
     pub fn group_by<K: Into<Cow<'a, str>>>(mut self, group: impl FnMut(&'a T) -> K) -> Self {
@@ -219,6 +223,7 @@ impl<'a, E: Engine, T, R> JobBuilder<'a, E, T, Vec<R>> {
     }
 }
 
+/// # Deduplicating several jobs
 impl<'a, E: Engine, T> JobBuilder<'a, E, T, Vec<i64>> {
     /// Like [`JobBuilder::unique`], but computes each job's key from its payload.
     ///
@@ -249,6 +254,7 @@ impl<'a, E: Engine, T> JobBuilder<'a, E, T, Vec<i64>> {
     }
 }
 
+/// # Sending
 impl<E: Engine, T: Serialize + Sync, R: Sent> JobBuilder<'_, E, T, R> {
     /// Enqueues the jobs and commits.
     ///

@@ -18,6 +18,7 @@ use crate::options::QueueOpts;
 use crate::store::cancels::Cancel;
 use crate::tx::{HasConnection, Tx};
 
+/// # Cancelling jobs
 impl<E: Engine> Queue<E> {
     /// Deletes a live job, even if it is claimed. Returns `false` if no live job has this id.
     ///

@@ -42,6 +42,7 @@ impl<T> Death<T> {
     }
 }
 
+/// # Death notices
 impl<E: Engine> Queue<E> {
     /// Turns off death notices for this queue. Returns `false` if they were already off.
     ///
@@ -74,6 +75,7 @@ impl<E: Engine> Queue<E> {
     }
 }
 
+/// # Death notices
 impl<E: Engine> Store<E> {
     /// Lists the queues that have death notices turned on, ordered by name.
     ///

@@ -20,6 +20,7 @@ fn page(limit: usize) -> i64 {
         .into()
 }
 
+/// # Inspecting and cancelling fan-ins
 impl<E: Engine> Store<E> {
     /// Looks up a [fan-in](crate::JobBuilder::then) and counts its members by outcome.
     ///
@@ -166,6 +167,7 @@ impl<E: Engine> Store<E> {
     }
 }
 
+/// # Inspecting and cancelling fan-ins
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// Like [`Store::fan_in`], but reads within this transaction.
     ///

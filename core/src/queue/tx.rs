@@ -13,12 +13,16 @@ use crate::queue::handle::JobHandle;
 use crate::tx::{HasConnection, Tx};
 use crate::{name, telemetry};
 
+/// # Low-level queue operations
+///
+/// Most applications use [`JobBuilder::send_tx`](crate::JobBuilder::send_tx) and
+/// [`Worker::handle_tx`](crate::worker::Worker::handle_tx).
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
-    /// Enqueues a job as part of this transaction and returns its id. The queue's listeners are
-    /// woken on commit.
+    /// Low-level form of [`JobBuilder::send_tx`](crate::JobBuilder::send_tx) that ignores the queue's options.
     ///
-    /// This low-level method always uses the default [`QueueOpts`]. Most applications should use
-    /// [`JobBuilder::send_tx`](crate::JobBuilder::send_tx), which applies the handle's options.
+    /// Enqueues a job as part of this transaction and returns its id. The queue's listeners are
+    /// woken on commit. The job always gets the default [`QueueOpts`], so most applications should
+    /// use `send_tx`, which applies the handle's options.
     ///
     /// # Errors
     ///

@@ -46,6 +46,7 @@ impl<E, T> Deref for TypedQueue<E, T> {
     }
 }
 
+/// # Getting a typed handle
 impl<E: Engine> Queue<E> {
     /// Sets the payload type of the queue's jobs.
     #[must_use]

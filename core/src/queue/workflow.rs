@@ -129,6 +129,7 @@ enum Address {
     Key(String),
 }
 
+/// # Workflows
 impl<E: Engine> Queue<E> {
     /// Returns a handle to a workflow, without querying the database.
     ///
@@ -156,6 +157,7 @@ impl<E: Engine> Queue<E> {
     }
 }
 
+/// # Reading state and sending signals
 impl<E: Engine> Workflow<E> {
     /// Returns the workflow's current job, or `None` if there is none.
     ///

@@ -34,6 +34,7 @@ pub(crate) fn for_phase(job: &Job, phase: Phase) -> Result<Option<String>> {
     headers.encode()
 }
 
+/// # Sagas
 impl Job {
     /// Returns the workflow's state if it owes [compensations](crate::worker::Attempt::add_compensation)
     /// or was rolled back. After its point of no return has succeeded, this is `None` again.

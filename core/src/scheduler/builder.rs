@@ -14,6 +14,7 @@ use crate::queue::builder::{JobBuilder, Options, seconds_from_any_time};
 use crate::store::Store;
 use crate::{name, payload};
 
+/// # Recurring jobs
 impl<'a, E: Engine, T: Serialize> JobBuilder<'a, E, T> {
     /// Returns a builder for a schedule called `name` that enqueues this job at a fixed interval.
     ///

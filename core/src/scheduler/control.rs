@@ -12,6 +12,7 @@ const KEY_PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
 /// The job id that an engine returns when it backs off from a locked unique key.
 const KEY_IS_LOCKED: i64 = 0;
 
+/// # Pausing and triggering schedules
 impl<E: Engine> Store<E> {
     /// Pauses a schedule, and returns `false` if it doesn't exist. Idempotent.
     ///

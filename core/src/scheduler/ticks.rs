@@ -42,6 +42,7 @@ impl ScheduleInfo {
     }
 }
 
+/// # Scheduled jobs
 impl Job {
     /// Returns the scheduled time (the *boundary*) that this job was enqueued for, in Unix seconds.
     ///

@@ -7,6 +7,7 @@ use crate::name::{self, RESERVED_PREFIX};
 use crate::options::at_least;
 use crate::wake::WakeReceiver;
 
+/// # Replaying events
 impl<E: Engine> Stream<E> {
     /// Moves a consumer's saved offset back, so that it receives the events after `offset` again.
     ///

@@ -31,6 +31,7 @@ const MAX_PAGE_SIZE: usize = 512;
 /// Delay before retrying a failed read, unless a wake arrives first.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
+/// # Subscribing without a worker
 impl<E: Engine> Stream<E> {
     /// Follows the stream from the saved offset of `consumer`: first the stored events, then new
     /// ones as they commit.

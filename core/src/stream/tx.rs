@@ -10,6 +10,10 @@ use crate::headers::Headers;
 use crate::name;
 use crate::tx::{HasConnection, Tx};
 
+/// # Low-level stream operations
+///
+/// Most applications use [`EventBuilder::send_tx`](crate::EventBuilder::send_tx) and
+/// [`Worker::handle_tx`](crate::worker::Worker::handle_tx).
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// Publishes an event in this transaction and returns its offset. Subscribers are woken on
     /// commit.

@@ -49,6 +49,7 @@ impl<E, T> Deref for TypedStream<E, T> {
     }
 }
 
+/// # Getting a typed handle
 impl<E: Engine> Stream<E> {
     /// Sets the payload type of the stream's events.
     #[must_use]
@@ -60,6 +61,7 @@ impl<E: Engine> Stream<E> {
     }
 }
 
+/// # Publishing events
 impl<E: Engine, T> TypedStream<E, T> {
     /// Returns a builder for one event.
     pub fn event<'a>(&'a self, payload: &'a T) -> EventBuilder<'a, E, T> {

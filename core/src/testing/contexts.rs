@@ -108,6 +108,8 @@ pub fn progress_of<T: DeserializeOwned>(attempt: &Attempt<impl Sized>) -> Result
     progress.as_deref().map(payload::decode).transpose()
 }
 
+/// # Testing
+///
 /// Methods for customizing a test [`attempt`]. They don't write to the database.
 impl<S> Attempt<S> {
     /// Sets the number of attempts so far, this one included.

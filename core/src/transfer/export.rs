@@ -84,6 +84,7 @@ enum Cursor {
     End,
 }
 
+/// # Exporting
 impl<E: Engine> Store<E> {
     /// Starts exporting everything in the store as records. Use
     /// [`ExportWriter`](crate::ExportWriter) to write them to a file.

@@ -92,6 +92,7 @@ impl Written {
     }
 }
 
+/// # Importing
 impl<E: Engine> Store<E> {
     /// Starts importing exported records into this database, which must be empty.
     ///

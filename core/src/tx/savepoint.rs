@@ -16,6 +16,7 @@ pub(super) struct Snapshot {
     own: Results<OwnClaim>,
 }
 
+/// # Savepoints
 impl<E: Engine> Tx<E> {
     /// Runs `body` in a savepoint. If it returns `Err`, its writes, jobs and events are undone, and
     /// the transaction goes on. Savepoints can be nested.

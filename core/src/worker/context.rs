@@ -1,10 +1,13 @@
 //! The context that a handler receives along with its payload.
 
-pub(super) mod all;
-pub(super) mod checkpoint;
-mod saga;
+// In the order of their methods in rustdoc (see `lib.rs`).
 mod steps;
 mod waits;
+
+pub(super) mod all;
+mod saga;
+
+pub(super) mod checkpoint;
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -53,6 +56,7 @@ impl Attempt<()> {
     }
 }
 
+/// # The job, its output and its progress
 impl<S> Attempt<S> {
     pub(crate) fn new(state: S, cancel: StopToken, job: Arc<Job>, reports: Arc<Reports>) -> Self {
         Self {

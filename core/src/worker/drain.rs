@@ -35,6 +35,7 @@ pub(super) enum ConsumerDelays {
     Ignore,
 }
 
+/// # Running in tests
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// Runs the worker's handlers until nothing is ready, and returns the counts and failures.
     ///

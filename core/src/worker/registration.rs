@@ -29,6 +29,7 @@ use crate::stop::StopToken;
 use crate::store::Store;
 use check::check;
 
+/// # Workers
 impl<E: Engine> Store<E> {
     /// Creates a worker. Each attempt receives a clone of `state`, so it should be cheap to clone.
     ///
@@ -97,6 +98,7 @@ impl<E: Engine, S> fmt::Debug for Worker<E, S> {
     }
 }
 
+/// # Configuring and running
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// Runs the scheduler as part of this worker. See [`Store::run_schedules`].
     pub fn schedules(mut self) -> Self {

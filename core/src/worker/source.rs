@@ -1,8 +1,10 @@
 //! The [`Source`] trait, and handler registration.
 
+// In the order of their methods in rustdoc (see `lib.rs`).
+pub(crate) mod jobs;
+
 pub(crate) mod deaths;
 pub(crate) mod events;
-pub(crate) mod jobs;
 
 use futures::TryFutureExt as _;
 
@@ -45,6 +47,7 @@ pub trait Source<E: Engine, S>: Sized {
     );
 }
 
+/// # Registering handlers
 impl<E: Engine, S> Worker<E, S> {
     /// Runs a handler **at least once** for each job or event of a [`Source`].
     ///

@@ -15,6 +15,7 @@ use crate::store::Store;
 use crate::telemetry;
 use crate::tx::{HasConnection, Tx};
 
+/// # Fan-ins
 impl<'a, E: Engine, T> JobBuilder<'a, E, T, Vec<i64>> {
     /// Creates a fan-in, which runs `follow_up` after all of these jobs have finished.
     ///

@@ -14,6 +14,7 @@ use crate::saga::rules::Phase;
 use crate::tx::{HasConnection, Tx};
 use crate::{name, telemetry};
 
+/// # Graceful cancellation
 impl<E: Engine> Workflow<E> {
     /// Asks the workflow to clean up and stop. To delete it instead, use [`Queue::cancel`](crate::Queue::cancel).
     ///

@@ -17,6 +17,7 @@ pub(crate) fn encode_signal<V: Serialize + ?Sized>(name: &str, value: &V) -> Res
     payload::encode(value, VALUE_LIMIT)
 }
 
+/// # Reading a workflow's steps and signals
 impl<E: Engine> Store<E> {
     /// Returns a workflow's recorded steps in order, including waits that are still in progress.
     ///

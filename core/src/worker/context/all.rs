@@ -14,6 +14,7 @@ use crate::worker::workflow::{Branch, Steps};
 /// fails to prove that those are `Send` for every lifetime.
 type Joined<'a, T> = Pin<Box<dyn Future<Output = Result<T, Failure>> + Send + 'a>>;
 
+/// # Concurrent branches
 impl<S> Attempt<S> {
     /// Runs a tuple of 2 to 12 futures concurrently, and returns their values in order.
     ///

@@ -55,6 +55,7 @@ impl<T: Serialize + DeserializeOwned> Checkpoint<T> {
     }
 }
 
+/// # Steps with other drivers
 impl<S> Attempt<S> {
     /// Runs a workflow step in a transaction of your own driver or ORM, so that its writes happen
     /// **exactly once**. Returns the value that you gave to the checkpoint.

@@ -14,6 +14,7 @@ use crate::store::StoreId;
 use crate::worker::Failure;
 use crate::worker::workflow::{Call, Lookup, decode, encode, failure};
 
+/// # Sagas
 impl<S> Attempt<S> {
     /// Stores `job`, which is enqueued only if the workflow is *rolled back*. Call this **before** the
     /// step whose effect the job undoes.

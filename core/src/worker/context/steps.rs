@@ -13,6 +13,7 @@ use crate::worker::workflow::{
     Call, Lookup, Runner as _, StepRetry, continuation, decode, encode, failure, in_step,
 };
 
+/// # Workflow steps
 impl<S> Attempt<S> {
     /// Runs `body` **at least once** as a durable workflow step, and stores its result.
     ///

@@ -16,6 +16,7 @@ use crate::worker::workflow::{
     Call, CallError, JoinValue, Lookup, Runner as _, StepError, Steps, decode,
 };
 
+/// # Waiting for time, signals and other jobs
 impl<S> Attempt<S> {
     /// Suspends the workflow until `time` has passed since the first call with this name.
     ///
@@ -134,6 +135,9 @@ impl<S> Attempt<S> {
         signal(&self.steps, name.name(), WaitEnd::At(deadline)).await
     }
 
+    /// Like [`Attempt::receive`], which most handlers should use, but takes the name as a string. To
+    /// *send* a signal, use [`Workflow::signal`](crate::Workflow::signal).
+    ///
     /// Waits for a [signal](crate::Workflow::signal_untyped) with this name, or returns `None`
     /// after `timeout`.
     ///

@@ -21,6 +21,7 @@ const FIRST_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for the final write on shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// # Recording activity
 impl<E: Engine, S> Worker<E, S> {
     /// Sets whether to record attempt counts for [`Store::activity`](crate::Store::activity).
     /// Enabled by default.

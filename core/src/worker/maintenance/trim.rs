@@ -16,6 +16,7 @@ const PAGE: u8 = 100;
 /// How many bytes of events to read at a time when checking their age.
 const PAGE_BYTES: i64 = 1 << 20;
 
+/// # Trimming streams
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// Periodically deletes a stream's old events, by age or count. Any number of processes can
     /// trim the same stream.

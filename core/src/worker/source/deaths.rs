@@ -20,6 +20,7 @@ use crate::worker::{Attempt, Outcome, Shared, Worker, catch_engine_panic};
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 
+/// # Handling dead jobs
 impl<E: Engine, T> TypedQueue<E, T> {
     /// Returns a source that delivers a notice for each job that dies in this queue.
     ///

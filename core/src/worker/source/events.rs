@@ -20,6 +20,7 @@ use crate::worker::supervisor::Part;
 use crate::worker::untyped::{EventBatchHandler, EventHandler};
 use crate::worker::{Attempt, Outcome, Received, ReceivedBatch, SkippedEvent, Worker};
 
+/// # Consuming events
 impl<E: Engine, T> TypedStream<E, T> {
     /// Returns a source that delivers events in order, starting after the named consumer's saved
     /// offset.
@@ -356,6 +357,7 @@ where
     }
 }
 
+/// # Jobs created from stream events
 impl Job {
     /// Returns the event's offset, if this job was created by [`TypedStream::by_key`].
     #[must_use]

@@ -17,6 +17,7 @@ use crate::worker::supervisor::Part;
 use crate::worker::untyped::{JobBatchHandler, JobHandler};
 use crate::worker::{Attempt, AttemptBatch, Outcome, Outcomes, Worker};
 
+/// # Handling jobs
 impl<E: Engine, T> TypedQueue<E, T> {
     /// Returns a source that runs up to `slots` of this queue's jobs concurrently. [`Worker::run`]
     /// fails if `slots` is 0.
