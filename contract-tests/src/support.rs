@@ -20,7 +20,6 @@ use crate::Harness;
 pub(crate) use application::Application;
 pub(crate) use clock::{Clock, attempts, since_epoch};
 pub(crate) use drops::{DropPoint, drop_when_woken};
-pub(crate) use logs::Logs;
 pub(crate) use wait::{block_on, despite_timeouts, eventually, never, within};
 
 /// Creates a job from another one, or from the default, with the given fields.
@@ -185,4 +184,20 @@ pub(crate) async fn on_thread<T: Send + 'static>(body: impl FnOnce() -> T + Send
     spawn_blocking(body)
         .await
         .expect("the thread does not panic")
+}
+
+/// Runs `work` and captures alkstore's log events. A subscriber only receives its own thread's
+/// events, so `work` gets a single-threaded runtime.
+pub(crate) async fn capture_logs<T: Send + 'static>(
+    work: impl Future<Output = T> + Send + 'static,
+) -> (T, logs::Logs) {
+    on_thread(move || {
+        let mut logs = logs::Logs::matching(|metadata| {
+            metadata.is_event() && metadata.target().starts_with("alkstore")
+        });
+        let output = crate::run::current_thread().block_on(work);
+        logs.stop();
+        (output, logs)
+    })
+    .await
 }

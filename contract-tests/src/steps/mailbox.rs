@@ -3,7 +3,7 @@
 use tracing::Level;
 
 use super::*;
-use crate::support::Logs;
+use crate::support::capture_logs;
 
 /// A message arrives after the workflow's last wait. Only a rerun will pick it up.
 // Guarantees: WC14
@@ -27,7 +27,7 @@ pub(super) async fn unconsumed_signals_cause_no_warning_if_a_rerun_follows<H: Ha
             }
             Ok(())
         });
-        let (summary, logs) = Logs::capture(until_idle(worker)).await;
+        let (summary, logs) = capture_logs(until_idle(worker)).await;
         assert_eq!((summary.done, summary.unconsumed_signals), (done, 1));
         let count = |level| logs.lines(level, "unconsumed signals").len();
         assert_eq!([Level::WARN, Level::DEBUG].map(count), expected, "{rule:?}");

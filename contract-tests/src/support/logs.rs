@@ -1,52 +1,147 @@
-//! Capturing what a worker logs.
+//! The log collector for all of the workspace's tests.
+//!
+//! Test programs include this file with `#[path]`, which keeps it out of the public API. It may only
+//! depend on `tracing`, because `.ci/sqlite-versions` builds one of them without this crate.
+
+#![allow(dead_code, reason = "each test program uses only a part")]
 
 use std::fmt::Debug;
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
 use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
-use tracing::subscriber::{NoSubscriber, with_default};
+use tracing::subscriber::{DefaultGuard, NoSubscriber, set_default};
 use tracing::{Dispatch, Event, Level, Metadata, Subscriber};
 
-/// The level and the field values of each of alkstore's log events.
-#[derive(Clone, Default)]
-pub(crate) struct Logs(Arc<Mutex<Vec<(Level, String)>>>);
+type Filter = fn(&Metadata<'_>) -> bool;
+
+/// Collects the current thread's events and spans until it is stopped or dropped.
+///
+/// Each event becomes a line such as `ERROR message=a job is dead queue="mail" id=1`.
+pub(crate) struct Logs {
+    collector: Arc<Collector>,
+    subscription: Option<DefaultGuard>,
+}
 
 impl Logs {
-    /// Runs `work` and captures its logs. A subscriber only receives its own thread's events, so
-    /// `work` gets a single-threaded runtime.
-    pub(crate) async fn capture<T: Send + 'static>(
-        work: impl Future<Output = T> + Send + 'static,
-    ) -> (T, Self) {
+    pub(crate) fn all() -> Self {
+        Self::matching(|_| true)
+    }
+
+    /// Collects warnings and errors.
+    pub(crate) fn warnings() -> Self {
+        Self::matching(|metadata| *metadata.level() <= Level::WARN)
+    }
+
+    pub(crate) fn matching(filter: Filter) -> Self {
         // With only one dispatcher, a call site that another test reaches first stays disabled.
         static SECOND: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(NoSubscriber::new()));
         LazyLock::force(&SECOND);
-        let logs = Self::default();
-        let run = move || crate::run::current_thread().block_on(work);
-        super::on_thread(move || (with_default(logs.clone(), run), logs)).await
+        let collector = Arc::new(Collector {
+            filter,
+            collected: Mutex::default(),
+        });
+        let subscription = Some(set_default(Arc::clone(&collector)));
+        Self {
+            collector,
+            subscription,
+        }
+    }
+
+    /// Stops collecting. Call this before moving the logs to another thread.
+    pub(crate) fn stop(&mut self) {
+        self.subscription = None;
+    }
+
+    pub(crate) fn clear(&self) {
+        *self.collector.lock() = Collected::default();
     }
 
     /// Returns the lines at this level that contain `text`.
     pub(crate) fn lines(&self, level: Level, text: &str) -> Vec<String> {
-        let mut lines = self.0.lock().unwrap().clone();
-        lines.retain(|(logged_at, line)| *logged_at == level && line.contains(text));
-        lines.into_iter().map(|(_, line)| line).collect()
+        let lines = &self.collector.lock().lines;
+        let found = lines
+            .iter()
+            .filter(|line| line.level == level && line.text.contains(text));
+        found.map(|line| line.text.clone()).collect()
+    }
+
+    /// Counts the lines that contain `text`, at any level.
+    pub(crate) fn count(&self, text: &str) -> usize {
+        let lines = &self.collector.lock().lines;
+        lines.iter().filter(|line| line.text.contains(text)).count()
+    }
+
+    pub(crate) fn count_at(&self, level: Level) -> usize {
+        self.lines(level, "").len()
+    }
+
+    /// Returns the length of the longest line, in bytes.
+    pub(crate) fn longest(&self) -> usize {
+        let lines = &self.collector.lock().lines;
+        lines.iter().map(|line| line.text.len()).max().unwrap_or(0)
+    }
+
+    /// Returns a field's value from each line that has the field.
+    pub(crate) fn values(&self, field: &str) -> Vec<String> {
+        let lines = &self.collector.lock().lines;
+        let fields = lines.iter().flat_map(|line| &line.fields);
+        let found = fields.filter(|(name, _)| *name == field);
+        found.map(|(_, value)| value.clone()).collect()
+    }
+
+    pub(crate) fn spans(&self) -> Vec<&'static Metadata<'static>> {
+        self.collector.lock().spans.clone()
     }
 }
 
-impl Subscriber for Logs {
+struct Collector {
+    filter: Filter,
+    collected: Mutex<Collected>,
+}
+
+#[derive(Default)]
+struct Collected {
+    lines: Vec<Line>,
+    spans: Vec<&'static Metadata<'static>>,
+}
+
+struct Line {
+    level: Level,
+    text: String,
+    fields: Vec<(&'static str, String)>,
+}
+
+impl Collector {
+    fn lock(&self) -> MutexGuard<'_, Collected> {
+        self.collected
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Subscriber for Collector {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.is_event() && metadata.target().starts_with("alkstore")
+        (self.filter)(metadata)
     }
 
     fn event(&self, event: &Event<'_>) {
-        let mut line = String::new();
-        event.record(&mut |_: &Field, value: &dyn Debug| line += &format!("{value:?} "));
         let level = *event.metadata().level();
-        self.0.lock().unwrap().push((level, line));
+        let (mut text, mut fields) = (level.to_string(), Vec::new());
+        event.record(&mut |field: &Field, value: &dyn Debug| {
+            let value = format!("{value:?}");
+            text += &format!(" {field}={value}");
+            fields.push((field.name(), value));
+        });
+        self.lock().lines.push(Line {
+            level,
+            text,
+            fields,
+        });
     }
 
-    fn new_span(&self, _: &Attributes<'_>) -> Id {
+    fn new_span(&self, span: &Attributes<'_>) -> Id {
+        self.lock().spans.push(span.metadata());
         Id::from_u64(1)
     }
 

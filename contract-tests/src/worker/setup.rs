@@ -3,7 +3,7 @@
 use tracing::Level;
 
 use super::*;
-use crate::support::Logs;
+use crate::support::capture_logs;
 
 // Guarantees: K20
 pub(super) async fn retry_options_that_only_the_worker_has_cause_one_warning<H: Harness>(h: &H) {
@@ -21,7 +21,7 @@ pub(super) async fn retry_options_that_only_the_worker_has_cause_one_warning<H: 
         worker = worker.handle(source, async |attempt, _| Ok(attempt.state.send(())?));
     }
     let stop = StopToken::new();
-    let running = tokio::spawn(Logs::capture(Box::pin(worker.run(stop.clone()))));
+    let running = tokio::spawn(capture_logs(Box::pin(worker.run(stop.clone()))));
     // Jobs only count once they are certainly younger than the worker, in whole seconds.
     put(&senders[1], [0]).await;
     jobs.recv().await;

@@ -10,23 +10,20 @@ use alkstore::{StopToken, Store, Stream, Tx};
 use alkstore_contract_tests::reference::{Connectivity, Database, Reference};
 use futures::FutureExt as _;
 use tokio::time::sleep;
-use tracing::subscriber::DefaultGuard;
 
-use crate::log::Log;
+use crate::logs::Logs;
 
 /// A stream with the events 1 to `events`, and the log.
 struct Setup {
     database: Arc<Database>,
     store: Store<Reference>,
     stream: Stream<Reference>,
-    log: Log,
-    _guard: DefaultGuard,
+    log: Logs,
 }
 
 impl Setup {
     async fn new(events: i64) -> Self {
-        let (database, log) = (Database::on_tokio_time(), Log::default());
-        let _guard = crate::log_to(log.clone());
+        let (database, log) = (Database::on_tokio_time(), Logs::all());
         let store = Store::new(Reference::new(Arc::clone(&database)));
         let stream = store.stream("s").unwrap();
         for n in 1..=events {
@@ -37,7 +34,6 @@ impl Setup {
             store,
             stream,
             log,
-            _guard,
         }
     }
 
@@ -51,7 +47,7 @@ impl Setup {
     }
 
     fn lines_with(&self, text: &str) -> usize {
-        self.log.lines_with(text)
+        self.log.count(text)
     }
 }
 

@@ -3,7 +3,8 @@
 
 mod consumer;
 mod deprecated;
-mod log;
+#[path = "../../src/support/logs.rs"]
+mod logs;
 mod model;
 mod mutants;
 mod scheduler;
@@ -12,13 +13,10 @@ mod worker;
 mod workflow_log;
 
 use std::collections::BTreeSet;
-use std::sync::LazyLock;
 
 use alkstore_all_cases as _;
 use alkstore_contract_tests::reference::ReferenceHarness;
 use alkstore_contract_tests::{cases, contract};
-use tracing::Dispatch;
-use tracing::subscriber::{DefaultGuard, NoSubscriber};
 
 contract!(reference: ReferenceHarness, only: boxed);
 
@@ -26,12 +24,4 @@ contract!(reference: ReferenceHarness, only: boxed);
 fn every_case_has_a_name_of_its_own() {
     let names = cases();
     assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), names.len());
-}
-
-/// Sends the log of this thread to a subscriber.
-fn log_to(subscriber: impl tracing::Subscriber + Send + Sync) -> DefaultGuard {
-    // With only one dispatcher, a call site that another test reaches first stays disabled.
-    static SECOND: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(NoSubscriber::new()));
-    LazyLock::force(&SECOND);
-    tracing::subscriber::set_default(subscriber)
 }

@@ -8,15 +8,15 @@
 )]
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use alkstore::{Error, QueueOpts, Result, ScheduleOpts, StopToken, Store};
 use alkstore_contract_tests::reference::{Connectivity, Database, Reference};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
-use tracing::span::{Attributes, Id, Record};
-use tracing::{Event, Level, Metadata, Subscriber};
+use tracing::Level;
+
+use crate::logs::Logs;
 
 const AWAY: Connectivity = Connectivity::Failing { transient: true };
 const BROKEN: Connectivity = Connectivity::Failing { transient: false };
@@ -48,34 +48,6 @@ async fn claim(store: &Store<Reference>) -> Option<alkstore::Job> {
     let claimed = job.job().clone();
     assert!(job.ack().await.unwrap());
     Some(claimed)
-}
-
-/// Counts the warnings of this thread.
-#[derive(Clone, Default)]
-pub(crate) struct Warnings(pub(crate) Arc<AtomicUsize>);
-
-impl Subscriber for Warnings {
-    fn enabled(&self, _: &Metadata<'_>) -> bool {
-        true
-    }
-
-    fn new_span(&self, _: &Attributes<'_>) -> Id {
-        Id::from_u64(1)
-    }
-
-    fn record(&self, _: &Id, _: &Record<'_>) {}
-
-    fn record_follows_from(&self, _: &Id, _: &Id) {}
-
-    fn event(&self, event: &Event<'_>) {
-        if *event.metadata().level() == Level::WARN {
-            self.0.fetch_add(1, Ordering::SeqCst);
-        }
-    }
-
-    fn enter(&self, _: &Id) {}
-
-    fn exit(&self, _: &Id) {}
 }
 
 /// Each boundary fires on time, also of a schedule that another process registers while the leader
@@ -126,8 +98,7 @@ async fn an_idle_leader_makes_few_calls() {
 /// A runner survives an outage that is shorter than its lease, and logs a few warnings.
 #[tokio::test(start_paused = true)]
 async fn a_leader_outlives_an_outage_that_is_shorter_than_its_lease() {
-    let warnings = Warnings::default();
-    let _guard = crate::log_to(warnings.clone());
+    let log = Logs::all();
     for connectivity in [AWAY, BROKEN] {
         let database = Database::on_tokio_time();
         let store = process(&database);
@@ -135,7 +106,7 @@ async fn a_leader_outlives_an_outage_that_is_shorter_than_its_lease() {
         let (stop, runner) = run(&store);
         sleep(Duration::from_secs(20)).await;
         while claim(&store).await.is_some() {}
-        warnings.0.store(0, Ordering::SeqCst);
+        log.clear();
         database.set_connectivity(connectivity);
         let calls = database.calls();
         sleep(Duration::from_millis(9_500)).await;
@@ -148,7 +119,7 @@ async fn a_leader_outlives_an_outage_that_is_shorter_than_its_lease() {
             fired += 1;
         }
         assert!((13..=15).contains(&fired), "{fired} boundaries");
-        let warnings = warnings.0.load(Ordering::SeqCst);
+        let warnings = log.count_at(Level::WARN);
         assert!((1..=5).contains(&warnings), "{warnings} warnings");
         stop.cancel();
         runner.await.unwrap().unwrap();
@@ -158,8 +129,7 @@ async fn a_leader_outlives_an_outage_that_is_shorter_than_its_lease() {
 /// A longer outage ends the leader together with its lease, and the error has the cause.
 #[tokio::test(start_paused = true)]
 async fn a_leader_gives_up_with_its_lease_and_says_why() {
-    let warnings = Warnings::default();
-    let _guard = crate::log_to(warnings.clone());
+    let log = Logs::all();
     for (connectivity, cause) in [
         (AWAY, "the database is away"),
         (BROKEN, "the database is broken"),
@@ -169,7 +139,7 @@ async fn a_leader_gives_up_with_its_lease_and_says_why() {
         schedule(&store, "@every 1s").await;
         let (_stop, runner) = run(&store);
         sleep(Duration::from_secs(20)).await;
-        warnings.0.store(0, Ordering::SeqCst);
+        log.clear();
         database.set_connectivity(connectivity);
         let begun = Instant::now();
         let error = runner.await.unwrap().unwrap_err();
@@ -178,7 +148,7 @@ async fn a_leader_gives_up_with_its_lease_and_says_why() {
         assert!(matches!(error, Error::Database(_)), "{error:?}");
         assert_eq!(error.is_transient(), connectivity == AWAY);
         assert!(format!("{error:#}").contains(cause), "{error:#}");
-        let warnings = warnings.0.load(Ordering::SeqCst);
+        let warnings = log.count_at(Level::WARN);
         assert!((1..=5).contains(&warnings), "{warnings} warnings");
     }
 }
@@ -186,15 +156,14 @@ async fn a_leader_gives_up_with_its_lease_and_says_why() {
 /// A standby waits for an unreachable database, however long the outage is.
 #[tokio::test(start_paused = true)]
 async fn a_stand_by_outlives_any_outage() {
-    let warnings = Warnings::default();
-    let _guard = crate::log_to(warnings.clone());
+    let log = Logs::all();
     let database = Database::on_tokio_time();
     let store = process(&database);
     schedule(&store, "@every 1s").await;
     database.set_connectivity(AWAY);
     let (stop, runner) = run(&store);
     sleep(Duration::from_secs(3600)).await;
-    let warnings = warnings.0.load(Ordering::SeqCst);
+    let warnings = log.count_at(Level::WARN);
     assert!((1..=12).contains(&warnings), "{warnings} warnings");
     database.set_connectivity(Connectivity::Up);
     sleep(Duration::from_secs(6)).await;

@@ -3,12 +3,11 @@
 use alkstore::{DAY, QueueOpts, Store};
 use alkstore_contract_tests::reference::{Database, Reference};
 
-use crate::log::Log;
+use crate::logs::Logs;
 
 #[tokio::test(start_paused = true)]
 async fn suspending_inside_a_lock_logs_an_error() {
-    let log = Log::default();
-    let _guard = crate::log_to(log.clone());
+    let log = Logs::all();
     let store = Store::new(Reference::new(Database::on_tokio_time()));
     let queue = store
         .queue("q", QueueOpts::default())
@@ -23,11 +22,8 @@ async fn suspending_inside_a_lock_logs_an_error() {
             locked.await.map(drop)
         });
     assert_eq!(worker.drain_now().await.unwrap().snoozed, 1);
-    assert_eq!(
-        log.lines_with("ERROR message=a workflow released a lock"),
-        1
-    );
-    assert_eq!(log.lines_with(r#"lock="account""#), 1);
+    assert_eq!(log.count("ERROR message=a workflow released a lock"), 1);
+    assert_eq!(log.count(r#"lock="account""#), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -39,8 +35,7 @@ async fn a_cancelled_workflow_logs_the_steps_that_it_skips() {
         WithFailingRefund,
     }
 
-    let log = Log::default();
-    let _guard = crate::log_to(log.clone());
+    let log = Logs::all();
     let store = Store::new(Reference::new(Database::on_tokio_time()));
     let queue = store
         .queue("q", QueueOpts::default())
@@ -73,7 +68,7 @@ async fn a_cancelled_workflow_logs_the_steps_that_it_skips() {
         queue.workflow(id).request_cancel().await.unwrap();
         assert_eq!(worker(handler).drain_now().await.unwrap().cancelled, 1);
     }
-    assert_eq!(log.lines_with("clean-up may be incomplete"), 2);
-    assert_eq!(log.lines_with(r#"workflow=2 steps=["charge"]"#), 1);
-    assert_eq!(log.lines_with(r#"workflow=3 steps=["refund"]"#), 1);
+    assert_eq!(log.count("clean-up may be incomplete"), 2);
+    assert_eq!(log.count(r#"workflow=2 steps=["charge"]"#), 1);
+    assert_eq!(log.count(r#"workflow=3 steps=["refund"]"#), 1);
 }

@@ -8,7 +8,8 @@ use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::{APPLY, Postgres, PostgresOptions};
 use sqlx::{Connection as _, Executor as _, PgConnection};
 
-use crate::support::{Role, Warnings, database, empty_database, open, open_with, queue};
+use crate::logs::Logs;
+use crate::support::{Role, database, empty_database, open, open_with, queue};
 
 const FACT: &str = "citus_unprotected_tables";
 
@@ -109,7 +110,7 @@ async fn a_missing_set_up_is_reported_until_the_owner_migrates() {
         ),
     ] {
         database.sql(change);
-        let warnings = Warnings::capture();
+        let warnings = Logs::warnings();
         open_with(&database, PostgresOptions::new().migrate(Migrate::Check)).await;
         Store::<Postgres>::open(&role.url).await.unwrap();
         assert_eq!(

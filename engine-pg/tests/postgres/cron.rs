@@ -2,7 +2,8 @@
 
 use alkstore::engine::{Schedules as _, Scope};
 
-use crate::support::{Warnings, database, open, queue};
+use crate::logs::Logs;
+use crate::support::{database, open, queue};
 
 #[tokio::test]
 async fn a_runner_of_2176618_finds_only_the_specs_that_it_reads() {
@@ -23,7 +24,7 @@ async fn a_runner_of_2176618_finds_only_the_specs_that_it_reads() {
 
 #[tokio::test]
 async fn a_starred_step_beside_a_second_field_of_days_is_logged() {
-    let (database, log) = (database(), Warnings::capture());
+    let (database, log) = (database(), Logs::warnings());
     let store = open(&database).await;
     let queue = queue(&store, "q").typed();
     for (spec, warnings) in [

@@ -4,7 +4,8 @@ use alkstore::Store;
 use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
 use alkstore_postgres::Postgres;
 
-use crate::support::{Role, Warnings, database, enqueue, eventually, open, queue};
+use crate::logs::Logs;
+use crate::support::{Role, database, enqueue, eventually, open, queue};
 
 #[tokio::test]
 async fn keepalives_are_tightened_unless_set_for_the_application() {
@@ -85,7 +86,7 @@ async fn revoked_system_views_are_reported() {
     open(&database).await.close().await;
     let role = Role::with_documented_grants(&database);
     database.sql("REVOKE SELECT ON pg_stat_activity, pg_locks FROM PUBLIC");
-    let warnings = Warnings::capture();
+    let warnings = Logs::warnings();
     let store = Store::<Postgres>::open(&role.url).await.unwrap();
     enqueue(&queue(&store, "work"), 1).await;
     assert_eq!(store.stats().await.unwrap().facts[FACT], 2);

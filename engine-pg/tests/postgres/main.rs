@@ -40,6 +40,8 @@ mod listener;
 mod lock;
 mod lock_waits;
 mod locked_batches;
+#[path = "../../../contract-tests/src/support/logs.rs"]
+mod logs;
 mod lost_claims;
 mod many_keys;
 mod migration;

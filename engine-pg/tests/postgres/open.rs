@@ -9,9 +9,8 @@ use alkstore_postgres::PostgresOptions;
 use futures::future::join_all;
 use sqlx::{Connection as _, Executor as _, PgConnection, PgPool};
 
-use crate::support::{
-    Warnings, assert_works, empty_database, enqueue, eventually, open, open_with, queue,
-};
+use crate::logs::Logs;
+use crate::support::{assert_works, empty_database, enqueue, eventually, open, open_with, queue};
 
 async fn refused(database: &Database<'_>, url: &str) -> Error {
     let opened = PostgresOptions::new().open(url).await;
@@ -425,7 +424,7 @@ async fn parameters_of_other_clients_are_accepted_with_a_warning() {
         ("supa", "base-pooler.x"),
     ];
     url.extend(ignored.map(|(name, value)| format!("&{name}={value}")));
-    let warnings = Warnings::capture();
+    let warnings = Logs::warnings();
     assert_works(&Store::new(
         PostgresOptions::new().open(&url).await.unwrap(),
     ))

@@ -11,8 +11,9 @@ use sqlx::postgres::PgPoolOptions;
 use sqlx::{Executor as _, PgPool};
 
 use crate::bouncer::{Bouncer, Neighbours, assert_clean_session, balance};
+use crate::logs::Logs;
 use crate::support::{
-    Warnings, assert_works, empty_database, enqueue, eventually, open_with, queue, soon, within,
+    assert_works, empty_database, enqueue, eventually, open_with, queue, soon, within,
 };
 
 fn options() -> PostgresOptions {
@@ -224,7 +225,7 @@ async fn opens_through_a_busy_pooler_disturb_no_other_client() {
 #[tokio::test]
 #[ignore = "needs pgbouncer: apt-get install -y pgbouncer, then run with --ignored"]
 async fn behind_a_transaction_pooler_a_store_warns_once_and_polls() {
-    let (database, log) = (empty_database(), Warnings::capture());
+    let (database, log) = (empty_database(), Logs::warnings());
     let bouncer = Bouncer::before(&database, "transaction");
     for (n, options) in [
         PostgresOptions::new(),
@@ -344,7 +345,7 @@ async fn transaction_poolers_behind_one_address_share_sessions(
     #[case] opened_by: &str,
     #[case] setting: &str,
 ) {
-    let (database, log) = (empty_database(), Warnings::capture());
+    let (database, log) = (empty_database(), Logs::warnings());
     let mode = format!("transaction\ndefault_pool_size = 1\n{setting}");
     let bouncers = [(); 2].map(|()| Bouncer::before(&database, &mode));
     let (url, options) = (balance(&bouncers), PostgresOptions::new());
@@ -386,7 +387,7 @@ async fn a_pooler_with_startup_settings_is_not_taken_for_the_server() {
 
 #[tokio::test]
 async fn a_pool_that_changes_settings_is_not_taken_for_a_pooler() {
-    let (database, log) = (empty_database(), Warnings::capture());
+    let (database, log) = (empty_database(), Logs::warnings());
     let pool = PgPoolOptions::new().after_connect(|connection, _| {
         Box::pin(async move {
             let settings = "SET application_name = shop; SET datestyle = ISO";
@@ -401,7 +402,7 @@ async fn a_pool_that_changes_settings_is_not_taken_for_a_pooler() {
 #[tokio::test]
 #[ignore = "needs pgbouncer: apt-get install -y pgbouncer, then run with --ignored"]
 async fn an_undeclared_session_pooler_still_delivers_notifications() {
-    let (database, log) = (empty_database(), Warnings::capture());
+    let (database, log) = (empty_database(), Logs::warnings());
     let bouncers = [(); 2].map(|()| Bouncer::before(&database, "session\ndefault_pool_size = 9"));
     let url = balance(&bouncers);
     let store = Store::<Postgres>::open(&url).await.unwrap();
@@ -419,7 +420,7 @@ async fn an_undeclared_session_pooler_still_delivers_notifications() {
 #[tokio::test]
 #[ignore = "needs pgbouncer: apt-get install -y pgbouncer, then run with --ignored"]
 async fn a_declared_pooler_mode_is_trusted() {
-    let (database, log) = (empty_database(), Warnings::capture());
+    let (database, log) = (empty_database(), Logs::warnings());
     let mode = "session\ndefault_pool_size = 9\nserver_reset_query = DEALLOCATE ALL; RESET ALL; UNLISTEN *";
     let bouncer = Bouncer::before(&database, mode);
     let declared = format!("{}&session_pooler=true", bouncer.url);

@@ -251,7 +251,7 @@ async fn no_slow_statement_warning_has_a_whole_install_or_upgrade() {
         let options =
             options.log_slow_statements("warn".parse().unwrap(), std::time::Duration::ZERO);
         let pool = sqlx::PgPool::connect_with(options).await.unwrap();
-        let warnings = crate::support::Warnings::capture();
+        let warnings = crate::logs::Logs::warnings();
         PostgresOptions::new().over_pool(pool).await.unwrap();
         assert!(warnings.count("CREATE TABLE") > 0);
         assert!(warnings.longest() < 48 * 1024, "{}", warnings.longest());

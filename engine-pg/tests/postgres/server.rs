@@ -12,9 +12,9 @@ use sqlx::postgres::{PgConnectOptions, PgPoolOptions};
 use sqlx::{Connection as _, Executor as _, PgConnection};
 use tokio::time::sleep;
 
+use crate::logs::Logs;
 use crate::support::{
-    Warnings, assert_works, empty_database, enqueue, eventually, open, open_with, queue, soon,
-    within,
+    assert_works, empty_database, enqueue, eventually, open, open_with, queue, soon, within,
 };
 
 /// Returns options whose re-read interval cannot hide a lost wake.
@@ -100,7 +100,7 @@ async fn an_outage_is_logged_a_few_times() {
     let Some(server) = PostgresServer::start_or_skip(&ServerOptions::new()) else {
         return;
     };
-    let warnings = Warnings::capture();
+    let warnings = Logs::warnings();
     let database = server.create_database();
     let store = open_with(&database, wakes_only()).await;
     let mut wakes = store.listen("channel").await.unwrap();
@@ -333,7 +333,7 @@ async fn a_full_notify_queue_delays_only_wakes() {
         return;
     };
     let database = server.create_database();
-    let warnings = Warnings::capture();
+    let warnings = Logs::warnings();
     let (store, other) = (
         open_with(&database, wakes_only()).await,
         open_with(&database, wakes_only()).await,

@@ -9,7 +9,8 @@ use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::Executor as _;
 
-use crate::support::{Warnings, database, eventually, open, open_with, poll_sql, queue, within};
+use crate::logs::Logs;
+use crate::support::{database, eventually, open, open_with, poll_sql, queue, within};
 
 async fn register(store: &Store<Postgres>) -> i64 {
     let schedule = store.schedule("s", "@every 1s", "q", &1, ScheduleOpts::default());
@@ -76,7 +77,7 @@ async fn a_stalled_runner_keeps_the_next_cron_tick() {
 #[tokio::test]
 async fn locked_schedules_do_not_delay_the_others() {
     let database = database();
-    let log = Warnings::capture();
+    let log = Logs::warnings();
     let clock = Clock::stopped();
     let store = open_with(&database, PostgresOptions::new().clock(&clock)).await;
     let queue = queue(&store, "q").typed();

@@ -1,6 +1,6 @@
 //! Helpers of the tests.
 
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use alkstore::engine::Backend as _;
@@ -268,70 +268,4 @@ pub(crate) fn open_transactions(database: &Database<'_>) -> String {
         "SELECT count(*) FROM pg_stat_activity
          WHERE datname = current_database() AND state LIKE 'idle in transaction%'",
     )
-}
-
-/// Collects the warnings of this thread until it is dropped.
-pub(crate) struct Warnings {
-    messages: Arc<Mutex<Vec<String>>>,
-    _subscriber: tracing::subscriber::DefaultGuard,
-}
-
-impl Warnings {
-    pub(crate) fn capture() -> Self {
-        // With a single subscriber, `tracing` caches for all threads whether the first one to reach
-        // a warning wants it.
-        static SECOND: LazyLock<tracing::Dispatch> =
-            LazyLock::new(|| tracing::Dispatch::new(Collecting(Arc::default())));
-        LazyLock::force(&SECOND);
-        let messages = Arc::default();
-        let subscriber = Collecting(Arc::clone(&messages));
-        let _subscriber = tracing::subscriber::set_default(subscriber);
-        Self {
-            messages,
-            _subscriber,
-        }
-    }
-
-    pub(crate) fn longest(&self) -> usize {
-        let messages = self.messages.lock().unwrap();
-        messages.iter().map(String::len).max().unwrap_or(0)
-    }
-
-    pub(crate) fn count(&self, part: &str) -> usize {
-        let messages = self.messages.lock().unwrap();
-        messages
-            .iter()
-            .filter(|warning| warning.contains(part))
-            .count()
-    }
-}
-
-struct Collecting(Arc<Mutex<Vec<String>>>);
-
-impl tracing::Subscriber for Collecting {
-    fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
-        *metadata.level() <= tracing::Level::WARN
-    }
-
-    fn new_span(&self, _: &tracing::span::Attributes<'_>) -> tracing::span::Id {
-        tracing::span::Id::from_u64(1)
-    }
-
-    fn record(&self, _: &tracing::span::Id, _: &tracing::span::Record<'_>) {}
-
-    fn record_follows_from(&self, _: &tracing::span::Id, _: &tracing::span::Id) {}
-
-    fn event(&self, event: &tracing::Event<'_>) {
-        let mut text = String::new();
-        event.record(
-            &mut |_: &tracing::field::Field, value: &dyn std::fmt::Debug| {
-                text.push_str(&format!("{value:?} "));
-            },
-        );
-        self.0.lock().unwrap().push(text);
-    }
-
-    fn enter(&self, _: &tracing::span::Id) {}
-
-    fn exit(&self, _: &tracing::span::Id) {}
 }

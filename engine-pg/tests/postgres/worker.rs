@@ -9,10 +9,9 @@ use alkstore_contract_tests::healthy;
 use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::postgres::PgPoolOptions;
 
+use crate::logs::Logs;
 use crate::progress::Running;
-use crate::support::{
-    Warnings, database, enqueue, eventually, open, open_with, poll_sql, queue, within,
-};
+use crate::support::{database, enqueue, eventually, open, open_with, poll_sql, queue, within};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn healthy_jobs_run_once() {
@@ -82,7 +81,7 @@ async fn schedules_fire_while_transactions_hold_the_pool() {
 
 #[tokio::test]
 async fn failed_attempts_are_logged_without_payloads_and_without_a_flood() {
-    let (database, log) = (database(), Warnings::capture());
+    let (database, log) = (database(), Logs::warnings());
     let store = open(&database).await;
     let work = store
         .queue("work", QueueOpts::default().backoff_base(Duration::ZERO))
@@ -100,7 +99,9 @@ async fn failed_attempts_are_logged_without_payloads_and_without_a_flood() {
         (3, "a job is dead"),
     ] {
         assert_eq!(
-            log.count(&format!(r#"{line} "work" {id} {attempt} "no route""#)),
+            log.count(&format!(
+                r#"{line} queue="work" id={id} attempt={attempt} cause="no route""#
+            )),
             1
         );
     }
@@ -116,7 +117,7 @@ async fn failed_attempts_are_logged_without_payloads_and_without_a_flood() {
 
 #[tokio::test]
 async fn a_death_by_a_lapse_is_logged() {
-    let (database, log) = (database(), Warnings::capture());
+    let (database, log) = (database(), Logs::warnings());
     let work = queue(&open(&database).await, "work");
     let id = work
         .enqueue(&1, EnqueueOpts::default().max_attempts(1))
@@ -127,7 +128,7 @@ async fn a_death_by_a_lapse_is_logged() {
     assert!(work.claim_one("w").await.unwrap().is_none());
     assert_eq!(
         log.count(&format!(
-            r#"a job is dead "work" {id} 1 "the lease expired"#
+            r#"a job is dead queue="work" id={id} attempt=1 cause="the lease expired"#
         )),
         1
     );
@@ -135,7 +136,7 @@ async fn a_death_by_a_lapse_is_logged() {
 
 #[tokio::test]
 async fn a_warning_has_the_causes_of_its_error() {
-    let (database, log) = (database(), Warnings::capture());
+    let (database, log) = (database(), Logs::warnings());
     let store = open(&database).await;
     database.sql("DROP TABLE alkstore.paused_queues");
     let worker = store
@@ -219,7 +220,7 @@ async fn a_job_that_is_claimed_again_for_a_blocked_runtime_keeps_its_lease() {
 
 #[tokio::test]
 async fn a_failed_delivery_and_a_sweep_are_logged() {
-    let (database, log) = (database(), Warnings::capture());
+    let (database, log) = (database(), Logs::warnings());
     let store = open(&database).await;
     let outbox = store.outbox("mail").unwrap();
     let id = outbox.enqueue(&1, EnqueueOpts::default()).await.unwrap();
@@ -229,7 +230,7 @@ async fn a_failed_delivery_and_a_sweep_are_logged() {
         .unwrap();
     assert_eq!(
         log.count(&format!(
-            r#"a job failed and will be retried "mail" {id} 1 "no route""#
+            r#"a job failed and will be retried queue="mail" id={id} attempt=1 cause="no route""#
         )),
         1
     );
@@ -238,7 +239,10 @@ async fn a_failed_delivery_and_a_sweep_are_logged() {
         .await
         .unwrap();
     work.sweep_expired().await.unwrap();
-    assert_eq!(log.count(r#"expired jobs were marked as dead "work" 1"#), 1);
+    assert_eq!(
+        log.count(r#"expired jobs were marked as dead queue="work" jobs=1"#),
+        1
+    );
 }
 
 #[tokio::test]
@@ -247,7 +251,7 @@ async fn a_failed_delivery_and_a_sweep_are_logged() {
     reason = "the builder rounds times up and rejects expired jobs"
 )]
 async fn a_claim_logs_the_jobs_that_have_expired() {
-    let (database, log) = (database(), Warnings::capture());
+    let (database, log) = (database(), Logs::warnings());
     let work = queue(&open(&database).await, "work");
     let expired = EnqueueOpts::default().expires(Duration::ZERO);
     // Few and many expired jobs are ended by different statements.
@@ -256,7 +260,7 @@ async fn a_claim_logs_the_jobs_that_have_expired() {
             .await
             .unwrap();
         assert!(work.claim_one("w").await.unwrap().is_none());
-        assert_eq!(log.count(r#"a job is dead "work""#), lines);
+        assert_eq!(log.count(r#"a job is dead queue="work""#), lines);
     }
 }
 

@@ -1,11 +1,8 @@
 //! Behaviour that depends on the version of SQLite.
 
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-
 use alkstore_sqlite::SqliteOptions;
-use tracing::{Event, Level, Subscriber};
-use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 
+use crate::logs::Logs;
 use crate::support::{DATABASE, child, database, open, size};
 
 #[tokio::test]
@@ -44,23 +41,11 @@ fn the_wal_reset_bug_is_reported_once() {
 #[tokio::test]
 #[ignore = "started by another test, in a process of its own"]
 async fn open_twice() {
-    static WARNINGS: AtomicU32 = AtomicU32::new(0);
-    struct Count;
-    impl<S: Subscriber> Layer<S> for Count {
-        fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-            if *event.metadata().level() == Level::WARN
-                && format!("{event:?}").contains("WAL-reset")
-            {
-                WARNINGS.fetch_add(1, Relaxed);
-            }
-        }
-    }
-    // With only one dispatcher, a call site that another test reaches first stays disabled.
-    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
-    let _guard = tracing::subscriber::set_default(tracing_subscriber::registry().with(Count));
+    let log = Logs::all();
     let path = std::env::var(DATABASE).expect("a database");
     for _ in 0..2 {
         open(&path, SqliteOptions::new()).await;
     }
-    println!("warnings: {}.", WARNINGS.load(Relaxed));
+    let warnings = log.lines(tracing::Level::WARN, "WAL-reset");
+    println!("warnings: {}.", warnings.len());
 }

@@ -12,4 +12,6 @@
 mod commits;
 mod library;
 mod log;
+#[path = "../../../contract-tests/src/support/logs.rs"]
+mod logs;
 mod support;

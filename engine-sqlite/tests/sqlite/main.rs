@@ -17,6 +17,8 @@ mod fairness;
 mod file_handles;
 mod harness;
 mod identity;
+#[path = "../../../contract-tests/src/support/logs.rs"]
+mod logs;
 mod memory;
 mod meter;
 mod migrate;

@@ -4,9 +4,8 @@ use std::sync::{Arc, Mutex};
 
 use alkstore::worker::Outcome;
 use alkstore::{HOUR, QueueOpts};
-use tracing::field::Field;
-use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 
+use crate::logs::Logs;
 use crate::support::Files;
 
 #[tokio::test]
@@ -21,29 +20,9 @@ async fn the_snooze_of_a_consumer_counts_as_snoozed() {
     assert_eq!((drained.snoozed, drained.retried), (1, 0));
 }
 
-/// The field `attempt` of each warning and error so far.
-#[derive(Clone, Default)]
-struct Attempts(Arc<Mutex<Vec<String>>>);
-
-impl<S: tracing::Subscriber> Layer<S> for Attempts {
-    fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
-        if *event.metadata().level() <= tracing::Level::WARN {
-            event.record(&mut |field: &Field, value: &dyn std::fmt::Debug| {
-                if field.name() == "attempt" {
-                    self.0.lock().expect("no panic").push(format!("{value:?}"));
-                }
-            });
-        }
-    }
-}
-
 #[tokio::test]
 async fn the_log_counts_attempts_from_the_last_step() {
-    // With only one dispatcher, a call site that another test reaches first stays disabled.
-    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
-    let logged = Attempts::default();
-    let subscriber = tracing_subscriber::registry().with(logged.clone());
-    let _subscribed = tracing::subscriber::set_default(subscriber);
+    let log = Logs::warnings();
     let files = Files::new();
     let store = files.open().await;
     let queue = store.queue("q", QueueOpts::default()).expect("a queue");
@@ -67,5 +46,5 @@ async fn the_log_counts_attempts_from_the_last_step() {
             })
         });
     assert_eq!(worker.drain_now().await.expect("it drains").dead, 1);
-    assert_eq!(*logged.0.lock().expect("no panic"), ["1", "1", "2", "3"]);
+    assert_eq!(log.values("attempt"), ["1", "1", "2", "3"]);
 }

@@ -1,7 +1,5 @@
 //! Workers whose transactions hold the only writer.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use alkstore::worker::{Attempt, Done, Failure};
@@ -10,8 +8,8 @@ use alkstore_contract_tests::healthy;
 use alkstore_sqlite::{Sqlite, SqliteOptions};
 use rstest::rstest;
 use tokio::time::{sleep, timeout};
-use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 
+use crate::logs::Logs;
 use crate::support::{Files, PATIENCE, short_timeout};
 
 const ENDLESS_READ: &str =
@@ -122,12 +120,8 @@ async fn a_claim_outlasts_a_transaction_of_another_process() {
 )]
 async fn deaths_outside_of_workers_are_logged() {
     let files = Files::new();
-    let errors = Arc::new(AtomicUsize::new(0));
-    // With only one dispatcher, a call site that another test reaches first stays disabled.
-    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
-    let log = tracing_subscriber::registry().with(Errors(Arc::clone(&errors)));
-    let _log = tracing::subscriber::set_default(log);
-    let deaths = || errors.load(Ordering::SeqCst);
+    let log = Logs::all();
+    let deaths = || log.count_at(tracing::Level::ERROR);
     let work = files
         .open()
         .await
@@ -154,16 +148,6 @@ async fn deaths_outside_of_workers_are_logged() {
         .expect("it is ready");
     assert!(job.fail(None).await.expect("it works"));
     assert_eq!(deaths(), 21, "the second job of the key has expired too");
-}
-
-/// Counts the lines of the level `error`.
-struct Errors(Arc<AtomicUsize>);
-
-impl<S: tracing::Subscriber> Layer<S> for Errors {
-    fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
-        let is_error = *event.metadata().level() == tracing::Level::ERROR;
-        self.0.fetch_add(is_error.into(), Ordering::SeqCst);
-    }
 }
 
 #[tokio::test]

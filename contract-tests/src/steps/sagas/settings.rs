@@ -5,7 +5,7 @@ use tokio::sync::{mpsc, oneshot};
 use tracing::Level;
 
 use super::*;
-use crate::support::{Logs, never};
+use crate::support::{capture_logs, never};
 
 const SAGA: i64 = 0;
 const PARENT: i64 = 1;
@@ -32,7 +32,7 @@ async fn begin<E: Engine>(
 
 /// Runs or drains the worker, and returns its warnings that contain `text`.
 async fn warnings<E: Engine>(worker: Worker<E, ()>, is_drain: bool, text: &str) -> Vec<String> {
-    let (summary, logs) = Logs::capture(async move {
+    let (summary, logs) = capture_logs(async move {
         match is_drain {
             true => *Box::pin(worker.drain_now()).await.unwrap(),
             false => until_idle(worker).await,

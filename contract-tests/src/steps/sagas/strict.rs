@@ -4,7 +4,7 @@ use alkstore::JobError;
 use tracing::Level;
 
 use super::*;
-use crate::support::Logs;
+use crate::support::capture_logs;
 
 const CHARGED: Script = &[Do("charge"), Sleep("wait"), Do("ship")];
 
@@ -272,7 +272,7 @@ pub(in crate::steps) async fn a_changed_handler_is_logged_once_for_each_step<H: 
     });
     runs.done(&before, NOW).await;
     let renamed = runs.deploy(&[Owe("refund"), Sleep("wait"), Do("charge v2"), Pivot("ship")]);
-    let (done, logs) = Logs::capture(async move { runs.done(&renamed, DAY).await }).await;
+    let (done, logs) = capture_logs(async move { runs.done(&renamed, DAY).await }).await;
     let lines = logs.lines(Level::WARN, "`strict_steps` would refuse");
     assert_eq!((done, lines.len()), (3, 3), "{lines:?}");
     for (line, step) in lines.iter().zip(["refund", "charge", "reserve"]) {

@@ -166,8 +166,7 @@ async fn a_call_that_fails_after_the_stop_is_no_error() {
 /// The sweeps of all queues warn as rarely as those of one.
 #[tokio::test(start_paused = true)]
 async fn warnings_of_sweeps_do_not_grow_with_the_number_of_queues() {
-    let warnings = crate::scheduler::Warnings::default();
-    let _guard = crate::log_to(warnings.clone());
+    let log = crate::logs::Logs::all();
     let database = Database::on_tokio_time();
     let store = process(&database);
     let mut worker = store.worker("w", ()).sweep(Duration::from_secs(1));
@@ -180,7 +179,7 @@ async fn warnings_of_sweeps_do_not_grow_with_the_number_of_queues() {
     sleep(Duration::from_millis(100)).await;
     database.set_connectivity(Connectivity::Failing { transient: true });
     sleep(Duration::from_secs(6)).await;
-    assert_eq!(warnings.0.load(Ordering::SeqCst), 2);
+    assert_eq!(log.count_at(tracing::Level::WARN), 2);
     stop.cancel();
     run.await.unwrap().unwrap();
 }

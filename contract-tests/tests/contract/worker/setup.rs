@@ -3,10 +3,9 @@
 use std::future::pending;
 
 use alkstore::{DAY, HOUR, MINUTE, ScheduleOpts};
-use tracing::subscriber::DefaultGuard;
 
 use super::*;
-use crate::log::Log;
+use crate::logs::Logs;
 
 const SCHEDULE: &str = "a schedule is long overdue";
 const RETENTION: &str = "long past its retention";
@@ -16,20 +15,17 @@ const LONG_RUN: &str = "a handler has run for an hour";
 struct Setup {
     database: Arc<Database>,
     store: Store<Reference>,
-    log: Log,
-    _guard: DefaultGuard,
+    log: Logs,
 }
 
 impl Setup {
     fn new() -> Self {
-        let log = Log::default();
-        let guard = crate::log_to(log.clone());
+        let log = Logs::all();
         let database = Database::on_tokio_time();
         Self {
             store: process(&database),
             database,
             log,
-            _guard: guard,
         }
     }
 
@@ -61,7 +57,7 @@ impl Setup {
 
     #[track_caller]
     fn assert_warnings(&self, message: &str, count: usize) {
-        let found = (self.log.lines_with(message), self.log.lines_with("WARN"));
+        let found = (self.log.count(message), self.log.count("WARN"));
         assert_eq!(found, (count, count));
     }
 }
@@ -224,7 +220,7 @@ async fn a_consumer_that_hangs_is_reported() {
     }));
     sleep(3 * HOUR).await;
     setup.assert_warnings(LONG_RUN, 1);
-    assert_eq!(setup.log.lines_with(r#"consumer="mail""#), 1);
+    assert_eq!(setup.log.count(r#"consumer="mail""#), 1);
 }
 
 #[tokio::test(start_paused = true)]

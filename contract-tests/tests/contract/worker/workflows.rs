@@ -4,7 +4,7 @@ use alkstore::worker::StepRetry;
 use alkstore::{MINUTE, SignalName};
 
 use super::*;
-use crate::scheduler::Warnings;
+use crate::logs::Logs;
 
 /// If the workflow saw the outage as the step's failure, it would compensate for a step that worked.
 #[tokio::test(start_paused = true)]
@@ -38,8 +38,7 @@ async fn an_outage_is_not_reported_as_a_failed_try() {
 
 #[tokio::test(start_paused = true)]
 async fn a_running_worker_reports_unconsumed_signals() {
-    let warnings = Warnings::default();
-    let _guard = crate::log_to(warnings.clone());
+    let log = Logs::all();
     let database = Database::on_tokio_time();
     let store = process(&database);
     let jobs = queue(&store, "work");
@@ -56,7 +55,7 @@ async fn a_running_worker_reports_unconsumed_signals() {
     sleep(SECOND).await;
     stop.cancel();
     assert_eq!(running.await.unwrap().unwrap().unconsumed_signals, 3);
-    assert_eq!(warnings.0.load(Ordering::SeqCst), 3);
+    assert_eq!(log.count_at(tracing::Level::WARN), 3);
 }
 
 /// The failure isn't stored, so the job must survive for the next worker to retry or compensate.

@@ -15,6 +15,8 @@ mod deprecated;
 #[rustfmt::skip]
 mod error_types;
 mod links;
+#[path = "../../../../contract-tests/src/support/logs.rs"]
+mod logs;
 mod orders;
 mod programs;
 mod recipes;

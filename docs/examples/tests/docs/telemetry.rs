@@ -3,40 +3,13 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
-use std::sync::{Arc, Mutex};
 
 use alkstore::{QueueOpts, StopToken, Store};
 use alkstore_sqlite::Sqlite;
-use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
+
+use crate::logs::Logs;
 
 const PAGE: &str = include_str!("../../../telemetry.md");
-
-/// The name and the fields of a span.
-type Span = (String, BTreeSet<String>);
-
-/// The spans so far.
-#[derive(Clone, Default)]
-struct Spans(Arc<Mutex<BTreeSet<Span>>>);
-
-impl<S: tracing::Subscriber> Layer<S> for Spans {
-    fn on_new_span(
-        &self,
-        attributes: &tracing::span::Attributes<'_>,
-        _: &tracing::span::Id,
-        _: Context<'_, S>,
-    ) {
-        let span = attributes.metadata();
-        if span.target().starts_with("alkstore") {
-            let fields = span
-                .fields()
-                .iter()
-                .map(|field| field.name().to_owned())
-                .collect();
-            let mut spans = self.0.lock().expect("no panic");
-            spans.insert((span.name().to_owned(), fields));
-        }
-    }
-}
 
 /// Returns the cells of the rows of a section's table, without its headings.
 fn rows(section: &str) -> Vec<Vec<&'static str>> {
@@ -60,11 +33,7 @@ fn words(cell: &str) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn the_page_lists_the_spans_with_their_fields() {
-    // With only one dispatcher, a call site that another test reaches first stays disabled.
-    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
-    let spans = Spans::default();
-    let subscriber = tracing_subscriber::registry().with(spans.clone());
-    let _subscribed = tracing::subscriber::set_default(subscriber);
+    let log = Logs::matching(|metadata| metadata.target().starts_with("alkstore"));
     let store = Store::<Sqlite>::open(":memory:").await.expect("it opens");
     let mail = store
         .queue("mail", QueueOpts::default())
@@ -91,7 +60,11 @@ async fn the_page_lists_the_spans_with_their_fields() {
         let name = words(row[0]).pop_first().expect("a name");
         (name, words(row[3]))
     });
-    assert_eq!(*spans.0.lock().expect("no panic"), listed.collect());
+    let spans = log.spans().into_iter().map(|span| {
+        let fields = span.fields().iter().map(|field| field.name().to_owned());
+        (span.name().to_owned(), BTreeSet::from_iter(fields))
+    });
+    assert_eq!(BTreeSet::from_iter(spans), listed.collect());
 }
 
 /// Returns the texts of all source files of the library.

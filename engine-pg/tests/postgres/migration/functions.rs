@@ -90,7 +90,7 @@ async fn a_function_that_cannot_be_replaced_does_not_stop_a_migration() {
     database.sql(
         "UPDATE pg_proc SET prosrc = prosrc || ' ', proowner = current_user::regrole WHERE proname = 'end_unique'",
     );
-    let warnings = crate::support::Warnings::capture();
+    let warnings = crate::logs::Logs::warnings();
     let url = database
         .server()
         .url_of_role(&role, "secret", database.name());

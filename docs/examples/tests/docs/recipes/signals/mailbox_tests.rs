@@ -7,11 +7,11 @@ use alkstore::testing::{Clock, Effects};
 use alkstore::worker::{Attempt, Failure, Worker};
 use alkstore::{DAY, HOUR, JobState, MINUTE, QueueOpts, StopToken, Store};
 use tokio::sync::{mpsc, oneshot};
-use tracing_subscriber::filter::Targets;
-use tracing_subscriber::layer::SubscriberExt as _;
+use tracing::Level;
 
 use super::mailbox::{Chats, TABLE, mailbox, send_message};
 use super::{Api, Database, Db, explorer};
+use crate::logs::Logs;
 use crate::recipes::signals::processes::{as_worker, kill_workers_during, short_leases};
 use crate::recipes::strict::{assert_none_refused, restart_from_each_step};
 
@@ -116,13 +116,9 @@ async fn a_hundred_messages_arrive_without_warnings_while_workflows_end() -> Res
     let database = Database::with_tables(TABLE).await?;
     let chats = open(&database, &Clock::new(), Effects::default()).await?;
 
-    // With only one dispatcher, a call site that another test reaches first stays disabled.
-    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
-    let log = tempfile::NamedTempFile::new()?;
-    let subscriber = tracing_subscriber::registry()
-        .with(tracing_subscriber::fmt::layer().with_writer(log.reopen()?))
-        .with(Targets::new().with_target("alkstore", tracing::Level::WARN));
-    let _subscribed = tracing::subscriber::set_default(subscriber);
+    let log = Logs::matching(|metadata| {
+        metadata.target().starts_with("alkstore") && *metadata.level() <= Level::WARN
+    });
 
     // After its last `receive`, each workflow stays in one more step until we drop its guard.
     let (ending, mut guards) = mpsc::unbounded_channel();
@@ -157,7 +153,9 @@ async fn a_hundred_messages_arrive_without_warnings_while_workflows_end() -> Res
     assert!(running.await??.unconsumed_signals > 0);
     let expected = Vec::from_iter((0..100).map(|number| format!("/ada/{number}")));
     assert_eq!(chats.api.requests(), expected);
-    assert_eq!(std::fs::read_to_string(log)?, "");
+    for level in [Level::WARN, Level::ERROR] {
+        assert_eq!(log.lines(level, "").join("\n"), "");
+    }
     Ok(())
 }
 
