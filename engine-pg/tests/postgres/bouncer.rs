@@ -3,7 +3,7 @@
 //! `ALKSTORE_TEST_PGBOUNCER` names another program than Debian's.
 
 use std::fs;
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -17,7 +17,7 @@ use sqlx::{Connection as _, Executor as _, PgConnection, Row as _, SqlSafeStr as
 pub(crate) struct Bouncer {
     process: Child,
     folder: std::path::PathBuf,
-    port: u16,
+    pub(crate) port: u16,
     pub(crate) url: String,
 }
 
@@ -81,33 +81,6 @@ impl Drop for Bouncer {
         self.process.wait().ok();
         fs::remove_dir_all(&self.folder).ok();
     }
-}
-
-/// Starts a load balancer that gives new connections to each pooler in turn, and returns its URL.
-pub(crate) fn balance(bouncers: &[Bouncer]) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let own = listener.local_addr().unwrap().port();
-    let ports: Vec<_> = bouncers.iter().map(|bouncer| bouncer.port).collect();
-    std::thread::spawn(move || {
-        for (client, port) in listener.incoming().zip(ports.into_iter().cycle()) {
-            let Ok(server) = TcpStream::connect(("127.0.0.1", port)) else {
-                return;
-            };
-            let client = client.unwrap();
-            for pair in [[&client, &server], [&server, &client]] {
-                let [mut from, mut to] = pair.map(|stream| stream.try_clone().unwrap());
-                to.set_nodelay(true).unwrap();
-                std::thread::spawn(move || {
-                    std::io::copy(&mut from, &mut to).ok();
-                    to.shutdown(Shutdown::Write).ok();
-                });
-            }
-        }
-    });
-    let first = &bouncers[0];
-    first
-        .url
-        .replace(&format!(":{}/", first.port), &format!(":{own}/"))
 }
 
 /// Asserts that the session that a new client gets has its default state.

@@ -14,7 +14,6 @@ mod long_lease;
 mod scenarios;
 mod search;
 mod site;
-pub(crate) mod stall;
 mod trial;
 mod unruly;
 

@@ -50,7 +50,7 @@ async fn the_server_ends_a_listening_session_that_stops_reading() {
     use alkstore::{MINUTE, SECOND};
     use tokio::time::sleep;
 
-    use crate::freeze::stall::StallingRelay;
+    use crate::relay::Relay;
     use crate::support::{poll_sql, within};
 
     // The stuck session would hold back the shared server's `NOTIFY` queue.
@@ -59,7 +59,7 @@ async fn the_server_ends_a_listening_session_that_stops_reading() {
     };
     let database = server.create_database();
     let observer = sqlx::PgPool::connect_lazy(&database.url()).unwrap();
-    let relay = StallingRelay::to(server.address().1, observer).await;
+    let relay = Relay::stalling(server.address().1, observer);
     let url = format!(
         "postgres://postgres@127.0.0.1:{}/{}?sslmode=disable",
         relay.port,

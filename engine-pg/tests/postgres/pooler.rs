@@ -10,8 +10,9 @@ use rstest::rstest;
 use sqlx::postgres::PgPoolOptions;
 use sqlx::{Executor as _, PgPool};
 
-use crate::bouncer::{Bouncer, Neighbours, assert_clean_session, balance};
+use crate::bouncer::{Bouncer, Neighbours, assert_clean_session};
 use crate::logs::Logs;
+use crate::relay::Relay;
 use crate::support::{
     assert_works, empty_database, enqueue, eventually, open_with, queue, soon, within,
 };
@@ -348,7 +349,7 @@ async fn transaction_poolers_behind_one_address_share_sessions(
     let (database, log) = (empty_database(), Logs::warnings());
     let mode = format!("transaction\ndefault_pool_size = 1\n{setting}");
     let bouncers = [(); 2].map(|()| Bouncer::before(&database, &mode));
-    let (url, options) = (balance(&bouncers), PostgresOptions::new());
+    let (url, options) = (balance(&bouncers).url(&database), PostgresOptions::new());
     let engine = match opened_by {
         "url" => options.open(&url).await,
         "pool" => options.over_pool(PgPool::connect_lazy(&url).unwrap()).await,
@@ -404,7 +405,7 @@ async fn a_pool_that_changes_settings_is_not_taken_for_a_pooler() {
 async fn an_undeclared_session_pooler_still_delivers_notifications() {
     let (database, log) = (empty_database(), Logs::warnings());
     let bouncers = [(); 2].map(|()| Bouncer::before(&database, "session\ndefault_pool_size = 9"));
-    let url = balance(&bouncers);
+    let url = balance(&bouncers).url(&database);
     let store = Store::<Postgres>::open(&url).await.unwrap();
     assert_works(&store).await;
     let mut news = store.listen("news").await.unwrap();
@@ -433,4 +434,10 @@ async fn a_declared_pooler_mode_is_trusted() {
     assert!(!listens(transaction.clone().open(&declared)).await);
     assert!(listens(transaction.listener_url(&declared).open(&bouncer.url)).await);
     assert_eq!(log.count(ASSUMED_SHARED), 0);
+}
+
+/// Puts the poolers behind one address.
+fn balance(bouncers: &[Bouncer]) -> Relay {
+    let address = |bouncer: &Bouncer| ("127.0.0.1".to_owned(), bouncer.port);
+    Relay::balancing(bouncers.iter().map(address).collect())
 }

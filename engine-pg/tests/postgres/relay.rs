@@ -1,14 +1,27 @@
-//! A TCP relay that reads the Postgres protocol and counts what passes through it.
+//! A TCP relay that reads the Postgres protocol, so that it can count messages and stall at one.
+//!
+//! For failures that don't depend on messages, use `postgres_server::Proxy`. It forwards raw bytes,
+//! and so also works for clients that negotiate TLS.
+
+mod stall;
 
 use std::collections::HashSet;
-use std::io::{Read as _, Write as _};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
-use std::thread;
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
 use alkstore_contract_tests::postgres_server::Database;
+use sqlx::PgPool;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::runtime::{Handle, Runtime};
+use tokio::sync::watch;
+
+pub(crate) use stall::{Counts, Stall};
+
+type Address = (String, u16);
 
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Traffic {
@@ -29,26 +42,63 @@ pub(crate) struct Traffic {
 /// A port that relays to a server. Its sessions must not be encrypted.
 #[derive(Clone)]
 pub(crate) struct Relay {
-    port: u16,
+    pub(crate) port: u16,
     traffic: Arc<Mutex<Traffic>>,
     /// Only connections of the current generation are relayed.
     generation: Arc<AtomicUsize>,
     login_delay: Arc<Mutex<Duration>>,
+    plan: Arc<Mutex<(Stall, Counts)>>,
+    is_stalled: watch::Sender<bool>,
+    /// Only set by [`Relay::stalling`].
+    observer: Option<PgPool>,
+}
+
+/// What a client has sent on one connection.
+#[derive(Default)]
+struct Session {
+    prepared: HashSet<Vec<u8>>,
+    is_terminated: bool,
 }
 
 impl Relay {
-    pub(crate) fn to(server: (String, u16)) -> Self {
-        let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
+    pub(crate) fn to(server: Address) -> Self {
+        Self::balancing(vec![server])
+    }
+
+    /// Starts a load balancer that gives new connections to each server in turn.
+    pub(crate) fn balancing(servers: Vec<Address>) -> Self {
+        // The relay must keep forwarding while a test blocks its own runtime.
+        static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
+        Self::start(servers, None, RUNTIME.handle())
+    }
+
+    /// Starts a relay to a local port, for a test that stalls it. `observer` must connect to the
+    /// same database directly. The relay ends with the caller's runtime, even if it is stalled.
+    pub(crate) fn stalling(port: u16, observer: PgPool) -> Self {
+        let server = ("127.0.0.1".to_owned(), port);
+        Self::start(vec![server], Some(observer), &Handle::current())
+    }
+
+    fn start(servers: Vec<Address>, observer: Option<PgPool>, runtime: &Handle) -> Self {
+        let listener = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap();
+        listener.set_nonblocking(true).unwrap();
         let relay = Self {
             port: listener.local_addr().unwrap().port(),
             traffic: Arc::default(),
             generation: Arc::default(),
             login_delay: Arc::default(),
+            plan: Arc::new(Mutex::new((Stall::Never, Counts::default()))),
+            is_stalled: watch::Sender::new(false),
+            observer,
         };
         let accepting = relay.clone();
-        thread::spawn(move || {
-            for client in listener.incoming() {
-                accepting.serve(client.unwrap(), TcpStream::connect(&server).unwrap());
+        runtime.spawn(async move {
+            let listener = TcpListener::from_std(listener).unwrap();
+            for server in servers.into_iter().cycle() {
+                let Ok((client, _)) = listener.accept().await else {
+                    return;
+                };
+                tokio::spawn(accepting.clone().serve(client, server));
             }
         });
         relay
@@ -85,69 +135,127 @@ impl Relay {
         *self.login_delay.lock().unwrap() = delay;
     }
 
-    fn serve(&self, client: TcpStream, server: TcpStream) {
-        self.traffic.lock().unwrap().opened += 1;
-        let [client_copy, server_copy] = [&client, &server].map(|stream| {
-            stream.set_nodelay(true).unwrap();
-            stream.try_clone().unwrap()
-        });
-        let relay = self.clone();
-        thread::spawn(move || relay.forward_requests(client_copy, server_copy));
-        let relay = self.clone();
-        thread::spawn(move || relay.forward_responses(server, client));
+    fn can_stall(&self) -> bool {
+        self.observer.is_some()
     }
 
-    fn forward_requests(&self, mut client: TcpStream, mut server: TcpStream) {
-        let generation = self.generation.load(Ordering::SeqCst);
-        let login_delay = *self.login_delay.lock().unwrap();
-        thread::sleep(login_delay);
-        let mut prepared = HashSet::new();
-        let mut is_terminated = false;
-        while let Some(message) = read_message(&mut client) {
-            let kind = message[0];
-            is_terminated = kind == b'X';
-            let mut traffic = self.traffic.lock().unwrap();
-            // `Q` is a simple query. The extended protocol has Parse, Execute and Sync.
-            traffic.round_trips += u64::from(matches!(kind, b'S' | b'Q'));
-            traffic.statements += u64::from(matches!(kind, b'E' | b'Q'));
-            if kind == b'P' {
-                let text = message[5..].split(|byte| *byte == 0).nth(1).unwrap();
-                traffic.prepared_again += u64::from(!prepared.insert(text.to_vec()));
-            }
-            drop(traffic);
-            if generation == self.generation.load(Ordering::SeqCst) {
-                server.write_all(&message).ok();
+    async fn connect(&self, server: Address) -> io::Result<TcpStream> {
+        if !self.can_stall() {
+            return TcpStream::connect(server).await;
+        }
+        // The kernel would otherwise grow the buffer until a large reply fits into it.
+        let socket = TcpSocket::new_v4()?;
+        socket.set_recv_buffer_size(128 << 10)?;
+        socket.connect(([127, 0, 0, 1], server.1).into()).await
+    }
+
+    async fn serve(self, client: TcpStream, server: Address) {
+        self.flowing().await;
+        let Ok(server) = self.connect(server).await else {
+            return;
+        };
+        self.traffic.lock().unwrap().opened += 1;
+        let [(from_client, to_client), (from_server, to_server)] = [client, server].map(|stream| {
+            stream.set_nodelay(true).ok();
+            stream.into_split()
+        });
+        let mut session = Session::default();
+        let requests = self.forward_requests(from_client, to_server, &mut session);
+        let replies = self.forward_replies(from_server, to_client);
+        if self.can_stall() {
+            // When one direction ends, the other may still have stalled messages to deliver.
+            tokio::join!(requests, replies);
+        } else {
+            // Count a connection that the server has ended now, not when the client notices.
+            tokio::select! {
+                biased;
+                () = requests => {}
+                () = replies => {}
             }
         }
         let mut traffic = self.traffic.lock().unwrap();
-        traffic.closed += u64::from(is_terminated);
-        traffic.abandoned += u64::from(!is_terminated);
-        server.shutdown(Shutdown::Both).ok();
+        traffic.closed += u64::from(session.is_terminated);
+        traffic.abandoned += u64::from(!session.is_terminated);
     }
 
-    fn forward_responses(&self, mut server: TcpStream, mut client: TcpStream) {
-        while let Some(message) = read_message(&mut server) {
-            self.traffic.lock().unwrap().complaints += u64::from(matches!(message[0], b'E' | b'N'));
-            client.write_all(&message).ok();
+    async fn forward_requests(
+        &self,
+        client: OwnedReadHalf,
+        mut server: OwnedWriteHalf,
+        session: &mut Session,
+    ) {
+        let generation = self.generation.load(Ordering::SeqCst);
+        let login_delay = *self.login_delay.lock().unwrap();
+        if !login_delay.is_zero() {
+            tokio::time::sleep(login_delay).await;
         }
-        client.shutdown(Shutdown::Both).ok();
+        let mut client = BufReader::new(client);
+        let mut batch = Vec::new();
+        while let Some(message) = read_message(&mut client).await {
+            self.record_request(&message, session);
+            if generation != self.generation.load(Ordering::SeqCst) {
+                continue;
+            }
+            if self.is_awaited_commit(&message).await {
+                self.stall();
+            }
+            self.flowing().await;
+            let is_last = self.count_request(message[0]);
+            batch.extend(message);
+            // Messages that arrived together leave together. Otherwise a stall that another
+            // connection triggers could split them, and trials would be harder to repeat.
+            if is_last || client.buffer().is_empty() {
+                if is_last {
+                    self.stall();
+                }
+                server.write_all(&std::mem::take(&mut batch)).await.ok();
+            }
+        }
+        self.flowing().await;
+    }
+
+    async fn forward_replies(&self, server: OwnedReadHalf, mut client: OwnedWriteHalf) {
+        let mut server = BufReader::new(server);
+        let mut batch = Vec::new();
+        while let Some(message) = read_message(&mut server).await {
+            self.traffic.lock().unwrap().complaints += u64::from(matches!(message[0], b'E' | b'N'));
+            if self.count_reply(&message) {
+                self.stall();
+            }
+            self.flowing().await;
+            batch.extend(message);
+            if server.buffer().is_empty() {
+                client.write_all(&std::mem::take(&mut batch)).await.ok();
+            }
+        }
+        self.flowing().await;
+    }
+
+    fn record_request(&self, message: &[u8], session: &mut Session) {
+        let kind = message[0];
+        session.is_terminated = kind == b'X';
+        let mut traffic = self.traffic.lock().unwrap();
+        // `Q` is a simple query. The extended protocol has Parse, Execute and Sync.
+        traffic.round_trips += u64::from(matches!(kind, b'S' | b'Q'));
+        traffic.statements += u64::from(matches!(kind, b'E' | b'Q'));
+        if kind == b'P' {
+            let text = message[5..].split(|byte| *byte == 0).nth(1).unwrap();
+            traffic.prepared_again += u64::from(!session.prepared.insert(text.to_vec()));
+        }
     }
 }
 
 /// Returns `None` when the connection ends.
-fn read_message(from: &mut TcpStream) -> Option<Vec<u8>> {
-    let mut first = [0];
-    from.read_exact(&mut first).ok()?;
-    // The first message of a session has no type. It begins with its length, whose first byte is
-    // zero.
-    let mut message = first.to_vec();
-    let mut length = [0; 4];
-    let unread = if first == [0] { 1 } else { 0 };
-    from.read_exact(&mut length[unread..]).ok()?;
-    message.extend_from_slice(&length[unread..]);
-    let size = usize::try_from(u32::from_be_bytes(length)).ok()?;
-    let start = message.len();
-    message.resize(start + size.checked_sub(4)?, 0);
-    from.read_exact(&mut message[start..]).ok()?;
+async fn read_message(from: &mut BufReader<OwnedReadHalf>) -> Option<Vec<u8>> {
+    let first = from.read_u8().await.ok()?;
+    // A session's first message has no type. It begins with its length, whose first byte is zero.
+    let length_at = usize::from(first != 0);
+    let header = length_at + 4;
+    let mut message = vec![first; header];
+    from.read_exact(&mut message[1..]).await.ok()?;
+    let length = u32::from_be_bytes(message[length_at..].try_into().ok()?);
+    let mut body = vec![0; usize::try_from(length).ok()?.checked_sub(4)?];
+    from.read_exact(&mut body).await.ok()?;
+    message.extend_from_slice(&body);
     Some(message)
 }

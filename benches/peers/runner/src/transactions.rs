@@ -2,6 +2,8 @@
 
 mod measure;
 mod programs;
+#[expect(dead_code, reason = "only `waiting` reports round trips")]
+#[path = "../../ours/src/bin/waiting/proxy.rs"]
 mod proxy;
 mod rows;
 mod setup;

@@ -13,7 +13,7 @@ use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, PgPool, 
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::{FACT, assert_advice, with_setting};
-use crate::freeze::stall::StallingRelay;
+use crate::relay::Relay;
 use crate::support::{assert_works, queue, soon, within};
 
 pub(super) const SCHEMA: &str = "alkstore_test";
@@ -143,7 +143,7 @@ async fn a_frozen_handler_loses_its_row_on_a_shard() {
         .send()
         .await
         .unwrap();
-    let relay = StallingRelay::to(cluster.coordinator, cluster.pool.clone()).await;
+    let relay = Relay::stalling(cluster.coordinator, cluster.pool.clone());
     let frozen = cluster.open(relay.port).await;
     let work = queue(&frozen, "work").typed();
     let worker =

@@ -15,7 +15,7 @@ use sqlx::postgres::PgPoolOptions;
 use sqlx::{AssertSqlSafe, Executor as _, PgPool, Row as _};
 
 use super::site::{Setup, Site};
-use super::stall::StallingRelay;
+use crate::relay::Relay;
 
 pub(super) const TABLES: &str = "CREATE TABLE effects (number bigint);
     CREATE TABLE totals AS SELECT 0 AS total";
@@ -86,7 +86,7 @@ pub(super) struct App {
     /// 1 for the first instance and 2 for the second.
     pub(super) number: i64,
     /// Makes handlers wait after their `UPDATE` until this relay stalls.
-    pub(super) waits_for: Option<StallingRelay>,
+    pub(super) waits_for: Option<Relay>,
 }
 
 impl App {

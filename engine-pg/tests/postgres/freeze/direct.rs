@@ -9,8 +9,8 @@ use super::app::{App, Result};
 use super::handlers::in_tx;
 use super::scenarios::{self, JOBS, NOTHING, Scenario, call, step, worker};
 use super::site::{Setup, Site, run_all};
-use super::stall::Stall;
 use super::trial::{self, Outcome, TAKEOVER};
+use crate::relay::Stall;
 
 /// A job with a short lease loses its locks after about ten seconds. The rest is for slow machines.
 const SHORT_LEASE: Duration = Duration::from_secs(20);

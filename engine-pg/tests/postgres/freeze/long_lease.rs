@@ -12,8 +12,8 @@ use tokio::time::sleep;
 
 use super::app::{App, NAME, Record, insert};
 use super::site::{Setup, Site, run_all};
-use super::stall::{Stall, StallingRelay};
 use super::trial::TAKEOVER;
+use crate::relay::{Relay, Stall};
 use crate::support::{eventually, within};
 
 /// The time by which the first instance would have lost its transaction.
@@ -68,7 +68,7 @@ pub(super) fn run(setups: &[Setup]) {
 
 async fn trial(site: &Site, kind: Kind) {
     let (record, stop) = (Record::new(site), StopToken::new());
-    let relay = StallingRelay::to(site.port, record.observer.clone()).await;
+    let relay = Relay::stalling(site.port, record.observer.clone());
     let first = App::open(site.setup, &site.url(relay.port), 1, &record).await;
     let second = App::open(site.setup, &site.url(site.port), 2, &record).await;
     // The second instance has nothing to do, and must look for frozen sessions all the same.

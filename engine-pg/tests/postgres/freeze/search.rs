@@ -19,8 +19,8 @@ use fastrand::Rng;
 
 use super::scenarios::{self, Scenario};
 use super::site::{Setup, Site, run_all};
-use super::stall::{Counts, Stall};
 use super::trial::{self, Outcome, TAKEOVER};
+use crate::relay::{Counts, Stall};
 
 const TRIALS: &str = "ALKSTORE_FREEZE_TRIALS";
 const SEED: &str = "ALKSTORE_FREEZE_SEED";

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::app::{App, Record, Result};
 use super::scenarios::Scenario;
 use super::site::Site;
-use super::stall::{Counts, Stall, StallingRelay};
+use crate::relay::{Counts, Relay, Stall};
 
 /// The time within which work must go on.
 pub(super) const TAKEOVER: Duration = Duration::from_secs(30);
@@ -49,7 +49,7 @@ pub(super) async fn run(
     within: Duration,
 ) -> std::result::Result<Outcome, String> {
     let record = Record::new(site);
-    let relay = StallingRelay::to(site.port, record.observer.clone()).await;
+    let relay = Relay::stalling(site.port, record.observer.clone());
     let mut first = App::open(site.setup, &site.url(relay.port), 1, &record).await;
     let second = App::open(site.setup, &site.url(site.port), 2, &record).await;
     let prepared = (scenario.prepare)(&second).await;

@@ -13,8 +13,8 @@ use tokio::task::{spawn_blocking, spawn_local};
 use super::app::{App, NAME, Record, Result};
 use super::handlers::{Worker, in_tx};
 use super::site::{Setup, Site, run_all, runtime};
-use super::stall::StallingRelay;
 use super::trial::TAKEOVER;
+use crate::relay::Relay;
 use crate::support::within;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -181,7 +181,7 @@ async fn block(site: &Site, kind: Kind) {
 
 async fn freeze_after_unlocking(site: &Site) {
     let (record, stop) = (Record::new(site), StopToken::new());
-    let relay = StallingRelay::to(site.port, record.observer.clone()).await;
+    let relay = Relay::stalling(site.port, record.observer.clone());
     let first = App::open(site.setup, &site.url(relay.port), 1, &record).await;
     let second = App::open(site.setup, &site.url(site.port), 2, &record).await;
     let worker = first.store.worker("app", (first.clone(), relay.clone()));
