@@ -16,7 +16,7 @@
 )]
 
 mod advice;
-#[path = "../../../docs/examples/tests/docs/recipes/signals/databases.rs"]
+#[path = "../../../docs/examples/recipes/signals/databases.rs"]
 mod databases;
 mod delays;
 mod operator;
@@ -32,7 +32,7 @@ mod sqlite {
     use crate::world::Api;
 
     #[rustfmt::skip]
-    #[path = "../../../docs/examples/tests/docs/recipes/payment.rs"]
+    #[path = "../../../docs/examples/recipes/payment.rs"]
     #[expect(dead_code, reason = "the service has a longer checkout")]
     mod payment;
     mod service;
@@ -46,7 +46,7 @@ mod postgres {
     use crate::world::Api;
 
     #[rustfmt::skip]
-    #[path = "../../../docs/examples/tests/docs/recipes/payment.rs"]
+    #[path = "../../../docs/examples/recipes/payment.rs"]
     #[expect(dead_code, reason = "the service has a longer checkout")]
     mod payment;
     mod service;

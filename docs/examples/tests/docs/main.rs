@@ -19,6 +19,7 @@ mod links;
 mod logs;
 mod orders;
 mod programs;
+#[path = "../../recipes/mod.rs"]
 mod recipes;
 mod scaling;
 mod sending;

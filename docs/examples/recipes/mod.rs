@@ -1,4 +1,6 @@
 //! The workflow recipes of the guide. Most files have a recipe, followed by its crash tests.
+//!
+//! Run them with `cargo test --workspace --test docs -- recipes::`.
 
 // The recipes are formatted for the page, where rustfmt would spread each step over four lines.
 #[rustfmt::skip]
@@ -31,21 +33,21 @@ mod tenants;
 #[test]
 fn the_page_shows_the_tested_code() {
     let files = [
-        include_str!("recipes/saga.rs"),
-        include_str!("recipes/concurrent.rs"),
-        include_str!("recipes/approval.rs"),
-        include_str!("recipes/cancellation.rs"),
-        include_str!("recipes/payment.rs"),
-        include_str!("recipes/mailbox.rs"),
-        include_str!("recipes/subscription.rs"),
-        include_str!("recipes/cart.rs"),
-        include_str!("recipes/polling.rs"),
-        include_str!("recipes/locks.rs"),
-        include_str!("recipes/child.rs"),
-        include_str!("recipes/fan_out.rs"),
-        include_str!("recipes/new_code.rs"),
+        include_str!("saga.rs"),
+        include_str!("concurrent.rs"),
+        include_str!("approval.rs"),
+        include_str!("cancellation.rs"),
+        include_str!("payment.rs"),
+        include_str!("mailbox.rs"),
+        include_str!("subscription.rs"),
+        include_str!("cart.rs"),
+        include_str!("polling.rs"),
+        include_str!("locks.rs"),
+        include_str!("child.rs"),
+        include_str!("fan_out.rs"),
+        include_str!("new_code.rs"),
     ];
-    let page = include_str!("../../../guide/recipes.md");
+    let page = include_str!("../../guide/recipes.md");
     let blocks = Vec::from_iter(page.split("```").skip(1).step_by(2));
     assert!(!blocks.is_empty());
     let recipes = files.map(|file| {
