@@ -37,7 +37,6 @@ mod passwords;
 mod policies;
 mod produce;
 mod repairs;
-mod runs;
 mod sagas;
 mod search;
 mod site;
@@ -47,3 +46,4 @@ mod stuck_work;
 mod support;
 #[cfg(unix)]
 mod why;
+mod workflow;

@@ -2,6 +2,7 @@
 
 mod backlog;
 mod old_snapshot;
+mod round_trips;
 mod unrelated;
 mod writes;
 

@@ -1,5 +1,8 @@
 //! Notifications as other Postgres clients receive them, and their number.
 
+mod busy_commits;
+mod listener;
+
 use std::time::Duration;
 
 use alkstore::{EnqueueOpts, QueueOpts};

@@ -1,5 +1,10 @@
 //! Schemas with other relations, of older releases, and in publications.
 
+pub(crate) mod first_uses;
+mod process;
+mod rights;
+mod triggers;
+
 use std::collections::BTreeSet;
 use std::error::Error as _;
 

@@ -1,5 +1,9 @@
 //! Streams with concurrent publishers.
 
+mod staged;
+mod staged_crash;
+pub(crate) mod staged_sessions;
+
 use std::time::Duration;
 
 use alkstore::Store;

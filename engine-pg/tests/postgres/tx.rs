@@ -1,5 +1,12 @@
 //! Transactions on Postgres.
 
+mod callers_session;
+mod nested_tx;
+pub(crate) mod setups;
+mod tenant_role;
+mod tx_guards;
+mod tx_programs;
+
 use alkstore::EnqueueOpts;
 use alkstore::engine::Backend as _;
 use alkstore_postgres::{Postgres, PostgresOptions};

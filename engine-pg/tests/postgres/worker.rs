@@ -1,5 +1,13 @@
 //! Workers beside the limits of a server and a pool, and their log.
 
+mod drain;
+mod handler_acks;
+mod handlers_in_tx;
+mod health;
+mod locked_batches;
+mod per_commit;
+mod until_idle;
+
 use std::time::{Duration, Instant};
 
 use alkstore::testing::Clock;
@@ -10,7 +18,7 @@ use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::postgres::PgPoolOptions;
 
 use crate::logs::Logs;
-use crate::progress::Running;
+use crate::queue::progress::Running;
 use crate::support::{database, enqueue, eventually, open, open_with, poll_sql, queue, within};
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,8 +5,8 @@ use std::time::Duration;
 use alkstore::EnqueueOpts;
 
 use super::{all_closed, blocks_read, options, process};
+use crate::queue::watermark::hold_snapshot;
 use crate::support::{database, eventually, open_with, queue};
-use crate::watermark::hold_snapshot;
 
 /// Checks that some work reads hardly more blocks while an old snapshot is held.
 async fn assert_unaffected_by_snapshot(blocks: impl AsyncFn(bool) -> i64) {

@@ -8,9 +8,9 @@ use alkstore::{QueueOpts, SECOND};
 use tokio::time::sleep;
 
 use super::create_revision;
-use crate::setups::{Setup, in_each_setup};
-use crate::staged_sessions::{begin, run};
+use crate::stream::staged_sessions::{begin, run};
 use crate::support::{assert_works, empty_database, open, poll_sql};
+use crate::tx::setups::{Setup, in_each_setup};
 
 const NOW: &str = "floor(date_part('epoch', clock_timestamp()))";
 

@@ -5,7 +5,7 @@ use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::PostgresOptions;
 
 use super::create_revision;
-use crate::staged_sessions::{begin, run};
+use crate::stream::staged_sessions::{begin, run};
 use crate::support::{Role, empty_database, eventually, open, poll_sql, queue};
 
 #[tokio::test]

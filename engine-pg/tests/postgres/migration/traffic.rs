@@ -9,7 +9,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
 use super::create_revision;
-use crate::staged_sessions::{begin, run};
+use crate::stream::staged_sessions::{begin, run};
 use crate::support::{assert_works, empty_database, eventually, open, poll_sql};
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use alkstore::{DAY, Job, MINUTE, OnConflict, Policy, QueueOpts, Store};
 use alkstore_postgres::{Postgres, PostgresOptions};
 use rstest::rstest;
 
-use crate::staged_sessions::{begin, run};
+use crate::stream::staged_sessions::{begin, run};
 use crate::support::{database, open, open_with, queue, soon};
 
 fn acks(jobs: &[Job]) -> Vec<Settlement<'_>> {

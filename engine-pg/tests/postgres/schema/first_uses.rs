@@ -5,7 +5,7 @@ use alkstore_postgres::Postgres;
 use rstest::rstest;
 use sqlx::{Executor as _, PgConnection};
 
-use crate::staged_sessions::{begin, run};
+use crate::stream::staged_sessions::{begin, run};
 use crate::support::{database, enqueue, open, queue};
 
 /// The schema versions required by appends, groups, fan-ins and signals. Each of these can first be

@@ -4,8 +4,8 @@ use alkstore::Store;
 use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::{Connection as _, Executor as _, PgConnection};
 
+use crate::queue::watermark::hold_snapshot;
 use crate::support::{database, enqueue, open, open_with, queue, soon};
-use crate::watermark::hold_snapshot;
 
 const VERSION: &str = "SELECT version FROM alkstore.schema_version";
 

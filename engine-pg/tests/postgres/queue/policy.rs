@@ -18,7 +18,7 @@ async fn killed_and_suspended_processes_keep_the_limit_and_the_rate() {
         CREATE TRIGGER note AFTER UPDATE ON alkstore.jobs
             FOR EACH ROW WHEN (new.attempts > old.attempts) EXECUTE FUNCTION note()";
     let harness = PostgresHarness::new().await;
-    let start = || crash::process("policy::limited_process", &harness.url());
+    let start = || crash::process("queue::policy::limited_process", &harness.url());
     println!(
         "Postgres: {}",
         crash::limits::run(&harness, trigger, start).await

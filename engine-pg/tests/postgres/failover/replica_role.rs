@@ -4,8 +4,8 @@ use alkstore::{OnConflict, Store};
 use alkstore_contract_tests::postgres_server::{Database, PostgresServer, ServerOptions};
 use alkstore_postgres::{Postgres, PostgresOptions};
 
-use crate::first_uses::{VERSIONS, use_feature};
-use crate::staged_sessions::{begin, run};
+use crate::schema::first_uses::{VERSIONS, use_feature};
+use crate::stream::staged_sessions::{begin, run};
 use crate::support::{database, enqueue, eventually, open, queue};
 
 const REPLICA: &str = "SET session_replication_role = replica";

@@ -1,4 +1,4 @@
-//! Runs in the command and on the page.
+//! Workflows in the CLI and the dashboard.
 
 use alkstore::worker::{Failure, StepRetry};
 use alkstore::{BoxedEngine, BoxedStore, DAY, OnConflict, QueueOpts, Tx, TypedQueue};

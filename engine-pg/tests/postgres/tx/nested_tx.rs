@@ -19,8 +19,8 @@ use rstest::rstest;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, PgPool};
 use tokio::time::timeout;
 
-use crate::setups::{Setup, in_each_setup};
 use crate::support::{database, queue, soon};
+use crate::tx::setups::{Setup, in_each_setup};
 
 #[rstest]
 #[tokio::test]

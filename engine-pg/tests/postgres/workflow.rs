@@ -1,6 +1,8 @@
-//! Runs beside transactions whose commits are held, and their effects on other queues.
+//! Workflows that overlap transactions whose commits are held, and their effects on other queues.
 //!
 //! The matrix holds the commit of the signal. Here it is the other side: its statement runs in a transaction of the test.
+
+mod races;
 
 use std::sync::Arc;
 

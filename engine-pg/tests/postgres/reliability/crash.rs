@@ -10,14 +10,14 @@ use crate::harness::PostgresHarness;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_workers_lose_no_work_and_repeat_none() {
     let harness = PostgresHarness::new().await;
-    let start = || crash::process("crash::worker_process", &harness.url());
+    let start = || crash::process("reliability::crash::worker_process", &harness.url());
     crash::run(&harness, start).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_processes_never_make_two_live_jobs_of_a_key() {
     let harness = PostgresHarness::new().await;
-    let start = || crash::process("crash::unique_process", &harness.url());
+    let start = || crash::process("reliability::crash::unique_process", &harness.url());
     crash::run_unique(&harness, start).await;
 }
 
@@ -36,7 +36,7 @@ async fn unique_process() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_batched_consumers_count_each_event_once() {
     let harness = PostgresHarness::new().await;
-    let start = || crash::process("crash::consumer_process", &harness.url());
+    let start = || crash::process("reliability::crash::consumer_process", &harness.url());
     crash::consumer::run(&harness, start).await;
 }
 
@@ -44,7 +44,7 @@ async fn killed_batched_consumers_count_each_event_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_memory_of_a_consumer_does_not_grow_with_its_backlog() {
     let harness = PostgresHarness::new().await;
-    let start = || crash::process("crash::consumer_process", &harness.url());
+    let start = || crash::process("reliability::crash::consumer_process", &harness.url());
     let peaks = crash::consumer::compare_memory(&harness, start).await;
     println!("Postgres: {peaks:?} KiB");
 }
@@ -75,7 +75,7 @@ impl crash::capture::Capture for PostgresHarness {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_consumer_of_captured_changes_ends_with_the_sum_of_the_table() {
     let harness = PostgresHarness::new().await;
-    let start = || crash::process("crash::capture_process", &harness.url());
+    let start = || crash::process("reliability::crash::capture_process", &harness.url());
     crash::capture::run(&harness, start).await;
 }
 
@@ -88,7 +88,7 @@ async fn capture_process() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_keyed_consumers_book_each_event_once_and_in_order() {
     let harness = PostgresHarness::new().await;
-    let start = || crash::process("crash::keyed_process", &harness.url());
+    let start = || crash::process("reliability::crash::keyed_process", &harness.url());
     crash::keyed::run(&harness, start).await;
 }
 
@@ -101,7 +101,7 @@ async fn keyed_process() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follow_ups_run_once_although_processes_are_killed() {
     let harness = PostgresHarness::new().await;
-    let start = || crash::process("crash::fan_in_process", &harness.url());
+    let start = || crash::process("reliability::crash::fan_in_process", &harness.url());
     println!("Postgres: {}", crash::fan_ins::run(&harness, start).await);
 }
 

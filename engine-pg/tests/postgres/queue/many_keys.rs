@@ -6,8 +6,8 @@ use alkstore::{OnConflict, QueueOpts};
 use alkstore_contract_tests::postgres_server::Database;
 use rstest::rstest;
 
-use crate::progress::{WAITS, ask, put};
-use crate::staged_sessions::{begin, run};
+use crate::queue::progress::{WAITS, ask, put};
+use crate::stream::staged_sessions::{begin, run};
 use crate::support::{database, eventually, open, poll_sql, queue, soon};
 
 /// Returns SQL that enqueues the keys from `first` to `last`.

@@ -9,7 +9,7 @@ use alkstore_postgres::Postgres;
 use rstest::rstest;
 use sqlx::{Connection as _, Executor as _, PgConnection};
 
-use crate::progress::{ask, put};
+use crate::queue::progress::{ask, put};
 use crate::support::{database, enqueue, open, queue};
 
 /// Runs each kind of call on jobs in a transaction, and returns the number of rows that sequential scans have read.

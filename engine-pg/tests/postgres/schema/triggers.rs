@@ -4,7 +4,7 @@ use alkstore::Migrate;
 use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::PostgresOptions;
 
-use crate::staged_sessions::{begin, run};
+use crate::stream::staged_sessions::{begin, run};
 use crate::support::{Role, database, open};
 
 const NOT_ALWAYS: &str =

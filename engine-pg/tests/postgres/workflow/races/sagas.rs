@@ -14,7 +14,7 @@ use sqlx::PgConnection;
 use tokio::sync::Notify;
 
 use super::Races;
-use crate::staged_sessions::{begin, run};
+use crate::stream::staged_sessions::{begin, run};
 use crate::support::{eventually, open_with, poll_sql, queue, soon};
 use Point::{AfterPivot, AfterRefundIsStored, BeforePivot, InPivot};
 

@@ -1,12 +1,12 @@
 //! Random transaction programs on Postgres.
 
-#[path = "../../../contract-tests/tests/tx_programs/mod.rs"]
+#[path = "../../../../contract-tests/tests/tx_programs/mod.rs"]
 mod programs;
 
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
 use tokio::sync::Mutex;
 
-use crate::setups::{Setup, in_each_setup};
+use crate::tx::setups::{Setup, in_each_setup};
 
 type Db = sqlx::Postgres;
 type Engine = alkstore_postgres::Postgres;

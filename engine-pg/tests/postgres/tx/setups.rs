@@ -13,7 +13,7 @@ use crate::support::database;
 macro_rules! in_each_setup {
     ($test:ident) => {
         mod $test {
-            use crate::setups::{Route, Setup};
+            use crate::tx::setups::{Route, Setup};
 
             #[tokio::test]
             async fn by_url() {

@@ -11,7 +11,7 @@ use alkstore_postgres::{Postgres, PostgresOptions};
 use rstest::rstest;
 use sqlx::PgConnection;
 
-use crate::staged_sessions::{begin, run};
+use crate::stream::staged_sessions::{begin, run};
 use crate::support::{Role, database, empty_database, enqueue, open, poll_sql, queue, soon};
 
 /// What a claim does to a job's row.

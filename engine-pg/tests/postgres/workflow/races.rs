@@ -16,7 +16,7 @@ use alkstore_postgres::Postgres;
 use futures::future::LocalBoxFuture;
 use rstest::rstest;
 
-use crate::staged_sessions::{begin, run};
+use crate::stream::staged_sessions::{begin, run};
 use crate::support::{database, open, poll_sql, queue, soon};
 
 const PAID: SignalName<u64> = SignalName::new("paid");

@@ -13,7 +13,7 @@ use rstest::rstest;
 use sqlx::Executor as _;
 
 use crate::bouncer::Bouncer;
-use crate::progress::Running;
+use crate::queue::progress::Running;
 use crate::support::{database, enqueue, eventually, open, open_with, queue, soon};
 
 async fn count_start(

@@ -78,7 +78,7 @@ async fn each_committed_append_is_read_once_and_in_order() {
     let [one, other] = stores.each_ref().map(|store| store.stream("s").unwrap());
     let start = || {
         Appender(
-            crash::process("staged_crash::appender", &database.url())
+            crash::process("stream::staged_crash::appender", &database.url())
                 .spawn()
                 .unwrap(),
         )

@@ -7,7 +7,7 @@ use rstest::rstest;
 use serde_json::json;
 use sqlx::{AssertSqlSafe, Executor as _, PgPool};
 
-use crate::staged_sessions::run;
+use crate::stream::staged_sessions::run;
 use crate::support::{Role, database, open, queue};
 
 #[tokio::test]

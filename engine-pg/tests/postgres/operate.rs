@@ -1,0 +1,5 @@
+//! Statistics and repairs.
+
+mod old_snapshot;
+mod repairs;
+mod workers_down;

@@ -1,0 +1,17 @@
+//! Enqueueing, claiming and finishing jobs.
+
+mod bookmarks;
+mod claim;
+mod deaths;
+mod fan_ins;
+mod group_heads;
+mod hand_over;
+mod job_sessions;
+mod lost_claims;
+mod many_keys;
+#[cfg(unix)]
+mod policy;
+pub(crate) mod progress;
+mod quiet_claims;
+mod unique;
+pub(crate) mod watermark;

@@ -1,0 +1,6 @@
+//! Crashes and random operations across all features.
+
+#[cfg(unix)]
+mod crash;
+mod model;
+mod stress;

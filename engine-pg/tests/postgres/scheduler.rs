@@ -1,0 +1,4 @@
+//! Cron and interval schedules.
+
+mod cron;
+mod stalled_schedules;

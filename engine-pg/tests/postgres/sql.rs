@@ -1,0 +1,5 @@
+//! The functions that other clients call in SQL.
+
+mod clients;
+mod commands;
+mod sql_producers;
