@@ -126,7 +126,7 @@ fn script(name: &str, statement: &Statement, parameters: &[Parameter]) -> String
 }
 
 /// Removes comment lines and the fragments' own layout.
-fn single_line(sql: &str) -> String {
+pub(super) fn single_line(sql: &str) -> String {
     let code = sql.lines().filter(|line| !line.trim().starts_with("--"));
     let words = Vec::from_iter(code.flat_map(str::split_whitespace));
     words.join(" ").replace("( ", "(").replace(" )", ")")

@@ -22,8 +22,9 @@
 //!
 //! If the server's clock moves backwards, a job can still be hidden until the next full survey.
 //!
-//! [`tracker`] schedules surveys, [`mod@survey`] computes the watermarks, and [`scans`] builds the
-//! SQL that uses them. See `docs/decisions/postgres-watermarks.md`.
+//! [`tracker`] schedules surveys, `survey.sql` is their statement, [`mod@survey`] computes the
+//! watermarks, and [`scans`] builds the SQL that uses them. See
+//! `docs/decisions/postgres-watermarks.md`.
 
 mod scans;
 mod statements;

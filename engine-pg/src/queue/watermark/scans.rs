@@ -2,8 +2,10 @@
 //!
 //! Watermarks may have become invalid since the survey, so every statement validates them on the
 //! server and falls back to scanning from the start.
+//!
+//! `survey.sql` has the same scans written out, which is the easiest place to read them.
 
-use super::statements::{SERVER, late, late_jobs};
+use super::statements::late_jobs;
 use crate::queue::check::{BLOCKED_CHECK, CLEANUP_CHECK, NEW_CHECK};
 use crate::queue::claim::candidates;
 use crate::queue::row::IN_ROUND_ROBIN;
@@ -16,8 +18,16 @@ use crate::sql::{MAX, MIN, NOW};
 /// ready jobs and `turn` for opened jobs.
 const LEVEL: [&str; 6] = ["lowest", "highest", "priority", "run_at", "id", "turn"];
 
+/// Reads the late job counter. Sequences are visible regardless of the statement's snapshot.
+fn late(sequence: &str) -> String {
+    format!("coalesce(pg_sequence_last_value({sequence}::regclass), 0)")
+}
+
+/// Time at which the server started, in milliseconds.
+const SERVER: &str = "(date_part('epoch', pg_postmaster_start_time()) * 1000)::bigint";
+
 /// Converts a check's number, which comes from the job id sequence, to its UUID.
-pub(super) fn check_id(number: &str) -> String {
+fn check_id(number: &str) -> String {
     format!("lpad(to_hex(({number})::bigint), 32, '0')::uuid")
 }
 
@@ -195,5 +205,42 @@ impl<'s> Scans<'s> {
                 ORDER BY due_at, id LIMIT {limit}
             ) AS found"
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::queue::row::{JOB_EXPIRED_AT, LEASE_EXPIRED_AT, SAME_QUEUE_HASH};
+    use crate::queue::snapshots::single_line;
+    use crate::queue::watermark::statements::survey;
+
+    /// If the survey missed a row that claims look for, a watermark could move past that row.
+    #[test]
+    fn the_survey_scans_the_same_rows_as_claims() {
+        let scans = Scans::new("alkstore", Origin::Arguments(3));
+        let ready =
+            |condition| scans.first(JobIndex::Ready, "priority, run_at, id", condition, "1");
+        let opened = |condition| scans.first(JobIndex::Opened, "priority, turn", condition, "1");
+        let from_deadline = scans.start_bound("claim_expires_at", Start::Deadline);
+        let from_expiry = scans.start_bound("expires_at", Start::Expiry);
+        let is_numbered = format!("{SAME_QUEUE_HASH} AND id <= {}", check_id(MAX));
+        let survey = single_line(&survey(scans.schema).text);
+        for fragment in [
+            scans.subqueries(),
+            format!("{} AS late", late(&late_jobs(scans.schema))),
+            format!("{SERVER} AS server"),
+            ready("true"),
+            ready("priority < heads.priority"),
+            opened("true"),
+            opened("priority < turns.priority"),
+            candidates::due(scans),
+            format!("{LEASE_EXPIRED_AT} {NOW} {from_deadline}"),
+            format!("{JOB_EXPIRED_AT} {NOW} {from_expiry}"),
+            scans.checks("id", &is_numbered, "first_due", "1"),
+        ] {
+            let fragment = single_line(&fragment);
+            assert!(survey.contains(&fragment), "survey.sql lacks: {fragment}");
+        }
     }
 }
