@@ -1,6 +1,9 @@
 //! SQL fragments for the queue placeholders in `schema/functions/`.
 //!
 //! These become part of the stored function bodies, so changing one requires a migration.
+//!
+//! Write SQL in the function that uses it. Add a placeholder only for text that is repeated, or for
+//! a rule or constant that the engine's Rust code also uses.
 
 use super::check::{BLOCKED_CHECK, CLEANUP_CHECK, NEW_CHECK, NO_GROUP};
 use super::claim::{ClaimStatus, candidates, expiring};
@@ -38,18 +41,6 @@ const HAS_WAITING_JOB: &str = "EXISTS (SELECT FROM {schema}.jobs \
 /// The assignments that lease a pending, opened or waiting job, except for its worker.
 const TO_CLAIMED: &str = "attempts = attempts + 1, turn = NULL, joins_at = NULL, claimed_at = now,
             claim_expires_at = now + least(visibility_timeout_s, 9223372036854775807 - greatest(now, 0))";
-
-/// Selects a group's jobs that match `condition`. It scans from position `start`, with `bound` as
-/// the scan's final clauses, and looks up earlier jobs by the ids `listed` in the group's bookmark.
-fn group_jobs(condition: &str, bound: &str) -> String {
-    format!(
-        "(SELECT id, coalesce(place, id) AS place FROM {{schema}}.jobs
-                WHERE {condition} AND coalesce(place, id) >= start {bound})
-                UNION ALL
-                SELECT id, coalesce(place, id) FROM (SELECT * FROM {{schema}}.jobs WHERE id = ANY (listed) OFFSET 0) AS passed
-                WHERE {condition} AND coalesce(place, id) < start"
-    )
-}
 
 /// Fills in the parts that the files in `schema/functions/` share with the engine's statements.
 pub(crate) fn expand_placeholders(sql: &str) -> String {
@@ -113,9 +104,8 @@ pub(crate) fn expand_placeholders(sql: &str) -> String {
         ("{first_other_check}", scans.checks("", without_group, "NULL", "1")),
         ("{other_checks}", scans.checks("ctid", without_group, "NULL", "1024")),
         ("{snapshot_age}", format!("(SELECT {AGE} FROM {HOLDERS})")),
-        ("{open_jobs}", group_jobs(IS_OPEN, "LIMIT most")),
-        ("{first_open_jobs}", group_jobs(IS_OPEN, "ORDER BY joins_at, 2 LIMIT 101")),
-        ("{opened_jobs}", group_jobs(IS_OPENED, "")),
+        ("{is_open}", IS_OPEN.into()),
+        ("{is_opened}", IS_OPENED.into()),
         ("{has_expiring}", candidates::has_expiring(schema)),
         ("{lease_is_fresh}", row::lease_is_fresh("now")),
         ("{leased_until}", row::LEASED_UNTIL.into()),

@@ -61,7 +61,11 @@ BEGIN
         SELECT coalesce(place, id) FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at = {immediately}
             AND coalesce(place, id) >= start ORDER BY 1 LIMIT 1
     )) FROM given CROSS JOIN LATERAL (
-        SELECT array_agg(id ORDER BY place, id) AS ids, array_agg(place ORDER BY place, id) AS places FROM ({first_open_jobs}) AS open_jobs
+        SELECT array_agg(id ORDER BY place, id) AS ids, array_agg(place ORDER BY place, id) AS places FROM ((SELECT id, coalesce(place, id) AS place FROM {schema}.jobs
+                WHERE {is_open} AND coalesce(place, id) >= start ORDER BY joins_at, 2 LIMIT 101)
+                UNION ALL
+                SELECT id, coalesce(place, id) FROM (SELECT * FROM {schema}.jobs WHERE id = ANY (listed) OFFSET 0) AS passed
+                WHERE {is_open} AND coalesce(place, id) < start) AS open_jobs
     ) AS sorted;
 END
 {quote};
@@ -108,14 +112,22 @@ BEGIN
             SELECT name, start, least(CASE
                 WHEN holds AND {has_dead_job} THEN 0
                 WHEN most IS NULL THEN 128
-                ELSE least(128, greatest(0, most - (SELECT count(*) FROM ({open_jobs}) AS open_jobs)))
+                ELSE least(128, greatest(0, most - (SELECT count(*) FROM ((SELECT id, coalesce(place, id) AS place FROM {schema}.jobs
+                WHERE {is_open} AND coalesce(place, id) >= start LIMIT most)
+                UNION ALL
+                SELECT id, coalesce(place, id) FROM (SELECT * FROM {schema}.jobs WHERE id = ANY (listed) OFFSET 0) AS passed
+                WHERE {is_open} AND coalesce(place, id) < start) AS open_jobs)))
             END, CASE WHEN is_rated THEN greatest(0,
                 coalesce((
                     -- Rows don't matter once they have been due for 0.1 s; see "Per-group rates".
                     SELECT allowed FROM {schema}.rated_groups
                     WHERE queue = of_queue AND group_key = name AND charged_until_us >= (now - 1) * 1000000::numeric
                     ORDER BY charged_until_us DESC LIMIT 1
-                ), 1) - (SELECT count(*) FROM ({opened_jobs}) AS opened_jobs)
+                ), 1) - (SELECT count(*) FROM ((SELECT id, coalesce(place, id) AS place FROM {schema}.jobs
+                WHERE {is_opened} AND coalesce(place, id) >= start )
+                UNION ALL
+                SELECT id, coalesce(place, id) FROM (SELECT * FROM {schema}.jobs WHERE id = ANY (listed) OFFSET 0) AS passed
+                WHERE {is_opened} AND coalesce(place, id) < start) AS opened_jobs)
             ) END) AS room
             FROM groups
         ), next AS MATERIALIZED (
