@@ -16,7 +16,7 @@ use crate::begin::{BeginResult, PendingBegin};
 use crate::database::{Database, PoolOwner};
 use crate::error::{Busy, SqlResult};
 use crate::handover::Handovers;
-use crate::options::is_locked;
+use crate::probe::is_locked;
 use crate::session::Session;
 use crate::tx::SqliteTx;
 use crate::writer_lock::{STALL_TIMEOUT, WriterGuard};
@@ -49,7 +49,7 @@ impl Backend for Sqlite {
                 sleep(delay).await;
                 continue;
             }
-            database.check_statistics_before_write(&guard);
+            database.statistics.before_write(&guard);
             let begin = Arc::new(PendingBegin::new(
                 begin(Arc::clone(database)),
                 stall_timeout,

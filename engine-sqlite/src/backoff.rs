@@ -6,7 +6,7 @@ use alkstore::Result;
 use alkstore::engine::current_runtime;
 
 use crate::error::Busy;
-use crate::fairness::Wait;
+use crate::first_gap::Wait;
 use crate::writer_lock::Priority;
 
 /// The retry state and deadline of one operation.

@@ -19,8 +19,8 @@ use crate::executor::Executor;
 use crate::queue::lease::settle;
 use crate::queue::workflow::save;
 use crate::queue::{claim, insert};
-use crate::scope::Statements;
 use crate::stream::append;
+use crate::write::Statements;
 
 #[cfg(test)]
 mod tests;

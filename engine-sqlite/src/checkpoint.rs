@@ -21,9 +21,9 @@ use alkstore::engine::locked;
 use rusqlite::Connection;
 use tokio::sync::oneshot;
 
-use self::checkpointer::Checkpointer;
+pub(crate) use self::checkpointer::Checkpointer;
 use self::statement::Mode;
-use crate::database::Database;
+use crate::identity::Identity;
 
 /// WAL growth between passive checkpoints. Kept small because large flushes slow writers down.
 const PASSIVE_CHECKPOINT_BYTES: i64 = 250 * 4096;
@@ -107,18 +107,20 @@ impl Checkpoints {
     pub(crate) fn stop(&self) -> Option<oneshot::Receiver<()>> {
         locked(&self.thread).take().map(|thread| thread.exited)
     }
-}
 
-impl Database {
     /// Requests a checkpoint if the WAL has grown enough. Must run on the thread that has just
     /// committed on the write connection, because the hook stores the length in a thread-local.
-    pub(crate) fn check_wal_after_commit(&self, connection: &Connection) {
-        let Checkpoints {
+    pub(crate) fn check_after_commit(
+        &self,
+        connection: &Connection,
+        new_checkpointer: impl FnOnce() -> Option<Checkpointer>,
+    ) {
+        let Self {
             page_size,
             requested_length,
             shared,
             ..
-        } = &self.checkpoints;
+        } = self;
         let length = hook::take_length() * page_size;
         let last = requested_length.load(Relaxed);
         if length == 0 || (last..last + PASSIVE_CHECKPOINT_BYTES).contains(&length) {
@@ -132,30 +134,34 @@ impl Database {
         shared.reported_length.store(length, Relaxed);
         let is_behind = length >= 2 * RESTART_BYTES + shared.extra_allowance.load(Relaxed);
         shared.is_behind.store(is_behind, Relaxed);
-        if !self.signal_checkpointer() && length >= RESTART_BYTES {
+        if !self.signal_checkpointer(new_checkpointer) && length >= RESTART_BYTES {
             shared.is_behind.store(false, Relaxed);
             statement::run(connection, Mode::Restart, Duration::ZERO);
         }
     }
 
     /// Requests a checkpoint based on file size, since sqlx doesn't report the WAL's length.
-    pub(crate) fn check_wal_for_tx(&self) {
-        let mut measured_at = locked(&self.checkpoints.measured_at);
+    pub(crate) fn check_file_size(
+        &self,
+        identity: &Identity,
+        new_checkpointer: impl FnOnce() -> Option<Checkpointer>,
+    ) {
+        let mut measured_at = locked(&self.measured_at);
         if measured_at.is_some_and(|at| at.elapsed() < MEASURE_INTERVAL) {
             return;
         }
         *measured_at = Some(Instant::now());
         drop(measured_at);
-        if self.location.identity.wal_bytes() >= RESTART_BYTES {
-            self.signal_checkpointer();
+        if identity.wal_bytes() >= RESTART_BYTES {
+            self.signal_checkpointer(new_checkpointer);
         }
     }
 
     /// Wakes the thread, starting it if necessary. Returns `false` if it can't be started.
-    fn signal_checkpointer(&self) -> bool {
-        let mut thread = locked(&self.checkpoints.thread);
-        if thread.is_none() && !self.is_closed() {
-            *thread = Checkpointer::new(self).and_then(start);
+    fn signal_checkpointer(&self, new_checkpointer: impl FnOnce() -> Option<Checkpointer>) -> bool {
+        let mut thread = locked(&self.thread);
+        if thread.is_none() {
+            *thread = new_checkpointer().and_then(start);
         }
         if let Some(thread) = &*thread {
             // If the channel is full, the thread is already due to run.

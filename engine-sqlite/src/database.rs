@@ -3,29 +3,27 @@
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use alkstore::engine::{LeaseClock, current_runtime, locked};
-use alkstore::testing::Clock;
 use alkstore::{Error, Result};
 use rusqlite::Connection;
 use sqlx::SqlitePool;
 use tokio::time::timeout;
 
 use crate::backoff::Backoff;
-use crate::checkpoint::Checkpoints;
+use crate::checkpoint::{Checkpointer, Checkpoints};
 use crate::error::{Busy, SqlResult};
 use crate::fairness::Fairness;
 use crate::location::Location;
 use crate::readers::Readers;
 use crate::session::Sessions;
-use crate::stale_rows::StaleRows;
+use crate::settings::Settings;
+use crate::stale_rows::{EXPIRED_LOCKS, OLD_CHANNELS, StaleRows};
 use crate::statistics::StatisticsCheck;
 use crate::wake_versions::WakeVersions;
-use crate::watch::Watch;
-use crate::write::Writer;
-use crate::writer_lock::{Priority, WriterGuard, WriterLock};
-use crate::{lock, notify};
+use crate::watch::{Watch, Watcher};
+use crate::writer_lock::{Priority, Writer, WriterGuard, WriterLock};
 
 /// Caps the timeout for each stage of [`Database::close`].
 const MAX_CLOSE_TIME: Duration = Duration::from_secs(5);
@@ -46,7 +44,7 @@ pub(crate) struct Database {
     pub(crate) pool_owner: PoolOwner,
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) wake_versions: Arc<WakeVersions>,
-    pub(crate) watch: Mutex<Option<Watch>>,
+    watch: Mutex<Option<Watch>>,
     pub(crate) expired_locks: StaleRows,
     pub(crate) old_channels: StaleRows,
     pub(crate) statistics: StatisticsCheck,
@@ -70,33 +68,6 @@ pub(crate) struct Time {
     pub(crate) leases: i64,
     /// Unix time in microseconds, for rate limits.
     pub(crate) now_us: i64,
-}
-
-/// The options that are still needed after the database is open.
-#[derive(Debug, Clone)]
-pub(crate) struct Settings {
-    pub(crate) busy_timeout: Duration,
-    pub(crate) readers: usize,
-    pub(crate) reread_interval: Duration,
-    pub(crate) wake_debounce: Duration,
-    /// Whether to use file events on systems that have them.
-    pub(crate) file_events: bool,
-    pub(crate) clock: Clock,
-}
-
-impl Settings {
-    /// Returns the engine's clock in unix seconds, and the time since that second began.
-    pub(crate) fn instant(&self) -> (i64, Duration) {
-        if let Some(instant) = self.clock.stands_at() {
-            return instant;
-        }
-        let host = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-        let host = host.unwrap_or_default();
-        let seconds = i64::try_from(host.as_secs()).unwrap_or(i64::MAX);
-        let offset = self.clock.offset_seconds();
-        let subsec = Duration::from_nanos(host.subsec_nanos().into());
-        (seconds.saturating_add(offset), subsec)
-    }
 }
 
 impl fmt::Debug for Database {
@@ -126,8 +97,8 @@ impl Database {
             leases: LeaseClock::new(settings.instant().0),
             wake_versions: Arc::default(),
             watch: Mutex::new(None),
-            expired_locks: StaleRows::new(lock::EXPIRED_LOCKS),
-            old_channels: StaleRows::new(notify::OLD_CHANNELS),
+            expired_locks: StaleRows::new(EXPIRED_LOCKS),
+            old_channels: StaleRows::new(OLD_CHANNELS),
             statistics: StatisticsCheck::default(),
             closed: AtomicBool::new(false),
             location,
@@ -219,6 +190,54 @@ impl Database {
         } else {
             Busy::OtherProcess
         }
+    }
+
+    /// Requests a checkpoint if one is due. See [`Checkpoints::check_after_commit`].
+    pub(crate) fn check_wal_after_commit(&self, connection: &Connection) {
+        self.checkpoints
+            .check_after_commit(connection, || self.new_checkpointer());
+    }
+
+    /// The same for writes through sqlx. See [`Checkpoints::check_file_size`].
+    pub(crate) fn check_wal_for_tx(&self) {
+        self.checkpoints
+            .check_file_size(&self.location.identity, || self.new_checkpointer());
+    }
+
+    fn new_checkpointer(&self) -> Option<Checkpointer> {
+        if self.is_closed() {
+            return None;
+        }
+        Checkpointer::new(
+            &self.checkpoints,
+            &self.location,
+            &self.writer_lock,
+            &self.fairness,
+            self.settings.busy_timeout,
+        )
+    }
+
+    /// Starts the watcher thread if it isn't running. Fails if the connection or thread can't be
+    /// created. If only the file watcher fails, the thread polls and keeps trying to create one.
+    pub(crate) fn start_watching(&self) -> Result<()> {
+        let mut watch = locked(&self.watch);
+        if watch.is_some() || self.is_closed() {
+            return Ok(());
+        }
+        let started = self.new_watcher()?.start();
+        *watch = Some(started.map_err(|error| {
+            Error::transient("listening failed: the system cannot start a thread", error)
+        })?);
+        Ok(())
+    }
+
+    pub(crate) fn new_watcher(&self) -> Result<Watcher> {
+        Watcher::new(
+            &self.location,
+            &self.settings,
+            &self.wake_versions,
+            &self.writer_lock,
+        )
     }
 
     /// Closes all connections, waiting a bounded time for operations in progress. SQLite

@@ -13,25 +13,20 @@
 //!   transaction ends, however long that takes.
 //!
 //! Lease renewals never pause. A store also postpones its pause after waiting for one of the
-//! application's long transactions; see [`first_gap`] and `docs/decisions/sqlite.md`.
+//! application's long transactions; see [`crate::first_gap`] and `docs/decisions/sqlite.md`.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use alkstore::Result;
-use alkstore::engine::{current_runtime, locked};
+use alkstore::engine::locked;
 use rusqlite::Connection;
 use tokio::time::sleep;
 
-use self::first_gap::{BRIEF_WAIT, LONG_WAIT, read_marker};
-pub(crate) use self::first_gap::{Wait, mark_long_transaction, mark_write};
 use crate::backoff::Backoff;
-use crate::database::Database;
-use crate::options::is_locked;
-use crate::watch::data_version;
+use crate::first_gap::{BRIEF_WAIT, LONG_WAIT, Wait, read_marker};
+use crate::probe::{data_version, is_locked};
 use crate::writer_lock::{Priority, WriterGuard};
 
-mod first_gap;
 #[cfg(test)]
 mod tests;
 
@@ -108,7 +103,7 @@ impl Reading {
 
 /// What a write must do before it takes SQLite's write lock.
 #[derive(Debug, PartialEq, Eq)]
-enum Step {
+pub(crate) enum Step {
     Write,
     /// A pause is due, but can't start until another connection's transaction ends.
     Retry,
@@ -187,68 +182,10 @@ impl Fairness {
         Self(Mutex::new(State::new(Reading::now(Duration::ZERO))))
     }
 
-    /// Returns what remains of the current pause.
-    pub(crate) fn remaining_pause(&self) -> Option<Duration> {
-        (locked(&self.0).paused_at? + MAX_PAUSE).checked_duration_since(Instant::now())
-    }
-
-    /// Returns whether a write that has just begun must update the marker, because the transaction
-    /// before it may have been long without doing so.
-    pub(crate) fn needs_marker(&self, wait: &Wait, connection: &Connection) -> bool {
-        let long_write_at = locked(&self.0).long_write_at.take();
-        long_write_at.is_some_and(|at| at.elapsed() < LONG_WAIT)
-            || wait.ended_in_rollback(connection)
-    }
-
-    async fn sit_out(&self, started: Instant, length: Duration) {
-        sleep(length.saturating_sub(started.elapsed())).await;
-        // End the pause explicitly: this write may resume early, or Tokio's clock may be paused.
-        locked(&self.0).paused_at.take_if(|at| *at == started);
-    }
-}
-
-/// Returns how long a write pauses after it has waited `blocked` for other connections. Returns
-/// `None` if the write must not pause, because it could time out.
-fn pause_length(blocked: Option<Duration>, remaining: Duration) -> Option<Duration> {
-    // A write that keeps losing the lock to others uses the last gap before its deadline.
-    let reserve = blocked.map_or(2 * MAX_PAUSE, |_| PERIOD);
-    let urgency = blocked.unwrap_or_default().div_duration_f64(2 * PERIOD);
-    let head_start = MAX_PAUSE
-        .saturating_sub(MIN_PAUSE)
-        .mul_f64(urgency.min(1.0));
-    (remaining > reserve).then(|| MAX_PAUSE.saturating_sub(head_start))
-}
-
-impl Database {
-    /// Like [`Database::lock_writer`], but first sits out any pause that is due.
-    pub(crate) async fn lock_writer_fairly(
-        &self,
-        operation: &str,
-        backoff: &mut Backoff,
-    ) -> Result<WriterGuard> {
-        loop {
-            let guard = self.lock_writer(operation, backoff).await?;
-            let pause_started = match self.next_step(&guard, backoff) {
-                Step::Write => return Ok(guard),
-                Step::Retry => None,
-                Step::Pause { started } => Some(started),
-            };
-            let can_sleep = current_runtime(operation).is_ok();
-            let Some(length) = self.pause_length(backoff).filter(|_| can_sleep) else {
-                return Ok(guard);
-            };
-            drop(guard);
-            // Boxed, so that these rare paths don't enlarge the future of every write.
-            match pause_started {
-                Some(started) => Box::pin(self.fairness.sit_out(started, length)).await,
-                None => Box::pin(self.back_off(operation, backoff)).await?,
-            }
-        }
-    }
-
-    fn next_step(&self, guard: &WriterGuard, backoff: &mut Backoff) -> Step {
+    /// Decides what a write that has just taken the writer lock must do.
+    pub(crate) fn next_step(&self, guard: &WriterGuard, backoff: &mut Backoff) -> Step {
         let reading = Reading::now(guard.held_before);
-        let mut state = locked(&self.fairness.0);
+        let mut state = locked(&self.0);
         state.record_last_write(reading);
         let mut was_locked = None;
         if let Some(since) = backoff.blocked_since() {
@@ -275,11 +212,43 @@ impl Database {
         })
     }
 
-    fn pause_length(&self, backoff: &Backoff) -> Option<Duration> {
-        let blocked = backoff.blocked_since().map(|since| since.elapsed());
-        // Use the busy timeout for batches too, because each of their calls is limited by it.
-        let timeout = self.settings.busy_timeout;
-        let remaining = timeout.saturating_sub(blocked.unwrap_or_default());
-        pause_length(blocked, remaining.min(backoff.remaining()))
+    /// Returns what remains of the current pause.
+    pub(crate) fn remaining_pause(&self) -> Option<Duration> {
+        (locked(&self.0).paused_at? + MAX_PAUSE).checked_duration_since(Instant::now())
     }
+
+    /// Returns whether a write that has just begun must update the marker, because the transaction
+    /// before it may have been long without doing so.
+    pub(crate) fn needs_marker(&self, wait: &Wait, connection: &Connection) -> bool {
+        let long_write_at = locked(&self.0).long_write_at.take();
+        long_write_at.is_some_and(|at| at.elapsed() < LONG_WAIT)
+            || wait.ended_in_rollback(connection)
+    }
+
+    /// Sleeps until `length` after the start of the pause.
+    pub(crate) async fn sit_out(&self, started: Instant, length: Duration) {
+        sleep(length.saturating_sub(started.elapsed())).await;
+        // End the pause explicitly: this write may resume early, or Tokio's clock may be paused.
+        locked(&self.0).paused_at.take_if(|at| *at == started);
+    }
+}
+
+/// Returns how long a write pauses after it has waited `blocked` for other connections. Returns
+/// `None` if the write must not pause, because it could time out.
+fn pause_length(blocked: Option<Duration>, remaining: Duration) -> Option<Duration> {
+    // A write that keeps losing the lock to others uses the last gap before its deadline.
+    let reserve = blocked.map_or(2 * MAX_PAUSE, |_| PERIOD);
+    let urgency = blocked.unwrap_or_default().div_duration_f64(2 * PERIOD);
+    let head_start = MAX_PAUSE
+        .saturating_sub(MIN_PAUSE)
+        .mul_f64(urgency.min(1.0));
+    (remaining > reserve).then(|| MAX_PAUSE.saturating_sub(head_start))
+}
+
+/// Returns the [`pause_length`] for the write that `backoff` belongs to.
+pub(crate) fn pause_for(backoff: &Backoff, busy_timeout: Duration) -> Option<Duration> {
+    let blocked = backoff.blocked_since().map(|since| since.elapsed());
+    // Use the busy timeout for batches too, because each of their calls is limited by it.
+    let remaining = busy_timeout.saturating_sub(blocked.unwrap_or_default());
+    pause_length(blocked, remaining.min(backoff.remaining()))
 }

@@ -8,7 +8,7 @@ use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
 use crate::scope::Scope;
-use crate::stale_rows::{RETENTION_S, Statements};
+use crate::stale_rows::RETENTION_S;
 
 /// For a held lock, selects the token (null unless `?3` owns it) and whether [`SHORTEN`] applies.
 const HELD: &str = "SELECT CASE owner WHEN ?3 THEN token END,
@@ -30,12 +30,6 @@ const RELEASE: &str =
 
 const CHECK: &str =
     "SELECT 1 FROM __alkstore_locks WHERE name = ?1 AND token = ?2 AND expires_at >= ?3";
-
-/// Deletes expired locks. Their tokens are never reused.
-pub(crate) const EXPIRED_LOCKS: Statements = Statements {
-    next: "SELECT name FROM __alkstore_locks WHERE name > ?1 ORDER BY name LIMIT 1 OFFSET 63",
-    delete: "DELETE FROM __alkstore_locks WHERE name > ?1 AND name <= ?2 AND expires_at < ?3",
-};
 
 impl Locks for Sqlite {
     async fn acquire_lock(&self, name: &str, owner: &str, ttl: i64) -> Result<Option<i64>> {

@@ -19,7 +19,6 @@ use crate::budget::let_others_write;
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
-use crate::notify::wake_queue;
 use crate::queue::lease::SHORTEN;
 use crate::queue::list::count::{count_jobs, count_policy_jobs, held_groups, list_queues};
 use crate::queue::list::{list_statements, page, policy_list_statements};
@@ -27,7 +26,9 @@ use crate::queue::policy::MAY_START;
 use crate::queue::workflow::{control, waits};
 use crate::queue::{fan_in, repair, take_dead};
 use crate::scheduler::row;
-use crate::scope::{Scope, Statements};
+use crate::scope::Scope;
+use crate::topics::wake_queue;
+use crate::write::Statements;
 
 const PAUSE: &str = "INSERT OR IGNORE INTO __alkstore_paused_queues VALUES (?1)";
 const RESUME: &str = "DELETE FROM __alkstore_paused_queues WHERE queue = ?1";

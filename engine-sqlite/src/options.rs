@@ -15,10 +15,12 @@ use sqlx::sqlite::SqlitePoolOptions;
 
 use crate::Sqlite;
 use crate::backoff::Backoff;
-use crate::database::{Database, PoolOwner, Settings};
+use crate::database::{Database, PoolOwner};
 use crate::error::{SqlError, SqlResult};
 use crate::location::{Location, Role};
+use crate::probe::try_lock;
 use crate::schema::{self, Marker, Schema};
+use crate::settings::Settings;
 use crate::{library, stale_rows, statistics};
 
 /// Longest busy timeout that SQLite takes: 31 bits of milliseconds.
@@ -394,15 +396,4 @@ fn check_writable(connection: &Connection) -> SqlResult<()> {
         Err(failure) if !failure.is_busy() => Err(failure),
         _ => Ok(()),
     }
-}
-
-/// Returns whether another connection holds the write lock.
-pub(crate) fn is_locked(connection: &Connection) -> bool {
-    try_lock(connection).is_err_and(|failure| failure.is_busy())
-}
-
-fn try_lock(connection: &Connection) -> SqlResult<()> {
-    connection
-        .execute_batch("BEGIN IMMEDIATE; ROLLBACK")
-        .map_err(SqlError::from)
 }

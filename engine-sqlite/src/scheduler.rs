@@ -15,8 +15,9 @@ use crate::Sqlite;
 use crate::columns::{Columns, position};
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
-use crate::notify::mark_changed;
-use crate::scope::{Scope, Statements};
+use crate::scope::Scope;
+use crate::topics::mark_changed;
+use crate::write::Statements;
 
 const DELETE: &str = "DELETE FROM __alkstore_schedules WHERE name = ?1";
 const NEXT: &str =

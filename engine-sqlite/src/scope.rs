@@ -7,25 +7,11 @@ use sqlx::SqliteConnection;
 use crate::database::{Database, Time};
 use crate::error::SqlResult;
 use crate::executor::{Executor, in_savepoint};
+use crate::write::Statements;
 use crate::writer_lock::Priority;
 
 /// The transaction that an operation runs in.
 pub(crate) type Scope<'c> = alkstore::engine::Scope<'c, SqliteConnection>;
-
-/// How many write statements an operation runs. One is atomic by itself. Several need a
-/// transaction, or a savepoint inside the caller's transaction.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Statements {
-    One,
-    Several,
-}
-
-impl Statements {
-    /// Classifies an operation that runs one statement per item.
-    pub(crate) fn for_items(items: usize) -> Self {
-        if items > 1 { Self::Several } else { Self::One }
-    }
-}
 
 impl Database {
     /// Runs a write in `scope`. In auto-commit mode, it then wakes the topics reported by

@@ -10,7 +10,7 @@ use rusqlite::Connection;
 
 use crate::error::SqlResult;
 use crate::executor::{Executor, Value, values};
-use crate::notify;
+use crate::topics::unix_micros;
 
 /// Seconds to keep a row after its last use. An expired lock is resumed much sooner, if at all.
 pub(crate) const RETENTION_S: i64 = 24 * 60 * 60;
@@ -22,10 +22,24 @@ const WRITES_PER_CLEANUP: u32 = 16;
 #[derive(Debug)]
 pub(crate) struct Statements {
     /// Selects the 64th name after `?1`.
-    pub(crate) next: &'static str,
+    next: &'static str,
     /// Deletes the rows after the name `?1`, up to `?2`, whose last use was before `?3`.
-    pub(crate) delete: &'static str,
+    delete: &'static str,
 }
+
+/// Deletes expired locks. Their tokens are never reused.
+pub(crate) const EXPIRED_LOCKS: Statements = Statements {
+    next: "SELECT name FROM __alkstore_locks WHERE name > ?1 ORDER BY name LIMIT 1 OFFSET 63",
+    delete: "DELETE FROM __alkstore_locks WHERE name > ?1 AND name <= ?2 AND expires_at < ?3",
+};
+
+/// Deletes the version rows of channels that haven't been notified recently.
+pub(crate) const OLD_CHANNELS: Statements = Statements {
+    next: "SELECT name FROM __alkstore_topics WHERE kind = 1 AND name > ?1
+         ORDER BY name LIMIT 1 OFFSET 63",
+    delete: "DELETE FROM __alkstore_topics
+         WHERE kind = 1 AND name > ?1 AND name <= ?2 AND version < ?3",
+};
 
 /// A cleanup cursor over one table. It wraps around at the end.
 #[derive(Debug)]
@@ -40,6 +54,12 @@ struct Cursor {
     writes: u32,
     /// Last name that was checked.
     name: String,
+}
+
+/// Returns the version below which a topic's row can be deleted. Versions are timestamps, so a
+/// recreated row still gets a higher version than the deleted one.
+pub(crate) fn oldest_version_in_use() -> i64 {
+    unix_micros().saturating_sub(RETENTION_S * 1_000_000)
 }
 
 /// Deletes a bounded number of stale rows from anywhere in the tables, because a short-lived
@@ -57,10 +77,7 @@ pub(crate) fn delete_at_open(connection: &mut Connection, now: i64) -> SqlResult
                  (SELECT kind, name FROM __alkstore_topics WHERE version < ?1 LIMIT 1000)",
         ),
     ];
-    let limits = [
-        now.saturating_sub(RETENTION_S),
-        notify::oldest_version_in_use(),
-    ];
+    let limits = [now.saturating_sub(RETENTION_S), oldest_version_in_use()];
     for ((any, delete), limit) in TABLES.into_iter().zip(limits) {
         // Read first, to avoid taking the write lock when there is nothing to delete.
         if connection.prepare(any)?.exists([limit])? {
@@ -108,7 +125,7 @@ mod tests {
     use super::*;
     use crate::executor::run_sync;
     use crate::location::{Location, Role};
-    use crate::{lock, schema};
+    use crate::schema;
 
     /// Rows last used before this time are stale.
     const LIMIT: i64 = 100;
@@ -145,7 +162,7 @@ mod tests {
     #[test]
     fn acquisitions_delete_expired_locks() {
         check_that_only_stale_rows_are_deleted(
-            lock::EXPIRED_LOCKS,
+            EXPIRED_LOCKS,
             "INSERT INTO __alkstore_locks (name, owner, expires_at) VALUES (?1, 'o', ?2)",
             "SELECT count(*) FROM __alkstore_locks WHERE expires_at",
         );
@@ -154,7 +171,7 @@ mod tests {
     #[test]
     fn notifies_delete_old_channels() {
         check_that_only_stale_rows_are_deleted(
-            notify::OLD_CHANNELS,
+            OLD_CHANNELS,
             "INSERT INTO __alkstore_topics (kind, name, version) VALUES (1, ?1, ?2)",
             "SELECT count(*) FROM __alkstore_topics WHERE version",
         );

@@ -5,16 +5,16 @@
 //! No hint can force a search by rowid. Without statistics SQLite assumes large tables, and our
 //! statements are written for that, so we delete the statistics. See `docs/decisions/sqlite.md`.
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use alkstore::engine::locked;
 use const_format::formatcp;
 use rusqlite::{Connection, TransactionBehavior};
 
-use crate::database::Database;
 use crate::error::SqlResult;
-use crate::writer_lock::WriterGuard;
+use crate::identity::Identity;
+use crate::writer_lock::{WriterGuard, WriterLock};
 
 /// The shortest time between checks. Tables can't outgrow their statistics by much in this time.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -46,13 +46,11 @@ impl StatisticsCheck {
     fn make_due(&self) {
         *locked(&self.0) = None;
     }
-}
 
-impl Database {
     /// Deletes any statistics if a check is due. A failure, such as a busy database, doesn't
     /// concern the caller's operation, and the next check tries again.
-    pub(crate) fn check_statistics_before_write(&self, guard: &WriterGuard) {
-        if self.statistics.is_due()
+    pub(crate) fn before_write(&self, guard: &WriterGuard) {
+        if self.is_due()
             && let Some(connection) = &mut guard.writer().connection
         {
             delete(connection).ok();
@@ -60,14 +58,19 @@ impl Database {
     }
 
     /// The same for a read, which never waits for the writer lock.
-    pub(crate) fn check_statistics_before_read(&self, reader: &Connection) {
-        if self.statistics.is_due() && exist(reader).unwrap_or(false) {
+    pub(crate) fn before_read(
+        &self,
+        reader: &Connection,
+        writer_lock: &Arc<WriterLock>,
+        identity: &Identity,
+    ) {
+        if self.is_due() && exist(reader).unwrap_or(false) {
             // If the lock is taken, the next operation tries again.
-            self.statistics.make_due();
-            if let Some(guard) = self.writer_lock.try_lock()
-                && self.location.identity.check().is_ok()
+            self.make_due();
+            if let Some(guard) = writer_lock.try_lock()
+                && identity.check().is_ok()
             {
-                self.check_statistics_before_write(&guard);
+                self.before_write(&guard);
             }
         }
     }

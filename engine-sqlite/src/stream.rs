@@ -13,8 +13,10 @@ use crate::Sqlite;
 use crate::budget::let_others_write;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, Value, values};
+use crate::offsets::last_offset;
 use crate::queue::policy::{Limiter, set_policy};
-use crate::scope::{Scope, Statements};
+use crate::scope::Scope;
+use crate::write::Statements;
 
 #[cfg(test)]
 mod tests;
@@ -25,15 +27,8 @@ macro_rules! base {
         "(SELECT id << 40 FROM __alkstore_streams WHERE name = ?1)"
     };
 }
-// The last offset of stream `s`, taken from its newest event, or from `head` if that was trimmed.
-macro_rules! last_offset {
-    () => {
-        "max(s.head, coalesce((SELECT max(e.place) FROM __alkstore_events e
-             WHERE e.place > (s.id << 40) AND e.place <= (s.id << 40) + 1099511627775) & 1099511627775, 0))"
-    };
-}
 
-// These use the macros above.
+// Declared here so that they can use the macro above.
 mod append;
 mod trim;
 
@@ -41,9 +36,6 @@ pub(crate) use append::append;
 
 const READING: &str = "reading events";
 
-/// Selects the last offset of a stream.
-pub(crate) const LAST_OFFSET: &str =
-    concat! { "SELECT ", last_offset!(), " FROM __alkstore_streams s WHERE s.name = ?1" };
 macro_rules! read_after {
     ($offset:literal) => {
         concat! {

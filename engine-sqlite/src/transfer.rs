@@ -6,7 +6,8 @@ use alkstore::{Job, Result, StreamEvent, StreamInfo};
 use crate::Sqlite;
 use crate::error::{SqlError, SqlResult};
 use crate::executor::{Executor, values};
-use crate::scope::{Scope, Statements};
+use crate::scope::Scope;
+use crate::write::Statements;
 use crate::{queue, scheduler};
 
 const EXPORTING: &str = "exporting entries";

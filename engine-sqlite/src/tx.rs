@@ -10,13 +10,13 @@ use sqlx::SqliteConnection;
 
 use crate::database::Database;
 use crate::error::Busy;
-use crate::fairness::mark_long_transaction;
+use crate::first_gap::mark_long_transaction;
 use crate::handover::Handovers;
 use crate::session::SessionGuard;
 use crate::writer_lock::WriterGuard;
 
 /// After a transaction this long, the next one is delayed so that other processes can write.
-/// It is also marked as a store's; see `fairness::first_gap`.
+/// It is also marked as a store's; see [`crate::first_gap`].
 pub(crate) const LONG_TRANSACTION: Duration = Duration::from_millis(100);
 
 /// The shortest such delay. A waiting writer retries at least twice in this time.

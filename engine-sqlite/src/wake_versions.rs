@@ -16,8 +16,8 @@ use rusqlite::Connection;
 
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, Value, run_sync, values};
-use crate::notify::kind_id;
-use crate::stream::LAST_OFFSET;
+use crate::offsets::LAST_OFFSET;
+use crate::topics::kind_id;
 
 const VERSION: &str = "SELECT version FROM __alkstore_topics WHERE kind = ?1 AND name = ?2";
 /// Selects the id of the newest job of all queues.

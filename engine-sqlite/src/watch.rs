@@ -19,14 +19,14 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use alkstore::engine::locked;
-use alkstore::{Error, Result};
+use alkstore::Result;
 use rusqlite::Connection;
 use tokio::sync::oneshot;
 
-use crate::database::Database;
 use crate::error::SqlResult;
 use crate::location::{Location, Role};
+use crate::probe::data_version;
+use crate::settings::Settings;
 use crate::wake_versions::WakeVersions;
 use crate::writer_lock::WriterLock;
 
@@ -56,22 +56,6 @@ const UNWATCHED_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Longest sleep without checking whether the watch was stopped.
 const MAX_SLEEP: Duration = Duration::from_millis(50);
-
-impl Database {
-    /// Starts the watcher thread if it isn't running. Fails if the connection or thread can't be
-    /// created. If only the file watcher fails, the thread polls and keeps trying to create one.
-    pub(crate) fn start_watching(&self) -> Result<()> {
-        let mut watch = locked(&self.watch);
-        if watch.is_some() || self.is_closed() {
-            return Ok(());
-        }
-        let started = Watcher::new(self)?.start();
-        *watch = Some(started.map_err(|error| {
-            Error::transient("listening failed: the system cannot start a thread", error)
-        })?);
-        Ok(())
-    }
-}
 
 /// A handle to the watcher thread. The thread runs until this and all receivers are dropped.
 #[derive(Debug)]
@@ -127,7 +111,7 @@ enum OnFailure {
 }
 
 /// The watcher thread's state.
-struct Watcher {
+pub(crate) struct Watcher {
     /// Must stay outside transactions, because they freeze `data_version`.
     connection: Connection,
     location: Location,
@@ -148,40 +132,45 @@ struct Watcher {
 }
 
 impl Watcher {
-    fn new(database: &Database) -> Result<Self> {
-        let mut poll_interval = database.settings.reread_interval;
-        let wants_events = database.settings.file_events && !database.location.memory;
+    pub(crate) fn new(
+        location: &Location,
+        settings: &Settings,
+        wake_versions: &Arc<WakeVersions>,
+        writer_lock: &Arc<WriterLock>,
+    ) -> Result<Self> {
+        let mut poll_interval = settings.reread_interval;
+        let wants_events = settings.file_events && !location.memory;
         let watch_file = WATCH_FILE.filter(|_| wants_events);
         if watch_file.is_none() {
             poll_interval = poll_interval.min(UNWATCHED_POLL_INTERVAL);
         }
         // An in-memory database has no other processes, whose commits the debounce is meant for.
-        let max_debounce = match database.location.memory {
+        let max_debounce = match location.memory {
             true => poll_interval,
-            false => database.settings.reread_interval,
+            false => settings.reread_interval,
         };
-        let connection = database.location.connect(Role::Reader);
+        let connection = location.connect(Role::Reader);
         let connection = connection.map_err(|failure| failure.into_error("listening"))?;
         // One pending signal is enough to trigger a check.
         let (events, signals) = sync_channel(1);
         Ok(Self {
             connection,
-            location: database.location.clone(),
-            wake_versions: Arc::clone(&database.wake_versions),
-            writer_lock: Arc::downgrade(&database.writer_lock),
+            location: location.clone(),
+            wake_versions: Arc::clone(wake_versions),
+            writer_lock: Arc::downgrade(writer_lock),
             files: watch_file.map_or(FileWatcher::Unsupported, FileWatcher::Missing),
             events,
             signals,
             stopped: Arc::default(),
             store_dropped: Arc::default(),
             poll_interval,
-            debounce: database.settings.wake_debounce.min(max_debounce),
+            debounce: settings.wake_debounce.min(max_debounce),
             version: None,
             writer_version: None,
         })
     }
 
-    fn start(mut self) -> std::io::Result<Watch> {
+    pub(crate) fn start(mut self) -> std::io::Result<Watch> {
         let (exit_sender, exited) = oneshot::channel::<()>();
         let watch = Watch {
             signals: self.events.clone(),
@@ -321,12 +310,6 @@ impl Watcher {
     }
 }
 
-/// Reads a number that changes when another connection has committed.
-pub(crate) fn data_version(connection: &Connection) -> SqlResult<i64> {
-    let mut pragma = connection.prepare_cached("PRAGMA data_version")?;
-    Ok(pragma.query_row([], |row| row.get(0))?)
-}
-
 #[cfg(test)]
 mod tests {
     use alkstore::engine::Open as _;
@@ -335,7 +318,7 @@ mod tests {
 
     use super::*;
     use crate::Sqlite;
-    use crate::stream::LAST_OFFSET;
+    use crate::offsets::LAST_OFFSET;
 
     const STREAMS: usize = 50;
 
@@ -354,7 +337,7 @@ mod tests {
         let path = folder.path().join("app.db");
         let path = path.to_str().expect("a path");
         let engine = Sqlite::open(path).await.expect("it opens");
-        let mut watcher = Watcher::new(engine.database()).expect("a connection");
+        let mut watcher = engine.database().new_watcher().expect("a connection");
         let store = Store::new(engine);
         let there = Store::<Sqlite>::open(path).await.expect("it opens");
         let mut receivers = Vec::new();

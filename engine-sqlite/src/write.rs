@@ -7,7 +7,7 @@
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use alkstore::engine::{BatchError, Topic};
+use alkstore::engine::{BatchError, Topic, current_runtime};
 use alkstore::{Error, Result};
 use rusqlite::Connection;
 use tokio::task::coop::{consume_budget, poll_proceed};
@@ -16,15 +16,24 @@ use crate::backoff::Backoff;
 use crate::database::Database;
 use crate::error::{SqlError, SqlResult};
 use crate::executor::{Executor, run_sync};
-use crate::fairness::mark_write;
-use crate::scope::Statements;
+use crate::fairness::{Step, pause_for};
+use crate::first_gap::mark_write;
 use crate::tx::{LONG_TRANSACTION, MIN_TRANSACTION_DELAY};
 use crate::writer_lock::{Priority, WriterGuard};
 
-/// The write connection, or `None` once the database is closed.
-#[derive(Debug, Default)]
-pub(crate) struct Writer {
-    pub(crate) connection: Option<Connection>,
+/// How many write statements an operation runs. One is atomic by itself. Several need a
+/// transaction, or a savepoint inside the caller's transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Statements {
+    One,
+    Several,
+}
+
+impl Statements {
+    /// Classifies an operation that runs one statement per item.
+    pub(crate) fn for_items(items: usize) -> Self {
+        if items > 1 { Self::Several } else { Self::One }
+    }
 }
 
 /// A write transaction that was rolled back.
@@ -83,6 +92,33 @@ impl Database {
             run,
             |_, _| {},
         )
+    }
+
+    /// Like [`Database::lock_writer`], but first sits out any pause that is due.
+    pub(crate) async fn lock_writer_fairly(
+        &self,
+        operation: &str,
+        backoff: &mut Backoff,
+    ) -> Result<WriterGuard> {
+        loop {
+            let guard = self.lock_writer(operation, backoff).await?;
+            let pause_started = match self.fairness.next_step(&guard, backoff) {
+                Step::Write => return Ok(guard),
+                Step::Retry => None,
+                Step::Pause { started } => Some(started),
+            };
+            let can_sleep = current_runtime(operation).is_ok();
+            let length = pause_for(backoff, self.settings.busy_timeout);
+            let Some(length) = length.filter(|_| can_sleep) else {
+                return Ok(guard);
+            };
+            drop(guard);
+            // Boxed, so that these rare paths don't enlarge the future of every write.
+            match pause_started {
+                Some(started) => Box::pin(self.fairness.sit_out(started, length)).await,
+                None => Box::pin(self.back_off(operation, backoff)).await?,
+            }
+        }
     }
 
     /// Backs off after `SQLITE_BUSY`. A lease renewal also delays new transactions, so that they
@@ -145,7 +181,7 @@ impl Database {
         loop {
             let guard = self.lock_writer_fairly(operation, backoff).await?;
             self.check_files_before_write(operation)?;
-            self.check_statistics_before_write(&guard);
+            self.statistics.before_write(&guard);
             let result = match &guard.writer().connection {
                 Some(connection) => begin(connection, statements).and_then(|()| {
                     if statements == Statements::Several

@@ -28,10 +28,10 @@ use std::time::{Duration, Instant};
 
 use alkstore::engine::locked;
 use alkstore::{Error, Result};
+use rusqlite::Connection;
 use tokio::time::timeout;
 
 use crate::begin::PendingBegin;
-use crate::write::Writer;
 
 #[cfg(test)]
 mod tests;
@@ -50,6 +50,12 @@ pub(crate) enum Priority {
     Normal,
     /// At the front, so that leases don't expire behind a backlog of other writes.
     LeaseRenewal,
+}
+
+/// The write connection, or `None` once the database is closed.
+#[derive(Debug, Default)]
+pub(crate) struct Writer {
+    pub(crate) connection: Option<Connection>,
 }
 
 /// The write connection and the queue of writers waiting for it.

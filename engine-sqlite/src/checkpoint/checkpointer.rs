@@ -12,12 +12,11 @@ use std::time::{Duration, Instant};
 use rusqlite::Connection;
 
 use super::statement::{self, Mode, RETRY_INTERVAL, WalStatus};
-use super::{RESTART_BYTES, Shared};
-use crate::database::Database;
+use super::{Checkpoints, RESTART_BYTES, Shared};
 use crate::fairness::Fairness;
 use crate::identity::Identity;
 use crate::library::{has_noop_checkpoint, has_wal_reset_bug};
-use crate::location::Role;
+use crate::location::{Location, Role};
 use crate::writer_lock::{WriterGuard, WriterLock};
 
 /// How long a restart may wait for other connections.
@@ -28,7 +27,7 @@ const MAX_WAIT: Duration = Duration::from_secs(1);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(25);
 
 /// State of the checkpoint thread.
-pub(super) struct Checkpointer {
+pub(crate) struct Checkpointer {
     connection: Connection,
     identity: Identity,
     writer_lock: Weak<WriterLock>,
@@ -50,17 +49,23 @@ struct BlockedRestart {
 }
 
 impl Checkpointer {
-    pub(super) fn new(database: &Database) -> Option<Self> {
-        let connection = database.location.connect(Role::Reader).ok()?;
+    pub(crate) fn new(
+        checkpoints: &Checkpoints,
+        location: &Location,
+        writer_lock: &Arc<WriterLock>,
+        fairness: &Arc<Fairness>,
+        busy_timeout: Duration,
+    ) -> Option<Self> {
+        let connection = location.connect(Role::Reader).ok()?;
         statement::set_busy_handler(&connection);
         Some(Self {
             connection,
-            identity: database.location.identity.clone(),
-            writer_lock: Arc::downgrade(&database.writer_lock),
-            fairness: Arc::clone(&database.fairness),
-            shared: Arc::clone(&database.checkpoints.shared),
-            page_size: database.checkpoints.page_size,
-            max_wait: MAX_WAIT.min(database.settings.busy_timeout / 2),
+            identity: location.identity.clone(),
+            writer_lock: Arc::downgrade(writer_lock),
+            fairness: Arc::clone(fairness),
+            shared: Arc::clone(&checkpoints.shared),
+            page_size: checkpoints.page_size,
+            max_wait: MAX_WAIT.min(busy_timeout / 2),
             blocked: None,
         })
     }

@@ -38,7 +38,7 @@ use crate::budget::Budget;
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{CHUNKS, Executor, Value, chunk, chunked, tuple, values};
-use crate::scope::Statements;
+use crate::write::Statements;
 use effects::apply_effects;
 use purge::{Chunk, Overdue, PURGE_CANCELLED, PURGE_DONE};
 

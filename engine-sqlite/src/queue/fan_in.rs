@@ -20,7 +20,7 @@ use super::workflow::suspension;
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values, within_bytes};
-use crate::notify::wake_queue;
+use crate::topics::wake_queue;
 
 /// The `joins_at` that keeps a follow-up out of its group until all members have finished.
 const NEVER: i64 = i64::MAX;

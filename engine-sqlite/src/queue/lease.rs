@@ -20,8 +20,8 @@ use super::row::{CLAIM_IS_VALID, CLAIMED, LEASE_EXPIRED_AT, TO_PENDING, WAITING}
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Value, values};
-use crate::notify::wake_queue;
-use crate::scope::Statements;
+use crate::topics::wake_queue;
+use crate::write::Statements;
 
 pub(super) const EXTEND: &str = formatcp!(
     "UPDATE __alkstore_jobs SET claim_expires_at = ?5 WHERE {CLAIM_IS_VALID} AND id = ?4"

@@ -11,7 +11,7 @@ use super::claim::{groups, rates};
 use super::row::{CLAIMED, IS_OPENED};
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
-use crate::notify::mark_changed;
+use crate::topics::mark_changed;
 
 /// Whether queue `?1` has a policy, group checks or opened jobs, and so needs a gated claim.
 pub(super) const IS_GATED: &str = formatcp!(

@@ -12,7 +12,7 @@ use super::workflow::saga::OWES_NOTHING;
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, tuple, values};
-use crate::notify::wake_queue;
+use crate::topics::wake_queue;
 
 /// Selects the id of an unexpired job, and whether it is delayed at time `?3`.
 const FIND_LIVE: &str = formatcp!(

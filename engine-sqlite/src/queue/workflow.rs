@@ -21,8 +21,9 @@ use crate::columns::{Columns, position};
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, Value, values, within_bytes};
-use crate::notify::wake_queue;
-use crate::scope::{Scope, Statements};
+use crate::scope::Scope;
+use crate::topics::wake_queue;
+use crate::write::Statements;
 use suspension::wake;
 use waits::SUSPENDED_AT;
 

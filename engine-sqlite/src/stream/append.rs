@@ -6,6 +6,7 @@ use alkstore::engine::{NewEvent, Results};
 
 use crate::error::{SqlError, SqlResult};
 use crate::executor::{CHUNKS, Executor, Value, chunk, chunked, values};
+use crate::offsets::{LAST_OFFSET, last_offset};
 
 /// The highest offset, and the mask that extracts an offset from an event's `place`.
 pub(super) const MAX_OFFSET: i64 = (1 << 40) - 1;
@@ -105,7 +106,7 @@ async fn append_first(
         appended = conn.execute(appends.first, values).await?;
     }
     if appended.changes == 0 {
-        let last = conn.first(super::LAST_OFFSET, &values[..1]).await?;
+        let last = conn.first(LAST_OFFSET, &values[..1]).await?;
         return Err(SqlError::new(if last >= Some(MAX_OFFSET - 1) {
             NO_OFFSETS
         } else {

@@ -5,6 +5,7 @@ use alkstore::engine::{MAX_PER_STEP, TrimStep};
 use crate::budget::Budget;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
+use crate::offsets::last_offset;
 
 /// Keeps the last offset in `head`, so that no offset is used again after its event is trimmed.
 const KEEP_LAST_OFFSET: &str =

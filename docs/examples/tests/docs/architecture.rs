@@ -107,6 +107,12 @@ fn only_the_documented_import_of_the_postgres_engine_runs_upward() {
     assert_eq!(upward, ["database imports features"]);
 }
 
+#[test]
+fn no_import_of_the_sqlite_engine_runs_upward() {
+    let upward = upward_imports("## Layers of the SQLite engine", "../../engine-sqlite/src");
+    assert!(upward.is_empty(), "{upward:#?}");
+}
+
 const ENGINES: [&str; 2] = ["../../engine-sqlite/src", "../../engine-pg/src"];
 
 #[test]

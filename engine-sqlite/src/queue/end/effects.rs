@@ -5,9 +5,9 @@ use const_format::formatcp;
 
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
-use crate::notify::wake_queue;
 use crate::queue::fan_in::{self, HAS_CHECKS};
 use crate::queue::insert::keyed::enqueue_rerun;
+use crate::topics::wake_queue;
 
 const WAKE_QUEUE_FLAG: i64 = 0;
 const CHECK_FAN_INS_FLAG: i64 = 1;

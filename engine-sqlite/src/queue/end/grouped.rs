@@ -13,9 +13,9 @@ use super::{ACK, move_to_done};
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{in_savepoint, update_with_script};
-use crate::notify::{OR_RAISE_VERSION, kind_id, unix_micros};
 use crate::queue::lease::claim_values;
 use crate::queue::row::CLAIM_IS_VALID;
+use crate::topics::{OR_RAISE_VERSION, kind_id, unix_micros};
 
 /// Like [`ACK`], but first raises the queue's version to `?5` if the queue has a policy.
 const WAKE_AND_ACK: &str = formatcp!(

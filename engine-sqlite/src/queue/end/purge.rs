@@ -10,10 +10,10 @@ use crate::budget::Budget;
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, values};
-use crate::notify::wake_queue;
 use crate::queue::row::{DEAD_WITH_REQUEUE_FLAG, job_with_requeue_flag};
 use crate::queue::workflow::saga::OWES_NOTHING;
 use crate::queue::{fan_in, workflow};
+use crate::topics::wake_queue;
 
 /// Maximum number of jobs in one time slice.
 const MAX_JOBS: i64 = 200;

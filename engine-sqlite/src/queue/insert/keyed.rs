@@ -11,11 +11,11 @@ use const_format::formatcp;
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, tuple, values};
-use crate::notify::wake_queue;
 use crate::queue::claim::groups;
 use crate::queue::end::effects::apply_effects;
 use crate::queue::end::{Selection, finish};
 use crate::queue::row::{CLAIMED, IMMEDIATELY, INSERT_COLUMNS, NEW_ID, insert_values, parameters};
+use crate::topics::wake_queue;
 
 /// Selects the job that holds key `?2`, which may have finished within its `unique_for_s`. The
 /// columns are the fields of [`Holder`] at time `?3`.

@@ -13,7 +13,6 @@ use super::{JOB, RAISE_VERSION, SET_STARTED, mark_any_recipient, mark_live_recip
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
-use crate::notify::wake_queue;
 use crate::queue::end::{
     CANCEL_CLAIMED, CANCEL_UNSTARTED, CANCEL_UNSTARTED_MEMBERS, Selection, finish,
 };
@@ -21,6 +20,7 @@ use crate::queue::fan_in;
 use crate::queue::lease::claim_values;
 use crate::queue::list::FIND_UNIQUE;
 use crate::queue::row::{CLAIM_IS_VALID, TO_PENDING};
+use crate::topics::wake_queue;
 
 const SELECT_IDS: &str = "SELECT coalesce(run_id, id), id";
 const LOCATE_BY_ID: &str = formatcp!(

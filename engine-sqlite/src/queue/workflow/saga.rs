@@ -9,12 +9,12 @@ use super::{JOB, RESET_ATTEMPTS, SAVE, SET_STARTED, STEP_COLUMNS, step_from_row}
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Value, values};
-use crate::notify::wake_queue;
 use crate::queue::end::dead_keys;
 use crate::queue::end::{CANCEL_ONE, Selection, finish};
 use crate::queue::fan_in::{self, AFTER_LEASES};
 use crate::queue::lease::claim_values;
 use crate::queue::row::{CLAIM_IS_VALID, WAITING};
+use crate::topics::wake_queue;
 
 /// Makes releases without sagas refuse the database.
 pub(crate) const RAISE_VERSION: &str =

@@ -15,11 +15,11 @@ use super::{FIRST_SIGNAL, IS_CANCEL_PENDING, IS_JOINED, JOB, waits};
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, tuple, values};
-use crate::notify::wake_queue;
 use crate::queue::claim::groups;
 use crate::queue::lease::claim_values;
 use crate::queue::policy::FREES_GROUP_ON_RETRY;
 use crate::queue::row::{CLAIM_IS_VALID, TO_PENDING, WAITING};
+use crate::topics::wake_queue;
 
 /// Returns the workflow's id, whether the queue's policy has options for suspensions, and the step's
 /// value, which only a retry has.

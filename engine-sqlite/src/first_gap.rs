@@ -1,4 +1,5 @@
-//! Using the first gap after one of the application's long transactions.
+//! Using the first gap after one of the application's long transactions, as an exception to the
+//! pauses in [`crate::fairness`].
 //!
 //! A store that has only been waiting counts as saturated, so it would pause through every gap that
 //! the application leaves between the batches of an import. But a gap after another store's
@@ -17,14 +18,14 @@ use rusqlite::Connection;
 use sqlx::SqliteConnection;
 
 use crate::error::SqlResult;
-use crate::notify::unix_micros;
+use crate::probe::data_version;
 use crate::schema::meta;
-use crate::watch::data_version;
+use crate::topics::unix_micros;
 
 /// Most waits are shorter than this, and skip the queries that look for commits.
-pub(super) const BRIEF_WAIT: Duration = Duration::from_millis(20);
+pub(crate) const BRIEF_WAIT: Duration = Duration::from_millis(20);
 /// A little less than the shortest wait that can saturate a store.
-pub(super) const LONG_WAIT: Duration = Duration::from_millis(250);
+pub(crate) const LONG_WAIT: Duration = Duration::from_millis(250);
 /// The marker's key in `__alkstore_meta`. Its value is a timestamp, but only changes matter.
 const KEY: &str = "long_transaction_at";
 const MARK: &str = "INSERT OR REPLACE INTO __alkstore_meta (key, value) VALUES (?1, ?2)";
@@ -46,7 +47,7 @@ pub(crate) fn mark_write(connection: &Connection) -> SqlResult<()> {
     Ok(())
 }
 
-pub(super) fn read_marker(connection: &Connection) -> Option<i64> {
+pub(crate) fn read_marker(connection: &Connection) -> Option<i64> {
     meta(connection, KEY).ok().flatten()
 }
 
@@ -66,7 +67,7 @@ pub(crate) enum Wait {
 impl Wait {
     /// Records the current `data_version`. Returns `true` the first time that an unmarked commit
     /// ends a long wait.
-    pub(super) fn observe(
+    pub(crate) fn observe(
         &mut self,
         version: i64,
         now: Instant,
@@ -93,7 +94,7 @@ impl Wait {
     }
 
     /// Returns whether the write got the lock after a wait in which nobody committed.
-    pub(super) fn ended_in_rollback(&self, connection: &Connection) -> bool {
+    pub(crate) fn ended_in_rollback(&self, connection: &Connection) -> bool {
         matches!(*self, Self::Behind { version, since, .. }
             if since.elapsed() >= BRIEF_WAIT && data_version(connection).ok() == Some(version))
     }
