@@ -52,7 +52,12 @@ mod at_33470df {
     mod service;
     mod types;
 }
+mod at_61a56ef {
+    mod service;
+    mod types;
+}
 mod contract;
+mod newest;
 mod renamed;
 mod schema;
 mod stored;

@@ -10,7 +10,7 @@ use alkstore_sqlite::sqlx::{self, Connection as _, SqliteConnection};
 use crate::stored::{NOW, Target};
 
 // The hashes of the released migrations, as their release printed them. Add to these lists, and never edit them.
-const SQLITE: &[u64] = &[
+pub(crate) const SQLITE: &[u64] = &[
     0xfbb3feba22235eaa,
     0xeff6d1a8e9875e97,
     0x0c1d7d7a79383054,
@@ -33,7 +33,7 @@ const SQLITE: &[u64] = &[
     0x66828bf9a7990802,
     0x5f2f6e20302ba054,
 ];
-const POSTGRES: &[u64] = &[
+pub(crate) const POSTGRES: &[u64] = &[
     0xb385b7ff14d6516f,
     0xa9858b292a24396f,
     0xb310c96da7baf806,

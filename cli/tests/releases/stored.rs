@@ -8,6 +8,7 @@
 //! Databases and dumps are compressed with `gzip -9n`, and the tests name them without the `.gz`.
 //! Exports aren't compressed, because the frozen programs read them directly.
 
+mod branches;
 mod compensations;
 mod expected;
 mod jobs;
@@ -20,6 +21,7 @@ use alkstore::{Result, StepKind};
 use rstest::rstest;
 use serde_json::Value;
 
+use self::branches::{finish_backoff, finish_branches};
 use self::compensations::finish_sagas;
 use self::expected::*;
 use self::jobs::{check_keys, check_plain, check_policies};
@@ -36,6 +38,8 @@ const NOW_AE310F8: i64 = 1_798_380_200;
 const NOW_C3C0658: i64 = 1_798_607_270;
 /// Clock time for the files of 33470df, about a minute after they were written.
 const NOW_33470DF: i64 = 1_798_739_730;
+/// Clock time for the files of 61a56ef, about a minute after they were written.
+const NOW_61A56EF: i64 = 1_798_810_710;
 /// Length of the leases and delays in the files: twenty years.
 const LEASE: i64 = 630_720_000;
 /// Length of the leases and retentions in queues with a policy: nine years.
@@ -169,7 +173,28 @@ async fn the_data_of_33470df_opens_whole_and_its_sagas_finish(
     let copies = [target().await?, target().await?, target().await?];
     check_workflows(copies, NOW_33470DF, &expected).await?;
     check_workflow_control(target().await?, NOW_33470DF, &expected).await?;
-    finish_sagas(target().await?, &expected).await
+    finish_sagas(target().await?, NOW_33470DF, &expected).await
+}
+
+#[rstest]
+#[case::sqlite_22(Target::sqlite, "sqlite-61a56ef.db", "export-61a56ef.jsonl")]
+#[case::postgres_28(Target::postgres, "postgres-61a56ef.sql", "postgres-61a56ef.jsonl")]
+#[case::export_on_sqlite(Target::sqlite, "export-61a56ef.jsonl", "export-61a56ef.jsonl")]
+#[case::export_on_postgres(Target::postgres, "export-61a56ef.jsonl", "export-61a56ef.jsonl")]
+#[tokio::test]
+async fn the_data_of_61a56ef_opens_whole_and_its_branches_finish(
+    #[case] empty: fn() -> Target,
+    #[case] file: &str,
+    #[case] export: &str,
+) -> Result<()> {
+    let expected = records(export);
+    let target = || empty().load(file, NOW_61A56EF);
+    let copies = [target().await?, target().await?, target().await?];
+    check_workflows(copies, NOW_61A56EF, &expected).await?;
+    check_workflow_control(target().await?, NOW_61A56EF, &expected).await?;
+    finish_sagas(target().await?, NOW_61A56EF, &expected).await?;
+    finish_branches(target().await?, NOW_61A56EF).await?;
+    finish_backoff(target().await?, NOW_61A56EF).await
 }
 
 #[rstest]

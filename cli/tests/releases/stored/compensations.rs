@@ -1,12 +1,12 @@
-//! Checks that the sagas that 33470df stored either complete or roll back, without repeating a step.
+//! Checks that the sagas that 33470df first stored either complete or roll back, without repeating a step.
 
 use alkstore::engine::locked;
 use alkstore::{DAY, QueueOpts, Result, SagaState};
 use serde_json::Value;
 
+use super::Target;
 use super::expected::job_with_key;
 use super::workflow_control::{GO, Log, logged_step, queue};
-use super::{NOW_33470DF, Target};
 
 /// Each of the five orders has added two compensations:
 ///
@@ -15,9 +15,9 @@ use super::{NOW_33470DF, Target};
 /// 3. hasn't received its cancellation request yet.
 /// 4. ran out of attempts before its point of no return.
 /// 5. ran out of attempts in its point of no return, so it is in doubt.
-pub(super) async fn finish_sagas(target: Target, records: &[Value]) -> Result<()> {
+pub(super) async fn finish_sagas(target: Target, now: i64, records: &[Value]) -> Result<()> {
     let [waiting, owing, in_doubt] = ["o1", "o4", "o5"].map(|key| job_with_key(records, key));
-    let store = target.open(NOW_33470DF).await?;
+    let store = target.open(now).await?;
     let orders = queue(&store, "saga-orders")?;
     let undo = store.queue("saga-undo", QueueOpts::default())?;
     let undo = undo.typed::<String>();
