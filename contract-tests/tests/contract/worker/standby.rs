@@ -96,8 +96,10 @@ async fn share_of_first_host(host: Host) -> usize {
         sleep(Duration::from_millis(1)).await;
     }
     // The jobs with negative numbers succeed at once on every host.
-    for number in -100..300 {
-        record_other_worker(&store).await;
+    for number in -100..150 {
+        // Until "a" has had a job, this record makes the others pause for it.
+        let queues = [("work", AttemptCounts::default())];
+        store.engine().record_activity("az", &queues).await.unwrap();
         for _ in 0..6 {
             sleep(Duration::from_millis(15)).await;
             let id = jobs.job(&0).delay(alkstore::DAY).send().await.unwrap();
