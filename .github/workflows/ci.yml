@@ -33,11 +33,11 @@ jobs:
           - name: drivers
             stages: drivers
           - name: tests
-            stages: cover no-postgres tests pooler sessions snapshot crossings clients bank example features oldest-postgres tls
+            stages: cover no-postgres tests pooler sessions snapshot crossings clients bank last-release example features oldest-postgres tls
     steps:
       - uses: actions/checkout@v5
         with:
-          # The public API check reads the last release from the history.
+          # The public API and rolling deploy checks read the last release from the history.
           fetch-depth: 0
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2

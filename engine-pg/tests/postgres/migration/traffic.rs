@@ -12,6 +12,64 @@ use super::create_revision;
 use crate::stream::staged_sessions::{begin, run};
 use crate::support::{assert_works, empty_database, eventually, open, poll_sql};
 
+/// Returns the previous release's revision, from the upgrade guide's version table. Until there is a
+/// newer migration, it returns the revision before that, so that the tests always migrate.
+fn previous_revision() -> usize {
+    let guide = include_str!("../../../../docs/guide/upgrading.md");
+    let is_release = |line: &&str| {
+        line.contains("` | ") && line.contains(", revision ") && !line.contains("unreleased")
+    };
+    let row = guide.lines().rfind(is_release).unwrap();
+    let (_, rest) = row.rsplit_once("revision ").unwrap();
+    let released: usize = rest.split(' ').next().unwrap().parse().unwrap();
+    released.min(PostgresOptions::new().migrations().unwrap().len() - 1)
+}
+
+/// A transaction holds one table, and uses all the others once the upgrade waits for it. Trying
+/// every table covers whichever ones the new migrations alter.
+#[tokio::test]
+async fn an_upgrade_from_the_previous_release_aborts_no_transaction() {
+    let template = empty_database();
+    create_revision(&template, previous_revision());
+    let tables = template.sql(
+        "SELECT string_agg('alkstore.' || tablename, ',') FROM pg_tables WHERE schemaname = 'alkstore'",
+    );
+    let blocks_another = "SELECT EXISTS (
+        SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid)))";
+    let mut conflicts = 0;
+    for table in tables.split(',') {
+        let database = template.duplicate();
+        let mut client = begin(&database.url(), "").await;
+        run(&mut client, &format!("LOCK {table} IN ROW EXCLUSIVE MODE")).await;
+        let is_upgraded = Cell::new(false);
+        let upgrade = async {
+            open(&database).await.close().await;
+            is_upgraded.set(true);
+        };
+        let transaction = async {
+            // A slow poll can miss the migration's wait, so don't hold the table indefinitely.
+            let deadline = Instant::now() + Duration::from_secs(5);
+            while !is_upgraded.get() && Instant::now() < deadline {
+                let is_blocking = sqlx::query_scalar::<_, bool>(blocks_another).fetch_one(&mut client);
+                if is_blocking.await.unwrap() {
+                    conflicts += 1;
+                    break;
+                }
+                sleep(Duration::from_millis(10)).await;
+            }
+            let rest = format!(
+                "LOCK {tables} IN ROW EXCLUSIVE MODE;
+                 SELECT alkstore.enqueue('work', 1), alkstore.append('events', 1); COMMIT"
+            );
+            run(&mut client, &rest).await;
+        };
+        tokio::join!(upgrade, transaction);
+        let jobs = database.sql("SELECT count(*) FROM alkstore.jobs");
+        assert_eq!(jobs, "1", "while holding {table}");
+    }
+    assert!(conflicts > 0, "the upgrade never waited for a transaction");
+}
+
 #[tokio::test]
 async fn a_migration_outwaits_autovacuum() {
     let options = ServerOptions::new()
@@ -111,10 +169,13 @@ async fn an_upgrade_outwaits_a_reader_without_blocking_clients() {
 }
 
 /// Some transaction always has over a second left, so repeating a short wait wouldn't help.
+#[rstest::rstest]
 #[tokio::test]
-async fn an_upgrade_succeeds_while_clients_enqueue_in_overlapping_transactions() {
+async fn an_upgrade_succeeds_while_clients_enqueue_in_overlapping_transactions(
+    #[values(22, previous_revision())] revision: usize,
+) {
     let database = empty_database();
-    create_revision(&database, 22);
+    create_revision(&database, revision);
     let url = database.url();
     let is_upgraded = Cell::new(false);
     let sent = Cell::new(0);
@@ -141,12 +202,15 @@ async fn an_upgrade_succeeds_while_clients_enqueue_in_overlapping_transactions()
 }
 
 /// While the migration waits for one table, new transactions start on the other.
+#[rstest::rstest]
 #[tokio::test]
-async fn an_upgrade_succeeds_while_two_tables_are_always_in_use() {
+async fn an_upgrade_succeeds_while_two_tables_are_always_in_use(
+    #[values(22, previous_revision())] revision: usize,
+) {
     use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
 
     let database = empty_database();
-    create_revision(&database, 22);
+    create_revision(&database, revision);
     let is_upgraded = Cell::new(false);
     let finished = Cell::new(0);
     let start = Instant::now();
