@@ -32,6 +32,7 @@ pub(crate) const SQLITE: &[u64] = &[
     0xeffe7a4c0709df6c,
     0x66828bf9a7990802,
     0x5f2f6e20302ba054,
+    0x60c813f31f348bfe,
 ];
 pub(crate) const POSTGRES: &[u64] = &[
     0xb385b7ff14d6516f,
@@ -61,6 +62,7 @@ pub(crate) const POSTGRES: &[u64] = &[
     0xac48660e521e512c,
     0x56b18a8511dbf1b7,
     0x6f8dc84118caed46,
+    0x927d38fd469a7406,
 ];
 
 const HEADER: &str =
