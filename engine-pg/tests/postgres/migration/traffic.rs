@@ -50,7 +50,8 @@ async fn an_upgrade_from_the_previous_release_aborts_no_transaction() {
             // A slow poll can miss the migration's wait, so don't hold the table indefinitely.
             let deadline = Instant::now() + Duration::from_secs(5);
             while !is_upgraded.get() && Instant::now() < deadline {
-                let is_blocking = sqlx::query_scalar::<_, bool>(blocks_another).fetch_one(&mut client);
+                let is_blocking =
+                    sqlx::query_scalar::<_, bool>(blocks_another).fetch_one(&mut client);
                 if is_blocking.await.unwrap() {
                     conflicts += 1;
                     break;
