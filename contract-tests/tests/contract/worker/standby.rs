@@ -1,6 +1,7 @@
 //! Which idle workers pause between their claims.
 
 use alkstore::engine::{AttemptCounts, Operate as _};
+use alkstore::worker::Outcome;
 use tokio::time::Instant;
 
 use super::*;
@@ -62,15 +63,17 @@ enum Host {
     Healthy,
     Failing,
     FailingPermanently,
+    Snoozing,
     Slow,
     Hanging,
 }
 
 /// Returns the percentage of attempts that go to the first of four hosts, after it has started to behave like `host`.
+/// Nothing is sent for `gap` after each job.
 ///
 /// On paused time, the worker that subscribed first wins every race. Host "a" starts last, so it only gets a job if all
 /// the others are pausing. Delayed jobs make them lose the races that they would lose on a real server.
-async fn share_of_first_host(host: Host) -> usize {
+async fn share_of_first_host(host: Host, gap: Duration) -> usize {
     let database = Database::on_tokio_time();
     let store = process(&database);
     let jobs = queue(&store, "work");
@@ -81,17 +84,18 @@ async fn share_of_first_host(host: Host) -> usize {
         let source = queue(&store, "work").slots(500);
         start(worker.handle(source, async move |job, number| {
             if number < 0 {
-                return Ok(());
+                return Ok(Outcome::Done);
             }
             job.state.send(name)?;
             match if name == "a" { host } else { Host::Healthy } {
                 Host::Healthy => {}
                 Host::Failing => return Err("the disk is full".into()),
                 Host::FailingPermanently => return Err(Failure::permanent("no credentials")),
+                Host::Snoozing => return Ok(Outcome::Snooze(alkstore::DAY)),
                 Host::Slow => sleep(Duration::from_millis(30)).await,
                 Host::Hanging => sleep(alkstore::HOUR).await,
             }
-            Ok(())
+            Ok(Outcome::Done)
         }));
         sleep(Duration::from_millis(1)).await;
     }
@@ -107,6 +111,7 @@ async fn share_of_first_host(host: Host) -> usize {
         }
         sleep(Duration::from_millis(1)).await;
         jobs.job(&number).send().await.unwrap();
+        sleep(gap).await;
     }
     let attempts = Vec::from_iter(std::iter::from_fn(|| starts.try_recv().ok()));
     100 * attempts.iter().filter(|name| **name == "a").count() / attempts.len()
@@ -114,14 +119,14 @@ async fn share_of_first_host(host: Host) -> usize {
 
 #[tokio::test(start_paused = true)]
 async fn idle_workers_leave_quick_jobs_to_a_healthy_host() {
-    let share = share_of_first_host(Host::Healthy).await;
+    let share = share_of_first_host(Host::Healthy, Duration::ZERO).await;
     assert!(share > 80, "{share}%");
 }
 
 #[tokio::test(start_paused = true)]
 async fn jobs_do_not_pile_up_on_a_failing_host() {
-    for host in [Host::Failing, Host::FailingPermanently] {
-        let share = share_of_first_host(host).await;
+    for host in [Host::Failing, Host::FailingPermanently, Host::Snoozing] {
+        let share = share_of_first_host(host, Duration::ZERO).await;
         assert!(share <= 5, "{host:?}: {share}%");
     }
 }
@@ -129,7 +134,13 @@ async fn jobs_do_not_pile_up_on_a_failing_host() {
 #[tokio::test(start_paused = true)]
 async fn jobs_do_not_pile_up_on_a_slow_host() {
     for host in [Host::Slow, Host::Hanging] {
-        let share = share_of_first_host(host).await;
+        let share = share_of_first_host(host, Duration::ZERO).await;
         assert!(share <= 5, "{host:?}: {share}%");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_job_is_remembered_until_the_next_burst() {
+    let share = share_of_first_host(Host::Slow, Duration::from_millis(400)).await;
+    assert!(share <= 10, "{share}%");
 }

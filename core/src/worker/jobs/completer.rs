@@ -221,6 +221,8 @@ async fn write_result<E: Engine>(
     let (outcome, end, failure) = match result {
         Ok(Outcome::Done) => (Done, End::Done, None),
         Ok(Outcome::Snooze(after)) => {
+            // The cause may be local, such as this host's circuit breaker.
+            (tracker.had_slow_or_failed_job).store(true, Ordering::Relaxed);
             let delay = shared.store.seconds_for(*after);
             (Release { delay }, End::Snoozed, None)
         }

@@ -36,7 +36,7 @@ use crate::worker::{Shared, catch_engine_panic};
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// A job counts as slow if it takes this long. It then costs more than the claims that idle workers save by standing by.
+/// A job counts as slow if it takes this long. For such jobs, an even spread matters more than saving idle workers' claims.
 pub(super) const SLOW_JOB: Duration = Duration::from_millis(10);
 
 pub(super) type State = state::State<Arc<ClaimedJob>>;

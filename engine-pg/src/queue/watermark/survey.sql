@@ -14,7 +14,7 @@ valid AS MATERIALIZED (
     )
 ),
 -- One row per known `priority`, highest first, with its watermarks. The priorities from `lowest` to
--- `highest` lie just above it and have none. A last row covers all the remaining priorities.
+-- `highest` are the gap above it, without watermarks. A last row covers all the remaining priorities.
 levels AS MATERIALIZED (
     SELECT numbers[at + 1] AS lowest, numbers[at + 2] AS highest, numbers[at + 3] AS priority,
         numbers[at + 4] AS run_at, numbers[at + 5] AS id, numbers[at + 6] AS turn
@@ -112,7 +112,7 @@ SELECT
          AND expires_at >= coalesce((SELECT starts[6] FROM valid), {min})
      ORDER BY expires_at, id LIMIT 1) AS expiry,
 
-    -- The lowest number of a check with one of the three constant `due_at` values in
+    -- The lowest number among the checks that are always due; see
     -- `queue/check.rs`. A check's id is its number, written as a UUID.
     (SELECT min(('x' || right(replace(id::text, '-', ''), 16))::bit(64)::bigint) FROM (
         SELECT found.* FROM (VALUES ({min}, -1), (0, 0), (1, {max})) AS ranges (first_due, last_due)

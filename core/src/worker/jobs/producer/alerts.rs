@@ -23,14 +23,16 @@ use crate::worker::jobs::tracker::{SLOW_JOB, State, Tracker};
 
 /// The shortest time between a worker's alerts.
 const REPEAT_AFTER: Duration = Duration::from_secs(2);
-/// An alert lasts for several repeats, because its sender now gets fewer jobs and so has fewer to report.
+/// How long an alert suppresses pauses. Its sender now gets fewer jobs, so it may take a while to notice the problem again.
 const LASTS_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct AlertSender {
-    /// Since when every claim has found a handler running.
+    /// The start of the current busy period, which ends when a claim finds all slots free.
     busy_since: Option<Instant>,
     claimed_at: Option<Instant>,
+    /// Whether the last two claims were close together. If wakes are rare, other workers' pauses end before the next one.
+    others_may_pause: bool,
     is_needed: bool,
     sent_at: Option<Instant>,
 }
@@ -50,15 +52,15 @@ impl AlertSender {
         // This detects a slow job before it ends, and many quick jobs that overlap.
         let is_loaded = (self.busy_since).is_some_and(|since| started_at >= since + SLOW_JOB);
         let had_trouble = (tracker.had_slow_or_failed_job).swap(false, Ordering::Relaxed);
-        // If wakes are rare, the other workers' pauses end before the next one.
         let previous = self.claimed_at.replace(started_at);
-        let others_may_pause = previous.is_some_and(|at| started_at < at + MAX_PAUSE);
-        self.is_needed |= others_may_pause && (is_loaded || had_trouble);
+        self.others_may_pause = previous.is_some_and(|at| started_at < at + MAX_PAUSE);
+        self.is_needed |= is_loaded || had_trouble;
     }
 
     pub(super) async fn send_if_due<E: Engine>(&mut self, tracker: &Tracker<E>) {
         // During a backlog no claim comes back empty, so nobody stands by.
-        if !self.is_needed || tracker.read(State::next) != Next::AwaitJobs {
+        if !self.is_needed || !self.others_may_pause || tracker.read(State::next) != Next::AwaitJobs
+        {
             return;
         }
         self.is_needed = false;

@@ -195,12 +195,12 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
         // In a group or under a limit, finishing one of our jobs can make another ready, so don't stand by.
         let may_unblock =
             |state: &State| state.holds_jobs() && (self.is_mostly_grouped || state.is_limited());
-        let must_stay_alert = !jobs.is_empty() || tracker.read(may_unblock);
+        let expects_jobs = !jobs.is_empty() || tracker.read(may_unblock);
         let was_busy = free_slots < capacity.slots;
         (self.alerts).record_claim(tracker, started_at, was_busy, !jobs.is_empty());
         self.admit(jobs).await;
         self.alerts.send_if_due(tracker).await;
-        if must_stay_alert {
+        if expects_jobs {
             self.standby.reset();
         } else {
             self.standby.claim_was_empty(tracker).await;
