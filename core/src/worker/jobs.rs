@@ -33,6 +33,7 @@ pub(crate) mod leases;
 mod orphans;
 mod producer;
 mod reads;
+mod recent_attempts;
 mod run_limit;
 mod signals;
 pub(crate) mod slot_usage;

@@ -92,7 +92,7 @@ async fn share_of_first_host(host: Host, gap: Duration) -> usize {
                 Host::Failing => return Err("the disk is full".into()),
                 Host::FailingPermanently => return Err(Failure::permanent("no credentials")),
                 Host::Snoozing => return Ok(Outcome::Snooze(alkstore::DAY)),
-                Host::Slow => sleep(Duration::from_millis(30)).await,
+                Host::Slow => sleep(Duration::from_millis(60)).await,
                 Host::Hanging => sleep(alkstore::HOUR).await,
             }
             Ok(Outcome::Done)

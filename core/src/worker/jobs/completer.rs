@@ -222,7 +222,7 @@ async fn write_result<E: Engine>(
         Ok(Outcome::Done) => (Done, End::Done, None),
         Ok(Outcome::Snooze(after)) => {
             // The cause may be local, such as this host's circuit breaker.
-            (tracker.had_slow_or_failed_job).store(true, Ordering::Relaxed);
+            tracker.recent_attempts.record_failure();
             let delay = shared.store.seconds_for(*after);
             (Release { delay }, End::Snoozed, None)
         }

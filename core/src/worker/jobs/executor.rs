@@ -15,7 +15,6 @@ pub(crate) mod transaction;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -24,7 +23,7 @@ use tokio::time::Instant;
 
 use super::SourceOptions;
 use super::claimed::{ClaimedJob, Verdict};
-use super::tracker::{SLOW_JOB, Tracker};
+use super::tracker::Tracker;
 use crate::engine::Engine;
 use crate::worker::failure::catch_panic;
 use crate::worker::untyped::{JobBatchHandler, JobHandler};
@@ -131,9 +130,7 @@ pub(super) async fn run_slot<E: Engine>(tracker: Arc<Tracker<E>>, execute: Execu
         }
         let now = Instant::now();
         previous = Some(now - started_at);
-        if previous >= Some(SLOW_JOB) {
-            (tracker.had_slow_or_failed_job).store(true, Ordering::Relaxed);
-        }
+        tracker.recent_attempts.record_duration(now - started_at);
 
         if has_yielded {
             slice_started_at = now;

@@ -5,7 +5,7 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, Weak};
 use std::task::{Poll, Waker, ready};
 use std::time::Duration;
@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::alarms::Alarms;
 use super::claimed::{CLAIM_LOST, ClaimedJob, Verdict};
+use super::recent_attempts::RecentAttempts;
 use super::signals::report_unconsumed;
 use super::slot_usage::SlotUsage;
 use super::state::{self, Action, Revoked, Uptime};
@@ -36,9 +37,6 @@ use crate::worker::{Shared, catch_engine_panic};
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// A job counts as slow if it takes this long. For such jobs, an even spread matters more than saving idle workers' claims.
-pub(super) const SLOW_JOB: Duration = Duration::from_millis(10);
-
 pub(super) type State = state::State<Arc<ClaimedJob>>;
 
 /// The completer's inbox of jobs that need a write of their own.
@@ -51,8 +49,7 @@ pub(crate) struct Tracker<E: Engine> {
     pub(super) recheck_lock: tokio::sync::Mutex<()>,
     pub(super) slot_usage: Mutex<SlotUsage>,
     pub(super) retry_check: RetryCheck,
-    /// Whether an attempt has failed or been slow since the last claim. See `producer/alerts.rs`.
-    pub(super) had_slow_or_failed_job: AtomicBool,
+    pub(super) recent_attempts: RecentAttempts,
     verdicts: mpsc::UnboundedSender<(Arc<ClaimedJob>, Verdict)>,
     started_at: Instant,
     inner: Mutex<Inner>,
@@ -107,7 +104,7 @@ impl<E: Engine> Tracker<E> {
             recheck_lock: tokio::sync::Mutex::default(),
             slot_usage: Mutex::default(),
             retry_check: RetryCheck::new(shared, queue),
-            had_slow_or_failed_job: AtomicBool::new(false),
+            recent_attempts: RecentAttempts::default(),
             verdicts,
             started_at: Instant::now(),
             inner: Mutex::new(Inner {
@@ -279,7 +276,7 @@ impl<E: Engine> Tracker<E> {
         let hides_failure = claimed.has_failed_try.load(Ordering::Relaxed)
             && !matches!(end, End::Retried | End::Dead);
         if hides_failure || matches!(end, End::Retried | End::Dead | End::Lost) {
-            self.had_slow_or_failed_job.store(true, Ordering::Relaxed);
+            self.recent_attempts.record_failure();
         }
         if let Some(activity) = &shared.activity {
             activity.add(self.queue.shared_name(), end);

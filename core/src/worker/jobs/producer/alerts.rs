@@ -7,7 +7,6 @@
 //!
 //! Alerts are only hints. A lost one is soon repeated, and a spurious one only costs claims.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
@@ -19,12 +18,14 @@ use crate::name;
 use crate::wake::WakeReceiver;
 use crate::worker::catch_engine_panic;
 use crate::worker::jobs::state::Next;
-use crate::worker::jobs::tracker::{SLOW_JOB, State, Tracker};
+use crate::worker::jobs::tracker::{State, Tracker};
 
 /// The shortest time between a worker's alerts.
 const REPEAT_AFTER: Duration = Duration::from_secs(2);
 /// How long an alert suppresses pauses. Its sender now gets fewer jobs, so it may take a while to notice the problem again.
 const LASTS_FOR: Duration = Duration::from_secs(10);
+/// A busy period this long isn't explained by a scheduling delay.
+const LOADED_AFTER: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
 pub(super) struct AlertSender {
@@ -50,8 +51,9 @@ impl AlertSender {
             self.busy_since = has_jobs.then(Instant::now);
         }
         // This detects a slow job before it ends, and many quick jobs that overlap.
-        let is_loaded = (self.busy_since).is_some_and(|since| started_at >= since + SLOW_JOB);
-        let had_trouble = (tracker.had_slow_or_failed_job).swap(false, Ordering::Relaxed);
+        let is_loaded = (self.busy_since).is_some_and(|since| started_at >= since + LOADED_AFTER);
+        let recent = &tracker.recent_attempts;
+        let had_trouble = recent.take_failure() || (has_jobs && recent.are_slow());
         let previous = self.claimed_at.replace(started_at);
         self.others_may_pause = previous.is_some_and(|at| started_at < at + MAX_PAUSE);
         self.is_needed |= is_loaded || had_trouble;

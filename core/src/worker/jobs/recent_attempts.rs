@@ -1,0 +1,39 @@
+//! Whether a worker's jobs have recently been slow or failed. See `producer/alerts.rs`.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::time::Duration;
+
+/// Jobs count as slow from this average. An even spread then matters more than saving idle workers' claims.
+const SLOW_US: u32 = 10_000;
+/// The average covers about this many jobs, because the operating system can delay a single quick one.
+const WINDOW: u32 = 8;
+
+#[derive(Debug, Default)]
+pub(super) struct RecentAttempts {
+    /// A moving average. Concurrent slots can overwrite each other's samples, which is harmless.
+    mean_us: AtomicU32,
+    has_failed: AtomicBool,
+}
+
+impl RecentAttempts {
+    #[inline]
+    pub(super) fn record_duration(&self, time: Duration) {
+        let sample = u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
+        let earlier = self.mean_us.load(Relaxed) / WINDOW * (WINDOW - 1);
+        self.mean_us.store(earlier + sample / WINDOW, Relaxed);
+    }
+
+    pub(super) fn record_failure(&self) {
+        self.has_failed.store(true, Relaxed);
+    }
+
+    /// Returns whether an attempt has failed since the last call.
+    pub(super) fn take_failure(&self) -> bool {
+        self.has_failed.swap(false, Relaxed)
+    }
+
+    pub(super) fn are_slow(&self) -> bool {
+        self.mean_us.load(Relaxed) >= SLOW_US
+    }
+}
