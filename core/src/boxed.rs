@@ -85,6 +85,7 @@ pub(crate) trait DynBackend: Send + Sync {
     fn hears_all_wakes(&self) -> bool;
     fn background(&self) -> Option<Background>;
     fn max_transactions(&self) -> Option<usize>;
+    fn checks_claim_stamps(&self) -> bool;
     fn leases_are_paused(&self) -> bool;
     fn reread_interval(&self) -> Duration;
     fn close(&self) -> BoxFuture<'_, ()>;
@@ -109,6 +110,10 @@ impl<E: Backend> DynBackend for E {
 
     fn max_transactions(&self) -> Option<usize> {
         Backend::max_transactions(self)
+    }
+
+    fn checks_claim_stamps(&self) -> bool {
+        Backend::checks_claim_stamps(self)
     }
 
     fn leases_are_paused(&self) -> bool {
@@ -261,6 +266,10 @@ impl Backend for BoxedEngine {
 
     fn max_transactions(&self) -> Option<usize> {
         DynBackend::max_transactions(&*self.0)
+    }
+
+    fn checks_claim_stamps(&self) -> bool {
+        DynBackend::checks_claim_stamps(&*self.0)
     }
 
     fn leases_are_paused(&self) -> bool {

@@ -106,6 +106,8 @@
 //! - If you can't notify other processes, override [`Backend::hears_all_wakes`].
 //! - If [`Streams::advance_offset`] is one statement, override
 //!   [`Streams::advances_offsets_atomically`].
+//! - If a failover can lose commits, see [`Backend::checks_claim_stamps`], [`Queues::find_claim_count`],
+//!   [`Streams::read_page_after`] and [`Streams::move_offset`].
 //!
 //! # Rules for all methods
 //!
@@ -147,6 +149,7 @@ pub(crate) mod operate;
 pub(crate) mod policy;
 pub(crate) mod queue;
 pub(crate) mod scheduler;
+mod stamp;
 pub(crate) mod stream;
 pub(crate) mod transfer;
 pub(crate) mod unique;
@@ -194,6 +197,8 @@ pub use queue::{
 pub use scheduler::{
     Advance, CatchUp, DueSchedule, NewSchedule, ScheduleOutlook, ScheduleSnapshot, Schedules,
 };
+pub(crate) use stamp::ClaimProof;
+pub use stamp::{EventId, Stamp};
 pub use stream::{After, NewEvent, StreamEvent, Streams, TrimStep};
 pub use transfer::{KeyInfo, LastIds, Record, Transfer};
 pub use unique::{EnqueueOutcome, Enqueued, KeyedEnqueue, OnConflict};

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::engine::{After, Engine, Scope, StreamEvent, Topic, only};
+use crate::engine::{After, Engine, EventId, Scope, StreamEvent, Topic, only};
 use crate::error::Result;
 use crate::faults::Write;
 use crate::headers::Headers;
@@ -326,6 +326,24 @@ impl<E: Engine> Stream<E> {
     ) -> Result<Vec<StreamEvent>> {
         let engine = self.engine_if_open()?;
         engine.read_page(&self.name, offset, limit, bytes).await
+    }
+
+    /// Like [`Stream::read_page`], but returns `None` if a failover has lost `last`.
+    pub(crate) async fn read_page_after(
+        &self,
+        last: EventId,
+        limit: i64,
+        bytes: i64,
+    ) -> Result<Option<Vec<StreamEvent>>> {
+        if !last.is_stamped() {
+            return self.read_page(last.offset, limit, bytes).await.map(Some);
+        }
+        let engine = self.engine_if_open()?;
+        engine.read_page_after(&self.name, last, limit, bytes).await
+    }
+
+    pub(crate) async fn has_lost(&self, event: EventId) -> Result<bool> {
+        Ok(event.is_stamped() && Box::pin(self.read_page_after(event, 1, 1)).await?.is_none())
     }
 
     pub(crate) fn store(&self) -> &Store<E> {

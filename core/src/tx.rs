@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tracing::Instrument as _;
 
 use crate::engine::{
-    Backend, Engine, Job, NewStep, Results, SavedStep, Scope, Settlement, TopicSet, Transaction,
-    TxOwner,
+    Backend, ClaimId, ClaimProof, Engine, Job, JobState, NewStep, Results, SavedStep, Scope,
+    Settlement, TopicSet, Transaction, TxOwner,
 };
 use crate::error::{Error, Result};
 use crate::faults::Write;
@@ -161,19 +161,39 @@ pub struct Tx<E: Engine, T = <E as Backend>::Tx> {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct OwnClaim {
     pub(crate) id: i64,
-    pub(crate) claims: i64,
+    pub(crate) proof: ClaimProof,
     /// Id of the marker job inserted into [`OWN_CANCELS`] when the handler cancelled its own job.
     /// Rolling back to a savepoint undoes both the cancel and the marker.
     pub(crate) cancel: Option<i64>,
 }
 
 impl OwnClaim {
-    pub(crate) fn of(job: &Job) -> Self {
+    pub(crate) fn new(id: i64, proof: ClaimProof) -> Self {
         Self {
-            id: job.id,
-            claims: job.claims,
+            id,
+            proof,
             cancel: None,
         }
+    }
+}
+
+impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
+    /// Returns a job that this transaction has read, if it is still running under `claim`.
+    pub(crate) async fn if_claimed(
+        &mut self,
+        job: Option<Job>,
+        claim: ClaimId<'_>,
+    ) -> Result<Option<Job>> {
+        let Some(job) = job.filter(|job| job.state == JobState::Processing) else {
+            return Ok(None);
+        };
+        let count = if claim.is_stamped() {
+            let find = self.run(async |engine, scope| engine.find_claim_count(scope, &claim).await);
+            Box::pin(find).await?
+        } else {
+            Some(claim.claims)
+        };
+        Ok((count == Some(job.claims)).then_some(job))
     }
 }
 

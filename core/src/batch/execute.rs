@@ -9,7 +9,7 @@ use super::deadline_after;
 use super::host::{Instant, background_runtime, sleep};
 use super::lanes::{Call, LaneGuard, Lanes, Outcome, fail_calls};
 use crate::background::cleanup::{CLEANUP_TIMEOUT, Cleanup};
-use crate::engine::{Backoff, Batch, BatchError, Batches, Calls, Change, ClaimId, Job, Written};
+use crate::engine::{Backoff, Batch, BatchError, Batches, Calls, Change, ClaimProof, Job, Written};
 use crate::error::{Error, Result};
 
 /// How many times to try releasing a dropped call's jobs before leaving their leases to expire.
@@ -173,11 +173,10 @@ pub(crate) fn release_in_background<E: Batches>(lanes: &Lanes, engine: &E, jobs:
     }
 }
 
-async fn release<E: Batches>(engine: E, jobs: Vec<Job>, _cleanup: Cleanup) {
-    let claims = jobs.iter().map(|job| ClaimId {
-        queue: &job.queue,
-        id: job.id,
-        claims: job.claims,
+async fn release<E: Batches>(engine: E, mut jobs: Vec<Job>, _cleanup: Cleanup) {
+    let claims = jobs.iter_mut().map(|job| {
+        job.keep_stamp_if_checked(&engine);
+        ClaimProof::of(job).claim_id(&job.queue, job.id)
     });
     let claims: Vec<_> = claims.collect();
     let mut backoff = Backoff::new(MIN_RELEASE_DELAY, MAX_RELEASE_DELAY);

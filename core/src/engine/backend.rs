@@ -261,6 +261,17 @@ pub trait Backend: Clone + Send + Sync + 'static {
         false
     }
 
+    /// Returns whether the engine sets [`Job::stamp`](crate::Job::stamp) on claimed jobs, and checks it in every write under a claim.
+    ///
+    /// **Optional** (lost commits). The default returns `false`.
+    ///
+    /// If it returns `true`, [`ClaimId::claims`] may be negative. Its low 49 bits are then the stamp XOR the claim count, and the
+    /// claim only holds if they match the job's row. The next 14 bits are a step's number, or 0. If the server has changed since
+    /// the claim, and only then, that step must also be stored and have ended. Never store such a value.
+    fn checks_claim_stamps(&self) -> bool {
+        false
+    }
+
     /// Returns the fallback polling interval, which bounds the delay caused by a lost wake.
     ///
     /// **Required.**

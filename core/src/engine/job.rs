@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::operate::repair::JobError;
 use super::queue::{LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED};
+use crate::engine::Stamp;
 use crate::error::Result;
 use crate::headers::Headers;
 use crate::options::JobSettings;
@@ -165,6 +166,9 @@ pub struct Job {
     /// returned by a claim, by engines with [sagas](super::Queues::has_sagas).
     #[serde(skip)]
     pub is_unstarted: bool,
+    /// For engines: the claim's stamp. Only set on jobs returned by a claim.
+    #[serde(skip)]
+    pub stamp: Stamp,
 }
 
 /// # Payload, output and state
@@ -188,6 +192,7 @@ impl Job {
             priority: 0,
             run_at: 0,
             claims: 0,
+            stamp: Stamp::default(),
             attempts: 0,
             max_attempts: 0,
             worker_id: None,

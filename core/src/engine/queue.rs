@@ -746,6 +746,20 @@ pub trait Queues: Backend {
         false
     }
 
+    /// Returns the claim count that a stamped claim stands for, or `None` if a failover has lost that claim or its step. The claim may
+    /// have ended since.
+    ///
+    /// **Optional** (lost commits). Only called if [`Backend::checks_claim_stamps`] returns `true`. The default returns an error.
+    fn find_claim_count(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        claim: &ClaimId<'_>,
+    ) -> impl Future<Output = Result<Option<i64>>> + Send {
+        let _ = (scope, claim);
+        let lack = "the engine lacks `Queues::find_claim_count`";
+        async move { Err(Error::database("checking a claim failed", lack)) }
+    }
+
     /// Returns a workflow's joins, compensations, pivot and cancelled wait, in order and from one
     /// snapshot.
     ///

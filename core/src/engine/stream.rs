@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::engine::backend::{Backend, Results, Scope};
+use crate::engine::{EventId, Stamp};
 use crate::error::{Error, Result};
 use crate::headers::Headers;
 use crate::payload;
@@ -51,6 +52,9 @@ pub struct StreamEvent {
     pub headers: Headers,
     /// When the event was published, in unix seconds. Events are ordered by offset, not by time.
     pub created_at: i64,
+    /// For engines: the event's stamp. See [`Streams::read_page_after`].
+    #[serde(skip)]
+    pub stamp: Stamp,
 }
 
 impl StreamEvent {
@@ -76,6 +80,7 @@ impl StreamEvent {
             payload,
             headers: Headers::new(),
             created_at,
+            stamp: Stamp::default(),
         }
     }
 
@@ -178,6 +183,46 @@ pub trait Streams: Backend {
         limit: i64,
         bytes: i64,
     ) -> impl Future<Output = Result<Vec<StreamEvent>>> + Send;
+
+    /// Like [`Streams::read_page`], but returns `None` if a failover has [lost](EventId) the event `last`. The check and the
+    /// read must reach the same server.
+    ///
+    /// **Optional** (lost commits). Only called for events with a [stamp](StreamEvent::stamp). The default checks nothing.
+    fn read_page_after(
+        &self,
+        stream: &str,
+        last: EventId,
+        limit: i64,
+        bytes: i64,
+    ) -> impl Future<Output = Result<Option<Vec<StreamEvent>>>> + Send {
+        async move {
+            self.read_page(stream, last.offset, limit, bytes)
+                .await
+                .map(Some)
+        }
+    }
+
+    /// Like [`Streams::advance_offset`] if `from` is set, and otherwise like [`Streams::save_offset`]. Also returns `false`, and
+    /// changes nothing, if a failover has [lost](EventId) the event `last`.
+    ///
+    /// **Optional** (lost commits). The default calls one of those methods, and ignores `last`.
+    fn move_offset(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        stream: &str,
+        consumer: &str,
+        from: Option<i64>,
+        to: i64,
+        last: EventId,
+    ) -> impl Future<Output = Result<bool>> + Send {
+        let _ = last;
+        async move {
+            match from {
+                Some(from) => self.advance_offset(scope, stream, consumer, from, to).await,
+                None => self.save_offset(scope, stream, consumer, to).await,
+            }
+        }
+    }
 
     /// Saves a consumer's offset. Returns `false`, and changes nothing, if the consumer has saved
     /// this offset or a greater one, or if `offset` is below 1.

@@ -251,9 +251,8 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             return Ok(None);
         };
         let job = self.run(async |engine, scope| engine.find_job(scope, queue, id).await);
-        Ok(job
-            .await?
-            .filter(|job| (job.state, job.claims) == (JobState::Processing, own.claims)))
+        let job = job.await?;
+        self.if_claimed(job, own.proof.claim_id(queue, id)).await
     }
 
     /// Inserts the marker that lets a handler commit after cancelling its own job.

@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Deref;
 
 use crate::engine::log::Report;
-use crate::engine::{ClaimId, Engine, Job, Outcome, Settlement, only};
+use crate::engine::{ClaimId, ClaimProof, Engine, Job, Outcome, Settlement, only};
 use crate::error::{Result, refused, storable};
 use crate::options::{at_least, backoff};
 use crate::saga::STILL_OWES;
@@ -62,11 +62,8 @@ impl<E: Engine> JobHandle<E> {
     }
 
     pub(crate) fn claim(&self) -> ClaimId<'_> {
-        ClaimId {
-            queue: self.backing.as_deref().unwrap_or(&self.job.queue),
-            id: self.job.id,
-            claims: self.job.claims,
-        }
+        let queue = self.backing.as_deref().unwrap_or(&self.job.queue);
+        ClaimProof::of(&self.job).claim_id(queue, self.job.id)
     }
 
     /// Completes the job. It is deleted unless the queue's policy has

@@ -8,7 +8,7 @@ use super::children::hears_requests;
 use super::rollback::Cause;
 use super::rules::{OnClaim, Phase};
 use crate::engine::{
-    CancelTarget, ClaimId, Engine, Job, Outcome, RunEnd, RunFilter, RunPage, Scope, Settlement,
+    CancelTarget, ClaimProof, Engine, Job, Outcome, RunEnd, RunFilter, RunPage, Scope, Settlement,
     Topic, only,
 };
 use crate::error::{Error, Result};
@@ -65,11 +65,7 @@ impl<E: Engine> Store<E> {
 
     /// Screens a job that was claimed without a worker. Returns whether the caller may have it.
     pub(crate) async fn admit(&self, job: &Job) -> Result<bool> {
-        let claim = ClaimId {
-            queue: &job.queue,
-            id: job.id,
-            claims: job.claims,
-        };
+        let claim = ClaimProof::of(job).claim_id(&job.queue, job.id);
         match self.screen(job).await? {
             OnClaim::Run => return Ok(true),
             OnClaim::RollBack => self.roll_back_claim(claim, &Cause::Cancelled).await?,

@@ -74,9 +74,7 @@ impl<E: Engine> Store<E> {
     pub(crate) async fn roll_back_claim(&self, claim: ClaimId<'_>, cause: &Cause) -> Result<bool> {
         let mut tx = self.begin_store_tx().await?;
         let job = tx.lock_job(claim.queue, claim.id).await?;
-        let is_claimed =
-            |job: &Job| (job.state, job.claims) == (JobState::Processing, claim.claims);
-        let Some(mut job) = job.filter(is_claimed) else {
+        let Some(mut job) = tx.if_claimed(job, claim).await? else {
             return tx.rollback().await.map(|()| false);
         };
         tx.roll_back(claim.queue, &job, None, Some(cause)).await?;

@@ -19,6 +19,7 @@ use rustc_hash::FxHashMap;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::engine::ClaimProof;
 use crate::runtime::locked;
 
 /// How long a suspect runs alone. Most jobs finish, or crash, within this time.
@@ -32,7 +33,7 @@ const RESERVATION_TIMEOUT: Duration = Duration::from_secs(4);
 pub(crate) struct Suspect {
     pub(crate) queue: Arc<str>,
     pub(crate) id: i64,
-    pub(crate) claims: i64,
+    pub(crate) proof: ClaimProof,
     /// Whether the job would survive a crash.
     pub(crate) has_spare_attempt: bool,
     /// Set once the engine has refunded its attempt.
@@ -170,7 +171,7 @@ impl SuspectLock {
     /// Records that a running job now has a spare attempt.
     pub(crate) fn note_spare_attempt(&self, job: &Suspect) {
         for Holder { suspect, .. } in locked(&self.state).holders.values_mut() {
-            suspect.has_spare_attempt |= (suspect.id, suspect.claims) == (job.id, job.claims);
+            suspect.has_spare_attempt |= (suspect.id, suspect.proof) == (job.id, job.proof);
         }
     }
 
@@ -215,7 +216,7 @@ mod tests {
         Suspect {
             queue: "work".into(),
             id,
-            claims: 3,
+            proof: ClaimProof::new(3, Default::default()),
             has_spare_attempt: false,
             is_refunded: Arc::default(),
             prefers_isolation: true,

@@ -145,9 +145,11 @@ impl<E: Engine> Store<E> {
         });
         let jobs = |written: Results<_>| written.into_iter().flat_map(claimed).collect();
         let span = telemetry::receive(claim.request.queue);
-        batched(self.lanes(), engine, claims, Change::Claim, alone, jobs)
+        let mut jobs: Vec<Job> = batched(self.lanes(), engine, claims, Change::Claim, alone, jobs)
             .instrument(span)
-            .await
+            .await?;
+        (jobs.iter_mut()).for_each(|job| job.keep_stamp_if_checked(engine));
+        Ok(jobs)
     }
 
     /// Acks jobs and claims more in one commit, on an engine that has a statement for that.

@@ -7,7 +7,8 @@
 
 use std::fmt;
 use std::future::{Future, poll_fn};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -17,8 +18,9 @@ use tokio::runtime::{self, Handle};
 use tokio::time::{Instant, Sleep};
 
 use super::Stream;
-use crate::engine::{Engine, StreamEvent};
+use crate::engine::{Engine, EventId, Scope, StreamEvent};
 use crate::error::{Error, Result};
+use crate::faults::Write;
 use crate::name;
 use crate::runtime::LONGEST_WAIT;
 use crate::wake::WakeReceiver;
@@ -58,9 +60,38 @@ impl<E: Engine> Stream<E> {
         name::check_local(consumer)?;
         // Listen before the first read, or we would miss the wake for a commit between the two.
         let wakes = self.listen().await?;
-        let start = self.get_offset(consumer).await?;
+        let start = self.saved_event(consumer).await?;
         Ok(EventReceiver::new(self.clone(), consumer, start, wakes))
     }
+
+    /// Like [`Stream::subscribe`], with one read less. The caller must notice if the saved offset moves back.
+    pub(crate) async fn subscribe_unchecked(&self, consumer: &str) -> Result<EventReceiver<E>> {
+        name::check_local(consumer)?;
+        let wakes = self.listen().await?;
+        let start = EventId::unstamped(self.get_offset(consumer).await?);
+        Ok(EventReceiver::new(self.clone(), consumer, start, wakes))
+    }
+
+    /// Identifies the event at the saved offset, because a failover can lose both of them.
+    async fn saved_event(&self, consumer: &str) -> Result<EventId> {
+        let offset = self.get_offset(consumer).await?;
+        if offset > 0
+            && self.store().engine().checks_claim_stamps()
+            && let [event] = &self.read_page(offset - 1, 1, 1).await?[..]
+            && event.offset == offset
+        {
+            return Ok(EventId::of(event));
+        }
+        Ok(EventId::unstamped(offset))
+    }
+}
+
+enum Page {
+    Events(Vec<StreamEvent>),
+    /// A failover has lost the last event that was fetched.
+    Lost {
+        saved: EventId,
+    },
 }
 
 /// Receiver of a stream's events, created by [`Stream::subscribe`](crate::Stream::subscribe).
@@ -73,23 +104,26 @@ impl<E: Engine> Stream<E> {
 /// interval.
 ///
 /// As a [`futures::Stream`] it yields the results of [`EventReceiver::recv`].
+///
+/// If a failover loses events that the receiver has read, the next read or [`save_offset`](Self::save_offset) returns one transient
+/// error. The receiver then continues after the saved offset, so it can repeat events.
 #[pin_project]
 pub struct EventReceiver<E: Engine> {
     stream: Stream<E>,
-    consumer: String,
+    consumer: Arc<str>,
     #[pin]
     wakes: WakeReceiver,
     #[pin]
-    read: Option<BoxFuture<'static, Result<Vec<StreamEvent>>>>,
+    read: Option<BoxFuture<'static, Result<Page>>>,
     #[pin]
     pause: Option<Pin<Box<Sleep>>>,
     page: std::vec::IntoIter<StreamEvent>,
     /// Maximum number of events in the next page, estimated from the sizes in the last one.
     page_size: usize,
     /// Offset of the last event that was read.
-    fetched: i64,
+    fetched: EventId,
     /// Offset of the last event that was yielded; 0 before the first.
-    yielded: i64,
+    yielded: EventId,
     /// The last read reached the end of the stream.
     caught_up: bool,
     /// The runtime that `read` and `pause` were created on. They only work on that runtime.
@@ -101,23 +135,23 @@ impl<E: Engine> fmt::Debug for EventReceiver<E> {
         f.debug_struct("EventReceiver")
             .field("stream", &self.stream.name())
             .field("consumer", &self.consumer)
-            .field("offset", &self.yielded)
+            .field("offset", &self.yielded.offset)
             .finish_non_exhaustive()
     }
 }
 
 impl<E: Engine> EventReceiver<E> {
-    fn new(stream: Stream<E>, consumer: &str, start: i64, wakes: WakeReceiver) -> Self {
+    fn new(stream: Stream<E>, consumer: &str, start: EventId, wakes: WakeReceiver) -> Self {
         Self {
             stream,
-            consumer: consumer.to_owned(),
+            consumer: consumer.into(),
             wakes,
             read: None,
             pause: None,
             page: Vec::new().into_iter(),
             page_size: INITIAL_PAGE_SIZE,
             fetched: start,
-            yielded: 0,
+            yielded: EventId::default(),
             caught_up: false,
             runtime: None,
         }
@@ -125,7 +159,19 @@ impl<E: Engine> EventReceiver<E> {
 
     /// Returns the last offset fetched, or the consumer's saved offset before the first read.
     pub(crate) fn fetched(&self) -> i64 {
-        self.fetched
+        self.fetched.offset
+    }
+
+    /// Forgets everything after the saved offset, and returns the error that tells the caller.
+    fn start_again(&mut self, saved: EventId) -> Error {
+        (self.fetched, self.yielded) = (saved, EventId::default());
+        self.page = Vec::new().into_iter();
+        self.read = None;
+        self.caught_up = false;
+        Error::transient(
+            "the database has lost events that were already read",
+            format!("continuing after the saved offset {}", saved.offset),
+        )
     }
 
     /// Like [`Self::try_recv`], but doesn't query the database once the receiver has caught up.
@@ -136,7 +182,7 @@ impl<E: Engine> EventReceiver<E> {
         Ok(self
             .page
             .next()
-            .inspect(|event| self.yielded = event.offset))
+            .inspect(|event| self.yielded = EventId::of(event)))
     }
 
     /// Waits for the next event. Returns `None` once the store is closed or its database is gone; a
@@ -199,7 +245,7 @@ impl<E: Engine> EventReceiver<E> {
         Ok(self
             .page
             .next()
-            .inspect(|event| self.yielded = event.offset))
+            .inspect(|event| self.yielded = EventId::of(event)))
     }
 
     /// Returns up to `limit` events of the stream with an offset greater than `offset`, ascending.
@@ -248,17 +294,40 @@ impl<E: Engine> EventReceiver<E> {
     /// # Ok(()) }
     /// ```
     pub async fn save_offset(&mut self) -> Result<bool> {
-        if self.yielded == 0 {
+        if self.yielded.offset == 0 {
             return Ok(false);
         }
-        let saved = self.stream.save_offset(&self.consumer, self.yielded).await;
-        saved.map_err(Error::into_database)
+        self.save_unless_lost().await.map_err(Error::into_database)
+    }
+
+    async fn save_unless_lost(&mut self) -> Result<bool> {
+        let (stream, consumer, last) = (&self.stream, &*self.consumer, self.yielded);
+        let is_saved = {
+            let engine = stream.engine_if_open()?;
+            let save = engine.move_offset(
+                Scope::AutoCommit,
+                stream.name(),
+                consumer,
+                None,
+                last.offset,
+                last,
+            );
+            stream
+                .store()
+                .with_fault_point(Write::Offset, pin!(save))
+                .await?
+        };
+        if is_saved || !stream.has_lost(last).await? {
+            return Ok(is_saved);
+        }
+        let saved = Box::pin(stream.saved_event(consumer)).await?;
+        Err(self.start_again(saved))
     }
 
     /// Returns the offset of the last event that was yielded; 0 before the first.
     #[must_use]
     pub fn offset(&self) -> i64 {
-        self.yielded
+        self.yielded.offset
     }
 
     fn poll_event(
@@ -270,7 +339,7 @@ impl<E: Engine> EventReceiver<E> {
                 return Poll::Ready(None);
             }
             if let Some(event) = self.page.next() {
-                *self.as_mut().project().yielded = event.offset;
+                *self.as_mut().project().yielded = EventId::of(&event);
                 return Poll::Ready(Some(Ok(event)));
             }
             if !self.caught_up {
@@ -302,13 +371,21 @@ impl<E: Engine> EventReceiver<E> {
     /// Reads the next page. The current page must be empty.
     fn poll_page(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
         self.as_mut().enter_runtime();
-        let mut this = self.project();
+        let mut this = self.as_mut().project();
         if this.read.is_none() {
             let stream = this.stream.clone();
             let from = *this.fetched;
             let limit = i64::try_from(*this.page_size).unwrap_or(i64::MAX);
             let bytes = i64::try_from(PAGE_BYTES).unwrap_or(i64::MAX);
-            let read = async move { stream.read_page(from, limit, bytes).await };
+            let consumer = Arc::clone(this.consumer);
+            let read = async move {
+                Ok(match stream.read_page_after(from, limit, bytes).await? {
+                    Some(events) => Page::Events(events),
+                    None => Page::Lost {
+                        saved: Box::pin(stream.saved_event(&consumer)).await?,
+                    },
+                })
+            };
             this.read.set(Some(Box::pin(poll_or_spawn(read))));
         }
         let Some(read) = this.read.as_mut().as_pin_mut() else {
@@ -317,11 +394,12 @@ impl<E: Engine> EventReceiver<E> {
         let events = ready!(read.poll(cx));
         this.read.set(None);
         match events {
-            Ok(events) => {
+            Ok(Page::Lost { saved }) => Poll::Ready(Err(self.start_again(saved))),
+            Ok(Page::Events(events)) => {
                 let bytes: usize = events.iter().map(StreamEvent::size).sum();
                 *this.caught_up = events.len() < *this.page_size && bytes < PAGE_BYTES;
                 if let Some(last) = events.last() {
-                    *this.fetched = last.offset;
+                    *this.fetched = EventId::of(last);
                     let events_that_fit = PAGE_BYTES / (bytes / events.len()).max(1);
                     *this.page_size = events_that_fit.clamp(1, MAX_PAGE_SIZE);
                 }

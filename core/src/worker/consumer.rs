@@ -37,7 +37,7 @@ use tokio::time::timeout;
 
 use super::{Shared, catch_engine_panic};
 use crate::backoff::Backoff;
-use crate::engine::{Engine, StreamEvent};
+use crate::engine::{Engine, EventId, StreamEvent};
 use crate::error::{Error, Result};
 use crate::name;
 use crate::stop::StopToken;
@@ -169,6 +169,8 @@ struct Instance<'w, E: Engine> {
     stores_attempt: bool,
     /// Batching is off up to this offset, to isolate an event that may have caused a failure.
     unbatched_up_to: i64,
+    /// The event that `count` and `final_error` are about.
+    attempted: EventId,
     /// Attempts at the event after `offset`.
     count: AttemptCount,
     /// The error from that event's last attempt, kept until the skip or stop has succeeded.
@@ -188,6 +190,7 @@ impl<'w, E: Engine> Instance<'w, E> {
             offset: 0,
             stores_attempt: true,
             unbatched_up_to: 0,
+            attempted: EventId::default(),
             count: AttemptCount::default(),
             final_error: None,
             failures: 0,
@@ -235,7 +238,11 @@ impl<'w, E: Engine> Instance<'w, E> {
         };
         // The consumer is new again if it was deleted since it started.
         self.part.skip_history_if_new().await?;
-        let mut events = self.part.stream.subscribe(&self.part.consumer).await?;
+        let mut events = self
+            .part
+            .stream
+            .subscribe_unchecked(&self.part.consumer)
+            .await?;
         self.start_after(events.fetched()).await?;
         let mut pending = Pending::new();
         loop {

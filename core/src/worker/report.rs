@@ -14,7 +14,7 @@ use tokio::sync::{Notify, RwLock};
 use tokio::time::{sleep, timeout};
 
 use crate::engine::policy::lacks_policies;
-use crate::engine::{Backoff, ClaimId, Engine, Job, Progress, locked};
+use crate::engine::{Backoff, ClaimProof, Engine, Job, Progress, locked};
 use crate::error::Result;
 use crate::payload;
 use crate::store::Store;
@@ -59,7 +59,7 @@ impl RefUnwindSafe for Reporter {}
 struct Claim {
     queue: Arc<str>,
     id: i64,
-    claims: i64,
+    proof: ClaimProof,
 }
 
 impl Reports {
@@ -95,7 +95,7 @@ impl Reports {
         Claim {
             queue: Arc::clone(&self.queue),
             id: job.id,
-            claims: job.claims,
+            proof: ClaimProof::of(job),
         }
     }
 
@@ -201,11 +201,7 @@ impl Reporter {
             return Ok(true);
         }
         let reports = Vec::from_iter(values.iter().map(|(claim, value)| Progress {
-            claim: ClaimId {
-                queue: &claim.queue,
-                id: claim.id,
-                claims: claim.claims,
-            },
+            claim: claim.proof.claim_id(&claim.queue, claim.id),
             value,
         }));
         let postponed =

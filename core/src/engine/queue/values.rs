@@ -1,5 +1,6 @@
 //! Arguments, results and limits for job operations.
 
+use crate::engine::ClaimProof;
 use crate::engine::job::Job;
 use crate::options::JobSettings;
 
@@ -153,7 +154,8 @@ pub struct ClaimId<'a> {
     pub queue: &'a str,
     /// The job's id.
     pub id: i64,
-    /// Number of claims of the job, this one included.
+    /// Number of claims of the job, this one included. An engine can [ask](crate::engine::Backend::checks_claim_stamps)
+    /// for a stamp to be packed into it.
     pub claims: i64,
 }
 
@@ -211,11 +213,10 @@ impl<'a> Settlement<'a> {
     #[inline]
     pub(crate) fn of(queue: &'a str, job: &Job, outcome: Outcome<'a>) -> Self {
         let id = job.id;
-        let claims = job.claims;
         // A rollback can make a requeued child a fan-in's member again while it is running.
         let may_have_fan_in = job.has_fan_in() || job.run_or_own_id() != id;
         Self {
-            claim: ClaimId { queue, id, claims },
+            claim: ClaimProof::of(job).claim_id(queue, id),
             outcome,
             output: None,
             has_effects: job.unique_key.is_some()

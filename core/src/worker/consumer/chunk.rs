@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 use tracing::{Instrument as _, Span};
 
 use super::{ConsumerPart, LEASE_S};
-use crate::engine::{Engine, Scope, StreamEvent, TxOwner, locked};
+use crate::engine::{Engine, EventId, Scope, StreamEvent, TxOwner, locked};
 use crate::error::{Error, Result};
 use crate::faults::Write;
 use crate::tx::Tx;
@@ -55,7 +55,12 @@ pub(crate) struct Chunk {
 impl Chunk {
     /// Returns the offset of the chunk's last event.
     pub(super) fn last(&self) -> i64 {
-        self.rest.last().unwrap_or(&self.event).offset
+        self.last_id().offset
+    }
+
+    /// A failover that hasn't lost the last event hasn't lost the others either.
+    pub(super) fn last_id(&self) -> EventId {
+        EventId::of(self.rest.last().unwrap_or(&self.event))
     }
 
     pub(super) fn is_batch(&self) -> bool {
@@ -71,11 +76,12 @@ pub(super) async fn advance<E: Engine>(
     (stream, consumer): (&str, &str),
     from: i64,
     to: i64,
+    last: EventId,
 ) -> Result<Option<Tx<E>>> {
     let mut tx = shared.store.begin_tx_for(owner).await?;
     let advanced = tx.run(async |engine, scope| {
         engine
-            .advance_offset(scope, stream, consumer, from, to)
+            .move_offset(scope, stream, consumer, Some(from), to, last)
             .await
     });
     if advanced.await? {
@@ -141,7 +147,15 @@ async fn process<E: Engine>(
     let mut payload = (handler.decode)(&chunk.event.payload);
     // Advance past the first event only. The batch may end early, and a later save can't move the
     // offset back.
-    let mut commit = match Commit::begin(part, shared, chunk.after, chunk.event.offset).await {
+    let mut commit = match Commit::begin(
+        part,
+        shared,
+        chunk.after,
+        chunk.event.offset,
+        chunk.last_id(),
+    )
+    .await
+    {
         Ok(commit) => commit,
         Err(processed) => return Ok(processed),
     };
@@ -180,18 +194,18 @@ async fn process_batch<E: Engine>(
     chunk: Chunk,
     handler: Arc<EventBatchHandler<E>>,
 ) -> Result<Processed, Failure> {
-    let last = chunk.last();
+    let last = chunk.last_id();
     let span = span_in_batch(shared, &chunk.event, chunk.is_batch());
     let events = Vec::from_iter(once(chunk.event).chain(chunk.rest));
     let payloads = events.iter().map(|event| (handler.decode)(&event.payload));
     let payloads: Result<Vec<_>> = payloads.collect();
-    let mut commit = match Commit::begin(part, shared, chunk.after, last).await {
+    let mut commit = match Commit::begin(part, shared, chunk.after, last.offset, last).await {
         Ok(commit) => commit,
         Err(processed) => return Ok(processed),
     };
     let call = handler.call(commit.tx.as_mut(), events, payloads?);
     let outcome = within_limit(part, shared, call).instrument(span).await?;
-    commit.end(outcome, last, Vec::new()).await
+    commit.end(outcome, last.offset, Vec::new()).await
 }
 
 async fn within_limit<E: Engine>(
@@ -228,6 +242,7 @@ struct Commit<'p, E: Engine> {
     shared: &'p Shared<E>,
     /// The saved offset, as the transaction sees it.
     offset: i64,
+    last_event: EventId,
     tx: Option<Tx<E>>,
     permit: Option<OwnedSemaphorePermit>,
 }
@@ -238,6 +253,7 @@ impl<'p, E: Engine> Commit<'p, E> {
         shared: &'p Shared<E>,
         from: i64,
         to: i64,
+        last_event: EventId,
     ) -> Result<Self, Processed> {
         if let Some(injector) = shared.store.fault_injector() {
             injector.set_work(Some(("event", to, part.stream.name())));
@@ -246,6 +262,7 @@ impl<'p, E: Engine> Commit<'p, E> {
             part,
             shared,
             offset: from,
+            last_event,
             tx: None,
             permit: None,
         };
@@ -289,8 +306,14 @@ impl<'p, E: Engine> Commit<'p, E> {
         // Start timing before the write, or we would miss a freeze while its reply is on the way.
         let sent_at = Instant::now();
         let (stream, consumer) = (part.stream.name(), &*part.consumer);
-        let write =
-            pin!(engine.advance_offset(Scope::AutoCommit, stream, consumer, self.offset, to));
+        let write = pin!(engine.move_offset(
+            Scope::AutoCommit,
+            stream,
+            consumer,
+            Some(self.offset),
+            to,
+            self.last_event
+        ));
         let is_saved = store.with_fault_point(Write::Commit, write).await?;
         if is_saved {
             part.last_save.record(to, sent_at);
@@ -313,7 +336,7 @@ impl<'p, E: Engine> Commit<'p, E> {
         } else {
             TxOwner::Internal
         };
-        advance(self.shared, owner, names, from, to)
+        advance(self.shared, owner, names, from, to, self.last_event)
             .await
             .map_err(Processed::NotStarted)?
             .ok_or(Processed::Moved)

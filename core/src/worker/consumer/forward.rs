@@ -21,7 +21,7 @@ use tracing::Instrument as _;
 use super::chunk::advance;
 use super::start::skip_history;
 use super::warn_trimmed;
-use crate::engine::{Backoff, Engine, Enqueue, LONGEST_WAIT, StreamEvent, Topic, TxOwner};
+use crate::engine::{Backoff, Engine, Enqueue, EventId, LONGEST_WAIT, StreamEvent, Topic, TxOwner};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
 use crate::stream::Stream;
@@ -223,7 +223,7 @@ impl<E: Engine> ForwardPart<E> {
         let stream = self.stream.name();
         let consumer = self.consumer();
         let queue = &**self.queue.shared_name();
-        let last = events.last().map_or(after, |last| last.offset);
+        let last = events.last().map_or(EventId::unstamped(after), EventId::of);
         let texts: Vec<_> = events.iter_mut().map(group_and_headers).collect();
         let jobs: Vec<_> = std::iter::zip(&events, &texts)
             .map(|(event, (group, headers))| Enqueue {
@@ -233,8 +233,15 @@ impl<E: Engine> ForwardPart<E> {
             })
             .collect();
         let _permit = shared.store.handler_limits().transaction_permit().await;
-        let Some(mut tx) =
-            advance(shared, TxOwner::Internal, (stream, consumer), after, last).await?
+        let Some(mut tx) = advance(
+            shared,
+            TxOwner::Internal,
+            (stream, consumer),
+            after,
+            last.offset,
+            last,
+        )
+        .await?
         else {
             return Ok(false);
         };

@@ -23,7 +23,7 @@ const UNFINISHED: &str = "max attempts exceeded: the process ended during the la
 pub(super) enum Handled {
     /// The event was processed or skipped.
     Done,
-    /// The saved offset was changed elsewhere.
+    /// The saved offset was changed elsewhere, or a failover has lost the event.
     Moved,
     /// The consumer stops here.
     Stopped,
@@ -32,6 +32,7 @@ pub(super) enum Handled {
 impl<E: Engine> Instance<'_, E> {
     /// Processes a chunk, with as many attempts as it takes.
     pub(super) async fn handle(&mut self, chunk: &Chunk) -> Result<Handled> {
+        self.forget_lost_event(chunk).await?;
         if let Some(error) = self.final_error.take() {
             return self.give_up(chunk, error, Instant::now()).await;
         }
@@ -60,6 +61,10 @@ impl<E: Engine> Instance<'_, E> {
             if shared.stops_within(pause).await {
                 return Ok(Handled::Stopped);
             }
+            // The handler of a lost event may fail forever, because the rows that it needs are lost too.
+            if self.part.stream.has_lost(chunk.last_id()).await? {
+                return Ok(Handled::Moved);
+            }
             // This event may have been running during a crash.
             if let Some(attempts_left @ 1..) = attempts_left {
                 let (stream, offset) = (self.part.stream.name(), chunk.event.offset);
@@ -78,6 +83,17 @@ impl<E: Engine> Instance<'_, E> {
                 };
             }
         }
+    }
+
+    /// Keeps a lost event's failures from counting against the new event at its offset.
+    async fn forget_lost_event(&mut self, chunk: &Chunk) -> Result<()> {
+        let event = chunk.last_id();
+        if self.attempted.offset == event.offset && self.attempted != event {
+            Box::pin(self.reset_count()).await?;
+            (self.count, self.final_error) = Default::default();
+        }
+        self.attempted = event;
+        Ok(())
     }
 
     /// Makes one attempt. Returns `None` if the chunk should be retried.
@@ -200,6 +216,7 @@ impl<E: Engine> Instance<'_, E> {
         let queue = skip_to.map(|(queue, _)| &**queue);
         let is_next = match skip_to {
             Some((queue, settings)) => self.skip(chunk, queue, *settings, &error).await?,
+            None if self.part.stream.has_lost(chunk.last_id()).await? => false,
             // Give the event fresh attempts after a restart, when the handler may have been fixed.
             None => self.reset_count().await?,
         };
@@ -259,6 +276,7 @@ impl<E: Engine> Instance<'_, E> {
             self.names(),
             chunk.after,
             chunk.last(),
+            chunk.last_id(),
         );
         let Some(mut tx) = advanced.await? else {
             return Ok(false);

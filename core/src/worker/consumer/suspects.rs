@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use crate::engine::{LONGEST_WAIT, locked};
+use crate::engine::{ClaimProof, LONGEST_WAIT, Stamp, locked};
 use crate::store::suspect_lock::{Suspect, SuspectGuard, SuspectLock};
 
 /// Bounds the wait behind a last attempt that has no `run_limit`, and so may hang forever.
@@ -48,7 +48,7 @@ pub(super) async fn admit(
     let suspect = Suspect {
         queue: stream.into(),
         id: offset,
-        claims: 0,
+        proof: ClaimProof::new(0, Stamp::default()),
         has_spare_attempt: attempts_left > 1,
         is_refunded: Arc::default(),
         prefers_isolation: true,

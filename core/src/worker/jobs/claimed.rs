@@ -8,7 +8,9 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::run_limit::RunLimit;
 use super::state::{Arrival, Expiry, Key, Lease};
-use crate::engine::{ClaimId, Engine, Job, LONGEST_WAIT, Outcome, Settlement, locked};
+use crate::engine::{
+    ClaimId, ClaimProof, Engine, Job, LONGEST_WAIT, Outcome, Settlement, Stamp, locked,
+};
 use crate::saga::rollback::Cause;
 use crate::stop::StopToken;
 use crate::store::suspect_lock::SuspectGuard;
@@ -63,6 +65,8 @@ pub(crate) struct ClaimedJob {
     /// Whether another job had the unique key right after the ack. Only set if there are unconsumed signals.
     pub(super) has_rerun: AtomicBool,
     attempts: AtomicI64,
+    /// The number of the step that was completed last under this claim, or 0.
+    last_step: AtomicI64,
     output: OnceLock<Option<Vec<u8>>>,
 }
 
@@ -70,13 +74,15 @@ impl ClaimedJob {
     pub(super) fn new<E: Engine>(
         shared: &Shared<E>,
         queue: &Arc<str>,
-        job: Job,
+        mut job: Job,
         claimed_at: Instant,
         run_limit: Option<Duration>,
     ) -> Self {
+        job.keep_stamp_if_checked(shared.store.engine());
         let interrupt = shared.cancel.child();
         Self {
             attempts: AtomicI64::new(job.attempts),
+            last_step: AtomicI64::new(0),
             is_workflow: AtomicBool::new(job.run_id.is_some()),
             has_failed_try: AtomicBool::new(false),
             has_new_debt: AtomicBool::new(false),
@@ -147,8 +153,14 @@ impl ClaimedJob {
         key_of(&self.job)
     }
 
+    /// Names the last completed step too. A failover only loses the latest commits, so if that step has survived, so have all
+    /// the others that the handler relies on.
+    pub(crate) fn proof(&self) -> ClaimProof {
+        ClaimProof::of(&self.job).after_step(self.last_step.load(Ordering::Relaxed))
+    }
+
     pub(crate) fn claim_id(&self) -> ClaimId<'_> {
-        claim_id(&self.reports.queue, self.key())
+        self.proof().claim_id(&self.reports.queue, self.job.id)
     }
 
     /// Returns whether the job was lost or has expired, or the shutdown grace period has ended.
@@ -174,7 +186,8 @@ impl ClaimedJob {
     }
 
     /// Mirrors the database, where each completed workflow step restores the job's attempts.
-    pub(crate) fn reset_attempts(&self) {
+    pub(crate) fn record_completed_step(&self, number: i64) {
+        self.last_step.store(number, Ordering::Relaxed);
         self.attempts.store(1, Ordering::Relaxed);
     }
 
@@ -191,6 +204,10 @@ impl ClaimedJob {
     pub(super) fn settlement<'a>(&'a self, outcome: Outcome<'a>) -> Settlement<'a> {
         // `job.queue` won't do here: for an outbox it holds the name that users see.
         let mut settlement = Settlement::of(&self.reports.queue, &self.job, outcome);
+        // A retry or release needs no step, because the next attempt repeats any that was lost.
+        if matches!(outcome, Outcome::Done | Outcome::Dead { .. }) {
+            settlement.claim = self.claim_id();
+        }
         if outcome == Outcome::Done {
             settlement.output = self.output();
         }
@@ -202,11 +219,12 @@ pub(super) fn key_of(job: &Job) -> Key {
     Key {
         id: job.id,
         claims: job.claims,
+        stamp: job.stamp.0,
     }
 }
 
-pub(super) fn claim_id(queue: &str, Key { id, claims }: Key) -> ClaimId<'_> {
-    ClaimId { queue, id, claims }
+pub(super) fn claim_id(queue: &str, key: Key) -> ClaimId<'_> {
+    ClaimProof::new(key.claims, Stamp(key.stamp)).claim_id(queue, key.id)
 }
 
 /// Converts seconds from the database to a duration that is safe to add to an instant.

@@ -32,14 +32,16 @@ pub(super) async fn find<E: Engine>(tracker: &Tracker<E>) -> Result<Vec<Orphan>>
         let Some(last) = page.last() else {
             // A large claim looks stalled while it is being decoded, and may have arrived by now.
             // Renewing its jobs would lock them just as they are acked.
-            tracker.read(|state| orphans.retain(|orphan: &Orphan| !state.holds(orphan.key)));
+            tracker.read(|state| {
+                orphans.retain(|orphan: &Orphan| !state.holds_with_any_stamp(orphan.key))
+            });
             return Ok(orphans);
         };
         after = JobList::Processing.position(last);
         for job in page {
             let key = key_of(&job);
             let is_ours = job.worker_id.as_ref() == Some(&tracker.shared.worker);
-            if is_ours && !tracker.read(|state| state.holds(key)) {
+            if is_ours && !tracker.read(|state| state.holds_with_any_stamp(key)) {
                 let lease = seconds(job.visibility_timeout_s);
                 orphans.push(Orphan { key, lease });
             }

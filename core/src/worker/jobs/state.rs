@@ -59,6 +59,8 @@ pub(crate) struct Key {
     pub(crate) id: i64,
     /// How often the job has been claimed, including this claim.
     pub(crate) claims: i64,
+    /// Distinguishes this claim from one with the same count that a failover has lost.
+    pub(crate) stamp: i64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -226,6 +228,12 @@ impl<J: Clone> State<J> {
         self.jobs.contains_key(&key)
     }
 
+    /// Like [`State::holds`], for a claim whose stamp is unknown.
+    pub(crate) fn holds_with_any_stamp(&self, key: Key) -> bool {
+        let with = |stamp| Key { stamp, ..key };
+        self.jobs.range(with(0)..=with(i64::MAX)).next().is_some()
+    }
+
     pub(crate) fn revoked(&self, key: Key) -> Option<Revoked> {
         self.jobs.get(&key)?.revoked
     }
@@ -275,7 +283,11 @@ impl<J: Clone> State<J> {
     }
 
     fn revoke_all_claims_of(&mut self, id: i64, reason: Revoked) {
-        let first = Key { id, claims: 0 };
+        let first = Key {
+            id,
+            claims: 0,
+            stamp: 0,
+        };
         let keys = self.jobs.range(first..).map(|(key, _)| *key);
         for key in Vec::from_iter(keys.take_while(|key| key.id == id)) {
             self.revoke(key, reason);

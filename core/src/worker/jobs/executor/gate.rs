@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use rustc_hash::FxHashSet;
 
-use crate::engine::{Engine, JobState};
+use crate::engine::Engine;
 use crate::error::Result;
 use crate::queue::Queue;
 use crate::tx::Tx;
@@ -132,8 +132,8 @@ async fn recheck_in_tx<E: Engine>(
     if let [job] = jobs {
         let key = job.key();
         let stored = tx.run(async |engine, scope| engine.find_job(scope, queue, key.id).await);
-        let stored = stored.await?.map(|job| (job.state, job.claims));
-        if stored != Some((JobState::Processing, key.claims)) {
+        let stored = stored.await?;
+        if tx.if_claimed(stored, job.claim_id()).await?.is_none() {
             withdraw(key);
         }
     } else {

@@ -225,7 +225,7 @@ impl<E: Engine> PerCommitExecutor<E> {
 
         // A handler may cancel its own job and still commit. That must not extend to earlier jobs,
         // or a cancelled job's writes would commit.
-        tx.own = [OwnClaim::of(&job.job)].into();
+        tx.own = [OwnClaim::new(job.job.id, job.proof())].into();
         let handler = self.handler.call(Some(&mut tx), Attempt::of(&job), payload);
         let outcome = if is_first {
             handler.await?

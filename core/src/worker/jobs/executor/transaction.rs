@@ -94,7 +94,10 @@ pub(super) async fn begin<E: Engine>(
         tx.rollback().await.ok();
         return Ok(None);
     }
-    tx.own = jobs.iter().map(|job| OwnClaim::of(&job.job)).collect();
+    tx.own = jobs
+        .iter()
+        .map(|job| OwnClaim::new(job.job.id, job.proof()))
+        .collect();
     Ok(Some(tx))
 }
 
@@ -122,6 +125,7 @@ pub(super) async fn commit<E: Engine>(
         // Whoever has locked the job may be waiting for the handler's rows. Back off, so that the
         // database doesn't pick a deadlock victim.
         gives_way: true,
+        claim: job.claim_id(),
         ..Settlement::of(&job.reports.queue, &job.job, engine::Outcome::Done)
     }));
     let held = match tx.ack_and_commit(&acks).await {

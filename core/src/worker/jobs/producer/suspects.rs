@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::engine::log::Report;
-use crate::engine::{ClaimId, Engine, Job, JobError, Scope};
+use crate::engine::{ClaimProof, Engine, Job, JobError, Scope};
 use crate::error::Result;
 use crate::store::Store;
 use crate::store::suspect_lock::{Suspect, SuspectGuard, TIME_SLICE};
@@ -77,7 +77,7 @@ impl Suspects {
             let suspect = Suspect {
                 queue: Arc::clone(&job.reports.queue),
                 id: job.job.id,
-                claims: job.job.claims,
+                proof: ClaimProof::of(&job.job),
                 has_spare_attempt: !job.is_last_attempt(),
                 is_refunded: Arc::default(),
                 prefers_isolation: attempts >= ISOLATE_FROM_ATTEMPT || job.is_last_attempt(),
@@ -163,11 +163,7 @@ async fn join_long_suspects<E: Engine>(
         }
     }
     for (job, needs_refund) in std::iter::zip(&lacking, needs_refund) {
-        let claim = ClaimId {
-            queue: &job.queue,
-            id: job.id,
-            claims: job.claims,
-        };
+        let claim = job.proof.claim_id(&job.queue, job.id);
         if needs_refund && !engine.refund_attempt(&claim).await? {
             return Ok(None);
         }

@@ -25,7 +25,11 @@ fn at(milliseconds: u64) -> Instant {
 }
 
 fn key(id: i64) -> Key {
-    Key { id, claims: 1 }
+    Key {
+        id,
+        claims: 1,
+        stamp: 0,
+    }
 }
 
 fn new_state(slots: usize, batch_size: usize, prefetch: Prefetch) -> State<Key> {

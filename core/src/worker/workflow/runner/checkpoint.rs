@@ -7,7 +7,7 @@ use std::pin::pin;
 
 use super::WorkflowRunner;
 use crate::command::StepAddress;
-use crate::engine::{Engine, RunPage, SavedStep, Step};
+use crate::engine::{ClaimProof, Engine, RunPage, SavedStep, Step};
 use crate::error::Result;
 use crate::faults::Write;
 use crate::worker::Failure;
@@ -27,7 +27,7 @@ impl<E: Engine> WorkflowRunner<E> {
         {
             // The database refuses a stale claim, so the retry repeats whatever the body committed
             // before the checkpoint. Writes after the checkpoint aren't reached, and go undetected.
-            claim.claims -= 1;
+            claim.claims = self.claimed.job.claims - 1;
         }
         Ok(StepAddress {
             queue: claim.queue.to_owned(),
@@ -58,6 +58,7 @@ impl<E: Engine> WorkflowRunner<E> {
         let stored = stored.filter(|stored| stored.name == name && stored.ended_at.is_some());
         let Some(value) = stored.and_then(|stored| stored.value) else {
             return Err(match result {
+                Ok(()) if self.may_have_lost(number).await? => self.end_with(CLAIM_LOST.into()),
                 Ok(()) => self.end_with(Failure::permanent(failure(name, &NO_CHECKPOINT))),
                 Err(failure) => in_step(name, failure).into(),
             });
@@ -67,6 +68,15 @@ impl<E: Engine> WorkflowRunner<E> {
         let saved = self.record_save(step.kind, SavedStep::Ended(None), requested);
         self.apply_saved(step, Some(&value), saved)?;
         Ok(value)
+    }
+
+    /// Returns whether a missing step may have committed, and then been lost in a failover. The engine only looks for a
+    /// claim's step if the server has changed.
+    async fn may_have_lost(&self, number: i64) -> Result<bool, StepError> {
+        let proof = ClaimProof::of(&self.claimed.job).after_step(number);
+        let claim = proof.claim_id(&self.claimed.reports.queue, self.claimed.job.id);
+        let confirm = || async { self.store().engine_if_open()?.begin_run(&claim).await };
+        Ok(proof.is_stamped() && !self.with_retries(confirm).await?)
     }
 
     /// Returns whether the claim is valid, and the step with this number. A commit whose reply was

@@ -85,7 +85,7 @@ impl<E: Engine> WorkflowRunner<E> {
             SavedStep::Ended(signal) => {
                 self.replay
                     .record_completion(&step, given.or(signal.as_deref()));
-                self.claimed.reset_attempts();
+                self.claimed.record_completed_step(step.expected_number());
                 match self.store().fault_injector() {
                     Some(injector) if injector.take_restart() => Err(self
                         .replay

@@ -36,7 +36,8 @@ impl<E: Engine> WorkflowRunner<E> {
         let (begun, permit) = begin.await?;
         let mut tx = begun.map_err(|error| self.end_with(Failure::interrupted(&error)))?;
         self.check_can_run(name)?;
-        tx.own.push(OwnClaim::of(&self.claimed.job));
+        tx.own
+            .push(OwnClaim::new(self.claimed.job.id, self.claimed.proof()));
         Ok((tx, permit))
     }
 

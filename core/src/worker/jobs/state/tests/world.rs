@@ -322,7 +322,11 @@ impl World {
             row.claims += 1;
             row.is_leased = true;
             let claims = row.claims;
-            Key { id, claims }
+            Key {
+                id,
+                claims,
+                stamp: 0,
+            }
         });
         claimed.collect()
     }
@@ -520,7 +524,11 @@ impl World {
 
     fn leased(&self) -> impl Iterator<Item = Key> {
         let leased = self.rows.iter().filter(|(_, row)| row.is_leased);
-        leased.map(|(&id, &Row { claims, .. })| Key { id, claims })
+        leased.map(|(&id, &Row { claims, .. })| Key {
+            id,
+            claims,
+            stamp: 0,
+        })
     }
 
     fn has_ready_job(&self) -> bool {
