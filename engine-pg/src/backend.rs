@@ -58,6 +58,10 @@ impl Backend for Postgres {
         Some(self.inner().pool.max_connections)
     }
 
+    fn checks_claim_stamps(&self) -> bool {
+        true
+    }
+
     fn reread_interval(&self) -> Duration {
         self.inner().settings.reread_interval
     }

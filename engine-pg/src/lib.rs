@@ -155,6 +155,7 @@ mod scheduler;
 mod schema;
 mod schema_name;
 mod sql;
+mod stamp;
 mod statement;
 mod stream;
 mod tag;

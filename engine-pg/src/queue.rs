@@ -141,6 +141,10 @@ impl Queues for Postgres {
         self.try_extend(claims, extend).await
     }
 
+    async fn find_claim_count(&self, scope: Scope<'_>, claim: &ClaimId<'_>) -> Result<Option<i64>> {
+        self.read_claim_count(scope, claim).await
+    }
+
     async fn extend_claims(&self, claims: &[ClaimId<'_>], extend: i64) -> Result<Results<bool>> {
         self.extend(claims, extend).await
     }

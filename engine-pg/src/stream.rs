@@ -11,12 +11,13 @@ mod publish;
 mod read;
 mod staged;
 
-use alkstore::engine::{After, MAX_PER_STEP, NewEvent, Results, Streams, TrimStep};
+use alkstore::engine::{After, EventId, MAX_PER_STEP, NewEvent, Results, Streams, TrimStep};
 use alkstore::{Result, StreamEvent};
 
 use crate::Postgres;
 use crate::queue::MAX_BYTES_PER_CHUNK;
 use crate::sql::{count, get, set_lock_timeout};
+use crate::stamp::event_survives;
 use crate::statement::{Arguments, Scope, Statement, arguments};
 use publish::Publishes;
 use read::{Range, Reads};
@@ -78,10 +79,11 @@ fn newest(schema: &str, column: &str, name: &str) -> String {
 }
 
 fn save(schema: &str) -> Statement {
-    let lock_timeout = set_lock_timeout(4);
+    let survives = event_survives(schema, "$4", "$5");
+    let lock_timeout = set_lock_timeout(6);
     let text = format!(
         "INSERT INTO {schema}.offsets AS saved (stream, consumer, \"offset\")
-         SELECT $1::text, $2::text, $3::bigint WHERE {lock_timeout}
+         SELECT $1::text, $2::text, $3::bigint WHERE {lock_timeout} AND {survives}
          ON CONFLICT (stream, consumer) DO UPDATE SET \"offset\" = excluded.\"offset\"
          WHERE saved.\"offset\" < excluded.\"offset\"
          RETURNING true"
@@ -160,6 +162,7 @@ impl Streams for Postgres {
             after,
             limit,
             bytes: None,
+            stamp: 0,
         };
         self.read_range(scope, stream, range).await
     }
@@ -175,6 +178,7 @@ impl Streams for Postgres {
             after: After::Offset(offset),
             limit,
             bytes: Some(bytes),
+            stamp: 0,
         };
         self.read_range(Scope::AutoCommit, stream, range).await
     }
@@ -186,13 +190,49 @@ impl Streams for Postgres {
         consumer: &str,
         offset: i64,
     ) -> Result<bool> {
+        self.move_offset(scope, stream, consumer, None, offset, EventId::default())
+            .await
+    }
+
+    async fn read_page_after(
+        &self,
+        stream: &str,
+        last: EventId,
+        limit: i64,
+        bytes: i64,
+    ) -> Result<Option<Vec<StreamEvent>>> {
+        let range = Range {
+            after: After::Offset(last.offset),
+            limit,
+            bytes: Some(bytes),
+            stamp: last.stamp,
+        };
+        self.read_unless_lost(Scope::AutoCommit, stream, range)
+            .await
+    }
+
+    async fn move_offset(
+        &self,
+        scope: Scope<'_>,
+        stream: &str,
+        consumer: &str,
+        from: Option<i64>,
+        to: i64,
+        last: EventId,
+    ) -> Result<bool> {
         let inner = self.inner();
-        let save = &inner.statements.stream.save;
-        if offset < 1 {
-            return inner.check_open().map(|()| false);
-        }
-        let arguments = || Arguments::default().add(stream).add(consumer).add(offset);
-        inner.returns_row(scope, save, arguments).await
+        let statements = &inner.statements.stream;
+        let statement = match from {
+            None if to < 1 => return inner.check_open().map(|()| false),
+            None => &statements.save,
+            Some(0) => &statements.consumer.advance_first,
+            Some(_) => &statements.consumer.advance,
+        };
+        let arguments = || match from {
+            None => arguments![stream, consumer, to, last.offset, last.stamp],
+            Some(from) => arguments![stream, consumer, from, to, last.offset, last.stamp],
+        };
+        inner.returns_row(scope, statement, arguments).await
     }
 
     async fn find_offset(&self, scope: Scope<'_>, stream: &str, consumer: &str) -> Result<i64> {
@@ -215,20 +255,8 @@ impl Streams for Postgres {
         from: i64,
         to: i64,
     ) -> Result<bool> {
-        let inner = self.inner();
-        let statements = &inner.statements.stream.consumer;
-        let arguments = || {
-            Arguments::default()
-                .add(stream)
-                .add(consumer)
-                .add(from)
-                .add(to)
-        };
-        let advance = match from {
-            0 => &statements.advance_first,
-            _ => &statements.advance,
-        };
-        inner.returns_row(scope, advance, arguments).await
+        self.move_offset(scope, stream, consumer, Some(from), to, EventId::default())
+            .await
     }
 
     fn advances_offsets_atomically(&self) -> bool {

@@ -224,7 +224,9 @@ async fn a_postgres_install_and_the_migrations_agree_under_default_privileges() 
         "ALTER DEFAULT PRIVILEGES GRANT SELECT, INSERT ON TABLES TO PUBLIC;
          ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC",
     );
-    let state = "SELECT schema_version, sequencename, last_value FROM alkstore.schema_version, pg_sequences ORDER BY 2";
+    // The server's stamp depends on an OID, which differs between the two.
+    let state = "SELECT schema_version, sequencename, replace(last_value::text, alkstore.hash_server()::text, 'stamp')
+        FROM alkstore.schema_version, pg_sequences ORDER BY 2";
     database.sql(&migrations);
     let migrated = schema(&target).await + &database.sql(state);
     database.sql("DROP SCHEMA alkstore CASCADE");

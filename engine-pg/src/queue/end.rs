@@ -28,13 +28,14 @@ use super::lease::ORDINAL;
 use super::row::{COMMON, IMMEDIATELY, IN_QUEUE, JOB_EXPIRED_AT, KEPT, NO_PLACE, lease_is_valid};
 use super::wake::waking;
 use crate::sql::{NOW, SAME_NOW, add_duration, literal, saturating_add, set_lock_timeout};
+use crate::stamp::claim_count;
 use crate::statement::Statement;
 pub(super) use purge::purge_done;
 
 /// How the jobs finish. The fields are SQL expressions evaluated for each job.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum End<'s> {
-    /// Done. `$5` holds an output for each [`GIVEN`](super::lease::GIVEN) claim, and `ended` gains
+    /// Done. `$5` holds an output for each [`given`](super::lease::given) claim, and `ended` gains
     /// an `ordinal` column.
     Done,
     /// Dead. The job is only written to `dead_jobs` if `is_stored` is true. `errors` is its
@@ -184,9 +185,10 @@ pub(super) fn expire(schema: &str, ids: &str, is_stored: &str) -> String {
 /// Acks the `jobs` in queue `$3` with claim count `$4`, which only needed deleting when they were
 /// claimed. It still looks for a policy, since one may have been set since.
 fn delete_plain(schema: &str, jobs: &str, now: &str, lock_timeout: &str) -> String {
+    let count = claim_count(schema, "id", "$4");
     let holds = lease_is_valid(now);
     format!(
-        "DELETE FROM {schema}.jobs WHERE {jobs} AND {lock_timeout} AND queue = $3 AND attempts + released = $4 AND {holds}
+        "DELETE FROM {schema}.jobs WHERE {jobs} AND {lock_timeout} AND queue = $3 AND attempts + released = {count} AND {holds}
         RETURNING id, CASE WHEN group_key IS NOT NULL OR (SELECT true FROM {schema}.policies WHERE policies.queue = $3)
             THEN {schema}.end_gated({NOW}, jobs, true) END"
     )

@@ -39,7 +39,7 @@ const HAS_WAITING_JOB: &str = "EXISTS (SELECT FROM {schema}.jobs \
     WHERE queue = of_queue AND group_key = name AND joins_at IS NOT NULL)";
 
 /// The assignments that lease a pending, opened or waiting job, except for its worker.
-const TO_CLAIMED: &str = "attempts = attempts + 1, turn = NULL, joins_at = NULL, claimed_at = now,
+const TO_CLAIMED: &str = "attempts = attempts + 1, stamp = {schema}.server_stamp(), turn = NULL, joins_at = NULL, claimed_at = now,
             claim_expires_at = now + least(visibility_timeout_s, 9223372036854775807 - greatest(now, 0))";
 
 /// Fills in the parts that the files in `schema/functions/` share with the engine's statements.

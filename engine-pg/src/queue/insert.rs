@@ -19,7 +19,7 @@ use super::row::{Binding, JOINS_AT, NEVER, WAITING, Width};
 use super::watermark::count_late;
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_all, notify_if, notify_one};
-use crate::sql::{NOW, get, literal, names, parameters, saturating_add, set_lock_timeout};
+use crate::sql::{NOW, get, names, parameters, saturating_add, set_lock_timeout};
 use crate::statement::{Scope, Statement, arguments};
 
 const ENQUEUEING: &str = "enqueueing";
@@ -253,12 +253,11 @@ fn uniform(schema: &str, channel: &str, copied: &str) -> Statement {
     // The subquery makes the server compute the time once instead of for every row.
     let values = shared_values(&format!("(SELECT {NOW})"), copied);
     let notify = notify_one(channel, "$2");
-    let sequence = literal(&format!("{schema}.jobs_id_seq"));
     let late = format!("$5 < CASE WHEN $4 THEN 0 ELSE {NOW} END OR $6 <= 0");
     let late = count_late(schema, &late);
     let text = format!(
         "WITH heads AS MATERIALIZED (
-             SELECT nextval({sequence}) AS id
+             SELECT {schema}.next_job_id() AS id
              FROM generate_series(0, (cardinality($3) - 1) / {IDS_PER_BLOCK})
          ),
          inserted AS (
@@ -344,7 +343,6 @@ fn fan_in(schema: &str, channel: &str) -> Statement {
     let given = given(Width::Grouped.copied());
     let notify = notify_all(channel, "$2");
     let late = count_late(schema, IS_LATE);
-    let sequence = literal(&format!("{schema}.jobs_id_seq"));
     let last = 7 + names(copied).count();
     let member_queue = format!("${last}::text");
     let requeued = format!("${}::bigint", last + 1);
@@ -354,7 +352,7 @@ fn fan_in(schema: &str, channel: &str) -> Statement {
     // Filtering on `head` forces its id to be drawn first, even if no follow-up is inserted.
     let text = format!(
         "WITH head AS MATERIALIZED (
-            SELECT job, coalesce({requeued}, job) AS id FROM (SELECT nextval({sequence}) AS job) AS drawn
+            SELECT job, coalesce({requeued}, job) AS id FROM (SELECT {schema}.next_job_id() AS job) AS drawn
         ), started AS (
             INSERT INTO {schema}.fan_ins (id, job, members, queue, member_queue, run_id)
             SELECT id, job, cardinality($3) - 1, ($7::text[])[1], {member_queue}, {run_id} FROM head
@@ -362,7 +360,7 @@ fn fan_in(schema: &str, channel: &str) -> Statement {
         ), inserted AS (
             INSERT INTO {schema}.jobs (id, payload, {TIMES}, {copied}, claim_expires_at, joins_at, member_of, fan_in)
             OVERRIDING SYSTEM VALUE
-            SELECT CASE WHEN ordinal = 1 THEN (SELECT job FROM head) ELSE nextval({sequence}) END,
+            SELECT CASE WHEN ordinal = 1 THEN (SELECT job FROM head) ELSE {schema}.next_job_id() END,
                 payload, {TIMES}, {copied}, CASE WHEN group_key IS NOT NULL OR {waits} THEN {WAITING} END,
                 CASE WHEN group_key IS NULL THEN NULL WHEN {waits} THEN {NEVER} ELSE {JOINS_AT} END,
                 CASE WHEN ordinal > 1 THEN (SELECT id FROM head) END, CASE WHEN ordinal = 1 THEN (SELECT id FROM head) END

@@ -17,8 +17,6 @@ use alkstore::engine::{
 };
 use alkstore::{JobError, Result};
 
-use const_format::formatcp;
-
 use super::end::{End, WAKES, end, expired};
 use super::errors;
 use super::policy::QueueKind;
@@ -34,6 +32,7 @@ use crate::execute::single_attempt;
 use crate::sql::{
     CLOCK, READ_NOW, SAME_NOW, changed, get, literal, saturating_add, set_lock_timeout,
 };
+use crate::stamp::claim_count;
 use crate::statement::{Arguments, Scope, Statement, arguments};
 
 pub(super) const SETTLING: &str = "ending a claim";
@@ -47,6 +46,7 @@ pub(super) struct Leases {
     extend: Statement,
     extend_all: Statement,
     refund: Statement,
+    find_count: Statement,
     shorten: Statement,
     progress: Statement,
     settle: Statement,
@@ -60,6 +60,7 @@ impl Leases {
         Self {
             extend: extend(schema).allow_reserved().outliving_pool(),
             extend_all: extend_all(schema).allow_reserved().outliving_pool(),
+            find_count: find_count(schema),
             refund: refund(schema).allow_reserved(),
             shorten: shorten(schema, channel),
             progress: progress(schema).outliving_pool(),
@@ -111,6 +112,19 @@ impl Postgres {
             get(row, "extended")
         });
         extended.await.map(Results::from_vec)
+    }
+
+    pub(super) async fn read_claim_count(
+        &self,
+        scope: Scope<'_>,
+        claim: &ClaimId<'_>,
+    ) -> Result<Option<i64>> {
+        let find = &self.sql().leases.find_count;
+        let rows = self
+            .inner()
+            .run(scope, find, || arguments![claim.id, claim.claims])
+            .await?;
+        rows.first().map_or(Ok(None), |row| get(row, "count"))
     }
 
     pub(super) async fn refund(&self, claim: &ClaimId<'_>) -> Result<bool> {
@@ -247,12 +261,15 @@ const CLAIMS: &str = "unnest($2, $3, $4) WITH ORDINALITY AS given (job, of_queue
 
 /// The CTEs that [`held`] and [`ORDINAL`] require. Claims are looked up in a `jsonb` map, because
 /// the planner might run a join by comparing every job with every claim.
-pub(super) const GIVEN: &str = formatcp!(
+pub(super) fn given(schema: &str) -> String {
+    let count = claim_count(schema, "job", "claims");
+    format!(
     "{READ_NOW}, given AS MATERIALIZED (
-        SELECT jsonb_object_agg(concat_ws(' ', job, claims, of_queue), ordinal ORDER BY ordinal DESC) AS ordinals
+        SELECT jsonb_object_agg(concat_ws(' ', job, {count}, of_queue), ordinal ORDER BY ordinal DESC) AS ordinals
         FROM {CLAIMS}
     )"
-);
+)
+}
 
 /// The one-based position where a job's current claim first appears in the arguments, or null.
 pub(super) const ORDINAL: &str =
@@ -271,7 +288,8 @@ fn extend(schema: &str) -> Statement {
     let holds = lease_is_valid("clock.now");
     let deadline = saturating_add("clock.now", "$5");
     let lock_timeout = set_lock_timeout(6);
-    let claim = "id = $2 AND queue = $3 AND attempts + released = $4";
+    let count = claim_count(schema, "$2", "$4");
+    let claim = format!("id = $2 AND queue = $3 AND attempts + released = {count}");
     let text = format!(
         "WITH held AS MATERIALIZED (
              SELECT id FROM {schema}.jobs WHERE {claim} AND {lock_timeout} FOR NO KEY UPDATE
@@ -290,16 +308,18 @@ fn extend(schema: &str) -> Statement {
 /// Waiting for a locked job could let the other leases in the batch expire, so it is left for the
 /// next heartbeat. Nobody else can claim it while it is locked.
 fn extend_all(schema: &str) -> Statement {
+    let count = claim_count(schema, "job", "claims");
     let held = held();
     let holds = lease_is_valid(SAME_NOW);
     let deadline = saturating_add(SAME_NOW, "$5");
+    let given = given(schema);
     let text = format!(
-        "WITH {GIVEN}, extended AS (
+        "WITH {given}, extended AS (
             UPDATE {schema}.jobs SET claim_expires_at = {deadline}
             WHERE id = ANY (ARRAY(SELECT id FROM {schema}.jobs WHERE {held} FOR NO KEY UPDATE SKIP LOCKED))
             RETURNING id
         )
-        SELECT (SELECT queue = of_queue AND attempts + released = claims AND {holds} FROM {schema}.jobs WHERE id = job) IS TRUE
+        SELECT (SELECT queue = of_queue AND attempts + released = {count} AND {holds} FROM {schema}.jobs WHERE id = job) IS TRUE
             AND nullif((SELECT jsonb_object_agg(id, 0) FROM extended) ? job::text IS TRUE, false) AS extended
         FROM {CLAIMS} ORDER BY ordinal"
     );
@@ -308,12 +328,19 @@ fn extend_all(schema: &str) -> Statement {
 
 /// Refunds the attempt of one claim, which stays valid because its claim count is unchanged.
 fn refund(schema: &str) -> Statement {
+    let count = claim_count(schema, "$2", "$4");
     let holds = lease_is_valid(SAME_NOW);
     let text = format!(
         "WITH {READ_NOW} UPDATE {schema}.jobs SET attempts = attempts - 1, released = released + 1
-        WHERE id = $2 AND queue = $3 AND attempts + released = $4 AND {holds} RETURNING id"
+        WHERE id = $2 AND queue = $3 AND attempts + released = {count} AND {holds} RETURNING id"
     );
     Statement::new("refunding an attempt", text)
+}
+
+fn find_count(schema: &str) -> Statement {
+    let count = claim_count(schema, "$1", "$2");
+    let text = format!("SELECT nullif({count}, -1) AS count");
+    Statement::reading("checking a claim", text).with_any_planner()
 }
 
 /// Returns the positions in `$1` of the jobs that another transaction has locked.
@@ -346,8 +373,9 @@ fn shorten(schema: &str, channel: &str) -> Statement {
 /// Stores progress, skipping locked jobs. Returns the positions of the skipped claims.
 fn progress(schema: &str) -> Statement {
     let held = held();
+    let given = given(schema);
     let text = format!(
-        "WITH {GIVEN}, saved AS (
+        "WITH {given}, saved AS (
             UPDATE {schema}.jobs SET progress = $5[{ORDINAL}]
             WHERE id = ANY (ARRAY(SELECT id FROM {schema}.jobs WHERE {held} FOR NO KEY UPDATE SKIP LOCKED)) RETURNING id
         )
@@ -389,8 +417,9 @@ fn settle(schema: &str, channel: &str) -> Statement {
     // in the same second, we round `claimed_at` up.
     //
     // Under `free_group_on_retry`, the job is parked as a delayed member of its group.
+    let given = given(schema);
     let text = format!(
-        "WITH {GIVEN}, settled AS MATERIALIZED (
+        "WITH {given}, settled AS MATERIALIZED (
             SELECT id, {ORDINAL} AS ordinal, {delay} IS NOT NULL AS stays_live FROM {schema}.jobs WHERE {held} AND {lock_timeout}
             ORDER BY id FOR UPDATE
         ), {end}, freed AS (

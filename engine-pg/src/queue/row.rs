@@ -12,7 +12,7 @@
 //!
 //! Waiting and opened jobs are *parked*: the sentinel keeps them out of the pending indexes.
 
-use alkstore::engine::{Enqueue, JobSettings, RunAt};
+use alkstore::engine::{Enqueue, JobSettings, RunAt, Stamp};
 use alkstore::{Headers, Job, JobState, Result};
 use const_format::formatcp;
 use sqlx::postgres::PgRow;
@@ -30,7 +30,7 @@ pub(super) const COMMON: &str = "id, queue, payload, priority, run_at, attempts,
     dead_letter_retention_s, headers, unique_key, group_key, place, run_id";
 
 /// The select list that [`claimed_job`] expects.
-pub(super) const CLAIM_COLUMNS: &str = formatcp!("{WITHOUT_ERRORS}, has_begun");
+pub(super) const CLAIM_COLUMNS: &str = formatcp!("{WITHOUT_ERRORS}, has_begun, stamp");
 
 const WITHOUT_ERRORS: &str = formatcp!(
     "{COMMON}, last_error, claim_expires_at, NULL::bigint AS died_at, progress, joined_at, member_of, fan_in"
@@ -259,6 +259,7 @@ pub(crate) fn job(row: &PgRow) -> Result<Job> {
 /// Decodes a job without its error history, which claims don't return.
 pub(super) fn claimed_job(row: &PgRow) -> Result<Job> {
     let mut job = job_without_errors(row)?;
+    job.stamp = Stamp(get::<Option<i64>>(row, "stamp")?.unwrap_or(0));
     if job.run_id.is_some() {
         job.is_unstarted = get::<Option<bool>>(row, "has_begun")?.is_none();
     }

@@ -12,12 +12,13 @@ use alkstore::engine::{
 use alkstore::{Result, Signal, Step, StepKind};
 use sqlx::postgres::PgRow;
 
-use super::lease::{GIVEN, ORDINAL, add_claims, held};
+use super::lease::{ORDINAL, add_claims, given, held};
 use super::policy::QueueKind;
 use super::row::lease_is_fresh;
 use super::wake::waking;
 use crate::Postgres;
 use crate::sql::{NOW, SAME_NOW, changed, get, set_lock_timeout_per_row, within_bytes};
+use crate::stamp::claim_count;
 use crate::statement::{Arguments, Scope, Statement, arguments};
 
 #[derive(Debug)]
@@ -39,6 +40,7 @@ pub(super) struct Workflows {
 
 impl Workflows {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
+        let count = claim_count(schema, "$3", "$4");
         let page = |operation, table, columns: &str| {
             let rows = format!(
                 "SELECT {columns} FROM {schema}.{table} WHERE (run_id, number) > ($1, $2) AND run_id <= $3 ORDER BY run_id, number LIMIT $4"
@@ -62,11 +64,13 @@ impl Workflows {
             now(8)
         );
         let waking = waking(channel, "true", 6);
-        let if_true = |function, now: &str| {
-            format!(
-                "SELECT {waking} FROM {schema}.{function}({now}, $2, $3, $4, $5) AS done WHERE done"
-            )
-        };
+        let suspend = format!(
+            "SELECT {waking} FROM {schema}.suspend_run({NOW}, $2, $3, {count}, $5) AS done WHERE done"
+        );
+        let signal = format!(
+            "SELECT {waking} FROM {schema}.send_signal({}, $2, $3, $4, $5) AS done WHERE done",
+            now(7)
+        );
         let requeue = format!(
             "WITH address AS (
                 INSERT INTO {schema}.requeued_runs VALUES ($1, $2) ON CONFLICT (id) DO UPDATE SET job = excluded.job
@@ -79,25 +83,25 @@ impl Workflows {
         // Calling `record_failed_try` in an argument guarantees that it runs first.
         let save_failed_try = format!(
             "SELECT * FROM {schema}.save_step({NOW}, $2, $3,
-                CASE WHEN {schema}.record_failed_try({NOW}, $2, $3, $4, $5, $8, $12) THEN $4 END, $5, $6, $7, $8, $9, $10, $11)"
+                CASE WHEN {schema}.record_failed_try({NOW}, $2, $3, {count}, $5, $8, $12) THEN {count} END, $5, $6, $7, $8, $9, $10, $11)"
         );
         Self {
             begin: Statement::new(
                 "starting a workflow",
                 format!(
-                    "SELECT true FROM {schema}.hold_run({NOW}, $2, $3, $4) AS id WHERE id IS NOT NULL"
+                    "SELECT true FROM {schema}.hold_run({NOW}, $2, $3, {count}) AS id WHERE id IS NOT NULL"
                 ),
             ),
             save: Statement::new(
                 "saving a step",
                 format!(
-                    "SELECT * FROM {schema}.save_step({NOW}, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)"
+                    "SELECT * FROM {schema}.save_step({NOW}, $2, $3, {count}, $5, $6, $7, $8, $9, $10, $11)"
                 ),
             ).outliving_pool(),
             save_failed_try: Statement::new("saving a step", save_failed_try).outliving_pool(),
             save_all: save_all(schema).outliving_pool(),
-            suspend: Statement::new("suspending a workflow", if_true("suspend_run", NOW)).allow_reserved().outliving_pool(),
-            signal: Statement::waiting("sending a signal", if_true("send_signal", &now(7))),
+            suspend: Statement::new("suspending a workflow", suspend).allow_reserved().outliving_pool(),
+            signal: Statement::waiting("sending a signal", signal),
             signal_live_or_dead: Statement::waiting("sending a signal", signal_live_or_dead),
             requeue: Statement::new("enqueueing", requeue).replanned(),
             steps: page("reading steps", "steps", &step_columns),
@@ -115,8 +119,9 @@ impl Workflows {
 fn save_all(schema: &str) -> Statement {
     let held = held();
     let is_fresh = lease_is_fresh(SAME_NOW);
+    let given = given(schema);
     let text = format!(
-        "WITH {GIVEN}, free AS MATERIALIZED (
+        "WITH {given}, free AS MATERIALIZED (
             SELECT run_id, {ORDINAL} AS ordinal FROM {schema}.jobs
             WHERE {held} AND has_begun AND {is_fresh} FOR NO KEY UPDATE SKIP LOCKED
         ), saved AS (

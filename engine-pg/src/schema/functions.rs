@@ -28,6 +28,7 @@ use super::reserve::RESERVED_IDS;
 use crate::notify::HAS_ROOM;
 use crate::queue::watermark::TOOK_LONG;
 use crate::sql::literal;
+use crate::stamp::{STAMP_MASK, claim_count};
 use crate::wake::{NO_SENDER, encode};
 use crate::{queue, statement, stream};
 
@@ -59,6 +60,7 @@ const FILES: &[&str] = &[
     include_str!("functions/staged_events.sql"),
     include_str!("functions/streams.sql"),
     include_str!("functions/reserved_ids.sql"),
+    include_str!("functions/stamps.sql"),
 ];
 
 const TRIGGERS: &str = include_str!("triggers.sql");
@@ -73,6 +75,16 @@ pub(super) static FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
     let functions = queue::expand_placeholders(&FILES.join("\n"));
     let functions = stream::expand_placeholders(&functions)
         .replace("{reserved_ids}", &RESERVED_IDS.to_string())
+        .replace(
+            "{last_server}",
+            "{inner_quote}{schema}.last_server_seq{inner_quote}",
+        )
+        .replace("{stamp_mask}", &STAMP_MASK.to_string())
+        .replace("{claim_count}", &claim_count("{schema}", "job", "claims"))
+        .replace(
+            "{claim_count_of_row}",
+            &claim_count("{schema}", "id", "claims"),
+        )
         .replace("{statement_tag}", statement::TAG)
         .replace("{took_long}", TOOK_LONG)
         .replace("{has_room}", HAS_ROOM)
@@ -86,6 +98,8 @@ pub(super) static FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
         + APPEND_TRIGGER
         + "\n"
         + TRIGGERS
+        + "\n"
+        + include_str!("draw_triggers.sql")
 });
 
 /// A function in [`FUNCTIONS`].

@@ -73,9 +73,9 @@ impl Schema {
         let mut replacements = found.functions.replacements;
         if !is_current {
             let migrating = async {
-                if found.revision == migrations::UPGRADES_IN_TWO_STEPS && !found.is_early {
+                for revision in migrations::intermediate_commits(found.revision) {
                     begin(connection).await?;
-                    let migrated = self.apply_next(connection, found.revision, deadline).await;
+                    let migrated = self.apply_up_to(connection, revision, deadline).await;
                     end(connection, migrated).await?;
                 }
                 begin(connection).await?;
@@ -164,17 +164,19 @@ impl Schema {
         Ok(String::new())
     }
 
-    /// Applies only the migration after `revision`, unless another process already has.
-    async fn apply_next(
+    /// Applies the migrations up to `revision`, unless another process already has.
+    async fn apply_up_to(
         &self,
         connection: &mut PgConnection,
         revision: i64,
         deadline: Deadline,
     ) -> Result<()> {
-        if self.lock(connection, deadline).await?.revision != revision {
+        let found = self.lock(connection, deadline).await?;
+        if found.is_early || !(1..revision).contains(&found.revision) {
             return Ok(());
         }
-        let sql = String::from_iter(migrations::after(revision).take(1));
+        let missing = (found.revision..revision).zip(migrations::after(found.revision));
+        let sql = migrations::keep_prebuilt_indexes(missing.map(|(_, sql)| sql).collect());
         self.apply_with_retries(connection, &sql, deadline).await
     }
 

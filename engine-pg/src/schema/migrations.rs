@@ -46,6 +46,9 @@ const MIGRATIONS: &[&str] = &[
     include_str!("migrations/26_sagas.sql"),
     include_str!("migrations/27_consumer_failures.sql"),
     include_str!("migrations/28_long_retries.sql"),
+    include_str!("migrations/29_claim_stamps.sql"),
+    include_str!("migrations/30_event_stamps.sql"),
+    include_str!("migrations/31_lock_tokens.sql"),
 ];
 
 /// Version of a new schema. The migrations after it are additive. Only development builds before
@@ -55,9 +58,13 @@ const BASE: i64 = 4;
 /// The revision that added staged events.
 pub(crate) const STAGED_EVENTS: i64 = 8;
 
-/// An upgrade from this revision commits the next migration on its own, for the reason given in
-/// `24_append_trigger.sql`. Earlier migrations lock all of those tables together anyway.
-pub(super) const UPGRADES_IN_TWO_STEPS: i64 = 22;
+/// Returns the revisions at which an upgrade from `start` commits on its way, for the reason given at the top of the migration after
+/// each. Migrations up to 22 lock all of those tables together anyway.
+pub(super) fn intermediate_commits(start: i64) -> impl Iterator<Item = i64> {
+    [23, 29, 30]
+        .into_iter()
+        .filter(move |end| (22..*end).contains(&start))
+}
 
 /// Revision that this crate needs, and the greatest version that it opens.
 #[allow(clippy::cast_possible_wrap, reason = "the list is short")]
@@ -68,7 +75,9 @@ pub(super) fn install() -> String {
     let tables = include_str!("tables.sql")
         .replace("{version}", &BASE.to_string())
         .replace("{revision}", &NEWEST.to_string());
-    tables + "\n" + &FUNCTIONS
+    let record_server =
+        "SELECT setval(format('%I.last_server_seq', {name}), -{schema}.hash_server());";
+    [&tables, FUNCTIONS.as_str(), record_server, ""].join("\n")
 }
 
 /// Returns the migrations that a schema at `revision` lacks.

@@ -78,6 +78,8 @@ CREATE TABLE {schema}.jobs (
     has_begun boolean,
     -- The first error and the last four. Null until an attempt fails.
     errors jsonb,
+    -- The server that made the last claim. See `functions/stamps.sql`.
+    stamp bigint,
     PRIMARY KEY (id)
 );
 -- Each kind of pending job has its own partial index, so that claims don't scan jobs that they
@@ -523,6 +525,8 @@ CREATE TABLE {schema}.events (
     key text COLLATE "C",
     payload bytea NOT NULL,
     headers text COLLATE "C",
+    -- The server that assigned the offset. Null if an older release or an import did.
+    stamp bigint,
     PRIMARY KEY (stream, "offset")
 );
 
@@ -663,6 +667,11 @@ CREATE TABLE {schema}.reserved_ids (
     origin text COLLATE "C" NOT NULL,
     PRIMARY KEY (sequence, origin)
 );
+
+-- Holds the stamp of the server that last drew an id. Until the first draw, it holds the negated stamp of the server that created
+-- it. Unlike a row, a sequence isn't copied by logical replication, and can change without a lock. See `skip_used_ids`.
+CREATE SEQUENCE {schema}.last_server_seq MINVALUE -9223372036854775807;
+GRANT SELECT ON SEQUENCE {schema}.last_server_seq TO PUBLIC;
 
 -- Normally has one row (see `require_version`). The table comment identifies the schema as ours.
 CREATE TABLE {schema}.schema_version (

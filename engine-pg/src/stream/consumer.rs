@@ -4,6 +4,7 @@
 use super::newest;
 use crate::queue::waking;
 use crate::sql::{NOW, set_lock_timeout};
+use crate::stamp::event_survives;
 use crate::statement::Statement;
 
 const SAVING: &str = "saving an offset";
@@ -38,18 +39,25 @@ impl Statements {
     }
 }
 
-/// Sets the offset to `$4` if it is still `$3`.
+/// Sets the offset to `$4` if it is still `$3`, unless the event with offset `$5` and stamp `$6` was lost.
 fn advance(schema: &str) -> Statement {
-    let text = update(schema, "= $3", "\"offset\" = $4", 5);
+    let survives = event_survives(schema, "$5", "$6");
+    let text = update(
+        schema,
+        &format!("= $3 AND {survives}"),
+        "\"offset\" = $4",
+        7,
+    );
     Statement::waiting(SAVING, text)
 }
 
 /// Advances from offset 0, at which the consumer may have no row.
 fn advance_first(schema: &str) -> Statement {
-    let lock_timeout = set_lock_timeout(5);
+    let survives = event_survives(schema, "$5", "$6");
+    let lock_timeout = set_lock_timeout(7);
     let text = format!(
         "INSERT INTO {schema}.offsets AS saved (stream, consumer, \"offset\")
-         SELECT $1::text, $2::text, $4::bigint WHERE {lock_timeout}
+         SELECT $1::text, $2::text, $4::bigint WHERE {lock_timeout} AND {survives}
          ON CONFLICT (stream, consumer) DO UPDATE SET \"offset\" = $4 WHERE saved.\"offset\" = $3
          RETURNING true"
     );

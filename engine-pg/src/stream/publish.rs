@@ -170,9 +170,9 @@ fn insert_events(schema: &str, channel: &str, head: &str, headers: bool) -> Stat
          -- Read after the lock, so that times follow the order of offsets.
          clock AS MATERIALIZED (SELECT {CLOCK} AS now FROM locked),
          appended AS (
-             INSERT INTO {schema}.events (stream, \"offset\", key, payload, created_at{column})
+             INSERT INTO {schema}.events (stream, \"offset\", key, payload, stamp, created_at{column})
              SELECT (SELECT id FROM locked), (SELECT head FROM locked) - remaining, key, payload,
-                 (SELECT now FROM clock){column}
+                 {schema}.server_stamp(), (SELECT now FROM clock){column}
              FROM (
                  SELECT unnest($3::text[]) AS key, unnest($4::bytea[]) AS payload,
                      generate_series(cardinality($4) - 1, 0, -1) AS remaining{values}
@@ -222,8 +222,8 @@ fn publish(schema: &str, channel: &str, headers: bool, guard: &str) -> Statement
              FROM heads JOIN given ON given.stream = name
          ),
          appended AS (
-             INSERT INTO {schema}.events (stream, \"offset\", key, payload, created_at{column})
-             SELECT id, \"offset\", key, payload, now{column} FROM numbered CROSS JOIN clock
+             INSERT INTO {schema}.events (stream, \"offset\", key, payload, stamp, created_at{column})
+             SELECT id, \"offset\", key, payload, {schema}.server_stamp(), now{column} FROM numbered CROSS JOIN clock
          )
          SELECT \"offset\", {notify} FROM numbered ORDER BY ordinal"
     );

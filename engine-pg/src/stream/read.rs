@@ -3,19 +3,22 @@
 
 use std::sync::Arc;
 
-use alkstore::engine::After;
-use alkstore::{Headers, Result, StreamEvent};
+use alkstore::engine::{After, Stamp};
+use alkstore::{Error, Headers, Result, StreamEvent};
 use sqlx::postgres::PgRow;
 
 use super::staged::{Moved, stale_snapshot};
 use crate::Postgres;
 use crate::sql::{Columns, within_bytes};
+use crate::stamp::event_survives;
 use crate::statement::{Arguments, Scope, Statement, reborrow};
 
 const READING: &str = "reading a stream";
 
 /// The offset of a sentinel row that signals staged events. Real offsets start at 1.
 const STAGED: i64 = 0;
+/// The offset of a sentinel row that says that the event before a page was lost.
+const LOST: i64 = -1;
 
 /// The statements that read up to `$3` events of the stream `$1`.
 #[derive(Debug)]
@@ -36,17 +39,18 @@ struct Variants {
 impl Reads {
     /// Creates the statements. `saved` selects the offset of a consumer.
     pub(super) fn new(schema: &str, saved: &str) -> Self {
-        let call = |offset: &str| format!("SELECT * FROM {schema}.read_events($1, {offset}, $3)");
+        let call =
+            |offset: &str| format!("SELECT * FROM {schema}.read_stamped_events($1, {offset}, $3)");
         let plain = |offset: &str| select(schema, "$1", offset, "$3");
         let reading = |events| Statement::reading(READING, events);
         Self {
             plain: Variants {
                 after_offset: reading(plain("$2")),
-                page: reading(page(&plain("$2"))),
+                page: reading(page(schema, &plain("$2"))),
             },
             by_function: Variants {
                 after_offset: reading(call("$2")).with_any_planner(),
-                page: reading(page(&call("$2"))).with_any_planner(),
+                page: reading(page(schema, &call("$2"))).with_any_planner(),
             },
             after_saved: reading(plain(&format!("coalesce(({saved}), 0)"))),
             after_held: Statement::new(READING, call(&format!("{schema}.hold_offset($1, $2)"))),
@@ -55,7 +59,7 @@ impl Reads {
 }
 
 /// Selects events from stream `wanted`, followed by a [`STAGED`] sentinel if it has staged events.
-/// This is also the body of the SQL function `read_events`.
+/// This is also the body of the SQL function `read_stamped_events`.
 pub(super) fn select(schema: &str, wanted: &str, after: &str, max_rows: &str) -> String {
     format!(
         "WITH known AS MATERIALIZED (
@@ -63,17 +67,23 @@ pub(super) fn select(schema: &str, wanted: &str, after: &str, max_rows: &str) ->
         WHERE hashtextextended(name, 0) = hashtextextended({wanted} COLLATE \"C\", 0) AND name IS NOT DISTINCT FROM {wanted}
         ORDER BY generation DESC LIMIT 1
     )
-    (SELECT \"offset\", key, payload, created_at, headers FROM {schema}.events
+    (SELECT \"offset\", key, payload, created_at, headers, stamp FROM {schema}.events
     WHERE stream = (SELECT id FROM known) AND \"offset\" > {after} ORDER BY \"offset\" LIMIT {max_rows})
     UNION ALL
-    (SELECT 0::bigint, NULL, '', 0::bigint, NULL FROM {schema}.staged_events
+    (SELECT 0::bigint, NULL, '', 0::bigint, NULL, NULL FROM {schema}.staged_events
     WHERE stream = {wanted} AND id > coalesce((SELECT staged_after FROM known), 0) ORDER BY id LIMIT 1)"
     )
 }
 
 /// Limits `events` to a page of `$4` bytes. Headers aren't counted, because their stored form is
 /// larger than the size the reader computes, and the page would end earlier than it expects.
-fn page(events: &str) -> String {
+///
+/// `$5` is the stamp of the event before the page.
+fn page(schema: &str, events: &str) -> String {
+    let survives = event_survives(schema, "$2", "$5");
+    let events = &format!(
+        "{events} UNION ALL SELECT {LOST}::bigint, NULL, '', 0::bigint, NULL, NULL WHERE NOT {survives}"
+    );
     let size = "octet_length(payload) + coalesce(octet_length(key), 0)";
     within_bytes(events, "\"offset\"", size, "$4")
 }
@@ -85,11 +95,14 @@ pub(super) struct Range<'a> {
     pub(super) limit: i64,
     /// The remaining byte budget for a page. Only valid with [`After::Offset`].
     pub(super) bytes: Option<i64>,
+    /// The stamp of the event at `after`, or 0. Only pages check it.
+    pub(super) stamp: i64,
 }
 
 impl Range<'_> {
     fn advance_past(&mut self, event: &StreamEvent) {
         self.after = After::Offset(event.offset);
+        self.stamp = event.stamp.0;
         self.limit -= 1;
         if let Some(bytes) = &mut self.bytes {
             *bytes = bytes.saturating_sub_unsigned(event.size() as u64);
@@ -107,7 +120,7 @@ impl Range<'_> {
             After::SavedBy(consumer) => arguments.add(consumer),
         };
         match self.bytes {
-            Some(bytes) => arguments.add(self.limit).add(bytes),
+            Some(bytes) => arguments.add(self.limit).add(bytes).add(self.stamp),
             None => arguments.add(self.limit),
         }
     }
@@ -116,10 +129,20 @@ impl Range<'_> {
 impl Postgres {
     pub(super) async fn read_range(
         &self,
+        scope: Scope<'_>,
+        stream: &str,
+        range: Range<'_>,
+    ) -> Result<Vec<StreamEvent>> {
+        let events = self.read_unless_lost(scope, stream, range).await?;
+        events.ok_or_else(|| Error::transient(READING, "a failover lost events during the read"))
+    }
+
+    pub(super) async fn read_unless_lost(
+        &self,
         mut scope: Scope<'_>,
         stream: &str,
         mut range: Range<'_>,
-    ) -> Result<Vec<StreamEvent>> {
+    ) -> Result<Option<Vec<StreamEvent>>> {
         let inner = self.inner();
         let reads = &inner.statements.stream.reads;
         let forms = if inner.has_application_planner(&scope) {
@@ -143,7 +166,9 @@ impl Postgres {
             events.reserve(rows.len());
             for row in rows {
                 let event = event(&name, &row)?;
-                if event.offset == STAGED {
+                if event.offset == LOST {
+                    return Ok(None);
+                } else if event.offset == STAGED {
                     has_staged = true;
                 } else {
                     range.advance_past(&event);
@@ -151,13 +176,13 @@ impl Postgres {
                 }
             }
             if !has_staged || !may_move || range.is_empty() {
-                return Ok(events);
+                return Ok(Some(events));
             }
             may_move = match self.move_some(reborrow(&mut scope), stream).await? {
                 Moved::Some => true,
                 Moved::Last => false,
                 Moved::Unseen if events.is_empty() => return Err(stale_snapshot(READING)),
-                Moved::Unseen => return Ok(events),
+                Moved::Unseen => return Ok(Some(events)),
             };
         }
     }
@@ -172,5 +197,6 @@ fn event(stream: &Arc<str>, row: &PgRow) -> Result<StreamEvent> {
     let mut event = StreamEvent::new(Arc::clone(stream), offset, payload, created_at);
     event.key = key;
     event.headers = Headers::decode(columns.get("headers")?);
+    event.stamp = Stamp(columns.get::<Option<i64>>("stamp")?.unwrap_or(0));
     Ok(event)
 }

@@ -14,6 +14,7 @@ use alkstore::testing::Clock;
 use super::role;
 use crate::mark::retake;
 use crate::sql::{NOW, literal};
+use crate::stamp::claim_count;
 
 const LOST: &str = "lost the claim of job ";
 
@@ -24,14 +25,15 @@ const RESTORE_ROLE: &str = "EXECUTE alkstore_role";
 /// Returns SQL that prepares the statements in a session.
 pub(crate) fn prepare(schema: &str, store_role: &str, clock: &Clock) -> String {
     let restore_role = role::restore(store_role);
+    let count = claim_count(schema, "$2", "$4");
     let ack = statement(
         "$5, $6",
-        &format!("{schema}.ack_handled({NOW}, $3, $2, $4)"),
+        &format!("{schema}.ack_handled({NOW}, $3, $2, {count})"),
     );
     let step = statement(
         "$9, $10",
         &format!(
-            "({schema}.save_step({NOW}, $3, $2, $4, $5, $6, 'step', $7, NULL, NULL, $8)).state IS DISTINCT FROM 'lost'"
+            "({schema}.save_step({NOW}, $3, $2, {count}, $5, $6, 'step', $7, NULL, NULL, $8)).state IS DISTINCT FROM 'lost'"
         ),
     );
     // Even preparing the writes requires access to the schema.

@@ -21,6 +21,7 @@ use crate::execute::{FIRST_LOCK_TIMEOUT, single_attempt};
 use crate::queue::row::CLAIM_COLUMNS;
 use crate::queue::wake::waking;
 use crate::sql::{NOW, get};
+use crate::stamp::claim_counts;
 use crate::statement::Statement;
 
 /// Takes the arguments of the gated claim, then the acks' ids and claim counts, the purge quota and
@@ -28,6 +29,7 @@ use crate::statement::Statement;
 pub(super) fn statement(schema: &str, channel: &str) -> Statement {
     // Reading `acks` in an argument makes it run first.
     let claim = claim_bounded(schema, "(SELECT $2::text FROM acks)");
+    let counts = claim_counts(schema, "$11", "$12");
     let has_freed_more = "cardinality(acked) > (SELECT count(id) FROM claimed)";
     // If we crash, an idle process must notice when the new lease ends.
     let has_shorter_lease =
@@ -35,7 +37,7 @@ pub(super) fn statement(schema: &str, channel: &str) -> Statement {
     let wakes = format!("(has_effects OR {has_freed_more} OR {has_shorter_lease})");
     let waking = waking(channel, &wakes, 14);
     let text = format!(
-        "WITH acks AS MATERIALIZED (SELECT * FROM {schema}.ack_before_claim({NOW}, $2, $11, $12, $13)),
+        "WITH acks AS MATERIALIZED (SELECT * FROM {schema}.ack_before_claim({NOW}, $2, $11, {counts}, $13)),
             claimed AS MATERIALIZED ({claim})
         SELECT {CLAIM_COLUMNS}, has_policy, is_limited, acked, {waking} FROM acks LEFT JOIN claimed ON true"
     );

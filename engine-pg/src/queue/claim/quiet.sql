@@ -53,7 +53,7 @@ BEGIN
     END IF;
     IF locked <> '{}' THEN
         RETURN QUERY UPDATE {schema}.jobs
-        SET attempts = attempts + 1, worker_id = worker, claimed_at = now, claim_expires_at = {lease_deadline}
+        SET attempts = attempts + 1, stamp = {schema}.server_stamp(), worker_id = worker, claimed_at = now, claim_expires_at = {lease_deadline}
         WHERE ctid = ANY (locked) RETURNING *;
     END IF;
 END

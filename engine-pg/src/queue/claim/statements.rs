@@ -61,7 +61,7 @@ fn update(schema: &str, worker: &str) -> String {
     let now = format!("(SELECT {NOW})");
     let deadline = add_duration(&now, "visibility_timeout_s");
     format!(
-        "UPDATE {schema}.jobs SET attempts = attempts + 1, worker_id = {worker},
+        "UPDATE {schema}.jobs SET attempts = attempts + 1, stamp = {schema}.server_stamp(), worker_id = {worker},
              claimed_at = {now}, claim_expires_at = {deadline}"
     )
 }

@@ -23,8 +23,8 @@ fn late(sequence: &str) -> String {
     format!("coalesce(pg_sequence_last_value({sequence}::regclass), 0)")
 }
 
-/// Time at which the server started, in milliseconds.
-const SERVER: &str = "(date_part('epoch', pg_postmaster_start_time()) * 1000)::bigint";
+/// What releases up to 0.1.6 pass instead of the server's stamp.
+const SERVER_START_MS: &str = "(date_part('epoch', pg_postmaster_start_time()) * 1000)::bigint";
 
 /// Converts a check's number, which comes from the job id sequence, to its UUID.
 fn check_id(number: &str) -> String {
@@ -76,10 +76,10 @@ impl<'s> Scans<'s> {
 
     /// A condition that the watermarks are still valid: there has been no late job or server
     /// restart, and the clock isn't behind the mark.
-    fn are_valid(starts: &str, sequence: &str) -> String {
+    fn are_valid(starts: &str, sequence: &str, servers: &str) -> String {
         let late = late(sequence);
         format!(
-            "coalesce({starts}::bigint[] <> '{{}}' AND {starts}[1] = {late} AND {starts}[2] = {SERVER} AND {starts}[3] <= {NOW}, false)"
+            "coalesce({starts}::bigint[] <> '{{}}' AND {starts}[1] = {late} AND {starts}[2] IN ({servers}) AND {starts}[3] <= {NOW}, false)"
         )
     }
 
@@ -89,7 +89,8 @@ impl<'s> Scans<'s> {
         let Origin::Arguments(starts) = self.origin else {
             return String::new();
         };
-        let are_valid = Self::are_valid(&format!("${starts}"), &late_jobs(self.schema));
+        let server = format!("{}.server_stamp()", self.schema);
+        let are_valid = Self::are_valid(&format!("${starts}"), &late_jobs(self.schema), &server);
         let levels = starts + 1;
         format!(
             "valid AS MATERIALIZED (SELECT ${starts}::bigint[] AS starts, ${levels}::bigint[] AS levels WHERE {are_valid}),
@@ -106,7 +107,11 @@ impl<'s> Scans<'s> {
         levels := NULL;
     END IF;
     first_check := {}",
-            Self::are_valid("starts", "{late_jobs}"),
+            Self::are_valid(
+                "starts",
+                "{late_jobs}",
+                &format!("{{schema}}.server_stamp(), {SERVER_START_MS}")
+            ),
             check_id(&format!("coalesce(starts[{}], 0)", Start::Check as u8))
         )
     }
@@ -229,7 +234,7 @@ mod tests {
         for fragment in [
             scans.subqueries(),
             format!("{} AS late", late(&late_jobs(scans.schema))),
-            format!("{SERVER} AS server"),
+            "alkstore.server_stamp() AS server".to_owned(),
             ready("true"),
             ready("priority < heads.priority"),
             opened("true"),

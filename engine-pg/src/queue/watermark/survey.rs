@@ -20,8 +20,8 @@ pub(super) struct Mark {
     pub(super) position: Position,
     /// The value of the late job counter.
     pub(super) late_jobs: i64,
-    /// The server's start time in Unix milliseconds, for detecting restarts.
-    pub(super) server_started_ms: i64,
+    /// The server's stamp, for detecting restarts and failovers.
+    pub(super) server_stamp: i64,
 }
 
 /// The first live position in each of a queue's indexes. Future times are left out, because they
@@ -66,7 +66,7 @@ impl Survey {
             mark: Mark {
                 position: (get(row, "time")?, get(row, "id")?),
                 late_jobs: get(row, "late")?,
-                server_started_ms: get(row, "server")?,
+                server_stamp: get(row, "server")?,
             },
             writers: get::<Vec<String>>(row, "writers")?.into_iter().collect(),
             first_due: get(row, "due")?,
@@ -86,7 +86,7 @@ impl Survey {
 /// Both are empty if there are no watermarks.
 #[derive(Debug, Default)]
 pub(in crate::queue) struct Watermarks {
-    /// The mark's late job count, server start and time, then each [`Start`](super::Start).
+    /// The mark's late job count, server stamp and time, then each [`Start`](super::Start).
     limits: Vec<i64>,
     /// Six values per priority, highest first. See `LEVEL` in `scans.rs`.
     levels: Vec<Option<i64>>,
@@ -100,7 +100,7 @@ impl Watermarks {
         let cap_time = |first: Option<i64>| first.map_or(time, |first| min(first, time));
         let limits = vec![
             mark.late_jobs,
-            mark.server_started_ms,
+            mark.server_stamp,
             time,
             cap_time(survey.first_due),
             cap_time(survey.first_lease_deadline),

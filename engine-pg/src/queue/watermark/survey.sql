@@ -8,7 +8,7 @@ valid AS MATERIALIZED (
     WHERE coalesce(
         $3::bigint[] <> '{{}}'
             AND $3[1] = coalesce(pg_sequence_last_value({late_jobs}::regclass), 0)
-            AND $3[2] = (date_part('epoch', pg_postmaster_start_time()) * 1000)::bigint
+            AND $3[2] IN ({schema}.server_stamp())
             AND $3[3] <= {now},
         false
     )
@@ -87,7 +87,7 @@ SELECT
     floor(date_part('epoch', statement_timestamp() - interval '40 ms'))::bigint + $1 AS time,
     coalesce(pg_sequence_last_value({job_ids}::regclass) + {ids_per_block}, {min}) AS id,
     coalesce(pg_sequence_last_value({late_jobs}::regclass), 0) AS late,
-    (date_part('epoch', pg_postmaster_start_time()) * 1000)::bigint AS server,
+    {schema}.server_stamp() AS server,
 
     -- The transactions that must end before the mark can be used.
     ARRAY(

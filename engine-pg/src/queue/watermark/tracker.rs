@@ -205,7 +205,7 @@ impl Tracker {
         self.has_dead_tuples =
             self.saw_old_snapshot || survey.dead_tuples > self.thresholds.dead_tuples;
         let is_current = |other: &Mark| {
-            (other.late_jobs, other.server_started_ms) == (mark.late_jobs, mark.server_started_ms)
+            (other.late_jobs, other.server_stamp) == (mark.late_jobs, mark.server_stamp)
         };
         if !survey.detects_late_jobs || !self.last_mark.as_ref().is_none_or(is_current) {
             self.last_mark = None;
@@ -322,7 +322,7 @@ mod tests {
             mark: Mark {
                 position: (1, 1),
                 late_jobs: 0,
-                server_started_ms: 1,
+                server_stamp: 1,
             },
             writers: HashSet::new(),
             first_due: None,

@@ -13,6 +13,7 @@ use crate::queue::policy::QueueKind;
 use crate::queue::row::REPLACEABLE;
 use crate::queue::wake::waking;
 use crate::sql::{NOW, READ_NOW, SAME_NOW, count, get};
+use crate::stamp::claim_count;
 use crate::statement::{Arguments, Scope, Statement, arguments, reborrow};
 
 const REQUESTING: &str = "requesting a cancellation";
@@ -32,6 +33,7 @@ pub(super) struct Control {
 
 impl Control {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
+        let count = claim_count(schema, "$3", "$4");
         let waking = |parameter| waking(channel, "true", parameter);
         let find = |call: &str, condition: &str| {
             let text = format!("SELECT workflow_id, job_id FROM {schema}.{call} WHERE {condition}");
@@ -44,12 +46,12 @@ impl Control {
                 .outliving_pool()
         };
         let end_cancelled = format!(
-            "SELECT {} FROM {schema}.cancel_claim({NOW}, $2, $3, $4) AS done WHERE done",
+            "SELECT {} FROM {schema}.cancel_claim({NOW}, $2, $3, {count}) AS done WHERE done",
             waking(5)
         );
         let continue_run = format!(
             "SELECT {schema}.continue_run({NOW}, workflow_id, $3, $5, $6) IS NULL, {}
-            FROM {schema}.hold_run({NOW}, $2, $3, $4) AS workflow_id WHERE workflow_id IS NOT NULL",
+            FROM {schema}.hold_run({NOW}, $2, $3, {count}) AS workflow_id WHERE workflow_id IS NOT NULL",
             waking(7)
         );
         let request_cancel = format!(

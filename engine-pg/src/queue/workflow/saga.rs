@@ -8,6 +8,7 @@ use sqlx::postgres::PgRow;
 use crate::Postgres;
 use crate::queue::wake::waking;
 use crate::sql::{MAX, NOW, get, set_lock_timeout};
+use crate::stamp::claim_count;
 use crate::statement::{Scope, Statement, arguments};
 
 const ROLLING_BACK: &str = "rolling back a workflow";
@@ -51,9 +52,10 @@ pub(super) struct Sagas {
 
 impl Sagas {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
+        let count = claim_count(schema, "$3", "$4");
         let save = format!(
             "SELECT state, NULL::bytea AS result, {MAX} AS until
-            FROM {schema}.save_saga_step({NOW}, $2, $3, $4, $5, $6, $7, $8, $9) AS state"
+            FROM {schema}.save_saga_step({NOW}, $2, $3, {count}, $5, $6, $7, $8, $9) AS state"
         );
         let outline = format!(
             "SELECT *, NULL::bigint AS suspended_at FROM {schema}.steps

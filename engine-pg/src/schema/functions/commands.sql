@@ -17,6 +17,7 @@ BEGIN
     THEN
         PERFORM {schema}.refuse_argument('command', 'have a step with a valid queue, job, claims, worker, number, name and value');
     END IF;
+    claims := {claim_count};
     -- An expired lease is accepted, because the caller may have been blocking heartbeats. The lock
     -- keeps other workers from taking the job over before the commit.
     SELECT coalesce(run_id, id) INTO workflow_id FROM {schema}.jobs

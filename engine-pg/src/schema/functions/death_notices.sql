@@ -14,7 +14,7 @@ BEGIN
     IF NOT FOUND THEN
         RETURN NULL;
     END IF;
-    PERFORM {schema}.insert_run(new.died_at, nextval({job_ids}), ROW(
+    PERFORM {schema}.insert_run(new.died_at, {schema}.next_job_id(), ROW(
         0, new.died_at, notices.max_attempts, new.died_at, NULL, notices.visibility_timeout_s, notices.backoff_base_s,
         notices.backoff_max_s, notices.dead_letter_retention_s, new.queue || ':deaths', NULL, new.headers,
         convert_to(

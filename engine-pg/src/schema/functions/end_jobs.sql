@@ -105,7 +105,7 @@ END
 
 GRANT EXECUTE ON FUNCTION {schema}.ack_handled(bigint, text, bigint, bigint) TO PUBLIC;
 
--- Like `ack_handled`, for several jobs with the same claim count. Returns the acked jobs' ids.
+-- Like `ack_handled`, for several jobs with the same `claims`, which may be packed. Returns the acked jobs' ids.
 CREATE OR REPLACE FUNCTION {schema}.ack_all_handled(now bigint, of_queue text, ids bigint[], claims bigint)
 RETURNS SETOF bigint LANGUAGE plpgsql {generic_planner} SET enable_tidscan = on AS {quote}
 DECLARE
@@ -113,7 +113,7 @@ DECLARE
 BEGIN
     RETURN QUERY DELETE FROM {schema}.jobs WHERE ctid = ANY (ARRAY(
         SELECT ctid FROM {schema}.jobs
-        WHERE id = ANY (ids) AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND {lease_is_valid}
+        WHERE id = ANY (ids) AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = {claim_count_of_row} AND {lease_is_valid}
             AND num_nonnulls(unique_key, group_key, member_of, fan_in) = 0
             AND NOT EXISTS (SELECT FROM {schema}.policies WHERE queue = of_queue)
         FOR UPDATE SKIP LOCKED
@@ -121,7 +121,7 @@ BEGIN
     GET DIAGNOSTICS deleted = ROW_COUNT;
     IF deleted < cardinality(ids) THEN
         RETURN QUERY SELECT job FROM unnest(ARRAY(SELECT id FROM {schema}.jobs WHERE id = ANY (ids))) AS job
-        WHERE ({schema}.end_job(now, of_queue, job, 'done', claims, gives_way => true)).has_ended;
+        WHERE ({schema}.end_job(now, of_queue, job, 'done', {claim_count}, gives_way => true)).has_ended;
     END IF;
 END
 {quote};

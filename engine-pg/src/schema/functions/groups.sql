@@ -162,7 +162,7 @@ BEGIN
             ) AS tried
         ), turns AS MATERIALIZED (
             -- Round-robin: every group's first job comes before any group's second.
-            SELECT id AS job, nextval({job_ids}) AS number FROM locked WHERE is_free ORDER BY nth, place
+            SELECT id AS job, {schema}.next_job_id() AS number FROM locked WHERE is_free ORDER BY nth, place
         ), updated AS (
             UPDATE {schema}.jobs SET claim_expires_at = {opened}, joins_at = NULL, opened_at = now,
                 turn = ((SELECT jsonb_object_agg(job, number) FROM turns) -> id::text)::bigint
@@ -252,7 +252,7 @@ CREATE OR REPLACE FUNCTION {schema}.open_group_heads(now bigint, heads bigint[])
 BEGIN
     -- Both subqueries run once. The second saves copying the array for every row.
     UPDATE {schema}.jobs SET claim_expires_at = {opened}, joins_at = NULL, opened_at = now,
-        turn = (ARRAY(SELECT nextval({job_ids}) FROM unnest(heads)))[array_position((SELECT heads[:]), id)]
+        turn = (ARRAY(SELECT {schema}.next_job_id() FROM unnest(heads)))[array_position((SELECT heads[:]), id)]
     WHERE id = ANY (heads);
 END
 {quote};

@@ -109,7 +109,7 @@ BEGIN
     PERFORM {schema}.release_joins(now, joins);
     -- Later signals must get higher numbers. After an import, the sequence may still be too low.
     WHILE pg_sequence_last_value({job_ids}) < last_number LOOP
-        PERFORM nextval({job_ids});
+        PERFORM {schema}.next_job_id();
     END LOOP;
 END
 {quote};

@@ -159,7 +159,7 @@ BEGIN
             dead_letter_retention_s, queue, unique_key, encoded_headers, body, group_key, NULL);
         IF unique_key IS NULL THEN
             LOCK TABLE {schema}.jobs IN ROW EXCLUSIVE MODE;
-            job := nextval({job_ids});
+            job := {schema}.next_job_id();
             PERFORM {schema}.insert_run(now, job, run, NULL);
         ELSE
             PERFORM {schema}.check_name_argument('unique_key', unique_key COLLATE "C");

@@ -85,8 +85,8 @@ BEGIN
         RETURNING id, created_at, key, headers, payload
     ),
     moved AS (
-        INSERT INTO {schema}.events (stream, "offset", created_at, key, headers, payload)
-        SELECT known.id, known.head + row_number() OVER (ORDER BY id), created_at, key, headers, payload
+        INSERT INTO {schema}.events (stream, "offset", created_at, key, headers, payload, stamp)
+        SELECT known.id, known.head + row_number() OVER (ORDER BY id), created_at, key, headers, payload, {schema}.server_stamp()
         FROM taken
     )
     SELECT known.head + count(*) AS head, max(id) AS last,

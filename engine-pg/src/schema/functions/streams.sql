@@ -3,12 +3,21 @@
 -- sequential scan.
 
 -- Returns events after an offset, and a row with the offset 0 if the stream has staged events.
-CREATE OR REPLACE FUNCTION {schema}.read_events(wanted text, after bigint, max_rows bigint)
-RETURNS TABLE ("offset" bigint, key text, payload bytea, created_at bigint, headers text) LANGUAGE plpgsql
+CREATE OR REPLACE FUNCTION {schema}.read_stamped_events(wanted text, after bigint, max_rows bigint)
+RETURNS TABLE ("offset" bigint, key text, payload bytea, created_at bigint, headers text, stamp bigint) LANGUAGE plpgsql
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS {quote}
 #variable_conflict use_column
 BEGIN
     RETURN QUERY {read_events};
+END
+{quote};
+
+-- Only older releases call this.
+CREATE OR REPLACE FUNCTION {schema}.read_events(wanted text, after bigint, max_rows bigint)
+RETURNS TABLE ("offset" bigint, key text, payload bytea, created_at bigint, headers text) LANGUAGE plpgsql AS {quote}
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY SELECT "offset", key, payload, created_at, headers FROM {schema}.read_stamped_events(wanted, after, max_rows);
 END
 {quote};
 
@@ -110,7 +119,7 @@ END
 
 GRANT EXECUTE ON FUNCTION {schema}.read_events(text, bigint, bigint), {schema}.staged_writers(text, xid8, bigint),
     {schema}.may_have_staged(text), {schema}.take_offsets(text, bigint, boolean, boolean),
-    {schema}.hold_offset(text, text), {schema}.find_attempts(text, text) TO PUBLIC;
+    {schema}.hold_offset(text, text), {schema}.find_attempts(text, text), {schema}.read_stamped_events(text, bigint, bigint) TO PUBLIC;
 
 -- Deletes a consumer's failure, which would otherwise be listed again when a rewound consumer reaches that offset.
 CREATE OR REPLACE FUNCTION {schema}.forget_failure(of_stream text, of_consumer text)

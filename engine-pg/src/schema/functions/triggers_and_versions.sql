@@ -17,6 +17,8 @@ BEGIN
     END IF;
     -- The stack starts with this function, and includes the calling functions' statements.
     GET DIAGNOSTICS call_stack = PG_CONTEXT;
+    -- This caller is the trigger itself, not the source of the write.
+    call_stack := replace(call_stack, '.check_before_draw()', '');
     RETURN strpos(split_part(call_stack, 'fires_triggers()', 2), {inner_quote}{schema}.{inner_quote}) > 0;
 END
 {quote};

@@ -118,7 +118,7 @@ BEGIN
     IF longest_s IS NOT NULL THEN
         run := {schema}.debounce(run, (SELECT created_at FROM {schema}.next_runs WHERE queue = run.queue AND key = run.key), longest_s);
     END IF;
-    run.place := CASE WHEN run.group_key IS NOT NULL THEN coalesce(run.place, nextval({job_ids})) END;
+    run.place := CASE WHEN run.group_key IS NOT NULL THEN coalesce(run.place, {schema}.next_job_id()) END;
     INSERT INTO {schema}.next_runs SELECT run.* ON CONFLICT (queue, key) DO UPDATE SET {replacing_next_run};
     RETURN true;
 END
@@ -262,7 +262,7 @@ BEGIN
     IF run.group_key IS NOT NULL AND run.run_at <= run.created_at THEN
         SELECT joins_at, created_at INTO delayed FROM {schema}.jobs WHERE id = of_job AND joins_at > {immediately};
         IF its_group IS DISTINCT FROM run.group_key OR delayed.joins_at > run.created_at THEN
-            new_place := nextval({job_ids});
+            new_place := {schema}.next_job_id();
         ELSIF FOUND THEN
             run.run_at := delayed.joins_at;
             run.created_at := delayed.created_at;
@@ -448,7 +448,7 @@ BEGIN
         SET CONSTRAINTS {schema}.note_commits DEFERRED;
     END IF;
     -- Take the position in the group now, rather than at commit.
-    run.place := CASE WHEN run.group_key IS NOT NULL THEN nextval({job_ids}) END;
+    run.place := CASE WHEN run.group_key IS NOT NULL THEN {schema}.next_job_id() END;
     INSERT INTO {schema}.key_notes (writer, queue, key, number, job, unique_for_s, replaces, may_wake, run, longest_s)
     VALUES (pg_current_xact_id(), run.queue, run.key, coalesce(previous_note, 0) + 1, of_job, taken_s, replaces,
         may_wake, run, longest_s);

@@ -86,7 +86,7 @@ BEGIN
     ELSIF NOT in_tx THEN
         PERFORM {schema}.link_dead_job(target.job_id);
     END IF;
-    RETURN {schema}.store_signal(now, of_queue, target.workflow_id, nextval({job_ids}), its_name, given);
+    RETURN {schema}.store_signal(now, of_queue, target.workflow_id, {schema}.next_job_id(), its_name, given);
 END
 {quote};
 
@@ -99,7 +99,7 @@ BEGIN
     IF (CASE WHEN {schema}.announce_sender(of_queue, workflow_id) THEN {schema}.store_findable_request(now, of_queue, workflow_id) END) THEN
         RETURN true;
     END IF;
-    RETURN {schema}.store_signal(now, of_queue, workflow_id, -nextval({job_ids}), 'cancel', 'null');
+    RETURN {schema}.store_signal(now, of_queue, workflow_id, -{schema}.next_job_id(), 'cancel', 'null');
 END
 {quote};
 

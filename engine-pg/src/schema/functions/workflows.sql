@@ -244,7 +244,7 @@ BEGIN
     IF this IS NULL THEN
         RETURN false;
     END IF;
-    RETURN {schema}.store_signal(now, of_queue, this, nextval({job_ids}), its_name, given);
+    RETURN {schema}.store_signal(now, of_queue, this, {schema}.next_job_id(), its_name, given);
 END
 {quote};
 

@@ -1,9 +1,10 @@
 //! The SQL of the ack statements.
 
 use crate::queue::end::{End, WAKES, delete_plain, end, end_one, purge_done};
-use crate::queue::lease::{GIVEN, SETTLING, held};
+use crate::queue::lease::{SETTLING, given, held};
 use crate::queue::wake::waking;
 use crate::sql::{NOW, SAME_NOW, set_lock_timeout, set_lock_timeout_per_row};
+use crate::stamp::{claim_count, claim_counts};
 use crate::statement::Statement;
 
 /// One statement for each [`AckStatement`](super::AckStatement), and the purge for the general one.
@@ -47,7 +48,8 @@ impl Acks {
 /// If `$7` is true, it backs off from a locked job. Otherwise it takes the unique key's advisory
 /// lock first, and waits.
 fn one_in_tx(schema: &str, channel: &str) -> Statement {
-    let how = "'done', $4, $5, $6, gives_way => $7, takes_turn => NOT $7";
+    let count = claim_count(schema, "$2", "$4");
+    let how = &format!("'done', {count}, $5, $6, gives_way => $7, takes_turn => NOT $7");
     end_one(SETTLING, schema, channel, how, 8)
 }
 
@@ -64,18 +66,20 @@ fn fast_handler_batch(schema: &str) -> Statement {
 /// that only need deleting are acked together. The rest go through `end_job`, which backs off if
 /// a job stays locked.
 fn handler_batch(schema: &str, channel: &str) -> Statement {
+    let counts = claim_counts(schema, "$2", "$4");
+    let count = claim_count(schema, "job", "claims");
     let waking = waking(channel, "wakes", 7);
     let lock_timeout = set_lock_timeout(8);
     let text = format!(
         "WITH clock AS MATERIALIZED (SELECT CASE WHEN {lock_timeout} THEN {NOW} END AS now), given AS MATERIALIZED (
-            SELECT *, ordinal IN (SELECT {schema}.ack_plain({SAME_NOW}, ($3::text[])[1], $2::bigint[], $4::bigint[])) AS is_acked
+            SELECT *, ordinal IN (SELECT {schema}.ack_plain({SAME_NOW}, ($3::text[])[1], $2::bigint[], {counts})) AS is_acked
             FROM unnest($2, $3, $4, $5::bytea[]) WITH ORDINALITY AS given (job, queue, claims, output, ordinal)
         )
         SELECT ordinal, {waking} FROM (
             SELECT ordinal, false AS wakes FROM given WHERE is_acked
             UNION ALL
             SELECT ordinal, wakes FROM (SELECT * FROM given WHERE NOT is_acked OFFSET 0) AS others CROSS JOIN LATERAL {schema}.end_job(
-                {SAME_NOW}, queue, job, 'done', claims, output, CASE ordinal WHEN 1 THEN $6::bigint ELSE 0 END, true
+                {SAME_NOW}, queue, job, 'done', {count}, output, CASE ordinal WHEN 1 THEN $6::bigint ELSE 0 END, true
             ) WHERE has_ended
         ) AS ended"
     );
@@ -96,10 +100,11 @@ fn fast(schema: &str, jobs: &str, now: &str, lock_timeout: &str) -> Statement {
 /// Acks job `$2` in the gated queue `$3`, outside a transaction. Unlike [`general`], it doesn't
 /// wake the queue for a group that is now empty. `$4` is the claim count and `$5` the purge quota.
 fn gated(schema: &str, channel: &str) -> Statement {
+    let count = claim_count(schema, "$2", "$4");
     let waking = waking(channel, "wakes", 6);
     let lock_timeout = set_lock_timeout(7);
     let text = format!(
-        "SELECT {waking} FROM {schema}.ack_gated(CASE WHEN {lock_timeout} THEN {NOW} END, $3, $2, $4, $5) WHERE has_ended"
+        "SELECT {waking} FROM {schema}.ack_gated(CASE WHEN {lock_timeout} THEN {NOW} END, $3, $2, {count}, $5) WHERE has_ended"
     );
     Statement::waiting(SETTLING, text)
         .allow_reserved()
@@ -113,7 +118,8 @@ fn general(schema: &str, channel: &str) -> Statement {
     let which = format!("WHERE {} AND {}", held(), set_lock_timeout(8));
     let end = end(schema, &which, End::Done);
     let waking = waking(channel, WAKES, 7);
-    let text = format!("WITH {GIVEN}, {end} SELECT ordinal, {waking} FROM ended");
+    let given = given(schema);
+    let text = format!("WITH {given}, {end} SELECT ordinal, {waking} FROM ended");
     Statement::waiting(SETTLING, text)
         .allow_reserved()
         .outliving_pool()

@@ -1,0 +1,149 @@
+-- Locks all tables that the migration alters, before it alters any.
+DO {quote}
+DECLARE
+    deadlock_ms bigint := (SELECT setting FROM pg_settings WHERE name = 'deadlock_timeout');
+    tables regclass[] := ARRAY(
+        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('group_checks jobs schema_version unique_keys', ' '))
+            AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name}) ORDER BY relname
+    );
+    -- Optional limits on the wait for each attempt's first exclusive lock, and on all attempts together.
+    wait_ms bigint := coalesce(nullif(current_setting('alkstore.lock_wait_ms', true), '')::bigint, 1000);
+    total_ms bigint := nullif(current_setting('alkstore.lock_total_ms', true), '')::bigint;
+    end_time timestamptz;
+    this_second bigint;
+    lease_end bigint;
+    altered regclass;
+    began timestamptz;
+    left_ms bigint;
+BEGIN
+    -- Autovacuum gives way to a lock after deadlock_timeout. This lock delays no reader or writer.
+    PERFORM set_config('lock_timeout', least(deadlock_ms + 2000, 2147483647)::text, true);
+    FOREACH altered IN ARRAY tables LOOP
+        EXECUTE format('LOCK TABLE %s IN SHARE UPDATE EXCLUSIVE MODE', altered);
+    END LOOP;
+    end_time := clock_timestamp() + total_ms * interval '1 millisecond';
+    -- Heartbeats wait behind the next locks, even for other tables, because they share connections with statements
+    -- that do. So wait for half of the shortest remaining lease at most, and leave the rest for the migration.
+    -- Deadlines are rounded down to seconds, but any lease that is being renewed can spare 100 ms.
+    IF tables <> '{}' AND (
+        SELECT count(*) = 2 FROM pg_class WHERE relname IN ('jobs', 'locks')
+            AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name})
+    ) THEN
+        this_second := floor(date_part('epoch', clock_timestamp()));
+        -- The upper bound excludes parked jobs, and leases that never end.
+        lease_end := least(
+            (SELECT min(claim_expires_at) FROM {schema}.jobs WHERE claim_expires_at BETWEEN this_second AND this_second + 86400),
+            (SELECT min(expires_at) FROM {schema}.locks WHERE expires_at BETWEEN this_second AND this_second + 86400)
+        );
+        IF lease_end IS NOT NULL THEN
+            end_time := least(end_time, clock_timestamp() + greatest((to_timestamp(lease_end) - clock_timestamp()) / 2, '100 ms'));
+        END IF;
+    END IF;
+    -- While the migration holds one lock, it gives all of them up before the server would end a business
+    -- transaction as a deadlock. The server checks for that once, after a session has waited for deadlock_timeout.
+    FOR attempt IN 1..20 LOOP
+        began := clock_timestamp();
+        left_ms := 1000 * date_part('epoch', end_time - began);
+        PERFORM set_config('lock_timeout', greatest(least(wait_ms, left_ms), 1)::text, true);
+        BEGIN
+            FOREACH altered IN ARRAY tables LOOP
+                EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', altered);
+                IF attempt = 1 OR total_ms IS NULL THEN
+                    -- A transaction may have been queued behind us since this attempt began.
+                    left_ms := least(deadlock_ms / 10, 100, deadlock_ms * 0.8 - 1000 * date_part('epoch', clock_timestamp() - began));
+                ELSE
+                    -- Several tables are busy, so wait until shortly before the next check that could find a deadlock.
+                    -- A session that holds no lock can't be part of one.
+                    WITH sessions AS (
+                        SELECT 1000 * date_part('epoch', clock_timestamp() - min(waitstart)) AS waited_ms FROM pg_locks
+                        GROUP BY pid HAVING bool_or(granted AND locktype <> 'virtualxid')
+                    )
+                    SELECT deadlock_ms * 0.8 - coalesce(max(waited_ms), 0) INTO left_ms
+                    FROM sessions WHERE waited_ms < deadlock_ms * 1.2;
+                END IF;
+                left_ms := least(left_ms, 1000 * date_part('epoch', end_time - clock_timestamp()));
+                PERFORM set_config('lock_timeout', greatest(left_ms, 1)::text, true);
+            END LOOP;
+            EXIT;
+        EXCEPTION WHEN lock_not_available THEN
+            IF altered = tables[1] OR attempt = 20 OR clock_timestamp() >= end_time THEN
+                RAISE;
+            END IF;
+            tables := altered || array_remove(tables, altered);
+        END;
+    END LOOP;
+    PERFORM set_config('lock_timeout', '1s', true);
+END
+{quote};
+
+ALTER TABLE {schema}.jobs ADD COLUMN stamp bigint;
+
+-- Holds the stamp of the server that last drew an id. Until the first draw, it holds the negated stamp of the server that created
+-- it. Unlike a row, a sequence isn't copied by logical replication, and can change without a lock. See `skip_used_ids`.
+CREATE SEQUENCE {schema}.last_server_seq MINVALUE -9223372036854775807;
+GRANT SELECT ON SEQUENCE {schema}.last_server_seq TO PUBLIC;
+
+{function apply_step}
+
+{function leave_notice}
+
+{function ack_all_handled}
+
+{function claim_bounded}
+
+{function open_groups}
+
+{function open_group_heads}
+
+{function forget_steps}
+
+{function inspect_sequences}
+
+{function reserve_ids}
+
+{function skip_used_ids}
+
+{function next_job_id}
+
+{function check_before_draw}
+
+{function save_saga_step}
+
+{function enqueue}
+
+{function hash_server}
+
+{function server_stamp}
+
+{function find_claim_count}
+
+{function fires_triggers}
+
+{function set_next_run}
+
+{function replace_job}
+
+{function put_keyed_deferred}
+
+{function signal_live_or_dead}
+
+{function store_cancel_request}
+
+{function send_signal}
+
+{function claim_quiet}
+
+GRANT EXECUTE ON FUNCTION {schema}.hash_server(), {schema}.server_stamp(), {schema}.find_claim_count(bigint, bigint),
+    {schema}.inspect_sequences(), {schema}.skip_used_ids(), {schema}.next_job_id() TO PUBLIC;
+
+SELECT setval(format('%I.last_server_seq', {name}), -{schema}.hash_server());
+
+CREATE OR REPLACE TRIGGER before_draw BEFORE INSERT ON {schema}.jobs EXECUTE FUNCTION {schema}.check_before_draw();
+ALTER TABLE {schema}.jobs ENABLE ALWAYS TRIGGER before_draw;
+CREATE OR REPLACE TRIGGER before_draw BEFORE INSERT ON {schema}.unique_keys EXECUTE FUNCTION {schema}.check_before_draw();
+ALTER TABLE {schema}.unique_keys ENABLE ALWAYS TRIGGER before_draw;
+CREATE OR REPLACE TRIGGER before_draw BEFORE INSERT ON {schema}.group_checks EXECUTE FUNCTION {schema}.check_before_draw();
+ALTER TABLE {schema}.group_checks ENABLE ALWAYS TRIGGER before_draw;
+
+ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 29;
+UPDATE {schema}.schema_version SET revision = DEFAULT;

@@ -1,0 +1,35 @@
+//! SQL that refuses claims and events which a failover has lost. See `docs/decisions/lost-commits.md`.
+//!
+//! A server can't lose its own commits while it runs. So each check first compares the given stamp with this server's, which is a
+//! constant in the plan, and only reads a row if they differ.
+
+/// The bits of a packed claim that hold its stamp XOR its count. See [`alkstore::engine::Backend::checks_claim_stamps`].
+pub(crate) const STAMP_MASK: i64 = (1 << 49) - 1;
+
+/// Larger counts are looked up in the job's row. This leaves 32 bits in which another server's stamp can differ.
+const SMALL_COUNT: i64 = 1 << 16;
+
+/// Converts a `ClaimId`'s `claims` to a value for comparing with `attempts + released`. A lost claim gives -1.
+///
+/// This needs no lock, because a row's stamp only changes together with its count.
+pub(crate) fn claim_count(schema: &str, job: &str, claims: &str) -> String {
+    let own_count = format!("(({claims} & {STAMP_MASK}) # {schema}.server_stamp())");
+    format!(
+        "CASE WHEN {own_count} < {SMALL_COUNT} THEN {own_count} ELSE {schema}.find_claim_count({job}, {claims}) END"
+    )
+}
+
+/// Applies [`claim_count`] to two arrays.
+pub(crate) fn claim_counts(schema: &str, jobs: &str, claims: &str) -> String {
+    let count = claim_count(schema, "job", "claims");
+    format!(
+        "ARRAY(SELECT {count} FROM (SELECT unnest({jobs}::bigint[]) AS job, unnest({claims}::bigint[]) AS claims) AS stamped)"
+    )
+}
+
+/// A condition that is false if this event of stream `$1` was lost. A stamp of 0 isn't checked.
+pub(crate) fn event_survives(schema: &str, offset: &str, stamp: &str) -> String {
+    format!(
+        "({stamp} IN (0, {schema}.server_stamp()) OR {schema}.event_survives($1, {offset}, {stamp}))"
+    )
+}
