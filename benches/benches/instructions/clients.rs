@@ -71,7 +71,10 @@ impl Workers {
     pub(crate) async fn add(&mut self, url: &str, workload: Workload) -> Result {
         let is_lone = matches!(workload, Workload::Lone | Workload::LoneGrouped);
         let mut options = PostgresOptions::new();
-        if is_lone || workload.variant().is_some() {
+        if is_lone
+            || matches!(workload, Workload::Events | Workload::Steps)
+            || workload.variant().is_some()
+        {
             // Further connections would be used too rarely to warm up.
             options = options.pool(1);
         }
@@ -80,6 +83,18 @@ impl Workers {
         let worker = if is_lone {
             worker.handle(queue.slots(8), async |attempt, _| {
                 Ok(attempt.state.send(())?)
+            })
+        } else if workload == Workload::Events {
+            let events = store.stream("events")?.typed::<u32>();
+            worker.handle_tx(events.consumer("bench"), async |_, event, _| {
+                Ok(event.state.send(())?)
+            })
+        } else if workload == Workload::Steps {
+            worker.handle(queue.slots(8), async |run, steps| {
+                for step in 0..steps {
+                    run.step(&step.to_string(), async || Ok(())).await?;
+                }
+                Ok(run.state.send(())?)
             })
         } else if let Some(variant) = workload.variant() {
             let undo = store.queue("undo", QueueOpts::default())?.typed();

@@ -80,6 +80,10 @@ pub(crate) enum Workload {
     PerCommit,
     /// The same with `batches(10)` and ten inserts, so that every commit has ten jobs.
     Batches,
+    /// Single events, published or appended, for an idle consumer with `handle_tx`.
+    Events,
+    /// Single workflows with plain steps.
+    Steps,
     /// Single workflows that send jobs with `step_tx`, and end with a plain step.
     Sends,
     /// The same, but they end with `point_of_no_return`.
@@ -135,7 +139,8 @@ impl Workload {
             }
             Self::RowAndJob => self.row_and_job(url, counter).await,
             Self::HandleTx | Self::PerCommit | Self::Batches => self.handle_tx(url, counter).await,
-            Self::Sends | Self::SendsAndPivot | Self::Compensations => {
+            Self::Events => self.events(url, counter).await,
+            Self::Steps | Self::Sends | Self::SendsAndPivot | Self::Compensations => {
                 self.workflows(url, counter).await
             }
         }
@@ -163,6 +168,30 @@ impl Workload {
             self.print("another idle process", &counts, |count| {
                 count.workers - one_worker
             });
+        }
+        store.close().await;
+        workers.stop().await
+    }
+
+    async fn events(self, url: &str, counter: &Counter) -> Result {
+        let Client { store, .. } = Client::open(url, SENDER).await?;
+        let stream = store.stream("events")?.typed::<u32>();
+        let mut workers = Workers::new();
+        workers.add(url, self).await?;
+        for method in ["publish", "append"] {
+            let round = async || {
+                if method == "publish" {
+                    stream.event(&0).send().await?;
+                } else {
+                    let mut tx = store.begin_tx().await?;
+                    stream.event(&0).send_tx(&mut tx).await?;
+                    tx.commit().await?;
+                }
+                workers.wait_for(1).await
+            };
+            let counts = per_job(counter, SINGLE, round).await?;
+            self.print(method, &counts, |count| count.sender);
+            self.print("read to commit", &counts, |count| count.workers);
         }
         store.close().await;
         workers.stop().await
@@ -237,7 +266,7 @@ impl Workload {
         let mut workers = Workers::new();
         workers.add(url, self).await?;
         let counts = per_job(counter, SINGLE, async || round(&mut workers, 1).await).await?;
-        let short = self.print("claim to ack, storing one job", &counts, |count| {
+        let short = self.print("claim to ack, with one step", &counts, |count| {
             count.workers
         });
         let counts = per_job(counter, SINGLE, async || {
@@ -245,7 +274,7 @@ impl Workload {
         })
         .await?;
         // The difference leaves out the claim, the last step and the ack.
-        self.print("each further job", &counts, |count| {
+        self.print("each further step", &counts, |count| {
             (count.workers - short) / i64::from(STORED_JOBS - 1)
         });
         store.close().await;
