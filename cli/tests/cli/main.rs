@@ -42,6 +42,7 @@ mod search;
 mod site;
 #[cfg(target_os = "linux")]
 mod sizes;
+mod stranded_events;
 mod stuck_work;
 mod support;
 #[cfg(unix)]
