@@ -122,6 +122,7 @@
 //! | `connections_in_use`, `max_connections` | this process's pool usage and limit |
 //! | `unreadable_system_views` | how many of `pg_stat_activity` and `pg_locks` the role can't read, if any |
 //! | `citus_unprotected_tables` | tables whose writes lack two-phase commit on Citus, if any |
+//! | `stranded_events` | appended events that readers can't find because a sequence went back, if any |
 //!
 //! `oldest_snapshot_s` includes other roles' sessions only if your role has `pg_read_all_stats`.
 //! `oldest_snapshot_xids` covers the sessions of all roles, as well as prepared transactions,

@@ -131,6 +131,7 @@ pub async fn examine_expecting(
     let now = store_now(store).await?;
     let mut findings = queues::examine(store, &stats.queues, now, privacy, expect_deaths).await?;
     findings.extend(fan_ins::examine(store, &stats.queues, now).await?);
+    findings.extend(streams::check_stranded(&stats));
     for stream in &stats.streams {
         findings.extend(streams::examine(store, stream, privacy).await?);
     }

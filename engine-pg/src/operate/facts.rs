@@ -27,6 +27,7 @@ pub(super) struct Statements {
     /// Separate, because hosts may revoke access to the views that it reads.
     snapshots: Statement,
     citus: Statement,
+    stranded_events: Statement,
 }
 
 impl Statements {
@@ -54,8 +55,32 @@ impl Statements {
                 "SELECT count(*) FROM ({}) AS tables HAVING count(*) > 0",
                 citus::unprotected_tables(name)
             )),
+            stranded_events: read(stranded_events(schema)),
         }
     }
+}
+
+/// Counts the staged events at or below their stream's `staged_after`, which readers never find.
+/// Returns no row if there are none.
+///
+/// It skips through the index to each stream's lowest id, so neither streams without staged events
+/// nor the length of a healthy backlog add to the cost.
+fn stranded_events(schema: &str) -> String {
+    format!(
+        "WITH RECURSIVE oldest AS (
+             (SELECT stream, id FROM {schema}.staged_events ORDER BY stream, id LIMIT 1)
+             UNION ALL SELECT later.* FROM oldest CROSS JOIN LATERAL (
+                 SELECT stream, id FROM {schema}.staged_events WHERE stream > oldest.stream ORDER BY stream, id LIMIT 1
+             ) AS later
+         )
+         SELECT sum((
+             SELECT count(*) FROM {schema}.staged_events WHERE stream = oldest.stream AND id <= staged_after
+         ))::bigint AS count
+         FROM oldest CROSS JOIN LATERAL (
+             SELECT staged_after FROM {schema}.streams WHERE name = oldest.stream LIMIT 1
+         ) AS known
+         WHERE oldest.id <= staged_after HAVING count(*) > 0"
+    )
 }
 
 impl Postgres {
@@ -89,6 +114,16 @@ impl Postgres {
                     facts.insert("citus_unprotected_tables", get(&row, "count")?);
                 }
             }
+        }
+        for row in inner
+            .run(
+                Scope::AutoCommit,
+                &statements.stranded_events,
+                Arguments::default,
+            )
+            .await?
+        {
+            facts.insert("stranded_events", get(&row, "count")?);
         }
         let snapshots = match inner
             .run(Scope::AutoCommit, &statements.snapshots, Arguments::default)

@@ -1,7 +1,7 @@
-//! Health checks for stream consumers.
+//! Health checks for streams and their consumers.
 
 use alkstore::engine::{Schedules as _, Scope};
-use alkstore::{BoxedStore, StreamStats};
+use alkstore::{BoxedStore, Stats, StreamStats};
 
 use super::Finding;
 use crate::Result;
@@ -14,6 +14,27 @@ const FAILING_S: i64 = 30;
 const OLD_EVENT_S: i64 = 300;
 /// A consumer this many events behind is reported even if the events are recent.
 const HIGH_LAG: i64 = 10_000;
+
+/// Advances the sequence so that no more events are stranded, and makes readers scan the affected
+/// streams' staged events from the start. Events leave that table when they get their offsets, so
+/// none is repeated. The text contains no names from the database, so it needs no quoting.
+const DELIVER_STRANDED: &str = "SELECT reserve_ids(); \
+    UPDATE streams SET staged_after = 0, staged_mark = 0, staged_writers = NULL \
+    WHERE EXISTS (SELECT FROM staged_events e WHERE e.stream = name AND e.id <= staged_after);";
+
+/// Reports events that were appended on Postgres after their sequence had gone back.
+pub(super) fn check_stranded(stats: &Stats) -> Option<Finding> {
+    let count = stats.facts.get("stranded_events")?;
+    Some(Finding {
+        subject: "database".to_owned(),
+        finding: format!("stranded_events is {count}: readers can't find these events"),
+        advice: "to deliver them, possibly after newer events, set search_path to the store's schema \
+                 (alkstore by default) and run",
+        sql: Some(DELIVER_STRANDED.to_owned()),
+        is_urgent: true,
+        ..Finding::default()
+    })
+}
 
 pub(super) async fn examine(
     store: &BoxedStore,
