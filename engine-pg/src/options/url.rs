@@ -149,6 +149,46 @@ mod tests {
     }
 
     #[test]
+    fn several_hosts_are_refused_with_advice() {
+        for url in [
+            "postgres://app@a:5432,b:5432/shop?target_session_attrs=read-write",
+            "postgres://app:secret@a:5432,b:5432/shop",
+            "postgres://app:secret@a:5432,b",
+            "postgres://app:secret@a,b:5432/shop",
+            "postgres://app:secret@a,b/shop",
+            "postgres://app:secret@[::1]:5432,[::2]:5432/shop",
+            "postgres://a:5432,b:5432/shop?password=secret",
+            "postgres:///shop?host=a,b&password=secret",
+            "postgres:///shop?host=a,b&port=5432,5433&password=secret",
+        ] {
+            let error = parse(url).expect_err("the URL has two hosts");
+            let shown = format!("{error:#} {error:?}");
+            assert!(shown.contains("only one host"), "{url}: {shown}");
+            assert!(shown.contains("DNS name"), "{url}: {shown}");
+            assert!(!shown.contains("secret"), "{shown}");
+        }
+    }
+
+    #[test]
+    fn other_commas_do_not_separate_hosts() {
+        for url in [
+            "postgres://app:a,b@host/c,d?options=-c%20search_path%3De,f",
+            "postgres://app@%2Fsockets,old/shop",
+            "postgres:///shop?host=/sockets,old",
+        ] {
+            parse(url).expect("the URL is valid");
+        }
+        for url in [
+            "postgres://app:a,secret@host:notaport/shop",
+            "postgres://app:a,secret/b@host/shop",
+        ] {
+            let shown = parse(url).expect_err("the URL is invalid").to_string();
+            assert!(!shown.contains("only one host"), "{url}: {shown}");
+            assert!(!shown.contains("secret"), "{shown}");
+        }
+    }
+
+    #[test]
     fn session_pooler_must_be_a_boolean() {
         let error = parse("postgres://host/app?session_pooler=yes").expect_err("it is no boolean");
         assert!(error.to_string().contains("true or false"), "{error}");
