@@ -16,6 +16,9 @@ use parameters::Parameters;
 
 const EXAMPLE: &str = "postgres://role:password@host:port/database";
 
+const ONE_HOST: &str = "only one host is supported: use an address that follows the primary, such as \
+    your provider's writer endpoint, a DNS name or a proxy";
+
 #[derive(Debug)]
 pub(crate) struct ParsedUrl {
     pub(crate) options: PgConnectOptions,
@@ -49,8 +52,19 @@ pub(crate) fn parse(url: &str) -> Result<ParsedUrl> {
     let malformed = |error: &dyn std::error::Error| {
         invalid(format!("expected a URL such as `{EXAMPLE}`: {error}"))
     };
-    let mut parsed = parsed.map_err(|error| malformed(&error))?;
+    let mut parsed = match parsed {
+        Ok(parsed) => parsed,
+        Err(_) if is_host_list(address(url)) => return Err(invalid(ONE_HOST.to_owned())),
+        Err(error) => return Err(malformed(&error)),
+    };
     let parameters = Parameters::of(&parsed, is_ambiguous).map_err(invalid)?;
+    let host = parameters
+        .get("hostaddr")
+        .or(parameters.get("host"))
+        .or(parsed.host_str());
+    if host.is_some_and(is_host_list) {
+        return Err(invalid(ONE_HOST.to_owned()));
+    }
     // Pass on only the parameters that sqlx knows. It logs unknown ones with their values, which
     // could be secrets.
     parsed
@@ -75,6 +89,19 @@ pub(crate) fn parse(url: &str) -> Result<ParsedUrl> {
         session_pooler,
         is_ambiguous,
     })
+}
+
+/// Returns the text between the login and the path, for a URL that doesn't parse.
+fn address(url: &str) -> &str {
+    let split = url.rsplit_once('@').or(url.split_once("://"));
+    let rest = split.unwrap_or_default().1;
+    rest.split(['/', '?', '#']).next().unwrap_or_default()
+}
+
+/// Recognizes libpq's `a,b`. A comma in a socket's directory is part of its name.
+fn is_host_list(host: &str) -> bool {
+    let is_socket = host.starts_with('/') || host.to_ascii_lowercase().starts_with("%2f");
+    host.contains(',') && !is_socket
 }
 
 #[cfg(test)]
