@@ -69,6 +69,9 @@ async fn doctor_finds_stranded_postgres_events_and_its_sql_delivers_them() -> Re
     );
     assert!(text("advice").contains("search_path"), "{finding}");
     assert_eq!(finding["is_urgent"], true);
+    // The search changes its method when many streams are unread.
+    sql("SELECT append('inbox ' || n, n) FROM generate_series(1, 1100) AS n");
+    assert_eq!(doctor(3), findings);
 
     sql(text("sql"));
     assert!(doctor(0).is_empty());

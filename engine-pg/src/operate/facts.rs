@@ -63,23 +63,27 @@ impl Statements {
 /// Counts the staged events at or below their stream's `staged_after`, which readers never find.
 /// Returns no row if there are none.
 ///
-/// It skips through the index to each stream's lowest id, so neither streams without staged events
-/// nor the length of a healthy backlog add to the cost.
+/// Usually few streams have staged events, and skipping through the index finds them however many
+/// other streams exist. If many are unread, one scan of `streams` is cheaper, because only a stream
+/// that has reached offset 64 has a `staged_after`.
 fn stranded_events(schema: &str) -> String {
+    // This many index lookups take a few milliseconds.
+    const MAX_SKIPS: u32 = 1000;
     format!(
-        "WITH RECURSIVE oldest AS (
-             (SELECT stream, id FROM {schema}.staged_events ORDER BY stream, id LIMIT 1)
-             UNION ALL SELECT later.* FROM oldest CROSS JOIN LATERAL (
-                 SELECT stream, id FROM {schema}.staged_events WHERE stream > oldest.stream ORDER BY stream, id LIMIT 1
-             ) AS later
+        "WITH RECURSIVE staging (stream, skips) AS (
+             (SELECT stream, 1 FROM {schema}.staged_events ORDER BY stream LIMIT 1)
+             UNION ALL SELECT later.stream, skips + 1 FROM staging CROSS JOIN LATERAL (
+                 SELECT stream FROM {schema}.staged_events WHERE stream > staging.stream ORDER BY stream LIMIT 1
+             ) AS later WHERE skips < {MAX_SKIPS}
+         ),
+         candidates (name, staged_after) AS (
+             SELECT stream, (SELECT staged_after FROM {schema}.streams WHERE name = stream) FROM staging
+             UNION SELECT name, staged_after FROM {schema}.streams
+             WHERE staged_after > 0 AND (SELECT max(skips) FROM staging) = {MAX_SKIPS}
          )
-         SELECT sum((
-             SELECT count(*) FROM {schema}.staged_events WHERE stream = oldest.stream AND id <= staged_after
-         ))::bigint AS count
-         FROM oldest CROSS JOIN LATERAL (
-             SELECT staged_after FROM {schema}.streams WHERE name = oldest.stream LIMIT 1
-         ) AS known
-         WHERE oldest.id <= staged_after HAVING count(*) > 0"
+         SELECT sum(events)::bigint AS count FROM candidates CROSS JOIN LATERAL (
+             SELECT count(*) AS events FROM {schema}.staged_events WHERE stream = name AND id <= staged_after
+         ) AS stranded HAVING sum(events) > 0"
     )
 }
 
