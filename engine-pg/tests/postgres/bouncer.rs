@@ -24,6 +24,12 @@ pub(crate) struct Bouncer {
 impl Bouncer {
     /// Starts a pooler with two sessions. `mode` may be followed by further lines of its configuration.
     pub(crate) fn before(database: &Database<'_>, mode: &str) -> Self {
+        let (_, server_port) = database.server().address();
+        Self::before_port(server_port, "postgres", database.name(), mode)
+    }
+
+    /// Like [`Bouncer::before`], for the database `name` at a local port, and a role that needs no password.
+    pub(crate) fn before_port(server_port: u16, role: &str, name: &str, mode: &str) -> Self {
         let port = TcpListener::bind("127.0.0.1:0")
             .unwrap()
             .local_addr()
@@ -31,9 +37,8 @@ impl Bouncer {
             .port();
         let folder = std::env::temp_dir().join(format!("alkpgb-{}-{port}", std::process::id()));
         fs::create_dir_all(&folder).unwrap();
-        let (_, server_port) = database.server().address();
         let config = format!(
-            "[databases]\n* = host=127.0.0.1 port={server_port} user=postgres\n\
+            "[databases]\n* = host=127.0.0.1 port={server_port} user={role}\n\
              [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nauth_type = any\nignore_startup_parameters = extra_float_digits\n\
              default_pool_size = 2\nunix_socket_dir =\npool_mode = {mode}\n"
         );
@@ -44,8 +49,7 @@ impl Bouncer {
             assert!(process.try_wait().unwrap().is_none(), "pgbouncer exited");
             std::thread::sleep(Duration::from_millis(5));
         }
-        let name = database.name();
-        let url = format!("postgres://postgres@127.0.0.1:{port}/{name}?sslmode=disable");
+        let url = format!("postgres://{role}@127.0.0.1:{port}/{name}?sslmode=disable");
         Self {
             process,
             folder,
