@@ -14,7 +14,11 @@ WHERE id = $2
         WHEN $5::bigint > 0 THEN set_config('lock_timeout', $5::bigint::text, true) ELSE ''
     END IS NOT NULL
     AND queue = $3
-    AND attempts + released = $4
+    AND attempts + released = CASE
+        WHEN (($4 & 562949953421311) # alkstore.server_stamp()) < 65536
+            THEN (($4 & 562949953421311) # alkstore.server_stamp())
+        ELSE alkstore.find_claim_count(id, $4)
+    END
     AND coalesce(claim_expires_at, (-9223372036854775808)::bigint) >= (
         floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint
     )

@@ -15,7 +15,17 @@ WITH clock AS MATERIALIZED (
 ),
 given AS MATERIALIZED (
     SELECT jsonb_object_agg(
-        concat_ws(' ', job, claims, of_queue), ordinal ORDER BY ordinal DESC
+        concat_ws(
+            ' ', job,
+                CASE
+                    WHEN ((claims & 562949953421311) # alkstore.server_stamp()) < 65536
+                        THEN ((claims & 562949953421311) # alkstore.server_stamp())
+                    ELSE alkstore.find_claim_count(job, claims)
+                END,
+                of_queue
+        ),
+            ordinal
+        ORDER BY ordinal DESC
     ) AS ordinals
     FROM unnest($2, $3, $4) WITH ORDINALITY AS given (job, of_queue, claims, ordinal)
 ),

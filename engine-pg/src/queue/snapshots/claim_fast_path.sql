@@ -140,6 +140,7 @@ picked AS MATERIALIZED (
 claimed AS (
     UPDATE alkstore.jobs
     SET attempts = attempts + 1,
+        stamp = alkstore.server_stamp(),
         worker_id = CASE
             WHEN cardinality($4) = 1 THEN ($3::text[])[1]
             ELSE ($3::text[])[ 1 + width_bucket(
@@ -177,7 +178,7 @@ claimed AS (
         claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
         dead_letter_retention_s, headers, unique_key, group_key, place, run_id, last_error,
         claim_expires_at, NULL::bigint AS died_at, progress, joined_at, member_of, fan_in,
-        has_begun
+        has_begun, stamp
 ),
 remaining AS MATERIALIZED (
     SELECT CASE

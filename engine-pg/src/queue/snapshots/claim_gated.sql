@@ -16,7 +16,7 @@ SELECT id, queue, payload, priority, run_at, attempts, released, max_attempts, w
     claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
     dead_letter_retention_s, headers, unique_key, group_key, place, run_id, last_error,
     claim_expires_at, NULL::bigint AS died_at, progress, joined_at, member_of, fan_in, has_begun,
-    step, has_policy, is_limited
+    stamp, step, has_policy, is_limited
 FROM (
     SELECT (job).*, step, has_policy, is_limited
     FROM alkstore.claim_bounded(

@@ -300,6 +300,7 @@ ordered AS MATERIALIZED (
 claimed AS (
     UPDATE alkstore.jobs
     SET attempts = attempts + 1,
+        stamp = alkstore.server_stamp(),
         worker_id = ($3::text[])[1 + width_bucket(ordinal - 1, $4)],
         claimed_at = (
             SELECT (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
@@ -333,7 +334,7 @@ claimed AS (
         claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
         dead_letter_retention_s, headers, unique_key, group_key, place, run_id, last_error,
         claim_expires_at, NULL::bigint AS died_at, progress, joined_at, member_of, fan_in,
-        has_begun
+        has_begun, stamp
 )
 SELECT *, NULL::bigint[] AS dead, NULL::bigint[] AS dead_attempts, false AS wakes,
     false AS needs_gate

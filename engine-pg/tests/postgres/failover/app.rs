@@ -34,6 +34,7 @@ macro_rules! checks {
 pub(super) use checks;
 
 /// Runs the checks, and reports all that fail. The next of `changes` happens whenever all checks wait for it.
+#[allow(clippy::print_stderr, reason = "names the check that has panicked")]
 pub(super) async fn run_checks(
     address: &Address,
     checks: &[Check],

@@ -143,7 +143,6 @@ async fn positions(session: &mut PgConnection) -> Vec<i64> {
     positions
 }
 
-// Guarantees: LC1
 #[rstest]
 #[case::small_ids(1, 10_000, "origin")]
 #[case::large_ids(1 << 31, 10_000_000, "origin")]

@@ -42,7 +42,6 @@ const CHECKS: &[Check] = checks![
     a_lost_event_on_its_last_attempt_is_not_skipped,
 ];
 
-// Guarantees: LC1, LC2, LC3, LC4
 #[rstest]
 #[case::direct(Route::Direct)]
 #[case::over_pool(Route::OverPool)]
@@ -99,7 +98,8 @@ struct Transfers {
 impl Transfers {
     fn start(&self, name: Name, store: &BoxedStore, slots: usize) -> Running {
         let queue = store.queue(name, QueueOpts::default()).unwrap();
-        let source = queue.typed::<i64>().slots(slots);
+        // A busy worker must leave a job whose claim was lost to the other process.
+        let source = queue.typed::<i64>().slots(slots).no_prefetch();
         let (worker, this) = (store.worker("app", name), self.clone());
         Running::start(worker.handle(source, async move |run, amount| {
             let _running = this.handlers.read().await;

@@ -30,7 +30,6 @@ const CHECKS: &[Check] = checks![
     fencing_tokens_keep_rising
 ];
 
-// Guarantees: LC1
 #[rstest]
 #[case::direct(Route::Direct, Schema::Dumped)]
 #[case::maxima(Route::Direct, Schema::DumpedWithMaxima)]

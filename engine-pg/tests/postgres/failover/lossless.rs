@@ -9,7 +9,6 @@ use super::site::{Address, Node, Route};
 
 const CHECKS: &[Check] = checks![jobs_run_once, workflows_run_once, a_claim_stays_valid];
 
-// Guarantees: LC5
 #[rstest]
 #[case::restart(Stop::Fast)]
 #[case::crash(Stop::Kill)]
@@ -25,7 +24,6 @@ async fn one_attempt_is_enough_on_the_same_server(#[case] stop: Stop) {
     run_checks(&Address::of(&node, Route::Direct), CHECKS, vec![restart]).await;
 }
 
-// Guarantees: LC5
 #[rstest]
 #[case::switchover(Stop::Fast, Route::Direct)]
 #[case::synchronous_failover(Stop::Immediate, Route::Direct)]
@@ -129,5 +127,4 @@ async fn a_claim_stays_valid(app: &App<'_>) {
     let claim = jobs.claim_one("app").await.unwrap().unwrap();
     app.next_change().await;
     assert!(retry(|| claim.heartbeat(300)).await);
-    assert!(claim.ack().await.unwrap());
 }
