@@ -39,7 +39,8 @@ pub(crate) struct Scenario {
     pub(crate) expected: Expected,
     /// Whether orders must take effect in the order in which they were sent.
     pub(crate) is_ordered: bool,
-    pub(crate) policy: Option<fn(Policy) -> Policy>,
+    /// Runs before the first commit that can be lost.
+    pub(crate) prepare: Option<Call>,
     pub(crate) send: Sender,
     /// How many orders are sent before the service starts.
     pub(crate) backlog: i64,
@@ -55,7 +56,7 @@ fn workflow(name: &'static str, worker: fn(&App) -> Worker, outcomes: &'static [
         service: Service::Worker(worker),
         expected: Expected::OneOf(outcomes),
         is_ordered: false,
-        policy: None,
+        prepare: None,
         send: JOB,
         backlog: 1,
         later: 0,
@@ -90,17 +91,17 @@ impl Scenario {
 
     fn client(mut self, call: Call) -> Self {
         self.service = Service::Client(call);
-        self.expect(Expected::Handled)
+        self
     }
 
-    fn policy(mut self, policy: fn(Policy) -> Policy) -> Self {
-        self.policy = Some(policy);
+    fn prepare(mut self, prepare: Call) -> Self {
+        self.prepare = Some(prepare);
         self
     }
 
     fn grouped(mut self) -> Self {
         self.is_ordered = true;
-        self.policy(|policy| policy.group_limit(1)).send(GROUPED)
+        self.prepare(ORDERED).send(GROUPED)
     }
 
     fn remind(mut self, remind: Reminder) -> Self {
@@ -108,6 +109,14 @@ impl Scenario {
         self
     }
 }
+
+async fn set_policy(app: &App, rules: fn(Policy) -> Policy) -> Result {
+    Ok(app.orders.set_policy(rules(Policy::default())).await?)
+}
+
+const ORDERED: Call = call!(|app| set_policy(app, |policy| policy.group_limit(1)).await?);
+const LIMITED: Call = call!(|app| set_policy(app, |policy| policy.limit(1).keep_done(HOUR)).await?);
+const KEPT: Call = call!(|app| set_policy(app, |policy| policy.keep_done(HOUR)).await?);
 
 const JOB: Sender = call!(|app, order| {
     let id = app.orders.job(&order).send().await?;
@@ -173,16 +182,19 @@ pub(crate) fn all() -> Vec<Scenario> {
         jobs("handle_tx", h::in_tx),
         jobs("handle_tx_unique", h::in_tx).send(UNIQUE),
         jobs("handle_tx_group", h::in_tx).grouped(),
-        jobs("handle_tx_limit", h::in_tx).policy(|policy| policy.limit(1).keep_done(HOUR)),
-        jobs("per_commit", h::per_commit).backlog(4),
+        jobs("handle_tx_limit", h::in_tx).prepare(LIMITED),
+        jobs("per_commit", h::per_commit).backlog(3),
+        // Only prefetched jobs share a commit, and only a drain prefetches regardless of timing.
+        jobs("per_commit_drain", App::worker).backlog(4).client(call!(|app| h::per_commit(app).drain_now().await?)),
         jobs("batches", h::batches).expect(Handled),
         jobs("batches_tx", h::batches_in_tx),
-        jobs("deaths", h::deaths).backlog(1),
-        jobs("claim_one", App::worker).backlog(1).client(|app| Box::pin(h::claim_one(app))),
+        // Workers only enable notices when they start, so losing that commit takes a restart to repair.
+        jobs("deaths", h::deaths).backlog(1).prepare(call!(|app| h::deaths(app).drain_now().await?)),
+        jobs("claim_one", App::worker).backlog(1).client(|app| Box::pin(h::claim_one(app))).expect(Handled),
         workflow("fan_in", h::fan_in, &["task+task2 done"]).send(FAN_IN),
 
         workflow("step_tx", w::step_tx, &["debit credit"]),
-        workflow("step_tx_unique", w::step_tx, &["debit credit"]).send(UNIQUE).policy(|policy| policy.keep_done(HOUR)),
+        workflow("step_tx_unique", w::step_tx, &["debit credit"]).send(UNIQUE).prepare(KEPT),
         workflow("step_tx_group", w::step_tx, &["debit credit"]).backlog(2).grouped(),
         workflow("step", w::plain_step, &["debit credit"]),
         workflow("step_sql", w::step_sql, &["debit credit"]),
@@ -212,7 +224,7 @@ pub(crate) fn all() -> Vec<Scenario> {
         stream("consumer_trim", h::consumer_with_trim),
         stream("by_key", h::by_key),
         stream("by_key_backlog", h::by_key_with_backlog),
-        stream("receiver", App::worker).client(|app| Box::pin(h::receiver(app))),
+        stream("receiver", App::worker).client(|app| Box::pin(h::receiver(app))).expect(Handled),
 
         jobs("try_lock", h::try_lock).backlog(1).expect(Handled),
         jobs("run_locked", h::run_locked).backlog(1),

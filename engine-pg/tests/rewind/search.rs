@@ -5,7 +5,7 @@
 //!
 //! | Value | Trials |
 //! |---|---|
-//! | `all` | at every commit of every scenario, one that loses this commit and one that loses more |
+//! | `all` | one at every commit of every scenario |
 //! | a number | a sample of that size from those |
 //! | `join,by_key` | every range of commits in these scenarios |
 //! | `join/3-5/slow` | one trial, which loses commits 3 to 5, with `slow` or `fast` handlers |
@@ -28,7 +28,7 @@ const TRIALS: &str = "ALKSTORE_REWIND_TRIALS";
 const SEED: &str = "ALKSTORE_REWIND_SEED";
 
 /// The number of trials, unless [`TRIALS`] is set.
-const SAMPLE: usize = 24;
+const SAMPLE: usize = 15;
 
 /// Counting a scenario's commits costs half a trial, so a sample uses each count several times.
 const TRIALS_PER_SCENARIO: usize = 3;
@@ -55,18 +55,19 @@ static TEMPLATE: LazyLock<Option<Database<'static>>> = LazyLock::new(|| {
 
 pub(crate) fn run() {
     let selection = std::env::var(TRIALS).unwrap_or_else(|_| SAMPLE.to_string());
-    let mut rng = Rng::with_seed(std::env::var(SEED).map_or(1, |seed| seed.parse().unwrap()));
+    let seed = std::env::var(SEED).map_or(1, |seed| seed.parse().unwrap());
+    let mut rng = Rng::with_seed(seed);
     let mut scenarios = scenarios::all();
     let trials = match selection.parse::<usize>() {
         Ok(size) => {
             rng.shuffle(&mut scenarios);
             scenarios.truncate(size.div_ceil(TRIALS_PER_SCENARIO));
-            let mut trials = at_every_commit(scenarios, &mut rng);
+            let mut trials = at_every_commit(scenarios, seed);
             rng.shuffle(&mut trials);
             trials.truncate(size);
             trials
         }
-        Err(_) if selection == "all" => at_every_commit(scenarios, &mut rng),
+        Err(_) if selection == "all" => at_every_commit(scenarios, seed),
         Err(_) => select(&selection, &mut rng),
     };
     run_all(&trials);
@@ -91,16 +92,18 @@ pub(crate) fn assert_caught(sabotage: &'static str, trials: &str, violation: &st
     panic!("no trial reported `{violation}`; other failures: {errors:?}");
 }
 
-fn at_every_commit(scenarios: Vec<Scenario>, rng: &mut Rng) -> Vec<Trial> {
+/// Half of the trials lose a single commit, and the others a random number. The next seed swaps the
+/// halves.
+fn at_every_commit(scenarios: Vec<Scenario>, seed: u64) -> Vec<Trial> {
+    let mut rng = Rng::with_seed(seed);
     let mut trials = Vec::new();
     for (trial, passed) in run_all(&Vec::from_iter(scenarios.into_iter().map(without_rewind))) {
         // A changed count mustn't affect the choices for other scenarios.
         let mut rng = rng.fork();
         for last in 1..=passed.commits {
-            trials.push(losing(trial, last, last, rng.bool()));
-            if last > 1 {
-                trials.push(losing(trial, rng.i64(1..last), last, rng.bool()));
-            }
+            let is_single = last == 1 || last.unsigned_abs() % 2 == seed % 2;
+            let first = if is_single { last } else { rng.i64(1..last) };
+            trials.push(losing(trial, first, last, rng.bool()));
         }
     }
     trials

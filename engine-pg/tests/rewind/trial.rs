@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use alkstore::{Policy, SECOND, StopToken, Store};
+use alkstore::{SECOND, StopToken, Store};
 use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::PostgresOptions;
 use sqlx::{AssertSqlSafe, Executor as _};
@@ -91,9 +91,8 @@ impl Trial {
         let open = async || Store::new(PostgresOptions::new().open(url).await.unwrap()).boxed();
         let (one, other) = tokio::join!(open(), open());
         let apps = [[&one, &other], [&other, &one]].map(|stores| App::new(stores, url, &record));
-        if let Some(policy) = self.scenario.policy {
-            let policy = policy(Policy::default());
-            apps[0].orders.set_policy(policy).await.unwrap();
+        if let Some(prepare) = self.scenario.prepare {
+            prepare(&apps[0]).await.unwrap();
         }
         if !self.rewind.is_some_and(|rewind| rewind.is_slow) {
             record.service_is_fast.cancel();
