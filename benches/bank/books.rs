@@ -144,20 +144,23 @@ pub(crate) struct Books {
 }
 
 impl Books {
-    pub(crate) async fn create(tx: &mut Tx, accounts: i64) -> Result {
-        let counter = if is_postgres(tx) {
-            "BIGSERIAL"
-        } else {
-            "INTEGER"
-        };
-        let tables = format!(
+    /// Returns the SQL that creates the empty tables.
+    pub(crate) fn schema(is_postgres: bool) -> String {
+        let counter = if is_postgres { "BIGSERIAL" } else { "INTEGER" };
+        format!(
             "CREATE TABLE accounts (id BIGINT PRIMARY KEY, balance BIGINT, serial BIGINT);
              CREATE TABLE entries (n {counter} PRIMARY KEY, kind TEXT, id BIGINT, payer BIGINT,
                  payee BIGINT, value BIGINT, serial BIGINT);
              CREATE TABLE requests (step_key TEXT PRIMARY KEY, calls BIGINT, refunds BIGINT);
+             CREATE TABLE provider (open_since BIGINT PRIMARY KEY);
              CREATE INDEX holders ON entries (serial) WHERE kind = 'Lock'"
-        );
-        execute(tx, tables).await?;
+        )
+    }
+
+    pub(crate) async fn create(tx: &mut Tx, accounts: i64) -> Result {
+        let schema = Self::schema(is_postgres(tx));
+        execute(tx, schema).await?;
+        execute(tx, "INSERT INTO provider VALUES (0)".into()).await?;
         for id in 0..accounts {
             execute(tx, format!("INSERT INTO accounts VALUES ({id}, 0, 0)")).await?;
         }

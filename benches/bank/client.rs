@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::bank::{Bank, CHANNEL};
 use crate::books::Kind;
 use crate::journal::Note;
+use crate::lag::{self, Standby};
 use crate::saga::Version;
 use crate::{Arguments, Plant, Result, block_on, disk, handlers, load, operator, saga, teller};
 
@@ -41,6 +42,7 @@ pub(crate) enum Order {
     AllowWrites(i64),
     /// Keeps further syncs of the log from ending.
     StallSyncs,
+    Announce(Standby),
     /// Ends new business. The worker continues.
     Close,
 }
@@ -62,6 +64,7 @@ pub(crate) fn main(config: &str) -> Result {
             match order {
                 Order::AllowWrites(writes) => disk::allow_writes(writes),
                 Order::StallSyncs => disk::stall_syncs(),
+                Order::Announce(standby) => lag::announce(standby),
                 Order::Close => close.cancel(),
             }
         }

@@ -1,22 +1,27 @@
 //! The faults, and the system that they hit.
 
+use std::ops::Range;
 use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use alkstore_test_postgres::Mode;
+use clap::ValueEnum;
 use fastrand::Rng;
+use serde::{Deserialize, Serialize};
 
+use crate::books::Kind;
 use crate::client::{Config, Order};
 use crate::disk::{self, LogEnd};
 use crate::fleet::{CLIENTS, Fleet};
-use crate::journal::{Epoch, Note, now};
+use crate::journal::{Epoch, Micros, Note, now};
+use crate::lag::Standby;
 use crate::outage::{self, MIN_OUTAGE};
 use crate::saga::Version;
 use crate::servers::Servers;
-use crate::{Arguments, EngineName, Result, block_on};
+use crate::{Arguments, EngineName, Result, block_on, provider};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
 pub(crate) enum Fault {
     Kill,
     Suspend,
@@ -26,6 +31,10 @@ pub(crate) enum Fault {
     Partition,
     Restart,
     Promotion,
+    /// Promotes a standby that lacks the last commits.
+    LossyPromotion,
+    /// Moves to a logical copy, which has every row but none of alkstore's sequence values.
+    LogicalSwitch,
     LostCommitAnswer,
     /// Loses any answer that leaves no transaction open, such as that of a claim.
     LostAnswer,
@@ -45,6 +54,7 @@ impl Fault {
         match arguments.engine {
             EngineName::Postgres => {
                 faults.extend([Self::Restart, Self::Promotion]);
+                faults.extend([Self::LossyPromotion, Self::LogicalSwitch]);
                 faults.extend([Self::LostCommitAnswer, Self::LostAnswer].repeat(2));
             }
             EngineName::Sqlite if cuts_power => {
@@ -52,6 +62,7 @@ impl Fault {
             }
             EngineName::Sqlite => faults.push(Self::FullDisk),
         }
+        faults.retain(|fault| arguments.only.is_empty() || arguments.only.contains(fault));
         rng.shuffle(&mut faults);
         faults
     }
@@ -61,6 +72,8 @@ impl Fault {
 pub(crate) struct System {
     pub(crate) fleet: Fleet,
     pub(crate) epochs: Vec<Epoch>,
+    /// See [`Epoch::lags`].
+    pub(crate) lags: Vec<Range<Micros>>,
     /// Number of cuts that removed bytes from the log, under `Normal` and under `Full`.
     pub(crate) shortening_cuts: [u32; 2],
     /// For each freeze or partition on Postgres, the work that didn't go on.
@@ -87,6 +100,7 @@ impl System {
         Ok(Self {
             fleet,
             epochs: Vec::new(),
+            lags: Vec::new(),
             shortening_cuts: [0; 2],
             held_up: Vec::new(),
             servers,
@@ -132,7 +146,20 @@ impl System {
                 self.servers.iter().for_each(|on| on.link.set(Mode::Pass));
             }
             Fault::Restart => servers?.restart(),
-            Fault::Promotion => servers?.promote()?,
+            Fault::Promotion => {
+                let servers = servers?;
+                servers.promote()?;
+                servers.admit();
+            }
+            Fault::LossyPromotion => self.lose_commits(rng)?,
+            Fault::LogicalSwitch => {
+                servers?.switch_to_logical_copy()?;
+                // The next fault may start a client, and opening a store advances the sequences.
+                let switched = now();
+                self.fleet.wait_for("a lock on the copy", |notes| {
+                    has_ack_since(notes, Kind::Lock, switched)
+                })?;
+            }
             Fault::LostCommitAnswer => return self.lose_answers(b"C\0\0\0\x0bCOMMIT\0", rng),
             Fault::LostAnswer => return self.lose_answers(b"Z\0\0\0\x05I", rng),
             Fault::FullDisk => {
@@ -164,6 +191,36 @@ impl System {
         }
         sleep(MIN_OUTAGE.saturating_sub(begun.elapsed()));
         Ok(())
+    }
+
+    fn lose_commits(&mut self, rng: &mut Rng) -> Result {
+        let servers = self.servers.as_mut().ok_or("the fault needs Postgres")?;
+        let has_workflow = |notes: &[Note], standby: Standby| {
+            notes
+                .iter()
+                .any(|note| matches!(note, Note::WaitsWhile(state) if *state == standby))
+        };
+        self.fleet.order(Order::Announce(Standby::AboutToLag))?;
+        self.fleet.wait_for("a workflow to interrupt", |notes| {
+            has_workflow(notes, Standby::AboutToLag)
+        })?;
+        servers.execute(&provider::close_until(Micros::MAX))?;
+
+        let begun = now();
+        servers.cut_off_standby()?;
+        let cut = now();
+        self.fleet.order(Order::Announce(Standby::Lagging))?;
+        self.fleet
+            .wait_for("a step and a transfer to lose", |notes| {
+                has_workflow(notes, Standby::Lagging) && has_ack_since(notes, Kind::Transfer, cut)
+            })?;
+        sleep(Duration::from_millis(rng.u64(..1000)));
+
+        servers.promote()?;
+        servers.execute(&provider::close_until(now()))?;
+        self.lags.push(begun..now());
+        servers.admit();
+        self.fleet.order(Order::Announce(Standby::InSync))
     }
 
     fn lose_answers(&mut self, mark: &[u8], rng: &mut Rng) -> Result<u32> {
@@ -200,6 +257,7 @@ impl System {
         self.epochs.push(Epoch {
             notes,
             may_lose_after,
+            lags: Vec::new(),
         });
         self.fleet.config.syncs_commits = !is_full;
         self.power_on()
@@ -208,4 +266,10 @@ impl System {
     fn log(&self) -> PathBuf {
         self.folder.path().join("bank.db-wal")
     }
+}
+
+fn has_ack_since(notes: &[Note], kind: Kind, since: Micros) -> bool {
+    notes.iter().any(
+        |note| matches!(note, Note::Acked(ack) if ack.kind == kind && ack.during.start > since),
+    )
 }

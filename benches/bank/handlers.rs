@@ -14,7 +14,7 @@ use crate::client::pause;
 use crate::journal::{Note, SECOND, now};
 use crate::load::Load;
 use crate::teller::new_id;
-use crate::{Result, saga};
+use crate::{Result, lag, saga};
 
 const CLEARED: SignalName<i64> = SignalName::new("cleared");
 
@@ -133,7 +133,7 @@ async fn wire(mut run: Attempt<Load>, entry: Entry) -> AttemptResult {
     if load.once_in(50) {
         return Ok(death());
     }
-    book(&run, Entry { value, ..entry }, Kind::Credit).await?;
+    lag::straddle(&run, book(&run, Entry { value, ..entry }, Kind::Credit)).await?;
     mostly_done(load)
 }
 

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::books::Kind;
 use crate::disk::LogEnd;
+use crate::lag::Standby;
 use crate::operator::Action;
 
 /// Unix time in microseconds.
@@ -20,7 +21,10 @@ pub(crate) enum Note {
     Acked(Ack),
     RolledBack(i64),
     /// The commit of this transfer returned an error.
-    InDoubt(i64),
+    InDoubt {
+        id: i64,
+        during: Range<Micros>,
+    },
     /// The outbox delivered the message of this transfer.
     Delivered(i64),
     /// An attempt wrote an entry, which may yet roll back.
@@ -46,6 +50,8 @@ pub(crate) enum Note {
         end: LogEnd,
         at: Micros,
     },
+    /// A workflow waits for the standby to leave this state.
+    WaitsWhile(Standby),
     WriteRefused,
     CallFailed(String),
     /// The client starts no more business.
@@ -67,6 +73,22 @@ pub(crate) struct Epoch {
     pub(crate) notes: Vec<Note>,
     /// Time of the last sync, if the epoch ended with a cut under `Synchronous::Normal`.
     pub(crate) may_lose_after: Option<Micros>,
+    /// The periods whose commits a failover may have lost. Each begins before the standby is cut
+    /// off, and ends before clients can reach it as the new primary.
+    pub(crate) lags: Vec<Range<Micros>>,
+}
+
+impl Epoch {
+    /// Returns the lags that may have lost a commit made at some point of this time.
+    pub(crate) fn lags_during(&self, time: &Range<Micros>) -> impl Iterator<Item = &Range<Micros>> {
+        self.lags
+            .iter()
+            .filter(|lag| lag.start <= time.end && time.start <= lag.end)
+    }
+
+    pub(crate) fn lagged(&self, time: &Range<Micros>) -> bool {
+        self.lags_during(time).next().is_some()
+    }
 }
 
 impl Note {

@@ -57,6 +57,7 @@ mod faults;
 mod fleet;
 mod handlers;
 mod journal;
+mod lag;
 mod load;
 mod operator;
 mod outage;
@@ -91,6 +92,9 @@ struct Arguments {
     /// Adds freezes and silent partitions of 30 seconds or more to each round of faults.
     #[arg(long)]
     long_faults: bool,
+    /// Injects only these faults.
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<faults::Fault>,
     /// Mean pause between the transfers of a teller, in milliseconds. By default 700, or 10 with --loaded.
     #[arg(long)]
     pause_ms: Option<u64>,

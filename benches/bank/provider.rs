@@ -3,13 +3,17 @@
 //! It commits its own transactions, so an effect can happen without its step being stored. Like a real
 //! provider, it ignores a repeated key. It doesn't compare shipments with refunds, because that would
 //! hide the bugs that the audit looks for.
+//!
+//! alkstore can't protect a handler's own commits from a lossy failover, or undo the outside effects of
+//! a lost workflow. So the provider closes while the standby lags, and afterwards refuses the attempts
+//! that began before the failover.
 
 use serde::{Deserialize, Serialize};
 
 use crate::Result;
 use crate::bank::Bank;
-use crate::books::{Entry, Kind, Tx, execute, rows};
-use crate::journal::Note;
+use crate::books::{Entry, Kind, Tx, execute, number, rows};
+use crate::journal::{Micros, Note};
 use crate::saga::{Ending, Scenario, enqueue_decision};
 
 /// A request to take the payer's money, and the payload of the job that refunds it.
@@ -19,10 +23,10 @@ pub(crate) struct Charge {
     pub(crate) purchase: Entry,
 }
 
-pub(crate) async fn charge(bank: &Bank, charge: &Charge) -> Result {
+pub(crate) async fn charge(bank: &Bank, attempted_at: Micros, charge: &Charge) -> Result {
     let purchase = charge.purchase;
     bank.load.linger(fastrand::u64(..50)).await;
-    let mut tx = bank.begin().await?;
+    let mut tx = begin(bank, attempted_at).await?;
     let [calls, refunds] = count_request(&mut tx, &charge.key, 1, 0).await?;
     // A frozen process can get here after its workflow was rolled back. Nothing would refund this charge.
     if refunds > 0 {
@@ -40,9 +44,9 @@ pub(crate) async fn charge(bank: &Bank, charge: &Charge) -> Result {
 }
 
 /// Ships the goods and pays the payee.
-pub(crate) async fn ship(bank: &Bank, key: &str, purchase: Entry) -> Result {
+pub(crate) async fn ship(bank: &Bank, attempted_at: Micros, key: &str, purchase: Entry) -> Result {
     bank.load.linger(fastrand::u64(..200)).await;
-    let mut tx = bank.begin().await?;
+    let mut tx = begin(bank, attempted_at).await?;
     let [calls, _] = count_request(&mut tx, key, 1, 0).await?;
     if calls == 1 {
         settle(&mut tx, Ending::Shipped, purchase).await?;
@@ -57,6 +61,19 @@ pub(crate) async fn refund(tx: &mut Tx, charge: &Charge) -> Result {
         settle(tx, Ending::Refunded, charge.purchase).await?;
     }
     Ok(())
+}
+
+/// Returns SQL for Postgres that waits for running calls, and then refuses attempts that begin before `time`.
+pub(crate) fn close_until(time: Micros) -> String {
+    format!("BEGIN; LOCK provider; UPDATE provider SET open_since = {time}; COMMIT")
+}
+
+async fn begin(bank: &Bank, attempted_at: Micros) -> Result<Tx> {
+    let mut tx = bank.begin().await?;
+    if attempted_at < number(&mut tx, "SELECT open_since FROM provider".into()).await? {
+        return Err("the provider is closed".into());
+    }
+    Ok(tx)
 }
 
 /// Adds to a key's numbers of calls and refunds, and returns both. This locks the key until the commit.

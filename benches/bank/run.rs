@@ -17,6 +17,14 @@ use crate::{Arguments, EngineName, Result, block_on};
 
 pub(crate) fn run(arguments: &Arguments) -> Result<Findings> {
     println!("{arguments:?}");
+    let available = Fault::round(arguments, true, &mut Rng::new());
+    if let Some(fault) = arguments
+        .only
+        .iter()
+        .find(|fault| !available.contains(fault))
+    {
+        return Err(format!("{fault:?} needs the other engine or --long-faults").into());
+    }
     let (mut system, mut findings) = (System::new(arguments)?, Findings::default());
     let first = block_on(Bank::create(&system.fleet.config))?;
     system.power_on()?;
@@ -39,6 +47,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Findings> {
     system.epochs.push(Epoch {
         notes,
         may_lose_after: None,
+        lags: std::mem::take(&mut system.lags),
     });
 
     audit::check(&books, &system.epochs, &mut findings);
@@ -59,7 +68,8 @@ fn inject_faults(system: &mut System, arguments: &Arguments) -> Result<Vec<Sampl
     let max_pause_ms = if arguments.seconds < 60 { 1000 } else { 5000 };
     while counts.is_empty() || begun.elapsed() < time {
         // A power cut ends all clients. The second half has none, so that a leak can show.
-        let cuts_power = counts.is_empty() || begun.elapsed() < time / 2;
+        let cuts_power =
+            counts.is_empty() || begun.elapsed() < time / 2 || !arguments.only.is_empty();
         for fault in Fault::round(arguments, cuts_power, &mut rng) {
             std::thread::sleep(Duration::from_millis(rng.u64(..max_pause_ms)));
             samples.push(Sample::take(system, begun.elapsed().as_secs())?);

@@ -226,14 +226,14 @@ async fn saga(
     bank: Bank,
     version: Version,
 ) -> std::result::Result<(), Failure> {
-    let load = run.state;
+    let (load, begun) = (run.state, now());
     let scenario = Scenario::of(&purchase).ok_or("unknown scenario")?;
     mostly_done(load)?;
     let (key, refunds) = (run.step_key("charge"), refunds(&bank)?);
     let charge = Charge { key, purchase };
     run.add_compensation("refund", refunds.job(&charge)).await?;
     let charging = run.step("charge", async || {
-        Ok(provider::charge(&bank, &charge).await?)
+        Ok(provider::charge(&bank, begun, &charge).await?)
     });
     let authorizing = run.try_step("authorize", StepRetry::attempts(2), async || {
         load.linger(fastrand::u64(..50)).await;
@@ -258,14 +258,14 @@ async fn saga(
 
     let key = run.step_key("ship");
     if bank.config.has(Plant::EarlyShipment) {
-        provider::ship(&bank, &key, purchase).await?;
+        provider::ship(&bank, begun, &key, purchase).await?;
     }
     run.point_of_no_return("ship", async || {
         // A permanent failure says that no attempt has shipped, so it can't be random.
         if scenario == Scenario::Undeliverable {
             return Err(Failure::permanent("there is no such address"));
         }
-        Ok(provider::ship(&bank, &key, purchase).await?)
+        Ok(provider::ship(&bank, begun, &key, purchase).await?)
     })
     .await?;
     if load.once_in(10) {

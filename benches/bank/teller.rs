@@ -10,11 +10,12 @@ use crate::bank::{Bank, CHANNEL, LEASE_S, MAX_ATTEMPTS};
 use crate::books::{Entry, Kind, Tx, execute, is_postgres, number};
 use crate::client::{pause, retry};
 use crate::journal::{Note, ack, now};
-use crate::{Plant, Result};
+use crate::{Plant, Result, lag};
 
 /// Moves money, with its jobs, message, event and notify. One transaction in ten rolls back.
 pub(crate) async fn transfer(bank: &Bank, rng: &mut Rng) -> Result {
-    if bank.is_behind.load(Relaxed) {
+    // A lag ends only after a transfer, and the sagas' backlog can't shrink until then.
+    if bank.is_behind.load(Relaxed) && !lag::has_begun().await {
         return Ok(());
     }
     let accounts = bank.load.accounts;
@@ -59,9 +60,13 @@ pub(crate) async fn transfer(bank: &Bank, rng: &mut Rng) -> Result {
         }
         return Ok(());
     }
-    tx.commit()
-        .await
-        .inspect_err(|_| Note::InDoubt(id).send())?;
+    tx.commit().await.inspect_err(|_| {
+        Note::InDoubt {
+            id,
+            during: begun..now(),
+        }
+        .send()
+    })?;
     ack(Kind::Transfer, id, begun);
     Ok(())
 }
@@ -86,7 +91,9 @@ async fn announce(bank: &Bank, tx: &mut Tx, entry: &Entry, rng: &mut Rng) -> Res
     review.send_tx(tx).await?;
     let statement = statements.job(entry).debounce(&key, SECOND, 3 * SECOND);
     statement.send_tx(tx).await?;
-    let (wires, wire) = (bank.queue(Kind::Debit)?, entry.id.to_string());
+    let opts = lag::workflow_opts().await;
+    let wires = bank.store.queue(&Kind::Debit.name(), opts)?;
+    let (wires, wire) = (wires.typed::<Entry>(), entry.id.to_string());
     let run = wires.job(entry).unique(&wire, OnConflict::Keep);
     run.send_tx(tx).await?;
     tx.notify_tx(CHANNEL, &entry.id).await?;

@@ -73,10 +73,11 @@ fn outcomes(books: &Books, booked: &Booked, epochs: &[Epoch], findings: &mut Fin
     let (mut delivered, mut rolled_back) = (HashSet::new(), Vec::new());
     let mut counts = BTreeMap::<_, u64>::new();
     for epoch in epochs {
+        let unreplicated = transfers_during_lags(epoch);
         for note in &epoch.notes {
             let (name, count) = match *note {
                 Note::Delivered(id) => {
-                    let may_be_cut = epoch.may_lose_after.is_some();
+                    let may_be_cut = epoch.may_lose_after.is_some() || unreplicated.contains(&id);
                     findings.require(exists(id) || may_be_cut, "a message has no transfer", id);
                     match (delivered.insert(id), exists(id)) {
                         (true, true) => ("messages delivered", 1),
@@ -88,8 +89,8 @@ fn outcomes(books: &Books, booked: &Booked, epochs: &[Epoch], findings: &mut Fin
                     rolled_back.push(id);
                     ("transfers rolled back", 1)
                 }
-                Note::InDoubt(id) if exists(id) => ("transfers in doubt that committed", 1),
-                Note::InDoubt(_) => ("transfers in doubt that did not commit", 1),
+                Note::InDoubt { id, .. } if exists(id) => ("transfers in doubt that committed", 1),
+                Note::InDoubt { .. } => ("transfers in doubt that did not commit", 1),
                 Note::Requeued(jobs) => ("dead jobs requeued", jobs),
                 Note::ChargeRefused => ("charges refused after their compensation", 1),
                 Note::Woken { .. } => ("wakes", 1),
@@ -114,7 +115,17 @@ fn outcomes(books: &Books, booked: &Booked, epochs: &[Epoch], findings: &mut Fin
         .for_each(|(name, count)| println!("{count:8} {name}"));
 }
 
-/// Checks that only an unsynced suffix of the acknowledgements is lost, and returns its length.
+fn transfers_during_lags(epoch: &Epoch) -> HashSet<i64> {
+    let ids = epoch.notes.iter().filter_map(|note| match note {
+        Note::Acked(ack) if ack.kind == Kind::Transfer && epoch.lagged(&ack.during) => Some(ack.id),
+        Note::InDoubt { id, during } if epoch.lagged(during) => Some(*id),
+        _ => None,
+    });
+    ids.collect()
+}
+
+/// Checks that only unsynced or unreplicated suffixes of the acknowledgements are lost, and returns
+/// their total length.
 fn losses(epoch: &Epoch, booked: &Booked, findings: &mut Findings) -> usize {
     let acks = epoch.notes.iter().filter_map(|note| match note {
         Note::Acked(ack) => Some(ack),
@@ -132,6 +143,16 @@ fn losses(epoch: &Epoch, booked: &Booked, findings: &mut Findings) -> usize {
                 "a loss is no suffix",
                 ack,
             );
+        } else if epoch.lagged(&ack.during) {
+            // A teller sends each `UniqueKeep` job twice, which can bring a lost one back.
+            let later = kept
+                .iter()
+                .filter(|kept| kept.kind != Kind::UniqueKeep && kept.during.start > ack.during.end);
+            let next_kept = later.map(|kept| kept.during.end).min();
+            let is_suffix = epoch
+                .lags_during(&ack.during)
+                .any(|lag| next_kept.is_none_or(|at| at > lag.end));
+            findings.require(is_suffix, "a loss is no suffix", ack);
         } else {
             findings.require(false, "an acknowledged operation is lost", ack);
         }
@@ -142,6 +163,8 @@ fn losses(epoch: &Epoch, booked: &Booked, findings: &mut Findings) -> usize {
 /// Returns the most claims of these groups that were certainly valid at one time.
 fn most_held(epoch: &Epoch, groups: &[i64]) -> usize {
     most_overlapping(epoch.notes.iter().filter_map(|note| match note {
+        // The new primary can't count a claim that it never received.
+        Note::Held { during, .. } if epoch.lagged(during) => None,
         Note::Held { group, during } if groups.contains(group) => Some(during.clone()),
         _ => None,
     }))
@@ -151,7 +174,7 @@ fn most_held(epoch: &Epoch, groups: &[i64]) -> usize {
 fn most_in_a_second(epoch: &Epoch) -> usize {
     // Each range has the ends of the seconds that contain the whole call.
     most_overlapping(epoch.notes.iter().filter_map(|note| match note {
-        Note::Claimed(during) => Some(during.end..during.start + SECOND),
+        Note::Claimed(during) if !epoch.lagged(during) => Some(during.end..during.start + SECOND),
         _ => None,
     }))
 }
