@@ -47,8 +47,8 @@ const MIGRATIONS: &[&str] = &[
     include_str!("migrations/27_consumer_failures.sql"),
     include_str!("migrations/28_long_retries.sql"),
     include_str!("migrations/29_claim_stamps.sql"),
-    include_str!("migrations/30_event_stamps.sql"),
-    include_str!("migrations/31_lock_tokens.sql"),
+    include_str!("migrations/30_lock_tokens.sql"),
+    include_str!("migrations/31_event_stamps.sql"),
 ];
 
 /// Version of a new schema. The migrations after it are additive. Only development builds before
@@ -61,7 +61,7 @@ pub(crate) const STAGED_EVENTS: i64 = 8;
 /// Returns the revisions at which an upgrade from `start` commits on its way, for the reason given at the top of the migration after
 /// each. Migrations up to 22 lock all of those tables together anyway.
 pub(super) fn intermediate_commits(start: i64) -> impl Iterator<Item = i64> {
-    [23, 29, 30]
+    [23, 28, 29, 30]
         .into_iter()
         .filter(move |end| (22..*end).contains(&start))
 }

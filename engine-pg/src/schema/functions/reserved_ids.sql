@@ -1,12 +1,12 @@
 -- Moving the sequences on, so that a copy of the database or a promoted standby never reuses an id.
 
 -- Describes each sequence. `here` is this database's origin, `drawn` the last id that the sequence has covered, and `taken`
--- the last one that is stored or that another database may have used.
+-- the last one that another database may have used.
 CREATE OR REPLACE FUNCTION {schema}.inspect_sequences()
-RETURNS TABLE (sequence_name text, counter regclass, increment bigint, here text, drawn bigint, taken bigint) LANGUAGE plpgsql AS {quote}
+RETURNS TABLE (sequence_name text, counter regclass, increment bigint, here text, drawn bigint, taken bigint)
+LANGUAGE plpgsql {generic_planner} AS {quote}
 DECLARE
     server text := '';
-    used record;
 BEGIN
     BEGIN
         server := (pg_control_system()).system_identifier;
@@ -14,24 +14,13 @@ BEGIN
         -- A host may hide the identifier.
         SELECT oid INTO server FROM pg_database WHERE datname = current_database();
     END;
-    FOR used IN
-        SELECT * FROM (VALUES
-            ('jobs_id_seq', greatest((SELECT max(id) FROM {schema}.jobs),
-                (SELECT max(id) FROM {schema}.dead_jobs))),
-            ('locks_token_seq', (SELECT max(token) FROM {schema}.locks)),
-            ('streams_id_seq', (SELECT max(id) FROM {schema}.streams)),
-            -- No index has this maximum, so it is read for an unused sequence only.
-            ('staged_events_seq', greatest((SELECT (SELECT max(id) FROM {schema}.staged_events)
-                FROM {schema}.staged_events_seq WHERE NOT is_called), (SELECT max(staged_mark) FROM {schema}.streams)))
-        ) AS stored (sequence, id)
-    LOOP
-        sequence_name := used.sequence;
-        counter := format('%I.%I', {name}, used.sequence);
+    FOREACH sequence_name IN ARRAY ARRAY['jobs_id_seq', 'locks_token_seq', 'streams_id_seq', 'staged_events_seq'] LOOP
+        counter := format('%I.%I', {name}, sequence_name);
         here := format('%s/%s', server, counter::oid);
         SELECT least(coalesce(pg_sequence_last_value(counter)::numeric + seqincrement - 1, 0), seqmax), seqincrement
         INTO drawn, increment FROM pg_sequence WHERE seqrelid = counter;
-        SELECT greatest(max(reserved), used.id) INTO taken FROM {schema}.reserved_ids
-        WHERE sequence = used.sequence AND (origin <> here OR reached > drawn);
+        SELECT max(reserved) INTO taken FROM {schema}.reserved_ids
+        WHERE sequence = sequence_name AND (origin <> here OR reached > drawn);
         RETURN NEXT;
     END LOOP;
 END
@@ -48,7 +37,18 @@ BEGIN
         RETURN;
     END IF;
     PERFORM pg_advisory_xact_lock(hashtextextended({name} COLLATE "C", 9));
-    FOR ids IN SELECT * FROM {schema}.inspect_sequences() LOOP
+    FOR ids IN
+        SELECT * FROM (VALUES
+            ('jobs_id_seq', greatest((SELECT max(id) FROM {schema}.jobs),
+                (SELECT max(id) FROM {schema}.dead_jobs))),
+            ('locks_token_seq', (SELECT max(token) FROM {schema}.locks)),
+            ('streams_id_seq', (SELECT max(id) FROM {schema}.streams)),
+            -- No index has this maximum, so it is read for an unused sequence only.
+            ('staged_events_seq', greatest((SELECT (SELECT max(id) FROM {schema}.staged_events)
+                FROM {schema}.staged_events_seq WHERE NOT is_called), (SELECT max(staged_mark) FROM {schema}.streams)))
+        ) AS stored (sequence_name, last_stored) JOIN {schema}.inspect_sequences() USING (sequence_name)
+    LOOP
+        ids.taken := greatest(ids.taken, ids.last_stored);
         IF ids.taken > ids.drawn THEN
             ids.drawn := setval(ids.counter, ids.taken);
         END IF;
@@ -79,9 +79,9 @@ BEGIN
     PERFORM pg_advisory_xact_lock(hashtextextended({name} COLLATE "C", 9));
     previous := pg_sequence_last_value({last_server});
     IF previous IS DISTINCT FROM server THEN
-        FOR ids IN SELECT * FROM {schema}.inspect_sequences() ORDER BY sequence_name <> 'jobs_id_seq' LOOP
+        FOR ids IN SELECT * FROM {schema}.inspect_sequences() LOOP
             target := greatest(ids.drawn, ids.taken);
-            -- The job ids decide. While they fit into an application's `integer` column, one restart mustn't overflow it.
+            -- The job ids come first, and decide. While they fit into an application's `integer` column, one restart mustn't overflow it.
             draws := coalesce(draws, CASE WHEN previous = -server THEN 0 WHEN target < 2147483648 THEN 10000 ELSE 10000000 END);
             target := target + least(draws * ids.increment, (9223372036854775807 - target) / 2);
             IF target > ids.drawn THEN

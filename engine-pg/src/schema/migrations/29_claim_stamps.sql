@@ -1,9 +1,12 @@
+-- Commit the previous migration before this one. On a busy database, one transaction can't lock the tables of jobs, streams
+-- and locks together, because applications use them in any order.
+
 -- Locks all tables that the migration alters, before it alters any.
 DO {quote}
 DECLARE
     deadlock_ms bigint := (SELECT setting FROM pg_settings WHERE name = 'deadlock_timeout');
     tables regclass[] := ARRAY(
-        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('group_checks jobs schema_version unique_keys', ' '))
+        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('group_checks jobs unique_keys', ' '))
             AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name}) ORDER BY relname
     );
     -- Optional limits on the wait for each attempt's first exclusive lock, and on all attempts together.
@@ -136,7 +139,11 @@ GRANT SELECT ON SEQUENCE {schema}.last_server_seq TO PUBLIC;
 GRANT EXECUTE ON FUNCTION {schema}.hash_server(), {schema}.server_stamp(), {schema}.find_claim_count(bigint, bigint),
     {schema}.inspect_sequences(), {schema}.skip_used_ids(), {schema}.next_job_id() TO PUBLIC;
 
-SELECT setval(format('%I.last_server_seq', {name}), -{schema}.hash_server());
+DO {quote}
+BEGIN
+    PERFORM setval(format('%I.last_server_seq', {name}), -{schema}.hash_server());
+END
+{quote};
 
 CREATE OR REPLACE TRIGGER before_draw BEFORE INSERT ON {schema}.jobs EXECUTE FUNCTION {schema}.check_before_draw();
 ALTER TABLE {schema}.jobs ENABLE ALWAYS TRIGGER before_draw;
@@ -145,5 +152,5 @@ ALTER TABLE {schema}.unique_keys ENABLE ALWAYS TRIGGER before_draw;
 CREATE OR REPLACE TRIGGER before_draw BEFORE INSERT ON {schema}.group_checks EXECUTE FUNCTION {schema}.check_before_draw();
 ALTER TABLE {schema}.group_checks ENABLE ALWAYS TRIGGER before_draw;
 
-ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 29;
-UPDATE {schema}.schema_version SET revision = DEFAULT;
+-- Migration 31 updates the column's default, which needs a lock that conflicts with appends.
+UPDATE {schema}.schema_version SET revision = 29;

@@ -306,6 +306,7 @@ async fn tokens_of_an_older_schema_continue_after_the_greatest() {
         let quoted = schema.replace('"', "\"\"");
         database.sql(&format!(
             "SET search_path = \"{quoted}\";
+             DROP TRIGGER before_draw ON locks;
              ALTER TABLE locks ALTER token DROP IDENTITY;
              DROP INDEX locks_lapsed;
              INSERT INTO locks VALUES

@@ -141,6 +141,12 @@ async fn an_upgrade_never_needs_the_job_and_append_tables_at_once() {
         poll_sql(&database, revision, |revision| revision == "23").await;
         run(&mut enqueueing, "SELECT alkstore.enqueue('work', 1)").await;
         run(&mut appending, "COMMIT").await;
+        poll_sql(&database, revision, |revision| revision == "28").await;
+        run(&mut appending, "BEGIN; SELECT alkstore.append('events', 2)").await;
+        run(&mut enqueueing, "COMMIT").await;
+        poll_sql(&database, revision, |revision| revision == "30").await;
+        run(&mut enqueueing, "BEGIN; SELECT alkstore.enqueue('work', 2)").await;
+        run(&mut appending, "COMMIT").await;
     });
     run(&mut enqueueing, "COMMIT").await;
     assert_works(&store).await;

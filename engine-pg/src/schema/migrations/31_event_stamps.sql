@@ -6,7 +6,7 @@ DO {quote}
 DECLARE
     deadlock_ms bigint := (SELECT setting FROM pg_settings WHERE name = 'deadlock_timeout');
     tables regclass[] := ARRAY(
-        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('locks schema_version', ' '))
+        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('events schema_version staged_events streams', ' '))
             AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name}) ORDER BY relname
     );
     -- Optional limits on the wait for each attempt's first exclusive lock, and on all attempts together.
@@ -79,8 +79,22 @@ BEGIN
 END
 {quote};
 
-CREATE OR REPLACE TRIGGER before_draw BEFORE INSERT ON {schema}.locks EXECUTE FUNCTION {schema}.check_before_draw();
-ALTER TABLE {schema}.locks ENABLE ALWAYS TRIGGER before_draw;
+ALTER TABLE {schema}.events ADD COLUMN stamp bigint;
+
+{function event_survives}
+
+{function read_stamped_events}
+
+{function read_events}
+
+{function move_staged}
+
+GRANT EXECUTE ON FUNCTION {schema}.event_survives(text, bigint, bigint), {schema}.read_stamped_events(text, bigint, bigint) TO PUBLIC;
+
+CREATE OR REPLACE TRIGGER before_draw BEFORE INSERT ON {schema}.streams EXECUTE FUNCTION {schema}.check_before_draw();
+ALTER TABLE {schema}.streams ENABLE ALWAYS TRIGGER before_draw;
+CREATE OR REPLACE TRIGGER before_draw BEFORE INSERT ON {schema}.staged_events EXECUTE FUNCTION {schema}.check_before_draw();
+ALTER TABLE {schema}.staged_events ENABLE ALWAYS TRIGGER before_draw;
 
 ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 31;
 UPDATE {schema}.schema_version SET revision = DEFAULT;
