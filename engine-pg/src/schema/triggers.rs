@@ -25,7 +25,7 @@ const REPAIRS: &str = "SELECT format('%I.%I', nspname, relname) AS table_name,
     FROM pg_trigger JOIN pg_class ON pg_class.oid = tgrelid JOIN pg_namespace ON pg_namespace.oid = relnamespace,
         -- This is null for the application's own triggers.
         LATERAL (SELECT CASE WHEN (relname, tgname) = ('key_notes', 'note_commits') THEN 'O'
-            WHEN (SELECT proname FROM pg_proc WHERE oid = tgfoid) = 'check_before_draw' THEN 'A' ELSE (
+            WHEN (SELECT proname FROM pg_proc WHERE oid = tgfoid) IN ('check_before_draw', 'recheck_reservations') THEN 'A' ELSE (
             SELECT 'A' FROM pg_depend JOIN pg_proc ON refclassid = 'pg_proc'::regclass AND refobjid = pg_proc.oid
             WHERE classid = 'pg_trigger'::regclass AND objid = pg_trigger.oid AND proname = 'fires_triggers' LIMIT 1
         ) END AS wanted) AS mode

@@ -81,7 +81,8 @@ BEGIN
     IF previous IS DISTINCT FROM server THEN
         FOR ids IN SELECT * FROM {schema}.inspect_sequences() LOOP
             target := greatest(ids.drawn, ids.taken);
-            -- The job ids come first, and decide. While they fit into an application's `integer` column, one restart mustn't overflow it.
+            -- All sequences skip as many draws as the job ids, which come first. Small ids skip fewer, so that one restart
+            -- doesn't overflow an application's `integer` column.
             draws := coalesce(draws, CASE WHEN previous = -server THEN 0 WHEN target < 2147483648 THEN 10000 ELSE 10000000 END);
             target := target + least(draws * ids.increment, (9223372036854775807 - target) / 2);
             IF target > ids.drawn THEN
@@ -118,5 +119,16 @@ BEGIN
     RETURN NULL;
 END
 {quote};
+
+-- Makes the next draw read the reservations again. A server that has drawn ids can become a logical subscriber, and later take
+-- over again without a restart.
+CREATE OR REPLACE FUNCTION {schema}.recheck_reservations() RETURNS trigger LANGUAGE plpgsql
+SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {quote}
+BEGIN
+    PERFORM setval({last_server}, -server) FROM {schema}.hash_server() AS server WHERE server = pg_sequence_last_value({last_server});
+    RETURN NULL;
+END
+{quote};
+REVOKE ALL ON FUNCTION {schema}.recheck_reservations() FROM PUBLIC;
 
 GRANT EXECUTE ON FUNCTION {schema}.reserve_ids(), {schema}.inspect_sequences(), {schema}.skip_used_ids(), {schema}.next_job_id() TO PUBLIC;

@@ -23,7 +23,7 @@ BEGIN
     IF workflow_id IS NULL THEN
         RETURN 'lost';
     ELSIF its_kind = 'pivot' AND given IS NOT NULL THEN
-        -- Its body has run, so a request comes too late, even if a failover has lost the pivot's start.
+        -- The pivot's body has run, so ignore any cancellation request, even if a failover has lost the pivot's row.
         NULL;
     ELSIF (CASE WHEN EXISTS (SELECT FROM {schema}.signals WHERE run_id = workflow_id AND number < 0) THEN NOT EXISTS (
         SELECT FROM {schema}.steps WHERE run_id = workflow_id AND (number = nth OR kind IN ('cancelled', 'pivot'))

@@ -81,8 +81,8 @@ END
 
 ALTER TABLE {schema}.jobs ADD COLUMN stamp bigint;
 
--- Holds the stamp of the server that last drew an id. Until the first draw, it holds the negated stamp of the server that created
--- it. Unlike a row, a sequence isn't copied by logical replication, and can change without a lock. See `skip_used_ids`.
+-- Holds the stamp of the server that last drew an id. A negated stamp means that this server has yet to skip others'
+-- reservations. Unlike a row, a sequence isn't copied by logical replication, and can change without a lock. See `skip_used_ids`.
 CREATE SEQUENCE {schema}.last_server_seq MINVALUE -9223372036854775807;
 GRANT SELECT ON SEQUENCE {schema}.last_server_seq TO PUBLIC;
 
@@ -109,6 +109,9 @@ GRANT SELECT ON SEQUENCE {schema}.last_server_seq TO PUBLIC;
 {function next_job_id}
 
 {function check_before_draw}
+
+{function recheck_reservations}
+REVOKE ALL ON FUNCTION {schema}.recheck_reservations() FROM PUBLIC;
 
 {function save_saga_step}
 
@@ -151,6 +154,25 @@ CREATE OR REPLACE TRIGGER before_draw BEFORE INSERT ON {schema}.unique_keys EXEC
 ALTER TABLE {schema}.unique_keys ENABLE ALWAYS TRIGGER before_draw;
 CREATE OR REPLACE TRIGGER before_draw BEFORE INSERT ON {schema}.group_checks EXECUTE FUNCTION {schema}.check_before_draw();
 ALTER TABLE {schema}.group_checks ENABLE ALWAYS TRIGGER before_draw;
+
+-- The new objects get the owner of `jobs`, so that they don't depend on the role that runs the migration.
+DO {quote}
+DECLARE
+    owner regrole := (SELECT relowner FROM pg_class WHERE oid = format('%I.jobs', {name})::regclass);
+BEGIN
+    EXECUTE format('ALTER SEQUENCE %I.last_server_seq OWNER TO %s', {name}, owner);
+    EXECUTE format('ALTER FUNCTION %I.hash_server() OWNER TO %s', {name}, owner);
+    EXECUTE format('ALTER FUNCTION %I.server_stamp() OWNER TO %s', {name}, owner);
+    EXECUTE format('ALTER FUNCTION %I.find_claim_count(bigint, bigint) OWNER TO %s', {name}, owner);
+    EXECUTE format('ALTER FUNCTION %I.inspect_sequences() OWNER TO %s', {name}, owner);
+    EXECUTE format('ALTER FUNCTION %I.skip_used_ids() OWNER TO %s', {name}, owner);
+    EXECUTE format('ALTER FUNCTION %I.next_job_id() OWNER TO %s', {name}, owner);
+    EXECUTE format('ALTER FUNCTION %I.check_before_draw() OWNER TO %s', {name}, owner);
+    EXECUTE format('ALTER FUNCTION %I.recheck_reservations() OWNER TO %s', {name}, owner);
+EXCEPTION WHEN insufficient_privilege THEN
+    NULL;
+END
+{quote};
 
 -- Migration 31 updates the column's default, which needs a lock that conflicts with appends.
 UPDATE {schema}.schema_version SET revision = 29;

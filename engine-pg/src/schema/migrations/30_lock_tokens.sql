@@ -6,7 +6,7 @@ DO {quote}
 DECLARE
     deadlock_ms bigint := (SELECT setting FROM pg_settings WHERE name = 'deadlock_timeout');
     tables regclass[] := ARRAY(
-        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('locks', ' '))
+        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('locks reserved_ids', ' '))
             AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name}) ORDER BY relname
     );
     -- Optional limits on the wait for each attempt's first exclusive lock, and on all attempts together.
@@ -81,6 +81,10 @@ END
 
 CREATE OR REPLACE TRIGGER before_draw BEFORE INSERT ON {schema}.locks EXECUTE FUNCTION {schema}.check_before_draw();
 ALTER TABLE {schema}.locks ENABLE ALWAYS TRIGGER before_draw;
+
+CREATE OR REPLACE TRIGGER reservation_added AFTER INSERT OR UPDATE ON {schema}.reserved_ids
+    FOR EACH ROW EXECUTE FUNCTION {schema}.recheck_reservations();
+ALTER TABLE {schema}.reserved_ids ENABLE ALWAYS TRIGGER reservation_added;
 
 -- Migration 31 updates the column's default, which needs a lock that conflicts with appends.
 UPDATE {schema}.schema_version SET revision = 30;

@@ -96,5 +96,17 @@ ALTER TABLE {schema}.streams ENABLE ALWAYS TRIGGER before_draw;
 CREATE OR REPLACE TRIGGER before_draw BEFORE INSERT ON {schema}.staged_events EXECUTE FUNCTION {schema}.check_before_draw();
 ALTER TABLE {schema}.staged_events ENABLE ALWAYS TRIGGER before_draw;
 
+-- The new objects get the owner of `jobs`, so that they don't depend on the role that runs the migration.
+DO {quote}
+DECLARE
+    owner regrole := (SELECT relowner FROM pg_class WHERE oid = format('%I.jobs', {name})::regclass);
+BEGIN
+    EXECUTE format('ALTER FUNCTION %I.event_survives(text, bigint, bigint) OWNER TO %s', {name}, owner);
+    EXECUTE format('ALTER FUNCTION %I.read_stamped_events(text, bigint, bigint) OWNER TO %s', {name}, owner);
+EXCEPTION WHEN insufficient_privilege THEN
+    NULL;
+END
+{quote};
+
 ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 31;
 UPDATE {schema}.schema_version SET revision = DEFAULT;

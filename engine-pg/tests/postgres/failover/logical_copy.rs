@@ -141,3 +141,31 @@ async fn fencing_tokens_keep_rising(app: &App<'_>) {
     let next = app.draw_token().await;
     assert!(next > last, "{next} follows {last}");
 }
+
+/// The original server has drawn ids before, and hasn't restarted since.
+#[tokio::test(flavor = "multi_thread")]
+async fn switching_back_from_a_copy_reuses_no_ids() {
+    let Some(original) = Node::migrated().await else {
+        return;
+    };
+    let send = |node: &Node| -> i64 {
+        node.sql("SELECT alkstore.enqueue('work', 1)")
+            .parse()
+            .unwrap()
+    };
+    send(&original);
+    let copy = original.dump_and_restore("--no-comments");
+    copy.sql("CREATE PUBLICATION back FOR ALL TABLES");
+    original.sql(&format!(
+        "CREATE SUBSCRIPTION back CONNECTION '{}' PUBLICATION back WITH (copy_data = false)",
+        copy.url("postgres")
+    ));
+    copy.sql("SELECT alkstore.reserve_ids()");
+    let on_copy = send(&copy);
+    original
+        .wait_until("SELECT count(*) = 2 FROM alkstore.jobs")
+        .await;
+    original.sql("DROP SUBSCRIPTION back");
+    let next = send(&original);
+    assert!(next > on_copy, "{next} follows {on_copy}");
+}

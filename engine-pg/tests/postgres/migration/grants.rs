@@ -64,3 +64,21 @@ async fn users_of_the_jobs_may_use_the_tables_of_every_migration() {
         AND (NOT has_table_privilege('public', oid, 'INSERT') OR has_table_privilege('public', oid, 'DELETE'))";
     assert_eq!(database.sql(others), "");
 }
+
+#[tokio::test]
+async fn sends_do_not_depend_on_the_role_that_migrated() {
+    let database = empty_database();
+    create_revision(&database, 28);
+    let role = format!("{}_admin", database.name());
+    database.sql(&format!(
+        "CREATE ROLE {role} LOGIN PASSWORD 'secret' SUPERUSER"
+    ));
+    let url = database
+        .server()
+        .url_of_role(&role, "secret", database.name());
+    Store::new(PostgresOptions::new().open(&url).await.unwrap())
+        .close()
+        .await;
+    database.sql(&format!("DROP ROLE {role}"));
+    assert_works(&open(&database).await).await;
+}
