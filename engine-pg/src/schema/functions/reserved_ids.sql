@@ -116,7 +116,8 @@ BEGIN
             PERFORM {schema}.skip_used_ids();
         END IF;
     END IF;
-    RETURN NULL;
+    -- This is null too, and cheaper than evaluating a literal.
+    RETURN new;
 END
 {quote};
 
