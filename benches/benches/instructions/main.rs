@@ -22,10 +22,10 @@
 //!
 //! | | plain queue | ordered groups |
 //! |---|---:|---:|
-//! | sending one job | 340 | 508 |
-//! | claim to ack, for a job that arrives alone | 815 | 2,423 |
+//! | sending one job | 360 | 508 |
+//! | claim to ack, for a job that arrives alone | 833 | 2,423 |
 //! | extra, if that job also wakes a second worker process | 445 | |
-//! | claim to ack, from a backlog in claims of 32 | 142 | 505 |
+//! | claim to ack, from a backlog in claims of 32 | 147 | 505 |
 //! | an application row and a job in a `Tx` | 449 | |
 //! | `handle_tx` with one insert, without the claim | 378 | |
 //! | the same in `batches(10)` | 92 | |

@@ -12,7 +12,7 @@ ALTER TABLE {schema}.staged_events ENABLE ALWAYS TRIGGER before_draw;
 CREATE OR REPLACE TRIGGER before_draw BEFORE INSERT ON {schema}.locks EXECUTE FUNCTION {schema}.check_before_draw();
 ALTER TABLE {schema}.locks ENABLE ALWAYS TRIGGER before_draw;
 
--- Unlike our other triggers, this one must fire for replicated rows.
+-- This must act on replicated rows too, so it doesn't ask `fires_triggers`.
 CREATE OR REPLACE TRIGGER reservation_added AFTER INSERT OR UPDATE ON {schema}.reserved_ids
     FOR EACH ROW EXECUTE FUNCTION {schema}.recheck_reservations();
 ALTER TABLE {schema}.reserved_ids ENABLE ALWAYS TRIGGER reservation_added;

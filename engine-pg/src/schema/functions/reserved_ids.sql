@@ -81,7 +81,7 @@ BEGIN
     IF previous IS DISTINCT FROM server THEN
         FOR ids IN SELECT * FROM {schema}.inspect_sequences() LOOP
             target := greatest(ids.drawn, ids.taken);
-            -- All sequences skip as many draws as the job ids, which come first. Small ids skip fewer, so that one restart
+            -- The first row is the job ids', and sets the gap for all sequences. Small ids get a small gap, so that one restart
             -- doesn't overflow an application's `integer` column.
             draws := coalesce(draws, CASE WHEN previous = -server THEN 0 WHEN target < 2147483648 THEN 10000 ELSE 10000000 END);
             target := target + least(draws * ids.increment, (9223372036854775807 - target) / 2);

@@ -170,7 +170,7 @@ BEGIN
     EXECUTE format('ALTER FUNCTION %I.check_before_draw() OWNER TO %s', {name}, owner);
     EXECUTE format('ALTER FUNCTION %I.recheck_reservations() OWNER TO %s', {name}, owner);
 EXCEPTION WHEN insufficient_privilege THEN
-    NULL;
+    RAISE WARNING 'alkstore: % could not become the owner of the new functions, so % must keep its privileges', owner, current_user;
 END
 {quote};
 

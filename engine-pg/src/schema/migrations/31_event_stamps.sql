@@ -104,7 +104,7 @@ BEGIN
     EXECUTE format('ALTER FUNCTION %I.event_survives(text, bigint, bigint) OWNER TO %s', {name}, owner);
     EXECUTE format('ALTER FUNCTION %I.read_stamped_events(text, bigint, bigint) OWNER TO %s', {name}, owner);
 EXCEPTION WHEN insufficient_privilege THEN
-    NULL;
+    RAISE WARNING 'alkstore: % could not become the owner of the new functions, so % must keep its privileges', owner, current_user;
 END
 {quote};
 

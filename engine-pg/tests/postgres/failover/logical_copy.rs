@@ -155,12 +155,18 @@ async fn switching_back_from_a_copy_reuses_no_ids() {
     };
     send(&original);
     let copy = original.dump_and_restore("--no-comments");
+    // The subscription misses this reservation.
+    copy.sql("SELECT alkstore.reserve_ids()");
     copy.sql("CREATE PUBLICATION back FOR ALL TABLES");
     original.sql(&format!(
         "CREATE SUBSCRIPTION back CONNECTION '{}' PUBLICATION back WITH (copy_data = false)",
         copy.url("postgres")
     ));
-    copy.sql("SELECT alkstore.reserve_ids()");
+    let reference = include_str!("../../../../docs/reference/postgres.md");
+    let mut blocks = reference
+        .split("```")
+        .filter_map(|block| block.strip_prefix("sql"));
+    copy.sql(blocks.find(|sql| sql.contains("reserve_ids")).unwrap());
     let on_copy = send(&copy);
     original
         .wait_until("SELECT count(*) = 2 FROM alkstore.jobs")
