@@ -79,11 +79,12 @@ BEGIN
 END
 {quote};
 
-ALTER TABLE {schema}.jobs ADD COLUMN stamp bigint;
+-- This migration runs again if the tables are truncated before migration 31.
+ALTER TABLE {schema}.jobs ADD COLUMN IF NOT EXISTS stamp bigint;
 
 -- Holds the stamp of the server that last drew an id. A negated stamp means that this server has yet to skip others'
 -- reservations. Unlike a row, a sequence isn't copied by logical replication, and can change without a lock. See `skip_used_ids`.
-CREATE SEQUENCE {schema}.last_server_seq MINVALUE -9223372036854775807;
+CREATE SEQUENCE IF NOT EXISTS {schema}.last_server_seq MINVALUE -9223372036854775807;
 GRANT SELECT ON SEQUENCE {schema}.last_server_seq TO PUBLIC;
 
 {function apply_step}
