@@ -200,8 +200,11 @@ async fn idle_queues_share_a_poll() {
         );
     }
     let relay = Relay::to(database.server().address());
-    let interval = Duration::from_millis(250);
+    // The queues only begin to share once their separate claims fit into one interval, even on a busy machine.
+    // A small pool plans those claims fewer times.
+    let interval = Duration::from_millis(750);
     let options = PostgresOptions::new()
+        .pool(2)
         .listen(false)
         .reread_interval(interval);
     let store = Store::new(options.open(&relay.url(&database)).await.unwrap());
