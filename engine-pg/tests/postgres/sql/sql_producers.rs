@@ -150,15 +150,12 @@ async fn late_jobs_are_claimed_although_scans_start_after_them() {
 }
 
 #[tokio::test]
-async fn an_append_to_a_copy_without_sequences_is_refused_until_an_open() {
+async fn an_append_after_a_sequence_reset_is_refused_until_an_open() {
     let database = database();
     let store = open(&database).await;
     database.sql("SELECT alkstore.append('s', n) FROM generate_series(1, 100) AS n");
     assert_eq!(events(&store).await.len(), 100);
-    database.sql(
-        "ALTER SEQUENCE alkstore.staged_events_seq RESTART;
-         UPDATE alkstore.reserved_ids SET origin = 'source'",
-    );
+    database.sql("ALTER SEQUENCE alkstore.staged_events_seq RESTART");
     let append = "SELECT alkstore.append('s', '0')";
     assert!(
         database
@@ -170,6 +167,14 @@ async fn an_append_to_a_copy_without_sequences_is_refused_until_an_open() {
     let store = open(&database).await;
     database.sql(append);
     assert_eq!(events(&store).await.len(), 101);
+
+    // A copy has its source's reservations, so it needs no open.
+    database.sql(
+        "ALTER SEQUENCE alkstore.staged_events_seq RESTART;
+         UPDATE alkstore.reserved_ids SET origin = 'source'",
+    );
+    database.sql(append);
+    assert_eq!(events(&store).await.len(), 102);
 }
 
 #[tokio::test]
