@@ -77,6 +77,14 @@ impl Servers {
     pub(crate) fn switch_to_logical_copy(&mut self) -> Result {
         const MARKER: &str = "CREATE TABLE last_commit (n int)";
         let (copy, standby) = start_pair();
+        // Test servers share one `initdb`, and so a system identifier. With the same OIDs too, the copy would take
+        // earlier servers' reservations for its own.
+        let used_oids = "SELECT 'alkstore.reserved_ids'::regclass::oid::bigint - 16384";
+        let used_oids = sql(&self.primary, used_oids)?;
+        sql(
+            &copy,
+            &format!("SELECT count(lo_unlink(lo_create(0))) FROM generate_series(0, {used_oids})"),
+        )?;
         sql(&copy, &PostgresOptions::new().install_sql()?)?;
         sql(&copy, &Books::schema(true))?;
         sql(
