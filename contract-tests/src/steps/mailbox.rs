@@ -24,6 +24,9 @@ pub(super) async fn unconsumed_signals_cause_no_warning_if_a_rerun_follows<H: Ha
                 let outcome = workflow.signal_tx(&mut tx, PAID, &1).await?;
                 assert_eq!(outcome, SignalOutcome::Live);
                 tx.commit().await?;
+            } else {
+                // The worker looks for the rerun just after the first job's ack, so the rerun must still be live then.
+                tokio::time::sleep(std::time::Duration::from_millis(200)).await;
             }
             Ok(())
         });

@@ -192,7 +192,7 @@ async fn an_empty_queue_is_not_quiet_on_a_read_only_server() {
 
 #[tokio::test]
 async fn idle_queues_share_a_poll() {
-    const QUEUES: u64 = 30;
+    const QUEUES: u64 = 10;
     let database = database();
     if !database.server().is_own() {
         return alkstore_contract_tests::postgres_server::skip(
@@ -201,10 +201,8 @@ async fn idle_queues_share_a_poll() {
     }
     let relay = Relay::to(database.server().address());
     // The queues only begin to share once their separate claims fit into one interval, even on a busy machine.
-    // A small pool plans those claims fewer times.
-    let interval = Duration::from_millis(750);
+    let interval = Duration::from_millis(500);
     let options = PostgresOptions::new()
-        .pool(2)
         .listen(false)
         .reread_interval(interval);
     let store = Store::new(options.open(&relay.url(&database)).await.unwrap());
@@ -217,12 +215,12 @@ async fn idle_queues_share_a_poll() {
     let stop = StopToken::new();
     let running = tokio::spawn(worker.run(stop.clone()));
     let producer = open(&database).await;
-    for number in [7, 29] {
+    for number in [3, 9] {
         enqueue(&queue(&producer, &number.to_string()), number).await;
         assert_eq!(soon(handled.recv()).await, Some(number));
         eventually(async || {
             relay.take_traffic();
-            sleep(4 * interval).await;
+            sleep(2 * interval).await;
             (1..QUEUES / 2).contains(&relay.traffic().statements)
         })
         .await;
