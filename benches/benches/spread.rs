@@ -7,6 +7,16 @@
 //!
 //! With `failing`, the first process fails every job, and jobs get three attempts, a second apart. With `slow`, every job
 //! takes 160 ms. The target is that no process takes over 35% of those attempts.
+//!
+//! # Results
+//!
+//! One run of a debug build on two cores, with Postgres 15:
+//!
+//! | | SQLite | Postgres |
+//! |---|---:|---:|
+//! | Largest share of `failing` attempts | 33% | 31% |
+//! | Largest share of `slow` jobs | 27% | 33% |
+//! | Statements per `empty` job, with 1 / 8 / 32 processes | | 3.1 / 5.8 / 36 |
 
 #![allow(
     clippy::print_stdout,
