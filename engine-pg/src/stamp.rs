@@ -13,10 +13,19 @@ const SMALL_COUNT: i64 = 1 << 16;
 ///
 /// This needs no lock, because a row's stamp only changes together with its count.
 pub(crate) fn claim_count(schema: &str, job: &str, claims: &str) -> String {
-    let own_count = format!("(({claims} & {STAMP_MASK}) # {schema}.server_stamp())");
+    let own_count = own_count(schema, claims);
     format!(
         "CASE WHEN {own_count} < {SMALL_COUNT} THEN {own_count} ELSE {schema}.find_claim_count({job}, {claims}) END"
     )
+}
+
+/// A condition that is only true if this server made the claim.
+pub(crate) fn is_own_claim(schema: &str, claims: &str) -> String {
+    format!("{} < {SMALL_COUNT}", own_count(schema, claims))
+}
+
+fn own_count(schema: &str, claims: &str) -> String {
+    format!("(({claims} & {STAMP_MASK}) # {schema}.server_stamp())")
 }
 
 /// Applies [`claim_count`] to two arrays.

@@ -268,6 +268,8 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// If it returns `true`, [`ClaimId::claims`] may be negative. Its low 49 bits are then the stamp XOR the claim count, and the
     /// claim only holds if they match the job's row. The next 14 bits are a step's number, or 0. Ignore it on the server that
     /// made the claim. On any other, the claim only holds if that step is stored and has ended. Never store such a value.
+    ///
+    /// On any other server, also ignore the value of a join that is saved outside a transaction. It may describe lost commits.
     fn checks_claim_stamps(&self) -> bool {
         false
     }

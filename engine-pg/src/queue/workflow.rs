@@ -18,7 +18,7 @@ use super::row::lease_is_fresh;
 use super::wake::waking;
 use crate::Postgres;
 use crate::sql::{NOW, SAME_NOW, changed, get, set_lock_timeout_per_row, within_bytes};
-use crate::stamp::claim_count;
+use crate::stamp::{claim_count, is_own_claim};
 use crate::statement::{Arguments, Scope, Statement, arguments};
 
 #[derive(Debug)]
@@ -26,6 +26,7 @@ pub(super) struct Workflows {
     begin: Statement,
     save: Statement,
     save_failed_try: Statement,
+    save_join_result: Statement,
     save_all: Statement,
     suspend: Statement,
     signal: Statement,
@@ -85,6 +86,10 @@ impl Workflows {
             "SELECT * FROM {schema}.save_step({NOW}, $2, $3,
                 CASE WHEN {schema}.record_failed_try({NOW}, $2, $3, {count}, $5, $8, $12) THEN {count} END, $5, $6, $7, $8, $9, $10, $11)"
         );
+        let save_join_result = format!(
+            "SELECT * FROM {schema}.save_step({NOW}, $2, $3, {count}, $5, $6, $7, CASE WHEN $4 >= 0 OR {} THEN $8 END, $9, $10, $11)",
+            is_own_claim(schema, "$4")
+        );
         Self {
             begin: Statement::new(
                 "starting a workflow",
@@ -99,6 +104,7 @@ impl Workflows {
                 ),
             ).outliving_pool(),
             save_failed_try: Statement::new("saving a step", save_failed_try).outliving_pool(),
+            save_join_result: Statement::new("saving a step", save_join_result).outliving_pool(),
             save_all: save_all(schema).outliving_pool(),
             suspend: Statement::new("suspending a workflow", suspend).allow_reserved().outliving_pool(),
             signal: Statement::waiting("sending a signal", signal),
@@ -153,7 +159,12 @@ impl Postgres {
         step: &NewStep<'_>,
     ) -> Result<SavedStep> {
         let is_of_saga = matches!(step.kind, StepKind::Compensation | StepKind::Pivot);
+        // Outside a transaction, a join's result may have been read from a server that has since been replaced.
+        let may_be_lost = step.kind == StepKind::Join
+            && step.value.is_some()
+            && matches!(scope, Scope::AutoCommit);
         let save = match step.error {
+            _ if may_be_lost => &self.sql().workflows.save_join_result,
             _ if is_of_saga => &self.sql().workflows.sagas.save,
             Some(_) => &self.sql().workflows.save_failed_try,
             None => &self.sql().workflows.save,

@@ -1,11 +1,14 @@
 //! Waiting for child jobs, and passing a cancellation on to them.
 
+use std::slice::from_ref;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Runner as _, WorkflowRunner};
-use crate::engine::{Engine, MemberEnd, SavedStep, StepKind, Topic};
+use super::WorkflowRunner;
+use crate::engine::{
+    EndedMember, Engine, FanIn, MemberEnd, NewStep, SavedStep, Scope, StepKind, Topic,
+};
 use crate::error::Error;
 use crate::headers::SAGA_CHILD;
 use crate::queue::builder::JobBuilder;
@@ -49,10 +52,34 @@ pub enum CallError {
 /// What a join stores as its value.
 #[derive(Clone, Copy)]
 pub(crate) enum JoinValue {
-    /// The [`FanIn`](crate::FanIn).
+    /// The [`FanIn`].
     Counts,
     /// A `Result` with the only child's output or a [`CallError`].
     Output,
+}
+
+/// The state of a join's children, once they have finished or the join has timed out.
+enum JoinResult {
+    Counts(Option<FanIn>),
+    EndedChild(EndedMember),
+    LiveChild { fan_in: i64 },
+}
+
+impl JoinValue {
+    async fn read<E: Engine>(
+        self,
+        engine: &E,
+        scope: Scope<'_, E::Conn>,
+        fan_in: i64,
+    ) -> crate::Result<JoinResult> {
+        Ok(match self {
+            Self::Counts => JoinResult::Counts(engine.find_fan_in(scope, fan_in).await?),
+            Self::Output => match engine.list_ended_members(scope, fan_in, 0, 1).await?.pop() {
+                Some(child) => JoinResult::EndedChild(child),
+                None => JoinResult::LiveChild { fan_in },
+            },
+        })
+    }
 }
 
 impl<E: Engine> WorkflowRunner<E> {
@@ -105,35 +132,64 @@ impl<E: Engine> WorkflowRunner<E> {
 
     async fn finish_join(
         &self,
-        step: StepGuard<'_>,
-        saved: SavedStep,
+        mut step: StepGuard<'_>,
+        mut saved: SavedStep,
         timeout: Duration,
-        value: JoinValue,
+        wanted: JoinValue,
     ) -> Result<Vec<u8>, StepError> {
-        let (SavedStep::Joined, Some(fan_in)) = (&saved, step.fan_in) else {
-            return self
-                .apply_or_cancel(step, None, saved)
-                .await
-                .map(Option::unwrap_or_default);
-        };
-        let value = match value {
-            JoinValue::Counts => match self.with_retries(|| self.store().fan_in(fan_in)).await? {
-                Some(counts) => encode(step.name, &counts)?,
-                None => return Err(self.end_with(failure(step.name, &"its fan-in is gone"))),
-            },
-            JoinValue::Output => self.result_of_child(step.name, fan_in).await?,
-        };
-        self.save(step, Some(&value), Some(timeout)).await?;
-        Ok(value)
+        if let (SavedStep::Joined, Some(fan_in)) = (&saved, step.fan_in) {
+            let open = self.new_step(&mut step, None, Some(timeout));
+            let read = || async {
+                let engine = self.store().engine_if_open()?;
+                wanted.read(engine, Scope::AutoCommit, fan_in).await
+            };
+            let value = self.encode_join(open.name, self.with_retries(read).await?)?;
+            let finished = self.new_step(&mut step, Some(&value), Some(timeout));
+            saved = with_value(self.save_without_tx(&finished).await?, value);
+            if saved == SavedStep::Joined {
+                let requested = self.tracker.shared.now();
+                let save = || Box::pin(self.finish_join_in_tx(open, fan_in, wanted));
+                saved = self.record_save(open.kind, self.with_retries(save).await??, requested);
+            }
+        }
+        let value = self.apply_or_cancel(step, None, saved).await?;
+        Ok(value.unwrap_or_default())
     }
 
-    async fn result_of_child(&self, name: &str, fan_in: i64) -> Result<Vec<u8>, StepError> {
-        let mut ended = self
-            .with_retries(|| self.store().ended_members(fan_in, 0, 1))
-            .await?;
-        let error = match ended.pop() {
-            None => CallError::TimedOut { fan_in },
-            Some(child) => match child.end {
+    /// Used if the server has changed since the claim. A failover may have lost the result that we read from the old
+    /// server, and only a transaction is sure to read and write on the same one. This is idempotent.
+    async fn finish_join_in_tx(
+        &self,
+        open: NewStep<'_>,
+        fan_in: i64,
+        wanted: JoinValue,
+    ) -> crate::Result<Result<SavedStep, StepError>> {
+        let mut tx = self.tracker.begin_tx(from_ref(&self.claimed)).await?;
+        let mut saved = tx.save_step(&open).await?;
+        if saved == SavedStep::Joined {
+            let read = tx.run(async |engine, scope| wanted.read(engine, scope, fan_in).await);
+            let value = match self.encode_join(open.name, read.await?) {
+                Ok(value) => value,
+                Err(error) => return Ok(Err(error)),
+            };
+            let finished = NewStep {
+                value: Some(&value),
+                ..open
+            };
+            saved = with_value(tx.save_step(&finished).await?, value);
+        }
+        tx.commit().await?;
+        Ok(Ok(saved))
+    }
+
+    fn encode_join(&self, name: &str, result: JoinResult) -> Result<Vec<u8>, StepError> {
+        let error = match result {
+            JoinResult::Counts(Some(counts)) => return Ok(encode(name, &counts)?),
+            JoinResult::Counts(None) => {
+                return Err(self.end_with(failure(name, &"its fan-in is gone")));
+            }
+            JoinResult::LiveChild { fan_in } => CallError::TimedOut { fan_in },
+            JoinResult::EndedChild(child) => match child.end {
                 MemberEnd::Done => return Ok(encode_output(name, child.output.as_deref())?),
                 MemberEnd::Dead => CallError::Dead(shortened(&child.error.unwrap_or_default())),
                 MemberEnd::Expired => CallError::Expired,
@@ -190,6 +246,14 @@ impl<E: Engine> WorkflowRunner<E> {
         let saved = self.save_and_commit(tx, &cancelled).await?;
         self.apply_saved(step, Some(&original_kind), saved)?;
         Ok(self.replay.record_cancellation(name))
+    }
+}
+
+/// Engines don't return the value with which they have just completed a step.
+fn with_value(saved: SavedStep, value: Vec<u8>) -> SavedStep {
+    match saved {
+        SavedStep::Ended(stored) => SavedStep::Ended(stored.or(Some(value))),
+        other => other,
     }
 }
 
