@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 use alkstore::engine::{
     ActivityRow, AttemptCounts, BloatedIndex, ConsumerFailure, ConsumerInfo, DeathNotices,
     ForgetSteps, HeldGroup, JobCounts, JobList, JobPosition, LockInfo, Operate, PolicyCounts,
-    PolicyList, RunNowOutcome, ScheduleInfo, StreamInfo, SuspendedPage, Topic, UnexpectedSignal,
+    PolicyList, RunNowOutcome, ScheduleInfo, Stamp, StreamInfo, SuspendedPage, Topic,
+    UnexpectedSignal,
 };
 use alkstore::{Job, Result, Step};
 use sqlx::postgres::PgRow;
@@ -227,6 +228,10 @@ impl Operate for Postgres {
         let resume = [&statements.resume];
         let resumed = wakes.run(Scope::AutoCommit, &resume, arguments);
         Ok(!resumed.await?.is_empty())
+    }
+
+    async fn server_stamp(&self) -> Result<Stamp> {
+        self.read_stamp().await
     }
 
     fn has_death_notices(&self) -> bool {

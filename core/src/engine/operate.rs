@@ -8,6 +8,7 @@ use std::future::Future;
 use alkstore_macros::facade;
 use serde::{Deserialize, Serialize};
 
+use crate::engine::Stamp;
 use crate::engine::activity::{ActivityRow, AttemptCounts};
 use crate::engine::backend::{Backend, Scope};
 use crate::engine::deaths::{DeathNotices, lacks_death_notices};
@@ -343,6 +344,13 @@ pub trait Operate: Backend {
     /// **Optional** (death notices). The default returns `false`.
     fn has_death_notices(&self) -> bool {
         false
+    }
+
+    /// Returns the stamp that a claim would get now. When it changes, workers check that their death notices are still enabled.
+    ///
+    /// **Optional** (lost commits). The default returns no stamp.
+    fn server_stamp(&self) -> impl Future<Output = Result<Stamp>> + Send {
+        async { Ok(Stamp::default()) }
     }
 
     /// Enables death notices for a queue, or changes the settings for future notices.

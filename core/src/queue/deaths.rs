@@ -47,7 +47,8 @@ impl<E: Engine> Queue<E> {
     /// Turns off death notices for this queue. Returns `false` if they were already off.
     ///
     /// Notices that are already enqueued are kept. Starting a worker that handles this queue's
-    /// [`deaths`](crate::TypedQueue::deaths) turns notices back on.
+    /// [`deaths`](crate::TypedQueue::deaths) turns notices back on. So does a running one, after Postgres
+    /// has restarted or failed over.
     ///
     /// # Errors
     ///

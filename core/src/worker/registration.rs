@@ -350,6 +350,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             failures: None,
             honors_delays: true,
             death_notices: self.death_notices.clone(),
+            death_notices_stamp: 0.into(),
             around: self.around.clone(),
             prepare_span: self.prepare_span.clone(),
             queues: self.queues(),

@@ -1,6 +1,7 @@
 //! The options and resources that all parts of a running worker share.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
@@ -72,6 +73,8 @@ pub(crate) struct Shared<E: Engine> {
     pub(crate) honors_delays: bool,
     /// The queues whose dead job notices this worker handles.
     pub(crate) death_notices: Vec<crate::engine::DeathNotices>,
+    /// The stamp of the server on which they were last found to be enabled, or 0 if the engine has no stamps.
+    pub(crate) death_notices_stamp: AtomicI64,
 }
 
 /// The callback passed to `Worker::prepare_span`.

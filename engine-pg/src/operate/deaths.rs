@@ -2,7 +2,7 @@
 //! by the `leave_notice` trigger function.
 
 use alkstore::Result;
-use alkstore::engine::DeathNotices;
+use alkstore::engine::{DeathNotices, Stamp};
 use sqlx::postgres::PgRow;
 
 use crate::Postgres;
@@ -15,6 +15,7 @@ pub(super) struct Statements {
     put: Statement,
     delete: Statement,
     list: Statement,
+    stamp: Statement,
 }
 
 impl Statements {
@@ -31,6 +32,10 @@ impl Statements {
             put: Statement::new("enabling dead job notices", put),
             delete: Statement::new("disabling dead job notices", delete),
             list: Statement::reading("listing dead job notices", list),
+            stamp: Statement::reading(
+                "identifying the server",
+                format!("SELECT {schema}.server_stamp() AS stamp"),
+            ),
         }
     }
 }
@@ -53,6 +58,14 @@ impl Postgres {
         inner
             .returns_row(Scope::AutoCommit, delete, || arguments![queue])
             .await
+    }
+
+    pub(super) async fn read_stamp(&self) -> Result<Stamp> {
+        let inner = self.inner();
+        let statement = &inner.statements.operate.deaths.stamp;
+        let read = |row: &PgRow| get(row, "stamp").map(Stamp);
+        let stamps = inner.read(Scope::AutoCommit, statement, Default::default, read);
+        Ok(stamps.await?.pop().unwrap_or_default())
     }
 
     pub(super) async fn list_notices(&self) -> Result<Vec<DeathNotices>> {

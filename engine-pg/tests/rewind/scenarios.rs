@@ -188,8 +188,7 @@ pub(crate) fn all() -> Vec<Scenario> {
         jobs("per_commit_drain", App::worker).backlog(4).client(call!(|app| h::per_commit(app).drain_now().await?)),
         jobs("batches", h::batches).expect(Handled),
         jobs("batches_tx", h::batches_in_tx),
-        // Workers only enable notices when they start, so losing that commit takes a restart to repair.
-        jobs("deaths", h::deaths).backlog(1).prepare(call!(|app| h::deaths(app).drain_now().await?)),
+        jobs("deaths", h::deaths).backlog(1),
         jobs("claim_one", App::worker).backlog(1).client(|app| Box::pin(h::claim_one(app))).expect(Handled),
         workflow("fan_in", h::fan_in, &["task+task2 done"]).send(FAN_IN),
 

@@ -1,5 +1,6 @@
 //! The source that delivers dead job notices. See `docs/decisions/deaths.md`.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
@@ -7,7 +8,7 @@ use serde::de::DeserializeOwned;
 use super::Source;
 use super::jobs::Slots;
 use crate::backoff::Backoff;
-use crate::engine::{DeathNotices, Engine};
+use crate::engine::{DeathNotices, Engine, Stamp};
 use crate::error::Result;
 use crate::options::QueueOpts;
 use crate::queue::Queue;
@@ -130,20 +131,41 @@ where
 
 impl<E: Engine> Shared<E> {
     /// Enables notices for the queues that this worker watches. Writes only new or changed entries.
+    ///
+    /// A failover can lose that commit, so workers call this again. It then only restores missing entries, and only on a new
+    /// server. That way it keeps the options of a worker that started later, and doesn't undo `delete_death_notices` at once.
     pub(crate) async fn store_death_notices(&self) -> Result<()> {
         if self.death_notices.is_empty() {
             return Ok(());
         }
         let engine = self.store.engine_if_open()?;
-        let stored = engine.list_death_notices().await?;
-        for notices in self
-            .death_notices
-            .iter()
-            .filter(|notices| !stored.contains(notices))
-        {
-            engine.put_death_notices(notices).await?;
+        let is_repeat = self.death_notices_stamp.load(Ordering::Relaxed) != 0;
+        let stamp = engine.server_stamp().await?;
+        if is_repeat && !self.may_lack_death_notices(Some(stamp)) {
+            return Ok(());
         }
+        let stored = engine.list_death_notices().await?;
+        for wanted in &self.death_notices {
+            let found = stored.iter().find(|found| found.queue == wanted.queue);
+            if found.is_none_or(|found| found != wanted && !is_repeat) {
+                engine.put_death_notices(wanted).await?;
+            }
+        }
+        self.death_notices_stamp.store(stamp.0, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Returns whether notices were enabled on another server than `server`, which is `None` if unknown.
+    pub(crate) fn may_lack_death_notices(&self, server: Option<Stamp>) -> bool {
+        let enabled_on = self.death_notices_stamp.load(Ordering::Relaxed);
+        enabled_on != 0 && server.is_none_or(|server| server.0 != enabled_on)
+    }
+
+    /// Enables notices again if a failover has lost them. A failure doesn't stop the worker.
+    pub(crate) async fn restore_death_notices(&self) {
+        if let Err(error) = Box::pin(self.await_death_notices()).await {
+            tracing::warn!(error = %format_args!("{error:#}"), "enabling dead job notices failed");
+        }
     }
 
     /// Calls [`Self::store_death_notices`], retrying transient errors until shutdown.

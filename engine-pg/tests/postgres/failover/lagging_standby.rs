@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use alkstore::worker::Failure;
-use alkstore::{BoxedEngine, BoxedStore, Error, EventReceiver, QueueOpts};
+use alkstore::{BoxedEngine, BoxedStore, Error, EventReceiver, QueueOpts, SECOND};
 use alkstore_contract_tests::postgres_server::Stop;
 use rstest::rstest;
 use tokio::sync::RwLock;
@@ -25,11 +25,18 @@ const KEPT: RangeInclusive<i64> = 1..=2;
 const LOST: RangeInclusive<i64> = 101..=120;
 const NEW: RangeInclusive<i64> = 201..=230;
 
+/// Holds the statement that stores a child's result until the server stops.
+const HOLD_RESULT: &str = "
+    CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_advisory_lock(7), pg_sleep(600); END';
+    CREATE TRIGGER hold BEFORE UPDATE ON alkstore.steps FOR EACH ROW WHEN (new.name = 'held call') EXECUTE FUNCTION hold()";
+
 const CHECKS: &[Check] = checks![
     a_lost_debit_is_repeated,
     a_lost_claim_debits_nothing,
     lost_jobs_ack_no_new_jobs,
     fencing_tokens_keep_rising,
+    a_call_stores_no_lost_result,
+    lost_death_notices_are_enabled_again,
     a_pivot_with_a_lost_start_ignores_a_request,
     a_receiver_skips_no_new_events,
     a_receiver_beyond_the_head_starts_again,
@@ -60,6 +67,7 @@ async fn nothing_builds_on_lost_commits(#[case] route: Route) {
         primary
             .wait_until("SELECT count(*) = 0 FROM pg_stat_replication")
             .await;
+        primary.sql(HOLD_RESULT);
     });
     let fail_over = Box::pin(async {
         primary.server.stop(Stop::Immediate);
@@ -182,6 +190,51 @@ async fn lost_jobs_ack_no_new_jobs(app: &App<'_>) {
     assert_eq!(new.arrivals(), DRAWS);
     assert!(ids.is_sorted_by(|a, b| a < b), "{ids:?}");
     worker.stop().await;
+}
+
+/// The child finishes after its parent's claim, so that claim's survival says nothing about the child.
+async fn a_call_stores_no_lost_result(app: &App<'_>) {
+    let parents = app.queue(QueueOpts::default().max_attempts(1));
+    let children = app.store.queue("late children", QueueOpts::default());
+    let children = children.unwrap().typed::<()>();
+    let (timed_out, queue) = (Gate::default(), children.clone());
+    let gate = timed_out.clone();
+    let worker = (app.worker()).handle(parents.slots(1), async move |mut run, _| {
+        if run.claims > 1 {
+            gate.pass().await;
+        }
+        let result = run.call::<()>("held call", queue.job(&()), SECOND).await?;
+        book_step(&run, "finished children", result.is_ok().into()).await
+    });
+    let running = Running::start(worker);
+    parents.job(&0).send().await.unwrap();
+    timed_out.wait_for(1).await;
+
+    app.cut_link().await;
+    let child = children.claim_one("app").await.unwrap().unwrap();
+    assert!(child.ack().await.unwrap());
+    timed_out.open();
+    let held =
+        "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND objid = 7 AND classid = 0";
+    eventually(async || app.numbers(held).await == [1]).await;
+
+    app.fail_over().await;
+    app.expect_effects([0]).await;
+    running.stop().await;
+}
+
+/// This worker claims nothing, so only its reconnection shows that the server has changed.
+async fn lost_death_notices_are_enabled_again(app: &App<'_>) {
+    let deaths = app.queue(QueueOpts::default()).deaths();
+    let enabled = "SELECT count(*) FROM alkstore.death_notices WHERE queue = $1";
+
+    app.cut_link().await;
+    let running = Running::start(app.worker().handle(deaths, async |_, _| Ok(())));
+    eventually(async || app.numbers(enabled).await == [1]).await;
+
+    app.fail_over().await;
+    eventually(async || app.numbers(enabled).await == [1]).await;
+    running.stop().await;
 }
 
 async fn fencing_tokens_keep_rising(app: &App<'_>) {

@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::wakes;
+use crate::engine::deaths::NOTICES;
 use crate::engine::{Engine, Topic};
 use crate::error::Error;
 use crate::name;
@@ -34,10 +35,17 @@ pub(super) async fn listen<E: Engine>(tracker: &Tracker<E>, subscribed: &Notify)
     // If subscribing was slow, we have claimed jobs already and may have missed their cancels.
     tracker.update(State::cancel_notified);
     subscribed.notify_one();
-    while receiver.recv().await.is_some() {
+    let is_notice_queue = tracker.queue.shared_name().ends_with(NOTICES);
+    loop {
+        // Cancels are rare there, so most wakes come from reconnecting, as after a failover.
+        if is_notice_queue && tracker.shared.may_lack_death_notices(None) {
+            tracker.shared.restore_death_notices().await;
+        }
+        if receiver.recv().await.is_none() {
+            return Error::Closed;
+        }
         tracker.update(State::cancel_notified);
     }
-    Error::Closed
 }
 
 /// Never returns.
