@@ -269,7 +269,8 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// claim only holds if they match the job's row. The next 14 bits are a step's number, or 0. Ignore it on the server that
     /// made the claim. On any other, the claim only holds if that step is stored and has ended. Never store such a value.
     ///
-    /// On any other server, also ignore the value of a join that is saved outside a transaction. It may describe lost commits.
+    /// A join's value may describe lost commits too. So if another server made the claim, and the join is saved outside a
+    /// transaction, act as if it had no value. If the result is `SavedStep::Joined`, the worker tries again in a transaction.
     fn checks_claim_stamps(&self) -> bool {
         false
     }

@@ -133,7 +133,7 @@ impl<E: Engine> Shared<E> {
     /// Enables notices for the queues that this worker watches. Writes only new or changed entries.
     ///
     /// A failover can lose that commit, so workers call this again. It then only restores missing entries, and only on a new
-    /// server. That way it keeps the options of a worker that started later, and doesn't undo `delete_death_notices` at once.
+    /// server. Otherwise each reconnect would overwrite a newer worker's options, or undo `delete_death_notices`.
     pub(crate) async fn store_death_notices(&self) -> Result<()> {
         if self.death_notices.is_empty() {
             return Ok(());
@@ -149,6 +149,12 @@ impl<E: Engine> Shared<E> {
             let found = stored.iter().find(|found| found.queue == wanted.queue);
             if found.is_none_or(|found| found != wanted && !is_repeat) {
                 engine.put_death_notices(wanted).await?;
+                if is_repeat {
+                    tracing::info!(
+                        queue = &*wanted.queue,
+                        "dead job notices were off after a server change, and are on again"
+                    );
+                }
             }
         }
         self.death_notices_stamp.store(stamp.0, Ordering::Relaxed);
