@@ -26,6 +26,12 @@ fn search_for_rewinds_that_corrupt_work() {
     search::run();
 }
 
+/// Otherwise the parent would see its join finish, and ship.
+#[test]
+fn a_lost_request_cancels_no_child() {
+    search::assert_passes("child_cancel/6-6/fast,child_cancel/7-7/fast");
+}
+
 #[test]
 fn notices_if_used_ids_are_not_skipped() {
     let sabotage = "CREATE OR REPLACE FUNCTION alkstore.skip_used_ids() RETURNS void

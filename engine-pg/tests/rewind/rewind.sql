@@ -7,7 +7,8 @@
 CREATE SCHEMA rewind;
 CREATE TABLE rewind.plan (kept bigint, last bigint, commits bigint, rewound_by xid);
 CREATE TABLE rewind.copy (position serial, statement text);
-CREATE TABLE rewind.writes (number bigint);
+-- Not rewound, so that a failed trial can show its lost writes too.
+CREATE TABLE rewind.writes (number bigint, change text, position serial);
 CREATE TABLE rewind.tables AS SELECT oid::regclass::text AS name FROM pg_class
 WHERE relkind = 'r' AND relnamespace IN ('alkstore'::regnamespace, 'public'::regnamespace);
 
@@ -70,7 +71,8 @@ CREATE FUNCTION rewind.count_write() RETURNS trigger LANGUAGE plpgsql AS $$
 DECLARE
     number bigint := coalesce(nullif(current_setting('rewind.writes', true), '')::bigint, 0) + 1;
 BEGIN
-    INSERT INTO rewind.writes VALUES (set_config('rewind.writes', number::text, true)::bigint);
+    INSERT INTO rewind.writes VALUES (set_config('rewind.writes', number::text, true)::bigint,
+        format('%s %s %s', tg_op, tg_table_name, json_strip_nulls(to_json(coalesce(new, old)))));
     RETURN NULL;
 END $$;
 

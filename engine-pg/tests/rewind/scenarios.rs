@@ -211,6 +211,7 @@ pub(crate) fn all() -> Vec<Scenario> {
         // After a rewind, a cancellation request can find its workflow at any earlier point.
         workflow("cancel", w::receives, &["debit clean_up", ""]).remind(CANCEL),
         workflow("saga_cancel", w::saga_waits, &["debit refund", "refund", ""]).remind(CANCEL),
+        workflow("child_cancel", w::saga_with_unstarted_child, &["debit refund", "refund", ""]).remind(CANCEL),
         workflow("pivot_cancel", w::pivot_with_request, &["debit credit", "debit refund", "refund", ""]),
 
         stream("consumer", h::consumer).expect(Handled),

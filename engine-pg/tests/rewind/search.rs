@@ -73,6 +73,10 @@ pub(crate) fn run() {
     run_all(&trials);
 }
 
+pub(crate) fn assert_passes(trials: &str) {
+    run_all(&Vec::from_iter(trials.split(',').map(parse)));
+}
+
 /// Asserts that one of these trials reports `violation` after the SQL in `sabotage`, and passes
 /// without it.
 pub(crate) fn assert_caught(sabotage: &'static str, trials: &str, violation: &str) {

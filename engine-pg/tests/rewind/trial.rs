@@ -32,6 +32,11 @@ static STARTING: Semaphore = Semaphore::const_new(1);
 const END_LISTENERS: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
     WHERE datname = current_database() AND pid <> pg_backend_pid() AND query ~ 'LISTEN |SELECT 1$'";
 
+/// Failures depend on timing and may not repeat, so they list the writes of each commit.
+const HISTORY: &str = "SELECT concat_ws(' ', pg_xact_commit_timestamp(writes.xmin)::time,
+        CASE WHEN writes.xmin = rewound_by THEN '(rewinds)' END, change)
+    FROM rewind.writes, rewind.plan ORDER BY pg_xact_commit_timestamp(writes.xmin), position LIMIT 500";
+
 #[derive(Clone, Copy)]
 pub(crate) struct Rewind {
     /// The first and last commit that are lost, counted from 1.
@@ -79,9 +84,10 @@ impl Trial {
             record.require(is_finished, format!("work is stuck: {unfinished:?}"));
             let summary = audit::run(record, &self.scenario).await;
             tokio::join!(apps[0].store.close(), apps[1].store.close());
+            let history = record.texts(HISTORY).await.join("\n");
             match (commits, &record.memory().violations[..]) {
                 (Ok(commits), []) => Ok(Passed { commits, summary }),
-                (_, violations) => Err(violations.join("; ")),
+                (_, violations) => Err(format!("{}\n{history}", violations.join("; "))),
             }
         })
     }

@@ -195,15 +195,19 @@ pub(crate) fn saga(app: &App, ships: bool) -> Worker {
     })
 }
 
-/// Waits for a child that only a cancellation ends.
-pub(crate) fn saga_waits(app: &App) -> Worker {
-    let parents = with_refunds(app).handle(app.orders.slots(2), async |mut run, order| {
+/// Waits for a child that no worker runs, so a request cancels it at once.
+pub(crate) fn saga_with_unstarted_child(app: &App) -> Worker {
+    with_refunds(app).handle(app.orders.slots(2), async |mut run, order| {
         let tasks = run.state.tasks.clone();
         debit_with_refund(&mut run, order).await?;
         run.join("child", tasks.each(&[order]), DAY).await?;
         run.point_of_no_return("ship", async || Ok(())).await
-    });
-    parents.handle(app.tasks.slots(2), async |mut run, _| {
+    })
+}
+
+/// Waits for a child that only a cancellation ends.
+pub(crate) fn saga_waits(app: &App) -> Worker {
+    saga_with_unstarted_child(app).handle(app.tasks.slots(2), async |mut run, _| {
         run.sleep("sleep", DAY).await
     })
 }

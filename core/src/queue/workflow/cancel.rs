@@ -46,8 +46,23 @@ impl<E: Engine> Workflow<E> {
         };
         // If the job is cancelled at once, no worker will report its signals.
         let signals = only(engine.count_signals(&[run_id]).await?.into())?;
-        let call = pin!(self.request_cancel_in(engine, Scope::AutoCommit));
-        let (outcome, _) = self
+        // If the children got the request in a later commit, a failover could lose only the workflow's own. It would then
+        // go on without them. The crash explorer loses no commits, and expects the same writes on every engine.
+        let needs_tx = engine.checks_claim_stamps()
+            && engine.has_sagas()
+            && self.queue.store.fault_injector().is_none()
+            && !awaited_joins(engine, Scope::AutoCommit, run_id, true)
+                .await?
+                .is_empty();
+        let call = pin!(async {
+            if !needs_tx {
+                return Ok(self.request_cancel_in(engine, Scope::AutoCommit).await?.0);
+            }
+            let mut tx = self.queue.store.begin_store_tx().await?;
+            let outcome = Box::pin(self.request_cancel_tx(&mut tx)).await?;
+            tx.commit().await.map(|()| outcome)
+        });
+        let outcome = self
             .queue
             .store
             .with_fault_point(Write::Cancel, call)
