@@ -147,3 +147,51 @@ pub(super) async fn both_kinds_of_schedules_share_their_names<H: Harness>(h: &H)
     assert_eq!(fire_now(h, &store, "s").await, []);
     assert_eq!(store.schedules("", 9).await.unwrap(), []);
 }
+
+// Guarantees: CR17
+pub(super) async fn a_spec_with_seconds_is_stored_without_them_or_refused<H: Harness>(h: &H) {
+    let store = open_at(h, MONDAY + 10).await;
+    let queue = queue(&store, "q").typed();
+    let error = queue
+        .job(&1)
+        .cron("s", "0 30 3 * * *", BERLIN)
+        .await
+        .unwrap_err();
+    assert!(error.to_string().contains("`cron_with_seconds`"), "{error}");
+    for (spec, cause) in [
+        ("*/10 * * * * *", "its second"),
+        ("30 0 3 * * *", "its second"),
+        ("0 0 3 * * * 2030", "its year"),
+        ("0 0 3 * * 1", "a digit"),
+        ("0 0 3 * * */2", "a digit"),
+        ("0 0 3 1-7 * mon", "both"),
+        ("0 12 * * ? *", "AWS"),
+        ("15 10 ? * MON *", "AWS"),
+        ("0 3 * * *", "six fields"),
+        ("0 0 3 * * * * *", "six fields"),
+        ("", "six fields"),
+        ("0 60 3 * * *", "its minute"),
+        ("TZ=UTC 0 0 3 * * *", "argument `zone`"),
+    ] {
+        let result = queue.job(&1).cron_with_seconds("s", spec, BERLIN).await;
+        let is_named =
+            matches!(&result, Err(Error::InvalidSpec { reason, .. }) if reason.contains(cause));
+        assert!(is_named, "{spec}: {result:?}");
+    }
+    assert_eq!(store.schedules("", 9).await.unwrap(), []);
+
+    for (spec, stored) in [
+        ("0 30 3 * * *", "30 3 * * *"),
+        (" 00\t*/5 9-17 ? * Mon-Fri *", "*/5 9-17 ? * Mon-Fri"),
+        ("0 0 0 L * ?", "0 0 L * ?"),
+        ("@weekly", "@weekly"),
+    ] {
+        let schedule = queue
+            .job(&1)
+            .cron_with_seconds("s", spec, BERLIN)
+            .await
+            .unwrap();
+        assert_eq!(schedule.next_at, cron(&store, "five", stored, Latest).await);
+        assert_eq!(listed(&store, "s").await.spec, stored);
+    }
+}

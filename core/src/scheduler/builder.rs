@@ -66,6 +66,30 @@ impl<'a, E: Engine, T: Serialize> JobBuilder<'a, E, T> {
         self.schedule(name, |new| super::cron::set_spec(new, spec, zone))
     }
 
+    /// Like [`JobBuilder::cron`], for a `spec` that begins with seconds, as in the `cron` crate or Quartz.
+    ///
+    /// The second must be `0`, and an optional seventh field, the year, must be `*`. The schedule is stored and listed with the
+    /// other five fields. Nicknames such as `@daily` work too.
+    ///
+    /// Libraries disagree about the following, so awaiting the builder returns
+    /// [`Error::InvalidSpec`](crate::Error::InvalidSpec) for them:
+    ///
+    /// - a digit in the day of week, since Sunday can be 0 or 1;
+    /// - restricting both the day of month and the day of week;
+    /// - `?` as the hour or month, which suggests AWS's format without seconds.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Result, TypedQueue};
+    /// # async fn example<E: Engine>(backups: TypedQueue<E, ()>) -> Result<()> {
+    /// backups.job(&()).cron_with_seconds("backup", "0 30 3 * * *", "UTC").await?;
+    /// # Ok(()) }
+    /// ```
+    #[cfg(feature = "cron")]
+    pub fn cron_with_seconds(self, name: &str, spec: &str, zone: &str) -> ScheduleBuilder<'a, E> {
+        use super::cron::{five_fields, set_spec};
+        self.schedule(name, |new| set_spec(new, &five_fields(spec)?, zone))
+    }
+
     fn schedule(
         self,
         name: &str,

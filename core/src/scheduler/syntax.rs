@@ -22,6 +22,8 @@ const NICKNAMES: [(&str, &str); 8] = [
 
 const SHAPE: &str = "it must have five fields (minute, hour, day of month, month, day of week; no seconds), \
      or be @hourly, @daily, @weekly, @monthly or @yearly";
+const TOO_MANY_FIELDS: &str = "it must have five fields (minute, hour, day of month, month, day of week); \
+     if it begins with seconds, use `cron_with_seconds`";
 const MINUTE: &str = "its minute must be `*` or 0 to 59, as in `5`, `0,30`, `10-20` or `5/15`";
 const HOUR: &str = "its hour must be `*` or 0 to 23, as in `8`, `8,20`, `9-17` or `*/6`";
 const DAY: &str =
@@ -122,6 +124,7 @@ impl Expression {
                 months: Field::parse(months, &MONTHS).ok_or(MONTH)?,
                 weekdays: Field::parse(weekdays, &WEEKDAYS).ok_or(WEEKDAY)?,
             }),
+            [_, _, _, _, _, _, ..] => Err(TOO_MANY_FIELDS),
             _ => Err(SHAPE),
         }
     }
