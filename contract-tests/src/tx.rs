@@ -99,6 +99,7 @@ alkstore_macros::cases! {
     #[cover] #[needs(SqlProducers)] sql_refuses_the_same_arguments_as_the_api,
     #[cover] #[needs(Commands)] a_command_commits_and_rolls_back_with_its_transaction,
     #[needs(Commands)] a_command_counts_durations_from_when_it_is_applied,
+    #[cover] #[needs(Commands, Policies)] an_offline_store_builds_the_same_commands,
     #[cover] #[needs(Commands)] a_command_refuses_invalid_and_unsupported_options,
     #[needs(Commands)] a_malformed_command_stores_nothing,
     #[cover] #[needs(Commands)] a_command_stores_the_same_rows_as_send_tx,

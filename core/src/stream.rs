@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::engine::{After, Engine, EventId, Scope, StreamEvent, Topic, only};
+use crate::engine::{After, Engine, EventId, MaybeEngine, Scope, StreamEvent, Topic, only};
 use crate::error::Result;
 use crate::faults::Write;
 use crate::headers::Headers;
@@ -27,7 +27,7 @@ use crate::wake::WakeReceiver;
 use events::Events;
 
 /// # Streams
-impl<E: Engine> Store<E> {
+impl<E: MaybeEngine> Store<E> {
     /// Returns a handle to a stream. Streams needn't be created, so this writes nothing.
     ///
     /// # Errors
@@ -63,7 +63,7 @@ pub struct Stream<E> {
     name: Arc<str>,
 }
 
-impl<E: Engine> Clone for Stream<E> {
+impl<E: MaybeEngine> Clone for Stream<E> {
     fn clone(&self) -> Self {
         Self {
             store: self.store.clone(),
@@ -72,14 +72,21 @@ impl<E: Engine> Clone for Stream<E> {
     }
 }
 
-/// # Name and retention
-impl<E: Engine> Stream<E> {
+/// # Name
+impl<E: MaybeEngine> Stream<E> {
     /// Returns the stream's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
+    pub(crate) fn store(&self) -> &Store<E> {
+        &self.store
+    }
+}
+
+/// # Retention
+impl<E: Engine> Stream<E> {
     pub(crate) fn engine_if_open(&self) -> Result<&E> {
         self.store.engine_if_open()
     }
@@ -344,10 +351,6 @@ impl<E: Engine> Stream<E> {
 
     pub(crate) async fn has_lost(&self, event: EventId) -> Result<bool> {
         Ok(event.is_stamped() && Box::pin(self.read_page_after(event, 1, 1)).await?.is_none())
-    }
-
-    pub(crate) fn store(&self) -> &Store<E> {
-        &self.store
     }
 }
 

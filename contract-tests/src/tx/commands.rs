@@ -2,7 +2,8 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use alkstore::{DAY, Error, HOUR, OnConflict, QueueOpts, SECOND};
+use alkstore::engine::MaybeEngine;
+use alkstore::{DAY, Error, HOUR, OnConflict, QueueOpts, SECOND, Store};
 use serde_json::{Value, json};
 
 use crate::Harness;
@@ -153,4 +154,57 @@ pub(super) async fn a_malformed_command_stores_nothing<H: Harness>(h: &H) {
     assert!(format!("{error:#}").contains("version"), "{error:#}");
     assert!(queue.claim_one("w").await.unwrap().is_none());
     assert_eq!(read_all(&store, "s").await, []);
+}
+
+// Guarantees: CMD8
+pub(super) async fn an_offline_store_builds_the_same_commands<H: Harness>(h: &H) {
+    fn commands<E: MaybeEngine>(store: Store<E>) -> [Result<String, String>; 7] {
+        let store = store.with_payload_limit(9).with_headers(|headers| {
+            headers.insert("traceparent", "00-17");
+        });
+        let opts = QueueOpts::default().max_attempts(7);
+        let queue = store.queue("q", opts).unwrap().typed::<i64>();
+        let stream = store.stream("s").unwrap().typed::<i64>();
+        let results = [
+            queue
+                .job(&1)
+                .unique("k", OnConflict::RunAgain)
+                .unique_for(HOUR)
+                .command(),
+            queue
+                .each(&[2, 3])
+                .group_by(i64::to_string)
+                .delay(HOUR + SECOND / 2)
+                .expires(DAY)
+                .command(),
+            queue
+                .job(&4)
+                .run_at(UNIX_EPOCH)
+                .expires(DAY)
+                .priority(-1)
+                .command(),
+            stream
+                .each(&[5, 6])
+                .key_by(i64::to_string)
+                .header("a", "b")
+                .command(),
+            queue.job(&i64::MAX).command(),
+            queue.job(&7).debounce("k", SECOND, HOUR).command(),
+            stream.event(&8).key("").command(),
+        ];
+        results.map(|result| result.map_err(|error| error.to_string()))
+    }
+
+    let without_runtime = std::thread::spawn(|| commands(Store::offline()));
+    let (store, offline) = (h.open().await, without_runtime.join().unwrap());
+    assert_eq!(offline, commands(store.clone()));
+    assert!(offline[4..].iter().all(Result::is_err), "{offline:?}");
+    let app = Application::new(h, &store);
+    for command in &offline[..4] {
+        app.commit(command.as_ref().unwrap()).await;
+    }
+    let queue = store.queue("q", QueueOpts::default()).unwrap();
+    let job = queue.claim_one("w").await.unwrap().unwrap();
+    assert_eq!((&job.payload[..], job.max_attempts), (&b"1"[..], 7));
+    assert_eq!(numbers(&read_all(&store, "s").await), [5, 6]);
 }

@@ -1,14 +1,14 @@
 //! Getting a handle to a queue.
 
 use super::Queue;
-use crate::engine::Engine;
+use crate::engine::MaybeEngine;
 use crate::error::Result;
 use crate::name;
 use crate::options::QueueOpts;
 use crate::store::Store;
 
 /// # Queues
-impl<E: Engine> Store<E> {
+impl<E: MaybeEngine> Store<E> {
     /// Returns a handle to the named queue. Queues don't need to be created, so this doesn't access
     /// the database.
     ///

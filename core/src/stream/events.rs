@@ -6,7 +6,7 @@ use serde::Serialize;
 use tracing::Instrument as _;
 
 use crate::command::{Command, EventArguments};
-use crate::engine::{Engine, NewEvent, Results, Topic};
+use crate::engine::{Engine, MaybeEngine, NewEvent, Results, Topic};
 use crate::error::Result;
 use crate::headers::Headers;
 use crate::name::{self, Names};
@@ -24,7 +24,7 @@ pub(super) struct Events<'a> {
 }
 
 impl<'a> Events<'a> {
-    pub(super) fn new<'p, E: Engine, P: Serialize + ?Sized + 'p>(
+    pub(super) fn new<'p, E: MaybeEngine, P: Serialize + ?Sized + 'p>(
         store: &Store<E>,
         stream: &'a str,
         keys: Names<'a>,

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 
 use super::Stream;
 use super::events::Events;
-use crate::engine::{Engine, only};
+use crate::engine::{Engine, MaybeEngine, only};
 use crate::error::Result;
 use crate::headers::Headers;
 use crate::name::Names;
@@ -35,7 +35,7 @@ pub struct TypedStream<E, T> {
     payload: PhantomData<fn() -> T>,
 }
 
-impl<E: Engine, T> Clone for TypedStream<E, T> {
+impl<E: MaybeEngine, T> Clone for TypedStream<E, T> {
     fn clone(&self) -> Self {
         self.stream.clone().typed()
     }
@@ -50,7 +50,7 @@ impl<E, T> Deref for TypedStream<E, T> {
 }
 
 /// # Getting a typed handle
-impl<E: Engine> Stream<E> {
+impl<E: MaybeEngine> Stream<E> {
     /// Sets the payload type of the stream's events.
     #[must_use]
     pub fn typed<T>(self) -> TypedStream<E, T> {
@@ -62,7 +62,7 @@ impl<E: Engine> Stream<E> {
 }
 
 /// # Publishing events
-impl<E: Engine, T> TypedStream<E, T> {
+impl<E: MaybeEngine, T> TypedStream<E, T> {
     /// Returns a builder for one event.
     pub fn event<'a>(&'a self, payload: &'a T) -> EventBuilder<'a, E, T> {
         EventBuilder::new(self, SmallVec::from_buf([payload]))
@@ -97,7 +97,7 @@ pub struct EventBuilder<'a, E, T, R = i64> {
     result: PhantomData<fn() -> R>,
 }
 
-impl<'a, E: Engine, T, R> EventBuilder<'a, E, T, R> {
+impl<'a, E: MaybeEngine, T, R> EventBuilder<'a, E, T, R> {
     fn new(stream: &'a Stream<E>, payloads: SmallVec<[&'a T; 1]>) -> Self {
         Self {
             stream,
@@ -143,7 +143,9 @@ impl<E: Engine, T: Serialize + Sync, R> EventBuilder<'_, E, T, R> {
         let events = self.prepare(&tx.store)?;
         events.append_tx(tx).await
     }
+}
 
+impl<E: MaybeEngine, T: Serialize + Sync, R> EventBuilder<'_, E, T, R> {
     /// Returns a command that appends the events through another driver or ORM. See
     /// [`JobBuilder::command`](crate::JobBuilder::command).
     ///
@@ -160,7 +162,7 @@ impl<E: Engine, T: Serialize + Sync, R> EventBuilder<'_, E, T, R> {
     /// ```
     pub fn command(mut self) -> Result<String> {
         let store = self.stream.store();
-        store.apply_sql()?;
+        E::__check_commands(store)?;
         self.prepare(store)?.command()
     }
 
@@ -197,13 +199,15 @@ impl<E: Engine, T: Serialize + Sync> EventBuilder<'_, E, T> {
     }
 }
 
-impl<'a, E: Engine, T: Serialize + Sync> EventBuilder<'a, E, T, Vec<i64>> {
+impl<'a, E: MaybeEngine, T: Serialize + Sync> EventBuilder<'a, E, T, Vec<i64>> {
     /// Computes each event's [key](Self::key) from its payload.
     pub fn key_by<K: Into<Cow<'a, str>>>(mut self, key: impl FnMut(&'a T) -> K) -> Self {
         self.keys = Names::of(&self.payloads, key);
         self
     }
+}
 
+impl<'a, E: Engine, T: Serialize + Sync> EventBuilder<'a, E, T, Vec<i64>> {
     /// Publishes the events in one commit, and returns their offsets in the same order.
     ///
     /// # Errors
