@@ -25,6 +25,7 @@ mod retry_after;
 mod retry_for;
 mod rules;
 mod setup;
+mod shared_slots;
 mod sources;
 mod start_at_end;
 mod step_shutdown;
@@ -74,6 +75,7 @@ use retry_after::*;
 use retry_for::*;
 use rules::*;
 use setup::*;
+use shared_slots::*;
 use sources::*;
 use start_at_end::*;
 use step_shutdown::*;
@@ -119,6 +121,14 @@ alkstore_macros::cases! {
     close_waits_for_a_dropped_lock,
     #[cover] close_waits_for_a_dropped_claim,
     close_waits_for_a_dropped_worker,
+    #[cover] a_runtime_that_abandons_claims_causes_one_warning,
+
+    #[cover] shared_slots_limit_the_sources_of_several_workers,
+    shared_slots_return_however_a_handler_ends,
+    shared_slots_limit_a_drain_and_transactions,
+    #[cover] shared_slots_go_by_priority_and_then_in_turn,
+    #[cover] shared_slots_refuse_invalid_use,
+    shared_slots_leave_a_waiting_source_healthy_and_active,
 
     an_outbox_outlasts_an_outage_of_a_day,
     #[needs(StoppedClock)] retries_last_for_the_given_time_and_then_end,

@@ -80,3 +80,31 @@ pub(super) async fn close_waits_for_a_dropped_worker<H: Harness>(h: &H) {
         assert_eq!((job.state, job.attempts), (JobState::Pending, 0));
     }
 }
+
+// Guarantees: K23
+pub(super) async fn a_runtime_that_abandons_claims_causes_one_warning<H: Harness>(h: &H) {
+    for (closes, warnings) in [(true, 0), (false, 1)] {
+        let store = h.open().await;
+        put(&jobs(&store), 0..2).await;
+        let main = async move {
+            let started = StopToken::new();
+            let worker = store
+                .worker("w", started.clone())
+                .abort_after(Duration::ZERO);
+            let worker = worker.handle(jobs(&store).slots(2), async |attempt, _| {
+                attempt.state.cancel();
+                std::future::pending::<()>().await;
+                Ok(())
+            });
+            tokio::select! {
+                ended = worker.run(StopToken::new()) => panic!("{ended:?}"),
+                () = started.cancelled() => {}
+            }
+            if closes {
+                store.close().await;
+            }
+        };
+        let ((), logs) = within(h, crate::support::capture_logs(main)).await;
+        assert_eq!(logs.count("the runtime ended"), warnings);
+    }
+}

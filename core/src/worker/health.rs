@@ -203,31 +203,41 @@ pub(super) struct ClaimHealth {
 
 #[derive(Default)]
 struct Claims {
-    has_succeeded: bool,
+    has_started: bool,
     /// When the first claim since the last successful one was sent.
     trying_since: Option<Instant>,
     last_error: Option<String>,
+    /// Whether the next claim is waiting for a shared slot, which can take any time.
+    awaits_shared_slot: bool,
 }
 
 impl ClaimHealth {
     pub(super) fn claim_sent(&self, at: Instant) {
-        locked(&self.claims).trying_since.get_or_insert(at);
+        let claims = &mut *locked(&self.claims);
+        claims.trying_since.get_or_insert(at);
+        claims.awaits_shared_slot = false;
+    }
+
+    pub(super) fn awaits_shared_slot(&self) {
+        let claims = &mut *locked(&self.claims);
+        (claims.has_started, claims.awaits_shared_slot) = (true, true);
     }
 
     pub(super) fn claim_returned<T>(&self, result: &Result<T>) {
         let claims = &mut *locked(&self.claims);
         claims.last_error = result.as_ref().err().map(|error| format!("{error:#}"));
         if result.is_ok() {
-            claims.has_succeeded = true;
+            claims.has_started = true;
             claims.trying_since = None;
         }
     }
 
     fn check(&self) -> Result<(), Unhealthy> {
         let claims = locked(&self.claims);
-        if claims
-            .trying_since
-            .is_some_and(|since| since.elapsed() >= CLAIM_TOLERANCE)
+        if !claims.awaits_shared_slot
+            && claims
+                .trying_since
+                .is_some_and(|since| since.elapsed() >= CLAIM_TOLERANCE)
         {
             let error = claims.last_error.as_deref();
             return Err(Unhealthy::Claims {
@@ -235,9 +245,6 @@ impl ClaimHealth {
                 error: error.unwrap_or("the database hasn't answered").to_owned(),
             });
         }
-        claims
-            .has_succeeded
-            .then_some(())
-            .ok_or(Unhealthy::Starting)
+        claims.has_started.then_some(()).ok_or(Unhealthy::Starting)
     }
 }

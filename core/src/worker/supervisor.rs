@@ -15,6 +15,7 @@ use super::jobs::{FINAL_RELEASE_TIMEOUT, QueuePart, settle_leftovers};
 use super::maintenance::activity::Recorder;
 use super::maintenance::trim::TrimPart;
 use super::maintenance::{run_schedules, sweep};
+use super::shared_slots::Member;
 use super::{Shared, Summary, idle};
 use crate::engine::Engine;
 use crate::error::{Error, Result};
@@ -55,7 +56,12 @@ impl<E: Engine> Part<E> {
         })
     }
 
-    async fn run(self, leases: Arc<Leases<E>>, ordered_by: Option<ForwardPart<E>>) -> Result<()> {
+    async fn run(
+        self,
+        leases: Arc<Leases<E>>,
+        ordered_by: Option<ForwardPart<E>>,
+        member: Option<Member>,
+    ) -> Result<()> {
         let shared = Arc::clone(&leases.shared);
         if let Some(forward) = ordered_by
             && !forward.is_prepared(&shared).await?
@@ -63,7 +69,7 @@ impl<E: Engine> Part<E> {
             return Ok(());
         }
         match self {
-            Self::Queue(queue) => Box::pin(queue.run(&leases)).await,
+            Self::Queue(queue) => Box::pin(queue.run(&leases, member)).await,
             Self::Consumer(consumer) => {
                 consumer.run(&shared).await?;
                 // If shutdown has ended the consumer, its last failure must still be reported.
@@ -116,17 +122,26 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
     let recorder = Recorder::start(&shared);
     let leases = Leases::new(&shared);
     let heartbeats = leases.start();
+    let mut abandoned = WarnIfAbandoned {
+        leases: &leases,
+        settling: 0,
+    };
     let mut tasks = JoinSet::new();
     let check = super::setup::MaintenanceCheck::new(&parts);
     let orders = Vec::from_iter(parts.iter().map(|part| part.ordered_by(&parts)));
     let queues = Vec::from_iter(super::registration::queues(&parts).cloned());
     let mut run_once = Vec::new();
-    for (part, ordered_by) in std::iter::zip(parts, orders) {
+    // All sources join their pools before any starts, or the first could take the slots of a more urgent one.
+    let members = Vec::from_iter(parts.iter().map(|part| match part {
+        Part::Queue(queue) => queue.join_pool(&shared.store),
+        _ => None,
+    }));
+    for ((part, ordered_by), member) in std::iter::zip(parts, orders).zip(members) {
         let is_maintenance = matches!(part, Part::Schedules | Part::Sweep(_) | Part::Trim(_));
         if is_maintenance && shared.idle.is_enabled() {
             run_once.push(part);
         } else {
-            tasks.spawn(part.run(Arc::clone(&leases), ordered_by));
+            tasks.spawn(part.run(Arc::clone(&leases), ordered_by, member));
         }
     }
     if shared.idle.is_enabled() {
@@ -171,13 +186,35 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
         () = dropped => Ok(()),
         never = check.run(&shared) => match never {},
     };
+    abandoned.settling = leases.count_claims();
     Box::pin(settle_leftovers(&leases)).await;
+    abandoned.settling = 0;
     recorder.finish().await;
     result?;
     Ok(Summary {
         has_work_left: Box::pin(idle::final_result(&shared, &queues)).await?,
         ..shared.counters.summary()
     })
+}
+
+/// Warns if the runtime drops the worker's task while it holds claims, as it does when `main` returns.
+struct WarnIfAbandoned<'a, E: Engine> {
+    leases: &'a Leases<E>,
+    /// The claims that the last step of shutdown has taken over, but not written yet.
+    settling: usize,
+}
+
+impl<E: Engine> Drop for WarnIfAbandoned<'_, E> {
+    fn drop(&mut self) {
+        let claims = self.leases.count_claims().max(self.settling);
+        if claims > 0 {
+            tracing::warn!(
+                worker = self.leases.shared.worker,
+                claims,
+                "the runtime ended while a worker held jobs, which must now wait for their leases to expire: stop the worker and await `run` before `main` returns"
+            );
+        }
+    }
 }
 
 struct CancelOnDrop(StopToken);

@@ -80,6 +80,14 @@ impl<E: Engine> Leases<E> {
         Some(std::mem::take(&mut locked(&tracker.slot_usage)))
     }
 
+    pub(crate) fn count_claims(&self) -> usize {
+        let trackers = self.trackers();
+        trackers
+            .iter()
+            .map(|tracker| tracker.read(State::keys).len())
+            .sum()
+    }
+
     pub(super) fn trackers(&self) -> Vec<Arc<Tracker<E>>> {
         locked(&self.trackers).clone()
     }

@@ -28,6 +28,7 @@ pub(super) async fn release_unstarted<E: Engine>(tracker: &Tracker<E>) {
         for Release { job, delay_s } in &releases {
             // The release may have to wait for a transaction that needs this permit.
             locked(&job.permit).take();
+            locked(&job.shared_slot).take();
             settlements.push(job.settlement(Outcome::Release { delay: *delay_s }));
         }
         let results = completer::try_write(tracker, &settlements).await;

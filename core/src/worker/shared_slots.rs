@@ -1,0 +1,139 @@
+//! Slots that several sources share.
+//!
+//! A source takes slots first, and then claims one job or batch for each, so a waiting job stays unclaimed. The [`ledger`] decides
+//! who gets a free slot. This module wakes that source, and returns slots when their guards are dropped.
+
+mod ledger;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use tokio::sync::Notify;
+
+use crate::engine::locked;
+use ledger::{AccountId, Ledger};
+
+/// Slots are handed out one by one, which is only cheap for a bounded number.
+pub(super) const MAX_SIZE: usize = 10_000;
+
+/// A pool of slots, which limits how many handlers several sources run at once. Clones share the slots.
+///
+/// Pass it to [`Slots::within`](super::Slots::within) or [`Batches::within`](super::Batches::within). The sources can belong to any
+/// workers of this process. Other processes aren't limited; for that, use a [`Policy`](crate::Policy).
+///
+/// A free slot goes to the source with the highest [priority](Self::priority), then to the one that holds the fewest slots, then
+/// to the one that was served longest ago.
+///
+/// ```
+/// # use alkstore::{Engine, Store, TypedQueue, worker::SharedSlots};
+/// # fn example<E: Engine>(store: Store<E>, mail: TypedQueue<E, String>, reports: TypedQueue<E, u64>) {
+/// let pool = SharedSlots::new(5);
+/// let worker = store
+///     .worker("app", ())
+///     .handle(mail.slots(5).within(&pool.priority(1)), async |_, _to| Ok(()))
+///     .handle(reports.slots(2).within(&pool), async |_, _month| Ok(()));
+/// # }
+/// ```
+#[derive(Debug, Clone)]
+#[doc(alias = "pool", alias = "semaphore")]
+pub struct SharedSlots {
+    pub(super) size: usize,
+    priority: i64,
+    pool: Arc<Mutex<Pool>>,
+}
+
+impl SharedSlots {
+    /// Creates a pool. [`Worker::run`](super::Worker::run) fails unless `slots` is between 1 and 10,000.
+    #[must_use]
+    pub fn new(slots: usize) -> Self {
+        let pool = Pool {
+            ledger: Ledger::new(slots),
+            members: BTreeMap::new(),
+        };
+        Self {
+            size: slots,
+            priority: 0,
+            pool: Arc::new(Mutex::new(pool)),
+        }
+    }
+
+    /// Returns a handle to the same pool, whose sources are served before those with a lower priority. The default is 0.
+    ///
+    /// Running handlers aren't interrupted. A source with a steady backlog keeps all lower ones waiting, unless it has fewer slots
+    /// than the pool. A job's own [priority](crate::JobBuilder::priority) only orders it within its queue.
+    #[must_use]
+    pub fn priority(&self, priority: i64) -> Self {
+        Self {
+            priority,
+            ..self.clone()
+        }
+    }
+
+    /// Adds a source that wants up to `max` slots.
+    pub(super) fn join(&self, max: usize) -> Member {
+        let granted = Arc::new(Notify::new());
+        let mut pool = locked(&self.pool);
+        let id = pool.ledger.open(self.priority, max);
+        pool.members.insert(id, Arc::clone(&granted));
+        let pool = Arc::clone(&self.pool);
+        Member { pool, id, granted }
+    }
+}
+
+#[derive(Debug)]
+struct Pool {
+    ledger: Ledger,
+    members: BTreeMap<AccountId, Arc<Notify>>,
+}
+
+impl Pool {
+    fn update(&mut self, event: impl FnOnce(&mut Ledger)) {
+        event(&mut self.ledger);
+        while let Some(id) = self.ledger.grant() {
+            self.members[&id].notify_one();
+        }
+    }
+}
+
+/// One source's access to the pool.
+pub(crate) struct Member {
+    pool: Arc<Mutex<Pool>>,
+    id: AccountId,
+    granted: Arc<Notify>,
+}
+
+impl Member {
+    /// Waits for at least one slot. If the future is dropped, the source still wants slots, and keeps any that are set aside.
+    pub(super) async fn acquire(&self) -> Vec<Slot> {
+        self.set_wants_slots(true);
+        loop {
+            let count = locked(&self.pool).ledger.take(self.id);
+            if count > 0 {
+                return Vec::from_iter((0..count).map(|_| Slot(Arc::clone(&self.pool), self.id)));
+            }
+            self.granted.notified().await;
+        }
+    }
+
+    /// Slots that are set aside stay idle, so pass `false` before any pause in claiming.
+    pub(super) fn set_wants_slots(&self, wants: bool) {
+        locked(&self.pool).update(|ledger| ledger.set_wants(self.id, wants));
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        let mut pool = locked(&self.pool);
+        pool.members.remove(&self.id);
+        pool.update(|ledger| ledger.close(self.id));
+    }
+}
+
+/// One slot. Dropping it returns it to the pool.
+pub(crate) struct Slot(Arc<Mutex<Pool>>, AccountId);
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        locked(&self.0).update(|ledger| ledger.give_back(self.1));
+    }
+}
