@@ -249,7 +249,7 @@ pub trait Schedules: Backend {
     /// database.
     ///
     /// **Optional** (test clocks). The default returns `None`, so on any clock a delay with a
-    /// fractional second may end up to a second late.
+    /// fractional second may end up to two seconds late.
     fn clock_subsec(&self) -> Option<Duration> {
         None
     }

@@ -136,7 +136,7 @@ impl PostgresOptions {
     ///
     /// Prefer [`PostgresOptions::open`] if you use several Tokio runtimes. sqlx's pool gives a
     /// connection to any runtime, but the connection only works while the runtime that created it
-    /// is running.
+    /// is running. actix-web has a runtime per thread, so stop your workers before its server.
     ///
     /// # Performance
     ///

@@ -20,8 +20,9 @@ use crate::worker::workflow::{
 impl<S> Attempt<S> {
     /// Suspends the workflow until `time` has passed since the first call with this name.
     ///
-    /// The sleep can last up to a second longer. It occupies no slot and uses no attempt: the
-    /// worker drops the handler and replays it after the deadline, when this call returns.
+    /// The sleep can last up to a second longer, or up to two on Postgres if `time` isn't a whole
+    /// number of seconds. It occupies no slot and uses no attempt: the worker drops the handler and
+    /// replays it after the deadline, when this call returns.
     ///
     /// # Errors
     ///

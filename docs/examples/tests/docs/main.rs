@@ -14,6 +14,7 @@ mod deprecated;
 // Formatted for the page.
 #[rustfmt::skip]
 mod error_types;
+mod existing;
 mod links;
 #[path = "../../../../contract-tests/src/support/logs.rs"]
 mod logs;
