@@ -39,6 +39,10 @@ impl<E: Engine> Workflow<E> {
     /// # Errors
     ///
     /// See [`Workflow`].
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the request may or may not be stored. With many children, the call can take seconds.
     pub async fn request_cancel(&self) -> Result<CancelOutcome> {
         let engine = self.queue.engine_if_open()?;
         let Some(RunIds { run_id, .. }) = self.locate(engine, Scope::AutoCommit).await? else {
@@ -48,15 +52,21 @@ impl<E: Engine> Workflow<E> {
         let signals = only(engine.count_signals(&[run_id]).await?.into())?;
         // If the children got the request in a later commit, a failover could lose only the workflow's own. It would then
         // go on without them. The crash explorer loses no commits, and expects the same writes on every engine.
-        let needs_tx = engine.checks_claim_stamps()
+        let can_lose_commits =
+            engine.checks_claim_stamps() && self.queue.store.fault_injector().is_none();
+        let needs_tx = can_lose_commits
             && engine.has_sagas()
-            && self.queue.store.fault_injector().is_none()
             && !awaited_joins(engine, Scope::AutoCommit, run_id, true)
                 .await?
                 .is_empty();
         let call = pin!(async {
             if !needs_tx {
-                return Ok(self.request_cancel_in(engine, Scope::AutoCommit).await?.0);
+                // If the workflow has started children since we looked, it passes the request on itself.
+                let forwards = !can_lose_commits;
+                return Ok(self
+                    .request_cancel_in(engine, Scope::AutoCommit, forwards)
+                    .await?
+                    .0);
             }
             let mut tx = self.queue.store.begin_store_tx().await?;
             let outcome = Box::pin(self.request_cancel_tx(&mut tx)).await?;
@@ -83,7 +93,8 @@ impl<E: Engine> Workflow<E> {
         tx: &mut Tx<E, C>,
     ) -> Result<CancelOutcome> {
         tx.wakes.add(Topic::queue(&self.queue.name));
-        let requested = tx.run(async |engine, scope| self.request_cancel_in(engine, scope).await);
+        let requested =
+            tx.run(async |engine, scope| self.request_cancel_in(engine, scope, true).await);
         let (outcome, reached) = requested.await?;
         for queue in &reached.queues {
             tx.wakes.add(Topic::queue(queue));
@@ -152,6 +163,7 @@ impl<E: Engine> Workflow<E> {
         &self,
         engine: &E,
         mut scope: Scope<'_, E::Conn>,
+        forwards: bool,
     ) -> Result<(CancelOutcome, Reached)> {
         let queue = &*self.queue.name;
         if let Address::Key(key) = &self.address {
@@ -167,7 +179,7 @@ impl<E: Engine> Workflow<E> {
             {
                 CancelOutcome::NotFound => tried = Some(id),
                 outcome @ (CancelOutcome::Requested | CancelOutcome::Dead)
-                    if engine.has_sagas() =>
+                    if forwards && engine.has_sagas() =>
                 {
                     let is_dead = outcome == CancelOutcome::Dead;
                     let reached = Box::pin(self.forward_request(engine, scope, id, is_dead));

@@ -37,7 +37,7 @@ pub(super) async fn listen<E: Engine>(tracker: &Tracker<E>, subscribed: &Notify)
     subscribed.notify_one();
     let is_notice_queue = tracker.queue.shared_name().ends_with(NOTICES);
     loop {
-        // Reconnecting after a failover wakes this receiver too. Notices are rarely cancelled, so few checks are needless.
+        // Reconnecting after a failover wakes this receiver too.
         if is_notice_queue && tracker.shared.may_lack_death_notices(None) {
             tracker.shared.restore_death_notices().await;
         }
