@@ -1,7 +1,8 @@
 //! Sources that share a pool of slots.
 
+use alkstore::engine::Backend as _;
 use alkstore::worker::{Failure, SharedSlots};
-use alkstore::{HOUR, SECOND};
+use alkstore::{HOUR, Policy, SECOND};
 use tokio::sync::{mpsc, oneshot};
 
 use super::*;
@@ -135,6 +136,48 @@ pub(super) async fn shared_slots_go_by_priority_and_then_in_turn<H: Harness>(h: 
         .unwrap();
     let order = Vec::from_iter(std::iter::from_fn(|| calls.try_recv().ok()));
     assert_eq!(order.join(" "), "urgent urgent urgent a b a b a low");
+}
+
+// Guarantees: H9
+pub(super) async fn shared_slots_stay_usable_while_a_source_awaits_a_transaction<H: Harness>(
+    h: &H,
+) {
+    let (store, pool) = (h.open().await, SharedSlots::new(2));
+    let Some(connections @ 5..=20) = store
+        .engine()
+        .max_transactions()
+        .filter(|_| h.concurrent_writers())
+    else {
+        return;
+    };
+    let (sender, mut calls) = mpsc::unbounded_channel();
+    let outside = kind(&store, "outside", 20).await.slots(20);
+    let worker = store.worker("outside", sender);
+    let outside =
+        Running::start(worker.handle_tx(outside, async |_, job, _| hold(&job.state, "").await));
+    let mut transactions = Vec::new();
+    // Handlers leave a fifth of the connections free.
+    for _ in 0..connections - connections.div_ceil(5) {
+        transactions.push(within(h, calls.recv()).await);
+    }
+
+    let (limited, plain) = (kind(&store, "limited", 0).await, jobs(&store));
+    limited
+        .set_policy(Policy::default().limit(9))
+        .await
+        .unwrap();
+    let ids = put(&plain, 0..3).await;
+    let worker = (store.worker("w", ()))
+        .handle_tx(
+            limited.slots(2).within(&pool.priority(1)),
+            async |_, _, _| Ok(()),
+        )
+        .handle(plain.slots(2).within(&pool), async |_, _| Ok(()));
+    let running = Running::start(worker);
+    all_ended(h, &plain, &ids).await;
+    drop((calls, transactions));
+    outside.stop(h).await;
+    assert_eq!(running.stop(h).await.done, 3);
 }
 
 // Guarantees: H10

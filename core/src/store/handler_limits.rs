@@ -36,6 +36,10 @@ impl HandlerLimits {
         self.max_transactions
     }
 
+    pub(crate) fn has_free_permit(&self) -> bool {
+        self.transactions.available_permits() > 0
+    }
+
     /// Waits for a permit to begin a handler transaction.
     pub(crate) async fn transaction_permit(&self) -> Option<OwnedSemaphorePermit> {
         // The semaphore is never closed.

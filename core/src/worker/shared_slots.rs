@@ -60,7 +60,8 @@ impl SharedSlots {
     /// Returns a handle to the same pool, whose sources are served before those with a lower priority. The default is 0.
     ///
     /// Running handlers aren't interrupted. A source with a steady backlog keeps all lower ones waiting, unless it has fewer slots
-    /// than the pool. A job's own [priority](crate::JobBuilder::priority) only orders it within its queue.
+    /// than the pool. But no slot is kept free for a job that can't start yet, because of its queue's limit, its group or a
+    /// recent crash. A job's own [priority](crate::JobBuilder::priority) only orders it within its queue.
     #[must_use]
     pub fn priority(&self, priority: i64) -> Self {
         Self {

@@ -11,7 +11,7 @@ use crate::worker::jobs::claimed::ClaimedJob;
 use crate::worker::jobs::tracker::Tracker;
 use crate::worker::shared_slots::{Member, Slot};
 
-/// How often a source that waits for a slot shows that it is alive. A shorter wait is usually for other sources' claims.
+/// How often a source that waits for a slot shows that it is alive. Even an idle pool causes shorter waits.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The shared slots for one claim, or `None` for a source outside any pool.
@@ -46,13 +46,17 @@ impl ReservedSlots {
         }
     }
 
+    pub(super) fn keep_one(&mut self) {
+        self.0.iter_mut().for_each(|slots| slots.truncate(1));
+    }
+
     pub(super) fn max_jobs(&self, batch_size: usize) -> usize {
         (self.0.as_ref()).map_or(usize::MAX, |slots| slots.len().saturating_mul(batch_size))
     }
 
     /// Gives each batch a slot, and returns the rest to the pool.
     ///
-    /// Batches are regrouped if some jobs never start. No two can then begin with jobs that have the same slot, so there are still
+    /// Batches are regrouped if some jobs never start. Each batch's first job still has a different slot, so there are
     /// no more handler calls than slots.
     pub(super) fn assign(self, jobs: &[Arc<ClaimedJob>], batch_size: usize) {
         let Some(slots) = self.0 else { return };
