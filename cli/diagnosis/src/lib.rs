@@ -29,6 +29,7 @@ pub mod tenants;
 pub mod timeline;
 pub mod waits;
 pub mod why;
+mod workers;
 pub mod workflows;
 
 /// Errors are only displayed, so we don't need their types.

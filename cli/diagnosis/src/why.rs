@@ -1,6 +1,6 @@
 //! Explains why a job isn't running, and what would help.
 //!
-//! An answer takes a fixed number of queries, each of which reads a bounded number of jobs. The
+//! An answer takes a bounded number of queries, each of which reads a bounded number of jobs. The
 //! queries don't share a snapshot, and workers don't register themselves, so some causes are only
 //! inferred. Their wording says so.
 
@@ -14,6 +14,7 @@ use serde::Serialize;
 
 use crate::output::{duration, store_now, truncate};
 use crate::privacy::Privacy;
+use crate::workers::{Presence, Workers};
 use crate::workflows::Workflow;
 use crate::{Result, sagas};
 
@@ -198,11 +199,21 @@ impl Question<'_> {
              database.",
             self.since(lease_end)
         );
-        let advice = if job.attempts < job.max_attempts {
-            "Start a worker for this queue. It will take the job over."
-        } else {
-            "That was the last attempt. Start a worker, which will mark the job as dead, and then \
-             requeue it."
+        let has_attempts_left = job.attempts < job.max_attempts;
+        let advice = match (self.workers(lease_end).await?, has_attempts_left) {
+            (Presence::Absent, true) => "Start a worker for this queue. It will take the job over.",
+            (Presence::Absent, false) => {
+                "That was the last attempt. Start a worker, which will mark the job as dead, and \
+                 then requeue it."
+            }
+            (_, true) => {
+                "A worker for this queue will take the job over once it has a free slot. Check \
+                 that one is running, and whether other queues' jobs hold its shared slots."
+            }
+            (_, false) => {
+                "That was the last attempt. Requeue the job once a worker has marked it as dead. \
+                 Check that one is running, and whether other queues' jobs hold its shared slots."
+            }
         };
         Ok(Answer {
             cause: Cause::new(Reason::LeaseExpired, text).advise(advice, None),
@@ -221,6 +232,11 @@ impl Question<'_> {
         };
         let also = causes.collect();
         Ok(Answer { cause, also })
+    }
+
+    async fn workers(&self, claimable_at: i64) -> Result<Presence> {
+        let workers = Workers::read(self.store, self.now).await?;
+        Ok(workers.presence(&self.job.queue, self.now.saturating_sub(claimable_at)))
     }
 
     fn since(&self, time: i64) -> String {

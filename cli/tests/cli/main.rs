@@ -39,6 +39,7 @@ mod produce;
 mod repairs;
 mod sagas;
 mod search;
+mod shared_slots;
 mod site;
 #[cfg(target_os = "linux")]
 mod sizes;

@@ -9,6 +9,7 @@ use super::{Finding, MAX_NAMED, NamedJob, Remedy, outages, sagas};
 use crate::jobs::List;
 use crate::output::duration;
 use crate::privacy::Privacy;
+use crate::workers::{Presence, Workers};
 use crate::{Result, children, label, output, repair};
 
 /// A job that has been ready for this many seconds suggests that the queue is short of workers.
@@ -32,6 +33,14 @@ pub(super) async fn examine(
         children::queues(store).await?
     } else {
         Vec::new()
+    };
+    let has_old_jobs = queues
+        .iter()
+        .any(|queue| queue.oldest_ready_s >= Some(OLD_JOB_S));
+    let workers = if has_old_jobs {
+        Some(Workers::read(store, now).await?)
+    } else {
+        None
     };
     for queue in queues {
         let name = label::from_stats(queue);
@@ -58,7 +67,9 @@ pub(super) async fn examine(
         findings.extend(failed_steps.map(about_dead));
         findings.extend(dead_sagas.findings.into_iter().map(about_dead));
         let covers_all_dead = are_all_failed_steps || dead_sagas.covers_all;
-        for (mut finding, state) in check_queue(queue, backlog_s) {
+        let backlog = backlog_s.zip(workers.as_ref());
+        let backlog = backlog.map(|(age, workers)| (age, workers.presence(&name, age)));
+        for (mut finding, state) in check_queue(queue, backlog) {
             if state == Some(JobState::Dead) {
                 if covers_all_dead {
                     continue;
@@ -185,8 +196,26 @@ async fn check_groups(store: &BoxedStore, name: &str, privacy: Privacy) -> Resul
     Ok(findings)
 }
 
-/// Returns each finding with the state of the jobs that it is about, if any.
-fn check_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<(Finding, Option<JobState>)> {
+fn backlog_advice(workers: Presence) -> &'static str {
+    match workers {
+        Presence::Absent => "start a worker for this queue, or add more workers",
+        Presence::Possible => {
+            "check that this queue has a worker, and that other queues' jobs don't hold all its \
+             shared slots"
+        }
+        Presence::Active | Presence::Waiting => {
+            "a worker is active but behind: add slots or workers, or raise this queue's priority \
+             if it uses shared slots"
+        }
+    }
+}
+
+/// Returns each finding with the state of the jobs that it is about, if any. `backlog` has the
+/// oldest job's age in seconds.
+fn check_queue(
+    queue: &QueueStats,
+    backlog: Option<(i64, Presence)>,
+) -> Vec<(Finding, Option<JobState>)> {
     let mut findings = Vec::new();
     let name = label::from_stats(queue);
     let mut add = |finding, advice, remedy, state| {
@@ -217,7 +246,7 @@ fn check_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<(Finding, Opti
             Some(Remedy::jobs("resume the queue", &name, "all")),
             None,
         );
-    } else if let Some(age) = backlog_s {
+    } else if let Some((age, workers)) = backlog {
         let jobs = Count {
             at_least: queue.ready.at_least + queue.waiting.at_least,
             is_more: queue.ready.is_more || queue.waiting.is_more,
@@ -229,7 +258,7 @@ fn check_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<(Finding, Opti
         };
         add(
             waiting,
-            "start a worker for this queue, or add more workers",
+            backlog_advice(workers),
             None,
             Some(if queue.ready.at_least > 0 {
                 JobState::Pending

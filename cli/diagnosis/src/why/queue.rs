@@ -8,14 +8,13 @@ use alkstore::{Job, JobState, Policy};
 use super::{Action, Cause, Question, Reason};
 use crate::jobs::List;
 use crate::output::{self, duration};
+use crate::workers::Presence;
 use crate::{Result, label, policy};
 
 /// How many jobs are read in each state. This keeps the cost independent of the queue's size.
 const MAX_SAMPLED: usize = 500;
 /// A job that has been due for fewer seconds than this says nothing about the workers.
 const JUST_READY_S: i64 = 5;
-/// Busy workers record their activity about every ten seconds.
-const RECENT_ACTIVITY_S: i64 = 30;
 
 pub(super) async fn pause(question: &Question<'_>) -> Result<Option<Cause>> {
     let queue = label::queue(question.store, &question.job.queue)?;
@@ -245,7 +244,20 @@ impl<'a> Sample<'a> {
             "The job has been due for {age}.{}",
             backlog.as_deref().unwrap_or_default()
         );
-        if running.is_empty() && !self.has_recent_activity().await? {
+        let workers = if running.is_empty() {
+            self.question.workers(due_at).await?
+        } else {
+            Presence::Active
+        };
+        if workers == Presence::Possible {
+            let text = format!(
+                "{due} Only other queues' jobs are running. We can't tell whether they hold this \
+                 queue's shared slots, or it has no worker."
+            );
+            let advice = "If this queue has a worker, wait or add slots. Otherwise start one.";
+            return Ok(Cause::new(Reason::Unknown, text).advise(advice, None));
+        }
+        if workers == Presence::Absent {
             let text = format!(
                 "{due} Nothing in this queue is running or has just run, so it probably has no \
                  worker. We can't be sure, because idle workers record nothing."
@@ -267,10 +279,16 @@ impl<'a> Sample<'a> {
             let advice = "Look for the group's earlier jobs, including dead ones.";
             return Ok(Cause::new(Reason::Unknown, text).advise(advice, None));
         }
+        if workers == Presence::Waiting {
+            let text =
+                format!("{due} A worker is active, but is probably waiting for a shared slot.");
+            let advice = "Wait, add shared slots, or raise this queue's priority in their pool.";
+            return Ok(Cause::new(Reason::NoFreeSlot, text).advise(advice, None));
+        }
         if running.is_empty() && backlog.is_none() {
             let text = format!(
-                "{due} We don't know why it hasn't been claimed: nothing is in its way, and a \
-                 worker was active just now."
+                "{due} We don't know why it hasn't been claimed: nothing in this queue is in its \
+                 way, and a worker was active just now. It may be waiting for a shared slot."
             );
             let advice = "Check that the worker is still running, and read its log.";
             return Ok(Cause::new(Reason::Unknown, text).advise(advice, None));
@@ -278,14 +296,5 @@ impl<'a> Sample<'a> {
         let text = format!("{due} Workers are active, but probably have no free slot.");
         let cause = Cause::new(Reason::NoFreeSlot, text).naming("Running", &running);
         Ok(cause.advise("Wait, or add workers or slots for this queue.", None))
-    }
-
-    async fn has_recent_activity(&self) -> Result<bool> {
-        let queues = self.question.store.activity().await?;
-        Ok(queues
-            .iter()
-            .filter(|queue| label::from_activity(queue) == self.question.job.queue)
-            .flat_map(|queue| &queue.workers)
-            .any(|worker| worker.age_s <= RECENT_ACTIVITY_S))
     }
 }
