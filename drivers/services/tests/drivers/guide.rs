@@ -1,11 +1,14 @@
 //! The guide's page on drivers can't be a doctest, since the main workspace has no ORM.
 
 const PAGE: &str = include_str!("../../../../docs/guide/drivers.md");
-const SOURCES: [&str; 4] = [
+const SOURCES: [&str; 7] = [
     include_str!("../../src/with_diesel.rs"),
     include_str!("../../src/with_rusqlite.rs"),
     include_str!("../../src/with_sea_orm.rs"),
     include_str!("../../src/with_tokio_postgres.rs"),
+    include_str!("../../../variants/src/with_diesel_async.rs"),
+    include_str!("../../../variants/src/with_sea_orm.rs"),
+    include_str!("../../../variants/src/with_sqlx.rs"),
 ];
 
 #[test]
