@@ -27,7 +27,7 @@ jobs:
         # Each stage from `.ci/run --list` appears once. Stages that share a build share a job.
         include:
           - name: quick
-            stages: format repository
+            stages: format repository old-lock
           - name: checks
             stages: interleavings checks
           - name: drivers
