@@ -14,6 +14,7 @@ mod handle;
 mod life;
 mod locks;
 mod mailbox;
+mod providers;
 mod remembered;
 mod repairs;
 mod requests;
@@ -53,6 +54,7 @@ use handle::*;
 use life::*;
 use locks::*;
 use mailbox::*;
+use providers::*;
 use remembered::*;
 use repairs::*;
 use requests::*;
@@ -312,10 +314,20 @@ alkstore_macros::cases! {
     #[needs(LongRetries)] branches_cannot_exceed_the_limit_on_steps,
     #[cover] #[needs(LongRetries)] a_restart_knows_that_a_sibling_may_have_been_undone,
     #[needs(LongRetries)] one_restart_retries_all_the_branches_that_failed_last,
+    #[cover] #[needs(LongRetries)] a_restart_repeats_no_branch_that_has_recovered,
+    #[needs(LongRetries)] each_branch_keeps_its_order_when_failures_move,
+    #[cover] #[needs(LongRetries)] a_throttled_branch_keeps_its_place,
+    #[needs(LongRetries)] a_throttled_branch_keeps_its_place_on_replay,
+    #[needs(LongRetries)] only_a_saga_starts_no_branch_after_a_refusal,
+    #[needs(LongRetries)] a_boxed_failure_keeps_its_delay_and_not_yet,
     #[cover] #[needs(LongRetries)] the_explorer_names_each_branchs_step,
     #[cover] #[needs(LongRetries)] strict_steps_starts_nothing_new_until_all_steps_are_replayed,
     #[needs(LongRetries)] strict_steps_accepts_restarts_reordering_and_later_additions,
     #[needs(LongRetries)] strict_steps_refuses_a_step_that_was_renamed_in_a_branch,
+    #[cover] #[needs(LongRetries)] strict_steps_checks_all_branches_within_one_attempt,
+    #[needs(LongRetries)] strict_steps_ignores_a_compensations_empty_fields,
+    #[cover] #[needs(LongRetries)] will_replay_keeps_each_workflow_on_its_stored_path,
+    #[needs(LongRetries)] will_replay_finds_every_kind_of_step_until_it_is_reached,
     #[needs(LongRetries)] a_sibling_that_has_not_started_may_still_replay_a_step,
     #[cover] #[needs(LongRetries)] strict_steps_refuses_a_changed_compensation_before_the_pivot,
     #[needs(LongRetries)] retention_spares_a_saga_that_strict_steps_has_stopped,
@@ -328,6 +340,7 @@ alkstore_macros::cases! {
     #[needs(Runs, StoppedClock)] a_blocked_thread_counts_as_the_wait_of_its_step,
     #[needs(Runs, StoppedClock)] a_dropped_step_does_not_put_off_the_limit,
     #[needs(Runs, StoppedClock)] a_step_that_is_not_polled_does_not_put_off_the_limit,
+    #[needs(LongRetries)] a_branchs_failed_try_starts_the_run_limit_afresh,
 }
 
 /// The record of what handlers have done.

@@ -313,7 +313,7 @@ pub(super) async fn each_branch_keeps_its_own_tries_and_deadline<H: Harness>(h: 
         runs.log.take()
     };
     assert_eq!(tried_within(19 * MINUTE).await, ["slow", "quick", "fine"]);
-    assert_eq!(runs.names(id).await, ["fine", "slow", "quick"]);
+    assert_eq!(runs.names(id).await, ["slow", "quick", "fine"]);
     runs.end_delay(id).await;
     assert_eq!(tried_within(19 * MINUTE).await, ["slow", "quick"]);
     assert_eq!(tried_within(30 * MINUTE).await, ["quick"]);
@@ -383,7 +383,7 @@ pub(super) async fn a_halt_lets_running_steps_finish_and_starts_no_other<H: Harn
         assert_eq!(runs.log.take(), ["try", "running"]);
         if is_shutdown {
             assert_eq!(summary.released, 1);
-            assert_eq!(runs.names(id).await, ["running", "try"]);
+            assert_eq!(runs.names(id).await, ["try", "running"]);
             assert!(runs.queue.cancel(id).await.unwrap());
         }
     }

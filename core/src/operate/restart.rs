@@ -182,8 +182,8 @@ impl<E: Engine> Workflow<E> {
             Err(error) => return Ok(Err(error)),
         };
         risks.extend(signal_risk);
-        let only_retries =
-            risks.is_empty() && retry::is_plain(&self.queue, &restart.job, &restart.steps).await?;
+        let only_retries = risks.is_empty()
+            && retry::is_plain(&self.queue, &restart.job, &steps, &restart.steps).await?;
         Ok(Ok(Restart {
             risks,
             only_retries,

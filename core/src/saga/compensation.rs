@@ -1,8 +1,11 @@
 //! A compensation as it is stored in its step, until a rollback enqueues it.
 
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
 use crate::engine::{Enqueue, JobSettings};
+use crate::error::truncated;
+use crate::name::MAX_NAME_BYTES;
 use crate::payload;
 
 /// The value of a [`StepKind::Compensation`](crate::StepKind::Compensation).
@@ -28,12 +31,24 @@ impl Compensation {
         }
     }
 
-    /// Returns whether both have the same queue and JSON value. A map's keys may be in any order.
-    pub(crate) fn is_like(&self, other: &Self) -> bool {
-        let value = |job: &Self| payload::decode::<serde_json::Value>(&job.payload).ok();
-        self.queue == other.queue
-            && (self.payload == other.payload
-                || value(self).is_some_and(|own| Some(own) == value(other)))
+    /// Names the part in which the two jobs differ, apart from the order of keys and from empty fields.
+    pub(crate) fn difference(&self, other: &Self) -> Option<String> {
+        if self.queue != other.queue {
+            return Some("its queue".to_owned());
+        } else if self.payload == other.payload {
+            return None;
+        }
+        let path = match (
+            payload::decode(&self.payload),
+            payload::decode(&other.payload),
+        ) {
+            (Ok(own), Ok(other)) => path_of_difference(&own, &other)?,
+            _ => String::new(),
+        };
+        Some(match path.strip_prefix('.') {
+            Some(path) => format!("the field {:?}", truncated(path, MAX_NAME_BYTES)),
+            None => "its payload".to_owned(),
+        })
     }
 
     pub(crate) fn to_enqueue(&self) -> Enqueue<'_> {
@@ -42,5 +57,53 @@ impl Compensation {
             headers: self.headers.as_deref(),
             ..Enqueue::new(&self.queue, &self.payload, self.settings)
         }
+    }
+}
+
+/// Returns the path to the first difference, such as `.items.0.cents`. It is empty if the values differ as a whole.
+fn path_of_difference(one: &Value, other: &Value) -> Option<String> {
+    let below = |key: &dyn std::fmt::Display, one, other| {
+        Some(format!(".{key}{}", path_of_difference(one, other)?))
+    };
+    match (one, other) {
+        (Value::Array(one), Value::Array(other)) if one.len() == other.len() => {
+            (0..one.len()).find_map(|index| below(&index, &one[index], &other[index]))
+        }
+        (Value::Object(one), Value::Object(other)) => {
+            let (lost, gained) = (extra_fields(one, other), extra_fields(other, one));
+            // `#[serde(default)]` adds empty fields. But one that replaces another may be a different variant of an enum.
+            let is_replaced = !lost.is_empty() && !gained.is_empty();
+            match lost
+                .iter()
+                .chain(&gained)
+                .find(|(_, value)| is_replaced || !is_empty(value))
+            {
+                Some((key, _)) => Some(format!(".{key}")),
+                None => one
+                    .iter()
+                    .find_map(|(key, value)| below(key, value, other.get(key)?)),
+            }
+        }
+        _ => (one != other).then(String::new),
+    }
+}
+
+fn extra_fields<'v>(
+    of: &'v Map<String, Value>,
+    other: &Map<String, Value>,
+) -> Vec<(&'v String, &'v Value)> {
+    of.iter()
+        .filter(|(key, _)| !other.contains_key(*key))
+        .collect()
+}
+
+fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Bool(flag) => !flag,
+        Value::Number(number) => number.as_f64() == Some(0.0),
+        Value::String(text) => text.is_empty(),
+        Value::Array(items) => items.is_empty(),
+        Value::Object(fields) => fields.values().all(is_empty),
     }
 }

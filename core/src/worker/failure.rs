@@ -33,14 +33,29 @@ pub struct Failure {
 }
 
 /// A failure in a box. Boxes can only be downcast if they are `'static`, but their sources always can. So
-/// the kind travels as the source.
+/// its kind and delay travel as the source.
 #[derive(thiserror::Error)]
 #[error("{text}")]
 struct Boxed {
     text: String,
     #[source]
-    kind: Kind,
+    mark: Mark,
 }
+
+/// A failure's kind and delay.
+#[derive(Debug, Clone, Copy, thiserror::Error)]
+struct Mark(Kind, Duration);
+
+impl Display for Mark {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self.0 {
+            Kind::Permanent | Kind::Cancelled => NOT_RETRIED,
+            _ => "try again later",
+        })
+    }
+}
+
+const NOT_RETRIED: &str = "it won't be retried";
 
 impl fmt::Debug for Boxed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -48,8 +63,7 @@ impl fmt::Debug for Boxed {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("it won't be retried")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     /// Uses up one attempt.
     Ordinary,
@@ -68,8 +82,8 @@ enum Kind {
 impl Failure {
     /// Creates a failure from an error and its chain of sources.
     ///
-    /// If the error is a boxed `Failure`, or wraps one as a source, the result is still permanent or a
-    /// cancellation. `?` alone only keeps the text.
+    /// If the error is a boxed `Failure`, or wraps one as a source, the result keeps its delay, and is still
+    /// permanent, "not yet" or a cancellation. `?` alone only keeps the text.
     ///
     /// ```
     /// # use alkstore::worker::{Done, Failure};
@@ -86,11 +100,11 @@ impl Failure {
     ) -> Self {
         let error = error.into();
         let mut text = user_code::error_text(&error);
-        let mut kind = Kind::Ordinary;
+        let (mut kind, mut after) = (Kind::Ordinary, Duration::ZERO);
         // Bounded, in case the chain of sources has a cycle.
         for cause in std::iter::successors(error.source(), |cause| cause.source()).take(32) {
-            if let Some(marked) = cause.downcast_ref::<Kind>() {
-                kind = *marked;
+            if let Some(mark) = cause.downcast_ref::<Mark>() {
+                Mark(kind, after) = *mark;
                 break;
             }
             let cause = user_code::error_text(cause);
@@ -101,6 +115,7 @@ impl Failure {
         }
         Self {
             kind,
+            after,
             ..text.into()
         }
     }
@@ -126,7 +141,7 @@ impl Failure {
     /// Unlike [`Outcome::Retry`](super::Outcome::Retry), it never shortens the backoff, so retries
     /// last at least as long as [`retry_for`](crate::QueueOpts::retry_for) says. Return it from a job's or
     /// consumer's handler, or from a step's body. Jobs and steps round the delay up to whole seconds.
-    /// Converting the failure to another error type loses the delay.
+    /// To keep the delay through a boxed error, convert that back with [`Failure::with_causes`].
     ///
     /// As with any failure, the jobs of a batch or shared transaction are first rerun alone, without a
     /// delay. To avoid that in a batch, return one result per job. A consumer keeps its delay in memory,
@@ -192,7 +207,7 @@ impl Failure {
     ///
     /// This uses a try like any other error, but isn't logged, counted as a failure or added to the job's
     /// error history. So normal polling doesn't look like an outage. Anywhere else, it is an ordinary error.
-    /// Return it as a `Failure`, because converting it to another error type loses the distinction.
+    /// If it passes through a boxed error, convert that back with [`Failure::with_causes`].
     ///
     /// ```
     /// # use alkstore::worker::{Attempt, Failure, StepRetry};
@@ -252,7 +267,7 @@ impl Failure {
     /// that adds to its text may be about a failed clean-up.
     pub(crate) fn passes_on(&self, cancellation: &Self) -> bool {
         // anyhow prints the source of a `Boxed` too.
-        let with_source = || format!("{}: {}", cancellation.error, cancellation.kind);
+        let with_source = || format!("{}: {NOT_RETRIED}", cancellation.error);
         self.is_cancelled()
             || self.kind == Kind::Ordinary
                 && (self.error == cancellation.error || self.error == with_source())
@@ -308,10 +323,14 @@ impl From<Failure> for String {
 }
 
 impl From<Failure> for Box<dyn std::error::Error + Send + Sync> {
-    fn from(Failure { error, kind, .. }: Failure) -> Self {
+    fn from(Failure { error, kind, after }: Failure) -> Self {
         match kind {
-            Kind::Permanent | Kind::Cancelled => Box::new(Boxed { text: error, kind }),
-            Kind::Ordinary | Kind::Interrupted | Kind::NotYet | Kind::ExactDelay => error.into(),
+            Kind::Ordinary if after.is_zero() => error.into(),
+            Kind::Interrupted | Kind::ExactDelay => error.into(),
+            _ => Box::new(Boxed {
+                text: error,
+                mark: Mark(kind, after),
+            }),
         }
     }
 }

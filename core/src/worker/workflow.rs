@@ -28,11 +28,11 @@ use std::sync::{Arc, Weak};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::Failure;
 use super::jobs::claimed::ClaimedJob;
 use super::jobs::executor::{attempt, gate};
 use super::jobs::tracker::Tracker;
 use super::untyped::JobHandler;
-use super::{Attempt, Failure};
 use crate::engine::Engine;
 use crate::payload::{self, OTHER_TYPE};
 use crate::queue::workflow::history::VALUE_LIMIT;
@@ -58,16 +58,11 @@ pub(crate) async fn execute<E: Engine>(
         return;
     }
     let workflow = Arc::new(WorkflowRunner::new(tracker, job, handler.decode, is_strict));
-    let mut context = Attempt::of(job);
-    context.steps = Steps(Some(Arc::<WorkflowRunner<E>>::downgrade(&workflow)));
-    let handler = async move {
-        let payload = (handler.decode)(&context.payload)?;
-        handler.call(None, context, payload).await
-    };
     let running = Arc::clone(&workflow);
     // Boxed, because each layer around this future would hold another copy of it.
-    let handler = Box::pin(async move { running.run(handler).await });
+    let handler = Box::pin(async move { running.call(&handler).await });
     let result = attempt::run(tracker, job, handler).await;
+    let workflow = workflow.latest();
     let verdict = workflow.replay().verdict(result);
     tracker.finish(job, workflow.apply_late_request(verdict).await);
 }

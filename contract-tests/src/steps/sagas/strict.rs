@@ -151,6 +151,7 @@ pub(in crate::steps) async fn strict_steps_refuses_a_step_that_was_renamed_in_a_
     for (limit, renamed) in [
         (3, ["charge v2", "reserve", "new"]),
         (2, ["charge v2", "reserve", "audit"]),
+        (1, ["charge v2", "reserve v2", "audit v2"]),
     ] {
         let id = runs
             .start(&[Do("charge"), Do("reserve"), Do("audit"), Fail])
@@ -170,7 +171,7 @@ pub(in crate::steps) async fn strict_steps_refuses_a_step_that_was_renamed_in_a_
     }
 }
 
-/// The first branch starts its new step before the second has replayed its stored one.
+/// The first branch reaches its new step before the second has replayed its stored one.
 // Guarantees: DP1
 pub(in crate::steps) async fn a_sibling_that_has_not_started_may_still_replay_a_step<H: Harness>(
     h: &H,
@@ -188,6 +189,71 @@ pub(in crate::steps) async fn a_sibling_that_has_not_started_may_still_replay_a_
     runs.end_delay(runs.start(CHARGED).await).await;
     assert_failed(&runs.drain(&worker, NOW).await, &["new", "wait"]);
     assert_eq!(runs.log.all(), ["charge"]);
+}
+
+/// The first call only replays, and is dropped while it holds a lock.
+// Guarantees: DP7
+pub(in crate::steps) async fn strict_steps_checks_all_branches_within_one_attempt<H: Harness>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    let (store, log) = (runs.store.clone(), runs.log.clone());
+    let worker = runs.strict_worker(async move |run| {
+        log.add(format!("claim {}", run.claims));
+        let all = run.all_of(1, ["new", "charge"].map(|name| log.step(&run, name)));
+        let values = store
+            .run_locked("account", MINUTE, async |_| all.await)
+            .await?;
+        Ok(values.map(drop).ok_or("the lock is still held")?)
+    });
+    runs.start(&[Do("charge"), Fail]).await;
+    assert_eq!(runs.done(&worker, MINUTE).await, 1);
+    assert_eq!(runs.log.all(), ["charge", "claim 2", "claim 2", "new"]);
+}
+
+// Guarantees: DP2
+pub(in crate::steps) async fn strict_steps_ignores_a_compensations_empty_fields<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let deploy = |json: &str| {
+        let refunds = runs
+            .store
+            .queue("refunds", QueueOpts::default())
+            .unwrap()
+            .typed();
+        let refund: serde_json::Value = serde_json::from_str(json).unwrap();
+        runs.strict_worker(async move |mut run| {
+            run.add_compensation("refund", refunds.job(&refund)).await?;
+            run.sleep("wait", DAY).await?;
+            run.point_of_no_return("ship", async || Ok(())).await
+        })
+    };
+    let with_defaults = r#"{"cents":9,"a":null,"b":false,"c":0.0,"d":"","e":[],"f":{"g":0}}"#;
+    for (stored, given, refused_for) in [
+        (r#"{"cents":9}"#, with_defaults, None),
+        (with_defaults, r#"{"cents":9}"#, None),
+        (r#"[{"cents":9}]"#, r#"[{"cents":9,"fee":0}]"#, None),
+        (r#"{"cents":9}"#, r#"{"cents":9,"fee":1}"#, Some(r#""fee""#)),
+        (r#"{"fee":null}"#, r#"{"fee":0}"#, Some(r#""fee""#)),
+        (r#"{"Card":0}"#, r#"{"Cash":0}"#, Some(r#""Card""#)),
+        (
+            r#"{"route":[1,2]}"#,
+            r#"{"route":[2,1]}"#,
+            Some(r#""route.0""#),
+        ),
+        ("[1]", "[1,0]", Some("its payload")),
+    ] {
+        let id = runs.send(0).await;
+        runs.done(&deploy(stored), NOW).await;
+        runs.end_delay(id).await;
+        if let Some(field) = refused_for {
+            assert_failed(
+                &runs.drain(&deploy(given), NOW).await,
+                &[JobError::REFUSED_CHANGE, field],
+            );
+        }
+        let accepted = refused_for.map_or(given, |_| stored);
+        assert_eq!(runs.done(&deploy(accepted), MINUTE).await, 1);
+    }
 }
 
 // Guarantees: DP2
@@ -231,7 +297,7 @@ pub(in crate::steps) async fn strict_steps_refuses_a_changed_compensation_before
             &[
                 JobError::REFUSED_CHANGE,
                 "refund",
-                "if the change is intended",
+                "if the stored job is still right",
             ],
         );
     }
@@ -278,4 +344,59 @@ pub(in crate::steps) async fn a_changed_handler_is_logged_once_for_each_step<H: 
     for (line, step) in lines.iter().zip(["refund", "charge", "reserve"]) {
         assert!(line.contains(&format!("{step:?}")), "{line}");
     }
+}
+
+/// Workflows start with and without the step, and then meet the guard in both settings.
+// Guarantees: DP6
+pub(in crate::steps) async fn will_replay_keeps_each_workflow_on_its_stored_path<H: Harness>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    let deploy = |is_on: bool| {
+        let log = runs.log.clone();
+        runs.strict_worker(async move |mut run| {
+            if run.will_replay("check").await? || is_on && !run.will_replay("charge").await? {
+                log.step(&run, "check").await?;
+            }
+            log.step(&run, "charge").await?;
+            run.sleep("wait", DAY).await
+        })
+    };
+    for (was_on, path) in [(false, "charge"), (true, "check charge")] {
+        for is_on in [false, true] {
+            let id = runs.send(0).await;
+            runs.done(&deploy(was_on), NOW).await;
+            assert_eq!(runs.names(id).await.join(" "), format!("{path} wait"));
+            assert_eq!(runs.done(&deploy(is_on), DAY).await, 1);
+            assert_eq!(runs.log.take().join(" "), path);
+        }
+    }
+}
+
+/// The new compensation would be refused if the stored one still counted as skipped.
+// Guarantees: DP6
+pub(in crate::steps) async fn will_replay_finds_every_kind_of_step_until_it_is_reached<
+    H: Harness,
+>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    runs.start(&[Owe("refund"), Do("charge"), Sleep("wait")])
+        .await;
+    let (log, refunds) = (runs.log.clone(), runs.children());
+    let worker = runs.strict_worker(async move |mut run| {
+        let names = ["refund", "wait", "ship", ""];
+        let answers = futures::future::try_join_all(names.map(|name| run.will_replay(name)));
+        assert_eq!(answers.await?, [true, true, false, false]);
+        let branch = async {
+            let before = run.will_replay("charge").await?;
+            log.step(&run, "charge").await?;
+            Ok((before, run.will_replay("charge").await?))
+        };
+        assert_eq!(run.all_of(1, [branch]).await?, [(true, false)]);
+        run.sleep("wait", DAY).await?;
+        run.add_compensation("release", refunds.job(&7)).await?;
+        run.point_of_no_return("ship", async || Ok(())).await
+    });
+    assert_eq!(runs.done(&worker, DAY).await, 1);
 }

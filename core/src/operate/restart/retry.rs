@@ -64,6 +64,7 @@ pub(super) fn is_standalone(dead: &Job, step: &Step) -> bool {
 pub(super) async fn is_plain<E: Engine>(
     queue: &Queue<E>,
     job: &Job,
+    kept: &[Step],
     forgotten: &[Step],
 ) -> Result<bool> {
     let failures = last_results(forgotten);
@@ -78,7 +79,7 @@ pub(super) async fn is_plain<E: Engine>(
     let is_awaited = job.state != JobState::Dead
         && step.kind == StepKind::Failed
         && is_still_wanted(queue, job).await?;
-    if !(is_named && died_of(job, failures) && (is_awaited || is_standalone(job, step))) {
+    if !(is_named && died_of(job, kept, failures) && (is_awaited || is_standalone(job, step))) {
         return Ok(false);
     }
     let request = queue.store().cancel_requested_at(job.run_or_own_id());

@@ -137,7 +137,7 @@ pub(crate) fn compensation(dead: &Job, kept: &[Step], forgotten: &[Step]) -> Opt
             last if last.len() == 1 + after.len() => last,
             _ => &forgotten[position..=position],
         };
-        let may_have_undone = (keeps_effects || repeats_effects) && !died_of(dead, failures);
+        let may_have_undone = (keeps_effects || repeats_effects) && !died_of(dead, kept, failures);
         may_have_undone.then_some(RestartRisk::UnsavedStep { step })
     } else if keeps_effects {
         Some(RestartRisk::Compensation { step })
@@ -171,11 +171,16 @@ pub(super) fn replaced_signal(dead: &Job, steps: &[Step], first: usize) -> Optio
 }
 
 /// Returns whether the job's recorded errors show no attempt at another step since the first of `failures` ended.
-pub(super) fn died_of(dead: &Job, failures: &[Step]) -> bool {
+pub(super) fn died_of(dead: &Job, kept: &[Step], failures: &[Step]) -> bool {
     let is_of_other_step =
         |error: &str| error == JobError::LEASE_EXPIRED || names_other_step(error, failures);
     let first_end = failures.iter().filter_map(|step| step.ended_at).min();
-    let mut since = (dead.errors.iter()).filter(|error| Some(error.at) >= first_end);
+    // A sibling may have gone on failing, before it succeeded and was moved in front of the failures.
+    let has_siblings = failures.iter().any(|step| step.failed_branch().is_some());
+    let is_of_sibling =
+        |error: &str| has_siblings && names_any(error, kept) && !names_other_step(error, kept);
+    let mut since = (dead.errors.iter())
+        .filter(|error| Some(error.at) >= first_end && !is_of_sibling(&error.message));
     let last = dead.last_error.as_deref().unwrap_or_default();
     let was_cut_off = dead.has_lapsed() || last == EXPIRED || last.starts_with("timed out");
     // A step can panic, and the handler can reword its error. Either way, it uses up the attempts.

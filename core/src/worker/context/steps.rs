@@ -265,6 +265,41 @@ impl<S> Attempt<S> {
         format!("{run_id}-{:016x}", stable_hash(hashed))
     }
 
+    /// Returns whether a step, wait or compensation with this name is stored, and hasn't been reached in this attempt. It may be
+    /// unfinished or have failed. Asking stores nothing.
+    ///
+    /// Use this to insert, remove or rename a step while workflows are running. Each workflow then follows the path that it has
+    /// stored, whichever release runs it. In a branch of [`all`](Attempt::all), don't ask about another branch's steps, because the
+    /// answer would depend on timing.
+    ///
+    /// For [`strict_steps`](crate::worker::Slots::strict_steps), asking about a compensation counts as replaying it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this handler can't use steps.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    ///
+    /// ```
+    /// # use alkstore::worker::{Attempt, Failure};
+    /// // Deploy with `false` first, so that you can revert to a release that knows the new step.
+    /// const CHECK_IS_ON: bool = true;
+    ///
+    /// async fn checkout(run: Attempt<()>, order: u64) -> Result<(), Failure> {
+    ///     if run.will_replay("check").await? || CHECK_IS_ON && !run.will_replay("charge").await? {
+    ///         run.step("check", async || Ok(println!("checking {order}"))).await?;
+    ///     }
+    ///     run.step("charge", async || Ok(println!("charging for {order}"))).await
+    /// }
+    /// ```
+    #[doc(alias = "patched", alias = "version")]
+    pub async fn will_replay(&self, name: &str) -> Result<bool, Failure> {
+        let answer = async { self.steps.runner(name)?.will_replay(name).await };
+        self.steps.unless_halted(name, answer).await
+    }
+
     /// Starts the workflow over with a new payload and no steps. Use this instead of an endless
     /// loop, whose history would keep growing.
     ///

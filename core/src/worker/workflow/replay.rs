@@ -113,6 +113,8 @@ pub(crate) struct StepGuard<'s> {
     pub(super) next_try_at: Option<i64>,
     /// Whether a request ends the delay before that try.
     pub(super) is_cancellable: bool,
+    /// Whether its branch keeps its place until that try.
+    pub(super) is_throttled: bool,
     number: Option<i64>,
     /// Whether the step counts in [`State::unnumbered`].
     is_unnumbered: bool,
@@ -187,6 +189,16 @@ impl ReplayState {
         Some(name)
     }
 
+    pub(super) fn will_replay(&self, name: &str) -> bool {
+        let state = &mut *locked(&self.state);
+        let next = state.names.get(name).and_then(|known| known.stored.front());
+        // A handler that asks about a compensation knows of it, so it hasn't renamed it by mistake.
+        if let Some(step) = next.filter(|step| step.kind == StepKind::Compensation) {
+            state.unreplayed.remove(step.number);
+        }
+        next.is_some()
+    }
+
     pub(super) fn has_reported_success(&self) -> bool {
         locked(&self.state).has_reported_success
     }
@@ -202,7 +214,10 @@ impl ReplayState {
     /// the claim before any step runs.
     pub(super) fn load(&self, steps: Vec<Step>, is_snapshot: bool) {
         let state = &mut *locked(&self.state);
-        state.is_loaded = true;
+        // `will_replay` can be called concurrently with a step.
+        if std::mem::replace(&mut state.is_loaded, true) {
+            return;
+        }
         state.has_begun = is_snapshot && !steps.is_empty();
         state.fan_ins.extend(unsettled_joins(&steps));
         let pivot = steps.iter().find(|step| step.kind == StepKind::Pivot);
@@ -244,8 +259,10 @@ impl ReplayState {
         state.bytes += value.map_or(0, <[u8]>::len);
     }
 
-    pub(super) fn record_final_try(&self) {
-        locked(&self.state).has_failed_step = true;
+    pub(super) fn record_final_try(&self, step: &StepGuard<'_>) {
+        let state = &mut *locked(&self.state);
+        state.has_failed_step = true;
+        state.sequences.fail_for_good(step.branch);
     }
 
     /// Remembers a step's failure if that step now blocks the others.
@@ -308,6 +325,7 @@ impl<'s> StepGuard<'s> {
             streak: None,
             next_try_at: None,
             is_cancellable: false,
+            is_throttled: false,
             number: None,
             is_unnumbered: false,
         }
@@ -371,6 +389,7 @@ impl<'s> StepGuard<'s> {
                 return Ok(Lookup::Failed(state.cancel(self.name)));
             }
             Some(step) if step.kind == StepKind::Failed => {
+                state.sequences.fail_for_good(self.branch);
                 return Ok(Lookup::Failed(failed_tries(&step)?.into_failure(self.name)));
             }
             Some(step) if step.kind == StepKind::Retry => {
@@ -379,6 +398,7 @@ impl<'s> StepGuard<'s> {
                 self.failed_tries = failed.tries;
                 self.streak = failed.since.map(|since| (since, failed.is_polling));
                 self.is_cancellable = failed.is_cancellable;
+                self.is_throttled = failed.is_throttled;
                 self.next_try_at = step.deadline;
                 self.branch
                     .inspect(|branch| state.sequences.catch_up(*branch));

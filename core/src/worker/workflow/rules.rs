@@ -2,7 +2,8 @@
 //!
 //! A replay only sees stored steps, so nothing that the handler does may depend on timing or on a
 //! failure that wasn't stored. Steps therefore run in *sequences*: the handler's own, and one for each
-//! branch of the current `all`. [`strict`] has the rules for a handler that has changed.
+//! branch of the current `all`. [`strict`] has the rules for a handler that has changed, [`admission`] those
+//! for starting branches, and [`order`] those for their stored failures.
 //!
 //! The tests search random workflows under crashes and an operator's actions.
 //! `docs/decisions/workflows.md` lists the simpler rules that fail.
@@ -14,18 +15,20 @@
 //! - While `all` runs, only its branches start steps, and a name belongs to one branch.
 //! - `all` only returns values, or an error that the handler can clean up after, if no branch has an unfinished step.
 
+mod admission;
+pub(super) mod order;
 #[cfg(test)]
 mod search;
 pub(super) mod strict;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use crate::engine::{BranchId, StepKind};
 use crate::worker::Failure;
-use strict::Novelty;
+use order::BranchPositions;
+use strict::{Novelty, Unreplayed};
 
 pub(super) const REPEATED_NAME: &str = "the name is repeated; in a loop, add a number to it";
 const ANOTHER_IS_RUNNING: &str = "another step is running; steps run one after the other, unless they are \
@@ -101,12 +104,18 @@ struct Sequence {
 #[derive(Debug, Default)]
 struct All {
     branches: Vec<Branch>,
-    /// The position of the branch that has started each name.
-    names: HashMap<String, usize>,
+    names: BranchPositions,
     running_steps: usize,
     /// How many branches have no stored step left to replay.
     caught_up: usize,
     next_try: Option<NextTry>,
+    /// How many branches have stopped at a step that returned `retry_after`.
+    throttled: usize,
+    has_stored_failure: bool,
+    /// Whether a branch has ended after a permanent failure that wasn't stored.
+    has_permanent_failure: bool,
+    /// Whether branches only replay, and are dropped at their first step without a result.
+    is_checking: bool,
 }
 
 #[derive(Debug, Default)]
@@ -114,6 +123,8 @@ struct Branch {
     steps: Sequence,
     is_between_tries: bool,
     has_caught_up: bool,
+    /// Whether its latest step has failed for good.
+    is_at_stored_failure: bool,
     error: Option<Failure>,
 }
 
@@ -130,6 +141,8 @@ pub(super) struct NextTry {
 pub(super) enum AllEnding {
     /// The attempt has halted, so `all` never returns.
     Halted,
+    /// The branches have only replayed. Unless their new steps would skip a stored one, the handler must be called again.
+    Checked(Novelty),
     /// It returns this error, and no further step can start.
     Unfinished(Failure),
     Suspend(NextTry),
@@ -253,16 +266,20 @@ impl Sequences {
     }
 
     /// Ends a branch whose step has failed, but has a try left.
-    pub(super) fn await_try(&mut self, id: BranchId) {
-        if let Some(branch) = self.branch(id) {
-            branch.is_between_tries = true;
-        }
+    pub(super) fn await_try(&mut self, id: BranchId, next: NextTry, is_throttled: bool) {
+        let Some(all) = self.all_of(id) else { return };
+        all.branches[id.1].is_between_tries = true;
+        all.next_try = all.next_try.take().into_iter().chain([next]).min();
+        all.throttled += usize::from(is_throttled);
     }
 
-    /// Records when such a try is due, once its step is stored.
-    pub(super) fn schedule_try(&mut self, next: NextTry) {
-        if let Some(all) = &mut self.all {
-            all.next_try = all.next_try.take().into_iter().chain([next]).min();
+    /// Records that a step has failed for good, in this attempt or an earlier one.
+    pub(super) fn fail_for_good(&mut self, branch: Option<BranchId>) {
+        if let Some(id) = branch
+            && let Some(all) = self.all_of(id)
+        {
+            all.has_stored_failure = true;
+            all.branches[id.1].is_at_stored_failure = true;
         }
     }
 
@@ -284,22 +301,37 @@ impl Sequences {
     }
 
     pub(super) fn end_branch(&mut self, id: BranchId, result: Result<(), Failure>) {
-        // A branch can fail outside its steps, before it has replayed them all.
-        if result.is_ok() {
+        let Some(all) = self.all_of(id) else { return };
+        let branch = &mut all.branches[id.1];
+        if let Some(unstored) = &branch.steps.cause {
+            all.has_permanent_failure |= unstored.is_permanent();
+            all.throttled += usize::from(unstored.min_delay().is_some());
+        }
+        branch.error = result.err();
+        // Otherwise the branch may have failed outside its steps, before it had replayed them all.
+        if branch.error.is_none() || branch.is_at_stored_failure {
             self.catch_up(id);
         }
-        if let Some(branch) = self.branch(id) {
-            branch.error = result.err();
-        }
+    }
+
+    /// Returns the current `all`'s steps if they may need a new [`order`]: one has failed for good, none has a try left, and they
+    /// are the last in the history.
+    pub(super) fn steps_to_sort(&self, unreplayed: &Unreplayed) -> Option<&BranchPositions> {
+        let all = self.all.as_ref()?;
+        let is_over = all.next_try.is_none() && !all.is_checking && !unreplayed.has_steps();
+        (all.has_stored_failure && is_over).then_some(&all.names)
     }
 
     /// Ends the current `all`. Pass `true` if the attempt has halted or `all` was dropped.
     pub(super) fn end_all(&mut self, is_cut_short: bool) -> AllEnding {
+        let novelty = self.novelty_of_step();
         let Some(mut all) = self.all.take() else {
             return AllEnding::Halted;
         };
         let ending = if is_cut_short {
             AllEnding::Halted
+        } else if all.is_checking {
+            AllEnding::Checked(novelty)
         } else if let Some(failure) = all.unfinished_failure() {
             // Suspending instead would retry the step without using attempts.
             self.handler.cause = Some(failure.clone());
@@ -325,9 +357,12 @@ impl Sequences {
         }
     }
 
-    fn branch(&mut self, BranchId(number, position): BranchId) -> Option<&mut Branch> {
-        let all = self.all.as_mut().filter(|_| number == self.all_count)?;
-        all.branches.get_mut(position)
+    fn branch(&mut self, id: BranchId) -> Option<&mut Branch> {
+        self.all_of(id)?.branches.get_mut(id.1)
+    }
+
+    fn all_of(&mut self, BranchId(number, _): BranchId) -> Option<&mut All> {
+        self.all.as_mut().filter(|_| number == self.all_count)
     }
 }
 
@@ -376,6 +411,7 @@ impl All {
             return Err(REPEATED_NAME.to_owned());
         }
         steps.is_running = true;
+        self.branches[position].is_at_stored_failure = false;
         self.running_steps += 1;
         Ok(())
     }

@@ -8,6 +8,7 @@ mod checkpoint;
 pub(super) mod children;
 mod erased;
 mod lookup;
+mod order;
 mod saga;
 mod save;
 mod strict;
@@ -15,12 +16,13 @@ mod transaction;
 mod tries;
 
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::future::OptionFuture;
 use tokio::sync::{Mutex, MutexGuard};
 
 pub(crate) use self::erased::Runner;
+use super::Steps;
 use super::replay::{Halt, ReplayState, StepError, failure};
 use crate::engine::Engine;
 use crate::error::{Error, Result};
@@ -28,9 +30,10 @@ use crate::faults::FaultInjector;
 use crate::lock::dropped::locks_dropped_by;
 use crate::store::Store;
 use crate::worker::jobs::claimed::ClaimedJob;
+use crate::worker::jobs::executor::attempt::{renew_limit, with_limit_paused};
 use crate::worker::jobs::tracker::Tracker;
-use crate::worker::untyped::Decode;
-use crate::worker::{AttemptResult, Failure, Outcome};
+use crate::worker::untyped::{Decode, JobHandler};
+use crate::worker::{Attempt, AttemptResult, Failure, Outcome};
 
 /// The workflow side of one attempt.
 pub(crate) struct WorkflowRunner<E: Engine> {
@@ -40,6 +43,10 @@ pub(crate) struct WorkflowRunner<E: Engine> {
     /// Checks that the handler could decode a continuation's payload.
     decode: Decode,
     is_strict: bool,
+    /// Whether `all` makes sure that no stored step was renamed, before a branch starts a new one.
+    checks_branches: bool,
+    /// Runs the handler again after that check, which has dropped its branches.
+    successor: OnceLock<Arc<Self>>,
     write_lock: Mutex<()>,
 }
 
@@ -56,6 +63,8 @@ impl<E: Engine> WorkflowRunner<E> {
             replay: ReplayState::new(claimed.job.phase()),
             decode,
             is_strict,
+            checks_branches: is_strict,
+            successor: OnceLock::new(),
             write_lock: Mutex::default(),
         }
     }
@@ -74,8 +83,39 @@ impl<E: Engine> WorkflowRunner<E> {
         &self.tracker.shared.store
     }
 
+    /// Returns the runner of the handler's latest call.
+    pub(super) fn latest(&self) -> &Self {
+        self.successor.get().map_or(self, Arc::as_ref)
+    }
+
+    /// Calls the handler. If that ends in [`Halt::Checked`], calls it once more within the same attempt.
+    pub(super) async fn call(self: &Arc<Self>, handler: &JobHandler<E>) -> AttemptResult {
+        let mut runner = self;
+        loop {
+            let mut context = Attempt::of(&self.claimed);
+            context.steps = Steps(Some(Arc::<Self>::downgrade(runner)));
+            let call = async move {
+                let payload = (handler.decode)(&context.payload)?;
+                handler.call(None, context, payload).await
+            };
+            let result = runner.run(call).await;
+            if !(runner.checks_branches && runner.replay.has_only_checked()) {
+                return result;
+            }
+            // The dropped handler may have held a lock, which the next call needs.
+            let released = self.store().background().cleanups().ended();
+            Box::pin(with_limit_paused(&self.tracker, &self.claimed, released)).await;
+            renew_limit(&self.tracker, &self.claimed);
+            let successor = Self {
+                checks_branches: false,
+                ..Self::new(&self.tracker, &self.claimed, self.decode, self.is_strict)
+            };
+            runner = self.successor.get_or_init(|| Arc::new(successor));
+        }
+    }
+
     /// Runs a handler until it returns or a step halts it.
-    pub(super) async fn run(&self, handler: impl Future<Output = AttemptResult>) -> AttemptResult {
+    async fn run(&self, handler: impl Future<Output = AttemptResult>) -> AttemptResult {
         // The `Option` lets us choose the moment at which the pinned handler is dropped.
         let mut handler = pin!(OptionFuture::from(Some(handler)));
         let mut result = self.replay.run(handler.as_mut()).await;

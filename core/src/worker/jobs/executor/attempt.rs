@@ -145,6 +145,16 @@ pub(crate) async fn with_limit_paused<E: Engine, T>(
     }
 }
 
+/// Starts the run limit afresh, unless the attempt has been told to stop. Don't call this while the limit is paused.
+pub(crate) fn renew_limit<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) {
+    if let Some(limit) = &job.run_limit
+        && !job.token().is_cancelled()
+    {
+        limit.set_remaining(limit.duration);
+        set_background_limit(tracker, job, Some(limit.duration));
+    }
+}
+
 fn set_background_limit<E: Engine>(
     tracker: &Tracker<E>,
     job: &ClaimedJob,

@@ -1,20 +1,18 @@
-//! Telling which branch of `all` has called a step, and holding back the branches' failed tries.
+//! Telling which branch of `all` has called a step.
 
 use std::thread::{self, ThreadId};
-use std::time::Instant;
 
-use super::{Halt, ReplayState, StepError, StepGuard};
-use crate::engine::{BranchId, StepKind, locked};
+use super::{ReplayState, StepError, StepGuard};
+use crate::engine::{BranchId, locked};
 use crate::faults::FaultInjector;
+use crate::saga::rules::{Ending, OnEnding};
 use crate::worker::Failure;
-use crate::worker::workflow::retry::FailedTries;
-use crate::worker::workflow::rules::strict::Novelty;
+use crate::worker::workflow::rules::order::BranchPositions;
 use crate::worker::workflow::rules::{AllEnding, NextTry};
 
 #[derive(Debug, Default)]
 pub(super) struct Branches {
     polled: Option<Polled>,
-    failed_tries: Vec<FailedTry>,
 }
 
 /// The branch that is being polled. A clone of the `Attempt` on another thread isn't part of it.
@@ -30,18 +28,6 @@ struct Polled {
 pub(crate) enum BranchStop {
     Halted,
     BetweenTries,
-}
-
-/// A failed try that is stored once the other branches have ended. The step then comes after those that have succeeded
-/// so far, so a restart from it doesn't repeat them.
-#[derive(Debug)]
-pub(crate) struct FailedTry {
-    name: String,
-    branch: BranchId,
-    number: Option<i64>,
-    pub(crate) tries: FailedTries,
-    pub(crate) delay_s: i64,
-    pub(crate) failed_at: Instant,
 }
 
 /// A call of `all` in progress. Dropping it leaves the call unfinished.
@@ -82,35 +68,6 @@ impl ReplayState {
     pub(crate) fn halt_branch(&self) {
         (locked(&self.state).branches).stop_current(BranchStop::Halted);
     }
-
-    /// Records when the next try of a branch's step is due.
-    pub(crate) fn schedule_try(&self, mut step: StepGuard<'_>, at: i64) {
-        let (number, name) = (step.number(), step.name.to_owned());
-        (locked(&self.state).sequences).schedule_try(NextTry { at, number, name });
-    }
-
-    /// Returns the failed tries to store, in the order of their branches. A rollback needs none.
-    pub(crate) fn take_failed_tries(&self) -> Vec<FailedTry> {
-        let state = &mut *locked(&self.state);
-        let mut tries = std::mem::take(&mut state.branches.failed_tries);
-        if matches!(state.halt, Some(Halt::RollBack(_))) {
-            tries.clear();
-        }
-        tries.sort_by_key(|failed| failed.branch);
-        tries
-    }
-
-    /// Returns a guard with which to store a failed try.
-    pub(crate) fn reopen<'s>(
-        &'s self,
-        failed: &'s FailedTry,
-        injector: Option<&'s FaultInjector>,
-    ) -> StepGuard<'s> {
-        let mut step = StepGuard::new(self, injector, &failed.name, StepKind::Step);
-        (step.branch, step.number) = (Some(failed.branch), failed.number);
-        step.is_unnumbered = failed.number.is_none();
-        step
-    }
 }
 
 impl StepGuard<'_> {
@@ -124,7 +81,7 @@ impl StepGuard<'_> {
         let may_have_skipped = {
             let state = &mut *locked(&self.replay.state);
             state.sequences.catch_up(branch);
-            state.unreplayed.skipped_by(Novelty::Other).is_some()
+            state.unreplayed.has_steps()
         };
         if may_have_skipped {
             self.replay.branches_polled.notified().await;
@@ -136,36 +93,30 @@ impl StepGuard<'_> {
         }
     }
 
-    /// Tells `all` to drop the step's branch until its next try, and returns that branch. Returns `None` if no
-    /// `all` is polling the step.
-    pub(crate) fn await_try(&self) -> Option<BranchId> {
+    /// Returns whether this open step's branch must be dropped, so that `all` can look for a renamed step.
+    pub(crate) fn must_await_check(&self) -> bool {
         let state = &mut *locked(&self.replay.state);
-        let branch = self
-            .branch
-            .filter(|_| self.branch == state.branches.current())?;
-        state.branches.stop_current(BranchStop::BetweenTries);
-        state.sequences.await_try(branch);
-        Some(branch)
+        self.branch.is_some()
+            && state
+                .sequences
+                .must_await_check(self.is_stored(), &state.unreplayed)
     }
 
-    pub(crate) fn hold_back(
-        mut self,
-        branch: BranchId,
-        tries: FailedTries,
-        delay_s: i64,
-        failed_at: Instant,
-    ) {
-        // It still counts towards the limit on steps.
-        self.is_unnumbered = false;
-        let failed = FailedTry {
-            name: self.name.to_owned(),
-            branch,
-            number: self.number,
-            tries,
-            delay_s,
-            failed_at,
+    /// Tells `all` to drop the step's branch until its next try, at this unix second. Returns `false` if no `all` is polling the step.
+    pub(crate) fn stop_branch_until(&mut self, at: i64) -> bool {
+        let (number, name) = (self.number(), self.name.to_owned());
+        let state = &mut *locked(&self.replay.state);
+        let Some(branch) = self
+            .branch
+            .filter(|_| self.branch == state.branches.current())
+        else {
+            return false;
         };
-        (locked(&self.replay.state).branches.failed_tries).push(failed);
+        state.branches.stop_current(BranchStop::BetweenTries);
+        state
+            .sequences
+            .await_try(branch, NextTry { at, number, name }, self.is_throttled);
+        true
     }
 }
 
@@ -196,6 +147,24 @@ impl AllGuard<'_> {
     pub(crate) fn end_branch(&self, position: usize, result: Result<(), Failure>) {
         let branch = BranchId(self.number, position);
         (locked(&self.replay.state).sequences).end_branch(branch, result);
+    }
+
+    /// Returns how many branches may be running now.
+    pub(crate) fn places(&self, limit: usize) -> usize {
+        let state = locked(&self.replay.state);
+        let can_roll_back = state.phase.on_ending(Ending::PermanentFailure) == OnEnding::RollBack;
+        match state.halt {
+            Some(_) => 0,
+            None => state
+                .sequences
+                .places(limit, can_roll_back, &state.unreplayed),
+        }
+    }
+
+    pub(crate) fn steps_to_sort(&self) -> Option<BranchPositions> {
+        let state = locked(&self.replay.state);
+        let positions = state.sequences.steps_to_sort(&state.unreplayed);
+        positions.filter(|_| state.halt.is_none()).cloned()
     }
 
     /// Resumes the steps in [`StepGuard::let_siblings_replay`].

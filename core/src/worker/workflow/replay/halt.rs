@@ -31,6 +31,8 @@ pub(crate) enum Halt {
     },
     /// The worker is shutting down, so the job is released before its next step.
     Shutdown,
+    /// `all` has dropped its branches to look for a renamed step. It found none, so the handler is called again.
+    Checked,
     Continue(Arc<Continuation>),
     RollBack(Cause),
     End(AttemptResult),
@@ -90,7 +92,7 @@ impl ReplayState {
         let state = &mut *locked(&self.state);
         match state.halt.clone() {
             Some(Halt::Suspend { duration, .. }) => Ok(Outcome::Snooze(duration)),
-            Some(Halt::Shutdown | Halt::Continue(_)) => NOT_RUN,
+            Some(Halt::Shutdown | Halt::Checked | Halt::Continue(_)) => NOT_RUN,
             Some(Halt::RollBack(Cause::Cancelled | Cause::CancelledWhileAdding { .. })) => {
                 Err(Failure::from("the workflow was cancelled").into_cancelled())
             }
@@ -104,6 +106,10 @@ impl ReplayState {
                 result
             }
         }
+    }
+
+    pub(crate) fn has_only_checked(&self) -> bool {
+        matches!(locked(&self.state).halt, Some(Halt::Checked))
     }
 
     pub(crate) fn is_suspending(&self) -> bool {

@@ -1,6 +1,6 @@
 //! A seeded search over random workflows and the orders in which their branches advance.
 //!
-//! Calls and saves can fail, fail permanently or lose their replies. The worker can crash or shut down, children can die, and an
+//! Calls and saves can fail, be throttled, fail permanently or lose their replies. The worker can crash or shut down, children can die, and an
 //! operator can request a cancellation, delete the workflow, requeue it, restart it or deploy a renamed step. The model stands in
 //! for the runner and the engine, but uses the real rules, including those of restarts.
 //!
@@ -83,11 +83,14 @@ fn search() {
         seen.append(&mut world.seen);
     }
     let expected = [
+        "a check found no rename",
+        "a failure was moved",
         "a halt waited for a step",
         "a restart had no risk",
         "a rollback",
         "a saga's restart",
         "a success",
+        "a throttled branch kept its place",
         "strict_steps refused a rename",
         "the clean-up ran",
         "the workflow was deleted",
@@ -152,12 +155,17 @@ impl World {
         while self.now < 4 * CALM_FROM {
             self.now += 1;
             self.deploy();
-            let result = match self.must_roll_back() {
+            let mut result = match self.must_roll_back() {
                 true => Err(Halt::RollBack),
-                false => Attempt::new(self).run(),
+                false => Attempt::new(self, true).run(),
             };
+            if matches!(result, Err(Halt::Checked)) {
+                self.seen.insert("a check found no rename");
+                result = Attempt::new(self, false).run();
+            }
             let error = match result {
                 Err(Halt::Violation(violation)) => return Err(violation),
+                Err(Halt::Checked) => return Err("the check was repeated".into()),
                 _ if self.is_deleted => return self.end("the workflow was deleted"),
                 Ok(Ok(())) if !self.undone.is_empty() => {
                     return Err("it succeeded after its clean-up".into());
@@ -192,16 +200,22 @@ impl World {
         Ok(())
     }
 
-    /// Reverts a rename, or renames a stored step outside `all`.
+    /// Reverts a rename, or renames a stored step.
     fn deploy(&mut self) {
         if let Some((_, stages)) = self.renamed.take() {
             self.stages = stages;
         } else if self.happens(6) {
             let (before, position) = (self.stages.clone(), self.rng.usize(..self.stages.len()));
-            if let Stage::Step(Spec { name, .. }) | Stage::Child(name) | Stage::Compensation(name) =
-                &mut self.stages[position]
-                && self.steps.values().any(|step| step.name == *name)
-            {
+            let name = match &mut self.stages[position] {
+                Stage::Step(Spec { name, .. }) | Stage::Child(name) | Stage::Compensation(name) => {
+                    name
+                }
+                Stage::All { branches, .. } => {
+                    let branch = self.rng.choice(branches).unwrap();
+                    &mut self.rng.choice(branch).unwrap().name
+                }
+            };
+            if self.steps.values().any(|step| step.name == *name) {
                 name.push('\'');
                 self.renamed = Some((name.clone(), before));
             }

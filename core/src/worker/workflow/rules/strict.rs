@@ -42,6 +42,11 @@ impl Unreplayed {
         self.waits_and_pivot.remove(&number);
     }
 
+    /// Returns whether anything but compensations is left.
+    pub(crate) fn has_steps(&self) -> bool {
+        self.skipped_by(Novelty::Other).is_some()
+    }
+
     /// Returns the number and name of the first step that unchanged code would have replayed by now.
     pub(crate) fn skipped_by(&self, novelty: Novelty) -> Option<(i64, &str)> {
         let classes: &[_] = match novelty {

@@ -182,7 +182,12 @@ fn a_step_with_a_try_left_does_not_fail_all() {
     let (mut sequences, branches) = with_branches(1);
     sequences.start(branches[0], "a", Call::Step).unwrap();
     sequences.stop(branches[0]);
-    sequences.await_try(branches[0].unwrap());
+    let next = NextTry {
+        at: 1,
+        number: 1,
+        name: "a".into(),
+    };
+    sequences.await_try(branches[0].unwrap(), next, false);
     assert!(!matches!(
         sequences.end_all(false),
         AllEnding::Unfinished(_)

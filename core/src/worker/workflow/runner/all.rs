@@ -11,7 +11,7 @@ use super::WorkflowRunner;
 use crate::engine::Engine;
 use crate::lock::dropped::locks_dropped_by;
 use crate::worker::Failure;
-use crate::worker::workflow::replay::{AllGuard, BranchStop, StepError};
+use crate::worker::workflow::replay::{AllGuard, BranchStop, Halt, StepError};
 use crate::worker::workflow::rules::AllEnding;
 
 /// A branch without its value, which it sends through a channel so that all branches have one type.
@@ -26,9 +26,15 @@ impl<E: Engine> WorkflowRunner<E> {
         let all = self.replay.begin_all(branches.len())?;
         self.load_steps().await?;
         self.run_branches(&all, limit, branches).await;
-        self.store_held_back_tries().await?;
+        if let Some(positions) = all.steps_to_sort() {
+            Box::pin(self.move_failures_last(&positions)).await?;
+        }
         match all.end() {
             AllEnding::Halted => Err(StepError::Halted),
+            AllEnding::Checked(novelty) => {
+                self.check_nothing_skipped(novelty, || "reached a new step in `all`".to_owned())?;
+                Err(self.replay.halt(Halt::Checked))
+            }
             AllEnding::Unfinished(failure) => Err(failure.into()),
             AllEnding::Suspend(next) => {
                 (self.injector()).inspect(|injector| injector.set_step(Some(&next.name)));
@@ -38,19 +44,18 @@ impl<E: Engine> WorkflowRunner<E> {
         }
     }
 
-    /// Returns once no branch is left, or the attempt has halted and no step is running.
+    /// Returns once no branch is running or may start, or the attempt has halted and no step is running.
     async fn run_branches(&self, all: &AllGuard<'_>, limit: usize, branches: Vec<Branch<'_>>) {
         let mut queued = branches.into_iter().enumerate();
         // Polls only the branches that were woken, so the cost doesn't grow with the square of their number.
         let mut started = FuturesUnordered::new();
         poll_fn(|context| {
             loop {
-                if !self.replay.has_halted() {
-                    let next = queued.by_ref().take(limit - started.len());
-                    started.extend(
-                        next.map(|(position, branch)| self.run_branch(all, position, branch)),
-                    );
-                }
+                let next = queued
+                    .by_ref()
+                    .take(all.places(limit).saturating_sub(started.len()));
+                started
+                    .extend(next.map(|(position, branch)| self.run_branch(all, position, branch)));
                 match started.poll_next_unpin(context) {
                     _ if all.is_drained() => return Poll::Ready(()),
                     Poll::Ready(Some(())) => {}

@@ -53,6 +53,8 @@ pub(crate) trait Runner: Any + Send + Sync {
         timeout: Option<Duration>,
     ) -> StepFuture<'s, Option<Vec<u8>>>;
 
+    fn will_replay<'s>(&'s self, name: &'s str) -> StepFuture<'s, bool>;
+
     /// Runs up to `limit` branches at a time.
     fn all<'s>(&'s self, limit: usize, branches: Vec<Branch<'s>>) -> StepFuture<'s, ()>;
 
@@ -162,6 +164,13 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
             }
             self.record_write(requested);
             self.check_can_run(name)
+        })
+    }
+
+    fn will_replay<'s>(&'s self, name: &'s str) -> StepFuture<'s, bool> {
+        Box::pin(async move {
+            self.load_steps().await?;
+            Ok(self.replay.will_replay(name))
         })
     }
 

@@ -36,6 +36,9 @@ impl<E: Engine> WorkflowRunner<E> {
             Lookup::Open(step) => step,
             stored => return Ok(stored),
         };
+        if self.checks_branches && step.must_await_check() {
+            return Err(StepError::Halted);
+        }
         // A step may complete in a single poll. Yield, so that concurrent steps overlap and
         // are rejected consistently on every engine.
         yield_once().await;

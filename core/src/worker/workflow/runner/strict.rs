@@ -44,14 +44,18 @@ impl<E: Engine> WorkflowRunner<E> {
         stored: &[u8],
         given: &Compensation,
     ) -> Result<(), StepError> {
-        let has_changed = || payload::decode(stored).is_ok_and(|stored| !given.is_like(&stored));
-        if self.replay.phase() != Phase::Owing || !has_changed() {
+        let difference = || given.difference(&payload::decode(stored).ok()?);
+        let Some(part) = (self.replay.phase() == Phase::Owing)
+            .then(difference)
+            .flatten()
+        else {
             return Ok(());
-        }
+        };
         let problem = format!(
-            "the compensation {name:?} has a different queue or payload than the stored one, which would still run"
+            "the compensation {name:?} has a different queue or payload than the stored one, which would still run: {part} differs"
         );
-        let remedy = "revert the deploy or, if the change is intended, cancel the workflow and send a new one";
+        let remedy = "deploy a handler that passes the stored job or, if the stored job is still right, one that skips \
+            the call when `will_replay` finds it";
         self.on_change(name, &problem, remedy)
     }
 
@@ -59,7 +63,7 @@ impl<E: Engine> WorkflowRunner<E> {
         self.claimed.job.run_id.is_some()
     }
 
-    fn check_nothing_skipped(
+    pub(super) fn check_nothing_skipped(
         &self,
         novelty: Novelty,
         reached: impl Fn() -> String,
@@ -69,8 +73,8 @@ impl<E: Engine> WorkflowRunner<E> {
                 "the handler {} without replaying the stored step {skipped:?}",
                 reached()
             );
-            let remedy =
-                "deploy a handler that calls the stored step, usually by reverting the last deploy";
+            let remedy = "deploy a handler that calls the stored step, guarding any change with `will_replay`; if the code \
+                hasn't changed, its steps may depend on hash order or the time";
             self.on_change(&skipped, &problem, remedy)?;
         }
         Ok(())

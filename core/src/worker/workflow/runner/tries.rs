@@ -11,7 +11,7 @@ use crate::engine::log::Report;
 use crate::engine::{Engine, SavedStep, StepKind};
 use crate::payload;
 use crate::worker::Failure;
-use crate::worker::jobs::claimed::CLAIM_LOST;
+use crate::worker::jobs::executor::attempt::renew_limit;
 use crate::worker::workflow::encode;
 use crate::worker::workflow::replay::{Lookup, StepError, StepGuard, in_step};
 use crate::worker::workflow::retry::{FailedTries, StepRetry};
@@ -39,11 +39,16 @@ impl<E: Engine> WorkflowRunner<E> {
         let Some(at) = step.next_try_at.filter(is_ahead) else {
             return Ok(Lookup::Open(step));
         };
-        if step.await_try().is_none() {
-            return Err(self.suspend(step, at));
+        Err(self.await_next_try(step, at))
+    }
+
+    /// Stops the step's branch, or else suspends the workflow.
+    fn await_next_try(&self, mut step: StepGuard<'_>, at: i64) -> StepError {
+        if step.stop_branch_until(at) {
+            StepError::Halted
+        } else {
+            self.suspend(step, at)
         }
-        self.replay.schedule_try(step, at);
-        Err(StepError::Halted)
     }
 
     pub(super) async fn store_failed_try(
@@ -65,6 +70,8 @@ impl<E: Engine> WorkflowRunner<E> {
         let has_jitter = step.branch.is_none() || self.injector().is_none();
         let delay = (retry.delay_after(&failed, has_jitter)).map(|usual| usual.max(requested));
         failed.branch = step.branch;
+        failed.is_throttled =
+            step.branch.is_some() && delay.is_some() && failure.min_delay().is_some();
         failed.is_cancellable =
             delay.is_some() && (retry.is_cancellable || self.replay.phase().owes());
         let streak = step
@@ -79,15 +86,13 @@ impl<E: Engine> WorkflowRunner<E> {
             failed.is_standalone = job.member_of.is_none() && job.has_known_past();
             failed.has_key = job.unique_key.is_some();
         }
-        if let Some(delay) = delay
-            && let Some(branch) = step.await_try()
-        {
-            step.hold_back(branch, failed, delay, self.tracker.shared.now());
-            return Err(StepError::Halted);
-        }
+        step.is_throttled = failed.is_throttled;
         let (saved, value) = self.save_try(&mut step, &failed, delay).await?;
+        if let SavedStep::Waits(at) = saved {
+            return Err(self.await_next_try(step, at));
+        }
         if delay.is_none() {
-            self.replay.record_final_try();
+            self.replay.record_final_try(&step);
         }
         self.apply_saved(step, Some(&value), saved)?;
 
@@ -99,23 +104,6 @@ impl<E: Engine> WorkflowRunner<E> {
             "a step failed for the last time"
         );
         Ok(failed.into_failure(name))
-    }
-
-    /// Stores the tries that failed in the branches of `all`.
-    pub(super) async fn store_held_back_tries(&self) -> Result<(), StepError> {
-        for failed in self.replay.take_failed_tries() {
-            let mut delay = failed.delay_s;
-            if !self.store().engine().clock_is_stopped() {
-                let elapsed = self.tracker.shared.now() - failed.failed_at;
-                delay = delay.saturating_sub_unsigned(elapsed.as_secs()).max(0);
-            }
-            let mut step = self.replay.reopen(&failed, self.injector());
-            match self.save_try(&mut step, &failed.tries, Some(delay)).await? {
-                (SavedStep::Waits(at), _) => self.replay.schedule_try(step, at),
-                _ => return Err(self.end_with(CLAIM_LOST.into())),
-            }
-        }
-        Ok(())
     }
 
     /// Saves and reports a failed try, which is the last if there is no delay. Also returns the step's value.
@@ -131,6 +119,10 @@ impl<E: Engine> WorkflowRunner<E> {
         let error = failed.error.replace('\0', "\u{fffd}");
         let error = format!("step {name:?}, try {}: {error}", failed.tries);
         let _writing = self.lock_writes().await;
+        // In a loop, the next try would begin a new attempt. A sibling only pauses the limit while it holds the lock.
+        if step.branch.is_some() {
+            renew_limit(&self.tracker, &self.claimed);
+        }
         let mut new = self.new_step(step, Some(&value), None);
         new.error = (!failed.is_polling).then_some(&error);
         new.changes_job = true;

@@ -7,6 +7,7 @@ use crate::engine::{BranchId, Step, StepKind};
 use crate::operate::restart::stored_failure::with_unfinished_step;
 use crate::worker::Failure;
 use crate::worker::workflow::in_step;
+use crate::worker::workflow::rules::order::renumbered;
 use crate::worker::workflow::rules::strict::{Novelty, Unreplayed};
 use crate::worker::workflow::rules::{AllEnding, Call, NextTry, Sequences};
 
@@ -16,6 +17,7 @@ pub(super) enum Halt {
     Shutdown,
     RollBack,
     Crash,
+    Checked,
     Error(&'static str),
     Violation(String),
 }
@@ -36,7 +38,7 @@ pub(super) struct Attempt<'w> {
     sequences: Sequences,
     unreplayed: Unreplayed,
     halt: Option<Halt>,
-    held_back: Vec<(BranchId, Step)>,
+    checks_branches: bool,
     has_unstored_failure: bool,
 }
 
@@ -45,7 +47,7 @@ fn violation<T>(text: &str) -> Result<T, Halt> {
 }
 
 impl<'w> Attempt<'w> {
-    pub(super) fn new(world: &'w mut World) -> Self {
+    pub(super) fn new(world: &'w mut World, checks_branches: bool) -> Self {
         let mut unreplayed = Unreplayed::default();
         for step in world.steps.values() {
             unreplayed.add(step.number, step.name.clone(), step.kind);
@@ -55,7 +57,7 @@ impl<'w> Attempt<'w> {
             sequences: Sequences::default(),
             unreplayed,
             halt: None,
-            held_back: Vec::new(),
+            checks_branches,
             has_unstored_failure: false,
         }
     }
@@ -128,6 +130,7 @@ impl<'w> Attempt<'w> {
             return Ok(Err(reason.into()));
         }
         let mut step = self.look_up(name, None, call)?;
+        self.check_not_renamed(name)?;
         if step.number == 0 && call != Call::Join && self.world.has_request {
             return Err(Halt::RollBack);
         }
@@ -164,16 +167,19 @@ impl<'w> Attempt<'w> {
             Ok(number) => number,
             Err(reason) => return Ok(Err(reason.into())),
         };
+        let mut is_refused = false;
         let mut queued = 0..branches.len();
         // Each branch's position, its current step, and whether that is running.
         let mut started: Vec<(usize, usize, bool)> = Vec::new();
         while self.halt.is_none() || self.sequences.has_running_branch() {
-            started.extend(
-                queued
-                    .by_ref()
-                    .take(limit - started.len())
-                    .map(|position| (position, 0, false)),
-            );
+            let places = self
+                .sequences
+                .places(limit, self.world.is_saga, &self.unreplayed);
+            let next = queued.by_ref().take(places.saturating_sub(started.len()));
+            if is_refused && next.len() > 0 {
+                return violation("a saga started a branch after a refusal");
+            }
+            started.extend(next.map(|position| (position, 0, false)));
             if started.is_empty() {
                 break;
             }
@@ -195,7 +201,8 @@ impl<'w> Attempt<'w> {
             match advance(self, Some(branch), spec)? {
                 Progress::Running => started.push((position, index, true)),
                 Progress::Returned(Err(error)) if !spec.ignores_error => {
-                    self.sequences.end_branch(branch, Err(error))
+                    is_refused |= self.world.is_saga && error.is_permanent();
+                    self.sequences.end_branch(branch, Err(error));
                 }
                 Progress::Returned(_) => started.push((position, index + 1, false)),
                 Progress::Stopped => {}
@@ -204,12 +211,41 @@ impl<'w> Attempt<'w> {
         if started.iter().any(|(_, _, is_running)| *is_running) {
             return violation("a running body was dropped");
         }
-        self.held_back.sort_by_key(|(branch, _)| *branch);
-        for (_, step) in std::mem::take(&mut self.held_back) {
-            let step = self.save(step);
-            self.schedule(&step);
+        if self.halt.is_none() {
+            self.move_failures_last()?;
         }
-        self.end_all(stage, branches)
+        let returned = self.end_all(stage, &branches[..queued.start]);
+        match returned {
+            _ if queued.is_empty() => {}
+            Ok(_) if !self.has_unstored_failure => return violation("a branch never ran"),
+            Err(Halt::Suspend) => _ = self.world.seen.insert("a throttled branch kept its place"),
+            _ => {}
+        }
+        returned
+    }
+
+    fn move_failures_last(&mut self) -> Result<(), Halt> {
+        // The write can fail.
+        let positions = self.sequences.steps_to_sort(&self.unreplayed);
+        let Some(positions) = positions.filter(|_| !self.world.happens(8)) else {
+            return Ok(());
+        };
+        let history = |world: &World| Vec::from_iter(world.steps.values().cloned());
+        let by_branch = |mut steps: Vec<Step>| {
+            steps.sort_by_key(|step| positions.get(&step.name));
+            Vec::from_iter(steps.into_iter().map(|step| step.name))
+        };
+        let before = history(self.world);
+        for step in renumbered(before.clone(), positions) {
+            self.world.seen.insert("a failure was moved");
+            self.world.steps.insert(step.number, step);
+        }
+        if by_branch(before) != by_branch(history(self.world)) {
+            return violation("a branch's steps were lost or reordered");
+        } else if !renumbered(history(self.world), positions).is_empty() {
+            return violation("a replay would move steps again");
+        }
+        Ok(())
     }
 
     fn end_all(&mut self, stage: usize, branches: &[Vec<Spec>]) -> Returned {
@@ -218,6 +254,7 @@ impl<'w> Attempt<'w> {
         let earliest = retries.filter_map(|step| step.deadline).min();
         match self.sequences.end_all(self.halt.is_some()) {
             AllEnding::Halted => Err(self.halt.clone().unwrap()),
+            AllEnding::Checked(novelty) => self.check_strict(novelty).and(Err(Halt::Checked)),
             AllEnding::Unfinished(failure) => Ok(Err(failure)),
             _ if self.has_unstored_failure => violation("a failed step was ignored"),
             AllEnding::Suspend(next) if Some(next.at) == earliest => Err(Halt::Suspend),
@@ -241,15 +278,21 @@ impl<'w> Attempt<'w> {
         let step = self.look_up(&spec.name, branch, Call::Step)?;
         let progress = if step.ended_at.is_some() {
             self.returned(branch, &step)
+        } else if self.checks_branches
+            && self
+                .sequences
+                .must_await_check(step.number != 0, &self.unreplayed)
+        {
+            Progress::Stopped
         } else if step.kind == StepKind::Retry && self.world.must_roll_back() {
             self.stop(Halt::RollBack)
         } else if step.deadline > Some(self.world.now) {
-            branch.inspect(|branch| self.sequences.await_try(*branch));
-            self.schedule(&step);
+            self.await_try(branch, &step);
             Progress::Stopped
         } else if self.world.happens(25) {
             self.stop(Halt::Shutdown)
         } else {
+            self.check_not_renamed(&spec.name)?;
             return Ok(Progress::Running);
         };
         self.sequences.stop(branch);
@@ -261,6 +304,7 @@ impl<'w> Attempt<'w> {
         let mut step = self.stored_or_new(&spec.name, Call::Step);
         let has_failed = self.world.happens(3);
         let is_permanent = has_failed && self.world.happens(5);
+        let is_throttled = has_failed && self.world.happens(3);
         let has_lost_reply =
             has_failed && !is_permanent && spec.method != Method::StepTx && self.world.happens(2);
         if !has_failed || has_lost_reply {
@@ -272,7 +316,7 @@ impl<'w> Attempt<'w> {
             .unwrap()
             .map_or(0, |value| value["tries"].as_i64().unwrap());
         step.value = Some(
-            json!({ "tries": tries, "branch": branch })
+            json!({ "tries": tries, "branch": branch, "is_throttled": is_throttled })
                 .to_string()
                 .into_bytes(),
         );
@@ -280,6 +324,8 @@ impl<'w> Attempt<'w> {
             let failure = in_step(&spec.name, "503".into());
             let failure = if is_permanent {
                 Failure::permanent(failure)
+            } else if is_throttled {
+                Failure::retry_after(crate::SECOND, failure)
             } else {
                 failure
             };
@@ -291,13 +337,8 @@ impl<'w> Attempt<'w> {
                 StepKind::Retry,
                 Some(self.world.now + self.world.rng.i64(1..4)),
             );
-            match branch {
-                Some(branch) => {
-                    self.sequences.await_try(branch);
-                    self.held_back.push((branch, step));
-                }
-                None => _ = self.save(step),
-            }
+            let step = self.save(step);
+            self.await_try(branch, &step);
             Progress::Stopped
         } else {
             step.kind = if has_failed {
@@ -358,9 +399,13 @@ impl<'w> Attempt<'w> {
         })
     }
 
-    fn schedule(&mut self, step: &Step) {
+    fn await_try(&mut self, branch: Option<BranchId>, step: &Step) {
         let (at, number, name) = (step.deadline.unwrap(), step.number, step.name.clone());
-        self.sequences.schedule_try(NextTry { at, number, name });
+        let is_throttled = step.value_as::<Value>().unwrap().unwrap()["is_throttled"] == true;
+        if let Some(branch) = branch {
+            self.sequences
+                .await_try(branch, NextTry { at, number, name }, is_throttled);
+        }
     }
 
     /// A new step has the number 0.
@@ -384,16 +429,15 @@ impl<'w> Attempt<'w> {
                 Call::Compensation => Novelty::Compensation,
                 _ => self.sequences.novelty_of_step(),
             })?;
-            if self
-                .world
-                .renamed
-                .as_ref()
-                .is_some_and(|(new, _)| new == name)
-            {
-                return violation("a renamed step ran again");
-            }
         }
         Ok(step)
+    }
+
+    fn check_not_renamed(&self, name: &str) -> Result<(), Halt> {
+        match &self.world.renamed {
+            Some((new, _)) if new == name => violation("a renamed step ran again"),
+            _ => Ok(()),
+        }
     }
 
     fn check_strict(&mut self, novelty: Novelty) -> Result<(), Halt> {
