@@ -14,6 +14,7 @@
 
 use std::time::{Duration, Instant};
 
+use alkstore::worker::StepRetry;
 use alkstore::{Open, QueueOpts, Store, TypedQueue};
 use alkstore_benches::table::{print_header, print_row, quantile};
 use alkstore_test_postgres::{PostgresServer, Proxy};
@@ -38,16 +39,21 @@ pub(super) async fn compare<E: Open>(engine: &str, server: Option<&PostgresServe
         &format!("{engine}: concurrent steps, medians"),
         &["steps", "fewer", "more", "ratio"],
     );
-    for (counts, body_ms) in [([1, 8], 100), ([100, 1000], 0)] {
+    for (counts, body_ms, fails) in [
+        ([1, 8], 100, false),
+        ([100, 1000], 0, false),
+        ([100, 1000], 0, true),
+    ] {
         let (mut times, mut peaks) = ([Vec::new(), Vec::new()], [0; 2]);
         for _ in 0..scaled(9, 0).0 {
             for (position, count) in counts.into_iter().enumerate() {
-                let (time, peak) = run(&store, &queue, (count, body_ms)).await?;
+                let (time, peak) = run(&store, &queue, (count, body_ms, fails)).await?;
                 times[position].push(time);
                 peaks[position] = peak;
             }
         }
-        let name = format!("{} and {} of {body_ms} ms", counts[0], counts[1]);
+        let kind = if fails { ", failing" } else { "" };
+        let name = format!("{} and {} of {body_ms} ms{kind}", counts[0], counts[1]);
         let ms = times.map(|mut times| quantile(&mut times, 0.5).as_secs_f64() * 1e3);
         for (unit, [fewer, more]) in [
             ("ms", ms),
@@ -68,24 +74,34 @@ pub(super) async fn compare<E: Open>(engine: &str, server: Option<&PostgresServe
 }
 
 /// Returns the time that one workflow spends in `all_of`, and the most memory that its task holds meanwhile.
+///
+/// With `fails`, every first try fails, and so does every other second one, so the steps are renumbered. The time then covers both attempts.
 async fn run<E: Open>(
     store: &Store<E>,
-    queue: &TypedQueue<E, (usize, u64)>,
-    payload: (usize, u64),
+    queue: &TypedQueue<E, (usize, u64, bool)>,
+    payload: (usize, u64, bool),
 ) -> Result<(Duration, i64)> {
     queue.job(&payload).send().await?;
     let (sender, mut measured) = mpsc::unbounded_channel();
     let worker =
         store
             .worker("w", ())
-            .handle(queue.slots(1), async move |run, (count, body_ms)| {
+            .handle(queue.slots(1), async move |run, (count, body_ms, fails)| {
                 let steps = async {
                     let body = async || {
                         tokio::time::sleep(Duration::from_millis(body_ms)).await;
                         Ok(())
                     };
-                    let branches =
-                        (0..count).map(async |number| run.step(&number.to_string(), body).await);
+                    let branches = (0..count).map(async |number| {
+                        let name = number.to_string();
+                        if !fails {
+                            return run.step(&name, body).await;
+                        }
+                        let retry = StepRetry::attempts(2).backoff(Duration::ZERO);
+                        let succeeds = run.claims > 1 && number % 2 == 1;
+                        let call = async || succeeds.then_some(()).ok_or("503".into());
+                        Box::pin(run.try_step(&name, retry, call)).await.map(drop)
+                    });
                     run.all_of(count, branches).await
                 };
                 let (mut steps, begun) = (std::pin::pin!(steps), Instant::now());
@@ -101,6 +117,8 @@ async fn run<E: Open>(
                 .await?;
                 Ok(sender.send((begun.elapsed(), peak))?)
             });
+    let begun = Instant::now();
     worker.drain_now().await?;
-    Ok(measured.try_recv()?)
+    let (time, peak) = measured.try_recv()?;
+    Ok((if payload.2 { begun.elapsed() } else { time }, peak))
 }

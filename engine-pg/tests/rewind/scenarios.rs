@@ -200,6 +200,7 @@ pub(crate) fn all() -> Vec<Scenario> {
         workflow("try_step", w::try_step, &["debit fee credit"]),
         workflow("branches", w::all, &["debit a+b+c credit"]),
         workflow("all_of", w::all_of, &["a+b+c"]),
+        workflow("failed_branch", w::failed_branch, &["a+b credit"]),
         workflow("sleep", w::sleeps, &["debit fee credit"]),
         workflow("continue", w::continues, &["debit credit debit2 credit2"]),
         workflow("dead_workflow", w::dies, &["debit credit"]),

@@ -104,6 +104,28 @@ pub(crate) fn all_of(app: &App) -> Worker {
     })
 }
 
+/// The second attempt reaches "flaky" before it has replayed "b", so the handler is called twice. Then the failure is moved last.
+pub(crate) fn failed_branch(app: &App) -> Worker {
+    let source = app.orders.slots(2).strict_steps();
+    app.worker().handle(source, async |run, order| {
+        let branches = ["broken", "a", "b"].map(async |name| {
+            if name == "broken" {
+                let call = async || Err::<(), _>("planned".into());
+                return run
+                    .try_step(name, StepRetry::attempts(1), call)
+                    .await
+                    .map(drop);
+            } else if name == "a" {
+                run.step("flaky", async || run.state.fail_once(order))
+                    .await?;
+            }
+            step(&run, order, name).await
+        });
+        run.all_of(1, branches).await?;
+        step(&run, order, "credit").await
+    })
+}
+
 pub(crate) fn sleeps(app: &App) -> Worker {
     (app.worker()).handle(app.orders.slots(2), async |mut run, order| {
         step(&run, order, "debit").await?;

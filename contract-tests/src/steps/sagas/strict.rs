@@ -234,7 +234,7 @@ pub(in crate::steps) async fn strict_steps_ignores_a_compensations_empty_fields<
         (r#"[{"cents":9}]"#, r#"[{"cents":9,"fee":0}]"#, None),
         (r#"{"cents":9}"#, r#"{"cents":9,"fee":1}"#, Some(r#""fee""#)),
         (r#"{"fee":null}"#, r#"{"fee":0}"#, Some(r#""fee""#)),
-        (r#"{"Card":0}"#, r#"{"Cash":0}"#, Some(r#""Card""#)),
+        (r#"{"Card":0}"#, r#"{"Cash":0}"#, Some(r#""Cash""#)),
         (
             r#"{"route":[1,2]}"#,
             r#"{"route":[2,1]}"#,

@@ -394,7 +394,10 @@ impl<'w> Attempt<'w> {
     fn returned(&mut self, branch: Option<BranchId>, step: &Step) -> Progress {
         self.sequences.finish(branch, &step.name);
         Progress::Returned(match step.kind {
-            StepKind::Failed => Err(in_step(&step.name, "503".into())),
+            StepKind::Failed => {
+                self.sequences.fail_for_good(branch);
+                Err(in_step(&step.name, "503".into()))
+            }
             _ => Ok(()),
         })
     }
