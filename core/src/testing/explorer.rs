@@ -40,6 +40,9 @@ const TIME_LIMIT: Duration = MINUTE;
 /// Your check runs at the end of each trial. To also reach the code that handles failed steps and
 /// cancellations, use [`Explorer::with_unhappy_paths`].
 ///
+/// The replays also expose steps that depend on hash order or on [`Store::now`], if you check each item's
+/// effect and that no job is dead. The system's clock isn't simulated.
+///
 /// ```
 /// use alkstore::testing::{Clock, Explorer, Finding};
 /// use alkstore::{Engine, QueueOpts, Store};

@@ -7,12 +7,14 @@ use super::support::*;
 
 // Recipe
 
+use std::collections::BTreeSet;
+
 use alkstore::worker::{Attempt, Failure, StepRetry};
 
-async fn get_quotes(run: Attempt<App>, insurers: Vec<String>) -> Result<(), Failure> {
-    let quotes = run.all_of(8, insurers.iter().enumerate().map(async |(n, insurer)| {
+async fn get_quotes(run: Attempt<App>, insurers: BTreeSet<String>) -> Result<(), Failure> {
+    let quotes = run.all_of(8, insurers.iter().map(async |insurer| {
         let ask = async || run.state.api.get(&format!("/quotes/{insurer}")).await;
-        let quote = run.try_step(&format!("quote {n}"), StepRetry::attempts(3), ask).await?;
+        let quote = run.try_step(&format!("quote {insurer}"), StepRetry::attempts(3), ask).await?;
         Ok(quote.map_err(|failure| failure.to_string())) // Return `quote` itself to fail if any call does.
     })).await?;
     Ok(run.output(&quotes)?)

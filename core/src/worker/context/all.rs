@@ -24,7 +24,7 @@ impl<S> Attempt<S> {
     ///
     /// **A failure stops only its own branch.** If that branch's `try_step` has a try left, the branch is dropped,
     /// and the workflow is suspended once the others have ended. At a shutdown or a rollback, no further step starts,
-    /// but the running ones finish.
+    /// but the running ones finish. Each failed try starts the run limit afresh.
     ///
     /// **Branches must be independent.** Don't connect them with a channel or a notification. Since a branch is dropped between
     /// tries, its sibling would store a partial result or wait forever. Pass values on after `all` instead. They can share
@@ -69,6 +69,13 @@ impl<S> Attempt<S> {
 
     /// Like [`Attempt::all`], for a list of branches. They start in order, and at most `limit` run at a time.
     ///
+    /// Sort the list, and name each step by its item's id. An index may belong to another item on replay.
+    ///
+    /// A branch whose step returned [`Failure::retry_after`] keeps its place, so choose a limit within the provider's quota.
+    /// No further branch starts once a plain step has failed permanently in a saga that will roll back. Any other failure
+    /// makes room for the next branch. If one provider gets all the calls, call `all_of` for each of `items.chunks(limit)`,
+    /// so that an outage holds up the later chunks instead of using up their tries.
+    ///
     /// # Errors
     ///
     /// Same as for [`Attempt::all`]. Also fails if `limit` is 0.
@@ -79,10 +86,11 @@ impl<S> Attempt<S> {
     ///
     /// ```
     /// # use alkstore::worker::{Attempt, Failure};
-    /// # async fn get(url: &str) -> Result<String, Failure> { Ok(String::new()) }
-    /// async fn crawl(run: Attempt<()>, urls: Vec<String>) -> Result<(), Failure> {
-    ///     let pages = run.all_of(8, urls.iter().enumerate().map(async |(n, url)| {
-    ///         run.step(&format!("get {n}"), async || get(url).await).await
+    /// # use std::collections::BTreeSet;
+    /// # async fn get(host: &str) -> Result<String, Failure> { Ok(String::new()) }
+    /// async fn crawl(run: Attempt<()>, hosts: BTreeSet<String>) -> Result<(), Failure> {
+    ///     let pages = run.all_of(8, hosts.iter().map(async |host| {
+    ///         run.step(&format!("get {host}"), async || get(host).await).await
     ///     })).await?;
     ///     Ok(run.output(&pages.len())?)
     /// }

@@ -104,8 +104,8 @@ impl<S> Attempt<S> {
     /// Like [`Attempt::receive`], but times out at a point in time on the database's clock, so that several
     /// waits can share one deadline.
     ///
-    /// If the workflow runs late, it still receives the signals that were sent after the deadline. To exclude those, check the
-    /// time where you send them.
+    /// If the workflow runs late, it still receives the signals that were sent after the deadline. To exclude those, put the
+    /// sender's time in the signal, and stop at the first late one.
     ///
     /// # Errors
     ///
@@ -118,11 +118,12 @@ impl<S> Attempt<S> {
     /// ```
     /// # use alkstore::SignalName;
     /// # use alkstore::worker::{Attempt, Failure};
-    /// const COMMENT: SignalName<String> = SignalName::new("comment");
+    /// # use std::time::SystemTime;
+    /// const COMMENT: SignalName<(SystemTime, String)> = SignalName::new("comment");
     ///
-    /// async fn digest(mut run: Attempt<()>, due_at: std::time::SystemTime) -> Result<(), Failure> {
+    /// async fn digest(mut run: Attempt<()>, due_at: SystemTime) -> Result<(), Failure> {
     ///     let mut comments = Vec::new();
-    ///     while let Some(comment) = run.receive_until(COMMENT, due_at).await? {
+    ///     while let Some((sent_at, comment)) = run.receive_until(COMMENT, due_at).await? && sent_at <= due_at {
     ///         comments.push(comment);
     ///     }
     ///     Ok(run.output(&comments)?)
