@@ -25,7 +25,8 @@ pub struct Model {
 /// The model's output in one turn.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Reply {
-    Calls(Vec<ToolCall>),
+    /// Each call comes with the id that the model gave it.
+    Calls(Vec<(String, ToolCall)>),
     Answer(String),
 }
 
@@ -79,7 +80,8 @@ impl Model {
         tokio::time::sleep(self.latency).await;
 
         let script = message.split(" then ").nth(results.len()).unwrap_or("");
-        let calls = Vec::from_iter(script.split(',').filter_map(ToolCall::parse));
+        let ids = (1..).map(|serial| format!("call-{request}-{serial}"));
+        let calls = Vec::from_iter(ids.zip(script.split(',').filter_map(ToolCall::parse)));
         Ok(if !calls.is_empty() {
             Reply::Calls(calls)
         } else if results.is_empty() {

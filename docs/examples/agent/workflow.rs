@@ -90,12 +90,12 @@ async fn call_tools(
     chat: &Chat,
     message: i64,
     turn: usize,
-    calls: &[ToolCall],
+    calls: &[(String, ToolCall)],
 ) -> Result<Vec<String>, Failure> {
     let app = run.state.clone();
     let (mut results, mut direct_calls) = (Vec::new(), Vec::new());
-    for (index, call) in calls.iter().enumerate() {
-        let name = format!("{} {turn}.{index}", call.tool());
+    for (id, call) in calls {
+        let name = format!("{} {turn} {id}", call.tool());
         if call.needs_approval() && !is_approved(run, chat, message, &name, call).await? {
             results.push(format!("{call}: not approved"));
         } else if let ToolCall::Report(topic) = call {
@@ -108,8 +108,8 @@ async fn call_tools(
 
     run.sleep(&format!("before tools {turn}"), Duration::ZERO).await?;
     results.extend(run.all_of(TOOLS_AT_ONCE, direct_calls.iter().map(async |(name, call)| {
-        // Not a `step_key`: if this workflow dies, the next one handles the same message.
-        let key = format!("message {message}: {name}: {call}");
+        // Not a `step_key`: if this workflow dies, the next one handles the same message, with new call ids.
+        let key = format!("message {message}, turn {turn}: {call}");
         let result = run.try_step(name, TOOL_RETRY, async || app.tools.call(call, &key).await).await?;
         Ok(describe(call, result))
     })).await?);

@@ -6,6 +6,8 @@
 #[rustfmt::skip]
 mod approval;
 #[rustfmt::skip]
+mod auction;
+#[rustfmt::skip]
 mod cancellation;
 #[rustfmt::skip]
 mod cart;
@@ -16,11 +18,15 @@ mod concurrent;
 #[rustfmt::skip]
 mod fan_out;
 #[rustfmt::skip]
+mod lists;
+#[rustfmt::skip]
 mod locks;
 #[rustfmt::skip]
 mod new_code;
 #[rustfmt::skip]
 mod polling;
+#[rustfmt::skip]
+mod replays;
 #[rustfmt::skip]
 mod saga;
 mod signals;
@@ -29,12 +35,16 @@ mod strict;
 mod subscription;
 mod support;
 mod tenants;
+#[rustfmt::skip]
+mod throttling;
 
 #[test]
 fn the_page_shows_the_tested_code() {
     let files = [
         include_str!("saga.rs"),
         include_str!("concurrent.rs"),
+        include_str!("lists.rs"),
+        include_str!("auction.rs"),
         include_str!("approval.rs"),
         include_str!("cancellation.rs"),
         include_str!("payment.rs"),

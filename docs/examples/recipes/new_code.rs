@@ -1,49 +1,59 @@
 //! Changing a handler while its workflows are running.
 
-use alkstore::JobState;
 use alkstore::testing::Finding;
 
 use super::support::*;
 
 // Recipe
 
-use alkstore::DAY;
 use alkstore::worker::{Attempt, Failure};
+use alkstore::{DAY, JobState, QueueOpts};
 
-#[derive(serde::Serialize, serde::Deserialize)]
-struct Signup {
-    user: u64,
-    #[serde(default)] // New, so it is false in the payloads that are already stored.
-    gets_coupon: bool,
+/// Inserts "coupon", removes "survey" and renames "trial". `is_changed` is false in the first release, and true in the second.
+async fn onboard(mut run: Attempt<App>, user: u64, is_changed: bool) -> Result<(), Failure> {
+    // Either "survey" or "welcome" can come next.
+    let is_past_coupon = run.will_replay("survey").await? || run.will_replay("welcome").await?;
+    if run.will_replay("coupon").await? || is_changed && !is_past_coupon {
+        post(&run, "coupon", user).await?;
+    }
+    if run.will_replay("survey").await? || !is_changed && !run.will_replay("welcome").await? {
+        post(&run, "survey", user).await?;
+    }
+    post(&run, "welcome", user).await?;
+
+    let is_renamed = run.will_replay("free period").await? || is_changed && !run.will_replay("trial").await?;
+    run.sleep(if is_renamed { "free period" } else { "trial" }, 14 * DAY).await?;
+    post(&run, "offer", user).await
 }
 
-async fn onboard(mut run: Attempt<App>, signup: Signup) -> Result<(), Failure> {
-    let api = run.state.api.clone();
-
-    // Added for new workflows only.
-    if signup.gets_coupon {
-        let path = format!("/coupon/{}", signup.user);
-        run.step("coupon", async || api.post(&path, &run.step_key("coupon")).await).await?;
-    }
-    // Removed. `strict_steps` needs the call for as long as any workflow has stored this step.
-    run.step("survey", async || Ok(serde_json::Value::Null)).await?;
-
-    // The original workflow.
-    let path = format!("/welcome/{}", signup.user);
-    run.step("welcome", async || api.post(&path, &run.step_key("welcome")).await).await?;
-    run.sleep("trial", 14 * DAY).await?;
-    let path = format!("/offer/{}", signup.user);
-    run.step("offer", async || api.post(&path, &run.step_key("offer")).await).await?;
-
-    // Added for all workflows. `strict_steps` allows that after the steps that they have stored.
-    let path = format!("/crm/{}", signup.user);
-    run.step("crm", async || api.post(&path, &run.step_key("crm")).await).await?;
+async fn post(run: &Attempt<App>, name: &str, user: u64) -> Result<(), Failure> {
+    run.step(name, async || run.state.api.post(&format!("/{name}/{user}"), &run.step_key(name)).await).await?;
     Ok(())
+}
+
+async fn find_workflows(app: &App, queue: &str, is_old: fn(&[&str]) -> bool) -> Result<Vec<i64>, Failure> {
+    let queue = app.store.queue(queue, QueueOpts::default())?;
+    let mut ids = Vec::new();
+    for state in [JobState::Processing, JobState::Waiting, JobState::Pending, JobState::Dead] {
+        let mut after = None;
+        loop {
+            let page = queue.jobs(state, after, 100).await?;
+            for job in &page.jobs {
+                let steps = app.store.steps(job).await?;
+                if is_old(&Vec::from_iter(steps.iter().map(|step| step.name.as_str()))) {
+                    ids.push(job.id);
+                }
+            }
+            after = page.next;
+            if after.is_none() { break; }
+        }
+    }
+    Ok(ids)
 }
 
 // Tests
 
-async fn old_code(mut run: Attempt<App>, _: serde_json::Value) -> Result<(), Failure> {
+async fn old_code(mut run: Attempt<App>, _: u64) -> Result<(), Failure> {
     run.step("survey", async || run.state.api.get("/survey/7").await).await?;
     // The key differs from the new code's, so a repeated step would be counted.
     run.step("welcome", async || run.state.api.post("/welcome/7", "old").await).await?;
@@ -53,24 +63,22 @@ async fn old_code(mut run: Attempt<App>, _: serde_json::Value) -> Result<(), Fai
 #[tokio::test]
 async fn old_and_new_workflows_finish_on_the_new_code() -> Result<(), Finding> {
     for (explorer, is_old, expected) in [
-        (all_faults(), true, [0, 1, 1, 1]),
-        (restarts(), false, [1, 1, 1, 1]),
+        (all_faults(), true, [0, 0, 1, 1]),
+        (restarts(), false, [1, 0, 1, 1]),
     ] {
         explore(
             explorer,
             async |app| {
+                workflows(app).job(&7).send().await?;
                 if is_old {
-                    workflows(app).job(&serde_json::json!({ "user": 7 })).send().await?;
                     let old = worker(app).handle(workflows(app).slots(1).strict_steps(), old_code);
                     assert_eq!(old.drain_now().await?.snoozed, 1);
-                } else {
-                    workflows(app).job(&Signup { user: 7, gets_coupon: true }).send().await?;
                 }
                 Ok(())
             },
-            |app| worker(app).handle(workflows(app).slots(1).strict_steps(), onboard),
+            |app| worker(app).handle(workflows(app).slots(1).strict_steps(), async |run, user| onboard(run, user, true).await),
             |api, job| {
-                let counts = api.counts(["/coupon/7", "/crm/7", "/welcome/7", "/offer/7"]);
+                let counts = api.counts(["/coupon/7", "/survey/7", "/welcome/7", "/offer/7"]);
                 if api.was_unhappy(&job) {
                     assert!(std::iter::zip(counts, expected).all(|(count, most)| count <= most));
                     return;
@@ -79,5 +87,29 @@ async fn old_and_new_workflows_finish_on_the_new_code() -> Result<(), Finding> {
             },
         ).await?;
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_guard_repairs_a_reverted_deploy() -> Result<(), Failure> {
+    let (app, clock) = open().await?;
+    let signups = workflows::<u64>(&app);
+    let original = worker(&app).handle(signups.slots(1).strict_steps(), old_code);
+    let guarded = |is_changed| worker(&app)
+        .handle(signups.slots(1).strict_steps(), async move |run, user| onboard(run, user, is_changed).await);
+
+    let new = signups.job(&8).send().await?;
+    guarded(true).drain_now().await?;
+    original.drain_for(&clock, 15 * DAY).await?;
+    assert_eq!(state_of(&app, new).await?, JobState::Dead);
+    let old = signups.job(&7).send().await?;
+    original.drain_now().await?;
+    assert_eq!(find_workflows(&app, "workflows", |names| names.contains(&"survey")).await?, [old]);
+    assert_eq!(find_workflows(&app, "workflows", |names| names.contains(&"coupon")).await?, [new]);
+
+    signups.requeue(new).await?;
+    guarded(false).drain_for(&clock, 15 * DAY).await?;
+    assert_eq!(app.api.counts(["/welcome/7", "/offer/7", "/offer/8", "/survey/8"]), [1, 1, 1, 0]);
+    assert!(find_workflows(&app, "workflows", |_| true).await?.is_empty());
     Ok(())
 }

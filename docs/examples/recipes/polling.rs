@@ -7,6 +7,8 @@ use super::support::*;
 
 // Recipe
 
+use std::collections::BTreeSet;
+
 use alkstore::MINUTE;
 use alkstore::worker::{Attempt, Failure, StepRetry};
 
@@ -22,6 +24,22 @@ async fn export(run: Attempt<App>, id: u64) -> Result<(), Failure> {
     let every_minute = StepRetry::attempts(60).backoff(MINUTE).backoff_max(MINUTE).cancellable();
     let link = run.try_step("poll", every_minute, poll).await?.map_err(Failure::permanent)?;
     Ok(run.output(&link)?)
+}
+
+async fn await_exports(mut run: Attempt<App>, (ids, rounds): (BTreeSet<u64>, u32)) -> Result<(), Failure> {
+    let running = run.all_of(8, ids.iter().map(async |id| {
+        let poll = async || run.state.api.find(&format!("/exports/{id}/link")).await;
+        Ok(run.step(&format!("poll {id}"), poll).await?.is_none().then_some(*id))
+    })).await?;
+    let running = BTreeSet::from_iter(running.into_iter().flatten());
+
+    if running.is_empty() {
+        return Ok(());
+    } else if rounds <= 1 {
+        return Err(Failure::permanent("the exports are still running"));
+    }
+    run.sleep("next round", MINUTE).await?; // A cancellation ends the workflow here.
+    run.continue_with(&(running, rounds - 1)).await
 }
 
 // Tests
@@ -69,4 +87,23 @@ async fn a_request_ends_the_polling() -> Result<(), Finding> {
             .handle_tx(user(app).slots(1), user_cancels),
         |_, job| assert_eq!(job.state, JobState::Cancelled),
     ).await
+}
+
+#[tokio::test]
+async fn rounds_end_with_the_results_the_last_round_or_a_request() -> Result<(), Failure> {
+    for (misses, expected) in [(4, JobState::Done), (5, JobState::Dead), (5, JobState::Cancelled)] {
+        let (app, clock) = open().await?;
+        let worker = worker(&app).handle(workflows(&app).slots(1).strict_steps(), await_exports);
+        app.api.withhold("/exports/7/link", misses);
+        workflows(&app).job(&([6, 7], 5)).send().await?;
+        worker.drain_for(&clock, 2 * MINUTE).await?;
+        if expected == JobState::Cancelled {
+            workflows::<()>(&app).workflow(FIRST).request_cancel().await?;
+            worker.drain_now().await?;
+        } else {
+            worker.drain_for(&clock, 10 * MINUTE).await?;
+        }
+        assert_eq!(state_of(&app, FIRST).await?, expected);
+    }
+    Ok(())
 }

@@ -161,6 +161,29 @@ pub(super) fn worker(app: &App) -> Worker<Sqlite, App> {
     app.store.worker("test", app.clone())
 }
 
+async fn open_with(clock: &Clock, effects: Effects) -> Result<App, Failure> {
+    let store = Store::new(SqliteOptions::new().clock(clock).open(":memory:").await?);
+    let api = Api {
+        effects,
+        state: Arc::default(),
+    };
+    let app = App { store, api };
+    let keep = Policy::default().keep_done(1000 * DAY);
+    workflows::<()>(&app).set_policy(keep).await?;
+    Ok(app)
+}
+
+/// Sets up a test that doesn't use the explorer.
+pub(super) async fn open() -> Result<(App, Clock), Failure> {
+    let clock = Clock::stopped();
+    Ok((open_with(&clock, Effects::default()).await?, clock))
+}
+
+pub(super) async fn state_of(app: &App, id: i64) -> Result<JobState, Failure> {
+    let job = workflows::<()>(app).workflow(id).get().await?;
+    Ok(job.ok_or("the workflow is gone")?.state)
+}
+
 /// Runs every trial.
 pub(super) fn all_faults() -> Explorer {
     Explorer::new().lasting(100 * DAY).with_unhappy_paths()
@@ -179,14 +202,7 @@ pub(super) async fn explore(
     check: impl Fn(&Api, Job),
 ) -> Result<(), Finding> {
     let open = async |clock: Clock, effects| {
-        let store = Store::new(SqliteOptions::new().clock(&clock).open(":memory:").await?);
-        let api = Api {
-            effects,
-            state: Arc::default(),
-        };
-        let app = App { store, api };
-        let keep = Policy::default().keep_done(1000 * DAY);
-        workflows::<()>(&app).set_policy(keep).await?;
+        let app = open_with(&clock, effects).await?;
         set_up(&app).await?;
         Ok((app.store.clone(), app))
     };

@@ -6,8 +6,8 @@ use alkstore::testing::{Clock, Effects};
 use alkstore::worker::{Failure, Worker};
 use alkstore::{DAY, HOUR, JobState, MINUTE, OnConflict, Policy, QueueOpts, StopToken, Store};
 
-use super::payment::{Shop, TABLE, checkout};
-use super::{Api, Database, Db, explorer};
+use super::payment::{Shop, TABLE, checkout, take_payment};
+use super::{Api, Database, Db, explorer, sqlx};
 use crate::recipes::signals::processes::{as_worker, kill_workers_during, short_leases};
 use crate::recipes::strict::{assert_none_refused, restart_from_each_step};
 
@@ -146,16 +146,124 @@ async fn only_payments_that_did_not_ship_are_refunded() -> Result<(), Failure> {
     }
     worker(&shop)?.drain_for(&clock, DAY).await?;
 
-    // This order reuses the key, and has no worker until its payment has been settled.
-    place(&shop, "tea").await?;
+    // This order reuses the key, and is dead until its payment has been settled.
+    let id = place(&shop, "tea").await?;
     shop.webhook("tea", "third".into()).await?;
-    shop.worker()?.drain_for(&clock, DAY).await?;
+    let orders = shop.queue("orders")?;
+    let broken = shop
+        .worker()?
+        .handle(orders.slots(1), async |_, _| Err::<(), _>("a bug".into()));
+    broken.drain_for(&clock, DAY).await?;
+    orders.requeue(id).await?.expect("a dead order");
     worker(&shop)?.drain_for(&clock, DAY).await?;
 
     shop.api
         .assert_effects(&["/ship/tea", "/refund/second", "/refund/third"]);
     assert_none_refused(&shop.store, "orders").await?;
     assert_one_job_per_refund(&shop).await
+}
+
+#[tokio::test]
+async fn a_signal_without_its_webhook_waits_for_the_replay() -> Result<(), Failure> {
+    let (database, clock) = (Database::with_tables(TABLE).await?, Clock::stopped());
+    let shop = open(&database, &clock, Effects::default()).await?;
+    let orders = shop.queue("orders")?;
+    let (tea, jam) = (place(&shop, "tea").await?, place(&shop, "jam").await?);
+    // The operator also sends the payment to the wrong order.
+    for id in [tea, jam] {
+        orders.workflow(id).signal_untyped("paid", "a").await?;
+    }
+    worker(&shop)?.drain_for(&clock, HOUR).await?;
+    let error = orders
+        .workflow(tea)
+        .get()
+        .await?
+        .and_then(|job| job.last_error)
+        .expect("an error");
+    assert!(error.contains("replay its webhook"), "{error}");
+
+    shop.webhook("tea", "a".into()).await?;
+    for id in [jam, tea] {
+        orders.requeue(id).await?;
+        worker(&shop)?.drain_now().await?;
+    }
+    worker(&shop)?.drain_for(&clock, DAY).await?;
+    shop.api.assert_effects(&["/ship/tea"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn paused_orders_keep_their_payments() -> Result<(), Failure> {
+    let (database, clock) = (Database::with_tables(TABLE).await?, Clock::stopped());
+    let shop = open(&database, &clock, Effects::default()).await?;
+    let orders = shop.queue("orders")?;
+    // An earlier order with the same key has taken a payment.
+    place(&shop, "tea").await?;
+    shop.webhook("tea", "a".into()).await?;
+    worker(&shop)?.drain_now().await?;
+
+    orders.pause().await?;
+    for (order, payment) in [("tea", "b"), ("jam", "c")] {
+        place(&shop, order).await?;
+        shop.webhook(order, payment.into()).await?;
+    }
+    worker(&shop)?.drain_for(&clock, 2 * HOUR).await?;
+    assert_eq!(shop.api.requests(), ["/ship/tea"]);
+
+    orders.workflow_by_key("jam").request_cancel().await?;
+    orders.resume().await?;
+    worker(&shop)?.drain_for(&clock, DAY).await?;
+    assert_eq!(shop.api.requests(), ["/ship/tea", "/ship/tea", "/refund/c"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_restart_from_paid_keeps_the_payment() -> Result<(), Failure> {
+    let (database, clock) = (Database::with_tables(TABLE).await?, Clock::stopped());
+    let shop = open(&database, &clock, Effects::default()).await?;
+    let orders = shop.queue("orders")?;
+    let id = place(&shop, "tea").await?;
+    for payment in ["a", "duplicate"] {
+        shop.webhook("tea", payment.into()).await?;
+    }
+    let broken = shop.worker()?.handle(orders.slots(1), async |mut run, _| {
+        take_payment(&mut run).await?;
+        run.sleep("packing", DAY).await?;
+        Err::<(), _>("a bug".into())
+    });
+    // The duplicate's refund doesn't wait for the order to end.
+    broken.drain_for(&clock, 2 * HOUR).await?;
+    shop.api.assert_effects(&["/refund/duplicate"]);
+    broken.drain_for(&clock, 2 * DAY).await?;
+
+    orders
+        .workflow(id)
+        .plan_restart("paid")
+        .await??
+        .accept_risks()
+        .run()
+        .await??;
+    worker(&shop)?.drain_for(&clock, DAY).await?;
+    shop.api.assert_effects(&["/refund/duplicate", "/ship/tea"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn payments_from_before_the_order_column_are_taken_or_refunded() -> Result<(), Failure> {
+    let (database, clock) = (Database::with_tables(TABLE).await?, Clock::stopped());
+    let shop = open(&database, &clock, Effects::default()).await?;
+    place(&shop, "tea").await?;
+    for payment in ["a", "b"] {
+        shop.webhook("tea", payment.into()).await?;
+    }
+    let mut tx = shop.store.begin_tx().await?;
+    sqlx::query("UPDATE payments SET order_id = NULL")
+        .execute(tx.connection())
+        .await?;
+    tx.commit().await?;
+    worker(&shop)?.drain_for(&clock, DAY).await?;
+    shop.api.assert_effects(&["/ship/tea", "/refund/b"]);
+    Ok(())
 }
 
 #[tokio::test]
