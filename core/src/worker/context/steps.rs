@@ -31,6 +31,8 @@ impl<S> Attempt<S> {
     /// new step or wait once the stored values total 16 MiB. Steps are only available in
     /// [`Worker::handle`](crate::worker::Worker::handle) handlers that take one job at a time.
     ///
+    /// In a loop, sort the items, and name each step by its item's id, never by its index.
+    ///
     /// # Errors
     ///
     /// Returns the error from `body`. You can call a failed step again, but no other step can start
@@ -247,7 +249,7 @@ impl<S> Attempt<S> {
     /// The key differs between steps and is the same on every attempt, even after the job is
     /// requeued or the database is copied. It consists of the workflow's id and a hash of the
     /// queue, the payload and `name`, and has at most 36 letters, digits and hyphens. After each
-    /// [`continue_with`](Attempt::continue_with), every step gets a new key.
+    /// [`continue_with`](Attempt::continue_with), every step gets a new key. If you rename a step, keep passing its old name.
     ///
     /// ```
     /// let run = alkstore::testing::attempt(());

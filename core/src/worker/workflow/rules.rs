@@ -30,7 +30,7 @@ use crate::worker::Failure;
 use order::BranchPositions;
 use strict::{Novelty, Unreplayed};
 
-pub(super) const REPEATED_NAME: &str = "the name is repeated; in a loop, add a number to it";
+pub(super) const REPEATED_NAME: &str = "the name is repeated; in a loop, add the item's id to it";
 const ANOTHER_IS_RUNNING: &str = "another step is running; steps run one after the other, unless they are \
     branches of `all` in the handler's own task";
 
