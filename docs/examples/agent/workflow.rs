@@ -94,7 +94,7 @@ async fn call_tools(
 ) -> Result<Vec<String>, Failure> {
     let app = run.state.clone();
     let (mut results, mut direct_calls) = (Vec::new(), Vec::new());
-    for (id, call) in calls {
+    for (position, (id, call)) in calls.iter().enumerate() {
         let name = format!("{} {turn} {id}", call.tool());
         if call.needs_approval() && !is_approved(run, chat, message, &name, call).await? {
             results.push(format!("{call}: not approved"));
@@ -109,7 +109,7 @@ async fn call_tools(
     run.sleep(&format!("before tools {turn}"), Duration::ZERO).await?;
     results.extend(run.all_of(TOOLS_AT_ONCE, direct_calls.iter().map(async |(name, call)| {
         // Not a `step_key`: if this workflow dies, the next one handles the same message, with new call ids.
-        let key = format!("message {message}, turn {turn}: {call}");
+        let key = format!("message {message}, call {turn}.{position}: {call}");
         let result = run.try_step(name, TOOL_RETRY, async || app.tools.call(call, &key).await).await?;
         Ok(describe(call, result))
     })).await?);
