@@ -400,3 +400,22 @@ pub(in crate::steps) async fn will_replay_finds_every_kind_of_step_until_it_is_r
     });
     assert_eq!(runs.done(&worker, DAY).await, 1);
 }
+
+// Guarantees: DP7
+pub(in crate::steps) async fn a_failed_branch_hides_no_rename<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    runs.start(&[Do("ask"), Do("pay"), Fail]).await;
+    let log = runs.log.clone();
+    let worker = runs.strict_worker(async move |run| {
+        let declined = async { log.step(&run, "ask").await.and(fail("declined")) };
+        run.all((declined, log.step(&run, "pay v2")))
+            .await
+            .map(drop)
+    });
+    let drained = runs.drain(&worker, 10 * SECOND).await;
+    assert_failed(
+        &drained,
+        &[JobError::REFUSED_CHANGE, "declined", r#"stored step "pay""#],
+    );
+    assert_eq!(runs.log.all(), ["ask", "pay"]);
+}

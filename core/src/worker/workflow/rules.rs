@@ -123,8 +123,6 @@ struct Branch {
     steps: Sequence,
     is_between_tries: bool,
     has_caught_up: bool,
-    /// Whether its latest step has failed for good.
-    is_at_stored_failure: bool,
     error: Option<Failure>,
 }
 
@@ -141,8 +139,9 @@ pub(super) struct NextTry {
 pub(super) enum AllEnding {
     /// The attempt has halted, so `all` never returns.
     Halted,
-    /// The branches have only replayed. Unless their new steps would skip a stored one, the handler must be called again.
-    Checked(Novelty),
+    /// The branches have only replayed. The handler must be refused if a stored step is left over, and otherwise called again.
+    /// This has the first error of any branch, which may explain a leftover but can't rule out a rename.
+    Checked(Option<Failure>),
     /// It returns this error, and no further step can start.
     Unfinished(Failure),
     Suspend(NextTry),
@@ -275,11 +274,8 @@ impl Sequences {
 
     /// Records that a step has failed for good, in this attempt or an earlier one.
     pub(super) fn fail_for_good(&mut self, branch: Option<BranchId>) {
-        if let Some(id) = branch
-            && let Some(all) = self.all_of(id)
-        {
+        if let Some(all) = branch.and_then(|id| self.all_of(id)) {
             all.has_stored_failure = true;
-            all.branches[id.1].is_at_stored_failure = true;
         }
     }
 
@@ -308,8 +304,8 @@ impl Sequences {
             all.throttled += usize::from(unstored.min_delay().is_some());
         }
         branch.error = result.err();
-        // Otherwise the branch may have failed outside its steps, before it had replayed them all.
-        if branch.error.is_none() || branch.is_at_stored_failure {
+        // A branch can fail outside its steps, before it has replayed them all.
+        if branch.error.is_none() {
             self.catch_up(id);
         }
     }
@@ -324,14 +320,17 @@ impl Sequences {
 
     /// Ends the current `all`. Pass `true` if the attempt has halted or `all` was dropped.
     pub(super) fn end_all(&mut self, is_cut_short: bool) -> AllEnding {
-        let novelty = self.novelty_of_step();
         let Some(mut all) = self.all.take() else {
             return AllEnding::Halted;
         };
         let ending = if is_cut_short {
             AllEnding::Halted
         } else if all.is_checking {
-            AllEnding::Checked(novelty)
+            AllEnding::Checked(
+                all.branches
+                    .iter_mut()
+                    .find_map(|branch| branch.error.take()),
+            )
         } else if let Some(failure) = all.unfinished_failure() {
             // Suspending instead would retry the step without using attempts.
             self.handler.cause = Some(failure.clone());
@@ -411,7 +410,6 @@ impl All {
             return Err(REPEATED_NAME.to_owned());
         }
         steps.is_running = true;
-        self.branches[position].is_at_stored_failure = false;
         self.running_steps += 1;
         Ok(())
     }

@@ -254,7 +254,7 @@ impl<'w> Attempt<'w> {
         let earliest = retries.filter_map(|step| step.deadline).min();
         match self.sequences.end_all(self.halt.is_some()) {
             AllEnding::Halted => Err(self.halt.clone().unwrap()),
-            AllEnding::Checked(novelty) => self.check_strict(novelty).and(Err(Halt::Checked)),
+            AllEnding::Checked(_) => self.check_strict(Novelty::Other).and(Err(Halt::Checked)),
             AllEnding::Unfinished(failure) => Ok(Err(failure)),
             _ if self.has_unstored_failure => violation("a failed step was ignored"),
             AllEnding::Suspend(next) if Some(next.at) == earliest => Err(Halt::Suspend),
