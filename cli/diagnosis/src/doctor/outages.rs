@@ -7,8 +7,8 @@ use alkstore::{BoxedStore, Count, QueueStats};
 
 use super::{Finding, MAX_NAMED, NamedJob, Remedy};
 use crate::outages::{
-    Depth, ErrorGroup, GroupId, Retrying, Tally, dead_groups_without, replayed_failure,
-    visit_retrying,
+    Depth, ErrorGroup, GroupId, Retrying, Tally, dead_groups_without, is_refused_change,
+    replayed_failure, visit_retrying,
 };
 use crate::output::{duration, summary, truncate};
 use crate::privacy::Privacy;
@@ -114,6 +114,19 @@ fn outage(
         Some(tenant) => format!(" in group \"{}\"", truncate(tenant, 60)),
         None => String::new(),
     };
+    let (advice, remedy) = if is_refused_change(group.shared_error()) {
+        (
+            "guard the handler's change with `will_replay`, or fix steps that depend on hash order or the time; \
+             then end the backoff with `alkstore run-now QUEUE --retrying`",
+            "guard the handler's change with `will_replay`, or fix steps that depend on hash order or the time; \
+             then run the workflows now to end their backoff",
+        )
+    } else {
+        (
+            "fix the cause, then end the backoff with `alkstore run-now QUEUE --retrying`",
+            "fix the cause, then run the jobs now to end their backoff",
+        )
+    };
     Some(Finding {
         subject: format!("queue {name}"),
         finding: format!(
@@ -122,12 +135,8 @@ fn outage(
             duration(age_s(group)),
             error(group, privacy)
         ),
-        advice: "fix the cause, then end the backoff with `alkstore run-now QUEUE --retrying`",
-        remedy: Some(Remedy::jobs(
-            "fix the cause, then run the jobs now to end their backoff",
-            name,
-            "retrying",
-        )),
+        advice,
+        remedy: Some(Remedy::jobs(remedy, name, "retrying")),
         jobs: named.remove(&group.id).unwrap_or_default(),
         is_urgent: true,
         ..Finding::default()

@@ -1,5 +1,5 @@
-//! Reports dead sagas and compensations, which need different advice from other dead jobs, and compensations
-//! that are held up by a child.
+//! Reports dead sagas, compensations and workflows that `strict_steps` has stopped, which need different advice from
+//! other dead jobs. Also reports compensations that are held up by a child.
 
 use alkstore::__tools::DeadSaga;
 use alkstore::engine::Queues as _;
@@ -10,7 +10,7 @@ use crate::children::AwaitedChild;
 use crate::jobs::List;
 use crate::output::{duration, truncate};
 use crate::privacy::Privacy;
-use crate::{Result, label, sagas};
+use crate::{Result, label, outages, sagas};
 
 /// Jobs per read. The dashboard repeats these checks every few seconds, so a scan of dead jobs
 /// stops after 5,000 jobs or 5 MiB.
@@ -33,7 +33,22 @@ struct Kind {
     leaves_debt: bool,
 }
 
-const KINDS: [Kind; 7] = [
+fn is_refused(job: &Job) -> bool {
+    outages::is_refused_change(&outages::cause_of_death(job))
+}
+
+const REFUSED: Kind = Kind {
+    leaves_debt: false,
+    matches: |job, saga| saga.is_none() && job.compensates().is_none() && is_refused(job),
+    singular: "dead workflow was stopped by `strict_steps`",
+    plural: "dead workflows were stopped by `strict_steps`",
+    advice: "guard the handler's change with `will_replay`, or fix steps that depend on hash order or the time; \
+             then carry on with `alkstore requeue`, unless it is a child whose parent has moved on",
+    remedy: "guard the handler's change with `will_replay`, or fix steps that depend on hash order or the time; \
+             then requeue the workflow, unless it is a child whose parent has moved on",
+};
+
+const KINDS: [Kind; 9] = [
     Kind {
         leaves_debt: true,
         matches: |job, _| sagas::is_in_doubt(job),
@@ -69,6 +84,14 @@ const KINDS: [Kind; 7] = [
         plural: "dead children of parents that were rolled back or are being cancelled",
         advice: "it could take effect after the compensations: delete it by id with `alkstore purge`, unless it has clean-up to do",
         remedy: "it could take effect after the compensations: delete it, unless it has clean-up to do",
+    },
+    REFUSED,
+    Kind {
+        leaves_debt: true,
+        matches: |job, saga| saga == Some(DeadSaga::Owing) && is_refused(job),
+        singular: "dead workflow was stopped by `strict_steps`, and still owes compensations",
+        plural: "dead workflows were stopped by `strict_steps`, and still owe compensations",
+        ..REFUSED
     },
     Kind {
         leaves_debt: true,

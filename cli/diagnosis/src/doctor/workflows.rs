@@ -199,9 +199,9 @@ fn long_waits(
             "no signal \"{signal}\" after {}, while {comparison}",
             duration(longest_s)
         ),
-        advice: "if the signal was lost, send it with `alkstore signal`",
+        advice: "if a webhook was lost, replay the webhook; if only the signal is missing, send it with `alkstore signal`",
         remedy: Some(Remedy::job(
-            "if the signal was lost, send it from the job's page",
+            "if a webhook was lost, replay the webhook; if only the signal is missing, send it from the job's page",
             waits.first()?.job.id,
         )),
         is_hint: true,

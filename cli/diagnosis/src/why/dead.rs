@@ -105,8 +105,9 @@ async fn failure(question: &Question<'_>) -> Result<Cause> {
         let text = format!(
             "The workflow died {age} ago, because its handler no longer matches its stored steps.{error}"
         );
-        let advice = "Deploy a handler that matches them, usually by reverting the last deploy, and then requeue the workflow. \
-             If the change is intended, as after a restart with other data, delete the workflow and send a new one.";
+        let advice = "Deploy a handler that matches them, guarding the change with `will_replay`, and then requeue the workflow. \
+             If the code hasn't changed, look for steps that depend on hash order, the time or data that a restart replaced. \
+             Don't send the workflow again, which would repeat its effects.";
         return Ok(Cause::new(Reason::Dead, text).advise(advice, Some(Action::Requeue(job.id))));
     }
     let failed = outages::failed_step(job, &question.workflow.steps);

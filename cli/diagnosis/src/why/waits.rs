@@ -108,7 +108,8 @@ fn signal(question: &Question<'_>, wait: &Step) -> Cause {
         );
     }
     Cause::new(Reason::Signal, text).advise(
-        "If the signal was lost, send it with the JSON value that the workflow expects.",
+        "If a webhook was lost, replay the webhook, because its endpoint may also write to your tables. \
+         If only the signal is missing, send it with the JSON value that the workflow expects.",
         Some(Action::Signal(wait.name.clone())),
     )
 }
@@ -122,9 +123,9 @@ fn delay(question: &Question<'_>, wait: Option<&Step>) -> Cause {
         advice = if job.expires_at.is_some_and(|expiry| expiry <= job.run_at) {
             "The job expires before that retry. Fix the cause, and run it now."
         } else if outages::is_refused_change(&failing.error) {
-            "The handler no longer matches the stored steps. Deploy one that does, usually by reverting the last deploy, \
-             and then run the workflow now. If the change is intended, as after a restart with other data, cancel the \
-             workflow and send a new one."
+            "The handler no longer matches the stored steps. Deploy one that does, guarding the change with `will_replay`, \
+             and then run the workflow now. If the code hasn't changed, look for steps that depend on hash order, the time \
+             or data that a restart replaced. Don't send the workflow again, which would repeat its effects."
         } else {
             "Fix the cause. Then wait for the retry, or run it now."
         };

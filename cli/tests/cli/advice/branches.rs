@@ -5,8 +5,9 @@ use std::time::Duration;
 use alkstore::worker::{Failure, StepRetry};
 use alkstore::{DAY, HOUR, MINUTE, Result};
 
-use super::output::{assert_omits, assert_says};
+use super::output::{assert_omits, assert_says, visible_text};
 use super::service::{Service, long_retries, one_attempt};
+use crate::site::wait_for;
 use crate::support::Target;
 
 const fn every(delay: Duration) -> StepRetry {
@@ -44,7 +45,7 @@ async fn a_polling_branch_does_not_hide_failing_siblings() -> Result<()> {
     Ok(())
 }
 
-/// The rows are "a" (failed), "b" (succeeded on its second try) and "c" (failed).
+/// "a" and "c" fail, and "b" succeeds on its second try.
 #[tokio::test]
 async fn the_advice_names_the_branch_whose_error_the_workflow_died_of() -> Result<()> {
     let service = Service::open(Target::sqlite()).await?;
@@ -66,10 +67,7 @@ async fn the_advice_names_the_branch_whose_error_the_workflow_died_of() -> Resul
         });
     let id = orders.job(&1).send().await?;
     worker.drain_for(&service.clock, MINUTE).await?;
-    assert_says(
-        &service.why(id).await,
-        "Once it is dead, you can restart it",
-    );
+    assert_says(&service.why(id).await, "Earlier steps won't repeat");
     worker.drain_for(&service.clock, 2 * DAY).await?;
     for advice in [
         service.why(id).await,
@@ -78,6 +76,67 @@ async fn the_advice_names_the_branch_whose_error_the_workflow_died_of() -> Resul
         assert_says(&advice, "\"a\"");
         assert_omits(&advice, "\"c\"");
     }
+    Ok(())
+}
+
+#[rstest::rstest]
+#[tokio::test]
+async fn a_refused_workflow_is_repaired_with_a_guard(
+    #[values(false, true)] is_dead: bool,
+    #[values(false, true)] is_saga: bool,
+) -> Result<()> {
+    let service = Service::open(Target::sqlite()).await?;
+    let orders = service.queue(
+        "orders",
+        if is_dead {
+            one_attempt()
+        } else {
+            long_retries()
+        },
+    )?;
+    let refunds = service.queue("refunds", one_attempt())?;
+    let deploy = |name: &'static str, has_guard: bool| {
+        let (worker, refunds) = (service.worker(), refunds.clone());
+        worker.handle(
+            orders.slots(1).strict_steps(),
+            async move |mut run, order| {
+                if is_saga {
+                    run.add_compensation("refund", refunds.job(&order)).await?;
+                }
+                let is_old = has_guard && run.will_replay("charge").await?;
+                let name = if is_old { "charge" } else { name };
+                run.step(name, async || run.state.record("charge", order))
+                    .await?;
+                run.sleep("wait", MINUTE).await?;
+                run.point_of_no_return("ship", async || run.state.record("ship", order))
+                    .await
+            },
+        )
+    };
+    let id = orders.job(&1).send().await?;
+    assert_eq!(
+        service.effects(&deploy("charge", false)).await?,
+        ["charge 1"]
+    );
+    deploy("pay", false)
+        .drain_for(&service.clock, 20 * MINUTE)
+        .await?;
+    for advice in [
+        service.why(id).await,
+        service.findings_about(id).await,
+        visible_text(&wait_for(&service.site, "/", "hash order").await),
+        service.page(&format!("/job?id={id}")).await,
+    ] {
+        // The error has similar words, so these must be the tools' own.
+        assert_says(&advice.replace("handler's ", ""), "the change with");
+        assert_says(&advice, "steps that depend on hash order");
+        assert_omits(&advice, "send a new one");
+    }
+    let verb = if is_dead { "requeue" } else { "run-now" };
+    let command = format!("{verb} orders {id}{}", if is_dead { " --yes" } else { "" });
+    assert_says(&service.why(id).await, &command);
+    service.cli(&command).await;
+    assert_eq!(service.effects(&deploy("pay", true)).await?, ["ship 1"]);
     Ok(())
 }
 
