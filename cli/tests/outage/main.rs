@@ -19,9 +19,11 @@ mod advice;
 #[path = "../../../docs/examples/recipes/signals/databases.rs"]
 mod databases;
 mod delays;
+mod incidents;
 mod operator;
 mod scenario;
 mod simulation;
+mod workflows;
 mod world;
 
 #[path = "."]
@@ -59,12 +61,11 @@ use alkstore::worker::Failure;
 
 type Result<T = (), E = Failure> = std::result::Result<T, E>;
 
-const DEFAULT_SEEDS: Range<u64> = 1..5;
 const THREADS: usize = 2;
 
-fn seeds() -> Result<Range<u64>> {
+fn seeds(default: Range<u64>) -> Result<Range<u64>> {
     let Ok(text) = std::env::var("ALKSTORE_OUTAGE_SEEDS") else {
-        return Ok(DEFAULT_SEEDS);
+        return Ok(default);
     };
     Ok(match text.split_once("..") {
         Some((start, end)) => start.parse()?..end.parse()?,
@@ -74,10 +75,11 @@ fn seeds() -> Result<Range<u64>> {
 
 /// Runs every seed, and fails with all their violations. Each thread reuses one database.
 fn run_seeds<D>(
+    default_seeds: Range<u64>,
     create_database: impl AsyncFn() -> Result<D> + Sync,
     simulate: impl AsyncFn(&D, u64, &world::Api) -> Result + Sync,
 ) {
-    let seeds = seeds().expect("a seed, or a range such as 0..200");
+    let seeds = seeds(default_seeds).expect("a seed, or a range such as 0..200");
     assert!(!seeds.is_empty(), "no seeds");
     let is_single = seeds.end - seeds.start == 1;
     let (seeds, failed) = (Mutex::new(seeds), Mutex::new(Vec::new()));

@@ -12,7 +12,7 @@ use crate::world::Release;
 
 #[test]
 fn survives_outages() {
-    crate::run_seeds(async || Database::with_tables(TABLE).await, simulate);
+    crate::run_seeds(1..5, async || Database::with_tables(TABLE).await, simulate);
 }
 
 async fn simulate(database: &Database, seed: u64, api: &Api) -> Result {
@@ -88,6 +88,9 @@ async fn checkout(mut run: Attempt<Shop>, order: String) -> Result {
         return Err("a setting is missing".into());
     }
     take_payment(&mut run).await?;
+    if release == Release::FailsAfterPayment {
+        return Err("a template is missing".into());
+    }
     // Every release must replay the steps that a reverted one has stored.
     let steps = run.state.store.steps(&run).await?;
     let has_step = |name: &str| steps.iter().any(|step| step.name == name);

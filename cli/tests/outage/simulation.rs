@@ -90,11 +90,12 @@ impl Simulation<'_> {
             let jobs = self.check_delays(&mut explained).await?;
             self.operate(jobs).await?;
         }
+        self.meet_incidents().await?;
         self.api.world().audit();
         Ok(())
     }
 
-    fn queue(&self, name: &str) -> Result<TypedQueue<BoxedEngine, String>> {
+    pub(crate) fn queue(&self, name: &str) -> Result<TypedQueue<BoxedEngine, String>> {
         let mut opts = self.opts.clone();
         if name == "orders" {
             // Short enough that it often comes before the operator.
@@ -147,7 +148,7 @@ impl Simulation<'_> {
         Ok(())
     }
 
-    async fn send(&self, queue: &str, name: String, tenant: &str) -> Result {
+    pub(crate) async fn send(&self, queue: &str, name: String, tenant: &str) -> Result {
         let handle = self.queue(queue)?;
         let job = handle.job(&name).group(tenant);
         if queue == "orders" {
@@ -168,17 +169,20 @@ impl Simulation<'_> {
         Ok(())
     }
 
-    async fn pay(&self, name: String, payment: String) -> Result {
+    pub(crate) async fn pay(&self, name: String, payment: String) -> Result {
         let job = self.queue("orders")?.workflow_by_key(&name).get().await?;
         let is_healthy = job.is_some_and(|job| job.last_error.is_none());
         self.service.pay(name.clone(), payment.clone()).await?;
+        self.record_payment(name, payment, is_healthy);
+        Ok(())
+    }
 
+    pub(crate) fn record_payment(&self, name: String, payment: String, is_healthy: bool) {
         let mut world = self.api.world();
         let can_ship = is_healthy && !world.has_bad_release();
         let order = world.orders.entry(name).or_default();
         order.must_ship |= can_ship && order.payments.is_empty();
         order.payments.insert(payment);
-        Ok(())
     }
 
     /// The customer's cancel endpoint.

@@ -37,6 +37,7 @@ pub(crate) enum Release {
     Renamed,
     /// Fails before its first step.
     Broken,
+    FailsAfterPayment,
     /// Ships in a plain step, as the code did before it became a saga.
     NoPivot,
 }
