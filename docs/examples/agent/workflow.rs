@@ -102,12 +102,12 @@ async fn call_tools(
             let report = app.reports.job(topic).group(&chat.tenant.0);
             results.push(describe(call, run.call(&name, report, HOUR).await?));
         } else {
-            direct_calls.push((name, call));
+            direct_calls.push((position, name, call));
         }
     }
 
     run.sleep(&format!("before tools {turn}"), Duration::ZERO).await?;
-    results.extend(run.all_of(TOOLS_AT_ONCE, direct_calls.iter().map(async |(name, call)| {
+    results.extend(run.all_of(TOOLS_AT_ONCE, direct_calls.iter().map(async |(position, name, call)| {
         // Not a `step_key`: if this workflow dies, the next one handles the same message, with new call ids.
         let key = format!("message {message}, call {turn}.{position}: {call}");
         let result = run.try_step(name, TOOL_RETRY, async || app.tools.call(call, &key).await).await?;
