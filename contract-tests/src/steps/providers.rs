@@ -80,16 +80,21 @@ pub(super) async fn a_branchs_failed_try_starts_the_run_limit_afresh<H: Harness>
     let runs = open(h).await;
     let id = runs.send(0).await;
     let source = runs.queue.slots(1).run_limit(3 * SECOND);
-    let worker = runs.store.worker("w", ()).handle(source, async |run, _| {
-        let branches = (0..12).map(async |host| {
+    let worker = runs.store.worker("w", ()).abort_after(SECOND / 100);
+    let worker = worker.handle(source, async |run, _| {
+        let branches = (0..5).map(async |host| {
             let hang = std::future::pending::<Result<(), Failure>>;
-            run.try_step(&format!("ping {host}"), HOURLY.timeout(SECOND / 3), hang)
-                .await
+            run.try_step(
+                &format!("ping {host}"),
+                HOURLY.timeout(SECOND * 7 / 10),
+                hang,
+            )
+            .await
         });
         run.all_of(1, branches).await.map(drop)
     });
     runs.done(&worker, NOW).await;
-    assert_eq!(runs.kinds(id).await, [StepKind::Retry; 12]);
+    assert_eq!(runs.kinds(id).await, [StepKind::Retry; 5]);
 }
 
 // Guarantees: K21
