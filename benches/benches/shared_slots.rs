@@ -10,6 +10,13 @@
 //!
 //! `urgent` sends jobs to a source with a higher priority while `slow` jobs fill the pool. The target is that each starts
 //! within 300 ms of the call to `send`.
+//!
+//! A debug build with `--quick`, on two cores with Postgres 15:
+//!
+//! | | SQLite | Postgres |
+//! |---|---:|---:|
+//! | `slow` / `empty`, relative to one queue | 1.00 / 0.13 | 1.00 / 0.10 |
+//! | `urgent`, worst delay | 197 ms | 204 ms |
 
 use std::time::{Duration, Instant};
 

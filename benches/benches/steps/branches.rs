@@ -11,7 +11,12 @@
 //! | One / eight steps of 100 ms | 102 / 102 ms | 110 / 138 ms |
 //! | 100 / 1,000 empty steps | 6.3 / 60 ms | 0.39 / 3.8 s |
 //! | Their peak memory | 0.7 / 7.1 MiB | 0.8 / 8.4 MiB |
+//! | The same if they fail (debug build) | 0.6 / 8.8 MiB | 1.1 / 10.5 MiB |
+//!
+//! On SQLite, memory grows by 9.6 KiB per failing branch from 200 to 4,000 branches. The first hundred cost less.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use alkstore::worker::StepRetry;
@@ -75,7 +80,7 @@ pub(super) async fn compare<E: Open>(engine: &str, server: Option<&PostgresServe
 
 /// Returns the time that one workflow spends in `all_of`, and the most memory that its task holds meanwhile.
 ///
-/// With `fails`, every first try fails, and so does every other second one, so the steps are renumbered. The time then covers both attempts.
+/// With `fails`, every first try fails, and so does every other second one, so the steps are renumbered. Both figures then cover all attempts.
 async fn run<E: Open>(
     store: &Store<E>,
     queue: &TypedQueue<E, (usize, u64, bool)>,
@@ -83,42 +88,43 @@ async fn run<E: Open>(
 ) -> Result<(Duration, i64)> {
     queue.job(&payload).send().await?;
     let (sender, mut measured) = mpsc::unbounded_channel();
-    let worker =
-        store
-            .worker("w", ())
-            .handle(queue.slots(1), async move |run, (count, body_ms, fails)| {
-                let steps = async {
-                    let body = async || {
-                        tokio::time::sleep(Duration::from_millis(body_ms)).await;
-                        Ok(())
-                    };
-                    let branches = (0..count).map(async |number| {
-                        let name = number.to_string();
-                        if !fails {
-                            return run.step(&name, body).await;
-                        }
-                        let retry = StepRetry::attempts(2).backoff(Duration::ZERO);
-                        let succeeds = run.claims > 1 && number % 2 == 1;
-                        let call = async || succeeds.then_some(()).ok_or("503".into());
-                        Box::pin(run.try_step(&name, retry, call)).await.map(drop)
-                    });
-                    run.all_of(count, branches).await
+    let peak = Arc::new(AtomicI64::new(0));
+    let worker = store.worker("w", Arc::clone(&peak)).handle(
+        queue.slots(1),
+        async move |run, (count, body_ms, fails)| {
+            let steps = async {
+                let body = async || {
+                    tokio::time::sleep(Duration::from_millis(body_ms)).await;
+                    Ok(())
                 };
-                let (mut steps, begun) = (std::pin::pin!(steps), Instant::now());
-                let (mut held, mut peak) = (0, 0);
-                std::future::poll_fn(|context| {
-                    let mut poll = std::task::Poll::Pending;
-                    let allocated =
-                        allocation_counter::measure(|| poll = steps.as_mut().poll(context));
-                    peak = peak.max(held + allocated.bytes_max.cast_signed());
-                    held += allocated.bytes_current;
-                    poll
-                })
-                .await?;
-                Ok(sender.send((begun.elapsed(), peak))?)
-            });
+                let branches = (0..count).map(async |number| {
+                    let name = number.to_string();
+                    if !fails {
+                        return run.step(&name, body).await;
+                    }
+                    let retry = StepRetry::attempts(2).backoff(Duration::ZERO);
+                    let succeeds = run.claims > 1 && number % 2 == 1;
+                    let call = async || succeeds.then_some(()).ok_or("503".into());
+                    Box::pin(run.try_step(&name, retry, call)).await.map(drop)
+                });
+                run.all_of(count, branches).await
+            };
+            let (mut steps, begun) = (std::pin::pin!(steps), Instant::now());
+            let mut held = 0;
+            std::future::poll_fn(|context| {
+                let mut poll = std::task::Poll::Pending;
+                let allocated = allocation_counter::measure(|| poll = steps.as_mut().poll(context));
+                run.state
+                    .fetch_max(held + allocated.bytes_max.cast_signed(), Relaxed);
+                held += allocated.bytes_current;
+                poll
+            })
+            .await?;
+            Ok(sender.send(begun.elapsed())?)
+        },
+    );
     let begun = Instant::now();
     worker.drain_now().await?;
-    let (time, peak) = measured.try_recv()?;
+    let (time, peak) = (measured.try_recv()?, peak.load(Relaxed));
     Ok((if payload.2 { begun.elapsed() } else { time }, peak))
 }
