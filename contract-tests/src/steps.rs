@@ -326,6 +326,7 @@ alkstore_macros::cases! {
     #[needs(LongRetries)] strict_steps_refuses_a_step_that_was_renamed_in_a_branch,
     #[cover] #[needs(LongRetries)] strict_steps_checks_all_branches_within_one_attempt,
     #[needs(LongRetries)] a_failed_branch_hides_no_rename,
+    #[needs(LongRetries)] a_refusal_keeps_a_throttled_branchs_delay,
     #[needs(LongRetries)] strict_steps_ignores_a_compensations_empty_fields,
     #[cover] #[needs(LongRetries)] will_replay_keeps_each_workflow_on_its_stored_path,
     #[needs(LongRetries)] will_replay_finds_every_kind_of_step_until_it_is_reached,

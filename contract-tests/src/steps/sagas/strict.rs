@@ -419,3 +419,23 @@ pub(in crate::steps) async fn a_failed_branch_hides_no_rename<H: Harness>(h: &H)
     );
     assert_eq!(runs.log.all(), ["ask", "pay"]);
 }
+
+// Guarantees: DP7
+pub(in crate::steps) async fn a_refusal_keeps_a_throttled_branchs_delay<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    runs.start(&[Do("pay"), Fail]).await;
+    let log = runs.log.clone();
+    let worker = runs.strict_worker(async move |run| {
+        let throttled = async {
+            if log.add("look up") == 1 {
+                return Err(Failure::retry_after(DAY / 2, "429"));
+            }
+            log.step(&run, "pay").await
+        };
+        run.all((throttled, log.step(&run, "ship"))).await.map(drop)
+    });
+    let drained = runs.drain(&worker, DAY / 4).await;
+    assert_failed(&drained, &["429", "fix that failure"]);
+    assert_eq!(runs.log.all(), ["pay", "look up"]);
+    assert_eq!(runs.done(&worker, DAY).await, 1);
+}

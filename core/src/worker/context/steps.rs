@@ -31,7 +31,8 @@ impl<S> Attempt<S> {
     /// new step or wait once the stored values total 16 MiB. Steps are only available in
     /// [`Worker::handle`](crate::worker::Worker::handle) handlers that take one job at a time.
     ///
-    /// In a loop, sort the items, and name each step by its item's id, never by its index.
+    /// In a loop over a list, sort the items, and name each step by its item's id, not its index. If the loop is already deployed,
+    /// that is a rename, which needs a [guard](Self::will_replay).
     ///
     /// # Errors
     ///

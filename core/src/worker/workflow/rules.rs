@@ -140,7 +140,7 @@ pub(super) enum AllEnding {
     /// The attempt has halted, so `all` never returns.
     Halted,
     /// The branches have only replayed. The handler must be refused if a stored step is left over, and otherwise called again.
-    /// This has the first error of any branch, which may explain a leftover but can't rule out a rename.
+    /// This has the first branch error with the longest delay, which may explain a leftover but can't rule out a rename.
     Checked(Option<Failure>),
     /// It returns this error, and no further step can start.
     Unfinished(Failure),
@@ -326,11 +326,11 @@ impl Sequences {
         let ending = if is_cut_short {
             AllEnding::Halted
         } else if all.is_checking {
-            AllEnding::Checked(
-                all.branches
-                    .iter_mut()
-                    .find_map(|branch| branch.error.take()),
-            )
+            let errors = all
+                .branches
+                .iter_mut()
+                .filter_map(|branch| branch.error.take());
+            AllEnding::Checked(errors.rev().max_by_key(Failure::min_delay))
         } else if let Some(failure) = all.unfinished_failure() {
             // Suspending instead would retry the step without using attempts.
             self.handler.cause = Some(failure.clone());

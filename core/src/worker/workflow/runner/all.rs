@@ -9,15 +9,10 @@ use futures::stream::FuturesUnordered;
 
 use super::WorkflowRunner;
 use crate::engine::Engine;
-use crate::error::truncated;
 use crate::lock::dropped::locks_dropped_by;
 use crate::worker::Failure;
 use crate::worker::workflow::replay::{AllGuard, BranchStop, Halt, StepError};
 use crate::worker::workflow::rules::AllEnding;
-use crate::worker::workflow::rules::strict::Novelty;
-
-/// Leaves room for the stored step's name in the job's error history.
-const MAX_QUOTED_BYTES: usize = 120;
 
 /// A branch without its value, which it sends through a channel so that all branches have one type.
 pub(crate) type Branch<'a> = BoxFuture<'a, Result<(), Failure>>;
@@ -37,13 +32,7 @@ impl<E: Engine> WorkflowRunner<E> {
         match all.end() {
             AllEnding::Halted => Err(StepError::Halted),
             AllEnding::Checked(error) => {
-                self.check_nothing_skipped(Novelty::Other, || match &error {
-                    Some(error) => {
-                        let error = truncated(error.message(), MAX_QUOTED_BYTES);
-                        format!("reached a new step in `all`, where a branch has failed ({error}),")
-                    }
-                    None => "reached a new step in `all`".to_owned(),
-                })?;
+                self.check_branches(error.as_ref())?;
                 Err(self.replay.halt(Halt::Checked))
             }
             AllEnding::Unfinished(failure) => Err(failure.into()),

@@ -2,12 +2,17 @@
 
 use super::WorkflowRunner;
 use crate::engine::{Engine, JobError};
+use crate::error::truncated;
 use crate::payload;
 use crate::saga::compensation::Compensation;
 use crate::saga::rules::{OnCompensation, Phase};
+use crate::worker::Failure;
 use crate::worker::setup::warn_of_changed_handler;
 use crate::worker::workflow::replay::{StepError, StepGuard};
 use crate::worker::workflow::rules::strict::Novelty;
+
+/// Leaves room for the stored step's name in the job's error history.
+const MAX_QUOTED_BYTES: usize = 120;
 
 impl<E: Engine> WorkflowRunner<E> {
     /// Checks a step before it is looked up.
@@ -26,6 +31,25 @@ impl<E: Engine> WorkflowRunner<E> {
             }
         }
         self.check_nothing_skipped(novelty, || format!("reached step {:?}", step.name))
+    }
+
+    /// Checks an `all` whose branches have only replayed. A branch's `error` may be why a stored step is left over.
+    pub(super) fn check_branches(&self, error: Option<&Failure>) -> Result<(), StepError> {
+        let reached = "reached a new step in `all`";
+        let Some(error) = error else {
+            return self.check_nothing_skipped(Novelty::Other, || reached.to_owned());
+        };
+        let Some(skipped) = self.replay.take_skipped(Novelty::Other) else {
+            return Ok(());
+        };
+        let message = format!(
+            "{}: the handler {reached}, where a branch has failed ({}), without replaying the stored step {skipped:?}; \
+             fix that failure, or guard the handler's change with `will_replay`",
+            JobError::REFUSED_CHANGE,
+            truncated(error.message(), MAX_QUOTED_BYTES),
+        );
+        let delay = error.min_delay().unwrap_or_default();
+        Err(self.end_with(Failure::retry_after(delay, message)))
     }
 
     /// Checks a handler that has returned `Ok`, or wants to continue. It may not have called any step.
