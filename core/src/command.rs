@@ -7,7 +7,7 @@
 use serde::Serialize;
 
 use crate::engine::{Engine, Enqueue, KeyedEnqueue, NewEvent, OnConflict, RunAt};
-use crate::error::{Error, Result, refused};
+use crate::error::{Result, refused};
 use crate::headers::Headers;
 use crate::store::Store;
 use crate::{name, payload};
@@ -26,7 +26,7 @@ impl<E: Engine> Store<E> {
     ///
     /// # Errors
     ///
-    /// [`Error::Database`] if the engine doesn't support commands.
+    /// [`Error::Database`](crate::Error::Database) if the engine doesn't support commands.
     ///
     /// ```
     /// # fn example(store: alkstore::BoxedStore) -> alkstore::Result<()> {
@@ -35,12 +35,7 @@ impl<E: Engine> Store<E> {
     /// # Ok(()) }
     /// ```
     pub fn apply_sql(&self) -> Result<String> {
-        self.engine().apply_statement().ok_or_else(|| {
-            Error::database(
-                "creating a command failed",
-                "the engine lacks commands, see `Queues::apply_statement`",
-            )
-        })
+        crate::engine::offline::apply_statement(self.engine())
     }
 }
 

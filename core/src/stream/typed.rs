@@ -162,7 +162,7 @@ impl<E: MaybeEngine, T: Serialize + Sync, R> EventBuilder<'_, E, T, R> {
     /// ```
     pub fn command(mut self) -> Result<String> {
         let store = self.stream.store();
-        E::__check_commands(store)?;
+        E::__check_commands(store.maybe_engine())?;
         self.prepare(store)?.command()
     }
 

@@ -103,10 +103,11 @@ async fn failure(question: &Question<'_>) -> Result<Cause> {
     let error = last_error(question);
     if outages::is_refused_change(&outages::cause_of_death(job)) {
         let text = format!(
-            "The workflow died {age} ago, because its handler no longer matches its stored steps.{error}"
+            "The workflow died {age} ago, because its handler didn't replay its steps as they are stored.{error}"
         );
         let advice = "Deploy a handler that matches them, guarding the change with `will_replay`, and then requeue the workflow. \
-             If the code hasn't changed, look for steps that depend on hash order, the time or data that a restart replaced. \
+             If the code hasn't changed, look for steps that depend on hash order, the time or data that a restart replaced, \
+             or for a branch that fails outside its steps. \
              Don't send the workflow again, which would repeat its effects.";
         return Ok(Cause::new(Reason::Dead, text).advise(advice, Some(Action::Requeue(job.id))));
     }

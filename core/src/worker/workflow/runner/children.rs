@@ -9,7 +9,7 @@ use super::WorkflowRunner;
 use crate::engine::{
     EndedMember, Engine, FanIn, MemberEnd, NewStep, SavedStep, Scope, StepKind, Topic,
 };
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::headers::SAGA_CHILD;
 use crate::queue::builder::JobBuilder;
 use crate::queue::request::Sent;
@@ -71,7 +71,7 @@ impl JoinValue {
         engine: &E,
         scope: Scope<'_, E::Conn>,
         fan_in: i64,
-    ) -> crate::Result<JoinResult> {
+    ) -> Result<JoinResult> {
         Ok(match self {
             Self::Counts => JoinResult::Counts(engine.find_fan_in(scope, fan_in).await?),
             Self::Output => match engine.list_ended_members(scope, fan_in, 0, 1).await?.pop() {
@@ -163,7 +163,7 @@ impl<E: Engine> WorkflowRunner<E> {
         open: NewStep<'_>,
         fan_in: i64,
         wanted: JoinValue,
-    ) -> crate::Result<Result<SavedStep, StepError>> {
+    ) -> Result<Result<SavedStep, StepError>> {
         let mut tx = self.tracker.begin_tx(from_ref(&self.claimed)).await?;
         let mut saved = tx.save_step(&open).await?;
         if saved == SavedStep::Joined {

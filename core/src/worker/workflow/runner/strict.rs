@@ -11,7 +11,7 @@ use crate::worker::setup::warn_of_changed_handler;
 use crate::worker::workflow::replay::{StepError, StepGuard};
 use crate::worker::workflow::rules::strict::Novelty;
 
-/// Leaves room for the stored step's name in the job's error history.
+/// Leaves room for the advice in the job's error history.
 const MAX_QUOTED_BYTES: usize = 120;
 
 impl<E: Engine> WorkflowRunner<E> {
@@ -43,8 +43,8 @@ impl<E: Engine> WorkflowRunner<E> {
             return Ok(());
         };
         let message = format!(
-            "{}: the handler {reached}, where a branch has failed ({}), without replaying the stored step {skipped:?}; \
-             fix that failure, or guard the handler's change with `will_replay`",
+            "{}: the handler {reached} without replaying the stored step {skipped:?}, and a branch has failed ({}); \
+             fix that failure, or guard the handler's change with `will_replay`, and requeue the workflow if it has died",
             JobError::REFUSED_CHANGE,
             truncated(error.message(), MAX_QUOTED_BYTES),
         );

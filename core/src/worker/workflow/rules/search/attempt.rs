@@ -325,7 +325,7 @@ impl<'w> Attempt<'w> {
             let failure = if is_permanent {
                 Failure::permanent(failure)
             } else if is_throttled {
-                Failure::retry_after(crate::SECOND, failure)
+                Failure::retry_after(crate::times::SECOND, failure)
             } else {
                 failure
             };

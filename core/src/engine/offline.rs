@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use super::Store;
 use crate::engine::Engine;
-use crate::error::Result;
+use crate::error::{Error, Result};
 
-/// Takes the engine's place in [`Store::offline`].
+/// Takes the engine's place in [`Store::offline`](crate::Store::offline).
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 // The compiler quotes the next line when a method needs an engine.
@@ -26,43 +25,53 @@ pub trait MaybeEngine: Clone + sealed::Sealed {}
 impl MaybeEngine for Offline {}
 impl<E: Engine> MaybeEngine for E {}
 
+/// Returns the statement that applies a command, or an error if the engine has none.
+pub(crate) fn apply_statement(engine: &impl Engine) -> Result<String> {
+    engine.apply_statement().ok_or_else(|| {
+        Error::database(
+            "creating a command failed",
+            "the engine lacks commands, see `Queues::apply_statement`",
+        )
+    })
+}
+
 mod sealed {
-    use super::{Duration, Engine, Offline, Result, Store};
+    use super::{Duration, Engine, Offline, Result, apply_statement};
 
     /// What encoding a job asks of an engine. The prefix keeps these names from clashing with those of an engine's other traits.
     pub trait Sealed: Sized {
-        fn __clock_subsec(store: &Store<Self>) -> Option<Duration>;
-        fn __has_groups(store: &Store<Self>) -> bool;
-        fn __check_commands(store: &Store<Self>) -> Result<()>;
+        fn __clock_subsec(&self) -> Option<Duration>;
+        fn __has_groups(&self) -> bool;
+        fn __check_commands(&self) -> Result<()>;
     }
 
     impl Sealed for Offline {
-        fn __clock_subsec(_: &Store<Self>) -> Option<Duration> {
+        fn __clock_subsec(&self) -> Option<Duration> {
             None
         }
 
-        fn __has_groups(_: &Store<Self>) -> bool {
+        fn __has_groups(&self) -> bool {
             true
         }
 
-        fn __check_commands(_: &Store<Self>) -> Result<()> {
+        fn __check_commands(&self) -> Result<()> {
             Ok(())
         }
     }
 
     impl<E: Engine> Sealed for E {
         #[inline]
-        fn __clock_subsec(store: &Store<Self>) -> Option<Duration> {
-            store.engine.clock_subsec()
+        fn __clock_subsec(&self) -> Option<Duration> {
+            self.clock_subsec()
         }
 
         #[inline]
-        fn __has_groups(store: &Store<Self>) -> bool {
-            store.engine.has_policies()
+        fn __has_groups(&self) -> bool {
+            self.has_policies()
         }
 
-        fn __check_commands(store: &Store<Self>) -> Result<()> {
-            store.apply_sql().map(drop)
+        fn __check_commands(&self) -> Result<()> {
+            apply_statement(self).map(drop)
         }
     }
 }
