@@ -10,10 +10,8 @@
 //! |---|---:|---:|
 //! | One / eight steps of 100 ms | 102 / 102 ms | 110 / 138 ms |
 //! | 100 / 1,000 empty steps | 6.3 / 60 ms | 0.39 / 3.8 s |
-//! | Their peak memory | 0.7 / 7.1 MiB | 0.8 / 8.4 MiB |
-//! | The same if they fail (debug build) | 0.6 / 8.8 MiB | 1.1 / 10.5 MiB |
-//!
-//! On SQLite, memory grows by 9.6 KiB per failing branch from 200 to 4,000 branches. The first hundred cost less.
+//! | Their peak memory (debug build) | 0.22 / 2.2 MiB | 0.23 / 2.2 MiB |
+//! | The same if they fail | 0.41 / 4.1 MiB | 0.43 / 4.1 MiB |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};

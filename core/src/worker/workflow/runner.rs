@@ -167,7 +167,8 @@ impl<E: Engine> WorkflowRunner<E> {
     where
         F: Future<Output = Result<T>>,
     {
-        let result = self.tracker.retry_while_leased(&self.claimed, call).await;
+        // Boxed, or each branch that waits for the write lock would hold room for a whole database call.
+        let result = Box::pin(self.tracker.retry_while_leased(&self.claimed, call)).await;
         result.map_err(|error| {
             // A closed store or pool stops the worker, which mustn't cost the workflow an attempt.
             if self.tracker.shared.is_final(&error) {
