@@ -134,6 +134,8 @@ impl<E: Engine> Shared<E> {
     ///
     /// A failover can lose that commit, so workers call this again. It then only restores missing entries, and only on a new
     /// server. Otherwise each reconnect would overwrite a newer worker's options, or undo `delete_death_notices`.
+    ///
+    /// It sends no missed notices. A lost entry looks like a deleted one, whose jobs may already have been compensated.
     pub(crate) async fn store_death_notices(&self) -> Result<()> {
         if self.death_notices.is_empty() {
             return Ok(());
@@ -150,9 +152,9 @@ impl<E: Engine> Shared<E> {
             if found.is_none_or(|found| found != wanted && !is_repeat) {
                 engine.put_death_notices(wanted).await?;
                 if is_repeat {
-                    tracing::info!(
+                    tracing::warn!(
                         queue = &*wanted.queue,
-                        "dead job notices were off after a server change, and are on again"
+                        "dead job notices were off after a server change, and are on again; jobs that died meanwhile have none"
                     );
                 }
             }

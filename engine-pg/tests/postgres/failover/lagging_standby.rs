@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use alkstore::worker::Failure;
-use alkstore::{BoxedEngine, BoxedStore, Error, EventReceiver, QueueOpts, SECOND};
+use alkstore::{BoxedEngine, BoxedStore, Death, Error, EventReceiver, QueueOpts, SECOND};
 use alkstore_contract_tests::postgres_server::Stop;
 use rstest::rstest;
 use tokio::sync::RwLock;
@@ -37,6 +37,7 @@ const CHECKS: &[Check] = checks![
     fencing_tokens_keep_rising,
     a_call_stores_no_lost_result,
     lost_death_notices_are_enabled_again,
+    a_missed_death_notice_can_be_sent,
     a_pivot_with_a_lost_start_ignores_a_request,
     a_receiver_skips_no_new_events,
     a_receiver_beyond_the_head_starts_again,
@@ -234,6 +235,41 @@ async fn lost_death_notices_are_enabled_again(app: &App<'_>) {
 
     app.fail_over().await;
     eventually(async || app.numbers(enabled).await == [1]).await;
+    running.stop().await;
+}
+
+/// The recipe in `docs/guide/deaths.md`.
+async fn a_missed_death_notice_can_be_sent(app: &App<'_>) {
+    let charges = app.queue(QueueOpts::default());
+    let worker = || {
+        app.worker()
+            .handle_tx(charges.deaths(), async |tx, job, dead| {
+                book(tx, job.state, dead.payload).await
+            })
+    };
+    charges.job(&7).send().await.unwrap();
+
+    app.cut_link().await;
+    worker().drain_now().await.unwrap();
+
+    app.fail_over().await;
+    let charge = retry(|| charges.claim_one("w")).await.unwrap();
+    let id = charge.job().id;
+    assert!(charge.fail(Some("declined")).await.unwrap());
+    let notices = "SELECT id FROM alkstore.jobs WHERE queue = $1 || ':deaths'";
+    assert!(app.numbers(notices).await.is_empty());
+
+    let running = Running::start(worker());
+    let dead = retry(|| charges.get_job(id)).await.unwrap();
+    let mut death = Death::new(
+        dead.payload_as().unwrap(),
+        dead.last_error.unwrap_or_default(),
+    );
+    (death.id, death.attempts) = (dead.id, dead.attempts);
+    let notices = charges.deaths().notices().unwrap();
+    retry(|| notices.job(&death).send()).await;
+    let effects = "SELECT number FROM effects WHERE name = $1";
+    eventually(async || app.numbers(effects).await == [7]).await;
     running.stop().await;
 }
 
