@@ -19,6 +19,15 @@ pub(crate) fn claim_count(schema: &str, job: &str, claims: &str) -> String {
     )
 }
 
+/// Like [`claim_count`] for job `$3` and claim `$4`. If `applies`, it also gives -1 if the worker must check the job's children again.
+pub(crate) fn claim_count_after_children(schema: &str, applies: &str) -> String {
+    let own_count = own_count(schema, "$4");
+    format!(
+        "CASE WHEN {own_count} < {SMALL_COUNT} THEN {own_count} WHEN $4 < 0 AND {applies} AND {schema}.may_misjudge_children($3) THEN -1
+            ELSE {schema}.find_claim_count($3, $4) END"
+    )
+}
+
 /// A condition that is only true if this server made the claim.
 pub(crate) fn is_own_claim(schema: &str, claims: &str) -> String {
     format!("{} < {SMALL_COUNT}", own_count(schema, claims))

@@ -141,7 +141,12 @@ async fn write_verdict<E: Engine>(tracker: &Tracker<E>, job: Arc<ClaimedJob>, ve
                 payload: &next.payload,
                 headers: &next.headers,
             };
-            tracker.remove(&job, End::Snoozed, end_workflow(tracker, &job, end).await);
+            let mut written = end_workflow(tracker, &job, end).await;
+            // After a server change, the claim may still hold. A replay checks the children again.
+            if matches!(written, Ok(false)) && job.claim_id().is_stamped() {
+                written = settle(tracker, &job, engine::Outcome::Release { delay: 0 }).await;
+            }
+            tracker.remove(&job, End::Snoozed, written);
         }
         Verdict::Cancelled => Box::pin(cancel(tracker, &job)).await,
         Verdict::RolledBack(cause) => Box::pin(roll_back(tracker, &job, &cause)).await,

@@ -13,7 +13,7 @@ use crate::queue::policy::QueueKind;
 use crate::queue::row::REPLACEABLE;
 use crate::queue::wake::waking;
 use crate::sql::{NOW, READ_NOW, SAME_NOW, count, get};
-use crate::stamp::claim_count;
+use crate::stamp::{claim_count, claim_count_after_children};
 use crate::statement::{Arguments, Scope, Statement, arguments, reborrow};
 
 const REQUESTING: &str = "requesting a cancellation";
@@ -49,6 +49,7 @@ impl Control {
             "SELECT {} FROM {schema}.cancel_claim({NOW}, $2, $3, {count}) AS done WHERE done",
             waking(5)
         );
+        let count = claim_count_after_children(schema, "true");
         let continue_run = format!(
             "SELECT {schema}.continue_run({NOW}, workflow_id, $3, $5, $6) IS NULL, {}
             FROM {schema}.hold_run({NOW}, $2, $3, {count}) AS workflow_id WHERE workflow_id IS NOT NULL",

@@ -8,7 +8,7 @@ use sqlx::postgres::PgRow;
 use crate::Postgres;
 use crate::queue::wake::waking;
 use crate::sql::{MAX, NOW, get, set_lock_timeout};
-use crate::stamp::claim_count;
+use crate::stamp::claim_count_after_children;
 use crate::statement::{Scope, Statement, arguments};
 
 const ROLLING_BACK: &str = "rolling back a workflow";
@@ -52,7 +52,7 @@ pub(super) struct Sagas {
 
 impl Sagas {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
-        let count = claim_count(schema, "$3", "$4");
+        let count = claim_count_after_children(schema, "$7::text = 'pivot' AND $8::bytea IS NULL");
         let save = format!(
             "SELECT state, NULL::bytea AS result, {MAX} AS until
             FROM {schema}.save_saga_step({NOW}, $2, $3, {count}, $5, $6, $7, $8, $9) AS state"

@@ -46,6 +46,20 @@ BEGIN
 END
 {quote};
 
+-- Returns whether a workflow was claimed on another server, and has a child that isn't done. Its worker may then have seen
+-- that child finish in a commit that was lost.
+CREATE OR REPLACE FUNCTION {schema}.may_misjudge_children(parent bigint) RETURNS boolean
+LANGUAGE plpgsql STABLE {generic_planner} AS {quote}
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM {schema}.steps
+        WHERE run_id = (SELECT run_id FROM {schema}.jobs WHERE id = parent AND stamp <> {schema}.server_stamp()) AND fan_in IS NOT NULL
+            AND ({schema}.has_member(fan_in)
+                OR (SELECT true FROM {schema}.ended_members WHERE fan_in = steps.fan_in AND how <> 'done' LIMIT 1))
+    );
+END
+{quote};
+
 -- Returns whether the event at offset `nth` still has this stamp, or has been trimmed.
 CREATE OR REPLACE FUNCTION {schema}.event_survives(wanted text, nth bigint, its_stamp bigint) RETURNS boolean
 LANGUAGE plpgsql STABLE {generic_planner} AS {quote}
@@ -61,4 +75,4 @@ END
 {quote};
 
 GRANT EXECUTE ON FUNCTION {schema}.hash_server(), {schema}.server_stamp(), {schema}.find_claim_count(bigint, bigint),
-    {schema}.event_survives(text, bigint, bigint) TO PUBLIC;
+    {schema}.may_misjudge_children(bigint), {schema}.event_survives(text, bigint, bigint) TO PUBLIC;

@@ -124,6 +124,8 @@ REVOKE ALL ON FUNCTION {schema}.recheck_reservations() FROM PUBLIC;
 
 {function find_claim_count}
 
+{function may_misjudge_children}
+
 {function fires_triggers}
 
 {function set_next_run}
@@ -141,7 +143,7 @@ REVOKE ALL ON FUNCTION {schema}.recheck_reservations() FROM PUBLIC;
 {function claim_quiet}
 
 GRANT EXECUTE ON FUNCTION {schema}.hash_server(), {schema}.server_stamp(), {schema}.find_claim_count(bigint, bigint),
-    {schema}.inspect_sequences(), {schema}.skip_used_ids(), {schema}.next_job_id() TO PUBLIC;
+    {schema}.may_misjudge_children(bigint), {schema}.inspect_sequences(), {schema}.skip_used_ids(), {schema}.next_job_id() TO PUBLIC;
 
 DO {quote}
 BEGIN
@@ -165,6 +167,7 @@ BEGIN
     EXECUTE format('ALTER FUNCTION %I.hash_server() OWNER TO %s', {name}, owner);
     EXECUTE format('ALTER FUNCTION %I.server_stamp() OWNER TO %s', {name}, owner);
     EXECUTE format('ALTER FUNCTION %I.find_claim_count(bigint, bigint) OWNER TO %s', {name}, owner);
+    EXECUTE format('ALTER FUNCTION %I.may_misjudge_children(bigint) OWNER TO %s', {name}, owner);
     EXECUTE format('ALTER FUNCTION %I.inspect_sequences() OWNER TO %s', {name}, owner);
     EXECUTE format('ALTER FUNCTION %I.skip_used_ids() OWNER TO %s', {name}, owner);
     EXECUTE format('ALTER FUNCTION %I.next_job_id() OWNER TO %s', {name}, owner);

@@ -205,7 +205,7 @@ impl Gate {
 pub(super) struct Running(StopToken, JoinHandle<alkstore::Result<Summary>>);
 
 impl Running {
-    pub(super) fn start(worker: Worker<BoxedEngine, Name>) -> Self {
+    pub(super) fn start<S: Clone + Send + Sync + 'static>(worker: Worker<BoxedEngine, S>) -> Self {
         let stop = StopToken::new();
         Self(stop.clone(), tokio::spawn(worker.run(stop)))
     }

@@ -8,7 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use alkstore::worker::Failure;
-use alkstore::{BoxedEngine, BoxedStore, Death, Error, EventReceiver, QueueOpts, SECOND};
+use alkstore::{
+    BoxedEngine, BoxedStore, Death, Error, EventReceiver, HOUR, JobState, QueueOpts, SECOND,
+    TypedQueue,
+};
 use alkstore_contract_tests::postgres_server::Stop;
 use rstest::rstest;
 use tokio::sync::RwLock;
@@ -25,10 +28,13 @@ const KEPT: RangeInclusive<i64> = 1..=2;
 const LOST: RangeInclusive<i64> = 101..=120;
 const NEW: RangeInclusive<i64> = 201..=230;
 
-/// Holds the statement that stores a child's result until the server stops.
+/// Holds the writes that depend on a child's result until the server stops.
 const HOLD_RESULT: &str = "
-    CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_advisory_lock(7), pg_sleep(600); END';
-    CREATE TRIGGER hold BEFORE UPDATE ON alkstore.steps FOR EACH ROW WHEN (new.name = 'held call') EXECUTE FUNCTION hold()";
+    CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_advisory_lock_shared(7), pg_sleep(600); END';
+    CREATE TRIGGER hold BEFORE UPDATE ON alkstore.steps FOR EACH ROW WHEN (new.name = 'held call') EXECUTE FUNCTION hold();
+    CREATE TRIGGER pivot BEFORE INSERT ON alkstore.steps FOR EACH ROW WHEN (new.name = 'held pivot') EXECUTE FUNCTION hold();
+    CREATE TRIGGER continuation BEFORE DELETE ON alkstore.steps FOR EACH ROW WHEN (old.name = 'held join') EXECUTE FUNCTION hold()";
+const HELD_WRITES: i64 = 3;
 
 const CHECKS: &[Check] = checks![
     a_lost_debit_is_repeated,
@@ -36,6 +42,8 @@ const CHECKS: &[Check] = checks![
     lost_jobs_ack_no_new_jobs,
     fencing_tokens_keep_rising,
     a_call_stores_no_lost_result,
+    a_continuation_notices_a_child_that_is_live_again,
+    a_pivot_notices_a_child_that_is_live_again,
     lost_death_notices_are_enabled_again,
     a_missed_death_notice_can_be_sent,
     a_pivot_with_a_lost_start_ignores_a_request,
@@ -196,8 +204,7 @@ async fn lost_jobs_ack_no_new_jobs(app: &App<'_>) {
 /// The child finishes after its parent's claim, so that claim's survival says nothing about the child.
 async fn a_call_stores_no_lost_result(app: &App<'_>) {
     let parents = app.queue(QueueOpts::default().max_attempts(1));
-    let children = app.store.queue("late children", QueueOpts::default());
-    let children = children.unwrap().typed::<()>();
+    let children = other_queue(app, "children");
     let (timed_out, queue) = (Gate::default(), children.clone());
     let gate = timed_out.clone();
     let worker = (app.worker()).handle(parents.slots(1), async move |mut run, _| {
@@ -209,6 +216,69 @@ async fn a_call_stores_no_lost_result(app: &App<'_>) {
     });
     let running = Running::start(worker);
     parents.job(&0).send().await.unwrap();
+    lose_completion(app, &children, &timed_out).await;
+    app.expect_effects([0]).await;
+    running.stop().await;
+}
+
+async fn a_continuation_notices_a_child_that_is_live_again(app: &App<'_>) {
+    let parents = app.queue(QueueOpts::default().max_attempts(1));
+    let (children, timed_out) = (other_queue(app, "children"), Gate::default());
+    let (queue, gate) = (children.clone(), timed_out.clone());
+    let worker = (app.worker()).handle(parents.slots(1), async move |mut run, round| {
+        if round == 0 {
+            run.join("held join", queue.each(&[()]), SECOND).await?;
+            gate.pass().await;
+            let refusal: Result<(), _> = run.continue_with(&1).await;
+            assert!(refusal.is_err());
+        }
+        book_step(&run, "last round", round).await
+    });
+    let running = Running::start(worker);
+    parents.job(&0).send().await.unwrap();
+    lose_completion(app, &children, &timed_out).await;
+    app.expect_effects([0]).await;
+    running.stop().await;
+}
+
+async fn a_pivot_notices_a_child_that_is_live_again(app: &App<'_>) {
+    let queues =
+        ["sagas", "children", "grandchildren", "refunds"].map(|role| other_queue(app, role));
+    let [sagas, children, grandchildren, _] = queues.clone();
+    let timed_out = Gate::default();
+    let worker = (app.store.worker("app", (queues, timed_out.clone())))
+        .handle(sagas.slots(1), async |mut run, ()| {
+            let ([_, children, _, refunds], _) = run.state.clone();
+            run.add_compensation("refund", refunds.job(&())).await?;
+            run.join("child", children.each(&[()]), HOUR).await?;
+            run.sleep("rest", HOUR).await
+        })
+        .handle(children.slots(1), async |mut run, ()| {
+            let ([.., grandchildren, refunds], gate) = run.state.clone();
+            run.add_compensation("refund", refunds.job(&())).await?;
+            run.join("child", grandchildren.each(&[()]), SECOND).await?;
+            gate.pass().await;
+            run.point_of_no_return("held pivot", async || Ok(())).await
+        });
+    let running = Running::start(worker);
+    sagas.job(&()).send().await.unwrap();
+    lose_completion(app, &grandchildren, &timed_out).await;
+    let refused = "SELECT count(*) FROM alkstore.jobs WHERE queue = 'children of ' || $1 AND last_error LIKE '%live children%'";
+    eventually(async || app.numbers(refused).await == [1]).await;
+    running.stop().await;
+}
+
+/// Returns a queue whose jobs may outlive the check.
+fn other_queue(app: &App<'_>, role: &str) -> TypedQueue<BoxedEngine, ()> {
+    let name = format!("{role} of {}", app.name);
+    app.store
+        .queue(&name, QueueOpts::default())
+        .unwrap()
+        .typed()
+}
+
+/// Completes a child whose parent waits at the gate. The failover loses that completion during the parent's next write.
+async fn lose_completion(app: &App<'_>, children: &TypedQueue<BoxedEngine, ()>, timed_out: &Gate) {
     timed_out.wait_for(1).await;
 
     app.cut_link().await;
@@ -217,11 +287,8 @@ async fn a_call_stores_no_lost_result(app: &App<'_>) {
     timed_out.open();
     let held =
         "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND objid = 7 AND classid = 0";
-    eventually(async || app.numbers(held).await == [1]).await;
-
+    eventually(async || app.numbers(held).await == [HELD_WRITES]).await;
     app.fail_over().await;
-    app.expect_effects([0]).await;
-    running.stop().await;
 }
 
 /// This worker claims nothing, so only its reconnection shows that the server has changed.
@@ -244,10 +311,16 @@ async fn a_missed_death_notice_can_be_sent(app: &App<'_>) {
     let worker = || {
         app.worker()
             .handle_tx(charges.deaths(), async |tx, job, dead| {
+                assert_eq!(job.headers.get("tenant"), Some("acme"));
                 book(tx, job.state, dead.payload).await
             })
     };
-    charges.job(&7).send().await.unwrap();
+    charges
+        .job(&7)
+        .header("tenant", "acme")
+        .send()
+        .await
+        .unwrap();
 
     app.cut_link().await;
     worker().drain_now().await.unwrap();
@@ -261,13 +334,19 @@ async fn a_missed_death_notice_can_be_sent(app: &App<'_>) {
 
     let running = Running::start(worker());
     let dead = retry(|| charges.get_job(id)).await.unwrap();
+    assert_eq!(dead.state, JobState::Dead);
     let mut death = Death::new(
         dead.payload_as().unwrap(),
         dead.last_error.unwrap_or_default(),
     );
     (death.id, death.attempts) = (dead.id, dead.attempts);
     let notices = charges.deaths().notices().unwrap();
-    retry(|| notices.job(&death).send()).await;
+    let notice = || {
+        (dead.headers.iter()).fold(notices.job(&death), |job, (name, value)| {
+            job.header(name, value)
+        })
+    };
+    retry(|| notice().send()).await;
     let effects = "SELECT number FROM effects WHERE name = $1";
     eventually(async || app.numbers(effects).await == [7]).await;
     running.stop().await;

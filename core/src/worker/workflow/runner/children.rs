@@ -206,7 +206,7 @@ impl<E: Engine> WorkflowRunner<E> {
     }
 
     /// Returns a fan-in that still has live children. A finished child never becomes a member again, so
-    /// the answer can be stale, but `None` is final.
+    /// the answer can be stale, but `None` is final on this server.
     pub(super) async fn live_fan_in(&self) -> Result<Option<i64>, StepError> {
         for id in self.replay.fan_ins() {
             let fan_in = self.with_retries(|| self.store().fan_in(id)).await?;
