@@ -27,7 +27,7 @@ pub struct Death<T> {
 }
 
 impl<T> Death<T> {
-    /// Creates a value for unit-testing a handler, with `id` and `attempts` set to 1.
+    /// Creates a notice for a test or to send yourself, with `id` and `attempts` set to 1.
     ///
     /// ```
     /// assert_eq!(alkstore::Death::new(7, "declined").error, "declined");

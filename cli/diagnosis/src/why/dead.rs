@@ -103,7 +103,7 @@ async fn failure(question: &Question<'_>) -> Result<Cause> {
     let error = last_error(question);
     if outages::is_refused_change(&outages::cause_of_death(job)) {
         let text = format!(
-            "The workflow died {age} ago, because its handler didn't replay its steps as they are stored.{error}"
+            "The workflow died {age} ago, because its handler didn't replay exactly the stored steps.{error}"
         );
         let advice = "Deploy a handler that matches them, guarding the change with `will_replay`, and then requeue the workflow. \
              If the code hasn't changed, look for steps that depend on hash order, the time or data that a restart replaced, \

@@ -168,7 +168,7 @@ async fn only_the_refused_child_is_said_to_have_changed() -> Result<()> {
             .dead,
         2
     );
-    assert_omits(&service.why(id).await, "as they are stored");
+    assert_omits(&service.why(id).await, "exactly the stored steps");
     Ok(())
 }
 

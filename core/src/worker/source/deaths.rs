@@ -135,7 +135,7 @@ impl<E: Engine> Shared<E> {
     /// A failover can lose that commit, so workers call this again. It then only restores missing entries, and only on a new
     /// server. Otherwise each reconnect would overwrite a newer worker's options, or undo `delete_death_notices`.
     ///
-    /// It sends no missed notices. A lost entry looks like a deleted one, whose jobs may already have been compensated.
+    /// It sends no missed notices. A lost entry looks like a deleted one, so the dead jobs may already have had theirs.
     pub(crate) async fn store_death_notices(&self) -> Result<()> {
         if self.death_notices.is_empty() {
             return Ok(());
@@ -154,7 +154,7 @@ impl<E: Engine> Shared<E> {
                 if is_repeat {
                     tracing::warn!(
                         queue = &*wanted.queue,
-                        "dead job notices were off after a server change, and are on again; jobs that died meanwhile have none"
+                        "dead job notices were off after a server change, and are on again; look for dead jobs that got no notice"
                     );
                 }
             }

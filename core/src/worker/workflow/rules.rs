@@ -140,7 +140,7 @@ pub(super) enum AllEnding {
     /// The attempt has halted, so `all` never returns.
     Halted,
     /// The branches have only replayed. The handler must be refused if a stored step is left over, and otherwise called again.
-    /// If branches have failed, this has the error with the longest delay. It may explain a leftover but can't rule out a rename.
+    /// If branches have failed, this has the error with the longest delay. It may explain the unreplayed step but can't rule out a rename.
     Checked(Option<Failure>),
     /// It returns this error, and no further step can start.
     Unfinished(Failure),

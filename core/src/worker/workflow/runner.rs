@@ -167,7 +167,7 @@ impl<E: Engine> WorkflowRunner<E> {
     where
         F: Future<Output = Result<T>>,
     {
-        // Boxed, or each branch that waits for the write lock would hold room for a whole database call.
+        // Boxing keeps the caller's future small, which matters when many branches wait for the write lock.
         let result = Box::pin(self.tracker.retry_while_leased(&self.claimed, call)).await;
         result.map_err(|error| {
             // A closed store or pool stops the worker, which mustn't cost the workflow an attempt.

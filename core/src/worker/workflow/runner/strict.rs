@@ -44,7 +44,7 @@ impl<E: Engine> WorkflowRunner<E> {
         };
         let message = format!(
             "{}: the handler {reached} without replaying the stored step {skipped:?}, and a branch has failed ({}); \
-             fix that failure, or guard the handler's change with `will_replay`, and requeue the workflow if it has died",
+             fix that failure or guard the handler's change with `will_replay`; then requeue the workflow if it has died",
             JobError::REFUSED_CHANGE,
             truncated(error.message(), MAX_QUOTED_BYTES),
         );
