@@ -19,7 +19,8 @@ pub(crate) fn claim_count(schema: &str, job: &str, claims: &str) -> String {
     )
 }
 
-/// Like [`claim_count`] for job `$3` and claim `$4`. If `applies`, it also gives -1 if the worker must check the job's children again.
+/// Like [`claim_count`] for job `$3` and claim `$4`. Also gives -1 if the worker must check the job's children again.
+/// `applies` is an SQL condition that selects the writes which depend on that check.
 pub(crate) fn claim_count_after_children(schema: &str, applies: &str) -> String {
     let own_count = own_count(schema, "$4");
     format!(

@@ -271,7 +271,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
     ///
     /// A join's value may describe lost commits too. So if another server made the claim, and the join is saved outside a
     /// transaction, act as if it had no value. If the result is `SavedStep::Joined`, the worker tries again in a transaction.
-    /// Also refuse the claim there for a continuation or a pivot's start, if the workflow has a child that isn't done.
+    /// Refuse such a claim for a continuation or a pivot's start, unless all the workflow's children have succeeded.
     /// The worker then releases the job.
     fn checks_claim_stamps(&self) -> bool {
         false

@@ -135,7 +135,7 @@ impl<E: Engine> Shared<E> {
     /// A failover can lose that commit, so workers call this again. It then only restores missing entries, and only on a new
     /// server. Otherwise each reconnect would overwrite a newer worker's options, or undo `delete_death_notices`.
     ///
-    /// It sends no missed notices. A lost entry looks like a deleted one, so the dead jobs may already have had theirs.
+    /// It sends no missed notices. A lost entry looks like a deleted one, so some jobs could get a second notice.
     pub(crate) async fn store_death_notices(&self) -> Result<()> {
         if self.death_notices.is_empty() {
             return Ok(());
