@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use alkstore::engine::Permit;
-use sqlx::PgConnection;
 use sqlx::pool::PoolConnection;
+use sqlx::{Connection as _, PgConnection};
 use tokio::runtime::Handle;
 
 use super::mode::{FOR_STATEMENTS, Streak};
@@ -228,7 +228,11 @@ impl Drop for Checkout {
                 self.pool
                     .close_in_background(connection, self.process, self.permit.take())
             }
-            Connection::Own(session) => self.pool.put(session),
+            Connection::Own(mut session) => {
+                // sqlx would keep room for the largest message. This does nothing after small ones.
+                session.connection.shrink_buffers();
+                self.pool.put(session);
+            }
             // The driver needs a runtime to take the connection back.
             Connection::Shared(connection) if Handle::try_current().is_err() => {
                 drop(connection.detach());
