@@ -170,6 +170,7 @@ pub use times::{DAY, HOUR, MINUTE, SECOND};
 /// What the CLI and the dashboard share with this crate. It isn't stable API.
 #[doc(hidden)]
 pub mod __tools {
+    pub use crate::name::just_before;
     pub use crate::operate::bulk::{
         Action, Bulk, BulkOpts, Changed, Choice, SkipReason, Skipped, Totals,
     };

@@ -176,6 +176,17 @@ fn check_local_slow(name: &str) -> Result<()> {
     })
 }
 
+/// Returns a cursor for a listing by name, from which the listing soon reaches `name`. Only names that begin with the cursor come between.
+#[must_use]
+pub fn just_before(name: &str) -> String {
+    let mut cursor = name.to_owned();
+    // Postgres can't store NUL, so no name contains one.
+    if let Some(previous) = cursor.pop().and_then(|last| ('\u{1}'..last).next_back()) {
+        cursor.extend([previous, char::MAX]);
+    }
+    cursor
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

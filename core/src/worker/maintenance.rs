@@ -10,6 +10,9 @@ use crate::engine::{Backoff, Engine};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
 
+/// A process may not live for a whole interval. With jitter, this stays under ten seconds.
+const FIRST_SWEEP_AFTER: Duration = Duration::from_secs(7);
+
 /// Runs the scheduler, restarting it as a standby whenever it loses leadership.
 pub(crate) async fn run_schedules<E: Engine>(shared: &Shared<E>) -> Result<()> {
     let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(1));
@@ -27,6 +30,12 @@ pub(crate) async fn run_schedules<E: Engine>(shared: &Shared<E>) -> Result<()> {
 pub(crate) async fn sweep<E: Engine>(interval: Duration, shared: &Shared<E>) -> Result<()> {
     let warn = |queue: &Queue<E>, error: &str| tracing::warn!(%error, queue = queue.name(), "sweeping expired jobs failed");
     shared
-        .every(interval, &shared.queues, Queue::sweep_expired, warn)
+        .every(
+            interval.min(FIRST_SWEEP_AFTER),
+            interval,
+            &shared.queues,
+            Queue::sweep_expired,
+            warn,
+        )
         .await
 }

@@ -60,9 +60,10 @@ impl<E: Engine> Shared<E> {
         Ok(result.ok())
     }
 
-    /// Runs `call` for each item at roughly this interval. Shutdown drops a call in progress.
+    /// Runs `call` for each item after roughly `first_delay`, and then at roughly this interval. Shutdown drops a call in progress.
     pub(crate) async fn every<'i, I, T, F: Future<Output = Result<T>>>(
         &self,
+        first_delay: Duration,
         interval: Duration,
         items: &'i [I],
         call: impl Fn(&'i I) -> F,
@@ -70,7 +71,9 @@ impl<E: Engine> Shared<E> {
     ) -> Result<()> {
         // The interval already spaces out retries, so this only throttles warnings.
         let mut backoff = Backoff::new(Duration::ZERO, Duration::ZERO);
-        while !self.stops_within(with_jitter(interval)).await {
+        let mut delay = first_delay;
+        while !self.stops_within(with_jitter(delay)).await {
+            delay = interval;
             let mut all_succeeded = true;
             for item in items {
                 let result = tokio::select! {

@@ -4,6 +4,7 @@ mod options;
 
 use crate::engine::{Engine, MAX_PER_STEP, Scope, StreamInfo};
 use crate::error::Result;
+use crate::name::just_before;
 use crate::runtime::yield_between_chunks;
 use crate::stream::Stream;
 use crate::worker::supervisor::Part;
@@ -11,7 +12,7 @@ use crate::worker::{Shared, Worker};
 
 pub use options::TrimOpts;
 
-/// Number of streams or consumers that are listed at a time.
+/// Number of consumers that are listed at a time.
 const PAGE: u8 = 100;
 /// How many bytes of events to read at a time when checking their age.
 const PAGE_BYTES: i64 = 1 << 20;
@@ -52,8 +53,10 @@ impl<E: Engine> TrimPart<E> {
     pub(crate) async fn run(&self, shared: &Shared<E>) -> Result<()> {
         let stream = self.stream.name();
         let warn = |_: &_, error: &str| tracing::warn!(error, stream, "trimming a stream failed");
+        // The first trim waits too, so that other services' consumers can register.
+        let interval = self.opts.interval;
         shared
-            .every(self.opts.interval, &[self], |part| part.trim(shared), warn)
+            .every(interval, interval, &[self], |part| part.trim(shared), warn)
             .await
     }
 
@@ -97,10 +100,9 @@ impl<E: Engine> TrimPart<E> {
         let name = self.stream.name();
         // The listing counts staged events, but a trim may not see them until they have offsets.
         engine.publish_staged(name).await?;
-        let mut after = name.to_owned();
-        after.pop();
+        let mut after = just_before(name);
         loop {
-            let page = engine.list_streams(&after, PAGE.into()).await?;
+            let page = engine.list_streams(&after, 1).await?;
             match page.last() {
                 Some(last) if *last.name < *name => after.clone_from(&last.name),
                 _ => return Ok(page.into_iter().find(|stream| stream.name == name)),
