@@ -6,7 +6,9 @@ use std::fmt;
 use serde::{Serialize, Serializer};
 
 use crate::engine::policy::Policy;
-use crate::engine::{ConsumerFailure, ConsumerInfo, Engine, JobCounts, PolicyCounts, ScheduleInfo};
+use crate::engine::{
+    ConsumerFailure, ConsumerInfo, Engine, JobCounts, PolicyCounts, ScheduleInfo, StreamInfo,
+};
 use crate::error::Result;
 use crate::name;
 use crate::runtime::yield_between_chunks;
@@ -16,7 +18,7 @@ use crate::store::Store;
 /// so that collecting statistics takes only milliseconds.
 const LIMITS: [(usize, i64); 3] = [(4, 10_000), (25, 1000), (usize::MAX, 100)];
 /// Maximum length of each list in [`Stats`].
-const MAX_ENTRIES: i64 = 1000;
+const MAX_ENTRIES: usize = 1000;
 /// Maximum number of consumers across all streams.
 const MAX_CONSUMERS: usize = 100_000;
 
@@ -32,6 +34,9 @@ pub struct Stats {
     pub schedules: Vec<ScheduleInfo>,
     /// Engine-specific health metrics, by name. Each engine documents the ones it reports.
     pub facts: BTreeMap<&'static str, i64>,
+    /// The lists that were cut: any of `queues`, `streams`, `consumers` and `schedules`. See [`Store::full_stats`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub truncated: Vec<&'static str>,
 }
 
 /// The state of a queue.
@@ -158,6 +163,7 @@ impl<E: Engine> Store<E> {
     /// Returns statistics for the database and its queues, streams and schedules.
     ///
     /// The result has at most 1000 queues, 1000 streams, 1000 schedules and 100,000 consumers.
+    /// [`Stats::truncated`] says if there are more.
     ///
     /// To stay fast with a large backlog, each job count in a [`QueueStats`] is capped at 10,000.
     /// The cap drops to 1000 with more than 4 queues, and to 100 with more than 25.
@@ -179,18 +185,58 @@ impl<E: Engine> Store<E> {
     /// # Ok(()) }
     /// ```
     pub async fn stats(&self) -> Result<Stats> {
+        self.stats_within(MAX_ENTRIES, MAX_CONSUMERS).await
+    }
+
+    /// Like [`Store::stats`], but lists every name. Its time and memory grow with their number.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Database`](crate::Error::Database) if a database call fails.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method only reads, so it is cancel safe.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Result, Store};
+    /// # async fn example<E: Engine>(store: Store<E>) -> Result<()> {
+    /// let streams = store.full_stats().await?.streams.len();
+    /// # Ok(()) }
+    /// ```
+    pub async fn full_stats(&self) -> Result<Stats> {
+        self.stats_within(usize::MAX, usize::MAX).await
+    }
+
+    async fn stats_within(&self, max_entries: usize, max_consumers: usize) -> Result<Stats> {
         let engine = self.engine_if_open()?;
-        let mut names = engine.list_queues(MAX_ENTRIES).await?;
+        let mut names = engine.list_queues(one_more_than(max_entries)).await?;
         names.sort_unstable();
-        let limit = LIMITS.iter().find(|(queues, _)| names.len() <= *queues);
-        let limit = limit.map_or(0, |(_, limit)| *limit);
-        let counted: Vec<_> = names.iter().map(String::as_str).collect();
-        // Count one past the cap to find out whether it was exceeded.
-        let counts = engine.count_jobs(&counted, limit + 1).await?;
-        let of_policies = engine.count_policy_jobs(&counted, limit + 1).await?;
-        let queues = std::iter::zip(&names, counts).zip(of_policies);
-        let streams = engine.list_streams("", MAX_ENTRIES).await?;
-        let consumers = consumers(engine).await?;
+        let mut streams = read_pages(max_entries, |last: Option<&StreamInfo>, limit| {
+            let after = last.map(|last| last.name.clone()).unwrap_or_default();
+            async move { engine.list_streams(&after, limit).await }
+        })
+        .await?;
+        let mut consumers = read_pages(max_consumers, |last: Option<&ConsumerInfo>, limit| {
+            let after = last.cloned().unwrap_or_default();
+            async move {
+                engine
+                    .list_consumers(&after.stream, &after.consumer, limit)
+                    .await
+            }
+        })
+        .await?;
+        let mut schedules = read_pages(max_entries, |last: Option<&ScheduleInfo>, limit| {
+            let after = last.map(|last| last.name.clone()).unwrap_or_default();
+            async move { engine.list_schedules(&after, limit).await }
+        })
+        .await?;
+        let truncated = [
+            cut(&mut names, max_entries).then_some("queues"),
+            cut(&mut streams, max_entries).then_some("streams"),
+            cut(&mut consumers, max_consumers).then_some("consumers"),
+            cut(&mut schedules, max_entries).then_some("schedules"),
+        ];
         let streams = streams.into_iter().map(|stream| StreamStats {
             consumers: of_stream(&consumers, &stream.name, stream.head),
             name: stream.name,
@@ -198,14 +244,30 @@ impl<E: Engine> Store<E> {
             first: stream.first,
         });
         Ok(Stats {
-            queues: queues
-                .map(|((name, counts), of_policy)| queue(name, counts, of_policy, limit))
-                .collect(),
             streams: streams.collect(),
-            schedules: engine.list_schedules("", MAX_ENTRIES).await?,
+            queues: count_queues(engine, &names).await?,
+            schedules,
             facts: engine.facts().await?,
+            truncated: truncated.into_iter().flatten().collect(),
         })
     }
+}
+
+async fn count_queues<E: Engine>(engine: &E, names: &[String]) -> Result<Vec<QueueStats>> {
+    let limit = LIMITS.iter().find(|(queues, _)| names.len() <= *queues);
+    let limit = limit.map_or(0, |(_, limit)| *limit);
+    let mut queues = Vec::new();
+    for names in names.chunks(MAX_ENTRIES) {
+        let names = Vec::from_iter(names.iter().map(String::as_str));
+        // Count one past the cap to find out whether it was exceeded.
+        let counts = engine.count_jobs(&names, limit + 1).await?;
+        let of_policies = engine.count_policy_jobs(&names, limit + 1).await?;
+        let counted = std::iter::zip(names, counts).zip(of_policies);
+        queues.extend(
+            counted.map(|((name, counts), of_policy)| queue(name, counts, of_policy, limit)),
+        );
+    }
+    Ok(queues)
 }
 
 fn queue(name: &str, counts: JobCounts, of_policy: PolicyCounts, limit: i64) -> QueueStats {
@@ -228,20 +290,33 @@ fn queue(name: &str, counts: JobCounts, of_policy: PolicyCounts, limit: i64) -> 
     }
 }
 
-/// Returns the saved offsets of all consumers, up to [`MAX_CONSUMERS`].
-async fn consumers<E: Engine>(engine: &E) -> Result<Vec<ConsumerInfo>> {
-    let mut all: Vec<ConsumerInfo> = Vec::new();
+/// Reads a listing to its end, or until it has more than `max` entries. `page` takes the last entry and a limit.
+async fn read_pages<T, F>(max: usize, page: impl Fn(Option<&T>, i64) -> F) -> Result<Vec<T>>
+where
+    F: Future<Output = Result<Vec<T>>>,
+{
+    let mut all = Vec::new();
     loop {
-        let last = all.last().map(|last| (&*last.stream, &*last.consumer));
-        let (stream, consumer) = last.unwrap_or_default();
-        let page = engine.list_consumers(stream, consumer, MAX_ENTRIES).await?;
-        let is_last = i64::try_from(page.len()).is_ok_and(|listed| listed < MAX_ENTRIES);
-        all.extend(page);
-        if is_last || all.len() >= MAX_CONSUMERS {
+        let entries = page(all.last(), one_more_than(MAX_ENTRIES)).await?;
+        let is_last = entries.len() <= MAX_ENTRIES;
+        all.extend(entries);
+        if is_last || all.len() > max {
             return Ok(all);
         }
         yield_between_chunks().await;
     }
+}
+
+/// The extra entry shows whether a list goes on.
+fn one_more_than(max: usize) -> i64 {
+    i64::try_from(max.saturating_add(1)).unwrap_or(i64::MAX)
+}
+
+/// Returns whether the list was longer than `max`.
+fn cut<T>(list: &mut Vec<T>, max: usize) -> bool {
+    let is_longer = list.len() > max;
+    list.truncate(max);
+    is_longer
 }
 
 fn of_stream(consumers: &[ConsumerInfo], stream: &str, head: i64) -> Vec<ConsumerStats> {
