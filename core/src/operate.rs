@@ -7,6 +7,7 @@ pub(crate) mod activity;
 pub(crate) mod bulk;
 pub(crate) mod cancel;
 pub(crate) mod dead_saga;
+mod history;
 pub(crate) mod jobs;
 mod lists;
 pub(crate) mod requeue;

@@ -400,6 +400,22 @@ impl Operate for Postgres {
         self.read_live_members(fan_in, limit).await
     }
 
+    fn has_erasure(&self) -> bool {
+        true
+    }
+
+    async fn delete_history(&self, queue: &str, ids: &[i64]) -> Result<Vec<i64>> {
+        self.delete_kept(queue, ids).await
+    }
+
+    async fn delete_reserved_key(&self, queue: &str, key: &str) -> Result<bool> {
+        self.delete_key(queue, key).await
+    }
+
+    async fn list_unswept_queues(&self, min_age_s: i64) -> Result<Vec<String>> {
+        self.read_unswept(min_age_s).await
+    }
+
     async fn find_queue_of(&self, id: i64) -> Result<Option<String>> {
         self.read_queue_of(id).await
     }

@@ -24,7 +24,7 @@ use crate::queue::list::count::{count_jobs, count_policy_jobs, held_groups, list
 use crate::queue::list::{list_statements, page, policy_list_statements};
 use crate::queue::policy::MAY_START;
 use crate::queue::workflow::{control, waits};
-use crate::queue::{fan_in, repair, take_dead};
+use crate::queue::{fan_in, history, repair, take_dead};
 use crate::scheduler::row;
 use crate::scope::Scope;
 use crate::topics::wake_queue;
@@ -384,6 +384,38 @@ impl Operate for Sqlite {
                 .await
         };
         self.database().read("reading a fan-in", list).await
+    }
+
+    fn has_erasure(&self) -> bool {
+        true
+    }
+
+    async fn delete_history(&self, queue: &str, ids: &[i64]) -> Result<Vec<i64>> {
+        let delete = async |conn: &mut Executor<'_>, time: Time, wakes: &mut _| {
+            history::delete(conn, time.now, queue, ids, wakes).await
+        };
+        self.database()
+            .write_with_wakes(
+                Scope::AutoCommit,
+                Statements::Several,
+                "deleting history",
+                delete,
+            )
+            .await
+    }
+
+    async fn delete_reserved_key(&self, queue: &str, key: &str) -> Result<bool> {
+        let delete = async |conn: &mut Executor<'_>, _| {
+            conn.update(history::DELETE_KEY, &values![queue, key]).await
+        };
+        self.database().write("freeing a key", delete).await
+    }
+
+    async fn list_unswept_queues(&self, min_age_s: i64) -> Result<Vec<String>> {
+        let list = async |conn: &mut Executor<'_>, now: i64| {
+            history::unswept_queues(conn, now.saturating_sub(min_age_s)).await
+        };
+        self.database().read(LISTING, list).await
     }
 
     async fn find_queue_of(&self, id: i64) -> Result<Option<String>> {

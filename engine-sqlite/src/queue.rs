@@ -5,6 +5,7 @@ mod claim;
 mod end;
 mod errors;
 pub(crate) mod fan_in;
+pub(crate) mod history;
 mod insert;
 pub(crate) mod lease;
 pub(crate) mod list;

@@ -683,6 +683,51 @@ pub trait Operate: Backend {
         async { Err(lacks_repairs()) }
     }
 
+    /// Returns `true` if the engine implements the next three methods, and [`Queues::sweep_jobs`](super::Queues::sweep_jobs) deletes
+    /// whatever a deleted job has left behind, even if its queue is never claimed from again.
+    ///
+    /// **Optional** (erasure). The default returns `false`.
+    fn has_erasure(&self) -> bool {
+        false
+    }
+
+    /// Deletes the done and cancelled jobs among `ids`, with their steps and signals, and returns their ids. Their unique keys
+    /// stay reserved.
+    ///
+    /// **Optional** (erasure). The default returns an error.
+    fn delete_history(
+        &self,
+        queue: &str,
+        ids: &[i64],
+    ) -> impl Future<Output = Result<Vec<i64>>> + Send {
+        let _ = (queue, ids);
+        async { Err(lacks_erasure()) }
+    }
+
+    /// Deletes a unique key whose job has finished. Returns `false` if there is none, or if a live job has the key.
+    ///
+    /// **Optional** (erasure). The default returns an error.
+    fn delete_reserved_key(
+        &self,
+        queue: &str,
+        key: &str,
+    ) -> impl Future<Output = Result<bool>> + Send {
+        let _ = (queue, key);
+        async { Err(lacks_erasure()) }
+    }
+
+    /// Returns the queues with a done job, a cancelled job or a reserved key that a sweep could have deleted `min_age_s` seconds
+    /// ago, in any order. The cost must not depend on the number of jobs.
+    ///
+    /// **Optional** (erasure). The default returns an empty list.
+    fn list_unswept_queues(
+        &self,
+        min_age_s: i64,
+    ) -> impl Future<Output = Result<Vec<String>>> + Send {
+        let _ = min_age_s;
+        async { Ok(Vec::new()) }
+    }
+
     /// Returns the large indexes that a rebuild would shrink to a small fraction of their size,
     /// largest first. This may be an estimate, and must be cheap even on large tables.
     ///
@@ -690,4 +735,11 @@ pub trait Operate: Backend {
     fn list_bloated_indexes(&self) -> impl Future<Output = Result<Vec<BloatedIndex>>> + Send {
         async { Ok(Vec::new()) }
     }
+}
+
+pub(crate) fn lacks_erasure() -> Error {
+    Error::database(
+        "deleting history failed",
+        "the engine lacks erasure, see `Operate::has_erasure`",
+    )
 }

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use super::jobs::JobCursor;
 use super::restart::live::is_retrying;
+use crate::engine::operate::lacks_erasure;
 use crate::engine::operate::repair::lacks_repairs;
 use crate::engine::{Engine, Job, JobState, Scope};
 use crate::error::{Error, Result};
@@ -42,7 +43,7 @@ pub enum Action {
     Requeue,
     /// Restarts dead and retrying workflows from a failed `try_step`.
     Restart,
-    /// Deletes dead jobs.
+    /// Deletes dead jobs, or [history](BulkOpts::is_history).
     Purge,
 }
 
@@ -78,6 +79,8 @@ pub struct BulkOpts {
     pub max_pages: u64,
     /// For a cancel, the only state to examine.
     pub state: Option<JobState>,
+    /// For a purge, whether to examine done and cancelled jobs instead of dead ones.
+    pub is_history: bool,
     /// For a requeue, how long the new jobs keep retrying.
     pub retry_for: Option<Duration>,
     /// Where an earlier call has stopped.
@@ -94,6 +97,7 @@ impl BulkOpts {
             limit: u64::MAX,
             max_pages: u64::MAX,
             state: None,
+            is_history: false,
             retry_for: None,
             resume: None,
         }
@@ -111,6 +115,13 @@ impl BulkOpts {
             _ => false,
         };
         Ok(may_refill && !queue.is_paused().await?)
+    }
+
+    fn states(&self) -> &'static [JobState] {
+        match self.action {
+            Action::Purge if self.is_history => &[JobState::Done, JobState::Cancelled],
+            action => action.states(),
+        }
     }
 
     async fn check<E: Engine>(&self, queue: &Queue<E>) -> Result<()> {
@@ -147,6 +158,9 @@ impl BulkOpts {
             && !matches!(self.action, Action::Requeue | Action::Purge)
         {
             return Err(lacks_repairs());
+        }
+        if self.is_history && !queue.engine_if_open()?.has_erasure() {
+            return Err(lacks_erasure());
         }
         if !self.is_dry_run && self.needs_pause(queue).await? {
             return refuse(
@@ -225,6 +239,8 @@ impl<'q, E: Engine> Bulk<'q, E> {
             Action::RunNow | Action::Restart => {
                 cursor.started_at = Some(engine.read_clock(Scope::AutoCommit).await?)
             }
+            // Otherwise a busy queue's new history could keep the purge going.
+            Action::Purge if opts.is_history => cursor.last_id = engine.last_ids().await?.job,
             Action::Requeue | Action::Purge => {}
         }
         let totals = Totals {
@@ -264,7 +280,7 @@ impl<'q, E: Engine> Bulk<'q, E> {
             ..
         } = self.opts;
         while self.cursor.changed < limit {
-            match action.states().get(self.cursor.list).copied() {
+            match self.opts.states().get(self.cursor.list).copied() {
                 Some(state) if self.opts.state.is_some_and(|wanted| wanted != state) => {
                     self.cursor.advance(None)
                 }

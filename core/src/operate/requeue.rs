@@ -100,7 +100,7 @@ impl<E: Engine> Queue<E> {
         filter: impl Fn(&Job) -> bool + Send,
         limit: u64,
     ) -> Result<u64> {
-        self.change_dead(
+        self.change_matching(
             BulkOpts {
                 limit,
                 ..BulkOpts::new(Action::Requeue)
@@ -140,7 +140,7 @@ impl<E: Engine> Queue<E> {
             retry_for: Some(time),
             ..BulkOpts::new(Action::Requeue)
         };
-        self.change_dead(opts, filter).await
+        self.change_matching(opts, filter).await
     }
 
     /// Deletes up to `limit` dead jobs that match `filter`, and returns how many were deleted.
@@ -171,7 +171,7 @@ impl<E: Engine> Queue<E> {
         filter: impl Fn(&Job) -> bool + Send,
         limit: u64,
     ) -> Result<u64> {
-        self.change_dead(
+        self.change_matching(
             BulkOpts {
                 limit,
                 ..BulkOpts::new(Action::Purge)
@@ -181,7 +181,7 @@ impl<E: Engine> Queue<E> {
         .await
     }
 
-    async fn change_dead(
+    pub(super) async fn change_matching(
         &self,
         opts: BulkOpts,
         filter: impl Fn(&Job) -> bool + Send,

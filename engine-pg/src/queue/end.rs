@@ -18,6 +18,8 @@
 
 pub(super) mod ack;
 pub(super) mod cancel;
+pub(super) mod history;
+pub(super) mod leftovers;
 pub(super) mod purge;
 
 use alkstore::engine::EXPIRED;

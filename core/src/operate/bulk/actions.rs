@@ -29,6 +29,7 @@ impl<E: Engine> Bulk<'_, E> {
             }
             Action::Cancel => Box::pin(self.cancel(jobs)).await,
             Action::RunNow => Box::pin(self.run_now(jobs)).await,
+            Action::Purge if self.opts.is_history => Box::pin(self.purge_history(jobs)).await,
             Action::Purge => Box::pin(self.purge(jobs)).await,
             Action::Requeue => {
                 // Only consecutive plain jobs share a transaction. A key conflict would roll back the
@@ -118,6 +119,18 @@ impl<E: Engine> Bulk<'_, E> {
         Ok(jobs
             .iter()
             .map(|job| outcome(is_purged(job), SkipReason::NotDead))
+            .collect())
+    }
+
+    async fn purge_history(&self, jobs: &[Job]) -> Result<Vec<Outcome>> {
+        let ids = Vec::from_iter(jobs.iter().map(|job| job.id));
+        let engine = self.queue.engine_if_open()?;
+        let purged = engine
+            .delete_history(self.queue.shared_name(), &ids)
+            .await?;
+        Ok(ids
+            .iter()
+            .map(|id| outcome(purged.contains(id), SkipReason::NotDead))
             .collect())
     }
 

@@ -294,7 +294,7 @@ impl Postgres {
         };
         Ok(SweepStep {
             swept: Swept::new(count(row, "expired")?, count(row, "purged")?),
-            more: get(row, "more")?,
+            more: get(row, "more")? || Box::pin(self.clear_leftovers(queue)).await?,
         })
     }
 

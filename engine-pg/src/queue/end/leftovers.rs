@@ -1,0 +1,126 @@
+//! The part of a sweep that stands in for a claim.
+//!
+//! Deleting a job leaves a [check](crate::queue::check), and the queue's next claim then deletes the job's signals, its fan-in and
+//! its group's name. A queue without a worker has no next claim. Checks also resume workflows and release follow-ups, so a sweep
+//! can't just delete them. It runs the claim's own function instead, under the queue's lock.
+
+use alkstore::Result;
+use alkstore::engine::MAX_PER_STEP;
+use sqlx::postgres::PgRow;
+
+use crate::Postgres;
+use crate::queue::check::NO_GROUP;
+use crate::queue::wake::waking;
+use crate::sql::{NOW, READ_NOW, SAME_NOW, get, literal};
+use crate::statement::{Scope, Statement, arguments};
+
+#[derive(Debug)]
+pub(in crate::queue) struct Leftovers {
+    forget_groups: Statement,
+    measure: Statement,
+    follow_checks: Statement,
+}
+
+/// A queue's checks for workflows and fan-ins. Processing them makes this smaller, unless their jobs are locked.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Backlog {
+    /// A workflow's check can turn into several for its fan-ins, so these are compared first.
+    workflows: i64,
+    fan_ins: i64,
+    /// Shrinks while a large fan-in's results are deleted, lowest id first.
+    result_span: i64,
+}
+
+impl Leftovers {
+    pub(in crate::queue) fn new(schema: &str, channel: &str) -> Self {
+        // If a claim has the lock, it does this work.
+        let name = format!("(parse_ident({}))[1]", literal(schema));
+        let try_lock = &format!(
+            "pg_try_advisory_xact_lock(hashtextextended({name} || ' queue ' || $2::text, 0))"
+        );
+        let measure = format!(
+            "SELECT count(run_id) AS workflows, count(fan_in) AS fan_ins, coalesce(sum((
+                SELECT max(job) - min(job) FROM {schema}.ended_members WHERE fan_in = group_checks.fan_in
+            )), 0)::bigint AS result_span FROM {schema}.group_checks WHERE queue = $1 AND group_key = {NO_GROUP}"
+        );
+        let follow_checks = format!(
+            "SELECT CASE WHEN {try_lock} THEN {schema}.follow_fan_ins({NOW}, $2, repeat('0', 32)::uuid, false) END, {}",
+            waking(channel, "true", 3)
+        );
+        Self {
+            forget_groups: Statement::new("sweeping", forget_groups(schema, try_lock)),
+            measure: Statement::reading("sweeping", measure),
+            follow_checks: Statement::new("sweeping", follow_checks),
+        }
+    }
+}
+
+/// Deletes rows that name a group of queue `$2` without jobs, and returns a row if there may be more.
+///
+/// A job that our snapshot misses has its own check, which we miss too. The search comes before the lock, so it delays no claim.
+fn forget_groups(schema: &str, try_lock: &str) -> String {
+    let find = |table: &str, condition: &str| {
+        format!(
+            "ARRAY(SELECT ctid FROM {schema}.{table} AS leftover WHERE queue = $2 AND group_key > {NO_GROUP} {condition}
+                AND (SELECT true FROM {schema}.jobs WHERE queue = $2 AND group_key = leftover.group_key LIMIT 1) IS NULL LIMIT {MAX_PER_STEP})"
+        )
+    };
+    let (checks, bookmarks) = (find("group_checks", ""), find("bookmarks", ""));
+    let timers = find(
+        "rated_groups",
+        &format!("AND next_claim_us <= {SAME_NOW} * 1000000::numeric"),
+    );
+    let delete = |table: &str, rows: &str| {
+        format!(
+            "DELETE FROM {schema}.{table} WHERE ctid = ANY ((SELECT {rows} FROM locked)::tid[])"
+        )
+    };
+    format!(
+        "WITH {READ_NOW}, found AS MATERIALIZED (SELECT {checks} AS checks, {bookmarks} AS marks, {timers} AS timers),
+        locked AS MATERIALIZED (SELECT * FROM found WHERE CASE WHEN cardinality(checks || marks || timers) > 0 THEN {try_lock} END),
+        no_checks AS ({}), no_marks AS ({}), no_timers AS ({})
+        SELECT true FROM locked WHERE cardinality(checks || marks || timers) >= {MAX_PER_STEP}",
+        delete("group_checks", "checks"),
+        delete("bookmarks", "marks"),
+        delete("rated_groups", "timers"),
+    )
+}
+
+impl Postgres {
+    /// Runs one bounded step, and returns whether another may make progress.
+    pub(super) async fn clear_leftovers(&self, queue: &str) -> Result<bool> {
+        let (inner, statements) = (self.inner(), &self.sql().leftovers);
+        let arguments = || inner.arguments().add(queue);
+        let before = self.measure_checks(queue).await?;
+        if before != Backlog::default() {
+            self.run_waking(
+                Scope::AutoCommit,
+                &statements.follow_checks,
+                &[queue],
+                arguments,
+            )
+            .await?;
+            if self.measure_checks(queue).await? < before {
+                return Ok(true);
+            }
+        }
+        inner
+            .returns_row(Scope::AutoCommit, &statements.forget_groups, arguments)
+            .await
+    }
+
+    async fn measure_checks(&self, queue: &str) -> Result<Backlog> {
+        let read = |row: &PgRow| {
+            Ok(Backlog {
+                workflows: get(row, "workflows")?,
+                fan_ins: get(row, "fan_ins")?,
+                result_span: get(row, "result_span")?,
+            })
+        };
+        let measure = &self.sql().leftovers.measure;
+        let rows = self
+            .inner()
+            .read(Scope::AutoCommit, measure, || arguments![queue], read);
+        Ok(rows.await?.pop().unwrap_or_default())
+    }
+}
