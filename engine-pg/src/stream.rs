@@ -92,7 +92,7 @@ fn save(schema: &str) -> Statement {
 }
 
 /// Deletes one chunk of events from stream `$1`, with offsets above `$2` and at most `$3`. Returns
-/// the count, the last offset and whether more may remain.
+/// the count, the last offset and whether more may remain. Consumers' errors can quote an event, so they are deleted with it.
 ///
 /// If `$4` is true and the range reaches staged events, it deletes nothing and returns no row, so
 /// that the caller can move them first.
@@ -125,6 +125,11 @@ fn trim(schema: &str) -> Statement {
          trimmed AS (
              DELETE FROM {events} AND \"offset\" <= (SELECT last FROM step)
              RETURNING \"offset\"
+         ),
+         failures AS (
+             DELETE FROM {schema}.consumer_failures WHERE ctid = ANY (ARRAY(
+                 SELECT ctid FROM {schema}.consumer_failures WHERE stream = $1 AND event <= (SELECT last FROM step) FOR UPDATE SKIP LOCKED
+             ))
          )
          SELECT (SELECT count(*) FROM trimmed) AS trimmed, last,
              rows = {MAX_PER_STEP} OR rows < (SELECT count(*) FROM sized) AS more

@@ -14,6 +14,9 @@ pub(super) const TRIM: &str = concat! {
     "DELETE FROM __alkstore_events
      WHERE place > ", base!(), " AND place <= ", base!(), " + min(?2, 1099511627775)"
 };
+/// A consumer's error can quote its event.
+const DELETE_FAILURES: &str =
+    "DELETE FROM __alkstore_consumer_failures WHERE stream = ?1 AND event <= ?2";
 /// Selects the offsets and payload sizes of the next events to trim.
 const SIZES: &str = concat! {
     "SELECT place & 1099511627775, length(payload) FROM __alkstore_events
@@ -47,6 +50,10 @@ pub(super) async fn trim(
         if offsets.len() < usize::try_from(limit).unwrap_or(usize::MAX) {
             break;
         }
+    }
+    if trimmed > 0 {
+        conn.execute(DELETE_FAILURES, &values![stream, after])
+            .await?;
     }
     let next = budget.is_exhausted().then_some(after);
     Ok(TrimStep { trimmed, next })
