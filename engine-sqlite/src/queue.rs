@@ -221,6 +221,8 @@ impl Queues for Sqlite {
             .await?;
         if step.more {
             let_others_write(started).await;
+        } else {
+            Box::pin(end::empty_groups::forget(self.database(), queue)).await?;
         }
         Ok(step)
     }

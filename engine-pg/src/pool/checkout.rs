@@ -229,7 +229,7 @@ impl Drop for Checkout {
                     .close_in_background(connection, self.process, self.permit.take())
             }
             Connection::Own(mut session) => {
-                // sqlx would keep room for the largest message. This does nothing after small ones.
+                // sqlx would keep room for the largest message that the connection has carried.
                 session.connection.shrink_buffers();
                 self.pool.put(session);
             }

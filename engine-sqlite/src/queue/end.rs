@@ -16,6 +16,7 @@
 
 pub(super) mod dead_keys;
 pub(super) mod effects;
+pub(super) mod empty_groups;
 pub(super) mod grouped;
 pub(super) mod purge;
 

@@ -5,14 +5,17 @@
 //! can't just delete them. It runs the claim's own function instead, under the queue's lock.
 
 use alkstore::Result;
-use alkstore::engine::MAX_PER_STEP;
 use sqlx::postgres::PgRow;
 
 use crate::Postgres;
 use crate::queue::check::NO_GROUP;
+use crate::queue::row::{IMMEDIATELY, SAME_QUEUE_HASH};
 use crate::queue::wake::waking;
 use crate::sql::{NOW, READ_NOW, SAME_NOW, get, literal};
 use crate::statement::{Scope, Statement, arguments};
+
+/// Each step searches from the start, past groups that still have jobs, so it deletes more rows than other steps do. They are small.
+const MAX_ROWS: i64 = 10_000;
 
 #[derive(Debug)]
 pub(in crate::queue) struct Leftovers {
@@ -59,16 +62,29 @@ impl Leftovers {
 ///
 /// A job that our snapshot misses has its own check, which we miss too. The search comes before the lock, so it delays no claim.
 fn forget_groups(schema: &str, try_lock: &str) -> String {
-    let find = |table: &str, condition: &str| {
+    let find = |table: &str, column: &str, condition: &str| {
         format!(
-            "ARRAY(SELECT ctid FROM {schema}.{table} AS leftover WHERE queue = $2 AND group_key > {NO_GROUP} {condition}
-                AND (SELECT true FROM {schema}.jobs WHERE queue = $2 AND group_key = leftover.group_key LIMIT 1) IS NULL LIMIT {MAX_PER_STEP})"
+            "SELECT {column} FROM {schema}.{table} AS leftover WHERE {condition} AND group_key <> {NO_GROUP}
+                AND (SELECT true FROM {schema}.jobs WHERE queue = $2 AND group_key = leftover.group_key LIMIT 1) IS NULL LIMIT {MAX_ROWS}"
         )
     };
-    let (checks, bookmarks) = (find("group_checks", ""), find("bookmarks", ""));
+    let of_queue = format!("{SAME_QUEUE_HASH} AND queue IS NOT DISTINCT FROM $2");
+    // A job inserts an immediate check when it leaves its group. That leads us to the group's future checks.
+    let left = find(
+        "group_checks",
+        "group_key",
+        &format!("{of_queue} AND due_at = {IMMEDIATELY}"),
+    );
+    let checks = format!(
+        "SELECT found.ctid FROM (SELECT DISTINCT group_key AS name FROM ({left}) AS checked) AS names CROSS JOIN LATERAL (
+            SELECT ctid FROM {schema}.group_checks WHERE queue = $2 AND group_key = name OFFSET 0
+        ) AS found"
+    );
+    let bookmarks = find("bookmarks", "ctid", "queue = $2");
     let timers = find(
         "rated_groups",
-        &format!("AND next_claim_us <= {SAME_NOW} * 1000000::numeric"),
+        "ctid",
+        &format!("{of_queue} AND next_claim_us <= {SAME_NOW} * 1000000::numeric"),
     );
     let delete = |table: &str, rows: &str| {
         format!(
@@ -76,10 +92,10 @@ fn forget_groups(schema: &str, try_lock: &str) -> String {
         )
     };
     format!(
-        "WITH {READ_NOW}, found AS MATERIALIZED (SELECT {checks} AS checks, {bookmarks} AS marks, {timers} AS timers),
+        "WITH {READ_NOW}, found AS MATERIALIZED (SELECT ARRAY({checks}) AS checks, ARRAY({bookmarks}) AS marks, ARRAY({timers}) AS timers),
         locked AS MATERIALIZED (SELECT * FROM found WHERE CASE WHEN cardinality(checks || marks || timers) > 0 THEN {try_lock} END),
         no_checks AS ({}), no_marks AS ({}), no_timers AS ({})
-        SELECT true FROM locked WHERE cardinality(checks || marks || timers) >= {MAX_PER_STEP}",
+        SELECT true FROM locked WHERE cardinality(checks || marks || timers) >= {MAX_ROWS}",
         delete("group_checks", "checks"),
         delete("bookmarks", "marks"),
         delete("rated_groups", "timers"),

@@ -48,18 +48,6 @@ pub(crate) const PURGE_CANCELLED: Overdue = Overdue {
         SELECT id FROM __alkstore_cancelled_jobs WHERE queue = ?1 AND kept_until <= ?2 ORDER BY kept_until LIMIT +?3)",
 };
 
-const GROUP_IS_EMPTY: &str = "NOT EXISTS (SELECT 1 FROM __alkstore_jobs INDEXED BY __alkstore_jobs_groups WHERE queue = ?1 AND group_key = leftover.group_key)";
-/// A job that joins the group later inserts its own check.
-const DELETE_GROUP_CHECKS: &str = formatcp!(
-    "DELETE FROM __alkstore_group_checks WHERE queue = ?1 AND group_key IN (
-        SELECT group_key FROM __alkstore_group_checks AS leftover WHERE queue = ?1 AND {GROUP_IS_EMPTY} LIMIT {MAX_JOBS})"
-);
-const DELETE_GROUP_TIMERS: &str = formatcp!(
-    "DELETE FROM __alkstore_rated_groups WHERE queue = ?1 AND group_key IN (
-        SELECT group_key FROM __alkstore_rated_groups AS leftover
-        WHERE queue = ?1 AND next_claim_us <= ?2 * 1000000 AND {GROUP_IS_EMPTY} LIMIT {MAX_JOBS})"
-);
-
 const FIND_DEAD: &str = formatcp!(
     "SELECT {DEAD_WITH_REQUEUE_FLAG} FROM __alkstore_dead_jobs WHERE id = ?1 AND queue = ?2"
 );
@@ -134,20 +122,10 @@ pub(crate) async fn sweep(
     let done = PURGE_DONE.run(conn, queue, now, budget).await?;
     fan_in::process_checks(conn, now, wakes).await?;
     super::dead_keys::sweep(conn, queue, now, budget).await?;
-    let has_more = budget.is_exhausted() || forget_empty_groups(conn, queue, now).await?;
     Ok(SweepStep {
         swept: Swept::new(expired, dead + cancelled + done),
-        more: has_more,
+        more: budget.is_exhausted(),
     })
-}
-
-/// Deletes rows that name a group without jobs, as the next claim would if there were one. Returns whether there may be more.
-async fn forget_empty_groups(conn: &mut Executor<'_>, queue: &str, now: i64) -> SqlResult<bool> {
-    let checks = conn.execute(DELETE_GROUP_CHECKS, &values![queue]).await?;
-    let timers = conn
-        .execute(DELETE_GROUP_TIMERS, &values![queue, now])
-        .await?;
-    Ok(checks.changes.max(timers.changes) >= MAX_JOBS.unsigned_abs())
 }
 
 /// Deletes and returns dead jobs. With `is_requeue`, their fan-ins and workflow state are kept.
