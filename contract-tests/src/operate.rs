@@ -3,6 +3,7 @@
 mod activity;
 mod dead;
 pub(crate) mod deaths;
+mod erasure;
 mod lists;
 mod outages;
 mod pause;
@@ -13,6 +14,7 @@ use alkstore::{Engine, EnqueueOpts, JobState, Queue, QueueOpts, Store};
 use activity::*;
 use dead::*;
 use deaths::*;
+use erasure::*;
 use lists::*;
 use outages::*;
 use pause::*;
@@ -57,6 +59,13 @@ alkstore_macros::cases! {
     counts_end_at_their_limit,
     statistics_have_the_lag_of_consumers,
     a_closed_store_has_no_statistics,
+    statistics_say_which_lists_are_cut,
+
+    #[cover] #[needs(LongRetries)] history_is_purged_without_its_keys,
+    #[needs(LongRetries)] only_a_finished_jobs_key_is_freed,
+    #[needs(LongRetries)] overdue_history_and_keys_are_found,
+    #[cover] #[needs(LongRetries)] a_sweep_cleans_up_without_a_claim,
+    #[needs(LongRetries)] a_sweep_strands_no_waiting_job,
 
     #[cover] #[needs(Activity)] a_worker_records_its_activity_at_its_stop,
     #[needs(LongRetries)] a_worker_that_saves_steps_is_active,

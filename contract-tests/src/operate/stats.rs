@@ -159,3 +159,22 @@ pub(super) async fn a_closed_store_has_no_statistics<H: Harness>(h: &H) {
     assert!(is_store_closed(&store.stats().await.unwrap_err()));
     assert!(is_store_closed(&queue(&store).pause().await.unwrap_err()));
 }
+
+/// A list of exactly 1,000 names is complete. One more name is reported, and `full_stats` has it.
+// Guarantees: A5
+pub(super) async fn statistics_say_which_lists_are_cut<H: Harness>(h: &H) {
+    let store = h.open().await;
+    for (numbers, cut) in [(0..1000, &[][..]), (1000..1001, &["streams"])] {
+        let (total, mut tx) = (numbers.end, store.begin_tx().await.unwrap());
+        for number in numbers {
+            tx.publish_tx(&format!("stream {number}"), &())
+                .await
+                .unwrap();
+        }
+        tx.commit().await.unwrap();
+        let stats = store.stats().await.unwrap();
+        assert_eq!((stats.streams.len(), &*stats.truncated), (1000, cut));
+        let full = store.full_stats().await.unwrap();
+        assert_eq!((full.streams.len(), full.truncated.len()), (total, 0));
+    }
+}

@@ -281,3 +281,22 @@ async fn prefetched_jobs_start_in_order_and_are_released_on_shutdown() {
         [1; 299]
     );
 }
+
+/// A process may be replaced long before its interval has passed.
+#[tokio::test(start_paused = true)]
+async fn the_first_sweep_comes_within_ten_seconds() {
+    let store = process(&Database::on_tokio_time());
+    let opts = QueueOpts::default().dead_letter_retention(Duration::ZERO);
+    let jobs = store.queue("work", opts).unwrap().typed::<i64>();
+    for _deploy in 0..20 {
+        let id = jobs.job(&0).send().await.unwrap();
+        let job = jobs.claim_one("w").await.unwrap().unwrap();
+        assert!(job.fail(None).await.unwrap());
+        let worker = store.worker("w", ()).sweep(alkstore::DAY);
+        let (stop, run) = start(worker.handle(jobs.slots(1), async |_, _| Ok(Done)));
+        sleep(10 * SECOND).await;
+        assert!(jobs.get_job(id).await.unwrap().is_none());
+        stop.cancel();
+        run.await.unwrap().unwrap();
+    }
+}

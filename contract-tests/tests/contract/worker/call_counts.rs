@@ -191,3 +191,29 @@ async fn a_queue_has_one_claim_in_flight() {
     let calls = database.calls() - before;
     assert!((1..=2).contains(&calls), "{calls} calls in flight");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_trim_does_not_page_through_similar_names() {
+    let database = Database::on_tokio_time();
+    let store = process(&database);
+    let orders = store.stream("orders").unwrap();
+    let opts = alkstore::worker::TrimOpts::default().max_events(0);
+    let mut calls = Vec::new();
+    for others in [0, 300] {
+        for number in 0..others {
+            let stream = store.stream(&format!("order-{number}")).unwrap();
+            stream.publish(&()).await.unwrap();
+        }
+        orders.publish(&()).await.unwrap();
+        let before = database.calls();
+        store
+            .worker("w", ())
+            .trim(&orders, opts.clone())
+            .drain_now()
+            .await
+            .unwrap();
+        calls.push(database.calls() - before);
+        assert!(orders.read_since(0, 9).await.unwrap().is_empty());
+    }
+    assert_eq!(calls[0], calls[1]);
+}

@@ -206,6 +206,9 @@ impl Service<'_> {
         self.clock.advance(2 * MINUTE);
         q.sweep_expired().await?;
         self.record("free a key");
+        q.free_key("k").await?;
+        self.store.engine().delete_history("q", &[0]).await?;
+        self.record("erase");
         Ok(())
     }
 

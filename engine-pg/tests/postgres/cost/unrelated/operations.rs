@@ -182,6 +182,8 @@ impl Client {
         job.ack().await?;
         assert!(work.cancel_unique("key").await?);
         self.clock.advance(3 * SECOND);
+        work.free_key("unused").await?;
+        self.store.engine().delete_history("work", &[0]).await?;
         work.sweep_expired().await.map(drop)
     }
 
