@@ -17,9 +17,11 @@ pub(in crate::queue) struct History {
 
 impl History {
     pub(in crate::queue) fn new(schema: &str) -> Self {
-        // A trigger deletes the job's steps and signals.
+        // Ordering a range keeps each lookup on the primary key. A trigger deletes the job's steps and signals.
         let delete = format!(
-            "DELETE FROM {schema}.done_jobs WHERE id = ANY ($2) AND queue IS NOT DISTINCT FROM $1 RETURNING id"
+            "DELETE FROM {schema}.done_jobs WHERE ctid = ANY (ARRAY(
+                SELECT (SELECT ctid FROM {schema}.done_jobs WHERE id BETWEEN job AND job ORDER BY id LIMIT 1) FROM unnest($2::bigint[]) AS job
+            )) AND queue IS NOT DISTINCT FROM $1 RETURNING id"
         );
         // If an enqueue is taking the key, we wait for it, and then find the key live.
         let delete_key = format!(
@@ -56,9 +58,16 @@ fn overdue(table: &str, due_at: &str) -> String {
 impl Postgres {
     pub(crate) async fn delete_kept(&self, queue: &str, ids: &[i64]) -> Result<Vec<i64>> {
         let (delete, read) = (&self.sql().history.delete, |row: &PgRow| get(row, "id"));
-        self.inner()
-            .read(Scope::AutoCommit, delete, || arguments![queue, ids], read)
-            .await
+        let run = || {
+            self.inner()
+                .read(Scope::AutoCommit, delete, || arguments![queue, ids], read)
+        };
+        let mut deleted = run().await?;
+        // A claim that links a late signal to its job changes the row's address, so the statement can miss it.
+        if deleted.len() < ids.len() {
+            deleted.extend(run().await?);
+        }
+        Ok(deleted)
     }
 
     pub(crate) async fn delete_key(&self, queue: &str, key: &str) -> Result<bool> {

@@ -62,10 +62,12 @@ impl Leftovers {
 ///
 /// A job that our snapshot misses has its own check, which we miss too. The search comes before the lock, so it delays no claim.
 fn forget_groups(schema: &str, try_lock: &str) -> String {
-    let find = |table: &str, column: &str, condition: &str| {
+    // The order keeps a plan that was made for an empty table on the right index.
+    let find = |table: &str, column: &str, condition: &str, order: &str| {
         format!(
             "SELECT {column} FROM {schema}.{table} AS leftover WHERE {condition} AND group_key <> {NO_GROUP}
-                AND (SELECT true FROM {schema}.jobs WHERE queue = $2 AND group_key = leftover.group_key LIMIT 1) IS NULL LIMIT {MAX_ROWS}"
+                AND (SELECT true FROM {schema}.jobs WHERE queue = $2 AND group_key = leftover.group_key LIMIT 1) IS NULL
+            ORDER BY {order} LIMIT {MAX_ROWS}"
         )
     };
     let of_queue = format!("{SAME_QUEUE_HASH} AND queue IS NOT DISTINCT FROM $2");
@@ -73,18 +75,20 @@ fn forget_groups(schema: &str, try_lock: &str) -> String {
     let left = find(
         "group_checks",
         "group_key",
-        &format!("{of_queue} AND due_at = {IMMEDIATELY}"),
+        &format!("{of_queue} AND due_at <= {IMMEDIATELY}"),
+        "due_at, id",
     );
     let checks = format!(
         "SELECT found.ctid FROM (SELECT DISTINCT group_key AS name FROM ({left}) AS checked) AS names CROSS JOIN LATERAL (
             SELECT ctid FROM {schema}.group_checks WHERE queue = $2 AND group_key = name OFFSET 0
         ) AS found"
     );
-    let bookmarks = find("bookmarks", "ctid", "queue = $2");
+    let bookmarks = find("bookmarks", "ctid", "queue = $2", "group_key");
     let timers = find(
         "rated_groups",
         "ctid",
         &format!("{of_queue} AND next_claim_us <= {SAME_NOW} * 1000000::numeric"),
+        "next_claim_us",
     );
     let delete = |table: &str, rows: &str| {
         format!(
