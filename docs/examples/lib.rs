@@ -90,6 +90,10 @@ pub struct GroupsGuide;
 pub struct DeathsGuide;
 
 #[cfg(doctest)]
+#[doc = include_str!("../guide/deleting.md")]
+pub struct DeletingGuide;
+
+#[cfg(doctest)]
 #[doc = include_str!("../guide/fan-ins.md")]
 pub struct FanInsGuide;
 

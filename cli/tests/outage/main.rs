@@ -16,6 +16,7 @@
 )]
 
 mod advice;
+mod aging;
 #[path = "../../../docs/examples/recipes/signals/databases.rs"]
 mod databases;
 mod delays;
