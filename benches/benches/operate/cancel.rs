@@ -33,7 +33,7 @@ pub(crate) async fn compare(
     jobs: usize,
 ) -> Result {
     let kind = match backlog {
-        Backlog::Jobs | Backlog::Groups(_) => "jobs",
+        Backlog::Jobs | Backlog::Groups(_) | Backlog::History => "jobs",
         Backlog::Workflows => "workflows",
     };
     print_header(

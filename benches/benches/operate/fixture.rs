@@ -25,6 +25,8 @@ pub(crate) enum Backlog {
     Workflows,
     /// Jobs under a group limit, with this many in each group. A twentieth are dead, and as many are retrying.
     Groups(i64),
+    /// Done jobs that are kept for another day.
+    History,
 }
 
 pub(crate) struct Fixture<'s> {
@@ -48,6 +50,7 @@ impl<'s> Fixture<'s> {
         let store = open(&url).await?;
         match backlog {
             Backlog::Jobs => send_jobs(&store, jobs).await?,
+            Backlog::History => import_history(&store, jobs.try_into()?).await?,
             Backlog::Workflows => import_workflows(&store, jobs.try_into()?).await?,
             Backlog::Groups(size) => import_groups(&store, jobs.try_into()?, size).await?,
         }
@@ -139,6 +142,30 @@ async fn import_groups(store: &BoxedStore, jobs: i64, group_size: i64) -> Result
             10 => job.run_at = now + DAY_S,
             _ => {}
         }
+        Record::from(job)
+    };
+    for ids in Vec::from_iter(1..=jobs).chunks(BATCH) {
+        import
+            .write(&Vec::from_iter(ids.iter().map(record)))
+            .await?;
+    }
+    import.finish().await?;
+    Ok(())
+}
+
+async fn import_history(store: &BoxedStore, jobs: i64) -> Result {
+    let now = i64::try_from(std::time::UNIX_EPOCH.elapsed()?.as_secs())?;
+    let import = store.import("bench").await?;
+    import
+        .write(&[Record::LastIds(LastIds {
+            job: jobs,
+            lock_token: 0,
+        })])
+        .await?;
+    let record = |&id: &i64| {
+        let mut job = Job::new(id, QUEUE, format!("{PAYLOAD:?}").into_bytes());
+        (job.max_attempts, job.visibility_timeout_s) = (3, 300);
+        (job.state, job.done_at, job.kept_until) = (JobState::Done, Some(now), Some(now + DAY_S));
         Record::from(job)
     };
     for ids in Vec::from_iter(1..=jobs).chunks(BATCH) {

@@ -1,7 +1,7 @@
-//! Compares the dashboard's lists and bulk cancels on a small and a large database.
+//! Compares the dashboard's lists, bulk cancels and sweeps on a small and a large database.
 //!
 //! Arguments select engines (`sqlite`, `postgres`) and sections (`lists`, `groups`, `values`, `cancel-jobs`,
-//! `cancel-workflows`). The large database has a million jobs, or 100,000 with `--quick`.
+//! `cancel-workflows`, `sweep`). The large database has a million jobs, or 100,000 with `--quick`.
 //!
 //! SQLite has `synchronous=NORMAL`. On Postgres each commit waits for the disk.
 //!
@@ -33,6 +33,7 @@
 mod cancel;
 mod fixture;
 mod lists;
+mod sweep;
 
 use alkstore_benches::Arguments;
 use alkstore_test_postgres::{PostgresServer, ServerOptions};
@@ -59,6 +60,7 @@ async fn main() -> Result {
             "values",
             "cancel-jobs",
             "cancel-workflows",
+            "sweep",
         ]) {
             match section {
                 "lists" => lists::compare(engine, server, Backlog::Workflows, jobs, rounds).await?,
@@ -67,6 +69,7 @@ async fn main() -> Result {
                         lists::compare(engine, server, Backlog::Groups(size), jobs, rounds).await?;
                     }
                 }
+                "sweep" => sweep::compare(engine, server, jobs, rounds).await?,
                 "values" => lists::large_values(engine, server).await?,
                 "cancel-jobs" => cancel::compare(engine, server, Backlog::Jobs, jobs).await?,
                 _ => cancel::compare(engine, server, Backlog::Workflows, jobs).await?,
