@@ -13,6 +13,7 @@ mod cancel;
 mod change;
 mod copy;
 mod deaths;
+mod delete;
 mod doctor;
 mod error_groups;
 mod export;
@@ -49,7 +50,7 @@ use terminal::Output;
 const SUCCESS: u8 = 0;
 /// Exit status when `doctor` finds a problem.
 const FINDINGS: u8 = 3;
-/// Exit status if there is no such job, schedule or consumer.
+/// Exit status if there is no such job, key, schedule or consumer.
 const NOT_FOUND: u8 = 4;
 
 /// Runs the CLI with the process's command-line arguments and returns the exit code.
@@ -123,7 +124,11 @@ async fn execute_on(store: &BoxedStore, command: Command, output: &Output) -> Re
     match command {
         Command::Stats { watch } => stats::stats(store, watch, output).await,
         Command::Queues => stats::queues(store, output).await,
-        Command::Schedules => schedules::list(store, output).await,
+        Command::Schedules {
+            delete: Some(name),
+            yes,
+        } => delete::schedule(store, &name, yes, output).await,
+        Command::Schedules { .. } => schedules::list(store, output).await,
         Command::Schedule { name, action } => {
             schedules::schedule(store, &name, action.map(Into::into), output).await
         }
@@ -141,7 +146,8 @@ async fn execute_on(store: &BoxedStore, command: Command, output: &Output) -> Re
             request_cancel::request_cancel(store, &request, output).await
         }
         Command::Requeue(request) => change::requeue(store, &request, output).await,
-        Command::Purge(selection) => change::purge(store, &selection, output).await,
+        Command::Purge(request) => change::purge(store, &request, output).await,
+        Command::Sweep { queue, yes } => delete::sweep(store, &queue, yes, output).await,
         Command::Cancel(request) => cancel::cancel(store, &request, output).await,
         Command::RunNow(request) => run_now::run_now(store, &request, output).await,
         Command::Restart(request) => restart::restart(store, &request, output).await,
@@ -154,7 +160,12 @@ async fn execute_on(store: &BoxedStore, command: Command, output: &Output) -> Re
             ..
         } => fan_ins::cancel(store, id, yes, output).await,
         Command::FanIns { after, .. } => fan_ins::list(store, after, output).await,
-        Command::Consumers { stream } => streams::consumers(store, stream, output).await,
+        Command::Consumers {
+            stream: Some(stream),
+            delete: Some(name),
+            yes,
+        } => delete::consumer(store, &stream, &name, yes, output).await,
+        Command::Consumers { stream, .. } => streams::consumers(store, stream, output).await,
         Command::Tail(tail) => streams::tail(store, &tail, output).await,
         Command::Rewind(rewind) => streams::rewind(store, &rewind, output).await,
         Command::Doctor(expected) => doctor::doctor(store, &expected.expect_deaths, output).await,

@@ -24,7 +24,7 @@ use crate::{Result, label, repair, sagas};
 /// Which jobs to change. The default selects all.
 #[derive(Clone, Copy, Default)]
 pub struct Selection<'a> {
-    /// If not empty, exactly these dead jobs, in this order. None of them is spared.
+    /// If not empty, exactly these dead jobs (or jobs of the history), in this order. None of them is spared.
     pub ids: &'a [i64],
     /// If not empty, only these jobs, which the caller has just read. They are spared like any others.
     pub jobs: &'a [Job],
@@ -85,14 +85,14 @@ impl Request<'_> {
         bulk.recall_skipped_keys(&blocks_key).await?;
 
         for id in self.selection.ids {
-            let dead = queue
-                .get_job(*id)
-                .await?
-                .filter(|job| job.state == JobState::Dead);
-            if dead.is_none() {
+            let found = queue.get_job(*id).await?.filter(|job| match job.state {
+                JobState::Done | JobState::Cancelled => self.opts.is_history,
+                state => state == JobState::Dead && !self.opts.is_history,
+            });
+            if found.is_none() {
                 bulk.totals.skip(*id, SkipReason::NotDead);
             }
-            self.apply(&queue, &mut bulk, Vec::from_iter(dead), &mut report)
+            self.apply(&queue, &mut bulk, Vec::from_iter(found), &mut report)
                 .await?;
         }
         if !self.selection.jobs.is_empty() {
@@ -112,6 +112,7 @@ impl Request<'_> {
             revives && repair::has_death_handler(self.store, self.label).await?;
         report.deletes_in_doubt =
             self.opts.action == Action::Purge && !self.selection.ids.is_empty();
+        report.is_history = self.opts.is_history;
         report.missed = bulk.missed();
         report.totals = bulk.totals;
         Ok(report)
@@ -238,6 +239,7 @@ impl Request<'_> {
         Ok(match self.opts.action {
             _ if !self.selection.ids.is_empty() => None,
             Action::RunNow => None,
+            Action::Purge if self.opts.is_history => None,
             Action::Cancel => job.compensates().map(|_| SkipReason::Compensation),
             Action::Purge => match DeadSaga::of(job) {
                 Some(DeadSaga::InDoubt) => Some(SkipReason::InDoubt),

@@ -11,7 +11,7 @@ mod workflows;
 
 use clap::{Args, Parser, Subcommand};
 
-pub(crate) use self::change::{Cancel, Requeue, Selection};
+pub(crate) use self::change::{Cancel, Purge, Requeue, Selection};
 pub(crate) use self::database::{Copy, Import, Migrate};
 pub(crate) use self::durations::parse_duration;
 pub(crate) use self::jobs::{JobAddress, Jobs};
@@ -24,7 +24,7 @@ use crate::Result;
 /// Inspect and manage the queues, streams, locks and schedules in an alkstore database.
 ///
 /// Exit status: 0 on success, 1 on error, 2 for invalid arguments, 3 if `doctor` found a problem, 4
-/// if the job, schedule or consumer was not found.
+/// if the job, key, schedule or consumer was not found.
 #[derive(Debug, Parser)]
 #[command(name = "alkstore", version)]
 pub(crate) struct Arguments {
@@ -91,8 +91,16 @@ pub(crate) enum Command {
     Restart(Restart),
     /// Retry dead jobs by enqueuing them again
     Requeue(Requeue),
-    /// Delete dead jobs, which runs any compensations that they owe
-    Purge(Selection),
+    /// Delete dead jobs, which runs any compensations that they owe; or delete history or a reserved key
+    Purge(Purge),
+    /// Mark a queue's expired jobs as dead, and delete what is past its retention
+    Sweep {
+        /// Name of the queue, or `outbox:NAME`
+        queue: String,
+        /// Apply the sweep instead of describing it
+        #[arg(long)]
+        yes: bool,
+    },
     /// Cancel and delete unfinished jobs; workflows run their compensations, but no clean-up code
     Cancel(Cancel),
     /// Pause a queue, so that workers stop claiming its jobs
@@ -109,10 +117,16 @@ pub(crate) enum Command {
     Policy(super::policy::Rules),
     /// Show a stream's latest events
     Tail(Tail),
-    /// List stream consumers with their offset and lag
+    /// List stream consumers with their offset and lag, or delete one
     Consumers {
         /// Only list this stream's consumers
         stream: Option<String>,
+        /// Delete this consumer's saved offset
+        #[arg(long, value_name = "CONSUMER", requires = "stream")]
+        delete: Option<String>,
+        /// Apply the deletion instead of previewing it
+        #[arg(long, requires = "delete")]
+        yes: bool,
     },
     /// Move a consumer back to an earlier offset to replay events
     Rewind(Rewind),
@@ -139,8 +153,15 @@ pub(crate) enum Command {
         #[arg(long, requires = "cancel")]
         yes: bool,
     },
-    /// List schedules
-    Schedules,
+    /// List schedules, or delete one
+    Schedules {
+        /// Delete this schedule
+        #[arg(long, value_name = "NAME")]
+        delete: Option<String>,
+        /// Apply the deletion instead of previewing it
+        #[arg(long, requires = "delete")]
+        yes: bool,
+    },
     /// Show when a schedule fires next, or pause, resume or trigger it
     Schedule {
         /// Name of the schedule

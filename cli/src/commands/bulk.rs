@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use alkstore::{BoxedStore, JobState};
-use alkstore_diagnosis::bulk::{Action, BulkOpts, Report, Request, Selection, describe, verbs};
+use alkstore_diagnosis::bulk::{Action, BulkOpts, Report, Request, Selection, verbs};
 use alkstore_diagnosis::{label, output};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Map, Value, json};
@@ -76,7 +76,7 @@ pub(super) fn first_ids(report: &Report) -> Vec<i64> {
 pub(super) fn add_skipped(answer: &mut Value, field: &str, report: &Report) {
     let (mut counts, mut ids) = (Map::new(), Map::new());
     for (reason, jobs) in &report.totals.skipped {
-        let (text, _) = describe(*reason);
+        let (text, _) = report.describe(*reason);
         counts.insert(text.to_owned(), json!(jobs.count));
         ids.insert(text.to_owned(), json!(jobs.first_ids));
     }
@@ -98,6 +98,7 @@ pub(super) async fn preview(request: &Request<'_>, report: &Report) -> Result<St
     let action = request.opts.action;
     let changed = report.totals.changed;
     let (state, jobs) = match action {
+        Action::Purge if request.opts.is_history => (JobState::Done, output::jobs(changed)),
         Action::Cancel | Action::RunNow => (JobState::Pending, output::jobs(changed)),
         Action::Restart
             if report
@@ -127,7 +128,7 @@ pub(super) async fn preview(request: &Request<'_>, report: &Report) -> Result<St
 pub(super) fn remarks(request: &Request<'_>, report: &Report) -> Vec<String> {
     let mut lines = Vec::new();
     for (reason, jobs) in &report.totals.skipped {
-        let (text, advice) = describe(*reason);
+        let (text, advice) = report.describe(*reason);
         let names = Vec::from_iter(jobs.first_ids.iter().map(|id| format!("job {id}"))).join(", ");
         let others = if jobs.count > jobs.first_ids.len() as u64 {
             " and others"
@@ -136,6 +137,10 @@ pub(super) fn remarks(request: &Request<'_>, report: &Report) -> Vec<String> {
         };
         lines.push(format!("{} skipped: {text} ({names}{others})", jobs.count));
         lines.extend(advice.map(|advice| format!("    {advice}")));
+    }
+    // A misspelled queue looks like an empty one, so this can't be an error.
+    if report.is_history && report.matched() == 0 {
+        lines.push(format!("No history matches in {}. Check the name and the filters. History that is past its retention needs `alkstore sweep`.", request.label));
     }
     let BulkOpts {
         action, is_dry_run, ..

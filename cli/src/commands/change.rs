@@ -7,9 +7,9 @@ use alkstore_diagnosis::bulk::{Action, BulkOpts, Request, verbs};
 use alkstore_diagnosis::{jobs, label};
 use serde_json::json;
 
-use super::arguments::{Requeue, Selection};
+use super::arguments::{Purge, Requeue, Selection};
 use super::terminal::Output;
-use super::{NOT_FOUND, SUCCESS, bulk};
+use super::{NOT_FOUND, SUCCESS, bulk, delete};
 use crate::Result;
 
 pub(crate) async fn requeue(store: &BoxedStore, request: &Requeue, output: &Output) -> Result<u8> {
@@ -17,20 +17,25 @@ pub(crate) async fn requeue(store: &BoxedStore, request: &Requeue, output: &Outp
         retry_for: request.retry_for,
         ..BulkOpts::new(Action::Requeue)
     };
-    change_dead(store, &request.selection, opts, output).await
+    change(store, &request.selection, None, opts, output).await
 }
 
-pub(crate) async fn purge(
-    store: &BoxedStore,
-    selection: &Selection,
-    output: &Output,
-) -> Result<u8> {
-    change_dead(store, selection, BulkOpts::new(Action::Purge), output).await
+pub(crate) async fn purge(store: &BoxedStore, request: &Purge, output: &Output) -> Result<u8> {
+    let selection = &request.selection;
+    if let Some(key) = &request.free_key {
+        return delete::key(store, &selection.queue, key, selection.yes, output).await;
+    }
+    let opts = BulkOpts {
+        is_history: request.history,
+        ..BulkOpts::new(Action::Purge)
+    };
+    change(store, selection, request.group.as_deref(), opts, output).await
 }
 
-async fn change_dead(
+async fn change(
     store: &BoxedStore,
     given: &Selection,
+    group: Option<&str>,
     opts: BulkOpts,
     output: &Output,
 ) -> Result<u8> {
@@ -53,6 +58,7 @@ async fn change_dead(
         },
         selection: alkstore_diagnosis::bulk::Selection {
             ids: &ids,
+            group,
             error: given.error.as_deref(),
             includes_rolled_back: true,
             ..Default::default()

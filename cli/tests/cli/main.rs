@@ -21,6 +21,7 @@ mod checkouts;
 mod commands;
 mod copy;
 mod debugging;
+mod deleting;
 mod failing_consumer;
 mod files;
 mod health;

@@ -10,6 +10,8 @@ use crate::{repair, sagas};
 
 const PAUSE_FIRST: &str = "Pause the queue first. Until then this cancel is refused, because it would also delete the \
      jobs that move up into this state.";
+const HISTORY: &str = "Their outputs, steps and signals are deleted too, and `wait` will find nothing. Their keys stay reserved; \
+     free one with --free-key.";
 const ASK_WHY: &str = "See `alkstore why` or each job's page for what to do.";
 
 /// The serialized fields add up over the requests of one operation.
@@ -27,6 +29,9 @@ pub struct Report {
     /// Whether sagas in doubt are deleted too, which only a purge by id does.
     #[serde(skip)]
     pub deletes_in_doubt: bool,
+    /// Whether the jobs are done and cancelled ones.
+    #[serde(skip)]
+    pub is_history: bool,
     /// The skipped jobs, without those that we spared on purpose.
     #[serde(skip)]
     pub missed: u64,
@@ -61,10 +66,19 @@ impl Report {
         skipped.fold(self.totals.changed, u64::saturating_add)
     }
 
+    /// Like [`describe`], but also fits a purge of history.
+    pub fn describe(&self, reason: SkipReason) -> (&'static str, Option<&'static str>) {
+        match reason {
+            SkipReason::NotDead if self.is_history => ("not in this queue's history", None),
+            _ => describe(reason),
+        }
+    }
+
     /// Returns what to know before going ahead.
     pub fn warnings(&self, action: Action) -> Vec<String> {
         let mut warnings = Vec::from_iter(self.needs_pause.then(|| PAUSE_FIRST.to_owned()));
         match action {
+            Action::Purge if self.is_history => warnings.push(HISTORY.to_owned()),
             Action::Cancel | Action::Purge => {
                 warnings.extend(self.sagas.deletion_warnings(self.deletes_in_doubt));
             }

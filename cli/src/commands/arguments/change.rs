@@ -46,7 +46,24 @@ pub(crate) struct Requeue {
     pub(crate) retry_for: Option<Duration>,
 }
 
-/// The dead jobs that `requeue` or `purge` applies to.
+/// Arguments for `purge`.
+#[derive(Debug, Args)]
+pub(crate) struct Purge {
+    #[command(flatten)]
+    pub(crate) selection: Selection,
+    /// Select the jobs in this group
+    #[arg(long, group = "which", conflicts_with = "ids", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) group: Option<String>,
+    /// Select done and cancelled jobs instead of dead ones; their keys stay reserved
+    #[arg(long)]
+    pub(crate) history: bool,
+    /// Delete no jobs, but free this unique key of a finished job
+    #[arg(long, value_name = "KEY", group = "which", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(conflicts_with_all = ["ids", "all", "error", "limit", "group", "history"])]
+    pub(crate) free_key: Option<String>,
+}
+
+/// The jobs that `requeue` or `purge` applies to.
 #[derive(Debug, Clone, Args)]
 #[command(group = clap::ArgGroup::new("which").required(true).multiple(true))]
 pub(crate) struct Selection {

@@ -1,0 +1,170 @@
+//! Sweeping a queue, and deleting a reserved key, a consumer or a schedule.
+
+use alkstore::__tools::just_before;
+use alkstore::engine::{KeyInfo, Operate as _, Transfer as _};
+use alkstore::{BoxedStore, ConsumerInfo};
+use alkstore_diagnosis::output::jobs;
+use alkstore_diagnosis::{label, schedules};
+use serde_json::json;
+
+use super::terminal::{Output, escape};
+use super::{NOT_FOUND, SUCCESS};
+use crate::Result;
+
+/// Accepts any valid name, because a queue that no list shows can still have rows to delete.
+pub(crate) async fn sweep(
+    store: &BoxedStore,
+    name: &str,
+    yes: bool,
+    output: &Output,
+) -> Result<u8> {
+    let queue = label::queue(store, name)?;
+    let caveat = if store.engine().has_erasure() {
+        ""
+    } else {
+        "\nThis engine lacks erasure, so deleted jobs' group names, signals and results may remain."
+    };
+    if yes {
+        let swept = queue.sweep_expired().await?;
+        let answer = json!({ "dry_run": false, "expired": swept.expired, "purged": swept.purged });
+        output.print(&answer, || {
+            format!(
+                "swept {name}: {} expired, {} purged{caveat}",
+                jobs(swept.expired),
+                swept.purged
+            )
+        })?;
+    } else {
+        output.print(&json!({ "dry_run": true }), || {
+            format!(
+                "this would sweep {name}: add --yes to do it\n\
+                 A sweep marks expired jobs as dead, and deletes the jobs and keys that are past their retention.\n\
+                 Deleting a dead saga runs the compensations that it owes.{caveat}"
+            )
+        })?;
+    }
+    Ok(SUCCESS)
+}
+
+pub(crate) async fn key(
+    store: &BoxedStore,
+    name: &str,
+    key: &str,
+    yes: bool,
+    output: &Output,
+) -> Result<u8> {
+    let queue = label::queue(store, name)?;
+    if !store.engine().has_erasure() {
+        return Err("cannot free a key: the engine lacks erasure".into());
+    }
+    let what = format!("reserved key {key:?} of {name}");
+    if yes && queue.free_key(key).await? {
+        return deleted(&what, output);
+    }
+    match find_key(store, &label::to_stored(name), key).await? {
+        Some(found) if found.free_at.is_none() => Err(format!(
+            "the key {key:?} belongs to live job {}: let it finish or cancel it first",
+            found.job
+        )
+        .into()),
+        Some(_) if yes => Err(format!("the key {key:?} was in use: try again").into()),
+        Some(_) => preview(
+            &what,
+            "The next job with this key will run, even if it is a duplicate.",
+            output,
+        ),
+        None => Ok(not_found(&what)),
+    }
+}
+
+async fn find_key(store: &BoxedStore, queue: &str, key: &str) -> Result<Option<KeyInfo>> {
+    let mut after = just_before(key);
+    loop {
+        let next = store.engine().export_keys(queue, &after, 1).await?.pop();
+        match next.filter(|next| next.queue == queue) {
+            Some(next) if *next.key < *key => after = next.key,
+            next => return Ok(next.filter(|next| next.key == key)),
+        }
+    }
+}
+
+pub(crate) async fn consumer(
+    store: &BoxedStore,
+    stream: &str,
+    name: &str,
+    yes: bool,
+    output: &Output,
+) -> Result<u8> {
+    let handle = store.stream(stream)?;
+    let what = format!("consumer {name:?} of {stream:?}");
+    match find_consumer(store, stream, name).await? {
+        Some(found) if !yes => {
+            let warning = format!(
+                "It is at offset {}. Trims will no longer wait for it, and a worker that still runs it starts over from the first event.",
+                found.offset
+            );
+            preview(&what, &warning, output)
+        }
+        Some(_) if handle.delete_consumer(name).await? => deleted(&what, output),
+        _ => Ok(not_found(&what)),
+    }
+}
+
+async fn find_consumer(
+    store: &BoxedStore,
+    stream: &str,
+    name: &str,
+) -> Result<Option<ConsumerInfo>> {
+    let mut after = just_before(name);
+    loop {
+        let next = store
+            .engine()
+            .list_consumers(stream, &after, 1)
+            .await?
+            .pop();
+        match next.filter(|next| next.stream == stream) {
+            Some(next) if *next.consumer < *name => after = next.consumer,
+            next => return Ok(next.filter(|next| next.consumer == name)),
+        }
+    }
+}
+
+pub(crate) async fn schedule(
+    store: &BoxedStore,
+    name: &str,
+    yes: bool,
+    output: &Output,
+) -> Result<u8> {
+    let what = format!("schedule {name:?}");
+    let all = schedules::all(store).await?;
+    match all.iter().find(|schedule| schedule.name == name) {
+        Some(found) if !yes => {
+            let warning = format!(
+                "The jobs that it has enqueued in {} remain. A service that still declares it will create it again.",
+                label::from_stored(&found.queue)
+            );
+            preview(&what, &warning, output)
+        }
+        Some(_) if store.unschedule(name).await? => deleted(&what, output),
+        _ => Ok(not_found(&what)),
+    }
+}
+
+fn preview(what: &str, warning: &str, output: &Output) -> Result<u8> {
+    let answer = json!({ "dry_run": true, "deleted": false, "warning": warning });
+    output.print(&answer, || {
+        format!("this would delete the {what}: add --yes to do it\n{warning}")
+    })?;
+    Ok(SUCCESS)
+}
+
+fn deleted(what: &str, output: &Output) -> Result<u8> {
+    let answer = json!({ "dry_run": false, "deleted": true });
+    output.print(&answer, || format!("deleted the {what}"))?;
+    Ok(SUCCESS)
+}
+
+fn not_found(what: &str) -> u8 {
+    eprintln!("alkstore: there is no {}", escape(what));
+    NOT_FOUND
+}

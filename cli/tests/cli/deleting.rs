@@ -1,0 +1,154 @@
+//! Deleting history, keys, consumers and schedules, and sweeping.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
+
+use alkstore::testing::Clock;
+use alkstore::{BoxedStore, DAY, OnConflict, Policy, QueueOpts, Result, Store};
+use alkstore_postgres::PostgresOptions;
+use alkstore_sqlite::SqliteOptions;
+use rstest::rstest;
+
+use crate::old_engine::Proxy;
+use crate::support::{Target, check};
+
+pub(crate) async fn days_ago(target: &Target, days: i64) -> Result<BoxedStore> {
+    let clock = Clock::from_offset(Arc::new(AtomicI64::new(-days * 86_400)));
+    let url = target.url();
+    Ok(match target {
+        Target::Sqlite(_) => {
+            Store::new(SqliteOptions::new().clock(&clock).open(&url).await?).boxed()
+        }
+        Target::Postgres(_) => {
+            Store::new(PostgresOptions::new().clock(&clock).open(&url).await?).boxed()
+        }
+    })
+}
+
+/// Completes a job whose key and group are `tenant`. The job and its key are kept for a day.
+pub(crate) async fn complete(store: &BoxedStore, queue: &str, tenant: &str) -> Result<i64> {
+    let queue = store.queue(queue, QueueOpts::default())?;
+    queue.set_policy(Policy::default().keep_done(DAY)).await?;
+    let typed = queue.clone().typed();
+    let job = typed
+        .job(&())
+        .group(tenant)
+        .unique(tenant, OnConflict::Keep);
+    let id = job.unique_for(DAY).send().await?.id;
+    queue.claim_one("w").await?.expect("a job").ack().await?;
+    Ok(id)
+}
+
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
+#[tokio::test]
+async fn history_and_keys_are_deleted_separately(#[case] target: Target) -> Result<()> {
+    let store = target.open().await;
+    let ada = complete(&store, "q", "ada").await?;
+    complete(&store, "q", "bob").await?;
+    complete(&store, "q", "eve").await?;
+    let queue = store.queue("q", QueueOpts::default())?;
+    let typed = queue.clone().typed();
+    let dead = typed.job(&()).send().await?;
+    queue
+        .claim_one("w")
+        .await?
+        .expect("a job")
+        .fail(None)
+        .await?;
+    let live = typed
+        .job(&())
+        .unique("live", OnConflict::Keep)
+        .send()
+        .await?
+        .id;
+
+    let before = target.run(&["export"]);
+    for (flags, status, expected) in [
+        (
+            "--history --all",
+            0,
+            "`wait` will find nothing. Their keys stay reserved",
+        ),
+        ("--history --yes", 2, "required"),
+        ("--history --group= --yes", 2, "--group"),
+        ("--history --error x --yes", 0, "No history matches"),
+        (
+            &format!("--history {dead} {live} --yes"),
+            4,
+            "2 skipped: not in this queue's history",
+        ),
+        (&format!("{ada} --yes"), 4, "purged 0"),
+        ("--group ada --yes", 0, "purged 0"),
+        ("--free-key ada", 0, "add --yes"),
+        ("--free-key ada --all --yes", 2, "cannot be used"),
+        ("--free-key ad", 4, "no reserved key"),
+        ("--free-key live --yes", 1, "live job"),
+    ] {
+        check(&target, &format!("purge q {flags}"), status, expected);
+    }
+    let old = Proxy::around(&store).boxed();
+    for [flag, value] in [["--history", "--all"], ["--free-key", "ada"]] {
+        let result = alkstore_cli::__run_on(&old, &["alkstore", "purge", "q", flag, value]).await;
+        assert!(format!("{:#}", result.expect_err(flag)).contains("lacks erasure"));
+    }
+    assert_eq!(target.run(&["export"]), before);
+
+    check(&target, "policy q --remove all", 0, "no policy");
+    for flags in [
+        &format!("--history {ada}"),
+        "--history --group bob",
+        "--all",
+        "--history --all",
+    ] {
+        check(
+            &target,
+            &format!("purge q {flags} --yes"),
+            0,
+            "purged 1 job",
+        );
+    }
+    check(&target, "purge q --free-key ada --yes", 0, "deleted");
+    check(
+        &target,
+        "purge q --free-key ada --yes",
+        4,
+        "no reserved key",
+    );
+    let after = target.run(&["export"]);
+    assert_eq!(
+        ["\"ada\"", "\"bob\"", "\"live\""].map(|key| after.contains(key)),
+        [false, true, true]
+    );
+    Ok(())
+}
+
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
+#[tokio::test]
+async fn consumers_schedules_and_overdue_jobs_are_deleted_after_a_yes(
+    #[case] target: Target,
+) -> Result<()> {
+    let target = target.seed();
+    complete(&days_ago(&target, 3).await?, "old", "ada").await?;
+    for (line, status, expected) in [
+        ("policy old --remove all", 0, "no policy"),
+        ("sweep old", 0, "add --yes"),
+        ("sweep unknown --yes", 0, "0 purged"),
+        ("sweep old --yes", 0, "1 purged"),
+        ("consumers --delete billing --yes", 2, "STREAM"),
+        ("consumers order --delete billing --yes", 4, "no consumer"),
+        ("consumers orders --delete billing", 0, "add --yes"),
+        ("consumers orders --delete billing --yes", 0, "deleted"),
+        ("consumers", 0, "no consumers"),
+        ("schedules --delete diges --yes", 4, "no schedule"),
+        ("schedules --delete digest", 0, "add --yes"),
+        ("schedules --delete digest --yes", 0, "deleted"),
+        ("schedules", 0, "no schedules"),
+    ] {
+        check(&target, line, status, expected);
+    }
+    Ok(())
+}
