@@ -122,7 +122,7 @@ pub async fn run_on(store: &BoxedStore, words: &[&str]) -> Result<(u8, String)> 
 
 async fn execute_on(store: &BoxedStore, command: Command, output: &Output) -> Result<u8> {
     match command {
-        Command::Stats { watch } => stats::stats(store, watch, output).await,
+        Command::Stats { watch, all } => stats::stats(store, watch, all, output).await,
         Command::Queues => stats::queues(store, output).await,
         Command::Schedules {
             delete: Some(name),

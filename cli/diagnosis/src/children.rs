@@ -1,6 +1,6 @@
 //! A sample of the jobs that a workflow's joins have sent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use alkstore::engine::{Operate as _, Queues as _};
 use alkstore::{BoxedStore, EndedMember, FanIn, Job, JobState, MemberEnd, Step, StepKind};
@@ -195,12 +195,12 @@ pub(crate) async fn only_children(
 
 /// Returns the labels of the queues to which workflows have sent children. A dead child doesn't name its parent, so this
 /// only knows the workflows that are still stored.
-pub(crate) async fn queues(store: &BoxedStore) -> Result<Vec<String>> {
+pub(crate) async fn queues(store: &BoxedStore) -> Result<HashSet<String>> {
     if !store.engine().has_fan_ins() {
-        return Ok(Vec::new());
+        return Ok(HashSet::new());
     }
-    let mut fan_ins = store.fan_ins(0, MAX_EXAMINED).await?;
-    fan_ins.retain(|fan_in| fan_in.run_id.is_some());
+    let fan_ins =
+        crate::fan_ins::oldest_by_queue(store, 1, |fan_in| fan_in.run_id.is_some()).await?;
     let labels = fan_ins
         .iter()
         .map(|fan_in| label::from_stored(&fan_in.member_queue));

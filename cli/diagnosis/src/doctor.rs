@@ -1,5 +1,6 @@
 //! The checks behind `doctor`, which look for problems and suggest a fix for each.
 
+mod command;
 mod fan_ins;
 mod outages;
 mod queues;
@@ -11,12 +12,15 @@ use alkstore::engine::{BloatedIndex, Operate as _};
 use alkstore::{BoxedStore, Job, Stats};
 use serde::Serialize;
 
-use crate::Result;
+pub use self::command::Command;
 use crate::output::{duration, store_now, truncate};
 use crate::privacy::Privacy;
+use crate::{Result, label};
 
 /// A schedule is reported once it is overdue by more than this many seconds.
 const OVERDUE_SCHEDULE_S: i64 = 60;
+/// History and keys are reported this long after their retention. A queue that is only used or swept monthly stays below it.
+const UNSWEPT_DAYS: i64 = 35;
 
 /// A detected problem and its suggested fix.
 #[derive(Debug, Default, Serialize)]
@@ -24,6 +28,9 @@ pub struct Finding {
     pub subject: String,
     pub finding: String,
     pub advice: &'static str,
+    /// The command that carries out or previews the advice, or else explains the first job.
+    #[serde(skip)]
+    pub command: Option<Command>,
     /// A statement that carries out the advice.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sql: Option<String>,
@@ -33,7 +40,7 @@ pub struct Finding {
     pub is_urgent: bool,
     /// Up to `MAX_NAMED` of the jobs concerned.
     pub jobs: Vec<NamedJob>,
-    /// Replaces `advice` in the dashboard. Present whenever that names a CLI command.
+    /// Replaces `advice` in the dashboard. Present if that names a CLI command that the dashboard has a page for.
     #[serde(skip)]
     pub remedy: Option<Remedy>,
     /// Whether it only reports that jobs have died, with nothing left to undo.
@@ -127,7 +134,7 @@ pub async fn examine_expecting(
     expect_deaths: &[String],
 ) -> Result<Vec<Finding>> {
     store.ping().await?;
-    let stats = store.stats().await?;
+    let stats = store.full_stats().await?;
     let now = store_now(store).await?;
     let mut findings = queues::examine(store, &stats.queues, now, privacy, expect_deaths).await?;
     findings.extend(fan_ins::examine(store, &stats.queues, now).await?);
@@ -140,17 +147,40 @@ pub async fn examine_expecting(
         findings.push(Finding {
             subject: format!("schedule {}", schedule.name),
             finding: format!("{} late", duration(now.saturating_sub(schedule.next_at))),
-            advice: "run a worker with `schedules()` enabled",
+            advice: "run a worker with `schedules()` enabled, or delete the schedule if it is unused",
+command: Some(Command::new("schedules", &[]).option("--delete", &schedule.name)),
             is_urgent: true,
             ..Finding::default()
         });
     }
+    findings.extend(check_unswept(store).await?);
     findings.extend(check_database(&stats));
     findings.extend(workflows::examine(store, &stats.queues, now, privacy).await?);
     let bloated = store.engine().list_bloated_indexes().await?;
     findings.extend(bloated.into_iter().map(bloat_hint));
+    // Where the repair depends on the job or needs a value, `why` works it out.
+    for finding in findings.iter_mut().filter(|one| one.command.is_none()) {
+        let first = finding.jobs.first();
+        finding.command = first.map(|job| Command::new("why", &[&job.id.to_string()]));
+    }
     findings.sort_by_key(|one| (one.is_hint, !one.is_urgent));
     Ok(findings)
+}
+
+async fn check_unswept(store: &BoxedStore) -> Result<Vec<Finding>> {
+    let mut queues = store
+        .engine()
+        .list_unswept_queues(UNSWEPT_DAYS * 86_400)
+        .await?;
+    queues.sort_unstable();
+    let names = queues.iter().map(|queue| label::from_stored(queue));
+    Ok(Vec::from_iter(names.map(|name| Finding {
+subject: format!("queue {name}"),
+finding: format!("history or keys are overdue for deletion by {UNSWEPT_DAYS} days or more"),
+advice: "delete them with `alkstore sweep`, and use `Worker::sweep` if the queue is still in use",
+command: Some(Command::new("sweep", &[&name])),
+..Finding::default()
+})))
 }
 
 /// Bloat is only a hint, because working off a large backlog also leaves indexes mostly empty.

@@ -1,9 +1,35 @@
 //! Looking up and describing fan-ins.
 
+use std::collections::HashMap;
+
 use alkstore::{BoxedStore, FanIn, Job, JobState};
 
 /// How many fan-ins are searched for a former member. Concurrent joins can interleave their ids.
 const MIN_CANDIDATES: usize = 20;
+
+/// Returns the oldest `limit` matching fan-ins for each pair of follow-up queue and member queue, so that a busy queue can't hide another.
+pub(crate) async fn oldest_by_queue(
+    store: &BoxedStore,
+    limit: usize,
+    matches: fn(&FanIn) -> bool,
+) -> alkstore::Result<Vec<FanIn>> {
+    let mut oldest = Vec::new();
+    let mut counts = HashMap::new();
+    let mut after = 0;
+    loop {
+        let page = store.fan_ins(after, 1000).await?;
+        let Some(last) = page.last() else {
+            return Ok(oldest);
+        };
+        after = last.id;
+        for fan_in in page.into_iter().filter(matches) {
+            let queues = (fan_in.queue.clone(), fan_in.member_queue.clone());
+            let count = counts.entry(queues).or_insert(0);
+            *count += 1;
+            oldest.extend((*count <= limit).then_some(fan_in));
+        }
+    }
+}
 
 /// Returns the fan-in that `job` belongs to, as a member or as the follow-up.
 pub async fn for_job(store: &BoxedStore, job: &Job) -> alkstore::Result<Option<FanIn>> {

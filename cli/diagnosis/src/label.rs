@@ -4,6 +4,8 @@
 //! ambiguous, or would be altered by an HTML form, such as those with line breaks. These are
 //! URL-encoded and given a reserved prefix that no real queue can have.
 
+use std::collections::HashMap;
+
 use alkstore::{BoxedEngine, BoxedStore, Queue, QueueActivity, QueueOpts, QueueStats};
 
 use crate::Result;
@@ -19,6 +21,13 @@ pub fn from_stats(queue: &QueueStats) -> String {
 
 pub fn from_activity(queue: &QueueActivity) -> String {
     label(&queue.name, queue.is_outbox)
+}
+
+pub(crate) fn index_activity(queues: Vec<QueueActivity>) -> HashMap<String, QueueActivity> {
+    queues
+        .into_iter()
+        .map(|queue| (from_activity(&queue), queue))
+        .collect()
 }
 
 /// Returns the label for the stored name of a queue.

@@ -4,6 +4,8 @@
 //! queues' jobs. Such a worker records activity in the waiting queue, but only after a delay, and
 //! not at all with `record_activity(false)`.
 
+use std::collections::HashMap;
+
 use alkstore::engine::Operate as _;
 use alkstore::{AttemptCounts, BoxedStore, JobState, QueueActivity};
 
@@ -14,8 +16,9 @@ use crate::{Result, label};
 const RECENT_ACTIVITY_S: i64 = 30;
 /// A wait for a shared slot takes up to about 14 seconds to be recorded.
 const RECORDING_DELAY_S: i64 = 20;
-/// These three bound the cost of looking for running jobs in other queues.
-const MAX_QUEUES: i64 = 1000;
+/// Number of queues whose jobs are counted at a time.
+const PAGE_SIZE: usize = 1000;
+/// These two bound the cost of looking for running jobs in other queues.
 const MAX_BUSY_QUEUES: usize = 10;
 const MAX_JOBS_PER_QUEUE: usize = 50;
 
@@ -34,7 +37,8 @@ pub(crate) enum Presence {
 
 /// The recorded activity, and a sample of the running jobs.
 pub(crate) struct Workers {
-    activity: Vec<QueueActivity>,
+    /// By queue label.
+    activity: HashMap<String, QueueActivity>,
     running: Vec<RunningJob>,
 }
 
@@ -47,9 +51,12 @@ struct RunningJob {
 impl Workers {
     pub(crate) async fn read(store: &BoxedStore, now: i64) -> Result<Self> {
         let activity = store.activity().await?;
-        let names = store.engine().list_queues(MAX_QUEUES).await?;
+        let names = store.engine().list_queues(i64::MAX).await?;
         let names = Vec::from_iter(names.iter().map(String::as_str));
-        let counts = store.engine().count_jobs(&names, 1).await?;
+        let mut counts = Vec::new();
+        for page in names.chunks(PAGE_SIZE) {
+            counts.extend(store.engine().count_jobs(page, 1).await?);
+        }
         let busy = (names.iter().zip(counts)).filter(|(_, counts)| counts.processing > 0);
         let busy = Vec::from_iter(busy.map(|(name, _)| label::from_stored(name)));
         let mut running = Vec::new();
@@ -65,15 +72,18 @@ impl Workers {
                 });
             }
         }
-        Ok(Self { activity, running })
+        Ok(Self {
+            activity: label::index_activity(activity),
+            running,
+        })
     }
 
     /// Judges the queue with this label, in which a job has been claimable for `waited_s` seconds.
     pub(crate) fn presence(&self, name: &str, waited_s: i64) -> Presence {
-        let recent = self.activity.iter().find(|queue| {
-            label::from_activity(queue) == name
-                && (queue.workers.iter()).any(|worker| worker.age_s <= RECENT_ACTIVITY_S)
-        });
+        let recent = self
+            .activity
+            .get(name)
+            .filter(|queue| (queue.workers.iter()).any(|worker| worker.age_s <= RECENT_ACTIVITY_S));
         if let Some(queue) = recent {
             // The current minute may have only just begun, so include the previous one.
             let mut minutes = queue.minutes.iter().rev().take(2);

@@ -62,6 +62,9 @@ pub(crate) enum Command {
         /// Refresh every two seconds
         #[arg(long)]
         watch: bool,
+        /// List every name, instead of at most 1,000 of each kind
+        #[arg(long)]
+        all: bool,
     },
     /// List queues and their job counts
     Queues,

@@ -1,12 +1,34 @@
 //! The `doctor` command.
 
 use alkstore::BoxedStore;
-use alkstore_diagnosis::doctor::{NamedJob, count_problems, examine_expecting};
+use alkstore_diagnosis::doctor::{Command, Finding, NamedJob, count_problems, examine_expecting};
 use alkstore_diagnosis::privacy::Privacy;
+use serde::Serialize;
 
+use super::shell::{command_line, quote};
 use super::terminal::{Output, table};
 use super::{FINDINGS, SUCCESS};
 use crate::Result;
+
+#[derive(Serialize)]
+struct Row<'f> {
+    #[serde(flatten)]
+    finding: &'f Finding,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    command: Option<String>,
+}
+
+fn for_shell(command: &Command) -> String {
+    let flags = match (command.flag, &command.value) {
+        // With `=`, the value may start with a dash.
+        (Some(flag), Some(value)) if value.starts_with('-') => format!(" {flag}={}", quote(value)),
+        (Some(flag), Some(value)) => format!(" {flag} {}", quote(value)),
+        (Some(flag), None) => format!(" {flag}"),
+        (None, _) => String::new(),
+    };
+    let arguments = Vec::from_iter(command.arguments.iter().map(String::as_str));
+    command_line(command.name, &arguments, &flags)
+}
 
 pub(crate) async fn doctor(
     store: &BoxedStore,
@@ -14,8 +36,13 @@ pub(crate) async fn doctor(
     output: &Output,
 ) -> Result<u8> {
     let findings = examine_expecting(store, Privacy::Shown, expect_deaths).await?;
-    output.print(&findings, || {
-        let rows = findings.iter().map(|one| {
+    let rows = Vec::from_iter(findings.iter().map(|finding| Row {
+        finding,
+        command: finding.command.as_ref().map(for_shell),
+    }));
+    output.print(&rows, || {
+        let rows = rows.iter().map(|row| {
+            let one = row.finding;
             let prefix = match (one.is_hint, one.is_urgent) {
                 (true, _) => "hint: ",
                 (false, true) => "urgent: ",
@@ -29,9 +56,10 @@ pub(crate) async fn doctor(
                     None => one.advice.to_owned(),
                 },
                 Vec::from_iter(one.jobs.iter().map(NamedJob::name)).join(", "),
+                row.command.clone().unwrap_or_default(),
             ]
         });
-        let headings = ["subject", "finding", "advice", "jobs"];
+        let headings = ["subject", "finding", "advice", "jobs", "command"];
         table(headings, &[], rows.collect(), "nothing found")
     })?;
     Ok(if count_problems(&findings) == 0 {

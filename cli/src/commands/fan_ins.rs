@@ -36,8 +36,12 @@ fn show(fan_ins: &[FanIn]) -> String {
 
 pub(crate) async fn list(store: &BoxedStore, after: i64, output: &Output) -> Result<u8> {
     let fan_ins = store.fan_ins(after, PAGE_SIZE).await?;
-    output.print(&fan_ins, || match fan_ins.get(PAGE_SIZE - 1) {
-        Some(last) => format!("{}\n\nmore: --after {}", show(&fan_ins), last.id),
+    let more = fan_ins
+        .get(PAGE_SIZE - 1)
+        .map(|last| format!("more: --after {}", last.id));
+    output.note_beside_json(more.as_slice());
+    output.print(&fan_ins, || match more {
+        Some(more) => format!("{}\n\n{more}", show(&fan_ins)),
         None => show(&fan_ins),
     })?;
     Ok(SUCCESS)

@@ -2,13 +2,13 @@
 
 use super::terminal::escape;
 
-/// Builds a shell command. `flags` must not contain users' text, because it isn't quoted.
+/// Builds a shell command. Users' text in `flags` must already be quoted.
 pub(super) fn command_line(name: &str, arguments: &[&str], flags: &str) -> String {
-    let words = Vec::from_iter(arguments.iter().copied().map(quote)).join(" ");
+    let words = String::from_iter(arguments.iter().map(|word| format!(" {}", quote(word))));
     if arguments.iter().any(|word| word.starts_with('-')) {
-        format!("alkstore {name}{flags} -- {words}")
+        format!("alkstore {name}{flags} --{words}")
     } else {
-        format!("alkstore {name} {words}{flags}")
+        format!("alkstore {name}{words}{flags}")
     }
 }
 

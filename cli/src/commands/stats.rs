@@ -16,9 +16,18 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of entries that are listed at a time.
 const PAGE_SIZE: usize = 1000;
 
-pub(crate) async fn stats(store: &BoxedStore, watch: bool, output: &Output) -> Result<u8> {
+pub(crate) async fn stats(
+    store: &BoxedStore,
+    watch: bool,
+    all: bool,
+    output: &Output,
+) -> Result<u8> {
     loop {
-        let stats = store.stats().await?;
+        let stats = if all {
+            store.full_stats().await?
+        } else {
+            store.stats().await?
+        };
         let counts = Counts::of_queues(store, &stats.queues, store_now(store).await?).await?;
         if !watch {
             output.print(&stats, || show(&stats, &counts))?;
@@ -55,17 +64,27 @@ fn show(stats: &Stats, counts: &[Counts]) -> String {
         stats.facts.iter().map(row).collect(),
         "",
     );
-    let parts = [
+    let mut parts = vec![
         show_queues(&stats.queues, counts),
         streams,
         super::schedules::show(&stats.schedules),
         facts,
     ];
+    if !stats.truncated.is_empty() {
+        let lists = stats.truncated.join(", ");
+        parts.push(format!(
+            "these lists are cut: {lists}; add --all to see everything"
+        ));
+    }
     parts.join("\n\n")
 }
 
 pub(crate) async fn queues(store: &BoxedStore, output: &Output) -> Result<u8> {
-    let queues = store.stats().await?.queues;
+    let mut stats = store.stats().await?;
+    if stats.truncated.contains(&"queues") {
+        stats = store.full_stats().await?;
+    }
+    let queues = stats.queues;
     let counts = Counts::of_queues(store, &queues, store_now(store).await?).await?;
     output.print(&queues, || show_queues(&queues, &counts))?;
     Ok(SUCCESS)

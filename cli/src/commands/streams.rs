@@ -20,7 +20,7 @@ pub(crate) async fn consumers(
     only: Option<String>,
     output: &Output,
 ) -> Result<u8> {
-    let stats = store.stats().await?;
+    let stats = store.full_stats().await?;
     let streams = stats.streams.iter();
     let streams = streams.filter(|stream| only.as_ref().is_none_or(|only| *only == stream.name));
     let consumers: Vec<_> = streams

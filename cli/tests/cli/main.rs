@@ -24,7 +24,10 @@ mod debugging;
 mod deleting;
 mod failing_consumer;
 mod files;
+#[cfg(unix)]
+mod findings;
 mod health;
+mod many_names;
 mod migrate;
 mod migrate_timeout;
 mod night;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use alkstore::engine::Operate as _;
 use alkstore::{BoxedStore, Job};
 use alkstore_diagnosis::jobs::NOT_FOUND_HINT;
 use alkstore_diagnosis::jobs::find::{by_id, by_id_or_key};
@@ -81,11 +82,15 @@ async fn find(dashboard: &Dashboard, wanted: &str) -> Result<Found> {
         ..Found::default()
     };
     // A tenant's id can equal a job's id or key, so look for groups in any case.
-    let queues = dashboard.stats().await?.queues;
+    let mut queues = dashboard.store.engine().list_queues(i64::MAX).await?;
+    queues.sort_unstable();
     found
         .add_groups(
             &dashboard.store,
-            queues.iter().map(label::from_stats).collect(),
+            queues
+                .iter()
+                .map(|queue| label::from_stored(queue))
+                .collect(),
             wanted,
         )
         .await?;

@@ -13,18 +13,24 @@ use tokio::task::{AbortHandle, JoinHandle};
 
 use super::Dashboard;
 use super::page::job_link;
+use super::widgets::cut_list;
 use crate::Result;
 
 /// A request starts a new check if the previous one started at least this long ago.
 const INTERVAL: Duration = Duration::from_secs(15);
+/// The interval is at least this many times a check's duration, which bounds the load on a large store.
+const MIN_INTERVAL_FACTOR: u32 = 5;
 /// How long the request that starts a check waits before falling back to the cached report.
 const MAX_WAIT: Duration = Duration::from_millis(200);
 /// Findings beyond this many are collapsed. So are all others while any is urgent.
 const MAX_EXPANDED: usize = 5;
+/// Keeps the page small if thousands of names have a problem.
+const MAX_COLLAPSED: usize = 1000;
 
 /// The result of a check.
 pub(super) struct Report {
     finished_at: Instant,
+    took: Duration,
     pub(super) findings: Result<Vec<Finding>, String>,
 }
 
@@ -33,6 +39,8 @@ pub(super) struct Checks {
     report: Option<Arc<Report>>,
     started: Option<Instant>,
     task: Option<AbortHandle>,
+    /// Whether a check reads more names than a page does. Requests then don't wait for it.
+    pub(super) has_many_names: bool,
 }
 
 impl Checks {
@@ -49,7 +57,10 @@ impl Dashboard {
 
     /// Returns the latest report; `None` during the first check.
     pub(super) async fn report(self: &Arc<Self>) -> Option<Arc<Report>> {
-        if let Some(check) = self.start_due_check() {
+        let may_wait = !self.checks().has_many_names;
+        if let Some(check) = self.start_due_check()
+            && may_wait
+        {
             tokio::time::timeout(MAX_WAIT, check).await.ok();
         }
         self.checks().report.clone()
@@ -58,11 +69,14 @@ impl Dashboard {
     fn start_due_check(self: &Arc<Self>) -> Option<JoinHandle<()>> {
         let mut checks = self.checks();
         let is_running = checks.task.as_ref().is_some_and(|task| !task.is_finished());
-        if is_running || checks.started.is_some_and(|at| at.elapsed() < INTERVAL) {
+        let took = checks.report.as_ref().map(|report| report.took);
+        let interval = INTERVAL.max(took.unwrap_or_default() * MIN_INTERVAL_FACTOR);
+        if is_running || checks.started.is_some_and(|at| at.elapsed() < interval) {
             return None;
         }
         let dashboard = Arc::clone(self);
         let task = tokio::spawn(async move {
+            let started = Instant::now();
             let findings = examine_expecting(
                 &dashboard.store,
                 dashboard.opts.privacy,
@@ -72,6 +86,7 @@ impl Dashboard {
             let findings = findings.map_err(|error| format!("{error:#}"));
             dashboard.checks().report = Some(Arc::new(Report {
                 finished_at: Instant::now(),
+                took: started.elapsed(),
                 findings,
             }));
         });
@@ -102,7 +117,11 @@ pub(super) fn show(report: Option<&Report>) -> Markup {
     html! { section.findings.(class) aria-label="Findings" {
         h2 { (title) " " span.note { "checked " (age) " ago" } }
         @if !expanded.is_empty() { (list(expanded)) }
-        @if !collapsed.is_empty() { details #more-findings { summary { (collapsed.len()) " more" } (list(collapsed)) } }
+        @if !collapsed.is_empty() { details #more-findings {
+            summary { (collapsed.len()) " more" }
+            @if collapsed.len() > MAX_COLLAPSED { (cut_list("findings", "doctor")) }
+            (list(&collapsed[..collapsed.len().min(MAX_COLLAPSED)]))
+        } }
     } }
 }
 

@@ -111,6 +111,7 @@ pub(super) fn record(dashboard: &Arc<Dashboard>) {
             let stats = store.stats().await;
             if let (Ok(stats), Some(dashboard)) = (stats, dashboard.upgrade()) {
                 dashboard.history().add(&stats);
+                dashboard.checks().has_many_names = !stats.truncated.is_empty();
             }
             if store.is_closed() {
                 return;

@@ -19,6 +19,10 @@ const FINDINGS: Gauge = (
     "findings",
     "Findings of the last check by doctor, without hints.",
 );
+const TRUNCATED: Gauge = (
+    "list_truncated",
+    "1 if the other gauges omit some names of this kind.",
+);
 const JOBS: Gauge = ("queue_jobs", "Jobs by state, counted up to a limit.");
 const CAPPED: Gauge = (
     "queue_jobs_capped",
@@ -69,7 +73,9 @@ pub(super) async fn show(RequestContext { dashboard, .. }: RequestContext) -> Re
             alkstore_diagnosis::doctor::count_problems(findings),
         );
     }
-    for (name, queue) in overview::join(&stats, &activity) {
+    let (queues, is_cut) = overview::join(&stats, &activity);
+    samples.add(TRUNCATED, &[("list", "queues")], u8::from(is_cut));
+    for (name, queue) in queues {
         samples.add_queue(&name, &queue);
     }
     samples.add_others(&stats);
@@ -122,6 +128,13 @@ impl Samples {
     }
 
     fn add_others(&mut self, stats: &Stats) {
+        for list in ["streams", "consumers", "schedules"] {
+            self.add(
+                TRUNCATED,
+                &[("list", list)],
+                u8::from(stats.truncated.contains(&list)),
+            );
+        }
         for stream in &stats.streams {
             let label = ("stream", &*stream.name);
             self.add(HEAD, &[label], stream.head);

@@ -34,11 +34,12 @@ impl Overview<'_> {
     }
 }
 
-/// Merges statistics and activity, keyed by queue label.
+/// Merges statistics and activity, keyed by queue label. Also returns whether queues were left out.
 pub(super) fn join<'q>(
     stats: &'q Stats,
     activity: &'q [QueueActivity],
-) -> BTreeMap<String, Overview<'q>> {
+) -> (BTreeMap<String, Overview<'q>>, bool) {
+    let mut is_cut = stats.truncated.contains(&"queues");
     let mut queues = BTreeMap::<_, Overview<'_>>::new();
     for queue in &stats.queues {
         queues.entry(label::from_stats(queue)).or_default().stats = Some(queue);
@@ -49,7 +50,9 @@ pub(super) fn join<'q>(
         // rather than show it as empty.
         if queues.len() < MAX_QUEUES || queues.contains_key(&label) {
             queues.entry(label).or_default().activity = Some(queue);
+        } else {
+            is_cut = true;
         }
     }
-    queues
+    (queues, is_cut)
 }

@@ -11,6 +11,7 @@ use maud::{Markup, html};
 use super::list_query::{ListQuery, Tab};
 use super::overview::{self, Overview};
 use super::page::{Page, RequestContext, or_error};
+use super::widgets::cut_list;
 use super::{Dashboard, activity, findings};
 
 pub(super) async fn show(RequestContext { dashboard, base }: RequestContext) -> Page {
@@ -22,10 +23,11 @@ pub(super) async fn show(RequestContext { dashboard, base }: RequestContext) -> 
     let now = or_error!(base, store_now(store).await);
     let counts = or_error!(base, Counts::of_queues(store, &stats.queues, now).await);
     let counts = BTreeMap::from_iter(stats.queues.iter().map(label::from_stats).zip(counts));
-    let queues = overview::join(&stats, &activity);
+    let (queues, is_cut) = overview::join(&stats, &activity);
     let content = html! { div.live {
         (findings::show(report.as_deref()))
         @if !activity.is_empty() { (activity::chart(&activity::total(&activity))) }
+        @if is_cut { (cut_list("queues", "queues")) }
         @if queues.is_empty() { p.empty { "No queues have jobs or were active in the last day." } } @else {
             div.card.flush { table.queues {
                 thead { tr { @for column in ["Queue", "Jobs", "Backlog", "Last hour"] { th scope="col" { (column) } } } }

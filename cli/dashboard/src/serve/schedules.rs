@@ -12,6 +12,10 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::page::{Page, RequestContext, link, or_error};
+use super::widgets::cut_list;
+
+/// Number of schedules on the page.
+const PAGE_SIZE: usize = 1000;
 
 #[derive(Deserialize)]
 pub(super) struct Notice {
@@ -25,12 +29,13 @@ pub(super) async fn list(
     RequestContext { dashboard, base }: RequestContext,
     Query(notice): Query<Notice>,
 ) -> Page {
-    let schedules = or_error!(base, dashboard.store.schedules("", 1000).await);
+    let schedules = or_error!(base, dashboard.store.schedules("", PAGE_SIZE + 1).await);
     let now = or_error!(base, store_now(&dashboard.store).await);
     let content = html! {
         @if let Some(job) = notice.job { p.notice role="status" { "Enqueued job " (job) "." } }
         @if let Some(job) = notice.live { p.notice role="status" { "Job " (job) " is queued or running." } }
         div.live {
+            @if schedules.len() > PAGE_SIZE { (cut_list("schedules", "schedules")) }
             @if schedules.is_empty() {
                 p.empty { "There are no schedules." }
             } @else {
@@ -41,7 +46,7 @@ pub(super) async fn list(
                         }
                         @if dashboard.opts.allow_changes { th scope="col" { span.hidden { "Change" } } }
                     } }
-                    tbody { @for schedule in &schedules { (row(schedule, dashboard.opts.allow_changes, now)) } }
+                    tbody { @for schedule in schedules.iter().take(PAGE_SIZE) { (row(schedule, dashboard.opts.allow_changes, now)) } }
                 } }
             }
         }

@@ -10,6 +10,7 @@ use maud::{Markup, html};
 
 use super::Dashboard;
 use super::page::{Page, RequestContext, or_error};
+use super::widgets::cut_list;
 
 /// Each preview of an event takes a query, so a page shows at most this many.
 const MAX_PREVIEWS: usize = 50;
@@ -17,9 +18,12 @@ const MAX_PREVIEWS: usize = 50;
 const MAX_PREVIEW_CHARS: usize = 200;
 
 pub(super) async fn show(RequestContext { dashboard, base }: RequestContext) -> Page {
-    let streams = or_error!(base, dashboard.stats().await).streams;
+    let stats = or_error!(base, dashboard.stats().await);
+    let streams = stats.streams;
     let failures = or_error!(base, describe_failures(&dashboard, &streams).await);
     let content = html! { div.live {
+        @if stats.truncated.contains(&"streams") { (cut_list("streams", "stats --all")) }
+        @if stats.truncated.contains(&"consumers") { (cut_list("consumers", "consumers")) }
         @if streams.is_empty() { p.empty { "No events have been published." } }
         @for stream in &streams {
             section {

@@ -35,3 +35,8 @@ pub(super) fn group_field(name: &str, group: &str) -> Markup {
     }
     html! { label { "Group " input name=(name) value=(group) placeholder="any"; } }
 }
+
+/// Says that a list is incomplete, and which CLI command shows the rest.
+pub(super) fn cut_list(what: &str, command: &str) -> Markup {
+    html! { p.notice { "This list is cut: there are more " (what) ". See " code { "alkstore " (command) } "." } }
+}

@@ -2,11 +2,11 @@
 
 use alkstore::{BoxedStore, FanIn, Job, JobState, QueueStats};
 
-use super::{Finding, NamedJob, Remedy};
+use super::{Command, Finding, NamedJob, Remedy};
 use crate::output::duration;
 use crate::{Result, fan_ins, label, sagas};
 
-/// How many fan-ins to check, starting with the oldest.
+/// How many of each queue's fan-ins to check, starting with the oldest.
 const MAX_FAN_INS: usize = 100;
 /// A follow-up job is reported once it has waited this many seconds.
 const STUCK_AFTER_S: i64 = 86_400;
@@ -17,7 +17,7 @@ pub(super) async fn examine(
     now: i64,
 ) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
-    for fan_in in store.fan_ins(0, MAX_FAN_INS).await? {
+    for fan_in in fan_ins::oldest_by_queue(store, MAX_FAN_INS, |_| true).await? {
         let queue = label::queue(store, &label::from_stored(&fan_in.queue))?;
         let Some(job) = queue.get_job(fan_in.job).await? else {
             continue;
@@ -30,18 +30,23 @@ pub(super) async fn examine(
         }
         let age = now.saturating_sub(job.run_at);
         let progress = fan_ins::progress(&fan_in);
-        let (finding, advice, remedy) = match job.state {
+        let (finding, advice, remedy, command) = match job.state {
             JobState::Dead if !fan_in.is_over() => (
                 format!("its follow-up {} is dead; {progress}", job.id),
                 "restore the follow-up with `alkstore requeue`, or cancel the members with \
                  `alkstore fan-ins --cancel`",
                 "requeue the follow-up, or cancel the members",
+                Command::new(
+                    "requeue",
+                    &[&label::from_stored(&fan_in.queue), &job.id.to_string()],
+                ),
             ),
             JobState::Waiting if age >= STUCK_AFTER_S => (
                 format!("its follow-up has waited for {}; {progress}", duration(age)),
                 "run workers for both queues, or cancel the fan-in with `alkstore fan-ins \
                  --cancel`",
                 "run workers for both queues, or cancel the members",
+                Command::new("fan-ins", &[]).option("--cancel", &fan_in.id.to_string()),
             ),
             _ => continue,
         };
@@ -54,6 +59,7 @@ pub(super) async fn examine(
             subject,
             finding,
             advice,
+            command: Some(command),
             remedy: Some(Remedy::job(remedy, job.id)),
             jobs: vec![NamedJob::without_key(job.id)],
             ..Finding::default()
@@ -75,6 +81,7 @@ fn paused_compensation(fan_in: &FanIn, job: &Job, queues: &[QueueStats]) -> Opti
         subject: format!("compensation in {}", label::from_stored(&fan_in.queue)),
         finding: format!("waits for jobs in the paused queue {name}"),
         advice: "an effect has not been undone: resume that queue with `alkstore resume`",
+        command: Some(Command::new("resume", &[&name])),
         remedy: Some(Remedy::jobs(
             "an effect has not been undone: resume that queue",
             &name,

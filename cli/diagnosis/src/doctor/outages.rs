@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use alkstore::engine::Operate as _;
 use alkstore::{BoxedStore, Count, QueueStats};
 
-use super::{Finding, MAX_NAMED, NamedJob, Remedy};
+use super::{Command, Finding, MAX_NAMED, NamedJob, Remedy};
 use crate::outages::{
     Depth, ErrorGroup, GroupId, Retrying, Tally, dead_groups_without, is_refused_change,
     replayed_failure, visit_retrying,
@@ -49,6 +49,7 @@ pub(super) async fn retrying(
             "the failure is stored, and retries only replay it: if the cause is fixed, restart the workflows from the failed step",
             &name,
         )),
+        command: Some(Command::new("restart", &[&name]).flag("--failed")),
         ..outage
     }));
     Ok(findings)
@@ -136,6 +137,7 @@ fn outage(
             error(group, privacy)
         ),
         advice,
+        command: Some(Command::new("run-now", &[name]).flag("--retrying")),
         remedy: Some(Remedy::jobs(remedy, name, "retrying")),
         jobs: named.remove(&group.id).unwrap_or_default(),
         is_urgent: true,
@@ -197,6 +199,7 @@ pub(super) async fn failed_steps(
             "dead",
         )),
         jobs,
+        command: Some(Command::new("restart", &[&name]).flag("--failed")),
         is_about_deaths: true,
         ..Finding::default()
     };

@@ -1,16 +1,17 @@
 //! Health checks for queues and groups.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use alkstore::engine::Queues as _;
 use alkstore::{BoxedStore, Count, JobState, QueueStats};
 
-use super::{Finding, MAX_NAMED, NamedJob, Remedy, outages, sagas};
+use super::{Command, Finding, MAX_NAMED, NamedJob, Remedy, outages, sagas};
 use crate::jobs::List;
 use crate::output::duration;
 use crate::privacy::Privacy;
 use crate::workers::{Presence, Workers};
-use crate::{Result, children, label, output, repair};
+use crate::{Result, children, label, output};
 
 /// A job that has been ready for this many seconds suggests that the queue is short of workers.
 const OLD_JOB_S: i64 = 300;
@@ -29,11 +30,12 @@ pub(super) async fn examine(
 ) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
     let has_deaths = queues.iter().any(|queue| queue.dead.at_least > 0);
-    let child_queues = if has_deaths {
-        children::queues(store).await?
-    } else {
-        Vec::new()
-    };
+    let (mut child_queues, mut with_death_handler) = (HashSet::new(), HashSet::new());
+    if has_deaths {
+        child_queues = children::queues(store).await?;
+        let notices = store.death_notices().await?;
+        with_death_handler.extend(notices.iter().map(|one| label::from_stored(&one.queue)));
+    }
     let has_old_jobs = queues
         .iter()
         .any(|queue| queue.oldest_ready_s >= Some(OLD_JOB_S));
@@ -52,8 +54,7 @@ pub(super) async fn examine(
         }
         findings.extend(outages::retrying(store, queue, now, privacy).await?);
         findings.extend(sagas::awaited_children(store, queue, now, privacy).await?);
-        let has_death_handler =
-            queue.dead.at_least > 0 && repair::has_death_handler(store, &name).await?;
+        let has_death_handler = with_death_handler.contains(&name);
         let about_dead = |mut finding: Finding| {
             if has_death_handler {
                 finding.finding += "; a death handler may already have acted";
@@ -64,6 +65,7 @@ pub(super) async fn examine(
         let dead_sagas = sagas::examine(store, queue, privacy).await?;
         let (failed_steps, are_all_failed_steps) =
             outages::failed_steps(store, queue, &dead_sagas.cancelled, privacy).await?;
+        let are_all_plain = failed_steps.is_none() && dead_sagas.findings.is_empty();
         findings.extend(failed_steps.map(about_dead));
         findings.extend(dead_sagas.findings.into_iter().map(about_dead));
         let covers_all_dead = are_all_failed_steps || dead_sagas.covers_all;
@@ -76,6 +78,8 @@ pub(super) async fn examine(
                 }
                 if child_queues.contains(&name) {
                     finding = about_children(finding, &name);
+                } else if are_all_plain {
+                    finding.command = Some(Command::new("requeue", &[&name]).flag("--all"));
                 }
                 finding = about_dead(finding);
             }
@@ -176,6 +180,7 @@ async fn check_groups(store: &BoxedStore, name: &str, privacy: Privacy) -> Resul
             "requeue the job to retry it in its original position, or delete it to skip it",
             held.dead_job,
         )),
+        command: Some(Command::new("requeue", &[name, &held.dead_job.to_string()])),
         jobs: vec![NamedJob::without_key(held.dead_job)],
         is_urgent: true,
         ..Finding::default()
@@ -185,6 +190,7 @@ async fn check_groups(store: &BoxedStore, name: &str, privacy: Privacy) -> Resul
             subject: format!("queue {name}"),
             finding: format!("more than {MAX_GROUPS} groups are held up"),
             advice: "list the dead jobs with `alkstore jobs --dead`",
+            command: Some(Command::new("jobs", &[name]).flag("--dead")),
             remedy: Some(Remedy::jobs(
                 "requeue or delete the dead jobs",
                 name,
@@ -218,12 +224,13 @@ fn check_queue(
 ) -> Vec<(Finding, Option<JobState>)> {
     let mut findings = Vec::new();
     let name = label::from_stats(queue);
-    let mut add = |finding, advice, remedy, state| {
+    let mut add = |finding, advice, remedy, state, command| {
         let finding = Finding {
             subject: format!("queue {name}"),
             finding,
             advice,
             remedy,
+            command,
             is_urgent: matches!(state, Some(JobState::Pending | JobState::Waiting)),
             is_about_deaths: state == Some(JobState::Dead),
             ..Finding::default()
@@ -236,6 +243,7 @@ fn check_queue(
             "rerun the import with the same name",
             None,
             None,
+            None,
         );
         return findings;
     }
@@ -245,6 +253,7 @@ fn check_queue(
             "resume the queue with `alkstore resume`",
             Some(Remedy::jobs("resume the queue", &name, "all")),
             None,
+            Some(Command::new("resume", &[&name])),
         );
     } else if let Some((age, workers)) = backlog {
         let jobs = Count {
@@ -265,6 +274,7 @@ fn check_queue(
             } else {
                 JobState::Waiting
             }),
+            None,
         );
     }
     if queue.lapsed.at_least > 0 {
@@ -277,6 +287,7 @@ fn check_queue(
             "a worker crashed; the jobs will be recovered when a worker next polls this queue",
             None,
             Some(JobState::Processing),
+            None,
         );
     }
     if queue.dead.at_least > 0 {
@@ -293,6 +304,7 @@ fn check_queue(
                 "dead",
             )),
             Some(JobState::Dead),
+            None,
         );
     }
     findings

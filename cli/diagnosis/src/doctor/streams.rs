@@ -3,7 +3,7 @@
 use alkstore::engine::{Schedules as _, Scope};
 use alkstore::{BoxedStore, Stats, StreamStats};
 
-use super::Finding;
+use super::{Command, Finding};
 use crate::Result;
 use crate::output::{duration, truncate};
 use crate::privacy::Privacy;
@@ -48,12 +48,14 @@ pub(super) async fn examine(
     let now = store.engine().read_clock(Scope::AutoCommit).await?;
     let trimmed = stats.first.map_or(stats.head, |first| first - 1);
     for consumer in stats.consumers.iter().filter(|one| one.lag > 0) {
-        let mut add = |finding, advice| {
+        let consumers = || Command::new("consumers", &[&stats.name]);
+        let mut add = |finding, advice, command| {
             let subject = format!("consumer {} of {}", consumer.name, stats.name);
             findings.push(Finding {
                 subject,
                 finding,
                 advice,
+                command: Some(command),
                 is_urgent: true,
                 ..Finding::default()
             });
@@ -63,6 +65,7 @@ pub(super) async fn examine(
             add(
                 format!("{missed} unread events were trimmed"),
                 "trim only up to the smallest offset of all consumers",
+                consumers(),
             );
         }
         let attempts = match consumer.attempts_so_far() {
@@ -82,6 +85,7 @@ pub(super) async fn examine(
                 ),
                 "fix the cause, or set `skip_after` to move past the event; restart the worker if \
                  `stop_after` has stopped the consumer",
+                consumers(),
             );
             // The failure explains the lag.
             continue;
@@ -100,6 +104,7 @@ pub(super) async fn examine(
                 ),
                 "check the consumer's log for a failing event, use `batches` if it is too slow, or \
                  delete the consumer if it is unused",
+                consumers().option("--delete", &consumer.name),
             );
         }
     }

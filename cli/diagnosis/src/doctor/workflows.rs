@@ -1,15 +1,15 @@
-//! Points out workflows whose signal may have been misspelled or lost.
+//! Points out workflows whose signal may have been misspelled or lost, or whose signals pile up.
 //!
-//! The database can't prove either: a signal may arrive early for a later wait, and one customer
+//! The database can't prove a mistake: a signal may arrive early for a later wait, and one customer
 //! may be slow to pay. So these findings are only hints.
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 use alkstore::engine::Operate as _;
-use alkstore::{BoxedStore, Job, QueueActivity, QueueStats, StepKind, WaitFilter};
+use alkstore::{BoxedStore, Job, QueueActivity, QueueStats, Step, StepKind, WaitFilter};
 
-use super::{Finding, MAX_NAMED, NamedJob, Remedy};
+use super::{Command, Finding, MAX_NAMED, NamedJob, Remedy};
 use crate::output::duration;
 use crate::privacy::Privacy;
 use crate::{Result, label, waits};
@@ -24,6 +24,11 @@ const MAX_HINTS: usize = 10;
 const OUTLIER_FACTOR: i64 = 4;
 /// The fewest finished jobs that show that a queue is making progress.
 const OVERTAKEN_BY: i64 = 20;
+/// This many unconsumed signals are a pile. A few may just be early for a later wait.
+const PILE: usize = 10;
+/// How many workflows are checked for a pile, at a query each: in one queue, and at waits with one name.
+const MAX_PILE_LOOKUPS: usize = 100;
+const MAX_PILE_LOOKUPS_PER_WAIT: usize = 20;
 
 pub(super) async fn examine(
     store: &BoxedStore,
@@ -41,19 +46,23 @@ pub(super) async fn examine(
         .flat_map(|one| &one.jobs)
         .map(|job| job.id)
         .collect();
-    let activity = store.activity().await?;
+    let activity = label::index_activity(store.activity().await?);
     for queue in queues {
         if queue.suspended.at_least == 0 {
             continue;
         }
         let name = label::from_stats(queue);
-        let activity = activity
-            .iter()
-            .find(|one| label::from_activity(one) == name);
-        let (by_signal, is_complete) = longest_waits(store, &name, now, privacy).await?;
+        let activity = activity.get(&name);
+        let (suspended, is_complete) = longest_waits(store, &name, now).await?;
+        let unreported = Vec::from_iter(
+            suspended
+                .iter()
+                .filter(|(job, _)| !reported.contains(&job.id)),
+        );
+        findings.extend(piling_signals(store, &name, &unreported, now, privacy).await?);
         // Without the recent waits, any large and busy queue would look stuck.
         let activity = activity.filter(|_| is_complete);
-        for (signal, mut waits) in by_signal {
+        for (signal, mut waits) in by_signal(&suspended, now, privacy) {
             waits.retain(|wait| !reported.contains(&wait.job.id));
             findings.extend(long_waits(&name, &signal, waits, |age_s| {
                 done_within(activity, age_s)
@@ -136,18 +145,56 @@ async fn has_moved_on(store: &BoxedStore, job: &Job, sent_at: i64) -> Result<boo
         .any(|step| step.kind == StepKind::Signal && step.ended_at >= Some(sent_at)))
 }
 
+/// Reports the first workflow that holds many old signals, whatever it is waiting for.
+async fn piling_signals(
+    store: &BoxedStore,
+    queue: &str,
+    suspended: &[&(Job, Step)],
+    now: i64,
+    privacy: Privacy,
+) -> Result<Option<Finding>> {
+    let mut lookups = BTreeMap::<&str, usize>::new();
+    let mut sample = suspended.to_vec();
+    sample.retain(|(_, wait)| {
+        let count = lookups.entry(&wait.name).or_default();
+        *count += 1;
+        *count <= MAX_PILE_LOOKUPS_PER_WAIT
+    });
+    for (job, wait) in sample.into_iter().take(MAX_PILE_LOOKUPS) {
+        let mut signals = store.signals(job).await?;
+        signals.retain(|signal| now.saturating_sub(signal.sent_at) >= MIN_AGE_S);
+        if signals.len() < PILE {
+            continue;
+        }
+        return Ok(Some(Finding {
+            subject: subject(1, queue),
+            finding: format!(
+                "at least {} signals have piled up, starting with \"{}\"; it is at the {}",
+                signals.len(),
+                signals[0].name,
+                waits::describe(wait, now)
+            ),
+            advice: "if the handler no longer receives these signals, stop sending them",
+            command: Some(Command::new("job", &[&job.id.to_string()])),
+            is_hint: true,
+            jobs: vec![NamedJob::new(job, privacy)],
+            ..Finding::default()
+        }));
+    }
+    Ok(None)
+}
+
 struct Wait {
     job: NamedJob,
     age_s: i64,
 }
 
-/// Returns a queue's signal waits by name, longest first, and whether those are all of them.
+/// Returns a queue's suspended workflows with their waits, longest first, and whether those are all of them.
 async fn longest_waits(
     store: &BoxedStore,
     name: &str,
     now: i64,
-    privacy: Privacy,
-) -> Result<(BTreeMap<String, Vec<Wait>>, bool)> {
+) -> Result<(Vec<(Job, Step)>, bool)> {
     let queue = label::queue(store, name)?;
     let page = queue
         .suspended(WaitFilter::default(), None, MAX_EXAMINED)
@@ -156,16 +203,21 @@ async fn longest_waits(
     // A workflow that is due only needs a worker.
     jobs.retain(|job| job.run_at > now);
     let steps = store.waits(&jobs).await?;
+    let suspended = std::iter::zip(jobs, steps).filter_map(|(job, step)| Some((job, step?)));
+    Ok((suspended.collect(), page.next.is_none()))
+}
+
+fn by_signal(suspended: &[(Job, Step)], now: i64, privacy: Privacy) -> BTreeMap<String, Vec<Wait>> {
     let mut waits = BTreeMap::<_, Vec<_>>::new();
-    for (job, step) in jobs.iter().zip(steps) {
-        if let Some(step) = step.filter(|step| step.kind == StepKind::Signal) {
-            waits.entry(step.name).or_default().push(Wait {
+    for (job, step) in suspended {
+        if step.kind == StepKind::Signal {
+            waits.entry(step.name.clone()).or_default().push(Wait {
                 job: NamedJob::new(job, privacy),
                 age_s: now.saturating_sub(step.suspended_at.unwrap_or(now)).max(0),
             });
         }
     }
-    Ok((waits, page.next.is_none()))
+    waits
 }
 
 fn long_waits(

@@ -1,0 +1,105 @@
+//! `doctor`'s commands, and its findings about data that piles up.
+
+use std::process::Command;
+
+use alkstore::{DAY, QueueOpts, Result, SignalName};
+use rstest::rstest;
+
+use crate::deleting::{complete, days_ago};
+use crate::support::{SEED, Target, check, json, run};
+
+const ODD_NAME: &str = "-Bob's $x; *";
+
+/// Runs each finding's command in a shell, and again with `--yes` if it shows a preview.
+fn follow_advice(target: &Target) {
+    let shell = |command: &str, flag: &str| {
+        let script =
+            format!("alkstore() {{ verb=$1; shift; \"$0\" $verb {flag} \"$@\"; }}; {command}");
+        let output = Command::new("sh")
+            .args(["-c", &script, env!("CARGO_BIN_EXE_alkstore")])
+            .env("ALKSTORE_URL", target.url())
+            .output()
+            .expect("a shell");
+        assert!(output.status.success(), "{command}: {output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    for finding in json(target, "doctor").as_array().expect("a list") {
+        let command = finding["command"].as_str().expect("a command");
+        if shell(command, "").contains("add --yes") {
+            shell(command, "--yes");
+        }
+    }
+}
+
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
+fn the_advised_commands_fix_all_that_needs_no_worker(#[case] target: Target) {
+    let mut seed = SEED.replace("\"next_at\":4", "\"next_at\":1");
+    for name in ["orders", "billing", "digest", "thumbnails", "invoices"] {
+        seed = seed.replace(name, ODD_NAME);
+    }
+    assert!(run(&target.url(), &["import"], seed).status.success());
+    follow_advice(&target);
+    let left = check(&target, "doctor", 3, "start a worker");
+    assert!(!left.contains("Bob") && !left.contains("dead"), "{left}");
+}
+
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
+#[tokio::test]
+async fn overdue_history_is_reported_until_it_is_swept(#[case] target: Target) -> Result<()> {
+    complete(&days_ago(&target, 365).await?, ODD_NAME, "ada").await?;
+    complete(&days_ago(&target, 31).await?, "monthly", "ada").await?;
+    target.run(&["policy", "--remove", "all", "--", ODD_NAME]);
+    assert!(!check(&target, "doctor", 3, "overdue").contains("monthly"));
+    follow_advice(&target);
+    check(&target, "doctor", 0, "nothing found");
+    Ok(())
+}
+
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
+#[tokio::test]
+async fn signals_that_pile_up_during_a_sleep_get_a_hint(#[case] target: Target) -> Result<()> {
+    let store = days_ago(&target, 1).await?;
+    let queue = store.queue("plans", QueueOpts::default())?.typed();
+    let id = queue.job(&()).send().await?;
+    let worker = store.worker("w", ());
+    let worker = worker.handle(queue.slots(1), async |mut run, ()| {
+        run.sleep("month", 30 * DAY).await?;
+        Ok(())
+    });
+    worker.drain_now().await?;
+    for (count, expected) in [(1, "nothing found"), (9, "hint: at least 10 signals")] {
+        for _ in 0..count {
+            queue
+                .workflow(id)
+                .signal(SignalName::new("usage"), &())
+                .await?;
+        }
+        check(&target, "doctor", 0, expected);
+    }
+    follow_advice(&target);
+    Ok(())
+}
+
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
+#[tokio::test]
+async fn a_busy_queues_fan_ins_hide_no_others(#[case] target: Target) -> Result<()> {
+    for (name, count, days) in [("busy", 100, 0), ("stuck", 1, 2)] {
+        let store = days_ago(&target, days).await?;
+        let queue = store.queue(name, QueueOpts::default())?.typed();
+        for _ in 0..count {
+            queue.each(&[()]).then(queue.job(&())).send().await?;
+        }
+    }
+    check(&target, "doctor", 3, "its follow-up has waited");
+    follow_advice(&target);
+    check(&target, "doctor", 0, "nothing found");
+    Ok(())
+}
