@@ -72,10 +72,11 @@ fn forget_groups(schema: &str, try_lock: &str) -> String {
     };
     let of_queue = format!("{SAME_QUEUE_HASH} AND queue IS NOT DISTINCT FROM $2");
     // A job inserts an immediate check when it leaves its group. That leads us to the group's future checks.
+    // Reading `fan_in` rules out an index-only scan of the whole primary key.
     let left = find(
         "group_checks",
         "group_key",
-        &format!("{of_queue} AND due_at <= {IMMEDIATELY}"),
+        &format!("{of_queue} AND num_nonnulls(fan_in, run_id) = 0 AND due_at <= {IMMEDIATELY}"),
         "due_at, id",
     );
     let checks = format!(
