@@ -63,6 +63,7 @@ alkstore_macros::cases! {
 
     #[cover] #[needs(LongRetries)] history_is_purged_without_its_keys,
     #[needs(LongRetries)] only_a_finished_jobs_key_is_freed,
+    #[needs(LongRetries)] a_dead_workflows_unreserved_key_is_not_freed,
     #[needs(LongRetries)] overdue_history_and_keys_are_found,
     #[cover] #[needs(LongRetries)] a_sweep_cleans_up_without_a_claim,
     #[needs(LongRetries)] a_sweep_strands_no_waiting_job,

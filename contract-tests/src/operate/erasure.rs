@@ -1,4 +1,5 @@
 use alkstore::engine::Operate as _;
+use alkstore::worker::StepRetry;
 use alkstore::{DAY, EnqueueOutcome, HOUR, OnConflict, Policy, SignalName, TypedQueue};
 
 use super::*;
@@ -103,6 +104,21 @@ pub(super) async fn only_a_finished_jobs_key_is_freed<H: Harness>(h: &H) {
     assert_ne!(send_keyed(&work).await, EnqueueOutcome::New);
     assert!(work.free_key("key").await.unwrap());
     assert_eq!(send_keyed(&work).await, EnqueueOutcome::New);
+}
+
+/// Without `unique_for`, a dead workflow reserves nothing. Its key must still show that no later job has used it.
+// Guarantees: A6
+pub(super) async fn a_dead_workflows_unreserved_key_is_not_freed<H: Harness>(h: &H) {
+    let Some(store) = open(h).await else { return };
+    let work = with_policy(&store, "work", Policy::default()).await;
+    let job = work.job(&7).max_attempts(1).unique("key", OnConflict::Keep);
+    job.send().await.unwrap();
+    let worker = (store.worker("w", ())).handle(work.slots(1), async |run, _| {
+        let call = async || Err::<(), _>("503".into());
+        run.try_step("call", StepRetry::attempts(1), call).await?
+    });
+    assert_eq!(worker.drain_now().await.unwrap().dead, 1);
+    assert!(!work.free_key("key").await.unwrap());
 }
 
 /// A queue is listed from the given time after its retention until its own sweep.

@@ -11,7 +11,8 @@ impl<E: Engine> Queue<E> {
     /// Deletes up to `limit` done and cancelled jobs that match `filter`, with their outputs, steps and signals. Returns their number.
     ///
     /// [`Queue::wait`] then finds nothing for them. Their unique keys stay reserved, so that a duplicate still doesn't run; see
-    /// [`Queue::free_key`]. Jobs that are past their retention are left to [`Queue::sweep_expired`], as are their children's results.
+    /// [`Queue::free_key`]. Afterwards, call [`Queue::sweep_expired`]. It deletes the results of the purged workflows' children, and jobs
+    /// that are already past their retention, which this method doesn't see.
     ///
     /// # Errors
     ///

@@ -13,8 +13,10 @@ const DELETE: [&str; 2] = [
     "DELETE FROM __alkstore_done_jobs WHERE id = ?1 AND +queue = ?2",
     "DELETE FROM __alkstore_cancelled_jobs WHERE id = ?1 AND +queue = ?2",
 ];
-pub(crate) const DELETE_KEY: &str =
-    "DELETE FROM __alkstore_unique_keys WHERE queue = ?1 AND key = ?2 AND free_at IS NOT NULL";
+/// A row that only [remembers](super::end::dead_keys) a dead workflow reserves nothing.
+pub(crate) const DELETE_KEY: &str = formatcp!(
+    "DELETE FROM __alkstore_unique_keys WHERE queue = ?1 AND key = ?2 AND +free_at > {IMMEDIATELY}"
+);
 
 /// Selects a table's queues that have a row which was due by `?1`, with one index lookup for each queue.
 macro_rules! overdue {

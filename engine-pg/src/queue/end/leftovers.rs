@@ -16,6 +16,8 @@ use crate::statement::{Scope, Statement, arguments};
 
 /// Each step searches from the start, past groups that still have jobs, so it deletes more rows than other steps do. They are small.
 const MAX_ROWS: i64 = 10_000;
+/// How many checks `follow_fan_ins` takes.
+const CHECKS_PER_CALL: i64 = 1024;
 
 #[derive(Debug)]
 pub(in crate::queue) struct Leftovers {
@@ -108,19 +110,22 @@ fn forget_groups(schema: &str, try_lock: &str) -> String {
 }
 
 impl Postgres {
-    /// Runs one bounded step, and returns whether another may make progress.
+    /// Makes one pass in bounded statements, and returns whether another may make progress.
     pub(super) async fn clear_leftovers(&self, queue: &str) -> Result<bool> {
         let (inner, statements) = (self.inner(), &self.sql().leftovers);
         let arguments = || inner.arguments().add(queue);
         let before = self.measure_checks(queue).await?;
         if before != Backlog::default() {
-            self.run_waking(
-                Scope::AutoCommit,
-                &statements.follow_checks,
-                &[queue],
-                arguments,
-            )
-            .await?;
+            // Measuring reads the whole backlog, so we only repeat it after a full pass.
+            for _ in 0..=(before.workflows + before.fan_ins) / CHECKS_PER_CALL {
+                self.run_waking(
+                    Scope::AutoCommit,
+                    &statements.follow_checks,
+                    &[queue],
+                    arguments,
+                )
+                .await?;
+            }
             if self.measure_checks(queue).await? < before {
                 return Ok(true);
             }
