@@ -144,11 +144,12 @@ pub async fn examine_expecting(
     }
     let active = stats.schedules.iter().filter(|one| !one.is_paused);
     for schedule in active.filter(|one| one.next_at < now.saturating_sub(OVERDUE_SCHEDULE_S)) {
+        let late_s = now.saturating_sub(schedule.next_at);
         findings.push(Finding {
             subject: format!("schedule {}", schedule.name),
-            finding: format!("{} late", duration(now.saturating_sub(schedule.next_at))),
+            finding: format!("{} late", duration(late_s)),
             advice: "run a worker with `schedules()` enabled, or delete the schedule if it is unused",
-command: Some(Command::new("schedules", &[]).option("--delete", &schedule.name)),
+            command: Some(Command::new("schedules", &[]).delete_if_unused(&schedule.name, late_s)),
             is_urgent: true,
             ..Finding::default()
         });
@@ -175,12 +176,12 @@ async fn check_unswept(store: &BoxedStore) -> Result<Vec<Finding>> {
     queues.sort_unstable();
     let names = queues.iter().map(|queue| label::from_stored(queue));
     Ok(Vec::from_iter(names.map(|name| Finding {
-subject: format!("queue {name}"),
-finding: format!("history or keys are overdue for deletion by {UNSWEPT_DAYS} days or more"),
-advice: "delete them with `alkstore sweep`, and use `Worker::sweep` if the queue is still in use",
-command: Some(Command::new("sweep", &[&name])),
-..Finding::default()
-})))
+        subject: format!("queue {name}"),
+        finding: format!("history or keys are overdue for deletion by {UNSWEPT_DAYS} days or more"),
+        advice: "delete them with `alkstore sweep`, and use `Worker::sweep` if the queue is still in use",
+        command: Some(Command::new("sweep", &[&name])),
+        ..Finding::default()
+    })))
 }
 
 /// Bloat is only a hint, because working off a large backlog also leaves indexes mostly empty.

@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 
+use alkstore::__tools::SkipReason;
 use alkstore::{BoxedStore, JobState};
 use alkstore_diagnosis::bulk::{Action, BulkOpts, Report, Request, Selection, verbs};
 use alkstore_diagnosis::{label, output};
@@ -138,9 +139,14 @@ pub(super) fn remarks(request: &Request<'_>, report: &Report) -> Vec<String> {
         lines.push(format!("{} skipped: {text} ({names}{others})", jobs.count));
         lines.extend(advice.map(|advice| format!("    {advice}")));
     }
-    // A misspelled queue looks like an empty one, so this can't be an error.
     if report.is_history && report.matched() == 0 {
         lines.push(format!("No history matches in {}. Check the name and the filters. History that is past its retention needs `alkstore sweep`.", request.label));
+    }
+    if request.opts.action == Action::Purge
+        && !report.is_history
+        && report.totals.skipped.contains_key(&SkipReason::NotDead)
+    {
+        lines.push("To purge a done or cancelled job, add --history.".to_owned());
     }
     let BulkOpts {
         action, is_dry_run, ..

@@ -95,7 +95,8 @@ async fn change(
         .iter()
         .for_each(|line| output.note(line));
     let expected = given.limit.min(given.ids.len() as u64);
-    Ok(if report.totals.changed < expected {
+    let found_no_history = opts.is_history && report.matched() == 0;
+    Ok(if report.totals.changed < expected || found_no_history {
         NOT_FOUND
     } else {
         SUCCESS

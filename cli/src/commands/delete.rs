@@ -1,7 +1,7 @@
 //! Sweeping a queue, and deleting a reserved key, a consumer or a schedule.
 
 use alkstore::__tools::just_before;
-use alkstore::engine::{KeyInfo, Operate as _, Transfer as _};
+use alkstore::engine::{KeyInfo, Operate as _, Queues as _, RunFilter, Scope, Transfer as _};
 use alkstore::{BoxedStore, ConsumerInfo};
 use alkstore_diagnosis::output::jobs;
 use alkstore_diagnosis::{label, schedules};
@@ -34,16 +34,35 @@ pub(crate) async fn sweep(
                 swept.purged
             )
         })?;
+        if swept.expired + swept.purged == 0 {
+            output.note("No job was overdue. If you expected some, check the queue's name.");
+        }
     } else {
-        output.print(&json!({ "dry_run": true }), || {
+        let sagas = overdue_sagas(store, &label::to_stored(name)).await?;
+        let rollbacks = match sagas.first() {
+            Some(id) => format!(
+                "It would run the compensations of at least {}, starting with job {id}.",
+                jobs(sagas.len() as u64)
+            ),
+            None => "No dead saga is due for a rollback.".to_owned(),
+        };
+        output.print(&json!({ "dry_run": true, "rollbacks": sagas }), || {
             format!(
                 "this would sweep {name}: add --yes to do it\n\
                  A sweep marks expired jobs as dead, and deletes the jobs and keys that are past their retention.\n\
-                 Deleting a dead saga runs the compensations that it owes.{caveat}"
+                 {rollbacks}{caveat}"
             )
         })?;
     }
     Ok(SUCCESS)
+}
+
+async fn overdue_sagas(store: &BoxedStore, queue: &str) -> Result<Vec<i64>> {
+    if !store.engine().has_sagas() {
+        return Ok(Vec::new());
+    }
+    let overdue = RunFilter::OwingPastRetention { queue };
+    Ok(store.engine().find_runs(Scope::AutoCommit, overdue).await?)
 }
 
 pub(crate) async fn key(
@@ -83,7 +102,10 @@ async fn find_key(store: &BoxedStore, queue: &str, key: &str) -> Result<Option<K
         let next = store.engine().export_keys(queue, &after, 1).await?.pop();
         match next.filter(|next| next.queue == queue) {
             Some(next) if *next.key < *key => after = next.key,
-            next => return Ok(next.filter(|next| next.key == key)),
+            // The earliest time marks a dead workflow's key that isn't reserved.
+            next => {
+                return Ok(next.filter(|next| next.key == key && next.free_at != Some(i64::MIN)));
+            }
         }
     }
 }

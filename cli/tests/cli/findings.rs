@@ -103,3 +103,13 @@ async fn a_busy_queues_fan_ins_hide_no_others(#[case] target: Target) -> Result<
     check(&target, "doctor", 0, "nothing found");
     Ok(())
 }
+
+#[tokio::test]
+async fn a_consumer_that_is_a_day_behind_is_not_offered_for_deletion() -> Result<()> {
+    let target = Target::sqlite();
+    let orders = days_ago(&target, 1).await?.stream("orders")?;
+    orders.clone().typed().each(&[1, 2]).send().await?;
+    orders.save_offset("billing", 1).await?;
+    assert!(!check(&target, "doctor", 3, "alkstore consumers orders").contains("--delete"));
+    Ok(())
+}

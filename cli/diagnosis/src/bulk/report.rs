@@ -78,7 +78,9 @@ impl Report {
     pub fn warnings(&self, action: Action) -> Vec<String> {
         let mut warnings = Vec::from_iter(self.needs_pause.then(|| PAUSE_FIRST.to_owned()));
         match action {
-            Action::Purge if self.is_history => warnings.push(HISTORY.to_owned()),
+            Action::Purge if self.is_history && self.totals.changed > 0 => {
+                warnings.push(HISTORY.to_owned())
+            }
             Action::Cancel | Action::Purge => {
                 warnings.extend(self.sagas.deletion_warnings(self.deletes_in_doubt));
             }

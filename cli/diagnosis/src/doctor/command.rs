@@ -1,5 +1,8 @@
 //! The CLI command that goes with a finding.
 
+/// A consumer or schedule that has been stalled for less than a week is more likely in an outage than unused.
+const UNUSED_AFTER_S: i64 = 7 * 86_400;
+
 /// The unquoted parts of a command. It never includes `--yes`, because most advice has a condition.
 #[derive(Debug)]
 pub struct Command {
@@ -23,6 +26,13 @@ impl Command {
     pub(super) fn flag(mut self, flag: &'static str) -> Self {
         self.flag = Some(flag);
         self
+    }
+
+    pub(super) fn delete_if_unused(self, name: &str, stalled_s: i64) -> Self {
+        if stalled_s < UNUSED_AFTER_S {
+            return self;
+        }
+        self.option("--delete", name)
     }
 
     pub(super) fn option(mut self, flag: &'static str, value: &str) -> Self {

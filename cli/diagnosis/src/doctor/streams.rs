@@ -104,7 +104,7 @@ pub(super) async fn examine(
                 ),
                 "check the consumer's log for a failing event, use `batches` if it is too slow, or \
                  delete the consumer if it is unused",
-                consumers().option("--delete", &consumer.name),
+                consumers().delete_if_unused(&consumer.name, age),
             );
         }
     }

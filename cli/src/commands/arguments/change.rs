@@ -54,7 +54,7 @@ pub(crate) struct Purge {
     /// Select the jobs in this group
     #[arg(long, group = "which", conflicts_with = "ids", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) group: Option<String>,
-    /// Select done and cancelled jobs instead of dead ones; their keys stay reserved
+    /// Apply the ids or filters to done and cancelled jobs instead of dead ones; their keys stay reserved
     #[arg(long)]
     pub(crate) history: bool,
     /// Delete no jobs, but free this unique key of a finished job
