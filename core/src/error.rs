@@ -106,12 +106,7 @@ impl Error {
         context: impl Into<Cow<'static, str>>,
         source: impl Into<Box<dyn StdError + Send + Sync>>,
     ) -> Self {
-        Self::Database(DatabaseError {
-            context: context.into(),
-            transient: false,
-            is_locked: false,
-            source: Some(Source::from(source.into())),
-        })
+        Self::of_kind(Kind::Permanent, context.into(), source.into())
     }
 
     /// Creates a transient database error, such as a lock timeout or a lost connection.
@@ -124,12 +119,7 @@ impl Error {
         context: impl Into<Cow<'static, str>>,
         source: impl Into<Box<dyn StdError + Send + Sync>>,
     ) -> Self {
-        Self::Database(DatabaseError {
-            context: context.into(),
-            transient: true,
-            is_locked: false,
-            source: Some(Source::from(source.into())),
-        })
+        Self::of_kind(Kind::Transient, context.into(), source.into())
     }
 
     /// Creates a transient error for an operation that had no effect because another transaction
@@ -144,16 +134,57 @@ impl Error {
         context: impl Into<Cow<'static, str>>,
         source: impl Into<Box<dyn StdError + Send + Sync>>,
     ) -> Self {
+        Self::of_kind(Kind::Locked, context.into(), source.into())
+    }
+
+    /// Creates the error for an optional feature that an engine lacks. `source` names the feature.
+    ///
+    /// ```
+    /// let error = alkstore::Error::unsupported("enqueueing failed", "the engine lacks debouncing");
+    /// assert!(error.is_unsupported() && !error.is_transient());
+    /// ```
+    pub fn unsupported(
+        context: impl Into<Cow<'static, str>>,
+        source: impl Into<Box<dyn StdError + Send + Sync>>,
+    ) -> Self {
+        Self::of_kind(Kind::Unsupported, context.into(), source.into())
+    }
+
+    fn of_kind(
+        kind: Kind,
+        context: Cow<'static, str>,
+        source: Box<dyn StdError + Send + Sync>,
+    ) -> Self {
+        let source = Some(Source::from(source));
         Self::Database(DatabaseError {
-            context: context.into(),
-            transient: true,
-            is_locked: true,
-            source: Some(Source::from(source.into())),
+            context,
+            kind,
+            source,
         })
     }
 
+    /// Returns `true` if the call needs an optional feature that the engine lacks. The SQLite and Postgres engines have them all.
+    ///
+    /// ```
+    /// # async fn example(mail: alkstore::Queue<alkstore::BoxedEngine>) -> alkstore::Result<()> {
+    /// match mail.set_policy(alkstore::Policy::default().limit(10)).await {
+    ///     Err(error) if error.is_unsupported() => println!("running without a limit"),
+    ///     result => drop(result?),
+    /// }
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn is_unsupported(&self) -> bool {
+        match self {
+            Self::Database(error) => error.kind == Kind::Unsupported,
+            // Imports and schedules return this variant, which can't gain a field.
+            Self::InvalidArgument { reason, .. } => reason.starts_with("the engine lacks "),
+            _ => false,
+        }
+    }
+
     pub(crate) fn is_locked(&self) -> bool {
-        matches!(self, Self::Database(error) if error.is_locked)
+        matches!(self, Self::Database(error) if error.kind == Kind::Locked)
     }
 
     /// Creates the error returned by operations on a closed store.
@@ -178,7 +209,7 @@ impl Error {
     /// Inside a transaction, retry the whole transaction.
     #[must_use]
     pub fn is_transient(&self) -> bool {
-        matches!(self, Self::Database(error) if error.transient)
+        matches!(self, Self::Database(error) if matches!(error.kind, Kind::Transient | Kind::Locked))
     }
 
     /// Creates the error for an operation whose task was stopped by a runtime shutdown.
@@ -194,8 +225,7 @@ impl Error {
         match self {
             Self::Database(error) => Self::Database(DatabaseError {
                 context: error.context.clone(),
-                transient: error.transient,
-                is_locked: error.is_locked,
+                kind: error.kind,
                 source: error.source.clone(),
             }),
             other => Self::database(
@@ -223,9 +253,16 @@ pub struct StoreClosed;
 #[derive(Debug)]
 pub struct DatabaseError {
     context: Cow<'static, str>,
-    transient: bool,
-    is_locked: bool,
+    kind: Kind,
     source: Option<Source>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Permanent,
+    Transient,
+    Locked,
+    Unsupported,
 }
 
 impl fmt::Display for DatabaseError {

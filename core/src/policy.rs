@@ -39,20 +39,20 @@ impl<E: Engine> Queue<E> {
     pub async fn set_policy(&self, policy: Policy) -> Result<()> {
         policy.check()?;
         if policy.needs_run_control() && !self.engine_if_open()?.has_run_control() {
-            return Err(Error::database(
+            return Err(Error::unsupported(
                 "setting a policy failed",
                 LACKS_RUN_CONTROL,
             ));
         }
         if policy.free_group_on_retry && !self.engine_if_open()?.has_long_retries() {
-            return Err(Error::database(
+            return Err(Error::unsupported(
                 "setting a policy failed",
                 LACKS_LONG_RETRIES,
             ));
         }
         if policy.group_rate.is_some() && !self.engine_if_open()?.has_group_rates() {
             let lack = "the engine lacks per-group rate limits, see `Queues::has_group_rates`";
-            return Err(Error::database("setting a policy failed", lack));
+            return Err(Error::unsupported("setting a policy failed", lack));
         }
         self.engine_if_open()?
             .set_policy(self.shared_name(), policy)

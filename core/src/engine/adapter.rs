@@ -256,7 +256,7 @@ pub(super) async fn enqueue_keyed<E: Queues>(
     jobs: &[KeyedEnqueue<'_>],
 ) -> Result<Results<Enqueued>> {
     if jobs.iter().any(|keyed| keyed.longest_s.is_some()) {
-        return Err(Error::database(
+        return Err(Error::unsupported(
             "debouncing a job failed",
             "the engine lacks `Queues::enqueue_keyed`",
         ));

@@ -129,7 +129,7 @@ pub trait Transaction: Send + Sized + 'static {
     /// whole transaction afterwards.
     fn savepoint(&mut self, _action: SavepointAction) -> impl Future<Output = Result<()>> + Send {
         async {
-            Err(Error::database(
+            Err(Error::unsupported(
                 "creating a savepoint failed",
                 "the engine doesn't support savepoints",
             ))

@@ -39,7 +39,7 @@ pub fn notices_queue(queue: &str) -> String {
 }
 
 pub(crate) fn lacks_death_notices() -> Error {
-    Error::database(
+    Error::unsupported(
         "enabling dead job notices failed",
         "the engine lacks dead job notices, see `Operate::has_death_notices`",
     )

@@ -211,7 +211,7 @@ impl EndedMember {
 }
 
 pub(crate) fn lacks_fan_ins() -> Error {
-    Error::database(
+    Error::unsupported(
         "sending a fan-in failed",
         "the engine lacks fan-ins, see `Queues::has_fan_ins`",
     )

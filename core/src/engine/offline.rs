@@ -28,7 +28,7 @@ impl<E: Engine> MaybeEngine for E {}
 /// Returns the statement that applies a command, or an error if the engine has none.
 pub(crate) fn apply_statement(engine: &impl Engine) -> Result<String> {
     engine.apply_statement().ok_or_else(|| {
-        Error::database(
+        Error::unsupported(
             "creating a command failed",
             "the engine lacks commands, see `Queues::apply_statement`",
         )

@@ -271,7 +271,7 @@ pub trait Operate: Backend {
     /// **Required.**
     fn ping(&self) -> impl Future<Output = Result<()>> + Send;
 
-    /// Returns named health metrics for the database and the engine.
+    /// Returns named health metrics for the database and the engine. Return at least one, such as `schema_version`.
     ///
     /// **Required.**
     fn facts(&self) -> impl Future<Output = Result<BTreeMap<&'static str, i64>>> + Send;
@@ -592,7 +592,7 @@ pub trait Operate: Backend {
     ) -> impl Future<Output = Result<Vec<i64>>> + Send {
         let _ = (queue, jobs);
         let lack = "the engine lacks `Operate::run_unchanged_now`";
-        async move { Err(Error::database("running jobs now failed", lack)) }
+        async move { Err(Error::unsupported("running jobs now failed", lack)) }
     }
 
     /// Cancels jobs in one commit, as [`Queues::cancel_job`](super::Queues::cancel_job) does, and
@@ -738,7 +738,7 @@ pub trait Operate: Backend {
 }
 
 pub(crate) fn lacks_erasure() -> Error {
-    Error::database(
+    Error::unsupported(
         "deleting history failed",
         "the engine lacks erasure, see `Operate::has_erasure`",
     )

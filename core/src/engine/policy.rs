@@ -98,7 +98,7 @@ impl HeldGroup {
 
 /// Returns the error of an engine without policies.
 pub(crate) fn lacks_policies(context: &'static str) -> Error {
-    Error::database(
+    Error::unsupported(
         context,
         "the engine lacks policies, see `Queues::has_policies`",
     )

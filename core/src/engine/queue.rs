@@ -43,7 +43,8 @@ pub trait Queues: Backend {
     /// Enqueues unique jobs, following the rules documented on [`Queues::insert_unique`].
     ///
     /// **Optional** (recommended; enables debouncing). The default calls `insert_unique`,
-    /// and returns an error if [`KeyedEnqueue::longest_s`] is set.
+    /// and returns an error if [`KeyedEnqueue::longest_s`] is set. If you override it without debouncing, you must
+    /// return [`Error::unsupported`] in that case too.
     fn enqueue_keyed(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -217,7 +218,7 @@ pub trait Queues: Backend {
     ///
     /// **Required.**
     ///
-    /// Return zero if a job can be claimed now, and `None` if the queue has no live jobs.
+    /// Return zero if a job can be claimed now, and `None` if the queue has no live jobs or is paused.
     ///
     /// If a job expires sooner, return that time instead, regardless of limits. The claim that
     /// follows marks the job as dead, which a notice or a follow-up may be waiting for. For a claimed
@@ -262,7 +263,7 @@ pub trait Queues: Backend {
     ) -> impl Future<Output = Result<bool>> + Send {
         let _ = (scope, queue, id);
         let lack = "the engine lacks `Queues::cancel_job_in`";
-        async move { Err(Error::database("cancelling a job failed", lack)) }
+        async move { Err(Error::unsupported("cancelling a job failed", lack)) }
     }
 
     /// Returns the id of the live job that holds a unique key.
@@ -276,7 +277,7 @@ pub trait Queues: Backend {
     ) -> impl Future<Output = Result<Option<i64>>> + Send {
         let _ = (scope, queue, key);
         let lack = "the engine lacks `Queues::find_unique`";
-        async move { Err(Error::database("reading a unique key failed", lack)) }
+        async move { Err(Error::unsupported("reading a unique key failed", lack)) }
     }
 
     /// Looks up a job that is live, dead, or done and still within its retention period.
@@ -757,7 +758,7 @@ pub trait Queues: Backend {
     ) -> impl Future<Output = Result<Option<i64>>> + Send {
         let _ = (scope, claim);
         let lack = "the engine lacks `Queues::find_claim_count`";
-        async move { Err(Error::database("checking a claim failed", lack)) }
+        async move { Err(Error::unsupported("checking a claim failed", lack)) }
     }
 
     /// Returns a workflow's joins, compensations, pivot and cancelled wait, in order and from one

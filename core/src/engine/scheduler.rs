@@ -341,7 +341,7 @@ pub trait Schedules: Backend {
 }
 
 fn lacks(method: &str) -> Error {
-    Error::database(
+    Error::unsupported(
         format!("the engine lacks `Schedules::{method}`"),
         "it does not support cron schedules, pausing a schedule or running one on demand",
     )

@@ -300,7 +300,7 @@ pub trait Streams: Backend {
     ) -> impl Future<Output = Result<bool>> + Send {
         let _ = (scope, stream, consumer, offset);
         let lack = "the engine lacks `Streams::rewind_offset`";
-        async move { Err(Error::database("rewinding a consumer failed", lack)) }
+        async move { Err(Error::unsupported("rewinding a consumer failed", lack)) }
     }
 
     /// Registers a consumer at offset 0, unless it has already saved an offset.
@@ -331,7 +331,7 @@ pub trait Streams: Backend {
     ) -> impl Future<Output = Result<()>> + Send {
         let _ = (stream, consumer);
         let lack = "the engine lacks `Streams::register_consumer_at_end`";
-        async move { Err(Error::database("`start_at_end` failed", lack)) }
+        async move { Err(Error::unsupported("`start_at_end` failed", lack)) }
     }
 
     /// Registers a by-key consumer and returns `true`.
@@ -378,7 +378,7 @@ pub trait Streams: Backend {
     ) -> impl Future<Output = Result<()>> + Send {
         let _ = (scope, stream, consumer, attempts);
         let lack = "the engine lacks `Streams::save_attempts`";
-        async move { Err(Error::database("counting an attempt failed", lack)) }
+        async move { Err(Error::unsupported("counting an attempt failed", lack)) }
     }
 
     /// Records a failed attempt at the event with offset `event`, for

@@ -344,7 +344,7 @@ impl RunPage {
 }
 
 pub(crate) fn lacks_runs() -> Error {
-    Error::database(
+    Error::unsupported(
         "storing a step or a signal failed",
         "the engine lacks them, see `Queues::has_runs`",
     )

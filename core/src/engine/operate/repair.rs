@@ -124,7 +124,7 @@ pub struct RequeuedJob<'a> {
 }
 
 pub(crate) fn lacks_repairs() -> Error {
-    Error::database(
+    Error::unsupported(
         "an administrative operation failed",
         "the engine lacks repairs, see `Operate::has_repairs`",
     )

@@ -80,5 +80,5 @@ pub(crate) const LACKS_RUN_CONTROL: &str =
     "the engine lacks workflow control, see `Queues::has_run_control`";
 
 pub(crate) fn lacks_run_control() -> Error {
-    Error::database("a workflow operation failed", LACKS_RUN_CONTROL)
+    Error::unsupported("a workflow operation failed", LACKS_RUN_CONTROL)
 }

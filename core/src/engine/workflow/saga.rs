@@ -70,5 +70,5 @@ pub struct Rollback<'a> {
 pub(crate) const LACKS_SAGAS: &str = "the engine lacks sagas, see `Queues::has_sagas`";
 
 pub(crate) fn lacks_sagas() -> crate::error::Error {
-    crate::error::Error::database("a workflow operation failed", LACKS_SAGAS)
+    crate::error::Error::unsupported("a workflow operation failed", LACKS_SAGAS)
 }
