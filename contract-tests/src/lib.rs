@@ -115,6 +115,7 @@
 pub mod crash;
 mod deprecated;
 mod erased;
+mod explain;
 mod extension;
 pub mod harness;
 pub mod healthy;

@@ -51,7 +51,10 @@ pub fn run_on<H: Harness>(
     let outcome = catch_unwind(AssertUnwindSafe(|| runtime.block_on(whole)));
     // Dropping the runtime would wait for all tasks that the case has left.
     runtime.shutdown_timeout(Duration::from_secs(1));
-    outcome.unwrap_or_else(|panic| resume_unwind(panic));
+    outcome.unwrap_or_else(|panic| {
+        crate::explain::print(name);
+        resume_unwind(panic)
+    });
 }
 
 /// Skips the compiler's `Send` check, which takes half a minute for all cases. The future panics if

@@ -123,6 +123,18 @@ pub(crate) async fn records<E: Engine>(store: &Store<E>) -> Vec<Record> {
     all
 }
 
+/// Compares two exports, and shows only the first record that differs.
+#[track_caller]
+pub(crate) fn assert_same(found: &[Record], expected: &[Record]) {
+    for n in 0..found.len().max(expected.len()) {
+        assert_eq!(
+            found.get(n),
+            expected.get(n),
+            "record {n} of the export differs"
+        );
+    }
+}
+
 pub(crate) fn reference() -> Store<Reference> {
     Store::new(Reference::new(Database::new()))
 }
@@ -140,13 +152,16 @@ async fn a_copy_to_another_engine_and_back_changes_nothing<H: Harness>(h: &H) {
     let before = records(&store).await;
     assert_eq!(before.len(), 22, "{before:#?}");
     let text = serde_json::to_string(&before).unwrap();
-    assert_eq!(serde_json::from_str::<Vec<Record>>(&text).unwrap(), before);
+    assert_same(
+        &serde_json::from_str::<Vec<Record>>(&text).unwrap(),
+        &before,
+    );
     copy(&store, &other).await;
-    assert_eq!(records(&other).await, before);
+    assert_same(&records(&other).await, &before);
     let back = back.open().await;
     copy(&other, &back).await;
-    assert_eq!(records(&back).await, before);
-    assert_eq!(records(&store).await, before, "the source is unchanged");
+    assert_same(&records(&back).await, &before);
+    assert_same(&records(&store).await, &before);
 }
 
 /// A database in any state that operations can lead to is copied completely.
@@ -157,10 +172,10 @@ async fn any_database_can_be_copied<H: Harness>(h: &H) {
         let (store, other, back) = (h.open().await, reference(), H::new().await);
         let before = records(&store).await;
         copy(&store, &other).await;
-        assert_eq!(records(&other).await, before);
+        assert_same(&records(&other).await, &before);
         let back = back.open().await;
         copy(&other, &back).await;
-        assert_eq!(records(&back).await, before);
+        assert_same(&records(&back).await, &before);
     }
 }
 
@@ -274,7 +289,7 @@ async fn an_interrupted_copy_can_be_started_again<H: Harness>(h: &H) {
         .unwrap_err();
     assert!(another.to_string().contains("`test`"), "{another}");
     copy(&store, &target).await;
-    assert_eq!(records(&target).await, records(&store).await);
+    assert_same(&records(&target).await, &records(&store).await);
 }
 
 /// Events are copied in advance, and later ones with the rest.
@@ -314,7 +329,16 @@ async fn an_import_that_is_cut_off_does_not_finish<H: Harness>(h: &H) {
     let error = import.finish().await.unwrap_err();
     assert!(error.to_string().contains("cut off"), "{error}");
     copy(&source, &target).await;
-    assert_eq!(records(&target).await, records(&source).await);
+    let mut exports = [records(&target).await, records(&source).await];
+    if !h.has(Extension::Repairs) {
+        // Such an engine may drop error histories.
+        for record in exports.iter_mut().flatten() {
+            if let Record::Job(job) = record {
+                job.errors.clear();
+            }
+        }
+    }
+    assert_same(&exports[0], &exports[1]);
 }
 
 /// Cron and paused schedules have a kind of record of their own. An engine without them refuses it.
@@ -370,7 +394,7 @@ async fn cron_and_paused_schedules_are_copied_or_refused<H: Harness>(h: &H) {
     );
     source.unschedule("a").await.unwrap();
     copy(&source, &target).await;
-    assert_eq!(records(&target).await, before[1..]);
+    assert_same(&records(&target).await, &before[1..]);
 }
 
 /// A copy keeps the rules of a schedule, and its live job still holds it up. An engine without rules refuses them.
@@ -420,7 +444,7 @@ async fn notices_of_deaths_are_copied_or_refused<H: Harness>(h: &H) {
     let queue = target.queue("work", QueueOpts::default()).unwrap().typed();
     assert_eq!(take_notices(&queue).await.len(), 1);
     copy(&source, &target).await;
-    assert_eq!(records(&target).await[1..], before[1..]);
+    assert_same(&records(&target).await[1..], &before[1..]);
     kill(&queue, "after").await;
     assert_eq!(take_notices(&queue).await.len(), 2);
 }

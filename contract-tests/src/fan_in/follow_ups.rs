@@ -9,7 +9,7 @@ use alkstore::{Error, Record, SECOND, StopToken};
 use super::*;
 use crate::Extension;
 use crate::support::count_rows;
-use crate::transfer::{copy, records, reference};
+use crate::transfer::{assert_same, copy, records, reference};
 
 /// The outputs of plain handlers, of those in a transaction and of batches reach the follow-up, without `keep_done`. It sends
 /// another fan-in.
@@ -408,7 +408,7 @@ pub(super) async fn fan_ins_are_copied_or_refused<H: Harness>(h: &H) {
         return;
     }
     copy(&source.store, &target.store).await;
-    assert_eq!(records(&target.store).await, before);
+    assert_same(&records(&target.store).await, &before);
     assert_eq!(target.sum().await.unwrap().id, due.id);
     assert!(target.sum().await.is_none());
     h.advance(70);

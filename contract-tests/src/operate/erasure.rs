@@ -16,7 +16,7 @@ async fn open<H: Harness>(h: &H) -> Option<Store<H::Engine>> {
     }
     let purge = error_of(queue(&store).purge_history(|_| true, 1).await);
     for error in [purge, error_of(queue(&store).free_key("key").await)] {
-        assert!(format!("{error:#}").contains("lacks erasure"), "{error:#}");
+        assert!(error.is_unsupported(), "{error:#}");
     }
     None
 }

@@ -1,7 +1,7 @@
 use alkstore::OnConflict;
 
 use super::*;
-use crate::transfer::{copy, records, reference};
+use crate::transfer::{assert_same, copy, records, reference};
 
 /// Every store reads the last policy that was set, and a senseless one changes nothing.
 // Guarantees: Y1
@@ -109,7 +109,7 @@ pub(super) async fn a_copy_has_policies_groups_and_done_jobs<H: Harness>(h: &H) 
     copy(&store, &other).await;
     let store = back.open().await;
     copy(&other, &store).await;
-    assert_eq!(records(&store).await, before);
+    assert_same(&records(&store).await, &before);
     let queue = work(&store);
     assert_eq!(run_all(&queue).await, [5, 6]);
     queue.requeue(id).await.unwrap();

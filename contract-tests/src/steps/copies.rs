@@ -4,7 +4,7 @@ use alkstore::{EnqueueOutcome, Record};
 
 use super::*;
 use crate::reference::ReferenceHarness;
-use crate::transfer::{copy, records, reference};
+use crate::transfer::{assert_same, copy, records, reference};
 
 /// A workflow in each new state is copied to another engine and back, and carries on from there.
 // Guarantees: WC10
@@ -133,7 +133,7 @@ pub(super) async fn a_plain_requeue_stays_plain_in_a_copy<H: Harness>(h: &H) {
         return;
     }
     copy(&target.store, &back.store).await;
-    assert_eq!(records(&back.store).await, records(&source.store).await);
+    assert_same(&records(&back.store).await, &records(&source.store).await);
     assert_eq!(target.cancel(live).await, CancelOutcome::Cancelled);
     target.requeue(dead).await;
     let replaced = target

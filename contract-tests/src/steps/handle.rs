@@ -3,7 +3,7 @@
 use alkstore::{EnqueueOutcome, Error};
 
 use super::*;
-use crate::transfer::records;
+use crate::transfer::{assert_same, records};
 
 /// The original id finds a job that was requeued twice before its first step. Until that step the
 /// job can be replaced like any other.
@@ -207,7 +207,7 @@ pub(super) async fn invalid_workflow_input_stores_nothing<H: Harness>(h: &H) {
             .set_policy(Policy::default().free_group_on_wait())
             .await,
     );
-    assert_eq!(records(&runs.store).await, before);
+    assert_same(&records(&runs.store).await, &before);
 
     let children = runs.children();
     let worker = runs.worker(async move |mut run, _, _| {
@@ -256,7 +256,7 @@ pub(super) async fn workflow_control_is_refused_if_the_engine_lacks_it<H: Harnes
     ] {
         runs.log.add(format!("{error:#}"));
     }
-    assert_eq!(records(&runs.store).await, before);
+    assert_same(&records(&runs.store).await, &before);
     assert!(runs.listed(JobState::Cancelled).await.is_empty());
     let worker = runs.worker(async |mut run, _, log| {
         log.add(

@@ -5,6 +5,7 @@ mod consumer;
 mod deprecated;
 #[path = "../../src/support/logs.rs"]
 mod logs;
+mod minimal;
 mod model;
 mod mutants;
 mod scheduler;
@@ -24,4 +25,18 @@ contract!(reference: ReferenceHarness, only: boxed);
 fn every_case_has_a_name_of_its_own() {
     let names = cases();
     assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), names.len());
+}
+
+/// A mutant's test passes because a case fails, so its output has that case's explanation.
+#[test]
+fn a_failing_case_says_what_it_checks() -> std::io::Result<()> {
+    let output = std::process::Command::new(std::env::current_exe()?)
+        .args(["--exact", "mutants::PayloadTruncated", "--nocapture"])
+        .output()?;
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        text.contains(" checks:\n") && text.contains("Guarantees: P"),
+        "{text}"
+    );
+    Ok(())
 }

@@ -3,7 +3,7 @@
 use alkstore::{BulkCancel, StopToken};
 
 use super::*;
-use crate::transfer::records;
+use crate::transfer::{assert_same, records};
 
 /// Runs a cancel that must not skip any job, and returns the number of cancelled jobs.
 async fn cancelled<E: Engine>(cancel: BulkCancel<'_, E>) -> u64 {
@@ -51,7 +51,7 @@ pub(in crate::steps) async fn a_bulk_cancel_deletes_all_live_jobs<H: Harness>(h:
         }
     }
     assert_eq!(cancelled(all().limit(0)).await, 0);
-    assert_eq!(records(&runs.store).await, before);
+    assert_same(&records(&runs.store).await, &before);
 
     assert_eq!(cancelled(all()).await, 11);
     assert!(!claim.ack().await.unwrap());

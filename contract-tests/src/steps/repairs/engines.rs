@@ -4,7 +4,7 @@ use alkstore::Record;
 
 use super::*;
 use crate::reference::ReferenceHarness;
-use crate::transfer::{copy, records, reference};
+use crate::transfer::{assert_same, copy, records, reference};
 
 /// Returns a reference engine on the same clock.
 pub(super) async fn other_engine(clock: &Clock) -> Runs<alkstore::BoxedEngine> {
@@ -52,7 +52,7 @@ pub(in crate::steps) async fn histories_and_suspensions_survive_a_copy<H: Harnes
     runs.store.import("test").await.unwrap();
     runs.assert_suspended(&[]).await;
     copy(&source.store, &runs.store).await;
-    assert_eq!(records(&runs.store).await, before);
+    assert_same(&records(&runs.store).await, &before);
     runs.assert_suspended(&[sleeping, retrying]).await;
     runs.end_delay(sleeping).await;
     assert_eq!(runs.done(&runs.suspending_worker(), NOW).await, 1);

@@ -3,7 +3,7 @@
 use alkstore::RestartRisk;
 
 use super::*;
-use crate::transfer::records;
+use crate::transfer::{assert_same, records};
 
 /// Forgotten steps run again with the same keys, a sleep starts over, and a stored failure is
 /// forgotten too.
@@ -124,7 +124,7 @@ pub(in crate::steps) async fn a_refused_restart_changes_nothing<H: Harness>(h: &
         runs.restart(id, "charge").await,
         Err(RestartError::KeyIsTaken)
     );
-    assert_eq!(records(&runs.store).await, before);
+    assert_same(&records(&runs.store).await, &before);
 
     // A plan is outdated by a requeue, even if the workflow has died again.
     assert!(runs.queue.cancel(holder).await.unwrap());

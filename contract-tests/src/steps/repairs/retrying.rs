@@ -1,7 +1,7 @@
 //! Restarting a live workflow whose retries only replay a stored failure.
 
 use super::*;
-use crate::transfer::records;
+use crate::transfer::{assert_same, records};
 
 const RETURNS_IT: i64 = 0;
 const FAILS_OTHERWISE: i64 = 1;
@@ -207,7 +207,7 @@ pub(in crate::steps) async fn a_claim_outdates_the_plan_for_a_retrying_workflow<
     let assert_refused = async |restart: alkstore::Restart<H::Engine>| {
         let before = records(&runs.store).await;
         assert_eq!(restart.run().await.unwrap(), Err(RestartError::NotDead));
-        assert_eq!(records(&runs.store).await, before);
+        assert_same(&records(&runs.store).await, &before);
     };
     runs.clock.advance(MINUTE);
     let claim = runs.claim_only(id).await;

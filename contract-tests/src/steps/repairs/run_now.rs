@@ -62,7 +62,7 @@ pub(in crate::steps) async fn run_now_leaves_other_jobs_unchanged<H: Harness>(h:
         assert_eq!(runs.run_now(id).await, RunNowOutcome::NotFound, "{id}");
     }
     assert_eq!(runs.run_now(running).await, RunNowOutcome::NotDelayed);
-    assert_eq!(crate::transfer::records(&runs.store).await, before);
+    crate::transfer::assert_same(&crate::transfer::records(&runs.store).await, &before);
     if h.concurrent_writers() {
         let mut tx = runs.store.begin_tx().await.unwrap();
         assert!(tx.ack_tx(&claim).await.unwrap());
