@@ -67,6 +67,7 @@ alkstore_macros::cases! {
     #[needs(LongRetries)] overdue_history_and_keys_are_found,
     #[cover] #[needs(LongRetries)] a_sweep_cleans_up_without_a_claim,
     #[needs(LongRetries)] a_sweep_strands_no_waiting_job,
+    #[needs(LongRetries)] a_sweep_ends_beside_a_follow_up_that_is_never_due,
 
     #[cover] #[needs(Activity)] a_worker_records_its_activity_at_its_stop,
     #[needs(LongRetries)] a_worker_that_saves_steps_is_active,

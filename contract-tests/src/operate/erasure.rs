@@ -1,10 +1,12 @@
+use std::time::Duration;
+
 use alkstore::engine::Operate as _;
 use alkstore::worker::StepRetry;
 use alkstore::{DAY, EnqueueOutcome, HOUR, OnConflict, Policy, SignalName, TypedQueue};
 
 use super::*;
 use crate::Harness;
-use crate::support::error_of;
+use crate::support::{error_of, within};
 
 const GO: SignalName<i64> = SignalName::new("go");
 
@@ -106,7 +108,7 @@ pub(super) async fn only_a_finished_jobs_key_is_freed<H: Harness>(h: &H) {
     assert_eq!(send_keyed(&work).await, EnqueueOutcome::New);
 }
 
-/// Without `unique_for`, a dead workflow reserves nothing. Its key must still show that no later job has used it.
+/// Without `unique_for`, a dead workflow reserves nothing. A bulk restart needs the key's row, so that must stay.
 // Guarantees: A6
 pub(super) async fn a_dead_workflows_unreserved_key_is_not_freed<H: Harness>(h: &H) {
     let Some(store) = open(h).await else { return };
@@ -209,4 +211,16 @@ pub(super) async fn a_sweep_strands_no_waiting_job<H: Harness>(h: &H) {
     work.sweep_expired().await.unwrap();
     h.advance(3700);
     assert_eq!(worker.drain_now().await.unwrap().done, 4);
+}
+
+/// A grouped follow-up that is never due looks like one that still waits for its members. A sweep must not keep releasing it.
+// Guarantees: A7
+pub(super) async fn a_sweep_ends_beside_a_follow_up_that_is_never_due<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let work = with_policy(&store, "work", Policy::default()).await;
+    let never = work.job(&0).group("a").delay(Duration::MAX);
+    work.each(&[0]).then(never).send().await.unwrap();
+    assert_eq!(finish(&work).await, 1);
+    within(h, work.sweep_expired()).await.unwrap();
+    assert_eq!(finish(&work).await, 0);
 }

@@ -16,8 +16,6 @@ use crate::statement::{Scope, Statement, arguments};
 
 /// Each step searches from the start, past groups that still have jobs, so it deletes more rows than other steps do. They are small.
 const MAX_ROWS: i64 = 10_000;
-/// How many checks `follow_fan_ins` takes.
-const CHECKS_PER_CALL: i64 = 1024;
 
 #[derive(Debug)]
 pub(in crate::queue) struct Leftovers {
@@ -110,14 +108,14 @@ fn forget_groups(schema: &str, try_lock: &str) -> String {
 }
 
 impl Postgres {
-    /// Makes one pass in bounded statements, and returns whether another may make progress.
-    pub(super) async fn clear_leftovers(&self, queue: &str) -> Result<bool> {
+    /// Runs bounded statements for as long as they make progress. Call this after a sweep's last step, because a step can insert
+    /// checks, and processing those would always look like progress.
+    pub(super) async fn clear_leftovers(&self, queue: &str) -> Result<()> {
         let (inner, statements) = (self.inner(), &self.sql().leftovers);
         let arguments = || inner.arguments().add(queue);
-        let before = self.measure_checks(queue).await?;
-        if before != Backlog::default() {
-            // Measuring reads the whole backlog, so we only repeat it after a full pass.
-            for _ in 0..=(before.workflows + before.fan_ins) / CHECKS_PER_CALL {
+        let (mut backlog, mut calls) = (self.measure_checks(queue).await?, 1_u64);
+        while backlog != Backlog::default() {
+            for _ in 0..calls {
                 self.run_waking(
                     Scope::AutoCommit,
                     &statements.follow_checks,
@@ -126,13 +124,18 @@ impl Postgres {
                 )
                 .await?;
             }
-            if self.measure_checks(queue).await? < before {
-                return Ok(true);
+            let left = self.measure_checks(queue).await?;
+            if left >= backlog {
+                break;
             }
+            // Measuring reads the whole backlog, so we do it less and less often.
+            (backlog, calls) = (left, calls.saturating_mul(2));
         }
-        inner
+        while inner
             .returns_row(Scope::AutoCommit, &statements.forget_groups, arguments)
-            .await
+            .await?
+        {}
+        Ok(())
     }
 
     async fn measure_checks(&self, queue: &str) -> Result<Backlog> {

@@ -292,9 +292,13 @@ impl Postgres {
         let Some(row) = rows.first() else {
             return Ok(SweepStep::default());
         };
+        let more: bool = get(row, "more")?;
+        if !more {
+            Box::pin(self.clear_leftovers(queue)).await?;
+        }
         Ok(SweepStep {
             swept: Swept::new(count(row, "expired")?, count(row, "purged")?),
-            more: get(row, "more")? || Box::pin(self.clear_leftovers(queue)).await?,
+            more,
         })
     }
 
