@@ -139,7 +139,7 @@ pub(super) fn remarks(request: &Request<'_>, report: &Report) -> Vec<String> {
         lines.push(format!("{} skipped: {text} ({names}{others})", jobs.count));
         lines.extend(advice.map(|advice| format!("    {advice}")));
     }
-    if report.is_history && report.matched() == 0 {
+    if report.is_history && request.opts.limit > 0 && report.matched() == 0 {
         lines.push(format!("No history matches in {}. Check the name and the filters. History that is past its retention needs `alkstore sweep`.", request.label));
     }
     if request.opts.action == Action::Purge

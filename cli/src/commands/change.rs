@@ -95,7 +95,7 @@ async fn change(
         .iter()
         .for_each(|line| output.note(line));
     let expected = given.limit.min(given.ids.len() as u64);
-    let found_no_history = opts.is_history && report.matched() == 0;
+    let found_no_history = opts.is_history && given.limit > 0 && report.matched() == 0;
     Ok(if report.totals.changed < expected || found_no_history {
         NOT_FOUND
     } else {

@@ -44,7 +44,7 @@ pub(crate) async fn sweep(
                 "It would run the compensations of at least {}, starting with job {id}.",
                 jobs(sagas.len() as u64)
             ),
-            None => "No dead saga is due for a rollback.".to_owned(),
+            None => "No dead saga is past its retention. An expired saga with a retention of zero would still be rolled back.".to_owned(),
         };
         output.print(&json!({ "dry_run": true, "rollbacks": sagas }), || {
             format!(
@@ -89,7 +89,7 @@ pub(crate) async fn key(
         Some(_) if yes => Err(format!("the key {key:?} was in use: try again").into()),
         Some(_) => preview(
             &what,
-            "The next job with this key will run, even if it is a duplicate.",
+            "The next job with this key will run, even if it is a duplicate. `restart --failed` will skip a dead workflow that has this key.",
             output,
         ),
         None => Ok(not_found(&what)),
@@ -102,7 +102,7 @@ async fn find_key(store: &BoxedStore, queue: &str, key: &str) -> Result<Option<K
         let next = store.engine().export_keys(queue, &after, 1).await?.pop();
         match next.filter(|next| next.queue == queue) {
             Some(next) if *next.key < *key => after = next.key,
-            // The earliest time marks a dead workflow's key that isn't reserved.
+            // With `i64::MIN`, the row only records a dead workflow's key, and reserves nothing.
             next => {
                 return Ok(next.filter(|next| next.key == key && next.free_at != Some(i64::MIN)));
             }

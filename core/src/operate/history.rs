@@ -11,8 +11,8 @@ impl<E: Engine> Queue<E> {
     /// Deletes up to `limit` done and cancelled jobs that match `filter`, with their outputs, steps and signals. Returns their number.
     ///
     /// [`Queue::wait`] then finds nothing for them. Their unique keys stay reserved, so that a duplicate still doesn't run; see
-    /// [`Queue::free_key`]. Afterwards, call [`Queue::sweep_expired`]. It deletes the results of the purged workflows' children, and jobs
-    /// that are already past their retention, which this method doesn't see.
+    /// [`Queue::free_key`]. This method doesn't see jobs that are past their retention, and may leave child jobs' results behind.
+    /// Call [`Queue::sweep_expired`] afterwards to delete both.
     ///
     /// # Errors
     ///
@@ -44,7 +44,7 @@ impl<E: Engine> Queue<E> {
     }
 
     /// Deletes a key that [`unique_for`](crate::JobBuilder::unique_for) has reserved, so that the next job with this key runs.
-    /// Returns `false` if the key isn't stored, or belongs to a live job.
+    /// Returns `false` if the key isn't reserved, or belongs to a live job. If a dead workflow had reserved it, bulk restarts then skip that workflow.
     ///
     /// # Errors
     ///

@@ -1,6 +1,6 @@
 //! The CLI command that goes with a finding.
 
-/// A consumer or schedule that has been stalled for less than a week is more likely in an outage than unused.
+/// A consumer or schedule that is less than a week behind is more likely in an outage than unused.
 const UNUSED_AFTER_S: i64 = 7 * 86_400;
 
 /// The unquoted parts of a command. It never includes `--yes`, because most advice has a condition.
