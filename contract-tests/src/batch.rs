@@ -24,11 +24,13 @@ alkstore_macros::cases! {
     #[cover] a_claim_dropped_midway_returns_its_job,
     claims_that_time_out_return_their_jobs,
     #[cover] a_call_that_is_not_polled_blocks_no_other,
-    a_write_holds_no_row_between_its_polls,
+    #[cover] a_write_holds_no_row_between_its_polls,
     a_call_may_be_dropped_by_its_waker,
 
     a_retry_that_waits_for_its_row_blocks_no_other_call,
     #[cover] concurrent_large_payloads_are_all_stored,
+    concurrent_long_batches_are_all_stored,
+    a_long_batch_appears_all_at_once,
     #[cover] each_call_has_its_own_timeout,
     close_ends_waiting_calls,
 }

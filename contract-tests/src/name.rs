@@ -1,9 +1,11 @@
 //! Names: the invalid ones are refused by every method, and the valid ones work.
 
 mod refusal;
+mod similar;
 mod unusual;
 
 use refusal::*;
+use similar::*;
 use unusual::*;
 
 alkstore_macros::cases! {
@@ -21,11 +23,14 @@ alkstore_macros::cases! {
     the_queue_behind_an_outbox_cannot_be_used_directly,
     unusual_names_work_for_streams_and_consumers,
     unusual_names_work_for_queues_and_workers,
+    unusual_names_work_for_unique_keys,
     unusual_names_work_for_outboxes,
     unusual_names_work_for_locks_and_owners,
     unusual_names_work_for_schedules,
     unusual_names_work_for_channels,
     unusual_names_work_in_a_transaction,
     #[cover] long_names_are_compared_to_their_end,
-    names_are_compared_byte_by_byte,
+    #[cover] names_are_compared_byte_by_byte,
+    #[needs(Policies)] groups_are_compared_byte_by_byte,
+    #[needs(Runs, StoppedClock)] steps_and_signals_are_compared_byte_by_byte,
 }

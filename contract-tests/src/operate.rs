@@ -42,6 +42,7 @@ alkstore_macros::cases! {
 
     #[cover] a_dead_job_runs_again_as_a_new_one,
     a_live_job_is_not_requeued,
+    a_dead_job_is_taken_by_one_requeue_or_purge,
     a_requeued_job_keeps_its_key,
     jobs_that_satisfy_a_filter_are_requeued,
     a_bulk_requeue_keeps_the_order_of_jobs_with_and_without_keys,

@@ -287,7 +287,7 @@ async fn reading_a_payload_as_another_type_is_a_codec_error<H: Harness>(h: &H) {
     assert_eq!(job.payload_as::<i64>().unwrap(), i64::MAX);
 }
 
-/// A float is decoded to the bits that were encoded.
+/// A float is decoded to the bits that were encoded. NaN and infinity are stored as `null`.
 // Guarantees: P6
 async fn floats_read_back_with_the_same_bits<H: Harness>(h: &H) {
     let store = h.open().await;
@@ -302,4 +302,25 @@ async fn floats_read_back_with_the_same_bits<H: Harness>(h: &H) {
     assert_eq!(job.payload_as::<Vec<f64>>().unwrap(), prices);
     let events = read_all(&store, "s").await;
     assert_eq!(events[0].payload_as::<Vec<f64>>().unwrap(), prices);
+
+    let edges = [
+        -0.0,
+        5e-324,
+        f64::MAX,
+        f64::NAN,
+        f64::INFINITY,
+        f64::NEG_INFINITY,
+    ];
+    store
+        .stream("edges")
+        .unwrap()
+        .publish(&edges)
+        .await
+        .unwrap();
+    let read: [Option<f64>; 6] = read_all(&store, "edges").await[0].payload_as().unwrap();
+    assert_eq!(
+        read.map(|float| float.map(f64::to_bits)),
+        edges.map(|float| float.is_finite().then(|| float.to_bits())),
+        "{edges:?} was read back as {read:?}"
+    );
 }

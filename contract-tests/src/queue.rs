@@ -15,6 +15,7 @@ mod options;
 mod race;
 mod release;
 mod retry;
+mod stored;
 mod times;
 mod unique;
 mod wake;
@@ -41,6 +42,7 @@ use options::*;
 use race::*;
 use release::*;
 use retry::*;
+use stored::*;
 use times::*;
 use unique::*;
 use wake::*;
@@ -77,6 +79,10 @@ alkstore_macros::cases! {
     #[cover] a_job_goes_to_one_worker,
     a_lapsed_claim_goes_to_one_worker,
     #[cover] either_an_ack_or_a_new_claim_wins,
+    a_claim_that_ends_during_a_wait_changes_nothing,
+    an_open_ack_beats_a_cancel_and_a_sweep,
+    claims_that_wait_together_do_not_share_a_job,
+    an_enqueue_respects_an_open_transaction_on_its_key,
 
     a_claim_holds_through_its_deadline,
     a_claim_lapses_after_its_deadline,
@@ -135,14 +141,18 @@ alkstore_macros::cases! {
 
     a_job_keeps_the_options_of_its_enqueue,
     max_attempts_can_be_set_for_one_job,
+    #[cover] each_enqueue_option_is_stored_or_refused,
+    a_job_keeps_extreme_values_in_every_state,
     #[cover] invalid_queue_options_are_refused,
     invalid_job_options_are_refused,
 
     #[cover] a_release_gives_the_attempt_back,
     a_snoozed_job_is_ready_after_its_delay,
     an_old_claim_cannot_change_a_released_job,
+    an_old_claim_cannot_release_its_job,
     a_release_wakes_its_queue,
     #[cover] heartbeats_of_many_claims_are_one_call,
+    one_call_extends_over_a_thousand_leases,
     #[cover] the_time_of_the_next_ready_job_is_known,
     #[needs(Liveness)] the_time_of_the_next_expiry_is_known,
     #[needs(Liveness)] an_expired_job_is_not_cleared_while_it_is_leased,
@@ -288,7 +298,10 @@ fn checked_history(
 ) -> Vec<JobError> {
     if h.has(crate::Extension::Repairs) {
         let attempts = job.errors.iter().map(|error| error.attempt);
-        assert!(attempts.eq(1..=claim.attempts), "{job:?}");
+        assert!(
+            attempts.eq(1..=claim.attempts),
+            "the error history must have one entry per attempt: {job:?}"
+        );
         let last = job.errors.last().unwrap();
         assert_eq!((&last.worker, &*last.message), (&claim.worker_id, message));
     }

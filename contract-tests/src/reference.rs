@@ -39,6 +39,7 @@ mod scheduler;
 mod stream;
 mod transfer;
 mod tx;
+mod unlocked;
 mod workflow;
 mod workflow_control;
 mod writer;

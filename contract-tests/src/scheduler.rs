@@ -37,6 +37,7 @@ alkstore_macros::cases! {
     schedule_names_and_queues_are_shared_names,
     invalid_schedule_options_are_refused,
     schedule_options_may_be_any_integer,
+    a_schedule_keeps_extreme_values,
     a_payload_that_cannot_be_encoded_is_refused,
     #[cover] the_first_boundary_is_one_interval_away,
     #[cover] the_same_spec_keeps_the_boundary,
@@ -76,6 +77,7 @@ alkstore_macros::cases! {
     a_leader_replaced_for_a_while_ends_with_leadership_lost,
     a_lapsed_lock_can_be_resumed_unless_it_was_acquired_since,
     a_schedule_advances_from_its_current_boundary_only,
+    overlapping_leaders_cannot_advance_the_same_tick,
     a_schedule_snapshot_starts_with_the_most_overdue,
 
     #[cover] #[needs(Cron)] cron_specs_have_their_boundaries_in_their_zone,

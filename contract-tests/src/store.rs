@@ -1,6 +1,7 @@
 //! The store: its clones, its processes and its close.
 
 mod close;
+mod extremes;
 mod restart;
 mod validation;
 
@@ -15,6 +16,7 @@ use crate::Harness;
 use crate::support::{error_of, find_job, numbers, read_all, within};
 
 use close::*;
+use extremes::*;
 use restart::*;
 use validation::*;
 
@@ -28,6 +30,8 @@ alkstore_macros::cases! {
     everything_survives_close_and_reopen,
     everything_survives_dropping_the_store,
     ids_and_tokens_are_not_reused_after_a_restart,
+    ids_offsets_and_tokens_exceed_32_bits,
+    an_event_keeps_extreme_values,
     close_is_idempotent,
     a_closed_store_refuses_every_operation,
     invalid_arguments_are_reported_before_a_closed_store,
@@ -199,7 +203,10 @@ async fn all_processes_use_one_clock<H: Harness>(h: &H) {
         h.advance(1000);
     }
     for pair in seen.windows(2) {
-        assert!((1000..1060).contains(&(pair[1] - pair[0])), "{seen:?}");
+        assert!(
+            (1000..1060).contains(&(pair[1] - pair[0])),
+            "the stores must see the same clock advance by 1000 s: {seen:?}"
+        );
     }
 }
 
@@ -216,6 +223,9 @@ async fn error_messages_escape_control_characters<H: Harness>(h: &H) {
     ];
     for error in errors {
         let message = error.to_string();
-        assert!(!message.contains(char::is_control), "{message:?}");
+        assert!(
+            !message.contains(char::is_control),
+            "a control character isn't escaped in {message:?}"
+        );
     }
 }

@@ -49,6 +49,7 @@ alkstore_macros::cases! {
     an_offset_beyond_the_last_event_can_be_saved,
     consumers_do_not_share_offsets,
     concurrent_saves_keep_the_greatest_offset,
+    a_save_that_waits_for_a_greater_one_changes_nothing,
     #[cover] #[needs(Rewind)] a_rewind_moves_one_offset_back,
     #[needs(Rewind, ConsumerState)] a_rewind_resets_attempts,
     #[needs(Rewind)] a_rewind_meets_the_first_save,
@@ -339,6 +340,14 @@ async fn created_at_is_the_time_of_the_engines_clock<H: Harness>(h: &H) {
         "order is by offset, not by time"
     );
     let since_first = |n: usize| events[n].created_at - events[0].created_at;
-    assert!((5000..5060).contains(&since_first(1)), "{}", since_first(1));
-    assert!((3000..3060).contains(&since_first(2)), "{}", since_first(2));
+    assert!(
+        (5000..5060).contains(&since_first(1)),
+        "the second event must be 5000 s after the first, not {} s",
+        since_first(1)
+    );
+    assert!(
+        (3000..3060).contains(&since_first(2)),
+        "the third event must be 3000 s after the first, not {} s",
+        since_first(2)
+    );
 }

@@ -20,7 +20,7 @@ use crate::Harness;
 pub(crate) use application::Application;
 pub(crate) use clock::{Clock, attempts, since_epoch};
 pub(crate) use drops::{DropPoint, drop_when_woken};
-pub(crate) use wait::{block_on, despite_timeouts, eventually, never, within};
+pub(crate) use wait::{block_on, despite_timeouts, eventually, never, race_with_commit, within};
 
 /// Creates a job from another one, or from the default, with the given fields.
 macro_rules! job_of {
@@ -43,6 +43,14 @@ pub(crate) use job_of;
 /// `String`, whose every byte is checked for escaping.
 pub(crate) fn large_text(len: usize) -> Box<RawValue> {
     RawValue::from_string(format!("\"{}\"", "x".repeat(len))).expect("it is valid JSON")
+}
+
+/// A century in seconds. Advancing the clock by it takes unix times beyond 32 bits.
+pub(crate) const CENTURY: i64 = 100 * 365 * 86_400;
+
+/// Returns a text of exactly `bytes` bytes, made of four-byte characters and trailing spaces.
+pub(crate) fn wide_text(bytes: usize) -> String {
+    "🦀".repeat(bytes / 4) + &" ".repeat(bytes % 4)
 }
 
 /// Returns the error of a call that must fail.

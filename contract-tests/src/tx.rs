@@ -46,6 +46,7 @@ alkstore_macros::cases! {
     with_tx_returns_the_callers_own_error,
     a_failed_business_write_rolls_back_everything,
     a_commit_after_a_failed_write_returns_the_outcome,
+    a_commit_after_a_deadlock_stores_all_or_nothing,
     an_empty_transaction_can_commit_and_roll_back,
     abandoned_transactions_release_connections_and_locks,
     a_transaction_can_move_between_tasks,

@@ -279,6 +279,7 @@ alkstore_macros::cases! {
 
     #[cover] per_commit_shares_a_transaction_among_ready_jobs,
     per_commit_charges_only_the_bad_job,
+    per_commit_runs_retries_and_last_attempts_alone,
     per_commit_reruns_a_job_that_timed_out,
     #[needs(Policies, CancelInTx)] per_commit_drops_the_writes_of_a_cancelled_job,
     #[needs(Policies, FanIns)] per_commit_completes_every_kind_of_job,

@@ -181,7 +181,9 @@ pub(super) async fn a_write_holds_no_row_between_its_polls<H: Harness>(h: &H) {
                 }
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
-            within(h, write(&other, kind)).await.unwrap();
+            within(h, write(&other, kind))
+                .await
+                .expect("a write that isn't being polled must hold no lock");
             within(h, stopped).await.unwrap();
         }
     }

@@ -1,6 +1,7 @@
 use std::time::{Duration, Instant};
 
-use alkstore::{Engine, EnqueueOpts, QueueOpts, Store};
+use alkstore::engine::{Queues as _, Scope};
+use alkstore::{Engine, EnqueueOpts, OnConflict, QueueOpts, Store};
 use futures::future::{join_all, poll_immediate};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -9,7 +10,7 @@ use super::{assert_soon, fill, work};
 use crate::Harness;
 use crate::run::current_thread;
 use crate::support::{
-    despite_timeouts, error_of, is_store_closed, large_text, never, on_thread, within,
+    despite_timeouts, error_of, is_store_closed, large_text, never, on_thread, read_all, within,
 };
 
 /// A retry that waits for a transaction with an ack of the same claim blocks no other call of the
@@ -80,6 +81,59 @@ pub(super) async fn concurrent_large_payloads_are_all_stored<H: Harness>(h: &H) 
                 job.expect("the job exists").payload.len(),
                 payload.get().len()
             );
+        }
+    }
+}
+
+/// Concurrent batches succeed even if together they exceed a statement's limit on parameters.
+// Guarantees: B4
+pub(super) async fn concurrent_long_batches_are_all_stored<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let mut ids = join_all([100; 40].map(|jobs| fill(&store, jobs)))
+        .await
+        .concat();
+    ids.sort_unstable();
+    ids.dedup();
+    assert_eq!(ids.len(), 4000, "each job must get its own id");
+}
+
+/// A batch is one commit, even if the engine needs several statements for it. Another process reads
+/// between the sender's polls, and never sees only a part.
+// Guarantees: M3, Q3
+pub(super) async fn a_long_batch_appears_all_at_once<H: Harness>(h: &H) {
+    let (store, other) = (h.open().await, h.open().await);
+    for (kind, length) in [("jobs", 1100), ("unique jobs", 20), ("events", 1100)] {
+        let payloads = Vec::from_iter(0..length);
+        let queue = store.queue(kind, QueueOpts::default()).unwrap().typed();
+        let stream = store.stream(kind).unwrap().typed();
+        let mut send = Box::pin(async {
+            let jobs = queue.each(&payloads);
+            match kind {
+                "jobs" => jobs.send().await.map(drop),
+                "events" => stream.each(&payloads).send().await.map(drop),
+                _ => jobs
+                    .unique_by(usize::to_string, OnConflict::Keep)
+                    .send()
+                    .await
+                    .map(drop),
+            }
+        });
+        let count = || async {
+            let jobs = other.engine().read_jobs(Scope::AutoCommit, kind, 0, 2000);
+            jobs.await.unwrap().len() + read_all(&other, kind).await.len()
+        };
+        let mut sent = None;
+        while sent.is_none() && count().await == 0 {
+            sent = poll_immediate(&mut send).await;
+        }
+        assert_eq!(
+            count().await,
+            length,
+            "only part of a batch of {kind} is visible"
+        );
+        match sent {
+            Some(sent) => sent.unwrap(),
+            None => within(h, send).await.unwrap(),
         }
     }
 }

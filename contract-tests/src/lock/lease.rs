@@ -1,6 +1,6 @@
 use super::*;
 use crate::Harness;
-use crate::support::{Clock, assert_invalid_argument, attempts, error_of};
+use crate::support::{CENTURY, Clock, assert_invalid_argument, attempts, error_of};
 
 /// `try_lock` returns `None` while another owner holds the lock, and the lock after its release.
 // Guarantees: L1
@@ -124,7 +124,6 @@ pub(super) async fn a_ttl_below_one_second_is_refused<H: Harness>(h: &H) {
 /// A time to live of `i64::MAX` saturates: the lock never lapses.
 // Guarantees: T4
 pub(super) async fn the_greatest_ttl_saturates<H: Harness>(h: &H) {
-    const CENTURY: i64 = 100 * 365 * 86_400;
     let store = h.open().await;
     let lock = held(&store, "a", i64::MAX).await;
     h.advance(CENTURY);

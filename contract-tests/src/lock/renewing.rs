@@ -1,6 +1,8 @@
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use alkstore::Error;
+use futures::FutureExt;
 use tokio::sync::Notify;
 
 use super::*;
@@ -36,6 +38,20 @@ pub(super) async fn with_lock_runs_alone_and_releases_at_any_end<H: Harness>(h: 
         () = started.notified() => {}
     }
     eventually(h, || async { token().await.unwrap() }).await;
+}
+
+/// A body that panics doesn't keep the lock until its lease expires.
+// Guarantees: L7
+pub(super) async fn with_lock_releases_after_a_panic<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let call = store.run_locked("door", alkstore::HOUR, async |_| -> Result<(), Error> {
+        panic!("on purpose, with the lock held")
+    });
+    assert!(AssertUnwindSafe(call).catch_unwind().await.is_err());
+    eventually(h, || async {
+        store.try_lock("door", "b", 60).await.unwrap()
+    })
+    .await;
 }
 
 /// The lease is renewed although the body is not polled.

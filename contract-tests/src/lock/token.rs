@@ -12,8 +12,14 @@ pub(super) async fn a_previous_holder_cannot_renew_or_release_the_lock<H: Harnes
         let doubled = held(&store, "a", 60).await;
         h.advance(62);
         let lock = held(&other, next, 60).await;
-        assert!(!stale.renew(100_000).await.unwrap());
-        assert!(!doubled.release().await.unwrap());
+        assert!(
+            !stale.renew(100_000).await.unwrap(),
+            "a former owner renewed the new owner's lock"
+        );
+        assert!(
+            !doubled.release().await.unwrap(),
+            "a former owner released the new owner's lock"
+        );
         assert!(refused(&store, "c").await);
         assert!(lock.renew(60).await.unwrap());
         h.advance(62);
@@ -53,7 +59,11 @@ pub(super) async fn tokens_grow_with_each_acquisition<H: Harness>(h: &H) {
         (&other, "a", true),
     ] {
         let lock = held(store, owner, 60).await;
-        assert!(lock.token() > last, "{} after {last}", lock.token());
+        assert!(
+            lock.token() > last,
+            "the new fencing token {} must exceed the previous one, {last}",
+            lock.token()
+        );
         last = lock.token();
         match released {
             true => assert!(lock.release().await.unwrap()),
@@ -69,7 +79,11 @@ pub(super) async fn tokens_grow_across_a_restart<H: Harness>(h: &H) {
     for released in [true, false, true, true] {
         let store = h.open().await;
         let lock = held(&store, "a", 60).await;
-        assert!(lock.token() > last, "{} after {last}", lock.token());
+        assert!(
+            lock.token() > last,
+            "the fencing token {} must exceed {last}, from before the restart",
+            lock.token()
+        );
         last = lock.token();
         match released {
             true => assert!(lock.release().await.unwrap()),

@@ -295,10 +295,14 @@ pub(super) async fn the_reserved_prefix_must_match_exactly_at_the_start<H: Harne
         "_alkstore_x",
     ] {
         let stream = store.stream(name).unwrap();
-        assert_eq!(stream.publish(&1).await.unwrap(), 1, "{name:?}");
+        assert_eq!(
+            stream.publish(&1).await.unwrap(),
+            1,
+            "the stream {name:?} must start at offset 1"
+        );
         assert!(
             store.try_lock(name, "owner", 60).await.unwrap().is_some(),
-            "{name:?}"
+            "the lock {name:?} must be free"
         );
     }
 }

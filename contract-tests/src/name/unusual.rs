@@ -1,9 +1,9 @@
 //! Valid names that look invalid.
 
-use alkstore::{EnqueueOpts, Error, QueueOpts, ScheduleOpts};
+use alkstore::{EnqueueOpts, Error, OnConflict, QueueOpts, ScheduleOpts};
 
 use crate::Harness;
-use crate::support::{deliver_one, offsets, read_all, within};
+use crate::support::{offsets, read_all, within};
 
 /// Returns names that every engine accepts.
 fn unusual_names() -> Vec<String> {
@@ -41,13 +41,17 @@ pub(super) async fn unusual_names_work_for_streams_and_consumers<H: Harness>(h: 
         assert_eq!(
             stream.publish_with_key(Some(name), &number).await.unwrap(),
             1,
-            "{name:?}"
+            "the stream {name:?} must start at offset 1"
         );
         stream.save_offset(name, 1).await.unwrap();
     }
     for (number, name) in names.iter().enumerate() {
         let events = read_all(&store, name).await;
-        assert_eq!(offsets(&events), [1], "{name:?}");
+        assert_eq!(
+            offsets(&events),
+            [1],
+            "the stream {name:?} must have only its own event"
+        );
         assert_eq!(events[0].payload_as::<usize>().unwrap(), number);
         assert_eq!(
             (&*events[0].stream, events[0].key.as_ref()),
@@ -75,13 +79,35 @@ pub(super) async fn unusual_names_work_for_queues_and_workers<H: Harness>(h: &H)
     for (number, name) in names.iter().enumerate() {
         let queue = store.queue(name, QueueOpts::default()).unwrap();
         let jobs = queue.claim_batch(name, 10).await.unwrap();
-        assert_eq!(jobs.len(), 1, "{name:?}");
+        assert_eq!(
+            jobs.len(),
+            1,
+            "the queue {name:?} must have only its own job"
+        );
         assert_eq!(jobs[0].payload_as::<usize>().unwrap(), number);
         assert_eq!(
             (&jobs[0].queue, jobs[0].worker_id.as_ref()),
             (name, Some(name))
         );
         assert_eq!(queue.ack_batch(&jobs).await.unwrap(), 1);
+    }
+}
+
+/// Any valid name works as a unique key, and is returned as it was given.
+// Guarantees: N4, Q17
+pub(super) async fn unusual_names_work_for_unique_keys<H: Harness>(h: &H) {
+    let store = h.open().await;
+    for name in unusual_names() {
+        let queue = store.outbox(&name).unwrap().typed::<i64>();
+        let send = || queue.job(&1).unique(&name, OnConflict::Keep).send();
+        let id = send().await.unwrap().id;
+        assert_eq!(
+            send().await.unwrap().id,
+            id,
+            "the key {name:?} has two jobs"
+        );
+        let job = queue.get_job(id).await.unwrap().unwrap();
+        assert_eq!(job.unique_key, Some(name), "the stored key differs");
     }
 }
 
@@ -105,11 +131,11 @@ pub(super) async fn unusual_names_work_for_outboxes<H: Harness>(h: &H) {
         };
         assert!(
             outbox.run_once("worker", deliver).await.unwrap(),
-            "{name:?}"
+            "the outbox {name:?} lost its message"
         );
         assert!(
             !outbox.run_once("worker", deliver).await.unwrap(),
-            "{name:?}"
+            "the outbox {name:?} delivered a second message"
         );
     }
 }
@@ -125,6 +151,8 @@ pub(super) async fn unusual_names_work_for_locks_and_owners<H: Harness>(h: &H) {
     }
     for name in &names {
         assert!(store.try_lock(name, "x", 60).await.unwrap().is_some() == (name == "x"));
+        let again = store.try_lock(name, name, 60).await.unwrap();
+        assert!(again.is_some(), "the owner {name:?} wasn't recognized");
     }
 }
 
@@ -141,8 +169,14 @@ pub(super) async fn unusual_names_work_for_schedules<H: Harness>(h: &H) {
             .unwrap();
     }
     for name in &names {
-        assert!(store.unschedule(name).await.unwrap(), "{name:?}");
-        assert!(!store.unschedule(name).await.unwrap(), "{name:?}");
+        assert!(
+            store.unschedule(name).await.unwrap(),
+            "the schedule {name:?} wasn't found"
+        );
+        assert!(
+            !store.unschedule(name).await.unwrap(),
+            "the schedule {name:?} was deleted twice"
+        );
     }
 }
 
@@ -156,7 +190,11 @@ pub(super) async fn unusual_names_work_for_channels<H: Harness>(h: &H) {
         store.notify(&name, &1).await.unwrap();
         let wake = within(h, wakes.recv()).await.unwrap();
         assert_eq!(wake.channel(), name);
-        assert_eq!(others.try_recv().unwrap(), None, "{name:?}");
+        assert_eq!(
+            others.try_recv().unwrap(),
+            None,
+            "notifying {name:?} woke another channel"
+        );
     }
 }
 
@@ -192,66 +230,10 @@ pub(super) async fn unusual_names_work_in_a_transaction<H: Harness>(h: &H) {
     }
     tx.commit().await.unwrap();
     for name in unusual_names() {
-        assert_eq!(offsets(&read_all(&store, &name).await), [1], "{name:?}");
+        assert_eq!(
+            offsets(&read_all(&store, &name).await),
+            [1],
+            "the stream {name:?} must have only its own event"
+        );
     }
-}
-
-/// Two long names that differ only at their end are different names in every mechanism.
-// Guarantees: N4
-pub(super) async fn long_names_are_compared_to_their_end<H: Harness>(h: &H) {
-    let same = "n".repeat(63);
-    let longer = "n".repeat(254);
-    two_names_are_two(h, &format!("{same}a"), &format!("{same}b")).await;
-    two_names_are_two(h, &same, &format!("{same}b")).await;
-    two_names_are_two(h, &format!("{longer}a"), &format!("{longer}b")).await;
-}
-
-/// Names are different if they differ in case, in trailing blanks or in the encoding of an accent.
-// Guarantees: N4
-pub(super) async fn names_are_compared_byte_by_byte<H: Harness>(h: &H) {
-    two_names_are_two(h, "name", "Name").await;
-    two_names_are_two(h, "blank", "blank ").await;
-    two_names_are_two(h, "caf\u{e9}", "cafe\u{301}").await;
-    two_names_are_two(h, "a_b", "a%b").await;
-}
-
-async fn two_names_are_two<H: Harness>(h: &H, one: &str, other: &str) {
-    let store = h.open().await;
-    let stream = store.stream(one).unwrap();
-    let queue = store.queue(one, QueueOpts::default()).unwrap();
-    let mut wakes = store.listen(one).await.unwrap();
-    let mut others = store.listen(other).await.unwrap();
-
-    assert_eq!(stream.publish(&1).await.unwrap(), 1);
-    stream.save_offset(one, 1).await.unwrap();
-    queue.enqueue(&1, EnqueueOpts::default()).await.unwrap();
-    store
-        .outbox(one)
-        .unwrap()
-        .enqueue(&1, EnqueueOpts::default())
-        .await
-        .unwrap();
-    let lock = store.try_lock(one, "owner", 60).await.unwrap();
-    store
-        .schedule(one, "@every 1h", "queue", &1, ScheduleOpts::default())
-        .await
-        .unwrap();
-    store.notify(one, &1).await.unwrap();
-
-    assert!(read_all(&store, other).await.is_empty(), "{other:?}");
-    assert_eq!(stream.get_offset(other).await.unwrap(), 0);
-    let other_queue = store.queue(other, QueueOpts::default()).unwrap();
-    assert!(other_queue.claim_one("worker").await.unwrap().is_none());
-    assert!(!deliver_one(&store, other).await);
-    assert!(lock.is_some());
-    assert!(
-        store
-            .try_lock(other, "somebody else", 60)
-            .await
-            .unwrap()
-            .is_some()
-    );
-    assert!(!store.unschedule(other).await.unwrap());
-    assert!(within(h, wakes.recv()).await.is_some());
-    assert_eq!(others.try_recv().unwrap(), None);
 }

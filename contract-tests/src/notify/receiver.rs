@@ -184,7 +184,10 @@ pub(super) async fn a_dropped_listen_does_not_affect_later_ones<H: Harness>(h: &
         drop(when.run(store.listen(&channel)).await);
         let mut wakes = within(h, store.listen(&channel)).await.unwrap();
         store.notify(&channel, &1).await.unwrap();
-        assert!(within(h, wakes.recv()).await.is_some(), "{when:?}");
+        assert!(
+            within(h, wakes.recv()).await.is_some(),
+            "the receiver closed after a `listen` was dropped at {when:?}"
+        );
     }
 }
 

@@ -1,10 +1,11 @@
 use std::time::Duration;
 
+use alkstore::engine::{Operate as _, Scope};
 use alkstore::{EnqueueOpts, EnqueueOutcome, OnConflict};
 
 use super::*;
 use crate::Harness;
-use crate::support::within;
+use crate::support::{race_with_commit, within};
 
 /// The new job has everything that the dead one was enqueued with, and all of its attempts. The dead one is
 /// gone.
@@ -62,6 +63,36 @@ pub(super) async fn a_live_job_is_not_requeued<H: Harness>(h: &H) {
     let other = store.queue("other", QueueOpts::default()).unwrap();
     assert_eq!(other.requeue(live).await.unwrap(), None);
     assert!(queue.requeue(live).await.unwrap().is_some());
+}
+
+/// While a requeue's transaction holds a dead job, others still see the job, but can't also requeue
+/// or purge it.
+// Guarantees: A4
+pub(super) async fn a_dead_job_is_taken_by_one_requeue_or_purge<H: Harness>(h: &H) {
+    let (store, other) = (h.open().await, h.open().await);
+    let queue = queue(&other);
+    for purges in [false, true] {
+        let ids = [kill(&queue, "", EnqueueOpts::default(), "broken").await];
+        let mut tx = store.begin_tx().await.unwrap();
+        let taken = store
+            .engine()
+            .take_dead(Scope::InTx(tx.connection()), "work", &ids);
+        assert_eq!(taken.await.unwrap().len(), 1);
+        assert!(
+            queue.get_job(ids[0]).await.unwrap().is_some(),
+            "the dead job was deleted before the commit"
+        );
+        let rival = async {
+            match purges {
+                true => queue.purge_dead(|_| true, 1).await.unwrap() > 0,
+                false => queue.requeue(ids[0]).await.unwrap().is_some(),
+            }
+        };
+        assert!(
+            !race_with_commit(h, tx, rival).await,
+            "a dead job was taken twice"
+        );
+    }
 }
 
 /// A requeued job takes its unique key again. While another live job has the key, the dead one stays. A key that

@@ -109,13 +109,17 @@ pub(super) async fn each_death_leaves_one_notice<H: Harness>(h: &H) {
                 _ => {}
             }
             let notices = take_notices(&queue).await;
-            assert_eq!(notices.len(), usize::from(died.is_some()), "{way}");
+            assert_eq!(
+                notices.len(),
+                usize::from(died.is_some()),
+                "wrong number of notices after: {way}"
+            );
             for notice in notices {
                 let death: Death<i64> = notice.payload_as().unwrap();
                 assert_eq!(
                     (Some((death.attempts, &*death.error)), death.payload),
                     (died, 5),
-                    "{way}"
+                    "wrong notice after: {way}"
                 );
                 assert_eq!(
                     (notice.max_attempts, &notice.group, &notice.unique_key),
@@ -125,7 +129,7 @@ pub(super) async fn each_death_leaves_one_notice<H: Harness>(h: &H) {
                     assert_eq!(
                         (death.id, notice.headers.get("tenant")),
                         (id, Some("ada")),
-                        "{way}"
+                        "wrong notice after: {way}"
                     );
                 }
             }

@@ -93,7 +93,10 @@ pub(super) async fn the_end_of_a_page_belongs_to_its_state<H: Harness>(h: &H) {
         "gone.0.0.7",
         "dead.0.0.x",
     ] {
-        assert!(wrong.parse::<JobCursor>().is_err(), "{wrong}");
+        assert!(
+            wrong.parse::<JobCursor>().is_err(),
+            "the invalid cursor {wrong:?} was accepted"
+        );
     }
 }
 
@@ -184,7 +187,7 @@ pub(super) async fn locks_and_schedules_are_listed_in_pages<H: Harness>(h: &H) {
     for refused in refused {
         assert!(
             matches!(refused, Err(Error::InvalidName { .. })),
-            "{refused:?}"
+            "expected `InvalidName`, got {refused:?}"
         );
     }
 

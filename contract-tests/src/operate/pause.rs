@@ -26,7 +26,11 @@ pub(super) async fn a_paused_queue_hands_out_nothing<H: Harness>(h: &H) {
     }
     assert!(claim.heartbeat(60).await.unwrap());
     assert!(claim.retry("later", Some(0)).await.unwrap());
-    theirs.sweep_expired().await.unwrap();
+    let opts = EnqueueOpts::default().expires(Duration::from_secs(60));
+    theirs.enqueue(&0, opts).await.unwrap();
+    h.advance(61);
+    let swept = theirs.sweep_expired().await.unwrap();
+    assert_eq!(swept.expired, 1, "a paused queue must still be swept");
     let other = one.queue("other", QueueOpts::default()).unwrap();
     other.enqueue(&3, EnqueueOpts::default()).await.unwrap();
     assert!(other.claim_one("w").await.unwrap().is_some());

@@ -95,7 +95,10 @@ pub(super) async fn every_ready_job_has_an_age<H: Harness>(h: &H) {
         h.advance(50);
         let counts = store.engine().count_jobs(&["work"], 20).await.unwrap();
         let oldest = counts[0].oldest_ready_s.unwrap();
-        assert!((age..age + 10).contains(&oldest), "{counts:?}");
+        assert!(
+            (age..age + 10).contains(&oldest),
+            "the oldest ready job must be about {age} s old: {counts:?}"
+        );
         assert!(queue.cancel(id).await.unwrap());
     }
 }

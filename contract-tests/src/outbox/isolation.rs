@@ -183,5 +183,8 @@ pub(super) async fn an_outbox_shows_its_own_name<H: Harness>(h: &H) {
             .unwrap()
     );
     assert_eq!(outbox.get_job(id).await.unwrap(), None);
-    assert!(!shown.contains("__alkstore"), "{shown}");
+    assert!(
+        !shown.contains("__alkstore"),
+        "the internal queue name appears in {shown}"
+    );
 }

@@ -62,7 +62,11 @@ pub(super) async fn a_replaced_job_keeps_its_place_in_a_backlog<H: Harness>(h: &
             }
             for payload in expected {
                 let claim = take(&queue, "w").await;
-                assert_eq!(claim.payload_as::<i64>().unwrap(), payload, "{name}");
+                assert_eq!(
+                    claim.payload_as::<i64>().unwrap(),
+                    payload,
+                    "jobs were claimed in the wrong order ({name})"
+                );
             }
         }
     }
@@ -93,7 +97,11 @@ pub(super) async fn a_job_replaced_from_sql_keeps_its_place_in_a_backlog<H: Harn
         send("2", "b", 2000).await;
         for payload in [2, 3] {
             let claim = take(&queue, "w").await;
-            assert_eq!(claim.payload_as::<i64>().unwrap(), payload, "{name}");
+            assert_eq!(
+                claim.payload_as::<i64>().unwrap(),
+                payload,
+                "jobs were claimed in the wrong order ({name})"
+            );
         }
     }
 }

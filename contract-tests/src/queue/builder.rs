@@ -121,7 +121,7 @@ pub(super) async fn a_built_job_is_never_early<H: Harness>(h: &H) {
             let job = stored(&queue, id).await;
             assert!(
                 (before + time..after + time + 2 * SECOND).contains(&job.run_time()),
-                "{job:?}"
+                "the job must be ready {time:?} after its enqueue: {job:?}"
             );
             assert!(
                 job.expiry_time()

@@ -334,8 +334,11 @@ pub(super) async fn a_claim_stops_at_its_bytes<H: Harness>(h: &H) {
         assert_eq!(
             got,
             [&ids[..3], &ids[3..4], &ids[4..5], &ids[5..7], &ids[7..]],
-            "{kind}"
+            "the bounded claims got the wrong jobs ({kind})"
         );
-        assert!(claimed.concat().iter().all(|job| job.claims == 1), "{kind}");
+        assert!(
+            claimed.concat().iter().all(|job| job.claims == 1),
+            "a job was claimed twice ({kind})"
+        );
     }
 }

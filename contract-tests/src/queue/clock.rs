@@ -54,5 +54,8 @@ pub(super) async fn a_sweep_shortens_a_claim_of_a_clock_ahead<H: Harness>(h: &H)
     assert!(queue.claim_one("w").await.unwrap().is_none());
     h.advance(101);
     let again = queue.claim_batch("w", 2).await.unwrap();
-    assert!(again.iter().map(|job| job.id).eq([abandoned]), "{again:?}");
+    assert!(
+        again.iter().map(|job| job.id).eq([abandoned]),
+        "only the lease without a heartbeat must expire: {again:?}"
+    );
 }

@@ -66,7 +66,7 @@ pub(super) async fn ids_grow_and_are_never_reused<H: Harness>(h: &H) {
     let ids = [acked, cancelled, purged, reopened, elsewhere];
     assert!(
         ids.is_sorted_by(|earlier, later| earlier < later),
-        "{ids:?}"
+        "later jobs must get greater ids: {ids:?}"
     );
 }
 
@@ -87,7 +87,7 @@ pub(super) async fn a_batch_keeps_the_order_of_its_payloads<H: Harness>(h: &H) {
     assert_eq!(ids.len(), 100);
     assert!(
         ids.is_sorted_by(|earlier, later| earlier < later),
-        "{ids:?}"
+        "a batch's ids must ascend: {ids:?}"
     );
     let first = job(&queue, ids[0]).await;
     assert_eq!((first.run_at, first.priority), (first.created_at - 7, 4));

@@ -373,7 +373,10 @@ pub(super) async fn the_earliest_lease_of_an_expired_job_is_watched<H: Harness>(
     // First without an unclaimed job, and then with one.
     for _ in 0..2 {
         let next = store.engine().clear_expired("work").await.unwrap().unwrap();
-        assert!(Duration::ZERO < next && next < HOUR, "{next:?}");
+        assert!(
+            Duration::ZERO < next && next < HOUR,
+            "the next expiry must be within an hour, not in {next:?}"
+        );
         put(&queue, expiring(7200)).await;
     }
 }

@@ -71,9 +71,12 @@ pub(super) async fn a_claim_stops_before_a_last_attempt_without_a_slot<H: Harnes
         assert_eq!(
             Vec::from_iter(got),
             rows.map(|(.., range)| &ids[range]),
-            "{kind}"
+            "the bounded claims got the wrong jobs ({kind})"
         );
-        assert!(claimed.concat().iter().all(|job| job.claims == 1), "{kind}");
+        assert!(
+            claimed.concat().iter().all(|job| job.claims == 1),
+            "a job was claimed twice ({kind})"
+        );
     }
 }
 

@@ -2,12 +2,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use alkstore::{Engine, EnqueueOpts, Queue};
+use alkstore::engine::{Completion, Outcome, Queues as _, Scope};
+use alkstore::{Engine, EnqueueOpts, EnqueueOutcome, OnConflict, Queue, Tx};
 use futures::future::join_all;
 
 use super::*;
 use crate::Harness;
-use crate::support::within;
+use crate::support::{eventually, race_with_commit, within};
 
 /// Of many workers in several processes exactly one gets each job, while more jobs are enqueued.
 // Guarantees: Q5
@@ -93,7 +94,8 @@ async fn claim_until<E: Engine>(
     }
 }
 
-/// Either the ack of a lapsing claim or a new claim succeeds, and never both.
+/// Either the ack of a lapsing claim or a new claim succeeds, and never both. An ack must lock its job
+/// before it checks the claim, and keep the lock until it commits.
 // Guarantees: Q8
 pub(super) async fn either_an_ack_or_a_new_claim_wins<H: Harness>(h: &H) {
     const JOBS: usize = 60;
@@ -138,5 +140,159 @@ pub(super) async fn either_an_ack_or_a_new_claim_wins<H: Harness>(h: &H) {
     let both: Vec<_> = acked.intersection(&reclaimed).collect();
     assert_eq!(both, [&0; 0], "a job was acked and handed out again");
     let either: Vec<_> = acked.union(&reclaimed).copied().collect();
-    assert_eq!(either, all);
+    assert_eq!(either, all, "a job was neither acked nor claimed again");
+
+    // Such races are rarely close enough, so we now force both orders with an open transaction.
+    let rival = other.queue("forced", QueueOpts::default()).unwrap();
+    let id = put(&rival, EnqueueOpts::default()).await;
+    let claim = take(&rival, "slow").await;
+    let tx = releasing(&store, &claim).await;
+    let acked = race_with_commit(h, tx, claim.ack()).await.unwrap();
+    assert!(
+        !acked,
+        "an ack succeeded although its claim ended while it waited"
+    );
+    let claim = take(&rival, "slow").await;
+    assert_eq!(claim.id, id);
+
+    let tx = acking(&store, &claim).await;
+    h.advance(1000);
+    let reclaimed = race_with_commit(h, tx, rival.claim_one("fast")).await;
+    assert!(
+        reclaimed.unwrap().is_none(),
+        "a job was claimed again although its ack committed"
+    );
+}
+
+/// Returns an open transaction that has acked the claim.
+async fn acking<E: Engine>(store: &Store<E>, claim: &JobHandle<E>) -> Tx<E> {
+    let mut tx = store.begin_tx().await.unwrap();
+    assert!(tx.ack_tx(claim).await.unwrap(), "the claim is valid");
+    tx
+}
+
+/// Returns an open transaction that has made the job pending again. It stands in for another
+/// worker's claim that is recovering the job, which we can't pause midway.
+async fn releasing<E: Engine>(store: &Store<E>, claim: &JobHandle<E>) -> Tx<E> {
+    let mut tx = store.begin_tx().await.unwrap();
+    let release = [Completion {
+        claim: claim_id(claim),
+        outcome: Outcome::Release { delay: 0 },
+        unique: false,
+    }];
+    let released = store
+        .engine()
+        .complete_claims(Scope::InTx(tx.connection()), &release);
+    assert!(released.await.unwrap()[0], "the claim is valid");
+    tx
+}
+
+/// An operation that has waited for its job's row checks the claim afterwards.
+// Guarantees: Q8
+pub(super) async fn a_claim_that_ends_during_a_wait_changes_nothing<H: Harness>(h: &H) {
+    let (store, other) = (h.open().await, h.open().await);
+    let queue = plain(&other);
+    let id = put(&queue, EnqueueOpts::default()).await;
+    for operation in ["heartbeat", "retry", "fail", "snooze"] {
+        let claim = take(&queue, "w").await;
+        let tx = releasing(&store, &claim).await;
+        let rival = async {
+            match operation {
+                "heartbeat" => claim.heartbeat(60).await,
+                "retry" => claim.retry("late", Some(60)).await,
+                "fail" => claim.fail(None).await,
+                _ => claim.snooze(60).await,
+            }
+        };
+        let applied = race_with_commit(h, tx, rival).await.unwrap();
+        assert!(
+            !applied,
+            "`{operation}` succeeded after its claim had ended"
+        );
+        let job = job(&queue, id).await;
+        assert_eq!(
+            (job.state, job.attempts, job.claim_expires_at),
+            (JobState::Pending, 0, None),
+            "a refused `{operation}` changed the job"
+        );
+    }
+}
+
+/// A job whose ack is about to commit can't also be cancelled, or die of its expiry.
+// Guarantees: Q13, Q14, X6
+pub(super) async fn an_open_ack_beats_a_cancel_and_a_sweep<H: Harness>(h: &H) {
+    let (store, other) = (h.open().await, h.open().await);
+    let queue = plain(&other);
+    let id = put(&queue, EnqueueOpts::default()).await;
+    let tx = acking(&store, &take(&queue, "w").await).await;
+    let cancelled = race_with_commit(h, tx, queue.cancel(id)).await.unwrap();
+    assert!(!cancelled, "a job was both acked and cancelled");
+
+    let id = put(&queue, expiring(100)).await;
+    let tx = acking(&store, &take(&queue, "w").await).await;
+    h.advance(101);
+    // `sweep_expired` could spend the wait in its other maintenance calls.
+    let sweep = other.engine().sweep_jobs("work");
+    race_with_commit(h, tx, sweep).await.unwrap();
+    assert_eq!(
+        queue.get_job(id).await.unwrap(),
+        None,
+        "a sweep brought back an acked job"
+    );
+}
+
+/// If two claims find the same job while a transaction is replacing it, only one gets it, and with
+/// the new payload.
+// Guarantees: Q5, Q18
+pub(super) async fn claims_that_wait_together_do_not_share_a_job<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let queue = plain(&store).typed::<i64>();
+    let rivals = [plain(&h.open().await), plain(&h.open().await)];
+    let claim = || async {
+        let claims = join_all([rivals[0].claim_one("a"), rivals[1].claim_one("b")]).await;
+        let claims = claims.into_iter().filter_map(Result::unwrap);
+        Vec::from_iter(claims.map(|claim| claim.payload_as::<i64>().unwrap()))
+    };
+    assert!(claim().await.is_empty());
+    queue
+        .job(&1)
+        .unique("k", OnConflict::Keep)
+        .send()
+        .await
+        .unwrap();
+    let mut tx = store.begin_tx().await.unwrap();
+    let replacement = queue.job(&2).unique("k", OnConflict::Replace);
+    let replaced = replacement.send_tx(&mut tx).await.unwrap();
+    assert_eq!(replaced.outcome, EnqueueOutcome::Replaced);
+    let mut payloads = race_with_commit(h, tx, claim()).await;
+    if payloads.is_empty() {
+        // Both claims skipped the locked job.
+        payloads = eventually(h, || async {
+            Some(claim().await).filter(|jobs| !jobs.is_empty())
+        })
+        .await;
+    }
+    assert_eq!(payloads, [2], "exactly one claim must get the replaced job");
+}
+
+/// An enqueue creates no second job for a key that an open transaction has taken. A rerun isn't lost
+/// if the job's ack is about to commit.
+// Guarantees: Q17, Q18
+pub(super) async fn an_enqueue_respects_an_open_transaction_on_its_key<H: Harness>(h: &H) {
+    let (store, other) = (h.open().await, h.open().await);
+    let (queue, rival) = (plain(&store).typed::<i64>(), plain(&other).typed::<i64>());
+    none_ready(&rival).await;
+    let mut tx = store.begin_tx().await.unwrap();
+    let first = queue.job(&1).unique("k", OnConflict::Keep);
+    let first = first.send_tx(&mut tx).await.unwrap();
+    let second = rival.job(&2).unique("k", OnConflict::Keep).send();
+    let second = race_with_commit(h, tx, second).await.unwrap();
+    assert_eq!(second.id, first.id, "the key has two live jobs");
+
+    let tx = acking(&store, &take(&queue, "w").await).await;
+    let rerun = rival.job(&3).unique("k", OnConflict::RunAgain).send();
+    race_with_commit(h, tx, rerun).await.unwrap();
+    let rerun = queue.claim_one("w").await.unwrap();
+    assert_eq!(rerun.expect("the rerun isn't lost").payload, b"3");
+    none_ready(&queue).await;
 }

@@ -84,12 +84,42 @@ pub(super) async fn an_old_claim_cannot_change_a_released_job<H: Harness>(h: &H)
     assert!(claim.ack().await.unwrap());
 }
 
-fn claim_id<E: Engine>(claim: &JobHandle<E>) -> alkstore::engine::ClaimId<'_> {
+pub(super) fn claim_id<E: Engine>(claim: &JobHandle<E>) -> alkstore::engine::ClaimId<'_> {
     alkstore::engine::ClaimId {
         queue: &claim.queue,
         id: claim.id,
         claims: claim.claims,
     }
+}
+
+/// After a job was claimed again, its old claim can't release or snooze it.
+// Guarantees: Q8, Q15
+pub(super) async fn an_old_claim_cannot_release_its_job<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let queue = plain(&store);
+    let all = put_many(&queue, 2, EnqueueOpts::default()).await;
+    let (first, second) = (take(&queue, "w").await, take(&queue, "w").await);
+    h.advance(302);
+    take_many(&queue, "w", 2).await;
+    let before = jobs(&queue, &all).await;
+    store
+        .engine()
+        .release_claims(&[claim_id(&first)])
+        .await
+        .unwrap();
+    assert!(
+        !first.release().await.unwrap(),
+        "an old claim released the job"
+    );
+    assert!(
+        !second.snooze(60).await.unwrap(),
+        "an old claim snoozed the job"
+    );
+    assert_eq!(
+        jobs(&queue, &all).await,
+        before,
+        "an old claim changed the job"
+    );
 }
 
 /// A release wakes the receivers of its queue.
@@ -122,6 +152,21 @@ pub(super) async fn heartbeats_of_many_claims_are_one_call<H: Harness>(h: &H) {
     assert!(none.is_empty());
 }
 
+/// One call extends more leases than an engine would typically put in one statement.
+// Guarantees: Q16
+pub(super) async fn one_call_extends_over_a_thousand_leases<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let queue = plain(&store);
+    put_many(&queue, 1100, EnqueueOpts::default()).await;
+    let claims = take_many(&queue, "w", 1100).await;
+    let ids = Vec::from_iter(claims.iter().map(claim_id));
+    let extended = store.engine().extend_claims(&ids, 10_000).await.unwrap();
+    let extended = extended.into_iter().filter(|extended| *extended);
+    assert_eq!(extended.count(), 1100, "every lease must be extended");
+    h.advance(1000);
+    none_ready(&queue).await;
+}
+
 /// An engine knows when the next delayed job is ready, and when the next claim lapses.
 // Guarantees: Q16
 pub(super) async fn the_time_of_the_next_ready_job_is_known<H: Harness>(h: &H) {
@@ -134,7 +179,10 @@ pub(super) async fn the_time_of_the_next_ready_job_is_known<H: Harness>(h: &H) {
     let about = |next: Option<i64>, expected: i64| {
         let next = next.expect("there is a job");
         // The clock goes on meanwhile.
-        assert!((expected - 20..=expected).contains(&next), "{next} s");
+        assert!(
+            (expected - 20..=expected).contains(&next),
+            "the next job must be ready in {expected} s, not {next} s"
+        );
     };
     assert_eq!(next().await, None);
     put(&queue, EnqueueOpts::default()).await;

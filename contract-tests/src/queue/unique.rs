@@ -193,7 +193,7 @@ pub(super) async fn a_processing_job_runs_again<H: Harness>(h: &H) {
         assert_eq!(
             (payload, next.attempts),
             ((n + 1).to_string(), 1),
-            "after {end}"
+            "the rerun after {end} must be a first attempt with the latest payload"
         );
         assert!(next.id > first.id && next.id != id);
         claim = next;

@@ -62,13 +62,18 @@ impl Reference {
             yield_often().await;
             return Ok(result);
         }
+        let stale = self.database.read_unlocked();
         let writer = self
             .unless_closed(self.database.acquire_writer(self.busy_timeout))
             .await?;
+        if self.database.fault == Some(Fault::WriteHoldsRowsBetweenPolls) {
+            yield_often().await;
+        }
         let mut wakes = TopicSet::default();
         let result = {
             let mut state = self.database.committed();
             let mut work = self.database.work(&mut state, &mut wakes);
+            work.stale = stale;
             if work.rules.breaks(Fault::WaitIsIgnored) {
                 (work.rules.now, work.rules.leases) = (called, called);
             }

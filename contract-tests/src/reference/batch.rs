@@ -37,6 +37,7 @@ impl Batches for Reference {
     }
 
     async fn write_batch(&self, mut batch: Batch<'_>) -> Result<Vec<Written>, BatchError> {
+        let stale = self.database.read_unlocked();
         // Each call of the batch has its own timeout.
         let writer = self.database.acquire_writer(Duration::MAX);
         let writer = self
@@ -48,6 +49,7 @@ impl Batches for Reference {
         let mut written: Vec<_> = {
             let mut state = self.database.committed();
             let mut work = self.database.work(&mut state, &mut wakes);
+            work.stale = stale;
             writes.results(work.write_all(&writes))
         };
         if self.database.fault == Some(Fault::BatchResultsSwapped) {
@@ -97,7 +99,10 @@ impl Work<'_> {
         if self.rules.breaks(Fault::DroppedClaimsStay) {
             return;
         }
-        let rules = self.rules;
+        let mut rules = self.rules;
+        if rules.breaks(Fault::StaleClaimReleases) {
+            rules.fault = Some(Fault::StaleHandleActs);
+        }
         for claim in claims {
             let Some(job) = self.state.jobs.get_mut(&claim.id) else {
                 continue;

@@ -37,6 +37,8 @@ pub struct Database {
     calls: AtomicU64,
     leases: OnceLock<LeaseClock>,
     pub(super) hubs: Hubs,
+    /// The business rows that transactions have locked, for [`Fault::DeadlockVictimCommits`].
+    pub(super) locked_rows: Mutex<BTreeSet<String>>,
     pub(super) fault: Option<Fault>,
 }
 
@@ -114,6 +116,8 @@ pub(super) struct Work<'w> {
     pub(super) rules: Rules,
     /// The jobs that have died in it. They leave their notices, and tell their fan-ins, when it is dropped.
     pub(super) died: Vec<Job>,
+    /// The state before the wait for the writer, for faults that lack a row lock.
+    pub(super) stale: Option<Box<State>>,
 }
 
 impl Database {
@@ -252,6 +256,7 @@ impl Database {
             state,
             wakes,
             died: Vec::new(),
+            stale: None,
             rules: Rules {
                 now,
                 leases: match self.fault {

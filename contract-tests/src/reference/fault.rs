@@ -18,6 +18,7 @@ macro_rules! faults {
     };
 }
 
+// Add new faults at the end, so that the released ones keep their discriminants.
 faults! {
     // Payloads.
     /// Payloads are decoded and encoded again.
@@ -627,4 +628,92 @@ faults! {
     CheckpointRepeats,
     /// A transaction can commit after its command has failed.
     FailedCommandCommits,
+
+    // Missing row locks.
+    /// Another owner can acquire a lock that an open transaction has asserted.
+    CheckLocksNothing,
+    /// An acquisition checks the lock before it waits for the row.
+    AcquireIsNotLocked,
+    /// An ack checks its claim before it waits for the row.
+    AckIsNotLocked,
+    /// A job can be claimed again while its ack is uncommitted.
+    AckTxLocksNothing,
+    /// `fail` checks its claim before it waits for the row.
+    FailIsNotLocked,
+    /// A heartbeat checks its claim before it waits for the row.
+    HeartbeatIsNotLocked,
+    /// A claim selects its jobs before it waits for their rows.
+    ClaimIsNotLocked,
+    /// `cancel` finds its job before it waits for the row.
+    CancelIsNotLocked,
+    /// A sweep selects expired jobs before it waits for their rows.
+    SweepIsNotLocked,
+    /// An enqueue checks its unique key before it waits for the row.
+    KeyIsNotLocked,
+    /// A save compares offsets before it waits for the row.
+    SaveIsNotLocked,
+    /// A schedule's tick is checked before the wait for its row.
+    AdvanceIsNotLocked,
+    /// A dead job is read before the wait for its row.
+    TakeDeadIsNotLocked,
+
+    // Partial commits, and locks that are held too long.
+    /// A deadlock undoes a transaction's writes, but the transaction goes on and commits.
+    DeadlockVictimCommits,
+    /// A batch of unique jobs commits them one by one.
+    UniqueBatchCommitsEachJob,
+    /// A write keeps its locks while its future isn't polled.
+    WriteHoldsRowsBetweenPolls,
+
+    // Collations.
+    /// Lock owners are compared without case.
+    OwnersFoldCase,
+    /// Lock owners are compared without trailing spaces.
+    OwnersTrimmed,
+    /// Unique keys are compared without trailing spaces.
+    UniqueKeysTrimmed,
+    /// Paused queues are compared without case.
+    PausesFoldCase,
+    /// All four-byte characters in consumers' names are equal.
+    ConsumersMergeWideCharacters,
+    /// Groups are compared without trailing spaces.
+    GroupsTrimmed,
+    /// Signals are matched to waits without case.
+    SignalsFoldCase,
+
+    // Narrow columns.
+    /// Four-byte characters in a job's headers become question marks.
+    HeadersLoseWideCharacters,
+    /// Four-byte characters in an event's headers become question marks.
+    EventHeadersLoseWideCharacters,
+    /// Job ids wrap around at 32 bits.
+    IdsNarrowed,
+    /// Offsets wrap around at 32 bits.
+    OffsetsNarrowed,
+    /// Fencing tokens wrap around at 32 bits.
+    TokensNarrowed,
+    /// An event's time wraps around at 32 bits.
+    EventTimeNarrowed,
+    /// A job's time of death wraps around at 32 bits.
+    DiedAtNarrowed,
+    /// A rerun's payload is truncated to the size of a small column.
+    RerunPayloadTruncated,
+    /// A schedule's lease option wraps around at 32 bits.
+    ScheduleLeaseNarrowed,
+
+    // Dropped options and conditions.
+    /// An engine without debouncing ignores the maximum wait instead of refusing it.
+    DebounceDropped,
+    /// A unique job's group is not stored.
+    UniqueJobLosesGroup,
+    /// A replaced job keeps its lease option.
+    ReplaceKeepsLease,
+    /// A rerun's headers are not stored.
+    RerunLosesHeaders,
+    /// `release_claims` accepts an old claim.
+    StaleClaimReleases,
+    /// One call extends at most 1000 leases.
+    HeartbeatsStopEarly,
+    /// A sweep ignores a paused queue.
+    SweepSkipsPaused,
 }

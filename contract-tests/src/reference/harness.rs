@@ -61,11 +61,18 @@ impl Harness for ReferenceHarness {
     }
 
     fn has(&self, extension: Extension) -> bool {
+        if extension == Extension::Debounce {
+            return self.database.fault != Some(Fault::DebounceDropped);
+        }
         // This also makes it the engine on which the suite checks that sagas are refused.
         !matches!(
             extension,
             Extension::Sagas | Extension::Outages | Extension::LongRetries
         )
+    }
+
+    fn concurrent_writers(&self) -> bool {
+        self.database.fault == Some(Fault::DeadlockVictimCommits)
     }
 
     fn advance(&self, seconds: i64) {

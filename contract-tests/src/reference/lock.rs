@@ -20,10 +20,12 @@ pub(super) struct Record {
 
 impl Locks for Reference {
     async fn acquire_lock(&self, name: &str, owner: &str, ttl: i64) -> Result<Option<i64>> {
-        self.write(Scope::AutoCommit, |work| {
-            work.acquire_lock(name, owner, ttl)
-        })
-        .await
+        let acquire = |work: &mut Work<'_>| work.acquire_lock(name, owner, ttl);
+        match self.database.fault {
+            // A read doesn't wait for open transactions.
+            Some(Fault::CheckLocksNothing) => self.read(Scope::AutoCommit, acquire).await,
+            _ => self.write(Scope::AutoCommit, acquire).await,
+        }
     }
 
     async fn renew_lock(&self, name: &str, token: i64, ttl: i64) -> Result<bool> {
@@ -86,6 +88,11 @@ impl Work<'_> {
     }
 
     fn acquire_lock(&mut self, name: &str, owner: &str, ttl: i64) -> Option<i64> {
+        self.use_stale_rows(
+            Fault::AcquireIsNotLocked,
+            |state| &mut state.locks,
+            |key, _| key == name,
+        );
         let until = self.rules.after(ttl);
         let (rules, name) = (self.rules, self.lock_name(name));
         let record = self
@@ -101,7 +108,12 @@ impl Work<'_> {
         let held = record
             .held_until
             .is_some_and(|deadline| !rules.lock_lapsed(deadline));
-        if held && record.owner != owner && !rules.breaks(Fault::LockGivenTwice) {
+        let is_owner = match rules.fault {
+            Some(Fault::OwnersFoldCase) => record.owner.eq_ignore_ascii_case(owner),
+            Some(Fault::OwnersTrimmed) => record.owner.trim_end() == owner.trim_end(),
+            _ => record.owner == owner,
+        };
+        if held && !is_owner && !rules.breaks(Fault::LockGivenTwice) {
             // The correction would hide the faults that set a deadline too late.
             if let Some(lease_s) = record.lease_s
                 && !matches!(rules.fault, Some(Fault::RelockExtends | Fault::RenewAdds))
@@ -110,7 +122,7 @@ impl Work<'_> {
             }
             return None;
         }
-        if held && record.owner == owner {
+        if held && is_owner {
             match rules.fault {
                 Some(Fault::SameOwnerRefused) => return None,
                 Some(Fault::RelockExtends) => record.held_until = Some(until),
@@ -123,6 +135,7 @@ impl Work<'_> {
             Some(Fault::TokenReused) => record.token,
             _ => record.token.max(self.state.last_token),
         };
+        let token = rules.narrowed(Fault::TokensNarrowed, token);
         self.state.last_token = token;
         *record = Record {
             owner: owner.into(),

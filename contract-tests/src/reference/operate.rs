@@ -125,7 +125,10 @@ impl Operate for Reference {
     async fn pause_queue(&self, queue: &str, paused: bool) -> Result<bool> {
         self.write(Scope::AutoCommit, |work| {
             if paused {
-                return work.state.paused.insert(queue.into());
+                return work.state.paused.insert(match work.rules.fault {
+                    Some(Fault::PausesFoldCase) => queue.to_lowercase(),
+                    _ => queue.into(),
+                });
             }
             let was_paused = work.state.paused.remove(queue);
             if was_paused && !work.rules.breaks(Fault::ResumeWakesNobody) {
@@ -363,6 +366,7 @@ impl Work<'_> {
     }
 
     fn take_dead(&mut self, queue: &str, id: i64) -> Option<Job> {
+        self.use_stale_job(Fault::TakeDeadIsNotLocked, id);
         let job = self.state.jobs.get(&id)?;
         let is_taken = job.queue == queue
             && (job.state == JobState::Dead || self.rules.breaks(Fault::TakeDeadTakesLive));

@@ -208,6 +208,10 @@ impl Work<'_> {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for job in self.state.jobs.values() {
             if let Some(group) = job.group.as_deref().filter(|_| job.queue == queue) {
+                let group = match self.rules.fault {
+                    Some(Fault::GroupsTrimmed) => group.trim_end(),
+                    _ => group,
+                };
                 groups.entry(group).or_default().push(job);
             }
         }

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use alkstore::engine::{
     Adapter, BoundedClaim, CancelOutcome, CancelTarget, ClaimId, ClaimRequest, Completion,
-    KeyedEnqueue, NewFanIn, NewJob, NewSignal, NewStep, Progress, Queues, RequeuedJob, Results,
-    RunAddress, RunEnd, RunIds, RunPage, SavedStep, Scope, SweepStep, UniqueJob,
+    KeyedEnqueue, NewFanIn, NewJob, NewSignal, NewStep, Outcome, Progress, Queues, RequeuedJob,
+    Results, RunAddress, RunEnd, RunIds, RunPage, SavedStep, Scope, SweepStep, UniqueJob,
 };
 use alkstore::{EndedMember, Enqueued, FanIn, Job, JobState, Policy, Result, Signal, Step};
 
@@ -58,6 +58,12 @@ impl Queues for Reference {
             if in_tx && work.rules.breaks(Fault::AckTxIgnoresDeadline) {
                 work.rules.fault = Some(Fault::LapsedHandleActs);
             }
+            if in_tx
+                && work.rules.breaks(Fault::AckTxLocksNothing)
+                && ends.iter().all(|end| matches!(end.outcome, Outcome::Done))
+            {
+                self.database.writer.release();
+            }
             work.complete_claims(ends)
         });
         ended.await.map(Results::from)
@@ -81,26 +87,34 @@ impl Queues for Reference {
         scope: Scope<'_, ReferenceConn>,
         jobs: &[KeyedEnqueue<'_>],
     ) -> Result<Results<Enqueued>> {
+        if self.database.fault == Some(Fault::UniqueBatchCommitsEachJob)
+            && matches!(scope, Scope::AutoCommit)
+        {
+            let mut inserted = Results::new();
+            for job in jobs {
+                inserted.push(
+                    self.write(Scope::AutoCommit, |work| work.enqueue_keyed(job))
+                        .await?,
+                );
+            }
+            return Ok(inserted);
+        }
         let inserted = self.write(scope, |work| {
-            let is_bounded = !work.rules.breaks(Fault::DebounceNeverEnds);
-            let insert = |keyed: &KeyedEnqueue<'_>| {
-                let headers = packed_headers(&keyed.job);
-                let job = UniqueJob {
-                    job: as_new_job(&keyed.job, headers.as_deref()),
-                    key: keyed.key,
-                    on_conflict: keyed.on_conflict,
-                    unique_for_s: keyed.unique_for_s,
-                };
-                work.insert_unique(&job, keyed.longest_s.filter(|_| is_bounded))
-            };
-            jobs.iter().map(insert).collect()
+            jobs.iter().map(|job| work.enqueue_keyed(job)).collect()
         });
         inserted.await
     }
 
     async fn extend_claims(&self, claims: &[ClaimId<'_>], extend: i64) -> Result<Results<bool>> {
         self.write(Scope::AutoCommit, |work| {
-            let extended = claims.iter().map(|claim| work.extend_claim(claim, extend));
+            let limit = match work.rules.fault {
+                Some(Fault::HeartbeatsStopEarly) => 1000,
+                _ => usize::MAX,
+            };
+            let extended = claims
+                .iter()
+                .enumerate()
+                .map(|(n, claim)| n < limit && work.extend_claim(claim, extend));
             extended.collect()
         })
         .await
@@ -487,7 +501,8 @@ impl Rules {
         if self.breaks(Fault::DeadForgetsWorker) {
             job.worker_id = None;
         }
-        job.died_at = (!self.breaks(Fault::DiedAtForgotten)).then_some(self.now);
+        let now = self.narrowed(Fault::DiedAtNarrowed, self.now);
+        job.died_at = (!self.breaks(Fault::DiedAtForgotten)).then_some(now);
         died.push(job.clone());
         job.member_of = None;
     }

@@ -91,6 +91,15 @@ impl Rules {
         }
     }
 
+    /// Returns the number, or with this fault its low 32 bits.
+    pub(super) fn narrowed(self, fault: Fault, number: i64) -> i64 {
+        if self.breaks(fault) {
+            number & 0xffff_ffff
+        } else {
+            number
+        }
+    }
+
     /// Returns the payload to store: the same bytes.
     pub(super) fn payload(self, payload: &[u8]) -> Vec<u8> {
         match self.fault {
@@ -105,4 +114,9 @@ impl Rules {
 fn reencoded(payload: &[u8]) -> Vec<u8> {
     let value = serde_json::from_slice::<serde_json::Value>(payload);
     value.map_or_else(|_| payload.to_vec(), |value| value.to_string().into_bytes())
+}
+
+/// Replaces four-byte characters, like a column in MySQL's `utf8mb3`.
+pub(super) fn without_wide_characters(text: &str) -> String {
+    text.replace(|character: char| character.len_utf8() == 4, "?")
 }

@@ -188,6 +188,8 @@ impl Work<'_> {
         (schedule.next_at, schedule.fired_at) = (next_at, fired_at);
         (schedule.queue, schedule.payload) = (queue, payload);
         (schedule.priority, schedule.expires) = (priority, expires);
+        schedule.settings.visibility_timeout_s =
+            rules.narrowed(Fault::ScheduleLeaseNarrowed, settings.visibility_timeout_s);
         schedule.is_paused = is_paused;
         schedule.catch_up = catch_up.filter(|_| rules.breaks(Fault::UpsertKeepsCatchUp));
         self.state.schedules.insert(new.name.into(), schedule);
@@ -253,6 +255,11 @@ impl Work<'_> {
     }
 
     fn advance_schedule(&mut self, step: &Advance<'_>) -> bool {
+        self.use_stale_rows(
+            Fault::AdvanceIsNotLocked,
+            |state| &mut state.schedules,
+            |name, _| name == step.name,
+        );
         let rules = self.rules;
         let schedule = self.state.schedules.get_mut(step.name);
         let Some(schedule) = schedule.filter(|schedule| !schedule.is_extended()) else {

@@ -6,7 +6,7 @@ use alkstore::engine::{After, MAX_PER_STEP, NewEvent, Results, Scope, Streams, T
 use alkstore::{Headers, Result, StreamEvent, StreamInfo};
 
 use super::database::{State, Work};
-use super::rules::Rules;
+use super::rules::{Rules, without_wide_characters};
 use super::{Fault, Reference, ReferenceConn};
 
 /// A stream with at least one publish.
@@ -195,10 +195,11 @@ impl Work<'_> {
                 .map_or(0, |(offset, _)| *offset),
             _ => stream.head,
         };
+        let offset = rules.narrowed(Fault::OffsetsNarrowed, offset);
         stream.head = offset;
         let created_at = match rules.fault {
             Some(Fault::EventTimeForgotten) => 0,
-            _ => rules.now,
+            _ => rules.narrowed(Fault::EventTimeNarrowed, rules.now),
         };
         let payload = rules.payload(new.payload);
         let mut event = StreamEvent::new(new.stream, offset, payload, created_at);
@@ -207,9 +208,13 @@ impl Work<'_> {
             Some(Fault::MissingKeyIsEmpty) => Some(new.key.unwrap_or_default().into()),
             _ => new.key.map(Into::into),
         };
-        if !rules.breaks(Fault::EventHeadersLost) {
-            event.headers = Headers::decode(new.headers);
-        }
+        event.headers = match rules.fault {
+            Some(Fault::EventHeadersLost) => Headers::new(),
+            Some(Fault::EventHeadersLoseWideCharacters) => {
+                Headers::decode(new.headers.map(without_wide_characters).as_deref())
+            }
+            _ => Headers::decode(new.headers),
+        };
         stream.events.insert(offset, event);
         if !rules.breaks(Fault::PublishWakesNobody) {
             self.wakes.add(Topic::stream(new.stream));
@@ -270,6 +275,11 @@ impl Work<'_> {
     }
 
     fn save_offset(&mut self, stream: &str, consumer: &str, offset: i64) -> bool {
+        self.use_stale_rows(
+            Fault::SaveIsNotLocked,
+            |state| &mut state.offsets,
+            |key, _| key.0 == stream && key.1 == consumer,
+        );
         let rules = self.rules;
         let head = self
             .state
@@ -407,6 +417,9 @@ fn consumer_key(stream: &str, consumer: &str, fault: Option<Fault>) -> (String, 
     match fault {
         Some(Fault::ConsumersShareOffset) => (stream.into(), String::new()),
         Some(Fault::StreamsShareConsumers) => (String::new(), consumer.into()),
+        Some(Fault::ConsumersMergeWideCharacters) => {
+            (stream.into(), without_wide_characters(consumer))
+        }
         _ => (stream.into(), consumer.into()),
     }
 }

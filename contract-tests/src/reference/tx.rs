@@ -8,7 +8,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
-use alkstore::engine::{SavepointAction, TopicSet, Transaction};
+use alkstore::engine::{SavepointAction, TopicSet, Transaction, locked};
 use alkstore::{Error, Result};
 
 use super::database::{State, Work};
@@ -47,6 +47,12 @@ impl ReferenceConn {
     ///
     /// [`Error::Database`] if a row with this key exists.
     pub fn insert_row(&mut self, key: &str) -> Result<()> {
+        if self.database.fault == Some(Fault::DeadlockVictimCommits)
+            && !locked(&self.database.locked_rows).insert(key.into())
+        {
+            self.state = self.database.committed().clone();
+            return Err(Error::transient("the row cannot be inserted", "deadlock"));
+        }
         match self.run(|work| work.state.rows.insert(key.into())) {
             true => Ok(()),
             false => Err(Error::database(
@@ -83,7 +89,13 @@ impl ReferenceConn {
         match self.database.fault {
             Some(Fault::CommitLosesRows) => state.rows = mem::take(&mut committed.rows),
             // Others have committed since this transaction began.
-            Some(Fault::ConsumerIsNotLocked) => state.merge(&committed),
+            Some(Fault::ConsumerIsNotLocked | Fault::DeadlockVictimCommits) => {
+                state.merge(&committed)
+            }
+            Some(Fault::CheckLocksNothing) => {
+                state.locks = mem::take(&mut committed.locks);
+                state.last_token = committed.last_token;
+            }
             _ => {}
         }
         *committed = state;
@@ -114,7 +126,7 @@ impl ReferenceTx {
     pub(super) async fn begin_own(database: &Arc<Database>, timeout: Duration) -> Result<Self> {
         let writer = match database.fault {
             // With its own writer, the transaction does not wait for others.
-            Some(Fault::ConsumerIsNotLocked) => Arc::default(),
+            Some(Fault::ConsumerIsNotLocked | Fault::DeadlockVictimCommits) => Arc::default(),
             _ => Arc::clone(&database.writer),
         };
         // The writes that have waited for a long transaction go first.

@@ -82,8 +82,13 @@ impl Work<'_> {
             .state
             .signals
             .range((wait.run_id, 0)..=(wait.run_id, i64::MAX));
-        let first =
-            signals.find(|(_, signal)| wait.kind == StepKind::Signal && signal.name == wait.name);
+        let first = signals.find(|(_, signal)| {
+            wait.kind == StepKind::Signal
+                && match self.rules.fault {
+                    Some(Fault::SignalsFoldCase) => signal.name.eq_ignore_ascii_case(&wait.name),
+                    _ => signal.name == wait.name,
+                }
+        });
         first.map(|(key, _)| *key)
     }
 

@@ -18,6 +18,16 @@ pub(super) struct Writer {
 pub(super) struct WriterGuard(Arc<Writer>);
 
 impl Writer {
+    pub(super) fn is_held(&self) -> bool {
+        self.held.load(Ordering::Acquire)
+    }
+
+    /// Lets others write. Only a fault does this before the guard is dropped.
+    pub(super) fn release(&self) {
+        self.held.store(false, Ordering::Release);
+        self.released.notify_waiters();
+    }
+
     /// Waits for the lock.
     pub(super) async fn acquire(self: Arc<Self>) -> WriterGuard {
         loop {
@@ -32,7 +42,6 @@ impl Writer {
 
 impl Drop for WriterGuard {
     fn drop(&mut self) {
-        self.0.held.store(false, Ordering::Release);
-        self.0.released.notify_waiters();
+        self.0.release();
     }
 }

@@ -12,7 +12,10 @@ pub(super) async fn a_fired_job_is_ready_from_its_boundary<H: Harness>(h: &H) {
     h.advance(2 * 3600 + 100);
     let runner = Runner::start(&store);
     for job in fired(h, &queue(&store, "tick"), 2).await {
-        assert!(job.created_at >= boundary + 3700, "{job:?}");
+        assert!(
+            job.created_at >= boundary + 3700,
+            "`created_at` must be the time of firing: {job:?}"
+        );
         assert_eq!(job.run_at, boundary);
     }
     runner.stop(h).await;
@@ -140,8 +143,14 @@ pub(super) async fn a_reset_keeps_boundaries_within_one_interval<H: Harness>(h: 
         .unwrap();
     let now = snapshot.now;
     let reset = snapshot.next_at.expect("there are two");
-    assert!((now + 3590..=now + 3600).contains(&reset), "{snapshot:?}");
-    assert!(reset < boundary, "{snapshot:?}");
+    assert!(
+        (now + 3590..=now + 3600).contains(&reset),
+        "the reset tick must be one interval away: {snapshot:?}"
+    );
+    assert!(
+        reset < boundary,
+        "the reset must move the tick back: {snapshot:?}"
+    );
     never(h, next_job(&queue(&store, "far"))).await;
 }
 
@@ -155,7 +164,10 @@ pub(super) async fn a_schedule_snapshot_has_parts_of_a_second<H: Harness>(h: &H)
             .read_schedules(Scope::AutoCommit, 0)
             .await
             .unwrap();
-        assert!(snapshot.subsec < Duration::from_secs(1), "{snapshot:?}");
+        assert!(
+            snapshot.subsec < Duration::from_secs(1),
+            "`subsec` must be under a second: {snapshot:?}"
+        );
         let seconds = u64::try_from(snapshot.now).expect("it is after 1970");
         Duration::from_secs(seconds) + snapshot.subsec
     };

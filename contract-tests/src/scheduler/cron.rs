@@ -27,9 +27,13 @@ pub(super) async fn cron_specs_have_their_boundaries_in_their_zone<H: Harness>(h
         ("@yearly", 0, [366, 731, 1096, 1461, 1827]),
     ] {
         let expected = days.map(|day| MONDAY - HOUR + day * DAY + first);
-        assert_eq!(cron(&store, "s", spec, Latest).await, expected[0], "{spec}");
+        assert_eq!(
+            cron(&store, "s", spec, Latest).await,
+            expected[0],
+            "wrong first tick for {spec}"
+        );
         let info = listed(&store, "s").await;
-        assert_eq!(info.next_boundaries(), expected, "{spec}");
+        assert_eq!(info.next_boundaries(), expected, "wrong ticks for {spec}");
         assert_eq!((&*info.spec, info.zone.as_deref()), (spec, Some(BERLIN)));
     }
 }
@@ -98,7 +102,11 @@ pub(super) async fn cron_boundaries_follow_clock_changes<H: Harness>(h: &H) {
         set_clock(h, &store, change - HOUR).await;
         cron(&store, "s", spec, Latest).await;
         let next = listed(&store, "s").await.next_boundaries();
-        assert_eq!(next[..3], minutes.map(|n| change + n * 60), "{spec}");
+        assert_eq!(
+            next[..3],
+            minutes.map(|n| change + n * 60),
+            "wrong ticks around the clock change for {spec}"
+        );
     }
 }
 
@@ -115,7 +123,11 @@ pub(super) async fn the_same_cron_spec_and_zone_keep_the_boundary<H: Harness>(h:
         ("UTC", MONDAY + 3 * DAY),
     ] {
         let again = other.job(&2).cron("s", "@daily", zone);
-        assert_eq!(again.await.unwrap().next_at, expected, "{zone}");
+        assert_eq!(
+            again.await.unwrap().next_at,
+            expected,
+            "wrong tick after registering again in {zone}"
+        );
         let info = listed(&store, "s").await;
         assert_eq!((info.next_at, &*info.queue), (expected, "other"));
     }

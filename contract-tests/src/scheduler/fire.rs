@@ -58,7 +58,7 @@ pub(super) async fn each_elapsed_boundary_fires_once<H: Harness>(h: &H) {
     let ids: Vec<_> = jobs.iter().map(|job| job.id).collect();
     assert!(
         ids.is_sorted_by(|earlier, later| earlier < later),
-        "{ids:?}"
+        "the fired jobs' ids must ascend: {ids:?}"
     );
     wake_runners(&store).await;
     never(h, next_job(&tick)).await;

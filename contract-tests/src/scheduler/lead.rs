@@ -3,7 +3,7 @@ use alkstore::engine::{Advance, Locks, Schedules, Scope};
 use futures::future::join_all;
 
 use super::*;
-use crate::support::never;
+use crate::support::{never, race_with_commit};
 
 /// Many runners in several processes fire each boundary once.
 // Guarantees: C6
@@ -114,7 +114,10 @@ pub(super) async fn a_replaced_leader_ends_with_leadership_lost<H: Harness>(h: &
     fired(h, &queue(&other, "first"), 1).await;
     wake_runners(&other).await;
     let lost = paused.end(h).await;
-    assert!(matches!(lost, Err(Error::LeadershipLost)), "{lost:?}");
+    assert!(
+        matches!(lost, Err(Error::LeadershipLost)),
+        "expected `LeadershipLost`, got {lost:?}"
+    );
     never(h, next_job(&queue(&other, "first"))).await;
     h.advance(3600);
     wake_runners(&other).await;
@@ -135,7 +138,10 @@ pub(super) async fn a_leader_replaced_for_a_while_ends_with_leadership_lost<H: H
     h.advance(3600);
     wake_runners(&other).await;
     let lost = paused.end(h).await;
-    assert!(matches!(lost, Err(Error::LeadershipLost)), "{lost:?}");
+    assert!(
+        matches!(lost, Err(Error::LeadershipLost)),
+        "expected `LeadershipLost`, got {lost:?}"
+    );
     never(h, next_job(&queue(&other, "first"))).await;
     let next = Runner::start(&other);
     fired(h, &queue(&other, "first"), 1).await;
@@ -254,4 +260,26 @@ async fn lead<H: Harness>(h: &H, store: &Store<H::Engine>, name: &str) -> Runner
     let runner = Runner::start(store);
     fired(h, &queue(store, name), 1).await;
     runner
+}
+
+/// While one leader's transaction is advancing a schedule, another leader can't advance it from the
+/// same tick.
+// Guarantees: C3
+pub(super) async fn overlapping_leaders_cannot_advance_the_same_tick<H: Harness>(h: &H) {
+    let (store, other) = (h.open().await, h.open().await);
+    let from = schedule(&other, "tick", "@every 1h").await.next_at;
+    h.advance(3600);
+    let step = [Advance {
+        name: "tick",
+        from,
+        to: from + 3600,
+    }];
+    let mut tx = store.begin_tx().await.unwrap();
+    let first = store
+        .engine()
+        .advance_schedules(Scope::InTx(tx.connection()), &step);
+    assert!(first.await.unwrap()[0]);
+    let second = other.engine().advance_schedules(Scope::AutoCommit, &step);
+    let advanced = race_with_commit(h, tx, second).await.unwrap()[0];
+    assert!(!advanced, "two leaders advanced the same tick");
 }

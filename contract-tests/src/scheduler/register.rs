@@ -1,7 +1,7 @@
 use alkstore::Error;
 
 use super::*;
-use crate::support::{Clock, assert_invalid_argument, attempts, error_of};
+use crate::support::{CENTURY, Clock, assert_invalid_argument, attempts, error_of, wide_text};
 
 /// A spec is `@every`, a space, a positive integer and one of s, m, h and d.
 // Guarantees: C1
@@ -290,4 +290,40 @@ pub(super) async fn unschedule_returns_whether_the_schedule_existed<H: Harness>(
         store.unschedule("tock").await.unwrap(),
         "the other one is untouched"
     );
+}
+
+/// A schedule keeps the longest spec and queue name, and passes 64-bit queue options and a large
+/// payload to its jobs.
+// Guarantees: C4, C9, N4, P1
+pub(super) async fn a_schedule_keeps_extreme_values<H: Harness>(h: &H) {
+    let store = h.open().await;
+    h.advance(CENTURY);
+    let (name, payload) = (wide_text(255), wide_text(70_000));
+    let spec = format!("@every {:0>247}h", 1);
+    let mut opts = ScheduleOpts::default();
+    opts.queue_opts.visibility_timeout_s = i64::MAX;
+    opts.queue_opts.backoff_base_s = i64::MAX - 1;
+    opts.queue_opts.dead_letter_retention_s = Some(i64::MAX - 2);
+    let schedule = store.schedule(&name, &spec, &name, &payload, opts).await;
+    let tick = schedule.unwrap().next_at;
+    h.advance(3600);
+    let runner = Runner::start(&store);
+    let job = &fired(h, &queue(&store, &name), 1).await[0];
+    runner.stop(h).await;
+    assert_eq!(
+        (
+            job.visibility_timeout_s,
+            job.backoff_base_s,
+            job.dead_letter_retention_s
+        ),
+        (i64::MAX, i64::MAX - 1, Some(i64::MAX - 2)),
+        "the job must have its schedule's queue options"
+    );
+    assert!(
+        job.payload == serde_json::to_vec(&payload).unwrap(),
+        "the schedule's payload changed"
+    );
+    let listed = store.schedules("", 1).await.unwrap().remove(0);
+    assert_eq!((listed.name, listed.spec), (name, spec));
+    assert_eq!((job.run_at, listed.next_at), (tick, tick + 3600));
 }

@@ -21,7 +21,7 @@ pub(super) async fn a_runner_ends_when_its_token_is_cancelled<H: Harness>(h: &H)
     // A runner that checked its token only between waits would take seconds.
     assert!(
         asked.elapsed() < h.event_timeout() / 2,
-        "{:?}",
+        "stopping the runner took {:?}",
         asked.elapsed()
     );
 }
@@ -90,7 +90,10 @@ pub(super) async fn a_closed_store_ends_its_runner<H: Harness>(h: &H) {
     fired(h, &queue(&other, "tick"), 1).await;
     store.close().await;
     let ended = runner.end(h).await;
-    assert!(matches!(ended, Err(Error::Database(_))), "{ended:?}");
+    assert!(
+        matches!(ended, Err(Error::Database(_))),
+        "expected a database error, got {ended:?}"
+    );
     let error = store.run_schedules(StopToken::new()).await;
     assert!(matches!(error, Err(Error::Database(_))), "{error:?}");
     h.advance(3600);

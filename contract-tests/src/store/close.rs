@@ -322,7 +322,10 @@ pub(super) async fn each_wake_receiver_outlives_its_store<H: Harness>(h: &H) {
     stream(other.clone()).publish(&1).await.unwrap();
     outbox(other.clone()).enqueue(&1, opts()).await.unwrap();
     for receiver in &mut receivers {
-        assert!(within(h, receiver.recv()).await.is_some(), "{receiver:?}");
+        assert!(
+            within(h, receiver.recv()).await.is_some(),
+            "the receiver closed when its store was dropped: {receiver:?}"
+        );
     }
 }
 

@@ -124,7 +124,7 @@ pub(super) async fn concurrent_batches_are_not_mixed<H: Harness>(h: &H) {
                         .unwrap();
                     assert!(
                         given.windows(2).all(|pair| pair[1] == pair[0] + 1),
-                        "{given:?}"
+                        "a batch's offsets must be consecutive: {given:?}"
                     );
                 }
             }));
@@ -138,7 +138,7 @@ pub(super) async fn concurrent_batches_are_not_mixed<H: Harness>(h: &H) {
     for batch in numbers(&events).chunks(5) {
         assert!(
             batch.iter().all(|payload| *payload == batch[0]),
-            "{batch:?}"
+            "the events of different batches are mixed: {batch:?}"
         );
     }
 }

@@ -3,7 +3,7 @@
 use alkstore::Error;
 
 use crate::Harness;
-use crate::support::{numbers, offsets, within};
+use crate::support::{numbers, offsets, race_with_commit, within};
 
 /// `read_from_consumer` returns the events after the saved offset, and saves nothing.
 // Guarantees: M4, M5
@@ -59,7 +59,7 @@ pub(super) async fn a_saved_offset_never_goes_back<H: Harness>(h: &H) {
         assert_eq!(
             stream.get_offset("consumer").await.unwrap(),
             then,
-            "after {save}"
+            "wrong offset after saving {save}"
         );
     }
 }
@@ -162,4 +162,23 @@ pub(super) async fn concurrent_saves_keep_the_greatest_offset<H: Harness>(h: &H)
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
     assert_eq!(stream.get_offset("consumer").await.unwrap(), 32);
+}
+
+/// A save compares its offset with the saved one after it has locked the consumer, not before.
+// Guarantees: M5
+pub(super) async fn a_save_that_waits_for_a_greater_one_changes_nothing<H: Harness>(h: &H) {
+    let (store, other) = (h.open().await, h.open().await);
+    let stream = other.stream("stream").unwrap();
+    stream.save_offset("known", 1).await.unwrap();
+    for consumer in ["known", "new"] {
+        let mut tx = store.begin_tx().await.unwrap();
+        assert!(tx.save_offset_tx("stream", consumer, 9).await.unwrap());
+        let moved = race_with_commit(h, tx, stream.save_offset(consumer, 5)).await;
+        let saved = stream.get_offset(consumer).await.unwrap();
+        assert_eq!(
+            (moved.unwrap(), saved),
+            (false, 9),
+            "a lower save must not move a {consumer} consumer's offset"
+        );
+    }
 }

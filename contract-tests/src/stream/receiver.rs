@@ -270,7 +270,10 @@ pub(super) async fn losing_the_database_ends_its_subscriptions<H: Harness>(h: &H
     if h.remove_database().await {
         let ended = async {
             while let Some(event) = events.recv().await {
-                assert!(matches!(event, Err(Error::Database(_))), "{event:?}");
+                assert!(
+                    matches!(event, Err(Error::Database(_))),
+                    "expected a database error, got {event:?}"
+                );
             }
         };
         within(h, ended).await;

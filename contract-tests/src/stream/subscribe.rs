@@ -259,7 +259,7 @@ pub(super) async fn a_dropped_subscribe_does_not_affect_later_ones<H: Harness>(h
         assert_eq!(
             offsets(&take(h, &mut events, 1).await),
             [offset],
-            "{when:?}"
+            "wrong event after a `subscribe` was dropped at {when:?}"
         );
         events.save_offset().await.unwrap();
     }

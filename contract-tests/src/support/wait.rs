@@ -3,7 +3,10 @@
 use std::fmt::Debug;
 use std::future::Future;
 use std::panic::Location;
+use std::pin::pin;
 use std::time::Duration;
+
+use alkstore::Tx;
 
 use crate::Harness;
 
@@ -35,6 +38,27 @@ where
         if let Ok(output) = tokio::time::timeout(limit, what).await {
             panic!("{caller}: this must not happen, but returned {output:?}");
         }
+    }
+}
+
+/// Runs `rival` into the rows that `tx` has locked, commits `tx`, and returns the rival's result.
+///
+/// This exposes an engine that checks a row without locking it: the rival reads the old row, waits
+/// at its write, and then acts on what it read. A correct rival may wait or skip the row. Use its
+/// store beforehand, so that it doesn't spend the quiet period connecting.
+pub(crate) async fn race_with_commit<H: Harness, T>(
+    h: &H,
+    tx: Tx<H::Engine>,
+    rival: impl Future<Output = T>,
+) -> T {
+    let mut rival = pin!(rival);
+    let early = tokio::time::timeout(h.quiet_period(), &mut rival).await;
+    tx.commit()
+        .await
+        .expect("the transaction that came first commits");
+    match early {
+        Ok(output) => output,
+        Err(_) => within(h, rival).await,
     }
 }
 

@@ -44,7 +44,10 @@ pub(super) async fn a_command_stores_the_same_rows_as_send_tx<H: Harness>(h: &H)
         assert_eq!(format!("{applied:?}"), format!("{sent:?}"), "call {call}");
         accepted += u64::from(applied.is_ok());
     }
-    assert!(accepted >= calls / 2, "{accepted}");
+    assert!(
+        accepted >= calls / 2,
+        "only {accepted} of {calls} calls were accepted"
+    );
 
     // The two calls may fall into different seconds, and a command may round up by one more.
     let tolerance = slowest.as_secs() + 2;

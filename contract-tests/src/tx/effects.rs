@@ -211,10 +211,17 @@ pub(super) async fn reading_an_offset_in_a_transaction_locks_the_consumer<H: Har
             });
             never(h, &mut waiting).await;
             let moved = tx.save_offset_tx("stream", consumer, expected).await;
-            assert!(moved.unwrap(), "{consumer}");
+            assert!(
+                moved.unwrap(),
+                "the offset of {consumer:?} moved while it was locked"
+            );
             tx.commit().await.unwrap();
             let seen = within(h, waiting).await.unwrap().unwrap();
-            assert_eq!(seen, (expected, false), "{consumer}");
+            assert_eq!(
+                seen,
+                (expected, false),
+                "the waiting transaction must read the new offset of {consumer:?}"
+            );
         }
     }
 }

@@ -221,6 +221,46 @@ pub(super) async fn a_commit_after_a_failed_write_returns_the_outcome<H: Harness
     store.stream("stream").unwrap().publish(&1).await.unwrap();
 }
 
+/// Some databases end a deadlock by rolling back one transaction, and then accept more statements on
+/// its connection. If the caller ignores the error, `commit` must either store all the successful
+/// writes, or fail and store none.
+// Guarantees: X1, X2
+pub(super) async fn a_commit_after_a_deadlock_stores_all_or_nothing<H: Harness>(h: &H) {
+    if !h.concurrent_writers() {
+        return;
+    }
+    let store = h.open().await;
+    // An engine sees the errors of its own statements, but not those of the application's.
+    for table in ["stream", "business"] {
+        let lock_row = async |tx: &mut Tx<H::Engine>, name: &str| match table {
+            "stream" => tx.publish_tx(name, &1).await.map(drop),
+            _ => H::insert_row(tx.connection(), name).await,
+        };
+        let begin = async |own: &str| {
+            let mut tx = store.begin_tx().await.unwrap();
+            tx.save_offset_tx(own, "before", 1).await.unwrap();
+            lock_row(&mut tx, own).await.unwrap();
+            tx
+        };
+        let finish = async |mut tx: Tx<H::Engine>, own: &str, theirs: &str| {
+            lock_row(&mut tx, theirs).await.ok();
+            let went_on = tx.save_offset_tx(own, "after", 1).await.is_ok();
+            let commit = tx.commit().await;
+            let stream = store.stream(own).unwrap();
+            for (when, was_written) in [("before", true), ("after", went_on)] {
+                assert_eq!(
+                    stream.get_offset(when).await.unwrap() == 1,
+                    was_written && commit.is_ok(),
+                    "a write {when} a deadlock on {table} rows must be stored exactly if the commit succeeds: {commit:?}"
+                );
+            }
+        };
+        let (a, b) = (format!("{table} a"), format!("{table} b"));
+        let (first, second) = (begin(&a).await, begin(&b).await);
+        tokio::join!(finish(first, &a, &b), finish(second, &b, &a));
+    }
+}
+
 /// A transaction without any operation can be committed, rolled back and dropped.
 // Guarantees: X1
 pub(super) async fn an_empty_transaction_can_commit_and_roll_back<H: Harness>(h: &H) {

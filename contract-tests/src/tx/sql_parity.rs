@@ -187,7 +187,10 @@ pub(super) async fn sql_stores_the_same_rows_as_the_api<H: Harness>(h: &H) {
         };
         accepted += u64::from(pair.call(&call).await.is_none());
     }
-    assert!((calls / 2..calls).contains(&accepted), "{accepted}");
+    assert!(
+        (calls / 2..calls).contains(&accepted),
+        "most calls must be accepted, but not all: {accepted} of {calls}"
+    );
     pair.assert_equal().await;
 }
 

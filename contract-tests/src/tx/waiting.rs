@@ -62,7 +62,10 @@ pub(super) async fn two_transactions_in_one_task_do_not_deadlock<H: Harness>(h: 
                 need.take(&mut second, &name, &job).await
             };
             let error = error_of(within(h, second).await);
-            assert!(started.elapsed() < LIMIT, "{need:?} {round}");
+            assert!(
+                started.elapsed() < LIMIT,
+                "the wait for {need:?} exceeded {LIMIT:?} in round {round}"
+            );
             assert_names_the_transaction(&error);
             within(h, first.commit()).await.unwrap();
         }

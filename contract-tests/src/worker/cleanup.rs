@@ -48,7 +48,7 @@ pub(super) async fn close_waits_for_a_dropped_claim<H: Harness>(h: &H) {
             store.close().await;
             assert!(
                 !is_dropped || job(&other, id).await.state == JobState::Pending,
-                "{point:?}"
+                "`close` didn't release a claim that was dropped at {point:?}"
             );
             other.cancel(id).await.unwrap();
         }

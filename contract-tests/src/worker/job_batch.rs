@@ -72,7 +72,11 @@ pub(super) async fn a_batch_has_no_job_twice<H: Harness>(h: &H) {
         h.advance(400);
         put(&queue, [2]).await;
         all_ended(h, &queue, &[id]).await;
-        assert_eq!(running.stop(h).await.lost, 1, "{name}");
+        assert_eq!(
+            running.stop(h).await.lost,
+            1,
+            "exactly one claim must be lost ({name})"
+        );
         let runs = calls.all().concat().into_iter().filter(|n| *n == 1);
         assert_eq!(runs.count(), 1, "{name}: {:?}", calls.all());
     }
@@ -119,7 +123,11 @@ pub(super) async fn one_bad_job_kills_no_other_of_its_batch<H: Harness>(h: &H) {
         ));
         all_ended(h, &queue, &ids).await;
         let summary = running.stop(h).await;
-        assert_eq!((summary.done, summary.dead), (2, 1), "{how}");
+        assert_eq!(
+            (summary.done, summary.dead),
+            (2, 1),
+            "only the bad job must die ({how})"
+        );
         assert!(queue.get_job(ids[1]).await.unwrap().is_some());
     }
 }

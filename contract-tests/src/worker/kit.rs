@@ -109,7 +109,7 @@ pub(super) async fn a_drain_finds_each_kind_of_job_in_an_empty_queue<H: Harness>
         assert_eq!(
             worker.drain_for(&h.clock(), time).await.unwrap().done,
             2,
-            "{kind}"
+            "the drain must run both jobs (kind {kind})"
         );
     }
 }

@@ -51,7 +51,11 @@ pub(super) async fn a_last_attempt_is_never_prefetched<H: Harness>(h: &H) {
             Ok(())
         }));
         all_ended(h, &queue, &ids).await;
-        assert_eq!(running.stop(h).await.done, 100, "{kind}");
+        assert_eq!(
+            running.stop(h).await.done,
+            100,
+            "all jobs must finish ({kind})"
+        );
         if !prefetched.all().is_empty() {
             failures.push((kind, prefetched.all().concat()));
         }

@@ -73,6 +73,38 @@ pub(super) async fn per_commit_shares_a_transaction_among_ready_jobs<H: Harness>
     }
 }
 
+/// If these jobs shared a transaction, the second one's failure would make the first run again.
+// Guarantees: H7
+pub(super) async fn per_commit_runs_retries_and_last_attempts_alone<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let queue = jobs_with_long_backoff(&store);
+    for (kind, attempts) in [("last attempts", 1), ("retries", 5)] {
+        queue
+            .each(&[1, 2, 3])
+            .max_attempts(attempts)
+            .send()
+            .await
+            .unwrap();
+        if attempts > 1 {
+            for claim in queue.claim_batch("w", 3).await.unwrap() {
+                assert!(claim.retry("again", Some(0)).await.unwrap());
+            }
+        }
+        let calls = Calls::default();
+        let worker = store.worker("w", calls.clone());
+        let worker = worker.handle_tx(queue.slots(1).per_commit(3), async |tx, attempt, n| {
+            write::<H>(tx, attempt, n).await?;
+            if n == 2 { Err("bad".into()) } else { Ok(Done) }
+        });
+        worker.drain_now().await.unwrap();
+        assert_eq!(
+            calls.all().concat(),
+            [1, 2, 3],
+            "{kind} shared a transaction"
+        );
+    }
+}
+
 /// If the second job causes a rollback, the other jobs still commit once, on their first attempt.
 // Guarantees: H7
 pub(super) async fn per_commit_charges_only_the_bad_job<H: Harness>(h: &H) {
@@ -102,9 +134,17 @@ pub(super) async fn per_commit_charges_only_the_bad_job<H: Harness>(h: &H) {
             let started_at = std::time::Instant::now();
             let drained = worker.drain_now().await.unwrap();
             assert_eq!((drained.done, drained.retried + drained.snoozed), (2, 1));
-            assert_eq!(count_rows::<H>(&store).await, rows + 2, "{how}");
+            assert_eq!(
+                count_rows::<H>(&store).await,
+                rows + 2,
+                "only the good jobs' rows must commit if a handler {how}"
+            );
             let attempts = job(&queue, ids[1]).await.attempts;
-            assert_eq!(attempts, i64::from(how != "snoozes"), "{how}");
+            assert_eq!(
+                attempts,
+                i64::from(how != "snoozes"),
+                "wrong attempt count for a job whose handler {how}"
+            );
             let was_prompt = started_at.elapsed() < Duration::from_secs(2);
             if calls.all().concat() == [1, 2, 1, 2, 3] && was_prompt {
                 break;

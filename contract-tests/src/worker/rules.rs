@@ -78,7 +78,11 @@ pub(super) async fn a_rated_job_is_claimed_when_it_can_start<H: Harness>(h: &H) 
         let running =
             Running::start(worker.handle_tx(jobs(&store).slots(8), async |_, _, _| Ok(Done)));
         sleep(Duration::from_millis(500)).await;
-        assert_eq!(job(&queue, ids[0]).await.claims, 0, "{by_handlers}");
+        assert_eq!(
+            job(&queue, ids[0]).await.claims,
+            0,
+            "the job was claimed before it could start (by_handlers: {by_handlers})"
+        );
         release.cancel();
         drop(held);
         all_ended(h, &queue, &ids).await;
@@ -150,7 +154,7 @@ pub(super) async fn prefetched_jobs_follow_a_pause_and_a_new_rate<H: Harness>(h:
         let done = running.stop(h).await.done;
         assert!(
             done <= 1 + u64::from(name == "rate") && attempts == 0,
-            "{name}: {done}"
+            "prefetched jobs ignored the {name}: {done} done, {attempts} attempts"
         );
     }
 }

@@ -189,7 +189,11 @@ pub(super) async fn a_source_claims_ahead_unless_that_could_kill_a_job<H: Harnes
         }));
         all_ended(h, &queue, &ids).await;
         running.stop(h).await;
-        assert_eq!(calls.all().concat().contains(&1), is_ahead, "{name}");
+        assert_eq!(
+            calls.all().concat().contains(&1),
+            is_ahead,
+            "wrong prefetching for the source {name}"
+        );
     }
 }
 
@@ -219,7 +223,11 @@ pub(super) async fn large_jobs_after_small_ones_are_not_claimed_far_ahead<H: Har
         let running = Running::start(worker.handle(queue.slots(1), async move |_, text| {
             if text.get().len() > 2 && seen.add(&[]) == 1 {
                 let beyond = claimed.get_job(large_ids[12]).await?;
-                assert_eq!(beyond.map(|job| job.claims), Some(0), "{kind}");
+                assert_eq!(
+                    beyond.map(|job| job.claims),
+                    Some(0),
+                    "a job beyond the byte limit was prefetched ({kind})"
+                );
             }
             Ok(())
         }));

@@ -77,6 +77,26 @@ mod checkpoints {
     }
 }
 
+/// The case on deadlocks. Its mutant imitates concurrent writers too roughly for the other cases.
+mod deadlocks {
+    pub(super) fn table<H: alkstore_contract_tests::Harness>()
+    -> Vec<(&'static str, super::CaseFn<H>)> {
+        let mut cases = super::tx::table::<H>();
+        cases.retain(|(name, _)| name.contains("after_a_deadlock"));
+        cases
+    }
+}
+
+/// The cover's case on enqueue options. The other cases that debounce need an extension.
+mod options {
+    pub(super) fn table<H: alkstore_contract_tests::Harness>()
+    -> Vec<(&'static str, super::CaseFn<H>)> {
+        let mut cases = super::queue::__cover::<H>();
+        cases.retain(|(name, _)| name.contains("stored_or_refused"));
+        cases
+    }
+}
+
 macro_rules! mutants {
     ($($mechanisms:tt $($fault:ident)*;)*) => {
         $($(
@@ -91,6 +111,9 @@ macro_rules! mutants {
 }
 
 macro_rules! cases_of {
+    (cover: $mechanism:ident) => {
+        $mechanism::__cover::<Erased>()
+    };
     ($($mechanism:ident)*) => {
         [$($mechanism::table::<Erased>()),*].concat()
     };
@@ -111,8 +134,6 @@ mutants! {
     [notify] NotifyWakesNobody NotifyWakesEveryChannel WakesCrossKinds WakesStayInTheProcess
         ListenGetsEarlierWakes;
     [notify name] LongChannelsAreTruncated;
-    [stream name] StreamsFoldCase;
-    [lock name] LockNamesTrimmed;
     [stream notify] PublishWakesNobody TrimWakes;
     [stream] AppendLosesHeaders AppendPublishesTwice;
     [queue] CancelTxKeepsJob FindUniqueCrossesQueues;
@@ -164,7 +185,7 @@ mutants! {
 
     [lock] LockGivenTwice LocksShareName LockLapsesEarly LockLapsesLate SameOwnerRefused
         RelockExtends RelockChangesToken TokenReused RenewAdds RenewsLapsedLock StaleTokenRenews
-        StaleTokenReleases LapsedLockReleases ReleaseIgnored;
+        LapsedLockReleases ReleaseIgnored;
 
     [scheduler] FirstFireAtOnce UpsertResetsBoundary UpsertKeepsBoundary UpsertKeepsPayload
         UpsertKeepsQueue
@@ -194,6 +215,28 @@ mutants! {
     [repairs] RunNowKeepsDeadline RestartReordersSignals BulkCancelTakesChanged HistoryLosesFirstError;
     [checkpoints] CheckpointIgnoresClaim CheckpointRepeats FailedCommandCommits;
     [transfer] ImportForgetsIds ImportForgetsAttempts;
+
+    [lock] AcquireIsNotLocked;
+    [queue] FailIsNotLocked HeartbeatIsNotLocked ClaimIsNotLocked CancelIsNotLocked SweepIsNotLocked
+        KeyIsNotLocked DiedAtNarrowed RerunPayloadTruncated StaleClaimReleases HeartbeatsStopEarly;
+    [stream] SaveIsNotLocked;
+    [scheduler] AdvanceIsNotLocked ScheduleLeaseNarrowed;
+    [operate] TakeDeadIsNotLocked;
+    [options] DebounceDropped;
+    [deadlocks] DeadlockVictimCommits;
+    [batch] UniqueBatchCommitsEachJob;
+    [name] GroupsTrimmed SignalsFoldCase;
+    [store] EventHeadersLoseWideCharacters IdsNarrowed OffsetsNarrowed TokensNarrowed
+        EventTimeNarrowed;
+
+    // These mistakes are so easy to make that the cover alone must notice them.
+    [cover: lock] CheckLocksNothing StaleTokenReleases;
+    [cover: queue] AckIsNotLocked AckTxLocksNothing HeadersLoseWideCharacters
+        UniqueJobLosesGroup ReplaceKeepsLease RerunLosesHeaders;
+    [cover: batch] WriteHoldsRowsBetweenPolls;
+    [cover: name] OwnersFoldCase OwnersTrimmed UniqueKeysTrimmed PausesFoldCase
+        ConsumersMergeWideCharacters StreamsFoldCase LockNamesTrimmed;
+    [cover: operate] SweepSkipsPaused;
 }
 
 #[test]

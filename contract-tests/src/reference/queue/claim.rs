@@ -13,6 +13,7 @@ use super::{Fault, Rules, Work, to_usize};
 impl Work<'_> {
     pub(in crate::reference) fn claim(&mut self, claim: &BoundedClaim<'_>) -> Vec<Job> {
         let request = &claim.request;
+        self.use_stale_queue(Fault::ClaimIsNotLocked, request.queue);
         let is_paused = self.state.paused.contains(request.queue);
         if is_paused && !self.rules.breaks(Fault::PauseIgnored) {
             return Vec::new();

@@ -20,6 +20,11 @@ impl Work<'_> {
     }
 
     fn finish_claim(&mut self, end: &Completion<'_>) -> bool {
+        match end.outcome {
+            Outcome::Done => self.use_stale_job(Fault::AckIsNotLocked, end.claim.id),
+            Outcome::Dead { .. } => self.use_stale_job(Fault::FailIsNotLocked, end.claim.id),
+            _ => {}
+        }
         let rules = self.rules;
         let Some(job) = self.state.jobs.get_mut(&end.claim.id) else {
             return false;
@@ -67,6 +72,7 @@ impl Work<'_> {
     }
 
     pub(super) fn extend_claim(&mut self, claim: &ClaimId<'_>, extend: i64) -> bool {
+        self.use_stale_job(Fault::HeartbeatIsNotLocked, claim.id);
         let mut rules = self.rules;
         rules.fault = match rules.fault {
             Some(Fault::HeartbeatRenewsLapsed) => Some(Fault::LapsedHandleActs),

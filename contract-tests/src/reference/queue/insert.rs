@@ -5,7 +5,7 @@ use alkstore::{Headers, Job, JobState};
 
 use crate::reference::Fault;
 use crate::reference::database::Work;
-use crate::reference::rules::Rules;
+use crate::reference::rules::{Rules, without_wide_characters};
 use crate::support::job_of;
 
 /// Returns the text for [`NewJob::headers`]: the group of a job, and its headers.
@@ -48,6 +48,7 @@ impl Work<'_> {
             Some(Fault::IdsReused) => self.state.jobs.keys().next_back().copied().unwrap_or(0),
             _ => self.state.last_job,
         };
+        let id = self.rules.narrowed(Fault::IdsNarrowed, id);
         self.state.last_job = id;
         self.state.jobs.insert(id, self.rules.new_job(id, new));
         if !self.rules.breaks(Fault::EnqueueWakesNobody) {
@@ -104,6 +105,9 @@ impl Rules {
             },
             headers: match self.fault {
                 Some(Fault::HeadersLost) => Headers::new(),
+                Some(Fault::HeadersLoseWideCharacters) => {
+                    Headers::decode(headers.map(without_wide_characters).as_deref())
+                }
                 _ => Headers::decode(headers),
             },
             dead_letter_retention_s: settings.dead_letter_retention_s,

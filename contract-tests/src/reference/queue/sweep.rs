@@ -7,6 +7,7 @@ use super::{Fault, Work, to_usize};
 
 impl Work<'_> {
     pub(in crate::reference) fn cancel_job(&mut self, queue: &str, id: i64) -> bool {
+        self.use_stale_job(Fault::CancelIsNotLocked, id);
         let rules = self.rules;
         let found = self.state.jobs.get(&id).is_some_and(|job| {
             let state_fits = match rules.fault {
@@ -38,6 +39,13 @@ impl Work<'_> {
     }
 
     pub(super) fn sweep_jobs(&mut self, queue: &str) -> SweepStep {
+        self.use_stale_queue(Fault::SweepIsNotLocked, queue);
+        if self.rules.breaks(Fault::SweepSkipsPaused) && self.state.paused.contains(queue) {
+            return SweepStep {
+                swept: Swept::default(),
+                more: false,
+            };
+        }
         let rules = self.rules;
         let limit = match rules.fault {
             Some(Fault::SweepInOneStep) => usize::MAX,

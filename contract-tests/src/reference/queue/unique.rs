@@ -1,9 +1,9 @@
 //! Unique jobs: at most one live job for each key of a queue.
 
-use alkstore::engine::{EXPIRED, KeyInfo, Topic, UniqueJob};
-use alkstore::{EnqueueOutcome, Enqueued, Job, JobState, OnConflict};
+use alkstore::engine::{EXPIRED, KeyInfo, KeyedEnqueue, Topic, UniqueJob};
+use alkstore::{EnqueueOutcome, Enqueued, Headers, Job, JobState, OnConflict};
 
-use super::{Fault, Work};
+use super::{Fault, Work, as_new_job, packed_headers};
 
 /// A key that a job has, or had until lately.
 #[derive(Debug, Clone)]
@@ -64,13 +64,40 @@ impl Work<'_> {
         }
     }
 
+    pub(super) fn enqueue_keyed(&mut self, keyed: &KeyedEnqueue<'_>) -> Enqueued {
+        let headers = match self.rules.fault {
+            Some(Fault::UniqueJobLosesGroup) => keyed.job.headers.map(str::to_owned),
+            _ => packed_headers(&keyed.job),
+        };
+        let job = UniqueJob {
+            job: as_new_job(&keyed.job, headers.as_deref()),
+            key: keyed.key,
+            on_conflict: keyed.on_conflict,
+            unique_for_s: keyed.unique_for_s,
+        };
+        let longest_s = match self.rules.fault {
+            Some(Fault::DebounceNeverEnds | Fault::DebounceDropped) => None,
+            _ => keyed.longest_s,
+        };
+        self.insert_unique(&job, longest_s)
+    }
+
     pub(in crate::reference) fn insert_unique(
         &mut self,
         new: &UniqueJob<'_>,
         longest_s: Option<i64>,
     ) -> Enqueued {
         let rules = self.rules;
-        let name = (new.job.queue.to_owned(), new.key.to_owned());
+        let key = match rules.fault {
+            Some(Fault::UniqueKeysTrimmed) => new.key.trim_end(),
+            _ => new.key,
+        };
+        let name = (new.job.queue.to_owned(), key.to_owned());
+        self.use_stale_rows(
+            Fault::KeyIsNotLocked,
+            |state| &mut state.keys,
+            |key, _| *key == name,
+        );
         self.end_if_expired(&name);
         // The run that follows may have expired, too.
         self.end_if_expired(&name);
@@ -97,6 +124,11 @@ impl Work<'_> {
                 job.place = job.group.as_ref().map(|_| self.state.last_job);
                 if let Some((first, _)) = &taken.next_run {
                     debounce(&mut job, first, longest_s);
+                }
+                match rules.fault {
+                    Some(Fault::RerunLosesHeaders) => job.headers = Headers::new(),
+                    Some(Fault::RerunPayloadTruncated) => job.payload.truncate(65_535),
+                    _ => {}
                 }
                 let next = (job, new.unique_for_s);
                 if let Some(taken) = self.state.keys.get_mut(&name)
@@ -170,6 +202,9 @@ impl Work<'_> {
             }
             if rules.breaks(Fault::ReplaceKeepsPayload) {
                 job.payload.clone_from(&old.payload);
+            }
+            if rules.breaks(Fault::ReplaceKeepsLease) {
+                job.visibility_timeout_s = old.visibility_timeout_s;
             }
             if rules.breaks(Fault::ReplaceKeepsAttempts) {
                 job.attempts = old.attempts;
