@@ -309,7 +309,7 @@ pub trait Queues: Backend {
     /// **Required.**
     ///
     /// Process at most [`MAX_PER_STEP`](crate::engine::MAX_PER_STEP) jobs, and at least one if any
-    /// qualify.
+    /// qualify. The last step may use further commits for [erasure](super::Operate::has_erasure).
     fn sweep_jobs(&self, queue: &str) -> impl Future<Output = Result<SweepStep>> + Send;
 
     /// Moves a live job to dead storage ([`EXPIRED`]) if it has expired and isn't locked by a

@@ -14,8 +14,10 @@ use crate::queue::wake::waking;
 use crate::sql::{NOW, READ_NOW, SAME_NOW, get, literal};
 use crate::statement::{Scope, Statement, arguments};
 
-/// Each step searches from the start, past groups that still have jobs, so it deletes more rows than other steps do. They are small.
+/// High, because each search for empty groups starts over and must skip the groups that still have jobs.
 const MAX_ROWS: i64 = 10_000;
+/// How many checks `follow_fan_ins` takes.
+const CHECKS_PER_CALL: i64 = 1024;
 
 #[derive(Debug)]
 pub(in crate::queue) struct Leftovers {
@@ -113,7 +115,9 @@ impl Postgres {
     pub(super) async fn clear_leftovers(&self, queue: &str) -> Result<()> {
         let (inner, statements) = (self.inner(), &self.sql().leftovers);
         let arguments = || inner.arguments().add(queue);
-        let (mut backlog, mut calls) = (self.measure_checks(queue).await?, 1_u64);
+        let mut backlog = self.measure_checks(queue).await?;
+        // Start with a full pass, because one new or blocked check can hide the progress of a partial one.
+        let mut calls = 1 + (backlog.workflows + backlog.fan_ins) / CHECKS_PER_CALL;
         while backlog != Backlog::default() {
             for _ in 0..calls {
                 self.run_waking(
