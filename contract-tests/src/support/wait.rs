@@ -41,7 +41,7 @@ where
     }
 }
 
-/// Runs `rival` into the rows that `tx` has locked, commits `tx`, and returns the rival's result.
+/// Starts `rival`, which needs rows that `tx` has locked. Then commits `tx`, and returns the rival's result.
 ///
 /// This exposes an engine that checks a row without locking it: the rival reads the old row, waits
 /// at its write, and then acts on what it read. A correct rival may wait or skip the row. Use its

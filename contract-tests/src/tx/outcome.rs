@@ -251,7 +251,7 @@ pub(super) async fn a_commit_after_a_deadlock_stores_all_or_nothing<H: Harness>(
                 assert_eq!(
                     stream.get_offset(when).await.unwrap() == 1,
                     was_written && commit.is_ok(),
-                    "a write {when} a deadlock on {table} rows must be stored exactly if the commit succeeds: {commit:?}"
+                    "a write {when} a deadlock on {table} rows must be stored if and only if the commit succeeds: {commit:?}"
                 );
             }
         };

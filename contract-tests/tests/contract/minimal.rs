@@ -1,4 +1,4 @@
-//! The base suite on an engine that has only the required methods, and drops every optional field.
+//! The base suite on an engine that has only the required methods (apart from savepoints), and drops every optional field.
 
 mod engine;
 
@@ -76,6 +76,7 @@ async fn missing_features_are_reported_as_unsupported() -> Result<()> {
         job().cron("c", "@daily", "UTC").await.err(),
         job().every("e", DAY).await.err(),
         queue.cancel_unique("key").await.err(),
+        queue.wait(1, DAY).await.err(),
         queue.run_now(1).await.err(),
         queue.workflow(1).request_cancel().await.err(),
         queue.free_key("key").await.err(),

@@ -132,12 +132,15 @@ impl<E: Engine> Queue<E> {
 
     async fn check_keeps_done(&self) -> Result<()> {
         if self.policy().await?.keep_done_s.is_none() {
+            let reason = if self.store().engine().has_policies() {
+                "this queue deletes completed jobs; set a policy with `keep_done` to wait for them"
+            } else {
+                "the engine lacks policies, and waiting for a job needs `keep_done`"
+            };
             return Err(Error::InvalidArgument {
                 argument: "queue",
                 value: self.name().to_owned(),
-                reason: "this queue deletes completed jobs; set a policy with `keep_done` to \
-                     wait for them"
-                    .into(),
+                reason: reason.into(),
             });
         }
         Ok(())

@@ -245,7 +245,7 @@ impl Postgres {
             PolicyList::Waiting => parked(&lists.waiting, WAITING).await,
             PolicyList::Done => self.read_job_page(&lists.done, page, any_job).await,
             PolicyList::Cancelled => self.read_job_page(&lists.cancelled, page, any_job).await,
-            other => Err(Error::database(
+            other => Err(Error::unsupported(
                 "this release lacks the list",
                 format!("{other:?}"),
             )),
