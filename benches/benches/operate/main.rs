@@ -29,6 +29,7 @@
 //! | Peak memory of the cancelling process | 15 / 15 MiB | 14 / 14 MiB |
 //! | Send-to-handler latency on another queue during the cancel, p99 | 6.3 / 6.4 ms | 8.3 / 9.5 ms |
 //! | The same, longest | 6.5 / 11 ms | 9.7 / 20 ms |
+//! | An idle sweep beside a thousand / a million kept jobs (debug build) | 0.29 / 0.28 ms | 3.8 / 3.8 ms |
 
 mod cancel;
 mod fixture;
