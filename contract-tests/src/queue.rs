@@ -1,6 +1,7 @@
 //! Queues.
 
 mod backlog;
+mod boundaries;
 mod builder;
 mod cancel;
 mod claim;
@@ -11,6 +12,7 @@ mod expiry;
 mod free_slots;
 mod handle;
 mod lease;
+mod neighbours;
 mod options;
 mod race;
 mod release;
@@ -28,6 +30,7 @@ use alkstore::{
 };
 
 use backlog::*;
+use boundaries::*;
 use builder::*;
 use cancel::*;
 use claim::*;
@@ -38,6 +41,7 @@ use expiry::*;
 use free_slots::*;
 use handle::*;
 use lease::*;
+use neighbours::*;
 use options::*;
 use race::*;
 use release::*;
@@ -187,6 +191,15 @@ alkstore_macros::cases! {
     #[cover] #[needs(Debounce)] a_debounced_job_waits_for_quiet_but_not_for_ever,
     #[needs(CancelInTx)] a_handle_cancels_by_id_and_by_key,
     a_typed_stream_sends_events_as_a_queue_does_jobs,
+
+    #[needs(StoppedClock, Policies)] every_ack_checks_the_queue_and_the_last_second,
+    #[needs(StoppedClock)] counts_change_in_the_exact_second,
+    #[needs(StoppedClock)] a_full_claim_counts_jobs_that_have_just_expired,
+    #[needs(StoppedClock)] claims_keep_their_order_behind_expired_jobs,
+    #[needs(StoppedClock, Policies, GroupRates)] reads_ignore_every_kind_of_job_in_other_queues,
+    a_transaction_keeps_the_rerun_of_each_key,
+    #[needs(SqlProducers, CancelInTx)] a_rerun_keeps_its_own_reservation,
+    #[needs(Policies)] a_bulk_requeue_mixes_grouped_and_ungrouped_jobs,
 }
 
 /// Returns the queue with the default options.

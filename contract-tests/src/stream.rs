@@ -4,6 +4,7 @@ mod append;
 mod buffer;
 mod concurrent;
 mod consumer;
+mod neighbours;
 mod read;
 mod receiver;
 mod rewind;
@@ -19,6 +20,7 @@ use append::*;
 use buffer::*;
 use concurrent::*;
 use consumer::*;
+use neighbours::*;
 use read::*;
 use receiver::*;
 use rewind::*;
@@ -106,6 +108,8 @@ alkstore_macros::cases! {
     appends_and_publishes_keep_their_order,
     every_reader_sees_appended_events,
     #[cover] #[needs(StagedEvents)] an_open_append_holds_up_nobody,
+
+    advancing_a_consumer_moves_no_other,
 }
 
 /// The offsets of each stream are 1, 2, 3 and so on.

@@ -5,6 +5,7 @@
 mod backoffs;
 mod children;
 mod deletions;
+mod neighbours;
 mod repairs;
 mod retention;
 mod rollbacks;
@@ -20,6 +21,7 @@ use Call::*;
 pub(super) use backoffs::*;
 pub(super) use children::*;
 pub(super) use deletions::*;
+pub(super) use neighbours::*;
 pub(super) use repairs::*;
 pub(super) use retention::*;
 pub(super) use rollbacks::*;

@@ -7,6 +7,7 @@ mod fan_ins;
 mod group_heads;
 mod hand_over;
 mod job_sessions;
+mod locked_rows;
 mod lost_claims;
 mod many_keys;
 #[cfg(unix)]

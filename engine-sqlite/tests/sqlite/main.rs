@@ -47,6 +47,7 @@ mod transaction;
 mod tx_end;
 mod tx_programs;
 mod unique;
+mod versions;
 mod wake;
 mod worker;
 mod workflow_control;
