@@ -344,7 +344,7 @@ alkstore_macros::cases! {
     #[needs(Runs, StoppedClock)] a_step_that_is_not_polled_does_not_put_off_the_limit,
     #[needs(LongRetries)] a_branchs_failed_try_starts_the_run_limit_afresh,
 
-    #[needs(Sagas)] a_workflow_changes_nothing_of_its_neighbours,
+    #[needs(LongRetries)] a_workflow_changes_nothing_of_its_neighbours,
     #[needs(Sagas)] a_suspension_belongs_to_its_own_queue,
     #[needs(Sagas)] a_saga_runs_under_the_greatest_lease,
     #[needs(Sagas)] a_spared_member_has_no_final_state,

@@ -64,7 +64,7 @@ pub(in crate::steps) async fn a_saga_runs_under_the_greatest_lease<H: Harness>(h
 }
 
 /// A member that a cancel spares isn't counted as cancelled.
-// Guarantees: SG7, FI3
+// Guarantees: SG7, FI2, FI3
 pub(in crate::steps) async fn a_spared_member_has_no_final_state<H: Harness>(h: &H) {
     let runs = open(h).await;
     let follow_ups = runs.children();

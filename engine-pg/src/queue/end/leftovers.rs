@@ -18,6 +18,8 @@ use crate::statement::{Scope, Statement, arguments};
 const MAX_ROWS: i64 = 10_000;
 /// How many checks `follow_fan_ins` takes.
 const CHECKS_PER_CALL: i64 = 1024;
+/// Bounds the calls that a round can waste on locked jobs.
+const MAX_CALLS: i64 = 64;
 
 #[derive(Debug)]
 pub(in crate::queue) struct Leftovers {
@@ -133,7 +135,7 @@ impl Postgres {
                 break;
             }
             // Measuring reads the whole backlog, so we do it less and less often.
-            (backlog, calls) = (left, calls.saturating_mul(2));
+            (backlog, calls) = (left, (2 * calls).min(MAX_CALLS));
         }
         while inner
             .returns_row(Scope::AutoCommit, &statements.forget_groups, arguments)
