@@ -40,7 +40,7 @@ pub(super) async fn with_lock_runs_alone_and_releases_at_any_end<H: Harness>(h: 
     eventually(h, || async { token().await.unwrap() }).await;
 }
 
-/// A body that panics doesn't keep the lock until its lease expires.
+/// If the body panics, the lock is released without waiting for its lease to expire.
 // Guarantees: L7
 pub(super) async fn with_lock_releases_after_a_panic<H: Harness>(h: &H) {
     let store = h.open().await;

@@ -77,7 +77,7 @@ mod checkpoints {
     }
 }
 
-/// The case on deadlocks. Its mutant imitates concurrent writers too roughly for the other cases.
+/// Only the deadlock case. This mutant merely approximates concurrent writers, so other cases could fail for the wrong reason.
 mod deadlocks {
     pub(super) fn table<H: alkstore_contract_tests::Harness>()
     -> Vec<(&'static str, super::CaseFn<H>)> {

@@ -13,7 +13,7 @@ use crate::Result;
 const ERASED: &str = "erased-tenant";
 const KEPT: &str = "kept-tenant";
 
-/// The tables of both engines in which the search must find a tenant before it is erased.
+/// Tables that must contain the marker before erasure, so that the test can't pass vacuously.
 const MARKED: [&str; 15] = [
     "consumer_failures",
     "dead_jobs",
