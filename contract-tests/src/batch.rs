@@ -23,6 +23,7 @@ alkstore_macros::cases! {
     a_claim_dropped_while_it_waits_takes_no_job,
     #[cover] a_claim_dropped_midway_returns_its_job,
     claims_that_time_out_return_their_jobs,
+    a_claim_dropped_with_its_runtime_loses_no_job,
     #[cover] a_call_that_is_not_polled_blocks_no_other,
     #[cover] a_write_holds_no_row_between_its_polls,
     a_call_may_be_dropped_by_its_waker,

@@ -1,5 +1,6 @@
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use alkstore::{Engine, JobHandle, JobState, OnConflict, QueueOpts, Store};
@@ -88,6 +89,35 @@ pub(super) async fn claims_that_time_out_return_their_jobs<H: Harness>(h: &H) {
         held.extend(worker.unwrap());
     }
     assert_held(h, &store, &ids, &held).await;
+}
+
+/// If a runtime ends during a claim, the job can be claimed again once its lease has expired.
+// Guarantees: B2
+pub(super) async fn a_claim_dropped_with_its_runtime_loses_no_job<H: Harness>(h: &H) {
+    let store = h.open().await;
+    // One job may be taken by every dropped claim.
+    let queue = work(&store, QueueOpts::default().max_attempts(100));
+    let payloads = vec![(); DropPoint::points().count()];
+    let ids = queue.clone().typed().each(&payloads).send().await.unwrap();
+    for when in DropPoint::points() {
+        let queue = queue.clone();
+        let claim = on_thread(move || current_thread().block_on(when.run(queue.claim_one("w"))));
+        within(h, claim).await.transpose().unwrap();
+    }
+    let completed = Mutex::new(Vec::new());
+    // A dropped claim can still reach the database after the clock has moved.
+    eventually(h, async || {
+        h.advance(QueueOpts::default().visibility_timeout_s + 1);
+        while let Some(job) = queue.claim_one("w").await.unwrap() {
+            completed.lock().unwrap().push(job.id);
+            assert!(job.ack().await.unwrap());
+        }
+        (completed.lock().unwrap().len() >= ids.len()).then_some(())
+    })
+    .await;
+    let mut completed = completed.into_inner().unwrap();
+    completed.sort_unstable();
+    assert_eq!(completed, ids);
 }
 
 /// Asserts that exactly the jobs in `held` are claimed, once each, and that all others look
