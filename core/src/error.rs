@@ -150,6 +150,14 @@ impl Error {
         Self::of_kind(Kind::Unsupported, context.into(), source.into())
     }
 
+    /// Wraps a database error in another of the same kind. Other variants are returned unchanged.
+    pub(crate) fn with_context(self, context: &'static str) -> Self {
+        match &self {
+            Self::Database(error) => Self::of_kind(error.kind, context.into(), self.into()),
+            _ => self,
+        }
+    }
+
     fn of_kind(
         kind: Kind,
         context: Cow<'static, str>,

@@ -370,10 +370,16 @@ impl FailureStreak {
 
 /// Creates the error of a runner that gives up.
 fn given_up(error: Error) -> Error {
-    let context = "the scheduler gave up after failing for a whole lease period";
-    match error {
-        Error::Database(_) if error.is_transient() => Error::transient(context, error),
-        Error::Database(_) => Error::database(context, error),
-        other => other,
+    error.with_context("the scheduler gave up after failing for a whole lease period")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn giving_up_keeps_the_errors_kind() {
+        assert!(given_up(Error::unsupported("call", "cause")).is_unsupported());
+        assert!(given_up(Error::locked("call", "cause")).is_locked());
     }
 }
