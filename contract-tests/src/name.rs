@@ -29,6 +29,7 @@ alkstore_macros::cases! {
     unusual_names_work_for_schedules,
     unusual_names_work_for_channels,
     unusual_names_work_in_a_transaction,
+    consumers_with_the_longest_names_have_separate_locks,
     #[cover] long_names_are_compared_to_their_end,
     #[cover] names_are_compared_byte_by_byte,
     #[needs(Policies)] groups_are_compared_byte_by_byte,

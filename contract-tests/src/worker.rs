@@ -6,6 +6,7 @@ mod blocked_batches;
 mod cancellation;
 mod cleanup;
 mod consumer;
+mod crashes;
 mod drain;
 mod event_batch;
 mod failing_events;
@@ -56,6 +57,7 @@ use blocked_batches::*;
 use cancellation::*;
 use cleanup::*;
 use consumer::*;
+use crashes::*;
 use drain::*;
 use event_batch::*;
 use failing_events::*;
@@ -159,6 +161,7 @@ alkstore_macros::cases! {
     #[needs(ConsumerState)] run_until_idle_tries_a_failing_event_once_per_call,
     run_until_idle_skips_a_consumer_that_runs_elsewhere,
     #[needs(ConsumerState)] run_until_idle_skips_an_event_that_poisons_its_transaction,
+    run_until_idle_does_not_wait_for_an_open_publish,
     run_until_idle_does_maintenance_once,
     run_until_idle_shuts_down_as_usual,
     #[cover] #[needs(Policies)] run_until_idle_reports_or_waits_for_rate_limited_jobs,
@@ -189,11 +192,14 @@ alkstore_macros::cases! {
     the_effects_of_a_lost_claim_are_rolled_back,
     #[needs(CancelInTx)] a_handler_that_cancels_its_own_job_commits_once,
 
+    a_crash_can_be_told_from_a_failure,
+    a_crash_uses_one_attempt_of_each_job_in_a_batch,
+    a_crash_uses_one_attempt_of_each_job_in_a_transaction,
     #[needs(Upkeep)] a_job_shows_that_its_lease_has_lapsed,
     #[needs(Upkeep)] leases_are_kept_while_transactions_hold_all_connections,
     #[cover] #[needs(Upkeep)] transactions_longer_than_their_lease_run_once,
     #[needs(Upkeep)] a_request_waits_for_one_handler_at_most,
-    #[cover] #[needs(Upkeep)] a_handler_that_blocks_its_thread_keeps_its_claim_up_to_its_limit,
+    #[cover] a_handler_that_blocks_its_thread_keeps_its_claim_up_to_its_limit,
     #[cover] a_cancelled_handler_that_ignores_its_token_frees_its_slot,
     #[cover] #[needs(Upkeep)] a_job_that_kills_its_process_dies_alone,
     #[needs(AttemptRefunds)] a_long_job_does_not_delay_recovery_from_a_crash,

@@ -1,6 +1,9 @@
 //! Valid names that look invalid.
 
-use alkstore::{EnqueueOpts, Error, OnConflict, QueueOpts, ScheduleOpts};
+use std::sync::Arc;
+
+use alkstore::{EnqueueOpts, Error, OnConflict, QueueOpts, ScheduleOpts, StopToken};
+use tokio::sync::Barrier;
 
 use crate::Harness;
 use crate::support::{offsets, read_all, within};
@@ -236,4 +239,23 @@ pub(super) async fn unusual_names_work_in_a_transaction<H: Harness>(h: &H) {
             "the stream {name:?} must have only its own event"
         );
     }
+}
+
+/// A consumer's lock name contains the stream's name and its own, and has up to 535 bytes. These two
+/// differ only in the last byte, and their handlers wait for each other.
+// Guarantees: N4
+pub(super) async fn consumers_with_the_longest_names_have_separate_locks<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let stream = store.stream(&"s".repeat(255)).unwrap().typed::<i64>();
+    stream.event(&1).send().await.unwrap();
+    let mut worker = store.worker("w", Arc::new(Barrier::new(2)));
+    for last in ["a", "b"] {
+        let consumer = stream.consumer(&("c".repeat(254) + last));
+        worker = worker.handle(consumer, async |event, _| {
+            event.state.wait().await;
+            Ok(())
+        });
+    }
+    let summary = within(h, worker.run_until_idle(StopToken::new())).await;
+    assert_eq!(summary.unwrap().done, 2);
 }

@@ -1,10 +1,10 @@
 //! The engine: one process on a database.
 
 use std::any::Any;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use alkstore::engine::{Backend, Background, Scope, TopicSet, WakeHub};
+use alkstore::engine::{Backend, Background, Scope, TopicSet, WakeHub, locked};
 use alkstore::{Error, Result};
 use tokio::sync::watch;
 
@@ -19,6 +19,8 @@ pub struct Reference {
     pub(super) hub: WakeHub,
     closed: Arc<watch::Sender<bool>>,
     pub(super) busy_timeout: Duration,
+    /// The stream and offset of each appended event, for [`Fault::CloseLosesAppends`].
+    pub(super) appended: Arc<Mutex<Vec<(String, i64)>>>,
 }
 
 impl Reference {
@@ -37,6 +39,7 @@ impl Reference {
             hub,
             closed,
             busy_timeout: Duration::from_secs(5),
+            appended: Arc::default(),
         }
     }
 
@@ -83,6 +86,25 @@ impl Reference {
         drop(writer);
         yield_often().await;
         Ok(result)
+    }
+
+    /// Inserts rows and returns their numbers. With `fault`, every 1000 rows get their own commit.
+    pub(super) async fn write_rows<T: Sync>(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        fault: Fault,
+        rows: &[T],
+        insert: impl Fn(&mut Work<'_>, &[T]) -> Vec<i64> + Sync,
+    ) -> Result<Vec<i64>> {
+        if self.database.fault != Some(fault) || matches!(scope, Scope::InTx(_)) {
+            return self.write(scope, |work| insert(work, rows)).await;
+        }
+        let mut numbers = Vec::new();
+        for chunk in rows.chunks(1000) {
+            let written = self.write(Scope::AutoCommit, |work| insert(work, chunk));
+            numbers.extend(written.await?);
+        }
+        Ok(numbers)
     }
 
     /// Runs an operation that only reads. It does not wait for the writer.
@@ -186,6 +208,12 @@ impl Backend for Reference {
 
     async fn close(&self) {
         self.closed.send_replace(true);
+        let lost = std::mem::take(&mut *locked(&self.appended));
+        for (stream, offset) in lost {
+            if let Some(stream) = self.database.committed().streams.get_mut(&stream) {
+                stream.events.remove(&offset);
+            }
+        }
         match self.database.fault {
             Some(Fault::CloseLeavesReceivers) => {}
             Some(Fault::CloseClosesOthers) => self.database.hubs.close_all(),

@@ -45,6 +45,10 @@ impl Batches for Reference {
             .await
             .map_err(BatchError::Failed)?;
         let writes = batch.take(Sharing::AnyKinds);
+        if self.database.fault == Some(Fault::SharedCommitsLimited) && writes.jobs.len() > 500 {
+            let error = Error::database("the batch failed", "too many parameters");
+            return Err(BatchError::Failed(error));
+        }
         let mut wakes = TopicSet::default();
         let mut written: Vec<_> = {
             let mut state = self.database.committed();

@@ -716,4 +716,24 @@ faults! {
     HeartbeatsStopEarly,
     /// A sweep ignores a paused queue.
     SweepSkipsPaused,
+
+    // Isolation and durability.
+    /// `check_lock` reads the transaction's snapshot, so it misses a later takeover.
+    CheckReadsSnapshot,
+    /// A rerun is attached to a job whose ack committed while the enqueue was waiting.
+    RerunIsNotLocked,
+    /// An open `publish_tx` blocks the stream's consumers, although writers are concurrent.
+    PublishBlocksConsumers,
+    /// Appended events are lost when their store is closed.
+    CloseLosesAppends,
+
+    // Sizes.
+    /// A shared commit fails if it has more than 500 jobs.
+    SharedCommitsLimited,
+    /// A long batch of jobs is committed in chunks.
+    JobBatchCommitsInChunks,
+    /// A long batch of events is committed in chunks.
+    EventBatchCommitsInChunks,
+    /// Lock names are truncated to 512 bytes.
+    LockNamesTruncated,
 }

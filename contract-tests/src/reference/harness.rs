@@ -72,7 +72,15 @@ impl Harness for ReferenceHarness {
     }
 
     fn concurrent_writers(&self) -> bool {
-        self.database.fault == Some(Fault::DeadlockVictimCommits)
+        // `PublishBlocksConsumers` needs no other code, because our single writer blocks them.
+        matches!(
+            self.database.fault,
+            Some(
+                Fault::DeadlockVictimCommits
+                    | Fault::CheckReadsSnapshot
+                    | Fault::PublishBlocksConsumers
+            )
+        )
     }
 
     fn advance(&self, seconds: i64) {

@@ -210,6 +210,7 @@ impl Work<'_> {
     fn lock_name<'n>(&self, name: &'n str) -> &'n str {
         match self.rules.fault {
             Some(Fault::LocksShareName) => "",
+            Some(Fault::LockNamesTruncated) => name.get(..512).unwrap_or(name),
             Some(Fault::LockNamesTrimmed) => name.trim_end(),
             _ => name,
         }

@@ -28,8 +28,10 @@ impl Queues for Reference {
         scope: Scope<'_, ReferenceConn>,
         jobs: &[NewJob<'_>],
     ) -> Result<Results<i64>> {
-        let ids = self.write(scope, |work| work.insert_jobs(jobs)).await;
-        ids.map(Results::from)
+        let ids = self.write_rows(scope, Fault::JobBatchCommitsInChunks, jobs, |work, jobs| {
+            work.insert_jobs(jobs)
+        });
+        ids.await.map(Results::from)
     }
 
     async fn claim_jobs(&self, requests: &[ClaimRequest<'_>]) -> Result<Vec<Vec<Job>>> {

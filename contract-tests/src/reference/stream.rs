@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use alkstore::engine::{After, MAX_PER_STEP, NewEvent, Results, Scope, Streams, Topic, TrimStep};
+use alkstore::engine::{
+    After, MAX_PER_STEP, NewEvent, Results, Scope, Streams, Topic, TrimStep, locked,
+};
 use alkstore::{Headers, Result, StreamEvent, StreamInfo};
 
 use super::database::{State, Work};
@@ -23,8 +25,13 @@ impl Streams for Reference {
         scope: Scope<'_, ReferenceConn>,
         events: &[NewEvent<'_>],
     ) -> Result<Results<i64>> {
-        let offsets = self.write(scope, |work| work.append_events(events)).await;
-        offsets.map(Results::from)
+        let offsets = self.write_rows(
+            scope,
+            Fault::EventBatchCommitsInChunks,
+            events,
+            |work, events| work.append_events(events),
+        );
+        offsets.await.map(Results::from)
     }
 
     async fn stage_event(
@@ -36,7 +43,10 @@ impl Streams for Reference {
             let headers = event
                 .headers
                 .filter(|_| !work.rules.breaks(Fault::AppendLosesHeaders));
-            work.append_event(&NewEvent { headers, ..*event });
+            let offset = work.append_event(&NewEvent { headers, ..*event });
+            if work.rules.breaks(Fault::CloseLosesAppends) {
+                locked(&self.appended).push((event.stream.into(), offset));
+            }
             if work.rules.breaks(Fault::AppendPublishesTwice) {
                 work.append_event(event);
             }

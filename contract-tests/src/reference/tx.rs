@@ -126,7 +126,11 @@ impl ReferenceTx {
     pub(super) async fn begin_own(database: &Arc<Database>, timeout: Duration) -> Result<Self> {
         let writer = match database.fault {
             // With its own writer, the transaction does not wait for others.
-            Some(Fault::ConsumerIsNotLocked | Fault::DeadlockVictimCommits) => Arc::default(),
+            Some(
+                Fault::ConsumerIsNotLocked
+                | Fault::DeadlockVictimCommits
+                | Fault::CheckReadsSnapshot,
+            ) => Arc::default(),
             _ => Arc::clone(&database.writer),
         };
         // The writes that have waited for a long transaction go first.

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::database::{State, Work};
 use super::{Database, Fault};
 
-const FAULTS: [Fault; 11] = [
+const FAULTS: [Fault; 12] = [
     Fault::AcquireIsNotLocked,
     Fault::AckIsNotLocked,
     Fault::FailIsNotLocked,
@@ -18,6 +18,7 @@ const FAULTS: [Fault; 11] = [
     Fault::CancelIsNotLocked,
     Fault::SweepIsNotLocked,
     Fault::KeyIsNotLocked,
+    Fault::RerunIsNotLocked,
     Fault::SaveIsNotLocked,
     Fault::AdvanceIsNotLocked,
     Fault::TakeDeadIsNotLocked,

@@ -4,6 +4,7 @@ use std::future::pending;
 
 use alkstore::{EnqueueOpts, Error, QueueOpts, Result, Tx};
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use crate::Harness;
 use crate::support::{count_rows, deliver_one, error_of, numbers, offsets, read_all, within};
@@ -243,7 +244,11 @@ pub(super) async fn a_commit_after_a_deadlock_stores_all_or_nothing<H: Harness>(
             tx
         };
         let finish = async |mut tx: Tx<H::Engine>, own: &str, theirs: &str| {
-            lock_row(&mut tx, theirs).await.ok();
+            // A database needn't detect deadlocks. If it doesn't, we end this one by dropping `tx`.
+            let locked = timeout(h.event_timeout(), lock_row(&mut tx, theirs)).await;
+            if locked.is_err() {
+                return;
+            }
             let went_on = tx.save_offset_tx(own, "after", 1).await.is_ok();
             let commit = tx.commit().await;
             let stream = store.stream(own).unwrap();

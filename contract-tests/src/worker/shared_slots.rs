@@ -193,6 +193,7 @@ pub(super) async fn shared_slots_refuse_invalid_use<H: Harness>(h: &H) {
     let waiting = queue.batches(2).within(&pool).wait(SECOND);
     for worker in [
         in_tx(queue.slots(1).within(&SharedSlots::new(0))),
+        in_tx(queue.slots(1).within(&SharedSlots::new(10_001))),
         in_tx(queue.slots(1).within(&SharedSlots::new(usize::MAX))),
         in_tx(queue.slots(1).per_commit(2).within(&pool)),
         store.worker("w", ()).handle(waiting, async |_, _| Ok(())),

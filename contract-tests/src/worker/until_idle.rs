@@ -322,3 +322,28 @@ pub(super) async fn run_until_idle_skips_an_event_that_poisons_its_transaction<H
     }
     assert_eq!(calls, [(1, 0, 0), (0, 1, 1)]);
 }
+
+/// The committed events are processed, except perhaps an appended one that has no offset yet.
+// Guarantees: K18
+pub(super) async fn run_until_idle_does_not_wait_for_an_open_publish<H: Harness>(h: &H) {
+    // With a single writer, any open transaction keeps the consumer from saving its offset.
+    if !h.concurrent_writers() {
+        return;
+    }
+    let (store, other) = (h.open().await, h.open().await);
+    let stream = filled(&other, 1).await.typed::<i64>();
+    let mut tx = other.begin_tx().await.unwrap();
+    stream.event(&2).send_tx(&mut tx).await.unwrap();
+    tx.commit().await.unwrap();
+    let mut tx = other.begin_tx().await.unwrap();
+    tx.publish_tx("stream", &3).await.unwrap();
+    let worker = || {
+        store
+            .worker("w", ())
+            .handle(billing::<_, i64>(&store), async |_, _| Ok(()))
+    };
+    let done = until_idle(h, worker()).await.done;
+    assert!(matches!(done, 1 | 2), "{done} events were processed");
+    tx.commit().await.unwrap();
+    assert_eq!(done + until_idle(h, worker()).await.done, 3);
+}

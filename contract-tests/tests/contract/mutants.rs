@@ -42,6 +42,7 @@ macro_rules! worker_cases {
 worker_cases! {
     leases: ["its_lease_has_lapsed", "leases_are_kept"];
     keyed: ["keyed_"];
+    open_publishes: ["an_open_publish"];
     trims: ["a_worker_trims"];
 }
 
@@ -83,6 +84,16 @@ mod deadlocks {
     -> Vec<(&'static str, super::CaseFn<H>)> {
         let mut cases = super::tx::table::<H>();
         cases.retain(|(name, _)| name.contains("after_a_deadlock"));
+        cases
+    }
+}
+
+/// Only the case on stale snapshots, for the same reason.
+mod snapshots {
+    pub(super) fn table<H: alkstore_contract_tests::Harness>()
+    -> Vec<(&'static str, super::CaseFn<H>)> {
+        let mut cases = super::lock::table::<H>();
+        cases.retain(|(name, _)| name.contains("lock_was_taken_over"));
         cases
     }
 }
@@ -218,16 +229,20 @@ mutants! {
 
     [lock] AcquireIsNotLocked;
     [queue] FailIsNotLocked HeartbeatIsNotLocked ClaimIsNotLocked CancelIsNotLocked SweepIsNotLocked
-        KeyIsNotLocked DiedAtNarrowed RerunPayloadTruncated StaleClaimReleases HeartbeatsStopEarly;
+        KeyIsNotLocked DiedAtNarrowed RerunPayloadTruncated StaleClaimReleases HeartbeatsStopEarly
+        RerunIsNotLocked;
     [stream] SaveIsNotLocked;
     [scheduler] AdvanceIsNotLocked ScheduleLeaseNarrowed;
     [operate] TakeDeadIsNotLocked;
     [options] DebounceDropped;
     [deadlocks] DeadlockVictimCommits;
-    [batch] UniqueBatchCommitsEachJob;
-    [name] GroupsTrimmed SignalsFoldCase;
+    [snapshots] CheckReadsSnapshot;
+    [open_publishes] PublishBlocksConsumers;
+    [batch] UniqueBatchCommitsEachJob JobBatchCommitsInChunks EventBatchCommitsInChunks
+        SharedCommitsLimited;
+    [name] GroupsTrimmed SignalsFoldCase LockNamesTruncated;
     [store] EventHeadersLoseWideCharacters IdsNarrowed OffsetsNarrowed TokensNarrowed
-        EventTimeNarrowed;
+        EventTimeNarrowed CloseLosesAppends;
 
     // These mistakes are so easy to make that the cover alone must notice them.
     [cover: lock] CheckLocksNothing StaleTokenReleases;

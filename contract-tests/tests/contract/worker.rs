@@ -6,6 +6,7 @@
     reason = "these are tests"
 )]
 
+mod bounds;
 mod call_counts;
 mod health;
 mod outages;

@@ -98,6 +98,13 @@ impl Work<'_> {
             |state| &mut state.keys,
             |key, _| *key == name,
         );
+        if new.on_conflict == OnConflict::RunAgain {
+            self.use_stale_rows(
+                Fault::RerunIsNotLocked,
+                |state| &mut state.keys,
+                |key, _| *key == name,
+            );
+        }
         self.end_if_expired(&name);
         // The run that follows may have expired, too.
         self.end_if_expired(&name);
@@ -133,6 +140,8 @@ impl Work<'_> {
                 let next = (job, new.unique_for_s);
                 if let Some(taken) = self.state.keys.get_mut(&name)
                     && !rules.breaks(Fault::NextRunLost)
+                    // The ack has deleted the row that this would update.
+                    && !(rules.breaks(Fault::RerunIsNotLocked) && state.is_none())
                 {
                     taken.next_run = Some(next);
                 }
