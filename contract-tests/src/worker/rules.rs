@@ -114,17 +114,19 @@ pub(super) async fn a_prefetch_wastes_no_burst<H: Harness>(h: &H) {
     }
 }
 
-/// Jobs that were claimed ahead go back without an attempt after a pause, and after a new rate.
+/// Jobs that were claimed ahead go back without an attempt after a pause, a new rate or a new limit.
 #[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
 // Guarantees: K1
 pub(super) async fn prefetched_jobs_follow_a_pause_and_a_new_rate<H: Harness>(h: &H) {
     let store = h.open().await;
-    for name in ["pause", "rate"] {
+    for name in ["pause", "rate", "limit"] {
         if name == "rate" && Extension::Policies.skips(h) {
             return;
         }
         let queue = store.queue(name, QueueOpts::default()).unwrap().typed();
         let ids = put(&queue, 0..5).await;
+        // This job will fill the limit.
+        let _held = queue.claim_one("other").await.unwrap();
         let (started, release) = (StopToken::new(), StopToken::new());
         let worker = store.worker("w", (started.clone(), release.clone()));
         let running = Running::start(worker.prefetch(100).queue(&queue, 1, async |attempt, _| {
@@ -135,6 +137,7 @@ pub(super) async fn prefetched_jobs_follow_a_pause_and_a_new_rate<H: Harness>(h:
         within(h, started.cancelled()).await;
         match name {
             "pause" => assert!(queue.pause().await.unwrap()),
+            "limit" => queue.set_policy(Policy::default().limit(1)).await.unwrap(),
             _ => queue
                 .set_policy(Policy::default().rate(1, HOUR))
                 .await
