@@ -1,18 +1,34 @@
-//! Checks the links of the documentation, in the repository and in the book.
+//! Checks the links of the documentation.
+//!
+//! `docs/book.py` adds every linked file to the book, so a relative link that works in the
+//! repository works there too. `.ci/book` checks the resulting HTML.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 const ROOT: &str = "../..";
-const GUIDE: &str = "../guide";
+const BOOK: &str = "..";
 
-/// Returns the pages directly in a folder.
-fn pages(folder: &str) -> Vec<PathBuf> {
+fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> {
     let entries = fs::read_dir(folder).expect("a folder");
-    entries
-        .map(|entry| entry.expect("an entry").path())
-        .filter(|path| path.extension().is_some_and(|kind| kind == "md"))
-        .collect()
+    entries.map(|entry| entry.expect("an entry").path())
+}
+
+fn is_page(path: &Path) -> bool {
+    path.extension().is_some_and(|kind| kind == "md")
+}
+
+/// Returns the pages in a folder and its subfolders.
+fn pages(folder: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for path in entries(folder) {
+        if path.is_dir() {
+            found.extend(pages(&path));
+        } else if is_page(&path) {
+            found.push(path);
+        }
+    }
+    found
 }
 
 /// Returns the text of a page without its blocks of code.
@@ -44,16 +60,9 @@ fn has_anchor(page: &Path, anchor: &str) -> bool {
 
 #[test]
 fn each_link_leads_to_a_file_and_a_heading() {
-    let folders = [
-        ROOT,
-        "..",
-        GUIDE,
-        "../reference",
-        "../decisions",
-        "../benchmarks",
-    ];
+    let top_level = entries(Path::new(ROOT)).filter(|path| is_page(path));
     let mut broken = Vec::new();
-    for page in folders.into_iter().flat_map(pages) {
+    for page in top_level.chain(pages(Path::new(BOOK))) {
         for (path, anchor) in links(&page) {
             let target = match path.as_str() {
                 "" => page.clone(),
@@ -67,39 +76,37 @@ fn each_link_leads_to_a_file_and_a_heading() {
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
-/// mdBook renders only the chapters of the summary, and copies nothing from outside its folder.
 #[test]
-fn no_link_leaves_the_book() {
-    let chapters = links(&Path::new(GUIDE).join("SUMMARY.md"));
-    let is_chapter = |name: &str| chapters.iter().any(|(path, _)| path == name);
-    for page in pages(GUIDE) {
-        let name = page.file_name().expect("a name").to_string_lossy();
-        assert!(
-            name == "SUMMARY.md" || is_chapter(&name),
-            "{name} is no chapter"
-        );
-        for (path, _) in links(&page) {
-            let stays = path.is_empty() || is_chapter(&path) || path.starts_with("images/");
-            assert!(
-                stays,
-                "{name} links to {path}: write its path in the repository as code"
-            );
-        }
-    }
+fn the_summary_lists_every_page() {
+    let book = Path::new(BOOK);
+    let summary = book.join("SUMMARY.md");
+    let chapters = Vec::from_iter(links(&summary).iter().map(|(path, _)| book.join(path)));
+    let mut missing = pages(book);
+    missing.retain(|page| *page != summary && !chapters.contains(page));
+    assert!(missing.is_empty(), "{missing:#?}");
+}
+
+/// Returns whether inline code names a page, an example or one of our source files.
+fn is_pointer(code: &str) -> bool {
+    let path = Path::new(ROOT).join(code);
+    let is_source = path
+        .extension()
+        .is_some_and(|kind| kind == "rs" || kind == "sql");
+    is_page(&path) || code.starts_with("docs/examples/") || is_source && path.exists()
 }
 
 #[test]
-fn the_files_that_the_book_names_exist() {
-    for page in pages(GUIDE) {
-        for path in prose(&page)
-            .split('`')
-            .filter(|code| code.starts_with("docs/"))
-        {
-            assert!(
-                Path::new(ROOT).join(path).exists(),
-                "{}: {path}",
-                page.display()
-            );
+fn every_pointer_is_a_link() {
+    let readme = Path::new(ROOT).join("README.md");
+    let mut unlinked = Vec::new();
+    for page in pages(Path::new(BOOK)).into_iter().chain([readme]) {
+        let text = prose(&page);
+        let mut parts = text.split('`').skip(1);
+        while let (Some(code), Some(after)) = (parts.next(), parts.next()) {
+            if is_pointer(code) && !after.starts_with("](") {
+                unlinked.push(format!("{}: {code}", page.display()));
+            }
         }
     }
+    assert!(unlinked.is_empty(), "{unlinked:#?}");
 }
