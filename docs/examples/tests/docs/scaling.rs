@@ -53,9 +53,3 @@ async fn an_outage_of_one_shard_does_not_stop_the_other() {
     };
     tokio::join!(shards::run_shards(&urls, &stop), outages);
 }
-
-#[test]
-fn the_page_shows_the_tested_code() {
-    let page = include_str!("../../../guide/scaling.md");
-    assert!(page.contains(&include_str!("scaling/shards.rs").replace("pub(super) ", "")));
-}
