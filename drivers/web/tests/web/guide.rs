@@ -1,4 +1,4 @@
-//! The code that the guide shows. A test in `docs/examples` compares the two.
+//! The code that the guide shows or links to. A test in `docs/examples` checks the excerpts.
 
 use alkstore::{QueueOpts, Result, Store};
 use alkstore_postgres::Postgres;
