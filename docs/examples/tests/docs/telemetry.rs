@@ -1,4 +1,4 @@
-//! Checks that `telemetry.md` lists the spans, metrics and error messages that the code has.
+//! Checks that `telemetry.md` lists the spans, metrics and messages that the code has.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -88,17 +88,19 @@ fn sources() -> Vec<String> {
 }
 
 #[test]
-fn the_page_lists_the_error_messages() {
+fn the_page_lists_the_messages_with_their_levels() {
     let mut found = BTreeSet::new();
     for text in sources() {
-        for call in text.split("tracing::error!(").skip(1) {
-            let call = call.split(");").next().expect("the end of a call");
-            let message = call.rsplit('"').nth(1).expect("a message");
-            let message = message
-                .split("\\\n")
-                .map(str::trim_start)
-                .collect::<String>();
-            found.insert(("error".to_owned(), message));
+        for level in ["error", "warn", "info"] {
+            for call in text.split(&format!("tracing::{level}!(")).skip(1) {
+                let call = call.split(");").next().expect("the end of a call");
+                let message = call.rsplit('"').nth(1).expect("a message");
+                let message = message
+                    .split("\\\n")
+                    .map(str::trim_start)
+                    .collect::<String>();
+                found.insert((level.to_owned(), message));
+            }
         }
     }
     let listed = rows("Events")
