@@ -31,6 +31,7 @@ async fn post(run: &Attempt<App>, name: &str, user: u64) -> Result<(), Failure> 
     Ok(())
 }
 
+/// Lists the live and dead workflows whose step names match. For a removed step, pass `|names| names.contains(&"check")`.
 async fn find_workflows(app: &App, queue: &str, is_old: fn(&[&str]) -> bool) -> Result<Vec<i64>, Failure> {
     let queue = app.store.queue(queue, QueueOpts::default())?;
     let mut ids = Vec::new();
