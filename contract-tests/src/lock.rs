@@ -19,6 +19,7 @@ alkstore_macros::cases! {
     a_lock_has_one_owner_until_it_is_released,
     #[cover] a_lock_holds_through_its_deadline_and_lapses_after_it,
     renew_counts_from_now,
+    a_lock_can_be_renewed_within_the_same_second,
     #[cover] #[needs(LeaseCorrection)] a_lock_of_a_clock_ahead_lapses_after_its_ttl,
     a_lapsed_lock_cannot_be_renewed_or_released,
     #[cover] a_previous_holder_cannot_renew_or_release_the_lock,

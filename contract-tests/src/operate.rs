@@ -5,6 +5,7 @@ mod dead;
 pub(crate) mod deaths;
 mod erasure;
 mod lists;
+mod neighbours;
 mod outages;
 mod pause;
 mod stats;
@@ -16,6 +17,7 @@ use dead::*;
 use deaths::*;
 use erasure::*;
 use lists::*;
+use neighbours::*;
 use outages::*;
 use pause::*;
 use stats::*;
@@ -35,8 +37,10 @@ alkstore_macros::cases! {
 
     #[cover] pending_jobs_are_listed_once_in_pages_of_any_size,
     claimed_and_dead_jobs_are_listed_by_state,
+    #[needs(Policies)] done_jobs_are_listed_once_in_pages,
     the_end_of_a_page_belongs_to_its_state,
     #[cover] streams_and_consumers_are_listed_in_pages,
+    pages_of_consumers_continue_across_streams,
     locks_and_schedules_are_listed_in_pages,
     a_deleted_consumer_starts_at_the_first_event,
 
@@ -48,6 +52,8 @@ alkstore_macros::cases! {
     a_bulk_requeue_keeps_the_order_of_jobs_with_and_without_keys,
     jobs_that_satisfy_a_filter_are_purged,
     a_purged_job_frees_no_key_of_a_later_one,
+    freeing_a_key_frees_no_other,
+    #[needs(Sagas)] dropping_a_rerun_drops_no_other,
     dead_messages_of_an_outbox_are_requeued,
     #[cover] a_requeue_with_retries_outlasts_the_outage,
     a_requeue_with_retries_gives_the_attempts_of_retry_for,

@@ -14,7 +14,7 @@ mod trim;
 use alkstore::{Error, Headers};
 
 use crate::Harness;
-use crate::support::{PanicsIfSerialized, numbers, offsets, read_all, refused};
+use crate::support::{PanicsIfSerialized, assert_eq_abridged, numbers, offsets, read_all, refused};
 
 use append::*;
 use buffer::*;
@@ -174,7 +174,7 @@ async fn a_key_is_stored_as_it_is_given<H: Harness>(h: &H) {
     }
     let events = read_all(&store, "stream").await;
     let read: Vec<_> = events.iter().map(|event| event.key.as_deref()).collect();
-    assert_eq!(read, keys);
+    assert_eq_abridged(&read[..], &keys);
 }
 
 /// An event has the headers that it was published with, by every method, and in every read.

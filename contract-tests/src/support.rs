@@ -7,6 +7,7 @@ mod logs;
 mod wait;
 
 use std::error::Error as _;
+use std::fmt::Debug;
 use std::future::Future;
 
 use alkstore::{Engine, Error, Job, JobState, Result, Store, StoreClosed, Stream, StreamEvent};
@@ -51,6 +52,35 @@ pub(crate) const CENTURY: i64 = 100 * 365 * 86_400;
 /// Returns a text of exactly `bytes` bytes, made of four-byte characters and trailing spaces.
 pub(crate) fn wide_text(bytes: usize) -> String {
     "🦀".repeat(bytes / 4) + &" ".repeat(bytes % 4)
+}
+
+/// Formats a value for a failure message, leaving out the middle if it is long.
+pub(crate) fn abridged(value: &dyn Debug) -> String {
+    // Both ends together have room for an ordinary job.
+    const END: usize = 600;
+    let text = format!("{value:?}");
+    let head = text.floor_char_boundary(END);
+    let tail = text.floor_char_boundary(text.len().saturating_sub(END));
+    if tail <= head {
+        return text;
+    }
+    format!(
+        "{}[{} more bytes]{}",
+        &text[..head],
+        tail - head,
+        &text[tail..]
+    )
+}
+
+/// Like `assert_eq!`, for values that may be too long to print.
+#[track_caller]
+pub(crate) fn assert_eq_abridged<T: PartialEq + Debug>(found: T, expected: T) {
+    assert!(
+        found == expected,
+        "the values differ\n   found: {}\nexpected: {}",
+        abridged(&found),
+        abridged(&expected)
+    );
 }
 
 /// Returns the error of a call that must fail.

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use alkstore::engine::{Scope, Transfer as _};
 use alkstore::{
-    CatchUp, Engine, EnqueueOpts, Error, OnConflict, QueueOpts, Record, ScheduleOpts, Store,
-    StreamInfo,
+    CatchUp, Engine, EnqueueOpts, Error, OnConflict, QueueOpts, Record, ScheduleOpts, Signal, Step,
+    Store, StreamInfo,
 };
 
 use crate::reference::{Database, Reference};
@@ -18,6 +19,9 @@ alkstore_macros::cases! {
     #[cover] cron_and_paused_schedules_are_copied_or_refused,
     #[cover] schedules_with_rules_are_copied_or_refused,
     #[cover] notices_of_deaths_are_copied_or_refused,
+    pages_of_keys_continue_across_queues,
+    #[needs(Runs)] pages_of_steps_and_signals_continue_across_workflows,
+    a_page_of_exported_jobs_is_bounded,
     numbers_continue_after_a_copy,
     a_copied_claim_lapses_and_its_job_runs_again,
     #[cover] only_an_empty_database_is_a_target,
@@ -176,6 +180,91 @@ async fn any_database_can_be_copied<H: Harness>(h: &H) {
         let back = back.open().await;
         copy(&other, &back).await;
         assert_same(&records(&back).await, &before);
+    }
+}
+
+/// A page of unique keys continues with the next queue's first key, even if it sorts before the
+/// cursor's key.
+// Guarantees: D1
+async fn pages_of_keys_continue_across_queues<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let all = [("a", "y"), ("b", "x"), ("b", "y"), ("c", "a")];
+    for (queue, key) in all.into_iter().rev() {
+        let queue = store.queue(queue, QueueOpts::default()).unwrap().typed();
+        let job = queue.job(&0).unique(key, OnConflict::Keep);
+        job.send().await.unwrap();
+    }
+    for (start, after) in [("", "")].into_iter().chain(all).enumerate() {
+        let page = store
+            .engine()
+            .export_keys(after.0, after.1, 2)
+            .await
+            .unwrap();
+        let page = Vec::from_iter(page.iter().map(|one| (&*one.queue, &*one.key)));
+        assert_eq!(
+            page,
+            all[start..all.len().min(start + 2)],
+            "after {after:?}"
+        );
+    }
+}
+
+/// After one workflow has filled a page, an export continues with the next workflow's first step
+/// or signal, although its number is lower than the cursor's.
+// Guarantees: D1, RU8
+async fn pages_of_steps_and_signals_continue_across_workflows<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let queue = store.queue("work", QueueOpts::default()).unwrap().typed();
+    // An export asks for 1000 entries at a time.
+    for count in [1000, 1] {
+        let id = queue.job(&0).send().await.unwrap();
+        let mut job = queue.get_job(id).await.unwrap().unwrap();
+        job.run_id = Some(id);
+        let steps = (1..=count).map(|number| {
+            let mut step = Step::default();
+            (step.run_id, step.number, step.name) = (id, number, number.to_string());
+            (step.ended_at, step.value) = (Some(0), Some("0".into()));
+            Record::Step(step)
+        });
+        // No two signals share a number, because an engine may draw them from one sequence.
+        let signals = (count..2 * count).map(|number| {
+            let mut signal = Signal::default();
+            (signal.run_id, signal.number, signal.value) = (id, number, "0".into());
+            (signal.queue, signal.name) = ("work".into(), "paid".into());
+            Record::Signal(signal)
+        });
+        let all = Vec::from_iter([job.into()].into_iter().chain(steps).chain(signals));
+        let engine = store.engine();
+        engine.import(Scope::AutoCommit, &all).await.unwrap();
+    }
+    let all = records(&store).await;
+    let steps = all.iter().filter(|one| matches!(one, Record::Step(_)));
+    let signals = all.iter().filter(|one| matches!(one, Record::Signal(_)));
+    assert_eq!((steps.count(), signals.count()), (1001, 1001));
+}
+
+/// `export_jobs` stops at its limit, or after the job that brings the payloads to the given size.
+// Guarantees: D1
+async fn a_page_of_exported_jobs_is_bounded<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let queue = store.queue("work", QueueOpts::default()).unwrap().typed();
+    // With its quotes, each payload has 1000 bytes.
+    let ids = queue.each(&vec!["x".repeat(998); 4]).send().await.unwrap();
+    for dead in [false, true] {
+        if dead {
+            for claim in queue.claim_batch("w", 4).await.unwrap() {
+                assert!(claim.fail(None).await.unwrap());
+            }
+        }
+        for (limit, bytes, count) in [(9, 1, 1), (9, 1000, 1), (9, 1900, 2), (2, i64::MAX, 2)] {
+            let page = store.engine().export_jobs(dead, ids[0], limit, bytes).await;
+            let page = Vec::from_iter(page.unwrap().iter().map(|job| job.id));
+            assert_eq!(
+                page,
+                ids[1..=count],
+                "dead: {dead}, limit: {limit}, bytes: {bytes}"
+            );
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 use std::time::{Duration, Instant};
 
-use alkstore::engine::{Queues as _, Scope};
+use alkstore::engine::Scope;
 use alkstore::{Engine, EnqueueOpts, OnConflict, QueueOpts, Store};
 use futures::future::{join_all, poll_immediate};
 use tokio::task::JoinHandle;
@@ -103,6 +103,11 @@ pub(super) async fn concurrent_long_batches_are_all_stored<H: Harness>(h: &H) {
 // Guarantees: M3, Q3
 pub(super) async fn a_long_batch_appears_all_at_once<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
+    // On one thread, the reads also alternate with any task that the engine spawns there.
+    on_thread(move || current_thread().block_on(watch_long_batches(store, other))).await;
+}
+
+async fn watch_long_batches<E: Engine>(store: Store<E>, other: Store<E>) {
     for (kind, length) in [("jobs", 1100), ("unique jobs", 20), ("events", 1100)] {
         let payloads = Vec::from_iter(0..length);
         let queue = store.queue(kind, QueueOpts::default()).unwrap().typed();
@@ -123,19 +128,16 @@ pub(super) async fn a_long_batch_appears_all_at_once<H: Harness>(h: &H) {
             let jobs = other.engine().read_jobs(Scope::AutoCommit, kind, 0, 2000);
             jobs.await.unwrap().len() + read_all(&other, kind).await.len()
         };
-        let mut sent = None;
-        while sent.is_none() && count().await == 0 {
+        let (mut sent, mut visible) = (None, 0);
+        while sent.is_none() && visible == 0 {
             sent = poll_immediate(&mut send).await;
             tokio::task::yield_now().await;
+            visible = count().await;
         }
-        assert_eq!(
-            count().await,
-            length,
-            "only part of a batch of {kind} is visible"
-        );
+        assert_eq!(visible, length, "only part of a batch of {kind} is visible");
         match sent {
             Some(sent) => sent.unwrap(),
-            None => within(h, send).await.unwrap(),
+            None => send.await.unwrap(),
         }
     }
 }

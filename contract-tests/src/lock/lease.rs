@@ -1,3 +1,5 @@
+use alkstore::engine::Locks as _;
+
 use super::*;
 use crate::Harness;
 use crate::support::{CENTURY, Clock, assert_invalid_argument, attempts, error_of};
@@ -66,6 +68,24 @@ pub(super) async fn renew_counts_from_now<H: Harness>(h: &H) {
     h.advance(12);
     assert!(!lock.renew(10).await.unwrap());
     held(&store, "b", 10).await;
+}
+
+/// A renewal succeeds even if the deadline stays the same, so an engine must count matched rows,
+/// not changed rows.
+// Guarantees: L1, L3
+pub(super) async fn a_lock_can_be_renewed_within_the_same_second<H: Harness>(h: &H) {
+    let store = h.open().await;
+    // A saturated deadline stays the same even if the clock ticks.
+    for ttl in [60, i64::MAX] {
+        let lock = held(&store, "a", ttl).await;
+        assert!(
+            lock.renew(ttl).await.unwrap(),
+            "`renew_lock` returned false"
+        );
+        let resumed = store.engine().resume_lock("door", lock.token(), ttl).await;
+        assert!(resumed.unwrap(), "`resume_lock` returned false");
+        assert!(lock.release().await.unwrap());
+    }
 }
 
 /// After its deadline a lock cannot be renewed or released, even if it was not acquired again.

@@ -3,7 +3,9 @@
 use alkstore::{Engine, EnqueueOpts, Error, HasConnection, QueueOpts, ScheduleOpts, Store, Tx};
 
 use crate::Harness;
-use crate::support::{PanicsIfSerialized, error_of, find_job, numbers, read_all, refused};
+use crate::support::{
+    PanicsIfSerialized, abridged, error_of, find_job, numbers, read_all, refused,
+};
 
 /// Returns names that are invalid both as shared and as local names.
 fn invalid_names() -> Vec<String> {
@@ -100,7 +102,9 @@ fn assert_invalid(name: &str, entries: Vec<(&'static str, Error)>) {
     for (entry, error) in entries {
         assert!(
             matches!(&error, Error::InvalidName { name: refused, .. } if refused == name),
-            "{entry} returned {error:?} for {name:?}",
+            "{entry} returned {} for {}",
+            abridged(&error),
+            abridged(&name),
         );
     }
 }
@@ -109,7 +113,9 @@ fn assert_reserved(name: &str, entries: Vec<(&'static str, Error)>) {
     for (entry, error) in entries {
         assert!(
             matches!(&error, Error::ReservedName { name: refused } if refused == name),
-            "{entry} returned {error:?} for {name:?}",
+            "{entry} returned {} for {}",
+            abridged(&error),
+            abridged(&name),
         );
     }
 }

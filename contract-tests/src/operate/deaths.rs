@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use alkstore::engine::{EXPIRED, MAX_ATTEMPTS_EXCEEDED};
+use alkstore::engine::{EXPIRED, MAX_ATTEMPTS_EXCEEDED, Operate as _};
 use alkstore::worker::{Failure, Outcome};
 use alkstore::{
     Death, Engine, Error, HOUR, Job, JobState, MINUTE, OnConflict, Policy, QueueOpts, StopToken,
@@ -144,7 +144,8 @@ pub(super) async fn notices_last_from_the_first_start_to_their_deletion<H: Harne
     let early = store.queue("work", QueueOpts::default()).unwrap().typed();
     kill(&early, "early").await;
     let queue = watched(&store, QueueOpts::default()).await;
-    assert_eq!(store.death_notices().await.unwrap()[0].queue, "work");
+    let mut notices = store.death_notices().await.unwrap().remove(0);
+    assert_eq!(notices.queue, "work");
     queue.set_policy(Policy::default().limit(9)).await.unwrap();
     queue.set_policy(Policy::default()).await.unwrap();
     let purged = kill(&queue, "purged").await;
@@ -160,6 +161,14 @@ pub(super) async fn notices_last_from_the_first_start_to_their_deletion<H: Harne
     assert_eq!(ids, [purged, requeued, again]);
     assert!(!queue.delete_death_notices().await.unwrap());
     assert_eq!(store.death_notices().await.unwrap(), []);
+
+    for name in ["a", "Z"] {
+        notices.queue = name.into();
+        store.engine().put_death_notices(&notices).await.unwrap();
+    }
+    let listed = store.death_notices().await.unwrap();
+    let names = Vec::from_iter(listed.iter().map(|notices| &*notices.queue));
+    assert_eq!(names, ["Z", "a"], "queues must be listed in byte order");
 }
 
 /// A notice commits or rolls back with its death, and each of many deaths in one statement has its own.

@@ -13,6 +13,10 @@ pub(super) async fn a_payload_at_the_limit_is_refused<H: Harness>(h: &H) {
     for limit in [10, 1000] {
         let store = store.clone().with_payload_limit(limit);
         for (entry, error) in entries(&store, &"x".repeat(limit - 2)).await {
+            let limit = match h.notify_limit() {
+                Some(own) if entry.starts_with("notify") => own.min(limit),
+                _ => limit,
+            };
             let is_named =
                 matches!(error, Error::PayloadTooLarge { limit: named } if named == limit);
             assert!(is_named, "{entry} returned {error:?}");

@@ -106,8 +106,12 @@ async fn assert_refused<H: Harness, P: Serialize + Sync>(h: &H, payload: &P) {
     let store = h.open().await;
     let mut wakes = store.listen("channel").await.unwrap();
     for (entry, error) in entries(&store, payload).await {
+        // Our payloads turn out invalid within 1 KiB, so only a lower size limit can come first.
+        let hit_notify_limit = entry.starts_with("notify")
+            && matches!(error, Error::PayloadTooLarge { limit }
+                if limit < 1024 && h.notify_limit() == Some(limit));
         assert!(
-            matches!(error, Error::Codec(_)),
+            hit_notify_limit || matches!(error, Error::Codec(_)),
             "{entry} returned {error:?}"
         );
     }

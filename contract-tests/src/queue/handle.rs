@@ -1,4 +1,5 @@
 use alkstore::{EnqueueOpts, JobState};
+use futures::future::poll_immediate;
 
 use super::*;
 use crate::Harness;
@@ -158,14 +159,21 @@ pub(super) async fn a_heartbeat_below_one_second_is_refused<H: Harness>(h: &H) {
     assert!(claim.ack().await.unwrap());
 }
 
-/// An extension of `i64::MAX` saturates the deadline: the claim never lapses.
+/// An extension of `i64::MAX` saturates the deadline: the claim never lapses. A heartbeat also
+/// succeeds if the deadline stays the same, as it does for two heartbeats within a second.
 // Guarantees: T4, Q10
 pub(super) async fn the_greatest_heartbeat_saturates<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
     let id = put(&queue, EnqueueOpts::default()).await;
     let claim = take(&queue, "w").await;
-    assert!(claim.heartbeat(i64::MAX).await.unwrap());
+    for extend in [60, i64::MAX] {
+        assert!(claim.heartbeat(extend).await.unwrap());
+        assert!(
+            claim.heartbeat(extend).await.unwrap(),
+            "a repeated heartbeat must succeed: count matched rows, not changed rows"
+        );
+    }
     assert_eq!(job(&queue, id).await.claim_expires_at, Some(i64::MAX));
     h.advance(100 * 365 * 86_400);
     none_ready(&queue).await;
@@ -230,7 +238,8 @@ pub(super) async fn ack_batch_counts_a_claim_once<H: Harness>(h: &H) {
     assert_eq!(queue.ack_batch(twice).await.unwrap(), 0);
 }
 
-/// While `ack_batch` waits for a transaction that holds one of its jobs, it has acked none.
+/// While `ack_batch` waits for a transaction that holds one of its jobs, it has acked none. Nor
+/// does another process ever see part of a long batch acked.
 // Guarantees: Q9
 pub(super) async fn ack_batch_acks_all_claims_or_none<H: Harness>(h: &H) {
     let store = h.open().await;
@@ -248,4 +257,23 @@ pub(super) async fn ack_batch_acks_all_claims_or_none<H: Harness>(h: &H) {
     }
     tx.rollback().await.unwrap();
     assert_eq!(within(h, acks).await.unwrap().unwrap(), 3);
+
+    // With a single writer, that transaction also blocked the first ack. So read between polls too.
+    let other = plain(&h.open().await);
+    let all = put_many(&queue, 1100, EnqueueOpts::default()).await;
+    let claims = take_many(&queue, "w", 1100).await;
+    let mut acks = Box::pin(queue.ack_batch(&claims));
+    let acked = loop {
+        if let Some(acked) = poll_immediate(&mut acks).await {
+            break acked.unwrap();
+        }
+        // The commit may come between these reads, but once one job is gone, the other must be too.
+        let seen = jobs(&other, &[all[0], all[1099], all[0]]).await;
+        assert!(
+            seen.is_sorted_by_key(Option::is_none),
+            "only part of the batch is acked"
+        );
+        tokio::task::yield_now().await;
+    };
+    assert_eq!(acked, 1100);
 }

@@ -5,7 +5,7 @@ use alkstore::{EnqueueOpts, JobState};
 
 use super::*;
 use crate::Harness;
-use crate::support::{Clock, attempts, within};
+use crate::support::{CENTURY, Clock, attempts, within};
 
 /// A released job is ready at once and in its old place, and neither the attempt nor the error of an
 /// earlier one changes. The number of claims never decreases.
@@ -43,8 +43,8 @@ async fn take_job<E: Engine>(queue: &Queue<E>, id: i64) -> JobHandle<E> {
 }
 
 /// A job that is released for later is ready after the delay, also if it was enqueued by a clock
-/// that was ahead.
-// Guarantees: Q15
+/// that was ahead. The delay has 64 bits, and the time saturates.
+// Guarantees: Q15, T4
 pub(super) async fn a_snoozed_job_is_ready_after_its_delay<H: Harness>(h: &H) {
     let store = h.open().await;
     let (queue, clock) = (plain(&store), Clock::new(h, &store));
@@ -62,8 +62,19 @@ pub(super) async fn a_snoozed_job_is_ready_after_its_delay<H: Harness>(h: &H) {
         if in_time {
             assert_eq!((snoozed.attempts, snoozed.run_at), (0, now + 100));
             assert_eq!(take(&queue, "w").await.attempts, 1);
-            return;
+            break;
         }
+    }
+    for delay in [2 * CENTURY, i64::MAX] {
+        let id = put(&queue, EnqueueOpts::default()).await;
+        let earliest = clock.now().await.saturating_add(delay);
+        assert!(take(&queue, "w").await.snooze(delay).await.unwrap());
+        let expected = earliest..=clock.now().await.saturating_add(delay);
+        let run_at = job(&queue, id).await.run_at;
+        assert!(
+            expected.contains(&run_at),
+            "a snooze of {delay} s must end in {expected:?}, not at {run_at}"
+        );
     }
 }
 

@@ -2,7 +2,7 @@ use alkstore::{EnqueueOpts, JobState};
 
 use super::*;
 use crate::Harness;
-use crate::support::{Clock, attempts, job_of};
+use crate::support::{Clock, assert_eq_abridged, attempts, job_of};
 
 /// A retry without a delay waits for a random number of seconds from half the cap, rounded up, to
 /// the cap.
@@ -181,8 +181,8 @@ pub(super) async fn any_error_text_is_stored<H: Harness>(h: &H) {
         let id = put(&queue, EnqueueOpts::default()).await;
         let stored = text.replace('\0', "\u{fffd}");
         assert!(take(&queue, "w").await.retry(text, Some(0)).await.unwrap());
-        assert_eq!(job(&queue, id).await.last_error.as_deref(), Some(&*stored));
+        assert_eq_abridged(job(&queue, id).await.last_error.as_deref(), Some(&*stored));
         assert!(take(&queue, "w").await.fail(Some(text)).await.unwrap());
-        assert_eq!(job(&queue, id).await.last_error.as_deref(), Some(&*stored));
+        assert_eq_abridged(job(&queue, id).await.last_error.as_deref(), Some(&*stored));
     }
 }

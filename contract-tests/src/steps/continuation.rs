@@ -4,6 +4,7 @@ use alkstore::EnqueueOutcome;
 use alkstore::engine::{ClaimId, RunEnd};
 
 use super::*;
+use crate::support::assert_eq_abridged;
 use crate::transfer::records;
 
 /// A continuation replaces the payload and clears the steps and attempts. The job keeps its id,
@@ -49,9 +50,9 @@ pub(super) async fn a_continuation_updates_its_job_in_place<H: Harness>(h: &H) {
         (JobState::Pending, &b"2"[..], 0)
     );
     assert_eq!((job.last_error, job.progress), (None, None));
-    assert_eq!(
+    assert_eq_abridged(
         (job.expires_at, job.headers.get("note")),
-        (before.expires_at, Some(&*note))
+        (before.expires_at, Some(&*note)),
     );
     assert_eq!(runs.kinds(id).await, []);
     let replaced = runs

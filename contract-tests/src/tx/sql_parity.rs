@@ -8,7 +8,7 @@ use fastrand::Rng;
 
 use super::sql::commit_sql;
 use crate::sql::{SqlCall, SqlValue, call_api};
-use crate::support::since_epoch;
+use crate::support::{abridged, assert_eq_abridged, since_epoch};
 use crate::{Extension, Harness};
 
 const MAX: i64 = i64::MAX;
@@ -47,14 +47,19 @@ impl<H: Harness> Pair<H> {
     async fn call(&self, call: &SqlCall) -> Option<String> {
         let sql = commit_sql::<H>(&self.stores[0], call).await;
         let api = call_api(&self.stores[1], call).await;
-        assert_eq!(sql.is_ok(), api.is_ok(), "{sql:?}, {api:?}: {call:?}");
+        assert_eq!(
+            sql.is_ok(),
+            api.is_ok(),
+            "{}",
+            abridged(&(&sql, &api, call))
+        );
         sql.err().map(|error| format!("{error:#}"))
     }
 
     async fn assert_equal(&self) {
         let (sql, api) = (stored(&self.stores[0]).await, stored(&self.stores[1]).await);
         for nth in 0..sql.len().max(api.len()) {
-            assert_eq!(sql.get(nth), api.get(nth));
+            assert_eq_abridged(sql.get(nth), api.get(nth));
         }
     }
 }
@@ -337,7 +342,7 @@ pub(super) async fn sql_refuses_the_same_arguments_as_the_api<H: Harness>(h: &H)
     for (call, name, value, is_valid) in calls {
         let call = call.clone().with(name, value);
         let error = pair.call(&call).await;
-        assert_eq!(error.is_none(), is_valid, "{error:?}: {call:?}");
+        assert_eq!(error.is_none(), is_valid, "{}", abridged(&(&error, &call)));
     }
     pair.assert_equal().await;
 }

@@ -1,6 +1,6 @@
 //! What listings show about the event that blocks a consumer.
 
-use alkstore::engine::{JobError, Schedules as _, Scope};
+use alkstore::engine::{JobError, Schedules as _, Scope, Streams as _};
 use alkstore::worker::Failure;
 use alkstore::{ConsumerFailure, HOUR, Stream};
 
@@ -135,6 +135,15 @@ pub(super) async fn a_failing_event_is_listed_only_at_its_offset<H: Harness>(h: 
     let store = h.open().await;
     let stream = filled(&store, 5).await;
     let counted = async || listed(&stream).await.map(|one| (one.event, one.attempts));
+    let other = store.stream("other").unwrap().typed();
+    other.each(&[1, 2]).send().await.unwrap();
+    let neighbours = [(&stream, "audit"), (&*other, "billing")];
+    for (stream, consumer) in neighbours {
+        stream.save_offset(consumer, 1).await.unwrap();
+        let engine = store.engine();
+        let recorded = engine.record_consumer_failure(stream.name(), consumer, 1, 2, "down");
+        recorded.await.unwrap();
+    }
     stream.save_offset("billing", 1).await.unwrap();
     record(&store, 1).await;
     record(&store, 1).await;
@@ -157,6 +166,15 @@ pub(super) async fn a_failing_event_is_listed_only_at_its_offset<H: Harness>(h: 
     record(&store, 2).await;
     stream.save_offset("billing", 2).await.unwrap();
     assert_eq!(counted().await, None);
+
+    for (stream, consumer) in neighbours {
+        let listed = stream.consumers("", 1).await.unwrap().remove(0);
+        assert!(
+            listed.failure.is_some(),
+            "{consumer} of {} lost its failure",
+            stream.name()
+        );
+    }
 }
 
 // Guarantees: M12

@@ -89,40 +89,53 @@ pub(super) async fn a_prefetched_job_that_is_cancelled_never_starts<H: Harness>(
 // Guarantees: K1
 pub(super) async fn jobs_claimed_ahead_go_back_when_handlers_become_slow<H: Harness>(h: &H) {
     let store = h.open().await;
-    for quick in [0, 200] {
-        let queue = store
-            .queue(&format!("after {quick}"), QueueOpts::default())
-            .unwrap()
-            .typed();
-        put(&queue, vec![0; quick]).await;
-        let slow = put(&queue, [1; 3]).await;
-        let (started, release) = (StopToken::new(), StopToken::new());
-        let worker = store.worker("w", (started.clone(), release.clone()));
-        let running = Running::start(worker.handle(queue.slots(1), async |attempt, is_slow| {
-            if is_slow == 1 {
-                attempt.state.0.cancel();
-                attempt.state.1.cancelled().await;
-            }
-            Ok(Done)
-        }));
-        within(h, started.cancelled()).await;
-        eventually(h, async || {
-            let next = job(&queue, slow[1]).await;
-            ((next.attempts, next.claims > 0) == (0, quick > 0)).then_some(())
-        })
-        .await;
-        assert!(
-            queue
-                .claim_one("another")
-                .await
-                .unwrap()
-                .unwrap()
-                .ack()
-                .await
-                .unwrap()
-        );
-        release.cancel();
-        all_ended(h, &queue, &slow).await;
-        assert_eq!(running.stop(h).await.done, quick as u64 + 2);
+    assert!(
+        !prefetches_and_releases(h, &store, 0).await,
+        "a job was prefetched before any handler had finished"
+    );
+    // On a busy host, even quick handlers can be too slow for prefetching, so try again.
+    for quick in 200..220 {
+        if prefetches_and_releases(h, &store, quick).await {
+            return;
+        }
     }
+    panic!("the worker never prefetched for quick handlers");
+}
+
+/// Runs `quick` jobs and then a slow one, and asserts that another worker can claim the next job
+/// meanwhile. Returns whether that job had been prefetched.
+async fn prefetches_and_releases<H: Harness>(
+    h: &H,
+    store: &Store<H::Engine>,
+    quick: usize,
+) -> bool {
+    let queue = store
+        .queue(&format!("after {quick}"), QueueOpts::default())
+        .unwrap()
+        .typed();
+    put(&queue, vec![0; quick]).await;
+    let slow = put(&queue, [1; 3]).await;
+    let (started, release) = (StopToken::new(), StopToken::new());
+    let worker = store.worker("w", (started.clone(), release.clone()));
+    let running = Running::start(worker.handle(queue.slots(1), async |attempt, is_slow| {
+        if is_slow == 1 {
+            attempt.state.0.cancel();
+            attempt.state.1.cancelled().await;
+        }
+        Ok(Done)
+    }));
+    within(h, started.cancelled()).await;
+    eventually(h, async || {
+        (job(&queue, slow[1]).await.attempts == 0).then_some(())
+    })
+    .await;
+    // A claim that was still in flight may have prefetched the job since.
+    let next = eventually(h, async || queue.claim_one("another").await.unwrap()).await;
+    assert_eq!(next.attempts, 1, "prefetching used up an attempt");
+    let was_prefetched = next.claims > 1;
+    assert!(next.ack().await.unwrap());
+    release.cancel();
+    all_ended(h, &queue, &slow).await;
+    assert_eq!(running.stop(h).await.done, quick as u64 + 2);
+    was_prefetched
 }

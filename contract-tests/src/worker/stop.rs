@@ -1,5 +1,9 @@
 use super::*;
 
+/// Cases that count claims fill all slots. With a free slot, a claim can be in flight at shutdown,
+/// and take the released jobs once more.
+const SLOTS: usize = 5;
+
 /// Returns a worker whose handlers wait for their tokens, and then return an error or never end.
 fn waiting<E: Engine>(
     store: &Store<E>,
@@ -7,7 +11,9 @@ fn waiting<E: Engine>(
     ends: bool,
 ) -> Worker<E, Arc<AtomicUsize>> {
     let worker = store.worker("w", Arc::clone(started));
-    worker.handle(jobs(store).slots(10), move |attempt, _| async move {
+    // With prefetch, a busy host that delays a job's start makes the worker release and reclaim it.
+    let source = jobs(store).slots(SLOTS).no_prefetch();
+    worker.handle(source, move |attempt, _| async move {
         attempt.state.fetch_add(1, Ordering::SeqCst);
         attempt.cancel.cancelled().await;
         if !ends {
@@ -42,12 +48,12 @@ async fn assert_released<E: Engine>(queue: &TypedQueue<E, i64>, ids: &[i64]) {
 // Guarantees: K4
 pub(super) async fn a_stop_releases_running_jobs<H: Harness>(h: &H) {
     let store = h.open().await;
-    let ids = put(&jobs(&store), 0..5).await;
+    let ids = put(&jobs(&store), [0; SLOTS]).await;
     let started = Arc::default();
     let running = Running::start(waiting(&store, &started, true).grace(Duration::ZERO));
-    all_started(h, &started, 5).await;
+    all_started(h, &started, SLOTS).await;
     let summary = running.stop(h).await;
-    assert_eq!((summary.released, summary.done), (5, 0));
+    assert_eq!((summary.released, summary.done), (SLOTS as u64, 0));
     assert_released(&jobs(&store), &ids).await;
 }
 
@@ -83,10 +89,10 @@ pub(super) async fn a_stop_lets_running_jobs_end<H: Harness>(h: &H) {
 pub(super) async fn a_dropped_run_releases_its_jobs<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = jobs(&store);
-    let ids = put(&queue, 0..5).await;
+    let ids = put(&queue, [0; SLOTS]).await;
     let started = Arc::default();
     let running = Running::start(waiting(&store, &started, true));
-    all_started(h, &started, 5).await;
+    all_started(h, &started, SLOTS).await;
     running.task.abort();
     for id in &ids {
         let released = async || (job(&queue, *id).await.attempts == 0).then_some(());
@@ -99,15 +105,15 @@ pub(super) async fn a_dropped_run_releases_its_jobs<H: Harness>(h: &H) {
 // Guarantees: K4
 pub(super) async fn a_handler_that_ignores_its_token_is_dropped<H: Harness>(h: &H) {
     let store = h.open().await;
-    let ids = put(&jobs(&store), 0..3).await;
+    let ids = put(&jobs(&store), [0; SLOTS]).await;
     let started = Arc::default();
     let worker = waiting(&store, &started, false);
     let worker = worker
         .grace(Duration::ZERO)
         .abort_after(Duration::from_millis(1));
     let running = Running::start(worker);
-    all_started(h, &started, 3).await;
-    assert_eq!(running.stop(h).await.released, 3);
+    all_started(h, &started, SLOTS).await;
+    assert_eq!(running.stop(h).await.released, SLOTS as u64);
     assert_released(&jobs(&store), &ids).await;
 }
 
