@@ -349,6 +349,7 @@ alkstore_macros::cases! {
     #[needs(Sagas)] a_saga_runs_under_the_greatest_lease,
     #[needs(Sagas)] a_spared_member_has_no_final_state,
     #[needs(Sagas)] a_childs_output_is_not_a_lease,
+    #[needs(Sagas)] compensations_wait_for_a_childs_greatest_lease,
 }
 
 /// The record of what handlers have done.

@@ -111,3 +111,20 @@ pub(in crate::steps) async fn a_childs_output_is_not_a_lease<H: Harness>(h: &H) 
     assert_eq!(runs.queue.purge_dead(|_| true, 1).await.unwrap(), 1);
     assert_eq!(runs.compensate(NOW).await, ["refund"]);
 }
+
+/// A deleted child's lease holds up the compensations even if it never ends.
+// Guarantees: T4, SG4
+pub(in crate::steps) async fn compensations_wait_for_a_childs_greatest_lease<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let script = &[Owe("refund"), Join(1), FailForGood];
+    let id = runs.start(script).await;
+    let child = runs.children().claim_one("w").await.unwrap().unwrap();
+    assert!(child.heartbeat(i64::MAX).await.unwrap());
+    assert!(runs.children().cancel(child.id).await.unwrap());
+    runs.play(script, NOW).await;
+    assert_eq!(runs.state(id).await, (JobState::Dead, Some(RolledBack)));
+    assert!(
+        runs.compensate(DAY).await.is_empty(),
+        "the child may still be running"
+    );
+}

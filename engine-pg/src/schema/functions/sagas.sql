@@ -104,7 +104,11 @@ END
 -- would report that as a result, so it is only stored once they can't open the schema.
 CREATE OR REPLACE FUNCTION {schema}.encode_lease(lease_end bigint) RETURNS bytea LANGUAGE plpgsql AS {quote}
 BEGIN
-    RETURN (SELECT convert_to(lease_end::text, 'UTF8') FROM {schema}.schema_version WHERE version >= 26 AND lease_end < {waiting} - 1);
+    -- A saturated lease is capped, so that `after_leases` can add a second.
+    RETURN (
+        SELECT convert_to(least(lease_end, {opened} - 1)::text, 'UTF8') FROM {schema}.schema_version
+        WHERE version >= 26 AND lease_end NOT IN ({opened}, {waiting})
+    );
 END
 {quote};
 

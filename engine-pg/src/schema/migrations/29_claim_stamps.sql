@@ -116,6 +116,8 @@ REVOKE ALL ON FUNCTION {schema}.recheck_reservations() FROM PUBLIC;
 
 {function save_saga_step}
 
+{function encode_lease}
+
 {function enqueue}
 
 {function hash_server}
