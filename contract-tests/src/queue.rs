@@ -196,6 +196,8 @@ alkstore_macros::cases! {
     #[needs(StoppedClock)] counts_change_in_the_exact_second,
     #[needs(StoppedClock)] a_full_claim_counts_jobs_that_have_just_expired,
     #[needs(StoppedClock)] claims_keep_their_order_behind_expired_jobs,
+    #[needs(RunControl, StoppedClock)] history_and_keys_are_overdue_in_the_exact_second,
+    #[needs(Policies, SqlProducers)] sql_replaces_an_old_job_like_the_api,
     #[needs(StoppedClock, Policies, GroupRates)] reads_ignore_every_kind_of_job_in_other_queues,
     a_transaction_keeps_the_rerun_of_each_key,
     #[needs(SqlProducers, CancelInTx)] a_rerun_keeps_its_own_reservation,

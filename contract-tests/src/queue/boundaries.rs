@@ -5,10 +5,11 @@
 
 use alkstore::engine::{ClaimId, Operate as _, Outcome, Queues as _, Scope, Settlement};
 use alkstore::testing::Clock;
-use alkstore::{DAY, HOUR, MINUTE, Policy, SECOND};
+use alkstore::{DAY, HOUR, MINUTE, OnConflict, Policy, SECOND};
 
 use super::*;
 use crate::Harness;
+use crate::sql::{SqlCall, call_api};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Ack {
@@ -145,5 +146,103 @@ pub(super) async fn claims_keep_their_order_behind_expired_jobs<H: Harness>(h: &
         for expected in expected.chunks(3) {
             assert_eq!(ids(&take_many(&queue, "w", 3).await), expected, "{name}");
         }
+    }
+}
+
+/// A queue is listed as unswept from the second in which a sweep would delete something.
+// Guarantees: A7
+pub(super) async fn history_and_keys_are_overdue_in_the_exact_second<H: Harness>(h: &H) {
+    let clock = Clock::stopped();
+    let store = h.open_with_stopped_clock(&clock).await;
+    if !store.engine().has_erasure() {
+        return;
+    }
+    let queues = ["cancelled", "done", "keyed"]
+        .map(|name| store.queue(name, QueueOpts::default()).unwrap().typed());
+    let [cancelled, done, keyed] = &queues;
+    for queue in [cancelled, done] {
+        queue
+            .set_policy(Policy::default().keep_done(DAY))
+            .await
+            .unwrap();
+    }
+    let id = cancelled.job(&0).send().await.unwrap();
+    cancelled.workflow(id).request_cancel().await.unwrap();
+    done.job(&0).send().await.unwrap();
+    let job = keyed.job(&0).unique("k", OnConflict::Keep);
+    // The builder adds a second.
+    job.unique_for(DAY - SECOND).send().await.unwrap();
+    for queue in [done, keyed] {
+        assert!(take(queue, "w").await.ack().await.unwrap());
+    }
+    for (time, overdue) in [(DAY - SECOND, 0), (SECOND, 3), (Duration::ZERO, 0)] {
+        clock.advance(time);
+        let listed = store.engine().list_unswept_queues(0).await.unwrap();
+        assert_eq!(listed.len(), overdue, "after {time:?} more: {listed:?}");
+        for queue in &queues {
+            queue.sweep_expired().await.unwrap();
+        }
+    }
+}
+
+/// A replacement from SQL keeps the same times as one from the API, whatever the two jobs' groups and delays.
+// Guarantees: SQL1
+pub(super) async fn sql_replaces_an_old_job_like_the_api<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let queues = ["sql", "api"].map(|name| store.queue(name, QueueOpts::default()).unwrap());
+    let kinds = |groups: &[Option<&'static str>], delays: &[i64]| {
+        Vec::from_iter(
+            groups
+                .iter()
+                .flat_map(|&group| delays.iter().map(move |&hours| (group, hours))),
+        )
+    };
+    for old in kinds(&[None, Some("a")], &[0, 2, 9]) {
+        for new in kinds(&[None, Some("a"), Some("b")], &[0, 1]) {
+            let key = format!("{old:?} to {new:?}");
+            let call = |queue, (group, hours): (Option<&str>, i64)| {
+                let call = SqlCall::enqueue(queue, "0").with("delay_s", 3600 * hours);
+                let call = call
+                    .with("unique_key", &*key)
+                    .with("on_conflict", "replace");
+                match group {
+                    Some(group) => call.with("group_key", group),
+                    None => call,
+                }
+            };
+            // SQL reads the real clock, so the API writes the past.
+            h.advance(-5 * 3600);
+            call_api(&store, &call("sql", old)).await.unwrap();
+            call_api(&store, &call("api", old)).await.unwrap();
+            h.advance(5 * 3600);
+            let mut tx = store.begin_tx().await.unwrap();
+            H::call_sql(tx.connection(), &call("sql", new))
+                .await
+                .unwrap();
+            tx.commit().await.unwrap();
+            call_api(&store, &call("api", new)).await.unwrap();
+        }
+    }
+    let mut stored = Vec::new();
+    for queue in queues {
+        stored.push(
+            store
+                .engine()
+                .read_jobs(Scope::AutoCommit, queue.name(), 0, 99)
+                .await
+                .unwrap(),
+        );
+    }
+    assert_eq!([stored[0].len(), stored[1].len()], [36; 2]);
+    for (sql, api) in stored[0].iter().zip(&stored[1]) {
+        let hours = |time: i64| (time - api.created_at + 1800).div_euclid(3600);
+        let times = |job: &Job| {
+            (
+                hours(job.created_at),
+                hours(job.run_at),
+                job.joined_at.map(hours),
+            )
+        };
+        assert_eq!(times(sql), times(api), "{:?}", api.unique_key);
     }
 }

@@ -14,5 +14,6 @@ mod many_keys;
 mod policy;
 pub(crate) mod progress;
 mod quiet_claims;
+mod searches;
 mod unique;
 pub(crate) mod watermark;

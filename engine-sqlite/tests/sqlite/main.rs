@@ -33,6 +33,7 @@ mod process;
 mod quiet;
 mod reader;
 mod repairs;
+mod repeated_saves;
 mod slow_migration;
 mod sql_producers;
 mod stop;

@@ -2,8 +2,11 @@
 //!
 //! Another session locks all rows in some tables, so a call that waits by mistake never returns.
 
+mod rechecks;
+
 use alkstore::engine::{
-    AttemptCounts, ClaimId, ClaimRequest, Operate as _, Outcome, Queues as _, Scope, Settlement,
+    AttemptCounts, CancelTarget, ClaimId, ClaimRequest, Operate as _, Outcome, Queues as _,
+    Schedules as _, Scope, Settlement, Streams as _,
 };
 use alkstore::testing::Clock;
 use alkstore::{
@@ -346,4 +349,117 @@ async fn a_batch_that_waits_for_a_new_claim_changes_nothing(#[case] outcome: Out
         run(&mut rival, "COMMIT").await;
     });
     assert_eq!(*settled.unwrap(), [false; 2]);
+}
+
+#[tokio::test]
+async fn the_leader_skips_schedules_from_a_clock_that_was_ahead() {
+    let site = Site::new(Policy::default()).await;
+    let job = || site.work.job(&0);
+    job().every("interval", HOUR).await.unwrap();
+    job().cron("plain", "@daily", "UTC").await.unwrap();
+    job()
+        .cron("skips", "@daily", "UTC")
+        .skip_while_live()
+        .await
+        .unwrap();
+    site.database
+        .sql("UPDATE alkstore.schedules SET next_at = next_at + 999 WHERE name = 'interval'");
+    let engine = site.store.engine();
+    let planned_ahead = || engine.lock_cron_schedules(Scope::AutoCommit, 0, 0, 9);
+    assert_eq!(planned_ahead().await.unwrap().len(), 2);
+    let _rival = site.lock(&["schedules"]).await;
+    assert_eq!(soon(planned_ahead()).await.unwrap(), []);
+    soon(engine.reset_boundaries()).await.unwrap();
+}
+
+#[tokio::test]
+async fn failure_reports_and_trims_skip_a_consumers_rows() {
+    let site = Site::new(Policy::default()).await;
+    let engine = site.store.engine();
+    site.store.stream("s").unwrap().publish(&0).await.unwrap();
+    engine.register_consumer("s", "c").await.unwrap();
+    let report = || engine.record_consumer_failure("s", "c", 0, 1, "busy");
+    report().await.unwrap();
+    let _rival = site.lock(&["offsets", "consumer_failures"]).await;
+    soon(report()).await.unwrap();
+    soon(engine.trim_events("s", 0, 1)).await.unwrap();
+    assert_eq!(
+        site.database
+            .sql("SELECT attempts FROM alkstore.consumer_failures"),
+        "1"
+    );
+}
+
+#[tokio::test]
+async fn a_request_skips_unstarted_members() {
+    let site = Site::new(Policy::default()).await;
+    let sent = site
+        .work
+        .each(&[0])
+        .then(site.work.job(&0))
+        .send()
+        .await
+        .unwrap();
+    let _rival = site.lock(&["jobs"]).await;
+    let members = CancelTarget::Members {
+        queue: "work",
+        fan_in: sent.id,
+    };
+    soon(
+        site.store
+            .engine()
+            .request_cancel(Scope::AutoCommit, members),
+    )
+    .await
+    .unwrap();
+    assert_eq!(
+        site.database.sql("SELECT count(*) FROM alkstore.signals"),
+        "1"
+    );
+}
+
+#[tokio::test]
+async fn a_sweep_skips_a_dead_workflows_key() {
+    let site = Site::new(Policy::default()).await;
+    site.send_keyed().await;
+    let job = site.claim().await.unwrap();
+    site.database.sql("SELECT alkstore.save_step(0, queue, id, 1, 1, 'call', 'failed', '{}', NULL, NULL, true) FROM alkstore.jobs;
+        UPDATE alkstore.unique_keys SET unique_for_s = 0");
+    assert!(job.fail(None).await.unwrap());
+    let _rival = site.lock(&["unique_keys"]).await;
+    site.clock.advance(DAY);
+    assert_eq!(soon(site.work.sweep_expired()).await.unwrap().purged, 1);
+    assert_eq!(
+        site.database
+            .sql("SELECT count(*) FROM alkstore.unique_keys"),
+        "1"
+    );
+}
+
+/// The mark keeps overlapping transactions from holding the job forever.
+#[rstest]
+#[case::plain(Policy::default())]
+#[case::gated(Policy::default().limit(9))]
+#[tokio::test]
+async fn a_full_claim_marks_the_first_job_if_it_skips_it(#[case] policy: Policy) {
+    let site = Site::new(policy).await;
+    site.send_keyed().await;
+    let _rival = site.lock(&["jobs"]).await;
+    site.running().await;
+    assert_eq!(
+        site.database
+            .sql("SELECT skipped_claims FROM alkstore.unique_keys"),
+        "0"
+    );
+}
+
+/// A transaction with very many requests pins dead jobs instead of taking more advisory locks.
+#[tokio::test]
+async fn a_locked_dead_job_is_not_pinned() {
+    let site = Site::new(Policy::default()).await;
+    assert!(site.running().await.fail(None).await.unwrap());
+    let pin = "SET lock_timeout = '9s'; SELECT alkstore.pin_job(id) FROM alkstore.dead_jobs";
+    assert_eq!(site.database.sql(pin), "t");
+    let _rival = site.lock(&["dead_jobs"]).await;
+    assert_eq!(site.database.sql(pin), "f");
 }

@@ -94,6 +94,8 @@ async fn a_run_leaves_its_schedule_free_while_it_waits_for_an_expired_job() {
     schedule.skip_while_live().await.unwrap();
     let id = store.run_schedule("s").await.unwrap().unwrap();
     database.sql("UPDATE alkstore.jobs SET expires_at = 1");
+    // An unlocked job must not be mistaken for the locked one.
+    work.job(&()).send().await.unwrap();
     let mut bulk = store.begin_tx().await.unwrap();
     run(bulk.connection(), &keys((1, 40), "keep", "")).await;
     assert!(work.cancel_tx(&mut bulk, id).await.unwrap());
