@@ -350,6 +350,9 @@ alkstore_macros::cases! {
     #[needs(Sagas)] a_spared_member_has_no_final_state,
     #[needs(Sagas)] a_childs_output_is_not_a_lease,
     #[needs(Sagas)] compensations_wait_for_a_childs_greatest_lease,
+    #[needs(Sagas)] members_are_listed_and_end_under_the_greatest_lease,
+    #[needs(Sagas)] a_key_finds_a_kept_job_only_during_its_retention,
+    #[needs(Sagas)] only_the_given_workflows_waits_are_found,
 }
 
 /// The record of what handlers have done.

@@ -51,12 +51,14 @@ pub(super) async fn every_ack_checks_the_queue_and_the_last_second<H: Harness>(h
     let store = h.open_with_stopped_clock(&clock).await;
     let other = store.queue("other", QueueOpts::default()).unwrap();
     let queue = with_opts(&store, visible_after(60).max_attempts(1));
+    // An engine may split a large batch into chunks whose sizes are powers of two.
+    let large = 64 + 32 + 16;
     for policy in [Policy::default(), Policy::default().keep_done(DAY)] {
         queue.set_policy(policy).await.unwrap();
         other.set_policy(policy).await.unwrap();
         let kept = (!policy.is_empty()).then_some(JobState::Done);
         for ack in [Ack::AutoCommit, Ack::InTx, Ack::InHandler] {
-            for size in 1..=8 {
+            for size in (1..=8).chain((ack == Ack::AutoCommit).then_some(large)) {
                 let ids = put_many(&queue, 2 * size, EnqueueOpts::default()).await;
                 let claims = take_many(&queue, "w", 2 * size).await;
                 let (in_time, late) = claims.split_at(size);
@@ -72,7 +74,7 @@ pub(super) async fn every_ack_checks_the_queue_and_the_last_second<H: Harness>(h
         }
     }
     let done = queue.jobs(JobState::Done, None, 999).await.unwrap();
-    assert_eq!(done.jobs.len(), 3 * (1..=8).sum::<usize>());
+    assert_eq!(done.jobs.len(), 3 * (1..=8).sum::<usize>() + large);
 }
 
 /// Counts and claims agree on the second in which a job becomes ready, and in which its lease ends.

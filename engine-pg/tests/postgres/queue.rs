@@ -15,5 +15,6 @@ mod policy;
 pub(crate) mod progress;
 mod quiet_claims;
 mod searches;
+mod stamps;
 mod unique;
 pub(crate) mod watermark;

@@ -12,6 +12,7 @@ mod commands;
 mod cost;
 #[cfg(unix)]
 mod crash;
+mod dead_keys;
 mod explorer;
 mod fairness;
 mod file_handles;

@@ -17,7 +17,7 @@ async fn the_first_save_counts(#[case] kind: StepKind) -> alkstore::Result<()> {
     let work = store.queue("work", QueueOpts::default())?.typed::<()>();
     let id = work.job(&()).send().await?;
     let worker = store.worker("w", (files.database(), work.clone()));
-    let worker = worker.handle(work.slots(1), async move |mut run, ()| {
+    let worker = worker.handle(work.slots(1), async move |run, ()| {
         let (path, work) = run.state.clone();
         run.step("first", async || Ok(())).await?;
         Connection::open(path)?.execute(

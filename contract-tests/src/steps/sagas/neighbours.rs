@@ -1,6 +1,7 @@
 //! Workflows next to similar ones, and with values that an engine could mistake for its own.
 
 use alkstore::WaitFilter;
+use alkstore::engine::{RunFilter, Scope};
 
 use super::*;
 use crate::transfer::records;
@@ -127,4 +128,81 @@ pub(in crate::steps) async fn compensations_wait_for_a_childs_greatest_lease<H: 
         runs.compensate(DAY).await.is_empty(),
         "the child may still be running"
     );
+}
+
+/// Members whose lease never ends are listed as running, and each way of ending is recorded.
+// Guarantees: T4, A2, WC6, FI2
+pub(in crate::steps) async fn members_are_listed_and_end_under_the_greatest_lease<H: Harness>(
+    h: &H,
+) {
+    let mut opts = QueueOpts::default();
+    opts.visibility_timeout_s = i64::MAX;
+    let runs = open(h).await.with_opts(opts);
+    runs.set_policy(Policy::default().keep_done(DAY)).await;
+    let follow_ups = runs.children();
+    let sent = runs
+        .queue
+        .each(&[0; 3])
+        .then(follow_ups.job(&0))
+        .send()
+        .await
+        .unwrap();
+    let mut claims = runs.claim_all(&sent.members).await;
+    assert_eq!(runs.listed(JobState::Processing).await, sent.members);
+    assert!(claims.remove(0).ack().await.unwrap());
+    assert!(claims.remove(0).fail(None).await.unwrap());
+    assert!(claims.remove(0).retry("busy", Some(0)).await.unwrap());
+    runs.play(&[Receive], NOW).await;
+    runs.cancel(sent.members[2]).await;
+    runs.play(&[Receive], NOW).await;
+    assert_eq!(runs.listed(JobState::Cancelled).await, sent.members[2..]);
+    let ended = runs.store.ended_members(sent.id, 0, 9).await.unwrap();
+    let ends = Vec::from_iter(ended.iter().map(|member| member.end.name()));
+    assert_eq!(ends, ["done", "dead", "cancelled"]);
+}
+
+/// A done or cancelled job whose retention is over doesn't hide its key's dead job, even before a sweep.
+// Guarantees: WC3
+pub(in crate::steps) async fn a_key_finds_a_kept_job_only_during_its_retention<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    runs.set_policy(Policy::default().keep_done(DAY)).await;
+    let dead = runs.send_keyed(0).await;
+    runs.kill_next().await;
+    let workflow = runs.queue.workflow_by_key(KEY);
+    for is_done in [true, false] {
+        let kept = runs.send_keyed(0).await;
+        if is_done {
+            runs.ack_only(kept).await;
+        } else {
+            runs.cancel(kept).await;
+        }
+        for (time, latest) in [(DAY - SECOND, kept), (SECOND, dead)] {
+            runs.clock.advance(time);
+            assert_eq!(
+                workflow.latest().await.unwrap().map(|job| job.id),
+                Some(latest)
+            );
+        }
+        let filter = RunFilter::LatestKept {
+            queue: "runs",
+            key: KEY,
+        };
+        let kept = runs
+            .store
+            .engine()
+            .find_runs(Scope::AutoCommit, filter)
+            .await
+            .unwrap();
+        assert!(kept.is_empty(), "{kept:?} is past its retention");
+    }
+}
+
+/// Asking for one workflow's wait doesn't return another's.
+// Guarantees: RP9
+pub(in crate::steps) async fn only_the_given_workflows_waits_are_found<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    for id in [runs.start(&[Receive]).await, runs.start(&[Receive]).await] {
+        let waits = runs.store.engine().find_waits(&[id]).await.unwrap();
+        assert_eq!(Vec::from_iter(waits.iter().map(|wait| wait.run_id)), [id]);
+    }
 }

@@ -463,3 +463,30 @@ async fn a_locked_dead_job_is_not_pinned() {
     let _rival = site.lock(&["dead_jobs"]).await;
     assert_eq!(site.database.sql(pin), "f");
 }
+
+#[tokio::test]
+async fn a_claims_mark_does_not_stop_the_transaction_that_has_replaced_the_job() {
+    let site = Site::new(Policy::default()).await;
+    let job = |payload| site.work.job(payload).unique("k", OnConflict::RunAgain);
+    job(&1).send().await.unwrap();
+    let mut tx = site.store.begin_tx().await.unwrap();
+    job(&2).send_tx(&mut tx).await.unwrap();
+    assert!(site.claim().await.is_none());
+    assert_eq!(
+        site.database
+            .sql("SELECT skipped_claims FROM alkstore.unique_keys"),
+        "0"
+    );
+    job(&3).send_tx(&mut tx).await.unwrap();
+    tx.commit().await.unwrap();
+    assert_eq!(site.claim().await.unwrap().payload, b"3");
+}
+
+#[tokio::test]
+async fn a_backfill_stops_if_another_process_has_the_cursor() {
+    let site = Site::new(Policy::default()).await;
+    site.database.sql("INSERT INTO alkstore.suspension_backfill (after_run, last_run, skipped) VALUES (0, 9, '{}')");
+    let _rival = site.lock(&["suspension_backfill"]).await;
+    let backfill = "SET lock_timeout = '9s'; SELECT alkstore.backfill_suspensions()";
+    assert_eq!(site.database.sql(backfill), "stop");
+}

@@ -1,9 +1,9 @@
-//! Searches and limits that only apply to unusual amounts of data, or while an old snapshot is held.
+//! Searches, limits and counts that ordinary use rarely reaches.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use alkstore::engine::Queues as _;
+use alkstore::engine::{Operate as _, Queues as _};
 use alkstore::testing::Clock;
 use alkstore::{DAY, MINUTE, Policy, SECOND};
 use alkstore_postgres::PostgresOptions;
@@ -130,4 +130,54 @@ async fn urgent_delayed_jobs_do_not_hide_a_group() {
         SELECT 'work', 9, 1e12, 0, 3, 60, 1, '0' FROM generate_series(1, 17000)",
     );
     assert_eq!(work.claim_batch("w", 2).await.unwrap().len(), 1);
+}
+
+#[tokio::test]
+async fn a_worker_does_not_poll_quickly_while_the_limit_is_reached() {
+    let database = database();
+    let store = open(&database).await;
+    let work = queue(&store, "work").typed::<i64>();
+    work.set_policy(Policy::default().limit(2)).await.unwrap();
+    work.each(&[0; 3]).send().await.unwrap();
+    for is_full in [false, true] {
+        work.claim_one("w").await.unwrap().unwrap();
+        let sleep = store.engine().next_ready("work").await.unwrap();
+        assert_eq!(sleep >= Some(SECOND), is_full, "{sleep:?}");
+    }
+}
+
+#[tokio::test]
+async fn only_staged_events_that_readers_have_passed_count_as_stranded() {
+    let database = database();
+    let store = open(&database).await;
+    store.stream("s").unwrap().publish(&0).await.unwrap();
+    database.sql("SELECT alkstore.append('s', '0')");
+    for (distance, stranded) in [(1, None), (0, Some(&1))] {
+        database.sql(&format!("UPDATE alkstore.streams SET staged_after = (SELECT id - {distance} FROM alkstore.staged_events)"));
+        assert_eq!(
+            store.engine().facts().await.unwrap().get("stranded_events"),
+            stranded
+        );
+    }
+}
+
+#[tokio::test]
+async fn with_watermarks_a_claim_spans_priorities() {
+    let database = database();
+    let store = open_with(&database, PostgresOptions::new().low_thresholds()).await;
+    let _snapshot = hold_old_snapshot(&database).await;
+    let work = queue(&store, "work").typed::<i64>();
+    for round in 0..30 {
+        let mut sent = Vec::new();
+        for priority in [2, 1, 0] {
+            sent.extend(work.each(&[0; 2]).priority(priority).send().await.unwrap());
+        }
+        let mut claims = work.claim_batch("w", 1).await.unwrap();
+        claims.extend(work.claim_batch("w", 5).await.unwrap());
+        assert_eq!(
+            Vec::from_iter(claims.iter().map(|job| job.id)),
+            sent,
+            "round {round}"
+        );
+    }
 }

@@ -326,3 +326,25 @@ async fn a_repeat_waits_for_an_open_checkpoint_and_fails() {
     let repeat = assert_refused(&mut second, &fixture.checkpoint, "already stored");
     tokio::join!(repeat, fixture.commit_when_blocking(first));
 }
+
+#[tokio::test]
+async fn a_checkpoint_with_an_invalid_field_is_refused() {
+    let database = database();
+    open(&database).await.close().await;
+    let apply = |change: &str| {
+        let step = r#"{"queue": "q", "job": 1, "claims": 1, "worker": "w", "number": 1, "name": "a", "value": "0"}"#;
+        let sql = format!("SELECT alkstore.apply_step('{step}' || jsonb_build_object({change}))");
+        database.try_sql(&sql).unwrap_err().to_string()
+    };
+    assert!(apply("'name', repeat('a', 255)").contains("the claim is lost"));
+    for change in [
+        "'name', ''",
+        "'name', repeat('a', 256)",
+        "'number', 0",
+        "'worker', 1",
+        "'unknown', 1",
+    ] {
+        let error = apply(change);
+        assert!(error.contains("have a step with a valid"), "{error}");
+    }
+}

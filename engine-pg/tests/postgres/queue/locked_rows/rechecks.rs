@@ -14,6 +14,17 @@ impl Site {
         self.store.begin_tx().await.unwrap()
     }
 
+    async fn assert_backs_off(&self, call: impl Future<Output: std::fmt::Debug>) {
+        let backs_off = async {
+            poll_sql(&self.database, WAITS, |waits| waits != "0").await;
+            poll_sql(&self.database, WAITS, |waits| waits == "0").await;
+        };
+        tokio::select! {
+            result = call => panic!("the call ended: {result:?}"),
+            () = backs_off => {}
+        }
+    }
+
     /// Locks `table`, and commits `change` once `call` is waiting.
     async fn overtake<T>(&self, table: &str, change: &str, call: impl Future<Output = T>) -> T {
         let mut rival = self.lock(&[table]).await;
@@ -287,4 +298,59 @@ async fn calls_that_may_wait_keep_the_transactions_lock_timeout() -> alkstore::R
     let timeout = sqlx::query_scalar::<_, String>("SHOW lock_timeout");
     assert_eq!(timeout.fetch_one(connection).await.unwrap(), "9s");
     Ok(())
+}
+
+/// A call that kept waiting would occupy its connection.
+#[tokio::test]
+async fn calls_outside_a_transaction_wait_only_briefly_at_a_time() -> alkstore::Result<()> {
+    let site = Site::new(Policy::default()).await;
+    // Unlike the engine's own sessions, an application's have no default lock timeout.
+    let pool = sqlx::PgPool::connect(&site.database.url()).await.unwrap();
+    let store = Store::new(PostgresOptions::new().over_pool(pool).await?);
+    let engine = store.engine();
+    let jobs = [site.running().await, site.running().await];
+    let acks = jobs.each_ref().map(|job| ack(job));
+    let releases = acks.map(|ack| Settlement::release(ack.claim));
+    let token = engine.acquire_lock("l", "a", 600).await?.unwrap();
+    site.work.job(&0).every("s", HOUR).await?;
+    let stream = store.stream("s")?;
+    stream.publish(&0).await?;
+    engine.register_consumer("s", "c").await?;
+    site.database.sql("SELECT alkstore.append('s', '0')");
+    let _rival = site
+        .lock(&["jobs", "locks", "schedules", "streams", "offsets"])
+        .await;
+    for batch in [&acks[..1], &acks, &releases[..1], &releases] {
+        site.assert_backs_off(engine.settle_claims(Scope::AutoCommit, batch))
+            .await;
+    }
+    site.assert_backs_off(engine.extend_claims(&[acks[0].claim], 60))
+        .await;
+    site.assert_backs_off(engine.renew_lock("l", token, 60))
+        .await;
+    site.assert_backs_off(engine.release_lock("l", token)).await;
+    site.assert_backs_off(engine.delete_schedule("s")).await;
+    site.assert_backs_off(engine.save_offset(Scope::AutoCommit, "s", "c", 1))
+        .await;
+    site.assert_backs_off(stream.publish(&0)).await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_features_first_use_does_not_lower_a_version_that_was_just_raised() {
+    let site = Site::new(Policy::default()).await;
+    let mut tx = site.begin().await;
+    let require = run(tx.connection(), "SELECT alkstore.require_version(21)");
+    site.overtake(
+        "schema_version",
+        "SELECT alkstore.require_version(26)",
+        require,
+    )
+    .await;
+    tx.commit().await.unwrap();
+    assert_eq!(
+        site.database
+            .sql("SELECT version FROM alkstore.schema_version"),
+        "26"
+    );
 }

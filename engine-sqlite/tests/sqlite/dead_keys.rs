@@ -1,0 +1,42 @@
+//! The rows that remember whether a dead workflow's key has been used again.
+
+use alkstore::testing::Clock;
+use alkstore::worker::{Failure, StepRetry};
+use alkstore::{DAY, HOUR, OnConflict, QueueOpts};
+use alkstore_sqlite::SqliteOptions;
+
+use crate::support::Files;
+
+#[tokio::test]
+async fn a_sweep_keeps_only_the_key_of_a_workflow_with_a_failed_step() -> Result<(), Failure> {
+    let (files, clock) = (Files::new(), Clock::stopped());
+    let store = files
+        .open_with(SqliteOptions::new().clock(&clock))
+        .await
+        .boxed();
+    let work = store.queue("work", QueueOpts::default())?.typed::<String>();
+    for key in ["done", "dead", "failed step"].map(String::from) {
+        work.job(&key)
+            .unique(&key, OnConflict::Keep)
+            .unique_for(HOUR)
+            .send()
+            .await?;
+    }
+    let worker = store
+        .worker("w", ())
+        .handle(work.slots(1), async |run, key: String| {
+            let fail = async || Err(Failure::permanent("refused"));
+            run.step("first", async || Ok(())).await?;
+            match &*key {
+                "done" => Ok(()),
+                "dead" => fail().await,
+                _ => run.try_step("call", StepRetry::attempts(1), fail).await?,
+            }
+        });
+    assert_eq!(worker.drain_for(&clock, HOUR).await?.dead, 2);
+    clock.advance(DAY);
+    work.sweep_expired().await?;
+    let keys = sqlx::query_scalar::<_, String>("SELECT key FROM __alkstore_unique_keys");
+    assert_eq!(keys.fetch_all(&files.pool().await).await?, ["failed step"]);
+    Ok(())
+}
