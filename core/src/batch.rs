@@ -48,6 +48,7 @@ use tokio::task::yield_now;
 use crate::background::cleanup::CLEANUP_TIMEOUT;
 use crate::engine::{Batches, Change, Results, Written};
 use crate::error::{Error, Result};
+use crate::outlined::outlined;
 use crate::runtime::LONGEST_WAIT;
 
 use execute::{release_undelivered, run_batch};
@@ -137,7 +138,7 @@ pub(crate) async fn batched<'i, E: Batches, I: Copy, T>(
     };
     let timed_out = || Err(first.with_write(|write| engine.timeout_error(write)));
     // Boxing the slow path keeps the future small for calls that run directly.
-    match Box::pin(waiting.wait(call, guard, is_alone)).await? {
+    match outlined(waiting.wait(call, guard, is_alone)).await? {
         Some(Outcome::Done(written)) => written.map(results),
         Some(Outcome::RunAlone) => {
             let result = timeout_at(deadline, alone).await;
@@ -176,7 +177,7 @@ impl<E: Batches> PendingCall<'_, E> {
             // time out. Either way, the loop below reads the outcome.
             Some(guard) if is_alone => {
                 let lane_is_free = self.lanes.free_signal(self.key);
-                let batch = run_batch(self.engine.clone(), guard, Some(call));
+                let batch = outlined(run_batch(self.engine.clone(), guard, Some(call)));
                 timeout_at(deadline, callers_runtime()?.run_to_end(batch))
                     .await
                     .ok();
@@ -216,7 +217,7 @@ impl<E: Batches> PendingCall<'_, E> {
     /// Starts a batch of the lane's waiting calls, which finishes even if this caller is dropped.
     fn start_batch(&self, guard: LaneGuard) -> Result<()> {
         let batching = self.engine.batching();
-        let batch = run_batch(self.engine.clone(), guard, None);
+        let batch = outlined(run_batch(self.engine.clone(), guard, None));
         if batching.inline {
             // An inline batch only waits before it selects its calls, so the timeout can't
             // interrupt a commit. If it fires, the calls that started this batch have timed out too.

@@ -139,6 +139,7 @@ mod headers;
 mod lease_clock;
 mod name;
 mod options;
+mod outlined;
 mod payload;
 mod permits;
 mod precompile;
@@ -156,7 +157,7 @@ mod wake;
 pub use deprecated::OnConnection;
 pub use error::{Error, Result};
 #[doc(hidden)]
-pub use precompile::precompile as __precompile;
+pub use precompile::{precompile as __precompile, precompile_worker as __precompile_worker};
 #[cfg(all(fuzzing, feature = "cron"))]
 pub use scheduler::cron::fuzz_spec;
 #[cfg(feature = "cron")]

@@ -2,13 +2,13 @@
 //!
 //! Generic and async functions become machine code in the crate that uses them. Left alone, an
 //! application would compile the worker and the whole engine again after each of its edits.
-//! Unoptimized builds reuse the instances that their dependencies contain, however. In debug builds,
-//! each engine therefore has an unused function that calls [`precompile`]. The linker discards
-//! whatever the application doesn't need.
+//! rustc reuses some of the instances that a crate's dependencies contain, however. Each engine
+//! therefore has an unused function that calls one of the two below. The linker discards whatever
+//! the application doesn't need.
 //!
-//! This adds about ten CPU seconds to an engine's first debug build. If your dev profile optimizes
-//! dependencies, their instances can't be reused and that time is wasted. To avoid it, set
-//! `debug-assertions = false` for the engine's crate.
+//! Unoptimized builds reuse all instances. Optimized ones only reuse those of `#[inline(never)]`
+//! functions, so every way into the worker must pass through one, or through an `outlined` future.
+//! `benches/builds` measures the result.
 
 use std::time::Duration;
 
@@ -21,11 +21,23 @@ use crate::stop::StopToken;
 use crate::store::Store;
 use crate::worker::Attempt;
 
-/// Uses the calls that most applications make. It only needs to be compiled: never await it.
-pub fn precompile<E: Open>() -> LocalBoxFuture<'static, Result<(), Box<dyn std::error::Error>>> {
+/// These futures only need to be compiled: never await them.
+type Unused = LocalBoxFuture<'static, Result<(), Box<dyn std::error::Error>>>;
+
+/// Adds the boxed store and drains to [`precompile_worker`]. Optimizing those would take too long.
+pub fn precompile<E: Open>() -> Unused {
     Box::pin(async {
         // Boxing reaches every method of the engine.
         Drivers::new().with::<E>().open("").await?;
+        let store = Store::<E>::open("").await?;
+        store.worker("", ()).drain_now().await?;
+        precompile_worker::<E>().await
+    })
+}
+
+/// Uses the calls that most applications make.
+pub fn precompile_worker<E: Open>() -> Unused {
+    Box::pin(async {
         let store = Store::<E>::open("").await?;
         let queue = store.queue("", QueueOpts::default())?.typed::<()>();
         let stream = store.stream("")?.typed::<()>();
@@ -48,11 +60,12 @@ pub fn precompile<E: Open>() -> LocalBoxFuture<'static, Result<(), Box<dyn std::
         };
         let worker = store
             .worker("", ())
+            .schedules()
+            .sweep(Duration::ZERO)
             .handle(queue.slots(1), workflow)
             .handle(queue.batches(1), async |_, _| Ok(()))
             .handle_tx(stream.consumer(""), async |_, _, ()| Ok(()))
             .handle(stream.consumer("").batches(1), async |_, _| Ok(()));
-        worker.drain_now().await?;
         worker.run(StopToken::new()).await?;
         store.close().await;
         Ok(())

@@ -21,6 +21,7 @@ use crate::error::Result;
 use crate::faults::Write;
 use crate::headers::Headers;
 use crate::name;
+use crate::outlined::outlined;
 use crate::runtime::yield_between_chunks;
 use crate::store::Store;
 use crate::wake::WakeReceiver;
@@ -350,7 +351,7 @@ impl<E: Engine> Stream<E> {
     }
 
     pub(crate) async fn has_lost(&self, event: EventId) -> Result<bool> {
-        Ok(event.is_stamped() && Box::pin(self.read_page_after(event, 1, 1)).await?.is_none())
+        Ok(event.is_stamped() && outlined(self.read_page_after(event, 1, 1)).await?.is_none())
     }
 }
 

@@ -19,6 +19,7 @@ use crate::engine::{
 use crate::error::{Error, Result};
 use crate::faults::Write;
 use crate::name::OWN_CANCELS;
+use crate::outlined::outlined;
 use crate::store::Store;
 use crate::telemetry;
 
@@ -189,7 +190,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         };
         let count = if claim.is_stamped() {
             let find = self.run(async |engine, scope| engine.find_claim_count(scope, &claim).await);
-            Box::pin(find).await?
+            outlined(find).await?
         } else {
             Some(claim.claims)
         };
@@ -429,7 +430,7 @@ impl<E: Engine> Tx<E> {
                 // success if the marker still exists, which proves the cancel wasn't rolled back.
                 let marker_exists = self
                     .run(async |engine, scope| engine.cancel_job_in(scope, OWN_CANCELS, id).await);
-                *is_applied = Box::pin(marker_exists).await?;
+                *is_applied = outlined(marker_exists).await?;
             }
         }
         if applied.contains(&false) {

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alkstore::Result;
-use alkstore::engine::current_runtime;
+use alkstore::engine::{current_runtime, outlined};
 use sqlx::postgres::PgRow;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -68,7 +68,7 @@ impl Inner {
         self: &Arc<Self>,
         scope: Scope<'_>,
         statement: &Statement,
-        arguments: impl Fn() -> Arguments + Send,
+        arguments: impl Fn() -> Arguments + Send + Sync,
     ) -> Result<Vec<PgRow>> {
         match scope {
             Scope::AutoCommit => self.check_can_run(statement)?,
@@ -80,8 +80,10 @@ impl Inner {
             self.watch_for_frozen();
         }
         match scope {
-            Scope::AutoCommit => self.run_auto_commit(statement, &arguments).await,
-            Scope::InTx(connection) => self.run_in_tx(connection, statement, arguments()).await,
+            Scope::AutoCommit => outlined(self.run_auto_commit(statement, &arguments)).await,
+            Scope::InTx(connection) => {
+                outlined(self.run_in_tx(connection, statement, arguments())).await
+            }
         }
     }
 
@@ -90,7 +92,7 @@ impl Inner {
         self: &Arc<Self>,
         scope: Scope<'_>,
         statement: &Statement,
-        arguments: impl Fn() -> Arguments + Send,
+        arguments: impl Fn() -> Arguments + Send + Sync,
         read: impl Fn(&PgRow) -> Result<T> + Send,
     ) -> Result<Vec<T>> {
         let rows = self.run(scope, statement, arguments).await?;
@@ -102,7 +104,7 @@ impl Inner {
         self: &Arc<Self>,
         scope: Scope<'_>,
         statement: &Statement,
-        arguments: impl Fn() -> Arguments + Send,
+        arguments: impl Fn() -> Arguments + Send + Sync,
     ) -> Result<bool> {
         let rows = self.run(scope, statement, arguments).await?;
         Ok(!rows.is_empty())
@@ -141,7 +143,7 @@ impl Inner {
     async fn run_auto_commit(
         self: &Arc<Self>,
         statement: &Statement,
-        arguments: &(impl Fn() -> Arguments + Send),
+        arguments: &(dyn Fn() -> Arguments + Sync),
     ) -> Result<Vec<PgRow>> {
         let deadline = Instant::now() + self.settings.operation_timeout;
         let single = SINGLE_ATTEMPT.try_with(|lock_timeout| *lock_timeout).ok();
@@ -168,7 +170,7 @@ impl Inner {
     async fn run_once(
         self: &Arc<Self>,
         statement: &Statement,
-        arguments: &(impl Fn() -> Arguments + Send),
+        arguments: &(dyn Fn() -> Arguments + Sync),
         lock_timeout: Duration,
         deadline: Instant,
     ) -> Result<Vec<PgRow>> {
@@ -277,7 +279,7 @@ impl Inner {
             // `fetch_and_commit` has already called it if it rolled back.
             Err(_) if self.settings.begin_statement.is_some() => {}
             Err(error) if error::is_read_only(error) => {
-                Box::pin(read_only::evict(checkout.connection())).await
+                outlined(read_only::evict(checkout.connection())).await
             }
             Err(error) if error::is_session_error(error) && !error::is_stale(error) => {}
             Err(_) => checkout.finish(),
@@ -287,7 +289,7 @@ impl Inner {
 
     async fn acquire(&self, route: &Route, statement: &Statement) -> Result<Checkout> {
         if self.settings.overrides_planner && statement.needs_planner {
-            Box::pin(self.pool.acquire_with_planner(route, statement.reads_only)).await
+            outlined(self.pool.acquire_with_planner(route, statement.reads_only)).await
         } else {
             let purpose = if statement.reads_only {
                 Purpose::Read
@@ -362,7 +364,7 @@ impl Inner {
         if rows.as_ref().is_err_and(error::is_stale) {
             // After a schema change, a stale statement keeps failing until it is prepared again.
             let cleared = connection.clear_cached_statements();
-            timeout(DEALLOCATE_TIMEOUT, Box::pin(cleared)).await.ok();
+            timeout(DEALLOCATE_TIMEOUT, outlined(cleared)).await.ok();
         }
         rows
     }

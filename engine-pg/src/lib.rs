@@ -213,14 +213,17 @@ impl Open for Postgres {
     }
 }
 
-/// Never called. It makes this crate compile the worker, which an application's debug build then
+/// Never called. It makes this crate compile the worker, which an application's build then
 /// reuses instead of compiling it after every edit.
-#[cfg(debug_assertions)]
 #[doc(hidden)]
+#[inline(never)]
 pub fn __precompile(pool: sqlx::PgPool) -> std::pin::Pin<Box<dyn Future<Output = ()>>> {
     Box::pin(async {
         PostgresOptions::new().over_pool(pool).await.ok();
+        #[cfg(debug_assertions)]
         alkstore::__precompile::<Postgres>().await.ok();
+        #[cfg(not(debug_assertions))]
+        alkstore::__precompile_worker::<Postgres>().await.ok();
     })
 }
 

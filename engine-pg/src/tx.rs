@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alkstore::engine::{
-    ClaimId, NewStep, SavepointAction, Spawner, TopicSet, Transaction, TxOwner,
+    ClaimId, NewStep, SavepointAction, Spawner, TopicSet, Transaction, TxOwner, outlined,
 };
 use alkstore::{Error, Result};
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
@@ -109,9 +109,9 @@ impl PostgresTx {
     pub(crate) async fn begin(inner: &Arc<Inner>, owner: TxOwner) -> Result<Self> {
         let route = inner.pool.route(BEGINNING, false)?;
         let runtime = route.runtime.clone();
-        let beginning = Self::begin_on(Arc::clone(inner), route, owner);
+        let beginning = outlined(Self::begin_on(Arc::clone(inner), route, owner));
         if runtime.is_current() {
-            Box::pin(beginning).await
+            beginning.await
         } else {
             runtime.run(beginning).await?
         }
@@ -368,7 +368,7 @@ impl Transaction for PostgresTx {
             }
             Ok(())
         };
-        runtime.run_to_end(committing).await?
+        runtime.run_to_end(outlined(committing)).await?
     }
 
     async fn rollback(mut self) -> Result<()> {

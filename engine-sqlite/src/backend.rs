@@ -4,7 +4,7 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use alkstore::engine::{Backend, Background, check_runtime};
+use alkstore::engine::{Backend, Background, check_runtime, outlined};
 use alkstore::{Error, Result};
 use sqlx::pool::PoolConnection;
 use sqlx::{AssertSqlSafe, ConnectOptions as _, Sqlite as Driver, SqliteConnection};
@@ -29,69 +29,7 @@ impl Backend for Sqlite {
     type Tx = SqliteTx;
 
     async fn begin(&self) -> Result<SqliteTx> {
-        const OPERATION: &str = "beginning a transaction";
-        check_runtime()?;
-        let database = self.database();
-        database.check_files(OPERATION)?;
-        let mut backoff = Backoff::new(database.settings.busy_timeout);
-        let mut stall_timeout = STALL_TIMEOUT;
-        loop {
-            let guard = database.lock_writer_fairly(OPERATION, &mut backoff).await?;
-            if guard.writer().connection.is_none() {
-                return Err(Error::store_closed());
-            }
-            if let Some(delay) = database
-                .writer_lock
-                .transaction_delay()
-                .filter(|delay| *delay < backoff.remaining())
-            {
-                drop(guard);
-                sleep(delay).await;
-                continue;
-            }
-            database.statistics.before_write(&guard);
-            let begin = Arc::new(PendingBegin::new(
-                begin(Arc::clone(database)),
-                stall_timeout,
-            ));
-            guard.set_beginning(Arc::clone(&begin));
-            let limit = backoff.remaining().max(MIN_CONNECT_TIMEOUT);
-            let Ok(result) = timeout(limit, begin.wait()).await else {
-                return Err(timeout_reason(database, &guard).into_error(OPERATION));
-            };
-            match result {
-                Some(Ok(Some(session))) => {
-                    guard.set_open();
-                    // End any pause of the lease clock caused by the previous writer, then report
-                    // this transaction, which blocks lease renewals too.
-                    database.leases.writer_is_free(database.now());
-                    database.leases.writer_is_held();
-                    return Ok(SqliteTx {
-                        session,
-                        guard,
-                        database: Arc::clone(database),
-                        started: Instant::now(),
-                        handovers: Handovers::default(),
-                    });
-                }
-                Some(Ok(None)) => {
-                    // SQLite's write lock is taken. Each retry costs a round trip to sqlx's thread,
-                    // so delay all of this store's transactions. Short writes can still try.
-                    database
-                        .writer_lock
-                        .delay_transactions(Duration::from_millis(fastrand::u64(2..=7)));
-                    drop(guard);
-                    database.leases.writer_is_held();
-                    backoff
-                        .wait(OPERATION, database.location.lock_holder())
-                        .await?;
-                }
-                Some(Err(failure)) => return Err(failure.into_error(OPERATION)),
-                // We were polled too late and lost the lock. Allow more time, or a busy runtime
-                // could make every attempt fail this way.
-                None => stall_timeout = stall_timeout.saturating_mul(2),
-            }
-        }
+        outlined(begin_tx(self.database())).await
     }
 
     fn downcast(connection: &mut (dyn Any + Send)) -> Option<&mut SqliteConnection> {
@@ -131,6 +69,72 @@ impl Backend for Sqlite {
     }
 }
 
+/// Waits for the writer lock and begins a transaction, retrying while the database is busy.
+async fn begin_tx(database: &Arc<Database>) -> Result<SqliteTx> {
+    const OPERATION: &str = "beginning a transaction";
+    check_runtime()?;
+    database.check_files(OPERATION)?;
+    let mut backoff = Backoff::new(database.settings.busy_timeout);
+    let mut stall_timeout = STALL_TIMEOUT;
+    loop {
+        let guard = database.lock_writer_fairly(OPERATION, &mut backoff).await?;
+        if guard.writer().connection.is_none() {
+            return Err(Error::store_closed());
+        }
+        if let Some(delay) = database
+            .writer_lock
+            .transaction_delay()
+            .filter(|delay| *delay < backoff.remaining())
+        {
+            drop(guard);
+            sleep(delay).await;
+            continue;
+        }
+        database.statistics.before_write(&guard);
+        let begin = Arc::new(PendingBegin::new(
+            begin(Arc::clone(database)),
+            stall_timeout,
+        ));
+        guard.set_beginning(Arc::clone(&begin));
+        let limit = backoff.remaining().max(MIN_CONNECT_TIMEOUT);
+        let Ok(result) = timeout(limit, begin.wait()).await else {
+            return Err(timeout_reason(database, &guard).into_error(OPERATION));
+        };
+        match result {
+            Some(Ok(Some(session))) => {
+                guard.set_open();
+                // End any pause of the lease clock caused by the previous writer, then report
+                // this transaction, which blocks lease renewals too.
+                database.leases.writer_is_free(database.now());
+                database.leases.writer_is_held();
+                return Ok(SqliteTx {
+                    session,
+                    guard,
+                    database: Arc::clone(database),
+                    started: Instant::now(),
+                    handovers: Handovers::default(),
+                });
+            }
+            Some(Ok(None)) => {
+                // SQLite's write lock is taken. Each retry costs a round trip to sqlx's thread,
+                // so delay all of this store's transactions. Short writes can still try.
+                database
+                    .writer_lock
+                    .delay_transactions(Duration::from_millis(fastrand::u64(2..=7)));
+                drop(guard);
+                database.leases.writer_is_held();
+                backoff
+                    .wait(OPERATION, database.location.lock_holder())
+                    .await?;
+            }
+            Some(Err(failure)) => return Err(failure.into_error(OPERATION)),
+            // We were polled too late and lost the lock. Allow more time, or a busy runtime
+            // could make every attempt fail this way.
+            None => stall_timeout = stall_timeout.saturating_mul(2),
+        }
+    }
+}
+
 /// Begins a transaction on the idle session, or on a new one.
 async fn begin(database: Arc<Database>) -> BeginResult {
     let mut idle = database.sessions.take();
@@ -138,7 +142,7 @@ async fn begin(database: Arc<Database>) -> BeginResult {
         let is_new = idle.is_none();
         let mut session = match idle.take() {
             Some(session) => session,
-            None => database.sessions.guard(connect(&database).await?),
+            None => database.sessions.guard(outlined(connect(&database)).await?),
         };
         match session.get_mut()?.begin().await {
             Ok(()) => return Ok(Some(session)),

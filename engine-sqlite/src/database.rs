@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use alkstore::engine::{LeaseClock, current_runtime, locked};
+use alkstore::engine::{LeaseClock, current_runtime, locked, outlined};
 use alkstore::{Error, Result};
 use rusqlite::Connection;
 use sqlx::SqlitePool;
@@ -159,7 +159,7 @@ impl Database {
         {
             // Leave most of the timeout for the write itself.
             let limit = backoff.remaining().min(self.settings.busy_timeout) / 4;
-            Box::pin(self.checkpoints.catch_up(limit.min(MAX_THROTTLE))).await;
+            outlined(self.checkpoints.catch_up(limit.min(MAX_THROTTLE))).await;
         }
         if let Some(guard) = self.writer_lock.try_lock() {
             return Ok(guard);
@@ -168,9 +168,12 @@ impl Database {
         if self.checkpoints.is_restarting() {
             self.leases.writer_is_held();
         }
-        timeout(backoff.remaining(), self.writer_lock.lock(backoff.priority))
-            .await
-            .map_err(|_| self.lock_timeout_reason().into_error(operation))?
+        outlined(timeout(
+            backoff.remaining(),
+            self.writer_lock.lock(backoff.priority),
+        ))
+        .await
+        .map_err(|_| self.lock_timeout_reason().into_error(operation))?
     }
 
     /// Explains a timeout on the writer lock. Ordinary writes hold it for only microseconds, so the

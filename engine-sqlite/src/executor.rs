@@ -11,6 +11,7 @@ use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
+use alkstore::engine::outlined;
 use rusqlite::RowIndex;
 use rusqlite::types::{FromSql, ToSql, ToSqlOutput, ValueRef};
 use sqlx::SqliteConnection;
@@ -140,14 +141,7 @@ impl Executor<'_> {
                     last_id: connection.last_insert_rowid(),
                 })
             }
-            Self::Async(connection) => {
-                let query = sqlx::query_with(sql, arguments(sql, values)?);
-                let result = spinning((&mut **connection).execute(query)).await?;
-                Ok(QueryResult {
-                    changes: result.rows_affected(),
-                    last_id: result.last_insert_rowid(),
-                })
-            }
+            Self::Async(connection) => outlined(execute_async(connection, sql, values)).await,
         }
     }
 
@@ -220,15 +214,42 @@ impl Executor<'_> {
                 Ok(all)
             }
             Self::Async(connection) => {
-                // Don't use `fetch_one` or `fetch_optional`. They return before the statement
-                // finishes, so they report success even if its commit then fails.
-                let query = sqlx::query_with(sql, arguments(sql, values)?);
-                let rows = spinning((&mut **connection).fetch_all(query)).await?;
-                let read = rows.iter().map(|row| read(&Row::Async(row)).transpose());
-                read.map_while(|row| row).collect()
+                let rows = outlined(fetch_async(connection, sql, values)).await?;
+                let mut all = Vec::with_capacity(rows.len());
+                for row in &rows {
+                    let Some(row) = read(&Row::Async(row))? else {
+                        break;
+                    };
+                    all.push(row);
+                }
+                Ok(all)
             }
         }
     }
+}
+
+async fn execute_async(
+    connection: &mut SqliteConnection,
+    sql: &'static str,
+    values: &[Value<'_>],
+) -> SqlResult<QueryResult> {
+    let query = sqlx::query_with(sql, arguments(sql, values)?);
+    let result = spinning(connection.execute(query)).await?;
+    Ok(QueryResult {
+        changes: result.rows_affected(),
+        last_id: result.last_insert_rowid(),
+    })
+}
+
+async fn fetch_async(
+    connection: &mut SqliteConnection,
+    sql: &'static str,
+    values: &[Value<'_>],
+) -> SqlResult<Vec<SqliteRow>> {
+    // Don't use `fetch_one` or `fetch_optional`. They return before the statement finishes, so they
+    // report success even if its commit then fails.
+    let query = sqlx::query_with(sql, arguments(sql, values)?);
+    Ok(spinning(connection.fetch_all(query)).await?)
 }
 
 /// Adds a byte budget to a reader for [`Executor::rows_while`]. The entry that exhausts the budget
@@ -267,7 +288,8 @@ fn arguments(sql: &str, values: &[Value<'_>]) -> SqlResult<SqliteArguments> {
 
 /// Runs an operation on a rusqlite connection in a single poll. Fails if it returns `Pending`.
 pub(crate) fn run_sync<T>(operation: impl Future<Output = SqlResult<T>>) -> SqlResult<T> {
-    match pin!(operation).poll(&mut Context::from_waker(Waker::noop())) {
+    // This shares the machine code with the same operation in a transaction.
+    match pin!(outlined(operation)).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => result,
         Poll::Pending => Err(SqlError::new("a synchronous operation had to wait")),
     }

@@ -195,14 +195,17 @@ impl Open for Sqlite {
     }
 }
 
-/// Never called. It makes this crate compile the worker, which an application's debug build then
+/// Never called. It makes this crate compile the worker, which an application's build then
 /// reuses instead of compiling it after every edit.
-#[cfg(debug_assertions)]
 #[doc(hidden)]
+#[inline(never)]
 pub fn __precompile(pool: SqlitePool) -> std::pin::Pin<Box<dyn Future<Output = ()>>> {
     Box::pin(async {
         SqliteOptions::new().over_pool(pool).await.ok();
+        #[cfg(debug_assertions)]
         alkstore::__precompile::<Sqlite>().await.ok();
+        #[cfg(not(debug_assertions))]
+        alkstore::__precompile_worker::<Sqlite>().await.ok();
     })
 }
 

@@ -23,7 +23,7 @@ use alkstore::engine::{
     Adapter, BoundedClaim, CancelTarget, ClaimId, ClaimRequest, Completion, Enqueue, KeyedEnqueue,
     MAX_EXPIRED_PER_CLAIM, NewFanIn, NewJob, NewSignal, NewStep, Outcome, Progress, Queues,
     RequeuedJob, Results, Rollback, RunAddress, RunEnd, RunFilter, RunIds, RunPage, SavedStep,
-    Settlement, SweepStep, Topic, UniqueJob,
+    Settlement, SweepStep, Topic, UniqueJob, outlined,
 };
 use alkstore::{CancelOutcome, EndedMember, Enqueued, FanIn, Job, Policy, Result, Signal, Step};
 
@@ -117,7 +117,7 @@ impl Queues for Sqlite {
         {
             database.check_wal_for_tx();
             let time = database.time(database.now());
-            let acked = Box::pin(end::grouped::ack(connection, time, ack)).await;
+            let acked = outlined(end::grouped::ack(connection, time, ack)).await;
             return acked.map_err(|failure| failure.into_tx_error(operation));
         }
         let run = async |conn: &mut Executor<'_>, time, wakes: &mut _| {
@@ -222,7 +222,7 @@ impl Queues for Sqlite {
         if step.more {
             let_others_write(started).await;
         } else {
-            Box::pin(end::empty_groups::forget(self.database(), queue)).await?;
+            outlined(end::empty_groups::forget(self.database(), queue)).await?;
         }
         Ok(step)
     }

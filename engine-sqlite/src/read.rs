@@ -1,6 +1,7 @@
 //! Reads outside a transaction, on the rusqlite read connections.
 
 use alkstore::Result;
+use alkstore::engine::outlined;
 use tokio::task::coop::consume_budget;
 
 use crate::backoff::Backoff;
@@ -31,7 +32,7 @@ impl Database {
         loop {
             match run_sync(run(&mut Executor::Sync(&mut connection), self.now())) {
                 Err(failure) if failure.is_busy() => {
-                    backoff.wait(operation, self.location.lock_holder()).await?;
+                    outlined(backoff.wait(operation, self.location.lock_holder())).await?;
                 }
                 result => {
                     self.readers.put_back(connection);

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 
 use alkstore::engine::locked;
-use alkstore::engine::{NoPermit, Permit, Permits};
+use alkstore::engine::{NoPermit, Permit, Permits, outlined};
 use alkstore::{Error, Result};
 use rusqlite::Connection;
 
@@ -29,7 +29,7 @@ impl Readers {
         if let Ok(permit) = self.permits.try_acquire() {
             return Ok(permit);
         }
-        let acquired = self.permits.acquire(backoff.remaining()).await;
+        let acquired = outlined(self.permits.acquire(backoff.remaining())).await;
         acquired.map_err(|error| match error {
             NoPermit::AllInUse => Busy::Readers.into_error(operation),
             NoPermit::Closed => Error::store_closed(),

@@ -1,7 +1,7 @@
 //! Running an operation in its own transaction or in the caller's.
 
 use alkstore::Result;
-use alkstore::engine::{Topic, TopicSet};
+use alkstore::engine::{Topic, TopicSet, outlined};
 use sqlx::SqliteConnection;
 
 use crate::database::{Database, Time};
@@ -37,7 +37,8 @@ impl Database {
             }
             (Scope::InTx(connection), Statements::Several) => {
                 let now = self.now();
-                let result = in_savepoint(connection, async |conn| run(conn, now).await).await;
+                let result =
+                    outlined(in_savepoint(connection, async |conn| run(conn, now).await)).await;
                 result.map_err(|failure| failure.into_tx_error(operation))
             }
         }
@@ -81,7 +82,7 @@ impl Database {
         connection: &mut SqliteConnection,
         run: impl AsyncFnOnce(&mut Executor<'_>, i64) -> SqlResult<T>,
     ) -> Result<T> {
-        let result = run(&mut Executor::Async(connection), self.now()).await;
+        let result = outlined(run(&mut Executor::Async(connection), self.now())).await;
         result.map_err(|failure| failure.into_tx_error(operation))
     }
 }

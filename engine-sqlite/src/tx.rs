@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use alkstore::Result;
-use alkstore::engine::{SavepointAction, TopicSet, Transaction};
+use alkstore::engine::{SavepointAction, TopicSet, Transaction, outlined};
 use sqlx::SqliteConnection;
 
 use crate::database::Database;
@@ -85,13 +85,13 @@ impl Transaction for SqliteTx {
     }
 
     async fn savepoint(&mut self, action: SavepointAction) -> Result<()> {
-        let applied = async { self.session.get_mut()?.savepoint(action).await }.await;
+        let applied = outlined(async { self.session.get_mut()?.savepoint(action).await }).await;
         applied.map_err(|failure| failure.into_tx_error("using a savepoint"))
     }
 
     async fn hand_over(&mut self) -> Result<bool> {
         const OPERATION: &str = "passing a transaction to the next handler call";
-        let recorded = self.handovers.record(&mut self.session).await;
+        let recorded = outlined(self.handovers.record(&mut self.session)).await;
         recorded.map_err(|failure| failure.into_error(OPERATION))?;
         Ok(true)
     }
@@ -99,13 +99,13 @@ impl Transaction for SqliteTx {
     // This works without a runtime, because it only waits for the connection's thread.
     async fn commit(mut self, wakes: TopicSet) -> Result<()> {
         const OPERATION: &str = "committing";
-        let verified = self.handovers.verify(&mut self.session).await;
+        let verified = outlined(self.handovers.verify(&mut self.session)).await;
         verified.map_err(|failure| failure.into_error(OPERATION))?;
         if self.started.elapsed() >= LONG_TRANSACTION && self.session.check_open().is_ok() {
             mark_long_transaction(self.conn());
         }
         self.guard.set_ending();
-        let committed = self.session.commit().await;
+        let committed = outlined(self.session.commit()).await;
         let location = &self.database.location;
         // Don't report success for a commit to a deleted file.
         let committed = committed.and_then(|()| location.identity.check());
@@ -135,7 +135,7 @@ impl Transaction for SqliteTx {
         if self.session.check_open().is_err() {
             return Ok(());
         }
-        let rolled_back = self.session.rollback().await;
+        let rolled_back = outlined(self.session.rollback()).await;
         rolled_back.map_err(|failure| failure.into_error("rolling back"))
     }
 }

@@ -7,7 +7,7 @@
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use alkstore::engine::{BatchError, Topic, current_runtime};
+use alkstore::engine::{BatchError, Topic, current_runtime, outlined};
 use alkstore::{Error, Result};
 use rusqlite::Connection;
 use tokio::task::coop::{consume_budget, poll_proceed};
@@ -115,8 +115,8 @@ impl Database {
             drop(guard);
             // Boxed, so that these rare paths don't enlarge the future of every write.
             match pause_started {
-                Some(started) => Box::pin(self.fairness.sit_out(started, length)).await,
-                None => Box::pin(self.back_off(operation, backoff)).await?,
+                Some(started) => outlined(self.fairness.sit_out(started, length)).await,
+                None => self.back_off(operation, backoff).await?,
             }
         }
     }
@@ -128,7 +128,7 @@ impl Database {
         if backoff.priority == Priority::LeaseRenewal {
             self.writer_lock.delay_transactions(MIN_TRANSACTION_DELAY);
         }
-        backoff.wait(operation, self.busy_reason()).await
+        outlined(backoff.wait(operation, self.busy_reason())).await
     }
 
     /// Like [`Database::write_and_wake`], but [`Statements::One`] saves the explicit `BEGIN` and
@@ -154,9 +154,7 @@ impl Database {
         let mut backoff = Backoff::new(self.settings.busy_timeout);
         backoff.priority = priority;
         loop {
-            let guard = self
-                .begin_write(operation, statements, &mut backoff)
-                .await?;
+            let guard = outlined(self.begin_write(operation, statements, &mut backoff)).await?;
             let result = self.finish_write(&guard, statements, run, &changed);
             // Let other writers try while we back off.
             drop(guard);
@@ -207,6 +205,7 @@ impl Database {
     }
 
     /// Completes a [`Database::begin_write`]: calls `run`, commits and wakes the changed topics.
+    #[inline(never)]
     pub(crate) fn finish_write<T>(
         &self,
         guard: &WriterGuard,
@@ -221,25 +220,13 @@ impl Database {
         // Read the clock only now, so that time spent waiting for the lock doesn't shorten a lease.
         let now = self.now();
         let started = Instant::now();
-        let run = || run_sync(run(&mut Executor::Sync(connection), now));
-        let result = match statements {
-            Statements::One => charge_coop_budget(run),
-            Statements::Several => run(),
-        };
+        let result = run_sync(run(&mut Executor::Sync(connection), now));
+        if statements == Statements::One {
+            charge_coop_budget(started);
+        }
         let result = result.map_err(RolledBack::from).and_then(|value| {
-            if statements == Statements::Several && started.elapsed() >= LONG_TRANSACTION {
-                mark_write(connection)?;
-            }
-            // Commit, but don't report success if the file has been deleted.
-            let committed = match statements {
-                Statements::One => Ok(()),
-                Statements::Several => charge_coop_budget(|| self.commit(connection)),
-            };
-            let committed = committed.and_then(|()| self.location.identity.check_after_write());
-            committed.map(|()| value).map_err(|failure| RolledBack {
-                failure,
-                in_doubt: true,
-            })
+            self.commit_write(connection, statements, started)
+                .map(|()| value)
         });
         if result.is_err() && !connection.is_autocommit() {
             // If the rollback fails, the next write retries it.
@@ -254,6 +241,33 @@ impl Database {
         }
         self.check_wal_after_commit(connection);
         Ok(value)
+    }
+
+    /// Commits a write that began at `started`, unless its single statement has done so.
+    fn commit_write(
+        &self,
+        connection: &Connection,
+        statements: Statements,
+        started: Instant,
+    ) -> Result<(), RolledBack> {
+        if statements == Statements::Several && started.elapsed() >= LONG_TRANSACTION {
+            mark_write(connection)?;
+        }
+        // Commit, but don't report success if the file has been deleted.
+        let committed = match statements {
+            Statements::One => Ok(()),
+            Statements::Several => {
+                let started = Instant::now();
+                let committed = self.commit(connection);
+                charge_coop_budget(started);
+                committed
+            }
+        };
+        let committed = committed.and_then(|()| self.location.identity.check_after_write());
+        committed.map_err(|failure| RolledBack {
+            failure,
+            in_doubt: true,
+        })
     }
 
     fn commit(&self, connection: &Connection) -> SqlResult<()> {
@@ -291,16 +305,14 @@ impl Database {
     }
 }
 
-/// Runs a commit and, if it was slow, charges it to Tokio's cooperative budget so that the task
+/// If the commit that began at `started` was slow, charges it to Tokio's cooperative budget so that the task
 /// yields before its next operation. Yielding now would let the caller drop the future and lose the
 /// result of a committed write.
-fn charge_coop_budget<T>(commit: impl FnOnce() -> T) -> T {
+fn charge_coop_budget(started: Instant) {
     /// Longer than a commit that does not wait for the disk.
     const SLOW_COMMIT: Duration = Duration::from_micros(250);
     /// Tokio's budget has 128 units, so a commit of 2 ms uses it up.
     const UNIT_MICROS: u128 = 15;
-    let started = Instant::now();
-    let result = commit();
     let time = started.elapsed();
     if time >= SLOW_COMMIT {
         for _ in 0..(time.as_micros() / UNIT_MICROS).min(u8::MAX.into()) {
@@ -310,7 +322,6 @@ fn charge_coop_budget<T>(commit: impl FnOnce() -> T) -> T {
             }
         }
     }
-    result
 }
 
 fn begin(connection: &Connection, statements: Statements) -> SqlResult<()> {

@@ -163,6 +163,7 @@ pub(super) fn release_undelivered<E: Batches>(
     release_in_background(lanes, engine, jobs);
 }
 
+#[inline(never)]
 pub(crate) fn release_in_background<E: Batches>(lanes: &Lanes, engine: &E, jobs: Vec<Job>) {
     if !jobs.is_empty()
         && let Ok(background) = background_runtime(&lanes.background)

@@ -15,6 +15,7 @@ use super::{
     KeyedEnqueue, NewEvent, OnConflict, Outcome, Queues, Results, RunAt, Scope, Settlement,
 };
 use crate::error::{Error, Result};
+use crate::outlined::outlined;
 
 /// A job to insert. This is the older form of [`Enqueue`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -285,7 +286,7 @@ pub(super) async fn settle_claims<E: Queues>(
         return engine.complete_claims(scope, &ends).await;
     }
     let outputs: Vec<_> = settlements.iter().map(|end| end.output).collect();
-    Box::pin(engine.ack_with_outputs(scope, &ends, &outputs)).await
+    outlined(engine.ack_with_outputs(scope, &ends, &outputs)).await
 }
 
 impl<'b> Batch<'b> {

@@ -15,6 +15,7 @@ use crate::error::Result;
 use crate::faults::Write;
 use crate::name;
 use crate::options::QueueOpts;
+use crate::outlined::outlined;
 use crate::store::cancels::Cancel;
 use crate::tx::{HasConnection, Tx};
 
@@ -51,7 +52,7 @@ impl<E: Engine> Queue<E> {
         let call = pin!(self.store.engine_if_open()?.cancel_job(&self.name, id));
         let mut result = self.store.with_fault_point(Write::Cancel, call).await;
         if matches!(result, Ok(false)) && self.store.engine().has_sagas() {
-            result = Box::pin(self.cancel_spared(id, None)).await;
+            result = outlined(self.cancel_spared(id, None)).await;
             if matches!(result, Ok(false)) {
                 return result;
             }
@@ -230,7 +231,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             self.run(async |engine, scope| engine.cancel_job_in(scope, queue, id).await);
         let mut cancelled = cancelled.await?;
         if !cancelled && self.store.engine().has_sagas() {
-            cancelled = Box::pin(self.cancel_saga(queue, id, None)).await?;
+            cancelled = outlined(self.cancel_saga(queue, id, None)).await?;
         }
         if cancelled && is_own_job {
             self.record_own_cancel(id).await?;

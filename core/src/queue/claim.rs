@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use super::Queue;
 use crate::engine::{Engine, Job};
 use crate::error::Result;
+use crate::outlined::outlined;
 use crate::store::Store;
 
 impl<E: Engine> Queue<E> {
@@ -22,7 +23,7 @@ impl<E: Engine> Queue<E> {
             let known = screened.len();
             screened.extend(jobs.iter().map(|job| job.id));
             let store = &self.store;
-            let admitted = Box::pin(ReleaseOnDrop { store, jobs }.admit()).await?;
+            let admitted = outlined(ReleaseOnDrop { store, jobs }.admit()).await?;
             if !admitted.is_empty() || screened.len() == known {
                 return Ok(admitted);
             }

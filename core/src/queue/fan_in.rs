@@ -7,6 +7,7 @@ pub(crate) mod send;
 
 use crate::engine::{EndedMember, Engine, FanIn, RunFilter, Scope, Topic};
 use crate::error::Result;
+use crate::outlined::outlined;
 use crate::store::Store;
 use crate::store::cancels::Cancel;
 use crate::tx::{HasConnection, Tx};
@@ -310,7 +311,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             .run(async |engine, scope| engine.find_runs(scope, spared).await)
             .await?
         {
-            if Box::pin(self.cancel_saga(queue, id, None)).await? {
+            if outlined(self.cancel_saga(queue, id, None)).await? {
                 cancelled.push(id);
             }
         }

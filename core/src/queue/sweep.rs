@@ -2,6 +2,7 @@
 
 use crate::engine::{Engine, Swept};
 use crate::error::Result;
+use crate::outlined::outlined;
 use crate::queue::Queue;
 
 /// A sweep in progress. Logs the number of expired jobs on drop, so that they are reported even if
@@ -28,7 +29,7 @@ impl<'q, E: Engine> Sweep<'q, E> {
         self.swept.purged += step.swept.purged;
         // The engine has skipped the dead workflows that owe. The next step purges them.
         let store = self.queue.store();
-        Ok(step.more || Box::pin(store.release_overdue(self.queue.shared_name())).await?)
+        Ok(step.more || outlined(store.release_overdue(self.queue.shared_name())).await?)
     }
 }
 

@@ -19,6 +19,7 @@ use crate::engine::{Engine, Job, NewSignal, RunAddress, RunFilter, RunIds, Scope
 use crate::error::Result;
 use crate::faults::Write;
 use crate::name;
+use crate::outlined::outlined;
 use crate::saga::rules::Phase;
 use crate::tx::{HasConnection, Tx};
 
@@ -371,7 +372,7 @@ impl<E: Engine> Workflow<E> {
             signal.reaches_dead = true;
             // A rolled-back workflow never runs again, so not even a requeue would deliver the signal.
             let by_id = self.queue.workflow(id);
-            let job = Box::pin(by_id.get_in(engine, scope.reborrow())).await?;
+            let job = outlined(by_id.get_in(engine, scope.reborrow())).await?;
             let is_rolled_back = job.is_some_and(|job| job.phase() == Phase::RolledBack);
             if !is_rolled_back && engine.send_signal(scope.reborrow(), &signal).await? {
                 return Ok(SignalOutcome::Dead);

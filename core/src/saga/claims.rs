@@ -12,6 +12,7 @@ use crate::engine::{
     Topic, only,
 };
 use crate::error::{Error, Result};
+use crate::outlined::outlined;
 use crate::store::Store;
 
 impl Job {
@@ -108,7 +109,7 @@ impl<E: Engine> Store<E> {
             tx.commit().await
         };
         // After an error, the next claim cancels it.
-        Box::pin(cancel).await.ok();
+        outlined(cancel).await.ok();
     }
 
     /// Returns the unix second of a workflow's stored request.

@@ -17,6 +17,7 @@ use crate::engine::{Engine, ScheduleOutlook, Scope, Topic};
 use crate::error::{Error, Result};
 use crate::lock::Lock;
 use crate::name::SCHEDULER_LOCK;
+use crate::outlined::outlined;
 use crate::stop::StopToken;
 use crate::store::Store;
 use crate::wake::WakeReceiver;
@@ -291,7 +292,7 @@ impl<E: Engine> Leadership<E> {
         let since = self.blocked_since.get_or_insert_with(Instant::now);
         if since.elapsed() >= LEASE {
             *since = Instant::now();
-            let schedule = Box::pin(fire::name_of_due(store, outlook)).await;
+            let schedule = outlined(fire::name_of_due(store, outlook)).await;
             tracing::warn!(
                 schedule,
                 "a due schedule cannot fire: another transaction has locked it"

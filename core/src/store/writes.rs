@@ -17,6 +17,7 @@ use crate::engine::{
 };
 use crate::error::Result;
 use crate::faults::Write;
+use crate::outlined::outlined;
 use crate::store::Store;
 use crate::telemetry;
 
@@ -160,7 +161,7 @@ impl<E: Engine> Store<E> {
     ) -> Result<Option<HandedOver>> {
         let span = telemetry::receive(claim.request.queue);
         let call = self.engine_if_open()?.ack_and_claim(acks, claim);
-        Box::pin(call.instrument(span)).await
+        outlined(call.instrument(span)).await
     }
 
     /// Settles claims and then claims more jobs, in one commit. The engine's batches must finish

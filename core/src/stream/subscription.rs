@@ -22,6 +22,7 @@ use crate::engine::{Engine, EventId, Scope, StreamEvent};
 use crate::error::{Error, Result};
 use crate::faults::Write;
 use crate::name;
+use crate::outlined::outlined;
 use crate::runtime::LONGEST_WAIT;
 use crate::wake::WakeReceiver;
 
@@ -320,7 +321,7 @@ impl<E: Engine> EventReceiver<E> {
         if is_saved || !stream.has_lost(last).await? {
             return Ok(is_saved);
         }
-        let saved = Box::pin(stream.saved_event(consumer)).await?;
+        let saved = outlined(stream.saved_event(consumer)).await?;
         Err(self.start_again(saved))
     }
 
@@ -382,7 +383,7 @@ impl<E: Engine> EventReceiver<E> {
                 Ok(match stream.read_page_after(from, limit, bytes).await? {
                     Some(events) => Page::Events(events),
                     None => Page::Lost {
-                        saved: Box::pin(stream.saved_event(&consumer)).await?,
+                        saved: outlined(stream.saved_event(&consumer)).await?,
                     },
                 })
             };

@@ -43,6 +43,7 @@ use crate::name;
 use crate::stop::StopToken;
 use crate::stream::Stream;
 use crate::wake::WakeReceiver;
+use crate::worker::supervisor::Loop;
 use batch::Pending;
 use chunk::Chunk;
 use count::AttemptCount;
@@ -74,6 +75,7 @@ pub(crate) struct ConsumerPart<E: Engine> {
     pub(crate) starts_at_end: bool,
     /// Whether the handler runs inside the transaction that advances the offset.
     pub(crate) in_tx: bool,
+    pub(crate) run: Loop<E, Self>,
     pub(crate) process: Process<E>,
     pub(crate) pulse: Pulse,
     pub(crate) last_save: LastSave,

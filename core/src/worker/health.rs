@@ -136,6 +136,7 @@ pub(super) struct HealthGuard(pub(super) Health);
 
 impl HealthGuard {
     /// `has_other_writers` says whether the worker has consumers or schedules.
+    #[inline(never)]
     pub(super) fn start<'q, E: Engine>(
         &self,
         store: Store<E>,

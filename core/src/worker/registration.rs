@@ -17,13 +17,15 @@ use super::health::{Health, HealthGuard};
 use super::idle::IdleDetector;
 use super::jobs::state::Prefetch;
 use super::maintenance::activity::Unrecorded;
+use super::maintenance::{run_schedules, sweep};
 use super::shared::{Around, Limits, PrepareSpan, Shared};
 use super::summary::{Counters, Summary};
-use super::supervisor::{Part, run};
+use super::supervisor::{IdleLoop, Part, run};
 use crate::engine::{Engine, Job};
 use crate::error::Result;
 use crate::headers::Headers;
 use crate::name;
+use crate::outlined::outlined;
 use crate::queue::Queue;
 use crate::stop::StopToken;
 use crate::store::Store;
@@ -102,14 +104,18 @@ impl<E: Engine, S> fmt::Debug for Worker<E, S> {
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// Runs the scheduler as part of this worker. See [`Store::run_schedules`].
     pub fn schedules(mut self) -> Self {
-        self.parts.push(Part::Schedules);
+        self.parts.push(Part::Schedules(|(), leases| {
+            Box::pin(outlined(run_schedules(&leases.shared)))
+        }));
         self
     }
 
     /// Calls [`Queue::sweep_expired`](crate::Queue::sweep_expired) at roughly this interval, on
     /// every queue and outbox whose jobs or dead job notices this worker handles. The first sweep starts within ten seconds.
     pub fn sweep(mut self, interval: Duration) -> Self {
-        self.parts.push(Part::Sweep(interval));
+        self.parts.push(Part::Sweep(interval, |interval, leases| {
+            Box::pin(outlined(sweep(*interval, &leases.shared)))
+        }));
         self
     }
 
@@ -255,7 +261,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// [`Worker::abort_after`] to return, and then their jobs are released. [`Store::close`] waits
     /// for this to finish.
     pub async fn run(self, stop: impl Into<StopToken>) -> Result<Summary> {
-        self.run_with(stop.into(), IdleDetector::default()).await
+        outlined(self.run_with(stop.into(), None)).await
     }
 
     /// Like [`Worker::run`], but also returns once nothing is running and nothing is ready. Use it
@@ -297,21 +303,24 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// ```
     #[doc(alias = "burst", alias = "run_once")]
     pub async fn run_until_idle(self, stop: impl Into<StopToken>) -> Result<Summary> {
-        self.run_with(stop.into(), IdleDetector::enabled()).await
+        let until_idle: IdleLoop<E> = |shared, maintenance, queues, loops| {
+            Box::pin(super::idle::run(shared, maintenance, queues, loops))
+        };
+        outlined(self.run_with(stop.into(), Some(until_idle))).await
     }
 
-    async fn run_with(self, stop: StopToken, idle: IdleDetector) -> Result<Summary> {
+    async fn run_with(self, stop: StopToken, until_idle: Option<IdleLoop<E>>) -> Result<Summary> {
         let health = HealthGuard(self.health());
         let background = self.store.background();
         if background.wait_for_spawner(&stop).await.is_none() {
             return Ok(Summary::default());
         }
         let shared = Shared {
-            idle,
+            idle: until_idle.map_or_else(IdleDetector::default, |_| IdleDetector::enabled()),
             ..self.shared(&stop)?
         };
         let names = queues(&self.parts).map(Queue::shared_name);
-        let writes = |part: &Part<E>| matches!(part, Part::Consumer(_) | Part::Schedules);
+        let writes = |part: &Part<E>| matches!(part, Part::Consumer(_) | Part::Schedules(_));
         let has_other_writers = self.parts.iter().any(writes);
         health.start(
             self.store.clone(),
@@ -319,7 +328,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             names,
             has_other_writers,
         );
-        run(Arc::new(shared), self.parts).await
+        outlined(run(Arc::new(shared), self.parts, until_idle)).await
     }
 
     /// Validates the configuration and creates the state that the worker's tasks share.

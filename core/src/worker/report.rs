@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 use crate::engine::policy::lacks_policies;
 use crate::engine::{Backoff, ClaimProof, Engine, Job, Progress, locked};
 use crate::error::Result;
+use crate::outlined::outlined;
 use crate::payload;
 use crate::store::Store;
 use crate::worker::catch_engine_panic;
@@ -125,7 +126,7 @@ impl Reports {
                 sleep(INTERVAL).await;
             }
         };
-        timeout(LAST_TIMEOUT, Box::pin(save)).await.ok();
+        timeout(LAST_TIMEOUT, outlined(save)).await.ok();
     }
 }
 

@@ -13,6 +13,7 @@ use futures::FutureExt as _;
 use super::Shared;
 use crate::engine::{Backoff, Engine, LONGEST_WAIT};
 use crate::error::{Error, Result};
+use crate::outlined::outlined;
 use crate::user_code;
 
 impl<E: Engine> Shared<E> {
@@ -95,12 +96,16 @@ impl<E: Engine> Shared<E> {
 }
 
 /// Converts an engine panic into a transient error, so that the worker keeps running.
-pub(crate) async fn catch_engine_panic<T>(call: impl Future<Output = Result<T>>) -> Result<T> {
-    let result = AssertUnwindSafe(call).catch_unwind().await;
-    result.unwrap_or_else(|panic| {
-        let text = user_code::panic_text(panic);
-        Err(Error::transient("the engine panicked", text))
-    })
+pub(crate) fn catch_engine_panic<T>(
+    call: impl Future<Output = Result<T>>,
+) -> impl Future<Output = Result<T>> {
+    let call = AssertUnwindSafe(outlined(call));
+    async move {
+        call.catch_unwind().await.unwrap_or_else(|panic| {
+            let text = user_code::panic_text(panic);
+            Err(Error::transient("the engine panicked", text))
+        })
+    }
 }
 
 /// Adds up to 25% of jitter in either direction, so that processes don't all act at once.

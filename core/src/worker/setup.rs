@@ -62,8 +62,8 @@ pub(super) struct MaintenanceCheck {
 impl MaintenanceCheck {
     pub(super) fn new<E: Engine>(parts: &[Part<E>]) -> Self {
         Self {
-            schedules: !parts.iter().any(|part| matches!(part, Part::Schedules)),
-            retention: !parts.iter().any(|part| matches!(part, Part::Sweep(_))),
+            schedules: !parts.iter().any(|part| matches!(part, Part::Schedules(_))),
+            retention: !parts.iter().any(|part| matches!(part, Part::Sweep(..))),
         }
     }
 
@@ -74,7 +74,7 @@ impl MaintenanceCheck {
                 break;
             }
             // The worker's other loops already report a failing database.
-            Box::pin(catch_engine_panic(self.check(shared))).await.ok();
+            catch_engine_panic(self.check(shared)).await.ok();
         }
         pending().await
     }

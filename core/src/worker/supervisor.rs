@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::{BoxFuture, FutureExt as _};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
@@ -14,12 +15,20 @@ use super::jobs::leases::Leases;
 use super::jobs::{FINAL_RELEASE_TIMEOUT, QueuePart, settle_leftovers};
 use super::maintenance::activity::Recorder;
 use super::maintenance::trim::TrimPart;
-use super::maintenance::{run_schedules, sweep};
 use super::shared_slots::Member;
 use super::{Shared, Summary, idle};
 use crate::engine::Engine;
 use crate::error::{Error, Result};
+use crate::outlined::outlined;
+use crate::queue::Queue;
 use crate::stop::StopToken;
+
+/// The code that runs a part. The supervisor doesn't name it, so that programs without such a part don't link it.
+pub(crate) type Loop<E, P> = for<'a> fn(&'a P, &'a Leases<E>) -> BoxFuture<'a, Result<()>>;
+
+/// [`idle::run`], which is passed in for the same reason.
+pub(crate) type IdleLoop<E> =
+    fn(Arc<Shared<E>>, Vec<Part<E>>, Vec<Queue<E>>, usize) -> BoxFuture<'static, Result<()>>;
 
 /// One of a worker's loops. Each runs on its own task.
 pub(crate) enum Part<E: Engine> {
@@ -27,9 +36,9 @@ pub(crate) enum Part<E: Engine> {
     Consumer(ConsumerPart<E>),
     Forward(ForwardPart<E>),
     Trim(TrimPart<E>),
-    Schedules,
+    Schedules(Loop<E, ()>),
     /// Sweeps the queues at about this interval.
-    Sweep(Duration),
+    Sweep(Duration, Loop<E, Duration>),
 }
 
 impl<E: Engine> Part<E> {
@@ -69,26 +78,30 @@ impl<E: Engine> Part<E> {
             return Ok(());
         }
         match self {
-            Self::Queue(queue) => Box::pin(queue.run(&leases, member)).await,
+            Self::Queue(queue) => outlined(queue.run(&leases, member)).await,
             Self::Consumer(consumer) => {
-                consumer.run(&shared).await?;
+                (consumer.run)(&consumer, &leases).await?;
                 // If shutdown has ended the consumer, its last failure must still be reported.
                 if !shared.stop.is_cancelled() {
                     shared.idle.leave();
                 }
                 Ok(())
             }
-            Self::Forward(forward) => forward.run(&leases).await,
-            Self::Trim(trim) => trim.run(&shared).await,
-            Self::Schedules => run_schedules(&shared).await,
-            Self::Sweep(interval) => sweep(interval, &shared).await,
+            Self::Forward(forward) => (forward.run)(&forward, &leases).await,
+            Self::Trim(trim) => (trim.run)(&trim, &leases).await,
+            Self::Schedules(run) => run(&(), &leases).await,
+            Self::Sweep(interval, run) => run(&interval, &leases).await,
         }
     }
 }
 
 /// Runs the parts on spawned tasks, so that they continue even if the caller stops polling.
 /// Dropping the future shuts them down without a grace period.
-pub(crate) async fn run<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Result<Summary> {
+pub(crate) async fn run<E: Engine>(
+    shared: Arc<Shared<E>>,
+    parts: Vec<Part<E>>,
+    until_idle: Option<IdleLoop<E>>,
+) -> Result<Summary> {
     let runtime = Handle::try_current()
         .map_err(|error| Error::database("a worker needs a Tokio runtime", error))?;
     let _dropped = CancelOnDrop(shared.dropped.clone());
@@ -97,13 +110,17 @@ pub(crate) async fn run<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) 
         cleanup.begin_on_drop(shared.limits.abort.saturating_add(FINAL_RELEASE_TIMEOUT));
     let run = runtime.spawn(async move {
         let _cleanup = cleanup;
-        supervise(shared, parts).await
+        outlined(supervise(shared, parts, until_idle)).await
     });
     run.await
         .unwrap_or_else(|error| Err(Error::transient("the worker was interrupted", error)))
 }
 
-async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Result<Summary> {
+async fn supervise<E: Engine>(
+    shared: Arc<Shared<E>>,
+    parts: Vec<Part<E>>,
+    until_idle: Option<IdleLoop<E>>,
+) -> Result<Summary> {
     let prepare = async {
         // Enable dead job notices first, so that no job can die in this worker without one.
         shared.await_death_notices().await?;
@@ -137,16 +154,16 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
         _ => None,
     }));
     for ((part, ordered_by), member) in std::iter::zip(parts, orders).zip(members) {
-        let is_maintenance = matches!(part, Part::Schedules | Part::Sweep(_) | Part::Trim(_));
+        let is_maintenance = matches!(part, Part::Schedules(_) | Part::Sweep(..) | Part::Trim(_));
         if is_maintenance && shared.idle.is_enabled() {
             run_once.push(part);
         } else {
-            tasks.spawn(part.run(Arc::clone(&leases), ordered_by, member));
+            tasks.spawn(part.run(Arc::clone(&leases), ordered_by, member).boxed());
         }
     }
-    if shared.idle.is_enabled() {
+    if let Some(until_idle) = until_idle {
         let loops = tasks.len();
-        tasks.spawn(idle::run(
+        tasks.spawn(until_idle(
             Arc::clone(&shared),
             run_once,
             queues.clone(),
@@ -187,12 +204,12 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
         never = check.run(&shared) => match never {},
     };
     abandoned.settling = leases.count_claims();
-    Box::pin(settle_leftovers(&leases)).await;
+    outlined(settle_leftovers(&leases)).await;
     abandoned.settling = 0;
     recorder.finish().await;
     result?;
     Ok(Summary {
-        has_work_left: Box::pin(idle::final_result(&shared, &queues)).await?,
+        has_work_left: outlined(idle::final_result(&shared, &queues)).await?,
         ..shared.counters.summary()
     })
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use alkstore::engine::{Background, check_runtime};
+use alkstore::engine::{Background, check_runtime, outlined};
 use alkstore::{Error, Result};
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{AssertSqlSafe, PgConnection, PgPool, Row as _};
@@ -108,7 +108,7 @@ impl PostgresOptions {
             disconnect(connection).await;
             prepared
         };
-        let prepared = self.with_timeout(opening).await?;
+        let prepared = self.with_timeout(outlined(opening)).await?;
         let connector = if prepared.settings.sessions == Sessions::Own {
             let mut settings = vec![
                 ("default_transaction_isolation", "read committed".to_owned()),
@@ -180,7 +180,7 @@ impl PostgresOptions {
             connection.close_on_drop();
             self.prepare(&mut connection, &schema, &target, began).await
         };
-        let prepared = self.with_timeout(opening).await?;
+        let prepared = self.with_timeout(outlined(opening)).await?;
         self.build(&schema, Source::Shared(pool), target, prepared)
             .await
     }
@@ -376,7 +376,7 @@ impl PostgresOptions {
             closed: AtomicBool::new(false),
         });
         if prepared.should_backfill {
-            Box::pin(schema.backfill(&inner)).await;
+            outlined(schema.backfill(&inner)).await;
         }
         Ok(Postgres(inner))
     }

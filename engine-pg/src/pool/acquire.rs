@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use alkstore::engine::{NoPermit, Permit};
+use alkstore::engine::{NoPermit, Permit, outlined};
 use alkstore::{Error, Result};
 use sqlx::pool::PoolConnection;
 use sqlx::{Connection as _, Executor as _, PgPool};
@@ -36,7 +36,7 @@ impl Pool {
     ) -> Result<Checkout> {
         match &self.source {
             Source::Own(connector, _) => self.acquire_own(connector, purpose).await,
-            Source::Shared(pool) => Box::pin(self.acquire_shared(pool, purpose)).await,
+            Source::Shared(pool) => outlined(self.acquire_shared(pool, purpose)).await,
         }
     }
 
@@ -66,7 +66,7 @@ impl Pool {
         match self.take_idle(purpose) {
             Some((session, true)) => Ok(Checkout::own(self, session, permit, purpose)),
             // Box the slow path, whose large future would otherwise inflate every operation's.
-            idle => Box::pin(self.find_or_connect(idle, connector, permit, purpose)).await,
+            idle => outlined(self.find_or_connect(idle, connector, permit, purpose)).await,
         }
     }
 

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alkstore::Result;
-use alkstore::engine::{Spawner, current_runtime};
+use alkstore::engine::{Spawner, current_runtime, outlined};
 use tokio::runtime::RuntimeFlavor;
 use tokio::time::sleep;
 
@@ -97,7 +97,7 @@ impl Pool {
         purpose: Purpose,
     ) -> Result<Checkout> {
         match self.reserve.as_ref().filter(|_| route.is_reserved) {
-            Some(reserve) => Box::pin(self.acquire_reserved(reserve, purpose)).await,
+            Some(reserve) => outlined(self.acquire_reserved(reserve, purpose)).await,
             None => self.acquire_from_source(purpose).await,
         }
     }

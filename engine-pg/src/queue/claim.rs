@@ -38,7 +38,7 @@ mod statements;
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
 
-use alkstore::engine::{BoundedClaim, EXPIRED, Scope, Topic, log_deaths};
+use alkstore::engine::{BoundedClaim, EXPIRED, Scope, Topic, log_deaths, outlined};
 use alkstore::{Job, Result};
 use sqlx::postgres::PgRow;
 
@@ -330,7 +330,7 @@ impl Postgres {
         let queue = wanted.queue;
         let known = &self.inner().features.known_queues;
         // With `Finished`, this claims only if the queue is still gated. With `Plain`, it always does.
-        let gated = |handled| Box::pin(self.claim_gated(wanted, watermarks, handled));
+        let gated = |handled| outlined(self.claim_gated(wanted, watermarks, handled));
         if known.is_gated(queue)
             && let Some(jobs) = gated(ClaimStatus::Finished).await?
         {

@@ -13,7 +13,7 @@ use alkstore::engine::Scope::AutoCommit;
 use alkstore::engine::{
     ClaimId, EXPIRED, LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED, MAX_EXPIRED_PER_CLAIM,
     MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM, Outcome, Progress, Results, Settlement,
-    log_deaths,
+    log_deaths, outlined,
 };
 use alkstore::{JobError, Result};
 
@@ -164,7 +164,7 @@ impl Postgres {
                 .filter(|(_, is_locked)| !**is_locked)
                 .map(|(end, _)| *end),
         );
-        let mut applied = Box::pin(attempt(&unlocked))
+        let mut applied = outlined(attempt(&unlocked))
             .await?
             .unwrap_or_default()
             .into_iter();

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use alkstore::engine::not_migrated;
+use alkstore::engine::{not_migrated, outlined};
 use alkstore::{Migrate, Result};
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
 
@@ -83,7 +83,7 @@ impl Schema {
                 end(connection, migrated).await
             };
             replacements = deadline
-                .enforce(found.revision, Box::pin(migrating))
+                .enforce(found.revision, outlined(migrating))
                 .await?;
         }
         if !replacements.is_empty() {

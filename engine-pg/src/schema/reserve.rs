@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use alkstore::Result;
+use alkstore::engine::outlined;
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Row as _};
 
 use crate::database::Inner;
@@ -58,7 +59,7 @@ impl Renewal {
         if job_id.saturating_sub(self.renewed_at.load(Ordering::Relaxed)) < RESERVED_IDS / 10 {
             return;
         }
-        match Box::pin(inner.run(Scope::AutoCommit, &self.statement, Arguments::default)).await {
+        match outlined(inner.run(Scope::AutoCommit, &self.statement, Arguments::default)).await {
             Ok(_) => self.renewed_at.store(job_id, Ordering::Relaxed),
             Err(error) => {
                 tracing::debug!(error = %format_args!("{error:#}"), "reserving ids failed");

@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use alkstore::Result;
-use alkstore::engine::{MAX_PER_STEP, NewEvent, Topic, locked};
+use alkstore::engine::{MAX_PER_STEP, NewEvent, Topic, locked, outlined};
 use sqlx::postgres::PgRow;
 
 use crate::Postgres;
@@ -230,7 +230,7 @@ impl Postgres {
     ) -> Result<()> {
         if matches!(scope, Scope::InTx(_)) {
             // Boxed, so that the futures of plain reads and publishes stay small.
-            Box::pin(self.prepare_publish_in_tx(reborrow(&mut scope), stream)).await?;
+            outlined(self.prepare_publish_in_tx(reborrow(&mut scope), stream)).await?;
         }
         self.move_all(scope, stream).await
     }
@@ -238,7 +238,7 @@ impl Postgres {
     /// Moves some staged events for a reader.
     pub(super) async fn move_some(&self, scope: Scope<'_>, stream: &str) -> Result<Moved> {
         if matches!(scope, Scope::InTx(_)) {
-            return Box::pin(self.move_some_in_tx(scope, stream)).await;
+            return outlined(self.move_some_in_tx(scope, stream)).await;
         }
         let rows = self
             .run_on_stream(scope, &self.staging().try_move, stream)
@@ -276,7 +276,7 @@ impl Postgres {
         stream: &str,
     ) -> Result<Vec<PgRow>> {
         let arguments = || Arguments::default().add(stream);
-        Box::pin(self.inner().run(scope, statement, arguments)).await
+        outlined(self.inner().run(scope, statement, arguments)).await
     }
 
     fn wake_after(&self, pause: Duration, stream: &str) {

@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use alkstore::engine::{
     BoundedClaim, ClaimRequest, MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, TopicSet,
+    outlined,
 };
 use alkstore::{Job, JobState};
 use const_format::formatcp;
@@ -201,7 +202,7 @@ async fn claim_from(
     let mut overview = conn.row(OVERVIEW, &values, Overview::from_row).await?;
     if overview.as_ref().is_some_and(|row| row.has_fan_in_checks) {
         // This may release a follow-up into the queue, so read the overview again.
-        Box::pin(fan_in::process_checks(conn, now, wakes)).await?;
+        outlined(fan_in::process_checks(conn, now, wakes)).await?;
         overview = conn.row(OVERVIEW, &values, Overview::from_row).await?;
     }
     let Overview {
@@ -216,7 +217,7 @@ async fn claim_from(
         return Ok(());
     }
     let any_died =
-        has_expired_lease && Box::pin(recover_expired_leases(conn, time, queue, wakes)).await?;
+        has_expired_lease && outlined(recover_expired_leases(conn, time, queue, wakes)).await?;
     let only_ready = !has_expired_lease
         && !has_due_job
         && (last_expiry.is_none_or(|last| last <= now)
@@ -226,7 +227,7 @@ async fn claim_from(
         let any_expired =
             last_expiry.is_some() && fail_expired_jobs(conn, time, queue, wakes).await?;
         let only_ready = only_ready && !any_expired;
-        Box::pin(pick_gated(conn, queue, time, demand, only_ready)).await?
+        outlined(pick_gated(conn, queue, time, demand, only_ready)).await?
     } else {
         let mut jobs = pick(conn, queue, now, demand, only_ready).await?;
         demand.drop_prefetched_final_attempt(&mut jobs);
@@ -274,7 +275,7 @@ async fn fail_expired_jobs(
     wakes: &mut TopicSet,
 ) -> SqlResult<bool> {
     let budget = &mut Budget::new(MAX_EXPIRED_PER_CLAIM);
-    Ok(Box::pin(finish(
+    Ok(outlined(finish(
         conn,
         time,
         queue,

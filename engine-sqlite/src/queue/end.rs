@@ -25,7 +25,7 @@ use std::sync::LazyLock;
 
 use alkstore::engine::{
     EXPIRED, MAX_ATTEMPTS_EXCEEDED, MAX_LAPSED_PER_CLAIM, Results, Settlement, Topic, TopicSet,
-    log_deaths, notices_queue,
+    log_deaths, notices_queue, outlined,
 };
 use const_format::formatcp;
 
@@ -328,7 +328,7 @@ pub(super) async fn ack(
     let start = results.len();
     let shared = &claim_values(&acks[0].claim, time)[..3];
     if acks.iter().any(|ack| ack.output.is_some()) {
-        Box::pin(fan_in::store_outputs(conn, time, acks)).await?;
+        outlined(fan_in::store_outputs(conn, time, acks)).await?;
     }
     // Each group has its own index pages. A statement that changes more than 64 KiB of pages makes
     // SQLite copy them to a temporary file, which costs more than acking the jobs one by one.
@@ -342,10 +342,10 @@ pub(super) async fn ack(
     }
     if !results[start..].contains(&true) {
         results.truncate(start);
-        Box::pin(move_to_done(conn, time, acks, results)).await?;
+        outlined(move_to_done(conn, time, acks, results)).await?;
     }
     if zip(acks, &results[start..]).any(|(ack, applied)| *applied && ack.has_effects) {
-        Box::pin(apply_effects(conn, time.now, acks[0].claim.queue, wakes)).await?;
+        outlined(apply_effects(conn, time.now, acks[0].claim.queue, wakes)).await?;
     }
     Ok(())
 }

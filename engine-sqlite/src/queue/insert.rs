@@ -12,7 +12,7 @@ pub(super) mod keyed;
 
 use std::sync::LazyLock;
 
-use alkstore::engine::{Enqueue, Results};
+use alkstore::engine::{Enqueue, Results, outlined};
 use const_format::formatcp;
 
 use super::claim::groups;
@@ -83,7 +83,7 @@ pub(crate) async fn insert(
         return Ok(ids);
     };
     if jobs.iter().any(|job| job.group.is_some()) {
-        return Box::pin(insert_each(conn, now, jobs, None)).await;
+        return outlined(insert_each(conn, now, jobs, None)).await;
     }
     let inserts: &Inserts = if !jobs.iter().all(is_common) {
         &ALL_COLUMNS

@@ -9,6 +9,7 @@
 
 use alkstore::engine::{
     ClaimId, LAPSED_AFTER, MAX_LAPSED_PER_CLAIM, Outcome, Progress, Results, Settlement, TopicSet,
+    outlined,
 };
 use const_format::formatcp;
 
@@ -132,7 +133,7 @@ pub(crate) async fn settle(
                     Selection::Failed(&chunk[0], error),
                     wakes,
                 );
-                results.push(Box::pin(failed).await? > 0);
+                results.push(outlined(failed).await? > 0);
                 continue;
             }
         };

@@ -10,6 +10,7 @@ pub(crate) mod waits;
 
 use alkstore::engine::{
     ClaimId, EXPORT_PAGE_BYTES, NewSignal, NewStep, RequeuedJob, RunPage, SavedStep, TopicSet,
+    outlined,
 };
 use alkstore::{Job, Signal, Step, StepKind};
 use const_format::formatcp;
@@ -197,11 +198,11 @@ pub(crate) async fn save(
     step: &NewStep<'_>,
 ) -> SqlResult<SavedStep> {
     if matches!(step.kind, StepKind::Compensation | StepKind::Pivot) {
-        return Box::pin(saga::save(conn, time, step)).await;
+        return outlined(saga::save(conn, time, step)).await;
     }
     let [queue, claims, lease_time, id] = claim_values(&step.claim, time);
     if let Some(message) = step.error {
-        Box::pin(record_failed_try(conn, time, step, message)).await?;
+        outlined(record_failed_try(conn, time, step, message)).await?;
     }
     let deadline = step.timeout_s.map(|timeout| now.saturating_add(timeout));
     let is_complete = step.value.is_some() && step.kind != StepKind::Retry;

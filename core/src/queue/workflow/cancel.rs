@@ -9,6 +9,7 @@ use crate::engine::{
 };
 use crate::error::Result;
 use crate::faults::Write;
+use crate::outlined::outlined;
 use crate::saga::children::{DeadChildren, Reached, awaited_joins, forward_request};
 use crate::saga::rules::Phase;
 use crate::tx::{HasConnection, Tx};
@@ -69,7 +70,7 @@ impl<E: Engine> Workflow<E> {
                     .0);
             }
             let mut tx = self.queue.store.begin_store_tx().await?;
-            let outcome = Box::pin(self.request_cancel_tx(&mut tx)).await?;
+            let outcome = outlined(self.request_cancel_tx(&mut tx)).await?;
             tx.commit().await.map(|()| outcome)
         });
         let outcome = self
@@ -182,7 +183,7 @@ impl<E: Engine> Workflow<E> {
                     if forwards && engine.has_sagas() =>
                 {
                     let is_dead = outcome == CancelOutcome::Dead;
-                    let reached = Box::pin(self.forward_request(engine, scope, id, is_dead));
+                    let reached = outlined(self.forward_request(engine, scope, id, is_dead));
                     return Ok((outcome, reached.await?));
                 }
                 outcome => return Ok((outcome, Reached::default())),

@@ -119,6 +119,7 @@ pub(crate) type Process<E> = Box<
         + Sync,
 >;
 
+#[inline(never)]
 pub(crate) fn for_events<E: Engine>(handler: EventHandler<E>) -> Process<E> {
     let handler = Arc::new(handler);
     Box::new(move |part, shared, chunk| {
@@ -126,6 +127,7 @@ pub(crate) fn for_events<E: Engine>(handler: EventHandler<E>) -> Process<E> {
     })
 }
 
+#[inline(never)]
 pub(crate) fn for_batches<E: Engine>(handler: EventBatchHandler<E>) -> Process<E> {
     let handler = Arc::new(handler);
     Box::new(move |part, shared, chunk| {

@@ -27,6 +27,7 @@ use crate::queue::Queue;
 use crate::stream::Stream;
 use crate::telemetry;
 use crate::worker::jobs::leases::Leases;
+use crate::worker::supervisor::Loop;
 use crate::worker::{Shared, catch_engine_panic};
 use backlog::Backlog;
 
@@ -45,6 +46,7 @@ pub(crate) struct ForwardPart<E: Engine> {
     pub(crate) queue: Queue<E>,
     pub(crate) max_backlog: Option<u32>,
     pub(crate) starts_at_end: bool,
+    pub(crate) run: Loop<E, Self>,
 }
 
 impl<E: Engine> Clone for ForwardPart<E> {
@@ -56,6 +58,7 @@ impl<E: Engine> Clone for ForwardPart<E> {
             queue,
             max_backlog: self.max_backlog,
             starts_at_end: self.starts_at_end,
+            run: self.run,
         }
     }
 }

@@ -12,6 +12,7 @@ use super::{Instance, SkippedEvent};
 use crate::engine::{Engine, JobSettings, TxOwner};
 use crate::error::Result;
 use crate::options::EnqueueOpts;
+use crate::outlined::outlined;
 use crate::worker::failure::{Failure, catch_panic};
 use crate::worker::summary::End;
 use crate::{payload, telemetry};
@@ -89,7 +90,7 @@ impl<E: Engine> Instance<'_, E> {
     async fn forget_lost_event(&mut self, chunk: &Chunk) -> Result<()> {
         let event = chunk.last_id();
         if self.attempted.offset == event.offset && self.attempted != event {
-            Box::pin(self.reset_count()).await?;
+            outlined(self.reset_count()).await?;
             (self.count, self.final_error) = Default::default();
         }
         self.attempted = event;
@@ -133,7 +134,7 @@ impl<E: Engine> Instance<'_, E> {
             }
             Ok(Processed::NotCommitted(error)) => {
                 let failed = self.fail(chunk, Failure::from(&error), started_at);
-                return Box::pin(failed).await?.map(Some).ok_or(error);
+                return outlined(failed).await?.map(Some).ok_or(error);
             }
             Err(failure) => return self.fail(chunk, failure, started_at).await,
         };

@@ -78,7 +78,7 @@ impl<'s, 'p, E: Engine> Pass<'s, 'p, E> {
         let mut parts = Vec::from_iter(parts);
         // Run schedules first and dead job notices last, so that new jobs of both kinds are handled
         // in the same round.
-        parts.sort_by_key(|part| (!matches!(part, Part::Schedules), self.has_notices(part)));
+        parts.sort_by_key(|part| (!matches!(part, Part::Schedules(_)), self.has_notices(part)));
         let mut postponed = Vec::new();
         let mut was_idle = false;
         loop {
@@ -135,11 +135,11 @@ impl<'s, 'p, E: Engine> Pass<'s, 'p, E> {
             Part::Trim(trim) => Box::pin(trim.trim(shared))
                 .await
                 .map(|()| PartStatus::Idle(None))?,
-            Part::Schedules => match Box::pin(scheduler::fire_due(&shared.store)).await? {
+            Part::Schedules(_) => match Box::pin(scheduler::fire_due(&shared.store)).await? {
                 Some(Duration::ZERO) => PartStatus::Worked,
                 next => PartStatus::Idle(next),
             },
-            Part::Sweep(_) => {
+            Part::Sweep(..) => {
                 let mut swept = 0;
                 for queue in &shared.queues {
                     if self.sweep == Sweep::All || !self.is_empty(queue).await? {

@@ -9,6 +9,7 @@ use tokio::time::{sleep, timeout};
 use super::backlog::{has_due_jobs, rate_delay};
 use crate::engine::{Backoff, Engine};
 use crate::error::{Error, Result};
+use crate::outlined::outlined;
 use crate::queue::Queue;
 use crate::scheduler::fire_due;
 use crate::worker::supervisor::Part;
@@ -31,7 +32,7 @@ pub(crate) async fn run<E: Engine>(
     let result = tokio::select! {
         biased;
         () = shared.stop.cancelled() => Ok(()),
-        result = Box::pin(until_idle(&shared, &maintenance, &queues, loops)) => result,
+        result = outlined(until_idle(&shared, &maintenance, &queues, loops)) => result,
     };
     shared.stop.cancel();
     result
@@ -73,12 +74,12 @@ async fn until_idle<E: Engine>(
     // would never let the worker finish if a job took longer than its schedule's interval.
     for part in maintenance {
         match part {
-            Part::Schedules => {
+            Part::Schedules(_) => {
                 while retry(shared, || fire_due(&shared.store)).await? == Some(Duration::ZERO) {
                     tokio::task::yield_now().await;
                 }
             }
-            Part::Sweep(_) => {
+            Part::Sweep(..) => {
                 for queue in &shared.queues {
                     retry(shared, || queue.sweep_expired()).await?;
                 }

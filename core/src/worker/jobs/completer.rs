@@ -26,6 +26,7 @@ use crate::error::Result;
 use crate::error::storable;
 use crate::faults::Write;
 use crate::options::backoff;
+use crate::outlined::outlined;
 use crate::queue::handle::after_failure;
 use crate::saga::rollback::Cause;
 use crate::worker::catch_engine_panic;
@@ -130,7 +131,7 @@ async fn write_verdict<E: Engine>(tracker: &Tracker<E>, job: Arc<ClaimedJob>, ve
                 let call = pin!(store.engine_if_open()?.suspend_run(&claim, step));
                 store.with_fault_point(Write::Suspend, call).await
             };
-            let written = Box::pin(tracker.retry_while_leased(&job, suspend)).await;
+            let written = outlined(tracker.retry_while_leased(&job, suspend)).await;
             if matches!(written, Ok(true)) {
                 crate::telemetry::suspended(&job.job.queue);
             }
@@ -148,8 +149,8 @@ async fn write_verdict<E: Engine>(tracker: &Tracker<E>, job: Arc<ClaimedJob>, ve
             }
             tracker.remove(&job, End::Snoozed, written);
         }
-        Verdict::Cancelled => Box::pin(cancel(tracker, &job)).await,
-        Verdict::RolledBack(cause) => Box::pin(roll_back(tracker, &job, &cause)).await,
+        Verdict::Cancelled => outlined(cancel(tracker, &job)).await,
+        Verdict::RolledBack(cause) => outlined(roll_back(tracker, &job, &cause)).await,
     }
 }
 
@@ -196,7 +197,7 @@ async fn end_workflow<E: Engine>(
         let call = pin!(store.engine_if_open()?.end_run(&claim, end));
         store.with_fault_point(Write::Settle, call).await
     };
-    Box::pin(tracker.retry_while_leased(job, write)).await
+    outlined(tracker.retry_while_leased(job, write)).await
 }
 
 async fn write_result<E: Engine>(
@@ -261,7 +262,7 @@ async fn write_result<E: Engine>(
             .await;
     }
     if end == End::Done {
-        Box::pin(look_for_rerun(shared, claimed)).await;
+        outlined(look_for_rerun(shared, claimed)).await;
     }
     tracker.remove(claimed, end, written);
 }

@@ -43,7 +43,7 @@ where
     T: Send + 'static,
     F: Future<Output = Result<T>> + Send + 'static,
 {
-    let query = Box::pin(catch_engine_panic(query(tracker.queue.clone())));
+    let query = catch_engine_panic(query(tracker.queue.clone()));
     let query = async { timeout(TIMEOUT, query).await.ok()?.ok() };
     tracker.shared.background.run(query).await.ok()?
 }

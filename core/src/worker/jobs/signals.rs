@@ -23,9 +23,7 @@ pub(super) async fn count_unconsumed<E: Engine>(shared: &Shared<E>, jobs: &[Arc<
     let ids = Vec::from_iter(workflows.iter().map(|claimed| claimed.job.run_or_own_id()));
     let count = async { shared.store.engine_if_open()?.count_signals(&ids).await };
     // A missing report is no reason to hold back the ack.
-    let counts = Box::pin(catch_engine_panic(count))
-        .await
-        .unwrap_or_default();
+    let counts = catch_engine_panic(count).await.unwrap_or_default();
     for (job, count) in zip(workflows, counts) {
         job.unconsumed_signals.store(count, Ordering::Relaxed);
     }

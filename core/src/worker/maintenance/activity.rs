@@ -9,6 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::engine::{AttemptCounts, Backoff, Engine, locked};
+use crate::outlined::outlined;
 use crate::stop::StopToken;
 use crate::worker::retry::with_jitter;
 use crate::worker::summary::End;
@@ -90,7 +91,7 @@ impl Recorder {
     pub(crate) fn start<E: Engine>(shared: &Arc<Shared<E>>) -> Self {
         let mut task = JoinSet::new();
         let stop = StopToken::new();
-        task.spawn(record_all(Arc::clone(shared), stop.clone()));
+        task.spawn(outlined(record_all(Arc::clone(shared), stop.clone())));
         Self { task, stop }
     }
 

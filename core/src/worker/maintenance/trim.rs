@@ -7,7 +7,7 @@ use crate::error::Result;
 use crate::name::just_before;
 use crate::runtime::yield_between_chunks;
 use crate::stream::Stream;
-use crate::worker::supervisor::Part;
+use crate::worker::supervisor::{Loop, Part};
 use crate::worker::{Shared, Worker};
 
 pub use options::TrimOpts;
@@ -37,7 +37,11 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     #[doc(alias = "retention")]
     pub fn trim(mut self, stream: &Stream<E>, opts: TrimOpts) -> Self {
         let stream = stream.clone();
-        self.parts.push(Part::Trim(TrimPart { stream, opts }));
+        self.parts.push(Part::Trim(TrimPart {
+            stream,
+            opts,
+            run: |part, leases| Box::pin(part.run(&leases.shared)),
+        }));
         self
     }
 }
@@ -46,6 +50,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
 pub(crate) struct TrimPart<E: Engine> {
     stream: Stream<E>,
     pub(crate) opts: TrimOpts,
+    pub(crate) run: Loop<E, Self>,
 }
 
 impl<E: Engine> TrimPart<E> {

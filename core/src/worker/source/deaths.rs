@@ -11,6 +11,7 @@ use crate::backoff::Backoff;
 use crate::engine::{DeathNotices, Engine, Stamp};
 use crate::error::Result;
 use crate::options::QueueOpts;
+use crate::outlined::outlined;
 use crate::queue::Queue;
 use crate::queue::deaths::Death;
 use crate::queue::typed::TypedQueue;
@@ -171,7 +172,7 @@ impl<E: Engine> Shared<E> {
 
     /// Enables notices again if a failover has lost them. A failure doesn't stop the worker.
     pub(crate) async fn restore_death_notices(&self) {
-        if let Err(error) = Box::pin(self.await_death_notices()).await {
+        if let Err(error) = outlined(self.await_death_notices()).await {
             tracing::warn!(error = %format_args!("{error:#}"), "enabling dead job notices failed");
         }
     }

@@ -10,6 +10,7 @@ use super::jobs::Slots;
 use crate::engine::{Engine, Job};
 use crate::error::Error;
 use crate::headers::{EVENT_KEY, EVENT_OFFSET};
+use crate::outlined::outlined;
 use crate::queue::typed::TypedQueue;
 use crate::stream::Stream;
 use crate::stream::typed::TypedStream;
@@ -239,6 +240,7 @@ impl<E: Engine, T, M> Consumer<E, T, M> {
             rules,
             starts_at_end,
             in_tx,
+            run: |part, leases| Box::pin(outlined(part.run(&leases.shared))),
             process,
             pulse: Default::default(),
             last_save: Default::default(),
@@ -351,6 +353,7 @@ where
             queue,
             max_backlog,
             starts_at_end: self.starts_at_end,
+            run: |part, leases| Box::pin(outlined(part.run(leases))),
         });
         worker.parts.push(part);
         self.jobs.add_to(worker, handler);

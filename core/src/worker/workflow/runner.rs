@@ -28,6 +28,7 @@ use crate::engine::Engine;
 use crate::error::{Error, Result};
 use crate::faults::FaultInjector;
 use crate::lock::dropped::locks_dropped_by;
+use crate::outlined::outlined;
 use crate::store::Store;
 use crate::worker::jobs::claimed::ClaimedJob;
 use crate::worker::jobs::executor::attempt::{renew_limit, with_limit_paused};
@@ -104,7 +105,7 @@ impl<E: Engine> WorkflowRunner<E> {
             }
             // The dropped handler may have held a lock, which the next call needs.
             let released = self.store().background().cleanups().ended();
-            Box::pin(with_limit_paused(&self.tracker, &self.claimed, released)).await;
+            outlined(with_limit_paused(&self.tracker, &self.claimed, released)).await;
             renew_limit(&self.tracker, &self.claimed);
             let successor = Self {
                 checks_branches: false,
@@ -121,7 +122,7 @@ impl<E: Engine> WorkflowRunner<E> {
         let mut result = self.replay.run(handler.as_mut()).await;
         if matches!(result, Ok(Outcome::Done))
             && self.may_have_history()
-            && Box::pin(self.check_ending()).await.is_err()
+            && outlined(self.check_ending()).await.is_err()
         {
             result = self.replay.attempt_result(None);
         }
@@ -168,7 +169,7 @@ impl<E: Engine> WorkflowRunner<E> {
         F: Future<Output = Result<T>>,
     {
         // Boxing keeps the caller's future small, which matters when many branches wait for the write lock.
-        let result = Box::pin(self.tracker.retry_while_leased(&self.claimed, call)).await;
+        let result = outlined(self.tracker.retry_while_leased(&self.claimed, call)).await;
         result.map_err(|error| {
             // A closed store or pool stops the worker, which mustn't cost the workflow an attempt.
             if self.tracker.shared.is_final(&error) {

@@ -14,7 +14,7 @@ mod statements;
 use std::collections::HashSet;
 
 use alkstore::Result;
-use alkstore::engine::{ClaimId, Results, Settlement};
+use alkstore::engine::{ClaimId, Results, Settlement, outlined};
 
 use crate::Postgres;
 use crate::queue::lease::add_claims;
@@ -59,21 +59,21 @@ impl Postgres {
                     .await;
             }
             AckStatement::OneInTx { purge_quota } => {
-                return Ok([Box::pin(self.ack_one_in_tx(scope, first, purge_quota)).await?].into());
+                return Ok([outlined(self.ack_one_in_tx(scope, first, purge_quota)).await?].into());
             }
             AckStatement::Gated { purge_quota } => {
-                return Ok([Box::pin(self.ack_gated(scope, first, purge_quota)).await?].into());
+                return Ok([outlined(self.ack_gated(scope, first, purge_quota)).await?].into());
             }
             AckStatement::HandlerBatch { purge_quota } => (&sql.handler_batch, purge_quota),
             AckStatement::General { purge_quota } => {
                 if purge_quota > 0 {
                     let arguments = || arguments![inner.arguments(); queue, purge_quota];
-                    Box::pin(inner.run(reborrow(&mut scope), &sql.purge, arguments)).await?;
+                    outlined(inner.run(reborrow(&mut scope), &sql.purge, arguments)).await?;
                 }
                 (&sql.general, 0)
             }
         };
-        Box::pin(self.ack_any_batch(scope, statement, acks, purge_quota)).await
+        outlined(self.ack_any_batch(scope, statement, acks, purge_quota)).await
     }
 
     /// Runs a statement that takes the jobs' ids, and their common queue and claim count.

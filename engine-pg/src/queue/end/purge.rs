@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use alkstore::engine::{
-    EXPIRED, MAX_EXPIRED_PER_CLAIM, MAX_PER_STEP, SweepStep, Topic, log_deaths,
+    EXPIRED, MAX_EXPIRED_PER_CLAIM, MAX_PER_STEP, SweepStep, Topic, log_deaths, outlined,
 };
 use alkstore::{Job, Result, Swept};
 use const_format::formatcp;
@@ -294,7 +294,7 @@ impl Postgres {
         };
         let more: bool = get(row, "more")?;
         if !more {
-            Box::pin(self.clear_leftovers(queue)).await?;
+            outlined(self.clear_leftovers(queue)).await?;
         }
         Ok(SweepStep {
             swept: Swept::new(count(row, "expired")?, count(row, "purged")?),

@@ -13,6 +13,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use alkstore::engine::outlined;
 use alkstore::{Error, Result};
 use sqlx::postgres::PgRow;
 use tokio::runtime::Handle;
@@ -120,7 +121,7 @@ impl Postgres {
                 &self.staging().in_tx.find_unseen,
                 arguments,
             );
-            let Some(unseen) = with_short_timeout(Box::pin(unseen)).await? else {
+            let Some(unseen) = with_short_timeout(outlined(unseen)).await? else {
                 return Err(Error::transient(
                     format!("{MOVING} timed out"),
                     "no connection was free to check for events newer than the transaction's \

@@ -1,6 +1,6 @@
 //! Applying the effects that triggers recorded for finished jobs: keys, reruns, fan-ins and wakes.
 
-use alkstore::engine::{Topic, TopicSet};
+use alkstore::engine::{Topic, TopicSet, outlined};
 use const_format::formatcp;
 
 use crate::error::SqlResult;
@@ -92,7 +92,7 @@ pub(in crate::queue) async fn apply_effects(
     for effect in &effects {
         match effect {
             Effect::WakeQueue => wake_queue(conn, queue, wakes).await?,
-            Effect::CheckFanIns => Box::pin(fan_in::process_checks(conn, now, wakes)).await?,
+            Effect::CheckFanIns => outlined(fan_in::process_checks(conn, now, wakes)).await?,
             Effect::EnqueueRerun {
                 key,
                 unique_for_s,

@@ -24,6 +24,7 @@ use tokio::sync::oneshot;
 use super::transaction::{NOT_RUN, acquire_permit, begin, commit};
 use super::{attempt, gate};
 use crate::engine::Engine;
+use crate::outlined::outlined;
 use crate::worker::Attempt;
 use crate::worker::failure::{Failure, catch_panic};
 use crate::worker::handler::{AttemptResult, Outcome, Outcomes};
@@ -70,7 +71,7 @@ impl<E: Engine> BatchExecutor<E> {
             }
 
             let (jobs, payloads) = decode_all(tracker, jobs, self.handler.decode).await;
-            let results = Box::pin(self.run_attempts(tracker, &jobs, payloads)).await;
+            let results = outlined(self.run_attempts(tracker, &jobs, payloads)).await;
             let had_neighbours = jobs.len() > 1;
             let mut together = Vec::new();
             let mut halved = Vec::new();

@@ -10,6 +10,7 @@ use rustc_hash::FxHashSet;
 
 use crate::engine::Engine;
 use crate::error::Result;
+use crate::outlined::outlined;
 use crate::queue::Queue;
 use crate::tx::Tx;
 use crate::worker::catch_engine_panic;
@@ -26,7 +27,7 @@ pub(crate) async fn pass<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) -> b
     if let Some(may_start) = tracker.update_checking_stop(if_fresh) {
         return may_start;
     }
-    Box::pin(recheck(tracker, job)).await;
+    outlined(recheck(tracker, job)).await;
     try_start(tracker, job)
 }
 
@@ -53,7 +54,7 @@ pub(super) async fn pass_in_tx<E: Engine>(
     tx: &mut Tx<E>,
 ) -> Result<bool> {
     if jobs.iter().any(|job| is_stale(tracker, job)) {
-        Box::pin(recheck_in_tx(tracker, jobs, tx)).await?;
+        outlined(recheck_in_tx(tracker, jobs, tx)).await?;
     }
     let mut may_all_start = true;
     for job in jobs {

@@ -26,6 +26,7 @@ use tokio::time::timeout;
 use super::transaction::{self, NOT_RUN, acquire_permit, begin, commit, commit_one};
 use super::{attempt, gate};
 use crate::engine::{Engine, Results, locked};
+use crate::outlined::outlined;
 use crate::tx::{OwnClaim, Tx};
 use crate::worker::Attempt;
 use crate::worker::failure::catch_panic;
@@ -260,7 +261,11 @@ impl<E: Engine> PerCommitExecutor<E> {
         tracker: Arc<Tracker<E>>,
         job: Arc<ClaimedJob>,
     ) -> BoxFuture<'static, AttemptResult> {
-        Box::pin(transaction::call(tracker, job, Arc::clone(&self.handler)))
+        Box::pin(outlined(transaction::call(
+            tracker,
+            job,
+            Arc::clone(&self.handler),
+        )))
     }
 }
 

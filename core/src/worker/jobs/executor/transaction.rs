@@ -17,6 +17,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::{attempt, gate};
 use crate::engine::{self, Engine, Results, Settlement, locked};
+use crate::outlined::outlined;
 use crate::tx::{OwnClaim, Tx};
 use crate::worker::handler::{AttemptResult, Outcome};
 use crate::worker::jobs::claimed::{CLAIM_LOST, ClaimedJob, Verdict};
@@ -37,7 +38,11 @@ pub(super) async fn execute<E: Engine>(
     let _permit = acquire_permit(tracker, job).await;
     if gate::pass(tracker, job).await {
         // This future is large, and each layer around it would hold another copy.
-        let call = Box::pin(call(Arc::clone(tracker), Arc::clone(job), handler));
+        let call = Box::pin(outlined(call(
+            Arc::clone(tracker),
+            Arc::clone(job),
+            handler,
+        )));
         let result = attempt::run(tracker, job, call).await;
         tracker.finish(job, Verdict::Returned(result));
     }

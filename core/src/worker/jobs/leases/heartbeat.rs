@@ -93,7 +93,7 @@ impl<E: Engine> Leases<E> {
         }
         // Keep searching even if nothing turns up, because the claim may commit later.
         let interval = ((now - stalls_at) / 2).clamp(STALLED_AFTER, MAX_SEARCH_INTERVAL);
-        let search = Box::pin(catch_engine_panic(self.renew_orphans(tracker)));
+        let search = catch_engine_panic(self.renew_orphans(tracker));
         let delay = match timeout(MAX_SEARCH_INTERVAL, search).await {
             Ok(Ok(Some(shortest_lease))) => interval.min(shortest_lease / 4),
             Ok(Ok(None)) => interval,

@@ -77,7 +77,7 @@ impl AlertSender {
             (engine.send_notify(Scope::AutoCommit, &channel, b"null")).await
         });
         // No job is claimed meanwhile, so this must not take longer than a pause.
-        Box::pin(timeout(MAX_PAUSE, send)).await.ok();
+        timeout(MAX_PAUSE, send).await.ok();
     }
 }
 

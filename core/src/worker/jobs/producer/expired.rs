@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::wakes::{MAX_SLEEP, Wakes};
 use crate::engine::Engine;
 use crate::error::Result;
+use crate::outlined::outlined;
 use crate::times::HOUR;
 use crate::worker::catch_engine_panic;
 use crate::worker::jobs::state::Next;
@@ -38,7 +39,7 @@ pub(super) async fn clear_while_busy<E: Engine>(tracker: &Tracker<E>) {
         tracker.wait_until(is_busy).await;
         sleep(MIN_PAUSE).await;
         while tracker.read(is_busy) {
-            match Box::pin(clear_and_wait(tracker, &mut wakes)).await {
+            match outlined(clear_and_wait(tracker, &mut wakes)).await {
                 Ok(()) => {}
                 // The claim loop reports this, and the subscription can't be used again.
                 Err(error) if tracker.shared.is_final(&error) => std::future::pending().await,

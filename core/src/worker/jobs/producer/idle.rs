@@ -55,7 +55,7 @@ impl IdleCheck {
             idle.note_success();
             return Ok(());
         };
-        if Box::pin(catch_engine_panic(self.is_exhausted(producer))).await? {
+        if catch_engine_panic(self.is_exhausted(producer)).await? {
             idle.answer(round);
         } else {
             // The round is still unanswered, so the next claim follows at once.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::engine::{Engine, locked};
+use crate::outlined::outlined;
 use crate::worker::health::ClaimHealth;
 use crate::worker::jobs::claimed::ClaimedJob;
 use crate::worker::jobs::tracker::Tracker;
@@ -27,7 +28,7 @@ impl ReservedSlots {
         let Some(member) = member else {
             return Some(Self(None));
         };
-        if let Ok(slots) = Box::pin(timeout(REPORT_INTERVAL, member.acquire())).await {
+        if let Ok(slots) = outlined(timeout(REPORT_INTERVAL, member.acquire())).await {
             return Some(Self(Some(slots)));
         }
         health.awaits_shared_slot();

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::engine::{Engine, Settlement};
 use crate::error::Result;
+use crate::outlined::outlined;
 use crate::worker::catch_engine_panic;
 use crate::worker::jobs::claimed::claim_id;
 use crate::worker::jobs::orphans;
@@ -70,7 +71,7 @@ impl Recovery {
     /// Searches one last time during shutdown, if a claim failed recently.
     pub(super) async fn finish<E: Engine>(mut self, tracker: &Tracker<E>) {
         if self.search_at.is_some() {
-            timeout(SHUTDOWN_TIMEOUT, Box::pin(self.search(tracker)))
+            timeout(SHUTDOWN_TIMEOUT, outlined(self.search(tracker)))
                 .await
                 .ok();
         }

@@ -69,7 +69,7 @@ impl Standby {
                 }
                 Ok(is_covered)
             });
-            let checked = Box::pin(timeout(CHECK_TIMEOUT, check)).await;
+            let checked = timeout(CHECK_TIMEOUT, check).await;
             // After an error we claim at every wake, which is always correct.
             self.record_check(matches!(checked, Ok(Ok(true))), now);
         }

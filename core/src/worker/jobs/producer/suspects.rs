@@ -85,7 +85,7 @@ impl Suspects {
             };
             let mut guard = lock.try_acquire(&suspect, Instant::now());
             if guard.is_none() && refused.len() < MAX_REFUND_REQUESTS {
-                let joining = Box::pin(catch_engine_panic(join_long_suspects(store, &suspect)));
+                let joining = catch_engine_panic(join_long_suspects(store, &suspect));
                 // After an error, the job waits and tries again.
                 guard = timeout(REFUND_TIMEOUT, joining)
                     .await

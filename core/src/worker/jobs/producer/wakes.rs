@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::backoff::Backoff;
 use crate::engine::{Engine, Topic};
 use crate::error::{Error, Result};
+use crate::outlined::outlined;
 use crate::wake::WakeReceiver;
 use crate::worker::catch_engine_panic;
 use crate::worker::jobs::tracker::{State, Tracker};
@@ -51,7 +52,7 @@ impl<'a, E: Engine> Wakes<'a, E> {
         let topic = Topic::queue(tracker.queue.shared_name());
         Self {
             tracker,
-            subscription: Subscription::Connecting(Box::pin(subscribe(tracker, topic))),
+            subscription: Subscription::Connecting(Box::pin(outlined(subscribe(tracker, topic)))),
             woken_at: None,
             was_due: false,
         }

@@ -10,6 +10,7 @@ use futures::stream::FuturesUnordered;
 use super::WorkflowRunner;
 use crate::engine::Engine;
 use crate::lock::dropped::locks_dropped_by;
+use crate::outlined::outlined;
 use crate::worker::Failure;
 use crate::worker::workflow::replay::{AllGuard, BranchStop, Halt, StepError};
 use crate::worker::workflow::rules::AllEnding;
@@ -27,7 +28,7 @@ impl<E: Engine> WorkflowRunner<E> {
         self.load_steps().await?;
         self.run_branches(&all, limit, branches).await;
         if let Some(positions) = all.steps_to_sort() {
-            Box::pin(self.move_failures_last(&positions)).await?;
+            outlined(self.move_failures_last(&positions)).await?;
         }
         match all.end() {
             AllEnding::Halted => Err(StepError::Halted),

@@ -11,6 +11,7 @@ use crate::engine::{
 };
 use crate::error::{Error, Result};
 use crate::headers::SAGA_CHILD;
+use crate::outlined::outlined;
 use crate::queue::builder::JobBuilder;
 use crate::queue::request::Sent;
 use crate::queue::workflow::history::VALUE_LIMIT;
@@ -148,7 +149,7 @@ impl<E: Engine> WorkflowRunner<E> {
             saved = with_value(self.save_without_tx(&finished).await?, value);
             if saved == SavedStep::Joined {
                 let requested = self.tracker.shared.now();
-                let save = || Box::pin(self.finish_join_in_tx(open, fan_in, wanted));
+                let save = || outlined(self.finish_join_in_tx(open, fan_in, wanted));
                 saved = self.record_save(open.kind, self.with_retries(save).await??, requested);
             }
         }

@@ -8,6 +8,7 @@ use super::WorkflowRunner;
 use crate::engine::workflow::lacks_runs;
 use crate::engine::{Engine, StepKind};
 use crate::faults::Write;
+use crate::outlined::outlined;
 use crate::worker::workflow::replay::{Lookup, StepError, StepGuard, failure};
 use crate::worker::workflow::rules::Call;
 
@@ -29,7 +30,7 @@ impl<E: Engine> WorkflowRunner<E> {
     ) -> Result<Lookup<'s>, StepError> {
         self.load_steps().await?;
         if running.branch.is_some() {
-            Box::pin(running.let_siblings_replay()).await?;
+            outlined(running.let_siblings_replay()).await?;
         }
         self.check_step(&running)?;
         let step = match running.find()? {
@@ -49,7 +50,7 @@ impl<E: Engine> WorkflowRunner<E> {
             )
             && !step.is_stored()
         {
-            Box::pin(injector.before_write(Write::Wait)).await;
+            outlined(injector.before_write(Write::Wait)).await;
         }
         self.check_not_cancelled(step.name)?;
         self.finish_backoff(step).await

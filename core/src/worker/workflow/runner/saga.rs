@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::{Runner as _, WorkflowRunner};
 use crate::engine::{Engine, SavedStep, StepKind};
 use crate::operate::restart::{has_cut_off_child, has_live_child};
+use crate::outlined::outlined;
 use crate::payload;
 use crate::saga::header;
 use crate::saga::rollback::Cause;
@@ -138,7 +139,7 @@ impl<E: Engine> WorkflowRunner<E> {
             && self.claimed.is_last_attempt()
             && self.replay.phase().on_ending(Ending::Cancellation) == OnEnding::RollBack
             && !self.claimed.is_interrupted();
-        if would_roll_back && Box::pin(has_request()).await {
+        if would_roll_back && outlined(has_request()).await {
             return Verdict::RolledBack(Cause::Cancelled);
         }
         verdict

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::WorkflowRunner;
 use crate::engine::{Engine, NewStep, SavedStep, StepKind};
+use crate::outlined::outlined;
 use crate::telemetry;
 use crate::worker::Outcome;
 use crate::worker::jobs::claimed::CLAIM_LOST;
@@ -108,7 +109,7 @@ impl<E: Engine> WorkflowRunner<E> {
         saved: SavedStep,
     ) -> Result<Option<Vec<u8>>, StepError> {
         if saved == SavedStep::CancelRequested {
-            return Err(Box::pin(self.cancel_wait(step)).await?.into());
+            return Err(outlined(self.cancel_wait(step)).await?.into());
         }
         self.apply_saved(step, given, saved)
     }

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use super::WorkflowRunner;
 use crate::engine::log::Report;
 use crate::engine::{Engine, SavedStep, StepKind};
+use crate::outlined::outlined;
 use crate::payload;
 use crate::worker::Failure;
 use crate::worker::jobs::executor::attempt::renew_limit;
@@ -26,13 +27,13 @@ impl<E: Engine> WorkflowRunner<E> {
         if step.is_cancellable && self.replay.hears_requests() {
             let run_id = self.claimed.job.run_or_own_id();
             let request = self.with_retries(|| self.store().cancel_requested_at(run_id));
-            if Box::pin(request).await?.is_some() {
+            if outlined(request).await?.is_some() {
                 // A deploy has moved a cancellable step into a branch, which can't store a cancellation. Try it
                 // now, because the request would end every suspension at this step.
                 if step.branch.is_some() && !self.replay.phase().owes() {
                     return Ok(Lookup::Open(step));
                 }
-                return Box::pin(self.cancel_wait(step)).await.map(Lookup::Failed);
+                return outlined(self.cancel_wait(step)).await.map(Lookup::Failed);
             }
         }
         let is_ahead = |at: &i64| Some(*at) > self.claimed.job.claimed_at;
