@@ -113,7 +113,7 @@ pub(in crate::steps) async fn a_childs_output_is_not_a_lease<H: Harness>(h: &H) 
     assert_eq!(runs.compensate(NOW).await, ["refund"]);
 }
 
-/// A deleted child's lease holds up the compensations even if it never ends.
+/// A deleted child's lease holds up the compensations even if it never ends, until someone calls `run_now`.
 // Guarantees: T4, SG4
 pub(in crate::steps) async fn compensations_wait_for_a_childs_greatest_lease<H: Harness>(h: &H) {
     let runs = open(h).await;
@@ -128,6 +128,10 @@ pub(in crate::steps) async fn compensations_wait_for_a_childs_greatest_lease<H: 
         runs.compensate(DAY).await.is_empty(),
         "the child may still be running"
     );
+    let undo = runs.undo();
+    let delayed = undo.jobs(JobState::Pending, None, 1).await.unwrap();
+    undo.run_now(delayed.jobs[0].id).await.unwrap();
+    assert_eq!(runs.compensate(NOW).await, ["refund"]);
 }
 
 /// Members whose lease never ends are listed as running, and each way of ending is recorded.
