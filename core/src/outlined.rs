@@ -1,24 +1,37 @@
 //! Futures whose machine code exists only once.
 //!
 //! An optimized build copies an async function and its destructor into every crate and codegen unit that awaits it, along with
-//! everything that it awaits in turn. `Box::pin` doesn't prevent that. Functions marked `#[inline(never)]` aren't copied, and are
-//! even reused from dependencies (see `precompile.rs`), so we poll and drop the future in two of those.
+//! everything that it awaits in turn. `Box::pin` doesn't prevent that, but a function marked `#[inline(never)]` does. An application
+//! even reuses such a function from its dependencies; see `precompile.rs`.
 
 use std::mem::ManuallyDrop;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use futures::future::BoxFuture;
+
 /// Boxes a future, and keeps its code out of its caller.
 ///
-/// Unlike a `BoxFuture`, this needs no `Send` bound, which can't be written for an async closure's future.
-pub fn outlined<F: Future>(future: F) -> Outlined<F> {
-    Outlined(ManuallyDrop::new(Some(Box::pin(future))))
+/// The compiler also needn't look inside to prove that the caller is `Send`, which counts against the application's `recursion_limit`.
+#[inline(never)]
+pub fn outlined<'a, F: Future + Send + 'a>(future: F) -> BoxFuture<'a, F::Output> {
+    Box::pin(future)
 }
 
-/// The future of [`outlined`]. Without `ManuallyDrop`, callers would still get a copy of `F`'s destructor.
+/// Like [`outlined`], but for the future of an `AsyncFn`, which no bound can require to be `Send`.
+///
+/// Avoid it elsewhere, because it uses seven levels of the `recursion_limit`.
 #[derive(Debug)]
 #[must_use = "a future does nothing until it is awaited"]
 pub struct Outlined<F>(ManuallyDrop<Option<Pin<Box<F>>>>);
+
+impl<F> Outlined<F> {
+    /// Boxes the future.
+    pub fn new(future: F) -> Self {
+        // Without `ManuallyDrop`, callers would still get a copy of its destructor.
+        Self(ManuallyDrop::new(Some(Box::pin(future))))
+    }
+}
 
 impl<F: Future> Future for Outlined<F> {
     type Output = F::Output;
@@ -51,7 +64,7 @@ mod tests {
     #[test]
     fn dropping_it_drops_the_future() {
         let resource = Rc::new(());
-        let future = outlined(async {
+        let future = Outlined::new(async {
             let _held = Rc::clone(&resource);
             pending::<()>().await;
         });

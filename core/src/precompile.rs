@@ -3,11 +3,11 @@
 //! Generic and async functions become machine code in the crate that uses them. Left alone, an
 //! application would compile the worker and the whole engine again after each of its edits.
 //! rustc reuses some of the instances that a crate's dependencies contain, however. Each engine
-//! therefore has an unused function that calls one of the two below. The linker discards whatever
+//! therefore has an unused function that calls this module. The linker discards whatever
 //! the application doesn't need.
 //!
-//! Unoptimized builds reuse all instances. Optimized ones only reuse those of `#[inline(never)]`
-//! functions, so every way into the worker must pass through one, or through an `outlined` future.
+//! Unoptimized builds reuse all instances. Optimized builds only reuse `#[inline(never)]`
+//! functions such as `outlined`, so keep large amounts of code behind them.
 //! `benches/builds` measures the result.
 
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::worker::Attempt;
 /// These futures only need to be compiled: never await them.
 type Unused = LocalBoxFuture<'static, Result<(), Box<dyn std::error::Error>>>;
 
-/// Adds the boxed store and drains to [`precompile_worker`]. Optimizing those would take too long.
+/// For debug builds, where compiling is cheap: [`precompile_worker`], plus `BoxedStore` and `drain_now`.
 pub fn precompile<E: Open>() -> Unused {
     Box::pin(async {
         // Boxing reaches every method of the engine.

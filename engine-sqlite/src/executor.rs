@@ -11,7 +11,7 @@ use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-use alkstore::engine::outlined;
+use alkstore::engine::{Outlined, outlined};
 use rusqlite::RowIndex;
 use rusqlite::types::{FromSql, ToSql, ToSqlOutput, ValueRef};
 use sqlx::SqliteConnection;
@@ -288,8 +288,8 @@ fn arguments(sql: &str, values: &[Value<'_>]) -> SqlResult<SqliteArguments> {
 
 /// Runs an operation on a rusqlite connection in a single poll. Fails if it returns `Pending`.
 pub(crate) fn run_sync<T>(operation: impl Future<Output = SqlResult<T>>) -> SqlResult<T> {
-    // This shares the machine code with the same operation in a transaction.
-    match pin!(outlined(operation)).poll(&mut Context::from_waker(Waker::noop())) {
+    // Transactions poll the same operations through `Outlined`, so both share one copy of the code.
+    match pin!(Outlined::new(operation)).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => result,
         Poll::Pending => Err(SqlError::new("a synchronous operation had to wait")),
     }
@@ -314,11 +314,12 @@ pub(crate) async fn update_with_script(
 /// usable, unless SQLite itself rolled it back.
 pub(crate) async fn in_savepoint<T>(
     connection: &mut SqliteConnection,
-    operation: impl AsyncFnOnce(&mut Executor<'_>) -> SqlResult<T>,
+    now: i64,
+    operation: impl AsyncFnOnce(&mut Executor<'_>, i64) -> SqlResult<T>,
 ) -> SqlResult<T> {
     let mut conn = Executor::Async(connection);
     conn.execute("SAVEPOINT __alkstore", &[]).await?;
-    let result = operation(&mut conn).await;
+    let result = operation(&mut conn, now).await;
     // If SQLite has rolled back the whole transaction, the savepoint is gone and this fails.
     let rolled_back = match &result {
         Ok(_) => true,

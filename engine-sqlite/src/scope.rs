@@ -1,7 +1,7 @@
 //! Running an operation in its own transaction or in the caller's.
 
 use alkstore::Result;
-use alkstore::engine::{Topic, TopicSet, outlined};
+use alkstore::engine::{Outlined, Topic, TopicSet};
 use sqlx::SqliteConnection;
 
 use crate::database::{Database, Time};
@@ -33,12 +33,12 @@ impl Database {
                     .await
             }
             (Scope::InTx(connection), Statements::One) => {
-                self.run_in_callers_tx(operation, connection, run).await
+                Outlined::new(run(&mut Executor::Async(connection), self.now()))
+                    .await
+                    .map_err(|failure| failure.into_tx_error(operation))
             }
             (Scope::InTx(connection), Statements::Several) => {
-                let now = self.now();
-                let result =
-                    outlined(in_savepoint(connection, async |conn| run(conn, now).await)).await;
+                let result = Outlined::new(in_savepoint(connection, self.now(), run)).await;
                 result.map_err(|failure| failure.into_tx_error(operation))
             }
         }
@@ -72,17 +72,11 @@ impl Database {
     ) -> Result<T> {
         match scope {
             Scope::AutoCommit => self.read(operation, run).await,
-            Scope::InTx(connection) => self.run_in_callers_tx(operation, connection, run).await,
+            Scope::InTx(connection) => {
+                Outlined::new(run(&mut Executor::Async(connection), self.now()))
+                    .await
+                    .map_err(|failure| failure.into_tx_error(operation))
+            }
         }
-    }
-
-    async fn run_in_callers_tx<T>(
-        &self,
-        operation: &'static str,
-        connection: &mut SqliteConnection,
-        run: impl AsyncFnOnce(&mut Executor<'_>, i64) -> SqlResult<T>,
-    ) -> Result<T> {
-        let result = outlined(run(&mut Executor::Async(connection), self.now())).await;
-        result.map_err(|failure| failure.into_tx_error(operation))
     }
 }

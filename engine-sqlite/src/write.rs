@@ -243,7 +243,7 @@ impl Database {
         Ok(value)
     }
 
-    /// Commits a write that began at `started`, unless its single statement has done so.
+    /// Commits a write that began at `started`, unless it was one statement, which has auto-committed.
     fn commit_write(
         &self,
         connection: &Connection,

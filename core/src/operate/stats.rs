@@ -11,6 +11,7 @@ use crate::engine::{
 };
 use crate::error::Result;
 use crate::name;
+use crate::outlined::outlined;
 use crate::runtime::yield_between_chunks;
 use crate::store::Store;
 
@@ -185,7 +186,7 @@ impl<E: Engine> Store<E> {
     /// # Ok(()) }
     /// ```
     pub async fn stats(&self) -> Result<Stats> {
-        self.stats_within(MAX_ENTRIES, MAX_CONSUMERS).await
+        outlined(self.stats_within(MAX_ENTRIES, MAX_CONSUMERS)).await
     }
 
     /// Like [`Store::stats`], but lists every name. Its time and memory grow with their number.
@@ -205,7 +206,7 @@ impl<E: Engine> Store<E> {
     /// # Ok(()) }
     /// ```
     pub async fn full_stats(&self) -> Result<Stats> {
-        self.stats_within(usize::MAX, usize::MAX).await
+        outlined(self.stats_within(usize::MAX, usize::MAX)).await
     }
 
     async fn stats_within(&self, max_entries: usize, max_consumers: usize) -> Result<Stats> {

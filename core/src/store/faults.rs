@@ -6,7 +6,6 @@ use std::sync::Arc;
 use crate::engine::Engine;
 use crate::error::Result;
 use crate::faults::{FaultInjector, Write};
-use crate::outlined::outlined;
 use crate::store::Store;
 
 impl<E: Engine> Store<E> {
@@ -44,7 +43,7 @@ impl<E: Engine> Store<E> {
         let Some(injector) = self.fault_injector() else {
             return call.await;
         };
-        outlined(async {
+        Box::pin(async {
             let fault_kind = injector.before_write(write).await;
             let written = call.await;
             injector.after_write(fault_kind).await.and(written)

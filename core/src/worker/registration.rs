@@ -105,7 +105,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// Runs the scheduler as part of this worker. See [`Store::run_schedules`].
     pub fn schedules(mut self) -> Self {
         self.parts.push(Part::Schedules(|(), leases| {
-            Box::pin(outlined(run_schedules(&leases.shared)))
+            outlined(run_schedules(&leases.shared))
         }));
         self
     }
@@ -114,7 +114,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// every queue and outbox whose jobs or dead job notices this worker handles. The first sweep starts within ten seconds.
     pub fn sweep(mut self, interval: Duration) -> Self {
         self.parts.push(Part::Sweep(interval, |interval, leases| {
-            Box::pin(outlined(sweep(*interval, &leases.shared)))
+            outlined(sweep(*interval, &leases.shared))
         }));
         self
     }

@@ -62,7 +62,7 @@ impl<E: Engine> Shared<E> {
     }
 
     /// Runs `call` for each item after roughly `first_delay`, and then at roughly this interval. Shutdown drops a call in progress.
-    pub(crate) async fn every<'i, I, T, F: Future<Output = Result<T>>>(
+    pub(crate) async fn every<'i, I, T, F: Future<Output = Result<T>> + Send>(
         &self,
         first_delay: Duration,
         interval: Duration,
@@ -96,8 +96,8 @@ impl<E: Engine> Shared<E> {
 }
 
 /// Converts an engine panic into a transient error, so that the worker keeps running.
-pub(crate) fn catch_engine_panic<T>(
-    call: impl Future<Output = Result<T>>,
+pub(crate) fn catch_engine_panic<'a, T>(
+    call: impl Future<Output = Result<T>> + Send + 'a,
 ) -> impl Future<Output = Result<T>> {
     let call = AssertUnwindSafe(outlined(call));
     async move {

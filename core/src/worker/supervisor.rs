@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, FutureExt as _};
+use futures::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
@@ -23,10 +23,10 @@ use crate::outlined::outlined;
 use crate::queue::Queue;
 use crate::stop::StopToken;
 
-/// The code that runs a part. The supervisor doesn't name it, so that programs without such a part don't link it.
+/// Runs a part. This is a function pointer, so that programs without such a part don't link its code.
 pub(crate) type Loop<E, P> = for<'a> fn(&'a P, &'a Leases<E>) -> BoxFuture<'a, Result<()>>;
 
-/// [`idle::run`], which is passed in for the same reason.
+/// A pointer to [`idle::run`], so that only programs that call `run_until_idle` link it.
 pub(crate) type IdleLoop<E> =
     fn(Arc<Shared<E>>, Vec<Part<E>>, Vec<Queue<E>>, usize) -> BoxFuture<'static, Result<()>>;
 
@@ -158,7 +158,7 @@ async fn supervise<E: Engine>(
         if is_maintenance && shared.idle.is_enabled() {
             run_once.push(part);
         } else {
-            tasks.spawn(part.run(Arc::clone(&leases), ordered_by, member).boxed());
+            tasks.spawn(outlined(part.run(Arc::clone(&leases), ordered_by, member)));
         }
     }
     if let Some(until_idle) = until_idle {

@@ -126,7 +126,7 @@ async fn settle<E: Engine>(shared: &Shared<E>, queues: &[Queue<E>], loops: usize
 /// Repeats a call until it succeeds. Never returns if shutdown begins first.
 async fn retry<E: Engine, T, F>(shared: &Shared<E>, call: impl Fn() -> F) -> Result<T>
 where
-    F: Future<Output = Result<T>>,
+    F: Future<Output = Result<T>> + Send,
 {
     let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
     let warn = |error: &str| tracing::warn!(error, "worker maintenance failed, retrying");

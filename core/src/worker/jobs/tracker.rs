@@ -329,7 +329,7 @@ impl<E: Engine> Tracker<E> {
         call: impl Fn() -> F,
     ) -> Result<T>
     where
-        F: Future<Output = Result<T>>,
+        F: Future<Output = Result<T>> + Send,
     {
         let mut backoff = Backoff::new(FIRST_RETRY_DELAY, MAX_RETRY_DELAY);
         let has_lease = || self.read(|state| state.has_lease(job.key()));

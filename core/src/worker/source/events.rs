@@ -240,7 +240,7 @@ impl<E: Engine, T, M> Consumer<E, T, M> {
             rules,
             starts_at_end,
             in_tx,
-            run: |part, leases| Box::pin(outlined(part.run(&leases.shared))),
+            run: |part, leases| outlined(part.run(&leases.shared)),
             process,
             pulse: Default::default(),
             last_save: Default::default(),
@@ -353,7 +353,7 @@ where
             queue,
             max_backlog,
             starts_at_end: self.starts_at_end,
-            run: |part, leases| Box::pin(outlined(part.run(leases))),
+            run: |part, leases| outlined(part.run(leases)),
         });
         worker.parts.push(part);
         self.jobs.add_to(worker, handler);

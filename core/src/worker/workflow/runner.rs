@@ -164,9 +164,12 @@ impl<E: Engine> WorkflowRunner<E> {
     }
 
     /// Retries an idempotent call while the lease lasts, and halts if it still fails.
-    async fn with_retries<T, F>(&self, call: impl Fn() -> F) -> Result<T, StepError>
+    async fn with_retries<T: Send, F>(
+        &self,
+        call: impl Fn() -> F + Send + Sync,
+    ) -> Result<T, StepError>
     where
-        F: Future<Output = Result<T>>,
+        F: Future<Output = Result<T>> + Send,
     {
         // Boxing keeps the caller's future small, which matters when many branches wait for the write lock.
         let result = outlined(self.tracker.retry_while_leased(&self.claimed, call)).await;

@@ -18,6 +18,7 @@ mod existing;
 mod links;
 #[path = "../../../../contract-tests/src/support/logs.rs"]
 mod logs;
+mod nesting;
 mod orders;
 mod programs;
 #[path = "../../recipes/mod.rs"]

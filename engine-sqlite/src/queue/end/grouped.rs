@@ -37,7 +37,7 @@ pub(in crate::queue) async fn ack(
     if update_with_script(connection, WAKE_AND_ACK, &values).await? {
         return Ok(Results::from_elem(true, 1));
     }
-    in_savepoint(connection, async |conn| {
+    in_savepoint(connection, time.now, async |conn, _| {
         let mut results = Results::new();
         move_to_done(conn, time, &[*ack], &mut results).await?;
         Ok(results)

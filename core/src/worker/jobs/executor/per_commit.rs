@@ -261,11 +261,7 @@ impl<E: Engine> PerCommitExecutor<E> {
         tracker: Arc<Tracker<E>>,
         job: Arc<ClaimedJob>,
     ) -> BoxFuture<'static, AttemptResult> {
-        Box::pin(outlined(transaction::call(
-            tracker,
-            job,
-            Arc::clone(&self.handler),
-        )))
+        outlined(transaction::call(tracker, job, Arc::clone(&self.handler)))
     }
 }
 

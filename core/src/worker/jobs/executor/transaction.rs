@@ -38,11 +38,7 @@ pub(super) async fn execute<E: Engine>(
     let _permit = acquire_permit(tracker, job).await;
     if gate::pass(tracker, job).await {
         // This future is large, and each layer around it would hold another copy.
-        let call = Box::pin(outlined(call(
-            Arc::clone(tracker),
-            Arc::clone(job),
-            handler,
-        )));
+        let call = outlined(call(Arc::clone(tracker), Arc::clone(job), handler));
         let result = attempt::run(tracker, job, call).await;
         tracker.finish(job, Verdict::Returned(result));
     }

@@ -52,7 +52,7 @@ impl<'a, E: Engine> Wakes<'a, E> {
         let topic = Topic::queue(tracker.queue.shared_name());
         Self {
             tracker,
-            subscription: Subscription::Connecting(Box::pin(outlined(subscribe(tracker, topic)))),
+            subscription: Subscription::Connecting(outlined(subscribe(tracker, topic))),
             woken_at: None,
             was_due: false,
         }
