@@ -64,8 +64,8 @@
 //! }
 //! ```
 //!
-//! `Store<Sqlite>` and `Store<Postgres>` use static dispatch, which adds no allocations or virtual
-//! calls. Use [`BoxedStore`] to avoid the type parameter or to choose the engine at run time.
+//! `Store<Sqlite>` and `Store<Postgres>` use static dispatch, so sends, claims and reads call the engine
+//! directly. Use [`BoxedStore`] to avoid the type parameter or to choose the engine at run time.
 //!
 //! # Cargo features
 //!

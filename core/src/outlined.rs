@@ -8,17 +8,20 @@ use std::mem::ManuallyDrop;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use futures::future::BoxFuture;
+use sync_wrapper::SyncFuture;
 
 /// Boxes a future, and keeps its code out of its caller.
 ///
-/// The compiler also needn't look inside to prove that the caller is `Send`, which counts against the application's `recursion_limit`.
+/// The trait object also shortens the proof that the caller is `Send`. Long proofs exceed applications' `recursion_limit`.
 #[inline(never)]
-pub fn outlined<'a, F: Future + Send + 'a>(future: F) -> BoxFuture<'a, F::Output> {
-    Box::pin(future)
+pub fn outlined<'a, F: Future + Send + 'a>(
+    future: F,
+) -> Pin<Box<dyn Future<Output = F::Output> + Send + Sync + 'a>> {
+    // Some public futures are `Sync`, and must stay so.
+    Box::pin(SyncFuture::new(future))
 }
 
-/// Like [`outlined`], but for the future of an `AsyncFn`, which no bound can require to be `Send`.
+/// Like [`outlined`], but without the `Send` bound, which stable Rust can't express for an `AsyncFn`'s future.
 ///
 /// Avoid it elsewhere, because it uses seven levels of the `recursion_limit`.
 #[derive(Debug)]

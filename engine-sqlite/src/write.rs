@@ -113,8 +113,8 @@ impl Database {
                 return Ok(guard);
             };
             drop(guard);
-            // Boxed, so that these rare paths don't enlarge the future of every write.
             match pause_started {
+                // Boxed, so that this rare path doesn't enlarge the future of every write.
                 Some(started) => outlined(self.fairness.sit_out(started, length)).await,
                 None => self.back_off(operation, backoff).await?,
             }

@@ -61,7 +61,7 @@ impl<E: Engine> Stream<E> {
         name::check_local(consumer)?;
         // Listen before the first read, or we would miss the wake for a commit between the two.
         let wakes = self.listen().await?;
-        let start = self.saved_event(consumer).await?;
+        let start = outlined(self.saved_event(consumer)).await?;
         Ok(EventReceiver::new(self.clone(), consumer, start, wakes))
     }
 

@@ -1,3 +1,5 @@
+//! The auto traits of public futures.
+//!
 //! To spawn a future, the compiler proves that everything it awaits is `Send`, and gives up at the `recursion_limit`.
 //! This file only compiles if our futures leave applications enough of the default limit.
 
@@ -43,4 +45,17 @@ async fn deeply_nested_calls_can_be_spawned_on_postgres() {
     let url = database.url();
     let task = tokio::spawn(async move { outermost(&url).await });
     assert!(task.await.unwrap().unwrap());
+}
+
+#[tokio::test]
+async fn boxing_keeps_futures_sync() {
+    fn sync<F: Sync>(future: F) -> F {
+        future
+    }
+    let store = alkstore::Store::<alkstore_sqlite::Sqlite>::open(":memory:")
+        .await
+        .unwrap();
+    let tx = sync(store.begin_tx()).await.unwrap();
+    sync(tx.rollback()).await.unwrap();
+    drop(sync(store.worker("w", ()).run(alkstore::StopToken::new())));
 }
