@@ -1,4 +1,4 @@
-//! The private memory of one process's Postgres backends, for a service that uses every feature and runs about two
+//! The private memory of one process's Postgres backends, for a service that uses most features and runs about two
 //! jobs a second. Requests arrive singly (`steady`) or eight at a time (`bursts`, and `small_pool` with a pool of 3).
 //! It reads `/proc`, so it needs Linux.
 //!
@@ -195,7 +195,7 @@ async fn measure(workload: &str, duration: Duration) -> Result<()> {
     let columns = [
         "minute",
         "backends",
-        "private MB",
+        "private MiB",
         "largest",
         "connections opened",
     ];
