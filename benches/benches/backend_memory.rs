@@ -6,7 +6,7 @@
 //! cargo bench -p alkstore-benches --bench backend_memory -- bursts --minutes 30
 //! ```
 //!
-//! Sessions are replaced after 25 to 30 minutes, so the peak comes before that.
+//! Sessions are replaced after 25 to 30 minutes, so report the peak rather than the last row.
 
 use std::time::Duration;
 
