@@ -213,6 +213,7 @@ impl<E: Queues> Adapter<'_, E> {
             output: outputs.get(n).copied().flatten(),
             has_effects: end.unique,
             is_only_grouped: false,
+            was_requeued: false,
             gives_way: false,
         }));
         self.0.settle_claims(scope, &settlements).await

@@ -70,10 +70,12 @@ pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
         End::DoneOrDead { error } => (error, "error IS NOT NULL"),
         End::Done | End::Cancelled => ("NULL", "false"),
     };
+    let mark =
+        format!("CASE WHEN run_id <> id THEN {schema}.mark_settled(id, run_id) END AS is_marked");
     let output = match how {
-        End::Done => &format!("$5[{ORDINAL}] AS output, {ORDINAL} AS ordinal"),
-        End::DoneOrDead { .. } => "NULL::bytea AS output",
-        End::Cancelled | End::Dead { .. } => &format!(
+        End::Done => format!("$5[{ORDINAL}] AS output, {ORDINAL} AS ordinal, {mark}"),
+        End::DoneOrDead { .. } => format!("NULL::bytea AS output, {mark}"),
+        End::Cancelled | End::Dead { .. } => format!(
             "CASE WHEN member_of IS NOT NULL AND worker_id IS NOT NULL THEN {schema}.encode_lease(claim_expires_at) END AS output"
         ),
     };

@@ -23,6 +23,8 @@ mod operate;
 mod queue;
 mod relay;
 mod reliability;
+#[path = "../../../contract-tests/tests/requeued_children/mod.rs"]
+mod requeued_children;
 mod scheduler;
 mod schema;
 mod sql;

@@ -6,16 +6,17 @@ mod races;
 
 use std::sync::Arc;
 
+use alkstore::testing::Clock;
 use alkstore::worker::Worker;
 use alkstore::{
     DAY, JobHandle, OnConflict, Policy, SECOND, SignalOutcome, StopToken, Store, Tx, TypedQueue,
 };
 use alkstore_contract_tests::postgres_server::{Database, Mode, Proxy, skip};
-use alkstore_postgres::Postgres;
+use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::{AssertSqlSafe, Executor as _};
 use tokio::sync::Barrier;
 
-use crate::support::{Role, database, open, queue, soon, within};
+use crate::support::{Role, database, open, open_with, queue, soon, within};
 
 const LEFT: &str =
     "SELECT (SELECT count(*) FROM alkstore.steps) + (SELECT count(*) FROM alkstore.signals)
@@ -455,4 +456,11 @@ async fn a_run_that_an_enqueue_finds_expired_keeps_its_steps() {
         (dead.run_id, runs.store.steps(&dead).await.unwrap().len()),
         (Some(id), 1)
     );
+}
+
+#[tokio::test]
+async fn compensations_dont_wait_for_finished_requeued_children() -> alkstore::Result<()> {
+    let (database, clock) = (database(), Clock::stopped());
+    let store = open_with(&database, PostgresOptions::new().clock(&clock)).await;
+    crate::requeued_children::check(&store.boxed(), &clock).await
 }

@@ -53,9 +53,25 @@ pub(super) const STORE_LISTED_CANCELS: &str =
     store_outcomes!("cancelled", "{LEASE_END}, payload", "{IS_LISTED}");
 pub(super) const CANCEL_LISTED: &str = formatcp!("DELETE FROM __alkstore_jobs WHERE {IS_LISTED}");
 
+/// Builds a statement that ends the lease of a requeued job whose handler has ended. It must run just before the job is deleted.
+///
+/// The trigger `__alkstore_live_run_gone` makes the parent's compensations wait for that lease, because it can't tell an ack from a deletion.
+macro_rules! end_lease {
+    ($now:literal, $selection:literal) => {
+        formatcp!(
+            "UPDATE __alkstore_jobs SET claim_expires_at = min(claim_expires_at, {})
+             WHERE run_id <> id AND typeof(claim_expires_at) = 'integer' AND {}",
+            $now,
+            formatcp!($selection)
+        )
+    };
+}
+pub(super) const END_LEASE: &str = end_lease!("?3", "{CLAIM_IS_VALID} AND id = ?4");
+
 /// Statements that cancel jobs and retain them if the queue keeps done jobs. They take the same
-/// parameters, except that `keep` takes the current time as an additional last one.
+/// parameters, except that `end_lease` and `keep` take the current time as an additional last one.
 pub(super) struct GracefulCancel {
+    pub(super) end_lease: &'static str,
     pub(super) keep: &'static str,
     pub(super) store_outcomes: &'static str,
     pub(super) delete: &'static str,
@@ -64,6 +80,7 @@ pub(super) struct GracefulCancel {
 macro_rules! graceful_cancel {
     ($now:literal, $selection:literal) => {
         GracefulCancel {
+            end_lease: end_lease!($now, $selection),
             keep: formatcp!(
                 "INSERT INTO __alkstore_cancelled_jobs ({SHARED_COLUMNS}, last_error, errors, done_at, kept_until)
                  SELECT {SHARED_COLUMNS}, last_error, errors, {0}, CAST({0} + keep_done_s AS INTEGER)
@@ -241,6 +258,7 @@ pub(super) async fn finish(
         }
         Selection::Gracefully(cancel, values) => {
             let keep = [values, &values![now]].concat();
+            conn.execute(cancel.end_lease, &keep).await?;
             let kept = conn.execute(cancel.keep, &keep).await?.changes;
             conn.execute(cancel.store_outcomes, values).await?;
             let cancelled = conn.execute(cancel.delete, values).await?.changes;

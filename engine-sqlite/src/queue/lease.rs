@@ -14,7 +14,7 @@ use alkstore::engine::{
 use const_format::formatcp;
 
 use super::claim::groups;
-use super::end::{Selection, ack, finish};
+use super::end::{END_LEASE, Selection, ack, finish};
 use super::errors::{self, LEASE_EXPIRED, with_error};
 use super::policy::FREES_GROUP_ON_RETRY;
 use super::row::{CLAIM_IS_VALID, CLAIMED, LEASE_EXPIRED_AT, TO_PENDING, WAITING};
@@ -118,6 +118,12 @@ pub(crate) async fn settle(
     let mut results = Results::with_capacity(settlements.len());
     for chunk in settlements.chunk_by(are_similar_acks) {
         let ClaimId { queue, id, claims } = chunk[0].claim;
+        for settlement in chunk {
+            if settlement.was_requeued && !settlement.stays_live() {
+                conn.execute(END_LEASE, &claim_values(&settlement.claim, time))
+                    .await?;
+            }
+        }
         let (delay, error) = match chunk[0].outcome {
             Outcome::Retry { delay, error } => (Some(delay), Some(error)),
             Outcome::Release { delay } => ((delay > 0).then_some(delay), None),

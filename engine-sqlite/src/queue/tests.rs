@@ -139,12 +139,18 @@ fn no_statement_of_a_run_scans_or_sorts() {
     all.extend([workflow::waits::ALL, workflow::saga::ALL, repair::ALL].concat());
     all.extend([
         end::CANCEL_LISTED,
+        end::END_LEASE,
         end::STORE_LISTED_CANCELS,
         fan_in::FIRST_LIVE_MEMBERS,
     ]);
     all.extend([PURGE_CANCELLED.sizes, PURGE_CANCELLED.remove]);
     for cancel in [CANCEL_CLAIMED, CANCEL_UNSTARTED, CANCEL_UNSTARTED_MEMBERS] {
-        all.extend([cancel.keep, cancel.store_outcomes, cancel.delete]);
+        all.extend([
+            cancel.end_lease,
+            cancel.keep,
+            cancel.store_outcomes,
+            cancel.delete,
+        ]);
     }
     for sql in all {
         let is_slow = |step: &String| {

@@ -35,6 +35,8 @@ mod quiet;
 mod reader;
 mod repairs;
 mod repeated_saves;
+#[path = "../../../contract-tests/tests/requeued_children/mod.rs"]
+mod requeued_children;
 mod slow_migration;
 mod sql_producers;
 mod stop;

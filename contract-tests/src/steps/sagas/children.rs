@@ -185,7 +185,7 @@ pub(in crate::steps) async fn a_sagas_child_must_owe_before_it_delegates<H: Harn
     assert_eq!(runs.compensate(NOW).await, ["undo the grandchild"]);
 }
 
-/// A requeued job's lease is remembered even if it succeeds.
+/// An engine may remember a requeued job's lease even if it succeeds.
 // Guarantees: SG12
 pub(in crate::steps) async fn a_pivot_outwaits_a_requeued_grandchilds_lease<H: Harness>(h: &H) {
     let runs = open(h).await;

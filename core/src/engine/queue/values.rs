@@ -202,6 +202,8 @@ pub struct Settlement<'a> {
     /// Whether the job is known to have had a group, but no unique key or fan-in, when it was
     /// claimed. Engines may use this to skip looking for those effects.
     pub is_only_grouped: bool,
+    /// Whether the job is known to have been requeued. This implies `has_effects`.
+    pub was_requeued: bool,
     /// Whether to fail with [`Error::locked`](crate::Error::locked) instead of waiting for another
     /// transaction. Set for the ack in a handler's transaction, where waiting could deadlock: the
     /// other transaction may need rows that the handler has locked.
@@ -213,8 +215,9 @@ impl<'a> Settlement<'a> {
     #[inline]
     pub(crate) fn of(queue: &'a str, job: &Job, outcome: Outcome<'a>) -> Self {
         let id = job.id;
+        let was_requeued = job.run_or_own_id() != id;
         // A rollback can make a requeued child a fan-in's member again while it is running.
-        let may_have_fan_in = job.has_fan_in() || job.run_or_own_id() != id;
+        let may_have_fan_in = job.has_fan_in() || was_requeued;
         Self {
             claim: ClaimProof::of(job).claim_id(queue, id),
             outcome,
@@ -224,6 +227,7 @@ impl<'a> Settlement<'a> {
                 || job.has_policy
                 || may_have_fan_in,
             is_only_grouped: job.group.is_some() && job.unique_key.is_none() && !may_have_fan_in,
+            was_requeued,
             gives_way: false,
         }
     }
@@ -237,6 +241,7 @@ impl<'a> Settlement<'a> {
             output: None,
             has_effects: false,
             is_only_grouped: false,
+            was_requeued: false,
             gives_way: false,
         }
     }

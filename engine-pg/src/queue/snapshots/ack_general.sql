@@ -53,6 +53,7 @@ ended AS (
         (
             (SELECT ordinals FROM given) -> concat_ws(' ', id, attempts + released, queue)
         )::bigint AS ordinal,
+        CASE WHEN run_id <> id THEN alkstore.mark_settled(id, run_id) END AS is_marked,
         NULL::text AS error,
         greatest(
             CASE

@@ -41,6 +41,8 @@ BEGIN
     DELETE FROM {schema}.jobs WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND CASE how
         WHEN 'done' THEN attempts + released = claims AND {lease_is_valid} WHEN 'expired' THEN expires_at <= now
         ELSE {owes_nothing} AND {may_be_skipped} END
+        -- With immediate constraints, a mark after this statement would come too late.
+        AND CASE WHEN run_id <> id AND id = job AND attempts + released = claims THEN {schema}.mark_settled(id, run_id) ELSE true END
     RETURNING * INTO ended;
     has_ended := FOUND;
     wakes := false;
@@ -128,7 +130,7 @@ END
 
 GRANT EXECUTE ON FUNCTION {schema}.ack_all_handled(bigint, text, bigint[], bigint) TO PUBLIC;
 
--- Acks the unlocked jobs that need only a DELETE: those without a key, group, fan-in or policy.
+-- Acks the unlocked jobs that need only a DELETE: those that have no key, group, fan-in or policy, and weren't requeued.
 -- Returns positions in `ids` rather than ids, because a batch can contain two claims of one job.
 CREATE OR REPLACE FUNCTION {schema}.ack_plain(now bigint, of_queue text, ids bigint[], numbers bigint[])
 RETURNS SETOF bigint LANGUAGE plpgsql {generic_planner} AS {quote}
@@ -138,7 +140,7 @@ BEGIN
             SELECT job, min(nth) AS nth FROM unnest(ids, numbers) WITH ORDINALITY AS given (job, claims, nth) CROSS JOIN LATERAL (
                 SELECT FROM {schema}.jobs
                 WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND {lease_is_valid}
-                    AND num_nonnulls(unique_key, group_key, member_of, fan_in) = 0
+                    AND num_nonnulls(unique_key, group_key, member_of, fan_in, nullif(run_id, id)) = 0
                 FOR UPDATE SKIP LOCKED
             ) AS locked GROUP BY job
         ), acked AS (DELETE FROM {schema}.jobs WHERE id = ANY (ARRAY(SELECT job FROM held)))

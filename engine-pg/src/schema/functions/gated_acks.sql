@@ -74,7 +74,7 @@ BEGIN
         SELECT job, nth FROM unnest(ids, numbers) WITH ORDINALITY AS given (job, claims, nth) CROSS JOIN LATERAL (
             SELECT FROM {schema}.jobs
             WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND {lease_is_valid}
-                AND num_nonnulls(unique_key, member_of, fan_in) = 0
+                AND num_nonnulls(unique_key, member_of, fan_in, nullif(run_id, id)) = 0
             FOR UPDATE SKIP LOCKED
         ) AS locked WHERE (SELECT keep_done_s FROM {schema}.policies WHERE queue = of_queue) IS NULL
     ), ended AS (

@@ -112,6 +112,19 @@ BEGIN
 END
 {quote};
 
+-- Tells `leave_run` that a requeued job's handler has ended, so that nothing waits for its lease. Always returns true.
+-- Marking deletions instead would miss those of older releases.
+CREATE OR REPLACE FUNCTION {schema}.mark_settled(job_id bigint, its_run bigint) RETURNS boolean
+LANGUAGE plpgsql {generic_planner} AS {quote}
+DECLARE
+    setting text := 'alkstore.settled_children';
+BEGIN
+    PERFORM set_config(setting, format('%s(%I.%s)', current_setting(setting, true), {name}, job_id), true)
+    FROM {schema}.ended_members WHERE job + 0 = its_run AND how IN ('dead', 'expired');
+    RETURN true;
+END
+{quote};
+
 -- Returns the second after the latest lease that `encode_lease` has stored in a fan-in.
 CREATE OR REPLACE FUNCTION {schema}.after_leases(of_fan_in bigint) RETURNS bigint LANGUAGE plpgsql {generic_planner} AS {quote}
 BEGIN
@@ -196,5 +209,5 @@ GRANT EXECUTE ON FUNCTION {schema}.require_sagas(),
     {schema}.save_saga_step(bigint, text, bigint, bigint, bigint, text, text, bytea, text), {schema}.lock_run(text, bigint),
     {schema}.await_members(bigint, bigint), {schema}.roll_back_run(bigint, bigint, text, bigint[], bigint[], bigint[], boolean),
     {schema}.encode_lease(bigint), {schema}.after_leases(bigint), {schema}.begin_if_signalled(bigint, bigint),
-    {schema}.lock_if_requested(bigint),
+    {schema}.lock_if_requested(bigint), {schema}.mark_settled(bigint, bigint),
     {schema}.lock_members(bigint), {schema}.has_fan_in(bigint), {schema}.drop_rerun(text, text) TO PUBLIC;

@@ -336,11 +336,12 @@ DECLARE
 BEGIN
     DELETE FROM {schema}.suspensions WHERE run_id = old.run_id AND job = old.id;
     -- A requeued child has left its join, but compensations must still wait for its lease if it is deleted or
-    -- expires while it runs. We can't tell that from an ack here, so they wait in any case.
+    -- expires while it runs. See `mark_settled` for how we tell that from an ack.
     IF old.run_id <> old.id AND tg_table_name = 'jobs' THEN
         UPDATE {schema}.ended_members
         SET output = {schema}.encode_lease(greatest(old.claim_expires_at, convert_from(output, 'UTF8')::bigint))
-        WHERE job + 0 = old.run_id AND how IN ('dead', 'expired') AND old.member_of IS NULL AND old.worker_id IS NOT NULL;
+        WHERE job + 0 = old.run_id AND how IN ('dead', 'expired') AND old.member_of IS NULL AND old.worker_id IS NOT NULL
+            AND strpos(coalesce(current_setting('alkstore.settled_children', true), ''), format('(%I.%s)', {name}, old.id)) = 0;
     END IF;
     IF tg_table_name = 'dead_jobs' AND old.unique_key IS NOT NULL THEN
         -- See `end_dead_key`. Sweeps don't purge a job while someone is enqueueing its key.

@@ -118,6 +118,16 @@ REVOKE ALL ON FUNCTION {schema}.recheck_reservations() FROM PUBLIC;
 
 {function encode_lease}
 
+{function mark_settled}
+
+{function leave_run}
+
+{function end_job}
+
+{function ack_plain}
+
+{function ack_before_claim}
+
 {function enqueue}
 
 {function hash_server}
@@ -145,7 +155,8 @@ REVOKE ALL ON FUNCTION {schema}.recheck_reservations() FROM PUBLIC;
 {function claim_quiet}
 
 GRANT EXECUTE ON FUNCTION {schema}.hash_server(), {schema}.server_stamp(), {schema}.find_claim_count(bigint, bigint),
-    {schema}.may_misjudge_children(bigint), {schema}.inspect_sequences(), {schema}.skip_used_ids(), {schema}.next_job_id() TO PUBLIC;
+    {schema}.may_misjudge_children(bigint), {schema}.inspect_sequences(), {schema}.skip_used_ids(), {schema}.next_job_id(),
+    {schema}.mark_settled(bigint, bigint) TO PUBLIC;
 
 DO {quote}
 BEGIN
@@ -170,6 +181,7 @@ BEGIN
     EXECUTE format('ALTER FUNCTION %I.server_stamp() OWNER TO %s', {name}, owner);
     EXECUTE format('ALTER FUNCTION %I.find_claim_count(bigint, bigint) OWNER TO %s', {name}, owner);
     EXECUTE format('ALTER FUNCTION %I.may_misjudge_children(bigint) OWNER TO %s', {name}, owner);
+    EXECUTE format('ALTER FUNCTION %I.mark_settled(bigint, bigint) OWNER TO %s', {name}, owner);
     EXECUTE format('ALTER FUNCTION %I.inspect_sequences() OWNER TO %s', {name}, owner);
     EXECUTE format('ALTER FUNCTION %I.skip_used_ids() OWNER TO %s', {name}, owner);
     EXECUTE format('ALTER FUNCTION %I.next_job_id() OWNER TO %s', {name}, owner);

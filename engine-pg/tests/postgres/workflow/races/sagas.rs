@@ -457,11 +457,6 @@ async fn a_refund_follows_a_child_that_ends_during_the_rollback(
         saga.assert_refund_waits().await;
         assert!(sibling.ack().await.unwrap());
     }
-    if kind == Child::Requeued && !is_rollback_first {
-        // The child belonged to no join when it ended, so the refund waits for its lease.
-        saga.assert_refund_waits().await;
-        return saga.assert_ends_as(REFUNDED).await;
-    }
     saga.assert_refund_runs_now().await;
 }
 
