@@ -8,7 +8,8 @@ use std::mem::ManuallyDrop;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use sync_wrapper::SyncFuture;
+use pin_project::pin_project;
+use sync_wrapper::SyncWrapper;
 
 /// Boxes a future, and keeps its code out of its caller.
 ///
@@ -17,8 +18,21 @@ use sync_wrapper::SyncFuture;
 pub fn outlined<'a, F: Future + Send + 'a>(
     future: F,
 ) -> Pin<Box<dyn Future<Output = F::Output> + Send + Sync + 'a>> {
-    // Some public futures are `Sync`, and must stay so.
-    Box::pin(SyncFuture::new(future))
+    Box::pin(SyncFuture(SyncWrapper::new(future)))
+}
+
+/// Makes a future `Sync`, because some public futures must stay so.
+///
+/// `sync_wrapper` has such a type, but its `poll` would get a codegen unit of its own, with a second copy of all destructors.
+#[pin_project]
+struct SyncFuture<F>(#[pin] SyncWrapper<F>);
+
+impl<F: Future> Future for SyncFuture<F> {
+    type Output = F::Output;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
+        self.project().0.get_pin_mut().poll(cx)
+    }
 }
 
 /// Like [`outlined`], but without the `Send` bound, which stable Rust can't express for an `AsyncFn`'s future.
