@@ -9,13 +9,6 @@ use alkstore_sqlite::SqliteOptions;
 use alkstore::worker::{Attempt, Failure, Worker};
 use alkstore::{Engine, HOUR, TypedQueue};
 
-type BoxError = Box<dyn std::error::Error + Send + Sync>;
-
-async fn with_box(mut run: Attempt<()>, port: String) -> Result<(), BoxError> {
-    port.parse::<u16>().map_err(Failure::permanent)?;
-    Ok(run.sleep("cool down", HOUR).await?)
-}
-
 /// `Failure` doesn't implement `Error`, so `?` alone can't convert it for anyhow.
 fn to_anyhow(failure: Failure) -> anyhow::Error {
     anyhow::Error::from_boxed(failure.into())
@@ -26,13 +19,18 @@ async fn with_anyhow(mut run: Attempt<()>, port: String) -> anyhow::Result<()> {
     run.sleep("cool down", HOUR).await.map_err(to_anyhow)
 }
 
-fn register<E: Engine>(worker: Worker<E, ()>, a: &TypedQueue<E, String>, b: &TypedQueue<E, String>) -> Worker<E, ()> {
-    worker
-        .handle(a.slots(8), async |run, port| with_box(run, port).await.map_err(Failure::with_causes))
-        .handle(b.slots(8), async |run, port| with_anyhow(run, port).await.map_err(Failure::with_causes))
+fn register<E: Engine>(worker: Worker<E, ()>, ports: &TypedQueue<E, String>) -> Worker<E, ()> {
+    worker.handle(ports.slots(8), async |run, port| with_anyhow(run, port).await.map_err(Failure::with_causes))
 }
 
 // Tests
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+async fn with_box(mut run: Attempt<()>, port: String) -> Result<(), BoxError> {
+    port.parse::<u16>().map_err(Failure::permanent)?;
+    Ok(run.sleep("cool down", HOUR).await?)
+}
 
 #[test]
 fn the_page_shows_the_tested_code() {
@@ -48,7 +46,8 @@ async fn permanent_failures_and_cancellations_survive() -> Result<(), Failure> {
     let store = Store::new(SqliteOptions::new().clock(&clock).open(":memory:").await?);
     let a = store.queue("box", QueueOpts::default())?.typed::<String>();
     let b = store.queue("anyhow", QueueOpts::default())?.typed::<String>();
-    let worker = register(store.worker("test", ()), &a, &b);
+    let worker = register(store.worker("test", ()), &b)
+        .handle(a.slots(8), async |run, port| with_box(run, port).await.map_err(Failure::with_causes));
 
     for queue in [&a, &b] {
         queue.set_policy(Policy::default().keep_done(DAY)).await?;
