@@ -21,7 +21,7 @@ pub fn outlined<'a, F: Future + Send + 'a>(
     Box::pin(SyncFuture(SyncWrapper::new(future)))
 }
 
-/// Makes a future `Sync`, because some public futures must stay so.
+/// Makes a future `Sync`, because released public futures are `Sync`.
 ///
 /// `sync_wrapper` has such a type, but its `poll` would get a codegen unit of its own, with a second copy of all destructors.
 #[pin_project]

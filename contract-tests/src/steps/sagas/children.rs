@@ -185,7 +185,7 @@ pub(in crate::steps) async fn a_sagas_child_must_owe_before_it_delegates<H: Harn
     assert_eq!(runs.compensate(NOW).await, ["undo the grandchild"]);
 }
 
-/// An engine may remember a requeued job's lease even if it succeeds.
+/// The grandchild is deleted while it runs, so the pivot must snooze without using up its attempts.
 // Guarantees: SG12
 pub(in crate::steps) async fn a_pivot_outwaits_a_requeued_grandchilds_lease<H: Harness>(h: &H) {
     let runs = open(h).await;
@@ -206,7 +206,8 @@ pub(in crate::steps) async fn a_pivot_outwaits_a_requeued_grandchilds_lease<H: H
     assert!(dead.fail(None).await.unwrap());
     grandchildren.requeue(dead_id).await.unwrap().unwrap();
     let requeued = grandchildren.claim_one("w").await.unwrap().unwrap();
-    assert!(requeued.ack().await.unwrap());
+    assert!(grandchildren.cancel(requeued.id).await.unwrap());
+    assert_eq!(runs.done(&worker, NOW).await, 0);
     assert_eq!(runs.done(&worker, HOUR).await, 1);
 }
 

@@ -41,7 +41,8 @@ BEGIN
     DELETE FROM {schema}.jobs WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND CASE how
         WHEN 'done' THEN attempts + released = claims AND {lease_is_valid} WHEN 'expired' THEN expires_at <= now
         ELSE {owes_nothing} AND {may_be_skipped} END
-        -- With immediate constraints, a mark after this statement would come too late.
+        -- Mark the job here, because with immediate constraints `leave_run` fires right after this statement. Deletions
+        -- and expiry pass no `claims`. We repeat `id = job` because Postgres may evaluate this condition first.
         AND CASE WHEN run_id <> id AND id = job AND attempts + released = claims THEN {schema}.mark_settled(id, run_id) ELSE true END
     RETURNING * INTO ended;
     has_ended := FOUND;

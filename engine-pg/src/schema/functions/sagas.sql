@@ -113,11 +113,12 @@ END
 {quote};
 
 -- Tells `leave_run` that a requeued job's handler has ended, so that nothing waits for its lease. Always returns true.
--- Marking deletions instead would miss those of older releases.
+-- We mark acks rather than deletions, because older releases mark nothing.
 CREATE OR REPLACE FUNCTION {schema}.mark_settled(job_id bigint, its_run bigint) RETURNS boolean
 LANGUAGE plpgsql {generic_planner} AS {quote}
 DECLARE
-    setting text := 'alkstore.settled_children';
+    -- A single list would make large batches slow.
+    setting text := 'alkstore.settled_children_' || (job_id & 63);
 BEGIN
     PERFORM set_config(setting, format('%s(%I.%s)', current_setting(setting, true), {name}, job_id), true)
     FROM {schema}.ended_members WHERE job + 0 = its_run AND how IN ('dead', 'expired');

@@ -341,7 +341,7 @@ BEGIN
         UPDATE {schema}.ended_members
         SET output = {schema}.encode_lease(greatest(old.claim_expires_at, convert_from(output, 'UTF8')::bigint))
         WHERE job + 0 = old.run_id AND how IN ('dead', 'expired') AND old.member_of IS NULL AND old.worker_id IS NOT NULL
-            AND strpos(coalesce(current_setting('alkstore.settled_children', true), ''), format('(%I.%s)', {name}, old.id)) = 0;
+            AND strpos(coalesce(current_setting('alkstore.settled_children_' || (old.id & 63), true), ''), format('(%I.%s)', {name}, old.id)) = 0;
     END IF;
     IF tg_table_name = 'dead_jobs' AND old.unique_key IS NOT NULL THEN
         -- See `end_dead_key`. Sweeps don't purge a job while someone is enqueueing its key.

@@ -20,7 +20,7 @@ const TOO_LATE: &str = "the point of no return has begun, so nothing would run t
     add it earlier";
 const LIVE_GRANDCHILDREN: &str = "this workflow is a saga's child and still has live children, which could take effect \
     after the parent's compensations; let them finish first, or fail permanently to roll back";
-/// How often a pivot checks whether the lease of a deleted or requeued grandchild has ended.
+/// How often a pivot checks whether the lease of a deleted or expired grandchild has ended.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_secs(15);
 const SECOND_PIVOT: &str = "the workflow already has a point of no return; use `step` after it, \
     and don't rename it while workflows are running";
