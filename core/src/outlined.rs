@@ -21,7 +21,7 @@ pub fn outlined<'a, F: Future + Send + 'a>(
     Box::pin(SyncFuture(SyncWrapper::new(future)))
 }
 
-/// Makes a future `Sync`, because released public futures are `Sync`.
+/// Makes a future `Sync`, because callers can rely on that for our public futures.
 ///
 /// `sync_wrapper` has such a type, but its `poll` would get a codegen unit of its own, with a second copy of all destructors.
 #[pin_project]

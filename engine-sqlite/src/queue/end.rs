@@ -55,7 +55,7 @@ pub(super) const CANCEL_LISTED: &str = formatcp!("DELETE FROM __alkstore_jobs WH
 
 /// Builds a statement that ends the lease of a requeued job whose handler has ended. It must run just before the job is deleted.
 ///
-/// Otherwise the parent's compensations would wait for that lease, because the trigger `__alkstore_live_run_gone` can't tell an ack
+/// Without it, the parent's compensations would wait for that lease, because the trigger `__alkstore_live_run_gone` can't tell an ack
 /// from a deletion.
 macro_rules! end_lease {
     ($now:literal, $selection:literal) => {

@@ -42,7 +42,7 @@ BEGIN
         WHEN 'done' THEN attempts + released = claims AND {lease_is_valid} WHEN 'expired' THEN expires_at <= now
         ELSE {owes_nothing} AND {may_be_skipped} END
         -- Mark the job here, because with immediate constraints `leave_run` fires right after this statement. Deletions
-        -- and expiry pass no `claims`. We repeat `id = job` because Postgres may evaluate this condition first.
+        -- and expiry pass no `claims`, so they aren't marked. Without `id = job`, Postgres could mark other jobs that it scans.
         AND CASE WHEN run_id <> id AND id = job AND attempts + released = claims THEN {schema}.mark_settled(id, run_id) ELSE true END
     RETURNING * INTO ended;
     has_ended := FOUND;

@@ -113,11 +113,11 @@ END
 {quote};
 
 -- Tells `leave_run` that a requeued job's handler has ended, so that nothing waits for its lease. Always returns true.
--- We mark acks rather than deletions, because older releases mark nothing.
+-- Unmarked jobs cause a wait, so deletions by older releases stay safe.
 CREATE OR REPLACE FUNCTION {schema}.mark_settled(job_id bigint, its_run bigint) RETURNS boolean
 LANGUAGE plpgsql {generic_planner} AS {quote}
 DECLARE
-    -- A single list would make large batches slow.
+    -- Each append copies its setting, so we spread the ids over 64. `leave_run` must use the same mask.
     setting text := 'alkstore.settled_children_' || (job_id & 63);
 BEGIN
     PERFORM set_config(setting, format('%s(%I.%s)', current_setting(setting, true), {name}, job_id), true)
