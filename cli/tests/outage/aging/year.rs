@@ -52,7 +52,9 @@ async fn no_table_grows_after_three_months(#[case] backend: Backend) -> Result {
     assert!(!baseline["done_jobs"].is_empty());
     let mut grown = database.tables().await?;
     grown.retain(|table, rows| {
-        rows.len() > baseline[table].len() + (12 - 3) * monthly_allowance(table)
+        // SQLite adds one row after its first slow transaction, which can come in any month.
+        let once = usize::from(table == "meta");
+        rows.len() > baseline[table].len() + once + (12 - 3) * monthly_allowance(table)
     });
     assert!(grown.is_empty(), "{grown:#?}");
     store.close().await;
