@@ -42,9 +42,24 @@ pub(crate) fn build(folder: &Path, flags: &[&str]) -> Result<PathBuf> {
     Ok(binary)
 }
 
-/// Returns whether a message from cargo is about a program in `src/bin`.
+/// Returns whether a message from cargo is about another target than `src/main.rs`.
 fn is_extra_binary(message: &Value) -> bool {
     let source = message["target"]["src_path"].as_str().map(Path::new);
-    let folder = source.and_then(Path::parent);
-    folder.is_some_and(|folder| folder.ends_with("src/bin"))
+    !source.is_some_and(|source| source.ends_with("src/main.rs"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn files_and_folders_in_src_bin_are_extra_binaries() {
+        let is_extra = |path| is_extra_binary(&json!({ "target": { "src_path": path } }));
+        assert!(is_extra("/ours/src/bin/waiting.rs"));
+        assert!(is_extra("/ours/src/bin/waiting/main.rs"));
+        assert!(!is_extra("/ours/src/main.rs"));
+        assert!(!is_extra("/src/bin/ours/src/main.rs"));
+    }
 }
