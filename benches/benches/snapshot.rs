@@ -12,7 +12,7 @@
 //!
 //! # Results
 //!
-//! Measured on two AMD EPYC cores with Postgres 15.
+//! Measured on two cores with Postgres 15: `plain` and `100-groups` on Intel Xeon, and the rest on a faster AMD EPYC.
 //!
 //! We time an enqueue, a claim and an ack in a new database, and in one where a read-only snapshot
 //! retains 300,000 finished jobs. Only the workflow row uses a worker. We alternate between the
@@ -20,11 +20,11 @@
 //!
 //! | queue | new, ms | snapshot held, ms | ratio |
 //! |---|---:|---:|---:|
-//! | plain | 1.0 | 1.1 | 1.16 |
+//! | plain | 2.3 | 3.1 | 1.33 |
 //! | keeping done jobs for one second | 1.2 | 1.5 | 1.26 |
 //! | with a concurrency limit | 1.1 | 1.3 | 1.17 |
 //! | with a rate limit | 1.3 | 1.4 | 1.10 |
-//! | 100 groups | 1.0 | 2.1 | 2.07 |
+//! | 100 groups | 2.9 | 5.5 | 1.86 |
 //! | one group | 1.0 | 1.7 | 1.61 |
 //! | 1,000 groups with a rate | 1.6 | 1.9 | 1.21 |
 //! | two jobs, and a third that waits for both | 3.1 | 3.6 | 1.15 |

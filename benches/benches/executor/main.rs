@@ -9,18 +9,17 @@
 //!
 //! # Results
 //!
-//! Measured on two AMD EPYC cores.
+//! Measured on two cores: `polls` on Intel Xeon, and `held` on AMD EPYC.
 //!
 //! Outside a transaction, SQLite statements run on the calling thread, so they briefly block
-//! Tokio's executor. For each runtime, this benchmark times over 700,000 polls of 64 tasks that
+//! Tokio's executor. For each runtime, this benchmark times over 400,000 polls of 64 tasks that
 //! enqueue, claim, ack and publish. Times are in milliseconds, and exclude waiting for a CPU.
 //!
 //! | Runtime | Median | p99 | p99.9 | Longest |
 //! |---|---:|---:|---:|---:|
-//! | Two worker threads | 0.010 | 0.28 | 0.75 | 29 |
-//! | Current thread | 0.008 | 0.21 | 0.63 | 1.5 |
+//! | Two worker threads | 0.016 | 0.52 | 1.3 | 5.5 |
+//! | Current thread | 0.013 | 0.41 | 1.1 | 4.8 |
 //!
-//! The longest poll was in an enqueue, and we don't know its cause.
 //! A poll can be slow if it waits for a checkpoint's `fsync`, or for a thread that was
 //! preempted while holding SQLite's WAL index mutex. When another process holds the write lock for
 //! two seconds, reads and timers continue and all writes succeed afterwards. The longest poll in

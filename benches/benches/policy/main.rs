@@ -7,7 +7,7 @@
 //!
 //! # Results
 //!
-//! Measured on two AMD EPYC cores with Postgres 15.
+//! Measured on two cores with Postgres 15: the first table on Intel Xeon, and the rest on AMD EPYC.
 //!
 //! The databases are on tmpfs, without `fsync`, and payloads have about 100 bytes. Throughputs are
 //! medians of three to five rounds. This table is for 10,000 empty jobs, and each cell shows 8
@@ -15,10 +15,10 @@
 //!
 //! | | SQLite | Postgres |
 //! |---|---:|---:|
-//! | Throughput relative to no policy, in 1,000 interleaved groups | 0.30 / 0.31 | 0.31 / 0.38 |
-//! | … in 1,000 groups, enqueued one whole group after another | 0.26 / 0.26 | 0.30 / 0.35 |
-//! | … with `keep_done` | 0.65 / 0.70 | 0.91 / 1.02 |
-//! | … with a concurrency limit that is never reached | 0.32 / 0.71 | 0.21 / 0.65 |
+//! | Throughput relative to no policy, in 1,000 interleaved groups | 0.30 / 0.29 | 0.37 / 0.39 |
+//! | … in 1,000 groups, enqueued one whole group after another | 0.26 / 0.32 | 0.37 / 0.35 |
+//! | … with `keep_done` | 0.76 / 0.68 | 1.01 / 0.94 |
+//! | … with a concurrency limit that is never reached | 0.32 / 0.75 | 0.19 / 0.55 |
 //!
 //! Groups need extra writes, `keep_done` stores a copy of each completed job, and a limit disables
 //! prefetching. `docs/benchmarks.md` has lower ratios for groups, measured on disk and with much

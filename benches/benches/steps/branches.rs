@@ -4,14 +4,14 @@
 //! cargo bench -p alkstore-benches --bench steps -- branches
 //! ```
 //!
-//! Medians on two AMD EPYC cores with Postgres 15:
+//! Medians on two Intel Xeon cores with Postgres 15:
 //!
 //! | | SQLite | Postgres |
 //! |---|---:|---:|
-//! | One / eight steps of 100 ms | 102 / 102 ms | 110 / 138 ms |
-//! | 100 / 1,000 empty steps | 6.3 / 60 ms | 0.39 / 3.8 s |
-//! | Their peak memory (debug build) | 0.22 / 2.2 MiB | 0.23 / 2.2 MiB |
-//! | The same if they fail | 0.41 / 4.1 MiB | 0.43 / 4.1 MiB |
+//! | One / eight steps of 100 ms | 102 / 102 ms | 114 / 151 ms |
+//! | 100 / 1,000 empty steps | 8.9 / 85 ms | 0.54 / 4.9 s |
+//! | Their peak memory | 0.22 / 2.2 MiB | 0.23 / 2.3 MiB |
+//! | The same if they fail | 0.41 / 4.1 MiB | 0.42 / 4.1 MiB |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};

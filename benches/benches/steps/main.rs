@@ -9,14 +9,14 @@
 //!
 //! # Results
 //!
-//! Measured on two AMD EPYC cores with Postgres 15.
+//! Measured on two cores with Postgres 15: `step_tx` on Intel Xeon, and the rest on AMD EPYC.
 //!
 //! We compare a ten-step workflow with a job that runs ten hand-written transactions, each
 //! inserting an application row and a progress row. Paired figures are for 8 / 64 slots.
 //!
 //! | | SQLite | Postgres |
 //! |---|---:|---:|
-//! | Throughput of ten `step_tx` steps, relative to the baseline | 0.83 / 0.86 | 0.69 / 0.75 |
+//! | Throughput of ten `step_tx` steps, relative to the baseline | 0.85 / 0.71 | 0.66 / 0.65 |
 //! | Median time from `send` to the handler | 0.55 ms | 2.7 ms |
 //! | Median time from `signal` to the resumed handler | 0.87 ms | 5.6 ms |
 //! | Plain job throughput with a million sleeping workflows, relative to none | 0.95 / 0.92 | 0.92 / 1.03 |
