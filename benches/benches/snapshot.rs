@@ -13,6 +13,7 @@
 //! # Results
 //!
 //! Measured on two cores with Postgres 15: `plain` and `100-groups` on Intel Xeon, and the rest on a faster AMD EPYC.
+//! Compare only the ratios.
 //!
 //! We time an enqueue, a claim and an ack in a new database, and in one where a read-only snapshot
 //! retains 300,000 finished jobs. Only the workflow row uses a worker. We alternate between the

@@ -20,6 +20,7 @@
 //! | Two worker threads | 0.016 | 0.52 | 1.3 | 5.5 |
 //! | Current thread | 0.013 | 0.41 | 1.1 | 4.8 |
 //!
+//! On AMD EPYC, one enqueue's poll took 29 ms, and we don't know why.
 //! A poll can be slow if it waits for a checkpoint's `fsync`, or for a thread that was
 //! preempted while holding SQLite's WAL index mutex. When another process holds the write lock for
 //! two seconds, reads and timers continue and all writes succeed afterwards. The longest poll in

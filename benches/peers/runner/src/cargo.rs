@@ -42,7 +42,7 @@ pub(crate) fn build(folder: &Path, flags: &[&str]) -> Result<PathBuf> {
     Ok(binary)
 }
 
-/// Returns whether a message from cargo is about another target than `src/main.rs`.
+/// Returns whether a message from cargo is about a target other than `src/main.rs`.
 fn is_extra_binary(message: &Value) -> bool {
     let source = message["target"]["src_path"].as_str().map(Path::new);
     !source.is_some_and(|source| source.ends_with("src/main.rs"))

@@ -117,11 +117,11 @@ impl Peer {
             let arguments = ["workloads", engine.name()];
             let output = Command::new(&binary).args(arguments).output()?;
             let listed = String::from_utf8(output.stdout)?;
-            // Otherwise, the library would silently be missing from the results.
+            // An empty list would silently drop the library from the results.
             if !output.status.success() || listed.is_empty() {
                 let stderr = String::from_utf8_lossy(&output.stderr);
-                let (name, reason) = (package.name, stderr.trim());
-                return Err(format!("{name} lists no workloads for {engine}: {reason}").into());
+                let (name, status, reason) = (package.name, output.status, stderr.trim());
+                return Err(format!("{name} lists no workloads ({status}) {reason}").into());
             }
             workloads.extend(listed.lines().map(|line| (engine, line.to_owned())));
         }

@@ -1,6 +1,6 @@
 //! The rows of the table, with their baselines and targets.
 //!
-//! Targets catch regressions. To allow for noise, each is at least a tenth below the ratios that we have measured.
+//! Targets catch regressions. To allow for noise, each is about 10% or more below our lowest measured ratio.
 
 use std::fmt;
 
