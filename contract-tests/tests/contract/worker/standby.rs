@@ -1,6 +1,6 @@
 //! Which idle workers pause between their claims.
 
-use alkstore::engine::{AttemptCounts, Operate as _};
+use alkstore::engine::{AttemptCounts, Notify as _, Operate as _, Topic};
 use alkstore::worker::Outcome;
 use tokio::time::Instant;
 
@@ -143,4 +143,38 @@ async fn jobs_do_not_pile_up_on_a_slow_host() {
 async fn a_slow_job_is_remembered_until_the_next_burst() {
     let share = share_of_first_host(Host::Slow, Duration::from_millis(400)).await;
     assert!(share <= 10, "{share}%");
+}
+
+/// Returns whether a worker tells the others not to pause, when a new job arrives during each of its claims.
+async fn alerts_under_steady_load(handler_time: Duration) -> bool {
+    let database = Database::on_tokio_time();
+    let (store, host) = (process(&database), process(&database));
+    let channel = Topic::channel("__alkstore_alert:work");
+    let mut alerts = store.engine().listen(channel).await.unwrap();
+    let source = queue(&host, "work").slots(8);
+    start(host.worker("a", ()).handle(source, async move |_, _| {
+        sleep(handler_time).await;
+        Ok(Done)
+    }));
+    let jobs = queue(&store, "work");
+    for _ in 0..500 {
+        // Claims wait for this transaction, because the database has one writer.
+        let mut tx = store.begin_tx().await.unwrap();
+        jobs.job(&0).send_tx(&mut tx).await.unwrap();
+        sleep(Duration::from_millis(2)).await;
+        tx.commit().await.unwrap();
+        // Let the waiting claim through.
+        tokio::task::yield_now().await;
+    }
+    alerts.try_recv().unwrap().is_some()
+}
+
+#[tokio::test(start_paused = true)]
+async fn back_to_back_claims_of_empty_jobs_cause_no_alert() {
+    assert!(!alerts_under_steady_load(Duration::ZERO).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn quick_jobs_that_keep_overlapping_cause_an_alert() {
+    assert!(alerts_under_steady_load(Duration::from_millis(8)).await);
 }

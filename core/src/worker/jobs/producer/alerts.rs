@@ -29,7 +29,7 @@ const LOADED_AFTER: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
 pub(super) struct AlertSender {
-    /// The start of the current busy period, which ends when a claim finds all slots free.
+    /// The start of the current busy period, which ends when all slots are free after a claim.
     busy_since: Option<Instant>,
     claimed_at: Option<Instant>,
     /// Whether the last two claims were close together. If wakes are rare, other workers' pauses end before the next one.
@@ -39,15 +39,15 @@ pub(super) struct AlertSender {
 }
 
 impl AlertSender {
-    /// `was_busy` says whether a handler was running when the claim started.
+    /// `is_busy` says whether a handler was still running when the claim returned.
     pub(super) fn record_claim<E: Engine>(
         &mut self,
         tracker: &Tracker<E>,
         started_at: Instant,
-        was_busy: bool,
+        is_busy: bool,
         has_jobs: bool,
     ) {
-        if !was_busy {
+        if !is_busy {
             self.busy_since = has_jobs.then(Instant::now);
         }
         // This detects a slow job before it ends, and many quick jobs that overlap.
