@@ -52,7 +52,7 @@ pub(crate) struct Case {
 /// Who is measured again after the first round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Repeats {
-    /// Every library, because the case has several figures and no single ranking.
+    /// Every library, because the manual quotes all of their results.
     Everyone,
     /// `ours`, the best other library, and any that came close to it.
     Contenders,
@@ -141,6 +141,7 @@ impl Case {
         let (metric, time, repeats) = match id {
             "idle" | "worker-idle" => (Metric::CpuShare, IDLE_TIME, Repeats::Nobody),
             "wake-same" | "wake-other" => (Metric::Latency, WAKE_TIME, Repeats::Contenders),
+            "trickle-1" | "trickle-8" => (Metric::CpuTime, TRICKLE_TIME, Repeats::Contenders),
             _ if workload == "trickle" => (Metric::CpuTime, TRICKLE_TIME, Repeats::Everyone),
             "cost" => (Metric::Written, COST_TIME, Repeats::Nobody),
             _ => {
