@@ -145,7 +145,7 @@ async fn a_slow_job_is_remembered_until_the_next_burst() {
     assert!(share <= 10, "{share}%");
 }
 
-/// Returns whether a worker tells the others not to pause, when a new job arrives during each of its claims.
+/// Sends a job during every claim, and returns whether the worker sent an alert.
 async fn alerts_under_steady_load(handler_time: Duration) -> bool {
     let database = Database::on_tokio_time();
     let (store, host) = (process(&database), process(&database));
@@ -170,7 +170,7 @@ async fn alerts_under_steady_load(handler_time: Duration) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn back_to_back_claims_of_empty_jobs_cause_no_alert() {
+async fn back_to_back_claims_of_instant_jobs_cause_no_alert() {
     assert!(!alerts_under_steady_load(Duration::ZERO).await);
 }
 

@@ -29,7 +29,7 @@ const LOADED_AFTER: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
 pub(super) struct AlertSender {
-    /// The start of the current busy period, which ends when all slots are free after a claim.
+    /// The start of the current busy period, which ends when a claim returns and all earlier jobs have finished.
     busy_since: Option<Instant>,
     claimed_at: Option<Instant>,
     /// Whether the last two claims were close together. If wakes are rare, other workers' pauses end before the next one.
@@ -39,7 +39,7 @@ pub(super) struct AlertSender {
 }
 
 impl AlertSender {
-    /// `is_busy` says whether a handler was still running when the claim returned.
+    /// `is_busy` says whether jobs from earlier claims are still running or waiting to start.
     pub(super) fn record_claim<E: Engine>(
         &mut self,
         tracker: &Tracker<E>,
