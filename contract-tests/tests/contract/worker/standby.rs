@@ -61,6 +61,7 @@ async fn no_worker_pauses_under_a_rate() {
 #[derive(Debug, Clone, Copy)]
 enum Host {
     Healthy,
+    SometimesDelayed,
     Failing,
     FailingPermanently,
     Snoozing,
@@ -88,7 +89,10 @@ async fn share_of_first_host(host: Host, gap: Duration) -> usize {
             }
             job.state.send(name)?;
             match if name == "a" { host } else { Host::Healthy } {
-                Host::Healthy => {}
+                Host::SometimesDelayed if number % 20 == 0 => {
+                    sleep(Duration::from_millis(85)).await;
+                }
+                Host::Healthy | Host::SometimesDelayed => {}
                 Host::Failing => return Err("the disk is full".into()),
                 Host::FailingPermanently => return Err(Failure::permanent("no credentials")),
                 Host::Snoozing => return Ok(Outcome::Snooze(alkstore::DAY)),
@@ -120,6 +124,12 @@ async fn share_of_first_host(host: Host, gap: Duration) -> usize {
 #[tokio::test(start_paused = true)]
 async fn idle_workers_leave_quick_jobs_to_a_healthy_host() {
     let share = share_of_first_host(Host::Healthy, Duration::ZERO).await;
+    assert!(share > 80, "{share}%");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_few_delayed_jobs_do_not_make_a_host_slow() {
+    let share = share_of_first_host(Host::SometimesDelayed, Duration::ZERO).await;
     assert!(share > 80, "{share}%");
 }
 
