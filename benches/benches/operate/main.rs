@@ -11,7 +11,7 @@
 //!
 //! # Results
 //!
-//! Measured on two AMD EPYC cores with Postgres 15.
+//! Measured on two cores with Postgres 15: suspended workflows and cancels on Intel Xeon, and the rest on a faster AMD EPYC.
 //!
 //! Pages have 50 rows and are rendered without an HTTP connection, after `VACUUM ANALYZE` on
 //! Postgres. Their times are medians of 101 requests that alternate between the two sizes. Each
@@ -19,16 +19,16 @@
 //!
 //! | | SQLite | Postgres |
 //! |---|---:|---:|
-//! | A page of suspended workflows, among a thousand / a million | 3.9 / 7.1 ms | 18 / 24 ms |
+//! | A page of suspended workflows, among a thousand / a million | 6.6 / 9.3 ms | 44 / 56 ms |
 //! | A queue's page, with all jobs in one group | 3.2 / 4.2 ms | 13 / 15 ms |
 //! | The same, in groups of ten | 2.8 / 3.7 ms | 9.2 / 11 ms |
 //! | The same, filtered by a group that doesn't exist | 3.6 / 5.7 ms | 13 / 19 ms |
 //! | The highest ratio among all pages | 1.8 | 1.5 |
 //! | The page of a workflow with 25 values of 1 MB | 15 KB | 15 KB |
-//! | Cancelling 100,000 / a million jobs | 2.0 / 21 s | 2.6 / 27 s |
-//! | Peak memory of the cancelling process | 15 / 15 MiB | 14 / 14 MiB |
-//! | Send-to-handler latency on another queue during the cancel, p99 | 6.3 / 6.4 ms | 8.3 / 9.5 ms |
-//! | The same, longest | 6.5 / 11 ms | 9.7 / 20 ms |
+//! | Cancelling 100,000 / a million jobs | 2.6 / 25 s | 2.4 / 25 s |
+//! | Peak memory of the cancelling process | 19 / 19 MiB | 19 / 19 MiB |
+//! | Send-to-handler latency on another queue during the cancel, p99 | 8.4 / 10 ms | 8.3 / 8.4 ms |
+//! | The same, longest | 11 / 20 ms | 9.9 / 30 ms |
 //! | An idle sweep beside a thousand / a million kept jobs (debug build) | 0.29 / 0.28 ms | 3.8 / 3.8 ms |
 
 mod cancel;

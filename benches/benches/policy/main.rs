@@ -7,7 +7,7 @@
 //!
 //! # Results
 //!
-//! Measured on two cores with Postgres 15: the first table on Intel Xeon, and the rest on AMD EPYC.
+//! Measured on two cores with Postgres 15: the first and last tables on Intel Xeon, and the rest on AMD EPYC.
 //!
 //! The databases are on tmpfs, without `fsync`, and payloads have about 100 bytes. Throughputs are
 //! medians of three to five rounds. This table is for 10,000 empty jobs, and each cell shows 8
@@ -67,8 +67,8 @@
 //!
 //! | | SQLite | Postgres |
 //! |---|---:|---:|
-//! | One fan-in of 10,000 jobs | 0.54 / 0.40 | 0.73 / 0.46 |
-//! | 1,000 fan-ins of ten jobs, plus their follow-up jobs | 0.41 / 0.34 | 0.29 / 0.36 |
+//! | One fan-in of 10,000 jobs | 0.60 / 0.50 | 0.69 / 0.45 |
+//! | 1,000 fan-ins of ten jobs, plus their follow-up jobs | 0.36 / 0.31 | 0.32 / 0.32 |
 //!
 //! In a SQLite transaction, acking a fan-in's job takes several statements instead of one, each
 //! with a thread switch. A fan-in of 100,000 jobs takes 10 to 11 times as long as one of 10,000. The

@@ -9,7 +9,7 @@
 //!
 //! # Results
 //!
-//! Measured on two cores with Postgres 15: `step_tx` on Intel Xeon, and the rest on AMD EPYC.
+//! Measured on two cores with Postgres 15: throughputs on Intel Xeon, and the rest on AMD EPYC.
 //!
 //! We compare a ten-step workflow with a job that runs ten hand-written transactions, each
 //! inserting an application row and a progress row. Paired figures are for 8 / 64 slots.
@@ -19,7 +19,7 @@
 //! | Throughput of ten `step_tx` steps, relative to the baseline | 0.85 / 0.71 | 0.66 / 0.65 |
 //! | Median time from `send` to the handler | 0.55 ms | 2.7 ms |
 //! | Median time from `signal` to the resumed handler | 0.87 ms | 5.6 ms |
-//! | Plain job throughput with a million sleeping workflows, relative to none | 0.95 / 0.92 | 0.92 / 1.03 |
+//! | Plain job throughput with a million sleeping workflows, relative to none | 0.89 / 1.05 | 1.00 / 1.04 |
 //!
 //! Unlike the baseline, alkstore locks the job and verifies its lease in each step, and deletes the
 //! finished workflow. On Postgres, `Tx` explains part of the gap: it slows the baseline by up to 12%.
