@@ -61,11 +61,11 @@ async fn no_worker_pauses_under_a_rate() {
 #[derive(Debug, Clone, Copy)]
 enum Host {
     Healthy,
-    SometimesDelayed,
     Failing,
     FailingPermanently,
     Snoozing,
     Slow,
+    PartlySlow,
     Hanging,
 }
 
@@ -89,10 +89,8 @@ async fn share_of_first_host(host: Host, gap: Duration) -> usize {
             }
             job.state.send(name)?;
             match if name == "a" { host } else { Host::Healthy } {
-                Host::SometimesDelayed if number % 20 == 0 => {
-                    sleep(Duration::from_millis(85)).await;
-                }
-                Host::Healthy | Host::SometimesDelayed => {}
+                Host::PartlySlow if number % 3 == 0 => sleep(Duration::from_millis(90)).await,
+                Host::Healthy | Host::PartlySlow => {}
                 Host::Failing => return Err("the disk is full".into()),
                 Host::FailingPermanently => return Err(Failure::permanent("no credentials")),
                 Host::Snoozing => return Ok(Outcome::Snooze(alkstore::DAY)),
@@ -128,12 +126,6 @@ async fn idle_workers_leave_quick_jobs_to_a_healthy_host() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_few_delayed_jobs_do_not_make_a_host_slow() {
-    let share = share_of_first_host(Host::SometimesDelayed, Duration::ZERO).await;
-    assert!(share > 80, "{share}%");
-}
-
-#[tokio::test(start_paused = true)]
 async fn jobs_do_not_pile_up_on_a_failing_host() {
     for host in [Host::Failing, Host::FailingPermanently, Host::Snoozing] {
         let share = share_of_first_host(host, Duration::ZERO).await;
@@ -143,7 +135,7 @@ async fn jobs_do_not_pile_up_on_a_failing_host() {
 
 #[tokio::test(start_paused = true)]
 async fn jobs_do_not_pile_up_on_a_slow_host() {
-    for host in [Host::Slow, Host::Hanging] {
+    for host in [Host::Slow, Host::PartlySlow, Host::Hanging] {
         let share = share_of_first_host(host, Duration::ZERO).await;
         assert!(share <= 5, "{host:?}: {share}%");
     }

@@ -7,10 +7,8 @@ use std::time::Duration;
 /// Jobs count as slow from this average. An even spread then matters more than saving idle workers' claims.
 const SLOW_US: u32 = 10_000;
 /// The average covers about this many jobs, because the operating system can delay a single quick one.
+/// Samples aren't capped, because that would hide a host on which only some jobs are slow.
 const WINDOW: u32 = 8;
-/// No job counts as longer than this. A few long delays would otherwise make all workers race, which causes more delays.
-/// A really long job still causes an alert, because it keeps the worker busy.
-const MAX_SAMPLE_US: u32 = 2 * SLOW_US;
 
 #[derive(Debug, Default)]
 pub(super) struct RecentAttempts {
@@ -22,7 +20,7 @@ pub(super) struct RecentAttempts {
 impl RecentAttempts {
     #[inline]
     pub(super) fn record_duration(&self, time: Duration) {
-        let sample = MAX_SAMPLE_US.min(u32::try_from(time.as_micros()).unwrap_or(u32::MAX));
+        let sample = u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
         let earlier = self.mean_us.load(Relaxed) / WINDOW * (WINDOW - 1);
         self.mean_us.store(earlier + sample / WINDOW, Relaxed);
     }
