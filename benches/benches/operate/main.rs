@@ -11,7 +11,8 @@
 //!
 //! # Results
 //!
-//! Measured on two cores with Postgres 15: suspended workflows and cancels on Intel Xeon, and the rest on a faster AMD EPYC.
+//! Measured on two cores with Postgres 15. The first row and the four about cancels ran on Intel Xeon.
+//! The others ran on a faster AMD EPYC.
 //!
 //! Pages have 50 rows and are rendered without an HTTP connection, after `VACUUM ANALYZE` on
 //! Postgres. Their times are medians of 101 requests that alternate between the two sizes. Each
@@ -23,7 +24,6 @@
 //! | A queue's page, with all jobs in one group | 3.2 / 4.2 ms | 13 / 15 ms |
 //! | The same, in groups of ten | 2.8 / 3.7 ms | 9.2 / 11 ms |
 //! | The same, filtered by a group that doesn't exist | 3.6 / 5.7 ms | 13 / 19 ms |
-//! | The highest ratio among all pages | 1.8 | 1.5 |
 //! | The page of a workflow with 25 values of 1 MB | 15 KB | 15 KB |
 //! | Cancelling 100,000 / a million jobs | 2.6 / 25 s | 2.4 / 25 s |
 //! | Peak memory of the cancelling process | 19 / 19 MiB | 19 / 19 MiB |

@@ -1,7 +1,8 @@
 //! Performance targets of this library. Most are ratios of two results of the same run, because
 //! absolute values differ between machines.
 //!
-//! Targets catch regressions. To allow for noise, timings may be about 10% or more worse than our worst measured median.
+//! Targets catch regressions. To allow for noise, each timing leaves a margin of about 10% or more
+//! from the worse of our results on two machines.
 
 use crate::peers::Engine;
 use crate::peers::Engine::{Postgres, Sqlite};
