@@ -413,13 +413,12 @@ async fn one_call_acks_many_jobs_with_keys() {
         .unwrap();
     database.sql("ANALYZE");
     let keys = Vec::from_iter((0..KEYS).map(|n| n.to_string()));
-    work.clone()
-        .typed()
-        .each(&keys)
-        .unique_by(String::as_str, Keep)
-        .send()
-        .await
-        .unwrap();
+    // Sending all keys takes seconds of CPU time, so one call could time out on a busy machine.
+    let typed = work.clone().typed();
+    for chunk in keys.chunks(1_000) {
+        let jobs = typed.each(chunk).unique_by(String::as_str, Keep);
+        jobs.send().await.unwrap();
+    }
     let claims = work.claim_batch("w", i64::MAX).await.unwrap();
     assert_eq!(work.ack_batch(&claims).await.unwrap(), KEYS);
 }
