@@ -180,3 +180,32 @@ async fn back_to_back_claims_of_instant_jobs_cause_no_alert() {
 async fn quick_jobs_that_keep_overlapping_cause_an_alert() {
     assert!(alerts_under_steady_load(Duration::from_millis(8)).await);
 }
+
+/// A worker in a large fleet gets few jobs, so a long memory would keep the whole fleet racing for minutes.
+#[tokio::test(start_paused = true)]
+async fn alerts_stop_soon_after_one_long_job() {
+    let store = process(&Database::on_tokio_time());
+    let channel = Topic::channel("__alkstore_alert:work");
+    let mut alerts = store.engine().listen(channel).await.unwrap();
+    let jobs = queue(&store, "work");
+    let worker = store.worker("a", ());
+    start(worker.handle(jobs.slots(8), async |_, number| {
+        if number == 0 {
+            sleep(SECOND).await;
+        }
+        Ok(Done)
+    }));
+    let mut alerting_jobs = Vec::new();
+    for number in 0..10 {
+        jobs.job(&number).send().await.unwrap();
+        // These wakes stand in for the jobs that other workers get.
+        for _ in 0..30 {
+            sleep(Duration::from_millis(100)).await;
+            jobs.job(&0).delay(alkstore::DAY).send().await.unwrap();
+        }
+        if alerts.try_recv().unwrap().is_some() {
+            alerting_jobs.push(number);
+        }
+    }
+    assert_eq!(alerting_jobs, [0, 1, 2]);
+}

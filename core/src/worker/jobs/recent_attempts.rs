@@ -7,8 +7,10 @@ use std::time::Duration;
 /// Jobs count as slow from this average. An even spread then matters more than saving idle workers' claims.
 const SLOW_US: u32 = 10_000;
 /// The average covers about this many jobs, because the operating system can delay a single quick one.
-/// Samples aren't capped, because that would hide a host on which only some jobs are slow.
 const WINDOW: u32 = 8;
+/// Without this cap, one long job would cause alerts for dozens of quick ones. One such sample must still raise the
+/// average above [`SLOW_US`], or we would miss a host on which only some jobs are slow.
+const MAX_SAMPLE_US: u32 = 100_000;
 
 #[derive(Debug, Default)]
 pub(super) struct RecentAttempts {
@@ -20,7 +22,8 @@ pub(super) struct RecentAttempts {
 impl RecentAttempts {
     #[inline]
     pub(super) fn record_duration(&self, time: Duration) {
-        let sample = u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
+        let micros = u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
+        let sample = micros.min(MAX_SAMPLE_US);
         let earlier = self.mean_us.load(Relaxed) / WINDOW * (WINDOW - 1);
         self.mean_us.store(earlier + sample / WINDOW, Relaxed);
     }
