@@ -8,8 +8,8 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use serde_json::json;
@@ -21,13 +21,19 @@ use crate::wake::exit_at_end_of_input;
 use crate::{Caller, Engine, Outcome, PAYLOAD, Peer, Result, cpu, statements};
 
 /// How long jobs are sent before the measurement. Workers open connections, prepare statements and learn of each other.
-const WARM_UP: Duration = Duration::from_secs(5);
+const WARM_UP: Duration = Duration::from_secs(10);
 
 /// Time limit for the workers to start their first job.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long the trickle continues while measured jobs haven't started.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How often a worker process prints its [`UNPRINTED`] starts.
+const PRINT_EVERY: Duration = Duration::from_millis(250);
+
+/// Handlers don't print: that wakes the sender, which can preempt them for tens of milliseconds on a busy machine.
+static UNPRINTED: Mutex<String> = Mutex::new(String::new());
 
 /// Surrounds the send time in a payload, so that it can be found in raw JSON too.
 const DELIMITER: char = '#';
@@ -235,6 +241,13 @@ pub(crate) async fn work<P: Peer>(peer: P, slots: usize) -> Result<()> {
     println!("ready");
     std::io::stdin().read_line(&mut String::new())?;
     exit_at_end_of_input();
+    std::thread::spawn(|| {
+        loop {
+            std::thread::sleep(PRINT_EVERY);
+            let lines = std::mem::take(&mut *UNPRINTED.lock().unwrap());
+            print!("{lines}");
+        }
+    });
     let (reporter, mut reports) = WakeReporter::new();
     let workers = Workers { slots, queues: 1 };
     start_workers(
@@ -249,10 +262,11 @@ pub(crate) async fn work<P: Peer>(peer: P, slots: usize) -> Result<()> {
     }
 }
 
-/// Tells the sending process that the job with this payload has started.
+/// Tells the sending process that the job with this payload has started, within [`PRINT_EVERY`].
 pub(crate) fn print_start(payload: &[u8]) {
     let started = unix_nanos();
     if let Some(sent) = String::from_utf8_lossy(payload).split(DELIMITER).nth(1) {
-        println!("{sent} {started}");
+        let line = format!("{sent} {started}\n");
+        UNPRINTED.lock().unwrap().push_str(&line);
     }
 }
