@@ -11,7 +11,7 @@
 //!
 //! # Results
 //!
-//! Measured on two cores with Postgres 15. The first row and the four about cancels ran on Intel Xeon.
+//! Measured on two cores with Postgres 15. The first row and the cancellation rows ran on Intel Xeon.
 //! The others ran on a faster AMD EPYC.
 //!
 //! Pages have 50 rows and are rendered without an HTTP connection, after `VACUUM ANALYZE` on

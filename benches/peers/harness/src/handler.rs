@@ -87,7 +87,7 @@ impl Handler {
     /// [`Trickle`](crate::Workload::Trickle) calls this before [`Handler::run`].
     pub fn report_start(&self, payload: impl AsRef<[u8]>) {
         if matches!(self.0.reporting, Reporting::All) {
-            trickle::print_start(payload.as_ref());
+            trickle::record_start(payload.as_ref());
         }
     }
 

@@ -32,7 +32,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a worker process prints its [`UNPRINTED`] starts.
 const PRINT_EVERY: Duration = Duration::from_millis(250);
 
-/// Handlers don't print: that wakes the sender, which can preempt them for tens of milliseconds on a busy machine.
+/// Buffered start times. Printing wakes the sender, which can preempt a handler for tens of milliseconds.
 static UNPRINTED: Mutex<String> = Mutex::new(String::new());
 
 /// Surrounds the send time in a payload, so that it can be found in raw JSON too.
@@ -165,7 +165,7 @@ impl<C: Caller> Trickle<C> {
     /// Returns the sorted latencies of the given jobs, and how many of them didn't start in time.
     /// Those are included with the time that they have waited so far.
     async fn finish(mut self, jobs: &[u64]) -> Result<(Vec<Duration>, usize)> {
-        let deadline = Instant::now() + START_TIMEOUT;
+        let deadline = Instant::now() + START_TIMEOUT + PRINT_EVERY;
         let mut waiting = jobs.to_vec();
         while !waiting.is_empty() && Instant::now() < deadline {
             self.send().await?;
@@ -262,8 +262,8 @@ pub(crate) async fn work<P: Peer>(peer: P, slots: usize) -> Result<()> {
     }
 }
 
-/// Tells the sending process that the job with this payload has started, within [`PRINT_EVERY`].
-pub(crate) fn print_start(payload: &[u8]) {
+/// Buffers this job's start time for the sending process.
+pub(crate) fn record_start(payload: &[u8]) {
     let started = unix_nanos();
     if let Some(sent) = String::from_utf8_lossy(payload).split(DELIMITER).nth(1) {
         let line = format!("{sent} {started}\n");

@@ -181,7 +181,7 @@ async fn quick_jobs_that_keep_overlapping_cause_an_alert() {
     assert!(alerts_under_steady_load(Duration::from_millis(8)).await);
 }
 
-/// A worker in a large fleet gets few jobs, so a long memory would keep the whole fleet racing for minutes.
+/// In a large fleet each worker gets few jobs, so one long job could cause alerts for minutes.
 #[tokio::test(start_paused = true)]
 async fn alerts_stop_soon_after_one_long_job() {
     let store = process(&Database::on_tokio_time());

@@ -8,7 +8,7 @@ use std::time::Duration;
 const SLOW_US: u32 = 10_000;
 /// The average covers about this many jobs, because the operating system can delay a single quick one.
 const WINDOW: u32 = 8;
-/// Without this cap, one long job would cause alerts for dozens of quick ones. One such sample must still raise the
+/// Without this cap, one long job would cause alerts for dozens of quick ones. One capped sample must still raise the
 /// average above [`SLOW_US`], or we would miss a host on which only some jobs are slow.
 const MAX_SAMPLE_US: u32 = 100_000;
 
