@@ -98,6 +98,7 @@ fn format_target(verdict: &Verdict, metric: Metric) -> (String, String) {
         Rule::AtMostOneNth(peer, _) => format!("{peer} / {value:.2}"),
         Rule::Flat(_) => format!("{value:.2} × that with 1 k"),
         Rule::StartsWithin(_) => format!("{} to start", Metric::Latency.format(value)),
+        Rule::Statements(_) => format!("{value:.2} statements per job"),
         Rule::Below(_) => metric.format(value),
     };
     let (sign, bound) = match verdict.rule {
@@ -107,6 +108,7 @@ fn format_target(verdict: &Verdict, metric: Metric) -> (String, String) {
         | Rule::AtMost(bound, _)
         | Rule::Flat(bound)
         | Rule::StartsWithin(bound)
+        | Rule::Statements(bound)
         | Rule::Below(bound) => ("≤", bound),
     };
     let measured = match &verdict.measured {

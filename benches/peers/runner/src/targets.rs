@@ -1,8 +1,8 @@
 //! Performance targets of this library. Most are ratios of two results of the same run, because
 //! absolute values differ between machines.
 //!
-//! Targets catch regressions. To allow for noise, each timing leaves a margin of about 10% or more
-//! from the worse of our results on two machines.
+//! Targets catch regressions. To allow for noise, timing targets are about 10% or more looser than
+//! the worse of our results on two machines.
 
 use crate::peers::Engine;
 use crate::peers::Engine::{Postgres, Sqlite};
@@ -27,9 +27,14 @@ pub(crate) enum Rule {
     Below(f64),
     /// A median of at most this many milliseconds from send to start.
     StartsWithin(f64),
+    /// At most this many Postgres statements per job.
+    Statements(f64),
 }
 
-use Rule::{AtLeast, AtLeastBest, AtMost, AtMostOneNth, Below, BetterThanBest, Flat, StartsWithin};
+use Rule::{
+    AtLeast, AtLeastBest, AtMost, AtMostOneNth, Below, BetterThanBest, Flat, StartsWithin,
+    Statements,
+};
 
 /// The case that [`Rule::Flat`] compares with: a thousand ready jobs.
 const BASE: &str = "behind-1k";
@@ -104,6 +109,10 @@ const TARGETS: &[(Engine, &str, Rule)] = &[
     (Postgres, "trickle-1", AtLeastBest(1.3)),
     (Postgres, "trickle-8", AtLeastBest(1.3)),
     (Postgres, "trickle-1", StartsWithin(3.2)),
+    (Postgres, "fleet-1", Statements(3.15)),
+    (Postgres, "fleet-8", Statements(7.0)),
+    // `fleet-32` has no target, because one delayed job can triple its result.
+    (Postgres, "fleet-32-busy", Statements(8.5)),
     (Postgres, "worker-idle", Below(0.12)),
     (Postgres, "enqueue-tail", AtLeastBest(0.3)),
     (Postgres, "claim-tail", AtLeastBest(0.8)),
@@ -137,6 +146,10 @@ pub(crate) fn check(results: &Results) -> Vec<Verdict> {
 fn measured(results: &Results, engine: Engine, case: &str, rule: Rule) -> Result<f64, String> {
     let ours = results.value(engine, case, "ours")?;
     let theirs = |peer| results.value(engine, case, peer);
+    let our_median = |field| {
+        let (_, rows) = results.case(engine, case)?;
+        rows.iter().find(|row| row.peer == "ours")?.median_of(field)
+    };
     Ok(match rule {
         AtLeast(_, peer) | AtMost(_, peer) => ours / theirs(peer)?,
         AtLeastBest(_) | BetterThanBest => {
@@ -147,12 +160,8 @@ fn measured(results: &Results, engine: Engine, case: &str, rule: Rule) -> Result
         AtMostOneNth(peer, _) => theirs(peer)? / ours,
         Flat(_) => ours / results.value(engine, BASE, "ours")?,
         Below(_) => ours,
-        StartsWithin(_) => {
-            let (_, rows) = results.case(engine, case).ok_or("not measured")?;
-            let ours = rows.iter().find(|row| row.peer == "ours");
-            ours.and_then(|row| row.median_of("median_ms"))
-                .ok_or("not measured")?
-        }
+        StartsWithin(_) => our_median("median_ms").ok_or("not measured")?,
+        Statements(_) => our_median("statements_per_job").ok_or("not measured")?,
     })
 }
 
@@ -163,9 +172,11 @@ impl Verdict {
         Some(match self.rule {
             AtLeast(times, _) | AtLeastBest(times) | AtMostOneNth(_, times) => measured >= times,
             BetterThanBest => measured > 1.0,
-            AtMost(times, _) | Flat(times) | Below(times) | StartsWithin(times) => {
-                measured <= times
-            }
+            AtMost(times, _)
+            | Flat(times)
+            | Below(times)
+            | StartsWithin(times)
+            | Statements(times) => measured <= times,
         })
     }
 }
@@ -194,6 +205,7 @@ mod tests {
         assert_eq!(verdict(AtMost(1.1, "published"), 1.2), Some(false));
         assert_eq!(verdict(Flat(1.5), 1.0), Some(true));
         assert_eq!(verdict(Below(0.05), 0.06), Some(false));
+        assert_eq!(verdict(Statements(7.0), 7.1), Some(false));
     }
 
     #[test]
