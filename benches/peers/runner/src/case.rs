@@ -105,7 +105,8 @@ const CASES: &[Spec] = &[
     ("trickle-8", "trickle, 8 worker processes", "trickle", 8, 250, 0),
     ("fleet-1", "fleet of 1 worker process", "trickle", 8, 100, 0),
     ("fleet-8", "fleet of 8 worker processes", "trickle", 8, 100, 0),
-    ("fleet-32", "fleet of 32 worker processes", "trickle", 8, 100, 0),
+    // A slow start can make our workers race for ten seconds or more, which would fill a shorter round.
+    ("fleet-32", "fleet of 32 worker processes", "trickle", 8, 800, 0),
     ("fleet-32-busy", "busy fleet of 32 worker processes", "trickle", 8, 1_000, 0),
     ("worker-idle", "idle worker, 20 queues, of one core", "worker_idle", 1, 1, 0),
     ("enqueue-tail", "enqueue, 16 tasks at half load, p99", "enqueue_at_half_load", 16, 120_000, 0),
@@ -118,6 +119,9 @@ const WAKE_TIME: Duration = Duration::from_millis(4500);
 
 /// Time limit for a trickle, whose jobs normally take five seconds to send.
 const TRICKLE_TIME: Duration = Duration::from_secs(10);
+
+/// Time limit for `fleet-32`, whose jobs normally take 40 seconds to send.
+const LONG_TRICKLE_TIME: Duration = Duration::from_secs(60);
 
 /// Measured time of an idle listener or worker.
 const IDLE_TIME: Duration = Duration::from_secs(10);
@@ -142,6 +146,7 @@ impl Case {
             "idle" | "worker-idle" => (Metric::CpuShare, IDLE_TIME, Repeats::Nobody),
             "wake-same" | "wake-other" => (Metric::Latency, WAKE_TIME, Repeats::Contenders),
             "trickle-1" | "trickle-8" => (Metric::CpuTime, TRICKLE_TIME, Repeats::Contenders),
+            "fleet-32" => (Metric::CpuTime, LONG_TRICKLE_TIME, Repeats::Everyone),
             _ if workload == "trickle" => (Metric::CpuTime, TRICKLE_TIME, Repeats::Everyone),
             "cost" => (Metric::Written, COST_TIME, Repeats::Nobody),
             _ => {
