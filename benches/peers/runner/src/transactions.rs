@@ -69,10 +69,11 @@ pub(crate) fn run(folder: &Path, out: Option<&Path>, options: &Options) -> Resul
         }
     }
     let text = format!(
-        "Measured on {machine}.\nThe databases are on {}. Rounds: {}, of {time:?} each. Rates follow a warm-up of up to {:.1?}.\n{}",
+        "Measured on {machine}.\nThe databases are on {}. Rounds: {}, of {time:?} each. Rates follow a warm-up of up to {:.1?}.\nBoth last {} times as long for interleaved groups.\n{}",
         machine.file_system,
         options.rounds,
         warm_up(time),
+        measure::INTERLEAVED_FACTOR,
         table::markdown(&setups, &rows, &results)?
     );
     print!("{text}{}", table::targets(&setups, &rows, &results)?);

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-use transactions_harness::{GROUP_SIZE, GROUPS, Kind};
+use transactions_harness::{GROUP_SIZE, GROUPS, Kind, Workload};
 
 use super::rows::Run;
 use super::setup::Store;
@@ -17,6 +17,9 @@ const MAX_BACKLOG: usize = 1_000_000;
 /// Size of a backlog, as a multiple of the items in the measured time. The warm-up may use a third of
 /// it, and a tenth stays. That is enough for a round that is a fifth faster than expected.
 const BACKLOG_FACTOR: f64 = 2.4;
+/// Interleaved groups run this many times longer, so that their warm-up covers the slow first claims. On Postgres,
+/// those delete a check for every job in the backlog.
+pub(super) const INTERLEAVED_FACTOR: u32 = 3;
 
 /// The results of one run in all rounds.
 #[derive(Debug, Default)]
@@ -42,6 +45,10 @@ impl Series {
         time: Duration,
         create: impl Fn() -> Result<Store<'s>>,
     ) -> Result<f64> {
+        let time = match run.workload {
+            Workload::QueueTxInterleaved | Workload::WorkerInterleaved => time * INTERLEAVED_FACTOR,
+            _ => time,
+        };
         let size = |rate: f64| {
             ((rate * time.as_secs_f64() * BACKLOG_FACTOR) as usize).clamp(MIN_BACKLOG, MAX_BACKLOG)
         };
