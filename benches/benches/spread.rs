@@ -10,13 +10,15 @@
 //!
 //! # Results
 //!
-//! One run of a debug build on two cores, with Postgres 15:
+//! One run on two Intel Xeon cores, with Postgres 15:
 //!
 //! | | SQLite | Postgres |
 //! |---|---:|---:|
-//! | Largest share of `failing` attempts | 33% | 31% |
-//! | Largest share of `slow` jobs | 27% | 33% |
-//! | Statements per `empty` job, with 1 / 8 / 32 processes | | 3.1 / 5.8 / 36 |
+//! | Largest share of `failing` attempts | 27% | 36% |
+//! | Largest share of `slow` jobs | 29% | 39% |
+//! | Statements per `empty` job, with 1 / 8 / 32 processes | | 3.1 / 5.2 / 11 |
+//!
+//! Postgres misses the target although all four processes race for every job, because races don't split evenly.
 
 #![allow(
     clippy::print_stdout,

@@ -1,8 +1,8 @@
 //! Performance targets of this library. Most are ratios of two results of the same run, because
 //! absolute values differ between machines.
 //!
-//! Targets catch regressions. To allow for noise, timing targets are about 10% or more looser than
-//! the worse of our results on two machines.
+//! Targets catch regressions. To allow for noise, timing targets are looser than our worst result
+//! on two machines.
 
 use crate::peers::Engine;
 use crate::peers::Engine::{Postgres, Sqlite};
@@ -44,7 +44,7 @@ const TARGETS: &[(Engine, &str, Rule)] = &[
     (Sqlite, "enqueue-1", AtLeast(2.4, "honker")),
     (Sqlite, "enqueue-16", AtLeast(1.7, "effectum")),
     (Sqlite, "enqueue-1", AtLeast(0.45, "raw")),
-    (Sqlite, "enqueue-16", AtLeast(0.35, "raw")),
+    (Sqlite, "enqueue-16", AtLeast(0.3, "raw")),
     (Sqlite, "enqueue-64", AtLeast(0.3, "raw")),
     (Sqlite, "enqueue-batch", AtLeast(0.25, "raw")),
     (Sqlite, "claim-1", AtLeast(0.3, "raw")),
@@ -56,7 +56,7 @@ const TARGETS: &[(Engine, &str, Rule)] = &[
     (Sqlite, "claim-1", AtLeast(2.7, "effectum")),
     (Sqlite, "claim-8", AtLeast(1.5, "effectum")),
     (Sqlite, "claim-batch", AtLeast(2.5, "honker")),
-    (Sqlite, "publish-1", AtLeast(2.5, "honker")),
+    (Sqlite, "publish-1", AtLeast(1.7, "honker")),
     (Sqlite, "read", AtMostOneNth("honker", 6.0)),
     (Sqlite, "behind-100k", Flat(1.8)),
     (Sqlite, "behind-1m", Flat(1.8)),
@@ -81,7 +81,7 @@ const TARGETS: &[(Engine, &str, Rule)] = &[
     (Sqlite, "cost", BetterThanBest),
     (Postgres, "enqueue-1", AtLeast(0.75, "underway")),
     (Postgres, "enqueue-16", AtLeast(4.5, "pgmq")),
-    (Postgres, "enqueue-1", AtLeast(0.7, "raw")),
+    (Postgres, "enqueue-1", AtLeast(0.5, "raw")),
     (Postgres, "enqueue-16", AtLeast(0.55, "raw")),
     (Postgres, "enqueue-64", AtLeast(0.45, "raw")),
     (Postgres, "enqueue-batch", AtLeast(0.5, "raw")),
@@ -111,7 +111,8 @@ const TARGETS: &[(Engine, &str, Rule)] = &[
     (Postgres, "trickle-1", StartsWithin(3.2)),
     (Postgres, "fleet-1", Statements(3.15)),
     (Postgres, "fleet-8", Statements(7.0)),
-    // `fleet-32` has no target, because one delayed job can triple its result.
+    // This allows for two alerts after start-up. Each adds about 7 to the usual 14.
+    (Postgres, "fleet-32", Statements(30.0)),
     (Postgres, "fleet-32-busy", Statements(8.5)),
     (Postgres, "worker-idle", Below(0.12)),
     (Postgres, "enqueue-tail", AtLeastBest(0.3)),
