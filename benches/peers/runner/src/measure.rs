@@ -11,7 +11,7 @@ use crate::case::{Case, Metric};
 use crate::peers::{Engine, Peer};
 use crate::{Result, cost};
 
-/// Time limit of one measurement, with its preparation.
+/// Time limit of one measurement, in addition to its measured time.
 const TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The result of one measurement.
@@ -91,7 +91,7 @@ pub(crate) fn run(
         // A peer with much output would block on a pipe that is not read.
         .stdout(File::create(&out)?)
         .stderr(File::create(&err)?);
-    if !wait(&mut command)?.success() {
+    if !wait(&mut command, TIMEOUT + case.time)?.success() {
         let stderr = std::fs::read_to_string(&err)?;
         eprint!("{stderr}");
         return Err(stderr.lines().last().unwrap_or("no error message").into());
@@ -119,17 +119,17 @@ pub(crate) fn run(
 }
 
 /// Runs a command until it exits or times out.
-fn wait(command: &mut Command) -> Result<ExitStatus> {
+fn wait(command: &mut Command, limit: Duration) -> Result<ExitStatus> {
     let mut child: Child = command.spawn()?;
     let start = Instant::now();
     loop {
         if let Some(status) = child.try_wait()? {
             return Ok(status);
         }
-        if start.elapsed() > TIMEOUT {
+        if start.elapsed() > limit {
             child.kill()?;
             child.wait()?;
-            return Err(format!("no result after {} s", TIMEOUT.as_secs()).into());
+            return Err(format!("no result after {} s", limit.as_secs()).into());
         }
         std::thread::sleep(Duration::from_millis(10));
     }
