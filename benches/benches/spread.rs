@@ -18,7 +18,7 @@
 //! | Largest share of `slow` jobs | 29% | 39% |
 //! | Statements per `empty` job, with 1 / 8 / 32 processes | | 3.1 / 5.2 / 11 |
 //!
-//! Postgres misses the target although all four processes race for every job, because races don't split evenly.
+//! Postgres misses the 35% target, probably because some processes win the race more often.
 
 #![allow(
     clippy::print_stdout,

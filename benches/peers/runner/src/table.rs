@@ -12,7 +12,7 @@ use crate::targets::{Rule, Verdict};
 
 const LEGEND: &str = "
 `ours` is this library, `raw` is plain SQL on minimal tables, and `published` is alkdev/alkstore, the separate project on crates.io.
-Each cell shows the median, followed by the range if there were several rounds. An empty cell wasn't measured.
+Each cell shows the median. The two main tables add the range if there were several rounds. An empty cell wasn't measured.
 *Lead* is the factor by which `ours` beats the best other library, not counting `raw`, so below 1 we are behind.
 A library that was measured once is compared with our result from the first round.
 [The benchmark's README](../../benches/peers/README.md#workloads) describes the workloads.

@@ -1,8 +1,8 @@
 //! Performance targets of this library. Most are ratios of two results of the same run, because
 //! absolute values differ between machines.
 //!
-//! Targets catch regressions. To allow for noise, timing targets are looser than our worst result
-//! on two machines.
+//! Targets catch regressions. Each timing target is looser than our worst result on either of two
+//! machines. Some margins are within the noise, so repeat a narrow miss.
 
 use crate::peers::Engine;
 use crate::peers::Engine::{Postgres, Sqlite};
@@ -111,7 +111,7 @@ const TARGETS: &[(Engine, &str, Rule)] = &[
     (Postgres, "trickle-1", StartsWithin(3.2)),
     (Postgres, "fleet-1", Statements(3.15)),
     (Postgres, "fleet-8", Statements(7.0)),
-    // This allows for two alerts after start-up. Each adds about 7 to the usual 14.
+    // Normally 14, plus about 7 for each slow-job alert. This allows two alerts.
     (Postgres, "fleet-32", Statements(30.0)),
     (Postgres, "fleet-32-busy", Statements(8.5)),
     (Postgres, "worker-idle", Below(0.12)),

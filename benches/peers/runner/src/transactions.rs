@@ -69,7 +69,7 @@ pub(crate) fn run(folder: &Path, out: Option<&Path>, options: &Options) -> Resul
         }
     }
     let text = format!(
-        "Measured on {machine}.\nThe databases are on {}. Rounds: {}, of {time:?} each. Rates follow a warm-up of up to {:.1?}.\nBoth last {} times as long for interleaved groups.\n{}",
+        "Measured on {machine}.\nThe databases are on {}. Rounds: {}, of {time:?} each. Rates follow a warm-up of up to {:.1?}.\nInterleaved groups get {}× these times.\n{}",
         machine.file_system,
         options.rounds,
         warm_up(time),

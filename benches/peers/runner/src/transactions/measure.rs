@@ -17,8 +17,8 @@ const MAX_BACKLOG: usize = 1_000_000;
 /// Size of a backlog, as a multiple of the items in the measured time. The warm-up may use a third of
 /// it, and a tenth stays. That is enough for a round that is a fifth faster than expected.
 const BACKLOG_FACTOR: f64 = 2.4;
-/// Interleaved groups run this many times longer, so that their warm-up covers the slow first claims. On Postgres,
-/// those delete a check for every job in the backlog.
+/// Time multiplier for interleaved groups. The warm-up must cover Postgres's slow first claims, which delete
+/// one `group_checks` row per job in the backlog.
 pub(super) const INTERLEAVED_FACTOR: u32 = 3;
 
 /// The results of one run in all rounds.
