@@ -1,5 +1,7 @@
 //! Which idle workers pause between their claims.
 
+use std::ops::Range;
+
 use alkstore::engine::{AttemptCounts, Notify as _, Operate as _, Topic};
 use alkstore::worker::Outcome;
 use tokio::time::Instant;
@@ -181,22 +183,13 @@ async fn quick_jobs_that_keep_overlapping_cause_an_alert() {
     assert!(alerts_under_steady_load(Duration::from_millis(8)).await);
 }
 
-/// In a large fleet each worker gets few jobs, so one long job could cause alerts for minutes.
-#[tokio::test(start_paused = true)]
-async fn alerts_stop_soon_after_one_long_job() {
-    let store = process(&Database::on_tokio_time());
+/// Sends these jobs three seconds apart, and returns those after which the worker sent an alert.
+async fn alerting_jobs(store: &Store<Reference>, numbers: Range<i64>) -> Vec<i64> {
     let channel = Topic::channel("__alkstore_alert:work");
     let mut alerts = store.engine().listen(channel).await.unwrap();
-    let jobs = queue(&store, "work");
-    let worker = store.worker("a", ());
-    start(worker.handle(jobs.slots(8), async |_, number| {
-        if number == 0 {
-            sleep(SECOND).await;
-        }
-        Ok(Done)
-    }));
+    let jobs = queue(store, "work");
     let mut alerting_jobs = Vec::new();
-    for number in 0..10 {
+    for number in numbers {
         jobs.job(&number).send().await.unwrap();
         // These wakes stand in for the jobs that other workers get.
         for _ in 0..30 {
@@ -207,5 +200,90 @@ async fn alerts_stop_soon_after_one_long_job() {
             alerting_jobs.push(number);
         }
     }
-    assert_eq!(alerting_jobs, [0, 1, 2]);
+    alerting_jobs
+}
+
+/// In a large fleet each worker gets few jobs, so one long job could cause alerts for minutes.
+#[tokio::test(start_paused = true)]
+async fn alerts_stop_soon_after_one_long_job() {
+    let store = process(&Database::on_tokio_time());
+    let source = queue(&store, "work").slots(8);
+    start(store.worker("a", ()).handle(source, async |_, number| {
+        if number == 0 {
+            sleep(SECOND).await;
+        }
+        Ok(Done)
+    }));
+    assert_eq!(alerting_jobs(&store, 0..10).await, [0, 1, 2]);
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Handler {
+    Plain,
+    InTransaction,
+    Batch,
+}
+
+/// Delays both the claim and the recheck of a worker's first job, whose handler then takes `handler_time`.
+/// Returns the later jobs that caused an alert.
+async fn alerts_after_a_slow_start(handler: Handler, handler_time: Duration) -> Vec<i64> {
+    const DELAY: Duration = Duration::from_millis(600);
+    let database = Database::on_tokio_time();
+    let (store, host) = (process(&database), process(&database));
+    let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
+    let work = move |number: i64| {
+        started.send(number).unwrap();
+        sleep(if number == 0 {
+            handler_time
+        } else {
+            Duration::ZERO
+        })
+    };
+    let (worker, source) = (host.worker("a", work), queue(&host, "work"));
+    let worker = match handler {
+        Handler::Plain => worker.handle(source.slots(8), async |job, number| {
+            (job.state)(number).await;
+            Ok(())
+        }),
+        Handler::InTransaction => worker.handle_tx(source.slots(8), async |_, job, number| {
+            (job.state)(number).await;
+            Ok(())
+        }),
+        Handler::Batch => worker.handle(source.batches(10), async |batch, numbers| {
+            (batch.state)(numbers[0]).await;
+            Ok(())
+        }),
+    };
+
+    // The claim waits for this transaction, because the database has one writer.
+    let mut tx = store.begin_tx().await.unwrap();
+    let jobs = queue(&store, "work");
+    jobs.job(&0).send_tx(&mut tx).await.unwrap();
+    start(worker);
+    sleep(DELAY).await;
+    tx.commit().await.unwrap();
+    database.set_connectivity(Connectivity::Silent);
+    sleep(DELAY).await;
+    assert!(starts.is_empty(), "the recheck must be waiting");
+    database.set_connectivity(Connectivity::Up);
+    assert_eq!(starts.recv().await, Some(0));
+    sleep(SECOND).await;
+    alerting_jobs(&store, 1..5).await
+}
+
+/// When a whole fleet starts at once, the database is slow for a moment. That says nothing about any one host.
+#[tokio::test(start_paused = true)]
+async fn waiting_for_a_recheck_does_not_make_a_job_slow() {
+    for handler in [Handler::Plain, Handler::InTransaction, Handler::Batch] {
+        let alerts = alerts_after_a_slow_start(handler, Duration::ZERO).await;
+        assert!(alerts.is_empty(), "{handler:?}: {alerts:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_handler_still_counts_after_a_recheck() {
+    for handler in [Handler::Plain, Handler::InTransaction, Handler::Batch] {
+        let alerts = alerts_after_a_slow_start(handler, Duration::from_millis(200)).await;
+        assert!(!alerts.is_empty(), "{handler:?}");
+    }
 }

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use rustc_hash::FxHashSet;
+use tokio::time::Instant;
 
 use crate::engine::Engine;
 use crate::error::Result;
@@ -72,8 +73,14 @@ pub(super) fn try_start<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) -> bo
     tracker.update_checking_stop(|state| state.try_start(job.key()))
 }
 
-/// Rechecks all of the queue's jobs at once, since the ones behind `job` have waited too.
 async fn recheck<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) {
+    let started_at = Instant::now();
+    recheck_all(tracker, job).await;
+    job.recheck_time.set(started_at.elapsed()).ok();
+}
+
+/// Rechecks all of the queue's jobs at once, since the ones behind `job` have waited too.
+async fn recheck_all<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) {
     let _lock = tracker.recheck_lock.lock().await;
     if !is_stale(tracker, job) {
         return;
