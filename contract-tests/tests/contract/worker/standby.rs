@@ -183,7 +183,7 @@ async fn quick_jobs_that_keep_overlapping_cause_an_alert() {
     assert!(alerts_under_steady_load(Duration::from_millis(8)).await);
 }
 
-/// Sends these jobs three seconds apart, and returns those after which the worker sent an alert.
+/// Sends a job for each number, three seconds apart, and returns the numbers after which the worker sent an alert.
 async fn alerting_jobs(store: &Store<Reference>, numbers: Range<i64>) -> Vec<i64> {
     let channel = Topic::channel("__alkstore_alert:work");
     let mut alerts = store.engine().listen(channel).await.unwrap();
@@ -217,73 +217,105 @@ async fn alerts_stop_soon_after_one_long_job() {
     assert_eq!(alerting_jobs(&store, 0..10).await, [0, 1, 2]);
 }
 
+/// A job needs a recheck once this long has passed since its claim was sent.
+const STALE_AFTER: Duration = Duration::from_millis(500);
+
+/// A read that the worker makes before it calls a handler.
 #[derive(Debug, Clone, Copy)]
-enum Handler {
-    Plain,
-    InTransaction,
-    Batch,
+enum Check {
+    StaleJob,
+    StaleJobBeforeTransaction,
+    StaleJobInTransaction,
+    StaleBatch,
+    CancelsAfterBatchWait,
 }
 
-/// Delays both the claim and the recheck of a worker's first job, whose handler then takes `handler_time`.
-/// Returns the later jobs that caused an alert.
-async fn alerts_after_a_slow_start(handler: Handler, handler_time: Duration) -> Vec<i64> {
-    const DELAY: Duration = Duration::from_millis(600);
+const CHECKS: [Check; 5] = [
+    Check::StaleJob,
+    Check::StaleJobBeforeTransaction,
+    Check::StaleJobInTransaction,
+    Check::StaleBatch,
+    Check::CancelsAfterBatchWait,
+];
+
+/// Freezes the database during a check of job 0, whose handler then takes `handler_time`. Then sends the quick jobs
+/// 1 to 4, and returns those after which the worker still sent an alert.
+async fn alerts_after_a_slow_check(check: Check, handler_time: Duration) -> Vec<i64> {
+    let millis = Duration::from_millis;
     let database = Database::on_tokio_time();
     let (store, host) = (process(&database), process(&database));
     let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
     let work = move |number: i64| {
         started.send(number).unwrap();
-        sleep(if number == 0 {
-            handler_time
-        } else {
-            Duration::ZERO
-        })
+        sleep(if number == 0 { handler_time } else { millis(0) })
     };
     let (worker, source) = (host.worker("a", work), queue(&host, "work"));
-    let worker = match handler {
-        Handler::Plain => worker.handle(source.slots(8), async |job, number| {
+    let worker = match check {
+        Check::StaleJob => worker.handle(source.slots(8), async |job, number| {
             (job.state)(number).await;
             Ok(())
         }),
-        Handler::InTransaction => worker.handle_tx(source.slots(8), async |_, job, number| {
-            (job.state)(number).await;
-            Ok(())
-        }),
-        Handler::Batch => worker.handle(source.batches(10), async |batch, numbers| {
-            (batch.state)(numbers[0]).await;
-            Ok(())
-        }),
+        Check::StaleJobBeforeTransaction | Check::StaleJobInTransaction => {
+            worker.handle_tx(source.slots(8), async |_, job, number| {
+                (job.state)(number).await;
+                Ok(())
+            })
+        }
+        Check::StaleBatch | Check::CancelsAfterBatchWait => worker.handle(
+            source.batches(2).wait(millis(50)),
+            async |batch, numbers| {
+                (batch.state)(numbers[0]).await;
+                Ok(())
+            },
+        ),
     };
+    queue(&store, "work").job(&0).send().await.unwrap();
 
-    // The claim waits for this transaction, because the database has one writer.
-    let mut tx = store.begin_tx().await.unwrap();
-    let jobs = queue(&store, "work");
-    jobs.job(&0).send_tx(&mut tx).await.unwrap();
+    // The database has one writer, so an open transaction delays the worker's claim or its `BEGIN`.
+    let block_writes = async |time| {
+        let tx = store.begin_tx().await.unwrap();
+        sleep(time).await;
+        tx.commit().await.unwrap();
+    };
     start(worker);
-    sleep(DELAY).await;
-    tx.commit().await.unwrap();
+    match check {
+        Check::StaleJob | Check::StaleJobBeforeTransaction | Check::StaleBatch => {
+            block_writes(STALE_AFTER).await;
+        }
+        Check::StaleJobInTransaction => {
+            // The claim returns just in time, but the job becomes stale while its `BEGIN` waits.
+            block_writes(STALE_AFTER - millis(5)).await;
+            database.set_connectivity(Connectivity::Silent);
+            sleep(millis(6)).await;
+            database.set_connectivity(Connectivity::Up);
+            block_writes(millis(2)).await;
+        }
+        Check::CancelsAfterBatchWait => sleep(millis(40)).await,
+    }
     database.set_connectivity(Connectivity::Silent);
-    sleep(DELAY).await;
-    assert!(starts.is_empty(), "the recheck must be waiting");
+    sleep(millis(300)).await;
+    assert!(starts.is_empty(), "{check:?} should be waiting");
     database.set_connectivity(Connectivity::Up);
     assert_eq!(starts.recv().await, Some(0));
     sleep(SECOND).await;
     alerting_jobs(&store, 1..5).await
 }
 
-/// When a whole fleet starts at once, the database is slow for a moment. That says nothing about any one host.
+/// Otherwise a brief database stall would make the worker alert the others for several more jobs.
 #[tokio::test(start_paused = true)]
-async fn waiting_for_a_recheck_does_not_make_a_job_slow() {
-    for handler in [Handler::Plain, Handler::InTransaction, Handler::Batch] {
-        let alerts = alerts_after_a_slow_start(handler, Duration::ZERO).await;
-        assert!(alerts.is_empty(), "{handler:?}: {alerts:?}");
+async fn a_slow_check_does_not_make_later_jobs_count_as_slow() {
+    let mut alerting = Vec::new();
+    for check in CHECKS {
+        let alerts = alerts_after_a_slow_check(check, Duration::ZERO).await;
+        alerting.extend((!alerts.is_empty()).then_some(check));
     }
+    assert!(alerting.is_empty(), "{alerting:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_handler_still_counts_after_a_recheck() {
-    for handler in [Handler::Plain, Handler::InTransaction, Handler::Batch] {
-        let alerts = alerts_after_a_slow_start(handler, Duration::from_millis(200)).await;
-        assert!(!alerts.is_empty(), "{handler:?}");
+async fn a_slow_handler_still_counts_after_a_slow_check() {
+    for check in CHECKS {
+        let alerts = alerts_after_a_slow_check(check, Duration::from_millis(200)).await;
+        assert_eq!(alerts, [1, 2], "{check:?}");
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use rustc_hash::FxHashSet;
 use tokio::time::Instant;
 
-use crate::engine::Engine;
+use crate::engine::{Engine, locked};
 use crate::error::Result;
 use crate::outlined::outlined;
 use crate::queue::Queue;
@@ -28,7 +28,7 @@ pub(crate) async fn pass<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) -> b
     if let Some(may_start) = tracker.update_checking_stop(if_fresh) {
         return may_start;
     }
-    outlined(recheck(tracker, job)).await;
+    timed(job, outlined(recheck(tracker, job))).await;
     try_start(tracker, job)
 }
 
@@ -39,10 +39,10 @@ pub(super) async fn pass_batch<E: Engine>(
     has_waited_to_fill: bool,
 ) -> Vec<Arc<ClaimedJob>> {
     if let Some(job) = jobs.iter().find(|job| is_stale(tracker, job)) {
-        recheck(tracker, job).await;
-    } else if has_waited_to_fill {
+        timed(job, outlined(recheck(tracker, job))).await;
+    } else if has_waited_to_fill && let Some(first) = jobs.first() {
         // `Batches::wait` promises to leave out cancelled jobs, however short the wait was.
-        withdraw_cancelled(tracker, &jobs).await;
+        timed(first, withdraw_cancelled(tracker, &jobs)).await;
     }
     jobs.retain(|job| try_start(tracker, job));
     jobs
@@ -54,8 +54,8 @@ pub(super) async fn pass_in_tx<E: Engine>(
     jobs: &[Arc<ClaimedJob>],
     tx: &mut Tx<E>,
 ) -> Result<bool> {
-    if jobs.iter().any(|job| is_stale(tracker, job)) {
-        outlined(recheck_in_tx(tracker, jobs, tx)).await?;
+    if let Some(job) = jobs.iter().find(|job| is_stale(tracker, job)) {
+        timed(job, outlined(recheck_in_tx(tracker, jobs, tx))).await?;
     }
     let mut may_all_start = true;
     for job in jobs {
@@ -73,14 +73,16 @@ pub(super) fn try_start<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) -> bo
     tracker.update_checking_stop(|state| state.try_start(job.key()))
 }
 
-async fn recheck<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) {
+/// Awaits a check, and adds its duration to the job's [`gate_time`](ClaimedJob::gate_time).
+async fn timed<T>(job: &ClaimedJob, check: impl Future<Output = T>) -> T {
     let started_at = Instant::now();
-    recheck_all(tracker, job).await;
-    job.recheck_time.set(started_at.elapsed()).ok();
+    let result = check.await;
+    *locked(&job.gate_time) += started_at.elapsed();
+    result
 }
 
 /// Rechecks all of the queue's jobs at once, since the ones behind `job` have waited too.
-async fn recheck_all<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) {
+async fn recheck<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) {
     let _lock = tracker.recheck_lock.lock().await;
     if !is_stale(tracker, job) {
         return;
