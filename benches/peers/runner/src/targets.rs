@@ -111,7 +111,7 @@ const TARGETS: &[(Engine, &str, Rule)] = &[
     (Postgres, "trickle-1", StartsWithin(3.2)),
     (Postgres, "fleet-1", Statements(3.15)),
     (Postgres, "fleet-8", Statements(7.0)),
-    // Normally 14, but the racing after an alert at start-up can outlast the warm-up.
+    // Normally 14. A slow start can make the workers race for jobs until just after the warm-up, which adds about 2.
     (Postgres, "fleet-32", Statements(17.0)),
     (Postgres, "fleet-32-busy", Statements(8.5)),
     (Postgres, "worker-idle", Below(0.12)),

@@ -283,7 +283,8 @@ async fn alerts_after_a_slow_check(check: Check, handler_time: Duration) -> Vec<
             block_writes(STALE_AFTER).await;
         }
         Check::StaleJobInTransaction => {
-            // The claim returns just in time, but the job becomes stale while its `BEGIN` waits.
+            // The job is still fresh when the claim returns, and becomes stale while a short freeze delays its `BEGIN`.
+            // Our second transaction then holds `BEGIN` until the long freeze below, which thus hits the recheck.
             block_writes(STALE_AFTER - millis(5)).await;
             database.set_connectivity(Connectivity::Silent);
             sleep(millis(6)).await;

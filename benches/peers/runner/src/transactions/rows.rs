@@ -90,7 +90,7 @@ impl Row {
     pub(super) fn peer_target(&self) -> f64 {
         match self.ours.workload.kind() {
             Kind::Writes if self.ours.workload == Join => 0.7,
-            Kind::Writes => 0.8,
+            Kind::Writes => 0.75,
             Kind::Jobs => 1.05,
             _ => 1.5,
         }
