@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use alkstore::{Engine, Job, Queue, QueueOpts, Result, Schedule, ScheduleOpts, StopToken, Store};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use crate::Harness;
 use crate::support::within;
@@ -175,15 +176,39 @@ fn queue<E: Engine>(store: &Store<E>, name: &str) -> Queue<E> {
     store.queue(name, QueueOpts::default()).unwrap()
 }
 
+/// How long to pause after an empty claim.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Claims and acks a job, if one is ready.
+async fn take_job<E: Engine>(queue: &Queue<E>) -> Option<Job> {
+    let claim = queue.claim_one("w").await.unwrap()?;
+    let job = claim.job().clone();
+    assert!(claim.ack().await.unwrap());
+    Some(job)
+}
+
 /// Waits for the next job of a queue, and acks it.
 async fn next_job<E: Engine>(queue: &Queue<E>) -> Job {
     loop {
-        if let Some(claim) = queue.claim_one("w").await.unwrap() {
-            let job = claim.job().clone();
-            assert!(claim.ack().await.unwrap());
+        if let Some(job) = take_job(queue).await {
             return job;
         }
-        tokio::time::sleep(Duration::from_millis(2)).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Like [`next_job`], but returns `None` after the quiet period.
+///
+/// A timeout around `next_job` would drop a claim halfway. That claim can still run, and would
+/// briefly hold a job that the case fires later.
+async fn job_in_quiet_period<H: Harness>(h: &H, queue: &Queue<H::Engine>) -> Option<Job> {
+    let deadline = Instant::now() + h.quiet_period();
+    loop {
+        let job = within(h, take_job(queue)).await;
+        if job.is_some() || Instant::now() >= deadline {
+            return job;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -193,6 +218,6 @@ async fn fired<H: Harness>(h: &H, queue: &Queue<H::Engine>, count: usize) -> Vec
     for _ in 0..count {
         jobs.push(within(h, next_job(queue)).await);
     }
-    crate::support::never(h, next_job(queue)).await;
+    assert_eq!(job_in_quiet_period(h, queue).await, None);
     jobs
 }

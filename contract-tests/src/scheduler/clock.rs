@@ -1,7 +1,7 @@
 use alkstore::engine::{Schedules, Scope, Transfer};
 
 use super::*;
-use crate::support::{Clock, attempts, eventually, never};
+use crate::support::{Clock, attempts, eventually};
 
 /// `run_at` of a fired job is the boundary at which its schedule was due, not the later second in
 /// which the runner noticed it.
@@ -103,10 +103,7 @@ pub(super) async fn a_schedule_continues_after_a_clock_jumps_ahead_and_back<H: H
 
 /// Removes all jobs, until no more are fired.
 async fn drain<H: Harness>(h: &H, queue: &Queue<H::Engine>) {
-    while tokio::time::timeout(h.quiet_period(), next_job(queue))
-        .await
-        .is_ok()
-    {}
+    while job_in_quiet_period(h, queue).await.is_some() {}
 }
 
 /// A reset changes only boundaries that are more than one interval ahead.
@@ -151,7 +148,7 @@ pub(super) async fn a_reset_keeps_boundaries_within_one_interval<H: Harness>(h: 
         reset < boundary,
         "the reset must move the tick back: {snapshot:?}"
     );
-    never(h, next_job(&queue(&store, "far"))).await;
+    assert_eq!(job_in_quiet_period(h, &queue(&store, "far")).await, None);
 }
 
 /// The time of a snapshot is finer than a second, so that a leader can sleep until a boundary.

@@ -10,7 +10,7 @@ pub(super) async fn nothing_fires_without_a_runner<H: Harness>(h: &H) {
     schedule(&store, "tick", "@every 1s").await;
     h.advance(1000);
     wake_runners(&store).await;
-    never(h, next_job(&queue(&store, "tick"))).await;
+    assert_eq!(job_in_quiet_period(h, &queue(&store, "tick")).await, None);
 }
 
 /// A schedule fires in the second of its boundary, and not earlier.
@@ -61,7 +61,7 @@ pub(super) async fn each_elapsed_boundary_fires_once<H: Harness>(h: &H) {
         "the fired jobs' ids must ascend: {ids:?}"
     );
     wake_runners(&store).await;
-    never(h, next_job(&tick)).await;
+    assert_eq!(job_in_quiet_period(h, &tick).await, None);
     for boundary in [6, 7] {
         h.advance(3600);
         wake_runners(&store).await;
@@ -83,7 +83,7 @@ pub(super) async fn at_most_64_boundaries_are_caught_up_and_the_phase_stays<H: H
     let runner = Runner::start(&store);
     fired(h, &tick, 64).await;
     wake_runners(&store).await;
-    never(h, next_job(&tick)).await;
+    assert_eq!(job_in_quiet_period(h, &tick).await, None);
     let next_at = schedule(&store, "tick", "@every 1h").await.next_at;
     assert_eq!(next_at, first + 200 * 3600);
     h.advance(3600);

@@ -118,7 +118,7 @@ pub(super) async fn a_replaced_leader_ends_with_leadership_lost<H: Harness>(h: &
         matches!(lost, Err(Error::LeadershipLost)),
         "expected `LeadershipLost`, got {lost:?}"
     );
-    never(h, next_job(&queue(&other, "first"))).await;
+    assert_eq!(job_in_quiet_period(h, &queue(&other, "first")).await, None);
     h.advance(3600);
     wake_runners(&other).await;
     fired(h, &queue(&other, "first"), 1).await;
@@ -142,7 +142,7 @@ pub(super) async fn a_leader_replaced_for_a_while_ends_with_leadership_lost<H: H
         matches!(lost, Err(Error::LeadershipLost)),
         "expected `LeadershipLost`, got {lost:?}"
     );
-    never(h, next_job(&queue(&other, "first"))).await;
+    assert_eq!(job_in_quiet_period(h, &queue(&other, "first")).await, None);
     let next = Runner::start(&other);
     fired(h, &queue(&other, "first"), 1).await;
     next.stop(h).await;
