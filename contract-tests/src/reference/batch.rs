@@ -37,6 +37,9 @@ impl Batches for Reference {
     }
 
     async fn write_batch(&self, mut batch: Batch<'_>) -> Result<Vec<Written>, BatchError> {
+        self.unless_closed(self.database.connect())
+            .await
+            .map_err(BatchError::Failed)?;
         let stale = self.database.read_unlocked();
         // Each call of the batch has its own timeout.
         let writer = self.database.acquire_writer(Duration::MAX);

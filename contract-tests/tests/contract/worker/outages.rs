@@ -2,6 +2,25 @@
 
 use super::*;
 
+/// The other tests rely on this. Claims take a path of their own, because they always run as a batch.
+#[tokio::test(start_paused = true)]
+async fn a_simulated_outage_blocks_claims() {
+    let database = Database::on_tokio_time();
+    let store = process(&database);
+    let jobs = store.queue("work", QueueOpts::default()).unwrap();
+    jobs.enqueue(&0, EnqueueOpts::default()).await.unwrap();
+    for connectivity in [
+        Connectivity::Failing { transient: true },
+        Connectivity::Silent,
+    ] {
+        database.set_connectivity(connectivity);
+        assert!(jobs.claim_one("w").await.unwrap_err().is_transient());
+    }
+    database.set_connectivity(Connectivity::Up);
+    let claim = jobs.claim_one("w").await.unwrap().unwrap();
+    assert_eq!(claim.job().attempts, 1);
+}
+
 /// A record that fails is dropped, and one that hangs delays the stop by two seconds.
 #[tokio::test(start_paused = true)]
 async fn a_failed_record_of_activity_harms_nothing() {
