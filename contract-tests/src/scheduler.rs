@@ -197,15 +197,16 @@ async fn next_job<E: Engine>(queue: &Queue<E>) -> Job {
     }
 }
 
-/// Like [`next_job`], but returns `None` after the quiet period.
+/// Like [`next_job`], but returns `None` if no job arrives within the quiet period.
 ///
-/// A timeout around `next_job` would drop a claim halfway. That claim can still run, and would
-/// briefly hold a job that the case fires later.
+/// A timeout around `next_job` would drop a claim halfway. That claim can still run, and briefly
+/// hold a job that the case expects to claim later.
 async fn job_in_quiet_period<H: Harness>(h: &H, queue: &Queue<H::Engine>) -> Option<Job> {
     let deadline = Instant::now() + h.quiet_period();
     loop {
+        let is_last_claim = Instant::now() >= deadline;
         let job = within(h, take_job(queue)).await;
-        if job.is_some() || Instant::now() >= deadline {
+        if job.is_some() || is_last_claim {
             return job;
         }
         tokio::time::sleep(POLL_INTERVAL).await;

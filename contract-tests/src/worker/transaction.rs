@@ -75,7 +75,9 @@ pub(super) async fn the_effects_of_a_lost_claim_are_rolled_back<H: Harness>(h: &
     running.stop.cancel();
     running.stop(h).await;
     assert_eq!(count_rows::<H>(&store).await, 0);
-    assert_eq!(queue.claim_one("next").await.unwrap().unwrap().id, ids[0]);
+    // One of the stopped worker's claims may still be in flight, and hold the job briefly.
+    let next = eventually(h, async || queue.claim_one("next").await.unwrap());
+    assert_eq!(next.await.id, ids[0]);
 }
 
 /// A handler that ends after its claim has lapsed commits nothing, and the next attempt does.
