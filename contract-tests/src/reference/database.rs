@@ -53,7 +53,7 @@ pub enum Connectivity {
         /// A transient error.
         transient: bool,
     },
-    /// It waits for ever.
+    /// It waits until the outage ends. Claims and other batched calls fail after the busy timeout.
     Silent,
     /// Only listening fails.
     Deaf,
@@ -145,7 +145,11 @@ impl Database {
         })
     }
 
-    /// Sets the outcome of all operations from now on.
+    /// Sets the outcome of operations from now on.
+    ///
+    /// This doesn't affect commits, savepoints or [`ReferenceTx::begin`](super::ReferenceTx::begin).
+    /// A write that is already waiting for the writer also completes, as does any call that joins
+    /// its batch.
     pub fn set_connectivity(&self, connectivity: Connectivity) {
         self.connectivity.send_replace(connectivity);
     }

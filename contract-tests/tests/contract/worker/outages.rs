@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The other tests rely on this. Claims take a path of their own, because they always run as a batch.
+/// Claims always go through `write_batch`, which has its own connectivity check. Under `Silent`, they time out.
 #[tokio::test(start_paused = true)]
 async fn a_simulated_outage_blocks_claims() {
     let database = Database::on_tokio_time();
@@ -203,7 +203,7 @@ async fn warnings_of_sweeps_do_not_grow_with_the_number_of_queues() {
     run.await.unwrap().unwrap();
 }
 
-/// The outage hits the first job's commit and the second job's `BEGIN`.
+/// The outage hits the first job's ack and the second job's `BEGIN`.
 #[tokio::test(start_paused = true)]
 #[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
 async fn an_outage_costs_an_attempt_only_if_the_handler_ran() {
