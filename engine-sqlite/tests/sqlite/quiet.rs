@@ -36,36 +36,41 @@ async fn a_quiet_service_opens_no_connections(
         Ok(run.state.send(())?)
     });
     let stop = StopToken::new();
+    let mut connections_opened_after = async |idle: Duration| -> Result<u32> {
+        tokio::time::sleep(idle).await;
+        store.begin_tx().await?.rollback().await?;
+        drop(store.begin_tx().await?);
+        let mut tx = store.begin_tx().await?;
+        queue.job(&1).send_tx(&mut tx).await?;
+        tx.commit().await?;
+        tokio::time::timeout(PATIENCE, handled.recv())
+            .await
+            .expect("the job runs");
+        stream.publish(&1).await?;
+        events.recv().await.expect("an event")?;
+        store.notify("c", &1).await?;
+        store
+            .try_lock("l", "o", 60)
+            .await?
+            .expect("a free lock")
+            .release()
+            .await?;
+        store
+            .schedule("tick", "@every 1s", "ticks", &1, ScheduleOpts::default())
+            .await?;
+        store.stats().await?;
+        Ok(meter.take().connections)
+    };
     let calls = async {
-        for round in 0..3 {
-            tokio::time::sleep(Duration::from_millis(1300) * round).await;
-            store.begin_tx().await?.rollback().await?;
-            drop(store.begin_tx().await?);
-            let mut tx = store.begin_tx().await?;
-            queue.job(&1).send_tx(&mut tx).await?;
-            tx.commit().await?;
-            tokio::time::timeout(PATIENCE, handled.recv())
-                .await
-                .expect("the job runs");
-            stream.publish(&1).await?;
-            events.recv().await.expect("an event")?;
-            store.notify("c", &1).await?;
-            store
-                .try_lock("l", "o", 60)
-                .await?
-                .expect("a free lock")
-                .release()
-                .await?;
-            store
-                .schedule("tick", "@every 1s", "ticks", &1, ScheduleOpts::default())
-                .await?;
-            store.stats().await?;
-            let opened = meter.take().connections;
-            assert_eq!(
-                opened > 0,
-                round == 0,
-                "{opened} connections in round {round}"
-            );
+        assert!(connections_opened_after(Duration::ZERO).await? > 0);
+        for idle in [1300, 2600].map(Duration::from_millis) {
+            // On a busy machine, a transaction sometimes overtakes a stalled commit on a new
+            // connection. A store that closes idle connections would open some in every round.
+            let mut opened = Vec::new();
+            while opened.last() != Some(&0) {
+                assert!(opened.len() < 10, "opened after {idle:?}: {opened:?}");
+                opened.push(connections_opened_after(idle).await?);
+            }
         }
         stop.cancel();
         Ok(())

@@ -91,10 +91,12 @@ impl App {
         Ok(())
     }
 
-    /// Counts the rows of each table, except for statistics, which depend on the time.
+    /// Counts the rows of each table, except for those that depend on timing: the statistics, and
+    /// the metadata, where a slow transaction leaves a marker.
     fn row_counts(&self) -> Result<Vec<(String, i64)>> {
         let mut tables = self.sql.prepare(
-            "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT GLOB '*_activity'",
+            "SELECT name FROM sqlite_schema WHERE type = 'table'
+             AND name NOT GLOB '*_activity' AND name <> '__alkstore_meta'",
         )?;
         let counts = tables.query_map([], |table| {
             let name: String = table.get(0)?;

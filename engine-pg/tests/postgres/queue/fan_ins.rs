@@ -1,6 +1,6 @@
 //! Fan-ins: the schema's version, their checks, and an earlier release.
 
-use alkstore::{MINUTE, Policy, SentFanIn, Store};
+use alkstore::{HOUR, Policy, SentFanIn, Store};
 use alkstore_postgres::Postgres;
 use sqlx::Executor as _;
 
@@ -118,13 +118,13 @@ async fn no_job_passes_one_of_many_requeued_follow_ups() {
     let mut tx = store.begin_tx().await.unwrap();
     for group in groups.iter().map(i64::to_string) {
         sums.each(&[])
-            .then(sums.job(&-1).group(&group).expires(MINUTE))
+            .then(sums.job(&-1).group(&group).expires(HOUR))
             .send_tx(&mut tx)
             .await
             .unwrap();
     }
     tx.commit().await.unwrap();
-    database.sql("UPDATE alkstore.jobs SET created_at = created_at - 99, run_at = run_at - 99, expires_at = expires_at - 99");
+    database.sql("UPDATE alkstore.jobs SET created_at = created_at - 9999, run_at = run_at - 9999, expires_at = expires_at - 9999");
     assert_eq!(sums.sweep_expired().await.unwrap().expired, 1100);
     sums.each(&groups)
         .group_by(i64::to_string)

@@ -14,7 +14,12 @@ const DATABASE: &str = "ALKSTORE_POSTGRES_TEST_DATABASE";
 /// Starts this binary to run [`child`] in a role.
 fn start(role: &str, database: &Database<'_>) -> Child {
     Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "schema::process::child", "--ignored"])
+        .args([
+            "--exact",
+            "schema::process::child",
+            "--ignored",
+            "--nocapture",
+        ])
         .env(ROLE, role)
         .env(DATABASE, database.url())
         .stdout(Stdio::null())

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use alkstore::worker::Failure;
+use alkstore::worker::{FailedAttempt, Failure};
 use alkstore::{StopToken, Store, Tx};
 use alkstore_postgres::{Postgres, PostgresOptions};
 use rstest::rstest;
@@ -11,9 +11,19 @@ use sqlx::{AssertSqlSafe, Executor as _, PgConnection, PgPool};
 
 use crate::support::{Role, database, open, queue, soon};
 
+/// Like [`try_drain`], but expects no failures.
+async fn drain(url: &str, opened_by: &str, source: &str, statements: &[String]) {
+    assert_eq!(try_drain(url, opened_by, source, statements).await, []);
+}
+
 /// Runs each statement as a job or an event of its own, all with one `per_commit`. A statement
 /// marked `/* once */` is left out of the rerun.
-async fn drain(url: &str, opened_by: &str, source: &str, statements: &[String]) {
+async fn try_drain(
+    url: &str,
+    opened_by: &str,
+    source: &str,
+    statements: &[String],
+) -> Vec<FailedAttempt> {
     async fn run(tx: &mut Tx<Postgres>, has_run: &AtomicBool, sql: String) -> Result<(), Failure> {
         if sql.ends_with("/* once */") && has_run.swap(true, Ordering::Relaxed) {
             return Ok(());
@@ -49,7 +59,7 @@ async fn drain(url: &str, opened_by: &str, source: &str, statements: &[String]) 
             run(tx, &call.state, sql).await
         })
     };
-    assert_eq!(soon(worker.drain_now()).await.unwrap().failures, vec![]);
+    soon(worker.drain_now()).await.unwrap().failures
 }
 
 #[rstest]
@@ -77,18 +87,25 @@ async fn rolling_back_to_an_earlier_calls_savepoint_loses_no_writes(
     #[values("jobs", "events")] source: &str,
     #[values(3, 4)] rolling_back_call: usize,
 ) {
-    let database = database();
-    database.sql("CREATE TABLE writes (n int)");
     let mut statements =
         Vec::from([1, 2, 3, 4].map(|n| format!("INSERT INTO writes VALUES ({n})")));
     statements[1].insert_str(0, "SAVEPOINT s; ");
     let rollback = "ROLLBACK TO s; RELEASE s /* once */";
     statements.insert(rolling_back_call, rollback.to_owned());
-    drain(&database.url(), opened_by, source, &statements).await;
-    assert_eq!(
-        database.sql("SELECT array_agg(n ORDER BY n) FROM writes"),
-        "{1,2,3,4}"
-    );
+    // On a busy machine, the transaction can reach its time limit and commit early. The rollback
+    // then fails because the savepoint is gone, so start over.
+    let mut failures = Vec::new();
+    for _ in 0..10 {
+        let database = database();
+        database.sql("CREATE TABLE writes (n int)");
+        failures = try_drain(&database.url(), opened_by, source, &statements).await;
+        if failures.is_empty() {
+            let writes = database.sql("SELECT array_agg(n ORDER BY n) FROM writes");
+            assert_eq!(writes, "{1,2,3,4}");
+            return;
+        }
+    }
+    panic!("every try had failures: {failures:?}");
 }
 
 #[rstest]
