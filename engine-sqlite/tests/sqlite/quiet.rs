@@ -63,14 +63,15 @@ async fn a_quiet_service_opens_no_connections(
     };
     let calls = async {
         assert!(connections_opened_after(Duration::ZERO).await? > 0);
-        for idle in [1300, 2600].map(Duration::from_millis) {
-            // On a busy machine, a transaction sometimes overtakes a stalled commit on a new
-            // connection. A store that closes idle connections would open some in every round.
-            let mut opened = Vec::new();
-            while opened.last() != Some(&0) {
-                assert!(opened.len() < 10, "opened after {idle:?}: {opened:?}");
-                opened.push(connections_opened_after(idle).await?);
-            }
+        // On a busy machine, a commit can stall, so that the next transaction opens a second
+        // connection. Retry in that case: a store that closes connections reopens them every time.
+        let mut tries = Vec::new();
+        while tries.last() != Some(&(0, 0)) {
+            assert!(tries.len() < 5, "opened connections: {tries:?}");
+            tries.push((
+                connections_opened_after(Duration::from_millis(1300)).await?,
+                connections_opened_after(Duration::from_millis(2600)).await?,
+            ));
         }
         stop.cancel();
         Ok(())

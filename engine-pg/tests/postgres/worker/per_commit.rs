@@ -92,20 +92,22 @@ async fn rolling_back_to_an_earlier_calls_savepoint_loses_no_writes(
     statements[1].insert_str(0, "SAVEPOINT s; ");
     let rollback = "ROLLBACK TO s; RELEASE s /* once */";
     statements.insert(rolling_back_call, rollback.to_owned());
-    // On a busy machine, the transaction can reach its time limit and commit early. The rollback
-    // then fails because the savepoint is gone, so start over.
-    let mut failures = Vec::new();
+    let rolling_back_id = i64::try_from(rolling_back_call + 1).unwrap();
+    // On a busy machine, the shared transaction can reach its 100 ms limit and commit before
+    // `ROLLBACK TO s`. That call then fails because the savepoint is gone, so retry.
     for _ in 0..10 {
         let database = database();
         database.sql("CREATE TABLE writes (n int)");
-        failures = try_drain(&database.url(), opened_by, source, &statements).await;
+        let failures = try_drain(&database.url(), opened_by, source, &statements).await;
         if failures.is_empty() {
             let writes = database.sql("SELECT array_agg(n ORDER BY n) FROM writes");
             assert_eq!(writes, "{1,2,3,4}");
             return;
         }
+        let is_expected = |failure: &FailedAttempt| failure.id == rolling_back_id;
+        assert!(failures.iter().all(is_expected), "{failures:?}");
     }
-    panic!("every try had failures: {failures:?}");
+    panic!("the rollback failed in every try");
 }
 
 #[rstest]
