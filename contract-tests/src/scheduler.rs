@@ -199,11 +199,12 @@ async fn next_job<E: Engine>(queue: &Queue<E>) -> Job {
 
 /// Like [`next_job`], but returns `None` if no job arrives within the quiet period.
 ///
-/// A timeout around `next_job` would drop a claim halfway. That claim can still run, and briefly
-/// hold a job that the case expects to claim later.
+/// A timeout around `next_job` could cancel a claim in flight. The claim would still run, and could
+/// briefly lease a job that the case expects to claim later.
 async fn job_in_quiet_period<H: Harness>(h: &H, queue: &Queue<H::Engine>) -> Option<Job> {
     let deadline = Instant::now() + h.quiet_period();
     loop {
+        // The last claim must start after the deadline, or a slow claim could miss a job.
         let is_last_claim = Instant::now() >= deadline;
         let job = within(h, take_job(queue)).await;
         if job.is_some() || is_last_claim {

@@ -53,7 +53,8 @@ pub enum Connectivity {
         /// A transient error.
         transient: bool,
     },
-    /// It waits until the outage ends. Claims and other batched calls fail after the busy timeout.
+    /// It waits until the outage ends. Claims, and writes that are batched with concurrent calls,
+    /// instead fail after the busy timeout.
     Silent,
     /// Only listening fails.
     Deaf,
@@ -147,9 +148,9 @@ impl Database {
 
     /// Sets the outcome of operations from now on.
     ///
-    /// This doesn't affect commits, savepoints or [`ReferenceTx::begin`](super::ReferenceTx::begin).
-    /// A write that is already waiting for the writer also completes, as does any call that joins
-    /// its batch.
+    /// This includes `Store::begin_tx`, but not commits, rollbacks, savepoints or direct use of a
+    /// [`ReferenceTx`](super::ReferenceTx). An operation that is already waiting for the write lock
+    /// still completes, as do calls that join its batch.
     pub fn set_connectivity(&self, connectivity: Connectivity) {
         self.connectivity.send_replace(connectivity);
     }

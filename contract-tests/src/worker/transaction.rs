@@ -75,7 +75,7 @@ pub(super) async fn the_effects_of_a_lost_claim_are_rolled_back<H: Harness>(h: &
     running.stop.cancel();
     running.stop(h).await;
     assert_eq!(count_rows::<H>(&store).await, 0);
-    // One of the stopped worker's claims may still be in flight, and hold the job briefly.
+    // The stopped worker may still have a claim query in flight, which leases the job briefly.
     let next = eventually(h, async || queue.claim_one("next").await.unwrap());
     assert_eq!(next.await.id, ids[0]);
 }

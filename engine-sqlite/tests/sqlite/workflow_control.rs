@@ -91,8 +91,8 @@ impl App {
         Ok(())
     }
 
-    /// Counts the rows of each table, except for those that depend on timing: the statistics, and
-    /// the metadata, where a slow transaction leaves a marker.
+    /// Counts each table's rows. Skips the tables whose contents depend on timing: the statistics,
+    /// and `__alkstore_meta`, where a slow transaction leaves a marker.
     fn row_counts(&self) -> Result<Vec<(String, i64)>> {
         let mut tables = self.sql.prepare(
             "SELECT name FROM sqlite_schema WHERE type = 'table'

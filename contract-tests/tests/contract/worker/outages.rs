@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Claims always go through `write_batch`, which has its own connectivity check. Under `Silent`, they time out.
+/// Claims go through `write_batch`, so it must check connectivity too. During a `Silent` outage, a
+/// claim times out.
 #[tokio::test(start_paused = true)]
 async fn a_simulated_outage_blocks_claims() {
     let database = Database::on_tokio_time();
