@@ -14,11 +14,11 @@
 //!
 //! | | SQLite | Postgres |
 //! |---|---:|---:|
-//! | Largest share of `failing` attempts | 27% | 36% |
-//! | Largest share of `slow` jobs | 29% | 39% |
-//! | Statements per `empty` job, with 1 / 8 / 32 processes | | 3.1 / 5.2 / 11 |
+//! | Largest share of `failing` attempts | 32% | 34% |
+//! | Largest share of `slow` jobs | 27% | 29% |
+//! | Statements per `empty` job, with 1 / 8 / 32 processes | | 3.1 / 5.2 / 12 |
 //!
-//! Postgres misses the 35% target, probably because some processes win the race more often.
+//! The shares vary between runs, so Postgres can miss the 35% target by a few points.
 
 #![allow(
     clippy::print_stdout,
