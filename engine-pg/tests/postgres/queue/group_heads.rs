@@ -185,11 +185,13 @@ async fn a_job_that_dies_during_a_claim_holds_its_group() {
     let first = work.claim_one("w").await.unwrap().unwrap();
     work.job(&2).group("g").send().await.unwrap();
 
-    // Pause the claim just before it looks for the groups' heads.
+    // Pause the claim just before it looks for the groups' heads, until the first job is dead.
+    let pause = "WHILE NOT EXISTS (SELECT FROM alkstore.dead_jobs) LOOP
+        PERFORM pg_sleep(0.1); END LOOP";
     let function = database.sql("SELECT pg_get_functiondef('alkstore.take_group_heads'::regproc)");
     let search = "heads := ARRAY(";
     assert!(function.contains(search));
-    database.sql(&function.replace(search, &format!("PERFORM pg_sleep(2); {search}")));
+    database.sql(&function.replace(search, &format!("{pause}; {search}")));
     let die = async {
         let paused = "SELECT count(*) FROM pg_stat_activity
              WHERE datname = current_database() AND wait_event = 'PgSleep'";
