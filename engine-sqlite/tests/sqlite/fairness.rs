@@ -147,7 +147,7 @@ async fn delay_after_import_batch(in_transaction: bool) -> Duration {
 #[tokio::test]
 async fn sends_use_the_first_gap_in_an_import(#[values(false, true)] in_transaction: bool) {
     // A store that pauses is late every time, and a busy machine only sometimes.
-    for _ in 0..20 {
+    for _ in 0..5 {
         if delay_after_import_batch(in_transaction).await < BUSY_HANDLER_SLEEP {
             return;
         }
