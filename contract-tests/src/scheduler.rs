@@ -204,7 +204,7 @@ async fn next_job<E: Engine>(queue: &Queue<E>) -> Job {
 async fn job_in_quiet_period<H: Harness>(h: &H, queue: &Queue<H::Engine>) -> Option<Job> {
     let deadline = Instant::now() + h.quiet_period();
     loop {
-        // The last claim must start after the deadline, or a slow claim could miss a job.
+        // A claim can miss a job that arrives while it runs, so claim once more after the deadline.
         let is_last_claim = Instant::now() >= deadline;
         let job = within(h, take_job(queue)).await;
         if job.is_some() || is_last_claim {

@@ -148,7 +148,7 @@ impl Database {
 
     /// Sets the outcome of operations from now on.
     ///
-    /// This includes `Store::begin_tx`, but not commits, rollbacks, savepoints or direct use of a
+    /// This affects `Store::begin_tx`, but not commits, rollbacks, savepoints or direct use of a
     /// [`ReferenceTx`](super::ReferenceTx). An operation that is already waiting for the write lock
     /// still completes, as do calls that join its batch.
     pub fn set_connectivity(&self, connectivity: Connectivity) {
