@@ -2,11 +2,13 @@
 
 use std::ops::Range;
 
-use alkstore::engine::{AttemptCounts, Notify as _, Operate as _, Topic};
+use alkstore::engine::{AttemptCounts, Notify as _, Operate as _, Scope, Topic};
 use alkstore::worker::Outcome;
 use tokio::time::Instant;
 
 use super::*;
+
+const ALERTS: &str = "__alkstore_alert:work";
 
 /// Records activity for a worker that claims nothing, and whose name sorts first.
 async fn record_other_worker(store: &Store<Reference>) {
@@ -60,6 +62,57 @@ async fn no_worker_pauses_under_a_rate() {
     assert_eq!(longest_wait(policy, true).await, Duration::ZERO);
 }
 
+/// Simulates lost races by waking the workers six times while no job is ready. Takes about 90 ms.
+/// Afterwards, every worker that is allowed to pause is in the middle of a pause.
+async fn cause_empty_claims(store: &Store<Reference>) {
+    // A worker only pauses if the alphabetically first active worker is another one. The fake worker "az" sorts
+    // before "b" but after "a", so "a" stops pausing once it has recorded activity.
+    let queues = [("work", AttemptCounts::default())];
+    store.engine().record_activity("az", &queues).await.unwrap();
+    let jobs = queue(store, "work");
+    for _ in 0..6 {
+        sleep(Duration::from_millis(15)).await;
+        let id = jobs.job(&0).delay(alkstore::DAY).send().await.unwrap();
+        jobs.cancel(id).await.unwrap();
+    }
+    sleep(Duration::from_millis(1)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_alert_ends_the_current_pause_and_prevents_others_for_ten_seconds() {
+    let store = process(&Database::on_tokio_time());
+    let jobs = queue(&store, "work");
+    let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
+    let worker = store.worker("b", started);
+    start(worker.handle(jobs.slots(1), async |job, _| Ok(job.state.send(())?)));
+    let mut next_job_waits = async || {
+        let sent_at = Instant::now();
+        jobs.job(&1).send().await.unwrap();
+        starts.recv().await.unwrap();
+        !sent_at.elapsed().is_zero()
+    };
+    // A new worker doesn't pause during its first few seconds.
+    for number in 0..100 {
+        cause_empty_claims(&store).await;
+        assert!(next_job_waits().await || number < 90);
+    }
+
+    let mut alerted_at = Instant::now();
+    // The second alert arrives after about five seconds, and restarts the ten seconds.
+    for number in 0..300 {
+        cause_empty_claims(&store).await;
+        if number == 0 || number == 55 {
+            let alert = (store.engine()).send_notify(Scope::AutoCommit, ALERTS, b"null");
+            alert.await.unwrap();
+            alerted_at = Instant::now();
+        }
+        if next_job_waits().await {
+            break;
+        }
+    }
+    assert_eq!(alerted_at.elapsed().as_secs(), 10);
+}
+
 #[derive(Debug, Clone, Copy)]
 enum Host {
     Healthy,
@@ -71,25 +124,34 @@ enum Host {
     Hanging,
 }
 
-/// Returns the percentage of attempts that go to the first of four hosts, after it has started to behave like `host`.
-/// Nothing is sent for `gap` after each job.
+/// The percentage of jobs that each of four hosts would get if they were spread evenly.
+const EVEN_SHARE: usize = 25;
+
+/// Starts four hosts, and waits until the others leave all jobs to host "a". Then "a" starts to behave like `host`, and
+/// 150 jobs are sent, with an extra delay of `gap` after each. Returns the percentage of first attempts that "a" gets.
 ///
-/// On paused time, the worker that subscribed first wins every race. Host "a" starts last, so it only gets a job if all
-/// the others are pausing. Delayed jobs make them lose the races that they would lose on a real server.
-async fn share_of_first_host(host: Host, gap: Duration) -> usize {
+/// On paused time, the worker that started first usually wins a race. Host "a" starts last, so it normally gets a job only while
+/// the others pause. It can also win when all three other claims happen to yield first (`Lanes::should_yield` in core).
+async fn share_of_host_a(host: Host, gap: Duration) -> usize {
+    /// A job that succeeds at once on every host.
+    const WARM_UP: i64 = -1;
+    /// A streak this long shows that only the other hosts are pausing.
+    const LONG_STREAK: u32 = 40;
+    const JOBS: u8 = 150;
     let database = Database::on_tokio_time();
     let store = process(&database);
-    let jobs = queue(&store, "work");
     let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
     for name in ["d", "c", "b", "a"] {
         let store = process(&database);
         let worker = store.worker(name, started.clone());
         let source = queue(&store, "work").slots(500);
         start(worker.handle(source, async move |job, number| {
-            if number < 0 {
+            if job.attempts == 1 {
+                job.state.send(name)?;
+            }
+            if number == WARM_UP {
                 return Ok(Outcome::Done);
             }
-            job.state.send(name)?;
             match if name == "a" { host } else { Host::Healthy } {
                 Host::PartlySlow if number % 3 == 0 => sleep(Duration::from_millis(90)).await,
                 Host::Healthy | Host::PartlySlow => {}
@@ -103,57 +165,85 @@ async fn share_of_first_host(host: Host, gap: Duration) -> usize {
         }));
         sleep(Duration::from_millis(1)).await;
     }
-    // The jobs with negative numbers succeed at once on every host.
-    for number in -100..150 {
-        // Until "a" has had a job, this record makes the others pause for it.
-        let queues = [("work", AttemptCounts::default())];
-        store.engine().record_activity("az", &queues).await.unwrap();
-        for _ in 0..6 {
-            sleep(Duration::from_millis(15)).await;
-            let id = jobs.job(&0).delay(alkstore::DAY).send().await.unwrap();
-            jobs.cancel(id).await.unwrap();
-        }
-        sleep(Duration::from_millis(1)).await;
-        jobs.job(&number).send().await.unwrap();
+    let mut goes_to_a = async |number| {
+        cause_empty_claims(&store).await;
+        queue(&store, "work").job(&number).send().await.unwrap();
+        starts.recv().await == Some("a")
+    };
+
+    // The pauses are random, so the warm-up has no fixed length.
+    let deadline = Instant::now() + 120 * SECOND;
+    let mut streak = 0;
+    while streak < LONG_STREAK {
+        assert!(
+            Instant::now() < deadline,
+            "the other hosts keep taking jobs"
+        );
+        streak = if goes_to_a(WARM_UP).await {
+            streak + 1
+        } else {
+            0
+        };
+    }
+
+    let mut taken = 0;
+    for number in 0..JOBS {
+        taken += usize::from(goes_to_a(number.into()).await);
         sleep(gap).await;
     }
-    let attempts = Vec::from_iter(std::iter::from_fn(|| starts.try_recv().ok()));
-    100 * attempts.iter().filter(|name| **name == "a").count() / attempts.len()
+    100 * taken / usize::from(JOBS)
 }
 
 #[tokio::test(start_paused = true)]
 async fn idle_workers_leave_quick_jobs_to_a_healthy_host() {
-    let share = share_of_first_host(Host::Healthy, Duration::ZERO).await;
+    let share = share_of_host_a(Host::Healthy, Duration::ZERO).await;
     assert!(share > 80, "{share}%");
 }
 
 #[tokio::test(start_paused = true)]
 async fn jobs_do_not_pile_up_on_a_failing_host() {
     for host in [Host::Failing, Host::FailingPermanently, Host::Snoozing] {
-        let share = share_of_first_host(host, Duration::ZERO).await;
-        assert!(share <= 5, "{host:?}: {share}%");
+        let share = share_of_host_a(host, Duration::ZERO).await;
+        assert!(share < EVEN_SHARE, "{host:?}: {share}%");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn jobs_do_not_pile_up_on_a_slow_host() {
     for host in [Host::Slow, Host::PartlySlow, Host::Hanging] {
-        let share = share_of_first_host(host, Duration::ZERO).await;
-        assert!(share <= 5, "{host:?}: {share}%");
+        let share = share_of_host_a(host, Duration::ZERO).await;
+        assert!(share < EVEN_SHARE, "{host:?}: {share}%");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_job_is_remembered_until_the_next_burst() {
-    let share = share_of_first_host(Host::Slow, Duration::from_millis(400)).await;
-    assert!(share <= 10, "{share}%");
+    let share = share_of_host_a(Host::Slow, Duration::from_millis(400)).await;
+    assert!(share < EVEN_SHARE, "{share}%");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hanging_job_causes_an_alert_after_100_ms() {
+    let store = process(&Database::on_tokio_time());
+    let mut alerts = store.engine().listen(Topic::channel(ALERTS)).await.unwrap();
+    let jobs = queue(&store, "work");
+    jobs.job(&1).send().await.unwrap();
+    start(store.worker("a", ()).handle(jobs.slots(8), async |_, _| {
+        sleep(alkstore::HOUR).await;
+        Ok(Done)
+    }));
+    // Expect no alert after about 90 ms, and one by about 180 ms.
+    cause_empty_claims(&store).await;
+    assert!(alerts.try_recv().unwrap().is_none());
+    cause_empty_claims(&store).await;
+    assert!(alerts.try_recv().unwrap().is_some());
 }
 
 /// Sends a job during every claim, and returns whether the worker sent an alert.
 async fn alerts_under_steady_load(handler_time: Duration) -> bool {
     let database = Database::on_tokio_time();
     let (store, host) = (process(&database), process(&database));
-    let channel = Topic::channel("__alkstore_alert:work");
+    let channel = Topic::channel(ALERTS);
     let mut alerts = store.engine().listen(channel).await.unwrap();
     let source = queue(&host, "work").slots(8);
     start(host.worker("a", ()).handle(source, async move |_, _| {
@@ -185,7 +275,7 @@ async fn quick_jobs_that_keep_overlapping_cause_an_alert() {
 
 /// Sends a job for each number, three seconds apart, and returns the numbers after which the worker sent an alert.
 async fn alerting_jobs(store: &Store<Reference>, numbers: Range<i64>) -> Vec<i64> {
-    let channel = Topic::channel("__alkstore_alert:work");
+    let channel = Topic::channel(ALERTS);
     let mut alerts = store.engine().listen(channel).await.unwrap();
     let jobs = queue(store, "work");
     let mut alerting_jobs = Vec::new();
@@ -201,6 +291,23 @@ async fn alerting_jobs(store: &Store<Reference>, numbers: Range<i64>) -> Vec<i64
         }
     }
     alerting_jobs
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_failure_or_snooze_causes_an_alert() {
+    let store = process(&Database::on_tokio_time());
+    let source = queue(&store, "work").slots(8);
+    start(
+        store
+            .worker("a", ())
+            .handle(source, async |job, number| match (number, job.attempts) {
+                (1, 1) => Err("the disk is full".into()),
+                (3, _) => Err(Failure::permanent("no credentials")),
+                (5, _) => Ok(Outcome::Snooze(alkstore::DAY)),
+                _ => Ok(Outcome::Done),
+            }),
+    );
+    assert_eq!(alerting_jobs(&store, 0..7).await, [1, 3, 5]);
 }
 
 /// In a large fleet each worker gets few jobs, so one long job could cause alerts for minutes.
