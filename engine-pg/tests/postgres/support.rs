@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use alkstore::engine::Backend as _;
 use alkstore::{EnqueueOpts, Queue, QueueOpts, Store};
-use alkstore_contract_tests::postgres_server::{Database, PostgresServer};
+use alkstore_contract_tests::postgres_server::{Database, PostgresServer, ServerOptions};
 use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::{Connection as _, Executor as _, PgConnection};
 
@@ -26,6 +26,15 @@ pub(crate) fn database() -> Database<'static> {
         true => ORIGINAL.duplicate(),
         false => empty_database(),
     }
+}
+
+/// Starts a server for a test that an old snapshot would break. Returns `None` if the test must be skipped.
+///
+/// Transaction ids are server-wide, so on the shared server another test's open write transaction makes every snapshot
+/// look old. Claims then skip their fast paths, and cleanups wait.
+pub(crate) fn isolated_server() -> Option<PostgresServer> {
+    // Turn off autovacuum, because its `ANALYZE` would also hold a snapshot.
+    PostgresServer::start_or_skip(&ServerOptions::new().setting("autovacuum", "off"))
 }
 
 pub(crate) async fn open(database: &Database<'_>) -> Store<Postgres> {

@@ -15,7 +15,9 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use crate::relay::Relay;
-use crate::support::{database, enqueue, eventually, open, queue, soon, use_reserved_connection};
+use crate::support::{
+    database, enqueue, eventually, isolated_server, open, queue, soon, use_reserved_connection,
+};
 
 /// Longer than the idle time after which the pool checks a connection.
 const PAUSE: Duration = Duration::from_millis(1300);
@@ -271,9 +273,10 @@ fn relayable_database() -> Option<Database<'static>> {
 #[rstest::rstest]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn occasional_calls_reuse_connections_and_statements(#[values(false, true)] over_pool: bool) {
-    let Some(database) = relayable_database() else {
+    let Some(server) = isolated_server() else {
         return;
     };
+    let database = server.create_database();
     open(&database).await.close().await;
     let services = BUDGETS.map(|(feature, budget)| {
         let budget = if over_pool {

@@ -10,7 +10,9 @@ use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::{Connection as _, Executor as _, PgConnection};
 
 use crate::cost::options;
-use crate::support::{database, eventually, hold_old_snapshot, open, open_with, poll_sql, queue};
+use crate::support::{
+    database, eventually, hold_old_snapshot, isolated_server, open, open_with, poll_sql, queue,
+};
 
 /// Sends jobs to a number of groups, or as members, and ends them.
 async fn work(queue: &Queue<Postgres>, jobs: usize, groups: usize, are_members: bool) {
@@ -251,7 +253,10 @@ async fn a_limit_counts_the_claims_of_all_processes_and_of_the_time_without_it()
 /// Each reader of the policy would pass its versions.
 #[tokio::test]
 async fn a_rate_leaves_the_row_of_its_policy_alone_and_outlasts_the_snapshot() {
-    let database = database();
+    let Some(server) = isolated_server() else {
+        return;
+    };
+    let database = server.create_database();
     let (stores, snapshot) = marked(&database, Policy::default().rate(1000, SECOND)).await;
     let [first, second] = stores.each_ref().map(|store| queue(store, "work"));
     first

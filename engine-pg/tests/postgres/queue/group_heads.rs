@@ -4,7 +4,7 @@ use alkstore::{HOUR, JobHandle, Policy};
 use alkstore_postgres::Postgres;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _};
 
-use crate::support::{database, in_time, open, open_with, poll_sql, queue};
+use crate::support::{database, in_time, isolated_server, open, open_with, poll_sql, queue};
 
 /// Runs statements and returns the text in the first column of all their rows.
 async fn lines(connection: &mut PgConnection, sql: String) -> Vec<String> {
@@ -176,7 +176,10 @@ async fn an_ack_behind_a_pooler_takes_no_lock_that_blocks_claims() {
 
 #[tokio::test]
 async fn a_job_that_dies_during_a_claim_holds_its_group() {
-    let database = database();
+    let Some(server) = isolated_server() else {
+        return;
+    };
+    let database = server.create_database();
     let store = open(&database).await;
     let work = queue(&store, "work").typed::<u8>();
     let policy = Policy::default().group_limit(1).hold_on_dead();

@@ -11,7 +11,9 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use crate::relay::Relay;
-use crate::support::{database, enqueue, eventually, open, open_with, queue, soon};
+use crate::support::{
+    database, enqueue, eventually, isolated_server, open, open_with, queue, soon,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -193,13 +195,11 @@ async fn an_empty_queue_is_not_quiet_on_a_read_only_server() {
 #[tokio::test]
 async fn idle_queues_share_a_poll() {
     const QUEUES: u64 = 10;
-    let database = database();
-    if !database.server().is_own() {
-        return alkstore_contract_tests::postgres_server::skip(
-            "the relay needs the tests' own server",
-        );
-    }
-    let relay = Relay::to(database.server().address());
+    let Some(server) = isolated_server() else {
+        return;
+    };
+    let database = server.create_database();
+    let relay = Relay::to(server.address());
     // The queues only begin to share once their separate claims fit into one interval, even on a busy machine.
     let interval = Duration::from_millis(500);
     let options = PostgresOptions::new()

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use super::*;
+use crate::support::isolated_server;
 
 const LEVELS: [&str; 3] = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"];
 
@@ -147,17 +148,20 @@ async fn an_old_snapshot_cannot_signal_a_cancelled_job_even_after_trimming() {
 #[case::serializable_cancels(false, "SERIALIZABLE")]
 #[tokio::test]
 async fn old_rows_are_deleted_without_a_sweep(#[case] signals: bool, #[case] level: &str) {
-    let database = database();
+    let Some(server) = isolated_server() else {
+        return;
+    };
+    let database = server.create_database();
     let store = open(&database).await;
     let first = send(&store, "orders").await;
     first.request_cancel().await.unwrap();
     let first = database.sql("SELECT run_id FROM alkstore.early_signals");
     let left = format!("SELECT count(*) FROM alkstore.early_signals WHERE run_id = {first}");
 
-    // Other tests' transactions can hold the row back for a while.
-    let give_up = Instant::now() + Duration::from_secs(300);
+    let give_up = Instant::now() + Duration::from_secs(60);
     while database.sql(&left) != "0" {
         assert!(Instant::now() < give_up);
+        // Only about one workflow in 64 triggers a trim.
         for _ in 0..64 {
             let order = send(&store, "orders").await;
             match signals {
@@ -276,7 +280,10 @@ async fn a_request_is_heard_behind_a_backlog_of_checks() {
 #[tokio::test]
 async fn trimming_keeps_up_with_many_signals_per_workflow() {
     const ROWS: &str = "SELECT count(*) FROM alkstore.early_signals";
-    let database = database();
+    let Some(server) = isolated_server() else {
+        return;
+    };
+    let database = server.create_database();
     let store = open(&database).await;
     let mut payments = store.begin_tx().await.unwrap();
     for _ in 0..150 {
@@ -286,9 +293,6 @@ async fn trimming_keeps_up_with_many_signals_per_workflow() {
         }
     }
     payments.commit().await.unwrap();
-    // Other tests' transactions can keep the rows from being trimmed for a while.
-    let trial = format!("BEGIN; SELECT alkstore.trim_early_signals(); {ROWS}; ROLLBACK");
-    crate::support::eventually(async || !database.sql(&trial).contains("1500")).await;
     assert_eq!(database.sql(ROWS), "1500");
 
     queue(&store, "orders")
