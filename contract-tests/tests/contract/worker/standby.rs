@@ -65,8 +65,8 @@ async fn no_worker_pauses_under_a_rate() {
 /// Simulates lost races by waking the workers six times while no job is ready. Takes about 90 ms.
 /// Afterwards, every worker that is allowed to pause is in the middle of a pause.
 async fn cause_empty_claims(store: &Store<Reference>) {
-    // A worker only pauses if the alphabetically first active worker is another one. The fake worker "az" sorts
-    // before "b" but after "a", so "a" stops pausing once it has recorded activity.
+    // Workers pause only if they can rely on another active worker. The fake worker "az" fills that role until "a",
+    // which sorts first, records activity.
     let queues = [("work", AttemptCounts::default())];
     store.engine().record_activity("az", &queues).await.unwrap();
     let jobs = queue(store, "work");
@@ -91,7 +91,7 @@ async fn an_alert_ends_the_current_pause_and_prevents_others_for_ten_seconds() {
         starts.recv().await.unwrap();
         !sent_at.elapsed().is_zero()
     };
-    // A new worker doesn't pause during its first few seconds.
+    // A new worker doesn't pause during its first few seconds, so only the last ten jobs must wait.
     for number in 0..100 {
         cause_empty_claims(&store).await;
         assert!(next_job_waits().await || number < 90);
@@ -135,7 +135,7 @@ const EVEN_SHARE: usize = 25;
 async fn share_of_host_a(host: Host, gap: Duration) -> usize {
     /// A job that succeeds at once on every host.
     const WARM_UP: i64 = -1;
-    /// A streak this long shows that only the other hosts are pausing.
+    /// A streak this long shows that the other hosts are pausing and "a" isn't.
     const LONG_STREAK: u32 = 40;
     const JOBS: u8 = 150;
     let database = Database::on_tokio_time();
