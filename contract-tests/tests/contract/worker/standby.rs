@@ -98,7 +98,7 @@ async fn an_alert_ends_the_current_pause_and_prevents_others_for_ten_seconds() {
     }
 
     let mut alerted_at = Instant::now();
-    // The second alert arrives after about five seconds, and restarts the ten seconds.
+    // The second alert arrives after about five seconds, and the ten seconds then count from that alert.
     for number in 0..300 {
         cause_empty_claims(&store).await;
         if number == 0 || number == 55 {
