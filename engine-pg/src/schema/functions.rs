@@ -65,6 +65,7 @@ const FILES: &[&str] = &[
 
 const TRIGGERS: &str = include_str!("triggers.sql");
 const APPEND_TRIGGER: &str = include_str!("append_trigger.sql");
+pub(super) const AUTOVACUUM: &str = include_str!("autovacuum.sql");
 
 const CREATE: &str = "CREATE OR REPLACE FUNCTION {schema}.";
 
@@ -138,7 +139,7 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
 }
 
 /// Replaces each `{function name}` line in an unreleased migration with that function's definition,
-/// and `{triggers}` and `{append_trigger}` with those files.
+/// and `{autovacuum}`, `{triggers}` and `{append_trigger}` with those files.
 pub(super) fn with_definitions(migration: &str) -> String {
     let expand = |line: &str| {
         let (name, rest) = line.strip_prefix("{function ")?.split_once('}')?;
@@ -146,6 +147,7 @@ pub(super) fn with_definitions(migration: &str) -> String {
         Some(function.statement() + rest)
     };
     let migration = migration
+        .replace("{autovacuum}", AUTOVACUUM)
         .replace("{triggers}", TRIGGERS)
         .replace("{append_trigger}", APPEND_TRIGGER);
     let lines = migration.split_inclusive('\n');

@@ -10,7 +10,7 @@
 use alkstore::Migration;
 
 use super::Schema;
-use super::functions::{FUNCTIONS, with_definitions};
+use super::functions::{AUTOVACUUM, FUNCTIONS, with_definitions};
 use crate::notify::internal_channel;
 use crate::queue::watermark::late_jobs;
 use crate::sql::literal;
@@ -49,7 +49,7 @@ const MIGRATIONS: &[&str] = &[
     include_str!("migrations/29_claim_stamps.sql"),
     include_str!("migrations/30_lock_tokens.sql"),
     include_str!("migrations/31_event_stamps.sql"),
-    include_str!("migrations/32_statistics.sql"),
+    include_str!("migrations/32_table_settings.sql"),
 ];
 
 /// Version of a new schema. The migrations after it are additive. Only development builds before
@@ -79,7 +79,7 @@ pub(super) fn install() -> String {
         .replace("{revision}", &NEWEST.to_string());
     let record_server =
         "SELECT setval(format('%I.last_server_seq', {name}), -{schema}.hash_server());";
-    [&tables, FUNCTIONS.as_str(), record_server, ""].join("\n")
+    [&tables, AUTOVACUUM, FUNCTIONS.as_str(), record_server, ""].join("\n")
 }
 
 /// Returns the migrations that a schema at `revision` lacks.

@@ -1,4 +1,4 @@
--- The tables, indexes and sequences of a new database. `functions/` and `triggers.sql` follow.
+-- The tables, indexes and sequences of a new database. `autovacuum.sql`, `functions/` and `triggers.sql` follow.
 -- Existing databases reach the same schema through `migrations/`, so columns are in the
 -- order in which they were added.
 --

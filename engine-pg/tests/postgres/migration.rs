@@ -1,5 +1,6 @@
 //! Migration of databases of earlier versions.
 
+mod autovacuum;
 mod data;
 mod functions;
 mod grants;

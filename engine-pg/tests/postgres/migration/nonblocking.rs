@@ -82,10 +82,11 @@ async fn it_passes_while_a_transaction_has_sent_a_job_and_an_event(
 #[tokio::test]
 async fn it_waits_for_a_manual_vacuum_and_blocks_nobody(
     #[values(Applied::ByLibrary, Applied::AsPrinted)] applied: Applied,
+    #[values("events", "group_checks")] table: &str,
 ) {
     let database = empty_database();
     create_revision(&database, 31);
-    let mut vacuum = vacuum(&database, "events").await;
+    let mut vacuum = vacuum(&database, table).await;
     tokio::join!(upgrade(&database, applied), async {
         poll_sql(&database, WAITING, |count| count != "0").await;
         let mut client = begin(&database.url(), "").await;

@@ -78,8 +78,9 @@ async fn an_upgrade_from_the_previous_release_aborts_no_transaction() {
     assert!(conflicts > 0, "the upgrade never waited for a transaction");
 }
 
+#[rstest::rstest]
 #[tokio::test]
-async fn a_migration_outwaits_autovacuum() {
+async fn a_migration_outwaits_autovacuum(#[values(1, 31)] revision: usize) {
     let options = ServerOptions::new()
         .setting("autovacuum_naptime", "1")
         .setting("deadlock_timeout", "1500");
@@ -87,7 +88,7 @@ async fn a_migration_outwaits_autovacuum() {
         return;
     };
     let database = server.create_database();
-    create_revision(&database, 1);
+    create_revision(&database, revision);
     database.sql(
         "ALTER TABLE alkstore.jobs SET (autovacuum_vacuum_cost_delay = 100, autovacuum_vacuum_cost_limit = 1);
          INSERT INTO alkstore.jobs (queue, max_attempts, visibility_timeout_s, backoff_base_s, payload,

@@ -35,6 +35,8 @@ ALTER TABLE {schema}.staged_events ALTER payload SET STATISTICS 0, ALTER headers
 ALTER TABLE {schema}.consumer_failures ALTER error SET STATISTICS 0;
 ALTER TABLE {schema}.schedules ALTER payload SET STATISTICS 0;
 
+{autovacuum}
+
 {function latest_migration}
 
 {function require_version}

@@ -1,0 +1,33 @@
+-- Autovacuum's defaults can't keep up with a busy queue: its tables grow to gigabytes, and its rate halves. So the tables
+-- whose rows come and go are vacuumed sooner and ten times as fast. We keep the delay, because a disk with burst credits
+-- needs some limit.
+--
+-- A table keeps any value that it already has. It also gets no value if the server's is at least as fast.
+DO {quote}
+DECLARE
+    -- -1 means that autovacuum uses the limit of a manual VACUUM.
+    server_cost_limit int := coalesce(
+        nullif(current_setting('autovacuum_vacuum_cost_limit')::int, -1), current_setting('vacuum_cost_limit')::int
+    );
+    server_scale_factor float8 := current_setting('autovacuum_vacuum_scale_factor');
+    target regclass;
+    own_settings text[];
+BEGIN
+    FOR target IN
+        SELECT format('%I.%I', {name}, table_name) FROM unnest(ARRAY[
+            'jobs', 'dead_jobs', 'done_jobs', 'unique_keys', 'next_runs', 'key_notes', 'rated_groups', 'group_checks',
+            'bookmarks', 'fan_ins', 'ended_members', 'steps', 'suspensions', 'signals', 'early_signals', 'requeued_runs',
+            'events', 'staged_events'
+        ]) AS table_name
+    LOOP
+        own_settings := ARRAY(SELECT option_name FROM pg_class, pg_options_to_table(reloptions) WHERE oid = target);
+        IF server_scale_factor > 0.01 AND NOT own_settings && ARRAY['autovacuum_vacuum_scale_factor'] THEN
+            EXECUTE format('ALTER TABLE %s SET (autovacuum_vacuum_scale_factor = 0.01)', target);
+        END IF;
+        -- The limit and the delay set the pace together, so an operator who has chosen either keeps both.
+        IF server_cost_limit < 2000 AND NOT own_settings && ARRAY['autovacuum_vacuum_cost_limit', 'autovacuum_vacuum_cost_delay'] THEN
+            EXECUTE format('ALTER TABLE %s SET (autovacuum_vacuum_cost_limit = 2000)', target);
+        END IF;
+    END LOOP;
+END
+{quote};
