@@ -4,13 +4,14 @@ mod activity;
 mod bloat;
 mod deaths;
 mod facts;
+mod vacuum;
 
 use std::collections::BTreeMap;
 
 use alkstore::engine::{
     ActivityRow, AttemptCounts, BloatedIndex, ConsumerFailure, ConsumerInfo, DeathNotices,
-    ForgetSteps, HeldGroup, JobCounts, JobList, JobPosition, LockInfo, Operate, PolicyCounts,
-    PolicyList, RunNowOutcome, ScheduleInfo, Stamp, StreamInfo, SuspendedPage, Topic,
+    ForgetSteps, HeldGroup, JobCounts, JobList, JobPosition, LaggingVacuum, LockInfo, Operate,
+    PolicyCounts, PolicyList, RunNowOutcome, ScheduleInfo, Stamp, StreamInfo, SuspendedPage, Topic,
     UnexpectedSignal,
 };
 use alkstore::{Job, Result, Step};
@@ -30,6 +31,7 @@ pub(crate) struct Statements {
     ping: Statement,
     facts: facts::Statements,
     large_indexes: Statement,
+    churning_tables: Statement,
     /// Returns a row if a claimed job must not start, because its queue is paused or has a limit or
     /// rate that the claim wasn't checked against.
     is_stopped: Statement,
@@ -68,6 +70,7 @@ impl Statements {
             ping: Statement::reading("checking the database", "SELECT 1".to_owned()).with_any_planner(),
             facts: facts::Statements::new(schema, name),
             large_indexes: bloat::large_indexes(name),
+            churning_tables: vacuum::churning_tables(name),
             is_stopped: Statement::reading(
                 "reading a queue's settings",
                 format!(
@@ -148,6 +151,10 @@ impl Operate for Postgres {
 
     async fn list_bloated_indexes(&self) -> Result<Vec<BloatedIndex>> {
         self.find_bloated_indexes().await
+    }
+
+    async fn list_lagging_vacuums(&self) -> Result<Vec<LaggingVacuum>> {
+        self.find_lagging_vacuums().await
     }
 
     async fn list_queues(&self, limit: i64) -> Result<Vec<String>> {

@@ -21,6 +21,10 @@ use crate::{Result, label};
 const OVERDUE_SCHEDULE_S: i64 = 60;
 /// History and keys are reported this long after their retention. A queue that is only used or swept monthly stays below it.
 const UNSWEPT_DAYS: i64 = 35;
+/// A snapshot this old has outlasted one of autovacuum's visits.
+const BLOCKING_SNAPSHOT_S: i64 = 60;
+/// A snapshot is reported once it is this many transactions old.
+const OLD_SNAPSHOT_XIDS: i64 = 1_000_000;
 
 /// A detected problem and its suggested fix.
 #[derive(Debug, Default, Serialize)]
@@ -156,6 +160,7 @@ pub async fn examine_expecting(
     }
     findings.extend(check_unswept(store).await?);
     findings.extend(check_database(&stats));
+    findings.extend(check_vacuums(store, &stats).await?);
     findings.extend(workflows::examine(store, &stats.queues, now, privacy).await?);
     let bloated = store.engine().list_bloated_indexes().await?;
     findings.extend(bloated.into_iter().map(bloat_hint));
@@ -184,6 +189,27 @@ async fn check_unswept(store: &BoxedStore) -> Result<Vec<Finding>> {
     })))
 }
 
+async fn check_vacuums(store: &BoxedStore, stats: &Stats) -> Result<Vec<Finding>> {
+    // No setting helps while a snapshot keeps the dead rows. That has its own finding, once it lasts.
+    let exceeds = |name, limit| stats.facts.get(name).is_some_and(|value| *value >= limit);
+    if exceeds("oldest_snapshot_s", BLOCKING_SNAPSHOT_S)
+        || exceeds("oldest_snapshot_xids", OLD_SNAPSHOT_XIDS)
+    {
+        return Ok(Vec::new());
+    }
+    let tables = store.engine().list_lagging_vacuums().await?;
+    Ok(Vec::from_iter(tables.into_iter().map(|lag| Finding {
+        subject: format!("table {}", lag.table),
+        finding: format!(
+            "vacuum can't keep up, and has {} dead rows to remove",
+            lag.dead_rows
+        ),
+        advice: lag.advice,
+        sql: Some(lag.fix_sql),
+        ..Finding::default()
+    })))
+}
+
 /// Bloat is only a hint, because working off a large backlog also leaves indexes mostly empty.
 fn bloat_hint(index: BloatedIndex) -> Finding {
     Finding {
@@ -197,7 +223,7 @@ fn bloat_hint(index: BloatedIndex) -> Finding {
 }
 
 /// Thresholds for `Stats::facts`, as `(name, lowest value to report, advice)`.
-const THRESHOLDS: [(&str, i64, &str); 10] = [
+const THRESHOLDS: [(&str, i64, &str); 9] = [
     (
         "row_security_tables",
         1,
@@ -221,14 +247,9 @@ const THRESHOLDS: [(&str, i64, &str); 10] = [
     ),
     (
         "oldest_snapshot_xids",
-        1_000_000,
+        OLD_SNAPSHOT_XIDS,
         "an old snapshot is blocking vacuum: check pg_stat_activity, pg_prepared_xacts and \
          pg_replication_slots",
-    ),
-    (
-        "dead_tuples",
-        5_000_000,
-        "autovacuum is falling behind: lower its thresholds for alkstore's tables",
     ),
     (
         "notify_queue_percent",

@@ -61,6 +61,7 @@ mod sizes;
 mod stranded_events;
 mod stuck_work;
 mod support;
+mod vacuum;
 #[cfg(unix)]
 mod why;
 mod workflow;

@@ -170,6 +170,20 @@ pub struct BloatedIndex {
     pub rebuild_sql: String,
 }
 
+/// A table whose dead rows pile up faster than the database removes them.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct LaggingVacuum {
+    /// The table's name, as it is written in SQL.
+    pub table: String,
+    /// An estimate of the table's obsolete row versions.
+    pub dead_rows: i64,
+    /// The cause, and what an operator should do about it.
+    pub advice: &'static str,
+    /// A statement that an operator can run to follow the advice.
+    pub fix_sql: String,
+}
+
 /// A schedule. Times are unix seconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -733,6 +747,14 @@ pub trait Operate: Backend {
     ///
     /// **Optional** (index bloat). The default returns an empty list.
     fn list_bloated_indexes(&self) -> impl Future<Output = Result<Vec<BloatedIndex>>> + Send {
+        async { Ok(Vec::new()) }
+    }
+
+    /// Returns the tables that the database doesn't vacuum often or fast enough, those with the most
+    /// dead rows first. A table that is merely busy must not be listed.
+    ///
+    /// **Optional** (lagging vacuums). The default returns an empty list.
+    fn list_lagging_vacuums(&self) -> impl Future<Output = Result<Vec<LaggingVacuum>>> + Send {
         async { Ok(Vec::new()) }
     }
 }
