@@ -96,6 +96,7 @@ alkstore_macros::cases! {
     a_subscription_buffers_a_bounded_part_of_the_stream,
     a_page_is_bounded_in_events_and_bytes,
     consumers_do_not_slow_each_other_down,
+    many_subscribers_each_get_every_event,
     a_subscription_continues_after_a_trim,
     a_subscription_continues_after_a_full_trim,
     a_subscription_gets_committed_events_only,

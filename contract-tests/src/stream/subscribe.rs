@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use alkstore::{EventReceiver, StreamEvent};
+use futures::FutureExt as _;
+use futures::future::{join, join_all};
 use tokio::time::timeout;
 
 use crate::Harness;
@@ -314,5 +316,30 @@ pub(super) async fn events_with_headers_are_read_without_pauses<H: Harness>(h: &
         let event = timeout(Duration::from_secs(4), events.recv()).await;
         let event = event.expect("there are no pauses");
         assert_eq!(event.unwrap().unwrap().offset, offset);
+    }
+}
+
+/// Many subscribers at the same offset each get every event, beside others that stop reading or are dropped.
+// Guarantees: M7
+pub(super) async fn many_subscribers_each_get_every_event<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let stream = filled(&store, 1).await;
+    let subscribe = async |_| stream.subscribe("consumer").await.unwrap();
+    let mut active = join_all((0..8).map(subscribe)).await;
+    let mut stalled = join_all((0..4).map(subscribe)).await;
+    for events in &mut stalled {
+        // This begins a read, and leaves it unfinished if it has to wait.
+        events.recv().now_or_never();
+    }
+    stalled.truncate(2);
+    let publish = async {
+        for number in 2..=20 {
+            stream.publish(&number).await.unwrap();
+        }
+    };
+    let receive = join_all(active.iter_mut().map(|events| take(h, events, 20)));
+    let ((), received) = join(publish, receive).await;
+    for events in received {
+        assert_eq!(numbers(&events), Vec::from_iter(1..=20));
     }
 }

@@ -10,6 +10,7 @@ mod model;
 mod mutants;
 mod scheduler;
 mod stress;
+mod subscribers;
 mod worker;
 mod workflow_log;
 

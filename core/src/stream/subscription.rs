@@ -4,6 +4,8 @@
 //! lost, so it also polls at the engine's re-read interval. Every read continues from the last
 //! offset fetched, so a lost wake or connection can delay events but never skip them. See
 //! `docs/decisions/wakes.md`.
+//!
+//! Receivers that ask for the same page [share the read](crate::store::shared_reads).
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -24,6 +26,7 @@ use crate::faults::Write;
 use crate::name;
 use crate::outlined::outlined;
 use crate::runtime::LONGEST_WAIT;
+use crate::store::shared_reads::ReadKey;
 use crate::wake::WakeReceiver;
 
 /// Soft limit on a page's size. The event that reaches the limit is still included.
@@ -62,15 +65,28 @@ impl<E: Engine> Stream<E> {
         // Listen before the first read, or we would miss the wake for a commit between the two.
         let wakes = self.listen().await?;
         let start = outlined(self.saved_event(consumer)).await?;
-        Ok(EventReceiver::new(self.clone(), consumer, start, wakes))
+        Ok(EventReceiver::new(
+            self.clone(),
+            consumer,
+            start,
+            wakes,
+            Sharing::On,
+        ))
     }
 
-    /// Like [`Stream::subscribe`], with one read less. The caller must notice if the saved offset moves back.
+    /// Subscribes for a worker's consumer, with one read less than [`Stream::subscribe`]. The caller
+    /// must notice if the saved offset moves back.
     pub(crate) async fn subscribe_unchecked(&self, consumer: &str) -> Result<EventReceiver<E>> {
         name::check_local(consumer)?;
         let wakes = self.listen().await?;
         let start = EventId::unstamped(self.get_offset(consumer).await?);
-        Ok(EventReceiver::new(self.clone(), consumer, start, wakes))
+        Ok(EventReceiver::new(
+            self.clone(),
+            consumer,
+            start,
+            wakes,
+            Sharing::Never,
+        ))
     }
 
     /// Identifies the event at the saved offset, because a failover can lose both of them.
@@ -95,6 +111,17 @@ enum Page {
     },
 }
 
+/// Whether a receiver shares its reads with others.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sharing {
+    On,
+    /// The last read finished without waiting, as on SQLite. Such reads never queue for a
+    /// connection, so sharing would only add work.
+    Paused,
+    /// For a worker's consumers, which are few, and shouldn't wait for each other.
+    Never,
+}
+
 /// Receiver of a stream's events, created by [`Stream::subscribe`](crate::Stream::subscribe).
 ///
 /// The offset isn't saved automatically. Call [`EventReceiver::save_offset`] to save it.
@@ -103,6 +130,9 @@ enum Page {
 /// limit. A slow consumer therefore delays only itself. The receiver survives lost connections
 /// without missing events, and a lost notification delays an event by at most the engine's re-read
 /// interval.
+///
+/// A store's receivers that are at the same offset share their reads, so an event takes about as
+/// many queries for hundreds of them as for a few.
 ///
 /// As a [`futures::Stream`] it yields the results of [`EventReceiver::recv`].
 ///
@@ -127,6 +157,7 @@ pub struct EventReceiver<E: Engine> {
     yielded: EventId,
     /// The last read reached the end of the stream.
     caught_up: bool,
+    sharing: Sharing,
     /// The runtime that `read` and `pause` were created on. They only work on that runtime.
     runtime: Option<runtime::Id>,
 }
@@ -142,7 +173,13 @@ impl<E: Engine> fmt::Debug for EventReceiver<E> {
 }
 
 impl<E: Engine> EventReceiver<E> {
-    fn new(stream: Stream<E>, consumer: &str, start: EventId, wakes: WakeReceiver) -> Self {
+    fn new(
+        stream: Stream<E>,
+        consumer: &str,
+        start: EventId,
+        wakes: WakeReceiver,
+        sharing: Sharing,
+    ) -> Self {
         Self {
             stream,
             consumer: consumer.into(),
@@ -154,6 +191,7 @@ impl<E: Engine> EventReceiver<E> {
             fetched: start,
             yielded: EventId::default(),
             caught_up: false,
+            sharing,
             runtime: None,
         }
     }
@@ -373,14 +411,35 @@ impl<E: Engine> EventReceiver<E> {
     fn poll_page(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
         self.as_mut().enter_runtime();
         let mut this = self.as_mut().project();
-        if this.read.is_none() {
+        let is_first_poll = this.read.is_none();
+        if is_first_poll {
             let stream = this.stream.clone();
             let from = *this.fetched;
             let limit = i64::try_from(*this.page_size).unwrap_or(i64::MAX);
             let bytes = i64::try_from(PAGE_BYTES).unwrap_or(i64::MAX);
             let consumer = Arc::clone(this.consumer);
+            let key = (*this.sharing == Sharing::On).then(|| ReadKey {
+                stream: Arc::clone(&stream.name),
+                offset: from.offset,
+                stamp: from.stamp,
+                max_events: limit,
+                max_bytes: bytes,
+                runtime: *this.runtime,
+            });
             let read = async move {
-                Ok(match stream.read_page_after(from, limit, bytes).await? {
+                let read = || stream.read_page_after(from, limit, bytes);
+                let page = match key {
+                    // Boxed, so that the members of a group wait with small futures.
+                    Some(key) => {
+                        stream
+                            .store()
+                            .shared_reads()
+                            .read(key, || outlined(read()))
+                            .await?
+                    }
+                    None => outlined(read()).await?,
+                };
+                Ok(match page {
                     Some(events) => Page::Events(events),
                     None => Page::Lost {
                         saved: outlined(stream.saved_event(&consumer)).await?,
@@ -394,6 +453,14 @@ impl<E: Engine> EventReceiver<E> {
         };
         let events = ready!(read.poll(cx));
         this.read.set(None);
+        if *this.sharing != Sharing::Never {
+            let was_immediate = is_first_poll && events.is_ok();
+            *this.sharing = if was_immediate {
+                Sharing::Paused
+            } else {
+                Sharing::On
+            };
+        }
         match events {
             Ok(Page::Lost { saved }) => Poll::Ready(Err(self.start_again(saved))),
             Ok(Page::Events(events)) => {
@@ -426,8 +493,12 @@ impl<E: Engine> EventReceiver<E> {
             Poll::Ready(Some(_)) => {}
             Poll::Pending => {
                 if this.pause.is_none() {
-                    let interval = this.stream.store().engine().reread_interval();
-                    let then = Instant::now() + interval.min(LONGEST_WAIT);
+                    let (store, name) = (this.stream.store(), this.stream.name());
+                    let interval = store.engine().reread_interval().min(LONGEST_WAIT);
+                    let then = match this.sharing {
+                        Sharing::On => store.shared_reads().next_reread(name, interval),
+                        Sharing::Paused | Sharing::Never => Instant::now() + interval,
+                    };
                     this.pause
                         .set(Some(Box::pin(tokio::time::sleep_until(then))));
                 }
@@ -443,7 +514,7 @@ impl<E: Engine> EventReceiver<E> {
 }
 
 /// Moves a read to a spawned task unless it finishes immediately. Otherwise a receiver that stops
-/// being polled would hold on to a pooled connection.
+/// being polled would hold on to a pooled connection, and delay those that share its read.
 async fn poll_or_spawn<T: Send + 'static>(
     read: impl Future<Output = Result<T>> + Send + 'static,
 ) -> Result<T> {

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use alkstore::worker::Failure;
 use alkstore::{BoxedEngine, BoxedStore, Death, Error, EventReceiver, JobState, QueueOpts};
 use alkstore_contract_tests::postgres_server::Stop;
+use futures::future::join_all;
 use rstest::rstest;
 use tokio::sync::RwLock;
 
@@ -40,6 +41,7 @@ const CHECKS: &[Check] = checks![
     a_missed_death_notice_can_be_sent,
     a_pivot_with_a_lost_start_ignores_a_request,
     a_receiver_skips_no_new_events,
+    receivers_that_share_reads_each_start_again,
     a_receiver_beyond_the_head_starts_again,
     a_lost_events_offset_is_not_saved,
     a_receiver_notices_that_its_start_was_lost,
@@ -347,6 +349,21 @@ async fn a_receiver_skips_no_new_events(app: &App<'_>) {
     app.fail_over().await;
     app.publish(NEW).await;
     assert_eq!(receive(&mut receiver, NEW).await, 1);
+}
+
+async fn receivers_that_share_reads_each_start_again(app: &App<'_>) {
+    app.publish(KEPT).await;
+    let subscribe = async |_| app.stream().subscribe("reader").await.unwrap();
+    let mut receivers = join_all((0..8).map(subscribe)).await;
+    join_all(receivers.iter_mut().map(|one| receive(one, KEPT))).await;
+    assert!(receivers[0].save_offset().await.unwrap());
+    app.cut_link().await;
+    app.publish(LOST).await;
+    join_all(receivers.iter_mut().map(|one| receive(one, LOST))).await;
+    app.fail_over().await;
+    app.publish(NEW).await;
+    let losses = join_all(receivers.iter_mut().map(|one| receive(one, NEW)));
+    assert_eq!(losses.await, [1; 8]);
 }
 
 async fn a_receiver_beyond_the_head_starts_again(app: &App<'_>) {

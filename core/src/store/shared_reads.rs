@@ -1,0 +1,158 @@
+//! Making one read for many subscribers.
+//!
+//! An event wakes all of a stream's subscribers, and those that had caught up then ask for the same
+//! page. Hundreds of such reads would fill the connection pool, and delay every other request.
+//!
+//! So only [`MAX_RUNNING`] equal reads run at once. Subscribers that come later form a *group*,
+//! which makes one read as soon as a running one ends.
+//!
+//! # Invariants
+//!
+//! - Nobody joins a read that has begun, because it may predate the event that woke them.
+//! - A read that has to wait must run in a task of its own, so that a group doesn't depend on a
+//!   subscriber being polled. The group still depends on that task's runtime, so the runtime is part
+//!   of the key.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::runtime;
+use tokio::sync::{OnceCell, Semaphore};
+use tokio::time::Instant;
+
+use crate::engine::StreamEvent;
+use crate::error::{Error, Result};
+use crate::runtime::locked;
+
+/// With only one, a second subscriber would wait and save nothing, and one stuck connection would
+/// stop them all.
+const MAX_RUNNING: usize = 2;
+
+/// The events that were read, or `None` if a failover has lost the event before them.
+type Page = Option<Vec<StreamEvent>>;
+
+/// The result that a group's members wait for.
+type Group = OnceCell<Result<Page>>;
+
+/// Everything that must be the same for two reads to be shared.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct ReadKey {
+    pub(crate) stream: Arc<str>,
+    /// The offset and stamp of the event before the page.
+    pub(crate) offset: i64,
+    pub(crate) stamp: i64,
+    pub(crate) max_events: i64,
+    pub(crate) max_bytes: i64,
+    pub(crate) runtime: Option<runtime::Id>,
+}
+
+/// The reads of a store's subscribers that are running or waiting.
+#[derive(Debug)]
+pub(crate) struct SharedReads {
+    reads: Mutex<HashMap<ReadKey, EqualReads>>,
+    /// The origin for [`Self::next_reread`].
+    created: Instant,
+}
+
+#[derive(Debug)]
+struct EqualReads {
+    members: usize,
+    /// One permit for each read that may run.
+    permits: Arc<Semaphore>,
+    /// The group whose read hasn't begun.
+    open_group: Arc<Group>,
+}
+
+impl SharedReads {
+    pub(super) fn new() -> Self {
+        Self {
+            reads: Mutex::default(),
+            created: Instant::now(),
+        }
+    }
+
+    /// Returns the result of `read`, or of an equal read that begins after this call.
+    pub(crate) async fn read<F>(&self, key: ReadKey, read: impl FnOnce() -> F) -> Result<Page>
+    where
+        F: Future<Output = Result<Page>>,
+    {
+        let (member, mut group) = self.join(key);
+        // One member runs this. If it is dropped or panics, the next one does.
+        let for_all = || async {
+            let _permit = member.permits.acquire().await;
+            member.close(&group);
+            read().await
+        };
+        group.get_or_init(for_all).await;
+        // The last member, or a lone one, needs no copy.
+        match Arc::get_mut(&mut group).and_then(OnceCell::take) {
+            Some(page) => page,
+            None => match group.get() {
+                Some(page) => page.as_ref().cloned().map_err(Error::share),
+                None => unreachable!("only the last member takes the result"),
+            },
+        }
+    }
+
+    /// Returns when a stream's idle subscribers should read again, at most `interval` from now. They
+    /// all get the same time, so that they can share the read. Other streams get other times, so that
+    /// their reads don't come at once.
+    pub(crate) fn next_reread(&self, stream: &str, interval: Duration) -> Instant {
+        let now = Instant::now();
+        let phase = BuildHasherDefault::<DefaultHasher>::default().hash_one(stream);
+        let age = now.saturating_duration_since(self.created).as_nanos();
+        let since_last = (age + u128::from(phase)) % interval.as_nanos().max(1);
+        now + interval.saturating_sub(Duration::from_nanos(since_last.try_into().unwrap_or(0)))
+    }
+
+    fn join(&self, key: ReadKey) -> (Member<'_>, Arc<Group>) {
+        let mut reads = locked(&self.reads);
+        let equal = reads.entry(key.clone()).or_insert_with(|| EqualReads {
+            members: 0,
+            permits: Arc::new(Semaphore::new(MAX_RUNNING)),
+            open_group: Arc::default(),
+        });
+        equal.members += 1;
+        let member = Member {
+            shared: self,
+            key,
+            permits: Arc::clone(&equal.permits),
+        };
+        (member, Arc::clone(&equal.open_group))
+    }
+}
+
+/// Keeps the entry for its key alive.
+struct Member<'s> {
+    shared: &'s SharedReads,
+    key: ReadKey,
+    permits: Arc<Semaphore>,
+}
+
+impl Member<'_> {
+    /// Sends later subscribers to a new group, unless a member that was dropped has already done so.
+    fn close(&self, group: &Arc<Group>) {
+        if let Some(equal) = locked(&self.shared.reads).get_mut(&self.key)
+            && Arc::ptr_eq(&equal.open_group, group)
+        {
+            equal.open_group = Arc::default();
+        }
+    }
+}
+
+impl Drop for Member<'_> {
+    fn drop(&mut self) {
+        let mut reads = locked(&self.shared.reads);
+        if let Some(equal) = reads.get_mut(&self.key) {
+            equal.members -= 1;
+            if equal.members == 0 {
+                reads.remove(&self.key);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
