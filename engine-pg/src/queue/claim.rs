@@ -48,7 +48,7 @@ use super::watermark::{Origin, Scans, Watermarks};
 use crate::Postgres;
 use crate::error::may_have_committed;
 use crate::notify::wake_deferred;
-use crate::sql::get;
+use crate::sql::{Columns, get};
 use crate::statement::{Arguments, Statement, arguments};
 pub(crate) use history::ClaimHistory;
 use history::{QueueHistory, Served};
@@ -148,7 +148,7 @@ fn claim_order(job: &Job) -> (Reverse<i64>, i64, i64) {
 fn claimed_jobs(rows: &[PgRow]) -> Result<Vec<Job>> {
     let mut jobs = Vec::with_capacity(rows.len());
     for row in rows {
-        if get::<Option<i64>>(row, "id")?.is_some() {
+        if Columns::new(row).get::<Option<i64>>("id")?.is_some() {
             jobs.push(claimed_job(row)?);
         }
     }

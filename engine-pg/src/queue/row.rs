@@ -251,23 +251,23 @@ pub(crate) fn settings(row: &PgRow) -> Result<JobSettings> {
 
 /// Decodes a job. The row must start with the [`LIVE`] or [`DEAD`] columns, in order.
 pub(crate) fn job(row: &PgRow) -> Result<Job> {
-    let mut job = job_without_errors(row)?;
-    job.errors = errors::decode(get::<Option<String>>(row, "errors")?.as_deref());
+    let mut columns = Columns::new(row);
+    let mut job = job_without_errors(&mut columns)?;
+    job.errors = errors::decode(columns.get::<Option<String>>("errors")?.as_deref());
     Ok(job)
 }
 
 /// Decodes a job without its error history, which claims don't return.
 pub(super) fn claimed_job(row: &PgRow) -> Result<Job> {
-    let mut job = job_without_errors(row)?;
-    job.stamp = Stamp(get::<Option<i64>>(row, "stamp")?.unwrap_or(0));
-    if job.run_id.is_some() {
-        job.is_unstarted = get::<Option<bool>>(row, "has_begun")?.is_none();
-    }
+    let mut columns = Columns::new(row);
+    let mut job = job_without_errors(&mut columns)?;
+    let has_begun: Option<bool> = columns.get("has_begun")?;
+    job.is_unstarted = job.run_id.is_some() && has_begun.is_none();
+    job.stamp = Stamp(columns.get::<Option<i64>>("stamp")?.unwrap_or(0));
     Ok(job)
 }
 
-fn job_without_errors(row: &PgRow) -> Result<Job> {
-    let mut columns = Columns::new(row);
+fn job_without_errors(columns: &mut Columns<'_>) -> Result<Job> {
     let id = columns.get("id")?;
     let queue = columns.get::<String>("queue")?;
     let mut job = Job::new(id, queue, columns.get("payload")?);

@@ -18,7 +18,7 @@ use alkstore::engine::{ClaimId, Results, Settlement, outlined};
 
 use crate::Postgres;
 use crate::queue::lease::add_claims;
-use crate::sql::{changed, get};
+use crate::sql::{Columns, changed};
 use crate::statement::{Scope, Statement, arguments, reborrow};
 use choice::{AckStatement, IfLocked, is_plain};
 pub(in crate::queue) use statements::Acks;
@@ -87,7 +87,9 @@ impl Postgres {
         let ClaimId { queue, claims, .. } = acks[0].claim;
         let arguments =
             || arguments![inner.arguments().add_column(acks, |ack| ack.claim.id); queue, claims];
-        let acked = inner.read(scope, statement, arguments, |row| get(row, "id"));
+        let acked = inner.read(scope, statement, arguments, |row| {
+            Columns::new(row).get("id")
+        });
         let mut acked = HashSet::<i64>::from_iter(acked.await?);
         Ok(acks.iter().map(|ack| acked.remove(&ack.claim.id)).collect())
     }
