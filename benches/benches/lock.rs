@@ -6,35 +6,42 @@
     reason = "a bench panics if it cannot start; criterion's macros generate public items"
 )]
 
-use alkstore::{Engine, Result, Store};
-use alkstore_benches::{Bench, BenchContext, on_each_engine};
-use criterion::{Criterion, criterion_group, criterion_main};
+use alkstore::{Engine, Store};
+use alkstore_benches::{Bench, Cases, on_each_engine};
+use criterion::{criterion_group, criterion_main};
 
 struct Locks;
 
 impl Bench for Locks {
-    fn run<E: Engine>(criterion: &mut Criterion, context: &BenchContext<'_, E>) {
-        let (runtime, store) = (context.runtime, &context.store);
-        let held = runtime.block_on(store.try_lock("held", "other", 100_000));
-        held.expect("the call succeeds").expect("the lock is free");
-        let mut group = criterion.benchmark_group(format!("lock/{}", context.engine));
-        group.bench_function("try_lock + release", |bencher| {
-            bencher.iter(|| {
-                runtime
-                    .block_on(acquire_and_release(store))
-                    .expect("the lock is released")
-            });
-        });
-        group.bench_function("try_lock of a held lock", |bencher| {
-            bencher.iter(|| runtime.block_on(store.try_lock("held", "owner", 30)));
-        });
-        group.finish();
-    }
-}
+    const NAME: &'static str = "lock";
 
-async fn acquire_and_release<E: Engine>(store: &Store<E>) -> Result<bool> {
-    let lock = store.try_lock("free", "owner", 30).await?;
-    lock.expect("the lock is free").release().await
+    fn run<E: Engine>(cases: &mut Cases<'_, E>) {
+        cases.add(
+            "try_lock + release",
+            1,
+            async |store| Ok(store),
+            |timer, store| {
+                timer.time(async || {
+                    let lock = store.try_lock("free", "owner", 30).await?;
+                    assert!(lock.expect("the lock is free").release().await?);
+                    Ok(())
+                });
+            },
+        );
+        let hold =
+            async |store: Store<E>| Ok((store.try_lock("held", "other", 100_000).await?, store));
+        cases.add(
+            "try_lock of a held lock",
+            1,
+            hold,
+            |timer, (_lock, store)| {
+                timer.time(async || {
+                    assert!(store.try_lock("held", "owner", 30).await?.is_none());
+                    Ok(())
+                });
+            },
+        );
+    }
 }
 
 criterion_group!(benches, on_each_engine::<Locks>);

@@ -6,44 +6,32 @@
     reason = "a bench panics if it cannot start; criterion's macros generate public items"
 )]
 
-use alkstore::{Engine, Result, Store, WakeReceiver};
-use alkstore_benches::{Bench, BenchContext, PAYLOAD, on_each_engine};
-use criterion::{Criterion, criterion_group, criterion_main};
+use alkstore::{Engine, Store};
+use alkstore_benches::{Bench, Cases, PAYLOAD, on_each_engine};
+use criterion::{criterion_group, criterion_main};
 
 struct Notifications;
 
 impl Bench for Notifications {
-    fn run<E: Engine>(criterion: &mut Criterion, context: &BenchContext<'_, E>) {
-        let (runtime, store) = (context.runtime, &context.store);
-        let mut wakes = runtime
-            .block_on(store.listen("prices"))
-            .expect("the receiver is created");
-        let mut group = criterion.benchmark_group(format!("notify/{}", context.engine));
-        group.bench_function("notify to wake", |bencher| {
-            bencher.iter(|| {
-                runtime.block_on(async {
-                    store.notify("prices", PAYLOAD).await.expect("it is sent");
-                    wakes.recv().await
-                })
-            });
-        });
-        group.bench_function("commit to wake", |bencher| {
-            bencher.iter(|| {
-                runtime
-                    .block_on(commit_and_wake(store, &mut wakes))
-                    .expect("it commits")
-            });
-        });
-        group.finish();
-    }
-}
+    const NAME: &'static str = "notify";
 
-async fn commit_and_wake<E: Engine>(store: &Store<E>, wakes: &mut WakeReceiver) -> Result<()> {
-    let mut tx = store.begin_tx().await?;
-    tx.notify_tx("prices", PAYLOAD).await?;
-    tx.commit().await?;
-    wakes.recv().await;
-    Ok(())
+    fn run<E: Engine>(cases: &mut Cases<'_, E>) {
+        let listen = async |store: Store<E>| Ok((store.listen("prices").await?, store));
+        cases.add("notify to wake", 1, listen, |timer, (wakes, store)| {
+            timer.time(async || {
+                store.notify("prices", PAYLOAD).await?;
+                Ok(wakes.recv().await.expect("the store is open"))
+            });
+        });
+        cases.add("commit to wake", 1, listen, |timer, (wakes, store)| {
+            timer.time(async || {
+                let mut tx = store.begin_tx().await?;
+                tx.notify_tx("prices", PAYLOAD).await?;
+                tx.commit().await?;
+                Ok(wakes.recv().await.expect("the store is open"))
+            });
+        });
+    }
 }
 
 criterion_group!(benches, on_each_engine::<Notifications>);

@@ -1,72 +1,78 @@
-//! Hot paths of queues: enqueue, and claim with ack.
+//! Hot paths of queues: sending, and claiming with the ack.
+//!
+//! Claims take the oldest jobs of a backlog. As many jobs are sent before each claim, outside the
+//! measured time, so the backlog keeps its size.
 
-#![allow(deprecated, reason = "they take the same path as their successors")]
 #![allow(
     clippy::expect_used,
     missing_docs,
     reason = "a bench panics if it cannot start; criterion's macros generate public items"
 )]
 
-use alkstore::{Engine, EnqueueOpts, Queue, QueueOpts, Result};
-use alkstore_benches::{Bench, BenchContext, PAYLOAD, TASKS, on_each_engine};
-use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use futures::future::try_join_all;
+use alkstore::{Engine, QueueOpts, Result, Store, TypedQueue};
+use alkstore_benches::{Bench, Cases, PAYLOAD, TASKS, on_each_engine};
+use criterion::{criterion_group, criterion_main};
+use tokio::task::JoinSet;
+
+const BACKLOG: usize = 10_000;
+const BATCH: u8 = 100;
 
 struct Queues;
 
 impl Bench for Queues {
-    fn run<E: Engine>(criterion: &mut Criterion, context: &BenchContext<'_, E>) {
-        let (runtime, store) = (context.runtime, &context.store);
-        let queue = store
-            .queue("mail", QueueOpts::default())
-            .expect("the name is valid");
-        let mut group = criterion.benchmark_group(format!("queue/{}", context.engine));
-        group.throughput(Throughput::Elements(1));
-        group.bench_function("enqueue", |bencher| {
-            bencher.iter(|| runtime.block_on(queue.enqueue(PAYLOAD, EnqueueOpts::default())));
+    const NAME: &'static str = "queue";
+    const BOXED: bool = true;
+
+    fn run<E: Engine>(cases: &mut Cases<'_, E>) {
+        let payload = PAYLOAD.to_owned();
+        cases.add("send", 1, empty, |timer, queue| {
+            timer.time(async || queue.job(&payload).send().await);
         });
-        group.bench_function("claim_one + ack", |bencher| {
-            let enqueue = || runtime.block_on(queue.enqueue(PAYLOAD, EnqueueOpts::default()));
-            let claim = |_| {
-                runtime
-                    .block_on(claim_and_ack(&queue))
-                    .expect("the job is acked")
-            };
-            bencher.iter_batched(enqueue, claim, BatchSize::PerIteration);
-        });
-        group.throughput(Throughput::Elements(TASKS));
-        group.bench_function("enqueue, 16 tasks", |bencher| {
-            bencher.iter(|| {
-                let tasks = (0..TASKS).map(|_| {
-                    let queue = queue.clone();
-                    runtime
-                        .spawn(async move { queue.enqueue(PAYLOAD, EnqueueOpts::default()).await })
-                });
-                runtime
-                    .block_on(try_join_all(tasks))
-                    .expect("no task panics")
+        cases.add("send, 16 tasks", TASKS, empty, |timer, queue| {
+            timer.time(async || {
+                let tasks = JoinSet::from_iter((0..TASKS).map(|_| {
+                    let (queue, payload) = (queue.clone(), payload.clone());
+                    async move { queue.job(&payload).send().await }
+                }));
+                Result::<Vec<_>>::from_iter(tasks.join_all().await)
             });
         });
-        group.throughput(Throughput::Elements(100));
-        group.bench_function("claim_batch(100) + ack_batch", |bencher| {
-            let payloads = [PAYLOAD; 100];
-            let enqueue =
-                || runtime.block_on(queue.enqueue_batch(&payloads, EnqueueOpts::default()));
-            let claim = |_| {
-                runtime.block_on(async {
-                    let jobs = queue.claim_batch("worker", 100).await?;
-                    queue.ack_batch(&jobs).await
-                })
+        cases.add("claim_one + ack", 1, with_backlog, |timer, queue| {
+            let claim = async || {
+                let job = queue.claim_one("worker").await?;
+                assert!(job.expect("a job is ready").ack().await?);
+                Ok(())
             };
-            bencher.iter_batched(enqueue, claim, BatchSize::PerIteration);
+            timer.time_after(async || queue.job(&payload).send().await, claim);
         });
-        group.finish();
+        let payloads = vec![payload; BATCH.into()];
+        let name = "claim_batch(100) + ack_batch";
+        cases.add(name, BATCH.into(), with_backlog, |timer, queue| {
+            let claim = async || {
+                let jobs = queue.claim_batch("worker", BATCH.into()).await?;
+                assert_eq!(queue.ack_batch(&jobs).await?, usize::from(BATCH));
+                Ok(())
+            };
+            timer.time_after(async || queue.each(&payloads).send().await, claim);
+        });
     }
 }
 
-async fn claim_and_ack<E: Engine>(queue: &Queue<E>) -> Result<bool> {
-    let job = queue.claim_one("worker").await?;
-    job.expect("a job is ready").ack().await
+#[allow(
+    clippy::unused_async,
+    reason = "a fixture is prepared by an async function"
+)]
+async fn empty<E: Engine>(store: Store<E>) -> Result<TypedQueue<E, String>> {
+    Ok(store.queue("mail", QueueOpts::default())?.typed())
+}
+
+async fn with_backlog<E: Engine>(store: Store<E>) -> Result<TypedQueue<E, String>> {
+    let queue = empty(store).await?;
+    queue
+        .each(&vec![PAYLOAD.to_owned(); BACKLOG])
+        .send()
+        .await?;
+    Ok(queue)
 }
 
 criterion_group!(benches, on_each_engine::<Queues>);

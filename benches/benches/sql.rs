@@ -1,4 +1,6 @@
 //! A transaction with one job: by `enqueue_tx`, and by SQL with and without its wake.
+//!
+//! On Postgres, a commit with a wake can't share its flush with others.
 
 #![allow(
     clippy::expect_used,
@@ -10,11 +12,9 @@ use std::sync::LazyLock;
 use std::time::Instant;
 
 use alkstore::{Engine, EnqueueOpts, Store};
-use alkstore_benches::{Bench, BenchContext, PAYLOAD, TASKS, on_each_engine};
-use alkstore_postgres::PostgresOptions;
+use alkstore_benches::{Bench, Cases, PAYLOAD, TASKS, Timer, on_each_engine};
 use alkstore_sql::{Dialect, query};
-use alkstore_test_postgres::{PostgresServer, ServerOptions};
-use criterion::{Criterion, Throughput, criterion_group, criterion_main};
+use criterion::{criterion_group, criterion_main};
 use tokio::task::JoinSet;
 
 static JSON: LazyLock<String> = LazyLock::new(|| format!("\"{PAYLOAD}\""));
@@ -28,49 +28,34 @@ enum Producer {
 struct Producers;
 
 impl Bench for Producers {
-    fn run<E: Engine>(criterion: &mut Criterion, context: &BenchContext<'_, E>) {
+    const NAME: &'static str = "sql";
+
+    fn run<E: Engine>(cases: &mut Cases<'_, E>) {
+        let empty = async |store| Ok(store);
         for callers in [1, TASKS] {
-            let mut group = criterion.benchmark_group(format!("sql/{}/{callers}", context.engine));
-            group.throughput(Throughput::Elements(callers));
             for (name, producer) in [
                 ("enqueue_tx", Producer::Api),
                 ("sql", Producer::Sql { wake: true }),
                 ("sql without wake", Producer::Sql { wake: false }),
             ] {
-                let measure = async |jobs| {
-                    let begun = Instant::now();
-                    let tasks =
-                        (0..callers).map(|_| produce(context.store.clone(), producer, jobs));
-                    JoinSet::from_iter(tasks).join_all().await;
-                    begun.elapsed()
-                };
-                group.bench_function(name, |bencher| {
-                    bencher.iter_custom(|jobs| context.runtime.block_on(measure(jobs)));
-                });
+                cases.add(
+                    &format!("{callers}/{name}"),
+                    callers,
+                    empty,
+                    |Timer { bencher, runtime }, store| {
+                        let measure = async |jobs| {
+                            let begun = Instant::now();
+                            let tasks =
+                                (0..callers).map(|_| produce(store.clone(), producer, jobs));
+                            JoinSet::from_iter(tasks).join_all().await;
+                            begun.elapsed()
+                        };
+                        bencher.iter_custom(|jobs| runtime.block_on(measure(jobs)));
+                    },
+                );
             }
-            group.finish();
         }
     }
-}
-
-/// Runs on a server that flushes its commits. A commit with a wake cannot share its flush.
-fn on_durable_postgres(criterion: &mut Criterion) {
-    let runtime = &tokio::runtime::Runtime::new().expect("the runtime starts");
-    let server = PostgresServer::start(&ServerOptions::new().durable(true));
-    let database = server.create_database();
-    let options = PostgresOptions::new().pool(TASKS.try_into().expect("few tasks"));
-    let store = Store::new(
-        runtime
-            .block_on(options.open(&database.url()))
-            .expect("the database opens"),
-    );
-    let context = BenchContext {
-        engine: "durable postgres",
-        runtime,
-        store,
-    };
-    Producers::run(criterion, &context);
-    runtime.block_on(context.store.close());
 }
 
 async fn produce<E: Engine>(store: Store<E>, producer: Producer, jobs: u64) {
@@ -97,5 +82,5 @@ async fn produce<E: Engine>(store: Store<E>, producer: Producer, jobs: u64) {
     }
 }
 
-criterion_group!(benches, on_each_engine::<Producers>, on_durable_postgres);
+criterion_group!(benches, on_each_engine::<Producers>);
 criterion_main!(benches);

@@ -1,50 +1,58 @@
-//! Hot paths of streams: publish and read.
+//! Hot paths of streams: publishing and reading.
+//!
+//! Reads go through a stream of 10,000 events page by page, and then start again.
 
-#![allow(deprecated, reason = "they take the same path as their successors")]
-#![allow(
-    clippy::expect_used,
-    missing_docs,
-    reason = "a bench panics if it cannot start; criterion's macros generate public items"
-)]
+#![allow(missing_docs, reason = "criterion's macros generate public items")]
 
-use alkstore::Engine;
-use alkstore_benches::{Bench, BenchContext, PAYLOAD, TASKS, on_each_engine};
-use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use futures::future::try_join_all;
+use alkstore::{Engine, Result, Store, TypedStream};
+use alkstore_benches::{Bench, Cases, PAYLOAD, TASKS, on_each_engine};
+use criterion::{criterion_group, criterion_main};
+use tokio::task::JoinSet;
+
+const EVENTS: u16 = 10_000;
 
 struct Streams;
 
 impl Bench for Streams {
-    fn run<E: Engine>(criterion: &mut Criterion, context: &BenchContext<'_, E>) {
-        let (runtime, store) = (context.runtime, &context.store);
-        let stream = store.stream("users").expect("the name is valid");
-        let batch: Vec<_> = (0..1000).map(|_| (None, PAYLOAD)).collect();
-        runtime
-            .block_on(stream.publish_batch(&batch))
-            .expect("the events are published");
-        let mut group = criterion.benchmark_group(format!("stream/{}", context.engine));
-        group.throughput(Throughput::Elements(1));
-        group.bench_function("publish", |bencher| {
-            bencher.iter(|| runtime.block_on(stream.publish(PAYLOAD)));
+    const NAME: &'static str = "stream";
+    const BOXED: bool = true;
+
+    fn run<E: Engine>(cases: &mut Cases<'_, E>) {
+        let payload = PAYLOAD.to_owned();
+        cases.add("send", 1, filled, |timer, stream| {
+            timer.time(async || stream.event(&payload).send().await);
         });
-        group.throughput(Throughput::Elements(TASKS));
-        group.bench_function("publish, 16 tasks", |bencher| {
-            bencher.iter(|| {
-                let tasks = (0..TASKS).map(|_| {
-                    let stream = stream.clone();
-                    runtime.spawn(async move { stream.publish(PAYLOAD).await })
-                });
-                runtime
-                    .block_on(try_join_all(tasks))
-                    .expect("no task panics")
+        cases.add("send, 16 tasks", TASKS, filled, |timer, stream| {
+            timer.time(async || {
+                let tasks = JoinSet::from_iter((0..TASKS).map(|_| {
+                    let (stream, payload) = (stream.clone(), payload.clone());
+                    async move { stream.event(&payload).send().await }
+                }));
+                Result::<Vec<_>>::from_iter(tasks.join_all().await)
             });
         });
-        group.throughput(Throughput::Elements(1000));
-        group.bench_function("read_since(1000)", |bencher| {
-            bencher.iter(|| runtime.block_on(stream.read_since(0, 1000)));
-        });
-        group.finish();
+        for limit in [1_u16, 1000] {
+            let name = format!("read_since({limit})");
+            cases.add(&name, limit.into(), filled, |timer, stream| {
+                let mut offset = 0;
+                timer.time(async || {
+                    let page = stream.read_since(offset, limit.into()).await?;
+                    assert_eq!((page.len(), page[0].offset), (limit.into(), offset + 1));
+                    offset = (offset + i64::from(limit)) % i64::from(EVENTS);
+                    Ok(page)
+                });
+            });
+        }
     }
+}
+
+async fn filled<E: Engine>(store: Store<E>) -> Result<TypedStream<E, String>> {
+    let stream = store.stream("users")?.typed();
+    stream
+        .each(&vec![PAYLOAD.to_owned(); EVENTS.into()])
+        .send()
+        .await?;
+    Ok(stream)
 }
 
 criterion_group!(benches, on_each_engine::<Streams>);

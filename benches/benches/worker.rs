@@ -10,35 +10,36 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use alkstore::{Engine, QueueOpts, StopToken, Store, TypedQueue};
-use alkstore_benches::{Bench, BenchContext, PAYLOAD, on_each_engine};
-use criterion::{Criterion, Throughput, criterion_group, criterion_main};
+use alkstore_benches::{Bench, Cases, PAYLOAD, Timer, on_each_engine};
+use criterion::{criterion_group, criterion_main};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 struct Workers;
 
 impl Bench for Workers {
-    fn run<E: Engine>(criterion: &mut Criterion, context: &BenchContext<'_, E>) {
-        let mut group = criterion.benchmark_group(format!("worker/{}", context.engine));
-        group.throughput(Throughput::Elements(1));
-        for slots in [1, 8, 64] {
-            group.bench_function(format!("{slots} slots"), |bencher| {
-                bencher.iter_custom(|jobs| {
-                    let work = run(&context.store, slots, jobs, Duration::ZERO);
-                    context.runtime.block_on(work)
-                });
+    const NAME: &'static str = "worker";
+
+    fn run<E: Engine>(cases: &mut Cases<'_, E>) {
+        let empty = async |store| Ok(store);
+        for (name, slots, work) in [
+            ("1 slot", 1, Duration::ZERO),
+            ("8 slots", 8, Duration::ZERO),
+            ("64 slots", 64, Duration::ZERO),
+            ("64 slots of 1 ms", 64, Duration::from_millis(1)),
+        ] {
+            cases.add(name, 1, empty, |Timer { bencher, runtime }, store| {
+                bencher.iter_custom(|jobs| runtime.block_on(run(store, slots, jobs, work)));
             });
         }
-        group.bench_function("64 slots of 1 ms", |bencher| {
-            bencher.iter_custom(|jobs| {
-                let work = run(&context.store, 64, jobs, Duration::from_millis(1));
-                context.runtime.block_on(work)
-            });
-        });
-        group.bench_function("enqueue to start", |bencher| {
-            bencher.iter_custom(|jobs| context.runtime.block_on(start(&context.store, jobs)));
-        });
-        group.finish();
+        cases.add(
+            "enqueue to start",
+            1,
+            empty,
+            |Timer { bencher, runtime }, store| {
+                bencher.iter_custom(|jobs| runtime.block_on(start(store, jobs)));
+            },
+        );
     }
 }
 

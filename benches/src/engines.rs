@@ -1,66 +1,154 @@
 //! Runs a criterion bench on each engine.
 
-#![allow(
-    clippy::expect_used,
-    reason = "a bench panics if its database does not open"
-)]
+#![allow(clippy::expect_used, reason = "a bench panics if its database fails")]
 
-use alkstore::{Engine, Store};
+use std::cell::LazyCell;
+use std::fmt;
+
+use alkstore::engine::Open;
+use alkstore::{Engine, Result, Store};
 use alkstore_postgres::Postgres;
 use alkstore_sqlite::Sqlite;
-use alkstore_test_postgres::PostgresServer;
-use criterion::Criterion;
+use alkstore_test_postgres::{PostgresServer, ServerOptions};
+use criterion::measurement::WallTime;
+use criterion::{BatchSize, Bencher, BenchmarkGroup, Criterion, Throughput};
 use tokio::runtime::Runtime;
-
-/// The engine that a bench runs on, with an empty database.
-#[derive(Debug)]
-pub struct BenchContext<'r, E> {
-    /// Name of the engine, for the names of results.
-    pub engine: &'static str,
-    /// Runtime on which the store was opened.
-    pub runtime: &'r Runtime,
-    /// Store on the empty database.
-    pub store: Store<E>,
-}
 
 /// A criterion bench that runs on any engine.
 pub trait Bench {
+    /// The first part of the results' names.
+    const NAME: &'static str;
+    /// Whether to run on a boxed store too.
+    const BOXED: bool = false;
+
     /// Runs the bench on one engine.
-    fn run<E: Engine>(criterion: &mut Criterion, context: &BenchContext<'_, E>);
+    fn run<E: Engine>(cases: &mut Cases<'_, E>);
 }
 
-/// Runs a bench on SQLite in a temporary file, then on a Postgres server started for the bench.
+/// The measurements of one bench on one engine.
+pub struct Cases<'a, E> {
+    group: BenchmarkGroup<'a, WallTime>,
+    runtime: &'a Runtime,
+    /// Opens a store on a new database.
+    open: &'a dyn Fn() -> Store<E>,
+}
+
+impl<E> fmt::Debug for Cases<'_, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Cases").finish_non_exhaustive()
+    }
+}
+
+impl<E: Engine> Cases<'_, E> {
+    /// Measures a call that handles `elements` jobs, events or other items.
+    ///
+    /// Each measurement gets a database of its own, so that it doesn't depend on which others ran.
+    /// `prepare` fills that once, and returns the fixture for `measure`.
+    pub fn add<F>(
+        &mut self,
+        name: &str,
+        elements: u64,
+        prepare: impl AsyncFnOnce(Store<E>) -> Result<F>,
+        mut measure: impl FnMut(Timer<'_, '_>, &mut F),
+    ) {
+        let (runtime, open) = (self.runtime, self.open);
+        // Criterion skips the closure below if a filter excludes it, and otherwise calls it many times.
+        let (mut prepare, mut prepared) = (Some(prepare), None);
+        self.group.throughput(Throughput::Elements(elements));
+        self.group.bench_function(name, |bencher| {
+            if let Some(prepare) = prepare.take() {
+                let store = open();
+                let fixture = runtime.block_on(prepare(store.clone()));
+                prepared = Some((store, fixture.expect("the fixture is prepared")));
+            }
+            if let Some((_, fixture)) = &mut prepared {
+                measure(Timer { bencher, runtime }, fixture);
+            }
+        });
+        if let Some((store, _)) = prepared {
+            runtime.block_on(store.close());
+        }
+    }
+}
+
+/// Times a call. An error ends the bench, because a call that fails would look fast.
+pub struct Timer<'a, 'b> {
+    /// For measurements that keep their own time.
+    pub bencher: &'a mut Bencher<'b>,
+    /// The runtime that the store was opened on.
+    pub runtime: &'a Runtime,
+}
+
+impl fmt::Debug for Timer<'_, '_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Timer").finish_non_exhaustive()
+    }
+}
+
+impl Timer<'_, '_> {
+    /// Times `call`.
+    pub fn time<T>(self, mut call: impl AsyncFnMut() -> Result<T>) {
+        let Self { bencher, runtime } = self;
+        bencher.iter(|| runtime.block_on(call()).expect("the call succeeds"));
+    }
+
+    /// Times `call`, but not `before`, which precedes each call.
+    pub fn time_after<S, T>(
+        self,
+        mut before: impl AsyncFnMut() -> Result<S>,
+        mut call: impl AsyncFnMut() -> Result<T>,
+    ) {
+        let Self { bencher, runtime } = self;
+        bencher.iter_batched(
+            || runtime.block_on(before()).expect("the set-up succeeds"),
+            |_| runtime.block_on(call()).expect("the call succeeds"),
+            BatchSize::PerIteration,
+        );
+    }
+}
+
+/// Runs a bench on SQLite in temporary files, then on a Postgres server that is started for it.
 pub fn on_each_engine<B: Bench>(criterion: &mut Criterion) {
     let runtime = &tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build()
         .expect("the runtime starts");
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let path = folder.path().join("bench.db");
-    let path = path.to_str().expect("the path is UTF-8");
-    let store = runtime
-        .block_on(Store::<Sqlite>::open(path))
-        .expect("the database opens");
-    B::run(
-        criterion,
-        &BenchContext {
-            engine: "sqlite",
-            runtime,
-            store,
-        },
-    );
 
-    let database = PostgresServer::shared().create_database();
-    let store = runtime.block_on(Store::<Postgres>::open(&database.url()));
-    let store = store.expect("the database opens");
-    B::run(
-        criterion,
-        &BenchContext {
-            engine: "postgres",
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    on_engine::<B, Sqlite>(criterion, runtime, "sqlite", &|name| {
+        folder.path().join(name).to_string_lossy().into_owned()
+    });
+
+    let server = LazyCell::new(|| PostgresServer::start(&ServerOptions::new().durable(true)));
+    on_engine::<B, Postgres>(criterion, runtime, "postgres", &|name| {
+        server.sql("postgres", &format!("CREATE DATABASE {name}"));
+        server.url(name)
+    });
+}
+
+/// `create` returns the URL of a new database with the given name.
+fn on_engine<B: Bench, E: Open>(
+    criterion: &mut Criterion,
+    runtime: &Runtime,
+    engine: &str,
+    create: &dyn Fn(&str) -> String,
+) {
+    let open = &|| {
+        let url = create(&format!("bench_{}", fastrand::u64(..)));
+        let store = runtime.block_on(Store::<E>::open(&url));
+        store.expect("the database opens")
+    };
+    B::run(&mut Cases {
+        group: criterion.benchmark_group(format!("{}/{engine}", B::NAME)),
+        runtime,
+        open,
+    });
+    if B::BOXED {
+        B::run(&mut Cases {
+            group: criterion.benchmark_group(format!("{}/{engine}, boxed", B::NAME)),
             runtime,
-            store: store.clone(),
-        },
-    );
-    runtime.block_on(store.close());
+            open: &|| open().boxed(),
+        });
+    }
 }

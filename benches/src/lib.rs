@@ -9,7 +9,7 @@ mod noop;
 pub mod table;
 
 pub use arguments::{Arguments, Length};
-pub use engines::{Bench, BenchContext, on_each_engine};
+pub use engines::{Bench, Cases, Timer, on_each_engine};
 pub use noop::{NoopConnection, NoopEngine};
 
 /// A payload of about 100 bytes, the size of a small job or event.
