@@ -33,7 +33,7 @@ jobs:
           - name: drivers
             stages: drivers
           - name: tests
-            stages: cover no-postgres tests pooler sessions snapshot crossings clients bank last-release example features oldest-postgres tls
+            stages: cover no-postgres tests pooler sessions snapshot crossings clients bank benches last-release example features oldest-postgres tls
     steps:
       - uses: actions/checkout@v5
         with:

@@ -45,6 +45,7 @@
 
 mod clients;
 mod counter;
+mod own_process;
 #[path = "../steps/saga.rs"]
 mod saga;
 mod workloads;
@@ -53,7 +54,7 @@ use std::process::ExitCode;
 
 use alkstore_benches::table::print_header;
 use alkstore_test_postgres::{PostgresServer, ServerOptions, Stop};
-use clap::{Parser, ValueEnum as _};
+use clap::{Parser, Subcommand, ValueEnum as _};
 
 use counter::Counter;
 use workloads::Workload;
@@ -65,9 +66,19 @@ type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 struct Arguments {
     /// The workloads to run (default: all).
     workloads: Vec<Workload>,
+    #[command(subcommand)]
+    command: Option<Command>,
     /// Passed by `cargo bench`.
-    #[arg(long = "bench", hide = true)]
+    #[arg(long = "bench", hide = true, global = true)]
     _bench: bool,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Counts the application's instructions instead, with a static and a boxed store.
+    Client,
+    #[command(hide = true)]
+    Calls(own_process::Calls),
 }
 
 #[tokio::main(worker_threads = 2)]
@@ -78,7 +89,13 @@ async fn main() -> ExitCode {
         [] => Workload::value_variants(),
         selected => selected,
     };
-    if let Err(error) = run(workloads).await {
+    let result = match (counter::require_valgrind(), &arguments.command) {
+        (Err(error), _) => Err(error),
+        (Ok(()), None) => run(workloads).await,
+        (Ok(()), Some(Command::Client)) => own_process::measure().await,
+        (Ok(()), Some(Command::Calls(calls))) => calls.make().await,
+    };
+    if let Err(error) = result {
         eprintln!("error: {error}");
         return ExitCode::FAILURE;
     }
@@ -86,7 +103,6 @@ async fn main() -> ExitCode {
 }
 
 async fn run(workloads: &[Workload]) -> Result {
-    counter::require_valgrind()?;
     // Autovacuum would invalidate cached plans at unpredictable times.
     let server = PostgresServer::start(&ServerOptions::new().setting("autovacuum", "off"));
     let version = server.version();

@@ -1,0 +1,100 @@
+//! Keeps a store saturated for ten minutes, to find what gets slower or larger over time.
+//!
+//! ```sh
+//! cargo bench -p alkstore-benches --bench sustained -- [WORKLOAD...] [--engine ENGINE] [--minutes N] [--save]
+//! ```
+//!
+//! A sender stays 5,000 jobs or events of 250 bytes ahead of a worker with empty handlers. Each run
+//! gets a new SQLite file, or a new Postgres server with its default settings. A run fails unless
+//! everything that was sent is handled exactly once.
+//!
+//! All ten runs take 100 minutes, and need a quiet machine with 10 GB of free disk space.
+//! `docs/benchmarks.md` has the results.
+
+#![allow(clippy::print_stdout, reason = "the table is the output of a bench")]
+
+mod ledger;
+mod plot;
+mod results;
+mod run;
+mod workloads;
+
+use std::path::Path;
+use std::time::Duration;
+
+use alkstore_benches::table::{print_header, print_row};
+use clap::{Parser, ValueEnum};
+use serde::{Deserialize, Serialize};
+
+use results::Run;
+use workloads::Workload;
+
+type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+/// Keeps a store saturated, and reports its rate and size.
+#[derive(Parser)]
+struct Arguments {
+    /// The workloads to run (default: all).
+    workloads: Vec<Workload>,
+    /// The engine to run them on (default: both).
+    #[arg(long)]
+    engine: Option<EngineName>,
+    /// The length of each run.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    minutes: u32,
+    /// Replaces these runs' results in `docs/benchmarks`, and draws the plot again.
+    #[arg(long)]
+    save: bool,
+    /// Runs each workload for a second, to check that it works.
+    #[arg(long, conflicts_with = "save")]
+    test: bool,
+    /// Passed by `cargo bench`.
+    #[arg(long = "bench", hide = true)]
+    _bench: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum EngineName {
+    Sqlite,
+    Postgres,
+}
+
+/// Returns a value's name on the command line.
+fn name(value: &impl ValueEnum) -> String {
+    let value = value.to_possible_value().unwrap_or_default();
+    value.get_name().to_owned()
+}
+
+#[tokio::main(worker_threads = 2)]
+async fn main() -> Result {
+    let arguments = Arguments::parse();
+    let workloads = match arguments.workloads.as_slice() {
+        [] => Workload::value_variants(),
+        selected => selected,
+    };
+    let engines = match &arguments.engine {
+        None => EngineName::value_variants(),
+        Some(engine) => std::slice::from_ref(engine),
+    };
+    let shape = if arguments.test {
+        run::Shape::SMOKE
+    } else {
+        run::Shape::of(Duration::from_secs(60) * arguments.minutes)
+    };
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/benchmarks");
+    print_header("Saturated stores", &Run::COLUMNS);
+    for engine in engines {
+        for workload in workloads {
+            let run = run::measure(*engine, *workload, shape).await?;
+            print_row(&run.cells());
+            if arguments.save {
+                let all = results::save(&folder.join("sustained.jsonl"), run)?;
+                std::fs::write(folder.join("sustained.svg"), plot::draw(&all)?)?;
+            } else if arguments.test {
+                plot::draw(&[run])?;
+            }
+        }
+    }
+    Ok(())
+}
