@@ -9,9 +9,9 @@
 //! # Invariants
 //!
 //! - Nobody joins a read that has begun, because it may predate the event that woke them.
-//! - A read that has to wait must run in a task of its own, so that a group doesn't depend on a
-//!   subscriber being polled. The group still depends on that task's runtime, so the runtime is part
-//!   of the key.
+//! - A group mustn't depend on a subscriber being polled, so receivers move a read that has to wait
+//!   to a task of its own. The group still depends on that task's runtime, so only subscribers on the
+//!   same runtime share reads.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -20,15 +20,18 @@ use std::time::Duration;
 
 use tokio::runtime;
 use tokio::sync::{OnceCell, Semaphore};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::engine::StreamEvent;
 use crate::error::{Error, Result};
 use crate::runtime::locked;
 
-/// With only one, a second subscriber would wait and save nothing, and one stuck connection would
-/// stop them all.
+/// With a limit of one, two subscribers would still make two reads, but one after the other.
 const MAX_RUNNING: usize = 2;
+
+/// How long a group waits for a running read to end, before it begins its own anyway. Otherwise a
+/// call to a database that doesn't answer would take twice the engine's timeout to fail.
+const MAX_WAIT: Duration = Duration::from_secs(1);
 
 /// The events that were read, or `None` if a failover has lost the event before them.
 type Page = Option<Vec<StreamEvent>>;
@@ -40,8 +43,9 @@ type Group = OnceCell<Result<Page>>;
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct ReadKey {
     pub(crate) stream: Arc<str>,
-    /// The offset and stamp of the event before the page.
+    /// The offset of the event before the page.
     pub(crate) offset: i64,
+    /// Identifies that event, because a failover can give its offset to another.
     pub(crate) stamp: i64,
     pub(crate) max_events: i64,
     pub(crate) max_bytes: i64,
@@ -52,7 +56,7 @@ pub(crate) struct ReadKey {
 #[derive(Debug)]
 pub(crate) struct SharedReads {
     reads: Mutex<HashMap<ReadKey, EqualReads>>,
-    /// The origin for [`Self::next_reread`].
+    /// [`Self::next_reread`] counts its intervals from this time.
     created: Instant,
 }
 
@@ -81,12 +85,19 @@ impl SharedReads {
         let (member, mut group) = self.join(key);
         // One member runs this. If it is dropped or panics, the next one does.
         let for_all = || async {
-            let _permit = member.permits.acquire().await;
+            // A read that needn't wait also needs no timer, and so no runtime.
+            let _permit = match member.permits.try_acquire() {
+                Ok(permit) => Some(permit),
+                Err(_) => timeout(MAX_WAIT, member.permits.acquire())
+                    .await
+                    .ok()
+                    .and_then(Result::ok),
+            };
             member.close(&group);
             read().await
         };
         group.get_or_init(for_all).await;
-        // The last member, or a lone one, needs no copy.
+        // Members copy the page, except for the last one to get here, which takes it.
         match Arc::get_mut(&mut group).and_then(OnceCell::take) {
             Some(page) => page,
             None => match group.get() {
@@ -98,7 +109,7 @@ impl SharedReads {
 
     /// Returns when a stream's idle subscribers should read again, at most `interval` from now. They
     /// all get the same time, so that they can share the read. Other streams get other times, so that
-    /// their reads don't come at once.
+    /// the store's reads are spread over the interval.
     pub(crate) fn next_reread(&self, stream: &str, interval: Duration) -> Instant {
         let now = Instant::now();
         let phase = BuildHasherDefault::<DefaultHasher>::default().hash_one(stream);
@@ -132,7 +143,7 @@ struct Member<'s> {
 }
 
 impl Member<'_> {
-    /// Sends later subscribers to a new group, unless a member that was dropped has already done so.
+    /// Stops subscribers from joining `group`. It is already closed if its first reader was dropped.
     fn close(&self, group: &Arc<Group>) {
         if let Some(equal) = locked(&self.shared.reads).get_mut(&self.key)
             && Arc::ptr_eq(&equal.open_group, group)

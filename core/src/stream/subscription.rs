@@ -74,8 +74,8 @@ impl<E: Engine> Stream<E> {
         ))
     }
 
-    /// Subscribes for a worker's consumer, with one read less than [`Stream::subscribe`]. The caller
-    /// must notice if the saved offset moves back.
+    /// Subscribes for a worker's consumer. Unlike [`Stream::subscribe`], this doesn't read the event at the
+    /// saved offset, so the caller must notice if a failover moves that offset back.
     pub(crate) async fn subscribe_unchecked(&self, consumer: &str) -> Result<EventReceiver<E>> {
         name::check_local(consumer)?;
         let wakes = self.listen().await?;
@@ -131,8 +131,8 @@ enum Sharing {
 /// without missing events, and a lost notification delays an event by at most the engine's re-read
 /// interval.
 ///
-/// A store's receivers that are at the same offset share their reads, so an event takes about as
-/// many queries for hundreds of them as for a few.
+/// A store's receivers share their reads while they are waiting for the same event. It then takes
+/// a handful of queries, even for hundreds of them. If a shared read fails, each gets the error.
 ///
 /// As a [`futures::Stream`] it yields the results of [`EventReceiver::recv`].
 ///
@@ -429,7 +429,6 @@ impl<E: Engine> EventReceiver<E> {
             let read = async move {
                 let read = || stream.read_page_after(from, limit, bytes);
                 let page = match key {
-                    // Boxed, so that the members of a group wait with small futures.
                     Some(key) => {
                         stream
                             .store()

@@ -66,14 +66,14 @@ impl Setup {
     }
 }
 
-/// Returns the number of the read whose page the subscriber has got.
+/// Polls a subscriber. If it has a page, returns which read that came from.
 fn poll(subscriber: &mut Subscriber<'_>) -> Option<i64> {
     let page = subscriber.now_or_never()?;
     Some(page.unwrap().unwrap()[0].offset)
 }
 
-#[test]
-fn two_equal_reads_run_and_the_rest_share_one_that_begins_when_either_ends() {
+#[tokio::test(start_paused = true)]
+async fn two_equal_reads_run_and_the_rest_share_one_that_begins_when_either_ends() {
     for ends_first in [0, 1] {
         let setup = Setup::new();
         let mut running = setup.subscribers::<2>();
@@ -90,8 +90,8 @@ fn two_equal_reads_run_and_the_rest_share_one_that_begins_when_either_ends() {
     }
 }
 
-#[test]
-fn nobody_joins_a_read_that_has_begun() {
+#[tokio::test(start_paused = true)]
+async fn nobody_joins_a_read_that_has_begun() {
     let setup = Setup::new();
     let [first, _second, mut third] = setup.subscribers();
     drop(first);
@@ -103,18 +103,26 @@ fn nobody_joins_a_read_that_has_begun() {
     assert_eq!(poll(&mut late), Some(3));
 }
 
-#[test]
-fn reads_that_differ_in_any_way_are_not_shared() {
+#[tokio::test(start_paused = true)]
+async fn a_group_stops_waiting_for_reads_that_are_stuck() {
+    let setup = Setup::new();
+    let _stuck = setup.subscribers::<2>();
+    let mut later = setup.subscribers::<5>();
+    tokio::time::sleep(MAX_WAIT).await;
+    assert_eq!((later.each_mut().map(poll), setup.reads()), ([None; 5], 3));
+    setup.finish(2);
+    assert_eq!(later.each_mut().map(poll), [Some(2); 5]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_that_differ_in_any_way_are_not_shared() {
     let changes: [fn(&mut ReadKey); 6] = [
         |key| key.stream = "other".into(),
         |key| key.offset += 1,
         |key| key.stamp += 1,
         |key| key.max_events += 1,
         |key| key.max_bytes += 1,
-        |key| {
-            let runtime = runtime::Builder::new_current_thread().build();
-            key.runtime = Some(runtime.unwrap().handle().id());
-        },
+        |key| key.runtime = Some(runtime::Handle::current().id()),
     ];
     for change in changes {
         let setup = Setup::new();
@@ -126,8 +134,8 @@ fn reads_that_differ_in_any_way_are_not_shared() {
     }
 }
 
-#[test]
-fn another_member_reads_if_the_first_is_dropped() {
+#[tokio::test(start_paused = true)]
+async fn another_member_reads_if_the_first_is_dropped() {
     let setup = Setup::new();
     let [first, _second, waiting, mut reading, mut last] = setup.subscribers();
     drop((first, waiting));
@@ -138,8 +146,8 @@ fn another_member_reads_if_the_first_is_dropped() {
     assert_eq!(poll(&mut last), Some(3));
 }
 
-#[test]
-fn each_member_gets_the_failure() {
+#[tokio::test(start_paused = true)]
+async fn each_member_gets_the_failure() {
     let setup = Setup::new();
     let [first, _second, mut third, fourth] = setup.subscribers();
     drop(first);
