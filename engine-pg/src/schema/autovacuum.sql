@@ -1,14 +1,15 @@
 -- Autovacuum's defaults can't keep up with a busy queue: its tables grow to gigabytes, and its rate halves. So the tables
--- whose rows come and go are vacuumed sooner and ten times as fast. We keep the delay, because a disk with burst credits
--- needs some limit.
+-- whose rows come and go are vacuumed sooner, and with ten times the cost limit. Removing the cost delay would also work,
+-- but an unthrottled vacuum can use up a cloud disk's burst credits.
 --
--- A table keeps any value that it already has. It also gets no value if the server's is at least as fast.
+-- A table keeps any value that it already has. It gets no scale factor above the server's, and no cost limit below it.
 DO {quote}
 DECLARE
-    -- -1 means that autovacuum uses the limit of a manual VACUUM.
-    server_cost_limit int := coalesce(
-        nullif(current_setting('autovacuum_vacuum_cost_limit')::int, -1), current_setting('vacuum_cost_limit')::int
-    );
+    -- -1 means that autovacuum uses the limit of a manual VACUUM, but not a value that only this role or session has.
+    server_cost_limit int := coalesce(nullif(current_setting('autovacuum_vacuum_cost_limit')::int, -1), (
+        SELECT CASE WHEN source IN ('user', 'database user', 'client', 'session') THEN boot_val ELSE setting END::int
+        FROM pg_settings WHERE name = 'vacuum_cost_limit'
+    ));
     server_scale_factor float8 := current_setting('autovacuum_vacuum_scale_factor');
     target regclass;
     own_settings text[];
@@ -20,11 +21,13 @@ BEGIN
             'events', 'staged_events'
         ]) AS table_name
     LOOP
+        -- Waits for an operator who is changing the settings. This lock delays no reader or writer.
+        EXECUTE format('LOCK TABLE %s IN SHARE UPDATE EXCLUSIVE MODE', target);
         own_settings := ARRAY(SELECT option_name FROM pg_class, pg_options_to_table(reloptions) WHERE oid = target);
         IF server_scale_factor > 0.01 AND NOT own_settings && ARRAY['autovacuum_vacuum_scale_factor'] THEN
             EXECUTE format('ALTER TABLE %s SET (autovacuum_vacuum_scale_factor = 0.01)', target);
         END IF;
-        -- The limit and the delay set the pace together, so an operator who has chosen either keeps both.
+        -- The limit and the delay set the pace together, so we leave the limit alone if the operator has set a delay.
         IF server_cost_limit < 2000 AND NOT own_settings && ARRAY['autovacuum_vacuum_cost_limit', 'autovacuum_vacuum_cost_delay'] THEN
             EXECUTE format('ALTER TABLE %s SET (autovacuum_vacuum_cost_limit = 2000)', target);
         END IF;

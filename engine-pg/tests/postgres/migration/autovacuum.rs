@@ -1,10 +1,13 @@
 //! The tables' autovacuum settings, in a new database and after an upgrade.
 
 use alkstore_contract_tests::postgres_server::{Database, PostgresServer, ServerOptions};
+use alkstore_postgres::PostgresOptions;
 use rstest::rstest;
 
 use super::create_revision;
-use crate::support::{empty_database, open};
+use super::nonblocking::WAITING;
+use crate::stream::staged_sessions::{begin, run};
+use crate::support::{empty_database, open, poll_sql};
 
 const OURS: &str = "cost_limit=2000 scale_factor=0.01";
 
@@ -78,4 +81,30 @@ async fn no_setting_is_slower_than_the_servers(
         open(&database).await.close().await;
         assert_eq!(settings(&database, "jobs"), expected);
     }
+}
+
+#[tokio::test]
+async fn a_sessions_cost_limit_is_not_taken_for_the_servers() {
+    let database = empty_database();
+    create_revision(&database, 31);
+    let migration = &PostgresOptions::new().migrations().unwrap()[31].sql;
+    database.sql(&format!("SET vacuum_cost_limit = 5000; {migration}"));
+    assert_eq!(settings(&database, "jobs"), OURS);
+}
+
+#[tokio::test]
+async fn an_upgrade_keeps_a_setting_that_commits_while_it_waits() {
+    let database = empty_database();
+    create_revision(&database, 31);
+    let mut operator = begin(&database.url(), "").await;
+    let change = "ALTER TABLE alkstore.unique_keys SET (autovacuum_vacuum_scale_factor = 0.5)";
+    run(&mut operator, change).await;
+    tokio::join!(async { open(&database).await.close().await }, async {
+        poll_sql(&database, WAITING, |count| count != "0").await;
+        run(&mut operator, "COMMIT").await;
+    });
+    assert_eq!(
+        settings(&database, "unique_keys"),
+        "cost_limit=2000 scale_factor=0.5"
+    );
 }

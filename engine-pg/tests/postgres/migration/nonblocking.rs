@@ -12,7 +12,7 @@ use crate::support::{assert_works, empty_database, open, poll_sql, soon};
 
 const REVISION: &str = "SELECT revision FROM alkstore.schema_version ORDER BY version DESC LIMIT 1";
 const SEND: &str = "SELECT alkstore.enqueue('other', 1), alkstore.append('others', 1)";
-const WAITING: &str = "SELECT count(*) FROM pg_locks WHERE NOT granted
+pub(super) const WAITING: &str = "SELECT count(*) FROM pg_locks WHERE NOT granted
     AND database = (SELECT oid FROM pg_database WHERE datname = current_database())";
 
 #[derive(Debug, Clone, Copy)]
