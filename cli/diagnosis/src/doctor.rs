@@ -21,10 +21,6 @@ use crate::{Result, label};
 const OVERDUE_SCHEDULE_S: i64 = 60;
 /// History and keys are reported this long after their retention. A queue that is only used or swept monthly stays below it.
 const UNSWEPT_DAYS: i64 = 35;
-/// A snapshot this old has outlasted one of autovacuum's visits.
-const BLOCKING_SNAPSHOT_S: i64 = 60;
-/// A snapshot is reported once it is this many transactions old.
-const OLD_SNAPSHOT_XIDS: i64 = 1_000_000;
 
 /// A detected problem and its suggested fix.
 #[derive(Debug, Default, Serialize)]
@@ -160,7 +156,7 @@ pub async fn examine_expecting(
     }
     findings.extend(check_unswept(store).await?);
     findings.extend(check_database(&stats));
-    findings.extend(check_vacuums(store, &stats).await?);
+    findings.extend(check_vacuums(store).await?);
     findings.extend(workflows::examine(store, &stats.queues, now, privacy).await?);
     let bloated = store.engine().list_bloated_indexes().await?;
     findings.extend(bloated.into_iter().map(bloat_hint));
@@ -189,19 +185,12 @@ async fn check_unswept(store: &BoxedStore) -> Result<Vec<Finding>> {
     })))
 }
 
-async fn check_vacuums(store: &BoxedStore, stats: &Stats) -> Result<Vec<Finding>> {
-    // No setting helps while a snapshot keeps the dead rows. That has its own finding, once it lasts.
-    let exceeds = |name, limit| stats.facts.get(name).is_some_and(|value| *value >= limit);
-    if exceeds("oldest_snapshot_s", BLOCKING_SNAPSHOT_S)
-        || exceeds("oldest_snapshot_xids", OLD_SNAPSHOT_XIDS)
-    {
-        return Ok(Vec::new());
-    }
+async fn check_vacuums(store: &BoxedStore) -> Result<Vec<Finding>> {
     let tables = store.engine().list_lagging_vacuums().await?;
     Ok(Vec::from_iter(tables.into_iter().map(|lag| Finding {
         subject: format!("table {}", lag.table),
         finding: format!(
-            "vacuum can't keep up, and has {} dead rows to remove",
+            "{} dead rows, which vacuum isn't keeping up with",
             lag.dead_rows
         ),
         advice: lag.advice,
@@ -247,7 +236,7 @@ const THRESHOLDS: [(&str, i64, &str); 9] = [
     ),
     (
         "oldest_snapshot_xids",
-        OLD_SNAPSHOT_XIDS,
+        1_000_000,
         "an old snapshot is blocking vacuum: check pg_stat_activity, pg_prepared_xacts and \
          pg_replication_slots",
     ),

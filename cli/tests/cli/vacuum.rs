@@ -20,6 +20,8 @@ async fn doctor_names_what_holds_back_autovacuum_and_its_sql_fixes_that() -> Res
     };
     let sql = |text: &str| server.sql("postgres", text);
     sql("CREATE ROLE reader LOGIN PASSWORD 'secret' IN ROLE pg_read_all_data");
+    // Autovacuum doesn't use a role's settings, so `doctor` mustn't either.
+    sql("ALTER ROLE reader SET vacuum_cost_limit = 1");
     let reader = server.url_of_role("reader", "secret", "postgres");
     let findings = || {
         let output = run(&reader, &["doctor", "--schema", SCHEMA, "--json"], "");

@@ -9,6 +9,7 @@ use alkstore::engine::LaggingVacuum;
 use sqlx::postgres::PgRow;
 
 use crate::Postgres;
+use crate::error::lacks_privilege;
 use crate::sql::{get, literal};
 use crate::statement::{Arguments, Scope, Statement};
 
@@ -17,49 +18,64 @@ const MIN_DEAD_ROWS: i64 = 500_000;
 /// Autovacuum visits once a minute by default. A vacuum that takes much of that time lets the table
 /// grow, which makes the next one slower still.
 const MAX_VACUUM_S: f64 = 30.0;
-/// With suitable settings, a table is only reported if it has this many dead rows and has missed
-/// several visits. The count keeps out a queue that has just become busy.
-const OVERDUE_DEAD_ROWS: i64 = 5_000_000;
+/// An estimate of the heap and index space that a vacuum rewrites for each dead row. It skips the rest
+/// of a table that is still large from an earlier backlog.
+const BYTES_PER_DEAD_ROW: i64 = 1024;
+/// With suitable settings, a table is only reported at this many dead rows, and only if they aren't
+/// [recent](Table::are_dead_rows_recent).
+const MANY_DEAD_ROWS: i64 = 5_000_000;
+/// Three of autovacuum's default intervals.
 const OVERDUE_S: f64 = 180.0;
+/// A job leaves two dead rows, and one more for each heartbeat or retry.
+const MAX_DEAD_ROWS_PER_INSERT: i64 = 10;
 /// The pace that `schema/autovacuum.sql` gives on a default server, in cost units per millisecond.
 const USUAL_PACE: f64 = 2000.0 / 2.0;
 
-/// Lists the tables in schema `name` whose rows are mostly dead, with the settings that apply to them.
+/// Selects a table's own value for a setting, if it has one.
+fn on_table(setting: &str) -> String {
+    format!(
+        "(SELECT option_value FROM pg_options_to_table(reloptions) WHERE option_name = '{setting}')"
+    )
+}
+
+/// Selects the server's value for a numeric setting, or null for -1, which means that it is unset. A value that
+/// only this role or session has doesn't apply to autovacuum, so we assume the default instead.
+fn on_server(setting: &str) -> String {
+    format!(
+        "(SELECT nullif(CASE WHEN source IN ('user', 'database user', 'client', 'session') THEN boot_val ELSE setting END::float8, -1)
+            FROM pg_settings WHERE name = '{setting}')"
+    )
+}
+
+/// Selects the value that autovacuum uses: the table's, or else the server's, or else that of a manual `VACUUM`.
+fn effective(manual_setting: &str) -> String {
+    let setting = format!("autovacuum_{manual_setting}");
+    let (table, server) = (on_table(&setting), on_server(&setting));
+    let manual = on_server(manual_setting);
+    format!("coalesce(nullif({table}::float8, -1), {server}, {manual})")
+}
+
+/// Lists the tables in schema `name` that have many dead rows, with the settings that apply to them.
 pub(super) fn churning_tables(name: &str) -> Statement {
-    let name = literal(name);
-    let on_table = |setting: &str| {
-        format!(
-            "(SELECT option_value FROM pg_options_to_table(reloptions) WHERE option_name = '{setting}')"
-        )
-    };
-    // Unlike `current_setting`, the view gives no unit. -1 defers to the next place in the list.
-    let on_server = |setting: &str| {
-        format!("(SELECT nullif(setting::float8, -1) FROM pg_settings WHERE name = '{setting}')")
-    };
-    let effective = |setting: &str| {
-        let own = format!("autovacuum_{setting}");
-        let places = [on_server(&own), on_server(setting)];
-        format!(
-            "coalesce(nullif({}::float8, -1), {})",
-            on_table(&own),
-            places.join(", ")
-        )
-    };
     let text = format!(
-        "SELECT format('%I.%I', schemaname, pg_class.relname) AS name, n_dead_tup AS dead_rows,
+        "SELECT format('%I.%I', schemaname, pg_class.relname) AS name,
+             n_dead_tup AS dead_rows, n_live_tup AS live_rows, n_ins_since_vacuum AS inserts_since_vacuum,
+             date_part('epoch', now() - greatest(last_vacuum, last_autovacuum)) AS since_vacuum_s,
              current_setting('autovacuum')::boolean AS is_on_for_server,
              coalesce({enabled}::boolean, true) AS is_on_for_table,
-             ({threshold} + {scale_factor} * greatest(reltuples, 0))::bigint AS threshold,
-             -- A vacuum reads and changes about every page of such a table.
-             pg_total_relation_size(relid) / current_setting('block_size')::float8 * ({read} + {write}) AS cost,
-             {limit} AS cost_limit, {delay} AS cost_delay_ms,
-             date_part('epoch', now() - greatest(last_vacuum, last_autovacuum)) AS since_vacuum_s
+             least({threshold} + {scale_factor} * greatest(reltuples, 0), {max_threshold})::bigint AS threshold,
+             least(pg_total_relation_size(relid), n_dead_tup * {BYTES_PER_DEAD_ROW})
+                 / current_setting('block_size')::float8 * ({read} + {write}) AS cost,
+             {limit} AS cost_limit, {delay} AS cost_delay_ms
          FROM pg_stat_all_tables JOIN pg_class ON pg_class.oid = relid
-         WHERE schemaname = {name} AND n_dead_tup >= greatest({MIN_DEAD_ROWS}, n_live_tup)
+         WHERE schemaname = {name} AND n_dead_tup >= {MIN_DEAD_ROWS}
          ORDER BY dead_rows DESC, name",
+        name = literal(name),
         enabled = on_table("autovacuum_enabled"),
         threshold = effective("vacuum_threshold"),
         scale_factor = effective("vacuum_scale_factor"),
+        // Null before Postgres 18.
+        max_threshold = effective("vacuum_max_threshold"),
         read = on_server("vacuum_cost_page_miss"),
         write = on_server("vacuum_cost_page_dirty"),
         limit = effective("vacuum_cost_limit"),
@@ -73,15 +89,18 @@ struct Table {
     /// Quoted by the server.
     name: String,
     dead_rows: i64,
+    live_rows: i64,
+    inserts_since_vacuum: i64,
+    since_vacuum_s: Option<f64>,
     is_on_for_server: bool,
     is_on_for_table: bool,
     /// The dead rows at which autovacuum starts.
     threshold: i64,
-    /// The work of one vacuum. It sleeps for `cost_delay_ms` after each `cost_limit` of that.
+    /// The estimated cost of the next vacuum, in Postgres's units.
     cost: f64,
+    /// A vacuum sleeps for `cost_delay_ms` whenever it has spent this much.
     cost_limit: f64,
     cost_delay_ms: f64,
-    since_vacuum_s: Option<f64>,
 }
 
 impl Table {
@@ -89,23 +108,33 @@ impl Table {
         Ok(Self {
             name: get(row, "name")?,
             dead_rows: get(row, "dead_rows")?,
+            live_rows: get(row, "live_rows")?,
+            inserts_since_vacuum: get(row, "inserts_since_vacuum")?,
+            since_vacuum_s: get(row, "since_vacuum_s")?,
             is_on_for_server: get(row, "is_on_for_server")?,
             is_on_for_table: get(row, "is_on_for_table")?,
             threshold: get(row, "threshold")?,
             cost: get(row, "cost")?,
             cost_limit: get(row, "cost_limit")?,
             cost_delay_ms: get(row, "cost_delay_ms")?,
-            since_vacuum_s: get(row, "since_vacuum_s")?,
         })
+    }
+
+    /// Returns whether a vacuum has just run, and the traffic since then explains the dead rows. If
+    /// it doesn't, a snapshot has probably kept that vacuum from removing them.
+    fn are_dead_rows_recent(&self) -> bool {
+        self.since_vacuum_s.is_some_and(|since| since <= OVERDUE_S)
+            && self.dead_rows / MAX_DEAD_ROWS_PER_INSERT <= self.inserts_since_vacuum
+    }
+
+    fn is_too_slow(&self, pace: f64) -> bool {
+        self.cost / pace / 1000.0 > MAX_VACUUM_S
     }
 
     /// Returns the advice and the statement for the first cause that applies.
     fn remedy(&self) -> Option<(&'static str, String)> {
         let name = &self.name;
         let set = |settings| format!("ALTER TABLE {name} SET ({settings});");
-        let pace = self.cost_limit / self.cost_delay_ms;
-        let vacuum_s = self.cost / pace / 1000.0;
-        let is_overdue = self.since_vacuum_s.is_none_or(|since| since > OVERDUE_S);
         Some(if !self.is_on_for_server {
             (
                 "autovacuum is off: turn it on in the server's settings, and vacuum the table now",
@@ -116,25 +145,26 @@ impl Table {
                 "autovacuum is off for this table: turn it on",
                 format!("ALTER TABLE {name} RESET (autovacuum_enabled);"),
             )
+        } else if self.dead_rows < self.live_rows {
+            return None;
         } else if self.dead_rows <= self.threshold {
             (
                 "autovacuum starts too late: lower its threshold",
                 set("autovacuum_vacuum_threshold = 50, autovacuum_vacuum_scale_factor = 0.01"),
             )
-        } else if vacuum_s > MAX_VACUUM_S {
-            let is_usual_pace_enough = self.cost / USUAL_PACE / 1000.0 <= MAX_VACUUM_S;
+        } else if self.is_too_slow(self.cost_limit / self.cost_delay_ms) {
             (
                 "autovacuum's cost limit makes it too slow: raise its pace",
-                set(if is_usual_pace_enough {
-                    "autovacuum_vacuum_cost_limit = 2000, autovacuum_vacuum_cost_delay = 2"
-                } else {
+                set(if self.is_too_slow(USUAL_PACE) {
                     "autovacuum_vacuum_cost_delay = 0"
+                } else {
+                    "autovacuum_vacuum_cost_limit = 2000, autovacuum_vacuum_cost_delay = 2"
                 }),
             )
-        } else if self.dead_rows >= OVERDUE_DEAD_ROWS && is_overdue {
+        } else if self.dead_rows >= MANY_DEAD_ROWS && !self.are_dead_rows_recent() {
             (
-                "no vacuum has finished for minutes: vacuum the table now, and check \
-                 autovacuum_naptime, autovacuum_max_workers and the disk's load",
+                "end any long transaction, also on replicas, and vacuum the table; if there is none, \
+                 check autovacuum_naptime, autovacuum_max_workers and the disk's load",
                 format!("VACUUM {name};"),
             )
         } else {
@@ -156,8 +186,12 @@ impl Postgres {
         let inner = self.inner();
         let list = &inner.statements.operate.churning_tables;
         let tables = inner.read(Scope::AutoCommit, list, Arguments::default, Table::read);
+        let tables = match tables.await {
+            Err(error) if lacks_privilege(&error) => Vec::new(),
+            tables => tables?,
+        };
         Ok(Vec::from_iter(
-            tables.await?.into_iter().filter_map(Table::diagnose),
+            tables.into_iter().filter_map(Table::diagnose),
         ))
     }
 }
@@ -174,6 +208,8 @@ mod tests {
         Table {
             name: "jobs".to_owned(),
             dead_rows: 6_000_000,
+            live_rows: 5000,
+            inserts_since_vacuum: 3_000_000,
             is_on_for_server: true,
             is_on_for_table: true,
             threshold: 100,
@@ -205,6 +241,21 @@ mod tests {
         assert!(usual.contains("cost_limit = 2000"), "{usual}");
         let unlimited = fix(|table| table.cost = 20.0 * GIGABYTE).expect("a finding");
         assert!(unlimited.contains("cost_delay = 0"), "{unlimited}");
+    }
+
+    #[test]
+    fn a_table_of_mostly_live_rows_is_only_reported_if_autovacuum_is_off() {
+        let archive =
+            |table: &mut Table| (table.live_rows, table.threshold) = (1_000_000_000, 10_000_000);
+        assert_eq!(fix(archive), None);
+        let off = fix(|table| (table.live_rows, table.is_on_for_table) = (1_000_000_000, false));
+        assert!(off.is_some_and(|fix| fix.contains("autovacuum_enabled")));
+    }
+
+    #[test]
+    fn rows_that_a_vacuum_has_left_are_reported() {
+        let fix = fix(|table| table.inserts_since_vacuum = 1000);
+        assert_eq!(fix.as_deref(), Some("VACUUM jobs;"));
     }
 
     #[test]
