@@ -1,7 +1,7 @@
-//! Hot paths of queues: sending, and claiming with the ack.
+//! Hot paths of queues: sending jobs, and claiming and acking them.
 //!
-//! Claims take the oldest jobs of a backlog. As many jobs are sent before each claim, outside the
-//! measured time, so the backlog keeps its size.
+//! Claims take the oldest jobs of a backlog. Before each claim, we send the same number of new jobs
+//! without timing that, so the backlog keeps its size.
 
 #![allow(
     clippy::expect_used,

@@ -33,8 +33,8 @@ impl Bench for Streams {
         });
         for limit in [1_u16, 1000] {
             let name = format!("read_since({limit})");
+            let mut offset = 0;
             cases.add(&name, limit.into(), filled, |timer, stream| {
-                let mut offset = 0;
                 timer.time(async || {
                     let page = stream.read_since(offset, limit.into()).await?;
                     assert_eq!((page.len(), page[0].offset), (limit.into(), offset + 1));

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! One event is published at a time, and the next follows once every subscriber has received it.
-//! After each publish, a request reads a consumer's offset through the same store. The server
+//! When the first has received it, a request reads a consumer's offset. All use one store. The server
 //! needs the `pg_stat_statements` module. `docs/benchmarks.md` has the results.
 
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use alkstore_sqlite::Sqlite;
 use alkstore_test_postgres::{Database, PostgresServer, ServerOptions};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -92,24 +92,29 @@ async fn measure(
         }
         let start = Instant::now();
         stream.event(&payload).send().await?;
+        let receipts = async |count| {
+            let permits = timeout(Duration::from_secs(60), received.acquire_many(count)).await;
+            permits
+                .map_err(|_| "a subscriber has failed or is stuck")??
+                .forget();
+            Result::Ok(())
+        };
+        receipts(1).await?;
+        let delivery = async {
+            receipts(subscribers - 1).await?;
+            deliveries.push(start.elapsed());
+            Result::Ok(())
+        };
         let request = async {
-            // By now the subscribers have been woken.
-            sleep(Duration::from_millis(1)).await;
             let start = Instant::now();
             stream.get_offset("other").await?;
             requests.push(start.elapsed());
             Result::Ok(())
         };
-        let delivery = async {
-            let all = timeout(Duration::from_secs(60), received.acquire_many(subscribers));
-            all.await??.forget();
-            deliveries.push(start.elapsed());
-            Result::Ok(())
-        };
-        tokio::try_join!(request, delivery)?;
+        tokio::try_join!(biased; delivery, request)?;
     }
     let per_event = match (before, statements().transpose()?) {
-        // Without the request, but with the publish.
+        // This counts the publish, but not the request.
         (Some(before), Some(after)) => {
             format!("{:.1}", f64::from(after - before) / f64::from(events) - 1.0)
         }

@@ -2,7 +2,7 @@
 
 #![allow(clippy::expect_used, reason = "a bench panics if its database fails")]
 
-use std::cell::LazyCell;
+use std::cell::Cell;
 use std::fmt;
 
 use alkstore::engine::Open;
@@ -73,7 +73,7 @@ impl<E: Engine> Cases<'_, E> {
 
 /// Times a call. An error ends the bench, because a call that fails would look fast.
 pub struct Timer<'a, 'b> {
-    /// For measurements that keep their own time.
+    /// For measurements that need criterion's `iter_custom`.
     pub bencher: &'a mut Bencher<'b>,
     /// The runtime that the store was opened on.
     pub runtime: &'a Runtime,
@@ -107,7 +107,7 @@ impl Timer<'_, '_> {
     }
 }
 
-/// Runs a bench on SQLite in temporary files, then on a Postgres server that is started for it.
+/// Runs a bench on SQLite in temporary files, then on Postgres servers that are started for it.
 pub fn on_each_engine<B: Bench>(criterion: &mut Criterion) {
     let runtime = &tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -115,27 +115,35 @@ pub fn on_each_engine<B: Bench>(criterion: &mut Criterion) {
         .build()
         .expect("the runtime starts");
 
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    on_engine::<B, Sqlite>(criterion, runtime, "sqlite", &|name| {
-        folder.path().join(name).to_string_lossy().into_owned()
+    on_engine::<B, Sqlite, _>(criterion, runtime, "sqlite", || {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        (
+            folder
+                .path()
+                .join("bench.db")
+                .to_string_lossy()
+                .into_owned(),
+            folder,
+        )
     });
-
-    let server = LazyCell::new(|| PostgresServer::start(&ServerOptions::new().durable(true)));
-    on_engine::<B, Postgres>(criterion, runtime, "postgres", &|name| {
-        server.sql("postgres", &format!("CREATE DATABASE {name}"));
-        server.url(name)
+    // On a shared server, one measurement's vacuums and checkpoints would slow down the next.
+    on_engine::<B, Postgres, _>(criterion, runtime, "postgres", || {
+        let server = PostgresServer::start(&ServerOptions::new().durable(true));
+        (server.url("postgres"), server)
     });
 }
 
-/// `create` returns the URL of a new database with the given name.
-fn on_engine<B: Bench, E: Open>(
+/// `create` returns the URL of a new database, and a guard that deletes it.
+fn on_engine<B: Bench, E: Open, G>(
     criterion: &mut Criterion,
     runtime: &Runtime,
     engine: &str,
-    create: &dyn Fn(&str) -> String,
+    create: impl Fn() -> (String, G),
 ) {
+    let current = Cell::new(None);
     let open = &|| {
-        let url = create(&format!("bench_{}", fastrand::u64(..)));
+        let (url, guard) = create();
+        current.set(Some(guard));
         let store = runtime.block_on(Store::<E>::open(&url));
         store.expect("the database opens")
     };

@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use alkstore::{BoxedStore, Engine, QueueOpts, Store};
+use alkstore::{Engine, QueueOpts, Store};
 use alkstore_benches::PAYLOAD;
 use alkstore_benches::table::{print_header, print_row};
 use alkstore_postgres::Postgres;
@@ -78,30 +78,14 @@ pub(crate) async fn measure() -> Result {
         "The application's instructions per job or event, in batches of 100",
         &["operation", "static", "boxed", "boxed ÷ static"],
     );
-    let folder = tempfile::tempdir()?;
-    let file = folder
-        .path()
-        .join("bench.db")
-        .to_string_lossy()
-        .into_owned();
-    let database = PostgresServer::shared().create_database();
-    let url = database.url();
-    for (engine, url, store) in [
-        ("sqlite", &file, Store::<Sqlite>::open(&file).await?.boxed()),
-        (
-            "postgres",
-            &url,
-            Store::<Postgres>::open(&url).await?.boxed(),
-        ),
-    ] {
-        fill(store).await?;
+    for engine in ["sqlite", "postgres"] {
         for operation in Operation::value_variants() {
             let operation = operation.to_possible_value().unwrap_or_default();
-            let call = ["calls", operation.get_name(), url];
-            let plain = per_item(folder.path(), &call)?;
-            let boxed = per_item(folder.path(), &[&call[..], &["--boxed"]].concat())?;
+            let operation = operation.get_name();
+            let plain = per_item(engine, &[operation]).await?;
+            let boxed = per_item(engine, &["--boxed", operation]).await?;
             print_row(&[
-                format!("{engine}, {}", operation.get_name()),
+                format!("{engine}, {operation}"),
                 format!("{plain:.0}"),
                 format!("{boxed:.0}"),
                 format!("{:.3}", boxed / plain),
@@ -111,11 +95,11 @@ pub(crate) async fn measure() -> Result {
     Ok(())
 }
 
-/// Sends enough for all runs, and leaves a backlog behind them.
-async fn fill(store: BoxedStore) -> Result {
+/// Sends a page of events, and twice as many jobs as the longer run claims.
+async fn fill<E: Engine>(store: Store<E>) -> Result {
     let payloads = vec![PAYLOAD.to_owned(); BATCH.into()];
     let queue = store.queue("work", QueueOpts::default())?.typed();
-    for _ in 0..3 * CALLS.iter().sum::<u32>() {
+    for _ in 0..2 * CALLS[1] {
         queue.each(&payloads).send().await?;
     }
     let stream = store.stream("events")?.typed();
@@ -124,9 +108,28 @@ async fn fill(store: BoxedStore) -> Result {
     Ok(())
 }
 
-fn per_item(folder: &Path, call: &[&str]) -> Result<f64> {
-    let [few, many] = CALLS.map(|calls| instructions(folder, call, calls));
-    Ok((many? - few?) / f64::from((CALLS[1] - CALLS[0]) * u32::from(BATCH)))
+/// Makes the shorter and the longer run, each on a new database.
+async fn per_item(engine: &str, arguments: &[&str]) -> Result<f64> {
+    let mut totals = Vec::new();
+    for calls in CALLS {
+        let folder = tempfile::tempdir()?;
+        let (url, _database) = if engine == "sqlite" {
+            let file = folder
+                .path()
+                .join("bench.db")
+                .to_string_lossy()
+                .into_owned();
+            fill(Store::<Sqlite>::open(&file).await?).await?;
+            (file, None)
+        } else {
+            let database = PostgresServer::shared().create_database();
+            fill(Store::<Postgres>::open(&database.url()).await?).await?;
+            (database.url(), Some(database))
+        };
+        let call = [&["calls"], arguments, &[&url]].concat();
+        totals.push(instructions(folder.path(), &call, calls)?);
+    }
+    Ok((totals[1] - totals[0]) / f64::from((CALLS[1] - CALLS[0]) * u32::from(BATCH)))
 }
 
 fn instructions(folder: &Path, call: &[&str], calls: u32) -> Result<f64> {

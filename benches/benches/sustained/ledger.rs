@@ -8,7 +8,7 @@ use crate::Result;
 
 /// Tracks jobs or events, which are numbered from 0 in the order in which they are sent.
 pub(crate) struct Ledger {
-    /// One permit for each item that may be sent before another is handled.
+    /// Sending an item takes a permit, and handling it returns the permit.
     room: Semaphore,
     lead: u32,
     counts: Mutex<Counts>,

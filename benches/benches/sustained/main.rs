@@ -4,9 +4,9 @@
 //! cargo bench -p alkstore-benches --bench sustained -- [WORKLOAD...] [--engine ENGINE] [--minutes N] [--save]
 //! ```
 //!
-//! A sender stays 5,000 jobs or events of 250 bytes ahead of a worker with empty handlers. Each run
-//! gets a new SQLite file, or a new Postgres server with its default settings. A run fails unless
-//! everything that was sent is handled exactly once.
+//! A sender stays up to 5,000 jobs or events of 250 bytes ahead of a worker with empty handlers, so a
+//! rate covers both sending and handling. Each run gets a new SQLite file, or a new Postgres server
+//! with its default settings. A run fails unless everything that was sent is handled exactly once.
 //!
 //! All ten runs take 100 minutes, and need a quiet machine with 10 GB of free disk space.
 //! `docs/benchmarks.md` has the results.
@@ -43,7 +43,7 @@ struct Arguments {
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     minutes: u32,
     /// Replaces these runs' results in `docs/benchmarks`, and draws the plot again.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "minutes")]
     save: bool,
     /// Runs each workload for a second, to check that it works.
     #[arg(long, conflicts_with = "save")]

@@ -16,8 +16,8 @@ const WINDOW_S: f64 = 30.0;
 pub(crate) struct Run {
     pub(crate) engine: EngineName,
     pub(crate) workload: Workload,
-    pub(crate) claim_p99_ms: u32,
-    pub(crate) claim_max_ms: u32,
+    pub(crate) claim_p99_ms: f32,
+    pub(crate) claim_max_ms: f32,
     /// The time between samples.
     pub(crate) interval_s: f64,
     /// The items handled in each interval.
@@ -32,19 +32,19 @@ impl Run {
         "first 5 s, per second",
         "mean",
         "slowest 30 s",
-        "÷ mean",
+        "slowest ÷ mean",
         "largest MB, first half",
-        "second half",
+        "largest MB, second half",
         "idle claim, p99 ms",
-        "longest",
+        "idle claim, max ms",
     ];
 
     pub(crate) fn new(engine: EngineName, workload: Workload, interval: Duration) -> Self {
         Self {
             engine,
             workload,
-            claim_p99_ms: 0,
-            claim_max_ms: 0,
+            claim_p99_ms: 0.0,
+            claim_max_ms: 0.0,
             interval_s: interval.as_secs_f64(),
             handled: Vec::new(),
             megabytes: Vec::new(),
@@ -80,8 +80,8 @@ impl Run {
             format!("{:.2}", slowest / mean),
             largest(early),
             largest(late),
-            self.claim_p99_ms.to_string(),
-            self.claim_max_ms.to_string(),
+            format!("{:.1}", self.claim_p99_ms),
+            format!("{:.0}", self.claim_max_ms),
         ]
     }
 }

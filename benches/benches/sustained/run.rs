@@ -1,4 +1,4 @@
-//! One run: a sender, a worker, and the measurements beside them.
+//! One run: sending and handling for a while, and sampling the rate and the size meanwhile.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -56,7 +56,7 @@ enum Storage {
 }
 
 impl Storage {
-    /// Returns the size of SQLite's files, or of the Postgres database without the server's log.
+    /// Returns the size of SQLite's files, or of the Postgres database without the server's WAL.
     async fn megabytes(&self) -> Result<u32> {
         let mut bytes = 0;
         match self {
@@ -125,23 +125,24 @@ async fn saturate(store: BoxedStore, storage: Storage, shape: Shape, mut run: Ru
     };
     let mut claim_times = Vec::new();
     let work = async { tokio::try_join!(send, sample) };
-    tokio::select! {
-        // After a timeout, the ledger reports what is missing.
-        done = timeout(shape.length + DRAIN_TIMEOUT, work) => drop(done.ok().transpose()?),
+    let work = tokio::select! {
+        work = timeout(shape.length + DRAIN_TIMEOUT, work) => work,
         Err(error) = probe(&store, &mut claim_times) => return Err(error),
         ended = &mut worker => return Err(format!("the worker ended early: {ended:?}").into()),
-    }
+    };
+    work.map_err(|_| format!("the run timed out; the ledger says {:?}", ledger.verify()))??;
     stop.cancel();
     worker.await??;
-    store.close().await;
     ledger.verify()?;
-    let mut millis = |share| quantile(&mut claim_times, share).as_millis().try_into();
-    (run.claim_p99_ms, run.claim_max_ms) = (millis(0.99)?, millis(1.0)?);
+    load.verify_finished(&store, ledger.handled()).await?;
+    store.close().await;
+    let mut millis = |share| quantile(&mut claim_times, share).as_secs_f32() * 1000.0;
+    (run.claim_p99_ms, run.claim_max_ms) = (millis(0.99), millis(1.0));
     Ok(run)
 }
 
 /// Times claims from an empty queue. They wait whenever something locks the jobs' table, as a
-/// vacuum does to truncate it.
+/// vacuum does to truncate it. A stall delays only one claim, so it shows in the maximum.
 async fn probe(store: &BoxedStore, times: &mut Vec<Duration>) -> Result<Infallible> {
     let queue = store.queue("probe", QueueOpts::default())?;
     loop {

@@ -29,7 +29,7 @@ pub(crate) enum Workload {
     Unique,
     /// Workflows of ten steps.
     Workflows,
-    /// Events for a consumer that takes 100 at a time. A worker trims the stream to 100,000.
+    /// Events for a consumer that takes 100 at a time. Once a minute, the stream is trimmed to 100,000.
     Events,
 }
 
@@ -82,6 +82,28 @@ impl Load {
                 jobs.send().await?;
             }
             Workload::Events => drop(self.stream.each(&items).send().await?),
+        }
+        Ok(())
+    }
+
+    /// Fails unless the store has recorded all `sent` items as finished.
+    pub(crate) async fn verify_finished(&self, store: &BoxedStore, sent: u32) -> Result {
+        let offset = self.stream.get_offset("bench").await?;
+        if self.workload == Workload::Events && offset != i64::from(sent) {
+            return Err(format!("sent {sent} events, but the saved offset is {offset}").into());
+        }
+        for queue in store.stats().await?.queues {
+            let left = [
+                queue.ready,
+                queue.delayed,
+                queue.waiting,
+                queue.processing,
+                queue.lapsed,
+                queue.dead,
+            ];
+            if left.iter().any(|count| count.at_least > 0) {
+                return Err(format!("jobs are left: {queue:?}").into());
+            }
         }
         Ok(())
     }
