@@ -49,6 +49,19 @@ async fn doctor_tells_postgres_bloat_from_a_backlog_and_its_sql_removes_the_bloa
     let rebuild = r#"REINDEX INDEX CONCURRENTLY "Our ""jobs""".jobs_groups;"#;
     assert!(doctor(&[]).contains(rebuild), "{findings:?}");
 
+    // On a busy table, the space would soon be needed again.
+    let inserts = format!("SELECT pg_stat_get_ins_since_vacuum('{JOBS}'::regclass)");
+    sql(&format!(
+        "BEGIN;
+         INSERT INTO {JOBS} (queue, max_attempts, visibility_timeout_s, backoff_base_s, payload, priority, run_at, created_at)
+         SELECT 'busy', 1, 1, 1, '', 0, 0, 0 FROM generate_series(1, 50000);
+         ROLLBACK"
+    ));
+    // A session reports its counts some time after its last statement.
+    while sql(&inserts).parse::<u32>().expect("a count") < 50_000 {}
+    assert_eq!(doctor(&[]).trim(), "nothing found");
+    sql(&format!("VACUUM {JOBS}"));
+
     for finding in findings {
         sql(finding["sql"].as_str().expect("a statement"));
     }

@@ -25,6 +25,11 @@ const SAMPLE_BYTES: i64 = 8 << 20;
 /// A sample can miss all the rows of an index that is tiny compared to its table. We skip indexes
 /// below this percentage of the table's size. A larger, healthy index has rows on about ten sampled pages.
 const MIN_PERCENT_OF_TABLE: i64 = 2;
+/// A busy table's indexes must hold the entries of all rows that come and go between two vacuums, at
+/// about this size each. A rebuild wouldn't shrink them for long.
+const ENTRY_BYTES: i64 = 40;
+/// Autovacuum's default interval.
+const VACUUM_INTERVAL_S: i64 = 60;
 /// A `ROW` has a 24-byte header, whereas an index entry's header and line pointer take 12 bytes.
 const EXCESS_HEADER_BYTES: i64 = 12;
 
@@ -44,10 +49,18 @@ pub(super) fn large_indexes(name: &str) -> Statement {
          ) AS ix
          JOIN pg_index ON indexrelid = ix.oid
          JOIN pg_class AS heap ON heap.oid = indrelid
+         CROSS JOIN LATERAL (SELECT date_part('epoch', now() - greatest(
+             pg_stat_get_last_vacuum_time(indrelid), pg_stat_get_last_autovacuum_time(indrelid)
+         ))) AS vacuumed (ago_s)
+         -- If the last vacuum is recent, this extrapolates to the next one.
+         CROSS JOIN LATERAL (
+             SELECT pg_stat_get_ins_since_vacuum(indrelid) * greatest({VACUUM_INTERVAL_S} / greatest(coalesce(ago_s, 'infinity'), 1), 1)
+         ) AS churn (inserts_per_vacuum)
          -- Reading a size takes a lock, so it must never happen for another schema's relations.
          CROSS JOIN pg_relation_size(CASE WHEN nspname = {name} THEN indexrelid END) AS bytes
          CROSS JOIN pg_relation_size(CASE WHEN nspname = {name} THEN indrelid END) AS table_bytes
          WHERE indisvalid AND bytes >= greatest({MIN_BYTES}, table_bytes * {MIN_PERCENT_OF_TABLE} / 100)
+             AND bytes >= inserts_per_vacuum * {ENTRY_BYTES} * {MIN_RATIO}
              AND has_table_privilege(indrelid, 'SELECT') AND NOT row_security_active(indrelid)
          ORDER BY bytes DESC, name"
     );
