@@ -298,9 +298,15 @@ impl Streams for Sqlite {
 
     async fn trim_events(&self, stream: &str, after: i64, up_to: i64) -> Result<TrimStep> {
         let started = Instant::now();
-        let trim = async |conn: &mut Executor<'_>, _| trim::trim(conn, stream, after, up_to).await;
-        let step = self.database().write("trimming", trim).await?;
-        if step.next.is_some() {
+        let trim = async |conn: &mut Executor<'_>, _| {
+            let waited = started.elapsed();
+            Ok((trim::trim(conn, stream, after, up_to).await?, waited))
+        };
+        let (step, waited) = self.database().write("trimming", trim).await?;
+        // If others had the lock for much of that time, they need no pause. With one, a busy publisher
+        // would outrun the trim. Other processes still get the store's regular pauses.
+        let was_contended = waited > started.elapsed() / 4;
+        if step.next.is_some() && !was_contended {
             let_others_write(started).await;
         }
         Ok(step)

@@ -29,7 +29,7 @@ pub(crate) enum Workload {
     Unique,
     /// Workflows of ten steps.
     Workflows,
-    /// Events for a consumer that takes 100 at a time. Once a minute, the stream is trimmed to 100,000.
+    /// Events for a consumer that takes 100 at a time. Every second, the stream is trimmed to 100,000.
     Events,
 }
 
@@ -136,7 +136,8 @@ impl Load {
                     }
                     Ok(())
                 });
-                worker.trim(&self.stream, TrimOpts::default().max_events(100_000))
+                let limits = TrimOpts::default().max_events(100_000).interval(SECOND);
+                worker.trim(&self.stream, limits)
             }
         }
     }
