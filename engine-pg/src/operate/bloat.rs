@@ -10,6 +10,7 @@ use alkstore::engine::BloatedIndex;
 use sqlx::postgres::PgRow;
 
 use crate::Postgres;
+use crate::error::lacks_privilege;
 use crate::sql::{get, literal};
 use crate::statement::{Arguments, Scope, Statement, arguments};
 
@@ -25,9 +26,11 @@ const SAMPLE_BYTES: i64 = 8 << 20;
 /// A sample can miss all the rows of an index that is tiny compared to its table. We skip indexes
 /// below this percentage of the table's size. A larger, healthy index has rows on about ten sampled pages.
 const MIN_PERCENT_OF_TABLE: i64 = 2;
-/// A busy table's indexes must hold the entries of all rows that come and go between two vacuums, at
-/// about this size each. A rebuild wouldn't shrink them for long.
-const ENTRY_BYTES: i64 = 40;
+/// A busy table's indexes must hold the entries of all rows that come and go between two vacuums, so a
+/// rebuild wouldn't shrink them for long. This much per row covers the longest names on half-empty pages.
+const MAX_BYTES_PER_INSERT: i64 = 1500;
+/// A vacuum resets the count of inserts, and sessions take a moment to report new ones.
+const UNCOUNTED_S: i64 = 3;
 /// Autovacuum's default interval.
 const VACUUM_INTERVAL_S: i64 = 60;
 /// A `ROW` has a 24-byte header, whereas an index entry's header and line pointer take 12 bytes.
@@ -52,7 +55,7 @@ pub(super) fn large_indexes(name: &str) -> Statement {
          CROSS JOIN LATERAL (SELECT date_part('epoch', now() - greatest(
              pg_stat_get_last_vacuum_time(indrelid), pg_stat_get_last_autovacuum_time(indrelid)
          ))) AS vacuumed (ago_s)
-         -- If the last vacuum is recent, this extrapolates to the next one.
+         -- If the last vacuum is recent, we extrapolate the inserts since then to a whole interval.
          CROSS JOIN LATERAL (
              SELECT pg_stat_get_ins_since_vacuum(indrelid) * greatest({VACUUM_INTERVAL_S} / greatest(coalesce(ago_s, 'infinity'), 1), 1)
          ) AS churn (inserts_per_vacuum)
@@ -60,7 +63,8 @@ pub(super) fn large_indexes(name: &str) -> Statement {
          CROSS JOIN pg_relation_size(CASE WHEN nspname = {name} THEN indexrelid END) AS bytes
          CROSS JOIN pg_relation_size(CASE WHEN nspname = {name} THEN indrelid END) AS table_bytes
          WHERE indisvalid AND bytes >= greatest({MIN_BYTES}, table_bytes * {MIN_PERCENT_OF_TABLE} / 100)
-             AND bytes >= inserts_per_vacuum * {ENTRY_BYTES} * {MIN_RATIO}
+             AND bytes >= inserts_per_vacuum * {MAX_BYTES_PER_INSERT}
+             AND (pg_stat_get_last_autovacuum_time(indrelid) > now() - interval '{UNCOUNTED_S} s') IS NOT TRUE
              AND has_table_privilege(indrelid, 'SELECT') AND NOT row_security_active(indrelid)
          ORDER BY bytes DESC, name"
     );
@@ -119,8 +123,12 @@ impl Postgres {
             Arguments::default,
             LargeIndex::read,
         );
+        let large = match large.await {
+            Err(error) if lacks_privilege(&error) => Vec::new(),
+            large => large?,
+        };
         let mut bloated = Vec::new();
-        for index in large.await? {
+        for index in large {
             let check = index.bloat_check();
             let sizes = || arguments![index.bytes, index.table_bytes];
             if inner.returns_row(Scope::AutoCommit, &check, sizes).await? {

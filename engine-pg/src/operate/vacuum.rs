@@ -18,16 +18,16 @@ const MIN_DEAD_ROWS: i64 = 500_000;
 /// Autovacuum visits once a minute by default. A vacuum that takes much of that time lets the table
 /// grow, which makes the next one slower still.
 const MAX_VACUUM_S: f64 = 30.0;
-/// An estimate of the heap and index space that a vacuum rewrites for each dead row. It skips the rest
-/// of a table that is still large from an earlier backlog.
+/// An estimate of the heap and index space that a vacuum rewrites for each dead row. A table can be
+/// much larger after a backlog, but a vacuum skips the pages that haven't changed.
 const BYTES_PER_DEAD_ROW: i64 = 1024;
 /// With suitable settings, a table is only reported at this many dead rows, and only if they aren't
 /// [recent](Table::are_dead_rows_recent).
 const MANY_DEAD_ROWS: i64 = 5_000_000;
 /// Three of autovacuum's default intervals.
 const OVERDUE_S: f64 = 180.0;
-/// A job leaves two dead rows, and one more for each heartbeat or retry.
-const MAX_DEAD_ROWS_PER_INSERT: i64 = 10;
+/// A job leaves two or three dead rows. The rest allows for heartbeats and retries.
+const MAX_DEAD_ROWS_PER_INSERT: i64 = 5;
 /// The pace that `schema/autovacuum.sql` gives on a default server, in cost units per millisecond.
 const USUAL_PACE: f64 = 2000.0 / 2.0;
 
@@ -47,7 +47,8 @@ fn on_server(setting: &str) -> String {
     )
 }
 
-/// Selects the value that autovacuum uses: the table's, or else the server's, or else that of a manual `VACUUM`.
+/// Selects the value that autovacuum uses: the table's or the server's `autovacuum_` setting, or else the setting
+/// without that prefix, which is meant for a manual `VACUUM`.
 fn effective(manual_setting: &str) -> String {
     let setting = format!("autovacuum_{manual_setting}");
     let (table, server) = (on_table(&setting), on_server(&setting));
@@ -120,8 +121,8 @@ impl Table {
         })
     }
 
-    /// Returns whether a vacuum has just run, and the traffic since then explains the dead rows. If
-    /// it doesn't, a snapshot has probably kept that vacuum from removing them.
+    /// Returns whether a vacuum has just run, and the inserts since then explain the dead rows. If
+    /// there are many more dead rows, a snapshot has probably kept that vacuum from removing them.
     fn are_dead_rows_recent(&self) -> bool {
         self.since_vacuum_s.is_some_and(|since| since <= OVERDUE_S)
             && self.dead_rows / MAX_DEAD_ROWS_PER_INSERT <= self.inserts_since_vacuum
@@ -154,7 +155,7 @@ impl Table {
             )
         } else if self.is_too_slow(self.cost_limit / self.cost_delay_ms) {
             (
-                "autovacuum's cost limit makes it too slow: raise its pace",
+                "autovacuum's cost limit makes it too slow: raise its pace, unless a long transaction is keeping the rows",
                 set(if self.is_too_slow(USUAL_PACE) {
                     "autovacuum_vacuum_cost_delay = 0"
                 } else {
@@ -163,7 +164,7 @@ impl Table {
             )
         } else if self.dead_rows >= MANY_DEAD_ROWS && !self.are_dead_rows_recent() {
             (
-                "end any long transaction, also on replicas, and vacuum the table; if there is none, \
+                "end any long transaction, also on replicas, and vacuum the table; if this recurs, \
                  check autovacuum_naptime, autovacuum_max_workers and the disk's load",
                 format!("VACUUM {name};"),
             )
