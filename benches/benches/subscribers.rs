@@ -5,8 +5,8 @@
 //! ```
 //!
 //! One event is published at a time, and the next follows once every subscriber has received it.
-//! When the first has received it, a request reads a consumer's offset. All use one store. The server
-//! needs the `pg_stat_statements` module. `docs/benchmarks.md` has the results.
+//! As soon as one subscriber has the event, a request reads a consumer's offset. The publisher, the
+//! subscribers and the request share one store. The server needs the `pg_stat_statements` module. `docs/benchmarks.md` has the results.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

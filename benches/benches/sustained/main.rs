@@ -42,7 +42,7 @@ struct Arguments {
     /// The length of each run.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     minutes: u32,
-    /// Replaces these runs' results in `docs/benchmarks`, and draws the plot again.
+    /// Replaces these runs' results in `docs/benchmarks`, and draws the plot again. Only for runs of full length.
     #[arg(long, conflicts_with = "minutes")]
     save: bool,
     /// Runs each workload for a second, to check that it works.

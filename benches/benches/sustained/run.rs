@@ -142,7 +142,7 @@ async fn saturate(store: BoxedStore, storage: Storage, shape: Shape, mut run: Ru
 }
 
 /// Times claims from an empty queue. They wait whenever something locks the jobs' table, as a
-/// vacuum does to truncate it. A stall delays only one claim, so it shows in the maximum.
+/// vacuum does to truncate it. A stall delays only one claim, so it shows in the maximum but not the p99.
 async fn probe(store: &BoxedStore, times: &mut Vec<Duration>) -> Result<Infallible> {
     let queue = store.queue("probe", QueueOpts::default())?;
     loop {

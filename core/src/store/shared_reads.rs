@@ -3,8 +3,8 @@
 //! An event wakes all of a stream's subscribers, and those that had caught up then ask for the same
 //! page. Hundreds of such reads would fill the connection pool, and delay every other request.
 //!
-//! So only [`MAX_RUNNING`] equal reads run at once. Subscribers that come later form a *group*,
-//! which makes one read as soon as a running one ends.
+//! So while [`MAX_RUNNING`] equal reads are running, later subscribers form a *group*. It makes one
+//! read as soon as a running one ends, or after [`MAX_WAIT`].
 //!
 //! # Invariants
 //!
@@ -26,7 +26,8 @@ use crate::engine::StreamEvent;
 use crate::error::{Error, Result};
 use crate::runtime::locked;
 
-/// With a limit of one, two subscribers would still make two reads, but one after the other.
+/// How many equal reads run before later subscribers wait. With 1, two subscribers would still make two
+/// reads, but one after the other.
 const MAX_RUNNING: usize = 2;
 
 /// How long a group waits for a running read to end, before it begins its own anyway. Otherwise a
@@ -85,7 +86,7 @@ impl SharedReads {
         let (member, mut group) = self.join(key);
         // One member runs this. If it is dropped or panics, the next one does.
         let for_all = || async {
-            // A read that needn't wait also needs no timer, and so no runtime.
+            // `timeout` panics outside a runtime, where SQLite's reads work.
             let _permit = match member.permits.try_acquire() {
                 Ok(permit) => Some(permit),
                 Err(_) => timeout(MAX_WAIT, member.permits.acquire())
@@ -143,7 +144,7 @@ struct Member<'s> {
 }
 
 impl Member<'_> {
-    /// Stops subscribers from joining `group`. It is already closed if its first reader was dropped.
+    /// Stops subscribers from joining `group`. A member that was dropped during its read may have done so already.
     fn close(&self, group: &Arc<Group>) {
         if let Some(equal) = locked(&self.shared.reads).get_mut(&self.key)
             && Arc::ptr_eq(&equal.open_group, group)

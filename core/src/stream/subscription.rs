@@ -131,8 +131,8 @@ enum Sharing {
 /// without missing events, and a lost notification delays an event by at most the engine's re-read
 /// interval.
 ///
-/// A store's receivers share their reads while they are waiting for the same event. It then takes
-/// a handful of queries, even for hundreds of them. If a shared read fails, each gets the error.
+/// A store's receivers share their reads while they are waiting for the same event. Delivering it
+/// then takes a handful of queries, even for hundreds of them. If a shared read fails, each gets the error.
 ///
 /// As a [`futures::Stream`] it yields the results of [`EventReceiver::recv`].
 ///

@@ -5,7 +5,8 @@
 -- A table keeps any value that it already has. It gets no scale factor above the server's, and no cost limit below it.
 DO {quote}
 DECLARE
-    -- -1 means that autovacuum uses the limit of a manual VACUUM, but not a value that only this role or session has.
+    -- -1 makes autovacuum use `vacuum_cost_limit`. If this role or session overrides that, we can't see the server's value,
+    -- and assume the default.
     server_cost_limit int := coalesce(nullif(current_setting('autovacuum_vacuum_cost_limit')::int, -1), (
         SELECT CASE WHEN source IN ('user', 'database user', 'client', 'session') THEN boot_val ELSE setting END::int
         FROM pg_settings WHERE name = 'vacuum_cost_limit'

@@ -26,6 +26,10 @@
 //! - Returning five columns instead of 31, or dropping six partial indexes. The best of seven rounds
 //!   gained 14% and 6% of the server's time for claiming and acking 100 jobs, and either would give
 //!   up features. Disabling the triggers gained nothing.
+//! - Packing the 14 columns that are usually null into one, which saves 3% of the server's
+//!   instructions for a claim and its ack.
+//! - Returning rows straight from the `UPDATE`, which saves 9%. But a claim that takes nothing would
+//!   then have no row for its status, and need another statement.
 
 use alkstore::engine::{MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM};
 
