@@ -179,17 +179,15 @@ async fn many_subscribers_receive_what_was_published_through_drops_trims_and_out
     for seed in 0..20 {
         let (setup, trimmed) = (Setup::new(), Arc::new(AtomicI64::new(0)));
         let mut random = fastrand::Rng::with_seed(seed);
-        let start = async |seed| {
-            let subscriber = setup.stream.subscribe("c").await.unwrap();
-            tokio::spawn(follow(subscriber, Arc::clone(&trimmed), seed))
-        };
-        let mut tasks = join_all((0..20).map(|_| start(random.u64(..)))).await;
+        let start = |subscriber, seed| tokio::spawn(follow(subscriber, Arc::clone(&trimmed), seed));
+        let subscribers = setup.subscribers(20).await.into_iter();
+        let mut tasks = Vec::from_iter(subscribers.map(|one| start(one, random.u64(..))));
         for offset in 1..=EVENTS {
             match random.u8(..20) {
                 0 => {
                     let victim = random.usize(..tasks.len());
-                    let replaced =
-                        std::mem::replace(&mut tasks[victim], start(random.u64(..)).await);
+                    let new = start(setup.subscribers(1).await.remove(0), random.u64(..));
+                    let replaced = std::mem::replace(&mut tasks[victim], new);
                     replaced.abort();
                     assert!(replaced.await.unwrap_err().is_cancelled(), "seed {seed}");
                 }
