@@ -3,7 +3,10 @@
 //! Each slice commits separately. It must be short, because it blocks the executor thread and holds
 //! the writer lock.
 
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use alkstore::engine::locked;
 
 /// Maximum number of rows of one statement. The time limit is checked between statements.
 const MAX_ROWS: i64 = 50;
@@ -11,11 +14,17 @@ const MAX_ROWS: i64 = 50;
 const MAX_BYTES: i64 = 1 << 20;
 /// A slice starts no more statements after this long. Committing takes about as long again.
 const MAX_TIME: Duration = Duration::from_millis(3);
+/// Replaces [`MAX_TIME`] for a slice that is catching up with other writers. It covers a turn in which they
+/// publish about 10,000 small events, and still blocks the executor thread only briefly.
+const MAX_CATCH_UP: Duration = Duration::from_millis(25);
+/// Other writers can't have added a normal slice's rows in less time than this.
+const MIN_CATCH_UP: Duration = Duration::from_millis(1);
 
 /// One slice's remaining budget of rows, bytes and time.
 #[derive(Debug)]
 pub(crate) struct Budget {
     started: Instant,
+    time: Duration,
     rows: i64,
     bytes: i64,
     is_unused: bool,
@@ -27,6 +36,7 @@ impl Budget {
     pub(crate) fn new(rows: i64) -> Self {
         Self {
             started: Instant::now(),
+            time: MAX_TIME,
             rows,
             bytes: MAX_BYTES,
             is_unused: true,
@@ -36,7 +46,7 @@ impl Budget {
 
     /// Returns the number of rows for the next statement, or `None` once the slice is over.
     pub(crate) fn next_limit(&mut self) -> Option<i64> {
-        let is_out_of_time = !self.is_unused && self.started.elapsed() >= MAX_TIME;
+        let is_out_of_time = !self.is_unused && self.started.elapsed() >= self.time;
         self.is_exhausted |= self.rows <= 0 || self.bytes <= 0 || is_out_of_time;
         (!self.is_exhausted).then(|| self.rows.min(MAX_ROWS))
     }
@@ -64,6 +74,39 @@ impl Budget {
     }
 }
 
+/// Lets a series of slices hold the writer lock for as long as the store's other writers do.
+///
+/// Writers take turns, and a publisher's turn has no size limit. With slices of a fixed size, a trim would
+/// therefore fall ever further behind. Equal time is enough, because deleting an event is faster than adding it.
+#[derive(Debug, Default)]
+pub(crate) struct EqualTime {
+    /// How long the lock had been held in total when the previous slice ended, if that slice left rows.
+    held_at_last_slice: Mutex<Option<Duration>>,
+}
+
+impl EqualTime {
+    /// Starts a slice of `rows` rows, or a longer one if others have been writing since the previous slice.
+    /// `held` is how long the lock has been held in total.
+    pub(crate) fn start_slice(&self, rows: i64, held: Duration) -> Budget {
+        let before = locked(&self.held_at_last_slice).unwrap_or(held);
+        let held_by_others = held.saturating_sub(before);
+        if held_by_others < MIN_CATCH_UP {
+            return Budget::new(rows);
+        }
+        let time = held_by_others.clamp(MAX_TIME, MAX_CATCH_UP);
+        Budget {
+            time,
+            // The other limits grow too, so that small rows don't end the slice early.
+            bytes: MAX_BYTES * i64::try_from(time.as_millis()).unwrap_or(1),
+            ..Budget::new(i64::MAX)
+        }
+    }
+
+    pub(crate) fn end_slice(&self, has_rows_left: bool, held: Duration) {
+        *locked(&self.held_at_last_slice) = has_rows_left.then_some(held);
+    }
+}
+
 /// Sleeps about as long as the slice took. Other processes poll for SQLite's write lock, and this
 /// lets them find it free half the time.
 pub(crate) async fn let_others_write(started: Instant) {
@@ -75,6 +118,23 @@ pub(crate) async fn let_others_write(started: Instant) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_slice_gets_the_time_that_others_have_had_since_the_last_one() {
+        let ms = Duration::from_millis;
+        let share = EqualTime::default();
+        let limits = |held| {
+            let budget = share.start_slice(1000, ms(held));
+            (budget.time, budget.rows)
+        };
+        assert_eq!(limits(500), (MAX_TIME, 1000), "the first slice");
+        share.end_slice(true, ms(500));
+        assert_eq!(limits(500), (MAX_TIME, 1000), "nobody else has written");
+        assert_eq!(limits(510), (ms(10), i64::MAX));
+        assert_eq!(limits(9000), (MAX_CATCH_UP, i64::MAX));
+        share.end_slice(false, ms(9000));
+        assert_eq!(limits(9500), (MAX_TIME, 1000), "a new trim");
+    }
 
     #[test]
     fn a_budget_runs_out_at_each_of_its_limits() {

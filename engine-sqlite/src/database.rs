@@ -12,6 +12,7 @@ use sqlx::SqlitePool;
 use tokio::time::timeout;
 
 use crate::backoff::Backoff;
+use crate::budget::EqualTime;
 use crate::checkpoint::{Checkpointer, Checkpoints};
 use crate::error::{Busy, SqlResult};
 use crate::fairness::Fairness;
@@ -37,6 +38,7 @@ pub(crate) struct Database {
     pub(crate) settings: Settings,
     pub(crate) writer_lock: Arc<WriterLock>,
     pub(crate) fairness: Arc<Fairness>,
+    pub(crate) trim_time: EqualTime,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) readers: Readers,
     pub(crate) leases: LeaseClock,
@@ -93,6 +95,7 @@ impl Database {
                 connection: Some(writer),
             })),
             fairness: Arc::new(Fairness::new()),
+            trim_time: EqualTime::default(),
             sessions: Arc::default(),
             leases: LeaseClock::new(settings.instant().0),
             wake_versions: Arc::default(),

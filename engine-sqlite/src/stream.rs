@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use alkstore::engine::{After, NewEvent, Results, Streams, Topic, TrimStep};
+use alkstore::engine::{After, MAX_PER_STEP, NewEvent, Results, Streams, Topic, TrimStep};
 use alkstore::{Headers, Result, StreamEvent};
 
 use crate::Sqlite;
@@ -297,17 +297,21 @@ impl Streams for Sqlite {
     }
 
     async fn trim_events(&self, stream: &str, after: i64, up_to: i64) -> Result<TrimStep> {
-        let started = Instant::now();
+        let database = self.database();
+        let (share, lock) = (&database.trim_time, &database.writer_lock);
+        let called = Instant::now();
         let trim = async |conn: &mut Executor<'_>, _| {
-            let waited = started.elapsed();
-            Ok((trim::trim(conn, stream, after, up_to).await?, waited))
+            let waited = called.elapsed();
+            let budget = share.start_slice(MAX_PER_STEP, lock.total_held());
+            let step = trim::trim(conn, stream, after, up_to, budget).await?;
+            Ok((step, waited))
         };
-        let (step, waited) = self.database().write("trimming", trim).await?;
-        // If others had the lock for much of that time, they need no pause. With one, a busy publisher
-        // would outrun the trim. Other processes still get the store's regular pauses.
-        let was_contended = waited > started.elapsed() / 4;
-        if step.next.is_some() && !was_contended {
-            let_others_write(started).await;
+        let (step, waited) = database.write("trimming", trim).await?;
+        share.end_slice(step.next.is_some(), lock.total_held());
+        if step.next.is_some() {
+            // Others had the lock while we waited, so that time counts as part of their turn.
+            let slice_started = called + waited;
+            let_others_write(slice_started + waited).await;
         }
         Ok(step)
     }

@@ -133,6 +133,11 @@ impl WriterLock {
         Some(state.grant(self))
     }
 
+    /// Returns how long the lock has been held in total, not counting the current holder.
+    pub(crate) fn total_held(&self) -> Duration {
+        self.state().held
+    }
+
     /// Waits for the lock, and fails once the store is closed.
     pub(crate) async fn lock(self: &Arc<Self>, priority: Priority) -> Result<WriterGuard> {
         match self.try_lock() {

@@ -409,7 +409,8 @@ pub trait Streams: Backend {
     /// **Required.**
     ///
     /// Delete at most [`MAX_PER_STEP`](crate::engine::MAX_PER_STEP) events, and at least one if any
-    /// qualify. Don't wake any receivers.
+    /// qualify. A single-writer engine may delete more, if the trim would otherwise fall behind the publishers.
+    /// Don't wake any receivers.
     fn trim_events(
         &self,
         stream: &str,

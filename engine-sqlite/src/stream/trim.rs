@@ -1,6 +1,6 @@
 //! Deleting a stream's old events in short time slices.
 
-use alkstore::engine::{MAX_PER_STEP, TrimStep};
+use alkstore::engine::TrimStep;
 
 use crate::budget::Budget;
 use crate::error::SqlResult;
@@ -30,9 +30,9 @@ pub(super) async fn trim(
     stream: &str,
     mut after: i64,
     up_to: i64,
+    mut budget: Budget,
 ) -> SqlResult<TrimStep> {
     let sized = |row: &Row<'_>| Ok((row.get::<i64>(0)?, row.get::<i64>(1)?));
-    let mut budget = Budget::new(MAX_PER_STEP);
     let mut trimmed = 0;
     while let Some(limit) = budget.next_limit() {
         let next = values![stream, after, up_to, limit];

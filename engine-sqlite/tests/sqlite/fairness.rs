@@ -221,3 +221,25 @@ async fn a_long_auto_commit_write_is_marked_as_a_stores() {
     }
     panic!("other stores would mistake these sends for an import");
 }
+
+/// With slices of a fixed size, a publisher of larger batches would outrun the trim.
+#[tokio::test]
+async fn a_trim_takes_larger_slices_between_large_batches() {
+    use alkstore::engine::{MAX_PER_STEP, Streams as _};
+
+    let files = Files::new();
+    let store = files.open().await;
+    let stream = store.stream("s").expect("a stream").typed::<u8>();
+    let mut after = 0;
+    // Slices are limited by time, so a busy machine may need several tries.
+    for _ in 0..50 {
+        stream.each(&[0; 5000]).send().await.expect("the events");
+        let slice = store.engine().trim_events("s", after, i64::MAX);
+        let slice = slice.await.expect("a slice");
+        if slice.trimmed > MAX_PER_STEP.unsigned_abs() {
+            return;
+        }
+        after = slice.next.expect("events are left");
+    }
+    panic!("every slice had the normal size");
+}

@@ -4,9 +4,7 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
-use std::time::Duration;
 
-use alkstore::engine::Streams;
 use alkstore::{JobHandle, JobState, OnConflict, QueueOpts, Store, TypedQueue};
 use alkstore_sqlite::Sqlite;
 
@@ -128,31 +126,4 @@ async fn copying_yields_after_each_page() {
         (copied.expect("it is complete").jobs, most),
         (JOBS as u64, 1)
     );
-}
-
-/// If a trim also paused after waiting for the write lock, a busy publisher would outrun it.
-#[tokio::test]
-async fn a_trim_that_has_waited_for_other_writers_does_not_pause() {
-    let files = Files::new();
-    let store = files.open().await;
-    let untyped = store.stream("s").expect("a stream");
-    let stream = untyped.clone().typed::<u8>();
-    stream.each(&[0; JOBS]).send().await.expect("the events");
-
-    let tx = store.begin_tx().await.expect("a transaction");
-    let mut slice = pin!(store.engine().trim_events("s", 0, i64::MAX));
-    let waiting = tokio::time::timeout(Duration::from_secs(1), &mut slice);
-    assert!(waiting.await.is_err(), "the transaction has the lock");
-    tx.commit().await.expect("the commit");
-
-    // The slice runs within one poll, so a pause would leave it pending with its events deleted.
-    let step = loop {
-        if let Poll::Ready(step) = poll_fn(|cx| Poll::Ready(slice.as_mut().poll(cx))).await {
-            break step.expect("a slice");
-        }
-        let first = untyped.read_since(0, 1).await.expect("a read");
-        assert_eq!(first[0].offset, 1, "the trim paused after its slice");
-        tokio::task::yield_now().await;
-    };
-    assert!(step.trimmed > 0 && step.next.is_some(), "{step:?}");
 }
