@@ -27,9 +27,11 @@ const SAMPLE_BYTES: i64 = 8 << 20;
 /// below this percentage of the table's size. A larger, healthy index has rows on about ten sampled pages.
 const MIN_PERCENT_OF_TABLE: i64 = 2;
 /// A busy table's indexes must hold the entries of all rows that come and go between two vacuums, so a
-/// rebuild wouldn't shrink them for long. This much per row covers the longest names on half-empty pages.
+/// rebuild wouldn't shrink them for long. We allow this much per row, which covers the longest queue name and
+/// unique key on half-empty pages.
 const MAX_BYTES_PER_INSERT: i64 = 1500;
-/// A vacuum resets the count of inserts, and sessions take a moment to report new ones.
+/// We skip a table for this long after an autovacuum. A vacuum resets the count of inserts, and sessions take
+/// a moment to report new ones, so a busy table would look idle.
 const UNCOUNTED_S: i64 = 3;
 /// Autovacuum's default interval.
 const VACUUM_INTERVAL_S: i64 = 60;

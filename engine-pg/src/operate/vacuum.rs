@@ -26,7 +26,7 @@ const BYTES_PER_DEAD_ROW: i64 = 1024;
 const MANY_DEAD_ROWS: i64 = 5_000_000;
 /// Three of autovacuum's default intervals.
 const OVERDUE_S: f64 = 180.0;
-/// A job leaves two or three dead rows. The rest allows for heartbeats and retries.
+/// A job leaves two or three dead rows, and a few more if it has heartbeats or retries.
 const MAX_DEAD_ROWS_PER_INSERT: i64 = 5;
 /// The pace that `schema/autovacuum.sql` gives on a default server, in cost units per millisecond.
 const USUAL_PACE: f64 = 2000.0 / 2.0;
@@ -47,8 +47,8 @@ fn on_server(setting: &str) -> String {
     )
 }
 
-/// Selects the value that autovacuum uses: the table's or the server's `autovacuum_` setting, or else the setting
-/// without that prefix, which is meant for a manual `VACUUM`.
+/// Selects the value that autovacuum uses: the table's or the server's `autovacuum_` setting. If neither is set,
+/// autovacuum uses `manual_setting`, as a manual `VACUUM` does.
 fn effective(manual_setting: &str) -> String {
     let setting = format!("autovacuum_{manual_setting}");
     let (table, server) = (on_table(&setting), on_server(&setting));
@@ -155,7 +155,7 @@ impl Table {
             )
         } else if self.is_too_slow(self.cost_limit / self.cost_delay_ms) {
             (
-                "autovacuum's cost limit makes it too slow: raise its pace, unless a long transaction is keeping the rows",
+                "autovacuum's cost limit makes it too slow: end any long transaction that keeps the rows, or else raise its pace",
                 set(if self.is_too_slow(USUAL_PACE) {
                     "autovacuum_vacuum_cost_delay = 0"
                 } else {
