@@ -14,10 +14,10 @@ const MAX_ROWS: i64 = 50;
 const MAX_BYTES: i64 = 1 << 20;
 /// A slice starts no more statements after this long. Committing takes about as long again.
 const MAX_TIME: Duration = Duration::from_millis(3);
-/// Replaces [`MAX_TIME`] for a slice that is catching up with other writers. It covers a turn in which they
-/// publish about 10,000 small events, and still blocks the executor thread only briefly.
+/// Replaces [`MAX_TIME`] for a slice that is catching up with other writers. It is enough to delete about 10,000
+/// small events, and still blocks the executor thread only briefly.
 const MAX_CATCH_UP: Duration = Duration::from_millis(25);
-/// Other writers can't have added a normal slice's rows in less time than this.
+/// If others have held the lock for less than this, a normal slice keeps up.
 const MIN_CATCH_UP: Duration = Duration::from_millis(1);
 
 /// One slice's remaining budget of rows, bytes and time.
@@ -74,10 +74,12 @@ impl Budget {
     }
 }
 
-/// Lets a series of slices hold the writer lock for as long as the store's other writers do.
+/// Lets a trim's slice hold the writer lock for as long as others have since the previous slice, up to [`MAX_CATCH_UP`].
 ///
-/// Writers take turns, and a publisher's turn has no size limit. With slices of a fixed size, a trim would
-/// therefore fall ever further behind. Equal time is enough, because deleting an event is faster than adding it.
+/// One write can publish any number of events, so a trim with slices of a fixed size would fall ever further behind.
+/// Equal time is enough, because deleting an event is faster than adding it.
+///
+/// All of a store's trims share this time. An abandoned trim only makes the next slice longer than necessary.
 #[derive(Debug, Default)]
 pub(crate) struct EqualTime {
     /// How long the lock had been held in total when the previous slice ended, if that slice left rows.
@@ -94,9 +96,10 @@ impl EqualTime {
             return Budget::new(rows);
         }
         let time = held_by_others.clamp(MAX_TIME, MAX_CATCH_UP);
+        // Time should end this slice, so rows are unlimited. The byte limit remains to bound a statement with large
+        // payloads, but at `MAX_BYTES` per millisecond, small events don't reach it.
         Budget {
             time,
-            // The other limits grow too, so that small rows don't end the slice early.
             bytes: MAX_BYTES * i64::try_from(time.as_millis()).unwrap_or(1),
             ..Budget::new(i64::MAX)
         }
@@ -110,9 +113,14 @@ impl EqualTime {
 /// Sleeps about as long as the slice took. Other processes poll for SQLite's write lock, and this
 /// lets them find it free half the time.
 pub(crate) async fn let_others_write(started: Instant) {
+    let_others_write_for(started.elapsed()).await;
+}
+
+/// Like [`let_others_write`], with the length of the pause.
+pub(crate) async fn let_others_write_for(pause: Duration) {
     let min = Duration::from_millis(1);
     let max = Duration::from_millis(20);
-    tokio::time::sleep(started.elapsed().clamp(min, max)).await;
+    tokio::time::sleep(pause.clamp(min, max)).await;
 }
 
 #[cfg(test)]

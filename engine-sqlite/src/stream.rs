@@ -10,7 +10,7 @@ use alkstore::engine::{After, MAX_PER_STEP, NewEvent, Results, Streams, Topic, T
 use alkstore::{Headers, Result, StreamEvent};
 
 use crate::Sqlite;
-use crate::budget::let_others_write;
+use crate::budget::let_others_write_for;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, Value, values};
 use crate::offsets::last_offset;
@@ -309,9 +309,9 @@ impl Streams for Sqlite {
         let (step, waited) = database.write("trimming", trim).await?;
         share.end_slice(step.next.is_some(), lock.total_held());
         if step.next.is_some() {
-            // Others had the lock while we waited, so that time counts as part of their turn.
-            let slice_started = called + waited;
-            let_others_write(slice_started + waited).await;
+            // Shorten the pause by the time that we waited, because others could write then.
+            let slice_time = called.elapsed().saturating_sub(waited);
+            let_others_write_for(slice_time.saturating_sub(waited)).await;
         }
         Ok(step)
     }

@@ -35,7 +35,7 @@ fn no_result() -> Error {
     Error::database("the engine broke its contract", "no result for an item")
 }
 
-/// The maximum number of jobs swept in one commit, and normally of [events trimmed](super::Streams::trim_events).
+/// The maximum number of jobs swept in one commit. It is also the usual limit for a [trim](super::Streams::trim_events).
 /// An engine should process fewer if that many would delay other writers.
 pub const MAX_PER_STEP: i64 = 1000;
 
