@@ -2,9 +2,12 @@
 //!
 //! ```sh
 //! cargo bench -p alkstore-benches --bench instructions -- [WORKLOAD...]
+//! cargo bench -p alkstore-benches --bench instructions -- client
 //! ```
 //!
-//! The counts don't depend on how the client was built, so `--profile dev` works too. Most repeat
+//! `client` counts the application's instructions instead, to compare a static store with a boxed one.
+//!
+//! The server's counts don't depend on how the client was built, so `--profile dev` works too. Most repeat
 //! within a few percent. The exceptions are `lone-grouped`, `per-commit` and the second idle
 //! process, where timing decides which statements a worker runs. Use a quiet machine for those.
 //!
@@ -22,17 +25,17 @@
 //!
 //! | | plain queue | ordered groups |
 //! |---|---:|---:|
-//! | sending one job | 360 | 508 |
-//! | claim to ack, for a job that arrives alone | 833 | 2,423 |
-//! | extra, if that job also wakes a second worker process | 445 | |
-//! | claim to ack, from a backlog in claims of 32 | 147 | 505 |
-//! | an application row and a job in a `Tx` | 449 | |
-//! | `handle_tx` with one insert, without the claim | 378 | |
-//! | the same in `batches(10)` | 92 | |
+//! | sending one job | 347 | 540 |
+//! | claim to ack, for a job that arrives alone | 831 | 2,464 |
+//! | extra, if that job also wakes a second worker process | 301 | |
+//! | claim to ack, from a backlog in claims of 32 | 143 | 517 |
+//! | an application row and a job in a `Tx` | 456 | |
+//! | `handle_tx` with one insert, without the claim | 379 | |
+//! | the same in `batches(10)` | 99 | |
 //!
 //! The second process's count ranges from 290,000 to 1.4 million, because it needs more queries if
-//! it finds the job still locked. `per_commit(10)` counts 392,000, which isn't representative:
-//! callgrind is so slow that the worker commits after about three jobs.
+//! it finds the job still locked. `per_commit(10)` counts 373,000, which isn't representative:
+//! callgrind is so slow that the worker commits after three or four jobs.
 //!
 //! A compensation that is never needed costs less than a `step_tx` that sends a job, because it
 //! only writes its step. A saga also pays once for its point of no return. These are thousands of
@@ -40,8 +43,8 @@
 //!
 //! | | `step_tx` sends the job, then a step | `add_compensation`, then `point_of_no_return` |
 //! |---|---:|---:|
-//! | a workflow with one such job, from claim to ack | 2,614 | 2,938 |
-//! | each further job | 852 | 526 |
+//! | a workflow with one such job, from claim to ack | 2,649 | 2,965 |
+//! | each further job | 862 | 543 |
 
 mod clients;
 mod counter;
