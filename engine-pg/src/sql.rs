@@ -1,4 +1,6 @@
 //! Shared SQL fragments and helpers for decoding rows.
+//!
+//! `docs/decisions/postgres-sql.md` explains the idioms that steer the planner, such as `OFFSET 0`.
 
 use alkstore::Result;
 use alkstore::engine::Results;
