@@ -3,7 +3,7 @@
 //! A server can't lose its own commits while it runs. So each check first compares the given stamp with this server's, which is a
 //! constant in the plan, and only reads a row if they differ.
 
-/// The bits of a packed claim that hold its stamp XOR its count. See [`alkstore::engine::Backend::checks_claim_stamps`].
+/// The bits of a packed claim that hold its stamp XOR its count. Core's `engine/stamp.rs` has the layout.
 pub(crate) const STAMP_MASK: i64 = (1 << 49) - 1;
 
 /// Larger counts are looked up in the job's row. This leaves 32 bits in which another server's stamp can differ.

@@ -261,18 +261,12 @@ pub trait Backend: Clone + Send + Sync + 'static {
         false
     }
 
-    /// Returns whether the engine sets [`Job::stamp`](crate::Job::stamp) on claimed jobs, and checks it in every write under a claim.
+    /// Returns whether the engine sets `Job::stamp` on claimed jobs, and checks it in every write under a claim.
     ///
     /// **Optional** (lost commits). The default returns `false`.
     ///
-    /// If it returns `true`, [`ClaimId::claims`] may be negative. Its low 49 bits are then the stamp XOR the claim count, and the
-    /// claim only holds if they match the job's row. The next 14 bits are a step's number, or 0. Ignore it on the server that
-    /// made the claim. On any other, the claim only holds if that step is stored and has ended. Never store such a value.
-    ///
-    /// A join's value may describe lost commits too. So if another server made the claim, and the join is saved outside a
-    /// transaction, act as if it had no value. If the result is `SavedStep::Joined`, the worker tries again in a transaction.
-    /// Refuse such a claim for a continuation or a pivot's start, unless all the workflow's children have succeeded.
-    /// The worker then releases the job.
+    /// If it returns `true`, [`ClaimId::claims`] may hold a packed stamp instead of a plain count. The source of
+    /// [`Stamp`](super::Stamp) explains the encoding, and what the engine must check.
     fn checks_claim_stamps(&self) -> bool {
         false
     }

@@ -151,22 +151,29 @@ pub struct Job {
     /// original id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run_id: Option<i64>,
+
+    // The remaining fields are for engines, and `docs/writing-an-engine.md` lists them.
     /// Whether a live or dead job was requeued but has never begun a workflow. With
     /// [sagas](super::Queues::has_sagas), a signal or cancellation request counts like a requeue. Only set
     /// in exports and by [`Operate::take_dead`](super::Operate::take_dead).
+    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_plain_requeue: bool,
     /// Whether the queue has a policy. Only set on jobs returned by a claim.
+    #[doc(hidden)]
     #[serde(skip)]
     pub has_policy: bool,
     /// Whether the policy has a concurrency or rate limit. Only set on jobs returned by a claim.
+    #[doc(hidden)]
     #[serde(skip)]
     pub is_limited: bool,
     /// Whether the job has a [`run_id`](Self::run_id), but has never begun a workflow. Only set on jobs
     /// returned by a claim, by engines with [sagas](super::Queues::has_sagas).
+    #[doc(hidden)]
     #[serde(skip)]
     pub is_unstarted: bool,
-    /// For engines: the claim's stamp. Only set on jobs returned by a claim.
+    /// The claim's stamp. Only set on jobs returned by a claim.
+    #[doc(hidden)]
     #[serde(skip)]
     pub stamp: Stamp,
 }

@@ -26,7 +26,7 @@ pub use values::*;
 ///
 /// The required methods provide basic queues and unique jobs. Policies, fan-ins and workflows are
 /// optional, and each is enabled by a `has_*` method. The [module documentation](crate::engine)
-/// lists each feature's methods and explains what to do about the superseded ones.
+/// explains what to do about the superseded methods, and where each feature's methods are listed.
 #[facade]
 pub trait Queues: Backend {
     /// Enqueues jobs, wakes their queues, and returns their ids in ascending order.
@@ -40,11 +40,20 @@ pub trait Queues: Backend {
         adapter::enqueue_jobs(self, scope, jobs)
     }
 
-    /// Enqueues unique jobs, following the rules documented on [`Queues::insert_unique`].
+    /// Enqueues each job whose unique key is free, and wakes the queues. Returns the job that holds
+    /// each key.
     ///
-    /// **Optional** (recommended; enables debouncing). The default calls `insert_unique`,
+    /// **Optional** (recommended; enables debouncing). The default calls [`Queues::insert_unique`],
     /// and returns an error if [`KeyedEnqueue::longest_s`] is set. If you override it without debouncing, you must
     /// return [`Error::unsupported`] in that case too.
+    ///
+    /// A key is taken while its job is live, and for [`KeyedEnqueue::unique_for_s`] seconds after the
+    /// job finishes. Expired jobs don't count as live. If the key is taken, apply the new job's
+    /// [`OnConflict`](crate::OnConflict). Replacing a job clears its attempts and last error. If
+    /// several reruns are requested while a job is processing, keep only the latest.
+    ///
+    /// If an open transaction has inserted the same key, wait for that transaction, unless
+    /// [`KeyedEnqueue::gives_way`] is set.
     fn enqueue_keyed(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -53,11 +62,13 @@ pub trait Queues: Backend {
         adapter::enqueue_keyed(self, scope, jobs)
     }
 
-    /// Records the outcomes of attempts, following the rules documented on
-    /// [`Queues::complete_claims`]. Stores an ack's [output](Settlement::output) if the done job is
-    /// kept.
+    /// Records the outcomes of attempts, and returns whether each one took effect. Stores an ack's
+    /// [output](Settlement::output) if the done job is kept.
     ///
-    /// **Optional** (recommended; enables outputs). The default calls `complete_claims`.
+    /// **Optional** (recommended; enables outputs). The default calls [`Queues::complete_claims`].
+    ///
+    /// Return `false` and leave the job unchanged if it isn't processing, another claim holds it,
+    /// or the lease has expired. Wake the queue if a job becomes ready again.
     fn settle_claims(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -129,7 +140,7 @@ pub trait Queues: Backend {
         async { Ok(false) }
     }
 
-    /// Inserts jobs, wakes their queues, and returns their ids in ascending order.
+    /// Like [`Queues::enqueue_jobs`], with the older request type.
     ///
     /// **Superseded** by [`Queues::enqueue_jobs`], but still needs a body. If you override the
     /// replacement, forward to it with [`Adapter::insert_jobs`](super::Adapter::insert_jobs).
@@ -139,29 +150,30 @@ pub trait Queues: Backend {
         jobs: &[NewJob<'_>],
     ) -> impl Future<Output = Result<Results<i64>>> + Send;
 
-    /// Inserts each job whose unique key is free, and wakes the queues. Returns the job that holds
-    /// each key.
+    /// Like [`Queues::enqueue_keyed`], but never debounces, and always waits for locks.
     ///
     /// **Superseded** by [`Queues::enqueue_keyed`], but still needs a body. If you override the
     /// replacement, forward to it with [`Adapter::insert_unique`](super::Adapter::insert_unique).
-    ///
-    /// A key is taken while its job is live, and for [`UniqueJob::unique_for_s`] seconds after the
-    /// job finishes. Expired jobs don't count as live. If the key is taken, apply the new job's
-    /// [`OnConflict`](crate::OnConflict). Replacing a job clears its attempts and last error. If
-    /// several reruns are requested while a job is processing, keep only the latest.
-    ///
-    /// If an open transaction has inserted the same key, wait for that transaction.
     fn insert_unique(
         &self,
         scope: Scope<'_, Self::Conn>,
         jobs: &[UniqueJob<'_>],
     ) -> impl Future<Output = Result<Results<Enqueued>>> + Send;
 
-    /// Claims jobs and returns one list per request, ordered by descending priority, then `run_at`,
-    /// then id.
+    /// Like [`Queues::claim_bounded`], but without the bounds.
     ///
     /// **Superseded** by [`Queues::claim_bounded`], but still needs a body. If you override the
     /// replacement, forward to it with [`Adapter::claim_jobs`](super::Adapter::claim_jobs).
+    fn claim_jobs(
+        &self,
+        requests: &[ClaimRequest<'_>],
+    ) -> impl Future<Output = Result<Vec<Vec<Job>>>> + Send;
+
+    /// Claims jobs within each [`BoundedClaim`]'s bounds. Returns one list per request, ordered by
+    /// descending priority, then `run_at`, then id.
+    ///
+    /// **Optional** (recommended; limits prefetching). The default calls [`Queues::claim_jobs`] and
+    /// ignores the bounds.
     ///
     /// Never return an expired job. Respect the queue's [`Policy`], and serve groups round-robin.
     /// Each request also does some maintenance on its queue, most overdue jobs first:
@@ -172,16 +184,6 @@ pub trait Queues: Backend {
     /// - Move expired jobs to dead storage. If the request got fewer jobs than it asked for, move
     ///   up to [`MAX_EXPIRED_PER_CLAIM`]. Otherwise move all of them, but only if there are at most
     ///   [`MAX_EXPIRED_PER_FULL_CLAIM`].
-    fn claim_jobs(
-        &self,
-        requests: &[ClaimRequest<'_>],
-    ) -> impl Future<Output = Result<Vec<Vec<Job>>>> + Send;
-
-    /// Claims jobs within each [`BoundedClaim`]'s bounds, following the rules documented on
-    /// [`Queues::claim_jobs`].
-    ///
-    /// **Optional** (recommended; limits prefetching). The default calls `claim_jobs` and
-    /// ignores the bounds.
     fn claim_bounded(
         &self,
         claims: &[BoundedClaim<'_>],
@@ -189,14 +191,11 @@ pub trait Queues: Backend {
         adapter::claim_bounded(self, claims)
     }
 
-    /// Records the outcomes of attempts, and returns whether each one took effect.
+    /// Like [`Queues::settle_claims`], but without outputs, and always waits for locks.
     ///
     /// **Superseded** by [`Queues::settle_claims`], but still needs a body. If you override the
     /// replacement, forward to it with
     /// [`Adapter::complete_claims`](super::Adapter::complete_claims).
-    ///
-    /// Return `false` and leave the job unchanged if it isn't processing, another claim holds it,
-    /// or the lease has expired. Wake the queue if a job becomes ready again.
     fn complete_claims(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -204,7 +203,7 @@ pub trait Queues: Backend {
     ) -> impl Future<Output = Result<Results<bool>>> + Send;
 
     /// Renews leases to expire `extend` seconds from now. Returns `false` for each claim that is no
-    /// longer valid, as [`Queues::complete_claims`] does.
+    /// longer valid, as [`Queues::settle_claims`] does.
     ///
     /// **Required.**
     fn extend_claims(
@@ -645,7 +644,7 @@ pub trait Queues: Backend {
     /// **Optional** (workflow control). The default does nothing.
     ///
     /// For a [plain](RequeuedJob::is_plain) job, set [`Job::run_id`] as [`Queues::requeue_run`]
-    /// does, but don't mark the workflow as begun. See [`Job::is_plain_requeue`]. The other jobs
+    /// does, but don't mark the workflow as begun. Exports then set `Job::is_plain_requeue`. The other jobs
     /// have already been through `requeue_run`.
     fn record_requeues(
         &self,
@@ -720,7 +719,7 @@ pub trait Queues: Backend {
     /// - No cancel or request deletes a [compensation](Job::compensates) that is a fan-in's member, has never
     ///   been claimed, and is waiting or delayed.
     /// - A key doesn't [locate](Queues::locate_run) a job if a kept done job has that key and a higher id.
-    /// - Claims set [`Job::is_unstarted`].
+    /// - Claims set `Job::is_unstarted` if the job has a [`run_id`](Job::run_id), but has never begun a workflow.
     /// - A job can be both a fan-in's member and another's follow-up.
     fn has_sagas(&self) -> bool {
         false

@@ -2,6 +2,29 @@
 //!
 //! An asynchronous standby can lack the last commits, so claim counts and offsets are used again after it is promoted.
 //! A *stamp* says which server issued one. See `docs/decisions/lost-commits.md`.
+//!
+//! # Packed claims
+//!
+//! [`ClaimId`] is exhaustive, so it can't get a field for the stamp. If [`Backend::checks_claim_stamps`] returns
+//! `true`, the store packs the stamp into [`ClaimId::claims`] instead:
+//!
+//! | Bits | Contents |
+//! |---|---|
+//! | 63 | 1. A packed value is therefore negative, and any other value is a plain count. |
+//! | 49 to 62 | The number of the workflow step that was completed last, or 0. |
+//! | 0 to 48 | The stamp XOR the claim count. |
+//!
+//! # What an engine must check
+//!
+//! - A packed claim only holds if its low 49 bits match the stamp and count in the job's row. Never store the
+//!   packed value.
+//! - Ignore the step's number on the server that made the claim. On any other server, the claim only holds if that
+//!   step is stored and has ended.
+//! - A join's value may describe lost commits too. So if another server made the claim, and the join is saved
+//!   outside a transaction, act as if it had no value. If the result is `SavedStep::Joined`, the worker tries again
+//!   in a transaction.
+//! - Refuse another server's claim for a continuation or a pivot's start, unless all the workflow's children have
+//!   succeeded. The worker then releases the job.
 
 use super::{Backend, ClaimId, Job, StreamEvent};
 
@@ -53,8 +76,7 @@ impl EventId {
     }
 }
 
-/// What a write presents as its [`ClaimId::claims`]: a plain count, or one that is packed as
-/// [`Backend::checks_claim_stamps`] describes. `ClaimId` is exhaustive, so it can't get more fields.
+/// What a write presents as its [`ClaimId::claims`]: a plain count, or a [packed claim](self#packed-claims).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct ClaimProof(i64);
 
