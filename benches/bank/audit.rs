@@ -193,7 +193,8 @@ fn accounts(books: &Books, findings: &mut Findings) {
     }
 }
 
-/// Checks that each payroll has its salaries, a refund for the one that died, and a payslip that came after all of them.
+/// Checks that each payroll has its salaries, a refund for the one that died, and a payslip that
+/// came after all of them.
 fn payrolls(books: &Books, findings: &mut Findings) {
     let set = |kind| books.of(kind).iter().copied().collect::<HashSet<_>>();
     let salaries = books.of(Kind::Payroll).iter().flat_map(|&first| {

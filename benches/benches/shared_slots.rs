@@ -1,15 +1,15 @@
-//! 30 kinds of job on 5 shared slots, against one queue with 5 slots. Arguments select engines (`sqlite`, `postgres`) and
-//! workloads (`slow`, `empty`, `urgent`). Postgres is slowed down like a hosted database.
+//! 30 kinds of job on 5 shared slots, against one queue with 5 slots. Arguments select engines (`sqlite`,
+//! `postgres`) and workloads (`slow`, `empty`, `urgent`). Postgres is slowed down like a hosted database.
 //!
 //! ```sh
 //! TMPDIR=/dev/shm cargo bench -p alkstore-benches --bench shared_slots
 //! ```
 //!
-//! `slow` and `empty` drain a backlog with each setup in turn, and compare the medians. Timing starts after a warm-up of one
-//! job per kind. `slow` jobs take 200 ms, and their target is 0.95 of the single queue's throughput.
+//! `slow` and `empty` drain a backlog with each setup in turn, and compare the medians. Timing starts after a warm-up
+//! of one job per kind. `slow` jobs take 200 ms, and their target is 0.95 of the single queue's throughput.
 //!
-//! `urgent` sends jobs to a source with a higher priority while `slow` jobs fill the pool. The target is that each starts
-//! within 300 ms of the call to `send`.
+//! `urgent` sends jobs to a source with a higher priority while `slow` jobs fill the pool. The
+//! target is that each starts within 300 ms of the call to `send`.
 //!
 //! A debug build with `--quick`, on two cores with Postgres 15:
 //!

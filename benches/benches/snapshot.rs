@@ -1,7 +1,7 @@
 //! The time of a job on Postgres after 300,000 others whose rows a snapshot keeps, against a database without one.
 //!
-//! Arguments select kinds of queues. `--quick` has a tenth of the jobs. No commit waits for the disk, which would hide a part
-//! of the difference.
+//! Arguments select kinds of queues. `--quick` has a tenth of the jobs. No commit waits for the
+//! disk, which would hide a part of the difference.
 //!
 //! ```sh
 //! export TMPDIR=/dev/shm

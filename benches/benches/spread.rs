@@ -5,8 +5,8 @@
 //! TMPDIR=/dev/shm cargo bench -p alkstore-benches --bench spread
 //! ```
 //!
-//! With `failing`, the first process fails every job, and jobs get three attempts, a second apart. With `slow`, every job
-//! takes 160 ms. The target is that no process takes over 35% of those attempts.
+//! With `failing`, the first process fails every job, and jobs get three attempts, a second apart. With
+//! `slow`, every job takes 160 ms. The target is that no process takes over 35% of those attempts.
 //!
 //! # Results
 //!

@@ -4,9 +4,9 @@
 //! cargo bench -p alkstore-benches --bench subscribers
 //! ```
 //!
-//! One event is published at a time, and the next follows once every subscriber has received it.
-//! As soon as one subscriber has the event, a request reads a consumer's offset. The publisher, the
-//! subscribers and the request share one store. The server needs the `pg_stat_statements` module. `docs/benchmarks.md` has the results.
+//! One event is published at a time, and the next follows once every subscriber has received it. As soon as one
+//! subscriber has the event, a request reads a consumer's offset. The publisher, the subscribers and the request
+//! share one store. The server needs the `pg_stat_statements` module. `docs/benchmarks.md` has the results.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

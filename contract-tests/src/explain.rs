@@ -1,6 +1,7 @@
 //! Telling an engine's author what a failed case checks.
 //!
-//! The text is the comment above the case. We read it from this crate's source when a case fails, so it costs no build time.
+//! The text is the comment above the case. We read it from this crate's source when a case fails,
+//! so it costs no build time.
 
 use std::fs;
 use std::path::Path;

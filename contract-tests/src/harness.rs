@@ -37,8 +37,8 @@ pub trait Harness: Sized + Send + Sync + 'static {
         self.open_impatient()
     }
 
-    /// Opens a store with a stopped clock, for [`Extension::StoppedClock`]. A case uses one such clock and no other store.
-    /// The default ignores the clock.
+    /// Opens a store with a stopped clock, for [`Extension::StoppedClock`]. A case uses one such
+    /// clock and no other store. The default ignores the clock.
     fn open_with_stopped_clock(
         &self,
         clock: &Clock,

@@ -171,7 +171,8 @@ impl Error {
         })
     }
 
-    /// Returns `true` if the call needs an optional feature that the engine lacks. The SQLite and Postgres engines have them all.
+    /// Returns `true` if the call needs an optional feature that the engine lacks. The SQLite and
+    /// Postgres engines have them all.
     ///
     /// ```
     /// # async fn example(mail: alkstore::Queue<alkstore::BoxedEngine>) -> alkstore::Result<()> {

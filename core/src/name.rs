@@ -177,7 +177,8 @@ fn check_local_slow(name: &str) -> Result<()> {
     })
 }
 
-/// Returns a cursor for a listing by name, from which the listing soon reaches `name`. Only names that begin with the cursor come between.
+/// Returns a cursor for a listing by name, from which the listing soon reaches `name`. Only names
+/// that begin with the cursor come between.
 #[must_use]
 pub fn just_before(name: &str) -> String {
     let mut cursor = name.to_owned();

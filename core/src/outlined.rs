@@ -1,8 +1,8 @@
 //! Futures whose machine code exists only once.
 //!
-//! An optimized build copies an async function and its destructor into every crate and codegen unit that awaits it, along with
-//! everything that it awaits in turn. `Box::pin` doesn't prevent that, but a function marked `#[inline(never)]` does. An application
-//! even reuses such a function from its dependencies; see `precompile.rs`.
+//! An optimized build copies an async function and its destructor into every crate and codegen unit that awaits
+//! it, along with everything that it awaits in turn. `Box::pin` doesn't prevent that, but a function marked
+//! `#[inline(never)]` does. An application even reuses such a function from its dependencies; see `precompile.rs`.
 
 use std::mem::ManuallyDrop;
 use std::pin::Pin;
@@ -13,7 +13,8 @@ use sync_wrapper::SyncWrapper;
 
 /// Boxes a future, and keeps its code out of its caller.
 ///
-/// The trait object also shortens the proof that the caller is `Send`. Long proofs exceed applications' `recursion_limit`.
+/// The trait object also shortens the proof that the caller is `Send`. Long proofs exceed
+/// applications' `recursion_limit`.
 #[inline(never)]
 pub fn outlined<'a, F: Future + Send + 'a>(
     future: F,
@@ -23,7 +24,8 @@ pub fn outlined<'a, F: Future + Send + 'a>(
 
 /// Makes a future `Sync`, because callers can rely on that for our public futures.
 ///
-/// `sync_wrapper` has such a type, but its `poll` would get a codegen unit of its own, with a second copy of all destructors.
+/// `sync_wrapper` has such a type, but its `poll` would get a codegen unit of its own, with a
+/// second copy of all destructors.
 #[pin_project]
 struct SyncFuture<F>(#[pin] SyncWrapper<F>);
 

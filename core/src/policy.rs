@@ -21,8 +21,8 @@ impl<E: Engine> Queue<E> {
     ///
     /// # Errors
     ///
-    /// - [`Error::InvalidArgument`] if a number is less than 1, a burst is set without a rate, an option
-    ///   for groups is set without a group limit, or `free_group_on_retry` is set with `hold_on_dead` or `resume_priority`.
+    /// - [`Error::InvalidArgument`] if a number is less than 1, a burst is set without a rate, an option for groups is
+    ///   set without a group limit, or `free_group_on_retry` is set with `hold_on_dead` or `resume_priority`.
     /// - [`Error::Database`] if the database call fails, or the engine doesn't support policies or
     ///   one of the rules.
     ///

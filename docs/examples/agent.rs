@@ -2,8 +2,8 @@
 //!
 //! Each chat is a mailbox: its messages are rows in a table, and one workflow answers them in order.
 //!
-//! Start with `workflow.rs`. Then see [`chats`] for what users can do, and [`http`] for the routes.
-//! [`model`] and [`tools`] are fakes, so the example needs no network or API key. [`demo`] makes up traffic for the dashboard.
+//! Start with `workflow.rs`. Then see [`chats`] for what users can do, and [`http`] for the routes. [`model`] and
+//! [`tools`] are fakes, so the example needs no network or API key. [`demo`] makes up traffic for the dashboard.
 
 pub mod chats;
 pub mod demo;

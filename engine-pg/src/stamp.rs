@@ -1,7 +1,7 @@
 //! SQL that refuses claims and events which a failover has lost. See `docs/decisions/lost-commits.md`.
 //!
-//! A server can't lose its own commits while it runs. So each check first compares the given stamp with this server's, which is a
-//! constant in the plan, and only reads a row if they differ.
+//! A server can't lose its own commits while it runs. So each check first compares the given stamp
+//! with this server's, which is a constant in the plan, and only reads a row if they differ.
 
 /// The bits of a packed claim that hold its stamp XOR its count. Core's `engine/stamp.rs` has the layout.
 pub(crate) const STAMP_MASK: i64 = (1 << 49) - 1;

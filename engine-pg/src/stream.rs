@@ -91,8 +91,8 @@ fn save(schema: &str) -> Statement {
     Statement::waiting("saving an offset", text)
 }
 
-/// Deletes one chunk of events from stream `$1`, with offsets above `$2` and at most `$3`. Returns
-/// the count, the last offset and whether more may remain. Consumers' errors can quote an event, so they are deleted with it.
+/// Deletes one chunk of events from stream `$1`, with offsets above `$2` and at most `$3`. Returns the count, the
+/// last offset and whether more may remain. Consumers' errors can quote an event, so they are deleted with it.
 ///
 /// If `$4` is true and the range reaches staged events, it deletes nothing and returns no row, so
 /// that the caller can move them first.

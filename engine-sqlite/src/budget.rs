@@ -74,7 +74,8 @@ impl Budget {
     }
 }
 
-/// Lets a trim's slice hold the writer lock for as long as others have since the previous slice, up to [`MAX_CATCH_UP`].
+/// Lets a trim's slice hold the writer lock for as long as others have since the previous slice, up
+/// to [`MAX_CATCH_UP`].
 ///
 /// One write can publish any number of events, so a trim with slices of a fixed size would fall ever further behind.
 /// Equal time is enough, because deleting an event is faster than adding it.

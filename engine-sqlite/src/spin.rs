@@ -1,8 +1,8 @@
 //! Waiting for sqlx's thread without putting the caller's thread to sleep.
 //!
-//! Waking the caller's thread takes about as long as a short statement, and its transaction holds the write lock meanwhile. So we
-//! *spin*: we keep polling for a moment. If the statement is slow or the cores are busy, the reply doesn't come in time, which
-//! is a *miss*. After misses, most waits don't spin.
+//! Waking the caller's thread takes about as long as a short statement, and its transaction holds the write
+//! lock meanwhile. So we *spin*: we keep polling for a moment. If the statement is slow or the cores are
+//! busy, the reply doesn't come in time, which is a *miss*. After misses, most waits don't spin.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -75,7 +75,8 @@ impl Misses {
         skipped.is_err()
     }
 
-    /// A miss wastes about as much as eight hits gain. So a miss doubles the penalty, and eight hits halve it: (11/12)⁸ ≈ 1/2.
+    /// A miss wastes about as much as eight hits gain. So a miss doubles the penalty, and eight
+    /// hits halve it: (11/12)⁸ ≈ 1/2.
     fn record(&self, is_miss: bool) {
         let penalty = self.penalty.load(Relaxed);
         if is_miss {

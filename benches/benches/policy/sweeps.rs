@@ -4,7 +4,8 @@
 //! cargo bench -p alkstore-benches --bench policy -- sweeps
 //! ```
 //!
-//! With an active worker, the groups should add at most 20 ms. Without one, no claim cleans up, so the sweep examines them all.
+//! With an active worker, the groups should add at most 20 ms. Without one, no claim cleans up, so
+//! the sweep examines them all.
 //!
 //! An optimized build without LTO, on two idle cores with Postgres 18:
 //!

@@ -78,7 +78,8 @@ pub(super) async fn compare<E: Open>(engine: &str, server: Option<&PostgresServe
 
 /// Returns the time that one workflow spends in `all_of`, and the most memory that its task holds meanwhile.
 ///
-/// With `fails`, every first try fails, and so does every other second one, so the steps are renumbered. Both figures then cover all attempts.
+/// With `fails`, every first try fails, and so does every other second one, so the steps are
+/// renumbered. Both figures then cover all attempts.
 async fn run<E: Open>(
     store: &Store<E>,
     queue: &TypedQueue<E, (usize, u64, bool)>,

@@ -1,5 +1,6 @@
-//! Runs against plain jobs, in turns. Arguments select engines (`sqlite`, `postgres`) and sections (`transactions`,
-//! `signals`, `sleepers`, `continuations`, `compensations`, `branches`, `payouts`). `--quick` does a tenth of the work, once.
+//! Runs against plain jobs, in turns. Arguments select engines (`sqlite`, `postgres`) and sections
+//! (`transactions`, `signals`, `sleepers`, `continuations`, `compensations`, `branches`,
+//! `payouts`). `--quick` does a tenth of the work, once.
 //!
 //! SQLite has `synchronous=NORMAL`. On Postgres each commit waits for the disk.
 //!

@@ -1,4 +1,5 @@
-//! One workflow that pays accounts in chunks of eight. One account in eight is closed, so every `all_of` has a failed step.
+//! One workflow that pays accounts in chunks of eight. One account in eight is closed, so every
+//! `all_of` has a failed step.
 //!
 //! ```sh
 //! cargo bench -p alkstore-benches --bench steps -- payouts

@@ -226,7 +226,8 @@ impl Request<'_> {
         Ok(match self.reason_to_spare(queue, job).await? {
             Some(reason) => Choice::Skip(reason),
             None if is_planned => Choice::Change,
-            // Core never sees unplanned jobs, so it can't report key conflicts and sagas in doubt as it did in the preview.
+            // Core never sees unplanned jobs, so it can't report key conflicts and sagas in doubt
+            // as it did in the preview.
             None if had_key_conflict => Choice::Skip(SkipReason::KeyIsTaken),
             None if self.opts.action == Action::Cancel && sagas::is_in_doubt(job) => {
                 Choice::Skip(SkipReason::InDoubt)

@@ -193,8 +193,8 @@ pub(crate) async fn only_children(
     Ok(children)
 }
 
-/// Returns the labels of the queues to which workflows have sent children. A dead child doesn't name its parent, so this
-/// only knows the workflows that are still stored.
+/// Returns the labels of the queues to which workflows have sent children. A dead child doesn't
+/// name its parent, so this only knows the workflows that are still stored.
 pub(crate) async fn queues(store: &BoxedStore) -> Result<HashSet<String>> {
     if !store.engine().has_fan_ins() {
         return Ok(HashSet::new());
@@ -227,7 +227,8 @@ pub(crate) struct AwaitedChild {
     /// Its `queue` is a label.
     pub(crate) job: Job,
     pub(crate) failing: Option<Failing>,
-    /// Whether it is failing in work that the rollback has made pointless, rather than in a clean-up or after its pivot.
+    /// Whether it is failing in work that the rollback has made pointless, rather than in a
+    /// clean-up or after its pivot.
     pub(crate) may_be_deleted: bool,
     /// The first live children, including this one.
     pub(crate) unfinished: Vec<i64>,

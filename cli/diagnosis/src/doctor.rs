@@ -19,7 +19,8 @@ use crate::{Result, label};
 
 /// A schedule is reported once it is overdue by more than this many seconds.
 const OVERDUE_SCHEDULE_S: i64 = 60;
-/// History and keys are reported this long after their retention. A queue that is only used or swept monthly stays below it.
+/// History and keys are reported this long after their retention. A queue that is only used or
+/// swept monthly stays below it.
 const UNSWEPT_DAYS: i64 = 35;
 
 /// A detected problem and its suggested fix.

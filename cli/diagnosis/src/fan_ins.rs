@@ -7,7 +7,8 @@ use alkstore::{BoxedStore, FanIn, Job, JobState};
 /// How many fan-ins are searched for a former member. Concurrent joins can interleave their ids.
 const MIN_CANDIDATES: usize = 20;
 
-/// Returns the oldest `limit` matching fan-ins for each pair of follow-up queue and member queue, so that a busy queue can't hide another.
+/// Returns the oldest `limit` matching fan-ins for each pair of follow-up queue and member queue,
+/// so that a busy queue can't hide another.
 pub(crate) async fn oldest_by_queue(
     store: &BoxedStore,
     limit: usize,

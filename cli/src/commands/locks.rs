@@ -51,7 +51,8 @@ pub(crate) async fn list(store: &BoxedStore, output: &Output) -> Result<u8> {
     Ok(SUCCESS)
 }
 
-/// Frees only the acquisition with this token, so that a late or repeated command can't take the lock from its next holder.
+/// Frees only the acquisition with this token, so that a late or repeated command can't take the
+/// lock from its next holder.
 pub(crate) async fn release(
     store: &BoxedStore,
     name: &str,

@@ -1,4 +1,5 @@
-//! Incidents in which the operator's own action could cost a customer a paid order. The final audit checks that each ships.
+//! Incidents in which the operator's own action could cost a customer a paid order. The final audit
+//! checks that each ships.
 
 use alkstore::{HOUR, Job, JobState, MINUTE};
 

@@ -111,7 +111,8 @@ pub(super) async fn a_fan_in_without_members_is_ready_at_once<H: Harness>(h: &H)
     q.assert_tidy(h).await;
 }
 
-/// A retry or a release is no end. After a death, neither a requeue nor a purge changes the counts or holds up the follow-up.
+/// A retry or a release is no end. After a death, neither a requeue nor a purge changes the counts
+/// or holds up the follow-up.
 // Guarantees: FI3
 pub(super) async fn the_first_end_of_a_member_is_final<H: Harness>(h: &H) {
     let q = open(h).await;
@@ -170,8 +171,8 @@ pub(super) async fn members_end_at_the_same_time<H: Harness>(h: &H) {
     q.assert_tidy(h).await;
 }
 
-/// The last two members end in transactions that are open together, and commit or roll back in either order. Neither waits for
-/// the other, and the follow-up for both.
+/// The last two members end in transactions that are open together, and commit or roll back in
+/// either order. Neither waits for the other, and the follow-up for both.
 // Guarantees: FI4
 pub(super) async fn members_end_in_open_transactions<H: Harness>(h: &H) {
     if !h.concurrent_writers() {

@@ -11,8 +11,8 @@ use crate::Extension;
 use crate::support::count_rows;
 use crate::transfer::{assert_same, copy, records, reference};
 
-/// The outputs of plain handlers, of those in a transaction and of batches reach the follow-up, without `keep_done`. It sends
-/// another fan-in.
+/// The outputs of plain handlers, of those in a transaction and of batches reach the follow-up,
+/// without `keep_done`. It sends another fan-in.
 // Guarantees: FI3
 pub(super) async fn a_follow_up_reads_outputs_and_fans_out_again<H: Harness>(h: &H) {
     let q = open(h).await;
@@ -84,8 +84,8 @@ pub(super) async fn pages_of_members_are_bounded<H: Harness>(h: &H) {
     assert_eq!(ids(0, 0).await, [0; 0]);
 }
 
-/// A follow-up expires while its members go on, and its queue knows when. Requeued, it waits for the rest and reads all. Its
-/// fan-in goes with the purge.
+/// A follow-up expires while its members go on, and its queue knows when. Requeued, it waits for
+/// the rest and reads all. Its fan-in goes with the purge.
 // Guarantees: FI2
 pub(super) async fn a_follow_up_expires_and_is_requeued<H: Harness>(h: &H) {
     let q = open(h).await;
@@ -125,7 +125,8 @@ pub(super) async fn a_follow_up_expires_and_is_requeued<H: Harness>(h: &H) {
     q.assert_tidy(h).await;
 }
 
-/// A cancel of the fan-in takes its live members along, also from a member's handler. One of the follow-up alone does not.
+/// A cancel of the fan-in takes its live members along, also from a member's handler. One of the
+/// follow-up alone does not.
 // Guarantees: FI2
 pub(super) async fn a_fan_in_is_cancelled_with_its_members<H: Harness>(h: &H) {
     let q = open(h).await;

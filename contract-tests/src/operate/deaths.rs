@@ -201,7 +201,8 @@ pub(super) async fn a_notice_shares_the_commit_of_its_death<H: Harness>(h: &H) {
     );
 }
 
-/// A waiting worker handles the deaths of its own process and of another once, also in an outbox. A dead notice leaves none.
+/// A waiting worker handles the deaths of its own process and of another once, also in an outbox. A
+/// dead notice leaves none.
 // Guarantees: ND2
 pub(super) async fn a_worker_handles_each_death_once<H: Harness>(h: &H) {
     let (store, other, stop) = (h.open().await, h.open().await, StopToken::new());
@@ -249,7 +250,8 @@ pub(super) async fn a_worker_handles_each_death_once<H: Harness>(h: &H) {
     assert_eq!(store.stats().await.unwrap().queues.len(), 2);
 }
 
-/// A drain handles the notice of a job that its own claim or sweep finds expired, also in a queue that it does not claim from.
+/// A drain handles the notice of a job that its own claim or sweep finds expired, also in a queue
+/// that it does not claim from.
 // Guarantees: ND2
 pub(super) async fn a_drain_handles_the_deaths_that_it_causes<H: Harness>(h: &H) {
     let store = h.open().await;

@@ -237,7 +237,8 @@ pub(super) async fn a_sweep_strands_no_waiting_job<H: Harness>(h: &H) {
     assert_eq!(worker.drain_now().await.unwrap().done, 4);
 }
 
-/// A grouped follow-up that is never due looks like one that still waits for its members. A sweep must not keep releasing it.
+/// A grouped follow-up that is never due looks like one that still waits for its members. A sweep
+/// must not keep releasing it.
 // Guarantees: A7
 pub(super) async fn a_sweep_ends_beside_a_follow_up_that_is_never_due<H: Harness>(h: &H) {
     let store = h.open().await;

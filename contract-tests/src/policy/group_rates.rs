@@ -115,7 +115,8 @@ pub(super) async fn many_rated_groups_and_jobs_hide_no_other<H: Harness>(h: &H) 
     assert_eq!(worker.drain_now().await.unwrap().done, 1);
 }
 
-/// A rate holds for jobs that were opened before it. A higher one, its removal and a clock that is set back need no long wait.
+/// A rate holds for jobs that were opened before it. A higher one, its removal and a clock that is
+/// set back need no long wait.
 // Guarantees: GR2
 pub(super) async fn a_changed_group_rate_strands_no_job<H: Harness>(h: &H) {
     let (_, queue) = rated(h, Policy::default()).await;

@@ -7,7 +7,8 @@ use super::*;
 use crate::Extension;
 use crate::reference::Reference;
 
-/// A step that has failed or was dropped runs again after a restart. So a handler cannot make up for it, and then get both.
+/// A step that has failed or was dropped runs again after a restart. So a handler cannot make up
+/// for it, and then get both.
 // Guarantees: RU1
 pub(super) async fn no_step_builds_on_a_failure<H: Harness>(h: &H) {
     let runs = open(h).await;
@@ -65,7 +66,8 @@ pub(super) async fn failed_steps_are_called_again_in_their_order<H: Harness>(h: 
     assert_eq!(runs.log.all(), ["charge", "note", "ship"]);
 }
 
-/// A call that is dropped before its body counts as failed too. One in a task of its own returns when the attempt is over.
+/// A call that is dropped before its body counts as failed too. One in a task of its own returns
+/// when the attempt is over.
 // Guarantees: RU1
 pub(super) async fn steps_outside_of_the_handlers_flow_do_no_harm<H: Harness>(h: &H) {
     let runs = open(h).await;
@@ -137,7 +139,8 @@ pub(super) async fn a_run_has_limits<H: Harness>(h: &H) {
     );
 }
 
-/// In `handle_tx`, inside another step and with another engine a step fails, and does not hang. So it does if the engine lacks runs.
+/// In `handle_tx`, inside another step and with another engine a step fails, and does not hang. So
+/// it does if the engine lacks runs.
 // Guarantees: RU3
 #[expect(deprecated, reason = "also runs on engines without `RunControl`")]
 pub(super) async fn steps_are_refused_where_they_cannot_work<H: Harness>(h: &H) {

@@ -62,7 +62,8 @@ pub(super) async fn a_requeue_keeps_the_run<H: Harness>(h: &H) {
     runs.assert_tidy(h).await;
 }
 
-/// For its key, a sleeper counts as processing: in the library, in SQL, and after a requeue. A signal alone begins no run.
+/// For its key, a sleeper counts as processing: in the library, in SQL, and after a requeue. A
+/// signal alone begins no run.
 // Guarantees: RU7
 pub(super) async fn a_begun_run_keeps_its_payload<H: Harness>(h: &H) {
     let runs = open(h).await;
@@ -146,8 +147,8 @@ pub(super) async fn a_sleeper_keeps_its_group_and_frees_a_limit<H: Harness>(h: &
     assert_eq!(runs.log.all(), ["3", "1", "2"]);
 }
 
-/// Steps, signals and joins stay with a dead or a kept job. They go with an ack, a cancel, a purge and a retention, also if the job
-/// has only had a signal.
+/// Steps, signals and joins stay with a dead or a kept job. They go with an ack, a cancel, a purge
+/// and a retention, also if the job has only had a signal.
 // Guarantees: RU8
 pub(super) async fn a_run_goes_with_the_last_trace_of_its_job<H: Harness>(h: &H) {
     let runs = open(h).await;

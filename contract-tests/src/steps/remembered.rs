@@ -4,8 +4,8 @@ use tokio::time::sleep;
 
 use super::*;
 
-/// A failure is not stored, a value is decoded the first time too, and keys are stable. Each step that ends gives the job its attempts
-/// back.
+/// A failure is not stored, a value is decoded the first time too, and keys are stable. Each step
+/// that ends gives the job its attempts back.
 // Guarantees: RU1, RU4
 pub(super) async fn a_step_that_has_ended_is_not_run_again<H: Harness>(h: &H) {
     let runs = open(h).await;

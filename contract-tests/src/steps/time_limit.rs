@@ -6,7 +6,8 @@ use tokio::time::{sleep, timeout};
 
 use super::*;
 
-/// The wait for the turn of a transaction is outside of the time limit. An attempt that is cancelled in it begins no step.
+/// The wait for the turn of a transaction is outside of the time limit. An attempt that is
+/// cancelled in it begins no step.
 // Guarantees: RU2
 pub(super) async fn a_step_waits_for_its_turn_as_a_transaction_does<H: Harness>(h: &H) {
     let runs = open(h).await;

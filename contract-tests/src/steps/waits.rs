@@ -5,7 +5,8 @@ use futures::FutureExt as _;
 
 use super::*;
 
-/// A job with one attempt sleeps twice. Neither a handler that ignores the result nor a new time changes a sleep that has begun.
+/// A job with one attempt sleeps twice. Neither a handler that ignores the result nor a new time
+/// changes a sleep that has begun.
 // Guarantees: RU4
 pub(super) async fn a_sleep_costs_no_attempt_and_has_one_deadline<H: Harness>(h: &H) {
     let runs = open(h).await;
@@ -45,8 +46,8 @@ pub(super) async fn a_sleep_costs_no_attempt_and_has_one_deadline<H: Harness>(h:
     runs.assert_tidy(h).await;
 }
 
-/// Signals come before the start, during the attempt, and after the suspension. Each attempt gets the same results, also for a
-/// timeout that a signal has followed.
+/// Signals come before the start, during the attempt, and after the suspension. Each attempt gets
+/// the same results, also for a timeout that a signal has followed.
 // Guarantees: RU5
 #[expect(deprecated, reason = "covers `Queue::signal` and its variants")]
 pub(super) async fn a_signal_is_consumed_once_whenever_it_comes<H: Harness>(h: &H) {

@@ -45,7 +45,8 @@ pub(super) async fn a_batch_waits_until_it_is_full_or_its_time_is_up<H: Harness>
     running.stop(h).await;
 }
 
-/// A claim lapses unnoticed while its batch fills, and the worker claims the job again. A last attempt is a call of its own.
+/// A claim lapses unnoticed while its batch fills, and the worker claims the job again. A last
+/// attempt is a call of its own.
 // Guarantees: H6
 pub(super) async fn a_batch_has_no_job_twice<H: Harness>(h: &H) {
     let store = h.open().await;
@@ -167,7 +168,8 @@ pub(super) async fn a_batch_in_a_transaction_commits_only_what_is_done<H: Harnes
     );
 }
 
-/// A batch leaves out a job that was cancelled while it filled or that its wrapper refuses, and does not wait for an expiry.
+/// A batch leaves out a job that was cancelled while it filled or that its wrapper refuses, and
+/// does not wait for an expiry.
 // Guarantees: H6
 pub(super) async fn a_batch_has_only_jobs_that_may_run<H: Harness>(h: &H) {
     let (store, calls) = (h.open().await, Calls::default());

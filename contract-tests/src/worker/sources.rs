@@ -303,7 +303,8 @@ pub(super) async fn a_stuck_consumer_follows_its_saved_offset<H: Harness>(h: &H)
     running.stop(h).await;
 }
 
-/// The order of a consumer by key is stored for a queue, so the source refuses an outbox. The deprecated registration takes it.
+/// The order of a consumer by key is stored for a queue, so the source refuses an outbox. The
+/// deprecated registration takes it.
 #[expect(deprecated)]
 // Guarantees: H4
 pub(super) async fn only_the_former_consumer_by_key_takes_an_outbox<H: Harness>(h: &H) {

@@ -1,4 +1,5 @@
-//! The base suite on an engine that has only the required methods (apart from savepoints), and drops every optional field.
+//! The base suite on an engine that has only the required methods (apart from savepoints), and
+//! drops every optional field.
 
 mod engine;
 

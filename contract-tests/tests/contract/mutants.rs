@@ -78,7 +78,8 @@ mod checkpoints {
     }
 }
 
-/// Only the deadlock case. This mutant merely approximates concurrent writers, so other cases could fail for the wrong reason.
+/// Only the deadlock case. This mutant merely approximates concurrent writers, so other cases could
+/// fail for the wrong reason.
 mod deadlocks {
     pub(super) fn table<H: alkstore_contract_tests::Harness>()
     -> Vec<(&'static str, super::CaseFn<H>)> {

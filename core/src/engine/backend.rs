@@ -35,8 +35,8 @@ fn no_result() -> Error {
     Error::database("the engine broke its contract", "no result for an item")
 }
 
-/// The maximum number of jobs swept in one commit. It is also the usual limit for a [trim](super::Streams::trim_events).
-/// An engine should process fewer if that many would delay other writers.
+/// The maximum number of jobs swept in one commit. It is also the usual limit for a
+/// [trim](super::Streams::trim_events). An engine should process fewer if that many would delay other writers.
 pub const MAX_PER_STEP: i64 = 1000;
 
 /// The size in bytes at which an export page is full.

@@ -38,7 +38,8 @@ pub(crate) fn apply_statement(engine: &impl Engine) -> Result<String> {
 mod sealed {
     use super::{Duration, Engine, Offline, Result, apply_statement};
 
-    /// What encoding a job asks of an engine. The prefix keeps these names from clashing with those of an engine's other traits.
+    /// What encoding a job asks of an engine. The prefix keeps these names from clashing with those
+    /// of an engine's other traits.
     pub trait Sealed: Sized {
         fn __clock_subsec(&self) -> Option<Duration>;
         fn __has_groups(&self) -> bool;

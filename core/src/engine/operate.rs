@@ -360,7 +360,8 @@ pub trait Operate: Backend {
         false
     }
 
-    /// Returns the stamp that a claim would get now. When it changes, workers check that their death notices are still enabled.
+    /// Returns the stamp that a claim would get now. When it changes, workers check that their
+    /// death notices are still enabled.
     ///
     /// **Optional** (lost commits). The default returns no stamp.
     fn server_stamp(&self) -> impl Future<Output = Result<Stamp>> + Send {
@@ -536,12 +537,14 @@ pub trait Operate: Backend {
         async { Ok(Vec::new()) }
     }
 
-    /// Returns the workers that have [recorded activity](Operate::record_activity) in this queue within the last `max_age_s`
-    /// seconds, in any order.
+    /// Returns the workers that have [recorded activity](Operate::record_activity) in this queue
+    /// within the last `max_age_s` seconds, in any order.
     ///
-    /// **Optional**, and tested with the `LongRetries` extension, which is from the same release. The default returns an empty list.
+    /// **Optional**, and tested with the `LongRetries` extension, which is from the same release.
+    /// The default returns an empty list.
     ///
-    /// Idle workers use this to decide whether to back off. Without it, every enqueue makes each of them attempt a claim.
+    /// Idle workers use this to decide whether to back off. Without it, every enqueue makes each of
+    /// them attempt a claim.
     fn active_workers(
         &self,
         queue: &str,
@@ -697,16 +700,17 @@ pub trait Operate: Backend {
         async { Err(lacks_repairs()) }
     }
 
-    /// Returns `true` if the engine implements the next three methods, and [`Queues::sweep_jobs`](super::Queues::sweep_jobs) deletes
-    /// whatever a deleted job has left behind, even if its queue is never claimed from again.
+    /// Returns `true` if the engine implements the next three methods, and
+    /// [`Queues::sweep_jobs`](super::Queues::sweep_jobs) deletes whatever a deleted job has left
+    /// behind, even if its queue is never claimed from again.
     ///
     /// **Optional** (erasure). The default returns `false`.
     fn has_erasure(&self) -> bool {
         false
     }
 
-    /// Deletes the done and cancelled jobs among `ids`, with their steps and signals, and returns their ids. Their unique keys
-    /// stay reserved.
+    /// Deletes the done and cancelled jobs among `ids`, with their steps and signals, and returns
+    /// their ids. Their unique keys stay reserved.
     ///
     /// **Optional** (erasure). The default returns an error.
     fn delete_history(
@@ -730,8 +734,8 @@ pub trait Operate: Backend {
         async { Err(lacks_erasure()) }
     }
 
-    /// Returns the queues with a done job, a cancelled job or a reserved key that a sweep could have deleted `min_age_s` seconds
-    /// ago, in any order. The cost must not depend on the number of jobs.
+    /// Returns the queues with a done job, a cancelled job or a reserved key that a sweep could have
+    /// deleted `min_age_s` seconds ago, in any order. The cost must not depend on the number of jobs.
     ///
     /// **Optional** (erasure). The default returns an empty list.
     fn list_unswept_queues(

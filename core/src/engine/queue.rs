@@ -746,10 +746,11 @@ pub trait Queues: Backend {
         false
     }
 
-    /// Returns the claim count that a stamped claim stands for, or `None` if a failover has lost that claim or its step. The claim may
-    /// have ended since.
+    /// Returns the claim count that a stamped claim stands for, or `None` if a failover has lost
+    /// that claim or its step. The claim may have ended since.
     ///
-    /// **Optional** (lost commits). Only called if [`Backend::checks_claim_stamps`] returns `true`. The default returns an error.
+    /// **Optional** (lost commits). Only called if [`Backend::checks_claim_stamps`] returns `true`.
+    /// The default returns an error.
     fn find_claim_count(
         &self,
         scope: Scope<'_, Self::Conn>,

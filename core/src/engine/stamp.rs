@@ -48,8 +48,8 @@ impl PartialEq for Stamp {
     }
 }
 
-/// An event that a reader has seen. It is *lost* if its offset is beyond the stream's last one, or now belongs to an event with
-/// another stamp. A trimmed event isn't lost.
+/// An event that a reader has seen. It is *lost* if its offset is beyond the stream's last one, or
+/// now belongs to an event with another stamp. A trimmed event isn't lost.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EventId {

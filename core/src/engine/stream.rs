@@ -184,10 +184,11 @@ pub trait Streams: Backend {
         bytes: i64,
     ) -> impl Future<Output = Result<Vec<StreamEvent>>> + Send;
 
-    /// Like [`Streams::read_page`], but returns `None` if a failover has [lost](EventId) the event `last`. The check and the
-    /// read must reach the same server.
+    /// Like [`Streams::read_page`], but returns `None` if a failover has [lost](EventId) the event
+    /// `last`. The check and the read must reach the same server.
     ///
-    /// **Optional** (lost commits). Only called for events with a [stamp](StreamEvent::stamp). The default checks nothing.
+    /// **Optional** (lost commits). Only called for events with a [stamp](StreamEvent::stamp). The
+    /// default checks nothing.
     fn read_page_after(
         &self,
         stream: &str,
@@ -202,8 +203,8 @@ pub trait Streams: Backend {
         }
     }
 
-    /// Like [`Streams::advance_offset`] if `from` is set, and otherwise like [`Streams::save_offset`]. Also returns `false`, and
-    /// changes nothing, if a failover has [lost](EventId) the event `last`.
+    /// Like [`Streams::advance_offset`] if `from` is set, and otherwise like [`Streams::save_offset`].
+    /// Also returns `false`, and changes nothing, if a failover has [lost](EventId) the event `last`.
     ///
     /// **Optional** (lost commits). The default calls one of those methods, and ignores `last`.
     fn move_offset(

@@ -104,7 +104,8 @@ impl BulkOpts {
         }
     }
 
-    /// Returns whether claims would replace the cancelled jobs with those behind them, unless the queue is paused first.
+    /// Returns whether claims would replace the cancelled jobs with those behind them, unless the
+    /// queue is paused first.
     pub async fn needs_pause<E: Engine>(&self, queue: &Queue<E>) -> Result<bool> {
         let may_refill = match self.state {
             Some(JobState::Processing) => true,

@@ -141,10 +141,10 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
     ///
     /// # Errors
     ///
-    /// - [`Error::InvalidArgument`](crate::Error::InvalidArgument) if the [state](Self::state) isn't that of a live job or needs
-    ///   a paused queue, or if a dry run and a real one share a cursor.
-    /// - [`Error::Database`](crate::Error::Database) if a database call fails or the engine doesn't support bulk cancels.
-    ///   Earlier batches stay cancelled.
+    /// - [`Error::InvalidArgument`](crate::Error::InvalidArgument) if the [state](Self::state) isn't
+    ///   that of a live job or needs a paused queue, or if a dry run and a real one share a cursor.
+    /// - [`Error::Database`](crate::Error::Database) if a database call fails or the engine doesn't
+    ///   support bulk cancels. Earlier batches stay cancelled.
     ///
     /// # Cancel safety
     ///

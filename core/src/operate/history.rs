@@ -8,19 +8,20 @@ use crate::queue::Queue;
 
 /// # Deleting history
 impl<E: Engine> Queue<E> {
-    /// Deletes up to `limit` done and cancelled jobs that match `filter`, with their outputs, steps and signals. Returns their number.
+    /// Deletes up to `limit` done and cancelled jobs that match `filter`, with their outputs, steps
+    /// and signals. Returns their number.
     ///
-    /// If more jobs match, it deletes those with the lowest ids. To find them, it passes the queue's whole history to `filter`,
-    /// even if the limit is small.
+    /// If more jobs match, it deletes those with the lowest ids. To find them, it passes the
+    /// queue's whole history to `filter`, even if the limit is small.
     ///
-    /// [`Queue::wait`] then finds nothing for them. Their unique keys stay reserved, so that a duplicate still doesn't run; see
-    /// [`Queue::free_key`]. This method doesn't see jobs that are past their retention, and may leave child jobs' results behind.
-    /// Call [`Queue::sweep_expired`] afterwards to delete both.
+    /// [`Queue::wait`] then finds nothing for them. Their unique keys stay reserved, so that a duplicate still
+    /// doesn't run; see [`Queue::free_key`]. This method doesn't see jobs that are past their retention, and may
+    /// leave child jobs' results behind. Call [`Queue::sweep_expired`] afterwards to delete both.
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database) if a database call fails or the engine doesn't support this. Jobs that were already
-    /// deleted stay deleted.
+    /// [`Error::Database`](crate::Error::Database) if a database call fails or the engine doesn't
+    /// support this. Jobs that were already deleted stay deleted.
     ///
     /// # Cancel safety
     ///
@@ -46,8 +47,9 @@ impl<E: Engine> Queue<E> {
         self.change_matching(opts, filter).await
     }
 
-    /// Deletes a key that [`unique_for`](crate::JobBuilder::unique_for) has reserved, so that the next job with this key runs.
-    /// Returns `false` if the key isn't reserved, or belongs to a live job. If a dead workflow had reserved it, bulk restarts then skip that workflow.
+    /// Deletes a key that [`unique_for`](crate::JobBuilder::unique_for) has reserved, so that the
+    /// next job with this key runs. Returns `false` if the key isn't reserved, or belongs to a live
+    /// job. If a dead workflow had reserved it, bulk restarts then skip that workflow.
     ///
     /// # Errors
     ///

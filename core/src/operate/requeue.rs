@@ -116,7 +116,8 @@ impl<E: Engine> Queue<E> {
     ///
     /// # Errors
     ///
-    /// Same as [`Queue::requeue_where`], and [`Error::InvalidArgument`](crate::Error::InvalidArgument) if `time` is zero.
+    /// Same as [`Queue::requeue_where`], and
+    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument) if `time` is zero.
     ///
     /// # Cancel safety
     ///

@@ -47,8 +47,8 @@ impl<E: Engine> Queue<E> {
     /// Turns off death notices for this queue. Returns `false` if they were already off.
     ///
     /// Notices that are already enqueued are kept. Starting a worker that handles this queue's
-    /// [`deaths`](crate::TypedQueue::deaths) turns notices back on. If such a worker is still running, it also turns them on
-    /// when Postgres restarts or fails over.
+    /// [`deaths`](crate::TypedQueue::deaths) turns notices back on. If such a worker is still
+    /// running, it also turns them on when Postgres restarts or fails over.
     ///
     /// # Errors
     ///

@@ -80,8 +80,9 @@ impl<E: Engine> Store<E> {
         Ok(false)
     }
 
-    /// Repeats a request that came during an attempt which has just failed or snoozed. Otherwise a saga's rollback would
-    /// wait for the delay to end, and a plain job would keep its unique key and its place in its group until then.
+    /// Repeats a request that came during an attempt which has just failed or snoozed. Otherwise a
+    /// saga's rollback would wait for the delay to end, and a plain job would keep its unique key
+    /// and its place in its group until then.
     pub(crate) async fn cancel_if_requested(&self, queue: &str, job: &Job) {
         let id = job.run_or_own_id();
         let cancel = async {

@@ -71,7 +71,8 @@ fn path_of_difference(one: &Value, other: &Value) -> Option<String> {
         }
         (Value::Object(one), Value::Object(other)) => {
             let (lost, gained) = (extra_fields(one, other), extra_fields(other, one));
-            // `#[serde(default)]` adds empty fields. But one that replaces another may be a different variant of an enum.
+            // `#[serde(default)]` adds empty fields. But one that replaces another may be a
+            // different variant of an enum.
             let is_replaced = !lost.is_empty() && !gained.is_empty();
             match lost
                 .iter()

@@ -68,8 +68,8 @@ impl<'a, E: Engine, T: Serialize> JobBuilder<'a, E, T> {
 
     /// Like [`JobBuilder::cron`], for a `spec` that begins with seconds, as in the `cron` crate or Quartz.
     ///
-    /// The second must be `0`, and an optional seventh field, the year, must be `*`. The schedule is stored and listed with the
-    /// other five fields. Nicknames such as `@daily` work too.
+    /// The second must be `0`, and an optional seventh field, the year, must be `*`. The schedule
+    /// is stored and listed with the other five fields. Nicknames such as `@daily` work too.
     ///
     /// Libraries disagree about the following, so awaiting the builder returns
     /// [`Error::InvalidSpec`](crate::Error::InvalidSpec) for them:

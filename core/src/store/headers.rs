@@ -39,9 +39,9 @@ impl<E: MaybeEngine> Store<E> {
     /// The function receives the headers set by the sender and may change them. It replaces any earlier
     /// function. Existing clones of the store aren't affected, and schedules carry no headers.
     ///
-    /// A queue or stream of one clone can send in another clone's transaction. The transaction's
-    /// function then runs first, and the handle's only adds the headers that are still missing. If you send a
-    /// fan-in without a transaction, the follow-up gets its headers from the members' store first, and then from its own.
+    /// A queue or stream of one clone can send in another clone's transaction. The transaction's function then
+    /// runs first, and the handle's only adds the headers that are still missing. If you send a fan-in without a
+    /// transaction, the follow-up gets its headers from the members' store first, and then from its own.
     ///
     /// ```
     /// # use alkstore::{Engine, Store};

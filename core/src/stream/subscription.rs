@@ -102,8 +102,8 @@ impl<E: Engine> Stream<E> {
 ///
 /// As a [`futures::Stream`] it yields the results of [`EventReceiver::recv`].
 ///
-/// If a failover loses events that the receiver has read, the next read or [`save_offset`](Self::save_offset) returns one transient
-/// error. The receiver then continues after the saved offset, so it can repeat events.
+/// If a failover loses events that the receiver has read, the next read or [`save_offset`](Self::save_offset)
+/// returns one transient error. The receiver then continues after the saved offset, so it can repeat events.
 #[pin_project]
 pub struct EventReceiver<E: Engine> {
     stream: Stream<E>,

@@ -110,8 +110,8 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         self
     }
 
-    /// Calls [`Queue::sweep_expired`](crate::Queue::sweep_expired) at roughly this interval, on
-    /// every queue and outbox whose jobs or dead job notices this worker handles. The first sweep starts within ten seconds.
+    /// Calls [`Queue::sweep_expired`](crate::Queue::sweep_expired) at roughly this interval, on every queue and
+    /// outbox whose jobs or dead job notices this worker handles. The first sweep starts within ten seconds.
     pub fn sweep(mut self, interval: Duration) -> Self {
         self.parts.push(Part::Sweep(interval, |interval, leases| {
             outlined(sweep(*interval, &leases.shared))

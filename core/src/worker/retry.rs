@@ -61,7 +61,8 @@ impl<E: Engine> Shared<E> {
         Ok(result.ok())
     }
 
-    /// Runs `call` for each item after roughly `first_delay`, and then at roughly this interval. Shutdown drops a call in progress.
+    /// Runs `call` for each item after roughly `first_delay`, and then at roughly this interval.
+    /// Shutdown drops a call in progress.
     pub(crate) async fn every<'i, I, T, F: Future<Output = Result<T>> + Send>(
         &self,
         first_delay: Duration,

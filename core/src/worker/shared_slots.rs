@@ -1,7 +1,8 @@
 //! Slots that several sources share.
 //!
-//! A source takes slots first, and then claims one job or batch for each, so a waiting job stays unclaimed. The [`ledger`] decides
-//! who gets a free slot. This module wakes that source, and returns slots when their guards are dropped.
+//! A source takes slots first, and then claims one job or batch for each, so a waiting job stays
+//! unclaimed. The [`ledger`] decides who gets a free slot. This module wakes that source, and
+//! returns slots when their guards are dropped.
 
 mod ledger;
 
@@ -25,12 +26,13 @@ const MAX_STALL: Duration = Duration::from_secs(1);
 
 /// A pool of slots, which limits how many handlers several sources run at once. Clones share the slots.
 ///
-/// Pass it to [`Slots::within`](super::Slots::within) or [`Batches::within`](super::Batches::within). The sources can belong to any
-/// workers of this process. Other processes aren't limited; for that, use a [`Policy`](crate::Policy).
+/// Pass it to [`Slots::within`](super::Slots::within) or [`Batches::within`](super::Batches::within). The sources can
+/// belong to any workers of this process. Other processes aren't limited; for that, use a [`Policy`](crate::Policy).
 ///
-/// A free slot goes to the source with the highest [priority](Self::priority), then to the one that holds the fewest slots, then
-/// to the one that was served longest ago. A store's `handle_tx` sources share a cap, which is the number of handlers that can have a
-/// transaction open at once: one on SQLite, and four fifths of the connection pool on Postgres. Other sources can use the rest.
+/// A free slot goes to the source with the highest [priority](Self::priority), then to the one that
+/// holds the fewest slots, then to the one that was served longest ago. A store's `handle_tx` sources
+/// share a cap, which is the number of handlers that can have a transaction open at once: one on SQLite,
+/// and four fifths of the connection pool on Postgres. Other sources can use the rest.
 ///
 /// ```
 /// # use alkstore::{Engine, Store, TypedQueue, worker::SharedSlots};
@@ -65,11 +67,13 @@ impl SharedSlots {
         }
     }
 
-    /// Returns a handle to the same pool, whose sources are served before those with a lower priority. The default is 0.
+    /// Returns a handle to the same pool, whose sources are served before those with a lower
+    /// priority. The default is 0.
     ///
-    /// Running handlers aren't interrupted. A source with a steady backlog keeps all lower ones waiting, unless it has fewer slots
-    /// than the pool. But no slot is kept free for a job that can't start yet, because of its queue's limit, its group or a
-    /// recent crash. A job's own [priority](crate::JobBuilder::priority) only orders it within its queue.
+    /// Running handlers aren't interrupted. A source with a steady backlog keeps all lower ones
+    /// waiting, unless it has fewer slots than the pool. But no slot is kept free for a job that
+    /// can't start yet, because of its queue's limit, its group or a recent crash. A job's own
+    /// [priority](crate::JobBuilder::priority) only orders it within its queue.
     #[must_use]
     pub fn priority(&self, priority: i64) -> Self {
         Self {
@@ -112,7 +116,8 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// Waits for at least one slot. If the future is dropped, the source still wants slots, and keeps any that are set aside.
+    /// Waits for at least one slot. If the future is dropped, the source still wants slots, and
+    /// keeps any that are set aside.
     pub(super) async fn acquire(&self) -> Vec<Slot> {
         self.set_wants_slots(true);
         loop {

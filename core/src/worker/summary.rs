@@ -27,9 +27,9 @@ pub struct Summary {
     pub cancelled: u64,
     /// Signals that done or cancelled workflows never received.
     pub unconsumed_signals: u64,
-    /// Whether [`run_until_idle`](super::Worker::run_until_idle) left jobs that are due, because of a rate,
-    /// a limit, a pause or its stop token. Delays and backoffs don't count. It is also `true` if a limited or paused queue has
-    /// over 1,000 waiting jobs, and is always `false` after `run`.
+    /// Whether [`run_until_idle`](super::Worker::run_until_idle) left jobs that are due, because of a
+    /// rate, a limit, a pause or its stop token. Delays and backoffs don't count. It is also `true` if a
+    /// limited or paused queue has over 1,000 waiting jobs, and is always `false` after `run`.
     pub has_work_left: bool,
 }
 

@@ -9,7 +9,8 @@ use super::support::*;
 use alkstore::worker::{Attempt, Failure};
 use alkstore::{DAY, JobState, QueueOpts};
 
-/// Inserts "coupon", removes "survey" and renames "trial". `is_changed` is false in the first release, and true in the second.
+/// Inserts "coupon", removes "survey" and renames "trial". `is_changed` is false in the first
+/// release, and true in the second.
 async fn onboard(mut run: Attempt<App>, user: u64, is_changed: bool) -> Result<(), Failure> {
     // Either "survey" or "welcome" can come next.
     let is_past_coupon = run.will_replay("survey").await? || run.will_replay("welcome").await?;
@@ -31,7 +32,8 @@ async fn post(run: &Attempt<App>, name: &str, user: u64) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Lists the live and dead workflows whose step names match. For a removed step, pass `|names| names.contains(&"check")`.
+/// Lists the live and dead workflows whose step names match. For a removed step, pass
+/// `|names| names.contains(&"check")`.
 async fn find_workflows(app: &App, queue: &str, is_old: fn(&[&str]) -> bool) -> Result<Vec<i64>, Failure> {
     let queue = app.store.queue(queue, QueueOpts::default())?;
     let mut ids = Vec::new();

@@ -59,8 +59,8 @@ const BASE: i64 = 4;
 /// The revision that added staged events.
 pub(crate) const STAGED_EVENTS: i64 = 8;
 
-/// Returns the revisions at which an upgrade from `start` commits on its way, for the reason given at the top of the migration after
-/// each. Migrations up to 22 lock the tables of jobs, streams and locks together anyway.
+/// Returns the revisions at which an upgrade from `start` commits on its way, for the reason given at the top of
+/// the migration after each. Migrations up to 22 lock the tables of jobs, streams and locks together anyway.
 pub(super) fn intermediate_commits(start: i64) -> impl Iterator<Item = i64> {
     [22..23, 22..28, 22..29, 22..30, 1..31]
         .into_iter()

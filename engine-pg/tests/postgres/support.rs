@@ -14,8 +14,8 @@ pub(crate) fn empty_database() -> Database<'static> {
     PostgresServer::shared().create_database()
 }
 
-/// Creates a copy of a database that was migrated once, which takes longer than most tests. An external server would keep
-/// the original for good, so there the database is empty.
+/// Creates a copy of a database that was migrated once, which takes longer than most tests. An
+/// external server would keep the original for good, so there the database is empty.
 pub(crate) fn database() -> Database<'static> {
     static ORIGINAL: LazyLock<Database<'static>> = LazyLock::new(|| {
         let database = empty_database();

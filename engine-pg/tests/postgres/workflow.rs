@@ -1,6 +1,7 @@
 //! Workflows that overlap transactions whose commits are held, and their effects on other queues.
 //!
-//! The matrix holds the commit of the signal. Here it is the other side: its statement runs in a transaction of the test.
+//! The matrix holds the commit of the signal. Here it is the other side: its statement runs in a
+//! transaction of the test.
 
 mod races;
 mod repack;
@@ -393,7 +394,8 @@ async fn a_slow_claim_does_not_make_the_runs_late_that_it_resumes() {
     assert_eq!(runs.database.sql(count), before);
 }
 
-/// The counter of late jobs makes the claims of all queues scan from the beginning. A statement that crosses a second counts too.
+/// The counter of late jobs makes the claims of all queues scan from the beginning. A statement
+/// that crosses a second counts too.
 #[tokio::test]
 async fn a_resume_is_no_late_job() {
     let runs = Runs::new().await;

@@ -104,7 +104,8 @@ pub(crate) fn all_of(app: &App) -> Worker {
     })
 }
 
-/// The second attempt reaches "flaky" before it has replayed "b", so the handler is called twice. Then the failure is moved last.
+/// The second attempt reaches "flaky" before it has replayed "b", so the handler is called twice.
+/// Then the failure is moved last.
 pub(crate) fn failed_branch(app: &App) -> Worker {
     let source = app.orders.slots(2).strict_steps();
     app.worker().handle(source, async |run, order| {

@@ -53,10 +53,11 @@ pub(super) const STORE_LISTED_CANCELS: &str =
     store_outcomes!("cancelled", "{LEASE_END}, payload", "{IS_LISTED}");
 pub(super) const CANCEL_LISTED: &str = formatcp!("DELETE FROM __alkstore_jobs WHERE {IS_LISTED}");
 
-/// Builds a statement that ends the lease of a requeued job whose handler has ended. It must run just before the job is deleted.
+/// Builds a statement that ends the lease of a requeued job whose handler has ended. It must run
+/// just before the job is deleted.
 ///
-/// Without it, the parent's compensations would wait for that lease, because the trigger `__alkstore_live_run_gone` can't tell an ack
-/// from a deletion.
+/// Without it, the parent's compensations would wait for that lease, because the trigger
+/// `__alkstore_live_run_gone` can't tell an ack from a deletion.
 macro_rules! end_lease {
     ($now:literal, $selection:literal) => {
         formatcp!(

@@ -16,7 +16,8 @@ use crate::{BoxError, Result};
 
 #[derive(Deserialize)]
 pub(super) struct RestartForm {
-    /// Looked up if empty. Our links omit it, because a long queue name in each of a timeline's 200 links would inflate the page.
+    /// Looked up if empty. Our links omit it, because a long queue name in each of a timeline's 200
+    /// links would inflate the page.
     #[serde(default)]
     queue: String,
     /// The dead job's own id. If the workflow has run again since, the preview no longer applies.

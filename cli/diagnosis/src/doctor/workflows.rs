@@ -189,7 +189,8 @@ struct Wait {
     age_s: i64,
 }
 
-/// Returns a queue's suspended workflows with their waits, longest first. The flag is `false` if the list was truncated.
+/// Returns a queue's suspended workflows with their waits, longest first. The flag is `false` if
+/// the list was truncated.
 async fn longest_waits(
     store: &BoxedStore,
     name: &str,

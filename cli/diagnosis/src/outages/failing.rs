@@ -135,7 +135,8 @@ pub async fn waits(store: &BoxedStore, jobs: &[Job]) -> alkstore::Result<Vec<Opt
     Ok(waits)
 }
 
-/// Returns a dead job's last error. If that only says that the job or its lease expired, the handler's last error follows.
+/// Returns a dead job's last error. If that only says that the job or its lease expired, the
+/// handler's last error follows.
 pub fn cause_of_death(job: &Job) -> String {
     let last = job.last_error.as_deref().unwrap_or_default();
     // Errors from before a requeue say nothing about this death.

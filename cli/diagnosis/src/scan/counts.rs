@@ -1,7 +1,8 @@
 //! Counting each of a queue's jobs in exactly one [`Status`].
 //!
-//! Engines don't count retrying jobs, and count a suspended workflow twice. A sample tells these apart. The jobs beyond the
-//! sample keep the engine's coarser state, so the counts still add up, and the number of retrying jobs is a lower bound.
+//! Engines don't count retrying jobs, and count a suspended workflow twice. A sample tells these
+//! apart. The jobs beyond the sample keep the engine's coarser state, so the counts still add up,
+//! and the number of retrying jobs is a lower bound.
 
 use std::ops::{Index, IndexMut};
 
@@ -52,7 +53,8 @@ impl Counts {
                 .zip(&mut counts)
                 .filter(|(queue, _)| not_due(queue) > 0),
         );
-        // The largest queues are sampled. The smaller ones among them go first, and leave most of their share to the rest.
+        // The largest queues are sampled. The smaller ones among them go first, and leave most of
+        // their share to the rest.
         sampled.sort_by_key(|(queue, _)| not_due(queue));
         let (mut budget, total) = (Sample::JOBS, sampled.len());
         for (position, (queue, counts)) in sampled.into_iter().enumerate() {
@@ -175,7 +177,8 @@ impl Counts {
         }
     }
 
-    /// Takes the sampled jobs out of the engine's counts, and the suspended workflows out of the delayed and waiting jobs.
+    /// Takes the sampled jobs out of the engine's counts, and the suspended workflows out of the
+    /// delayed and waiting jobs.
     fn without(mut self, sample: &Sample) -> Self {
         let mut take = |status: Status, count: u64| {
             let taken = count.min(self[status].at_least);

@@ -41,8 +41,8 @@ impl Sample {
         let others = [List::READY, List::OPENED, List::PROCESSING, List::DEAD];
         let mut ranges = not_due(now);
         ranges.extend(others.map(|list| Range::from(Cursor::start(list))));
-        // The delayed list starts with the jobs that are already due. They get their own share, so that they can't use up
-        // that of the later ones.
+        // The delayed list starts with the jobs that are already due. They get their own share, so
+        // that they can't use up that of the later ones.
         ranges.push(Range {
             from: Cursor::start(List::DELAYED),
             is_due_only: true,

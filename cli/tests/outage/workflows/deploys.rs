@@ -1,7 +1,8 @@
 //! Takes a random saga through the guide's three releases for inserting, removing or renaming a step.
 //!
-//! Releases overlap and are reverted. Orders keep arriving and calls fail, so each deploy meets workflows that are new,
-//! waiting, retrying, dead or just repaired. No attempt may be refused, no effect may repeat, and every order must ship.
+//! Releases overlap and are reverted. Orders keep arriving and calls fail, so each deploy meets
+//! workflows that are new, waiting, retrying, dead or just repaired. No attempt may be refused, no
+//! effect may repeat, and every order must ship.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

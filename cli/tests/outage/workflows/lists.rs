@@ -298,7 +298,8 @@ async fn compare(store: &BoxedStore, seed: u64, api: &Api) -> Result {
     Ok(())
 }
 
-/// Here `all_of` is worse than the loop. A requeue must finish the plain step before a restart can retry the stored failure.
+/// Here `all_of` is worse than the loop. A requeue must finish the plain step before a restart can
+/// retry the stored failure.
 #[tokio::test]
 async fn a_step_and_a_try_step_that_both_give_up_need_a_repair_each() -> Result {
     let (database, clock) = (SqliteDatabase::with_tables("").await?, Clock::stopped());

@@ -134,7 +134,8 @@ pub(in crate::steps) async fn other_live_workflows_cannot_be_restarted<H: Harnes
     }
 }
 
-/// The handler ignores the error of a refund that may have taken effect. In the last case, the child's error names a step of the same name.
+/// The handler ignores the error of a refund that may have taken effect. In the last case, the
+/// child's error names a step of the same name.
 // Guarantees: LR3
 pub(in crate::steps) async fn a_failed_wait_cannot_be_restarted_once_a_later_step_has_begun<
     H: Harness,

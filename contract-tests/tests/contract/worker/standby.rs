@@ -130,8 +130,9 @@ const EVEN_SHARE: usize = 25;
 /// Starts four hosts, and waits until the others leave all jobs to host "a". Then "a" starts to behave like `host`, and
 /// 150 jobs are sent, with an extra delay of `gap` after each. Returns the percentage of first attempts that "a" gets.
 ///
-/// On paused time, the worker that started first usually wins a race. Host "a" starts last, so it normally gets a job only while
-/// the others pause. It can also win when all three other claims happen to yield first (`Lanes::should_yield` in core).
+/// On paused time, the worker that started first usually wins a race. Host "a" starts last, so it
+/// normally gets a job only while the others pause. It can also win when all three other claims
+/// happen to yield first (`Lanes::should_yield` in core).
 async fn share_of_host_a(host: Host, gap: Duration) -> usize {
     /// A job that succeeds at once on every host.
     const WARM_UP: i64 = -1;

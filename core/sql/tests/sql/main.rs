@@ -1,4 +1,5 @@
-//! Tests of `alkstore-sql`. Those of UUIDs, times and JSON are in the `drivers` workspace, which has sqlx's features for them.
+//! Tests of `alkstore-sql`. Those of UUIDs, times and JSON are in the `drivers` workspace, which
+//! has sqlx's features for them.
 
 #![allow(
     clippy::unwrap_used,

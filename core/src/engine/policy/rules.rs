@@ -191,13 +191,13 @@ impl Policy {
     /// Lets a group's next job start while a job backs off, is snoozed or waits for a step's next try.
     /// Requires [`Policy::group_limit()`].
     ///
-    /// Use this for fairness between tenants, so that a few jobs that keep failing don't stop a tenant's other
-    /// work. **It gives up the group's order:** the job becomes a [waiting](crate::JobState::Waiting) job, and joins the back
-    /// of the group when its delay ends. So it can't be combined with [`Policy::hold_on_dead()`], and the queue of a
-    /// by-key consumer ignores it.
+    /// Use this for fairness between tenants, so that a few jobs that keep failing don't stop a tenant's
+    /// other work. **It gives up the group's order:** the job becomes a [waiting](crate::JobState::Waiting)
+    /// job, and joins the back of the group when its delay ends. So it can't be combined with
+    /// [`Policy::hold_on_dead()`], and the queue of a by-key consumer ignores it.
     ///
-    /// Nor can it be combined with [`Policy::resume_priority()`]. A workflow keeps its raised priority when it fails, so
-    /// its retries would go before every tenant's new jobs.
+    /// Nor can it be combined with [`Policy::resume_priority()`]. A workflow keeps its raised
+    /// priority when it fails, so its retries would go before every tenant's new jobs.
     ///
     /// A job keeps its place after a shutdown or a crash. One that is already
     /// backing off when you set this keeps its place until it fails again.

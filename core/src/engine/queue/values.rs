@@ -202,8 +202,8 @@ pub struct Settlement<'a> {
     /// Whether the job is known to have had a group, but no unique key or fan-in, when it was
     /// claimed. Engines may use this to skip looking for those effects.
     pub is_only_grouped: bool,
-    /// Whether the job is known to have been requeued. This implies `has_effects`. An engine that makes compensations wait for
-    /// a requeued child's lease may use this to lift that wait, if the settlement ends the job.
+    /// Whether the job is known to have been requeued. This implies `has_effects`. An engine that makes compensations
+    /// wait for a requeued child's lease may use this to lift that wait, if the settlement ends the job.
     pub was_requeued: bool,
     /// Whether to fail with [`Error::locked`](crate::Error::locked) instead of waiting for another
     /// transaction. Set for the ack in a handler's transaction, where waiting could deadlock: the

@@ -46,8 +46,8 @@ pub enum CancelTarget<'a> {
 pub enum CancelOutcome {
     /// The job hadn't started and had no signals, so it was cancelled immediately.
     Cancelled,
-    /// The request is stored. That doesn't promise a cancellation: a workflow completes normally if it has no wait left,
-    /// or is [past its point of no return](crate::Workflow::is_past_point_of_no_return_tx).
+    /// The request is stored. That doesn't promise a cancellation: a workflow completes normally if it has no
+    /// wait left, or is [past its point of no return](crate::Workflow::is_past_point_of_no_return_tx).
     Requested,
     /// The workflow is dead or expired. The request is stored, and takes effect after a requeue.
     Dead,

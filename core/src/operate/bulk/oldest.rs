@@ -11,9 +11,11 @@ use crate::error::Result;
 use crate::runtime::yield_between_chunks;
 
 impl<E: Engine> Bulk<'_, E> {
-    /// Call this before the first page. It does nothing and returns `false` unless this is a purge of history with a limit.
+    /// Call this before the first page. It does nothing and returns `false` unless this is a purge
+    /// of history with a limit.
     ///
-    /// If it returns `true`, later pages contain only the selected jobs. Don't ask a user's filter again, because it may keep state.
+    /// If it returns `true`, later pages contain only the selected jobs. Don't ask a user's filter
+    /// again, because it may keep state.
     pub async fn narrow_to_lowest_ids(
         &mut self,
         is_selected: &mut (dyn FnMut(&Job) -> bool + Send),

@@ -24,8 +24,8 @@ pub fn is_refused_change(error: &str) -> bool {
     own_part(error).contains(JobError::REFUSED_CHANGE)
 }
 
-/// Returns the step to name as the cause of the job's error. A restart begins at `first`, but the error may come from a sibling
-/// that failed after it.
+/// Returns the step to name as the cause of the job's error. A restart begins at `first`, but the
+/// error may come from a sibling that failed after it.
 #[must_use]
 pub fn blamed_step<'s>(job: &Job, steps: &'s [Step], first: &'s Step) -> &'s Step {
     let error = job.last_error.as_deref().unwrap_or_default();
@@ -49,8 +49,8 @@ pub(crate) fn with_unfinished_step(error: String, name: &str) -> String {
     }
 }
 
-/// Returns the last step. If that failed in a branch of `all`, also returns the siblings' failures directly before it. None
-/// of these can have depended on another, so a restart can treat them as one.
+/// Returns the last step. If that failed in a branch of `all`, also returns the siblings' failures
+/// directly before it. None of these can have depended on another, so a restart can treat them as one.
 pub(super) fn last_results(steps: &[Step]) -> &[Step] {
     let mut branches = steps.iter().rev().map_while(Step::failed_branch);
     let siblings = branches.next().map_or(0, |BranchId(all, position)| {
@@ -70,8 +70,8 @@ pub(super) fn names_other_step(error: &str, steps: &[Step]) -> bool {
     (steps.iter().fold(error.to_owned(), without)).contains("step \"")
 }
 
-/// Returns a dead job's last stored step if that is a failed `try_step`, or else the one that its error names. Of several
-/// branches that failed last, it returns the first.
+/// Returns a dead job's last stored step if that is a failed `try_step`, or else the one that its
+/// error names. Of several branches that failed last, it returns the first.
 #[must_use]
 pub fn failed_step<'s>(job: &Job, steps: &'s [Step]) -> Option<&'s Step> {
     let error = job.last_error.as_deref().unwrap_or_default();

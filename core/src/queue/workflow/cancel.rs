@@ -51,8 +51,8 @@ impl<E: Engine> Workflow<E> {
         };
         // If the job is cancelled at once, no worker will report its signals.
         let signals = only(engine.count_signals(&[run_id]).await?.into())?;
-        // If the children got the request in a later commit, a failover could lose only the workflow's own. It would then
-        // go on without them. The crash explorer loses no commits, and expects the same writes on every engine.
+        // If the children got the request in a later commit, a failover could lose only the workflow's own. It would
+        // then go on without them. The crash explorer loses no commits, and expects the same writes on every engine.
         let can_lose_commits =
             engine.checks_claim_stamps() && self.queue.store.fault_injector().is_none();
         let needs_tx = can_lose_commits
@@ -116,8 +116,8 @@ impl<E: Engine> Workflow<E> {
         self.queue.store.cancel_requested_at(run_id).await
     }
 
-    /// Returns `true` if the workflow ignores cancellation requests, because its
-    /// [point of no return](crate::worker::Attempt::point_of_no_return) has begun. Returns `false` if it was rolled back
+    /// Returns `true` if the workflow ignores cancellation requests, because its [point of no
+    /// return](crate::worker::Attempt::point_of_no_return) has begun. Returns `false` if it was rolled back
     /// or doesn't exist. That includes a workflow that has completed, for which a request returns `NotFound`.
     ///
     /// This locks the job and its children until the transaction ends, so that the point of no return can't begin

@@ -26,20 +26,23 @@ impl<S> Attempt<S> {
     /// and the workflow is suspended once the others have ended. At a shutdown or a rollback, no further step starts,
     /// but the running ones finish. Each failed try starts the run limit afresh.
     ///
-    /// **Branches must be independent.** Don't connect them with a channel or a notification. Since a branch is dropped between
-    /// tries, its sibling would store a partial result or wait forever. Pass values on after `all` instead. They can share
-    /// a mutex, but the body of a `step_tx` must not wait for one: it keeps the other branches from saving their steps.
+    /// **Branches must be independent.** Don't connect them with a channel or a notification. Since
+    /// a branch is dropped between tries, its sibling would store a partial result or wait forever.
+    /// Pass values on after `all` instead. They can share a mutex, but the body of a `step_tx` must
+    /// not wait for one: it keeps the other branches from saving their steps.
     ///
     /// # Errors
     ///
-    /// If a `step` or `step_tx` fails, or any step is dropped, `all` fails even if the branch ignored that. No further step can
-    /// start in this attempt, so pass the error on. It is the first [permanent](Failure::permanent) one, if there is any.
+    /// If a `step` or `step_tx` fails, or any step is dropped, `all` fails even if the branch
+    /// ignored that. No further step can start in this attempt, so pass the error on. It is the
+    /// first [permanent](Failure::permanent) one, if there is any.
     ///
     /// Otherwise it returns the error of the first branch in the tuple that has one. Every replay gets that error, so
     /// you can clean up in further steps.
     ///
-    /// A branch can't wait, repeat another's step name, use `step_sql` or a [cancellable](crate::worker::StepRetry::cancellable)
-    /// step, add a compensation, run the point of no return or call `all`. Such a call counts as a failed step.
+    /// A branch can't wait, repeat another's step name, use `step_sql` or a
+    /// [cancellable](crate::worker::StepRetry::cancellable) step, add a compensation, run the point
+    /// of no return or call `all`. Such a call counts as a failed step.
     ///
     /// # Cancel safety
     ///
@@ -71,10 +74,10 @@ impl<S> Attempt<S> {
     ///
     /// Sort the list, and name each step by its item's id. An index may belong to another item on replay.
     ///
-    /// A branch whose step returned [`Failure::retry_after`] keeps its place, so choose a limit within the provider's quota.
-    /// No further branch starts once a plain step has failed permanently in a saga that will roll back. Any other failure
-    /// makes room for the next branch. If one provider gets all the calls, call `all_of` for each of `items.chunks(limit)`,
-    /// so that an outage holds up the later chunks instead of using up their tries.
+    /// A branch whose step returned [`Failure::retry_after`] keeps its place, so choose a limit within the provider's
+    /// quota. No further branch starts once a plain step has failed permanently in a saga that will roll back. Any
+    /// other failure makes room for the next branch. If one provider gets all the calls, call `all_of` for each of
+    /// `items.chunks(limit)`, so that an outage holds up the later chunks instead of using up their tries.
     ///
     /// # Errors
     ///

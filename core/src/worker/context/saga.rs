@@ -35,9 +35,9 @@ impl<S> Attempt<S> {
     /// This is a step, so `name` must be distinct, and replays don't store the job again. If a
     /// cancellation request rolls the workflow back at this call, `job` runs too.
     ///
-    /// Pass the same payload on every replay, or [`strict_steps`](crate::worker::Slots::strict_steps) stops the workflow.
-    /// Use a `BTreeSet` instead of a `HashSet`, and take a time or UUID from a step. If the payload has changed but the
-    /// stored job is still right, skip this call when [`will_replay`](Attempt::will_replay) finds it.
+    /// Pass the same payload on every replay, or [`strict_steps`](crate::worker::Slots::strict_steps) stops the
+    /// workflow. Use a `BTreeSet` instead of a `HashSet`, and take a time or UUID from a step. If the payload has
+    /// changed but the stored job is still right, skip this call when [`will_replay`](Attempt::will_replay) finds it.
     ///
     /// A deploy may add this call before a point of no return that some workflows have begun. They
     /// skip the call if that step has succeeded, and otherwise store the job.

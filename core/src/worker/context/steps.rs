@@ -31,8 +31,8 @@ impl<S> Attempt<S> {
     /// new step or wait once the stored values total 16 MiB. Steps are only available in
     /// [`Worker::handle`](crate::worker::Worker::handle) handlers that take one job at a time.
     ///
-    /// In a loop over a list, sort the items, and name each step by its item's id, not its index. If the loop is already deployed,
-    /// that is a rename, which needs a [guard](Self::will_replay).
+    /// In a loop over a list, sort the items, and name each step by its item's id, not its index.
+    /// If the loop is already deployed, that is a rename, which needs a [guard](Self::will_replay).
     ///
     /// # Errors
     ///
@@ -247,10 +247,10 @@ impl<S> Attempt<S> {
 
     /// Returns an idempotency key for the step `name`, to pass to an external service.
     ///
-    /// The key differs between steps and is the same on every attempt, even after the job is
-    /// requeued or the database is copied. It consists of the workflow's id and a hash of the
-    /// queue, the payload and `name`, and has at most 36 letters, digits and hyphens. After each
-    /// [`continue_with`](Attempt::continue_with), every step gets a new key. If you rename a step, keep passing its old name.
+    /// The key differs between steps and is the same on every attempt, even after the job is requeued or the
+    /// database is copied. It consists of the workflow's id and a hash of the queue, the payload and `name`,
+    /// and has at most 36 letters, digits and hyphens. After each [`continue_with`](Attempt::continue_with),
+    /// every step gets a new key. If you rename a step, keep passing its old name.
     ///
     /// ```
     /// let run = alkstore::testing::attempt(());
@@ -268,12 +268,12 @@ impl<S> Attempt<S> {
         format!("{run_id}-{:016x}", stable_hash(hashed))
     }
 
-    /// Returns whether a step, wait or compensation with this name is stored, and hasn't been reached in this attempt. It may be
-    /// unfinished or have failed. Asking stores nothing.
+    /// Returns whether a step, wait or compensation with this name is stored, and hasn't been
+    /// reached in this attempt. It may be unfinished or have failed. Asking stores nothing.
     ///
-    /// Use this to insert, remove or rename a step while workflows are running. Each workflow then follows the path that it has
-    /// stored, whichever release runs it. In a branch of [`all`](Attempt::all), don't ask about another branch's steps, because the
-    /// answer would depend on timing.
+    /// Use this to insert, remove or rename a step while workflows are running. Each workflow then follows
+    /// the path that it has stored, whichever release runs it. In a branch of [`all`](Attempt::all), don't
+    /// ask about another branch's steps, because the answer would depend on timing.
     ///
     /// For [`strict_steps`](crate::worker::Slots::strict_steps), asking about a compensation counts as replaying it.
     ///
@@ -313,8 +313,8 @@ impl<S> Attempt<S> {
     /// # Errors
     ///
     /// Fails and changes nothing if a child job is still live, a step is running or has failed, the
-    /// workflow owes [compensations](Attempt::add_compensation), the payload is too large or doesn't decode as the handler's input, or the engine doesn't support
-    /// continuations.
+    /// workflow owes [compensations](Attempt::add_compensation), the payload is too large or
+    /// doesn't decode as the handler's input, or the engine doesn't support continuations.
     ///
     /// # Cancel safety
     ///

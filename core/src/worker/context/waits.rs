@@ -104,8 +104,8 @@ impl<S> Attempt<S> {
     /// Like [`Attempt::receive`], but times out at a point in time on the database's clock, so that several
     /// waits can share one deadline.
     ///
-    /// If the workflow runs late, it still receives the signals that were sent after the deadline. To exclude those, put the
-    /// sender's time in the signal, and stop at the first late one.
+    /// If the workflow runs late, it still receives the signals that were sent after the deadline.
+    /// To exclude those, put the sender's time in the signal, and stop at the first late one.
     ///
     /// # Errors
     ///

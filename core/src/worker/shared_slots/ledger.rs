@@ -1,11 +1,12 @@
 //! Deciding which source gets a free shared slot, without I/O or clocks.
 //!
-//! A semaphore isn't enough. A source doesn't wait on one while its claim is in flight or its own slots are full, so it would lose
-//! each of its slots to a less urgent source. Instead, a source *wants* slots from a wake until a claim finds too few jobs or fails.
-//! During that time, free slots are *set aside* for it, and it takes them for its next claim.
+//! A semaphore isn't enough. A source doesn't wait on one while its claim is in flight or its own
+//! slots are full, so it would lose each of its slots to a less urgent source. Instead, a source
+//! *wants* slots from a wake until a claim finds too few jobs or fails. During that time, free
+//! slots are *set aside* for it, and it takes them for its next claim.
 //!
-//! A job that took a slot and then queued for a transaction would start in order of arrival, whatever its priority. So a store's
-//! `handle_tx` sources have a common [`Cap`].
+//! A job that took a slot and then queued for a transaction would start in order of arrival,
+//! whatever its priority. So a store's `handle_tx` sources have a common [`Cap`].
 //!
 //! # Invariants
 //!

@@ -133,8 +133,8 @@ where
 impl<E: Engine> Shared<E> {
     /// Enables notices for the queues that this worker watches. Writes only new or changed entries.
     ///
-    /// A failover can lose that commit, so workers call this again. It then only restores missing entries, and only on a new
-    /// server. Otherwise each reconnect would overwrite a newer worker's options, or undo `delete_death_notices`.
+    /// A failover can lose that commit, so workers call this again. It then only restores missing entries, and only on
+    /// a new server. Otherwise each reconnect would overwrite a newer worker's options, or undo `delete_death_notices`.
     ///
     /// It sends no missed notices. A lost entry looks like a deleted one, so some jobs could get a second notice.
     pub(crate) async fn store_death_notices(&self) -> Result<()> {

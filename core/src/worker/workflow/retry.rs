@@ -131,7 +131,8 @@ pub(crate) struct FailedTries {
     /// Tells a restart that the order of the stored steps may not be the order of their effects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) branch: Option<BranchId>,
-    /// Whether the step's branch keeps its place in `all_of`'s limit, because the last try returned [`Failure::retry_after`].
+    /// Whether the step's branch keeps its place in `all_of`'s limit, because the last try returned
+    /// [`Failure::retry_after`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_throttled: bool,
 }

@@ -139,8 +139,9 @@ pub(super) struct NextTry {
 pub(super) enum AllEnding {
     /// The attempt has halted, so `all` never returns.
     Halted,
-    /// The branches have only replayed. The handler must be refused if a stored step is left over, and otherwise called again.
-    /// If branches have failed, this has the error with the longest delay. It may explain the unreplayed step but can't rule out a rename.
+    /// The branches have only replayed. The handler must be refused if a stored step is left over,
+    /// and otherwise called again. If branches have failed, this has the error with the longest
+    /// delay. It may explain the unreplayed step but can't rule out a rename.
     Checked(Option<Failure>),
     /// It returns this error, and no further step can start.
     Unfinished(Failure),
@@ -310,8 +311,8 @@ impl Sequences {
         }
     }
 
-    /// Returns the current `all`'s steps if they may need a new [`order`]: one has failed for good, none has a try left, and they
-    /// are the last in the history.
+    /// Returns the current `all`'s steps if they may need a new [`order`]: one has failed for good,
+    /// none has a try left, and they are the last in the history.
     pub(super) fn steps_to_sort(&self, unreplayed: &Unreplayed) -> Option<&BranchPositions> {
         let all = self.all.as_ref()?;
         let is_over = all.next_try.is_none() && !all.is_checking && !unreplayed.has_steps();

@@ -52,7 +52,8 @@ impl Api {
         Ok(())
     }
 
-    /// Records a reply, which the tests see as `/{chat}/{body}`. A real client would send the text in the request's body.
+    /// Records a reply, which the tests see as `/{chat}/{body}`. A real client would send the text
+    /// in the request's body.
     pub(super) async fn reply(&self, chat: &str, body: &str, key: &str) -> Result<(), Failure> {
         self.post(&format!("/{chat}/{body}"), key).await
     }

@@ -5,8 +5,8 @@
 //! the fast path cuts the server's time from 0.39 ms to 0.17 ms, measured as in
 //! `claim/statements.rs`.
 //!
-//! Three other paths also ack jobs. `tx/last_writes.rs` sends a handler's single plain ack with its
-//! `COMMIT`, `claim/hand_over.rs` sends acks with a claim, and `lease.rs` settles batches that mix acks with other outcomes.
+//! Three other paths also ack jobs. `tx/last_writes.rs` sends a handler's single plain ack with its `COMMIT`,
+//! `claim/hand_over.rs` sends acks with a claim, and `lease.rs` settles batches that mix acks with other outcomes.
 
 mod choice;
 mod statements;

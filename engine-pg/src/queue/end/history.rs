@@ -23,7 +23,8 @@ impl History {
                 SELECT (SELECT ctid FROM {schema}.done_jobs WHERE id BETWEEN job AND job ORDER BY id LIMIT 1) FROM unnest($2::bigint[]) AS job
             )) AND queue IS NOT DISTINCT FROM $1 RETURNING id"
         );
-        // If an enqueue is taking the key, we wait for it, and then find the key live. For `IMMEDIATELY`, see `dead_keys.sql`.
+        // If an enqueue is taking the key, we wait for it, and then find the key live. For
+        // `IMMEDIATELY`, see `dead_keys.sql`.
         let delete_key = format!(
             "DELETE FROM {schema}.unique_keys WHERE queue = $1 AND key = $2 AND (free_at > {IMMEDIATELY}) IS TRUE RETURNING true"
         );

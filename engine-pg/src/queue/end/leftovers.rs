@@ -1,8 +1,8 @@
 //! The part of a sweep that stands in for a claim.
 //!
-//! Deleting a job leaves a [check](crate::queue::check), and the queue's next claim then deletes the job's signals, its fan-in and
-//! its group's name. A queue without a worker has no next claim. Checks also resume workflows and release follow-ups, so a sweep
-//! can't just delete them. It runs the claim's own function instead, under the queue's lock.
+//! Deleting a job leaves a [check](crate::queue::check), and the queue's next claim then deletes the job's signals, its
+//! fan-in and its group's name. A queue without a worker has no next claim. Checks also resume workflows and release
+//! follow-ups, so a sweep can't just delete them. It runs the claim's own function instead, under the queue's lock.
 
 use alkstore::Result;
 use alkstore::engine::__claims_clean_up;
@@ -68,10 +68,11 @@ impl Leftovers {
     }
 }
 
-/// Deletes rows that name a group of queue `$2` without jobs, and returns a row if there may be more. With a `limit`, it only
-/// examines that many rows of each table.
+/// Deletes rows that name a group of queue `$2` without jobs, and returns a row if there may be
+/// more. With a `limit`, it only examines that many rows of each table.
 ///
-/// A job that our snapshot misses has its own check, which we miss too. The search comes before the lock, so it delays no claim.
+/// A job that our snapshot misses has its own check, which we miss too. The search comes before the
+/// lock, so it delays no claim.
 fn forget_groups(schema: &str, try_lock: &str, limit: Option<i64>) -> String {
     // The order keeps a plan that was made for an empty table on the right index.
     let find = |table: &str, column: &str, condition: &str, order: &str| {
@@ -127,8 +128,8 @@ fn forget_groups(schema: &str, try_lock: &str, limit: Option<i64>) -> String {
 }
 
 impl Postgres {
-    /// Runs bounded statements for as long as they make progress. Call this after a sweep's last step, because a step can insert
-    /// checks, and processing those would always look like progress.
+    /// Runs bounded statements for as long as they make progress. Call this after a sweep's last step,
+    /// because a step can insert checks, and processing those would always look like progress.
     pub(super) async fn clear_leftovers(&self, queue: &str) -> Result<()> {
         let (inner, statements) = (self.inner(), &self.sql().leftovers);
         let arguments = || inner.arguments().add(queue);

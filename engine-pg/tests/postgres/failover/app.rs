@@ -1,7 +1,7 @@
 //! An application that keeps running while its server changes.
 //!
-//! Changing servers is slow, so several checks run concurrently and share one change. Each uses its own name for its queue,
-//! stream, lock and effects.
+//! Changing servers is slow, so several checks run concurrently and share one change. Each uses its
+//! own name for its queue, stream, lock and effects.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! A failover to an asynchronous standby that has missed the last commits.
 //!
-//! Each check has three parts. What it commits before `cut_link` survives, and what it commits between that and `fail_over` is
-//! lost. The rest runs on the promoted standby.
+//! Each check has three parts. What it commits before `cut_link` survives, and what it commits
+//! between that and `fail_over` is lost. The rest runs on the promoted standby.
 
 mod children;
 
@@ -102,7 +102,8 @@ impl App<'_> {
 struct Transfers {
     before_debit: Gate,
     before_credit: Gate,
-    /// Each running handler holds a read lock. A step doesn't return once its claim is lost, so only this shows the handler's end.
+    /// Each running handler holds a read lock. A step doesn't return once its claim is lost, so
+    /// only this shows the handler's end.
     handlers: Arc<RwLock<()>>,
 }
 

@@ -1,4 +1,5 @@
-//! A logical copy takes over the address while the application keeps running. It has all the rows, but not the sequences' values.
+//! A logical copy takes over the address while the application keeps running. It has all the rows,
+//! but not the sequences' values.
 
 use alkstore::{DAY, Policy, QueueOpts, SignalName};
 use alkstore_contract_tests::postgres_server::Stop;

@@ -51,8 +51,8 @@ impl Node {
     /// Starts an empty server for a copy of the database.
     pub(super) fn for_copy() -> Self {
         let node = Self::empty().unwrap();
-        // All test servers come from one `initdb`, so they share a system identifier. Using up some OIDs gives the copy's
-        // reservations their own origin, as on a server that was created separately.
+        // All test servers come from one `initdb`, so they share a system identifier. Using up some OIDs
+        // gives the copy's reservations their own origin, as on a server that was created separately.
         node.sql("BEGIN; SELECT count(lo_create(0)) FROM generate_series(1, 2000); ROLLBACK");
         node
     }

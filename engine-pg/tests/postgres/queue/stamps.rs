@@ -4,7 +4,8 @@ use alkstore_contract_tests::postgres_server::Database;
 
 use crate::support::{database, open};
 
-/// Workflows 1 to 4 are in their first claim, with stamp 8. Each has finished step 1, and step 2 joins the fan-in with its id.
+/// Workflows 1 to 4 are in their first claim, with stamp 8. Each has finished step 1, and step 2
+/// joins the fan-in with its id.
 async fn claimed_elsewhere() -> Database<'static> {
     let database = database();
     open(&database).await.close().await;

@@ -32,7 +32,8 @@ pub(super) const MUST_ROLL_BACK: &str = formatcp!(
         AND NOT EXISTS (SELECT 1 FROM __alkstore_steps WHERE run_id = job.run_id AND kind = 'cancelled')"
 );
 
-/// Matches jobs other than a compensation whose turn hasn't come at time `?3`. Deleting that would release the next one.
+/// Matches jobs other than a compensation whose turn hasn't come at time `?3`. Deleting that would
+/// release the next one.
 pub(in crate::queue) const MAY_BE_SKIPPED: &str = formatcp!(
     "(member_of IS NULL OR attempts + released > 0 OR coalesce(instr(headers, '\"alkstore-compensates\":'), 0) = 0
         OR +claim_expires_at IS NOT '{WAITING}' AND +run_at <= ?3)"

@@ -1,7 +1,7 @@
 //! Suspending and resuming workflows.
 //!
-//! A suspended workflow is a pending job delayed until its wait's deadline. Under
-//! `free_group_on_wait` or `free_group_on_retry`, it is instead parked as a delayed member of its group; see [`groups`].
+//! A suspended workflow is a pending job delayed until its wait's deadline. Under `free_group_on_wait`
+//! or `free_group_on_retry`, it is instead parked as a delayed member of its group; see [`groups`].
 //!
 //! [`wake`] resumes it early, in the transaction that sends a signal, requests a cancellation or
 //! finishes the last child job. Suspending also calls [`wake`], in case that event came while the

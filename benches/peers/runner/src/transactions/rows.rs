@@ -13,7 +13,8 @@ use crate::case::Metric;
 /// The other libraries. They run on Postgres.
 pub(super) const PEERS: [&str; 3] = ["riverqueue", "graphile_worker", "pgmq"];
 
-/// All rows: group, id, label, workload, processes and tasks in each, and the targets for SQLite, local and hosted Postgres.
+/// All rows: group, id, label, workload, processes and tasks in each, and the targets for SQLite,
+/// local and hosted Postgres.
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
     row("enqueue", "enqueue-1", "row + job, 1 task", Enqueue, (1, 1), Some([0.95, 0.5, 0.8])),

@@ -1,4 +1,5 @@
-//! Workflows that meet signals in open transactions, children, keys, groups, limits, lapses, cancels and requeues (RU1 to RU8).
+//! Workflows that meet signals in open transactions, children, keys, groups, limits, lapses,
+//! cancels and requeues (RU1 to RU8).
 //!
 //! No wait times out, so a lost wake is a job that does not end.
 

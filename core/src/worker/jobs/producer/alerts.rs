@@ -1,9 +1,9 @@
 //! Keeping slow or failing jobs from piling up on one worker.
 //!
-//! While idle workers [stand by](super::standby), one of them gets most jobs. That is only harmless if it finishes them
-//! quickly: a broken host would use up their attempts, and a slow one would run out of cores. The others can't detect
-//! this, because their own jobs may be fine. So a worker whose jobs are slow or fail sends a notification, the *alert*, and
-//! all workers then race for every job until the alerts stop.
+//! While idle workers [stand by](super::standby), one of them gets most jobs. That is only harmless if it
+//! finishes them quickly: a broken host would use up their attempts, and a slow one would run out of cores.
+//! The others can't detect this, because their own jobs may be fine. So a worker whose jobs are slow or fail
+//! sends a notification, the *alert*, and all workers then race for every job until the alerts stop.
 //!
 //! Alerts are only hints. A lost one is soon repeated, and a spurious one only costs claims.
 
@@ -22,7 +22,8 @@ use crate::worker::jobs::tracker::{State, Tracker};
 
 /// The shortest time between a worker's alerts.
 const REPEAT_AFTER: Duration = Duration::from_secs(2);
-/// How long an alert suppresses pauses. Its sender now gets fewer jobs, so it may take a while to notice the problem again.
+/// How long an alert suppresses pauses. Its sender now gets fewer jobs, so it may take a while to
+/// notice the problem again.
 const LASTS_FOR: Duration = Duration::from_secs(10);
 /// A busy period this long isn't explained by a scheduling delay.
 const LOADED_AFTER: Duration = Duration::from_millis(100);
@@ -32,7 +33,8 @@ pub(super) struct AlertSender {
     /// The start of the current busy period, which ends when a claim returns and all earlier jobs have finished.
     busy_since: Option<Instant>,
     claimed_at: Option<Instant>,
-    /// Whether the last two claims were close together. If wakes are rare, other workers' pauses end before the next one.
+    /// Whether the last two claims were close together. If wakes are rare, other workers' pauses
+    /// end before the next one.
     others_may_pause: bool,
     is_needed: bool,
     sent_at: Option<Instant>,

@@ -3,9 +3,10 @@
 //! Every enqueue wakes every idle worker, so a job would cost one claim per worker. A worker whose claims keep coming
 //! back empty therefore *stands by*: it pauses after each one, for longer each time, until a claim returns a job.
 //!
-//! An empty claim doesn't show that another worker won, because delayed and blocked jobs cause wakes too. So a worker only stands
-//! by if it can rely on another. It picks the alphabetically first worker with a recent activity record, which may be itself.
-//! That worker gets most of the jobs, so it [alerts](super::alerts) the others if its jobs are slow or fail.
+//! An empty claim doesn't show that another worker won, because delayed and blocked jobs cause
+//! wakes too. So a worker only stands by if it can rely on another. It picks the alphabetically
+//! first worker with a recent activity record, which may be itself. That worker gets most of the
+//! jobs, so it [alerts](super::alerts) the others if its jobs are slow or fail.
 //!
 //! # Invariants
 //!

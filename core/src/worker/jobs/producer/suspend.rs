@@ -23,7 +23,8 @@ impl Clocks {
         }
     }
 
-    /// Returns whether the wall clock has run ahead of the timers since `earlier`. Setting it forward has that effect too.
+    /// Returns whether the wall clock has run ahead of the timers since `earlier`. Setting it
+    /// forward has that effect too.
     pub(super) fn has_slept_since(self, earlier: Self) -> bool {
         let awake = self.waking.saturating_duration_since(earlier.waking);
         (self.wall.duration_since(earlier.wall)).is_ok_and(|passed| passed > awake + TOLERANCE)

@@ -77,7 +77,8 @@ impl ReplayState {
 }
 
 impl StepGuard<'_> {
-    /// Before a branch's new step, lets its siblings replay what they can. That shows whether a stored step was skipped.
+    /// Before a branch's new step, lets its siblings replay what they can. That shows whether a
+    /// stored step was skipped.
     ///
     /// It doesn't wait for a sibling that is blocked or queued, which may need this branch's mutex or place.
     pub(crate) async fn let_siblings_replay(&self) -> Result<(), StepError> {
@@ -108,7 +109,8 @@ impl StepGuard<'_> {
                 .must_await_check(self.is_stored(), &state.unreplayed)
     }
 
-    /// Tells `all` to drop the step's branch until its next try, at this unix second. Returns `false` if no `all` is polling the step.
+    /// Tells `all` to drop the step's branch until its next try, at this unix second. Returns
+    /// `false` if no `all` is polling the step.
     pub(crate) fn stop_branch_until(&mut self, at: i64) -> bool {
         let (number, name) = (self.number(), self.name.to_owned());
         let state = &mut *locked(&self.replay.state);

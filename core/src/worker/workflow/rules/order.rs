@@ -1,7 +1,8 @@
 //! Moving the failures of an `all` behind their siblings.
 //!
-//! A restart forgets a step and all later ones. A step gets its number when its first try fails, so a restart from it would repeat
-//! every sibling that has succeeded since. Each branch keeps its own order here, so other timing could have produced the new history.
+//! A restart forgets a step and all later ones. A step gets its number when its first try fails, so
+//! a restart from it would repeat every sibling that has succeeded since. Each branch keeps its own
+//! order here, so other timing could have produced the new history.
 
 use std::collections::{HashMap, HashSet};
 
@@ -20,8 +21,8 @@ enum Rank {
     FinalFailure(usize),
 }
 
-/// Takes a workflow's steps from the `all`'s first one on, and returns those whose number changes. There are none if a failure is followed by an
-/// unfinished step, or by one outside these branches.
+/// Takes a workflow's steps from the `all`'s first one on, and returns those whose number changes.
+/// There are none if a failure is followed by an unfinished step, or by one outside these branches.
 pub(crate) fn renumbered(steps: Vec<Step>, positions: &BranchPositions) -> Vec<Step> {
     let position_of = |step: &Step| step.ended_at.and(positions.get(&step.name).copied());
     let movable = (steps.into_iter())

@@ -1,8 +1,9 @@
 //! A seeded search over random workflows and the orders in which their branches advance.
 //!
-//! Calls and saves can fail, be throttled, fail permanently or lose their replies. The worker can crash or shut down, children can die, and an
-//! operator can request a cancellation, delete the workflow, requeue it, restart it or deploy a renamed step. The model stands in
-//! for the runner and the engine, but uses the real rules, including those of restarts.
+//! Calls and saves can fail, be throttled, fail permanently or lose their replies. The worker can
+//! crash or shut down, children can die, and an operator can request a cancellation, delete the
+//! workflow, requeue it, restart it or deploy a renamed step. The model stands in for the runner
+//! and the engine, but uses the real rules, including those of restarts.
 //!
 //! Set `ALKSTORE_WORKFLOW_SEEDS` to search more workflows.
 

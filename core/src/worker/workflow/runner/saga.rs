@@ -168,7 +168,8 @@ impl<E: Engine> WorkflowRunner<E> {
                 };
                 Err(self.replay.halt(Halt::RollBack(cause)))
             }
-            // After a server change, the claim may still hold. A replay checks the children again, and costs no attempt.
+            // After a server change, the claim may still hold. A replay checks the children again,
+            // and costs no attempt.
             SavedStep::ClaimLost if value.is_none() && new.claim.is_stamped() => Err(self
                 .replay
                 .halt(Halt::End(Ok(Outcome::Snooze(Duration::ZERO))))),

@@ -112,8 +112,8 @@ fn gated(schema: &str, channel: &str) -> Statement {
         .with_any_planner()
 }
 
-/// The general ack statement. `$2` to `$4` are the claims, `$5` the outputs, `$6` the purge quota that only [`handler_batch`] uses,
-/// `$7` the wakes and `$8` the lock timeout.
+/// The general ack statement. `$2` to `$4` are the claims, `$5` the outputs, `$6` the purge quota
+/// that only [`handler_batch`] uses, `$7` the wakes and `$8` the lock timeout.
 fn general(schema: &str, channel: &str) -> Statement {
     let which = format!("WHERE {} AND {}", held(), set_lock_timeout(8));
     let end = end(schema, &which, End::Done);
