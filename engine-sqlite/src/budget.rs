@@ -74,13 +74,14 @@ impl Budget {
     }
 }
 
-/// Lets a trim's slice hold the writer lock for as long as others have since the previous slice, up
-/// to [`MAX_CATCH_UP`].
+/// Lets a trim's slice hold the writer lock for as long as other writers have held it since the previous slice,
+/// up to [`MAX_CATCH_UP`].
 ///
 /// One write can publish any number of events, so a trim with slices of a fixed size would fall ever further behind.
 /// Equal time is enough, because deleting an event is faster than adding it.
 ///
-/// All of a store's trims share this time. An abandoned trim only makes the next slice longer than necessary.
+/// A store has one of these for all its trims. If a trim stops halfway, the next trim's first slice may be longer
+/// than necessary, which is harmless.
 #[derive(Debug, Default)]
 pub(crate) struct EqualTime {
     /// How long the lock had been held in total when the previous slice ended, if that slice left rows.
@@ -97,8 +98,8 @@ impl EqualTime {
             return Budget::new(rows);
         }
         let time = held_by_others.clamp(MAX_TIME, MAX_CATCH_UP);
-        // Time should end this slice, so rows are unlimited. The byte limit remains to bound a statement with large
-        // payloads, but at `MAX_BYTES` per millisecond, small events don't reach it.
+        // Only time should end this slice, so there is no row limit. The byte limit still guards against large
+        // payloads, and grows with the time so that small events never reach it.
         Budget {
             time,
             bytes: MAX_BYTES * i64::try_from(time.as_millis()).unwrap_or(1),

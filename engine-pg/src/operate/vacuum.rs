@@ -155,7 +155,7 @@ impl Table {
             )
         } else if self.is_too_slow(self.cost_limit / self.cost_delay_ms) {
             (
-                "autovacuum's cost limit makes it too slow: end any long transaction that keeps the rows, or else raise autovacuum's pace",
+                "autovacuum's cost limit makes it too slow: end any long transaction that keeps the rows, or else let autovacuum run faster",
                 set(if self.is_too_slow(USUAL_PACE) {
                     "autovacuum_vacuum_cost_delay = 0"
                 } else {
