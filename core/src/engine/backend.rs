@@ -265,8 +265,8 @@ pub trait Backend: Clone + Send + Sync + 'static {
     ///
     /// **Optional** (lost commits). The default returns `false`.
     ///
-    /// If it returns `true`, [`ClaimId::claims`] may hold a packed stamp instead of a plain count. The source of
-    /// [`Stamp`](super::Stamp) explains the encoding, and what the engine must check.
+    /// If it returns `true`, [`ClaimId::claims`] may hold a packed stamp instead of a plain count. The comment at
+    /// the top of this crate's `src/engine/stamp.rs` explains the encoding, and what the engine must check.
     fn checks_claim_stamps(&self) -> bool {
         false
     }

@@ -26,7 +26,7 @@ pub use values::*;
 ///
 /// The required methods provide basic queues and unique jobs. Policies, fan-ins and workflows are
 /// optional, and each is enabled by a `has_*` method. The [module documentation](crate::engine)
-/// explains what to do about the superseded methods, and where each feature's methods are listed.
+/// explains the superseded methods. The manual's page *Writing an engine* lists each feature's methods.
 #[facade]
 pub trait Queues: Backend {
     /// Enqueues jobs, wakes their queues, and returns their ids in ascending order.
@@ -53,7 +53,7 @@ pub trait Queues: Backend {
     /// several reruns are requested while a job is processing, keep only the latest.
     ///
     /// If an open transaction has inserted the same key, wait for that transaction, unless
-    /// [`KeyedEnqueue::gives_way`] is set.
+    /// [`KeyedEnqueue::gives_way`] applies.
     fn enqueue_keyed(
         &self,
         scope: Scope<'_, Self::Conn>,

@@ -10,7 +10,7 @@
 //!
 //! | Bits | Contents |
 //! |---|---|
-//! | 63 | 1. A packed value is therefore negative, and any other value is a plain count. |
+//! | 63 | Always 1, so a packed value is negative. A non-negative value is a plain count. |
 //! | 49 to 62 | The number of the workflow step that was completed last, or 0. |
 //! | 0 to 48 | The stamp XOR the claim count. |
 //!

@@ -53,6 +53,7 @@ pub struct StreamEvent {
     /// When the event was published, in unix seconds. Events are ordered by offset, not by time.
     pub created_at: i64,
     /// For engines: the event's stamp. See [`Streams::read_page_after`].
+    #[doc(hidden)]
     #[serde(skip)]
     pub stamp: Stamp,
 }
@@ -187,7 +188,7 @@ pub trait Streams: Backend {
     /// Like [`Streams::read_page`], but returns `None` if a failover has [lost](EventId) the event
     /// `last`. The check and the read must reach the same server.
     ///
-    /// **Optional** (lost commits). Only called for events with a [stamp](StreamEvent::stamp). The
+    /// **Optional** (lost commits). Only called for events with a `StreamEvent::stamp`. The
     /// default checks nothing.
     fn read_page_after(
         &self,
