@@ -7,8 +7,8 @@
 //!
 //! [`chunk`] calls the handler and commits, [`batch`] groups events, [`retry`] handles failures and
 //! [`count`] persists attempt counts. [`report`] stores errors for operators. After a crash,
-//! [`suspects`] keeps events from using up each other's attempts. [`drain`] replaces the main loop
-//! in tests, [`start`] implements `start_at_end`, and [`forward`] implements `by_key` consumers. See
+//! [`suspect_events`](super::suspect_events) keeps events from using up each other's attempts. [`drain`] replaces the
+//! main loop in tests, [`start`] implements `start_at_end`, and [`forward`] implements `by_key` consumers. See
 //! "Stream consumers" in `docs/decisions/workers.md`.
 //!
 //! # Invariants
@@ -27,7 +27,6 @@ mod pulse;
 mod report;
 mod retry;
 pub(crate) mod start;
-mod suspects;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -43,7 +42,7 @@ use crate::name;
 use crate::stop::StopToken;
 use crate::stream::Stream;
 use crate::wake::WakeReceiver;
-use crate::worker::supervisor::Loop;
+use crate::worker::shared::Loop;
 use batch::Pending;
 use chunk::Chunk;
 use count::AttemptCount;
@@ -53,7 +52,6 @@ pub(crate) use chunk::{LastSave, Process, for_batches, for_events};
 pub(crate) use options::Rules;
 pub use options::SkippedEvent;
 pub(crate) use pulse::Pulse;
-pub(crate) use suspects::SuspectEvents;
 
 /// Bounds of the backoff after a failure.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -1,14 +1,5 @@
 //! The context that a handler receives along with its payload.
 
-// In the order of their methods in rustdoc (see `lib.rs`).
-mod steps;
-mod waits;
-
-pub(super) mod all;
-mod saga;
-
-pub(super) mod checkpoint;
-
 mod debug;
 
 use std::ops::Deref;
@@ -16,10 +7,9 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use super::jobs::claimed::ClaimedJob;
 use super::report::Reports;
 use super::workflow::Steps;
-use crate::engine::{Job, StreamEvent, locked};
+use crate::engine::{Job, StreamEvent};
 use crate::error::Result;
 use crate::stop::StopToken;
 
@@ -43,13 +33,6 @@ pub struct Attempt<S> {
 }
 
 impl Attempt<()> {
-    pub(crate) fn of(claimed: &ClaimedJob) -> Self {
-        // Discard an output from an earlier call, if the job is rerun after its batch failed.
-        locked(&claimed.reports.output).take();
-        let job = Arc::clone(&claimed.job);
-        Self::new((), claimed.token(), job, Arc::clone(&claimed.reports))
-    }
-
     pub(crate) fn with_state<S>(self, state: S) -> Attempt<S> {
         Attempt {
             state,

@@ -12,6 +12,7 @@ mod time;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use super::jobs::MAX_LOCK_RETRY_DELAY;
 use super::jobs::leases::Leases;
 use super::{Shared, Summary, Worker};
 use crate::clock::Clock;
@@ -20,13 +21,8 @@ use crate::error::Result;
 use crate::stop::StopToken;
 use drained::Drained;
 use locked::LockedJobs;
-pub(crate) use pass::PartStatus;
 use pass::{Pass, Sweep};
 use time::Time;
-
-/// An empty claim may be retried immediately if the next job is due within this time. Unless the
-/// queue has a rate limit, such a short wait is the engine's retry delay for a possibly locked job.
-const MAX_LOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// What a drain does when a consumer's handler asks for a delay before the next attempt.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -106,7 +102,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             ..self.shared(&StopToken::new())?
         });
         shared.store_death_notices().await?;
-        super::consumer::start::skip_histories(&self.parts).await?;
+        super::part::skip_histories(&self.parts).await?;
         let _progress = shared.reporter.start(&shared.store)?;
         let leases = Leases::new(&shared);
         let _heartbeats = leases.start();

@@ -40,4 +40,6 @@ pub(crate) mod slot_usage;
 pub(crate) mod state;
 pub(crate) mod tracker;
 
-pub(crate) use producer::{FINAL_RELEASE_TIMEOUT, QueuePart, SourceOptions, settle_leftovers};
+pub(crate) use producer::{
+    FINAL_RELEASE_TIMEOUT, MAX_LOCK_RETRY_DELAY, QueuePart, SourceOptions, settle_leftovers,
+};

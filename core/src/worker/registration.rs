@@ -14,13 +14,15 @@ use tracing::Span;
 use super::failure::catch_panic;
 use super::handler::AttemptResult;
 use super::health::{Health, HealthGuard};
-use super::idle::IdleDetector;
+use super::idle_detector::IdleDetector;
 use super::jobs::state::Prefetch;
-use super::maintenance::activity::Unrecorded;
+use super::maintenance::trim::{TrimOpts, TrimPart};
 use super::maintenance::{run_schedules, sweep};
+use super::part::{Part, queues};
 use super::shared::{Around, Limits, PrepareSpan, Shared};
 use super::summary::{Counters, Summary};
-use super::supervisor::{IdleLoop, Part, run};
+use super::supervisor::{IdleLoop, run};
+use super::unrecorded::Unrecorded;
 use crate::engine::{Engine, Job};
 use crate::error::Result;
 use crate::headers::Headers;
@@ -29,6 +31,7 @@ use crate::outlined::outlined;
 use crate::queue::Queue;
 use crate::stop::StopToken;
 use crate::store::Store;
+use crate::stream::Stream;
 use check::check;
 
 /// # Workers
@@ -104,8 +107,8 @@ impl<E: Engine, S> fmt::Debug for Worker<E, S> {
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// Runs the scheduler as part of this worker. See [`Store::run_schedules`].
     pub fn schedules(mut self) -> Self {
-        self.parts.push(Part::Schedules(|(), leases| {
-            outlined(run_schedules(&leases.shared))
+        self.parts.push(Part::Schedules(|(), shared| {
+            outlined(run_schedules(shared))
         }));
         self
     }
@@ -113,8 +116,8 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// Calls [`Queue::sweep_expired`](crate::Queue::sweep_expired) at roughly this interval, on every queue and
     /// outbox whose jobs or dead job notices this worker handles. The first sweep starts within ten seconds.
     pub fn sweep(mut self, interval: Duration) -> Self {
-        self.parts.push(Part::Sweep(interval, |interval, leases| {
-            outlined(sweep(*interval, &leases.shared))
+        self.parts.push(Part::Sweep(interval, |interval, shared| {
+            outlined(sweep(*interval, shared))
         }));
         self
     }
@@ -309,7 +312,11 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         outlined(self.run_with(stop.into(), Some(until_idle))).await
     }
 
-    async fn run_with(self, stop: StopToken, until_idle: Option<IdleLoop<E>>) -> Result<Summary> {
+    async fn run_with(
+        mut self,
+        stop: StopToken,
+        until_idle: Option<IdleLoop<E>>,
+    ) -> Result<Summary> {
         let health = HealthGuard(self.health());
         let background = self.store.background();
         if background.wait_for_spawner(&stop).await.is_none() {
@@ -328,6 +335,11 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             names,
             has_other_writers,
         );
+        for part in &mut self.parts {
+            if let Part::Queue(part) = part {
+                part.options.default_prefetch = self.prefetch;
+            }
+        }
         outlined(run(Arc::new(shared), self.parts, until_idle)).await
     }
 
@@ -350,7 +362,6 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             cancel: StopToken::new(),
             idle: IdleDetector::default(),
             limits: self.limits,
-            prefetch: self.prefetch,
             max_backlog: self.max_backlog,
             consumers: self.parts.iter().filter_map(Part::consumer).collect(),
             suspect_events: Default::default(),
@@ -385,6 +396,55 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     }
 }
 
+/// # Recording activity
+impl<E: Engine, S> Worker<E, S> {
+    /// Sets whether to record attempt counts for [`Store::activity`](crate::Store::activity).
+    /// Enabled by default.
+    ///
+    /// [`Worker::run`] writes the counts of finished job attempts about every ten seconds, and
+    /// spends up to two seconds on a final write at shutdown. Idle workers and
+    /// [test drains](Worker::drain_now) write nothing. If a write fails, its counts are lost but no
+    /// job is affected.
+    ///
+    /// Idle workers also read these records to decide whether to back off. If no worker records, they all
+    /// claim after every enqueue.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Store};
+    /// # fn example<E: Engine>(store: Store<E>) {
+    /// let worker = store.worker("mailer", ()).record_activity(false);
+    /// # }
+    /// ```
+    pub fn record_activity(mut self, record: bool) -> Self {
+        self.records_activity = record;
+        self
+    }
+}
+
+/// # Trimming streams
+impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
+    /// Periodically deletes a stream's old events, by age or count. Any number of processes can
+    /// trim the same stream.
+    ///
+    /// Unless [`TrimOpts::past_consumers()`] is set, an event is kept until it has been processed
+    /// by this worker's consumers and by every consumer in [`Stream::consumers`]. [`Worker::run`]
+    /// fails if the options have no limit, a negative limit or a zero interval.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use alkstore::{Engine, Result, StopToken, Store, Stream, worker::TrimOpts};
+    /// # async fn example<E: Engine>(store: Store<E>, orders: Stream<E>) -> Result<()> {
+    /// let week = TrimOpts::default().max_age(Duration::from_secs(7 * 86_400));
+    /// store.worker("maintenance", ()).trim(&orders, week).run(StopToken::new()).await?;
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias = "retention")]
+    pub fn trim(mut self, stream: &Stream<E>, opts: TrimOpts) -> Self {
+        self.parts.push(Part::Trim(TrimPart::new(stream, opts)));
+        self
+    }
+}
+
 /// Calls `wrapper` only once the result is polled, so that it runs in the context that an outer
 /// wrapper has set up.
 fn wrap(
@@ -393,11 +453,4 @@ fn wrap(
     attempt: BoxFuture<'static, AttemptResult>,
 ) -> BoxFuture<'static, AttemptResult> {
     Box::pin(catch_panic(async move { wrapper(job, attempt).await }))
-}
-
-pub(super) fn queues<E: Engine>(parts: &[Part<E>]) -> impl Iterator<Item = &Queue<E>> {
-    parts.iter().filter_map(|part| match part {
-        Part::Queue(part) => Some(&part.queue),
-        _ => None,
-    })
 }

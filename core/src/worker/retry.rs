@@ -5,16 +5,11 @@
 //! increasingly rare warnings. A success resets the backoff. In `Worker::run_until_idle`, lasting
 //! failures also shut the worker down.
 
-use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
-use futures::FutureExt as _;
-
-use super::Shared;
+use super::{Shared, catch_engine_panic};
 use crate::engine::{Backoff, Engine, LONGEST_WAIT};
 use crate::error::{Error, Result};
-use crate::outlined::outlined;
-use crate::user_code;
 
 impl<E: Engine> Shared<E> {
     /// Returns whether an error is fatal to the worker.
@@ -93,19 +88,6 @@ impl<E: Engine> Shared<E> {
             }
         }
         Ok(())
-    }
-}
-
-/// Converts an engine panic into a transient error, so that the worker keeps running.
-pub(crate) fn catch_engine_panic<'a, T>(
-    call: impl Future<Output = Result<T>> + Send + 'a,
-) -> impl Future<Output = Result<T>> {
-    let call = AssertUnwindSafe(outlined(call));
-    async move {
-        call.catch_unwind().await.unwrap_or_else(|panic| {
-            let text = user_code::panic_text(panic);
-            Err(Error::transient("the engine panicked", text))
-        })
     }
 }
 

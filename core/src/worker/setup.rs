@@ -4,17 +4,14 @@
 //! sweep or send the jobs. Each warning therefore waits for evidence, and is logged at most once in
 //! a worker's lifetime. Test drains log none of them.
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::future::pending;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-use super::jobs::claimed::ClaimedJob;
-use super::supervisor::Part;
+use super::warned::Warning;
 use super::{Shared, catch_engine_panic};
 use crate::engine::{Engine, Job, JobList, locked};
 use crate::error::Result;
@@ -55,18 +52,13 @@ const MAX_CHANGED_STEPS: usize = 20;
 
 /// Checks that some process does the maintenance that this worker doesn't.
 pub(super) struct MaintenanceCheck {
-    schedules: bool,
-    retention: bool,
+    /// Whether to look for overdue schedules.
+    pub(super) schedules: bool,
+    /// Whether to look for dead jobs past their retention.
+    pub(super) retention: bool,
 }
 
 impl MaintenanceCheck {
-    pub(super) fn new<E: Engine>(parts: &[Part<E>]) -> Self {
-        Self {
-            schedules: !parts.iter().any(|part| matches!(part, Part::Schedules(_))),
-            retention: !parts.iter().any(|part| matches!(part, Part::Sweep(..))),
-        }
-    }
-
     /// Runs the checks. Never returns.
     pub(super) async fn run<E: Engine>(mut self, shared: &Shared<E>) -> Infallible {
         for pause in CHECK_AFTER {
@@ -155,17 +147,16 @@ impl RetryCheck {
         }
     }
 
-    pub(super) fn observe(&self, claimed: &ClaimedJob) {
+    pub(super) fn observe(&self, job: &Job, claimed_at: Instant) {
         if self.jobs_left.load(Ordering::Relaxed) <= 0 {
             return;
         }
-        let job = &claimed.job;
         let options = (job.max_attempts, job.backoff_base_s, job.backoff_max_s);
         if options == self.handle {
             // A sender has the same options, so other jobs differ on purpose.
             self.jobs_left.store(0, Ordering::Relaxed);
         } else if options == self.defaults
-            && self.is_newly_sent(claimed)
+            && self.is_newly_sent(job, claimed_at)
             && self.jobs_left.fetch_sub(1, Ordering::Relaxed) == 1
         {
             tracing::warn!(
@@ -178,29 +169,13 @@ impl RetryCheck {
 
     /// Returns whether this is the first claim of a job that was sent after the worker started.
     /// Older jobs and requeued ones, which have a `run_id`, may predate a change of the options.
-    fn is_newly_sent(&self, claimed: &ClaimedJob) -> bool {
-        let job = &claimed.job;
-        let uptime = claimed
-            .claimed_at
-            .saturating_duration_since(self.started_at);
+    fn is_newly_sent(&self, job: &Job, claimed_at: Instant) -> bool {
+        let uptime = claimed_at.saturating_duration_since(self.started_at);
         let uptime_s = i64::try_from(uptime.as_secs()).unwrap_or(i64::MAX);
         let age_s = job.claimed_at.map(|at| at.saturating_sub(job.created_at));
         job.claims == 1 && job.run_id.is_none() && age_s.is_some_and(|age_s| age_s < uptime_s)
     }
 }
-
-/// A warning that is logged once for each queue, or for each stream and consumer.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Warning {
-    LongHandler { consumer: Option<String> },
-    ShortLease,
-    CompensationRetention,
-    ChangedHandler { step: String },
-}
-
-/// The warnings that have been logged, with their queue or stream.
-#[derive(Default)]
-pub(crate) struct Warned(Mutex<BTreeSet<(Warning, String)>>);
 
 fn is_first<E: Engine>(shared: &Shared<E>, warning: Warning, destination: &str) -> bool {
     !is_drain(shared) && locked(&shared.warned.0).insert((warning, destination.to_owned()))
@@ -208,12 +183,8 @@ fn is_first<E: Engine>(shared: &Shared<E>, warning: Warning, destination: &str) 
 
 /// Warns if a saga's handler would get less than `abort_after` to return. A third of the lease can
 /// pass before a heartbeat finds that the job was deleted.
-pub(super) fn warn_if_lease_is_short<E: Engine>(shared: &Shared<E>, claimed: &ClaimedJob) {
-    let job = &claimed.job;
-    if claimed.may_be_compensated()
-        && claimed.lease() * 2 / 3 < shared.limits.abort
-        && is_first(shared, Warning::ShortLease, &job.queue)
-    {
+pub(super) fn warn_if_lease_is_short<E: Engine>(shared: &Shared<E>, job: &Job, lease: Duration) {
+    if lease * 2 / 3 < shared.limits.abort && is_first(shared, Warning::ShortLease, &job.queue) {
         tracing::warn!(
             queue = job.queue.as_str(),
             lease_s = job.visibility_timeout_s,

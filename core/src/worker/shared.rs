@@ -8,16 +8,16 @@ use futures::future::BoxFuture;
 use tokio::time::timeout;
 use tracing::Span;
 
-use super::consumer::SuspectEvents;
 use super::handler::AttemptResult;
 use super::health::Health;
-use super::idle::IdleDetector;
-use super::jobs::state::Prefetch;
-use super::maintenance::activity::Unrecorded;
+use super::idle_detector::IdleDetector;
 use super::report::Reporter;
-use super::setup::Warned;
-use super::summary::Counters;
-use crate::engine::{Engine, Job, Spawner};
+use super::summary::{Counters, FailedAttempt};
+use super::suspect_events::SuspectEvents;
+use super::unrecorded::Unrecorded;
+use super::warned::Warned;
+use crate::engine::{Engine, Job, Spawner, locked};
+use crate::error::Result;
 use crate::headers::Headers;
 use crate::queue::Queue;
 use crate::stop::StopToken;
@@ -56,7 +56,6 @@ pub(crate) struct Shared<E: Engine> {
     pub(crate) idle: IdleDetector,
     pub(crate) waits_for_rates: bool,
     pub(crate) limits: Limits,
-    pub(crate) prefetch: Prefetch,
     /// Number of live jobs at which the forwarding of a stream pauses.
     pub(crate) max_backlog: u32,
     /// The worker's `(stream, consumer)` pairs, whose unread events trims must keep.
@@ -68,7 +67,7 @@ pub(crate) struct Shared<E: Engine> {
     pub(crate) suspect_events: SuspectEvents,
     pub(crate) warned: Warned,
     /// Failed attempts, collected only during a drain.
-    pub(crate) failures: Option<std::sync::Mutex<Vec<super::FailedAttempt>>>,
+    pub(crate) failures: Option<std::sync::Mutex<Vec<FailedAttempt>>>,
     /// Whether consumers honour the delay in an `Outcome`. False only in the deprecated drains.
     pub(crate) honors_delays: bool,
     /// The queues whose dead job notices this worker handles.
@@ -76,6 +75,9 @@ pub(crate) struct Shared<E: Engine> {
     /// The stamp of the server on which they were last found to be enabled, or 0 if the engine has no stamps.
     pub(crate) death_notices_stamp: AtomicI64,
 }
+
+/// Runs a [part](super::part). This is a function pointer, so that programs without such a part don't link its code.
+pub(crate) type Loop<E, P> = for<'a> fn(&'a P, &'a Arc<Shared<E>>) -> BoxFuture<'a, Result<()>>;
 
 /// The callback passed to `Worker::prepare_span`.
 pub(crate) type PrepareSpan = Arc<dyn Fn(&Span, &Headers, i64) + Send + Sync>;
@@ -111,6 +113,18 @@ impl<E: Engine> Shared<E> {
             prepare(&span, headers, attempt);
         }
         span
+    }
+
+    /// Records a failed attempt. Does nothing outside a drain.
+    pub(crate) fn record_failure(&self, queue: &str, id: i64, attempt: i64, error: &str) {
+        if let Some(failures) = &self.failures {
+            locked(failures).push(FailedAttempt {
+                queue: queue.to_owned(),
+                id,
+                attempt,
+                error: error.to_owned(),
+            });
+        }
     }
 
     /// Sleeps for `time`, but returns `true` as soon as shutdown begins.

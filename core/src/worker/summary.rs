@@ -1,5 +1,6 @@
-//! Counts of a worker's attempts.
+//! What a worker reports about its attempts.
 
+use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A worker's attempt counts, by outcome.
@@ -94,5 +95,28 @@ impl Counters {
             unconsumed_signals: self.unconsumed_signals.load(Ordering::Relaxed),
             has_work_left: false,
         }
+    }
+}
+
+/// An attempt at a job or an event that failed in a drain.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FailedAttempt {
+    /// Queue or outbox of the job, or stream of the event.
+    pub queue: String,
+    /// Id of the job, or offset of the event.
+    pub id: i64,
+    /// The attempt number, starting at 1.
+    pub attempt: i64,
+    /// Text of the error or panic.
+    pub error: String,
+}
+
+impl fmt::Display for FailedAttempt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let queue = &self.queue;
+        let id = self.id;
+        let attempt = self.attempt;
+        write!(f, "{queue} {id}, attempt {attempt}: {}", self.error)
     }
 }

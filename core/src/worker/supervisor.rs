@@ -2,20 +2,17 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
-use super::consumer::ConsumerPart;
-use super::consumer::forward::ForwardPart;
-use super::consumer::start::await_skipped_histories;
+use super::consumer::start::retry_registration;
 use super::jobs::leases::Leases;
-use super::jobs::{FINAL_RELEASE_TIMEOUT, QueuePart, settle_leftovers};
+use super::jobs::{FINAL_RELEASE_TIMEOUT, settle_leftovers};
 use super::maintenance::activity::Recorder;
-use super::maintenance::trim::TrimPart;
-use super::shared_slots::Member;
+use super::part::{self, Part};
+use super::setup::MaintenanceCheck;
 use super::{Shared, Summary, idle};
 use crate::engine::Engine;
 use crate::error::{Error, Result};
@@ -23,82 +20,9 @@ use crate::outlined::outlined;
 use crate::queue::Queue;
 use crate::stop::StopToken;
 
-/// Runs a part. This is a function pointer, so that programs without such a part don't link its code.
-pub(crate) type Loop<E, P> = for<'a> fn(&'a P, &'a Leases<E>) -> BoxFuture<'a, Result<()>>;
-
 /// A pointer to [`idle::run`], so that only programs that call `run_until_idle` link it.
 pub(crate) type IdleLoop<E> =
     fn(Arc<Shared<E>>, Vec<Part<E>>, Vec<Queue<E>>, usize) -> BoxFuture<'static, Result<()>>;
-
-/// One of a worker's loops. Each runs on its own task.
-pub(crate) enum Part<E: Engine> {
-    Queue(QueuePart<E>),
-    Consumer(ConsumerPart<E>),
-    Forward(ForwardPart<E>),
-    Trim(TrimPart<E>),
-    Schedules(Loop<E, ()>),
-    /// Sweeps the queues at about this interval.
-    Sweep(Duration, Loop<E, Duration>),
-}
-
-impl<E: Engine> Part<E> {
-    /// Returns the names of the stream and the consumer, if the part saves an offset.
-    pub(crate) fn consumer(&self) -> Option<(String, String)> {
-        let (stream, consumer) = match self {
-            Self::Consumer(part) => (&part.stream, &*part.consumer),
-            Self::Forward(part) => (&part.stream, part.consumer()),
-            _ => return None,
-        };
-        Some((stream.name().to_owned(), consumer.to_owned()))
-    }
-
-    /// If this is a `by_key` queue, returns its forwarder. The queue must not claim jobs until the
-    /// forwarder has stored the ordering policy.
-    fn ordered_by(&self, parts: &[Self]) -> Option<ForwardPart<E>> {
-        parts.iter().find_map(|part| match (self, part) {
-            (Self::Queue(jobs), Self::Forward(forward))
-                if jobs.queue.name() == forward.consumer() =>
-            {
-                Some(forward.clone())
-            }
-            _ => None,
-        })
-    }
-
-    async fn run(
-        self,
-        leases: Arc<Leases<E>>,
-        ordered_by: Option<ForwardPart<E>>,
-        member: Option<Member>,
-    ) -> Result<()> {
-        let shared = Arc::clone(&leases.shared);
-        if let Some(forward) = ordered_by {
-            let preparing = outlined(forward.is_prepared(&shared));
-            let is_prepared = match &member {
-                Some(member) => member.prepare(preparing).await?,
-                None => preparing.await?,
-            };
-            if !is_prepared {
-                return Ok(());
-            }
-        }
-        match self {
-            Self::Queue(queue) => outlined(queue.run(&leases, member)).await,
-            Self::Consumer(consumer) => {
-                (consumer.run)(&consumer, &leases).await?;
-                // If shutdown has ended the consumer, its last failure must still be reported.
-                if !shared.stop.is_cancelled() {
-                    shared.idle.leave();
-                }
-                Ok(())
-            }
-            Self::Forward(forward) => (forward.run)(&forward, &leases).await,
-            Self::Trim(trim) => (trim.run)(&trim, &leases).await,
-            Self::Schedules(run) => run(&(), &leases).await,
-            Self::Sweep(interval, run) => run(&interval, &leases).await,
-        }
-    }
-}
 
 /// Runs the parts on spawned tasks, so that they continue even if the caller stops polling.
 /// Dropping the future shuts them down without a grace period.
@@ -129,7 +53,7 @@ async fn supervise<E: Engine>(
     let prepare = async {
         // Enable dead job notices first, so that no job can die in this worker without one.
         shared.await_death_notices().await?;
-        await_skipped_histories(&parts, &shared).await
+        retry_registration(&shared, || part::skip_histories(&parts)).await
     };
     tokio::select! {
         biased;
@@ -149,9 +73,12 @@ async fn supervise<E: Engine>(
         settling: 0,
     };
     let mut tasks = JoinSet::new();
-    let check = super::setup::MaintenanceCheck::new(&parts);
+    let check = MaintenanceCheck {
+        schedules: !parts.iter().any(|part| matches!(part, Part::Schedules(_))),
+        retention: !parts.iter().any(|part| matches!(part, Part::Sweep(..))),
+    };
     let orders = Vec::from_iter(parts.iter().map(|part| part.ordered_by(&parts)));
-    let queues = Vec::from_iter(super::registration::queues(&parts).cloned());
+    let queues = Vec::from_iter(part::queues(&parts).cloned());
     let mut run_once = Vec::new();
     // All sources join their pools before any starts, or the first could take the slots of a more urgent one.
     let members = Vec::from_iter(parts.iter().map(|part| match part {

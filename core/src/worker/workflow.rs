@@ -1,9 +1,9 @@
 //! Durable workflows: steps, sleeps, signals and joins.
 //!
 //! A workflow must survive crashes and wait for days without occupying a slot. It is an ordinary
-//! job whose handler is replayed from the top on every claim. The first step loads the stored steps
-//! into [`replay`]. Completed steps return their stored values, while new steps execute and are
-//! saved by the [`runner`].
+//! job whose handler is replayed from the top on every claim. The handler calls the methods in [`api`].
+//! The first step loads the stored steps into [`replay`]. Completed steps return their stored values,
+//! while new steps execute and are saved by the [`runner`].
 //!
 //! When the workflow has to wait, or a save fails, the step *halts* the attempt: its future stays
 //! pending and the worker drops the handler. Returning an error would let the handler swallow a
@@ -15,6 +15,7 @@
 //! - A step can't be skipped unless its failure is stored, and only `all` runs steps concurrently. See [`rules`].
 //! - Once the attempt has halted, no step starts and the handler's result is ignored.
 
+pub(super) mod api;
 pub(crate) mod continuation;
 mod replay;
 mod retry;
@@ -29,10 +30,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Failure;
-use super::jobs::claimed::ClaimedJob;
-use super::jobs::executor::{attempt, gate};
-use super::jobs::tracker::Tracker;
-use super::untyped::JobHandler;
 use crate::engine::Engine;
 use crate::payload::{self, OTHER_TYPE};
 use crate::queue::workflow::history::VALUE_LIMIT;
@@ -40,32 +37,12 @@ pub(crate) use replay::{Lookup, StepError, failure, in_step};
 pub use retry::StepRetry;
 pub(crate) use rules::Call;
 pub(crate) use runner::Runner;
-use runner::WorkflowRunner;
+pub(crate) use runner::WorkflowRunner;
 pub(crate) use runner::all::Branch;
 pub use runner::children::CallError;
 pub(crate) use runner::children::JoinValue;
 
 const ENDED: &str = "the attempt has ended";
-
-/// Runs a single job outside a transaction. Any such handler may use steps.
-pub(crate) async fn execute<E: Engine>(
-    tracker: &Arc<Tracker<E>>,
-    job: &Arc<ClaimedJob>,
-    handler: Arc<JobHandler<E>>,
-    is_strict: bool,
-) {
-    if !gate::pass(tracker, job).await {
-        return;
-    }
-    let workflow = Arc::new(WorkflowRunner::new(tracker, job, handler.decode, is_strict));
-    let running = Arc::clone(&workflow);
-    // Boxed, because each layer around this future would hold another copy of it.
-    let handler = Box::pin(async move { running.call(&handler).await });
-    let result = attempt::run(tracker, job, handler).await;
-    let workflow = workflow.latest();
-    let verdict = workflow.replay().verdict(result);
-    tracker.finish(job, workflow.apply_late_request(verdict).await);
-}
 
 /// An attempt's link to its workflow. It is weak, because a handler can keep an `Attempt` forever.
 #[derive(Debug, Clone, Default)]

@@ -13,7 +13,7 @@ use super::{ConsumerPart, Instance};
 use crate::engine::{Engine, locked};
 use crate::error::Result;
 use crate::worker::Shared;
-use crate::worker::drain::PartStatus;
+use crate::worker::part_status::PartStatus;
 
 /// Number of events that a drain reads at a time.
 const PAGE: i64 = 100;

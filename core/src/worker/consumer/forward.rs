@@ -16,6 +16,7 @@ mod group;
 use std::mem::take;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tracing::Instrument as _;
 
 use super::chunk::advance;
@@ -27,7 +28,6 @@ use crate::queue::Queue;
 use crate::stream::Stream;
 use crate::telemetry;
 use crate::worker::jobs::leases::Leases;
-use crate::worker::supervisor::Loop;
 use crate::worker::{Shared, catch_engine_panic};
 use backlog::Backlog;
 
@@ -46,7 +46,8 @@ pub(crate) struct ForwardPart<E: Engine> {
     pub(crate) queue: Queue<E>,
     pub(crate) max_backlog: Option<u32>,
     pub(crate) starts_at_end: bool,
-    pub(crate) run: Loop<E, Self>,
+    /// Like a [`Loop`](crate::worker::shared::Loop), but the leases tell it how busy the queue's slots are.
+    pub(crate) run: for<'a> fn(&'a Self, &'a Leases<E>) -> BoxFuture<'a, Result<()>>,
 }
 
 impl<E: Engine> Clone for ForwardPart<E> {

@@ -7,7 +7,6 @@ use tracing::Instrument as _;
 
 use super::chunk::{Chunk, Processed, advance};
 use super::count::AttemptDecision;
-use super::suspects::{self, Admission};
 use super::{Instance, SkippedEvent};
 use crate::engine::log::loggable;
 use crate::engine::{Engine, JobSettings, TxOwner};
@@ -17,6 +16,7 @@ use crate::outlined::outlined;
 use crate::telemetry;
 use crate::worker::failure::{Failure, catch_panic};
 use crate::worker::summary::End;
+use crate::worker::suspect_events::{self, Admission};
 
 /// The error reported for an event whose last attempt crashed.
 const UNFINISHED: &str = "max attempts exceeded: the process ended during the last attempt";
@@ -71,7 +71,7 @@ impl<E: Engine> Instance<'_, E> {
             if let Some(attempts_left @ 1..) = attempts_left {
                 let (stream, offset) = (self.part.stream.name(), chunk.event.offset);
                 let allowed = self.part.allowed_time(shared);
-                let admitted = suspects::admit(
+                let admitted = suspect_events::admit(
                     &shared.suspect_events,
                     stream,
                     offset,

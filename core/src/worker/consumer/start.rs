@@ -4,12 +4,12 @@
 //! been rewound. Only the engine's registration tells these apart. A consumer with `start_at_end`
 //! must therefore call [`skip_history`] before anything else registers it at 0.
 
+use super::forward::ForwardPart;
 use super::{ConsumerPart, MAX_RETRY_DELAY, MIN_RETRY_DELAY};
 use crate::backoff::Backoff;
 use crate::engine::Engine;
 use crate::error::{Error, Result};
 use crate::stream::Stream;
-use crate::worker::supervisor::Part;
 use crate::worker::{Shared, catch_engine_panic};
 
 /// Registers a consumer at the end of the stream, unless the store already knows it.
@@ -26,7 +26,7 @@ pub(super) async fn skip_history<E: Engine>(stream: &Stream<E>, consumer: &str) 
 
 impl<E: Engine> ConsumerPart<E> {
     /// Applies `start_at_end`, if it is set.
-    pub(super) async fn skip_history_if_new(&self) -> Result<()> {
+    pub(crate) async fn skip_history_if_new(&self) -> Result<()> {
         if self.starts_at_end {
             skip_history(&self.stream, &self.consumer).await?;
         }
@@ -34,32 +34,27 @@ impl<E: Engine> ConsumerPart<E> {
     }
 }
 
-/// Applies `start_at_end` to all parts. This must come before any handler runs, or a consumer could
-/// skip the events that its own worker has just published.
-pub(crate) async fn skip_histories<E: Engine>(parts: &[Part<E>]) -> Result<()> {
-    for part in parts {
-        match part {
-            Part::Consumer(part) => part.skip_history_if_new().await?,
-            Part::Forward(part) if part.starts_at_end => {
-                skip_history(&part.stream, part.consumer()).await?;
-            }
-            _ => {}
+impl<E: Engine> ForwardPart<E> {
+    /// Applies `start_at_end`, if it is set.
+    pub(crate) async fn skip_history_if_new(&self) -> Result<()> {
+        if self.starts_at_end {
+            skip_history(&self.stream, self.consumer()).await?;
         }
+        Ok(())
     }
-    Ok(())
 }
 
-/// Like [`skip_histories`], but retries transient errors until the worker stops.
-pub(crate) async fn await_skipped_histories<E: Engine>(
-    parts: &[Part<E>],
+/// Calls `register`, and retries transient errors until the worker stops.
+pub(crate) async fn retry_registration<E: Engine, F: Future<Output = Result<()>> + Send>(
     shared: &Shared<E>,
+    register: impl Fn() -> F,
 ) -> Result<()> {
     let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
     let warn = |error: &str| tracing::warn!(error, "registering a consumer failed");
     loop {
         let result = tokio::select! {
             biased;
-            result = catch_engine_panic(skip_histories(parts)) => result,
+            result = catch_engine_panic(register()) => result,
             () = shared.stop.cancelled() => return Ok(()),
         };
         if !result.as_ref().is_err_and(Error::is_transient) {

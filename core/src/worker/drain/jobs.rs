@@ -1,31 +1,17 @@
 //! Draining one queue.
 
-use std::time::Duration;
-
 use super::MAX_LOCK_RETRY_DELAY;
 use super::locked::EmptyClaims;
-use super::pass::PartStatus;
 use crate::engine::Engine;
 use crate::error::Result;
 use crate::worker::jobs::QueuePart;
 use crate::worker::jobs::leases::Leases;
+use crate::worker::part_status::PartStatus;
 
 /// After this many empty claims, the drain checks whether they are still marking jobs as dead.
 const EMPTY_CLAIMS: usize = 100;
 
 impl<E: Engine> QueuePart<E> {
-    /// Returns whether another claim may find a job right away, given the engine's `next_ready`.
-    pub(crate) async fn may_have_ready_job(&self, next: Option<Duration>) -> Result<bool> {
-        Ok(match next {
-            Some(Duration::ZERO) => true,
-            Some(next) if next <= MAX_LOCK_RETRY_DELAY => {
-                let policy = self.queue.policy().await?;
-                !policy.has_rate() || policy.rate.is_none() && next == MAX_LOCK_RETRY_DELAY
-            }
-            _ => false,
-        })
-    }
-
     /// Runs some jobs, if any can run.
     ///
     /// An empty claim doesn't prove that the queue is idle. Each claim only clears a bounded number

@@ -14,7 +14,8 @@ use crate::queue::Queue;
 use crate::scheduler;
 use crate::worker::Shared;
 use crate::worker::jobs::leases::Leases;
-use crate::worker::supervisor::Part;
+use crate::worker::part::Part;
+use crate::worker::part_status::PartStatus;
 
 pub(super) struct Pass<'s, 'p, E: Engine> {
     shared: &'s Arc<Shared<E>>,
@@ -33,25 +34,6 @@ pub(super) enum Sweep {
     All,
     /// Only queues with live jobs, since sweeping the others can't make anything runnable.
     WithJobs,
-}
-
-/// The result of running one of the worker's parts once.
-pub(crate) enum PartStatus {
-    Worked,
-    /// There is nothing to do before this time has passed.
-    Idle(Option<Duration>),
-    /// An event failed, or was delayed for this long. Its consumer sits out the rest of the pass.
-    Stopped(Option<Duration>),
-}
-
-impl PartStatus {
-    pub(crate) fn of(has_worked: bool) -> Self {
-        if has_worked {
-            Self::Worked
-        } else {
-            Self::Idle(None)
-        }
-    }
 }
 
 /// The time until a part has work, and its queue if it has one.

@@ -12,7 +12,7 @@ use crate::error::{Error, Result};
 use crate::outlined::outlined;
 use crate::queue::Queue;
 use crate::scheduler::fire_due;
-use crate::worker::supervisor::Part;
+use crate::worker::part::Part;
 use crate::worker::{Shared, catch_engine_panic};
 
 /// Bounds of the backoff after a failure, which allow several tries before the worker gives up.

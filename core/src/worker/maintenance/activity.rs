@@ -1,19 +1,16 @@
 //! Recording attempt counts for `Store::activity`.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::engine::{AttemptCounts, Backoff, Engine, locked};
+use crate::engine::{Backoff, Engine, locked};
 use crate::outlined::outlined;
 use crate::stop::StopToken;
 use crate::worker::retry::with_jitter;
-use crate::worker::summary::End;
-use crate::worker::{Shared, Worker, catch_engine_panic};
+use crate::worker::{Shared, catch_engine_panic};
 
 /// Average time for which counts accumulate before they are written.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -21,64 +18,6 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const FIRST_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for the final write on shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// # Recording activity
-impl<E: Engine, S> Worker<E, S> {
-    /// Sets whether to record attempt counts for [`Store::activity`](crate::Store::activity).
-    /// Enabled by default.
-    ///
-    /// [`Worker::run`] writes the counts of finished job attempts about every ten seconds, and
-    /// spends up to two seconds on a final write at shutdown. Idle workers and
-    /// [test drains](Worker::drain_now) write nothing. If a write fails, its counts are lost but no
-    /// job is affected.
-    ///
-    /// Idle workers also read these records to decide whether to back off. If no worker records, they all
-    /// claim after every enqueue.
-    ///
-    /// ```
-    /// # use alkstore::{Engine, Store};
-    /// # fn example<E: Engine>(store: Store<E>) {
-    /// let worker = store.worker("mailer", ()).record_activity(false);
-    /// # }
-    /// ```
-    pub fn record_activity(mut self, record: bool) -> Self {
-        self.records_activity = record;
-        self
-    }
-}
-
-/// Attempt counts that haven't been written yet.
-#[derive(Debug, Default)]
-pub(crate) struct Unrecorded {
-    queues: Mutex<BTreeMap<Arc<str>, AttemptCounts>>,
-    first_added: Notify,
-}
-
-impl Unrecorded {
-    pub(crate) fn add(&self, queue: &Arc<str>, end: End) {
-        let attempt = match end {
-            End::Done => AttemptCounts::new(1, 0, 0),
-            End::Retried => AttemptCounts::new(0, 1, 0),
-            End::Dead => AttemptCounts::new(0, 0, 1),
-            End::Snoozed | End::Cancelled => AttemptCounts::default(),
-            End::Released | End::Lost | End::Stopped => return,
-        };
-        self.add_counts(queue, attempt);
-    }
-
-    /// Shows the worker as active although no attempt has ended, as during a long workflow.
-    pub(crate) fn touch(&self, queue: &Arc<str>) {
-        self.add_counts(queue, AttemptCounts::default());
-    }
-
-    fn add_counts(&self, queue: &Arc<str>, attempt: AttemptCounts) {
-        let mut queues = locked(&self.queues);
-        if queues.is_empty() {
-            self.first_added.notify_one();
-        }
-        *queues.entry(Arc::clone(queue)).or_default() += attempt;
-    }
-}
 
 /// The task that writes the counts. It stays off the store's background runtime, where a slow write
 /// would tie up the connection that heartbeats need.

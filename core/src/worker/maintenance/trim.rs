@@ -7,8 +7,7 @@ use crate::error::Result;
 use crate::name::just_before;
 use crate::runtime::yield_between_chunks;
 use crate::stream::Stream;
-use crate::worker::supervisor::{Loop, Part};
-use crate::worker::{Shared, Worker};
+use crate::worker::shared::{Loop, Shared};
 
 pub use options::TrimOpts;
 
@@ -16,35 +15,6 @@ pub use options::TrimOpts;
 const PAGE: u8 = 100;
 /// How many bytes of events to read at a time when checking their age.
 const PAGE_BYTES: i64 = 1 << 20;
-
-/// # Trimming streams
-impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
-    /// Periodically deletes a stream's old events, by age or count. Any number of processes can
-    /// trim the same stream.
-    ///
-    /// Unless [`TrimOpts::past_consumers()`] is set, an event is kept until it has been processed
-    /// by this worker's consumers and by every consumer in [`Stream::consumers`]. [`Worker::run`]
-    /// fails if the options have no limit, a negative limit or a zero interval.
-    ///
-    /// ```
-    /// # use std::time::Duration;
-    /// # use alkstore::{Engine, Result, StopToken, Store, Stream, worker::TrimOpts};
-    /// # async fn example<E: Engine>(store: Store<E>, orders: Stream<E>) -> Result<()> {
-    /// let week = TrimOpts::default().max_age(Duration::from_secs(7 * 86_400));
-    /// store.worker("maintenance", ()).trim(&orders, week).run(StopToken::new()).await?;
-    /// # Ok(()) }
-    /// ```
-    #[doc(alias = "retention")]
-    pub fn trim(mut self, stream: &Stream<E>, opts: TrimOpts) -> Self {
-        let stream = stream.clone();
-        self.parts.push(Part::Trim(TrimPart {
-            stream,
-            opts,
-            run: |part, leases| Box::pin(part.run(&leases.shared)),
-        }));
-        self
-    }
-}
 
 /// A stream with its limits.
 pub(crate) struct TrimPart<E: Engine> {
@@ -54,6 +24,14 @@ pub(crate) struct TrimPart<E: Engine> {
 }
 
 impl<E: Engine> TrimPart<E> {
+    pub(crate) fn new(stream: &Stream<E>, opts: TrimOpts) -> Self {
+        Self {
+            stream: stream.clone(),
+            opts,
+            run: |part, shared| Box::pin(part.run(shared)),
+        }
+    }
+
     /// Trims until the worker stops.
     pub(crate) async fn run(&self, shared: &Shared<E>) -> Result<()> {
         let stream = self.stream.name();

@@ -1,27 +1,21 @@
 //! The source that delivers dead job notices. See `docs/decisions/deaths.md`.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 
 use super::Source;
 use super::jobs::Slots;
-use crate::backoff::Backoff;
-use crate::engine::{DeathNotices, Engine, Stamp};
+use crate::engine::{DeathNotices, Engine};
 use crate::error::Result;
 use crate::options::QueueOpts;
-use crate::outlined::outlined;
 use crate::queue::Queue;
 use crate::queue::deaths::Death;
 use crate::queue::typed::TypedQueue;
 use crate::worker::handler::Handler;
-use crate::worker::{Attempt, Outcome, Shared, Worker, catch_engine_panic};
+use crate::worker::{Attempt, Outcome, Worker};
 
 /// Bounds of the backoff after a failure.
-const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
-
 /// # Handling dead jobs
 impl<E: Engine, T> TypedQueue<E, T> {
     /// Returns a source that delivers a notice for each job that dies in this queue.
@@ -127,77 +121,5 @@ where
         let mut jobs: Slots<E, Death<T>> = notices.slots(self.slots);
         jobs.options.run_limit = self.run_limit;
         jobs.add_to(worker, handler);
-    }
-}
-
-impl<E: Engine> Shared<E> {
-    /// Enables notices for the queues that this worker watches. Writes only new or changed entries.
-    ///
-    /// A failover can lose that commit, so workers call this again. It then only restores missing entries, and only on
-    /// a new server. Otherwise each reconnect would overwrite a newer worker's options, or undo `delete_death_notices`.
-    ///
-    /// It sends no missed notices. A lost entry looks like a deleted one, so some jobs could get a second notice.
-    pub(crate) async fn store_death_notices(&self) -> Result<()> {
-        if self.death_notices.is_empty() {
-            return Ok(());
-        }
-        let engine = self.store.engine_if_open()?;
-        let is_repeat = self.death_notices_stamp.load(Ordering::Relaxed) != 0;
-        let stamp = engine.server_stamp().await?;
-        if is_repeat && !self.may_lack_death_notices(Some(stamp)) {
-            return Ok(());
-        }
-        let stored = engine.list_death_notices().await?;
-        for wanted in &self.death_notices {
-            let found = stored.iter().find(|found| found.queue == wanted.queue);
-            if found.is_none_or(|found| found != wanted && !is_repeat) {
-                engine.put_death_notices(wanted).await?;
-                if is_repeat {
-                    tracing::warn!(
-                        queue = &*wanted.queue,
-                        "dead job notices were off after a server change, and are on again; look for dead jobs that got no notice"
-                    );
-                }
-            }
-        }
-        self.death_notices_stamp.store(stamp.0, Ordering::Relaxed);
-        Ok(())
-    }
-
-    /// Returns whether notices were enabled on another server than `server`, which is `None` if unknown.
-    pub(crate) fn may_lack_death_notices(&self, server: Option<Stamp>) -> bool {
-        let enabled_on = self.death_notices_stamp.load(Ordering::Relaxed);
-        enabled_on != 0 && server.is_none_or(|server| server.0 != enabled_on)
-    }
-
-    /// Enables notices again if a failover has lost them. A failure doesn't stop the worker.
-    pub(crate) async fn restore_death_notices(&self) {
-        if let Err(error) = outlined(self.await_death_notices()).await {
-            tracing::warn!(error = %format_args!("{error:#}"), "enabling dead job notices failed");
-        }
-    }
-
-    /// Calls [`Self::store_death_notices`], retrying transient errors until shutdown.
-    pub(crate) async fn await_death_notices(&self) -> Result<()> {
-        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
-        let warn = |error: &str| tracing::warn!(error, "enabling dead job notices failed");
-        loop {
-            let stored = tokio::select! {
-                biased;
-                stored = catch_engine_panic(self.store_death_notices()) => stored,
-                () = self.stop.cancelled() => return Ok(()),
-            };
-            if stored.as_ref().is_err_and(|error| !error.is_transient()) {
-                return stored;
-            }
-            if self
-                .ok_or_back_off(stored, &mut backoff, warn)
-                .await?
-                .is_some()
-                || self.stop.is_cancelled()
-            {
-                return Ok(());
-            }
-        }
     }
 }

@@ -17,7 +17,7 @@ use crate::stream::typed::TypedStream;
 use crate::worker::consumer::forward::ForwardPart;
 use crate::worker::consumer::{ConsumerPart, Process, Rules, for_batches, for_events};
 use crate::worker::handler::Handler;
-use crate::worker::supervisor::Part;
+use crate::worker::part::Part;
 use crate::worker::untyped::{EventBatchHandler, EventHandler};
 use crate::worker::{Attempt, Outcome, Received, ReceivedBatch, SkippedEvent, Worker};
 
@@ -240,7 +240,7 @@ impl<E: Engine, T, M> Consumer<E, T, M> {
             rules,
             starts_at_end,
             in_tx,
-            run: |part, leases| outlined(part.run(&leases.shared)),
+            run: |part, shared| outlined(part.run(shared)),
             process,
             pulse: Default::default(),
             last_save: Default::default(),

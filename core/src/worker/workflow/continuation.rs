@@ -7,23 +7,16 @@
 use crate::engine::Job;
 use crate::error::Result;
 use crate::headers::{CONTINUATION, SAGA};
+use crate::worker::jobs::claimed::Continuation;
 
-/// The job's next payload and headers, both encoded.
-#[derive(Debug, Clone)]
-pub(crate) struct Continuation {
-    pub(crate) payload: Vec<u8>,
-    pub(crate) headers: String,
-}
-
-impl Continuation {
-    pub(super) fn new(job: &Job, payload: Vec<u8>) -> Result<Self> {
-        let count = count(job).unwrap_or(0).wrapping_add(1);
-        // The job may have owed when it was claimed.
-        let mut headers = job.headers.without(&[SAGA]);
-        headers.insert(CONTINUATION, format!("{}/{count}", job.run_or_own_id()));
-        let headers = headers.encode()?.unwrap_or_default();
-        Ok(Self { payload, headers })
-    }
+/// Returns what `job` starts over with.
+pub(super) fn next(job: &Job, payload: Vec<u8>) -> Result<Continuation> {
+    let count = count(job).unwrap_or(0).wrapping_add(1);
+    // The job may have owed when it was claimed.
+    let mut headers = job.headers.without(&[SAGA]);
+    headers.insert(CONTINUATION, format!("{}/{count}", job.run_or_own_id()));
+    let headers = headers.encode()?.unwrap_or_default();
+    Ok(Continuation { payload, headers })
 }
 
 /// Returns how often the workflow has continued, or `None` if it never has.

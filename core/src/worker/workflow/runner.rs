@@ -30,11 +30,13 @@ use crate::faults::FaultInjector;
 use crate::lock::dropped::locks_dropped_by;
 use crate::outlined::outlined;
 use crate::store::Store;
-use crate::worker::jobs::claimed::ClaimedJob;
+use crate::worker::jobs::SourceOptions;
+use crate::worker::jobs::claimed::{ClaimedJob, Verdict};
 use crate::worker::jobs::executor::attempt::{renew_limit, with_limit_paused};
+use crate::worker::jobs::executor::plain::Caller;
 use crate::worker::jobs::tracker::Tracker;
 use crate::worker::untyped::{Decode, JobHandler};
-use crate::worker::{Attempt, AttemptResult, Failure, Outcome};
+use crate::worker::{AttemptResult, Failure, Outcome};
 
 /// The workflow side of one attempt.
 pub(crate) struct WorkflowRunner<E: Engine> {
@@ -51,8 +53,28 @@ pub(crate) struct WorkflowRunner<E: Engine> {
     write_lock: Mutex<()>,
 }
 
+impl<E: Engine> Caller<E> for WorkflowRunner<E> {
+    fn new(
+        tracker: &Arc<Tracker<E>>,
+        job: &Arc<ClaimedJob>,
+        handler: &JobHandler<E>,
+        options: &SourceOptions,
+    ) -> Self {
+        Self::start(tracker, job, handler.decode, options.has_strict_steps)
+    }
+
+    async fn call(self: Arc<Self>, handler: Arc<JobHandler<E>>) -> AttemptResult {
+        self.call_handler(&handler).await
+    }
+
+    fn verdict(&self, result: AttemptResult) -> impl Future<Output = Verdict> + Send {
+        let runner = self.latest();
+        runner.apply_late_request(runner.replay.verdict(result))
+    }
+}
+
 impl<E: Engine> WorkflowRunner<E> {
-    pub(super) fn new(
+    fn start(
         tracker: &Arc<Tracker<E>>,
         claimed: &Arc<ClaimedJob>,
         decode: Decode,
@@ -85,15 +107,15 @@ impl<E: Engine> WorkflowRunner<E> {
     }
 
     /// Returns the runner of the handler's latest call.
-    pub(super) fn latest(&self) -> &Self {
+    fn latest(&self) -> &Self {
         self.successor.get().map_or(self, Arc::as_ref)
     }
 
     /// Calls the handler. If that ends in [`Halt::Checked`], calls it once more within the same attempt.
-    pub(super) async fn call(self: &Arc<Self>, handler: &JobHandler<E>) -> AttemptResult {
+    async fn call_handler(self: &Arc<Self>, handler: &JobHandler<E>) -> AttemptResult {
         let mut runner = self;
         loop {
-            let mut context = Attempt::of(&self.claimed);
+            let mut context = self.claimed.context();
             context.steps = Steps(Some(Arc::<Self>::downgrade(runner)));
             let call = async move {
                 let payload = (handler.decode)(&context.payload)?;
@@ -109,7 +131,7 @@ impl<E: Engine> WorkflowRunner<E> {
             renew_limit(&self.tracker, &self.claimed);
             let successor = Self {
                 checks_branches: false,
-                ..Self::new(&self.tracker, &self.claimed, self.decode, self.is_strict)
+                ..Self::start(&self.tracker, &self.claimed, self.decode, self.is_strict)
             };
             runner = self.successor.get_or_init(|| Arc::new(successor));
         }

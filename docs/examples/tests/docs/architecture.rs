@@ -42,24 +42,59 @@ fn imports<'c>(code: &'c str, root: &'c str) -> impl Iterator<Item = &'c str> {
     let lists = code
         .split(root)
         .skip(1)
-        .flat_map(|rest| match rest.strip_prefix('{') {
-            Some(list) => list
-                .split('}')
-                .next()
-                .unwrap_or_default()
-                .split(',')
-                .collect(),
-            None => vec![rest],
-        });
-    lists.filter_map(|path| {
-        path.trim()
-            .split(|c: char| !c.is_alphanumeric() && c != '_')
-            .next()
-    })
+        .flat_map(|rest| rest.strip_prefix('{').map_or(vec![rest], list_items));
+    lists.filter_map(|path| names(path).next())
 }
 
-/// Returns the imports under `root` that don't come from a lower layer in the list after `heading`.
+/// Splits the rest of a `use` list, after its opening brace. Nested lists stay whole.
+fn list_items(list: &str) -> Vec<&str> {
+    let (mut items, mut start, mut depth) = (Vec::new(), 0, 0);
+    for (position, character) in list.char_indices() {
+        match (character, depth) {
+            (',' | '}', 0) => {
+                items.push(&list[start..position]);
+                start = position + 1;
+                if character == '}' {
+                    break;
+                }
+            }
+            ('{', _) => depth += 1,
+            ('}', _) => depth -= 1,
+            _ => {}
+        }
+    }
+    items
+}
+
+fn names(code: &str) -> impl Iterator<Item = &str> {
+    let words = code.split(|c: char| !c.is_alphanumeric() && c != '_');
+    words.filter(|word| !word.is_empty())
+}
+
+/// Maps the items that a parent module re-exports to the modules that define them.
+fn reexports(parent: &str) -> BTreeMap<&str, &str> {
+    let mut modules = BTreeMap::new();
+    for statement in parent.split("use ").skip(1) {
+        let path = statement.split(';').next().unwrap_or_default();
+        if let (Some(module), Some((_, items))) = (names(path).next(), path.rsplit_once("::")) {
+            modules.extend(names(items).map(|item| (item, module)));
+        }
+    }
+    modules
+}
+
+/// Returns the imports in a crate that don't come from a lower layer in the list after `heading`.
 fn upward_imports(heading: &str, root: &str) -> Vec<String> {
+    upward_imports_in(heading, root, "crate::", &BTreeMap::new())
+}
+
+/// Like [`upward_imports`], for the folder `root` of the module with the path `prefix`.
+fn upward_imports_in(
+    heading: &str,
+    root: &str,
+    prefix: &str,
+    reexports: &BTreeMap<&str, &str>,
+) -> Vec<String> {
     let mut layers = BTreeMap::new();
     for (layer, line) in block(heading).lines().rev().enumerate() {
         let (modules, _) = line.split_once("   ").expect("a description");
@@ -81,7 +116,8 @@ fn upward_imports(heading: &str, root: &str) -> Vec<String> {
             .get(module)
             .unwrap_or_else(|| panic!("{module} is in no layer"));
         let (code, parents) = (code(&file), "super::".repeat(path.iter().count()));
-        for used in imports(&code, "crate::").chain(imports(&code, &parents)) {
+        for used in imports(&code, prefix).chain(imports(&code, &parents)) {
+            let used = reexports.get(used).copied().unwrap_or(used);
             checked += 1;
             if module != "lib"
                 && used != module
@@ -99,6 +135,18 @@ fn upward_imports(heading: &str, root: &str) -> Vec<String> {
 fn no_import_of_core_runs_upward() {
     let upward = upward_imports("## Layers of core", "../../core/src");
     assert!(upward.is_empty(), "{upward:#?}");
+}
+
+#[test]
+fn only_the_documented_import_of_the_worker_runs_upward() {
+    let parent = code(Path::new("../../core/src/worker.rs"));
+    let upward = upward_imports_in(
+        "## Layers of the worker",
+        "../../core/src/worker",
+        "crate::worker::",
+        &reexports(&parent),
+    );
+    assert_eq!(upward, ["context imports workflow"]);
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crate::worker::handler::AttemptResult;
 use crate::worker::jobs::claimed::ClaimedJob;
 use crate::worker::jobs::run_limit::RunLimit;
 use crate::worker::jobs::tracker::Tracker;
-use crate::worker::setup::{warn_if_lease_is_short, warn_if_long};
+use crate::worker::setup::warn_if_long;
 
 /// How often to check whether a handler that has cancelled its own job may still commit.
 const OWN_CANCEL_CHECK: Duration = Duration::from_millis(250);
@@ -37,7 +37,7 @@ pub(crate) async fn run<E: Engine>(
     claimed: &ClaimedJob,
     handler: impl Future<Output = AttemptResult> + Send + 'static,
 ) -> AttemptResult {
-    warn_if_lease_is_short(&tracker.shared, claimed);
+    claimed.warn_if_lease_is_short(&tracker.shared);
     let shared = Arc::clone(&tracker.shared);
     let job = Arc::clone(&claimed.job);
     let work = catch_panic(async move {

@@ -25,7 +25,6 @@ use super::transaction::{NOT_RUN, acquire_permit, begin, commit};
 use super::{attempt, gate};
 use crate::engine::Engine;
 use crate::outlined::outlined;
-use crate::worker::Attempt;
 use crate::worker::failure::{Failure, catch_panic};
 use crate::worker::handler::{AttemptResult, Outcome, Outcomes};
 use crate::worker::jobs::claimed::{CLAIM_LOST, ClaimedJob, Verdict};
@@ -160,7 +159,7 @@ impl<E: Engine> BatchExecutor<E> {
             }
         }
 
-        let attempts = jobs.iter().map(|job| Attempt::of(job)).collect();
+        let attempts = jobs.iter().map(|job| job.context()).collect();
         let call = self.handler.call(tx.as_mut(), attempts, payloads);
         let mut results = match call.await? {
             Outcomes::All(outcome) => vec![Ok(outcome); jobs.len()],

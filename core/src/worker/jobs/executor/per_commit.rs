@@ -29,7 +29,6 @@ use crate::engine::log::loggable;
 use crate::engine::{Engine, Results, locked};
 use crate::outlined::outlined;
 use crate::tx::{OwnClaim, Tx};
-use crate::worker::Attempt;
 use crate::worker::failure::catch_panic;
 use crate::worker::handler::{AttemptResult, Outcome};
 use crate::worker::jobs::claimed::{ClaimedJob, Verdict};
@@ -228,7 +227,7 @@ impl<E: Engine> PerCommitExecutor<E> {
         // A handler may cancel its own job and still commit. That must not extend to earlier jobs,
         // or a cancelled job's writes would commit.
         tx.own = [OwnClaim::new(job.job.id, job.proof())].into();
-        let handler = self.handler.call(Some(&mut tx), Attempt::of(&job), payload);
+        let handler = self.handler.call(Some(&mut tx), job.context(), payload);
         let outcome = if is_first {
             handler.await?
         } else {

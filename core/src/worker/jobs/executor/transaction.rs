@@ -19,13 +19,13 @@ use super::{attempt, gate};
 use crate::engine::{self, Engine, Results, Settlement, locked};
 use crate::outlined::outlined;
 use crate::tx::{OwnClaim, Tx};
+use crate::worker::Failure;
 use crate::worker::handler::{AttemptResult, Outcome};
 use crate::worker::jobs::claimed::{CLAIM_LOST, ClaimedJob, Verdict};
 use crate::worker::jobs::state::Revoked;
 use crate::worker::jobs::tracker::Tracker;
 use crate::worker::summary::End;
 use crate::worker::untyped::JobHandler;
-use crate::worker::{Attempt, Failure};
 
 /// What the `around` wrapper sees for a job that will run later without having used an attempt.
 pub(crate) const NOT_RUN: AttemptResult = Ok(Outcome::Snooze(Duration::ZERO));
@@ -49,7 +49,7 @@ pub(super) async fn call<E: Engine>(
     job: Arc<ClaimedJob>,
     handler: Arc<JobHandler<E>>,
 ) -> AttemptResult {
-    let context = Attempt::of(&job);
+    let context = job.context();
     let payload = (handler.decode)(&job.job.payload)?;
     let Some(mut tx) = begin(&tracker, from_ref(&job)).await? else {
         return NOT_RUN;

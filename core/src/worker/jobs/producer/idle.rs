@@ -1,4 +1,4 @@
-//! Telling the [idle detector](crate::worker::idle) when a queue has run out of work.
+//! Telling the [idle detector](crate::worker::idle_detector) when a queue has run out of work.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::Producer;
 use crate::engine::Engine;
 use crate::error::Result;
 use crate::worker::catch_engine_panic;
-use crate::worker::idle::Round;
+use crate::worker::idle_detector::Round;
 use crate::worker::jobs::tracker::{State, Tracker};
 
 /// How often to check whether the last job has finished. This only reads memory, whereas waking

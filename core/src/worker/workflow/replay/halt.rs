@@ -16,9 +16,9 @@ use crate::operate::restart::stored_failure::with_unfinished_step;
 use crate::saga::STILL_OWES;
 use crate::saga::rollback::Cause;
 use crate::saga::rules::{Ending, OnEnding};
+use crate::worker::jobs::claimed::Continuation;
 use crate::worker::jobs::claimed::Verdict;
 use crate::worker::jobs::executor::transaction::NOT_RUN;
-use crate::worker::workflow::continuation::Continuation;
 use crate::worker::{AttemptResult, Failure, Outcome};
 
 /// Why a step ended the attempt.

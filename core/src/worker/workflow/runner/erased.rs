@@ -18,7 +18,7 @@ use crate::saga::compensation::Compensation;
 use crate::store::StoreId;
 use crate::worker::Failure;
 use crate::worker::jobs::claimed::CLAIM_LOST;
-use crate::worker::workflow::continuation::Continuation;
+use crate::worker::workflow::continuation;
 use crate::worker::workflow::replay::{Halt, Lookup, ReplayState, StepError, StepGuard};
 use crate::worker::workflow::retry::StepRetry;
 use crate::worker::workflow::rules::Call;
@@ -292,7 +292,7 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
         Box::pin(async move {
             self.check_control()?;
             (self.decode)(&payload)?;
-            let next = Continuation::new(&self.claimed.job, payload)?;
+            let next = continuation::next(&self.claimed.job, payload)?;
             self.load_steps().await?;
             self.replay.check_can_continue()?;
             self.check_ending().await?;

@@ -12,7 +12,7 @@ use crate::saga::header;
 use crate::saga::rollback::Cause;
 use crate::saga::rules::{Ending, OnCompensation, OnEnding, Phase};
 use crate::worker::jobs::claimed::{CLAIM_LOST, Verdict};
-use crate::worker::setup::{warn_if_compensation_expires, warn_if_lease_is_short};
+use crate::worker::setup::warn_if_compensation_expires;
 use crate::worker::workflow::replay::{Halt, StepError, StepGuard, failure, in_step};
 use crate::worker::{Failure, Outcome};
 
@@ -43,7 +43,7 @@ impl<E: Engine> WorkflowRunner<E> {
         // If the handler drops this future, the step may still be stored. Assume that it was.
         self.replay.set_phase(phase);
         self.claimed.has_new_debt.store(true, Ordering::Relaxed);
-        warn_if_lease_is_short(&self.tracker.shared, &self.claimed);
+        self.claimed.warn_if_lease_is_short(&self.tracker.shared);
         if let Ok(compensation) = payload::decode(value) {
             warn_if_compensation_expires(&self.tracker.shared, &compensation);
         }
@@ -116,10 +116,7 @@ impl<E: Engine> WorkflowRunner<E> {
 
     /// Replaces the last attempt's failure with a rollback if a request came during that attempt. A
     /// dead job has no next claim that would see the request.
-    pub(in crate::worker::workflow) async fn apply_late_request(
-        &self,
-        verdict: Verdict,
-    ) -> Verdict {
+    pub(super) async fn apply_late_request(&self, verdict: Verdict) -> Verdict {
         let has_request = || async {
             let run_id = self.claimed.job.run_or_own_id();
             let read = || self.store().has_pending_request(run_id);

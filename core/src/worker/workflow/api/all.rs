@@ -5,10 +5,9 @@ use std::pin::Pin;
 use futures::TryFutureExt as _;
 use tokio::sync::oneshot;
 
-use super::Attempt;
 use crate::error::refused;
-use crate::worker::Failure;
 use crate::worker::workflow::{Branch, Steps};
+use crate::worker::{Attempt, Failure};
 
 /// Boxed, so that the handler's own future doesn't name the branches' closures. The compiler often
 /// fails to prove that those are `Send` for every lifetime.

@@ -8,13 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::Attempt;
 use crate::command::{Command, StepAddress, as_text};
 use crate::error::Result;
 use crate::payload;
 use crate::queue::workflow::history::VALUE_LIMIT;
-use crate::worker::Failure;
 use crate::worker::workflow::{Call, Lookup, decode, failure};
+use crate::worker::{Attempt, Failure};
 
 /// Creates the command that stores a step with a value of type `T`. See [`Attempt::step_sql`].
 ///

@@ -3,15 +3,14 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::Attempt;
 use crate::engine::Engine;
 use crate::name::stable_hash;
 use crate::payload;
 use crate::tx::Tx;
-use crate::worker::Failure;
 use crate::worker::workflow::{
     Call, Lookup, Runner as _, StepRetry, continuation, decode, encode, failure, in_step,
 };
+use crate::worker::{Attempt, Failure};
 
 /// # Workflow steps
 impl<S> Attempt<S> {

@@ -3,7 +3,6 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::Attempt;
 use crate::engine::{Engine, only};
 use crate::error::{Error, refused};
 use crate::headers::COMPENSATES;
@@ -11,8 +10,8 @@ use crate::queue::builder::JobBuilder;
 use crate::queue::request::Sent;
 use crate::saga::compensation::Compensation;
 use crate::store::StoreId;
-use crate::worker::Failure;
 use crate::worker::workflow::{Call, Lookup, decode, encode, failure};
+use crate::worker::{Attempt, Failure};
 
 /// # Sagas
 impl<S> Attempt<S> {

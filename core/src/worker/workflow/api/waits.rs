@@ -5,16 +5,15 @@ use std::time::{Duration, SystemTime};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::Attempt;
 use crate::engine::{Engine, FanIn};
 use crate::queue::builder::JobBuilder;
 use crate::queue::request::Sent;
 use crate::queue::workflow::SignalName;
 use crate::times::second_from;
-use crate::worker::Failure;
 use crate::worker::workflow::{
     Call, CallError, JoinValue, Lookup, Runner as _, StepError, Steps, decode,
 };
+use crate::worker::{Attempt, Failure};
 
 /// # Waiting for time, signals and other jobs
 impl<S> Attempt<S> {
