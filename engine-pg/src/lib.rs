@@ -157,6 +157,8 @@ mod scheduler;
 mod schema;
 mod schema_name;
 mod sql;
+#[cfg(test)]
+mod sql_snapshot;
 mod stamp;
 mod statement;
 mod stream;

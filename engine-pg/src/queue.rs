@@ -1,7 +1,8 @@
 //! Job queues on Postgres, with one module for each stage of a job's life.
 //!
 //! Start with `row.rs`, which explains how jobs and their states are stored. The logic for unique
-//! jobs, groups, fan-ins and workflows is mostly in `schema/functions/`.
+//! jobs, groups, fan-ins and workflows is mostly in `schema/functions/`. The `snapshots` folder has
+//! the assembled SQL of a plain job's path.
 
 pub(crate) mod check;
 mod claim;

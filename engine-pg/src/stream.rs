@@ -4,11 +4,13 @@
 //! immediately; see [`publish`]. The public API's *append* takes no lock and gets its offset later;
 //! see [`staged`].
 //!
-//! See `docs/decisions/postgres-offsets.md`.
+//! The `snapshots` folder has the assembled SQL. See `docs/decisions/postgres-offsets.md`.
 
 mod consumer;
 mod publish;
 mod read;
+#[cfg(test)]
+mod snapshots;
 mod staged;
 
 use alkstore::engine::{After, EventId, MAX_PER_STEP, NewEvent, Results, Streams, TrimStep};

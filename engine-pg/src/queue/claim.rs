@@ -88,7 +88,7 @@ impl ClaimStatus {
 #[derive(Debug)]
 pub(super) struct Claims {
     pub(super) from_start: ScanStatements,
-    from_watermarks: ScanStatements,
+    pub(super) from_watermarks: ScanStatements,
     pub(super) gated: Statement,
     hand_over: Statement,
     shared_poll: Statement,
@@ -97,7 +97,7 @@ pub(super) struct Claims {
 /// The statements that exist both with and without watermarks.
 #[derive(Debug)]
 pub(super) struct ScanStatements {
-    quiet: Statement,
+    pub(super) quiet: Statement,
     pub(super) fast_path: Statement,
     pub(super) general: Statement,
     next_ready: Statement,

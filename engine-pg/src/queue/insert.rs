@@ -39,9 +39,9 @@ const IS_LATE: &str = "run_at < created_at OR expires_at <= created_at";
 /// The insert statements. The arrays are indexed by [`Width`].
 #[derive(Debug)]
 pub(super) struct Inserts {
-    immediate: [Statement; 2],
-    one: [Statement; 3],
-    uniform: [Statement; 2],
+    pub(super) immediate: [Statement; 2],
+    pub(super) one: [Statement; 3],
+    pub(super) uniform: [Statement; 2],
     any: [Statement; 3],
     keyed: Statement,
     fan_in: Statement,

@@ -43,13 +43,13 @@ const SHARED_LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 pub(super) struct Leases {
-    extend: Statement,
-    extend_all: Statement,
+    pub(super) extend: Statement,
+    pub(super) extend_all: Statement,
     refund: Statement,
     find_count: Statement,
     shorten: Statement,
     progress: Statement,
-    settle: Statement,
+    pub(super) settle: Statement,
     locked: Statement,
     overdue_plain: Statement,
     overdue_gated: Statement,

@@ -1,208 +1,151 @@
-//! Snapshots of the assembled claim and ack statements, as scripts for psql.
-//!
-//! `ALKSTORE_BLESS=1 cargo test --workspace --lib` rewrites the files;
-//! review the difference before you commit it.
+//! The statements on a job's path. See [`sql_snapshot`].
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
-use std::ops::Range;
-use std::path::Path;
-
 use super::Statements;
+use super::row::Width;
 use crate::notify::internal_channel;
-use crate::pool::PLANNER;
 use crate::schema_name::Schema;
+use crate::sql_snapshot::{self, CLOCK_OFFSET, LOCK_TIMEOUT, Parameter, WAKE, WAKES, parameter};
 use crate::statement::Statement;
 
-const LINE_WIDTH: usize = 100;
+const QUEUE: Parameter = parameter("queue", "text", "'mail'");
+const JOB: Parameter = parameter("id of a claimed job", "bigint", "1");
+const JOBS: Parameter = parameter("ids of claimed jobs", "bigint[]", "'{1}'");
+const CLAIM: Parameter = parameter("claim count", "bigint", "1");
 
-const CLAUSES: &[&str] = &[
-    "SELECT ",
-    "FROM ",
-    "WHERE ",
-    "SET ",
-    "UNION ",
-    "ORDER BY ",
-    "LIMIT ",
-    "RETURNING ",
-    "CROSS JOIN ",
+/// The first parameters of a statement that takes claims from any queues.
+const CLAIMS: [Parameter; 4] = [
+    CLOCK_OFFSET,
+    JOBS,
+    parameter("queues", "text[]", "'{mail}'"),
+    parameter("claim counts", "bigint[]", "'{1}'"),
 ];
 
-struct Parameter {
-    meaning: &'static str,
-    sql_type: &'static str,
-    example: &'static str,
-}
-
-fn parameter(meaning: &'static str, sql_type: &'static str, example: &'static str) -> Parameter {
-    Parameter {
-        meaning,
-        sql_type,
-        example,
-    }
-}
+const WATERMARKS: [Parameter; 2] = [
+    parameter("watermarks for all priorities", "bigint[]", "'{}'"),
+    parameter("watermarks per priority", "bigint[]", "'{}'"),
+];
 
 fn statements() -> Statements {
     let channel = internal_channel(&Schema::new("alkstore").unwrap());
     Statements::new("alkstore", &channel)
 }
 
+fn check(name: &str, statement: &Statement, parameters: &[&[Parameter]]) {
+    sql_snapshot::check("queue", name, statement, &parameters.concat());
+}
+
+#[test]
+fn send_statements_match_their_snapshots() {
+    let inserts = statements().inserts;
+    let options = [
+        parameter(
+            "whether the next value is a delay instead of a time",
+            "boolean",
+            "true",
+        ),
+        parameter("delay in seconds, or unix time", "bigint", "0"),
+        parameter("seconds until the job expires", "bigint", "NULL"),
+        QUEUE,
+        parameter("priority", "bigint", "0"),
+        parameter("lease in seconds", "bigint", "300"),
+        parameter("maximum attempts", "bigint", "3"),
+        parameter("backoff base in seconds", "bigint", "5"),
+        parameter("retention of a dead job in seconds", "bigint", "NULL"),
+    ];
+    let common = Width::Common as usize;
+    let one = [CLOCK_OFFSET, WAKE, parameter("payload", "bytea", "'1'")];
+    check("send", &inserts.immediate[common], &[&one, &options]);
+    check("send_delayed", &inserts.one[common], &[&one, &options]);
+    let batch = [
+        CLOCK_OFFSET,
+        WAKE,
+        parameter("payloads", "bytea[]", "'{1,2}'"),
+    ];
+    check("send_batch", &inserts.uniform[common], &[&batch, &options]);
+}
+
 #[test]
 fn claim_statements_match_their_snapshots() {
     let claims = statements().claims;
-    let mut parameters = vec![
-        parameter("clock offset in seconds", "bigint", "0"),
-        parameter("queue", "text", "'mail'"),
+    let quiet = [
+        CLOCK_OFFSET,
+        QUEUE,
+        parameter("worker", "text", "'worker-1'"),
+        parameter("maximum number of jobs", "bigint", "8"),
+        parameter("maximum size of a payload in bytes", "bigint", "1000000"),
+        parameter(
+            "whether the queue is expected to have a policy",
+            "boolean",
+            "false",
+        ),
+    ];
+    check("claim_quiet", &claims.from_start.quiet, &[&quiet]);
+
+    let regular = [
+        CLOCK_OFFSET,
+        QUEUE,
         parameter("workers", "text[]", "'{worker-1,worker-2}'"),
         parameter("running totals of their limits", "bigint[]", "'{2,5}'"),
         parameter("payload byte budget", "bigint", "NULL"),
         parameter("free slots", "bigint", "NULL"),
     ];
-    check("claim_fast_path", &claims.from_start.fast_path, &parameters);
-    check("claim_general", &claims.from_start.general, &parameters);
-    parameters.extend([
-        parameter("last ClaimStatus handled", "int", "1"),
-        parameter("watermarks for all priorities", "bigint[]", "'{}'"),
-        parameter("watermarks per priority", "bigint[]", "'{}'"),
-        parameter("whether an old snapshot is held", "boolean", "false"),
-    ]);
-    check("claim_gated", &claims.gated, &parameters);
+    check("claim_fast_path", &claims.from_start.fast_path, &[&regular]);
+    check(
+        "claim_fast_path_from_watermarks",
+        &claims.from_watermarks.fast_path,
+        &[&regular, &WATERMARKS],
+    );
+    check("claim_general", &claims.from_start.general, &[&regular]);
+
+    let status = parameter("last ClaimStatus handled", "int", "1");
+    let is_held = parameter("whether an old snapshot is held", "boolean", "false");
+    check(
+        "claim_gated",
+        &claims.gated,
+        &[&regular, &[status], &WATERMARKS, &[is_held]],
+    );
+}
+
+#[test]
+fn lease_statements_match_their_snapshots() {
+    let leases = statements().leases;
+    let lease = parameter("new lease in seconds", "bigint", "300");
+    let one = [CLOCK_OFFSET, JOB, QUEUE, CLAIM, lease, LOCK_TIMEOUT];
+    check("heartbeat", &leases.extend, &[&one]);
+    check("heartbeat_batch", &leases.extend_all, &[&CLAIMS, &[lease]]);
+    let outcomes = [
+        parameter(
+            "delays in seconds, or null for a job that finishes",
+            "bigint[]",
+            "'{5}'",
+        ),
+        parameter(
+            "errors, or null for an ack or a release",
+            "text[]",
+            "'{timeout}'",
+        ),
+        WAKES,
+        LOCK_TIMEOUT,
+    ];
+    check("retry", &leases.settle, &[&CLAIMS, &outcomes]);
 }
 
 #[test]
 fn ack_statements_match_their_snapshots() {
     let acks = statements().acks;
-    let parameters = [
-        parameter("clock offset in seconds", "bigint", "0"),
-        parameter("id of a claimed job", "bigint", "1"),
-        parameter("queue", "text", "'mail'"),
-        parameter("claim count", "bigint", "1"),
-        parameter("lock timeout in milliseconds", "bigint", "100"),
-    ];
-    check("ack_fast_path", &acks.fast, &parameters);
-    let parameters = [
-        parameter("clock offset in seconds", "bigint", "0"),
-        parameter("ids of claimed jobs", "bigint[]", "'{1}'"),
-        parameter("queues", "text[]", "'{mail}'"),
-        parameter("claim counts", "bigint[]", "'{1}'"),
+    let rest = [QUEUE, CLAIM, LOCK_TIMEOUT];
+    check("ack_fast_path", &acks.fast, &[&[CLOCK_OFFSET, JOB], &rest]);
+    check(
+        "ack_batch",
+        &acks.fast_batch,
+        &[&[CLOCK_OFFSET, JOBS], &rest],
+    );
+    let rest = [
         parameter("outputs", "bytea[]", "'{}'"),
         parameter("purge quota, unused in this variant", "bigint", "0"),
-        parameter("notification payloads", "text[]", "'{}'"),
-        parameter("lock timeout in milliseconds", "bigint", "100"),
+        WAKES,
+        LOCK_TIMEOUT,
     ];
-    check("ack_general", &acks.general, &parameters);
-}
-
-fn check(name: &str, statement: &Statement, parameters: &[Parameter]) {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/queue/snapshots");
-    let file = folder.join(format!("{name}.sql"));
-    let script = script(name, statement, parameters);
-    if std::env::var_os("ALKSTORE_BLESS").is_some() {
-        std::fs::write(&file, &script).unwrap();
-    }
-    let expected = std::fs::read_to_string(&file).unwrap_or_default();
-    assert!(
-        script.lines().eq(expected.lines()),
-        "{} is outdated: rerun this test with ALKSTORE_BLESS=1",
-        file.display()
-    );
-}
-
-fn script(name: &str, statement: &Statement, parameters: &[Parameter]) -> String {
-    let mut script = String::from(
-        "-- Generated by `queue/snapshots.rs`. Paste it into psql; the example is rolled back.\n\
-         -- To see the plan, put EXPLAIN (ANALYZE, BUFFERS) before EXECUTE.\n--\n",
-    );
-    for (number, parameter) in (1..).zip(parameters) {
-        script += &format!("-- ${number}: {}\n", parameter.meaning);
-    }
-    let types = Vec::from_iter(parameters.iter().map(|parameter| parameter.sql_type)).join(", ");
-    let sql = format_sql(&single_line(&statement.text), 0);
-    script += &format!("PREPARE {name} ({types}) AS\n{sql};\n\nBEGIN;\n");
-    for (setting, value) in PLANNER {
-        script += &format!("SET LOCAL {setting} = {value};\n");
-    }
-    let examples = Vec::from_iter(parameters.iter().map(|parameter| parameter.example)).join(", ");
-    script + &format!("EXECUTE {name} ({examples});\nROLLBACK;\nDEALLOCATE {name};\n")
-}
-
-/// Removes comment lines and the fragments' own layout.
-pub(super) fn single_line(sql: &str) -> String {
-    let code = sql.lines().filter(|line| !line.trim().starts_with("--"));
-    let words = Vec::from_iter(code.flat_map(str::split_whitespace));
-    words.join(" ").replace("( ", "(").replace(" )", ")")
-}
-
-/// Breaks a long line at its loosest-binding separators, or else inside its longest group.
-fn format_sql(sql: &str, depth: usize) -> String {
-    let indent = "    ".repeat(depth);
-    let fits = |text: &str| indent.len() + text.len() <= LINE_WIDTH;
-    if fits(sql) {
-        return indent + sql;
-    }
-    let before = |keywords: &[&str]| {
-        split(sql, |_, rest| {
-            keywords.iter().any(|keyword| rest.starts_with(keyword))
-        })
-    };
-    let is_cte_list = sql.starts_with("WITH ");
-    let list_items = split(sql, |line, rest| {
-        // Short items, such as column names, share a line.
-        let next_item = rest.split(',').next().unwrap_or(rest);
-        let is_complex = line.contains('(') || next_item.contains('(');
-        line.ends_with(',') && (is_complex || !fits(&format!("    {line} {next_item},")))
-    });
-    let choices = [
-        (before(CLAUSES), depth),
-        (list_items, if is_cte_list { depth } else { depth + 1 }),
-        (before(&["WHEN ", "ELSE "]), depth),
-        (before(&["THEN "]), depth + 1),
-        (before(&["OR "]), depth + 1),
-        (before(&["AND "]), depth + 1),
-    ];
-    if let Some((parts, rest_depth)) = choices.iter().find(|(parts, _)| parts.len() > 1) {
-        let mut lines = vec![format_sql(parts[0], depth)];
-        lines.extend(parts[1..].iter().map(|part| format_sql(part, *rest_depth)));
-        return lines.join("\n");
-    }
-    match groups(sql).into_iter().max_by_key(Range::len) {
-        Some(inside) => {
-            let head = &sql[..inside.start];
-            let tail = &sql[inside.end..];
-            let body = format_sql(sql[inside].trim(), depth + 1);
-            format!("{indent}{head}\n{body}\n{indent}{tail}")
-        }
-        None => indent + sql,
-    }
-}
-
-/// Splits at each space outside a group for which `should_break(line so far, rest)` is true.
-fn split(sql: &str, should_break: impl Fn(&str, &str) -> bool) -> Vec<&str> {
-    let nested = groups(sql);
-    let mut parts = Vec::new();
-    let mut start = 0;
-    for (space, _) in sql.match_indices(' ') {
-        let is_nested = nested.iter().any(|inside| inside.contains(&space));
-        if !is_nested && should_break(&sql[start..space], &sql[space + 1..]) {
-            parts.push(&sql[start..space]);
-            start = space + 1;
-        }
-    }
-    parts.push(&sql[start..]);
-    parts
-}
-
-/// Returns the range inside each pair of parentheses and each `CASE` expression.
-fn groups(sql: &str) -> Vec<Range<usize>> {
-    let mut open = Vec::new();
-    let mut ranges = Vec::new();
-    for (position, character) in sql.char_indices() {
-        match character {
-            '(' => open.push(position + 1),
-            'C' if sql[position..].starts_with("CASE ") => open.push(position + "CASE".len()),
-            'E' if sql[position..].starts_with("END") => ranges.push(open.pop().unwrap()..position),
-            ')' => ranges.push(open.pop().unwrap()..position),
-            _ => {}
-        }
-    }
-    ranges
+    check("ack_general", &acks.general, &[&CLAIMS, &rest]);
 }

@@ -27,7 +27,7 @@ const PUBLISHING: &str = "publishing";
 #[derive(Debug)]
 pub(super) struct Publishes {
     /// Faster variants for events without headers.
-    plain: Variants,
+    pub(super) plain: Variants,
     /// Variants that take the headers as `$6`.
     with_headers: Variants,
 }
@@ -53,15 +53,15 @@ impl Publishes {
 }
 
 #[derive(Debug)]
-struct Variants {
+pub(super) struct Variants {
     /// For one existing stream.
-    known: Statement,
+    pub(super) known: Statement,
     /// Like `known`, for when the engine's planner settings aren't in effect.
     known_by_function: Statement,
     /// Like `known`, for when an old snapshot is keeping dead versions of the stream's row.
     known_by_newest: Statement,
     /// For one stream that may not exist yet.
-    new: Statement,
+    pub(super) new: Statement,
     /// For a batch that spans several streams.
     any: Statement,
 }

@@ -23,7 +23,7 @@ const LOST: i64 = -1;
 /// The statements that read up to `$3` events of the stream `$1`.
 #[derive(Debug)]
 pub(super) struct Reads {
-    plain: Variants,
+    pub(super) plain: Variants,
     /// Used only when necessary: the function materializes its rows, which doubles server time.
     by_function: Variants,
     after_saved: Statement,
@@ -31,9 +31,9 @@ pub(super) struct Reads {
 }
 
 #[derive(Debug)]
-struct Variants {
-    after_offset: Statement,
-    page: Statement,
+pub(super) struct Variants {
+    pub(super) after_offset: Statement,
+    pub(super) page: Statement,
 }
 
 impl Reads {

@@ -217,9 +217,9 @@ impl<'s> Scans<'s> {
 mod tests {
     use super::*;
     use crate::queue::row::{JOB_EXPIRED_AT, LEASE_EXPIRED_AT, SAME_QUEUE_HASH};
-    use crate::queue::snapshots::single_line;
     use crate::queue::watermark::statements::survey;
     use crate::sql::last_value;
+    use crate::sql_snapshot::single_line;
 
     /// If the survey missed a row that claims look for, a watermark could move past that row.
     #[test]

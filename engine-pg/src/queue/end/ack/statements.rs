@@ -14,7 +14,7 @@ pub(in crate::queue) struct Acks {
     pub(super) fast_handler_batch: Statement,
     pub(super) handler_batch: Statement,
     pub(in crate::queue) fast: Statement,
-    pub(super) fast_batch: Statement,
+    pub(in crate::queue) fast_batch: Statement,
     pub(super) gated: Statement,
     pub(in crate::queue) general: Statement,
     pub(super) purge: Statement,
