@@ -163,6 +163,7 @@ mod stamp;
 mod statement;
 mod stream;
 mod tag;
+mod template;
 mod thresholds;
 mod tls_provider;
 mod transfer;

@@ -18,8 +18,8 @@ use crate::Postgres;
 use crate::notify::{OperationWakes, notify_all};
 use crate::queue::row::add_settings;
 use crate::sql::{
-    CLOCK, NOW, READ_NOW, SAME_NOW, SUBSEC_US, add_duration, changed, get, names, parameters,
-    replacing, saturating_add, set_lock_timeout,
+    CLOCK, NOW, READ_NOW, SAME_NOW, SUBSEC_US, add_duration, changed, get, parameters, replacing,
+    saturating_add, set_lock_timeout,
 };
 use crate::statement::{Arguments, Scope, Statement, arguments, reborrow};
 use row::{COLUMNS, FIRED, LIMIT_IDLE_TIME};
@@ -68,7 +68,7 @@ impl Statements {
 fn upsert(schema: &str, channel: &str) -> Statement {
     let next_at = saturating_add(SAME_NOW, "$3");
     let notify = notify_all(channel, "$5::text[]");
-    let lock_timeout = set_lock_timeout(6 + names(FIRED).count());
+    let lock_timeout = set_lock_timeout(15);
     let values = parameters(6, FIRED);
     let replace = replacing(FIRED);
     // The next tick may be at most one interval away. Read the clock for this cap after locking the

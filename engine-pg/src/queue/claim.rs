@@ -107,7 +107,7 @@ pub(super) struct ScanStatements {
 impl Claims {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
         Self {
-            from_start: ScanStatements::new(schema, |_| Origin::Beginning),
+            from_start: ScanStatements::new(schema, |_, _| Origin::Beginning),
             from_watermarks: ScanStatements::new(schema, Origin::Arguments),
             gated: statements::gated(schema).with_any_planner(),
             hand_over: hand_over::statement(schema, channel),
@@ -124,10 +124,10 @@ impl Claims {
 }
 
 impl ScanStatements {
-    /// `origin` receives the number of the first parameter after a statement's own.
-    fn new(schema: &str, origin: fn(usize) -> Origin) -> Self {
-        let claim_scans = Scans::new(schema, origin(7));
-        let next_ready_scans = Scans::new(schema, origin(3));
+    /// `origin` receives the two parameters that follow a statement's own.
+    fn new(schema: &str, origin: fn(&'static str, &'static str) -> Origin) -> Self {
+        let claim_scans = Scans::new(schema, origin("$7", "$8"));
+        let next_ready_scans = Scans::new(schema, origin("$3", "$4"));
         Self {
             quiet: quiet::statement(claim_scans),
             fast_path: fast_path(claim_scans),

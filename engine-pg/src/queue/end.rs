@@ -13,7 +13,7 @@
 //! stay in sync. It handles cancels, acks in a transaction, and enqueues that find their key's job
 //! expired. Acks that need none of these effects use [`delete_plain`].
 //!
-//! This file has the shared SQL. The operations are in [`ack`], [`cancel`] and [`purge`]. See
+//! The shared SQL is in `end/ended.sql`, and the operations are in [`ack`], [`cancel`] and [`purge`]. See
 //! `docs/decisions/locking.md` for the lock order.
 
 pub(super) mod ack;
@@ -32,6 +32,7 @@ use super::wake::waking;
 use crate::sql::{NOW, SAME_NOW, add_duration, literal, saturating_add, set_lock_timeout};
 use crate::stamp::claim_count;
 use crate::statement::Statement;
+use crate::template::template;
 pub(super) use purge::purge_done;
 
 /// How the jobs finish. The fields are SQL expressions evaluated for each job.
@@ -63,32 +64,39 @@ pub(super) const WAKES: &str = "EXISTS (SELECT FROM ended WHERE wakes)";
 /// The rest of the statement can read each job's [`KEPT`] columns, `error` and `wakes` from
 /// `ended`.
 pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
-    let (error, is_stored) = match how {
+    let mut ctes = vec![ended(schema, which, how)];
+    match how {
+        End::Done => ctes.push(stored_done(schema)),
         End::Dead {
-            error, is_stored, ..
-        } => (error, is_stored),
-        End::DoneOrDead { error } => (error, "error IS NOT NULL"),
-        End::Done | End::Cancelled => ("NULL", "false"),
+            errors, is_stored, ..
+        } => ctes.push(stored_dead(schema, errors, is_stored)),
+        End::DoneOrDead { .. } => {
+            let errors = errors::append("error", SAME_NOW);
+            ctes.push(stored_done(schema));
+            ctes.push(stored_dead(schema, &errors, "error IS NOT NULL"));
+        }
+        End::Cancelled => {}
+    }
+    ctes.join(", ")
+}
+
+fn ended(schema: &str, which: &str, how: End<'_>) -> String {
+    let error = match how {
+        End::Dead { error, .. } | End::DoneOrDead { error } => error,
+        End::Done | End::Cancelled => "NULL",
     };
     let mark =
         format!("CASE WHEN run_id <> id THEN {schema}.mark_settled(id, run_id) END AS is_marked");
-    let output = match how {
+    let outcome_columns = match how {
         End::Done => format!("$5[{ORDINAL}] AS output, {ORDINAL} AS ordinal, {mark}"),
         End::DoneOrDead { .. } => format!("NULL::bytea AS output, {mark}"),
         End::Cancelled | End::Dead { .. } => format!(
             "CASE WHEN member_of IS NOT NULL AND worker_id IS NOT NULL THEN {schema}.encode_lease(claim_expires_at) END AS output"
         ),
     };
-    let without_error = if matches!(how, End::Cancelled) {
-        "cancelled"
-    } else {
-        "done"
-    };
-    // A bulk cancel can delete many jobs from one group, which needs only one check.
-    let per_group = if matches!(how, End::Cancelled) {
-        " GROUP BY queue, group_key"
-    } else {
-        ""
+    let (without_error, per_group) = match how {
+        End::Cancelled => ("cancelled", "GROUP BY queue, group_key"),
+        _ => ("done", ""),
     };
     let mut end_key = format!("{schema}.end_key({SAME_NOW}, queue, unique_key, id)");
     if matches!(how, End::DoneOrDead { .. }) {
@@ -97,58 +105,45 @@ pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
                     ELSE {end_key} END"
         );
     }
-    // `end_key` must run for every unique job. Postgres evaluates `wakes` even if nothing reads it,
-    // and `greatest`, unlike `OR`, can't short-circuit the call.
-    let mut text = format!(
-        "ended AS (
-            DELETE FROM {schema}.jobs {which}
-            RETURNING {KEPT}, last_error, progress, member_of, fan_in, {output}, {error}::text AS error, greatest(
-                CASE WHEN unique_key IS NOT NULL THEN {end_key} END,
-                group_key IS NOT NULL OR (SELECT true FROM {schema}.policies WHERE policies.queue = jobs.queue)
-            ) AS wakes
-        ), checks AS (
-            INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in, first_place)
-            SELECT queue, group_key, {IMMEDIATELY}, {SAME_NOW}, NULL, {NO_PLACE} FROM ended WHERE group_key IS NOT NULL{per_group}
-            UNION ALL SELECT queue, {NO_GROUP}, {CLEANUP_CHECK}, {SAME_NOW}, fan_in, NULL FROM ended WHERE fan_in IS NOT NULL
-            UNION ALL SELECT queue, group_key, due_at, since, fan_in, NULL FROM {schema}.check_members(
-                {SAME_NOW}, (SELECT array_agg(DISTINCT member_of) FROM ended WHERE member_of IS NOT NULL)
-            )
-        ), stored_members AS (
-            INSERT INTO {schema}.ended_members
-            SELECT member_of, id, how, error, output, CASE WHEN how <> 'done' THEN payload END FROM (
-                SELECT *, CASE WHEN error IS NULL THEN '{without_error}'
-                    WHEN error = '{EXPIRED}' AND expires_at <= {SAME_NOW} THEN 'expired' ELSE 'dead' END AS how
-                FROM ended WHERE CASE WHEN member_of IS NOT NULL
-                    THEN coalesce((SELECT true FROM {schema}.fan_ins WHERE fan_ins.id = member_of), {schema}.has_fan_in(member_of)) END
-            ) AS members
-        )"
-    );
-    if matches!(how, End::Done | End::DoneOrDead { .. }) {
-        let kept_until = add_duration(SAME_NOW, "keep_done_s");
-        text += &format!(
-            ", stored_done AS (
-                INSERT INTO {schema}.done_jobs ({KEPT}, last_error, output, done_at, kept_until)
-                SELECT {KEPT}, last_error, output, {SAME_NOW}, {kept_until} FROM (
-                    SELECT *, (SELECT keep_done_s FROM {schema}.policies WHERE policies.queue = ended.queue)
-                    FROM ended WHERE wakes AND error IS NULL OFFSET 0
-                ) AS done WHERE keep_done_s IS NOT NULL
-            )"
-        );
-    }
-    if matches!(how, End::Dead { .. } | End::DoneOrDead { .. }) {
-        let errors = match how {
-            End::Dead { errors, .. } => errors,
-            _ => &errors::append("error", SAME_NOW),
-        };
-        let purge_at = saturating_add(SAME_NOW, "dead_letter_retention_s");
-        text += &format!(
-            ", stored_dead AS (
-                INSERT INTO {schema}.dead_jobs ({COMMON}, errors, last_error, progress, fan_in, died_at, purge_at)
-                SELECT {COMMON}, {errors}, error, progress, fan_in, {SAME_NOW}, {purge_at} FROM ended WHERE {is_stored}
-            )"
-        );
-    }
-    text
+    template!(
+        "end/ended.sql",
+        schema = schema,
+        now = SAME_NOW,
+        which = which,
+        kept_columns = KEPT,
+        outcome_columns = outcome_columns,
+        error = error,
+        end_key = end_key,
+        immediately = IMMEDIATELY,
+        no_place = NO_PLACE,
+        per_group = per_group,
+        no_group = NO_GROUP,
+        cleanup_check = CLEANUP_CHECK,
+        without_error = without_error,
+        expired_error = EXPIRED,
+    )
+}
+
+fn stored_done(schema: &str) -> String {
+    template!(
+        "end/stored_done.sql",
+        schema = schema,
+        now = SAME_NOW,
+        kept_columns = KEPT,
+        kept_until = add_duration(SAME_NOW, "keep_done_s"),
+    )
+}
+
+fn stored_dead(schema: &str, errors: &str, is_stored: &str) -> String {
+    template!(
+        "end/stored_dead.sql",
+        schema = schema,
+        now = SAME_NOW,
+        common_columns = COMMON,
+        errors = errors,
+        purge_at = saturating_add(SAME_NOW, "dead_letter_retention_s"),
+        is_stored = is_stored,
+    )
 }
 
 /// Stores the jobs in the CTE `ended` as cancelled, if their policy keeps done jobs.
@@ -199,16 +194,17 @@ fn delete_plain(schema: &str, jobs: &str, now: &str, lock_timeout: &str) -> Stri
 }
 
 /// Finishes job `$2` in queue `$3` by calling `end_job`, with `how` as its remaining arguments.
-/// `wakes` is the parameter number of the wakes, and the lock timeout comes next.
+/// `wakes` and `timeout` are the parameter numbers of the wakes and the lock timeout.
 fn end_one(
     operation: &'static str,
     schema: &str,
     channel: &str,
     how: &str,
     wakes: usize,
+    timeout: usize,
 ) -> Statement {
     let waking = waking(channel, "wakes", wakes);
-    let lock_timeout = set_lock_timeout(wakes + 1);
+    let lock_timeout = set_lock_timeout(timeout);
     let text = format!(
         "SELECT {waking} FROM {schema}.end_job(CASE WHEN {lock_timeout} THEN {NOW} END, $3, $2, {how}) WHERE has_ended"
     );

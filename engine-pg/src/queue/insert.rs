@@ -19,8 +19,9 @@ use super::row::{Binding, JOINS_AT, NEVER, WAITING, Width};
 use super::watermark::count_late;
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_all, notify_if, notify_one};
-use crate::sql::{NOW, get, names, parameters, saturating_add, set_lock_timeout};
+use crate::sql::{NOW, get, parameters, saturating_add, set_lock_timeout};
 use crate::statement::{Scope, Statement, arguments};
+use crate::template::template;
 
 const ENQUEUEING: &str = "enqueueing";
 
@@ -312,7 +313,7 @@ fn given(columns: &str) -> String {
 /// A CTE that inserts group checks for the `inserted` jobs that match `has_joined`.
 fn checks(schema: &str, has_joined: &str) -> String {
     format!(
-        ", checks AS (
+        "checks AS (
             INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
             SELECT queue, group_key, joins_at, greatest(run_at, created_at), min(coalesce(place, id)) FROM inserted
             WHERE {has_joined} GROUP BY 1, 2, 3, 4 ORDER BY 5
@@ -326,6 +327,7 @@ fn any(schema: &str, channel: &str, width: Width) -> Statement {
     let given = given(width.copied());
     let notify = notify_all(channel, "$2");
     let late = count_late(schema, IS_LATE);
+    let has_joined = format!("group_key IS NOT NULL AND (SELECT {schema}.require_policies())");
     let (parking, parked, checks) = match width {
         Width::Common | Width::Rare => Default::default(),
         Width::Grouped => (
@@ -333,10 +335,7 @@ fn any(schema: &str, channel: &str, width: Width) -> Statement {
             format!(
                 ", CASE WHEN group_key IS NOT NULL THEN {WAITING} END, CASE WHEN group_key IS NOT NULL THEN {JOINS_AT} END"
             ),
-            checks(
-                schema,
-                &format!("group_key IS NOT NULL AND (SELECT {schema}.require_policies())"),
-            ),
+            format!(", {}", checks(schema, &has_joined)),
         ),
     };
     // The sort makes the ids follow the order of the jobs.
@@ -352,58 +351,32 @@ fn any(schema: &str, channel: &str, width: Width) -> Statement {
 }
 
 /// Inserts a fan-in. The first job is the follow-up and the rest are its members.
-///
-/// There are three extra arguments:
-///
-/// 1. The members' queue.
-/// 2. The existing fan-in's id, when requeueing a dead follow-up. Deleting the dead job has already
-///    inserted the necessary check.
-/// 3. The workflow's id, for a join. No follow-up is inserted in that case.
 fn fan_in(schema: &str, channel: &str) -> Statement {
     let copied = Width::Grouped.copied();
-    let given = given(Width::Grouped.copied());
-    let notify = notify_all(channel, "$2");
-    let late = count_late(schema, IS_LATE);
-    let last = 7 + names(copied).count();
-    let member_queue = format!("${last}::text");
-    let requeued = format!("${}::bigint", last + 1);
-    let run_id = format!("${}::bigint", last + 2);
-    let waits = format!("ordinal = 1 AND (cardinality($3) > 1 OR {requeued} IS NOT NULL)");
-    let checks = checks(schema, &format!("joins_at < {NEVER}"));
-    // Filtering on `head` forces its id to be drawn first, even if no follow-up is inserted.
-    let text = format!(
-        "WITH head AS MATERIALIZED (
-            SELECT job, coalesce({requeued}, job) AS id FROM (SELECT {schema}.next_job_id() AS job) AS drawn
-        ), started AS (
-            INSERT INTO {schema}.fan_ins (id, job, members, queue, member_queue, run_id)
-            SELECT id, job, cardinality($3) - 1, ($7::text[])[1], {member_queue}, {run_id} FROM head
-            ON CONFLICT (id) DO UPDATE SET job = excluded.job
-        ), inserted AS (
-            INSERT INTO {schema}.jobs (id, payload, {TIMES}, {copied}, claim_expires_at, joins_at, member_of, fan_in)
-            OVERRIDING SYSTEM VALUE
-            SELECT CASE WHEN ordinal = 1 THEN (SELECT job FROM head) ELSE {schema}.next_job_id() END,
-                payload, {TIMES}, {copied}, CASE WHEN group_key IS NOT NULL OR {waits} THEN {WAITING} END,
-                CASE WHEN group_key IS NULL THEN NULL WHEN {waits} THEN {NEVER} ELSE {JOINS_AT} END,
-                CASE WHEN ordinal > 1 THEN (SELECT id FROM head) END, CASE WHEN ordinal = 1 THEN (SELECT id FROM head) END
-            FROM {given} WHERE (SELECT job FROM head) > 0 AND (ordinal > 1 OR {run_id} IS NULL) ORDER BY ordinal
-            RETURNING id, queue, group_key, place, joins_at, {TIMES}
-        ){checks}
-        SELECT id, {notify}, {late} FROM (
-            SELECT id, {TIMES} FROM inserted UNION ALL SELECT id, NULL, NULL, NULL FROM head WHERE {run_id} IS NOT NULL
-        ) AS drawn ORDER BY id"
+    let text = template!(
+        "insert/fan_in.sql",
+        schema = schema,
+        given = given(copied),
+        times = TIMES,
+        copied = copied,
+        waiting = WAITING,
+        never = NEVER,
+        joins_at = JOINS_AT,
+        checks_cte = checks(schema, &format!("joins_at < {NEVER}")),
+        notify = notify_all(channel, "$2"),
+        count_late = count_late(schema, IS_LATE),
     );
     Statement::new(ENQUEUEING, text)
 }
 
-/// Inserts unique jobs by calling `put_keyed` for each.
+/// Inserts unique jobs by calling `put_keyed` for each. `$3` to `$20` are the arrays, and `$21` is true in a transaction.
 fn keyed(schema: &str, channel: &str) -> Statement {
     let columns = format!(
         "{}, key, unique_for_s, policy, longest_s",
         Width::Grouped.copied()
     );
-    let in_tx = 7 + names(&columns).count();
     let given = given(&columns);
-    let lock_timeout = set_lock_timeout(in_tx + 1);
+    let lock_timeout = set_lock_timeout(22);
     let changed = "EXISTS (SELECT FROM inserted WHERE (result).wakes)";
     let notify = notify_if(channel, changed, "$2");
     // Lock keys in sorted order so that batches can't deadlock. Grouped jobs are the exception,
@@ -417,7 +390,7 @@ fn keyed(schema: &str, channel: &str) -> Statement {
             SELECT ordinal, {schema}.put_keyed(ROW(
                 priority, run_at, max_attempts, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
                 dead_letter_retention_s, queue, key, headers, payload, group_key, place
-            ), policy, unique_for_s, ${in_tx}, true, longest_s) AS result FROM sorted
+            ), policy, unique_for_s, $21, true, longest_s) AS result FROM sorted
         )
         SELECT (result).id, (result).outcome, (result).wakes, {notify} FROM inserted ORDER BY ordinal"
     );

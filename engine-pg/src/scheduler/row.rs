@@ -16,7 +16,7 @@ use sqlx::postgres::PgRow;
 
 use crate::notify::notify_all;
 use crate::queue::row::{SETTINGS, add_settings, settings};
-use crate::sql::{MAX, MIN, get, names, parameters, replacing, set_lock_timeout};
+use crate::sql::{MAX, MIN, get, parameters, replacing, set_lock_timeout};
 use crate::statement::{Arguments, Statement, arguments};
 
 /// The columns that describe the job to enqueue on each tick.
@@ -103,7 +103,7 @@ pub(super) fn lock_cron(schema: &str) -> [(Statement, i64); 2] {
 pub(crate) fn put(schema: &str, channel: &str) -> Statement {
     let values = parameters(3, COLUMNS);
     let replace = replacing(COLUMNS);
-    let lock_timeout = set_lock_timeout(3 + names(COLUMNS).count());
+    let lock_timeout = set_lock_timeout(24);
     let notify = notify_all(channel, "$2::text[]");
     let text = format!(
         "WITH stored AS (

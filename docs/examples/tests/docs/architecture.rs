@@ -198,4 +198,16 @@ fn one_file_of_an_engine_ends_jobs() {
         });
         assert_eq!(files, [engine.join("queue/end.rs")]);
     }
+    // The templates in `queue/end` belong to that file, and no other may end jobs.
+    for folder in ["claim", "insert", "watermark"] {
+        let folder = Path::new("../../engine-pg/src/queue").join(folder);
+        for entry in fs::read_dir(folder).expect("a folder with templates") {
+            let file = entry.expect("an entry").path();
+            if file.extension().is_some_and(|kind| kind == "sql") {
+                let sql = code(&file).replace("{schema}.", "");
+                let ends_jobs = ends.iter().any(|end| sql.contains(end));
+                assert!(!ends_jobs, "{}", file.display());
+            }
+        }
+    }
 }

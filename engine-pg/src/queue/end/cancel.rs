@@ -34,6 +34,7 @@ fn one(schema: &str, channel: &str) -> Statement {
         channel,
         "'cancelled', takes_turn => $4",
         5,
+        6,
     )
 }
 

@@ -36,9 +36,9 @@ fn check_id(number: &str) -> String {
 pub(in crate::queue) enum Origin {
     /// No watermarks. Scans start at the first index entry.
     Beginning,
-    /// From this parameter number and the next, bound by [`Watermarks`](super::Watermarks). The
+    /// From these two parameters, such as `$7` and `$8`, bound by [`Watermarks`](super::Watermarks). The
     /// statement must begin with [`Scans::subqueries`].
-    Arguments(usize),
+    Arguments(&'static str, &'static str),
     /// From a function's `starts`, `levels` and `first_check` variables. The function must run
     /// [`Scans::validation`] first.
     Variables,
@@ -86,14 +86,13 @@ impl<'s> Scans<'s> {
     /// The `valid` and `levels` CTEs, for the start of a `WITH`. If the watermarks are invalid,
     /// `valid` is empty and reading from it gives null.
     pub(in crate::queue) fn subqueries(self) -> String {
-        let Origin::Arguments(starts) = self.origin else {
+        let Origin::Arguments(starts, levels) = self.origin else {
             return String::new();
         };
         let server = format!("{}.server_stamp()", self.schema);
-        let are_valid = Self::are_valid(&format!("${starts}"), &late_jobs(self.schema), &server);
-        let levels = starts + 1;
+        let are_valid = Self::are_valid(starts, &late_jobs(self.schema), &server);
         format!(
-            "valid AS MATERIALIZED (SELECT ${starts}::bigint[] AS starts, ${levels}::bigint[] AS levels WHERE {are_valid}),
+            "valid AS MATERIALIZED (SELECT {starts}::bigint[] AS starts, {levels}::bigint[] AS levels WHERE {are_valid}),
             levels AS MATERIALIZED ({}),",
             Self::levels_of("(SELECT levels FROM valid)")
         )
@@ -134,7 +133,7 @@ impl<'s> Scans<'s> {
         let value = match self.origin {
             Origin::Variables if is_check => return "first_check".to_owned(),
             Origin::Variables => format!("starts[{at}]"),
-            Origin::Arguments(_) => format!("(SELECT starts[{at}] FROM valid)"),
+            Origin::Arguments(..) => format!("(SELECT starts[{at}] FROM valid)"),
             Origin::Beginning => "NULL".to_owned(),
         };
         if is_check {
@@ -176,7 +175,7 @@ impl<'s> Scans<'s> {
         let order = format!("ORDER BY priority DESC, {key} LIMIT {limit}");
         let levels = match self.origin {
             Origin::Beginning => return format!("{jobs} {order}"),
-            Origin::Arguments(_) => "levels".to_owned(),
+            Origin::Arguments(..) => "levels".to_owned(),
             Origin::Variables => format!("({}) AS levels", Self::levels_of("levels")),
         };
         // A lateral join keeps the order of the levels.
@@ -224,7 +223,7 @@ mod tests {
     /// If the survey missed a row that claims look for, a watermark could move past that row.
     #[test]
     fn the_survey_scans_the_same_rows_as_claims() {
-        let scans = Scans::new("alkstore", Origin::Arguments(3));
+        let scans = Scans::new("alkstore", Origin::Arguments("$3", "$4"));
         let ready =
             |condition| scans.first(JobIndex::Ready, "priority, run_at, id", condition, "1");
         let opened = |condition| scans.first(JobIndex::Opened, "priority, turn", condition, "1");

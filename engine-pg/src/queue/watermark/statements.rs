@@ -5,6 +5,7 @@ use crate::queue::insert::IDS_PER_BLOCK;
 use crate::queue::row::{DELAYED, READY, SAME_QUEUE_HASH};
 use crate::sql::{MAX, MIN, NOW, last_value, literal};
 use crate::statement::Statement;
+use crate::template::template;
 
 use super::tracker::MAX_LEVELS;
 
@@ -31,8 +32,8 @@ pub(in crate::queue) fn count_late(schema: &str, condition: &str) -> String {
 /// index. `$3` and `$4` are the current watermarks.
 pub(in crate::queue) fn survey(schema: &str) -> Statement {
     let relation = |name: &str| literal(&format!("{schema}.{name}"));
-    let text = format!(
-        include_str!("survey.sql"),
+    let text = template!(
+        "survey.sql",
         schema = schema,
         jobs = relation("jobs"),
         group_checks = relation("group_checks"),

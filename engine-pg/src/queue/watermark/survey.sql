@@ -6,7 +6,7 @@ WITH RECURSIVE
 valid AS MATERIALIZED (
     SELECT $3::bigint[] AS starts, $4::bigint[] AS levels
     WHERE coalesce(
-        $3::bigint[] <> '{{}}'
+        $3::bigint[] <> '{}'
             AND $3[1] = coalesce(pg_sequence_last_value({late_jobs}::regclass), 0)
             AND $3[2] IN ({schema}.server_stamp())
             AND $3[3] <= {now},

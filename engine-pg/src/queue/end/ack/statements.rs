@@ -50,7 +50,7 @@ impl Acks {
 fn one_in_tx(schema: &str, channel: &str) -> Statement {
     let count = claim_count(schema, "$2", "$4");
     let how = &format!("'done', {count}, $5, $6, gives_way => $7, takes_turn => NOT $7");
-    end_one(SETTLING, schema, channel, how, 8)
+    end_one(SETTLING, schema, channel, how, 8, 9)
 }
 
 /// Like [`fast`] for the jobs `$2`, in a handler's transaction. It backs off if a job stays locked.
