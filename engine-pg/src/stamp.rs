@@ -3,11 +3,22 @@
 //! A server can't lose its own commits while it runs. So each check first compares the given stamp
 //! with this server's, which is a constant in the plan, and only reads a row if they differ.
 
-/// The bits of a packed claim that hold its stamp XOR its count. Core's `engine/stamp.rs` has the layout.
-pub(crate) const STAMP_MASK: i64 = (1 << 49) - 1;
+use alkstore::engine::Stamp;
+
+/// Masks for the fields of a packed claim. Core's `engine/stamp.rs` defines and explains the layout.
+const STAMP_MASK: i64 = (1 << Stamp::BITS) - 1;
+const STEP_MASK: i64 = (1 << Stamp::STEP_BITS) - 1;
 
 /// Larger counts are looked up in the job's row. This leaves 32 bits in which another server's stamp can differ.
 const SMALL_COUNT: i64 = 1 << 16;
+
+/// Fills in the layout's placeholders in `schema/functions/stamps.sql`.
+pub(crate) fn expand_placeholders(sql: &str) -> String {
+    sql.replace("{stamp_bits}", &Stamp::BITS.to_string())
+        .replace("{highest_stamp_bit}", &(Stamp::BITS - 1).to_string())
+        .replace("{stamp_mask}", &STAMP_MASK.to_string())
+        .replace("{step_mask}", &STEP_MASK.to_string())
+}
 
 /// Converts a `ClaimId`'s `claims` to a value for comparing with `attempts + released`. A lost claim gives -1.
 ///

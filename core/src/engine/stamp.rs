@@ -42,6 +42,15 @@ use super::{Backend, ClaimId, Job, StreamEvent};
 #[derive(Debug, Clone, Copy, Default, Eq)]
 pub struct Stamp(pub i64);
 
+impl Stamp {
+    /// The width of a stamp, and of the lowest field in a packed claim.
+    #[doc(hidden)]
+    pub const BITS: u32 = 49;
+    /// The width of the step's number in a packed claim.
+    #[doc(hidden)]
+    pub const STEP_BITS: u32 = 14;
+}
+
 impl PartialEq for Stamp {
     fn eq(&self, _other: &Self) -> bool {
         true
@@ -81,13 +90,10 @@ impl EventId {
 pub(crate) struct ClaimProof(i64);
 
 impl ClaimProof {
-    const STAMP_BITS: u32 = 49;
-    const STEP_BITS: u32 = 14;
-
     #[inline]
     pub(crate) fn new(count: i64, Stamp(stamp): Stamp) -> Self {
         // Only an import can produce a count that doesn't fit.
-        if stamp == 0 || (stamp | count) >> Self::STAMP_BITS != 0 {
+        if stamp == 0 || (stamp | count) >> Stamp::BITS != 0 {
             return Self(count);
         }
         Self(i64::MIN | (stamp ^ count))
@@ -101,8 +107,8 @@ impl ClaimProof {
     /// Also requires that the step with this number has ended, unless it is 0. Call this at most once.
     #[inline]
     pub(crate) fn after_step(self, number: i64) -> Self {
-        if self.is_stamped() && number >> Self::STEP_BITS == 0 {
-            return Self(self.0 | (number << Self::STAMP_BITS));
+        if self.is_stamped() && number >> Stamp::STEP_BITS == 0 {
+            return Self(self.0 | (number << Stamp::BITS));
         }
         self
     }

@@ -28,7 +28,7 @@ use super::reserve::RESERVED_IDS;
 use crate::notify::HAS_ROOM;
 use crate::queue::watermark::TOOK_LONG;
 use crate::sql::{last_value, literal};
-use crate::stamp::{STAMP_MASK, claim_count};
+use crate::stamp::{self, claim_count};
 use crate::wake::{NO_SENDER, encode};
 use crate::{queue, statement, stream};
 
@@ -74,6 +74,7 @@ const CREATE: &str = "CREATE OR REPLACE FUNCTION {schema}.";
 pub(super) static FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
     let wake = |topic| literal(&encode(NO_SENDER, topic));
     let functions = queue::expand_placeholders(&FILES.join("\n"));
+    let functions = stamp::expand_placeholders(&functions);
     let functions = stream::expand_placeholders(&functions)
         .replace("{reserved_ids}", &RESERVED_IDS.to_string())
         .replace(
@@ -82,7 +83,6 @@ pub(super) static FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
         )
         .replace("{last_job_id}", &last_value("{job_ids}"))
         .replace("{revision}", &NEWEST.to_string())
-        .replace("{stamp_mask}", &STAMP_MASK.to_string())
         .replace("{claim_count}", &claim_count("{schema}", "job", "claims"))
         .replace(
             "{claim_count_of_row}",

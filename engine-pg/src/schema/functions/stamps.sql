@@ -1,6 +1,6 @@
 -- Recognizing claims and events that a failover has lost. See docs/decisions/lost-commits.md.
 
--- Returns a number from 2^48 up to 2^49 that changes whenever commits may have been lost. The replay position changes
+-- Returns a stamp that changes whenever commits may have been lost. Its highest bit is set, so it is never 0. The replay position changes
 -- when a backend's crash restarts the others, and the sequence's OID tells copies on one server apart. It is SECURITY DEFINER
 -- so that all roles get the same result.
 CREATE OR REPLACE FUNCTION {schema}.hash_server() RETURNS bigint LANGUAGE plpgsql
@@ -14,7 +14,7 @@ BEGIN
         -- Some hosts refuse that function.
         NULL;
     END;
-    RETURN hash & {stamp_mask} | (1::bigint << 48);
+    RETURN hash & {stamp_mask} | (1::bigint << {highest_stamp_bit});
 END
 {quote};
 
@@ -26,12 +26,12 @@ BEGIN
 END
 {quote};
 
--- Returns the count of a claim that is packed as `Backend::checks_claim_stamps` describes, or -1 if the job's row has another
+-- Returns the count of a claim that is packed as core's `engine/stamp.rs` describes, or -1 if the job's row has another
 -- claim or the step was lost. A plain count is returned unchanged.
 CREATE OR REPLACE FUNCTION {schema}.find_claim_count(job bigint, claims bigint) RETURNS bigint
 LANGUAGE plpgsql STABLE {generic_planner} AS {quote}
 DECLARE
-    nth bigint := (claims >> 49) & 16383;
+    nth bigint := (claims >> {stamp_bits}) & {step_mask};
 BEGIN
     IF claims >= 0 THEN
         RETURN claims;
