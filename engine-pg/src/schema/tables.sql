@@ -668,8 +668,9 @@ CREATE TABLE {schema}.reserved_ids (
     PRIMARY KEY (sequence, origin)
 );
 
--- Holds the stamp of the server that last drew an id. A negated stamp means that this server has yet to skip others'
--- reservations. Unlike a row, a sequence isn't copied by logical replication, and can change without a lock. See `skip_used_ids`.
+-- Holds the stamp of the server that last drew an id. A negated stamp means that this server has yet to skip
+-- others' reservations. Unlike a row, a sequence isn't copied by logical replication, and can change without a
+-- lock. See `skip_used_ids`.
 CREATE SEQUENCE {schema}.last_server_seq MINVALUE -9223372036854775807;
 GRANT SELECT ON SEQUENCE {schema}.last_server_seq TO PUBLIC;
 

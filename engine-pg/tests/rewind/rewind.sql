@@ -1,8 +1,8 @@
 -- Simulates a failover to a lagging standby, in one database of a running server.
 --
--- Deferred triggers number the commits that write. Commit `kept` copies all rows and sequences. Commit `last` puts the copy back
--- and changes the server's hash. Its client sees a success, as if the old primary had replied just before it crashed.
--- Other transactions are aborted, but idle sessions stay open, as a pooler's clients do.
+-- Deferred triggers number the commits that write. Commit `kept` copies all rows and sequences. Commit `last` puts
+-- the copy back and changes the server's hash. Its client sees a success, as if the old primary had replied just
+-- before it crashed. Other transactions are aborted, but idle sessions stay open, as a pooler's clients do.
 
 CREATE SCHEMA rewind;
 CREATE TABLE rewind.plan (kept bigint, last bigint, commits bigint, rewound_by xid);

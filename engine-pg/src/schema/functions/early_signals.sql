@@ -129,9 +129,9 @@ BEGIN
 END
 {quote};
 
--- Deletes rows that are older than every snapshot, because anyone can then read the signal or see that the job is gone.
--- Finding the oldest snapshot is slow, so we only do this for one workflow in 64. The limit counts workflows rather than
--- rows, so that trimming keeps up however many signals each one has.
+-- Deletes rows that are older than every snapshot, because anyone can then read the signal or see that the job is
+-- gone. Finding the oldest snapshot is slow, so we only do this for one workflow in 64. The limit counts workflows
+-- rather than rows, so that trimming keeps up however many signals each one has.
 CREATE OR REPLACE FUNCTION {schema}.trim_early_signals() RETURNS void LANGUAGE plpgsql {generic_planner} SET enable_sort = off AS {quote}
 BEGIN
     DELETE FROM {schema}.early_signals WHERE ctid = ANY (ARRAY(

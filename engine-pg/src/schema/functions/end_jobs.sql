@@ -1,10 +1,9 @@
 -- Finishing a single job, and acking jobs in a handler's transaction. The grants for `end_job` and
 -- `ack_plain` are in `find_jobs.sql`.
 
--- Finishes one job, where `how` is `done`, `cancelled` or `expired`. Returns whether the job was
--- removed and whether to wake its queue. An ack passes the claim count in `claims`, and also
--- deletes up to `purges` done jobs past their retention. A cancel spares a saga that owes. Keep this in sync with `end` in
--- queue/end.rs.
+-- Finishes one job, where `how` is `done`, `cancelled` or `expired`. Returns whether the job was removed and
+-- whether to wake its queue. An ack passes the claim count in `claims`, and also deletes up to `purges` done jobs
+-- past their retention. A cancel spares a saga that owes. Keep this in sync with `end` in queue/end.rs.
 --
 -- A handler's ack sets `gives_way`, which polls a locked job for 500 ms and then fails. If it
 -- waited for the lock instead, Postgres could detect a deadlock and abort the application's
@@ -131,8 +130,8 @@ END
 
 GRANT EXECUTE ON FUNCTION {schema}.ack_all_handled(bigint, text, bigint[], bigint) TO PUBLIC;
 
--- Acks the unlocked jobs that need only a DELETE: those that have no key, group, fan-in or policy, and weren't requeued.
--- Returns positions in `ids` rather than ids, because a batch can contain two claims of one job.
+-- Acks the unlocked jobs that need only a DELETE: those that have no key, group, fan-in or policy, and weren't
+-- requeued. Returns positions in `ids` rather than ids, because a batch can contain two claims of one job.
 CREATE OR REPLACE FUNCTION {schema}.ack_plain(now bigint, of_queue text, ids bigint[], numbers bigint[])
 RETURNS SETOF bigint LANGUAGE plpgsql {generic_planner} AS {quote}
 BEGIN

@@ -119,7 +119,8 @@ BEGIN
 END
 {quote};
 
--- Returns whether the workflow has a request that committed after our snapshot. Only call this if no request is visible.
+-- Returns whether the workflow has a request that committed after our snapshot. Only call this if no request is
+-- visible.
 CREATE OR REPLACE FUNCTION {schema}.has_later_request(of_queue text, workflow_id bigint) RETURNS boolean LANGUAGE plpgsql AS {quote}
 BEGIN
     -- Keep senders out, or the insert could wait for one.

@@ -1,7 +1,7 @@
 -- Moving the sequences on, so that a copy of the database or a promoted standby never reuses an id.
 
--- Describes each sequence. `here` is this database's origin, `drawn` the last id that the sequence has covered, and `taken`
--- the last one that another database may have used.
+-- Describes each sequence. `here` is this database's origin, `drawn` the last id that the sequence has covered, and
+-- `taken` the last one that another database may have used.
 CREATE OR REPLACE FUNCTION {schema}.inspect_sequences()
 RETURNS TABLE (sequence_name text, counter regclass, increment bigint, here text, drawn bigint, taken bigint)
 LANGUAGE plpgsql {generic_planner} AS {quote}
@@ -65,8 +65,8 @@ END
 
 -- Before a server's first draw, skips other databases' reservations and the ids that lost commits may have used.
 --
--- This runs in the application's transaction, so it writes no row and keeps no lock. The exception at the end releases the locks,
--- but doesn't undo `setval`.
+-- This runs in the application's transaction, so it writes no row and keeps no lock. The exception at the end
+-- releases the locks, but doesn't undo `setval`.
 CREATE OR REPLACE FUNCTION {schema}.skip_used_ids() RETURNS void LANGUAGE plpgsql
 SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS {quote}
 DECLARE
@@ -107,8 +107,8 @@ BEGIN
 END
 {quote};
 
--- The same check for columns whose default draws an id. A replicated row draws none, and may arrive before the reservations.
--- Asking `fires_triggers` in the trigger's WHEN would slow down every insert.
+-- The same check for columns whose default draws an id. A replicated row draws none, and may arrive before the
+-- reservations. Asking `fires_triggers` in the trigger's WHEN would slow down every insert.
 CREATE OR REPLACE FUNCTION {schema}.check_before_draw() RETURNS trigger LANGUAGE plpgsql AS {quote}
 BEGIN
     IF pg_sequence_last_value({last_server}) IS DISTINCT FROM {schema}.server_stamp() THEN
@@ -121,8 +121,8 @@ BEGIN
 END
 {quote};
 
--- Makes the next draw read the reservations again. A server that has drawn ids can become a logical subscriber, and later take
--- over again without a restart.
+-- Makes the next draw read the reservations again. A server that has drawn ids can become a logical subscriber, and
+-- later take over again without a restart.
 CREATE OR REPLACE FUNCTION {schema}.recheck_reservations() RETURNS trigger LANGUAGE plpgsql
 SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {quote}
 BEGIN

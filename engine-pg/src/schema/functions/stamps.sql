@@ -1,8 +1,8 @@
 -- Recognizing claims and events that a failover has lost. See docs/decisions/lost-commits.md.
 
--- Returns a stamp that changes whenever commits may have been lost. Its highest bit is set, so it is never 0. The replay position changes
--- when a backend's crash restarts the others, and the sequence's OID tells copies on one server apart. It is SECURITY DEFINER
--- so that all roles get the same result.
+-- Returns a stamp that changes whenever commits may have been lost. Its highest bit is set, so it is never 0. The
+-- replay position changes when a backend's crash restarts the others, and the sequence's OID tells copies on one
+-- server apart. It is SECURITY DEFINER so that all roles get the same result.
 CREATE OR REPLACE FUNCTION {schema}.hash_server() RETURNS bigint LANGUAGE plpgsql
 SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {quote}
 DECLARE
@@ -18,8 +18,8 @@ BEGIN
 END
 {quote};
 
--- Declared IMMUTABLE so that a plan holds the hash as a constant. No plan outlives its server. One that was made before a
--- standby's promotion has an outdated value, which only makes the checks take their slow path.
+-- Declared IMMUTABLE so that a plan holds the hash as a constant. No plan outlives its server. One that was made
+-- before a standby's promotion has an outdated value, which only makes the checks take their slow path.
 CREATE OR REPLACE FUNCTION {schema}.server_stamp() RETURNS bigint LANGUAGE plpgsql IMMUTABLE AS {quote}
 BEGIN
     RETURN {schema}.hash_server();
@@ -46,8 +46,8 @@ BEGIN
 END
 {quote};
 
--- Returns whether a workflow was claimed on another server, and has a child that isn't done. Its worker may then have seen
--- that child finish in a commit that was lost.
+-- Returns whether a workflow was claimed on another server, and has a child that isn't done. Its worker may then
+-- have seen that child finish in a commit that was lost.
 CREATE OR REPLACE FUNCTION {schema}.may_misjudge_children(parent bigint) RETURNS boolean
 LANGUAGE plpgsql STABLE {generic_planner} AS {quote}
 BEGIN
@@ -60,8 +60,8 @@ BEGIN
 END
 {quote};
 
--- Returns whether the event at offset `nth` still has this stamp, or has been trimmed. On a standby, an event beyond the
--- stream's end isn't lost: the reader may have seen it on a replica that is further ahead.
+-- Returns whether the event at offset `nth` still has this stamp, or has been trimmed. On a standby, an event
+-- beyond the stream's end isn't lost: the reader may have seen it on a replica that is further ahead.
 --
 -- It isn't STABLE, for the reason given at `find_run`.
 CREATE OR REPLACE FUNCTION {schema}.event_survives(wanted text, nth bigint, its_stamp bigint) RETURNS boolean

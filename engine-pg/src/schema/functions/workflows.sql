@@ -283,8 +283,8 @@ BEGIN
 END
 {quote};
 
--- Processes a workflow's check, resuming the job if its wait is over. If the job has no `run_id`
--- yet, sets it so that deleting the job will delete the signals, and records that it is plain. If the job is gone, deletes the
+-- Processes a workflow's check, resuming the job if its wait is over. If the job has no `run_id` yet, sets it so
+-- that deleting the job will delete the signals, and records that it is plain. If the job is gone, deletes the
 -- workflow. Returns false if the job is locked, or can't be cancelled yet.
 CREATE OR REPLACE FUNCTION {schema}.follow_run(now bigint, this bigint) RETURNS boolean LANGUAGE plpgsql SET enable_sort = off AS {quote}
 DECLARE
