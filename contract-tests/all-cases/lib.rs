@@ -4,6 +4,8 @@
 //! reuses these instances if it has `use alkstore_all_cases as _`. The suite itself compiles only
 //! the cover, which keeps plain `cargo test` quick.
 
+pub mod requeued_children;
+
 use alkstore_contract_tests::{__table, Erased};
 
 /// Never called. It only needs to be compiled.

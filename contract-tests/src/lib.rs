@@ -127,6 +127,9 @@ pub mod stops;
 pub mod stress;
 mod support;
 
+#[doc(hidden)]
+pub mod logs;
+
 pub mod batch;
 pub mod fan_in;
 pub mod lock;

@@ -3,7 +3,6 @@
 mod application;
 mod clock;
 mod drops;
-mod logs;
 mod wait;
 
 use std::error::Error as _;
@@ -17,6 +16,7 @@ use serde_json::value::RawValue;
 use tokio::task::spawn_blocking;
 
 use crate::Harness;
+use crate::logs::Logs;
 
 pub(crate) use application::Application;
 pub(crate) use clock::{Clock, attempts, since_epoch};
@@ -228,9 +228,9 @@ pub(crate) async fn on_thread<T: Send + 'static>(body: impl FnOnce() -> T + Send
 /// events, so `work` gets a single-threaded runtime.
 pub(crate) async fn capture_logs<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
-) -> (T, logs::Logs) {
+) -> (T, Logs) {
     on_thread(move || {
-        let mut logs = logs::Logs::matching(|metadata| {
+        let mut logs = Logs::matching(|metadata| {
             metadata.is_event() && metadata.target().starts_with("alkstore")
         });
         let output = crate::run::current_thread().block_on(work);

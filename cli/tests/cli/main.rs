@@ -32,8 +32,6 @@ mod health;
 mod job_data;
 mod limits;
 mod locks;
-#[path = "../../../contract-tests/src/support/logs.rs"]
-mod logs;
 mod many_names;
 mod migrate;
 mod migrate_timeout;
@@ -65,3 +63,5 @@ mod vacuum;
 #[cfg(unix)]
 mod why;
 mod workflow;
+
+use alkstore_contract_tests::logs;

@@ -3,8 +3,6 @@
 
 mod consumer;
 mod deprecated;
-#[path = "../../src/support/logs.rs"]
-mod logs;
 mod minimal;
 mod model;
 mod mutants;
@@ -14,6 +12,7 @@ mod subscribers;
 mod worker;
 mod workflow_log;
 
+use alkstore_contract_tests::logs;
 use std::collections::BTreeSet;
 
 use alkstore_all_cases as _;

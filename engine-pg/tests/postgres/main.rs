@@ -15,16 +15,12 @@ mod failover;
 mod freeze;
 mod harness;
 mod lock;
-#[path = "../../../contract-tests/src/support/logs.rs"]
-mod logs;
 mod migration;
 mod notify;
 mod operate;
 mod queue;
 mod relay;
 mod reliability;
-#[path = "../../../contract-tests/tests/requeued_children/mod.rs"]
-mod requeued_children;
 mod scheduler;
 mod schema;
 mod sql;
@@ -36,6 +32,7 @@ mod workflow;
 
 use alkstore_all_cases as _;
 use alkstore_contract_tests::contract;
+use alkstore_contract_tests::logs;
 use harness::PostgresHarness;
 
 contract! {

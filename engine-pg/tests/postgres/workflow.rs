@@ -465,5 +465,5 @@ async fn a_run_that_an_enqueue_finds_expired_keeps_its_steps() {
 async fn compensations_dont_wait_for_finished_requeued_children() -> alkstore::Result<()> {
     let (database, clock) = (database(), Clock::stopped());
     let store = open_with(&database, PostgresOptions::new().clock(&clock)).await;
-    crate::requeued_children::check(&store.boxed(), &clock).await
+    alkstore_all_cases::requeued_children::check(&store.boxed(), &clock).await
 }

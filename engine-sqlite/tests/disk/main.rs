@@ -12,6 +12,11 @@
 mod commits;
 mod library;
 mod log;
-#[path = "../../../contract-tests/src/support/logs.rs"]
+#[allow(
+    dead_code,
+    unreachable_pub,
+    reason = "the contract suite exports all of it"
+)]
+#[path = "../../../contract-tests/src/logs.rs"]
 mod logs;
 mod support;

@@ -20,8 +20,6 @@ mod fairness;
 mod file_handles;
 mod harness;
 mod identity;
-#[path = "../../../contract-tests/src/support/logs.rs"]
-mod logs;
 mod memory;
 mod meter;
 mod migrate;
@@ -37,8 +35,6 @@ mod quiet;
 mod reader;
 mod repairs;
 mod repeated_saves;
-#[path = "../../../contract-tests/tests/requeued_children/mod.rs"]
-mod requeued_children;
 mod slow_migration;
 mod sql_producers;
 mod stop;
@@ -60,5 +56,6 @@ mod workflow_control;
 mod yielding;
 
 use alkstore_all_cases as _;
+use alkstore_contract_tests::logs;
 
 alkstore_contract_tests::contract!(sqlite: crate::harness::SqliteHarness, static_dispatch: cover);

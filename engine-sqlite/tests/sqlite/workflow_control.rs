@@ -303,5 +303,5 @@ async fn a_plain_requeue_stays_replaceable_after_an_sql_producer_expires_it() ->
 async fn compensations_dont_wait_for_finished_requeued_children() -> Result {
     let (files, clock) = (Files::new(), Clock::stopped());
     let store = files.open_with(SqliteOptions::new().clock(&clock)).await;
-    Ok(crate::requeued_children::check(&store.boxed(), &clock).await?)
+    Ok(alkstore_all_cases::requeued_children::check(&store.boxed(), &clock).await?)
 }

@@ -18,8 +18,6 @@ mod deprecated;
 mod error_types;
 mod existing;
 mod links;
-#[path = "../../../../contract-tests/src/support/logs.rs"]
-mod logs;
 mod nesting;
 mod orders;
 mod programs;
@@ -35,3 +33,5 @@ mod tenants;
 mod testing;
 #[cfg(unix)]
 mod tutorial;
+
+use alkstore_contract_tests::logs;

@@ -1,6 +1,6 @@
 //! Compensations don't wait for the lease of a requeued child whose handler has ended.
 //!
-//! The contract lets other engines wait, so this isn't a contract case. The tests of both engines include it by path.
+//! The contract lets other engines wait, so this isn't a contract case. The tests of both engines call it.
 
 use alkstore::testing::Clock;
 use alkstore::worker::Failure;
@@ -18,7 +18,7 @@ enum End {
 }
 
 /// The store must use `clock`, which must be stopped.
-pub(crate) async fn check(store: &BoxedStore, clock: &Clock) -> Result<()> {
+pub async fn check(store: &BoxedStore, clock: &Clock) -> Result<()> {
     use End::{Ack, AckInSharedTx, AckInTx, CancelRequest, Deletion, Failure};
 
     let limit = Policy::default().limit(3);

@@ -1,9 +1,7 @@
 //! The log collector for all of the workspace's tests.
 //!
-//! Test programs include this file with `#[path]`, which keeps it out of the public API. It may only
-//! depend on `tracing`, because `.ci/sqlite-versions` builds one of them without this crate.
-
-#![allow(dead_code, reason = "each test program uses only a part")]
+//! It isn't part of the public API. It may only depend on `tracing`, because `.ci/sqlite-versions` builds the
+//! SQLite engine's `disk` tests without this crate, so they include the file with `#[path]`.
 
 use std::fmt::Debug;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
@@ -18,22 +16,22 @@ type Filter = fn(&Metadata<'_>) -> bool;
 /// Collects the current thread's events and spans until it is stopped or dropped.
 ///
 /// Each event becomes a line such as `ERROR message=a job is dead queue="mail" id=1`.
-pub(crate) struct Logs {
+pub struct Logs {
     collector: Arc<Collector>,
     subscription: Option<DefaultGuard>,
 }
 
 impl Logs {
-    pub(crate) fn all() -> Self {
+    pub fn all() -> Self {
         Self::matching(|_| true)
     }
 
     /// Collects warnings and errors.
-    pub(crate) fn warnings() -> Self {
+    pub fn warnings() -> Self {
         Self::matching(|metadata| *metadata.level() <= Level::WARN)
     }
 
-    pub(crate) fn matching(filter: Filter) -> Self {
+    pub fn matching(filter: Filter) -> Self {
         // With only one dispatcher, a call site that another test reaches first stays disabled.
         static SECOND: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(NoSubscriber::new()));
         LazyLock::force(&SECOND);
@@ -49,16 +47,16 @@ impl Logs {
     }
 
     /// Stops collecting. Call this before moving the logs to another thread.
-    pub(crate) fn stop(&mut self) {
+    pub fn stop(&mut self) {
         self.subscription = None;
     }
 
-    pub(crate) fn clear(&self) {
+    pub fn clear(&self) {
         *self.collector.lock() = Collected::default();
     }
 
     /// Returns the lines at this level that contain `text`.
-    pub(crate) fn lines(&self, level: Level, text: &str) -> Vec<String> {
+    pub fn lines(&self, level: Level, text: &str) -> Vec<String> {
         let lines = &self.collector.lock().lines;
         let found = lines
             .iter()
@@ -67,30 +65,30 @@ impl Logs {
     }
 
     /// Counts the lines that contain `text`, at any level.
-    pub(crate) fn count(&self, text: &str) -> usize {
+    pub fn count(&self, text: &str) -> usize {
         let lines = &self.collector.lock().lines;
         lines.iter().filter(|line| line.text.contains(text)).count()
     }
 
-    pub(crate) fn count_at(&self, level: Level) -> usize {
+    pub fn count_at(&self, level: Level) -> usize {
         self.lines(level, "").len()
     }
 
     /// Returns the length of the longest line, in bytes.
-    pub(crate) fn longest(&self) -> usize {
+    pub fn longest(&self) -> usize {
         let lines = &self.collector.lock().lines;
         lines.iter().map(|line| line.text.len()).max().unwrap_or(0)
     }
 
     /// Returns a field's value from each line that has the field.
-    pub(crate) fn values(&self, field: &str) -> Vec<String> {
+    pub fn values(&self, field: &str) -> Vec<String> {
         let lines = &self.collector.lock().lines;
         let fields = lines.iter().flat_map(|line| &line.fields);
         let found = fields.filter(|(name, _)| *name == field);
         found.map(|(_, value)| value.clone()).collect()
     }
 
-    pub(crate) fn spans(&self) -> Vec<&'static Metadata<'static>> {
+    pub fn spans(&self) -> Vec<&'static Metadata<'static>> {
         self.collector.lock().spans.clone()
     }
 }
