@@ -9,9 +9,10 @@ use crate::engine::{Engine, Stamp};
 use crate::error::Result;
 use crate::outlined::outlined;
 
-/// Applications may filter their logs by this name.
+/// Not this module's path, but the target that applications' log filters know.
 const LOG_TARGET: &str = "alkstore::worker::source::deaths";
 
+/// Bounds of the backoff after a failure.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 

@@ -46,7 +46,7 @@ pub(crate) struct ForwardPart<E: Engine> {
     pub(crate) queue: Queue<E>,
     pub(crate) max_backlog: Option<u32>,
     pub(crate) starts_at_end: bool,
-    /// Like a [`Loop`](crate::worker::shared::Loop), but the leases tell it how busy the queue's slots are.
+    /// Like a [`Loop`](crate::worker::shared::Loop), but takes [`Leases`], to see how busy the queue's slots are.
     pub(crate) run: for<'a> fn(&'a Self, &'a Leases<E>) -> BoxFuture<'a, Result<()>>,
 }
 

@@ -15,7 +15,6 @@ use crate::queue::typed::TypedQueue;
 use crate::worker::handler::Handler;
 use crate::worker::{Attempt, Outcome, Worker};
 
-/// Bounds of the backoff after a failure.
 /// # Handling dead jobs
 impl<E: Engine, T> TypedQueue<E, T> {
     /// Returns a source that delivers a notice for each job that dies in this queue.

@@ -9,7 +9,7 @@ use crate::error::Result;
 use crate::headers::{CONTINUATION, SAGA};
 use crate::worker::jobs::claimed::Continuation;
 
-/// Returns what `job` starts over with.
+/// Returns the payload and headers with which the workflow starts over.
 pub(super) fn next(job: &Job, payload: Vec<u8>) -> Result<Continuation> {
     let count = count(job).unwrap_or(0).wrapping_add(1);
     // The job may have owed when it was claimed.

@@ -88,7 +88,7 @@ fn upward_imports(heading: &str, root: &str) -> Vec<String> {
     upward_imports_in(heading, root, "crate::", &BTreeMap::new())
 }
 
-/// Like [`upward_imports`], for the folder `root` of the module with the path `prefix`.
+/// Like [`upward_imports`], for the folder `root` of a module whose paths contain `prefix`.
 fn upward_imports_in(
     heading: &str,
     root: &str,
@@ -116,6 +116,8 @@ fn upward_imports_in(
             .get(module)
             .unwrap_or_else(|| panic!("{module} is in no layer"));
         let (code, parents) = (code(&file), "super::".repeat(path.iter().count()));
+        // A path that starts with the crate's name is a log target, not an import.
+        let code = code.replace("\"alkstore::worker::", "");
         for used in imports(&code, prefix).chain(imports(&code, &parents)) {
             let used = reexports.get(used).copied().unwrap_or(used);
             checked += 1;
@@ -143,7 +145,7 @@ fn only_the_documented_import_of_the_worker_runs_upward() {
     let upward = upward_imports_in(
         "## Layers of the worker",
         "../../core/src/worker",
-        "crate::worker::",
+        "worker::",
         &reexports(&parent),
     );
     assert_eq!(upward, ["context imports workflow"]);

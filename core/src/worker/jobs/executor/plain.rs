@@ -12,8 +12,8 @@ use crate::worker::untyped::JobHandler;
 
 /// Calls the handler during one attempt.
 ///
-/// Any such handler may turn out to be a workflow, so the layer above implements this. The methods
-/// describe what it does for a handler that calls no step.
+/// Any handler may call workflow steps, so the only implementation is `workflow::WorkflowRunner`. The
+/// comments below describe what it does for a handler that calls none.
 pub(crate) trait Caller<E: Engine>: Send + Sync + 'static {
     fn new(
         tracker: &Arc<Tracker<E>>,
