@@ -11,7 +11,7 @@ macro_rules! template {
 pub(crate) use template;
 
 /// Drops the comment lines, which would crowd the statement out of `pg_stat_activity`, and replaces each
-/// `{name}`. Values are inserted as they are, because a schema's name can look like a comment or a placeholder.
+/// `{name}`. Inserted values aren't scanned again, because a schema's name may contain `--` or braces.
 pub(crate) fn fill(template: &str, values: &[(&str, &dyn Display)]) -> String {
     let mut sql = String::new();
     let is_code = |line: &&str| !line.trim_start().starts_with("--");

@@ -11,7 +11,11 @@ use crate::statement::Statement;
 const QUEUE: Parameter = parameter("queue", "text", "'mail'");
 const JOB: Parameter = parameter("id of a claimed job", "bigint", "1");
 const JOBS: Parameter = parameter("ids of claimed jobs", "bigint[]", "'{1}'");
-const CLAIM: Parameter = parameter("claim count", "bigint", "1");
+const CLAIM: Parameter = parameter(
+    "`attempts + released` of the claimed job, or that count packed with a stamp",
+    "bigint",
+    "1",
+);
 
 /// The first parameters of a statement that takes claims from any queues.
 const CLAIMS: [Parameter; 4] = [
@@ -55,7 +59,16 @@ fn send_statements_match_their_snapshots() {
     ];
     let common = Width::Common as usize;
     let one = [CLOCK_OFFSET, WAKE, parameter("payload", "bytea", "'1'")];
-    check("send", &inserts.immediate[common], &[&one, &options]);
+    let unused = [
+        parameter("unused", "boolean", "true"),
+        parameter("unused", "bigint", "0"),
+        parameter("unused", "bigint", "NULL"),
+    ];
+    check(
+        "send",
+        &inserts.immediate[common],
+        &[&one, &unused, &options[unused.len()..]],
+    );
     check("send_delayed", &inserts.one[common], &[&one, &options]);
     let batch = [
         CLOCK_OFFSET,

@@ -13,7 +13,7 @@ const STREAM: Parameter = parameter("stream", "text", "'orders'");
 fn publish_statements_match_their_snapshots() {
     let channel = internal_channel(&Schema::new("alkstore").unwrap());
     let publishes = Publishes::unless_staged("alkstore", &channel).plain;
-    let parameters = [
+    let mut parameters = [
         CLOCK_OFFSET,
         STREAM,
         parameter("keys", "text[]", "'{customer-1,NULL}'"),
@@ -21,8 +21,9 @@ fn publish_statements_match_their_snapshots() {
         WAKE,
         LOCK_TIMEOUT,
     ];
-    check("stream", "publish", &publishes.known, &parameters);
     check("stream", "publish_to_new", &publishes.new, &parameters);
+    parameters[1] = parameter("stream, which must already exist", "text", "'orders'");
+    check("stream", "publish", &publishes.known, &parameters);
 }
 
 #[test]

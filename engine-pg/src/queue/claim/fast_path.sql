@@ -1,6 +1,7 @@
 -- The fast path of a claim: leases the immediately ready jobs of the queue's highest priority. A job
--- is *immediately ready* if it is pending, and was enqueued without a delay or an expiry. If another
--- kind of job could come first, nothing is claimed, and `step` tells the caller what to run next.
+-- is *immediately ready* if it is pending, has no expiry, and hasn't been delayed by its enqueue, a backoff
+-- or a snooze. If another kind of job could come first, nothing is claimed, and `step` tells the caller
+-- what to run next.
 --
 -- One statement can serve several workers. The parameters are:
 --
@@ -8,34 +9,37 @@
 -- $2      The queue.
 -- $3, $4  The workers, and the running totals of their limits: limits of 2 and 3 give [2, 5].
 --         {wanted} is the last total.
--- $5, $6  A budget for payload bytes, and the number of free slots. Either may be null.
--- $7, $8  The watermarks, in one of this statement's two variants.
+-- $5      A budget for payload bytes, or null.
+-- $6      How many jobs can start at once, or null. The rest are prefetched, which a last attempt never is.
+-- $7, $8  The watermarks. The variant without watermarks omits these parameters.
 --
--- A *watermark* is a position in an index before which there are only dead entries. With watermarks,
--- {from_deadline}, {from_expiry} and similar conditions start a scan there. Without, they are empty.
--- They never change a result.
+-- A *watermark* is a position in an index before which all entries belong to deleted or updated rows.
+-- With watermarks, {from_deadline}, {from_expiry} and similar conditions start a scan there. Without,
+-- they are empty. They don't change a result, unless the server's clock moves backwards.
 --
 -- {same_queue_hash} matches queue $2 by its hash, with which the indexes start. `statements.rs` fills
 -- in the names in braces, and `../snapshots/claim_fast_path.sql` is the result.
 --
--- A rule about which jobs can be claimed must also go into `general.sql` and `candidates.rs`, and into
--- the functions `claim_quiet` and `claim_bounded`, which need a migration.
+-- To add a rule about which jobs can be claimed, put it in `top` and in `mark_skipped`'s argument as well as
+-- in `picked`. A job that only `picked` rejects is treated as locked. The rule must also go into `general.sql`,
+-- `candidates.rs` and `expiring.rs`, and with a migration into `claim_quiet` (`quiet.rs`, `quiet.sql`) and
+-- `claim_bounded` (`schema/functions/gated_claims.sql`).
 WITH {watermark_ctes}
 -- The queue's policy, if it has one. A policy with a limit, a rate or a group limit *gates* the queue,
 -- so that only `claim_bounded` may claim from it.
 policy AS MATERIALIZED (
     SELECT {gates} AS gates FROM {schema}.policies WHERE queue = $2
 ),
--- `step` is null unless the queue is paused or gated. {has_groups} means that it has jobs admitted by
--- their groups, or requests to re-examine a group, fan-in or workflow. Those gate it too.
+-- `step` is null unless the queue is paused or gated. A queue is also gated while it {has_groups}: grouped
+-- jobs whose turn has come, or rows in `group_checks` that ask to re-examine a group, fan-in or workflow.
 stopped AS MATERIALIZED (
     SELECT CASE
         WHEN {is_paused} THEN {finished}
         WHEN (SELECT gates FROM policy) OR {has_groups} THEN {gated}
     END AS step
 ),
--- Has a row if a clean-up must come first: a lease has expired, or a few jobs have. More expired jobs
--- than {max_expired} don't count, because clearing them all would hold up the ready ones.
+-- Has a row if a clean-up must come first: a lease has expired, or 1 to {max_expired} jobs have expired.
+-- With more, we claim first, so that the clean-up doesn't delay the ready jobs.
 overdue AS MATERIALIZED (
     SELECT WHERE EXISTS (
         SELECT FROM {schema}.jobs WHERE {same_queue_hash} AND {lease_expired_at} {now} {from_deadline}
@@ -61,7 +65,8 @@ picked AS MATERIALIZED (
             AND priority = (SELECT priority FROM top)
             -- Starting at `top` avoids reading the dead index entries before it a second time.
             AND (run_at, id) >= ((SELECT run_at FROM top), (SELECT id FROM top))
-            -- `run_at` has come. This only matters if the clock has moved backwards.
+            -- If the clock has moved backwards, a retried job waits for its `run_at`. One that has never
+            -- failed stays ready.
             AND {is_due}
             AND NOT EXISTS (SELECT FROM overdue)
             AND NOT EXISTS (SELECT FROM others)
@@ -75,8 +80,8 @@ claimed AS (
     UPDATE {schema}.jobs SET
         attempts = attempts + 1,
         stamp = {schema}.server_stamp(),
-        -- The first worker gets the first jobs. `width_bucket` counts the totals in $4 that the job's
-        -- zero-based position has reached, which is the number of workers that are already served.
+        -- With totals of [2, 5], `width_bucket` sends positions 0 and 1 to the first worker, and 2 to 4 to
+        -- the second.
         worker_id = CASE
             WHEN cardinality($4) = 1 THEN ($3::text[])[1]
             ELSE ($3::text[])[1 + width_bucket(array_position((SELECT ids FROM picked), id) - 1, $4)]
@@ -96,19 +101,20 @@ claimed AS (
 ),
 -- What the caller must do next, as a `ClaimStatus`:
 --
--- {finished}  Nothing.
--- {plain}     Run `general.sql` for the jobs that are still wanted.
--- {overdue}   Clean up the expired leases and jobs, and then run `general.sql`.
--- {gated}     Call `claim_bounded`.
+-- {finished}     Nothing, unless it has left workers out of this statement (see `MAX_FAST_PATH_JOBS`).
+-- {run_general}  Run `general.sql` for the jobs that are still wanted.
+-- {clean_up}     Clean up the expired leases and jobs, and then run `general.sql`.
+-- {gated}        Call `claim_bounded`.
 remaining AS MATERIALIZED (
     SELECT CASE
         WHEN step IS NOT NULL THEN step
-        WHEN EXISTS (SELECT FROM overdue) THEN {overdue}
-        WHEN EXISTS (SELECT FROM others) THEN {plain}
+        WHEN EXISTS (SELECT FROM overdue) THEN {clean_up}
+        WHEN EXISTS (SELECT FROM others) THEN {run_general}
         WHEN
-            -- If `top` wasn't picked, it was probably locked. `mark_skipped` marks the unique keys of skipped
-            -- jobs, or overlapping transactions could keep them locked forever. It returns true if it was
-            -- given more than {spare_candidates} jobs and all were skipped.
+            -- The general statement must run if all the jobs that we tried were locked. If `top` wasn't
+            -- picked, `mark_skipped` returns whether it was given more than {spare_candidates} jobs and all
+            -- were skipped. It also marks skipped unique jobs: enqueueing a duplicate locks such a job, so
+            -- a stream of duplicates could starve it, and the mark tells later enqueues not to lock it.
             CASE WHEN (SELECT id FROM top) <> coalesce((SELECT ids FROM picked)[1], 0)
                 THEN {schema}.mark_skipped(
                     {now},
@@ -125,7 +131,7 @@ remaining AS MATERIALIZED (
                 )
                 ELSE false
             END
-            -- Or we have too few jobs, and there is a lower priority to claim from, or an expired job to clear.
+            -- It must also run if we have too few jobs, and there is a lower priority or an expired job.
             OR (SELECT count(*) FROM claimed) < {wanted} AND (
                 EXISTS ({first_of_lower_priority})
                 OR EXISTS (
@@ -135,7 +141,7 @@ remaining AS MATERIALIZED (
         -- But if `fit_claim` has left out a picked job, the caller has no room for more.
         THEN CASE
             WHEN (SELECT count(*) FROM claimed) < (SELECT cardinality(ids) FROM picked) THEN {finished}
-            ELSE {plain}
+            ELSE {run_general}
         END
         ELSE {finished}
     END AS step, EXISTS (SELECT FROM policy) AS has_policy

@@ -1,5 +1,6 @@
 -- The general claim: leases ready jobs of any priority, with or without a delay or an expiry. It runs
--- when `fast_path.sql` may have left some, and has the same parameters. Read that file first.
+-- when `fast_path.sql` may have left some or hasn't served every worker, and has the same parameters.
+-- Read that file first.
 -- `../snapshots/claim_general.sql` has this statement with all names filled in.
 WITH RECURSIVE
 -- `clock (now)`, for the CTEs that finish expired jobs.
@@ -22,8 +23,8 @@ picked AS MATERIALIZED (
     WHERE NOT ({is_paused} OR {is_gated})
     LIMIT {wanted}
 ),
--- If `picked` has too few jobs, these CTEs move a bounded number of expired jobs to `dead_jobs`. The first
--- is `ended`, which has a row for each. See `../end/ended.sql`.
+-- If `picked` has too few jobs, these CTEs move a bounded number of expired jobs to `dead_jobs`.
+-- `ended` has one row per expired job. See `../end/ended.sql`.
 {expire_ctes},
 ordered AS MATERIALIZED (
     SELECT ARRAY(SELECT id FROM picked ORDER BY priority DESC, run_at, id) AS ids
@@ -59,8 +60,8 @@ SELECT claimed.*, died.* FROM (
         ARRAY(SELECT attempts FROM ended ORDER BY id) AS attempts,
         -- Whether their deaths may have made other jobs ready, or someone may be waiting for their results.
         {wakes} AS wakes,
-        -- Whether to call `claim_bounded`: the queue is now gated, or all candidates were locked and only
-        -- that function searches further. The fast path explains `mark_skipped`.
+        -- Whether a caller without any job must call `claim_bounded`: the queue is now gated, or all candidates
+        -- were locked and only that function searches further. The fast path explains `mark_skipped`.
         {is_gated} OR CASE
             WHEN (SELECT id FROM candidates WHERE NOT ({is_paused} OR {is_gated}) LIMIT 1)
                 <> coalesce((ARRAY(SELECT id FROM picked))[1], 0)

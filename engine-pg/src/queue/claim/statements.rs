@@ -86,8 +86,8 @@ pub(super) fn fast_path(scans: Scans<'_>) -> Statement {
         claim_columns = CLAIM_COLUMNS,
         spare_candidates = SPARE_CANDIDATES,
         finished = finished,
-        plain = plain,
-        overdue = overdue,
+        run_general = plain,
+        clean_up = overdue,
         gated = gated,
     );
     Statement::new(CLAIMING, text).allow_reserved()

@@ -11,7 +11,7 @@ ended AS (
         {error}::text AS error,
         -- Whether to wake the queue: the job's key has a rerun, or the job has a group or a policy.
         -- {end_key} frees or reserves a unique key, or enqueues its rerun, so it must always be called.
-        -- Postgres evaluates this column even if nothing reads it, and `greatest` can't short-circuit as `OR` does.
+        -- Postgres evaluates this column even if nothing reads it. We use `greatest`, because `OR` could skip the call.
         greatest(
             CASE WHEN unique_key IS NOT NULL THEN {end_key} END,
             group_key IS NOT NULL OR (SELECT true FROM {schema}.policies WHERE policies.queue = jobs.queue)
@@ -24,7 +24,7 @@ checks AS (
     SELECT queue, group_key, {immediately}, {now}, NULL, {no_place}
     FROM ended WHERE group_key IS NOT NULL {per_group}
     UNION ALL
-    -- A follow-up's fan-in may now be deleted.
+    -- Once a follow-up has finished, its fan-in can be deleted.
     SELECT queue, {no_group}, {cleanup_check}, {now}, fan_in, NULL FROM ended WHERE fan_in IS NOT NULL
     UNION ALL
     -- A member's fan-in may be complete.

@@ -3,8 +3,8 @@
 --
 -- $1         A test clock's offset.
 -- $2         The notification payloads.
--- $3 to $16  One array per job option, starting with the payloads. $7 has the queues. The first element
---            is the follow-up's, even in a join, and the rest are the members'.
+-- $3 to $16  One array per job option, starting with the payloads. $7 has the queues. Element 1 describes the
+--            follow-up, and the rest the members. In a join, element 1 is a placeholder that isn't inserted.
 -- $17        The members' queue.
 -- $18        The existing fan-in's id, when requeueing a dead follow-up. Deleting the dead job has already
 --            inserted the check that makes a claim look at the fan-in again.
@@ -29,12 +29,13 @@ inserted AS (
     SELECT
         CASE WHEN ordinal = 1 THEN (SELECT job FROM head) ELSE {schema}.next_job_id() END,
         payload, {times}, {copied},
-        -- `claim_expires_at`: a job is parked if it is in a group, or is a follow-up that must wait.
+        -- `claim_expires_at`: a sentinel hides a job from claims if it is in a group, or is a follow-up that
+        -- must wait.
         CASE
             WHEN group_key IS NOT NULL OR ordinal = 1 AND (cardinality($3) > 1 OR $18::bigint IS NOT NULL)
             THEN {waiting}
         END,
-        -- `joins_at`: such a follow-up doesn't join its group until the members have finished.
+        -- `joins_at`: a grouped follow-up that must wait only joins its group once the members have finished.
         CASE
             WHEN group_key IS NULL THEN NULL
             WHEN ordinal = 1 AND (cardinality($3) > 1 OR $18::bigint IS NOT NULL) THEN {never}
