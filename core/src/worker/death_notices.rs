@@ -9,7 +9,7 @@ use crate::engine::{Engine, Stamp};
 use crate::error::Result;
 use crate::outlined::outlined;
 
-/// Not this module's path, but the target that applications' log filters know.
+/// Applications filter their logs by this target, so it must not follow the module's path.
 const LOG_TARGET: &str = "alkstore::worker::source::deaths";
 
 /// Bounds of the backoff after a failure.

@@ -88,7 +88,7 @@ fn upward_imports(heading: &str, root: &str) -> Vec<String> {
     upward_imports_in(heading, root, "crate::", &BTreeMap::new())
 }
 
-/// Like [`upward_imports`], for the folder `root` of a module whose paths contain `prefix`.
+/// Like [`upward_imports`], for a module's folder `root`. Checks the name after each `prefix`.
 fn upward_imports_in(
     heading: &str,
     root: &str,

@@ -10,7 +10,7 @@
 -- $3, $4  The workers, and the running totals of their limits: limits of 2 and 3 give [2, 5].
 --         {wanted} is the last total.
 -- $5      A budget for payload bytes, or null.
--- $6      How many jobs can start at once, or null. The rest are prefetched, which a last attempt never is.
+-- $6      How many jobs can start at once, or null. Further jobs are prefetched, unless on their last attempt.
 -- $7, $8  The watermarks. The variant without watermarks omits these parameters.
 --
 -- A *watermark* is a position in an index before which all entries belong to deleted or updated rows.
@@ -20,18 +20,18 @@
 -- {same_queue_hash} matches queue $2 by its hash, with which the indexes start. `statements.rs` fills
 -- in the names in braces, and `../snapshots/claim_fast_path.sql` is the result.
 --
--- To add a rule about which jobs can be claimed, put it in `top` and in `mark_skipped`'s argument as well as
--- in `picked`. A job that only `picked` rejects is treated as locked. The rule must also go into `general.sql`,
--- `candidates.rs` and `expiring.rs`, and with a migration into `claim_quiet` (`quiet.rs`, `quiet.sql`) and
--- `claim_bounded` (`schema/functions/gated_claims.sql`).
+-- To add a rule about which jobs can be claimed, put it in `picked`, in `top` (see `first_immediately_ready` in
+-- `statements.rs`) and in `mark_skipped`'s candidates. A job that only `picked` rejects is treated as locked. The
+-- rule must also go into `general.sql`, `candidates.rs` and `expiring.rs`, and with a migration into `claim_quiet`
+-- (`quiet.rs`, `quiet.sql`) and `claim_bounded` (`schema/functions/gated_claims.sql`).
 WITH {watermark_ctes}
 -- The queue's policy, if it has one. A policy with a limit, a rate or a group limit *gates* the queue,
 -- so that only `claim_bounded` may claim from it.
 policy AS MATERIALIZED (
     SELECT {gates} AS gates FROM {schema}.policies WHERE queue = $2
 ),
--- `step` is null unless the queue is paused or gated. A queue is also gated while it {has_groups}: grouped
--- jobs whose turn has come, or rows in `group_checks` that ask to re-examine a group, fan-in or workflow.
+-- `step` is null unless the queue is paused or gated. {has_groups} also gates it. That is true if the queue has
+-- jobs that their groups have admitted, or rows in `group_checks` that ask to re-examine a group, fan-in or workflow.
 stopped AS MATERIALIZED (
     SELECT CASE
         WHEN {is_paused} THEN {finished}
@@ -65,8 +65,8 @@ picked AS MATERIALIZED (
             AND priority = (SELECT priority FROM top)
             -- Starting at `top` avoids reading the dead index entries before it a second time.
             AND (run_at, id) >= ((SELECT run_at FROM top), (SELECT id FROM top))
-            -- If the clock has moved backwards, a retried job waits for its `run_at`. One that has never
-            -- failed stays ready.
+            -- If the clock has moved backwards, a job that was retried without a delay waits for its
+            -- `run_at`. One that has never failed stays ready.
             AND {is_due}
             AND NOT EXISTS (SELECT FROM overdue)
             AND NOT EXISTS (SELECT FROM others)
@@ -101,7 +101,7 @@ claimed AS (
 ),
 -- What the caller must do next, as a `ClaimStatus`:
 --
--- {finished}     Nothing, unless it has left workers out of this statement (see `MAX_FAST_PATH_JOBS`).
+-- {finished}     Nothing, except to run `general.sql` for any workers that `MAX_FAST_PATH_JOBS` excluded.
 -- {run_general}  Run `general.sql` for the jobs that are still wanted.
 -- {clean_up}     Clean up the expired leases and jobs, and then run `general.sql`.
 -- {gated}        Call `claim_bounded`.
@@ -111,10 +111,9 @@ remaining AS MATERIALIZED (
         WHEN EXISTS (SELECT FROM overdue) THEN {clean_up}
         WHEN EXISTS (SELECT FROM others) THEN {run_general}
         WHEN
-            -- The general statement must run if all the jobs that we tried were locked. If `top` wasn't
-            -- picked, `mark_skipped` returns whether it was given more than {spare_candidates} jobs and all
-            -- were skipped. It also marks skipped unique jobs: enqueueing a duplicate locks such a job, so
-            -- a stream of duplicates could starve it, and the mark tells later enqueues not to lock it.
+            -- The general statement must run if we picked nothing from more than {spare_candidates} jobs, which
+            -- `mark_skipped` reports. It also marks skipped unique jobs: enqueueing a duplicate locks such a
+            -- job, so a stream of duplicates could starve it, and the mark tells later enqueues not to lock it.
             CASE WHEN (SELECT id FROM top) <> coalesce((SELECT ids FROM picked)[1], 0)
                 THEN {schema}.mark_skipped(
                     {now},

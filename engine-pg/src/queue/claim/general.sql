@@ -24,7 +24,7 @@ picked AS MATERIALIZED (
     LIMIT {wanted}
 ),
 -- If `picked` has too few jobs, these CTEs move a bounded number of expired jobs to `dead_jobs`.
--- `ended` has one row per expired job. See `../end/ended.sql`.
+-- `ended` has one row per job that was moved. See `../end/ended.sql`.
 {expire_ctes},
 ordered AS MATERIALIZED (
     SELECT ARRAY(SELECT id FROM picked ORDER BY priority DESC, run_at, id) AS ids
@@ -60,8 +60,8 @@ SELECT claimed.*, died.* FROM (
         ARRAY(SELECT attempts FROM ended ORDER BY id) AS attempts,
         -- Whether their deaths may have made other jobs ready, or someone may be waiting for their results.
         {wakes} AS wakes,
-        -- Whether a caller without any job must call `claim_bounded`: the queue is now gated, or all candidates
-        -- were locked and only that function searches further. The fast path explains `mark_skipped`.
+        -- Whether a caller that has claimed no jobs must call `claim_bounded`: the queue is now gated, or all
+        -- candidates were locked and only that function searches further. The fast path explains `mark_skipped`.
         {is_gated} OR CASE
             WHEN (SELECT id FROM candidates WHERE NOT ({is_paused} OR {is_gated}) LIMIT 1)
                 <> coalesce((ARRAY(SELECT id FROM picked))[1], 0)
