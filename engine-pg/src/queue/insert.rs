@@ -369,7 +369,8 @@ fn fan_in(schema: &str, channel: &str) -> Statement {
     Statement::new(ENQUEUEING, text)
 }
 
-/// Inserts unique jobs by calling `put_keyed` for each. `$3` to `$20` are the arrays, and `$21` is true in a transaction.
+/// Inserts unique jobs by calling `put_keyed` for each. `$3` to `$20` are the arrays, and `$21` is true
+/// in a transaction.
 fn keyed(schema: &str, channel: &str) -> Statement {
     let columns = format!(
         "{}, key, unique_for_s, policy, longest_s",
