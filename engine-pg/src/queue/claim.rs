@@ -51,7 +51,7 @@
 //! - `watermark/scans.rs`† and `watermark/survey.sql`. A job that becomes claimable and sorts before
 //!   a watermark must count as [late](super::watermark).
 //! - `list/count.rs`, which counts the ready jobs, and `list/unblocked.rs`.
-//! - `why/queue.rs` and `scan/status.rs` in `cli/diagnosis`, which explain why jobs aren't running.
+//! - `why/queue.rs` and `scan/status.rs` in `addons/diagnosis`, which explain why jobs aren't running.
 //! - In the SQLite engine's `queue` folder: `OVERVIEW`, `ANY_EXPIRING` and the pause check in `claim.rs`,
 //!   `claim/candidates.rs`, `NEXT_OPENED` in `claim/groups.rs`, `claim/next_ready.rs`, `list/count.rs`,
 //!   and the predicates in `row.rs`† with their indexes.

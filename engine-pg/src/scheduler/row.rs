@@ -4,7 +4,7 @@
 //! way that never looks due:
 //!
 //! - Cron and paused schedules are *masked*. `next_at` and `interval_s` hold `i64::MAX`, and the
-//!   real values are in the `masked_*` columns (`schema/migrations/11_cron.sql`). With a second
+//!   real values are in the `masked_*` columns (`migrations/11_cron.sql`). With a second
 //!   table, no primary key could keep names unique.
 //! - Cron schedules that 0.1.2 can't run are also *shifted* into the far future; see
 //!   [`ScheduleInfo::stored_times`].

@@ -2,7 +2,7 @@
 //!
 //! Older releases must not fire schedules they don't understand. Cron and paused schedules are
 //! therefore *masked*: `next_at` and `interval_s` hold `i64::MAX`, and the real values are in the
-//! `masked_` columns (see `schema/migrations/08_cron.sql`). Some rows also have their times
+//! `masked_` columns (see `migrations/08_cron.sql`). Some rows also have their times
 //! *shifted* by a constant; see [`ScheduleInfo::stored_times`].
 
 use alkstore::engine::{CatchUp, ScheduleInfo};

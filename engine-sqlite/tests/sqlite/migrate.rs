@@ -40,7 +40,7 @@ async fn create_version_1(files: &Files, indexes: &'static str) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = now.expect("a clock").as_secs().to_string();
     let rows = sqlx::AssertSqlSafe(ROWS.replace("{now}", &now));
-    let schema = include_str!("../../src/schema/migrations/01_tables.sql");
+    let schema = include_str!("../../migrations/01_tables.sql");
     pool.execute(schema).await.expect("the schema");
     pool.execute(indexes).await.expect("the indexes");
     pool.execute(sqlx::raw_sql(rows)).await.expect("the rows");
@@ -51,7 +51,7 @@ async fn create_version_1(files: &Files, indexes: &'static str) {
 async fn a_database_of_version_1_is_migrated_with_all_of_its_data() {
     let earlier = "CREATE INDEX __alkstore_jobs_pending
          ON __alkstore_jobs (queue, priority DESC, run_at, id) WHERE claim_expires_at IS NULL";
-    let second = include_str!("../../src/schema/migrations/02_unique_jobs.sql");
+    let second = include_str!("../../migrations/02_unique_jobs.sql");
     let (later, _) = second
         .split_once("ALTER TABLE")
         .expect("the indexes come first");

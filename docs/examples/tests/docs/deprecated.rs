@@ -13,10 +13,10 @@ const CRATES: [&str; 9] = [
     "engine-pg",
     "macros",
     "cli",
-    "cli/dashboard",
-    "cli/diagnosis",
+    "addons/dashboard",
+    "addons/diagnosis",
     "contract-tests",
-    "drivers/sea-orm",
+    "addons/drivers/sea-orm",
 ];
 
 /// Returns the path and text of each source file in the published crates.

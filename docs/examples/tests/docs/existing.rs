@@ -1,5 +1,5 @@
 //! Runs the guide's code for existing applications and for streams, whose server-sent events take
-//! part in the shutdown. `drivers/web` runs the parts that need actix-web or sqlx's macros.
+//! part in the shutdown. `addons/drivers/web` runs the parts that need actix-web or sqlx's macros.
 
 #[rustfmt::skip] // Formatted for the page.
 mod application;
@@ -248,7 +248,7 @@ fn the_pages_show_the_tested_code() {
         include_str!("existing/template.rs"),
         include_str!("testing.rs"),
         include_str!("testing/migrated.rs"),
-        include_str!("../../../../drivers/web/tests/web/guide.rs"),
+        include_str!("../../../../addons/drivers/web/tests/web/guide.rs"),
     )
     .replace("pub(super) ", "");
     for page in [PAGE, include_str!("../../../guide/testing.md")] {

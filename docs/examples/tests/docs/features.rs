@@ -35,7 +35,7 @@ fn expected_rows(manifest: &str) -> Vec<String> {
 
 #[test]
 fn the_page_lists_every_feature_and_its_default() {
-    let manifests = ["../../Cargo.toml", "../../drivers/Cargo.toml"];
+    let manifests = ["../../Cargo.toml", "../../addons/drivers/Cargo.toml"];
     let expected = BTreeSet::from_iter(manifests.into_iter().flat_map(expected_rows));
     let listed = include_str!("../../../reference/features.md")
         .lines()

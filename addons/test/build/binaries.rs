@@ -1,0 +1,1 @@
+../../../contract-tests/postgres/src/binaries.rs

@@ -1,1 +1,0 @@
-../../postgres/src/binaries.rs
