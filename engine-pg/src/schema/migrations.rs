@@ -203,7 +203,7 @@ mod tests {
 
     /// The version in development, and the number of migrations that were released before it. After
     /// the next version bump, the test checks every migration until someone updates this constant.
-    const IN_DEVELOPMENT: (&str, usize) = ("0.1.9", 32);
+    const IN_DEVELOPMENT: (&str, usize) = ("0.2.0", 32);
 
     #[test]
     fn released_migrations_do_not_refer_to_current_definitions() {
