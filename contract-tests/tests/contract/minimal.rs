@@ -2,6 +2,7 @@
 //! drops every optional field.
 
 mod engine;
+mod network;
 mod routine_checks;
 
 use std::any::Any;

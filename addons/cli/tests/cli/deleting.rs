@@ -10,7 +10,6 @@ use alkstore_postgres::PostgresOptions;
 use alkstore_sqlite::SqliteOptions;
 use rstest::rstest;
 
-use crate::old_engine::Proxy;
 use crate::support::{Target, check};
 
 pub(crate) async fn days_ago(target: &Target, days: i64) -> Result<BoxedStore> {
@@ -92,11 +91,6 @@ async fn history_and_keys_are_deleted_separately(#[case] target: Target) -> Resu
         ("--free-key live --yes", 1, "live job"),
     ] {
         check(&target, &format!("purge q {flags}"), status, expected);
-    }
-    let old = Proxy::around(&store).boxed();
-    for [flag, value] in [["--history", "--all"], ["--free-key", "ada"]] {
-        let result = alkstore_cli::__run_on(&old, &["alkstore", "purge", "q", flag, value]).await;
-        assert!(format!("{:#}", result.expect_err(flag)).contains("lacks erasure"));
     }
     assert_eq!(target.run(&["export"]), before);
 

@@ -37,11 +37,10 @@ mod locks;
 mod many_names;
 mod migrate;
 mod migrate_timeout;
+mod minimal_engine;
 #[cfg(unix)]
 mod nginx;
 mod night;
-#[path = "../releases/at_ae310f8/engine.rs"]
-mod old_engine;
 mod outage_browser;
 mod outage_pages;
 mod outage_shop;

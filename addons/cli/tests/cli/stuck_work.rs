@@ -7,7 +7,6 @@ use axum::Router;
 use rstest::rstest;
 
 use crate::checkouts;
-use crate::old_engine::Proxy;
 use crate::site::{assert_guarded, get, post, shows, wait_for};
 use crate::support::{Target, check, json};
 
@@ -175,24 +174,6 @@ async fn suspended_workflows_are_listed_counted_and_redacted() -> Result<()> {
     );
     check(&target, "cancel checkouts --all", 0, "among them: 59");
     shows(&site, "/cancel-jobs?queue=checkouts", &["among them: 59"]).await;
-
-    let [old_engine, _] = dashboards(&Proxy::around(&store).boxed());
-    wait_for(&old_engine, "/", "1 dead job").await;
-    check(&target, "enqueue checkouts 1 --delay 1d", 0, "job 61");
-    for path in [
-        "/queue?name=checkouts",
-        "/job?id=1",
-        "/job?id=7",
-        "/job?id=61",
-    ] {
-        let page = shows(&old_engine, path, &[]).await;
-        for action in ["Suspended", "Run now", "Restart", "in bulk"] {
-            assert!(!page.contains(action), "{page}");
-        }
-    }
-    assert_eq!(get(&old_engine, "/job?id=99").await.0, 404);
-    let signal = "queue=checkouts&id=1&name=paid&value=250";
-    assert_eq!(post(&old_engine, "/signal", &[], signal).await, 303);
     Ok(())
 }
 

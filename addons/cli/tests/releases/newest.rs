@@ -51,14 +51,8 @@ fn the_version_table_has_the_pinned_revisions() {
 #[test]
 fn the_compatibility_checks_cover_the_newest_release() {
     let (_, commit) = newest_release();
-    for (path, text) in [
-        (".ci/public-api", format!("release={commit}")),
-        (".ci/last-release", format!(" {commit})")),
-        (
-            "addons/cli/tests/releases/main.rs",
-            format!("mod at_{commit}"),
-        ),
-    ] {
+    let text = format!("release={commit}");
+    for path in [".ci/public-api", ".ci/last-release"] {
         assert!(read(path).contains(&text), "{path} lacks `{text}`");
     }
 }

@@ -10,7 +10,7 @@ use alkstore::{Enqueued, Error, Job, Result, Store, StreamEvent, WakeReceiver};
 use alkstore_contract_tests::reference::{Reference, ReferenceConn, ReferenceTx};
 use futures::future::BoxFuture;
 
-use super::routine_checks::Network;
+use super::network::Network;
 
 /// With a [`Network`], claims take time and the engine watches its queues.
 #[derive(Clone)]

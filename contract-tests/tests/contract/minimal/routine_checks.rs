@@ -9,54 +9,15 @@ use std::time::Duration;
 use alkstore::worker::Worker;
 use alkstore::{MINUTE, QueueOpts, Result, SECOND, StopToken, Store};
 use alkstore_contract_tests::reference::{Database, Reference};
-use futures::future::BoxFuture;
-use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::engine::Minimal;
+use super::network::{Network, ROUND_TRIP};
 
-const ROUND_TRIP: Duration = Duration::from_millis(10);
 const MAX_WAIT: Duration = Duration::from_millis(250);
 
 /// Checking this many queues one at a time would take much longer than [`MAX_WAIT`].
 const MANY: usize = 100;
-
-#[derive(Default)]
-pub(super) struct Network {
-    /// Keeps statements from waiting for the reference engine's writer, which would take time.
-    server: tokio::sync::Mutex<()>,
-    in_flight: AtomicUsize,
-    most_in_flight: AtomicUsize,
-    /// Ends every watch, as a failed poll does.
-    poll: Arc<Notify>,
-    watches: AtomicUsize,
-    backlog: Mutex<Option<String>>,
-}
-
-impl Network {
-    pub(super) async fn send<T>(&self, statement: impl Future<Output = T>) -> T {
-        let in_flight = self.in_flight.fetch_add(1, Ordering::SeqCst) + 1;
-        self.most_in_flight.fetch_max(in_flight, Ordering::SeqCst);
-        let server = self.server.lock().await;
-        let reply = statement.await;
-        drop(server);
-        sleep(ROUND_TRIP).await;
-        self.in_flight.fetch_sub(1, Ordering::SeqCst);
-        reply
-    }
-
-    pub(super) fn watch(&self, queue: &str, is_starting: bool) -> BoxFuture<'static, ()> {
-        let has_backlog = is_starting && self.backlog.lock().unwrap().as_deref() == Some(queue);
-        let poll = Arc::clone(&self.poll);
-        self.watches.fetch_add(1, Ordering::SeqCst);
-        Box::pin(async move {
-            match has_backlog {
-                true => sleep(ROUND_TRIP).await,
-                false => poll.notified().await,
-            }
-        })
-    }
-}
 
 /// When each queue's latest job started.
 type Starts = Arc<Mutex<BTreeMap<usize, Instant>>>;

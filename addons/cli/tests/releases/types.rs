@@ -1,6 +1,7 @@
-//! Frozen: a literal of each exhaustive struct and a match of each exhaustive enum.
+//! A literal of each released exhaustive struct and variant, and a match of each exhaustive enum.
 //!
-//! A new field or variant, or another type of a field, is a compile error here.
+//! `.ci/public-api` accepts every addition, but a new field or variant of these types breaks users'
+//! code. Here it is a compile error. Nothing in this file runs.
 
 #![allow(
     dead_code,
@@ -12,13 +13,16 @@ use std::convert::identity;
 use std::time::Duration;
 
 use alkstore::engine::{
-    Advance, After, BatchError, Batching, ClaimId, ClaimRequest, Completion, DueSchedule,
-    EnqueueOutcome, JobCounts, JobList, JobSettings, LastIds, Migrate, NewEvent, NewJob,
-    NewSchedule, NoPermit, OnConflict, Outcome, RunAt, ScheduleSnapshot, Scope, SweepStep, Topic,
-    TopicKind, TrimStep, UniqueJob, Write, Written,
+    Advance, After, BatchError, Batching, CancelTarget, ClaimId, ClaimRequest, DueSchedule,
+    EnqueueOutcome, JobCounts, JobList, JobSettings, LastIds, Migrate, NewEvent, NewSchedule,
+    NoPermit, OnConflict, Outcome, RunAddress, RunAt, RunEnd, RunFilter, RunIds, SavepointAction,
+    ScheduleSnapshot, Scope, Stamp, SweepStep, Topic, TopicKind, TrimStep, TxOwner, Written,
 };
-use alkstore::worker::Done;
-use alkstore::{Count, Error, Job, StoreClosed, Swept};
+use alkstore::worker::{CallError, Done, Unhealthy};
+use alkstore::workflows_and_fan_ins::StepRef;
+use alkstore::{
+    Count, Error, ExportFileError, Job, Policy, Record, RestartRisk, StoreClosed, Swept,
+};
 use alkstore_contract_tests::postgres_server::{Mode, Stop};
 use alkstore_contract_tests::reference::Connectivity;
 
@@ -30,15 +34,6 @@ fn scope(value: Scope<'_, u8>) -> Scope<'_, u8> {
     match value {
         Scope::AutoCommit => Scope::AutoCommit,
         Scope::InTx(inner) => Scope::InTx(identity::<&mut u8>(inner)),
-    }
-}
-
-fn write(value: Write<'_>) -> Write<'_> {
-    match value {
-        Write::Insert(inner) => Write::Insert(identity::<NewJob<'_>>(inner)),
-        Write::Append(inner) => Write::Append(identity::<NewEvent<'_>>(inner)),
-        Write::Complete(inner) => Write::Complete(identity::<Completion<'_>>(inner)),
-        Write::Claim(inner) => Write::Claim(identity::<ClaimRequest<'_>>(inner)),
     }
 }
 
@@ -104,18 +99,6 @@ fn run_at(value: RunAt) -> RunAt {
     }
 }
 
-fn new_job(value: NewJob<'_>) -> NewJob<'_> {
-    NewJob {
-        queue: identity::<&str>(value.queue),
-        payload: identity::<&[u8]>(value.payload),
-        run_at: identity::<RunAt>(value.run_at),
-        priority: identity::<i64>(value.priority),
-        expires: identity::<Option<i64>>(value.expires),
-        settings: identity::<JobSettings>(value.settings),
-        headers: identity::<Option<&str>>(value.headers),
-    }
-}
-
 fn claim_request(value: ClaimRequest<'_>) -> ClaimRequest<'_> {
     ClaimRequest {
         queue: identity::<&str>(value.queue),
@@ -145,14 +128,6 @@ fn outcome(value: Outcome<'_>) -> Outcome<'_> {
         Outcome::Dead { error } => Outcome::Dead {
             error: identity::<&str>(error),
         },
-    }
-}
-
-fn completion(value: Completion<'_>) -> Completion<'_> {
-    Completion {
-        claim: identity::<ClaimId<'_>>(value.claim),
-        outcome: identity::<Outcome<'_>>(value.outcome),
-        unique: identity::<bool>(value.unique),
     }
 }
 
@@ -241,15 +216,6 @@ fn on_conflict(value: OnConflict) -> OnConflict {
         OnConflict::Keep => OnConflict::Keep,
         OnConflict::Replace => OnConflict::Replace,
         OnConflict::RunAgain => OnConflict::RunAgain,
-    }
-}
-
-fn unique_job(value: UniqueJob<'_>) -> UniqueJob<'_> {
-    UniqueJob {
-        job: identity::<NewJob<'_>>(value.job),
-        key: identity::<&str>(value.key),
-        on_conflict: identity::<OnConflict>(value.on_conflict),
-        unique_for_s: identity::<i64>(value.unique_for_s),
     }
 }
 
@@ -361,11 +327,86 @@ fn handler_outcomes(after: Duration, error: String) -> [alkstore::worker::Outcom
     ]
 }
 
-fn paused(queue: String) -> alkstore::Record {
-    alkstore::Record::Paused { queue }
+fn record(value: Record) -> Record {
+    match value {
+        Record::Paused { queue } => Record::Paused {
+            queue: identity::<String>(queue),
+        },
+        Record::Policy { queue, policy } => Record::Policy {
+            queue: identity::<String>(queue),
+            policy: identity::<Policy>(policy),
+        },
+        other => other,
+    }
 }
 
-/// An implementation of the traits that the guide's engine leaves to its inner engine.
+fn export_file_error(value: ExportFileError) -> ExportFileError {
+    match value {
+        ExportFileError::CutOff { records } => ExportFileError::CutOff {
+            records: identity::<u64>(records),
+        },
+        ExportFileError::WrongCount { records, expected } => ExportFileError::WrongCount {
+            records: identity::<u64>(records),
+            expected: identity::<u64>(expected),
+        },
+        ExportFileError::InvalidLine { line, reason } => ExportFileError::InvalidLine {
+            line: identity::<u64>(line),
+            reason: identity::<String>(reason),
+        },
+        ExportFileError::LineTooLong { line, limit } => ExportFileError::LineTooLong {
+            line: identity::<u64>(line),
+            limit: identity::<usize>(limit),
+        },
+        ExportFileError::Io(inner) => ExportFileError::Io(identity::<std::io::Error>(inner)),
+        other => other,
+    }
+}
+
+const _: RunIds = RunIds { run_id: 1, job: 2 };
+const _: fn(RunAddress<'_>) -> (i64, &str) = |address| match address {
+    RunAddress::Id(id) => (id, ""),
+    RunAddress::Key(key) => (0, key),
+};
+const _: fn(CancelTarget<'_>) -> (&str, i64) = |target| match target {
+    CancelTarget::Run { queue, id } => (queue, id),
+    CancelTarget::Members { queue, fan_in } => (queue, fan_in),
+};
+#[allow(clippy::type_complexity, reason = "it spells out the fields")]
+const _: fn(RunEnd<'_>) -> Option<(&[u8], &str)> = |end| match end {
+    RunEnd::Cancelled => None,
+    RunEnd::Continue { payload, headers } => Some((payload, headers)),
+};
+const _: fn(StepRef<'_>) -> (&str, i64) = |step| match step {
+    StepRef::Name(name) => (name, 0),
+    StepRef::Number(number) => ("", number),
+};
+
+const _: fn(SavepointAction) -> bool = |action| match action {
+    SavepointAction::Create | SavepointAction::Release => false,
+    SavepointAction::RollBack | SavepointAction::QueueRollBack => true,
+};
+const _: fn(RunFilter<'_>) -> bool = |filter| match filter {
+    RunFilter::BegunMembers { fan_in } | RunFilter::CutOffMembers { fan_in } => fan_in == 0,
+    RunFilter::OwingPastRetention { queue } => queue.is_empty(),
+    RunFilter::Requested { run_id } => run_id == 0,
+    RunFilter::LastWithKey { queue, ids } => queue.is_empty() || ids.is_empty(),
+    RunFilter::LatestKept { queue, key } => queue == key,
+};
+
+const _: fn(Duration) -> TxOwner = |lease| TxOwner::Handler { lease };
+const _: fn(String) -> RestartRisk = |step| RestartRisk::ReusedKeys { step };
+const _: fn(String) -> RestartRisk = |step| RestartRisk::UnsavedStep { step };
+const _: fn(String) -> RestartRisk = |step| RestartRisk::KeptCompensations { step };
+const _: fn(String, i64) -> RestartRisk = |step, job| RestartRisk::RequeuedChild { step, job };
+const _: fn(i64) -> CallError = |fan_in| CallError::TimedOut { fan_in };
+const _: fn(String) -> RestartRisk = |step| RestartRisk::Compensation { step };
+const _: fn(String, i64) -> RestartRisk = |step, job| RestartRisk::DeadChild { step, job };
+const _: fn(String, String) -> Unhealthy = |queue, error| Unhealthy::Claims { queue, error };
+const _: fn(String) -> RestartRisk = |step| RestartRisk::ReplacedSignal { step };
+const _: fn(i64) -> Stamp = Stamp;
+
+// A new required method of these traits is a compile error too.
+
 struct OwnTx(u8);
 
 impl alkstore::engine::Transaction for OwnTx {
@@ -381,17 +422,6 @@ impl alkstore::engine::Transaction for OwnTx {
 
     async fn rollback(self) -> alkstore::Result<()> {
         Ok(())
-    }
-}
-
-impl<E: alkstore::Open> alkstore::Open for super::engine::Counting<E> {
-    const SCHEMES: &'static [&'static str] = &["counting"];
-
-    async fn open(target: &str) -> alkstore::Result<Self> {
-        Ok(Self {
-            inner: E::open(target).await?,
-            writes: Default::default(),
-        })
     }
 }
 
