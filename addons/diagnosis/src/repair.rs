@@ -48,7 +48,7 @@ pub fn restart_effect(step: &Step) -> &'static str {
     }
 }
 
-/// Refuses a restart with a risk that the operator hasn't accepted. `Restart::run` itself refuses only some risks.
+/// Refuses a restart with a risk that the operator hasn't accepted, as `Restart::run` would, but without running it.
 pub fn confirm_risks(
     plan: Restart<BoxedEngine>,
     are_accepted: bool,

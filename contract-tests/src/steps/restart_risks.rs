@@ -1,6 +1,6 @@
 //! Restarts that could repeat or lose a payment.
 
-use alkstore::Restart;
+use alkstore::{Restart, RestartError};
 
 use super::*;
 
@@ -17,6 +17,16 @@ async fn plan<E: Engine>(runs: &Runs<E>, id: i64, from: &str) -> Restart<E> {
 fn risks<E: Engine>(restart: &Restart<E>) -> Vec<String> {
     let name = |risk| format!("{risk:?}").split(' ').next().unwrap().to_owned();
     restart.risks().iter().map(name).collect()
+}
+
+/// Checks that the restart has this one risk, and runs only once it is accepted.
+async fn assert_needs_acceptance<E: Engine>(runs: &Runs<E>, id: i64, from: &str, risk: &str) {
+    let restart = plan(runs, id, from).await;
+    assert_eq!(risks(&restart), [risk]);
+    let refusal = RestartError::Unconfirmed(restart.risks()[0].clone());
+    assert_eq!(restart.run().await.unwrap(), Err(refusal));
+    let restart = plan(runs, id, from).await;
+    restart.accept_risks().run().await.unwrap().unwrap();
 }
 
 // Guarantees: RP12
@@ -41,13 +51,11 @@ pub(super) async fn a_restart_lists_steps_that_may_have_been_undone<H: Harness>(
     runs.drain(&worker, HOUR).await;
     assert_eq!(risks(&plan(&runs, ids[0], "pay out").await), [""; 0]);
     for (id, from, risk) in [
-        (ids[1], "debit", "ReusedKeys"),
         (ids[2], "pay out", "UnsavedStep"),
         (ids[3], "pay out", "UnsavedStep"),
+        (ids[1], "debit", "ReusedKeys"),
     ] {
-        let restart = plan(&runs, id, from).await;
-        assert_eq!(risks(&restart), [risk]);
-        restart.run().await.unwrap().unwrap();
+        assert_needs_acceptance(&runs, id, from, risk).await;
     }
 }
 
@@ -67,7 +75,7 @@ pub(super) async fn a_restart_lists_a_child_that_was_requeued<H: Harness>(h: &H)
     runs.drain(&worker, NOW).await;
     runs.children().requeue(dead).await.unwrap().unwrap();
     runs.finish_child().await;
-    assert_eq!(risks(&plan(&runs, id, "pay out").await), ["RequeuedChild"]);
+    assert_needs_acceptance(&runs, id, "pay out", "RequeuedChild").await;
 }
 
 // Guarantees: RP3

@@ -208,9 +208,8 @@ impl<E: Engine> Restart<E> {
     /// Returns what an operator must check before the restart. A failure that a step returned as its
     /// value isn't detected.
     ///
-    /// [`Restart::run`] needs [`Restart::accept_risks`] only for [`RestartRisk::Compensation`],
-    /// [`RestartRisk::DeadChild`] and [`RestartRisk::KeptCompensations`], and for a live workflow's
-    /// [`RestartRisk::UnsavedStep`]. So look at this list yourself.
+    /// [`Restart::run`] needs [`Restart::accept_risks`] for every risk except
+    /// [`RestartRisk::ReplacedSignal`], which only matters if you send another value.
     #[must_use]
     pub fn risks(&self) -> &[RestartRisk] {
         &self.risks
@@ -282,8 +281,7 @@ impl<E: Engine> Restart<E> {
         }
         // Someone may have requeued a child or requested a cancellation since the plan was made.
         let risks = self.check().await?;
-        let needs_confirmation = |risk: &RestartRisk| risk.needs_confirmation(&self.job);
-        match risks.map(|risks| risks.into_iter().find(needs_confirmation)) {
+        match risks.map(|risks| risks.into_iter().next()) {
             Err(error) => return Ok(Err(error)),
             Ok(Some(risk)) if !self.accepts_risks => {
                 return Ok(Err(RestartError::Unconfirmed(risk)));
@@ -317,6 +315,7 @@ impl<E: Engine> Restart<E> {
         })
     }
 
+    /// Returns the risks that must be accepted, or the reason why the restart is impossible.
     async fn check(&self) -> Result<Result<Vec<RestartRisk>, RestartError>> {
         if let Some(wait) = self.wait_needed_for_clean_up().await? {
             return Ok(Err(RestartError::Cancelling(wait.name.clone())));

@@ -103,20 +103,6 @@ pub(super) fn has_effects(step: &Step) -> bool {
     matches!(step.kind, StepKind::Step | StepKind::Join)
 }
 
-impl RestartRisk {
-    /// Returns whether [`Restart::run`](super::Restart::run) refuses this risk unless it is accepted.
-    pub(super) fn needs_confirmation(&self, job: &Job) -> bool {
-        match self {
-            Self::Compensation { .. } | Self::DeadChild { .. } | Self::KeptCompensations { .. } => {
-                true
-            }
-            // Earlier releases restart a dead workflow without this confirmation, and programs rely on that.
-            Self::UnsavedStep { .. } => job.state != JobState::Dead,
-            _ => false,
-        }
-    }
-}
-
 /// Returns the risk that the handler's own code has undone some steps.
 pub(crate) fn compensation(dead: &Job, kept: &[Step], forgotten: &[Step]) -> Option<RestartRisk> {
     // A branch's steps can be stored after a sibling's failure, so the order doesn't show what a clean-up has undone.
