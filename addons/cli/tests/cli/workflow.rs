@@ -100,6 +100,28 @@ async fn a_run_is_shown_signalled_and_moved_to_another_database(
     assert_eq!(drain(&other.open().await, false).await, 1);
 }
 
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
+#[tokio::test]
+async fn a_signal_to_a_dead_workflow_waits_for_a_requeue(
+    #[case] target: Target,
+) -> alkstore::Result<()> {
+    let store = target.open().await;
+    let queue = checkouts(&store);
+    let job = queue.job(&()).unique("order", OnConflict::Keep);
+    let id = job.send().await?.id;
+    let job = queue.claim_one("w").await?.expect("the job");
+    assert!(job.fail(None).await?);
+    let by_id = format!("signal checkouts paid -250 --id {id}");
+    check(&target, &by_id, 0, "requeue or restart it");
+    let by_key = "signal checkouts rated --key order --json";
+    check(&target, by_key, 0, "\"dead\": true");
+    queue.requeue(id).await?;
+    assert_eq!(drain(&store, true).await, 1);
+    Ok(())
+}
+
 /// Fails a step. The second job then waits to retry it, and the third dies before any step.
 async fn drain_failing(store: &BoxedStore) {
     let worker = store.worker("w", ());

@@ -107,19 +107,8 @@ pub(super) async fn signal(
     };
     let send = async {
         let queue = label::queue(&dashboard.store, &form.queue)?;
-        if dashboard.store.engine().has_run_control() {
-            return Ok(queue
-                .workflow(form.id)
-                .signal_untyped(&form.name, &value)
-                .await?);
-        }
-        #[expect(deprecated, reason = "the handle needs workflow control")]
-        let is_sent = queue.signal(form.id, &form.name, &value).await?;
-        Ok(if is_sent {
-            SignalOutcome::Live
-        } else {
-            SignalOutcome::NotFound
-        })
+        let workflow = queue.workflow(form.id);
+        Ok(workflow.signal_untyped(&form.name, &value).await?)
     };
     match send.await {
         Ok(SignalOutcome::Live) => to_job(&base, &form.queue, form.id, "signalled"),
