@@ -1,5 +1,6 @@
 //! Ingests deliveries, each in a transaction.
 
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -25,15 +26,39 @@ pub(crate) struct Work {
     pub(crate) action: Option<String>,
 }
 
+/// Fails if the input as a whole has the wrong format. Single malformed lines are skipped later.
+pub(crate) fn check_format(input: &str) -> Result<(), String> {
+    const EXPECTED: &str =
+        "expected one JSON object with `delivery`, `event` and `payload` per line";
+    if serde_json::from_str::<Vec<IgnoredAny>>(input).is_ok() {
+        return Err(format!("it is a JSON array; {EXPECTED}"));
+    }
+    let mut first_error = None;
+    for (index, line) in non_empty(input.lines()) {
+        match serde_json::from_str::<Delivery>(line) {
+            Ok(_) => return Ok(()),
+            Err(error) => _ = first_error.get_or_insert((index + 1, error)),
+        }
+    }
+    Err(match first_error {
+        Some((line, error)) => format!("no line is a delivery (line {line}: {error}); {EXPECTED}"),
+        None => format!("it is empty; {EXPECTED}"),
+    })
+}
+
+/// Returns the lines that aren't empty, each with its index.
+fn non_empty<'a>(lines: impl Iterator<Item = &'a str>) -> impl Iterator<Item = (usize, &'a str)> {
+    // Concatenated files can have a byte order mark at the start of any line.
+    let lines = lines.map(|line| line.trim_start_matches('\u{feff}').trim());
+    lines.enumerate().filter(|(_, line)| !line.is_empty())
+}
+
 /// Ingests all lines.
 pub(crate) async fn ingest(
     service: &Service,
     lines: impl Iterator<Item = &str>,
 ) -> Result<(), BoxError> {
-    // Concatenated files can have a byte order mark at the start of any line.
-    let lines = lines.map(|line| line.trim_start_matches('\u{feff}').trim());
-    let lines = lines.enumerate().filter(|(_, line)| !line.is_empty());
-    for (number, (index, line)) in lines.enumerate() {
+    for (number, (index, line)) in non_empty(lines).enumerate() {
         let delivery: Delivery = match serde_json::from_str(line) {
             Ok(delivery) => delivery,
             Err(error) => {

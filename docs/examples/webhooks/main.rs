@@ -61,6 +61,7 @@ async fn webhooks() -> Result<bool, BoxError> {
         }
         None => SAMPLE.to_owned(),
     };
+    ingest::check_format(&input).map_err(|reason| format!("cannot use the file: {reason}"))?;
     println!("database: {}", without_password(&arguments.store));
     let store = open(&arguments.store).await?;
     business::create_tables(&store).await?;

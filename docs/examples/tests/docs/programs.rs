@@ -90,6 +90,30 @@ fn deliveries_with_a_byte_order_mark_and_escapes_are_ingested() {
 }
 
 #[test]
+fn a_file_that_is_not_json_lines_of_deliveries_is_refused() {
+    let delivery = r#"{"delivery":"a","event":"push","payload":{}}"#;
+    for (text, reason) in [
+        (format!("[{delivery},{delivery}]"), "JSON array"),
+        // The last element is on a line of its own, and would pass for a delivery.
+        (format!("[\n{delivery},\n{delivery}\n]\n"), "JSON array"),
+        ("\ndelivery,event\na,push\n".to_owned(), "line 2"),
+        ("\n".to_owned(), "empty"),
+    ] {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        std::fs::write(folder.path().join("input"), &text).expect("the file is written");
+        let output = Command::new(env!("CARGO_BIN_EXE_webhooks"))
+            .arg("input")
+            .current_dir(&folder)
+            .output()
+            .expect("the program starts");
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{text}: {error}");
+        assert!(error.contains(reason), "{text}: {error}");
+        assert!(output.stdout.is_empty(), "{text}: {output:?}");
+    }
+}
+
+#[test]
 fn the_latency_program_refuses_zero_rounds() {
     let output = Command::new(env!("CARGO_BIN_EXE_wakes"))
         .args(["--rounds", "0", "--idle", "0"])
