@@ -12,7 +12,7 @@
 //! may ever be live.
 //!
 //! In [`run`], `ALKSTORE_SIZE` is the number of kills and suspensions. In [`run_unique`], it is each
-//! process's number of enqueues. `ALKSTORE_CRASH_ROUNDS` and `ALKSTORE_UNIQUE_ENQUEUES` override it.
+//! process's number of enqueues.
 
 pub mod capture;
 pub mod consumer;
@@ -208,7 +208,7 @@ fn unique_queue<E: Engine>(store: &Store<E>) -> Queue<E> {
 ///
 /// If the database fails.
 pub async fn enqueue_unique<E: Engine>(store: Store<E>) {
-    let enqueues = dials::size_with_override("ALKSTORE_UNIQUE_ENQUEUES", 40_u32, 400);
+    let enqueues = dials::size(40_u32, 400);
     let queue = unique_queue(&store);
     for n in 0..enqueues {
         let policies = [OnConflict::Keep, OnConflict::Replace, OnConflict::RunAgain];
@@ -296,5 +296,5 @@ impl Drop for Process {
 
 /// Returns the number of signals or kills.
 fn rounds() -> u32 {
-    dials::size_with_override("ALKSTORE_CRASH_ROUNDS", 4, 40)
+    dials::size(4, 40)
 }

@@ -17,7 +17,7 @@ const SIZE: &str = "ALKSTORE_SIZE";
 
 /// Returns the seed, if one is set.
 pub fn seed() -> Option<u64> {
-    number(SEED)
+    text(SEED).map(|text| parse(SEED, &text, "a whole number"))
 }
 
 /// Returns consecutive seeds, as many as [`size`] says. They start at `first` unless a seed is set.
@@ -32,12 +32,6 @@ pub fn seeds(first: u64, small: u64, large: u64) -> Range<u64> {
 /// Returns `small`, `large` or the number that is set as the size.
 pub fn size<T: FromStr>(small: T, large: T) -> T {
     size_unless_small(large).unwrap_or(small)
-}
-
-/// Like [`size`], but a number in `variable` takes precedence. Users of the published suite may
-/// rely on these older variables.
-pub fn size_with_override<T: FromStr>(variable: &str, small: T, large: T) -> T {
-    number(variable).unwrap_or_else(|| size(small, large))
 }
 
 /// Like [`size`], but returns `None` for the small size.
@@ -64,11 +58,6 @@ pub fn trials(small: usize) -> String {
         usize::MAX => "all".to_owned(),
         sample => sample.to_string(),
     })
-}
-
-/// Returns the number in `variable`, if it is set.
-pub fn number<T: FromStr>(variable: &str) -> Option<T> {
-    text(variable).map(|text| parse(variable, &text, "a whole number"))
 }
 
 fn text(variable: &str) -> Option<String> {

@@ -1,7 +1,7 @@
 //! Workers of random shapes, in which nothing crashes: every job runs once, and none dies.
 //!
 //! A seed decides the slots, the connections, the lease, the time of the handlers and their kind.
-//! `ALKSTORE_SEED` sets the first seed. `ALKSTORE_SIZE` sets their number, and `ALKSTORE_HEALTHY_SEEDS` overrides it.
+//! `ALKSTORE_SEED` sets the first seed. `ALKSTORE_SIZE` sets their number.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -46,7 +46,7 @@ enum Kind {
 ///
 /// If a job runs twice, uses an attempt without running, or is not done.
 pub async fn run<K>(open: impl AsyncFn(Connections) -> (BoxedStore, K)) {
-    let seeds = dials::size_with_override("ALKSTORE_HEALTHY_SEEDS", 12_u64, 120);
+    let seeds = dials::size(12_u64, 120);
     let first = dials::seed().unwrap_or(0);
     let one = async |seed| {
         let mut rng = fastrand::Rng::with_seed(seed);

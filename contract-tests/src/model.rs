@@ -19,9 +19,8 @@
 //! # }
 //! ```
 //!
-//! `ALKSTORE_SIZE` sets the number of sequences, and `ALKSTORE_SEED` selects others. `PROPTEST_CASES` and
-//! `PROPTEST_RNG_SEED` take precedence. By default, each run has the same sequences: 25 in [`run`], 100 in
-//! [`compare`], and a tenth more with rewinds.
+//! `ALKSTORE_SIZE` sets the number of sequences, and `ALKSTORE_SEED` selects others. By default, each run has
+//! the same sequences: 25 in [`run`], 100 in [`compare`], and a tenth more with rewinds.
 
 mod claim;
 mod engine;
@@ -178,20 +177,15 @@ pub(crate) async fn fill<H: Harness>(h: &H, sequences: usize) {
     }
 }
 
-/// Returns the configuration of the environment, with the defaults of this test.
+/// Returns the configuration of a search that runs `sequences` at the small size.
 fn config(sequences: u32) -> Config {
-    let mut config = Config {
+    Config {
+        cases: crate::dials::size(sequences, 10 * sequences),
+        rng_seed: RngSeed::Fixed(crate::dials::seed().unwrap_or(0)),
         failure_persistence: None,
         max_shrink_iters: MAX_SHRINK_STEPS,
         ..Config::default()
-    };
-    if std::env::var_os("PROPTEST_CASES").is_none() {
-        config.cases = crate::dials::size(sequences, 10 * sequences);
     }
-    if config.rng_seed == RngSeed::Random {
-        config.rng_seed = RngSeed::Fixed(crate::dials::seed().unwrap_or(0));
-    }
-    config
 }
 
 /// The comparison of one sequence.

@@ -3,7 +3,7 @@
 //! After each stop every job that was not done must be ready again, without a used attempt. At the end
 //! each job has had its effect exactly once.
 //!
-//! `ALKSTORE_SIZE` sets the number of stops, and `ALKSTORE_STOP_ROUNDS` overrides it.
+//! `ALKSTORE_SIZE` sets the number of stops.
 
 use std::time::Duration;
 
@@ -59,7 +59,7 @@ fn worker<H: Harness>(
 ///
 /// If a job is lost, has used an attempt, or had its effect twice.
 pub async fn run<H: Harness>(h: &H) {
-    let rounds = dials::size_with_override("ALKSTORE_STOP_ROUNDS", 60_u32, 600);
+    let rounds = dials::size(60_u32, 600);
     let store = h.open().await;
     let queue = |name: &str| store.queue(name, QueueOpts::default()).unwrap().typed();
     let queues = [queue("rows"), queue("plain")];

@@ -22,7 +22,6 @@
 //!
 //! `ALKSTORE_SIZE` sets the number of rounds, as a number or as `large`. `ALKSTORE_SEED` repeats the
 //! random choices of an earlier run, but not the order in which its threads ran.
-//! `ALKSTORE_STRESS_ROUNDS` and `ALKSTORE_STRESS_SEED` override them.
 //!
 //! [`crossings()`] is the second part: workers and overlapping transactions, with any mix of features.
 
@@ -72,8 +71,8 @@ pub const LIMIT: Duration = Duration::from_secs(40);
 ///
 /// If a call fails or hangs, or if the database differs from the ledger. The message has the seed.
 pub fn run<H: Harness>() {
-    let rounds = dials::size_with_override("ALKSTORE_STRESS_ROUNDS", DEFAULT_ROUNDS, 10_000);
-    let seed = chosen_seed().unwrap_or_else(|| fastrand::u64(..));
+    let rounds = dials::size(DEFAULT_ROUNDS, 10_000);
+    let seed = dials::seed().unwrap_or_else(|| fastrand::u64(..));
     let long_lived = multi_thread();
     let harness = long_lived.block_on(H::new());
     let stores = long_lived.block_on(async { [harness.open().await, harness.open().await] });
@@ -172,8 +171,4 @@ fn finish<E: Engine, T, X: Debug>(ledger: &Ledger<E>, tasks: Vec<Result<T, X>>) 
     for error in tasks.into_iter().filter_map(Result::err) {
         ledger.report(format!("a task ended before its time: {error:?}"));
     }
-}
-
-fn chosen_seed() -> Option<u64> {
-    dials::number("ALKSTORE_STRESS_SEED").or_else(dials::seed)
 }

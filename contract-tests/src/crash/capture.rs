@@ -1,6 +1,6 @@
 //! Change capture: a trigger appends the changes of accounts, and a consumer that is killed projects them.
 //!
-//! `ALKSTORE_SIZE` sets the number of kills, and `ALKSTORE_CRASH_ROUNDS` overrides it.
+//! `ALKSTORE_SIZE` sets the number of kills.
 
 use std::process::Command;
 

@@ -1,7 +1,7 @@
 //! Batched consumers in processes of their own: their effects after kills, and their memory.
 //!
 //! `ALKSTORE_SIZE` is the number of kills in [`run`], and the larger backlog's number of events in
-//! [`compare_memory`]. `ALKSTORE_CRASH_ROUNDS` and `ALKSTORE_BACKLOG` override it.
+//! [`compare_memory`].
 
 use std::process::Command;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -112,7 +112,7 @@ pub async fn run<H: Harness>(h: &H, command: impl Fn() -> Command) {
 ///
 /// If the larger backlog takes 4 MiB more.
 pub async fn compare_memory<H: Harness>(h: &H, command: impl Fn() -> Command) -> [u64; 2] {
-    let large = dials::size_with_override("ALKSTORE_BACKLOG", 40_000_u32, 400_000);
+    let large = dials::size(40_000_u32, 400_000);
     let (store, key, mut peaks) = (h.open().await, "k".repeat(100), [0; 2]);
     let stream = store.stream("backlog").unwrap().typed();
     for (backlog, peak) in [large / 10, large].into_iter().zip(&mut peaks) {

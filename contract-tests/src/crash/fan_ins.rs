@@ -1,7 +1,7 @@
 //! Fan-ins of up to 200 members over eight processes that are killed.
 //!
 //! Each follow-up compares its counts and outputs with those that its payload implies, and inserts a business row.
-//! `ALKSTORE_SIZE` sets their number, and `ALKSTORE_FAN_INS` overrides it.
+//! `ALKSTORE_SIZE` sets their number.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -84,7 +84,7 @@ pub async fn work<H: Harness>(store: Store<H::Engine>) {
 ///
 /// If a follow-up is early, has wrong counts, or has its effect twice or not at all.
 pub async fn run<H: Harness>(h: &H, command: impl Fn() -> Command) -> String {
-    let total = dials::size_with_override("ALKSTORE_FAN_INS", 16_i64, 160);
+    let total = dials::size(16_i64, 160);
     let seed = dials::seed().unwrap_or(7);
     let (store, mut rng) = (h.open().await, fastrand::Rng::with_seed(seed));
     let (rows, sums) = (queue(&store, "rows"), queue(&store, "sums"));

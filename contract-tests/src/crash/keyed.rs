@@ -1,6 +1,6 @@
 //! A consumer by key in one, eight and then three processes, which are killed while they work.
 //!
-//! `ALKSTORE_SIZE` sets the number of events, and `ALKSTORE_KEYED_EVENTS` overrides it.
+//! `ALKSTORE_SIZE` sets the number of events.
 //! There is a key for each hundred, and at least 30.
 
 use std::process::Command;
@@ -20,7 +20,7 @@ const BAD: &str = "bad";
 
 /// Returns the numbers of good events and of their keys, and the backlog.
 fn sizes() -> (u32, u32, u32) {
-    let events = crate::dials::size_with_override("ALKSTORE_KEYED_EVENTS", 600_u32, 6000);
+    let events = crate::dials::size(600_u32, 6000);
     (events, (events / 100).max(30), events / 10)
 }
 

@@ -1,7 +1,7 @@
 //! A limit and a rate over eight processes that are killed and suspended.
 //!
 //! A trigger records each claim in the database, so no process reports on itself. `ALKSTORE_SIZE` sets the
-//! run's length in seconds, and `ALKSTORE_LIMIT_SECONDS` overrides it. Unless the default length is used,
+//! run's length in seconds. Unless the default length is used,
 //! the queue must also reach 90% of its rate.
 
 use std::process::Command;
@@ -48,8 +48,7 @@ pub async fn work<E: Engine>(store: Store<E>) {
 ///
 /// If the limit or the rate was exceeded.
 pub async fn run<H: Capture>(h: &H, trigger: &str, command: impl Fn() -> Command) -> String {
-    let seconds: Option<u32> =
-        dials::number("ALKSTORE_LIMIT_SECONDS").or_else(|| dials::size_unless_small(60));
+    let seconds: Option<u32> = dials::size_unless_small(60);
     let store = h.open().await;
     let query = async |sql: String| {
         store

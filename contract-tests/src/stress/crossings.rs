@@ -18,7 +18,6 @@ mod work;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::chosen_seed;
 use crate::dials::{self, SEED};
 use crate::run::multi_thread;
 use crate::{Boxed, Extension, Harness};
@@ -46,16 +45,15 @@ const EXTENSIONS: [Extension; 12] = [
 /// effects, progress and leftover rows.
 ///
 /// It starts rounds for `ALKSTORE_SIZE` seconds, 5 by default. The first has the seed
-/// `ALKSTORE_SEED`, 1 by default, and each further one the next number. `ALKSTORE_STRESS_SECONDS` and
-/// `ALKSTORE_STRESS_SEED` override these variables. It creates its own
+/// `ALKSTORE_SEED`, 1 by default, and each further one the next number. It creates its own
 /// runtimes, so call it outside of any. An engine that lacks an extension of the features is skipped.
 ///
 /// # Panics
 ///
 /// If a guarantee is broken. The message has the seed and the features of each failed round.
 pub fn crossings<H: Harness>() {
-    let seconds = dials::size_with_override("ALKSTORE_STRESS_SECONDS", 5_u64, 900);
-    let mut seed: u64 = chosen_seed().unwrap_or(1);
+    let seconds = dials::size(5_u64, 900);
+    let mut seed: u64 = dials::seed().unwrap_or(1);
     let (began, mut failed) = (Instant::now(), Vec::new());
     loop {
         let runtime = multi_thread();

@@ -1,7 +1,6 @@
 //! The same calls in SQL on one database and through the API on another.
 //!
 //! `ALKSTORE_SEED` and `ALKSTORE_SIZE` set the seed and the number of random calls.
-//! `ALKSTORE_SQL_SEED` and `ALKSTORE_SQL_CALLS` override them.
 
 use alkstore::engine::{Queues as _, Record, Scope};
 use alkstore::{Engine, Job, QueueOpts, Store};
@@ -122,10 +121,9 @@ fn make_relative(job: &mut Job) {
 
 /// Returns the generator and the number of calls.
 pub(super) fn seeded() -> (Rng, u64) {
-    let seed = dials::number("ALKSTORE_SQL_SEED").or_else(dials::seed);
     (
-        Rng::with_seed(seed.unwrap_or(1)),
-        dials::size_with_override("ALKSTORE_SQL_CALLS", 150, 1500),
+        Rng::with_seed(dials::seed().unwrap_or(1)),
+        dials::size(150, 1500),
     )
 }
 

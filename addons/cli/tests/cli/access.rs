@@ -82,10 +82,12 @@ async fn either_credential_suffices() {
     let proxys_own = ("authorization", "Bearer of-the-proxy");
     assert!(admits(&site, &[proxys_own, ("cookie", &pair)]).await);
     assert!(!admits(&site, &[proxys_own]).await);
-    let stale = ("cookie", "alkstore_token=old");
+    let stale = ("cookie", "alkstore_0123456789abcdef=stale");
     assert!(admits(&site, &[stale, ("authorization", "Bearer secret")]).await);
     assert!(admits(&site, &[stale, ("cookie", "a=é"), ("cookie", &pair)]).await);
-    assert!(admits(&site, &[("cookie", "a=é;alkstore_token=secret")]).await);
+    assert!(admits(&site, &[("cookie", &format!("a=é;{pair}"))]).await);
+    // Browsers send a cookie to every port of the host, so it must never be the token itself.
+    assert!(!admits(&site, &[("cookie", "alkstore_token=secret")]).await);
 }
 
 #[tokio::test]
@@ -247,8 +249,7 @@ async fn changes_and_wrong_tokens_are_logged_without_job_data() {
     assert_eq!((logs.count("wrong"), logs.count("not logged in")), (0, 1));
     log_in(&site, "private", &[]).await;
     admits(&site, &[("authorization", "Bearer private")]).await;
-    admits(&site, &[("cookie", "alkstore_token=private")]).await;
-    assert_eq!(logs.lines(tracing::Level::WARN, "wrong token").len(), 3);
+    assert_eq!(logs.lines(tracing::Level::WARN, "wrong token").len(), 2);
     assert_eq!(logs.count("private") + logs.count("secret"), 0);
 }
 

@@ -166,8 +166,8 @@ async fn an_empty_token_lets_nobody_in() {
     let site = router(target.open().await, PageOpts::default().token(""));
     let login = post(&site, "/login", &[], "token=").await;
     assert_eq!(login, StatusCode::UNAUTHORIZED);
-    let cookie = [("cookie", "alkstore_token=")];
-    let change = post(&site, "/pause", &cookie, "queue=mail").await;
+    let bearer = [("authorization", "Bearer ")];
+    let change = post(&site, "/pause", &bearer, "queue=mail").await;
     assert_eq!(change, StatusCode::UNAUTHORIZED);
 }
 

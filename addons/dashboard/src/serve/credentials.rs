@@ -9,9 +9,6 @@ use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 use subtle::ConstantTimeEq as _;
 
-/// Versions up to 0.1.7 stored the token itself under this name.
-const OLD_COOKIE: &[u8] = b"alkstore_token";
-
 #[derive(Clone)]
 pub(super) struct Credentials {
     token: String,
@@ -65,15 +62,13 @@ impl Credentials {
     }
 }
 
-/// Returns the values that claim to be the token itself.
+/// Returns the bearer tokens of a request.
 pub(super) fn tokens(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
     let values = headers.get_all(header::AUTHORIZATION).into_iter();
-    let bearers = values.filter_map(|value| {
+    values.filter_map(|value| {
         let (scheme, token) = value.as_bytes().split_at_checked("Bearer ".len())?;
         scheme.eq_ignore_ascii_case(b"Bearer ").then_some(token)
-    });
-    let old = cookies(headers).filter(|(name, _)| *name == OLD_COOKIE);
-    bearers.chain(old.map(|(_, value)| value))
+    })
 }
 
 /// HTTP/2 may send a header for each cookie, and other applications' cookies needn't be ASCII.

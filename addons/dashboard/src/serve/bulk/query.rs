@@ -12,7 +12,6 @@ use alkstore_diagnosis::privacy::Privacy;
 use jiff::Timestamp;
 use maud::{Markup, html};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 
 use crate::Result;
 use crate::serve::page::link;
@@ -70,15 +69,6 @@ pub(in crate::serve) struct BulkQuery {
     after: Option<CancelCursor>,
     /// The [`Report`] of the earlier requests, as JSON.
     tally: Option<String>,
-    /// These four are accepted and ignored, so that a cancel begun on 0.1.5 can continue.
-    #[serde(rename = "workflows")]
-    _workflows: IgnoredAny,
-    #[serde(rename = "owing")]
-    _owing: IgnoredAny,
-    #[serde(rename = "in_doubt")]
-    _in_doubt: IgnoredAny,
-    #[serde(rename = "compensations")]
-    _compensations: IgnoredAny,
 }
 
 impl BulkQuery {
