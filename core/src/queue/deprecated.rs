@@ -268,13 +268,6 @@ impl<E: Engine> Queue<E> {
 }
 
 impl<E: Engine, T: Serialize + Sync> TypedQueue<E, T> {
-    /// Enqueues a job.
-    #[doc(hidden)]
-    #[deprecated(note = "use `job(…).send()`")]
-    pub async fn enqueue(&self, payload: &T, opts: EnqueueOpts) -> Result<i64> {
-        Queue::enqueue(self, payload, opts).await
-    }
-
     /// Enqueues jobs in one commit.
     #[doc(hidden)]
     #[deprecated(note = "use `each(…).send()`")]
