@@ -80,7 +80,6 @@ async fn run(case: &str) {
         // The guide's advice: with a matching feature, the application needn't install a provider.
         "own-client" if cfg!(feature = "ring") => return,
         "own-client" => {
-            #[allow(deprecated)]
             rustls::ClientConfig::builder();
             open(options, ISSUER).await
         }

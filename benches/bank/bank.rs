@@ -45,11 +45,12 @@ impl Bank {
                 let options = PostgresOptions::new()
                     .low_thresholds()
                     .pool(10)
-                    .clock_offset(offset);
+                    .clock(&alkstore::testing::Clock::from_offset(offset));
                 Store::new(options.open(&config.target).await?).boxed()
             }
             EngineName::Sqlite => {
-                let mut options = SqliteOptions::new().clock_offset(offset);
+                let mut options =
+                    SqliteOptions::new().clock(&alkstore::testing::Clock::from_offset(offset));
                 if config.syncs_commits && !config.has(Plant::NoSync) {
                     options = options.synchronous(Synchronous::Full);
                 }

@@ -291,16 +291,4 @@ impl Harness for Erased {
     fn quiet_period(&self) -> Duration {
         self.0.quiet_period()
     }
-
-    async fn open_impatient(&self) -> BoxedStore {
-        self.open_with_short_timeout().await
-    }
-
-    fn patience(&self) -> Duration {
-        self.event_timeout()
-    }
-
-    fn quiet(&self) -> Duration {
-        self.quiet_period()
-    }
 }

@@ -32,9 +32,8 @@ pub trait Harness: Sized + Send + Sync + 'static {
     fn open(&self) -> impl Future<Output = Store<Self::Engine>> + Send;
 
     /// Opens a store that waits for a lock or for the writer for only a fraction of a second.
-    #[allow(deprecated, reason = "a harness may override the former name")]
     fn open_with_short_timeout(&self) -> impl Future<Output = Store<Self::Engine>> + Send {
-        self.open_impatient()
+        self.open()
     }
 
     /// Opens a store with a stopped clock, for [`Extension::StoppedClock`]. A case uses one such
@@ -152,54 +151,13 @@ pub trait Harness: Sized + Send + Sync + 'static {
     }
 
     /// Returns the time limit for expected events.
-    #[allow(deprecated, reason = "a harness may override the former name")]
     fn event_timeout(&self) -> Duration {
-        self.patience()
-    }
-
-    /// Returns the time for which the suite watches that an event does not happen.
-    #[allow(deprecated, reason = "a harness may override the former name")]
-    fn quiet_period(&self) -> Duration {
-        self.quiet()
-    }
-
-    /// Former name of [`Self::open_with_short_timeout`], and its default.
-    #[doc(hidden)]
-    #[deprecated(note = "use `open_with_short_timeout`")]
-    fn open_impatient(&self) -> impl Future<Output = Store<Self::Engine>> + Send {
-        self.open()
-    }
-
-    /// Former name of [`Self::event_timeout`], and its default.
-    #[doc(hidden)]
-    #[deprecated(note = "use `event_timeout`")]
-    fn patience(&self) -> Duration {
         Duration::from_secs(10)
     }
 
-    /// Former name of [`Self::quiet_period`], and its default.
-    #[doc(hidden)]
-    #[deprecated(note = "use `quiet_period`")]
-    fn quiet(&self) -> Duration {
+    /// Returns the time for which the suite watches that an event does not happen.
+    fn quiet_period(&self) -> Duration {
         Duration::from_millis(50)
-    }
-
-    /// Former name of [`Self::with_application_tx`].
-    #[doc(hidden)]
-    #[deprecated(note = "use `with_application_tx`")]
-    fn with_own_tx(
-        &self,
-        commit: bool,
-        body: Body<'_, Conn<Self>>,
-    ) -> impl Future<Output = Result<()>> + Send {
-        self.with_application_tx(commit, body)
-    }
-
-    /// Former name of [`Self::remove_database`].
-    #[doc(hidden)]
-    #[deprecated(note = "use `remove_database`")]
-    fn remove_source(&self) -> impl Future<Output = bool> + Send {
-        self.remove_database()
     }
 }
 
@@ -308,17 +266,5 @@ impl<H: Harness> Harness for Boxed<H> {
 
     fn quiet_period(&self) -> Duration {
         self.0.quiet_period()
-    }
-
-    async fn open_impatient(&self) -> Store<Self::Engine> {
-        self.open_with_short_timeout().await
-    }
-
-    fn patience(&self) -> Duration {
-        self.event_timeout()
-    }
-
-    fn quiet(&self) -> Duration {
-        self.quiet_period()
     }
 }

@@ -113,7 +113,6 @@
 
 #[cfg(unix)]
 pub mod crash;
-mod deprecated;
 mod erased;
 mod explain;
 mod extension;

@@ -244,12 +244,15 @@ async fn put<E: Engine>(queue: &Queue<E>, opts: EnqueueOpts) -> i64 {
 }
 
 /// Enqueues `count` jobs and returns their ids.
-#[expect(
-    deprecated,
-    reason = "the builder rounds times up and rejects expired jobs"
-)]
 async fn put_many<E: Engine>(queue: &Queue<E>, count: usize, opts: EnqueueOpts) -> Vec<i64> {
-    queue.enqueue_batch(&vec![(); count], opts).await.unwrap()
+    queue
+        .clone()
+        .typed()
+        .each(&vec![(); count])
+        .__exact(opts)
+        .send()
+        .await
+        .unwrap()
 }
 
 /// Claims a job, which must be ready.

@@ -416,10 +416,10 @@ impl<E: Engine> Runs<E> {
         self.queue.get_job(id).await.unwrap().unwrap()
     }
 
-    /// Signals a live job. Cases that need `RunControl` use [`Runs::signal_live`] instead.
-    #[expect(deprecated, reason = "also runs on engines without `RunControl`")]
+    /// Sends a signal, and returns whether the workflow was live.
     async fn signal(&self, id: i64, name: &str, value: i64) -> bool {
-        self.queue.signal(id, name, &value).await.unwrap()
+        let workflow = self.queue.workflow(id);
+        workflow.signal_untyped(name, &value).await.unwrap() == SignalOutcome::Live
     }
 
     async fn names(&self, id: i64) -> Vec<String> {

@@ -184,25 +184,23 @@ async fn a_key_is_stored_as_it_is_given<H: Harness>(h: &H) {
 }
 
 /// An event has the headers that it was published with, by every method, and in every read.
-#[expect(deprecated, reason = "covers `publish_with_headers` and its variants")]
 // Guarantees: Q19
 async fn headers_are_stored_with_their_event<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
     let headers = Headers::from_iter([("tenant", "ä\0\"1\""), ("", "")]);
-    let published = stream.publish_with_headers(Some("k"), &headers, &1).await;
-    assert_eq!(published.unwrap(), 1);
+    let typed = stream.clone().typed();
+    let event = |n| typed.event(n).header("tenant", "ä\0\"1\"").header("", "");
+    assert_eq!(event(&1).key("k").send().await.unwrap(), 1);
     let mut tx = store.begin_tx().await.unwrap();
-    let published = tx.publish_with_headers_tx("stream", None, &headers, &2);
-    published.await.unwrap();
+    event(&2).send_tx(&mut tx).await.unwrap();
     tx.commit().await.unwrap();
     stream.publish(&3).await.unwrap();
     let tagged = store
         .clone()
         .with_headers(|headers| headers.insert("trace", "7"));
-    let batch = [(Some("k"), 4), (None, 5)];
-    let tagged = tagged.stream("stream").unwrap();
-    tagged.publish_batch(&batch).await.unwrap();
+    let tagged = tagged.stream("stream").unwrap().typed();
+    tagged.each(&[4, 5]).send().await.unwrap();
     let trace = Headers::from_iter([("trace", "7")]);
     let none = Headers::new();
     let expected = [&headers, &headers, &none, &trace, &trace];
@@ -215,20 +213,17 @@ async fn headers_are_stored_with_their_event<H: Harness>(h: &H) {
 }
 
 /// Every method that publishes refuses a key that is empty or has a NUL, and publishes nothing.
-#[expect(
-    deprecated,
-    reason = "only `publish_batch` mixes events with and without keys"
-)]
 // Guarantees: M3
 async fn an_empty_key_is_refused<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
     for key in ["", "\0", "a\0b"] {
-        let batch = [(None, PanicsIfSerialized), (Some(key), PanicsIfSerialized)];
+        let (typed, mut keys) = (stream.clone().typed(), ["valid", key].into_iter());
+        let batch = typed.each(&[PanicsIfSerialized, PanicsIfSerialized]);
         let mut tx = store.begin_tx().await.unwrap();
         let errors = [
             refused(stream.publish_with_key(Some(key), &PanicsIfSerialized)),
-            refused(stream.publish_batch(&batch)),
+            refused(batch.key_by(|_| keys.next().unwrap()).send()),
             refused(tx.publish_with_key_tx("stream", Some(key), &PanicsIfSerialized)),
         ];
         tx.commit().await.unwrap();
@@ -265,10 +260,6 @@ async fn events_are_read_in_offset_order_whatever_their_keys<H: Harness>(h: &H) 
 }
 
 /// A batch returns one offset for each event, in its order and without a gap.
-#[expect(
-    deprecated,
-    reason = "only `publish_batch` mixes events with and without keys"
-)]
 // Guarantees: M3
 async fn a_batch_gets_consecutive_offsets_in_its_order<H: Harness>(h: &H) {
     let store = h.open().await;
@@ -277,7 +268,9 @@ async fn a_batch_gets_consecutive_offsets_in_its_order<H: Harness>(h: &H) {
     let batch: Vec<_> = (1..=40)
         .map(|n| ((n % 2 == 0).then_some("even"), n))
         .collect();
-    let given = stream.publish_batch(&batch).await.unwrap();
+    let given = crate::support::publish_mixed(&store, "stream", &batch)
+        .await
+        .unwrap();
     assert_eq!(given, (2..=41).collect::<Vec<_>>());
     let events = stream.read_since(1, 100).await.unwrap();
     assert_eq!(
@@ -297,19 +290,16 @@ async fn a_batch_gets_consecutive_offsets_in_its_order<H: Harness>(h: &H) {
 }
 
 /// A batch with one invalid event publishes none, and uses no offset.
-#[expect(
-    deprecated,
-    reason = "only `publish_batch` mixes events with and without keys"
-)]
 // Guarantees: M3
 async fn a_batch_is_published_completely_or_not_at_all<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
-    let batch = [(None, 1), (Some("key"), 2), (Some("no\0key"), 3)];
-    let error = refused(stream.publish_batch(&batch));
+    let (stream, keys) = (stream.typed(), ["a", "key", "no\0key"]);
+    let publish = |keys| stream.each(keys).key_by(|key: &&str| *key).send();
+    let error = refused(publish(&keys[..]));
     assert!(matches!(error, Error::InvalidName { name, .. } if name == "no\0key"));
     assert!(read_all(&store, "stream").await.is_empty());
-    assert_eq!(stream.publish_batch(&batch[..2]).await.unwrap(), [1, 2]);
+    assert_eq!(publish(&keys[..2]).await.unwrap(), [1, 2]);
 }
 
 /// A batch without events succeeds and publishes nothing.

@@ -9,6 +9,7 @@ use std::error::Error as _;
 use std::fmt::Debug;
 use std::future::Future;
 
+use alkstore::engine::{NewEvent, Scope};
 use alkstore::{Engine, Error, Job, JobState, Result, Store, StoreClosed, Stream, StreamEvent};
 use futures::FutureExt;
 use serde::{Serialize, Serializer};
@@ -238,4 +239,24 @@ pub(crate) async fn capture_logs<T: Send + 'static>(
         (output, logs)
     })
     .await
+}
+
+/// Publishes events with and without keys in one call of the engine, as the store does when it batches concurrent
+/// calls. A builder gives a key either to all of its events or to none.
+pub(crate) async fn publish_mixed<E: Engine, P: Serialize>(
+    store: &Store<E>,
+    stream: &str,
+    events: &[(Option<&str>, P)],
+) -> Result<Vec<i64>> {
+    let encode = |(_, payload): &(_, P)| serde_json::to_vec(payload).unwrap();
+    let payloads = Vec::from_iter(events.iter().map(encode));
+    let events = std::iter::zip(events, &payloads).map(|(&(key, _), payload)| NewEvent {
+        stream,
+        key,
+        payload,
+        headers: None,
+    });
+    let events = Vec::from_iter(events);
+    let offsets = store.engine().append_events(Scope::AutoCommit, &events);
+    Ok(offsets.await?.into_vec())
 }

@@ -276,7 +276,7 @@ alkstore_macros::cases! {
     an_idle_consumer_checks_its_offset_before_the_next_event,
     #[cover] a_consumer_notices_an_offset_that_moved_during_its_handler,
     #[needs(StoppedClock)] a_lost_reply_to_an_offset_save_repeats_no_event,
-    #[needs(Policies)] only_the_former_consumer_by_key_takes_an_outbox,
+    #[needs(Policies)] a_consumer_by_key_refuses_an_outbox,
     one_bad_job_kills_no_other_of_its_batch,
     #[needs(CancelInTx)] a_batch_in_a_transaction_commits_only_what_is_done,
     #[needs(Policies)] a_batch_starts_at_the_queue_limit,

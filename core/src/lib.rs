@@ -93,8 +93,6 @@
 //! - Payloads are JSON. Finite floats round-trip exactly. NaN and infinity are stored as `null`,
 //!   which can't be decoded as a float.
 //! - Losing a race, for example for a job or a lock, returns `None` or `false`, never an error.
-//! - Deprecated items still work, but are left out of this documentation. The compiler's warning
-//!   names the replacement.
 //!
 //! To support another database, see [`engine`].
 //!
@@ -102,7 +100,6 @@
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![deny(missing_docs)]
-#![doc(test(attr(deny(deprecated))))]
 #![forbid(unsafe_code)]
 
 // Rustdoc lists a type's `impl` blocks in the order of these declarations, and a module's own blocks
@@ -132,7 +129,6 @@ mod batch;
 mod boxed;
 mod clock;
 mod command;
-mod deprecated;
 mod drivers;
 mod error;
 mod faults;
@@ -153,18 +149,11 @@ mod times;
 mod user_code;
 mod wake;
 
-#[allow(deprecated, reason = "a former name")]
-#[doc(hidden)]
-pub use deprecated::OnConnection;
 pub use error::{Error, Result};
 #[doc(hidden)]
 pub use precompile::{precompile as __precompile, precompile_worker as __precompile_worker};
 #[cfg(all(fuzzing, feature = "cron"))]
 pub use scheduler::cron::fuzz_spec;
-#[cfg(feature = "cron")]
-#[allow(deprecated, reason = "a former name")]
-#[doc(hidden)]
-pub use scheduler::deprecated::CronOpts;
 pub use stop::StopToken;
 pub use store::Store;
 pub use times::{DAY, HOUR, MINUTE, SECOND};

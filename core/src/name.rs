@@ -112,7 +112,7 @@ pub fn consumer_lock(stream: &str, consumer: &str) -> String {
 pub(crate) enum Names<'a> {
     /// The same value for every item.
     Same(Option<&'a str>),
-    Each(Vec<Option<Cow<'a, str>>>),
+    Each(Vec<Cow<'a, str>>),
 }
 
 impl<'a> Names<'a> {
@@ -120,14 +120,14 @@ impl<'a> Names<'a> {
         items: &[&'a T],
         mut name: impl FnMut(&'a T) -> K,
     ) -> Self {
-        Self::Each(items.iter().map(|item| Some(name(item).into())).collect())
+        Self::Each(items.iter().map(|item| name(item).into()).collect())
     }
 
     #[inline]
     pub(crate) fn get(&self, item: usize) -> Option<&str> {
         match self {
             Self::Same(name) => *name,
-            Self::Each(names) => names.get(item)?.as_deref(),
+            Self::Each(names) => Some(names.get(item)?),
         }
     }
 
@@ -140,7 +140,7 @@ impl<'a> Names<'a> {
     pub(crate) fn check(&self, check: fn(&str) -> Result<()>) -> Result<()> {
         match self {
             Self::Same(name) => name.map_or(Ok(()), check),
-            Self::Each(names) => names.iter().flatten().try_for_each(|name| check(name)),
+            Self::Each(names) => names.iter().try_for_each(|name| check(name)),
         }
     }
 }

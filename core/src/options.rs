@@ -260,10 +260,6 @@ pub struct EnqueueOpts {
     pub expires: Option<i64>,
     /// Headers of the job.
     pub headers: Headers,
-    /// How long a unique key stays reserved after the job finishes, in seconds. Only valid with the
-    /// deprecated methods that take a key.
-    #[doc(hidden)]
-    pub unique_for: Option<i64>,
     /// Group of the job within its queue.
     pub group: Option<String>,
 }
@@ -329,24 +325,10 @@ impl EnqueueOpts {
         self
     }
 
-    /// Validates the options of a job without a key.
+    /// Validates the options.
     #[inline]
     pub(crate) fn check(&self) -> Result<()> {
-        if let Some(time) = self.unique_for {
-            return Err(Error::InvalidArgument {
-                argument: "unique_for",
-                value: time.to_string(),
-                reason: "the job has no key; set one with `unique`".into(),
-            });
-        }
         check_attempts(self.max_attempts)
-    }
-
-    /// Validates the options of a unique job, and returns `unique_for` in seconds.
-    pub(crate) fn check_unique(&self) -> Result<i64> {
-        let time = self.unique_for.unwrap_or(0);
-        at_least("unique_for", time, 0)?;
-        check_attempts(self.max_attempts).map(|()| time)
     }
 
     /// Returns the queue's settings with this job's options applied.

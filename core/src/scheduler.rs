@@ -9,8 +9,6 @@ pub(crate) mod builder;
 mod control;
 #[cfg(feature = "cron")]
 pub(crate) mod cron;
-#[cfg(feature = "cron")]
-pub(crate) mod deprecated;
 mod fire;
 mod outlook;
 mod rules;

@@ -1,6 +1,5 @@
 //! The natural ways to write handlers and calls compile.
 
-#![deny(deprecated)]
 #![allow(dead_code, reason = "this code is checked by being compiled")]
 
 use alkstore::worker::{Attempt, Done, Failure, Outcome};

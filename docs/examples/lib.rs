@@ -1,7 +1,7 @@
 //! Example programs. This crate also runs the README's and the guide's code blocks as doctests.
 
 #![forbid(unsafe_code)]
-#![doc(test(attr(allow(unused), deny(deprecated, unused_must_use))))]
+#![doc(test(attr(allow(unused), deny(unused_must_use))))]
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -14,18 +14,6 @@ pub mod agent;
 pub mod any_engine;
 #[cfg(feature = "orders")]
 pub mod orders;
-
-/// A deprecated call is an error in all code examples below.
-///
-/// ```compile_fail
-/// let opts = alkstore::QueueOpts::default().visibility_timeout(alkstore::MINUTE);
-/// ```
-///
-/// ```
-/// let opts = alkstore::QueueOpts::default().lease(alkstore::MINUTE);
-/// ```
-#[cfg(doctest)]
-pub struct NothingDeprecated;
 
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]

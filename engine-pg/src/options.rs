@@ -5,7 +5,6 @@ pub(crate) mod url;
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
 use sqlx::postgres::PgConnectOptions;
@@ -363,14 +362,6 @@ impl PostgresOptions {
     /// Replaces the server's clock with a test clock, which can be stopped or running.
     pub fn clock(mut self, clock: &Clock) -> Self {
         self.clock = clock.clone();
-        self
-    }
-
-    /// Adds an offset in seconds to the server's clock, for tests. This overrides an earlier call
-    /// to [`PostgresOptions::clock`].
-    #[doc(hidden)]
-    pub fn clock_offset(mut self, seconds: Arc<AtomicI64>) -> Self {
-        self.clock = Clock::from_offset(seconds);
         self
     }
 }

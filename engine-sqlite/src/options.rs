@@ -1,7 +1,6 @@
 //! Options, and opening a database.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicI64;
 use std::time::{Duration, Instant};
 
 #[cfg(doc)]
@@ -190,14 +189,6 @@ impl SqliteOptions {
     /// Uses a test clock, stopped or running, instead of the host's clock.
     pub fn clock(mut self, clock: &Clock) -> Self {
         self.settings.clock = clock.clone();
-        self
-    }
-
-    /// Shifts the host's clock by `offset` seconds, for tests. Replaces any clock set with
-    /// [`SqliteOptions::clock`].
-    #[doc(hidden)]
-    pub fn clock_offset(mut self, offset: Arc<AtomicI64>) -> Self {
-        self.settings.clock = Clock::from_offset(offset);
         self
     }
 

@@ -82,12 +82,18 @@ pub async fn run<H: Capture>(h: &H, command: impl Fn() -> Command) {
     let (stream, mut all) = (store.stream("payments").unwrap(), Vec::new());
     let accounts = Vec::from_iter((0..keys).map(|key| key.to_string()));
     for (n, account) in (0..events).zip(accounts.iter().cycle()) {
-        all.extend(n.is_multiple_of(5).then_some((Some(BAD), n / 5)));
-        all.push((Some(&**account), n / keys));
+        all.extend(n.is_multiple_of(5).then_some((BAD, n / 5)));
+        all.push((&**account, n / keys));
     }
+    let typed = stream.clone().typed();
     for batch in all.chunks(1000) {
-        #[expect(deprecated, reason = "the builder derives keys from payloads")]
-        stream.publish_batch(batch).await.unwrap();
+        let mut keys = batch.iter().map(|(key, _)| *key);
+        let events = typed.each(batch.iter().map(|(_, nth)| nth));
+        events
+            .key_by(|_| keys.next().unwrap())
+            .send()
+            .await
+            .unwrap();
     }
     let (events, mut processes) = (i64::from(events), Vec::new());
     let stages = i64::try_from(STAGES.len()).unwrap();

@@ -85,7 +85,7 @@ fn grouped((store, mut operation, group): (usize, QueueOperation, Option<&str>))
         QueueOperation::Enqueue(_, _, opts, _) | QueueOperation::EnqueueBatch(_, _, opts, _) => {
             opts.group = group.map(Into::into)
         }
-        QueueOperation::EnqueueUnique(_, _, opts, (_, key, on_conflict)) => {
+        QueueOperation::EnqueueUnique(_, _, opts, (.., key, on_conflict)) => {
             opts.group = group.map(Into::into);
             // Either of two claims may end an expired job and start its next run, so no key has both.
             match (*key, *on_conflict) {

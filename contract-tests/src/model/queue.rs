@@ -1,5 +1,7 @@
 //! Operations on queues.
 
+use std::time::Duration;
+
 use alkstore::{EnqueueOpts, OnConflict, Queue, QueueOpts, Result};
 use proptest::collection::vec;
 use proptest::option;
@@ -29,8 +31,8 @@ pub(super) enum QueueOperation {
     Sweep(usize),
 }
 
-/// The payload, the key and the policy of a unique job.
-type UniqueJob = (Payload, &'static str, OnConflict);
+/// The payload, the `unique_for`, the key and the policy of a unique job.
+type UniqueJob = (Payload, Duration, &'static str, OnConflict);
 
 pub(super) fn operation() -> impl Strategy<Value = QueueOperation> {
     use QueueOperation as Op;
@@ -55,7 +57,7 @@ pub(super) fn operation() -> impl Strategy<Value = QueueOperation> {
 pub(super) fn unique() -> impl Strategy<Value = QueueOperation> {
     use QueueOperation as Op;
     prop_oneof![
-        2 => (mostly_first(), queue_opts(), unique_opts(), unique_job())
+        2 => (mostly_first(), queue_opts(), enqueue_opts(), unique_job())
             .prop_map(|(queue, settings, opts, job)| Op::EnqueueUnique(queue, settings, opts, job)),
         1 => mostly_first().prop_map(|queue| Op::ClaimOne(queue, WORKERS[0])),
     ]
@@ -103,18 +105,12 @@ pub(super) fn enqueue_opts() -> impl Strategy<Value = EnqueueOpts> {
     })
 }
 
-fn unique_opts() -> impl Strategy<Value = EnqueueOpts> {
-    let unique_for = option::of(any_seconds());
-    (enqueue_opts(), unique_for).prop_map(|(mut opts, unique_for)| {
-        opts.unique_for = unique_for;
-        opts
-    })
-}
-
 fn unique_job() -> impl Strategy<Value = UniqueJob> {
     use OnConflict::{Keep, Replace, RunAgain};
     let policy = select(vec![Keep, Replace, RunAgain, RunAgain]);
-    (payload(), select(vec!["k", "k", "l"]), policy)
+    let unique_for = prop_oneof![Just(0), any_seconds()]
+        .prop_map(|seconds| Duration::from_secs(seconds.try_into().unwrap_or(0)));
+    (payload(), unique_for, select(vec!["k", "k", "l"]), policy)
 }
 
 impl<H: Harness> EngineUnderTest<'_, H> {
@@ -132,21 +128,22 @@ impl<H: Harness> EngineUnderTest<'_, H> {
             }
             Op::EnqueueBatch(queue, settings, opts, payloads) => {
                 let queue = self.stores[store].queue(QUEUES[*queue], settings.clone())?;
-                #[expect(
-                    deprecated,
-                    reason = "the builder rounds times up and rejects expired jobs"
-                )]
-                let ids = queue.enqueue_batch(payloads, opts.clone()).await?;
+                let ids = queue
+                    .typed()
+                    .each(payloads)
+                    .__exact(opts.clone())
+                    .send()
+                    .await?;
                 Ok(self.known.enqueued(&ids))
             }
-            Op::EnqueueUnique(queue, settings, opts, (payload, key, on_conflict)) => {
+            Op::EnqueueUnique(queue, settings, opts, (payload, unique_for, key, on_conflict)) => {
                 let queue = self.stores[store].queue(QUEUES[*queue], settings.clone())?;
-                #[expect(
-                    deprecated,
-                    reason = "the builder rounds times up and rejects expired jobs"
-                )]
-                let job = queue.enqueue_unique(key, payload, opts.clone(), *on_conflict);
-                Ok(self.known.unique(job.await?))
+                let queue = queue.typed();
+                let job = queue
+                    .job(payload)
+                    .unique(key, *on_conflict)
+                    .unique_for(*unique_for);
+                Ok(self.known.unique(job.__exact(opts.clone()).send().await?))
             }
             Op::ClaimOne(queue, worker) => {
                 let claimed = self.plain(store, *queue)?.claim_one(worker).await?;

@@ -125,11 +125,12 @@ impl<H: Harness> Stepper<H> {
             }
             TxCall::EnqueueWith(queue, settings, opts, payload) => {
                 let queue = self.outside.queue(QUEUES[*queue], settings.clone())?;
-                #[expect(
-                    deprecated,
-                    reason = "the builder rounds times up and rejects expired jobs"
-                )]
-                let id = queue.enqueue_tx(tx, payload, opts.clone()).await?;
+                let id = queue
+                    .typed()
+                    .job(payload)
+                    .__exact(opts.clone())
+                    .send_tx(tx)
+                    .await?;
                 Ok(self.known.enqueued(&[id]))
             }
             TxCall::OutboxEnqueue(outbox, opts, payload) => {

@@ -9,6 +9,7 @@ use super::observation::Observation;
 use super::operation::Operation;
 use super::values::{Payload, either, key, limit, offset, payload};
 use crate::Harness;
+use crate::support::publish_mixed;
 
 pub(super) const STREAMS: [&str; 2] = ["s0", "s1"];
 pub(super) const CONSUMERS: [&str; 2] = ["c0", "c1"];
@@ -76,12 +77,13 @@ impl<H: Harness> EngineUnderTest<'_, H> {
                 let offset = stream(number)?.publish_with_key(*key, payload).await?;
                 Ok(Observation::Offsets(vec![offset]))
             }
-            #[expect(
-                deprecated,
-                reason = "only `publish_batch` mixes events with and without keys"
-            )]
             Op::PublishBatch(number, events) => Ok(Observation::Offsets(
-                stream(number)?.publish_batch(events).await?,
+                if events.iter().any(|(key, _)| key.is_some()) {
+                    publish_mixed(&self.stores[store], STREAMS[*number], events).await?
+                } else {
+                    let payloads = events.iter().map(|(_, payload)| payload);
+                    stream(number)?.typed().each(payloads).send().await?
+                },
             )),
             Op::ReadSince(number, offset, limit) => {
                 let events = stream(number)?.read_since(*offset, *limit).await?;

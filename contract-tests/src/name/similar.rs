@@ -63,7 +63,6 @@ pub(super) async fn groups_are_compared_byte_by_byte<H: Harness>(h: &H) {
 
 /// A workflow stores each of several waits with similar names, and each gets its own signal.
 // Guarantees: N4, RU3, RU5
-#[expect(deprecated, reason = "workflow handles need another extension")]
 pub(super) async fn steps_and_signals_are_compared_byte_by_byte<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = store
@@ -72,7 +71,8 @@ pub(super) async fn steps_and_signals_are_compared_byte_by_byte<H: Harness>(h: &
         .typed::<i64>();
     let id = queue.job(&1).send().await.unwrap();
     for name in SIMILAR.concat().into_iter().rev() {
-        assert!(queue.signal(id, name, name).await.unwrap());
+        let sent = queue.workflow(id).signal_untyped(name, name).await;
+        assert_eq!(sent.unwrap(), alkstore::SignalOutcome::Live);
     }
     let worker = store
         .worker("w", ())

@@ -283,12 +283,13 @@ pub(super) async fn waiting_jobs_are_visible<H: Harness>(h: &H) {
 
 /// A batch with keys, a next run and a replaced job are in the order of their first enqueues.
 // Guarantees: Y8
-#[expect(deprecated, reason = "the builder derives keys from payloads")]
 pub(super) async fn unique_jobs_keep_the_order_of_their_enqueues<H: Harness>(h: &H) {
     let (_, queue) = open(h, serial()).await;
     let unique = async |jobs: &[(&str, i64)]| {
-        queue
-            .enqueue_unique_batch(jobs, of("a"), OnConflict::RunAgain)
+        let (queue, mut keys) = (queue.clone().typed(), jobs.iter().map(|(key, _)| *key));
+        let jobs = queue.each(jobs.iter().map(|(_, number)| number)).group("a");
+        jobs.unique_by(|_| keys.next().unwrap(), OnConflict::RunAgain)
+            .send()
             .await
             .unwrap()
     };
@@ -338,15 +339,12 @@ pub(super) async fn no_use_of_a_key_passes_a_delayed_job_that_is_ready<H: Harnes
 
 /// A job that is replaced without a delay, or into another group, joins its group then, unless it had joined before.
 // Guarantees: Y8
-#[expect(
-    deprecated,
-    reason = "the builder rounds times up and rejects expired jobs"
-)]
 pub(super) async fn a_job_that_loses_its_delay_passes_none_that_has_joined<H: Harness>(h: &H) {
     let (_, queue) = open(h, serial()).await;
+    let typed = queue.clone().typed();
     let replace = async |key, number: i64, opts| {
-        let job = queue.enqueue_unique(key, &number, opts, OnConflict::Replace);
-        job.await.unwrap()
+        let job = typed.job(&number).unique(key, OnConflict::Replace);
+        job.__exact(opts).send().await.unwrap()
     };
     replace("moved", 0, of("b")).await;
     replace("late", 0, of("a").delay(60 * MINUTE)).await;
@@ -364,10 +362,6 @@ pub(super) async fn a_job_that_loses_its_delay_passes_none_that_has_joined<H: Ha
 
 /// A job that a transaction replaces several times has its place from the call that takes its delay.
 // Guarantees: Y8
-#[expect(
-    deprecated,
-    reason = "the builder rounds times up and rejects expired jobs"
-)]
 pub(super) async fn replacements_in_a_transaction_keep_the_order_of_their_calls<H: Harness>(h: &H) {
     let (store, queue) = open(h, serial()).await;
     let (now, late) = (|| of("a"), || of("a").delay(60 * MINUTE));
@@ -386,15 +380,16 @@ pub(super) async fn replacements_in_a_transaction_keep_the_order_of_their_calls<
             (true, 2, now()),
         ],
     ];
+    let typed = queue.clone().typed();
     for calls in calls {
         let mut tx = store.begin_tx().await.unwrap();
         for (has_key, number, opts) in calls {
+            let job = typed.job(&number).__exact(opts);
             if has_key {
-                let replace =
-                    queue.enqueue_unique_tx(&mut tx, "key", &number, opts, OnConflict::Replace);
-                replace.await.unwrap();
+                let replace = job.unique("key", OnConflict::Replace);
+                replace.send_tx(&mut tx).await.unwrap();
             } else {
-                queue.enqueue_tx(&mut tx, &number, opts).await.unwrap();
+                job.send_tx(&mut tx).await.unwrap();
             }
         }
         tx.commit().await.unwrap();

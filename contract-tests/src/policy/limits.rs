@@ -82,22 +82,21 @@ pub(super) async fn a_worker_follows_a_fast_rate<H: Harness>(h: &H) {
 }
 
 /// A worker holds no more claims of a limited queue than it has slots, and follows a change of the limit.
-#[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
 // Guarantees: Y7
 pub(super) async fn a_limited_queue_is_not_prefetched<H: Harness>(h: &H) {
     let (store, queue) = open(h, Policy::default().limit(10)).await;
     queue.clone().typed().each(&[1; 20]).send().await.unwrap();
     let (stop, (started, mut starts)) = (StopToken::new(), tokio::sync::mpsc::unbounded_channel());
     let start = |slots| {
-        let worker = store
-            .worker("w", started.clone())
-            .prefetch(8)
-            .grace(Duration::ZERO);
-        let worker = worker.queue(&queue.clone().typed(), slots, async |attempt, _: i64| {
-            attempt.state.send(())?;
-            attempt.cancel.cancelled().await;
-            Ok(Done)
-        });
+        let worker = store.worker("w", started.clone()).grace(Duration::ZERO);
+        let worker = worker.handle(
+            queue.clone().typed().slots(slots).__prefetch(8),
+            async |attempt, _: i64| {
+                attempt.state.send(())?;
+                attempt.cancel.cancelled().await;
+                Ok(Done)
+            },
+        );
         tokio::spawn(worker.run(stop.clone()))
     };
     let first = start(1);

@@ -82,8 +82,14 @@ pub(super) async fn a_batch_keeps_the_order_of_its_payloads<H: Harness>(h: &H) {
         opts.priority = 4;
         opts.expires = Some(1000);
     });
-    #[expect(deprecated, reason = "covers the calls that take `EnqueueOpts`")]
-    let ids = queue.enqueue_batch(&payloads, opts).await.unwrap();
+    let ids = queue
+        .clone()
+        .typed()
+        .each(&payloads)
+        .__exact(opts)
+        .send()
+        .await
+        .unwrap();
     assert_eq!(ids.len(), 100);
     assert!(
         ids.is_sorted_by(|earlier, later| earlier < later),

@@ -3,7 +3,7 @@ use futures::future::join_all;
 
 use super::*;
 use crate::Harness;
-use crate::support::{assert_invalid_argument, error_of, refused, within};
+use crate::support::{refused, within};
 use EnqueueOutcome::{Kept, New, Replaced, WillRunAgain};
 use OnConflict::{Keep, Replace, RunAgain};
 
@@ -98,11 +98,9 @@ pub(super) async fn an_expired_job_does_not_block_its_key<H: Harness>(h: &H) {
     let queue = plain(&store);
     for swept in [false, true] {
         let opts = expiring(10);
-        #[expect(
-            deprecated,
-            reason = "the builder rounds times up and rejects expired jobs"
-        )]
-        let expired = queue.enqueue_unique("k", "old", opts, Keep).await.unwrap();
+        let typed = queue.clone().typed();
+        let old = typed.job(&"old").unique("k", Keep).__exact(opts);
+        let expired = old.send().await.unwrap();
         assert_eq!(expired.outcome, New);
         h.advance(11);
         if swept {
@@ -296,21 +294,19 @@ pub(super) async fn a_key_is_taken_in_a_transaction<H: Harness>(h: &H) {
 
 /// A batch treats its jobs as if they were enqueued one after the other.
 // Guarantees: Q17
-#[expect(deprecated, reason = "covers `enqueue_unique_batch`")]
 pub(super) async fn a_batch_of_unique_jobs_is_in_order<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
-    let jobs = [("z", 1), ("a", 2), ("z", 3), ("m", 4)];
-    let opts = EnqueueOpts::default();
-    let enqueued = queue
-        .enqueue_unique_batch(&jobs, opts.clone(), Replace)
-        .await;
-    let enqueued = enqueued.unwrap();
+    let (typed, mut keys) = (queue.clone().typed(), ["z", "a", "z", "m"].into_iter());
+    let jobs = typed
+        .each(&[1, 2, 3, 4])
+        .unique_by(|_| keys.next().unwrap(), Replace);
+    let enqueued = jobs.send().await.unwrap();
     let outcomes: Vec<_> = enqueued.iter().map(|enqueued| enqueued.outcome).collect();
     assert_eq!(outcomes, [New, New, Replaced, New]);
     assert_eq!(enqueued[0].id, enqueued[2].id);
     assert_eq!(job(&queue, enqueued[0].id).await.payload, b"3");
-    let none = queue.enqueue_unique_batch::<()>(&[], opts, Keep).await;
+    let none = typed.each(&[]).unique_by(|_| "k", Keep).send().await;
     assert_eq!(none.unwrap(), []);
 }
 
@@ -364,12 +360,18 @@ pub(super) async fn invalid_keys_and_their_options_are_refused<H: Harness>(h: &H
         let error = refused(queue.clone().typed().job(&"x").unique(key, Keep).send());
         assert!(matches!(error, Error::InvalidName { .. }), "{error:?}");
     }
-    let keeps = |seconds| changed(|opts: &mut EnqueueOpts| opts.unique_for = Some(seconds));
-    let error = refused(queue.enqueue("x", keeps(5)));
-    assert_invalid_argument(&error, "unique_for", 5);
-    #[expect(deprecated, reason = "covers the calls that take `EnqueueOpts`")]
-    let error = error_of(queue.enqueue_unique("k", "x", keeps(-1), Keep).await);
-    assert_invalid_argument(&error, "unique_for", -1);
+    let typed = queue.clone().typed();
+    let error = refused(typed.job(&"x").unique_for(alkstore::MINUTE).send());
+    assert!(
+        matches!(
+            error,
+            Error::InvalidArgument {
+                argument: "unique_for",
+                ..
+            }
+        ),
+        "{error:?}"
+    );
     none_ready(&queue).await;
 }
 

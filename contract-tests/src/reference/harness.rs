@@ -142,16 +142,4 @@ impl Harness for ReferenceHarness {
     fn quiet_period(&self) -> Duration {
         self.quiet_period
     }
-
-    async fn open_impatient(&self) -> Store<Self::Engine> {
-        self.open_with_short_timeout().await
-    }
-
-    fn patience(&self) -> Duration {
-        self.event_timeout()
-    }
-
-    fn quiet(&self) -> Duration {
-        self.quiet_period()
-    }
 }

@@ -1,5 +1,7 @@
 //! The call of the API that a call in SQL stands for.
 
+use std::time::Duration;
+
 use alkstore::{Engine, EnqueueOpts, Error, OnConflict, QueueOpts, Result, Store};
 use serde_json::value::RawValue;
 
@@ -14,6 +16,7 @@ pub(crate) struct Request<'c> {
     /// Key of the unique job or of the event.
     pub(crate) key: Option<&'c str>,
     pub(crate) on_conflict: OnConflict,
+    pub(crate) unique_for_s: Option<i64>,
     pub(crate) queue: QueueOpts,
     pub(crate) opts: EnqueueOpts,
     pub(crate) wake: bool,
@@ -25,7 +28,7 @@ impl<'c> Request<'c> {
         use SqlValue::{Boolean, Integer, Text};
         let (mut queue, mut opts) = (QueueOpts::default(), EnqueueOpts::default());
         let (mut name, mut payload, mut key) = ("", RawValue::NULL, None);
-        let (mut on_conflict, mut wake) = (OnConflict::Keep, true);
+        let (mut on_conflict, mut unique_for_s, mut wake) = (OnConflict::Keep, None, true);
         for (&argument, value) in &call.arguments {
             let invalid = || Error::database("an argument is invalid", argument);
             match (argument, value) {
@@ -50,7 +53,7 @@ impl<'c> Request<'c> {
                 ("run_at", &Integer(n)) => opts.run_at = Some(n),
                 ("priority", &Integer(n)) => opts.priority = n,
                 ("expires_s", &Integer(n)) => opts.expires = Some(n),
-                ("unique_for_s", &Integer(n)) => opts.unique_for = Some(n),
+                ("unique_for_s", &Integer(n @ 0..)) => unique_for_s = Some(n),
                 ("max_attempts", &Integer(n)) => queue.max_attempts = n,
                 ("visibility_timeout_s", &Integer(n)) => queue.visibility_timeout_s = n,
                 ("backoff_base_s", &Integer(n)) => queue.backoff_base_s = n,
@@ -67,6 +70,7 @@ impl<'c> Request<'c> {
             payload,
             key,
             on_conflict,
+            unique_for_s,
             queue,
             opts,
             wake,
@@ -75,25 +79,35 @@ impl<'c> Request<'c> {
 }
 
 /// Makes the call through the API, and commits it.
-#[expect(
-    deprecated,
-    reason = "the builder rounds times up and rejects expired jobs"
-)]
 pub(crate) async fn call_api<E: Engine>(store: &Store<E>, call: &SqlCall) -> Result<()> {
     let request = Request::parse(call)?;
     let (name, payload, opts) = (request.name, request.payload, request.opts);
     let mut tx = store.begin_tx().await?;
     if request.is_append {
-        tx.append_with_headers_tx(name, request.key, &opts.headers, payload)
-            .await?;
-    } else if let Some(key) = request.key {
-        let queue = store.queue(name, request.queue)?;
-        queue
-            .enqueue_unique_tx(&mut tx, key, payload, opts, request.on_conflict)
-            .await?;
+        let stream = store.stream(name)?.typed();
+        let mut event = stream.event(&payload);
+        if let Some(key) = request.key {
+            event = event.key(key);
+        }
+        for (name, value) in opts.headers.iter() {
+            event = event.header(name, value);
+        }
+        event.send_tx(&mut tx).await?;
     } else {
-        let queue = store.queue(name, request.queue)?;
-        queue.enqueue_tx(&mut tx, payload, opts).await?;
+        let queue = store.queue(name, request.queue)?.typed();
+        let mut job = queue.job(&payload).__exact(opts);
+        if let Some(seconds) = request.unique_for_s {
+            job = job.unique_for(Duration::from_secs(seconds.unsigned_abs()));
+        }
+        match request.key {
+            Some(key) => {
+                _ = job
+                    .unique(key, request.on_conflict)
+                    .send_tx(&mut tx)
+                    .await?
+            }
+            None => _ = job.send_tx(&mut tx).await?,
+        }
     }
     tx.commit().await
 }

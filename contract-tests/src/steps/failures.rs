@@ -92,11 +92,10 @@ pub(super) async fn steps_outside_of_the_handlers_flow_do_no_harm<H: Harness>(h:
 
 /// A step beyond a limit does not run, and those before it are read in pages.
 // Guarantees: RU3
-#[expect(deprecated, reason = "also runs on engines without `RunControl`")]
 pub(super) async fn a_run_has_limits<H: Harness>(h: &H) {
     let runs = open(h).await;
     let large = format!("{:?}", "x".repeat((1 << 20) - 3));
-    let error = error_of(runs.queue.signal(1, "paid", &large).await);
+    let error = error_of(runs.queue.workflow(1).signal_untyped("paid", &large).await);
     assert!(
         matches!(error, alkstore::Error::PayloadTooLarge { .. }),
         "{error}"
@@ -142,7 +141,6 @@ pub(super) async fn a_run_has_limits<H: Harness>(h: &H) {
 /// In `handle_tx`, inside another step and with another engine a step fails, and does not hang. So
 /// it does if the engine lacks runs.
 // Guarantees: RU3
-#[expect(deprecated, reason = "also runs on engines without `RunControl`")]
 pub(super) async fn steps_are_refused_where_they_cannot_work<H: Harness>(h: &H) {
     let runs = Runs::of(h.open().await, &h.clock());
     let id = runs.send(0).await;
@@ -170,7 +168,7 @@ pub(super) async fn steps_are_refused_where_they_cannot_work<H: Harness>(h: &H) 
     let log = runs.log.all();
     if !h.has(Extension::Runs) {
         assert!(log[0].contains("has_runs"), "{log:?}");
-        error_of(runs.queue.signal(id, "paid", &1).await);
+        error_of(runs.queue.workflow(id).signal_untyped("paid", &1).await);
         return;
     }
     let expected = [

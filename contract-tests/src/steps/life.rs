@@ -213,7 +213,6 @@ pub(super) async fn a_run_goes_with_the_last_trace_of_its_job<H: Harness>(h: &H)
 
 /// A run moves to this engine and back in the middle of its steps, and repeats none.
 // Guarantees: RU8
-#[expect(deprecated, reason = "also runs on engines without `RunControl`")]
 pub(super) async fn runs_are_copied_or_refused<H: Harness>(h: &H) {
     fn worker<E: Engine>(runs: &Runs<E>, log: &Log) -> Worker<E, ()> {
         let (children, log) = (runs.queue.clone(), log.clone());
@@ -276,7 +275,9 @@ pub(super) async fn runs_are_copied_or_refused<H: Harness>(h: &H) {
         .jobs;
     let child = jobs.iter().find(|job| job.member_of.is_some()).unwrap();
     // No claim sees this signal before the copy.
-    assert!(target.queue.signal(child.id, "child", &()).await.unwrap());
+    let child = target.queue.workflow(child.id);
+    let sent = child.signal_untyped("child", &()).await;
+    assert_eq!(sent.unwrap(), SignalOutcome::Live);
     copy(&target.store, &back.store).await;
     let drained = worker(&back, &log).drain_now().await.unwrap();
     assert_eq!((errors(&drained), drained.done), (vec![], 2));

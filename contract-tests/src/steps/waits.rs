@@ -49,7 +49,6 @@ pub(super) async fn a_sleep_costs_no_attempt_and_has_one_deadline<H: Harness>(h:
 /// Signals come before the start, during the attempt, and after the suspension. Each attempt gets
 /// the same results, also for a timeout that a signal has followed.
 // Guarantees: RU5
-#[expect(deprecated, reason = "covers `Queue::signal` and its variants")]
 pub(super) async fn a_signal_is_consumed_once_whenever_it_comes<H: Harness>(h: &H) {
     let runs = open(h).await;
     let job = runs.queue.job(&1).unique("order", OnConflict::Keep);
@@ -57,7 +56,8 @@ pub(super) async fn a_signal_is_consumed_once_whenever_it_comes<H: Harness>(h: &
     assert!(runs.signal(id, "paid", 1).await && runs.signal(id, "paid", 2).await);
     let own = runs.queue.clone();
     let worker = runs.worker(async move |mut run, _, log| {
-        let during = async || Ok(own.signal(run.id, "paid", &3).await?);
+        let own = own.workflow(run.id);
+        let during = async || Ok(own.signal_untyped("paid", &3).await? == SignalOutcome::Live);
         assert!(run.step("during", during).await?);
         let mut paid = Vec::new();
         for _ in 0..5 {
@@ -71,23 +71,29 @@ pub(super) async fn a_signal_is_consumed_once_whenever_it_comes<H: Harness>(h: &
     });
     assert_eq!(runs.drain(&worker, MINUTE).await.snoozed, 1);
     let mut tx = runs.store.begin_tx().await.unwrap();
-    assert!(runs.queue.signal_tx(&mut tx, id, "paid", &9).await.unwrap());
+    let workflow = runs.queue.workflow(id);
+    let sent = workflow.signal_untyped_tx(&mut tx, "paid", &9).await;
+    assert_eq!(sent.unwrap(), SignalOutcome::Live);
     tx.rollback().await.unwrap();
     assert!(runs.signal(id, "other", 9).await);
     assert_eq!(runs.drain(&worker, MINUTE).await.snoozed, 0);
-    assert!(runs.queue.signal_unique("order", "paid", &4).await.unwrap());
+    let by_key = runs.queue.workflow_by_key("order");
+    let sent = by_key.signal_untyped("paid", &4).await;
+    assert_eq!(sent.unwrap(), SignalOutcome::Live);
     assert_eq!(runs.drain(&worker, NOW).await.snoozed, 1);
     assert_eq!(runs.drain(&worker, HOUR).await.snoozed, 1);
     assert!(runs.signal(id, "paid", 5).await);
     let other = runs.store.queue("other", QueueOpts::default()).unwrap();
-    assert!(!other.signal(id, "paid", &9).await.unwrap());
+    let sent = other.workflow(id).signal_untyped("paid", &9).await;
+    assert_eq!(sent.unwrap(), SignalOutcome::NotFound);
     assert_eq!(runs.done(&worker, DAY).await, 1);
     assert_eq!(
         runs.log.all(),
         ["[Some(1), Some(2), Some(3), Some(4), None, Some(5), None]"]
     );
     assert!(!runs.signal(id, "paid", 9).await);
-    assert!(!runs.queue.signal_unique("order", "paid", &9).await.unwrap());
+    let sent = by_key.signal_untyped("paid", &9).await;
+    assert_eq!(sent.unwrap(), SignalOutcome::NotFound);
     let expired = runs.queue.job(&1).expires(SECOND).send().await.unwrap();
     runs.clock.advance(MINUTE);
     assert!(!runs.signal(expired, "paid", 9).await);
@@ -97,7 +103,6 @@ pub(super) async fn a_signal_is_consumed_once_whenever_it_comes<H: Harness>(h: &
 
 /// An idle worker resumes a run at the commit of a signal, and at the end of a child, in another instance.
 // Guarantees: RU5
-#[expect(deprecated, reason = "also runs on engines without `RunControl`")]
 pub(super) async fn a_signal_wakes_another_instance<H: Harness>(h: &H) {
     let [runs, sender] = [h.open().await, h.open().await].map(|store| Runs::of(store, &h.clock()));
     let [children, claimed] = [&runs, &sender].map(|of| {
@@ -128,13 +133,9 @@ pub(super) async fn a_signal_wakes_another_instance<H: Harness>(h: &H) {
     let outside = async {
         suspended(1).await;
         let mut tx = sender.store.begin_tx().await.unwrap();
-        assert!(
-            sender
-                .queue
-                .signal_tx(&mut tx, id, "paid", &5)
-                .await
-                .unwrap()
-        );
+        let workflow = sender.queue.workflow(id);
+        let sent = workflow.signal_untyped_tx(&mut tx, "paid", &5).await;
+        assert_eq!(sent.unwrap(), SignalOutcome::Live);
         tx.commit().await.unwrap();
         suspended(2).await;
         assert!(
@@ -181,7 +182,6 @@ pub(super) async fn a_signal_shortens_no_backoff<H: Harness>(h: &H) {
 
 /// While a transaction that has sent a signal is open, the run is suspended, times out or ends.
 // Guarantees: RU5
-#[expect(deprecated, reason = "also runs on engines without `RunControl`")]
 pub(super) async fn a_signal_in_an_open_transaction_holds_up_nothing<H: Harness>(h: &H) {
     if !h.concurrent_writers() {
         return;
@@ -195,7 +195,9 @@ pub(super) async fn a_signal_in_an_open_transaction_holds_up_nothing<H: Harness>
     });
     for open_for in [NOW, HOUR, 2 * HOUR] {
         let (id, mut tx) = (runs.send(1).await, runs.store.begin_tx().await.unwrap());
-        assert!(runs.queue.signal_tx(&mut tx, id, "paid", &5).await.unwrap());
+        let workflow = runs.queue.workflow(id);
+        let sent = workflow.signal_untyped_tx(&mut tx, "paid", &5).await;
+        assert_eq!(sent.unwrap(), SignalOutcome::Live);
         within(h, runs.done(&worker, open_for)).await;
         tx.commit().await.unwrap();
         let resumed = runs.drain(&worker, NOW).await;

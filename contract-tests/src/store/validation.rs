@@ -10,7 +10,6 @@ use super::close::Handles;
 /// Every operation checks its names, then its other arguments, then its payload, and then whether
 /// the store is open.
 // Guarantees: E3
-#[expect(deprecated, reason = "covers the deprecated batch calls too")]
 pub(super) async fn invalid_arguments_are_reported_before_a_closed_store<H: Harness>(h: &H) {
     let Handles {
         store,
@@ -22,7 +21,8 @@ pub(super) async fn invalid_arguments_are_reported_before_a_closed_store<H: Harn
     } = Handles::closed(h.open().await).await;
     let outbox = store.outbox("outbox").unwrap();
     let none = || EnqueueOpts::default().max_attempts(0);
-    let keyed = [(Some(""), PanicsIfSerialized)];
+    let batch = [PanicsIfSerialized];
+    let (events, typed) = (stream.clone().typed(), queue.clone().typed());
     let schedule = |name, spec, queue| {
         let opts = ScheduleOpts::default();
         store.schedule(name, spec, queue, &PanicsIfSerialized, opts)
@@ -42,7 +42,7 @@ pub(super) async fn invalid_arguments_are_reported_before_a_closed_store<H: Harn
             "publish_with_key",
             refused(stream.publish_with_key(Some(""), &PanicsIfSerialized)),
         ),
-        ("publish_batch", refused(stream.publish_batch(&keyed))),
+        ("events", refused(events.each(&batch).key("").send())),
         (
             "read_from_consumer",
             refused(stream.read_from_consumer("", 0)),
@@ -59,7 +59,6 @@ pub(super) async fn invalid_arguments_are_reported_before_a_closed_store<H: Harn
             "{entry}: {error:?}"
         );
     }
-    let batch = [PanicsIfSerialized];
     for (entry, error) in [
         ("try_lock", refused(store.try_lock("lock", "owner", 0))),
         ("renew", refused(lock.renew(0))),
@@ -68,10 +67,7 @@ pub(super) async fn invalid_arguments_are_reported_before_a_closed_store<H: Harn
             "enqueue",
             refused(queue.enqueue(&PanicsIfSerialized, none())),
         ),
-        (
-            "enqueue_batch",
-            refused(queue.enqueue_batch(&batch, none())),
-        ),
+        ("jobs", refused(typed.each(&batch).max_attempts(0).send())),
         (
             "outbox",
             refused(outbox.enqueue(&PanicsIfSerialized, none())),
@@ -92,17 +88,14 @@ pub(super) async fn invalid_arguments_are_reported_before_a_closed_store<H: Harn
         ("schedule", refused(hourly)),
         ("publish", refused(stream.publish(&bad))),
         (
-            "publish_batch",
+            "events",
             refused(stream.clone().typed().each(&[&bad]).send()),
         ),
         (
             "enqueue",
             refused(queue.enqueue(&bad, EnqueueOpts::default())),
         ),
-        (
-            "enqueue_batch",
-            refused(queue.clone().typed().each(&[&bad]).send()),
-        ),
+        ("jobs", refused(queue.clone().typed().each(&[&bad]).send())),
         (
             "outbox",
             refused(outbox.enqueue(&bad, EnqueueOpts::default())),

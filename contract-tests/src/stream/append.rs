@@ -23,26 +23,17 @@ pub(super) async fn an_appended_event_is_published_by_its_commit<H: Harness>(h: 
     let (store, other) = (h.open().await, h.open().await);
     let mut wakes = other.stream("s").unwrap().listen().await.unwrap();
     let mut tx = store.begin_tx().await.unwrap();
-    #[expect(deprecated, reason = "covers `append_tx`")]
-    let error = refused(tx.append_tx("s", Some(""), &0));
+    let stream = store.stream("s").unwrap().typed();
+    let error = refused(stream.event(&0).key("").send_tx(&mut tx));
     assert!(matches!(error, Error::InvalidName { .. }));
-    store
-        .stream("s")
-        .unwrap()
-        .typed()
-        .event(&0)
-        .send_tx(&mut tx)
-        .await
-        .unwrap();
+    stream.event(&0).send_tx(&mut tx).await.unwrap();
     tx.rollback().await.unwrap();
     let (mut tx, headers) = (
         store.begin_tx().await.unwrap(),
         Headers::from_iter([("a", "b")]),
     );
-    #[expect(deprecated, reason = "covers `append_with_headers_tx`")]
-    tx.append_with_headers_tx("s", Some("k"), &headers, &7)
-        .await
-        .unwrap();
+    let event = stream.event(&7).key("k").header("a", "b");
+    event.send_tx(&mut tx).await.unwrap();
     tx.commit().await.unwrap();
     within(h, wakes.recv()).await.unwrap();
     store.close().await;

@@ -116,10 +116,6 @@ pub(super) async fn a_prefetched_job_does_not_start_after_a_local_cancel<H: Harn
 }
 
 /// A prefetched job doesn't start if another store cancelled it more than half a second ago.
-#[allow(
-    deprecated,
-    reason = "only a fixed prefetch reliably keeps a job waiting that long"
-)]
 // Guarantees: K3
 pub(super) async fn a_prefetched_job_does_not_start_long_after_a_remote_cancel<H: Harness>(h: &H) {
     // The worker finds cancelled jobs with `ended_jobs`, which is part of the `Policies` extension.
@@ -129,15 +125,16 @@ pub(super) async fn a_prefetched_job_does_not_start_long_after_a_remote_cancel<H
     let ids = put(&queue, 0..3).await;
     let started = Calls::default();
     let finish = StopToken::new();
-    let worker = store
-        .worker("w", (started.clone(), finish.clone()))
-        .prefetch(2);
-    let running = Running::start(worker.queue(&queue, 1, async |attempt, n| {
-        let (started, finish) = &attempt.state;
-        started.add(&[n]);
-        finish.cancelled().await;
-        Ok(Done)
-    }));
+    let worker = store.worker("w", (started.clone(), finish.clone()));
+    let running = Running::start(worker.handle(
+        queue.slots(1).__prefetch(2),
+        async |attempt, n| {
+            let (started, finish) = &attempt.state;
+            started.add(&[n]);
+            finish.cancelled().await;
+            Ok(Done)
+        },
+    ));
     started.first(h, 1).await;
     eventually(h, async || {
         (job(&queue, ids[1]).await.claims > 0).then_some(())

@@ -56,13 +56,12 @@ pub(super) async fn close_waits_for_a_dropped_claim<H: Harness>(h: &H) {
 }
 
 /// The jobs of a dropped worker are pending after the close, whether their handlers watch the token or not.
-#[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
 // Guarantees: S4
 pub(super) async fn close_waits_for_a_dropped_worker<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, jobs(&h.open().await));
     let (ids, started) = (put(&other, 0..3).await, StopToken::new());
-    let worker = store.worker("w", started.clone()).prefetch(1);
-    let worker = worker.queue(&jobs(&store), 2, async |attempt, n| {
+    let worker = store.worker("w", started.clone());
+    let worker = worker.handle(jobs(&store).slots(2).__prefetch(1), async |attempt, n| {
         attempt.state.cancel();
         attempt.cancel.cancelled().await;
         if n == 1 {

@@ -28,10 +28,6 @@ async fn copy<E: Engine>(tx: &mut Tx<E>, attempt: Attempt<i64>, n: i64) -> Resul
 
 /// Four keys run at once on two stores with two slots each. Events without a key keep their order too,
 /// and a rewind forwards events again.
-#[expect(
-    deprecated,
-    reason = "only `publish_batch` mixes events with and without keys"
-)]
 // Guarantees: KC1
 pub(super) async fn keyed_events_run_side_by_side_and_in_order<H: Harness>(h: &H) {
     let (seen, all_keys) = (Seen::default(), Arc::new(Barrier::new(4)));
@@ -49,12 +45,12 @@ pub(super) async fn keyed_events_run_side_by_side_and_in_order<H: Harness>(h: &H
             },
         ))
     });
-    let stream = h.open().await.stream("stream").unwrap();
+    let store = h.open().await;
+    let stream = store.stream("stream").unwrap();
     let keys = [Some("a"), Some("b"), Some(" "), None]
         .into_iter()
         .flat_map(|key| [key; 5]);
-    stream
-        .publish_batch(&Vec::from_iter(keys.zip(0..)))
+    crate::support::publish_mixed(&store, "stream", &Vec::from_iter(keys.zip(0..)))
         .await
         .unwrap();
     eventually(h, async || (seen.lock().unwrap().len() == 20).then_some(())).await;

@@ -180,7 +180,7 @@ pub(super) async fn a_drain_on_a_stopped_clock_is_exact<H: Harness>(h: &H) {
 }
 
 /// A drain calls a consumer again when its snooze or its retry is over, and counts the attempts across them and across
-/// drains. The deprecated drain does not wait.
+/// drains.
 // Guarantees: K8
 pub(super) async fn a_drain_waits_for_the_outcome_of_a_consumer<H: Harness>(h: &H) {
     let clock = Clock::stopped();
@@ -196,7 +196,7 @@ pub(super) async fn a_drain_waits_for_the_outcome_of_a_consumer<H: Harness>(h: &
     let worker = store
         .worker("w", ())
         .handle(queue.slots(1), async |_, _| Ok(()));
-    let consumer = stream.consumer("c").skip_after(2, &parked.clone().typed());
+    let consumer = stream.consumer("c").skip_after(2, &parked.typed());
     let worker = worker.handle(consumer, async move |_, _| {
         Ok(match seen.add(&[time.offset_seconds()]) {
             1 => Outcome::Snooze(MINUTE),
@@ -221,17 +221,6 @@ pub(super) async fn a_drain_waits_for_the_outcome_of_a_consumer<H: Harness>(h: &
     let worker = running.worker("w", ()).handle(consumer, snooze);
     within(h, worker.drain_now()).await.unwrap();
     running.close().await;
-
-    let stream = store.stream("other").unwrap().typed::<i64>();
-    stream.each(&[1, 2]).send().await.unwrap();
-    let consumer = stream.consumer("former").skip_after(2, &parked.typed());
-    let worker = store.worker("w", ()).handle(consumer, async |_, _| {
-        let (after, error) = (HOUR, "later".into());
-        Ok(Outcome::Retry { after, error })
-    });
-    #[expect(deprecated, reason = "covers `drain`")]
-    let summary = worker.drain().await.unwrap();
-    assert_eq!(summary.dead, 2);
 }
 
 /// A rate follows the fractions of a stopped clock.

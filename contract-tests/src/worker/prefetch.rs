@@ -4,7 +4,6 @@ use super::*;
 
 /// With a prefetch, further jobs are claimed but do not run before a slot is free. A stop releases them at
 /// once, and their attempts do not count.
-#[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
 // Guarantees: K1
 pub(super) async fn prefetched_jobs_wait_for_a_slot<H: Harness>(h: &H) {
     let store = h.open().await;
@@ -12,13 +11,13 @@ pub(super) async fn prefetched_jobs_wait_for_a_slot<H: Harness>(h: &H) {
     let ids = put(&queue, 0..6).await;
     let (started, release) = (Arc::new(AtomicUsize::new(0)), StopToken::new());
     let worker = store.worker("w", (Arc::clone(&started), release.clone()));
-    let worker = worker.queue(&queue, 1, async |attempt, _| {
+    let worker = worker.handle(queue.slots(1).__prefetch(3), async |attempt, _| {
         let (started, release) = &attempt.state;
         started.fetch_add(1, Ordering::SeqCst);
         release.cancelled().await;
         Ok(Done)
     });
-    let running = Running::start(worker.prefetch(3));
+    let running = Running::start(worker);
     let state = async |number: usize| job(&queue, ids[number]).await.state;
     // The jobs are claimed a little before the first one starts.
     eventually(h, async || {
@@ -42,7 +41,6 @@ pub(super) async fn prefetched_jobs_wait_for_a_slot<H: Harness>(h: &H) {
 }
 
 /// A job that is cancelled while it waits for a slot does not start when one is free.
-#[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
 // Guarantees: K1
 pub(super) async fn a_prefetched_job_that_is_cancelled_never_starts<H: Harness>(h: &H) {
     let store = h.open().await;
@@ -51,7 +49,7 @@ pub(super) async fn a_prefetched_job_that_is_cancelled_never_starts<H: Harness>(
     let tokens: [_; 4] = std::array::from_fn(|_| StopToken::new());
     let [release, second, noticed, third] = tokens.clone();
     let worker = store.worker("w", tokens);
-    let worker = worker.queue(&queue, 2, async |attempt, n| {
+    let worker = worker.handle(queue.slots(2).__prefetch(1), async |attempt, n| {
         let [release, second, noticed, third] = &attempt.state;
         match n {
             0 => {}
@@ -65,7 +63,7 @@ pub(super) async fn a_prefetched_job_that_is_cancelled_never_starts<H: Harness>(
         release.cancelled().await;
         Ok(Done)
     });
-    let running = Running::start(worker.prefetch(1));
+    let running = Running::start(worker);
     eventually(h, async || {
         (job(&queue, ids[2]).await.state == JobState::Processing).then_some(())
     })

@@ -11,7 +11,6 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 /// The token is cancelled at the expiry, and the failure that follows is the job's death. A job that expires while it
 /// waits for a slot does not start.
-#[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
 // Guarantees: K3
 pub(super) async fn an_expiry_cancels_its_attempt<H: Harness>(h: &H) {
     let store = h.open().await;
@@ -23,12 +22,15 @@ pub(super) async fn an_expiry_cancels_its_attempt<H: Harness>(h: &H) {
         .await
         .unwrap();
     let started = Arc::new(AtomicUsize::new(0));
-    let worker = store.worker("w", Arc::clone(&started)).prefetch(1);
-    let running = Running::start(worker.queue(&queue, 1, async |attempt, _| {
-        attempt.state.fetch_add(1, Ordering::SeqCst);
-        attempt.cancel.cancelled().await;
-        Err::<Done, _>("interrupted".into())
-    }));
+    let worker = store.worker("w", Arc::clone(&started));
+    let running = Running::start(worker.handle(
+        queue.slots(1).__prefetch(1),
+        async |attempt, _| {
+            attempt.state.fetch_add(1, Ordering::SeqCst);
+            attempt.cancel.cancelled().await;
+            Err::<Done, _>("interrupted".into())
+        },
+    ));
     all_ended(h, &queue, &ids).await;
     assert_eq!(running.stop(h).await.retried, 0);
     assert_eq!(started.load(Ordering::SeqCst), 1);
@@ -92,14 +94,13 @@ pub(super) async fn a_rated_job_is_claimed_when_it_can_start<H: Harness>(h: &H) 
 }
 
 /// A worker that claims ahead runs a whole burst, whether the rate is set before its start or after it.
-#[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
 // Guarantees: Y7
 pub(super) async fn a_prefetch_wastes_no_burst<H: Harness>(h: &H) {
     let store = h.open().await;
     for name in ["before", "after"] {
         let queue = store.queue(name, QueueOpts::default()).unwrap().typed();
-        let worker = store.worker("w", ()).prefetch(50);
-        let mut worker = Some(worker.queue(&queue, 2, async |_, _| Ok(Done)));
+        let worker = store.worker("w", ());
+        let mut worker = Some(worker.handle(queue.slots(2).__prefetch(50), async |_, _| Ok(Done)));
         let early = worker.take_if(|_| name == "after").map(Running::start);
         if early.is_some() {
             all_ended(h, &queue, &put(&queue, [0]).await).await;
@@ -115,7 +116,6 @@ pub(super) async fn a_prefetch_wastes_no_burst<H: Harness>(h: &H) {
 }
 
 /// Jobs that were claimed ahead go back without an attempt after a pause, a new rate or a new limit.
-#[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
 // Guarantees: K1
 pub(super) async fn prefetched_jobs_follow_a_pause_and_a_new_rate<H: Harness>(h: &H) {
     let store = h.open().await;
@@ -129,11 +129,14 @@ pub(super) async fn prefetched_jobs_follow_a_pause_and_a_new_rate<H: Harness>(h:
         let _held = queue.claim_one("other").await.unwrap();
         let (started, release) = (StopToken::new(), StopToken::new());
         let worker = store.worker("w", (started.clone(), release.clone()));
-        let running = Running::start(worker.prefetch(100).queue(&queue, 1, async |attempt, _| {
-            attempt.state.0.cancel();
-            attempt.state.1.cancelled().await;
-            Ok(Done)
-        }));
+        let running = Running::start(worker.handle(
+            queue.slots(1).__prefetch(100),
+            async |attempt, _| {
+                attempt.state.0.cancel();
+                attempt.state.1.cancelled().await;
+                Ok(Done)
+            },
+        ));
         within(h, started.cancelled()).await;
         match name {
             "pause" => assert!(queue.pause().await.unwrap()),

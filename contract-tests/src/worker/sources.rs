@@ -303,11 +303,9 @@ pub(super) async fn a_stuck_consumer_follows_its_saved_offset<H: Harness>(h: &H)
     running.stop(h).await;
 }
 
-/// The order of a consumer by key is stored for a queue, so the source refuses an outbox. The
-/// deprecated registration takes it.
-#[expect(deprecated)]
+/// The order of a consumer by key is stored for a queue, so the source refuses an outbox.
 // Guarantees: H4
-pub(super) async fn only_the_former_consumer_by_key_takes_an_outbox<H: Harness>(h: &H) {
+pub(super) async fn a_consumer_by_key_refuses_an_outbox<H: Harness>(h: &H) {
     let store = h.open().await;
     let (stream, outbox) = (
         store.stream("s").unwrap().typed::<i64>(),
@@ -328,10 +326,6 @@ pub(super) async fn only_the_former_consumer_by_key_takes_an_outbox<H: Harness>(
             ..
         })
     ));
-    let worker = store
-        .worker("w", ())
-        .stream_by_key(&stream, &jobs, 2, snooze);
-    assert_eq!(worker.drain_now().await.unwrap().snoozed, 1);
     let namesake = with_attempts(&store, "o", 1);
     assert_eq!(namesake.policy().await.unwrap(), Policy::default());
 }

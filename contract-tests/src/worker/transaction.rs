@@ -110,16 +110,15 @@ pub(super) async fn a_handler_that_ends_after_its_lease_commits_nothing<H: Harne
     assert_eq!(count_rows::<H>(&store).await, 1);
 }
 
-#[expect(deprecated, reason = "covers the cancels of `Tx`")]
 async fn cancel_itself<H: Harness>(
     tx: &mut Tx<H::Engine>,
-    attempt: Attempt<()>,
+    attempt: Attempt<alkstore::TypedQueue<H::Engine, i64>>,
     n: i64,
 ) -> Result<Done, Failure> {
     H::insert_row(tx.connection(), &n.to_string()).await?;
     assert!(match &attempt.unique_key {
-        Some(key) => tx.cancel_unique_tx("work", key).await?,
-        None => tx.cancel_tx("work", attempt.id).await?,
+        Some(key) => attempt.state.cancel_unique_tx(tx, key).await?,
+        None => attempt.state.cancel_tx(tx, attempt.id).await?,
     });
     Ok(Done)
 }
@@ -136,7 +135,7 @@ pub(super) async fn a_handler_that_cancels_its_own_job_commits_once<H: Harness>(
         .send();
     keyed.await.unwrap();
     let worker = store
-        .worker("w", ())
+        .worker("w", queue.clone())
         .handle_tx(queue.slots(1), cancel_itself::<H>);
     let summary = worker.drain_now().await.unwrap();
     assert_eq!((summary.done, summary.retried), (2, 0));

@@ -2,7 +2,6 @@
 #![forbid(unsafe_code)]
 
 mod consumer;
-mod deprecated;
 mod minimal;
 mod model;
 mod mutants;

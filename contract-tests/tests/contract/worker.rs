@@ -72,7 +72,6 @@ async fn a_delayed_job_starts_on_time() {
 
 /// A slot is free when its handler has ended. The next job does not wait for the completion.
 #[tokio::test(start_paused = true)]
-#[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
 async fn a_completion_does_not_occupy_the_slot() {
     let database = Database::on_tokio_time();
     let store = process(&database);
@@ -81,13 +80,13 @@ async fn a_completion_does_not_occupy_the_slot() {
     enqueued.await.unwrap();
     let started = Arc::new(AtomicUsize::new(0));
     let worker = store.worker("w", Arc::clone(&started));
-    let worker = worker.queue(&jobs, 1, async |attempt, _| {
+    let worker = worker.handle(jobs.slots(1).__prefetch(2), async |attempt, _| {
         attempt.state.fetch_add(1, Ordering::SeqCst);
         // Short enough that the prefetched jobs start without a recheck, which would fail too.
         sleep(Duration::from_millis(100)).await;
         Err::<Done, _>("it fails".into())
     });
-    let (stop, run) = start(worker.prefetch(2));
+    let (stop, run) = start(worker);
     sleep(Duration::from_millis(50)).await;
     database.set_connectivity(Connectivity::Failing { transient: true });
     // Shorter than the first retry's back-off.
@@ -217,15 +216,17 @@ async fn heartbeats_continue_while_run_is_not_polled() {
 }
 
 #[tokio::test(start_paused = true)]
-#[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
 async fn a_claim_that_reveals_a_new_limit_releases_the_surplus() {
     let database = Database::on_tokio_time();
     let store = process(&database);
-    let worker = store.worker("w", ()).prefetch(3);
-    start(worker.queue(&queue(&store, "work"), 1, async |_, _| {
-        sleep(600 * SECOND).await;
-        Ok(Done)
-    }));
+    let worker = store.worker("w", ());
+    start(worker.handle(
+        queue(&store, "work").slots(1).__prefetch(3),
+        async |_, _| {
+            sleep(600 * SECOND).await;
+            Ok(Done)
+        },
+    ));
     sleep(SECOND).await;
     let jobs = queue(&process(&database), "work");
     jobs.set_policy(Policy::default().limit(10)).await.unwrap();

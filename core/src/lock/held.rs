@@ -93,21 +93,8 @@ impl<E: Engine> Store<E> {
         F: AsyncFnOnce(&HeldLock<E>) -> Result<T, X>,
         X: From<Error>,
     {
-        self.run_with_ttl(name, whole_seconds(lease), body).await
-    }
-
-    pub(crate) async fn run_with_ttl<T, X, F>(
-        &self,
-        name: &str,
-        ttl: i64,
-        body: F,
-    ) -> Result<Option<T>, X>
-    where
-        F: AsyncFnOnce(&HeldLock<E>) -> Result<T, X>,
-        X: From<Error>,
-    {
         name::check_shared(name)?;
-        let Some(guard) = self.hold_lock(name, ttl, || true).await? else {
+        let Some(guard) = self.hold_lock(name, whole_seconds(lease), || true).await? else {
             return Ok(None);
         };
         let _holding = Holding(name);

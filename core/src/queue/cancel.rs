@@ -271,7 +271,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         Ok(())
     }
 
-    pub(super) async fn cancel_key(&mut self, queue: &str, key: &str) -> Result<bool> {
+    async fn cancel_key(&mut self, queue: &str, key: &str) -> Result<bool> {
         name::check_local(key)?;
         let mut cancelled = false;
         let mut last = None;

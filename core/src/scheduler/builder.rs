@@ -215,7 +215,7 @@ fn check_options(options: &Options<'_>) -> Result<()> {
 }
 
 /// Creates a schedule with the queue handle's options. The caller sets the spec.
-pub(super) fn draft<E: Engine, P: Serialize + ?Sized>(
+fn draft<E: Engine, P: Serialize + ?Sized>(
     store: &Store<E>,
     name: &str,
     queue: &Queue<E>,
@@ -231,10 +231,7 @@ pub(super) fn draft<E: Engine, P: Serialize + ?Sized>(
 }
 
 /// Inserts or replaces a schedule.
-pub(super) async fn register<E: Engine>(
-    store: &Store<E>,
-    mut new: ScheduleInfo,
-) -> Result<Schedule> {
+async fn register<E: Engine>(store: &Store<E>, mut new: ScheduleInfo) -> Result<Schedule> {
     check_storable(store.engine(), &new)?;
     while !try_register(store, &mut new).await? {}
     Ok(Schedule {

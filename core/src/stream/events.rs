@@ -48,14 +48,13 @@ impl<'a> Events<'a> {
         store: &Store<E>,
         stream: &'a str,
         key: Option<&'a str>,
-        headers: &Headers,
         payload: &P,
     ) -> Result<Self> {
         Self::new(
             store,
             stream,
             Names::Same(key),
-            headers,
+            &Headers::new(),
             None,
             once(payload),
         )

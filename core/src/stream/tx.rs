@@ -6,7 +6,6 @@ use super::events::Events;
 use super::read;
 use crate::engine::{After, Engine, StreamEvent, only};
 use crate::error::Result;
-use crate::headers::Headers;
 use crate::name;
 use crate::tx::{HasConnection, Tx};
 
@@ -75,7 +74,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     where
         P: Serialize + Sync + ?Sized,
     {
-        let events = Events::one(&self.store, stream, key, &Headers::new(), payload)?;
+        let events = Events::one(&self.store, stream, key, payload)?;
         only(events.publish_tx(self).await?)
     }
 

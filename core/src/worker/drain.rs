@@ -24,13 +24,6 @@ use locked::LockedJobs;
 use pass::{Pass, Sweep};
 use time::Time;
 
-/// What a drain does when a consumer's handler asks for a delay before the next attempt.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ConsumerDelays {
-    Wait,
-    Ignore,
-}
-
 /// # Running in tests
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// Runs the worker's handlers until nothing is ready, and returns the counts and failures.
@@ -56,8 +49,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// # Ok(()) }
     /// ```
     pub async fn drain_now(&self) -> Result<Drained> {
-        self.drain_with(&Clock::new(), Duration::ZERO, ConsumerDelays::Wait)
-            .await
+        self.drain_with(&Clock::new(), Duration::ZERO).await
     }
 
     /// Advances `clock` by `time`, running everything that becomes ready along the way.
@@ -88,18 +80,12 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// ```
     pub async fn drain_for(&self, clock: &Clock, time: Duration) -> Result<Drained> {
         clock.check_used_by(self.store.engine_if_open()?).await?;
-        self.drain_with(clock, time, ConsumerDelays::Wait).await
+        self.drain_with(clock, time).await
     }
 
-    pub(super) async fn drain_with(
-        &self,
-        clock: &Clock,
-        time: Duration,
-        delays: ConsumerDelays,
-    ) -> Result<Drained> {
+    async fn drain_with(&self, clock: &Clock, time: Duration) -> Result<Drained> {
         let shared = Arc::new(Shared {
             failures: Some(Mutex::default()),
-            honors_delays: delays == ConsumerDelays::Wait,
             ..self.shared(&StopToken::new())?
         });
         shared.store_death_notices().await?;

@@ -15,7 +15,6 @@ use super::failure::catch_panic;
 use super::handler::AttemptResult;
 use super::health::{Health, HealthGuard};
 use super::idle_detector::IdleDetector;
-use super::jobs::state::Prefetch;
 use super::maintenance::trim::{TrimOpts, TrimPart};
 use super::maintenance::{run_schedules, sweep};
 use super::part::{Part, queues};
@@ -54,12 +53,9 @@ impl<E: Engine> Store<E> {
             state,
             parts: Vec::new(),
             limits: Limits {
-                attempt: None,
                 grace: Duration::from_secs(20),
                 abort: Duration::from_secs(5),
             },
-            prefetch: Prefetch::Jobs(0),
-            max_backlog: super::consumer::forward::DEFAULT_BACKLOG,
             config_error: None,
             death_notices: Vec::new(),
             records_activity: true,
@@ -79,9 +75,6 @@ pub struct Worker<E: Engine, S> {
     pub(crate) state: S,
     pub(crate) parts: Vec<Part<E>>,
     pub(crate) limits: Limits,
-    /// Default for sources that don't set their own prefetch.
-    pub(crate) prefetch: Prefetch,
-    pub(crate) max_backlog: u32,
     /// Produces the error for an invalid source. Registration can't fail, so `check` reports it.
     pub(crate) config_error: Option<Box<dyn Fn() -> Result<()> + Send + Sync>>,
     /// The queues whose dead job notices this worker handles.
@@ -322,11 +315,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         outlined(self.run_with(stop.into(), Some(until_idle))).await
     }
 
-    async fn run_with(
-        mut self,
-        stop: StopToken,
-        until_idle: Option<IdleLoop<E>>,
-    ) -> Result<Summary> {
+    async fn run_with(self, stop: StopToken, until_idle: Option<IdleLoop<E>>) -> Result<Summary> {
         let health = HealthGuard(self.health());
         let background = self.store.background();
         if background.wait_for_spawner(&stop).await.is_none() {
@@ -345,11 +334,6 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             names,
             has_other_writers,
         );
-        for part in &mut self.parts {
-            if let Part::Queue(part) = part {
-                part.options.default_prefetch = self.prefetch;
-            }
-        }
         outlined(run(Arc::new(shared), self.parts, until_idle)).await
     }
 
@@ -372,13 +356,11 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             cancel: StopToken::new(),
             idle: IdleDetector::default(),
             limits: self.limits,
-            max_backlog: self.max_backlog,
             consumers: self.parts.iter().filter_map(Part::consumer).collect(),
             suspect_events: Default::default(),
             warned: Default::default(),
             waits_for_rates: self.waits_for_rates,
             failures: None,
-            honors_delays: true,
             death_notices: self.death_notices.clone(),
             death_notices_stamp: 0.into(),
             around: self.around.clone(),

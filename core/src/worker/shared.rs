@@ -27,8 +27,6 @@ use crate::telemetry;
 /// Time limits of a worker.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
-    /// Default run limit, for sources that don't set their own.
-    pub(crate) attempt: Option<Duration>,
     /// How long attempts may continue after shutdown begins, before their tokens are cancelled.
     pub(crate) grace: Duration,
     /// How long a cancelled attempt has to return before its future is dropped.
@@ -56,8 +54,6 @@ pub(crate) struct Shared<E: Engine> {
     pub(crate) idle: IdleDetector,
     pub(crate) waits_for_rates: bool,
     pub(crate) limits: Limits,
-    /// Number of live jobs at which the forwarding of a stream pauses.
-    pub(crate) max_backlog: u32,
     /// The worker's `(stream, consumer)` pairs, whose unread events trims must keep.
     pub(crate) consumers: Vec<(String, String)>,
     pub(crate) around: Option<Around>,
@@ -68,8 +64,6 @@ pub(crate) struct Shared<E: Engine> {
     pub(crate) warned: Warned,
     /// Failed attempts, collected only during a drain.
     pub(crate) failures: Option<std::sync::Mutex<Vec<FailedAttempt>>>,
-    /// Whether consumers honour the delay in an `Outcome`. False only in the deprecated drains.
-    pub(crate) honors_delays: bool,
     /// The queues whose dead job notices this worker handles.
     pub(crate) death_notices: Vec<crate::engine::DeathNotices>,
     /// The stamp of the server on which they were last found to be enabled, or 0 if the engine has no stamps.

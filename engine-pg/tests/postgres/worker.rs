@@ -255,17 +255,17 @@ async fn a_failed_delivery_and_a_sweep_are_logged() {
 }
 
 #[tokio::test]
-#[expect(
-    deprecated,
-    reason = "the builder rounds times up and rejects expired jobs"
-)]
 async fn a_claim_logs_the_jobs_that_have_expired() {
     let (database, log) = (database(), Logs::warnings());
     let work = queue(&open(&database).await, "work");
     let expired = EnqueueOpts::default().expires(Duration::ZERO);
     // Few and many expired jobs are ended by different statements.
     for (jobs, lines) in [(1, 1), (18, 19)] {
-        work.enqueue_batch(&vec![1; jobs], expired.clone())
+        work.clone()
+            .typed()
+            .each(&vec![1; jobs])
+            .__exact(expired.clone())
+            .send()
             .await
             .unwrap();
         assert!(work.claim_one("w").await.unwrap().is_none());

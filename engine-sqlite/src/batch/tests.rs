@@ -1,5 +1,4 @@
 //! Tests that batched calls give the same results as sequential calls, with fewer commits.
-#![allow(deprecated, reason = "these calls take a batch of any payloads")]
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -82,8 +81,8 @@ impl TestStore {
 
     async fn fill(&self, jobs: usize) {
         let batch = vec!["x"; jobs];
-        let ids = self.queue.enqueue_batch(&batch, EnqueueOpts::default());
-        ids.await.expect("enqueued");
+        let queue = self.queue.clone().typed();
+        queue.each(&batch).send().await.expect("enqueued");
     }
 
     /// Makes inserts into the queue `refused` fail immediately, and those into `owing` at commit.
@@ -236,10 +235,8 @@ async fn a_release_and_a_next_run_in_a_batch_wake_their_queues() {
     let mut receivers = Vec::new();
     for name in ["released", "acked"] {
         let queue = queue(&store.store, name);
-        let enqueue = || {
-            let opts = EnqueueOpts::default();
-            queue.enqueue_unique("k", "x", opts, OnConflict::RunAgain)
-        };
+        let queue = queue.typed();
+        let enqueue = || queue.job(&"x").unique("k", OnConflict::RunAgain).send();
         enqueue().await.expect("enqueued");
         claims.extend(queue.claim_one("w").await.expect("claimed"));
         enqueue().await.expect("enqueued");

@@ -36,8 +36,12 @@ impl SqliteHarness {
     }
 
     async fn open_with(&self, options: SqliteOptions) -> Store<Sqlite> {
-        self.open_as_is(options.clock_offset(Arc::clone(&self.clock)))
-            .await
+        self.open_as_is(
+            options.clock(&alkstore::testing::Clock::from_offset(Arc::clone(
+                &self.clock,
+            ))),
+        )
+        .await
     }
 
     async fn open_as_is(&self, options: SqliteOptions) -> Store<Sqlite> {

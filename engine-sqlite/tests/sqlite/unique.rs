@@ -64,24 +64,23 @@ async fn the_keys_of_jobs_that_an_earlier_release_ends_are_settled() {
 
 /// One statement that ends many jobs starts the next run of each, with ids that no job had.
 #[tokio::test]
-#[expect(
-    deprecated,
-    reason = "the builder rounds times up and rejects expired jobs"
-)]
 async fn the_next_runs_of_many_jobs_start_in_one_commit() {
     const JOBS: usize = 120;
     let (files, clock) = (Files::new(), Clock::stopped());
     let store = files.open_with(SqliteOptions::new().clock(&clock)).await;
     let queue = store.queue("q", QueueOpts::default()).expect("a queue");
-    let keys: Vec<_> = (0..JOBS).map(|key| (key.to_string(), key)).collect();
-    let keys: Vec<_> = keys.iter().map(|(key, n)| (key.as_str(), n)).collect();
+    let (typed, numbers) = (queue.clone().typed(), Vec::from_iter(0..JOBS));
+    let jobs = || {
+        typed
+            .each(&numbers)
+            .unique_by(usize::to_string, OnConflict::RunAgain)
+    };
     let expiring = EnqueueOpts::default().expires(std::time::Duration::from_secs(1));
-    let first = queue.enqueue_unique_batch(&keys, expiring, OnConflict::RunAgain);
+    let first = jobs().__exact(expiring).send();
     let first = first.await.expect("enqueued");
     let claims = queue.claim_batch("w", 1000).await.expect("claimed");
     assert_eq!(claims.len(), JOBS);
-    let next = queue.enqueue_unique_batch(&keys, EnqueueOpts::default(), OnConflict::RunAgain);
-    next.await.expect("enqueued");
+    jobs().send().await.expect("enqueued");
     clock.advance(alkstore::SECOND);
     let mut ended = 0;
     while ended < JOBS as u64 {

@@ -114,10 +114,6 @@ async fn a_claim_outlasts_a_transaction_of_another_process() {
 }
 
 #[tokio::test]
-#[expect(
-    deprecated,
-    reason = "the builder rounds times up and rejects expired jobs"
-)]
 async fn deaths_outside_of_workers_are_logged() {
     let files = Files::new();
     let log = Logs::all();
@@ -128,14 +124,23 @@ async fn deaths_outside_of_workers_are_logged() {
         .queue("work", QueueOpts::default())
         .expect("it is valid");
     let expired = EnqueueOpts::default().expires(Duration::ZERO);
-    work.enqueue_batch(&[1; 18], expired.clone())
+    work.clone()
+        .typed()
+        .each(&[1; 18])
+        .__exact(expired.clone())
+        .send()
         .await
         .expect("enqueued");
     assert!(work.claim_one("w").await.expect("it works").is_none());
     assert_eq!(deaths(), 18);
+    let typed = work.clone().typed();
     for _ in 0..2 {
-        let unique = work.enqueue_unique("key", &1, expired.clone(), alkstore::OnConflict::Keep);
-        unique.await.expect("enqueued");
+        let unique = typed.job(&1).unique("key", alkstore::OnConflict::Keep);
+        unique
+            .__exact(expired.clone())
+            .send()
+            .await
+            .expect("enqueued");
     }
     assert_eq!(deaths(), 19);
     work.enqueue(&1, EnqueueOpts::default())

@@ -120,9 +120,7 @@ async fn a_large_cancel_takes_several_requests_and_spares_newer_jobs() -> Result
     let target = Target::sqlite();
     let store = target.open().await;
     let queue = store.outbox("hooks")?.queue().clone();
-    queue
-        .enqueue_batch(&vec![1; 5001], EnqueueOpts::default())
-        .await?;
+    queue.clone().typed().each(&vec![1; 5001]).send().await?;
     let site = router(store, PageOpts::default().allow_changes(true));
     let page = shows(&site, "/cancel-jobs?queue=outbox:hooks", &["at least"]).await;
     let newer = queue.enqueue(&1, EnqueueOpts::default()).await?;

@@ -18,12 +18,13 @@ async fn a_queue_that_keeps_up_is_shown_with_its_workers(#[case] target: Target)
     let (store, stop) = (target.open().await, StopToken::new());
     let mail = store.queue("mail", QueueOpts::default())?.typed::<()>();
     mail.enqueue(&(), EnqueueOpts::default()).await?;
-    let worker = store
-        .worker("<mailer>", stop.clone())
-        .queue(&mail, 1, async |attempt, ()| {
-            attempt.state.cancel();
-            Ok(Done)
-        });
+    let worker =
+        store
+            .worker("<mailer>", stop.clone())
+            .handle(mail.slots(1), async |attempt, ()| {
+                attempt.state.cancel();
+                Ok(Done)
+            });
     worker.run(stop).await?;
     let site = router(store, PageOpts::default());
     for (path, expected) in [

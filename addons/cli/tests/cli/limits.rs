@@ -1,6 +1,6 @@
 //! A change with a limit affects the jobs that its preview showed.
 
-use alkstore::{BoxedEngine, DAY, EnqueueOpts, JobState, Policy, Queue, QueueOpts, Result};
+use alkstore::{BoxedEngine, DAY, JobState, Policy, Queue, QueueOpts, Result};
 use rstest::rstest;
 
 use crate::support::{Target, check, json};
@@ -14,9 +14,7 @@ async fn exports(target: &Target) -> Result<Queue<BoxedEngine>> {
 /// Completes `count` new jobs, and returns their ids.
 async fn complete(queue: &Queue<BoxedEngine>, count: usize) -> Result<Vec<i64>> {
     let payloads = vec![1; count];
-    let ids = queue
-        .enqueue_batch(&payloads, EnqueueOpts::default())
-        .await?;
+    let ids = queue.clone().typed().each(&payloads).send().await?;
     let jobs = queue.claim_batch("w", 1000).await?;
     assert_eq!(queue.ack_batch(&jobs).await?, count);
     Ok(ids)
@@ -84,9 +82,7 @@ async fn a_limited_preview_gives_the_ids_that_select_only_its_jobs(
 ) -> Result<()> {
     let target = Target::sqlite();
     let queue = exports(&target).await?;
-    let ids = queue
-        .enqueue_batch(&[1; 31], EnqueueOpts::default())
-        .await?;
+    let ids = queue.clone().typed().each(&[1; 31]).send().await?;
     let move_next_job = async || -> Result<()> {
         let job = queue.claim_one("w").await?.expect("a job");
         match state {

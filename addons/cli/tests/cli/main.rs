@@ -2,10 +2,6 @@
 //!
 //! A test has `postgres` in its name if and only if it needs a Postgres server.
 
-#![allow(
-    deprecated,
-    reason = "the deprecated calls must keep working, and take the same path as their successors"
-)]
 // The tests start Postgres servers, which only works on Unix.
 #![cfg(unix)]
 #![forbid(unsafe_code)]

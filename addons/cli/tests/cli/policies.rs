@@ -77,7 +77,7 @@ pub(crate) async fn hold_a_group(target: &Target) -> impl Fn(&str) -> String {
         .typed::<bool>();
     let worker = store
         .worker("test", ())
-        .queue(&sync, 1, async |attempt, is_good| {
+        .handle(sync.slots(1), async |attempt, is_good| {
             attempt.output("<receipt>")?;
             Ok(if is_good {
                 Outcome::Done
@@ -87,7 +87,7 @@ pub(crate) async fn hold_a_group(target: &Target) -> impl Fn(&str) -> String {
                 }
             })
         });
-    worker.drain().await.expect("the jobs run");
+    worker.drain_now().await.expect("the jobs run");
     store.close().await;
     move |text| {
         ids.iter()
@@ -178,7 +178,7 @@ async fn progress_is_shown(#[case] target: Target) {
     let seen = StopToken::new();
     let worker = store
         .worker("test", seen.clone())
-        .queue(&sync, 1, async |attempt, ()| {
+        .handle(sync.slots(1), async |attempt, ()| {
             attempt.progress("<half>")?;
             attempt.state.cancelled().await;
             Ok(Done)
@@ -197,7 +197,11 @@ async fn progress_is_shown(#[case] target: Target) {
         check(&target, "jobs sync --processing", 0, "<half>");
         seen.cancel();
     };
-    let both = async { tokio::join!(worker.drain(), look).0.expect("the job runs") };
+    let both = async {
+        tokio::join!(worker.drain_now(), look)
+            .0
+            .expect("the job runs")
+    };
     tokio::time::timeout(Duration::from_secs(30), both)
         .await
         .expect("the progress appears");

@@ -42,8 +42,7 @@ async fn a_search_ends_at_its_limit_and_can_be_continued() -> Result<()> {
     let target = Target::sqlite();
     let store = target.open().await;
     let mail = store.queue("mail", QueueOpts::default())?;
-    mail.enqueue_batch(&vec![0; 2001], EnqueueOpts::default())
-        .await?;
+    mail.clone().typed().each(&vec![0; 2001]).send().await?;
     mail.enqueue(&("é".repeat(500) + "needle!"), EnqueueOpts::default())
         .await?;
     let site = router(store, PageOpts::default());

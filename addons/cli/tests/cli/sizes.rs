@@ -127,23 +127,24 @@ async fn calls(target: Target, rows: usize) -> Result<Vec<Cost>> {
     };
     let (limit, opts) = (i64::try_from(rows).expect("a number"), EnqueueOpts::default);
     let count = |count: u64| usize::try_from(count).expect("a number");
-    let ids = queue.enqueue_batch(&vec![1; rows], opts()).await?;
+    let (jobs, events) = (queue.clone().typed(), stream.clone().typed());
+    let ids = jobs.each(&vec![1; rows]).send().await?;
     done("enqueue_batch", ids.len());
     let claims = queue.claim_batch("w", limit).await?;
     done("claim_batch", claims.len());
     done("ack_batch", queue.ack_batch(&claims).await?);
     done(
         "publish_batch",
-        stream.publish_batch(&vec![(None, 1); rows]).await?.len(),
+        events.each(&vec![1; rows]).send().await?.len(),
     );
     done("read_since", stream.read_since(0, limit).await?.len());
     done("trim_to", count(stream.trim_to(limit).await?));
-    let keys = Vec::from_iter((0..rows).map(|key| key.to_string()));
-    let unique = Vec::from_iter(keys.iter().map(|key| (key.as_str(), 1)));
+    let keys = Vec::from_iter(0..rows);
+    let unique = jobs
+        .each(&keys)
+        .unique_by(usize::to_string, OnConflict::Keep);
     let expired = opts().expires(Duration::ZERO);
-    let enqueued = queue
-        .enqueue_unique_batch(&unique, expired, OnConflict::Keep)
-        .await?;
+    let enqueued = unique.__exact(expired).send().await?;
     done("enqueue_unique_batch", enqueued.len());
     done("sweep_expired", count(queue.sweep_expired().await?.expired));
     let dead = store.stats().await?.queues[0].dead;
@@ -207,7 +208,13 @@ async fn pages_of_one_byte_have_each_job_once(#[case] target: Target) -> Result<
     let queue = store.queue("mail", QueueOpts::default())?;
     let (opts, hour) = (EnqueueOpts::default, Duration::from_secs(3600));
     for opts in [opts(), opts().delay(hour), opts().expires(hour)] {
-        queue.enqueue_batch(&[1, 2], opts).await?;
+        queue
+            .clone()
+            .typed()
+            .each(&[1, 2])
+            .__exact(opts)
+            .send()
+            .await?;
     }
     for state in [JobState::Pending, JobState::Processing, JobState::Dead] {
         let mut after = None;

@@ -67,7 +67,7 @@ impl ReferenceConn {
             job,
             key,
             on_conflict: request.on_conflict,
-            unique_for_s: opts.unique_for.unwrap_or(0),
+            unique_for_s: request.unique_for_s.unwrap_or(0),
         };
         engine.insert_unique(scope, &[job]).await.map(drop)
     }

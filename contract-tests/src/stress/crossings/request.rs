@@ -188,12 +188,13 @@ impl NewJob {
             |id| Enqueued::new(id, EnqueueOutcome::New),
             self.on_conflict,
         );
-        #[expect(deprecated, reason = "covers the calls that take `EnqueueOpts`")]
+        let queue = queue.clone().typed();
+        let job = queue.job(&number).__exact(opts);
         match (tx, key) {
-            (None, None) => queue.enqueue(&number, opts).await.map(new),
-            (Some(tx), None) => queue.enqueue_tx(tx, &number, opts).await.map(new),
-            (None, Some(key)) => queue.enqueue_unique(key, &number, opts, rule).await,
-            (Some(tx), Some(key)) => queue.enqueue_unique_tx(tx, key, &number, opts, rule).await,
+            (None, None) => job.send().await.map(new),
+            (Some(tx), None) => job.send_tx(tx).await.map(new),
+            (None, Some(key)) => job.unique(key, rule).send().await,
+            (Some(tx), Some(key)) => job.unique(key, rule).send_tx(tx).await,
         }
     }
 

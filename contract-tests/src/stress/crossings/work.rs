@@ -22,7 +22,7 @@ pub(super) enum Source {
     Slots,
     /// Batches that wait for this time.
     Batches(Duration),
-    /// The deprecated registration, which claims this number of jobs ahead.
+    /// Slots that prefetch exactly this number of jobs.
     Ahead(usize),
 }
 
@@ -107,10 +107,8 @@ pub(super) fn register(
             queue.batches(4).slots(2).wait(wait),
             async |batch, numbers| Ok(handle_each(None, batch, numbers).await),
         ),
-        #[expect(deprecated, reason = "covers `prefetch(n)`")]
-        (Source::Ahead(jobs), true) => worker.prefetch(jobs).queue_tx(&queue, 3, in_tx),
-        #[expect(deprecated, reason = "covers `prefetch(n)`")]
-        (Source::Ahead(jobs), false) => worker.prefetch(jobs).queue(&queue, 3, plain),
+        (Source::Ahead(jobs), true) => worker.handle_tx(queue.slots(3).__prefetch(jobs), in_tx),
+        (Source::Ahead(jobs), false) => worker.handle(queue.slots(3).__prefetch(jobs), plain),
     })
 }
 

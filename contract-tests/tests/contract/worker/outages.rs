@@ -206,19 +206,20 @@ async fn warnings_of_sweeps_do_not_grow_with_the_number_of_queues() {
 
 /// The outage hits the first job's ack and the second job's `BEGIN`.
 #[tokio::test(start_paused = true)]
-#[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
 async fn an_outage_costs_an_attempt_only_if_the_handler_ran() {
     let database = Database::on_tokio_time();
     let store = process(&database);
     let jobs = queue(&store, "work");
     jobs.each(&[0, 1]).send().await.unwrap();
     let (sender, calls) = std::sync::mpsc::channel();
-    let worker = store.worker("w", sender).prefetch(1);
-    start(worker.queue_tx_fn(&jobs, 1, async |_, attempt, n| {
-        attempt.state.send((n, attempt.attempts))?;
-        sleep(SECOND / 10).await;
-        Ok(Done)
-    }));
+    let worker = store.worker("w", sender);
+    start(
+        worker.handle_tx(jobs.slots(1).__prefetch(1), async |_, attempt, n| {
+            attempt.state.send((n, attempt.attempts))?;
+            sleep(SECOND / 10).await;
+            Ok(Done)
+        }),
+    );
     sleep(SECOND / 20).await;
     database.set_connectivity(Connectivity::Failing { transient: true });
     sleep(SECOND).await;

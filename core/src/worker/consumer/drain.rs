@@ -36,9 +36,7 @@ impl<E: Engine> ConsumerPart<E> {
         let start = self.stream.get_offset(&self.consumer).await?;
         instance.start_after(start).await?;
         let postponed = locked(&self.postponed).take();
-        if let Some(postponed) =
-            postponed.filter(|postponed| postponed.offset == start && shared.honors_delays)
-        {
+        if let Some(postponed) = postponed.filter(|postponed| postponed.offset == start) {
             let passed = shared.store.now().await?.duration_since(postponed.since);
             let left = postponed.time.saturating_sub(passed.unwrap_or_default());
             if !left.is_zero() {
@@ -92,7 +90,7 @@ impl<E: Engine> Instance<'_, E> {
     }
 
     fn must_wait(&self) -> bool {
-        self.shared.honors_delays && !self.requested_delay.is_zero()
+        !self.requested_delay.is_zero()
     }
 
     async fn postpone(self) -> Result<PartStatus> {

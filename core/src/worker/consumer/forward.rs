@@ -44,7 +44,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 pub(crate) struct ForwardPart<E: Engine> {
     pub(crate) stream: Stream<E>,
     pub(crate) queue: Queue<E>,
-    pub(crate) max_backlog: Option<u32>,
+    /// Number of live jobs at which forwarding pauses.
+    pub(crate) max_backlog: u32,
     pub(crate) starts_at_end: bool,
     /// Like a [`Loop`](crate::worker::shared::Loop), but takes [`Leases`], to see how busy the queue's slots are.
     pub(crate) run: for<'a> fn(&'a Self, &'a Leases<E>) -> BoxFuture<'a, Result<()>>,
@@ -122,7 +123,7 @@ impl<E: Engine> ForwardPart<E> {
     /// Forwards one batch. Returns `false` if there are no new events or the backlog is full.
     pub(crate) async fn drain(&self, shared: &Shared<E>) -> Result<bool> {
         self.prepare().await?;
-        let mut backlog = Backlog::new(self.max_backlog.unwrap_or(shared.max_backlog), None);
+        let mut backlog = Backlog::new(self.max_backlog, None);
         Ok(self.forward_batch(shared, &mut backlog).await? == Forwarded::Batch)
     }
 
@@ -132,8 +133,7 @@ impl<E: Engine> ForwardPart<E> {
         let mut publishes = self.stream.listen().await?;
         let mut rewinds = self.stream.listen_to_rewinds().await?;
         let reread = shared.store.engine().reread_interval().min(LONGEST_WAIT);
-        let mut backlog =
-            Backlog::new(self.max_backlog.unwrap_or(shared.max_backlog), Some(leases));
+        let mut backlog = Backlog::new(self.max_backlog, Some(leases));
         while !shared.stop.is_cancelled() {
             // Between two counts, a backlog that has emptied still looks full.
             let round = shared
@@ -171,12 +171,9 @@ impl<E: Engine> ForwardPart<E> {
         }
         let engine = self.stream.engine_if_open()?;
         let stream = self.stream.name();
-        // The engine applies ordering to the queue named after the consumer. An outbox is stored
-        // under a different name, so for an outbox that would be the wrong queue.
-        if self.consumer() == &**self.queue.shared_name()
-            && engine
-                .register_consumer_by_key(stream, self.consumer())
-                .await?
+        if engine
+            .register_consumer_by_key(stream, self.consumer())
+            .await?
         {
             return Ok(());
         }

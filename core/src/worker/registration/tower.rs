@@ -63,20 +63,3 @@ where
         })
     }
 }
-
-/// Like [`service_handler`], but the returned handler isn't `Clone`.
-#[doc(hidden)]
-#[deprecated(note = "use `service_handler`, whose result `Worker::handle` takes")]
-pub fn service<S, T, V>(
-    service: V,
-) -> impl Fn(Attempt<S>, T) -> BoxFuture<'static, Result<V::Response, Failure>> + Send + Sync + 'static
-where
-    S: Send + 'static,
-    T: Send + 'static,
-    V: Service<(Attempt<S>, T)> + Clone + Send + Sync + 'static,
-    V::Response: Into<Outcome> + Send,
-    V::Error: Display + Send,
-    V::Future: Send + 'static,
-{
-    service_handler(service)
-}

@@ -14,7 +14,7 @@ use crate::outlined::outlined;
 use crate::queue::typed::TypedQueue;
 use crate::stream::Stream;
 use crate::stream::typed::TypedStream;
-use crate::worker::consumer::forward::ForwardPart;
+use crate::worker::consumer::forward::{DEFAULT_BACKLOG, ForwardPart};
 use crate::worker::consumer::{ConsumerPart, Process, Rules, for_batches, for_events};
 use crate::worker::handler::Handler;
 use crate::worker::part::Part;
@@ -80,9 +80,8 @@ impl<E: Engine, T> TypedStream<E, T> {
         ByKey {
             stream: Stream::clone(self),
             jobs,
-            max_backlog: None,
+            max_backlog: DEFAULT_BACKLOG,
             starts_at_end: false,
-            allows_outbox: false,
         }
     }
 }
@@ -292,11 +291,8 @@ where
 pub struct ByKey<E, T> {
     stream: Stream<E>,
     jobs: Slots<E, T>,
-    max_backlog: Option<u32>,
+    max_backlog: u32,
     starts_at_end: bool,
-    /// Set by the deprecated registration methods. Setting a new policy on an outbox disables
-    /// ordering until the worker restarts.
-    pub(crate) allows_outbox: bool,
 }
 
 impl<E, T> ByKey<E, T> {
@@ -319,7 +315,7 @@ impl<E, T> ByKey<E, T> {
     /// The limit only applies while jobs are waiting for a slot or the queue is paused, so a stuck
     /// key can't block other keys. Defaults to 10,000. [`Worker::run`] fails if `jobs` is 0.
     pub fn max_backlog(mut self, jobs: u32) -> Self {
-        self.max_backlog = Some(jobs);
+        self.max_backlog = jobs;
         self
     }
 }
@@ -338,7 +334,8 @@ where
         let stream = self.stream;
         let queue = self.jobs.queue.clone();
         let max_backlog = self.max_backlog;
-        if queue.name() != &**queue.shared_name() && !self.allows_outbox {
+        // The engine orders the queue that is named after the consumer, and an outbox is stored under another name.
+        if queue.name() != &**queue.shared_name() {
             let outbox = queue.name().to_owned();
             worker.config_error = Some(Box::new(move || {
                 Err(Error::InvalidArgument {

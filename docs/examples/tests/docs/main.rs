@@ -14,7 +14,6 @@ mod agent;
 mod any_engine;
 mod architecture;
 mod checkout;
-mod deprecated;
 // Formatted for the page.
 #[rustfmt::skip]
 mod error_types;

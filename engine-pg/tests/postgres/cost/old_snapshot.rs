@@ -72,8 +72,13 @@ async fn single_claims_are_cheap_soon_after_batches_beside_an_old_snapshot() {
     // The jobs of the second round are late.
     for opts in [EnqueueOpts::default(), EnqueueOpts::default().run_at(1)] {
         for _ in 0..batches {
-            #[expect(deprecated, reason = "covers the calls that take `EnqueueOpts`")]
-            work.enqueue_batch(&[1; 1000], opts.clone()).await.unwrap();
+            work.clone()
+                .typed()
+                .each(&[1; 1000])
+                .__exact(opts.clone())
+                .send()
+                .await
+                .unwrap();
             let jobs = work.claim_batch("w", 1000).await.unwrap();
             assert_eq!(work.ack_batch(&jobs).await.unwrap(), 1000);
         }

@@ -191,8 +191,9 @@ async fn a_handle_finds_its_job_without_scanning_claims() {
         database.sql(scans).parse().unwrap()
     };
     // Surveys of watermarks read the index too, as often as claims are slow. A clock offset switches them off.
-    let options =
-        alkstore_postgres::PostgresOptions::new().clock_offset(std::sync::Arc::new(1.into()));
+    let options = alkstore_postgres::PostgresOptions::new().clock(
+        &alkstore::testing::Clock::from_offset(std::sync::Arc::new(1.into())),
+    );
     let store = crate::support::open_with(&database, options).await;
     let work = queue(&store, "work");
     work.clone().typed().each(&[1; 200]).send().await.unwrap();
@@ -236,11 +237,14 @@ async fn batches_on_the_same_jobs_do_not_deadlock() {
             let mut random = fastrand::Rng::with_seed(n);
             for _ in 0..15 {
                 let expire = EnqueueOpts::default().expires(Duration::from_secs(random.u64(0..2)));
-                #[expect(
-                    deprecated,
-                    reason = "the builder rounds times up and rejects expired jobs"
-                )]
-                queue.enqueue_batch(&payloads[..50], expire).await.unwrap();
+                queue
+                    .clone()
+                    .typed()
+                    .each(&payloads[..50])
+                    .__exact(expire)
+                    .send()
+                    .await
+                    .unwrap();
                 let mut jobs = queue.claim_batch("w", 60).await.unwrap();
                 random.shuffle(&mut jobs);
                 match random.u8(0..4) {

@@ -15,12 +15,15 @@ fn late_jobs(database: &Database<'_>) -> String {
     database.sql("SELECT coalesce(pg_sequence_last_value('alkstore.late_jobs_seq'), 0)")
 }
 
-#[expect(
-    deprecated,
-    reason = "the builder rounds times up and rejects expired jobs"
-)]
 async fn send(queue: &Queue<Postgres>, jobs: usize, opts: EnqueueOpts) {
-    queue.enqueue_batch(&vec![0; jobs], opts).await.unwrap();
+    queue
+        .clone()
+        .typed()
+        .each(&vec![0; jobs])
+        .__exact(opts)
+        .send()
+        .await
+        .unwrap();
 }
 
 /// A late job makes every claim scan from the start.

@@ -71,19 +71,16 @@ async fn a_job_starts_and_ends_while_transactions_on_its_key_overlap(
         "grouped" => opts = opts.group("g"),
         _ => {}
     }
+    let typed = work.clone().typed();
     let begin = async |n: i64| {
         let mut tx = store.begin_tx().await.unwrap();
-        #[expect(deprecated, reason = "covers the calls that take `EnqueueOpts`")]
-        let asked = work.enqueue_unique_tx(&mut tx, "k", &n, opts.clone(), how);
+        let job = typed.job(&n).unique("k", how).__exact(opts.clone());
+        let asked = job.send_tx(&mut tx);
         let outcome = soon(asked).await.unwrap().outcome;
         (tx, outcome)
     };
-    #[expect(deprecated, reason = "covers the calls that take `EnqueueOpts`")]
-    let id = work
-        .enqueue_unique("k", &0, opts.clone(), Keep)
-        .await
-        .unwrap()
-        .id;
+    let job = typed.job(&0).unique("k", Keep).__exact(opts.clone());
+    let id = job.send().await.unwrap().id;
     let (first, _) = begin(1).await;
     // The queue is busy: the claim gets all that it asks for.
     enqueue(&work, -1).await;

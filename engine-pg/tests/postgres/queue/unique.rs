@@ -284,7 +284,8 @@ async fn the_last_payload_runs_last() {
 async fn no_interleaving_makes_two_live_jobs_of_a_key() {
     let database = database();
     let clock = Arc::new(AtomicI64::new(0));
-    let options = || PostgresOptions::new().clock_offset(Arc::clone(&clock));
+    let options =
+        || PostgresOptions::new().clock(&alkstore::testing::Clock::from_offset(Arc::clone(&clock)));
     let stores = join_all((0..3).map(|_| open_with(&database, options()))).await;
     forbid_two_jobs(&database);
     let tasks = (0..9).map(|n| {
@@ -324,39 +325,29 @@ fn random_queue(store: &Store<Postgres>) -> Queue<Postgres> {
     store.queue("work", opts.max_attempts(2)).unwrap()
 }
 
-#[expect(
-    deprecated,
-    reason = "the builder rounds times up and rejects expired jobs"
-)]
-fn random_enqueue(random: &mut fastrand::Rng) -> (EnqueueOpts, OnConflict) {
-    let mut opts = EnqueueOpts::default().unique_for(Duration::from_secs(random.u64(0..2)));
+fn random_enqueue(random: &mut fastrand::Rng) -> (EnqueueOpts, Duration, OnConflict) {
+    let unique_for = Duration::from_secs(random.u64(0..2));
+    let mut opts = EnqueueOpts::default();
     if random.bool() {
         opts = opts.expires(Duration::from_secs(random.u64(0..3)));
     }
     let policies = [Keep, Replace, RunAgain];
-    (opts, policies[random.usize(0..3)])
+    (opts, unique_for, policies[random.usize(0..3)])
 }
 
-#[expect(
-    deprecated,
-    reason = "the builder rounds times up and rejects expired jobs"
-)]
 async fn enqueue_some(store: &Store<Postgres>, random: &mut fastrand::Rng) {
     let mut jobs = [("a", 1), ("b", 2), ("c", 3), ("a", 4), ("d", 5)];
     random.shuffle(&mut jobs);
-    let (opts, policy) = random_enqueue(random);
+    let (opts, unique_for, policy) = random_enqueue(random);
     let jobs = &jobs[..random.usize(1..5)];
-    let work = random_queue(store);
-    let enqueued = work.enqueue_unique_batch(jobs, opts, policy).await;
+    let work = random_queue(store).typed();
+    let batch = work.each(jobs).unique_by(|(key, _)| *key, policy);
+    let enqueued = batch.unique_for(unique_for).__exact(opts).send().await;
     assert_eq!(enqueued.unwrap().len(), jobs.len());
 }
 
-#[expect(
-    deprecated,
-    reason = "the builder rounds times up and rejects expired jobs"
-)]
 async fn enqueue_in_tx(store: &Store<Postgres>, random: &mut fastrand::Rng) {
-    let work = random_queue(store);
+    let work = random_queue(store).typed();
     let claimed = match random.bool() {
         true => work.claim_one("w").await.unwrap(),
         false => None,
@@ -365,9 +356,9 @@ async fn enqueue_in_tx(store: &Store<Postgres>, random: &mut fastrand::Rng) {
     let done = async {
         for _ in 0..random.u8(0..3) {
             let key = ["a", "b", "c", "d"][random.usize(0..4)];
-            let (opts, policy) = random_enqueue(random);
-            work.enqueue_unique_tx(&mut tx, key, &6, opts, policy)
-                .await?;
+            let (opts, unique_for, policy) = random_enqueue(random);
+            let job = work.job(&6).unique(key, policy).unique_for(unique_for);
+            job.__exact(opts).send_tx(&mut tx).await?;
         }
         if let Some(job) = &claimed {
             tx.ack_tx(job).await?;

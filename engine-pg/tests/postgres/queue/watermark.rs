@@ -57,20 +57,31 @@ impl Processes {
         }
     }
 
-    #[expect(
-        deprecated,
-        reason = "the builder rounds times up and rejects expired jobs"
-    )]
     async fn step(&mut self) {
         let (queue, options) = (self.queue(), self.options());
         match self.random.u8(..100) {
             0..25 => drop(queue.enqueue(&1, options).await.unwrap()),
-            25..30 => drop(queue.enqueue_batch(&[1; 12], options).await.unwrap()),
+            25..30 => drop(
+                queue
+                    .clone()
+                    .typed()
+                    .each(&[1; 12])
+                    .__exact(options)
+                    .send()
+                    .await
+                    .unwrap(),
+            ),
             // Commits after later jobs were claimed.
             30..33 if self.open.len() < 4 => {
                 let store = &self.stores[self.random.usize(..2)];
                 let mut tx = store.begin_tx().await.unwrap();
-                queue.enqueue_tx(&mut tx, &1, options).await.unwrap();
+                queue
+                    .typed()
+                    .job(&1)
+                    .__exact(options)
+                    .send_tx(&mut tx)
+                    .await
+                    .unwrap();
                 self.open.push(tx);
             }
             33..40 if !self.open.is_empty() => {

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use alkstore::{
-    BoxedEngine, BoxedStore, EnqueueOpts, HOUR, JobState, OnConflict, Queue, QueueOpts, Result,
-};
+use alkstore::{BoxedEngine, BoxedStore, HOUR, JobState, OnConflict, Queue, QueueOpts, Result};
 use axum::Router;
 use rstest::rstest;
 
@@ -25,7 +23,7 @@ struct Mail {
 impl Mail {
     async fn open(store: &BoxedStore) -> Result<Self> {
         let queue = store.queue("mail", QueueOpts::default())?;
-        queue.enqueue_batch(&[0; 4], EnqueueOpts::default()).await?;
+        queue.clone().typed().each(&[0; 4]).send().await?;
         let [site, _] = dashboards(store);
         Ok(Self { queue, site })
     }

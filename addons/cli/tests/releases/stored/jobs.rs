@@ -86,7 +86,7 @@ pub(super) async fn check_plain(target: Target, now: i64, expected: &[Value]) ->
     store.close().await;
 
     let store = target.open(now + 86_400).await?;
-    store.worker("new", ()).schedules().drain().await?;
+    store.worker("new", ()).schedules().drain_now().await?;
     assert_eq!(drain(&store, "ticks").await?, [7]);
     store.close().await;
 
@@ -107,7 +107,8 @@ pub(super) async fn check_keys(target: Target, expected: &[Value]) -> Result<()>
         ("pending", EnqueueOutcome::Kept),
         ("dead", EnqueueOutcome::New),
     ] {
-        let enqueued = index.enqueue_unique(key, "new", EnqueueOpts::default(), OnConflict::Keep);
+        let index = index.clone().typed();
+        let enqueued = index.job(&"new").unique(key, OnConflict::Keep).send();
         assert_eq!(enqueued.await?.outcome, outcome, "{key}");
     }
     assert!(index.claim_one("new").await?.is_none());
@@ -135,7 +136,8 @@ pub(super) async fn check_policies(target: Target, now: i64, expected: &[Value])
     assert_eq!(job.output_as::<String>()?.as_deref(), Some("report.csv"));
 
     let sync = store.queue("sync", QueueOpts::default())?;
-    let unique = || sync.enqueue_unique("key", "new", EnqueueOpts::default(), OnConflict::Keep);
+    let typed = sync.clone().typed();
+    let unique = || typed.job(&"new").unique("key", OnConflict::Keep).send();
     assert_eq!(unique().await?.outcome, EnqueueOutcome::Kept);
     assert_eq!(drain(&store, "sync").await?, ["free 1", "free 2"]);
     assert_eq!(unique().await?.outcome, EnqueueOutcome::New);
@@ -149,7 +151,7 @@ pub(super) async fn check_policies(target: Target, now: i64, expected: &[Value])
     assert_eq!(drain(&store, "sync").await?, ["held 1", "held 2"]);
 
     // The stored claim takes one of the five that the limit allows.
-    sync.enqueue_batch(&[0; 5], EnqueueOpts::default()).await?;
+    sync.clone().typed().each(&[0; 5]).send().await?;
     assert_eq!(sync.ack_batch(&sync.claim_batch("new", 5).await?).await?, 4);
     assert_eq!(drain(&store, "sync").await?, [0]);
     store.close().await;
@@ -162,10 +164,10 @@ pub(super) async fn check_policies(target: Target, now: i64, expected: &[Value])
     let next_tick = stored_tick + if is_friday { 3 * 86_400 } else { 86_400 };
     let store = target.open(next_tick + 60).await?;
     let exports = store.queue("exports", QueueOpts::default())?;
-    store.worker("new", ()).schedules().drain().await?;
+    store.worker("new", ()).schedules().drain_now().await?;
     assert!(exports.claim_one("new").await?.is_none());
     assert!(store.resume_schedule("report").await?);
-    store.worker("new", ()).schedules().drain().await?;
+    store.worker("new", ()).schedules().drain_now().await?;
     let fired = exports.claim_batch("new", 5).await?;
     assert_eq!(
         (fired.len(), fired[0].boundary(), fired[0].payload_as()?),

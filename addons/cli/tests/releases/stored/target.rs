@@ -69,11 +69,13 @@ impl Target {
         Ok(match self {
             Self::Sqlite(folder) => {
                 let path = folder.path().join("app.db");
-                let options = SqliteOptions::new().clock_offset(offset);
+                let options =
+                    SqliteOptions::new().clock(&alkstore::testing::Clock::from_offset(offset));
                 Store::new(options.open(&path.to_string_lossy()).await?).boxed()
             }
             Self::Postgres(database) => {
-                let options = PostgresOptions::new().clock_offset(offset);
+                let options =
+                    PostgresOptions::new().clock(&alkstore::testing::Clock::from_offset(offset));
                 Store::new(options.open(&database.url()).await?).boxed()
             }
         })

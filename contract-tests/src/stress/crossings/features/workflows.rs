@@ -134,15 +134,14 @@ impl Runs {
             queue(store, RUNS)?,
             round.patiently(async || store.begin_tx().await).await?,
         );
-        #[expect(deprecated, reason = "also runs on engines without `RunControl`")]
-        let is_sent = match rng.bool() {
-            true => queue.signal_tx(&mut tx, id, "next", &signals).await?,
-            false => {
-                queue
-                    .signal_unique_tx(&mut tx, &number.to_string(), "next", &signals)
-                    .await?
-            }
+        let workflow = match rng.bool() {
+            true => queue.workflow(id),
+            false => queue.workflow_by_key(&number.to_string()),
         };
+        let outcome = workflow
+            .signal_untyped_tx(&mut tx, "next", &signals)
+            .await?;
+        let is_sent = outcome != alkstore::SignalOutcome::NotFound;
         round.linger(rng.u64(..30)).await;
         if one_in(rng, 6) {
             return tx.rollback().await;

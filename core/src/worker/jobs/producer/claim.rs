@@ -88,7 +88,7 @@ impl<E: Engine> Producer<'_, E> {
         let now = shared.now();
         self.record_slot_usage(&jobs, plan);
         let database_time = jobs.first().and_then(|job| job.claimed_at);
-        let run_limit = self.part.options.run_limit.or(shared.limits.attempt);
+        let run_limit = self.part.options.run_limit;
         let jobs = Vec::from_iter(jobs.into_iter().map(|job| {
             let job = queue.named(job);
             telemetry::started(&job.queue, queue_time(&job));

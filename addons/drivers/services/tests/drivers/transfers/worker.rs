@@ -231,7 +231,9 @@ fn is_postgres(url: &str) -> bool {
 
 async fn open_postgres(url: &str, offset_s: i64) -> Store<Postgres> {
     let options = PostgresOptions::new()
-        .clock_offset(Arc::new(offset_s.into()))
+        .clock(&alkstore::testing::Clock::from_offset(Arc::new(
+            offset_s.into(),
+        )))
         .reread_interval(REREAD)
         .acquire_timeout(TIMEOUT)
         .operation_timeout(TIMEOUT);
@@ -240,7 +242,9 @@ async fn open_postgres(url: &str, offset_s: i64) -> Store<Postgres> {
 
 async fn open_sqlite(path: &str, offset_s: i64) -> Store<Sqlite> {
     let options = SqliteOptions::new()
-        .clock_offset(Arc::new(offset_s.into()))
+        .clock(&alkstore::testing::Clock::from_offset(Arc::new(
+            offset_s.into(),
+        )))
         .synchronous(Synchronous::Normal)
         .busy_timeout(TIMEOUT);
     Store::new(options.open(path).await.unwrap())
