@@ -247,7 +247,7 @@ pub(super) async fn a_cron_schedule_outlasts_a_clock_that_goes_back<H: Harness>(
     }
 }
 
-/// A leader of an earlier release, or one without the feature `cron`, keeps the lead and leaves schedules overdue.
+/// A leader that was built without the feature `cron` keeps the lead and leaves schedules overdue.
 // Guarantees: CR16
 pub(super) async fn a_standby_fires_cron_schedules_that_the_leader_leaves<H: Harness>(h: &H) {
     let store = open_at(h, MONDAY + 10).await;

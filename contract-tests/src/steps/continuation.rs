@@ -145,8 +145,8 @@ pub(super) async fn a_continuation_is_refused_while_children_are_live<H: Harness
     runs.assert_tidy(h).await;
 }
 
-/// Before the first continuation, a step's key is the one from release 0.1.3. Each continuation has
-/// its own key although the payload is the same, and keeps that key through a requeue.
+/// Before the first continuation, a step's key has the form that stored workflows rely on. Each continuation
+/// has its own key although the payload is the same, and keeps that key through a requeue.
 // Guarantees: WC7
 pub(super) async fn each_continuation_has_its_own_step_keys<H: Harness>(h: &H) {
     let runs = open(h).await;

@@ -119,9 +119,6 @@ impl<'a, E: Engine, T: Serialize> JobBuilder<'a, E, T> {
 /// options, the job builder's `priority`, `max_attempts` and `expires`, and its
 /// [scheduled time](crate::Job::boundary_time).
 ///
-/// Storing a schedule can raise the schema version. Opening the database then requires at least
-/// 0.1.2 for `cron`, or 0.1.3 for `every` and `skip_while_live`.
-///
 /// # Errors
 ///
 /// - [`Error::InvalidName`](crate::Error::InvalidName) or

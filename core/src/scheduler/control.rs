@@ -18,9 +18,6 @@ impl<E: Engine> Store<E> {
     ///
     /// The schedule stays paused until you resume it, even if it is registered again.
     ///
-    /// The first pause raises the schema version, after which releases before 0.1.2 can't open the
-    /// database.
-    ///
     /// # Errors
     ///
     /// Returns [`Error::InvalidName`] or [`Error::ReservedName`] for a bad name, and

@@ -125,7 +125,7 @@ impl<E: Engine> Runner<'_, E> {
     }
 
     /// Shortens an overlong lease, and fires cron schedules that the leader has left overdue. The
-    /// leader may be an older release or lack the `cron` feature. Row locks prevent double firing.
+    /// leader may lack the `cron` feature. Row locks prevent double firing.
     async fn check_leader(&self) -> Result<()> {
         let engine = self.store.engine_if_open()?;
         shorten_lease(engine).await?;

@@ -1,4 +1,4 @@
-//! Cron expressions that begin with seconds. They are stored with five fields, which every release reads.
+//! Cron expressions that begin with seconds. They are stored with five fields, like all others.
 
 use crate::error::{Error, Result, excerpt};
 

@@ -121,8 +121,8 @@ pub(crate) struct FailedTries {
     pub(super) is_polling: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_permanent: bool,
-    /// Set on the final failure if the job was never a child or a member. Older releases never set it, and
-    /// their errors may not name a later step. See [`Restart::only_retries`](crate::Restart::only_retries).
+    /// Set on the final failure if the job was never a child or a member. Failures that older releases stored
+    /// lack it, and their errors may not name a later step. See [`Restart::only_retries`](crate::Restart::only_retries).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_standalone: bool,
     /// Set on the final failure if the job has a unique key, which a requeue can discard.
