@@ -77,7 +77,7 @@ fn store_calls<E: Engine>(store: &Store<E>) -> Vec<Call<'_>> {
 
 /// Returns the same operations as direct calls of the engine, with the encoding that a store does.
 fn engine_calls(engine: &NoopEngine) -> Vec<Call<'_>> {
-    use alkstore::engine::{After, ClaimRequest, JobSettings, NewJob, Notify, RunAt, Streams};
+    use alkstore::engine::{After, ClaimRequest, Enqueue, JobSettings, Notify, Streams};
     let settings = JobSettings {
         visibility_timeout_s: 300,
         max_attempts: 3,
@@ -90,16 +90,8 @@ fn engine_calls(engine: &NoopEngine) -> Vec<Call<'_>> {
             "enqueue",
             Box::new(move || {
                 let payload = serde_json::to_vec(PAYLOAD).expect("it encodes");
-                let job = NewJob {
-                    queue: "mail",
-                    payload: &payload,
-                    run_at: RunAt::Now,
-                    priority: 0,
-                    expires: None,
-                    settings,
-                    headers: None,
-                };
-                black_box(&poll_once!(engine.insert_jobs(Scope::AutoCommit, &[job])));
+                let job = Enqueue::new("mail", &payload, settings);
+                black_box(&poll_once!(engine.enqueue_jobs(Scope::AutoCommit, &[job])));
             }),
         ),
         (
@@ -110,7 +102,7 @@ fn engine_calls(engine: &NoopEngine) -> Vec<Call<'_>> {
                     worker: "worker",
                     limit: 1,
                 };
-                black_box(&poll_once!(engine.claim_jobs(&[request])));
+                black_box(&poll_once!(engine.claim_bounded(&[request.into()])));
             }),
         ),
         (

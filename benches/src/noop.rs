@@ -6,10 +6,10 @@ use std::any::Any;
 use std::time::Duration;
 
 use alkstore::engine::{
-    Advance, After, Backend, Batch, BatchError, Batches, Batching, ClaimId, ClaimRequest,
-    Completion, Enqueue, Locks, NewEvent, NewJob, NewSchedule, Notify, Queues, Results,
-    ScheduleSnapshot, Schedules, Scope, Streams, SweepStep, Topic, TopicSet, Transaction, TrimStep,
-    UniqueJob, WakeHub, Write, Written,
+    Advance, After, Backend, Batch, BatchError, Batches, Batching, BoundedClaim, ClaimId, Enqueue,
+    KeyedEnqueue, Locks, NewEvent, NewSchedule, Notify, Queues, Results, ScheduleSnapshot,
+    Schedules, Scope, Settlement, Sharing, Streams, SweepStep, Topic, TopicSet, Transaction,
+    TrimStep, WakeHub, Write, Written,
 };
 use alkstore::{EnqueueOutcome, Enqueued, Error, Job, Result, StreamEvent, WakeReceiver};
 
@@ -73,30 +73,22 @@ impl Queues for NoopEngine {
         Ok(Results::from_elem(1, jobs.len()))
     }
 
-    async fn insert_jobs(
-        &self,
-        _scope: Scope<'_, NoopConnection>,
-        jobs: &[NewJob<'_>],
-    ) -> Result<Results<i64>> {
-        Ok(Results::from_elem(1, jobs.len()))
-    }
-
-    async fn claim_jobs(&self, _requests: &[ClaimRequest<'_>]) -> Result<Vec<Vec<Job>>> {
+    async fn claim_bounded(&self, _claims: &[BoundedClaim<'_>]) -> Result<Vec<Vec<Job>>> {
         Ok(Vec::new())
     }
 
-    async fn complete_claims(
+    async fn settle_claims(
         &self,
         _scope: Scope<'_, NoopConnection>,
-        completions: &[Completion<'_>],
+        settlements: &[Settlement<'_>],
     ) -> Result<Results<bool>> {
-        Ok(Results::from_elem(true, completions.len()))
+        Ok(Results::from_elem(true, settlements.len()))
     }
 
-    async fn insert_unique(
+    async fn enqueue_keyed(
         &self,
         _scope: Scope<'_, NoopConnection>,
-        jobs: &[UniqueJob<'_>],
+        jobs: &[KeyedEnqueue<'_>],
     ) -> Result<Results<Enqueued>> {
         let new = |_| Enqueued::new(1, EnqueueOutcome::New);
         Ok(jobs.iter().map(new).collect())
@@ -285,14 +277,12 @@ impl Batches for NoopEngine {
     }
 
     async fn write_batch(&self, mut batch: Batch<'_>) -> Result<Vec<Written>, BatchError> {
-        let writes = batch.begin(|_, _| true);
-        let written = |write| match write {
-            Write::Insert(_) => Written::Inserted(1),
-            Write::Append(_) => Written::Appended(1),
-            Write::Complete(_) => Written::Completed(true),
-            Write::Claim(_) => Written::Claimed(Vec::new()),
-        };
-        Ok(writes.into_iter().map(written).collect())
+        let writes = batch.take(Sharing::AnyKinds);
+        let jobs = writes.jobs.iter().map(|_| Written::Inserted(1));
+        let events = writes.events.iter().map(|_| Written::Appended(1));
+        let ends = writes.settlements.iter().map(|_| Written::Completed(true));
+        let claims = writes.claims.iter().map(|_| Written::Claimed(Vec::new()));
+        Ok(writes.results(jobs.chain(events).chain(ends).chain(claims)))
     }
 
     async fn release_claims(&self, _claims: &[ClaimId<'_>]) -> Result<()> {

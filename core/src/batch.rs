@@ -46,7 +46,7 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
 use crate::background::cleanup::CLEANUP_TIMEOUT;
-use crate::engine::{Batches, Change, Results, Written};
+use crate::engine::{Batches, Results, Write, Written};
 use crate::error::{Error, Result};
 use crate::outlined::outlined;
 use crate::runtime::LONGEST_WAIT;
@@ -78,7 +78,7 @@ pub(crate) async fn batched<'i, E: Batches, I: Copy, T>(
     lanes: &Arc<Lanes>,
     engine: &E,
     items: &[I],
-    write: impl Fn(I) -> Change<'i>,
+    write: impl Fn(I) -> Write<'i>,
     alone: impl Future<Output = Result<T>>,
     results: impl FnOnce(Results<Written>) -> T,
 ) -> Result<T> {
@@ -107,14 +107,14 @@ pub(crate) async fn batched<'i, E: Batches, I: Copy, T>(
     };
     // If the caller were dropped halfway through a claim, nobody would release the jobs. So a claim
     // that takes several polls always runs as a batch, which can outlive the caller.
-    let must_outlive_caller = !batching.inline && matches!(first, Change::Claim(_));
+    let must_outlive_caller = !batching.inline && matches!(first, Write::Claim(_));
     if is_alone && !must_outlive_caller {
         return alone.await;
     }
     let deadline = deadline_after(batching.timeout);
     let (sender, outcome) = oneshot::channel();
     let writes = items.iter().map(|item| write(*item).into()).collect();
-    let is_claim = |item: &I| matches!(write(*item), Change::Claim(_));
+    let is_claim = |item: &I| matches!(write(*item), Write::Claim(_));
     // If this future is dropped, closing the store should wait for its jobs to be released.
     let cleanup = items
         .iter()
@@ -136,7 +136,7 @@ pub(crate) async fn batched<'i, E: Batches, I: Copy, T>(
         key,
         outcome,
     };
-    let timed_out = || Err(first.with_write(|write| engine.timeout_error(write)));
+    let timed_out = || Err(engine.timeout_error(&first));
     // Boxing the slow path keeps the future small for calls that run directly.
     match outlined(waiting.wait(call, guard, is_alone)).await? {
         Some(Outcome::Done(written)) => written.map(results),

@@ -46,10 +46,10 @@ impl Batches for Postgres {
 
     fn lane(&self, write: &Write<'_>) -> u64 {
         match write {
-            Write::Insert(_) => 0,
             Write::Append(event) => lane_of(event.stream) & !MAY_USE_RESERVED,
-            Write::Complete(completion) => lane_of(completion.claim.queue) | MAY_USE_RESERVED,
-            Write::Claim(request) => lane_of(request.queue) | MAY_USE_RESERVED,
+            Write::Complete(end) => lane_of(end.claim.queue) | MAY_USE_RESERVED,
+            Write::Claim(claim) => lane_of(claim.request.queue) | MAY_USE_RESERVED,
+            _ => 0,
         }
     }
 

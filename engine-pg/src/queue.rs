@@ -25,10 +25,9 @@ mod workflow;
 use std::time::Duration;
 
 use alkstore::engine::{
-    Adapter, BoundedClaim, CancelOutcome, CancelTarget, ClaimId, ClaimRequest, Completion, Enqueue,
-    HandedOver, KeyedEnqueue, NewFanIn, NewJob, NewSignal, NewStep, Progress, Queues, RequeuedJob,
-    Results, Rollback, RunAddress, RunEnd, RunFilter, RunIds, RunPage, SavedStep, Settlement,
-    SweepStep, UniqueJob,
+    BoundedClaim, CancelOutcome, CancelTarget, ClaimId, Enqueue, HandedOver, KeyedEnqueue,
+    NewFanIn, NewSignal, NewStep, Progress, Queues, RequeuedJob, Results, Rollback, RunAddress,
+    RunEnd, RunFilter, RunIds, RunPage, SavedStep, Settlement, SweepStep,
 };
 use alkstore::{EndedMember, Enqueued, FanIn, Job, Policy, Result, Signal, Step};
 use futures::future::BoxFuture;
@@ -105,10 +104,6 @@ impl Queues for Postgres {
         jobs: &[KeyedEnqueue<'_>],
     ) -> Result<Results<Enqueued>> {
         self.insert_keyed(scope, jobs).await
-    }
-
-    async fn claim_jobs(&self, requests: &[ClaimRequest<'_>]) -> Result<Vec<Vec<Job>>> {
-        Adapter(self).claim_jobs(requests).await
     }
 
     async fn claim_bounded(&self, claims: &[BoundedClaim<'_>]) -> Result<Vec<Vec<Job>>> {
@@ -382,34 +377,5 @@ impl Queues for Postgres {
 
     fn apply_statement(&self) -> Option<String> {
         Some(self.inner().statements.apply.clone())
-    }
-
-    async fn insert_jobs(&self, scope: Scope<'_>, jobs: &[NewJob<'_>]) -> Result<Results<i64>> {
-        Adapter(self).insert_jobs(scope, jobs).await
-    }
-
-    async fn insert_unique(
-        &self,
-        scope: Scope<'_>,
-        jobs: &[UniqueJob<'_>],
-    ) -> Result<Results<Enqueued>> {
-        Adapter(self).insert_unique(scope, jobs).await
-    }
-
-    async fn complete_claims(
-        &self,
-        scope: Scope<'_>,
-        ends: &[Completion<'_>],
-    ) -> Result<Results<bool>> {
-        Adapter(self).complete_claims(scope, ends, &[]).await
-    }
-
-    async fn ack_with_outputs(
-        &self,
-        scope: Scope<'_>,
-        acks: &[Completion<'_>],
-        outputs: &[Option<&[u8]>],
-    ) -> Result<Results<bool>> {
-        Adapter(self).complete_claims(scope, acks, outputs).await
     }
 }

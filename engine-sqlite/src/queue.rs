@@ -20,10 +20,10 @@ pub(crate) mod workflow;
 use std::time::{Duration, Instant};
 
 use alkstore::engine::{
-    __claims_clean_up, Adapter, BoundedClaim, CancelTarget, ClaimId, ClaimRequest, Completion,
-    Enqueue, KeyedEnqueue, MAX_EXPIRED_PER_CLAIM, NewFanIn, NewJob, NewSignal, NewStep, Outcome,
-    Progress, Queues, RequeuedJob, Results, Rollback, RunAddress, RunEnd, RunFilter, RunIds,
-    RunPage, SavedStep, Settlement, SweepStep, Topic, UniqueJob, outlined,
+    __claims_clean_up, BoundedClaim, CancelTarget, ClaimId, Enqueue, KeyedEnqueue,
+    MAX_EXPIRED_PER_CLAIM, NewFanIn, NewSignal, NewStep, Outcome, Progress, Queues, RequeuedJob,
+    Results, Rollback, RunAddress, RunEnd, RunFilter, RunIds, RunPage, SavedStep, Settlement,
+    SweepStep, Topic, outlined,
 };
 use alkstore::{CancelOutcome, EndedMember, Enqueued, FanIn, Job, Policy, Result, Signal, Step};
 
@@ -82,10 +82,6 @@ impl Queues for Sqlite {
         self.database()
             .write_with_wakes(scope, Several, "enqueueing", run)
             .await
-    }
-
-    async fn claim_jobs(&self, requests: &[ClaimRequest<'_>]) -> Result<Vec<Vec<Job>>> {
-        Adapter(self).claim_jobs(requests).await
     }
 
     async fn claim_bounded(&self, claims: &[BoundedClaim<'_>]) -> Result<Vec<Vec<Job>>> {
@@ -558,34 +554,5 @@ impl Queues for Sqlite {
 
     fn apply_statement(&self) -> Option<String> {
         Some(crate::APPLY.to_owned())
-    }
-
-    async fn insert_jobs(&self, scope: Scope<'_>, jobs: &[NewJob<'_>]) -> Result<Results<i64>> {
-        Adapter(self).insert_jobs(scope, jobs).await
-    }
-
-    async fn insert_unique(
-        &self,
-        scope: Scope<'_>,
-        jobs: &[UniqueJob<'_>],
-    ) -> Result<Results<Enqueued>> {
-        Adapter(self).insert_unique(scope, jobs).await
-    }
-
-    async fn complete_claims(
-        &self,
-        scope: Scope<'_>,
-        ends: &[Completion<'_>],
-    ) -> Result<Results<bool>> {
-        Adapter(self).complete_claims(scope, ends, &[]).await
-    }
-
-    async fn ack_with_outputs(
-        &self,
-        scope: Scope<'_>,
-        acks: &[Completion<'_>],
-        outputs: &[Option<&[u8]>],
-    ) -> Result<Results<bool>> {
-        Adapter(self).complete_claims(scope, acks, outputs).await
     }
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use alkstore::engine::{
-    Advance, Backend as _, DueSchedule, NewJob, Queues as _, RunAt, ScheduleSnapshot,
-    Schedules as _, Scope, TopicSet, Transaction as _,
+    Advance, Backend as _, DueSchedule, Enqueue, Queues as _, ScheduleSnapshot, Schedules as _,
+    Scope, TopicSet, Transaction as _,
 };
 use alkstore::{Result, ScheduleOpts};
 use proptest::option;
@@ -125,7 +125,7 @@ impl<H: Harness> EngineUnderTest<'_, H> {
         for ((due, (fires, _)), moved) in std::iter::zip(&snapshot.due, &steps).zip(&moved) {
             jobs.extend((0..*fires).filter(|_| *moved).map(|_| job(due)));
         }
-        let ids = engine.insert_jobs(Scope::InTx(tx.conn()), &jobs).await?;
+        let ids = engine.enqueue_jobs(Scope::InTx(tx.conn()), &jobs).await?;
         let fired = if commit {
             tx.commit(TopicSet::default()).await?;
             self.known.enqueued(&ids)
@@ -149,16 +149,11 @@ fn step(due: &DueSchedule, now: i64) -> (i64, i64) {
     (passed.min(MAX_FIRES), due.next_at.saturating_add(to))
 }
 
-fn job(due: &DueSchedule) -> NewJob<'_> {
-    NewJob {
-        queue: &due.queue,
-        payload: &due.payload,
-        run_at: RunAt::Now,
-        priority: due.priority,
-        expires: due.expires,
-        settings: due.settings,
-        headers: None,
-    }
+fn job(due: &DueSchedule) -> Enqueue<'_> {
+    let mut job = Enqueue::new(&due.queue, &due.payload, due.settings);
+    job.priority = due.priority;
+    job.expires = due.expires;
+    job
 }
 
 /// Sorts schedules with the same boundary, whose order is not defined, and removes the parts of a

@@ -1,4 +1,4 @@
-use alkstore::engine::{BoundedClaim, ClaimId, ClaimRequest, Completion, Outcome, Queues, Scope};
+use alkstore::engine::{BoundedClaim, ClaimId, ClaimRequest, Outcome, Queues, Scope, Settlement};
 use alkstore::{EnqueueOpts, Error, JobState, QueueOpts};
 
 use super::*;
@@ -228,7 +228,8 @@ pub(super) async fn an_engine_handles_many_requests_in_one_call<H: Harness>(h: &
         request("work", "e", 9),
         request("work", "f", 9),
     ];
-    let claimed = store.engine().claim_jobs(&requests).await.unwrap();
+    let claims = requests.map(BoundedClaim::from);
+    let claimed = store.engine().claim_bounded(&claims).await.unwrap();
     let got: Vec<Vec<i64>> = claimed
         .iter()
         .map(|jobs| jobs.iter().map(|job| job.id).collect())
@@ -241,10 +242,10 @@ pub(super) async fn an_engine_handles_many_requests_in_one_call<H: Harness>(h: &
         );
     }
 
-    let end = |queue, id, claims, outcome| Completion {
-        claim: ClaimId { queue, id, claims },
-        outcome,
-        unique: false,
+    let end = |queue, id, claims, outcome| {
+        let mut end = Settlement::release(ClaimId { queue, id, claims });
+        end.outcome = outcome;
+        end
     };
     let ends = [
         end("work", here[0], 1, Outcome::Done),
@@ -265,7 +266,7 @@ pub(super) async fn an_engine_handles_many_requests_in_one_call<H: Harness>(h: &
     ];
     let ended = store
         .engine()
-        .complete_claims(Scope::AutoCommit, &ends)
+        .settle_claims(Scope::AutoCommit, &ends)
         .await
         .unwrap();
     assert_eq!(ended[..], [true, true, false, false, false, true, true]);
@@ -281,12 +282,12 @@ pub(super) async fn an_engine_handles_many_requests_in_one_call<H: Harness>(h: &
     );
 
     assert_eq!(
-        store.engine().claim_jobs(&[]).await.unwrap(),
+        store.engine().claim_bounded(&[]).await.unwrap(),
         [[]; 0] as [[Job; 0]; 0]
     );
-    let ended = store.engine().complete_claims(Scope::AutoCommit, &[]).await;
+    let ended = store.engine().settle_claims(Scope::AutoCommit, &[]).await;
     assert!(ended.unwrap().is_empty());
-    let ids = store.engine().insert_jobs(Scope::AutoCommit, &[]).await;
+    let ids = store.engine().enqueue_jobs(Scope::AutoCommit, &[]).await;
     assert!(ids.unwrap().is_empty());
 }
 

@@ -2,7 +2,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use alkstore::engine::{Completion, Outcome, Queues as _, Scope};
+use alkstore::engine::{Queues as _, Scope, Settlement};
 use alkstore::{Engine, EnqueueOpts, EnqueueOutcome, OnConflict, Queue, Tx};
 use futures::future::join_all;
 
@@ -175,14 +175,10 @@ async fn acking<E: Engine>(store: &Store<E>, claim: &JobHandle<E>) -> Tx<E> {
 /// worker's claim that is recovering the job, which we can't pause midway.
 async fn releasing<E: Engine>(store: &Store<E>, claim: &JobHandle<E>) -> Tx<E> {
     let mut tx = store.begin_tx().await.unwrap();
-    let release = [Completion {
-        claim: claim_id(claim),
-        outcome: Outcome::Release { delay: 0 },
-        unique: false,
-    }];
+    let release = [Settlement::release(claim_id(claim))];
     let released = store
         .engine()
-        .complete_claims(Scope::InTx(tx.connection()), &release);
+        .settle_claims(Scope::InTx(tx.connection()), &release);
     assert!(released.await.unwrap()[0], "the claim is valid");
     tx
 }

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use alkstore::engine::{
-    Batch, BatchError, Batches, Batching, ClaimId, Completion, SavedStep, Scope, Sharing, Topic,
-    TopicSet, Write, Writes, Written,
+    Batch, BatchError, Batches, Batching, ClaimId, SavedStep, Scope, Sharing, Topic, TopicSet,
+    Write, Writes, Written,
 };
 use alkstore::{Error, Result};
 
 use super::database::Work;
-use super::queue::{as_new_job, packed_headers};
 use super::{Fault, Reference};
 
 impl Batches for Reference {
@@ -77,17 +76,12 @@ impl Batches for Reference {
 impl Work<'_> {
     /// Executes writes, and returns their results in the order of the kinds.
     fn write_all(&mut self, writes: &Writes<'_>) -> Vec<Written> {
-        let headers = Vec::from_iter(writes.jobs.iter().map(packed_headers));
-        let jobs = writes.jobs.iter().zip(&headers);
-        let jobs = Vec::from_iter(jobs.map(|(job, headers)| as_new_job(job, headers.as_deref())));
-        let ends = Vec::from_iter(writes.settlements.iter().map(|end| Completion {
-            claim: end.claim,
-            outcome: end.outcome,
-            unique: end.has_effects,
-        }));
-        let ids = self.insert_jobs(&jobs).into_iter().map(Written::Inserted);
+        let ids = self
+            .insert_jobs(&writes.jobs)
+            .into_iter()
+            .map(Written::Inserted);
         let offsets = self.append_events(&writes.events).into_iter();
-        let ended = self.complete_claims(&ends).into_iter();
+        let ended = self.settle_claims(&writes.settlements).into_iter();
         let is_stored = |step| self.save_step(step) != SavedStep::ClaimLost;
         let saved = Vec::from_iter(writes.steps.iter().map(is_stored));
         ids.chain(offsets.map(Written::Appended))

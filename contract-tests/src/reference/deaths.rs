@@ -1,6 +1,6 @@
 //! Notices of deaths.
 
-use alkstore::engine::{EXPIRED, NewJob, RunAt, notices_queue};
+use alkstore::engine::{EXPIRED, Enqueue, notices_queue};
 
 use super::Fault;
 use super::database::Work;
@@ -21,15 +21,12 @@ impl Drop for Work<'_> {
             };
             let (id, attempts, error) = (job.id, job.attempts, serde_json::Value::from(error));
             let head = format!(r#"{{"id":{id},"attempts":{attempts},"error":{error},"payload":"#);
-            self.insert_jobs(&[NewJob {
-                queue: &notices_queue(&job.queue),
-                payload: &[head.as_bytes(), &job.payload, b"}"].concat(),
-                run_at: RunAt::Now,
-                priority: 0,
-                expires: None,
-                settings: *settings,
-                headers: job.headers.encode().ok().flatten().as_deref(),
-            }]);
+            let queue = notices_queue(&job.queue);
+            let payload = [head.as_bytes(), &job.payload, b"}"].concat();
+            let headers = job.headers.encode().ok().flatten();
+            let mut notice = Enqueue::new(&queue, &payload, *settings);
+            notice.headers = headers.as_deref();
+            self.insert_jobs(&[notice]);
         }
         self.follow_runs();
     }

@@ -1,6 +1,6 @@
 //! Fan-ins. A claim lets their follow-ups run, and deletes those that are over.
 
-use alkstore::engine::{EXPIRED, EXPORT_PAGE_BYTES, Enqueue, NewFanIn, NewJob, Topic};
+use alkstore::engine::{EXPIRED, EXPORT_PAGE_BYTES, Enqueue, NewFanIn, Topic};
 use alkstore::{EndedMember, FanIn, Job, JobState, MemberEnd};
 
 use super::Fault;
@@ -44,21 +44,8 @@ impl Work<'_> {
     }
 
     fn enqueue(&mut self, new: &Enqueue<'_>) -> Job {
-        let ids = self.insert_jobs(&[NewJob {
-            queue: new.queue,
-            payload: new.payload,
-            run_at: new.run_at,
-            priority: new.priority,
-            expires: new.expires,
-            settings: new.settings,
-            headers: new.headers,
-        }]);
-        let mut job = self.state.jobs[&ids[0]].clone();
-        if let Some(group) = new.group {
-            (job.state, job.group, job.place) =
-                (JobState::Waiting, Some(group.into()), new.requeued_to);
-        }
-        job
+        let ids = self.insert_jobs(&[*new]);
+        self.state.jobs[&ids[0]].clone()
     }
 
     pub(super) fn member_died(&mut self, job: &Job) {

@@ -235,9 +235,13 @@ impl Work<'_> {
     }
 
     /// Deletes an acked job, and keeps it if its queue says so.
-    pub(super) fn ack(&mut self, id: i64) {
-        let job = self.state.jobs.remove(&id).expect("its claim holds");
+    pub(super) fn ack(&mut self, id: i64, output: Option<&[u8]>) {
+        let mut job = self.state.jobs.remove(&id).expect("its claim holds");
         self.member_ended(&job, alkstore::MemberEnd::Done);
+        self.set_member_output(id, output);
+        if !self.rules.breaks(Fault::OutputLost) {
+            job.output = output.map(<[u8]>::to_vec);
+        }
         self.keep(job, JobState::Done);
     }
 

@@ -9,13 +9,12 @@ mod unique;
 use std::time::Duration;
 
 use alkstore::engine::{
-    Adapter, BoundedClaim, CancelOutcome, CancelTarget, ClaimId, ClaimRequest, Completion,
-    KeyedEnqueue, NewFanIn, NewJob, NewSignal, NewStep, Outcome, Progress, Queues, RequeuedJob,
-    Results, RunAddress, RunEnd, RunIds, RunPage, SavedStep, Scope, SweepStep, UniqueJob,
+    BoundedClaim, CancelOutcome, CancelTarget, ClaimId, Enqueue, KeyedEnqueue, NewFanIn, NewSignal,
+    NewStep, Outcome, Progress, Queues, RequeuedJob, Results, RunAddress, RunEnd, RunIds, RunPage,
+    SavedStep, Scope, Settlement, SweepStep,
 };
 use alkstore::{EndedMember, Enqueued, FanIn, Job, JobState, Policy, Result, Signal, Step};
 
-pub(super) use insert::{as_new_job, packed_headers};
 pub(super) use unique::TakenKey;
 
 use super::database::Work;
@@ -23,19 +22,15 @@ use super::rules::Rules;
 use super::{Fault, Reference, ReferenceConn, workflow};
 
 impl Queues for Reference {
-    async fn insert_jobs(
+    async fn enqueue_jobs(
         &self,
         scope: Scope<'_, ReferenceConn>,
-        jobs: &[NewJob<'_>],
+        jobs: &[Enqueue<'_>],
     ) -> Result<Results<i64>> {
         let ids = self.write_rows(scope, Fault::JobBatchCommitsInChunks, jobs, |work, jobs| {
             work.insert_jobs(jobs)
         });
         ids.await.map(Results::from)
-    }
-
-    async fn claim_jobs(&self, requests: &[ClaimRequest<'_>]) -> Result<Vec<Vec<Job>>> {
-        Adapter(self).claim_jobs(requests).await
     }
 
     async fn claim_bounded(&self, claims: &[BoundedClaim<'_>]) -> Result<Vec<Vec<Job>>> {
@@ -45,10 +40,10 @@ impl Queues for Reference {
         .await
     }
 
-    async fn complete_claims(
+    async fn settle_claims(
         &self,
         scope: Scope<'_, ReferenceConn>,
-        ends: &[Completion<'_>],
+        ends: &[Settlement<'_>],
     ) -> Result<Results<bool>> {
         let in_tx = matches!(scope, Scope::InTx(_));
         if in_tx && self.database.fault == Some(Fault::AckTxLandsAtOnce) {
@@ -66,22 +61,9 @@ impl Queues for Reference {
             {
                 self.database.writer.release();
             }
-            work.complete_claims(ends)
+            work.settle_claims(ends)
         });
         ended.await.map(Results::from)
-    }
-
-    async fn insert_unique(
-        &self,
-        scope: Scope<'_, ReferenceConn>,
-        jobs: &[UniqueJob<'_>],
-    ) -> Result<Results<Enqueued>> {
-        let inserted = self.write(scope, |work| {
-            jobs.iter()
-                .map(|job| work.insert_unique(job, None))
-                .collect()
-        });
-        inserted.await
     }
 
     async fn enqueue_keyed(
@@ -262,30 +244,6 @@ impl Queues for Reference {
                 .iter_mut()
                 .filter(|((name, _), _)| name == queue);
             groups.for_each(|(_, next)| *next -= by_us);
-        })
-        .await
-    }
-
-    async fn ack_with_outputs(
-        &self,
-        scope: Scope<'_, ReferenceConn>,
-        acks: &[Completion<'_>],
-        outputs: &[Option<&[u8]>],
-    ) -> Result<Results<bool>> {
-        self.write(scope, |work| {
-            let landed = work.complete_claims(acks);
-            for ((ack, output), landed) in acks.iter().zip(outputs).zip(&landed) {
-                if *landed {
-                    work.set_member_output(ack.claim.id, *output);
-                }
-                if let Some(job) = work.state.done.get_mut(&ack.claim.id)
-                    && *landed
-                    && !work.rules.breaks(Fault::OutputLost)
-                {
-                    job.output = output.map(<[u8]>::to_vec);
-                }
-            }
-            landed.into()
         })
         .await
     }

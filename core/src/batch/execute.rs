@@ -9,7 +9,7 @@ use super::deadline_after;
 use super::host::{Instant, background_runtime, sleep};
 use super::lanes::{Call, LaneGuard, Lanes, Outcome, fail_calls};
 use crate::background::cleanup::{CLEANUP_TIMEOUT, Cleanup};
-use crate::engine::{Backoff, Batch, BatchError, Batches, Calls, Change, ClaimProof, Job, Written};
+use crate::engine::{Backoff, Batch, BatchError, Batches, Calls, ClaimProof, Job, Write, Written};
 use crate::error::{Error, Result};
 
 /// How many times to try releasing a dropped call's jobs before leaving their leases to expire.
@@ -29,7 +29,7 @@ struct BatchCalls {
 }
 
 impl Calls for BatchCalls {
-    fn begin(&mut self, can_share: &dyn Fn(&Change<'_>, &Change<'_>) -> bool) {
+    fn begin(&mut self, can_share: &dyn Fn(&Write<'_>, &Write<'_>) -> bool) {
         if let Some(guard) = self.source_lane.take() {
             self.calls = guard.dequeue_batch(can_share);
         }
@@ -41,7 +41,7 @@ impl Calls for BatchCalls {
         }
     }
 
-    fn writes(&self) -> Vec<Change<'_>> {
+    fn writes(&self) -> Vec<Write<'_>> {
         let writes = self.calls.iter().flat_map(|call| &call.writes);
         writes.map(|write| write.borrow()).collect()
     }
@@ -95,7 +95,7 @@ pub(super) async fn run_batch<E: Batches>(engine: E, guard: LaneGuard, single_ca
 /// Runs the writes of one call as a batch of their own, outside of the lanes.
 pub(crate) async fn write_alone<E: Batches>(
     engine: &E,
-    writes: &[Change<'_>],
+    writes: &[Write<'_>],
 ) -> Result<Vec<Written>> {
     let call = Call {
         writes: writes.iter().map(|write| (*write).into()).collect(),

@@ -14,7 +14,7 @@ use rstest::rstest;
 use super::host::{Mutex, on_thread, set_step};
 use super::{Lanes, batched};
 use crate::engine::{
-    Backend, Batch, BatchError, Batches, Batching, Change, ClaimId, ClaimRequest, Job, TopicSet,
+    Backend, Batch, BatchError, Batches, Batching, ClaimId, ClaimRequest, Job, TopicSet,
     Transaction, Write, Written,
 };
 use crate::error::{Error, Result};
@@ -72,14 +72,9 @@ impl Claims {
             Ok([self.make(number)].into_iter().collect())
         };
         let lanes = &self.0.lanes;
-        let written = batched(
-            lanes,
-            self,
-            &[request.into()],
-            Change::Claim,
-            alone,
-            |all| all,
-        )
+        let written = batched(lanes, self, &[request.into()], Write::Claim, alone, |all| {
+            all
+        })
         .await?;
         let [Written::Claimed(jobs)] = &written[..] else {
             panic!("one result for one call: {written:?}")
@@ -200,7 +195,7 @@ impl Batches for Claims {
     }
 
     async fn write_batch(&self, mut batch: Batch<'_>) -> Result<Vec<Written>, BatchError> {
-        let writes = batch.begin(|_, _| true);
+        let writes = batch.select(&|_, _| true);
         if !self.0.plan.inline {
             tokio::task::yield_now().await;
         }
@@ -209,7 +204,7 @@ impl Batches for Claims {
             return Err(BatchError::Refused(error));
         }
         let numbers = writes.iter().filter_map(|write| match write {
-            Write::Claim(request) => Some(request.limit),
+            Write::Claim(claim) => Some(claim.request.limit),
             _ => None,
         });
         Ok(numbers.map(|number| self.make(number)).collect())

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, oneshot};
 use super::host::{Id, Instant, Mutex, locked};
 use super::owned::OwnedWrite;
 use crate::background::cleanup::Cleanup;
-use crate::engine::{Background, Backoff, Change, Results, Written};
+use crate::engine::{Background, Backoff, Results, Write, Written};
 use crate::error::{Error, Result};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -317,7 +317,7 @@ impl LaneGuard {
     /// size limits. The remaining calls keep their order.
     pub(super) fn dequeue_batch(
         &self,
-        can_share: &dyn Fn(&Change<'_>, &Change<'_>) -> bool,
+        can_share: &dyn Fn(&Write<'_>, &Write<'_>) -> bool,
     ) -> Vec<Call> {
         let mut writes = 0;
         let mut bytes = 0;

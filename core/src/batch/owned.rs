@@ -1,34 +1,34 @@
 //! Owned copies of writes, so that a batch can outlive its callers.
 
 use crate::engine::{
-    BoundedClaim, Change, ClaimId, ClaimRequest, Enqueue, NewEvent, NewStep, Outcome, Settlement,
+    BoundedClaim, ClaimId, ClaimRequest, Enqueue, NewEvent, NewStep, Outcome, Settlement, Write,
 };
 
-/// An owned [`Change`]. The strings and payload are stored separately, and `borrow` puts them back.
+/// An owned [`Write`]. The strings and payload are stored separately, and `borrow` puts them back.
 #[derive(Debug)]
 pub(super) struct OwnedWrite {
-    template: Change<'static>,
+    template: Write<'static>,
     strings: [String; 3],
     payload: Vec<u8>,
 }
 
-impl From<Change<'_>> for OwnedWrite {
-    fn from(change: Change<'_>) -> Self {
+impl From<Write<'_>> for OwnedWrite {
+    fn from(write: Write<'_>) -> Self {
         let mut strings = <[String; 3]>::default();
-        let template = with_contents(&change, &[], |n, text| {
+        let template = with_contents(&write, &[], |n, text| {
             strings[n] = text.to_owned();
             ""
         });
         Self {
             template,
             strings,
-            payload: change.payload().to_vec(),
+            payload: write.payload().to_vec(),
         }
     }
 }
 
 impl OwnedWrite {
-    pub(super) fn borrow(&self) -> Change<'_> {
+    pub(super) fn borrow(&self) -> Write<'_> {
         with_contents(&self.template, &self.payload, |n, _| &self.strings[n])
     }
 }
@@ -36,25 +36,25 @@ impl OwnedWrite {
 /// Copies a write, substituting its payload and strings. `text` maps each string's index and
 /// current value to the replacement.
 fn with_contents<'a>(
-    change: &Change<'_>,
+    write: &Write<'_>,
     payload: &'a [u8],
     mut text: impl FnMut(usize, &str) -> &'a str,
-) -> Change<'a> {
-    match *change {
-        Change::Enqueue(job) => Change::Enqueue(Enqueue {
+) -> Write<'a> {
+    match *write {
+        Write::Insert(job) => Write::Insert(Enqueue {
             queue: text(0, job.queue),
             payload,
             headers: job.headers.map(|headers| text(1, headers)),
             group: job.group.map(|group| text(2, group)),
             ..job
         }),
-        Change::Append(event) => Change::Append(NewEvent {
+        Write::Append(event) => Write::Append(NewEvent {
             stream: text(0, event.stream),
             payload,
             headers: event.headers.map(|headers| text(1, headers)),
             key: event.key.map(|key| text(2, key)),
         }),
-        Change::Settle(settlement) => Change::Settle(Settlement {
+        Write::Complete(settlement) => Write::Complete(Settlement {
             claim: ClaimId {
                 queue: text(0, settlement.claim.queue),
                 ..settlement.claim
@@ -73,7 +73,7 @@ fn with_contents<'a>(
             output: None,
             ..settlement
         }),
-        Change::Claim(claim) => Change::Claim(BoundedClaim {
+        Write::Claim(claim) => Write::Claim(BoundedClaim {
             request: ClaimRequest {
                 queue: text(0, claim.request.queue),
                 worker: text(1, claim.request.worker),
@@ -81,7 +81,7 @@ fn with_contents<'a>(
             },
             ..claim
         }),
-        Change::Save(step) => Change::Save(NewStep {
+        Write::Save(step) => Write::Save(NewStep {
             claim: ClaimId {
                 queue: text(0, step.claim.queue),
                 ..step.claim

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use super::execute::release_undelivered;
 use super::lanes::{EXCLUSIVE_PERIOD, MAX_BYTES, Outcome};
 use super::{CHECK_INTERVAL, MAX_BYTES_PER_CALL, batched};
-use crate::engine::{BatchError, Change, ClaimRequest, Written};
+use crate::engine::{BatchError, ClaimRequest, Write, Written};
 use crate::error::{Error, Result};
 use ledger::{Entry, Ledger, Plan};
 
@@ -279,7 +279,7 @@ async fn jobs_claimed_for_a_dropped_call_are_released(#[case] begun: bool) {
             ledger.lanes(),
             &ledger,
             &requests,
-            |request| Change::Claim(request.into()),
+            |request| Write::Claim(request.into()),
             alone,
             |written| written,
         )
@@ -321,7 +321,7 @@ fn jobs_of_an_outcome_that_is_never_read_are_released() {
             &lanes,
             &ledger,
             &requests,
-            |request| Change::Claim(request.into()),
+            |request| Write::Claim(request.into()),
             alone,
             drop,
         ));

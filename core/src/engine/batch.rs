@@ -6,31 +6,51 @@ use std::time::{Duration, Instant};
 
 use alkstore_macros::facade;
 
-use crate::engine::{
-    Backend, BoundedClaim, ClaimId, Enqueue, Job, NewEvent, NewStep, Settlement, Write,
-};
+use crate::engine::{Backend, BoundedClaim, ClaimId, Enqueue, Job, NewEvent, NewStep, Settlement};
 use crate::error::{Error, Result};
 
-/// One write of a call.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Change<'a> {
-    Enqueue(Enqueue<'a>),
+/// One write of a batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Write<'a> {
+    /// Inserts a job.
+    Insert(Enqueue<'a>),
+    /// Appends an event.
     Append(NewEvent<'a>),
-    /// Never has an output, because [`Write`] can't represent one.
-    Settle(Settlement<'a>),
+    /// Ends a claim. It never has an output, because the store doesn't batch those.
+    Complete(Settlement<'a>),
+    /// Claims jobs.
     Claim(BoundedClaim<'a>),
-    /// Only for an engine with a [`Batches::step_lane`].
+    /// Saves a workflow step. Only for an engine with a [`Batches::step_lane`].
     Save(NewStep<'a>),
 }
 
-impl Change<'_> {
+impl Write<'_> {
+    /// Returns the operation's name for error messages.
+    ///
+    /// ```
+    /// # use alkstore::engine::{ClaimRequest, Write};
+    /// let request = ClaimRequest { queue: "mail", worker: "worker-1", limit: 1 };
+    /// assert_eq!(Write::Claim(request.into()).operation(), "claiming");
+    /// ```
+    #[must_use]
+    pub fn operation(&self) -> &'static str {
+        match self {
+            Self::Insert(_) => "enqueueing",
+            Self::Append(_) => "publishing",
+            Self::Complete(_) => "ending a claim",
+            Self::Claim(_) => "claiming",
+            Self::Save(_) => "saving a step",
+        }
+    }
+
     #[inline]
     pub(crate) fn payload(&self) -> &[u8] {
         match self {
-            Self::Enqueue(job) => job.payload,
+            Self::Insert(job) => job.payload,
             Self::Append(event) => event.payload,
             Self::Save(step) => step.value.unwrap_or_default(),
-            Self::Settle(_) | Self::Claim(_) => &[],
+            Self::Complete(_) | Self::Claim(_) => &[],
         }
     }
 
@@ -38,7 +58,7 @@ impl Change<'_> {
     pub(crate) fn lane(&self, engine: &impl Batches) -> u64 {
         match self {
             Self::Save(_) => engine.step_lane().unwrap_or_default(),
-            _ => self.with_write(|write| engine.lane(write)),
+            _ => engine.lane(self),
         }
     }
 }
@@ -128,21 +148,15 @@ pub struct Batching {
 }
 
 /// The calls of one batch, handed to [`Batches::write_batch`].
-pub struct Batch<'b>(pub(super) Selection<'b>);
-
-pub(super) struct Selection<'b> {
-    pub(super) calls: &'b mut (dyn Calls + 'static),
-    /// Storage for the packed headers that the writes from [`Batch::begin`] borrow.
-    pub(super) packed: Vec<Option<String>>,
-}
+pub struct Batch<'b>(&'b mut (dyn Calls + 'static));
 
 /// Source of a batch's writes. The store implements it.
 pub(crate) trait Calls: fmt::Debug + Send + Sync {
     /// Selects the calls of the batch.
-    fn begin(&mut self, can_share: &dyn Fn(&Change<'_>, &Change<'_>) -> bool);
+    fn begin(&mut self, can_share: &dyn Fn(&Write<'_>, &Write<'_>) -> bool);
 
     /// Returns the writes of the selected calls.
-    fn writes(&self) -> Vec<Change<'_>>;
+    fn writes(&self) -> Vec<Write<'_>>;
 
     /// Returns the latest deadline of the selected calls.
     fn deadline(&self) -> Option<Instant>;
@@ -153,14 +167,22 @@ pub(crate) trait Calls: fmt::Debug + Send + Sync {
 
 impl fmt::Debug for Batch<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Batch").field(&self.0.calls).finish()
+        f.debug_tuple("Batch").field(&self.0).finish()
     }
 }
 
 impl<'b> Batch<'b> {
     pub(crate) fn new(calls: &'b mut (dyn Calls + 'static)) -> Self {
-        let packed = Vec::new();
-        Self(Selection { calls, packed })
+        Self(calls)
+    }
+
+    /// Selects the first call and those whose writes can share its batch, and returns their writes.
+    pub(crate) fn select(
+        &mut self,
+        can_share: &dyn Fn(&Write<'_>, &Write<'_>) -> bool,
+    ) -> Vec<Write<'_>> {
+        self.0.begin(can_share);
+        self.0.writes()
     }
 
     /// Selects the batch's calls and returns their writes by kind.
@@ -176,28 +198,27 @@ impl<'b> Batch<'b> {
     /// # }
     /// ```
     pub fn take(&mut self, sharing: Sharing) -> Writes<'_> {
-        self.0.calls.begin(&|first, other| match (first, other) {
+        let selected = self.select(&|first, other| match (first, other) {
             _ if sharing == Sharing::AnyKinds => true,
-            (Change::Claim(first), Change::Claim(other)) => first.shares_with(other),
+            (Write::Claim(first), Write::Claim(other)) => first.shares_with(other),
             _ => discriminant(first) == discriminant(other),
         });
-        let changes = self.0.calls.writes();
         let mut writes = Writes::default();
-        writes.positions.extend(0..changes.len());
-        writes.positions.sort_by_key(|at| match changes[*at] {
-            Change::Enqueue(job) => (0, Some(job.queue)),
-            Change::Append(event) => (1, Some(event.stream)),
-            Change::Settle(_) => (2, None),
-            Change::Claim(_) => (3, None),
-            Change::Save(_) => (4, None),
+        writes.positions.extend(0..selected.len());
+        writes.positions.sort_by_key(|at| match selected[*at] {
+            Write::Insert(job) => (0, Some(job.queue)),
+            Write::Append(event) => (1, Some(event.stream)),
+            Write::Complete(_) => (2, None),
+            Write::Claim(_) => (3, None),
+            Write::Save(_) => (4, None),
         });
         for at in &writes.positions {
-            match changes[*at] {
-                Change::Enqueue(job) => writes.jobs.push(job),
-                Change::Append(event) => writes.events.push(event),
-                Change::Settle(settlement) => writes.settlements.push(settlement),
-                Change::Claim(claim) => writes.claims.push(claim),
-                Change::Save(step) => writes.steps.push(step),
+            match selected[*at] {
+                Write::Insert(job) => writes.jobs.push(job),
+                Write::Append(event) => writes.events.push(event),
+                Write::Complete(settlement) => writes.settlements.push(settlement),
+                Write::Claim(claim) => writes.claims.push(claim),
+                Write::Save(step) => writes.steps.push(step),
             }
         }
         writes
@@ -215,13 +236,13 @@ impl<'b> Batch<'b> {
     /// ```
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
-        self.0.calls.deadline()
+        self.0.deadline()
     }
 
     /// Returns the number that [`Batches::lane`] gave to the writes of the batch.
     #[must_use]
     pub fn lane(&self) -> u64 {
-        self.0.calls.lane()
+        self.0.lane()
     }
 }
 
@@ -238,7 +259,7 @@ pub trait Batches: Backend {
     fn batching(&self) -> Batching;
 
     /// Returns the number of the lane for a write. Writes that may wait for different resources,
-    /// such as publishes to two streams, belong in different lanes.
+    /// such as publishes to two streams, belong in different lanes. Steps go to [`Batches::step_lane`] instead.
     ///
     /// **Required.**
     fn lane(&self, write: &Write<'_>) -> u64;

@@ -8,7 +8,6 @@ use std::time::Duration;
 use alkstore_macros::facade;
 use futures::future::BoxFuture;
 
-use crate::engine::adapter::{self, Completion, NewJob, UniqueJob};
 use crate::engine::backend::{Backend, Results, Scope};
 use crate::engine::fan_in::{EndedMember, FanIn, NewFanIn, lacks_fan_ins};
 use crate::engine::job::Job;
@@ -26,27 +25,24 @@ pub use values::*;
 /// Operations on jobs.
 ///
 /// The required methods provide basic queues and unique jobs. Policies, fan-ins and workflows are
-/// optional, and each is enabled by a `has_*` method. The [module documentation](crate::engine)
-/// explains the superseded methods. The manual's page *Writing an engine* lists each feature's methods.
+/// optional, and each is enabled by a `has_*` method.
+/// The manual's page *Writing an engine* lists each feature's methods.
 #[facade]
 pub trait Queues: Backend {
     /// Enqueues jobs, wakes their queues, and returns their ids in ascending order.
     ///
-    /// **Optional** (recommended). The default calls the superseded [`Queues::insert_jobs`].
+    /// **Required.**
     fn enqueue_jobs(
         &self,
         scope: Scope<'_, Self::Conn>,
         jobs: &[Enqueue<'_>],
-    ) -> impl Future<Output = Result<Results<i64>>> + Send {
-        adapter::enqueue_jobs(self, scope, jobs)
-    }
+    ) -> impl Future<Output = Result<Results<i64>>> + Send;
 
     /// Enqueues each job whose unique key is free, and wakes the queues. Returns the job that holds
     /// each key.
     ///
-    /// **Optional** (recommended; enables debouncing). The default calls [`Queues::insert_unique`],
-    /// and returns an error if [`KeyedEnqueue::longest_s`] is set. If you override it without debouncing, you must
-    /// return [`Error::unsupported`] in that case too.
+    /// **Required.** Debouncing is optional: without it, return [`Error::unsupported`] if
+    /// [`KeyedEnqueue::longest_s`] is set.
     ///
     /// A key is taken while its job is live, and for [`KeyedEnqueue::unique_for_s`] seconds after the
     /// job finishes. Expired jobs don't count as live. If the key is taken, apply the new job's
@@ -59,14 +55,32 @@ pub trait Queues: Backend {
         &self,
         scope: Scope<'_, Self::Conn>,
         jobs: &[KeyedEnqueue<'_>],
-    ) -> impl Future<Output = Result<Results<Enqueued>>> + Send {
-        adapter::enqueue_keyed(self, scope, jobs)
-    }
+    ) -> impl Future<Output = Result<Results<Enqueued>>> + Send;
+
+    /// Claims jobs within each [`BoundedClaim`]'s bounds. Returns one list per request, ordered by
+    /// descending priority, then `run_at`, then id.
+    ///
+    /// **Required.** An engine may ignore the bounds, but workers then prefetch without regard to
+    /// size or attempts.
+    ///
+    /// Never return an expired job. Respect the queue's [`Policy`], and serve groups round-robin.
+    /// Each request also does some maintenance on its queue, most overdue jobs first:
+    ///
+    /// - Before claiming, recover up to [`MAX_LAPSED_PER_CLAIM`] jobs whose leases have expired.
+    ///   Such a job dies if it has itself expired ([`EXPIRED`]) or has no attempts left
+    ///   ([`MAX_ATTEMPTS_EXCEEDED`]). Otherwise it becomes pending again.
+    /// - Move expired jobs to dead storage. If the request got fewer jobs than it asked for, move
+    ///   up to [`MAX_EXPIRED_PER_CLAIM`]. Otherwise move all of them, but only if there are at most
+    ///   [`MAX_EXPIRED_PER_FULL_CLAIM`].
+    fn claim_bounded(
+        &self,
+        claims: &[BoundedClaim<'_>],
+    ) -> impl Future<Output = Result<Vec<Vec<Job>>>> + Send;
 
     /// Records the outcomes of attempts, and returns whether each one took effect. Stores an ack's
     /// [output](Settlement::output) if the done job is kept.
     ///
-    /// **Optional** (recommended; enables outputs). The default calls [`Queues::complete_claims`].
+    /// **Required.** Only an engine with policies receives outputs.
     ///
     /// Return `false` and leave the job unchanged if it isn't processing, another claim holds it,
     /// or the lease has expired. Wake the queue if a job becomes ready again.
@@ -74,9 +88,7 @@ pub trait Queues: Backend {
         &self,
         scope: Scope<'_, Self::Conn>,
         settlements: &[Settlement<'_>],
-    ) -> impl Future<Output = Result<Results<bool>>> + Send {
-        adapter::settle_claims(self, scope, settlements)
-    }
+    ) -> impl Future<Output = Result<Results<bool>>> + Send;
 
     /// Settles claims and commits, skipping any that would have to wait for another transaction's
     /// lock. Returns `None` for each skipped claim.
@@ -140,68 +152,6 @@ pub trait Queues: Backend {
     fn refund_attempt(&self, _claim: &ClaimId<'_>) -> impl Future<Output = Result<bool>> + Send {
         async { Ok(false) }
     }
-
-    /// Like [`Queues::enqueue_jobs`], with the older request type.
-    ///
-    /// **Superseded** by [`Queues::enqueue_jobs`], but still needs a body. If you override the
-    /// replacement, forward to it with [`Adapter::insert_jobs`](super::Adapter::insert_jobs).
-    fn insert_jobs(
-        &self,
-        scope: Scope<'_, Self::Conn>,
-        jobs: &[NewJob<'_>],
-    ) -> impl Future<Output = Result<Results<i64>>> + Send;
-
-    /// Like [`Queues::enqueue_keyed`], but never debounces, and always waits for locks.
-    ///
-    /// **Superseded** by [`Queues::enqueue_keyed`], but still needs a body. If you override the
-    /// replacement, forward to it with [`Adapter::insert_unique`](super::Adapter::insert_unique).
-    fn insert_unique(
-        &self,
-        scope: Scope<'_, Self::Conn>,
-        jobs: &[UniqueJob<'_>],
-    ) -> impl Future<Output = Result<Results<Enqueued>>> + Send;
-
-    /// Like [`Queues::claim_bounded`], but without the bounds.
-    ///
-    /// **Superseded** by [`Queues::claim_bounded`], but still needs a body. If you override the
-    /// replacement, forward to it with [`Adapter::claim_jobs`](super::Adapter::claim_jobs).
-    fn claim_jobs(
-        &self,
-        requests: &[ClaimRequest<'_>],
-    ) -> impl Future<Output = Result<Vec<Vec<Job>>>> + Send;
-
-    /// Claims jobs within each [`BoundedClaim`]'s bounds. Returns one list per request, ordered by
-    /// descending priority, then `run_at`, then id.
-    ///
-    /// **Optional** (recommended; limits prefetching). The default calls [`Queues::claim_jobs`] and
-    /// ignores the bounds.
-    ///
-    /// Never return an expired job. Respect the queue's [`Policy`], and serve groups round-robin.
-    /// Each request also does some maintenance on its queue, most overdue jobs first:
-    ///
-    /// - Before claiming, recover up to [`MAX_LAPSED_PER_CLAIM`] jobs whose leases have expired.
-    ///   Such a job dies if it has itself expired ([`EXPIRED`]) or has no attempts left
-    ///   ([`MAX_ATTEMPTS_EXCEEDED`]). Otherwise it becomes pending again.
-    /// - Move expired jobs to dead storage. If the request got fewer jobs than it asked for, move
-    ///   up to [`MAX_EXPIRED_PER_CLAIM`]. Otherwise move all of them, but only if there are at most
-    ///   [`MAX_EXPIRED_PER_FULL_CLAIM`].
-    fn claim_bounded(
-        &self,
-        claims: &[BoundedClaim<'_>],
-    ) -> impl Future<Output = Result<Vec<Vec<Job>>>> + Send {
-        adapter::claim_bounded(self, claims)
-    }
-
-    /// Like [`Queues::settle_claims`], but without outputs, and always waits for locks.
-    ///
-    /// **Superseded** by [`Queues::settle_claims`], but still needs a body. If you override the
-    /// replacement, forward to it with
-    /// [`Adapter::complete_claims`](super::Adapter::complete_claims).
-    fn complete_claims(
-        &self,
-        scope: Scope<'_, Self::Conn>,
-        ends: &[Completion<'_>],
-    ) -> impl Future<Output = Result<Results<bool>>> + Send;
 
     /// Renews leases to expire `extend` seconds from now. Returns `false` for each claim that is no
     /// longer valid, as [`Queues::settle_claims`] does.
@@ -404,22 +354,6 @@ pub trait Queues: Backend {
     fn shift_rate(&self, queue: &str, by_us: i64) -> impl Future<Output = Result<()>> + Send {
         let _ = (queue, by_us);
         async { Ok(()) }
-    }
-
-    /// Acks claims like [`Queues::complete_claims`], with one entry in `outputs` per ack. Stores
-    /// the output if the done job is kept.
-    ///
-    /// **Superseded** by [`Queues::settle_claims`]. Only needed if you support outputs without
-    /// overriding the replacement. The default returns an error.
-    #[doc(hidden)]
-    fn ack_with_outputs(
-        &self,
-        scope: Scope<'_, Self::Conn>,
-        acks: &[Completion<'_>],
-        outputs: &[Option<&[u8]>],
-    ) -> impl Future<Output = Result<Results<bool>>> + Send {
-        let _ = (scope, acks, outputs);
-        async { Err(lacks_policies("saving an output failed")) }
     }
 
     /// Stores progress for each claim that is still valid. Returns `true` for each report that was

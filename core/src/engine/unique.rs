@@ -44,6 +44,21 @@ pub struct KeyedEnqueue<'a> {
     pub gives_way: bool,
 }
 
+impl<'a> KeyedEnqueue<'a> {
+    /// Creates a request that doesn't debounce, and whose key is free as soon as its job finishes.
+    #[must_use]
+    pub fn new(job: Enqueue<'a>, key: &'a str, on_conflict: OnConflict) -> Self {
+        Self {
+            job,
+            key,
+            on_conflict,
+            unique_for_s: 0,
+            longest_s: None,
+            gives_way: false,
+        }
+    }
+}
+
 /// The result of enqueueing a unique job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]

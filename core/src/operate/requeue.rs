@@ -282,14 +282,7 @@ impl<E: Engine> Queue<E> {
                     plain_origins.push(dead);
                 }
                 Some(key) => {
-                    unique.push(KeyedEnqueue {
-                        job,
-                        key,
-                        on_conflict: OnConflict::Keep,
-                        unique_for_s: 0,
-                        longest_s: None,
-                        gives_way: false,
-                    });
+                    unique.push(KeyedEnqueue::new(job, key, OnConflict::Keep));
                     unique_origins.push(dead);
                 }
             }

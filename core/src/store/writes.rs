@@ -12,11 +12,11 @@ use tracing::Instrument as _;
 
 use crate::batch::{batched, write_alone};
 use crate::engine::{
-    BoundedClaim, Change, Engine, Enqueue, HandedOver, Job, NewEvent, NewStep, Results, SavedStep,
-    Scope, Settlement, StepKind, Written,
+    BoundedClaim, Engine, Enqueue, HandedOver, Job, NewEvent, NewStep, Results, SavedStep, Scope,
+    Settlement, StepKind, Write, Written,
 };
 use crate::error::Result;
-use crate::faults::Write;
+use crate::faults;
 use crate::outlined::outlined;
 use crate::store::Store;
 use crate::telemetry;
@@ -32,8 +32,8 @@ impl<E: Engine> Store<E> {
             jobs.first().map_or("", |job| job.queue),
             jobs.len(),
         );
-        let call = batched(self.lanes(), engine, jobs, Change::Enqueue, alone, ids);
-        self.with_fault_point(Write::Enqueue, pin!(call.instrument(span)))
+        let call = batched(self.lanes(), engine, jobs, Write::Insert, alone, ids);
+        self.with_fault_point(faults::Write::Enqueue, pin!(call.instrument(span)))
             .await
     }
 
@@ -44,8 +44,8 @@ impl<E: Engine> Store<E> {
         let offsets = |written| collect_results(written, id_or_offset);
         let stream = events.first().map_or("", |event| event.stream);
         let span = telemetry::send("publish", stream, events.len());
-        let call = batched(self.lanes(), engine, events, Change::Append, alone, offsets);
-        self.with_fault_point(Write::Publish, pin!(call.instrument(span)))
+        let call = batched(self.lanes(), engine, events, Write::Append, alone, offsets);
+        self.with_fault_point(faults::Write::Publish, pin!(call.instrument(span)))
             .await
     }
 
@@ -75,14 +75,14 @@ impl<E: Engine> Store<E> {
                     self.lanes(),
                     engine,
                     settlements,
-                    Change::Settle,
+                    Write::Complete,
                     alone,
                     applied,
                 )
                 .await
             }
         };
-        self.with_fault_point(Write::Settle, pin!(call.instrument(span)))
+        self.with_fault_point(faults::Write::Settle, pin!(call.instrument(span)))
             .await
     }
 
@@ -105,7 +105,7 @@ impl<E: Engine> Store<E> {
                 .try_settle_claims(settlements)
                 .instrument(span)
         );
-        self.with_fault_point(Write::Settle, call).await
+        self.with_fault_point(faults::Write::Settle, call).await
     }
 
     /// Saves a workflow step and commits.
@@ -123,14 +123,15 @@ impl<E: Engine> Store<E> {
                     (stored[..] == [true]).then_some(SavedStep::Ended(None))
                 };
                 let steps = &[step];
-                let saved = batched(self.lanes(), engine, steps, Change::Save, first, stored);
+                let saved = batched(self.lanes(), engine, steps, Write::Save, first, stored);
                 if let Some(saved) = saved.await? {
                     return Ok(saved);
                 }
             }
             alone().await
         };
-        self.with_fault_point(Write::SaveStep, pin!(call)).await
+        self.with_fault_point(faults::Write::SaveStep, pin!(call))
+            .await
     }
 
     /// Claims jobs and commits.
@@ -146,7 +147,7 @@ impl<E: Engine> Store<E> {
         });
         let jobs = |written: Results<_>| written.into_iter().flat_map(claimed).collect();
         let span = telemetry::receive(claim.request.queue);
-        let mut jobs: Vec<Job> = batched(self.lanes(), engine, claims, Change::Claim, alone, jobs)
+        let mut jobs: Vec<Job> = batched(self.lanes(), engine, claims, Write::Claim, alone, jobs)
             .instrument(span)
             .await?;
         (jobs.iter_mut()).for_each(|job| job.keep_stamp_if_checked(engine));
@@ -172,8 +173,8 @@ impl<E: Engine> Store<E> {
         claim: BoundedClaim<'_>,
     ) -> Result<(Results<bool>, Vec<Job>)> {
         let engine = self.engine_if_open()?;
-        let settlements = settlements.iter().copied().map(Change::Settle);
-        let writes: Vec<_> = settlements.chain([Change::Claim(claim)]).collect();
+        let settlements = settlements.iter().copied().map(Write::Complete);
+        let writes: Vec<_> = settlements.chain([Write::Claim(claim)]).collect();
         let results = |mut written: Results<Written>| {
             let jobs = written.pop().map(claimed).unwrap_or_default();
             (collect_results(written, was_applied), jobs)

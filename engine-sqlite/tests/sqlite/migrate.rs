@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use alkstore::engine::{
-    ClaimId, Completion, Locks as _, Outcome, Queues as _, Schedules as _, Scope,
+    ClaimId, Locks as _, Outcome, Queues as _, Schedules as _, Scope, Settlement,
 };
 use alkstore::{EnqueueOpts, JobState, Migrate, OnConflict, QueueOpts, ScheduleOpts};
 use alkstore_sqlite::SqliteOptions;
@@ -78,14 +78,11 @@ async fn check(files: &Files) {
         id: 2,
         claims: 2,
     };
-    let done = Completion {
-        claim,
-        outcome: Outcome::Done,
-        unique: false,
-    };
+    let mut done = Settlement::release(claim);
+    done.outcome = Outcome::Done;
     let extended = engine.extend_claims(&[claim], 60).await;
     assert_eq!(extended.expect("extended")[..], [true]);
-    let landed = engine.complete_claims(Scope::AutoCommit, &[done]).await;
+    let landed = engine.settle_claims(Scope::AutoCommit, &[done]).await;
     assert_eq!(landed.expect("acked")[..], [true]);
 
     let jobs = queue.claim_batch("w", 10).await.expect("claimed");

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
-use alkstore::engine::{JobSettings, NewJob, Queues as _, RunAt, Scope};
+use alkstore::engine::{Enqueue, JobSettings, Queues as _, Scope};
 use alkstore::{EnqueueOpts, QueueOpts, Result, Store};
 use alkstore_sqlite::{Sqlite, SqliteOptions};
 use futures::future::poll_immediate;
@@ -119,22 +119,15 @@ async fn a_write_after_a_stale_read_tells_to_begin_again() {
     assert_eq!(queue.claim_batch("w", 10).await.expect("claimed").len(), 2);
 }
 
-fn job(queue: &str) -> NewJob<'_> {
-    NewJob {
-        queue,
-        payload: b"1",
-        run_at: RunAt::Now,
-        priority: 0,
-        expires: None,
-        settings: JobSettings {
-            visibility_timeout_s: 30,
-            max_attempts: 3,
-            backoff_base_s: 5,
-            backoff_max_s: None,
-            dead_letter_retention_s: None,
-        },
-        headers: None,
-    }
+fn job(queue: &str) -> Enqueue<'_> {
+    let settings = JobSettings {
+        visibility_timeout_s: 30,
+        max_attempts: 3,
+        backoff_base_s: 5,
+        backoff_max_s: None,
+        dead_letter_retention_s: None,
+    };
+    Enqueue::new(queue, b"1", settings)
 }
 
 #[tokio::test]
@@ -157,7 +150,7 @@ async fn a_failed_operation_leaves_the_applications_transaction_usable() {
     // The two jobs are inserted by two statements; the failure of the second undoes the first.
     let both = ["undone", "refused"].map(job);
     let engine = store.engine();
-    let refused = engine.insert_jobs(Scope::InTx(&mut tx), &both).await;
+    let refused = engine.enqueue_jobs(Scope::InTx(&mut tx), &both).await;
     refused.expect_err("refused");
     tx.commit().await.expect("committed");
     let count = "SELECT count(*) FROM __alkstore_jobs";

@@ -1,13 +1,13 @@
 //! Operations of a claim on its job.
 
-use alkstore::engine::{ClaimId, Completion, Outcome, Topic};
+use alkstore::engine::{ClaimId, Outcome, Settlement, Topic};
 use alkstore::{Job, JobState};
 
 use super::{Fault, Rules, Work};
 
 impl Work<'_> {
-    pub(in crate::reference) fn complete_claims(&mut self, ends: &[Completion<'_>]) -> Vec<bool> {
-        let refused = |end: &Completion<'_>| {
+    pub(in crate::reference) fn settle_claims(&mut self, ends: &[Settlement<'_>]) -> Vec<bool> {
+        let refused = |end: &Settlement<'_>| {
             let job = self.state.jobs.get(&end.claim.id);
             !job.is_some_and(|job| self.rules.holds(job, &end.claim))
         };
@@ -19,7 +19,7 @@ impl Work<'_> {
         ended
     }
 
-    fn finish_claim(&mut self, end: &Completion<'_>) -> bool {
+    fn finish_claim(&mut self, end: &Settlement<'_>) -> bool {
         match end.outcome {
             Outcome::Done => self.use_stale_job(Fault::AckIsNotLocked, end.claim.id),
             Outcome::Dead { .. } => self.use_stale_job(Fault::FailIsNotLocked, end.claim.id),
@@ -39,7 +39,7 @@ impl Work<'_> {
             Outcome::Done => match rules.fault {
                 Some(Fault::AckKeepsJob) => {}
                 Some(Fault::AckMovesToDead) => rules.move_to_dead(job, "done", &mut self.died),
-                _ => self.ack(end.claim.id),
+                _ => self.ack(end.claim.id, end.output),
             },
             Outcome::Retry { delay, error } => {
                 rules.release_job(job, delay, error);

@@ -1,6 +1,6 @@
 //! New jobs.
 
-use alkstore::engine::{Enqueue, JobSettings, NewGroup, NewJob, RunAt, Topic};
+use alkstore::engine::{Enqueue, JobSettings, RunAt, Topic};
 use alkstore::{Headers, Job, JobState};
 
 use crate::reference::Fault;
@@ -8,34 +8,8 @@ use crate::reference::database::Work;
 use crate::reference::rules::{Rules, without_wide_characters};
 use crate::support::job_of;
 
-/// Returns the text for [`NewJob::headers`]: the group of a job, and its headers.
-pub(in crate::reference) fn packed_headers(job: &Enqueue<'_>) -> Option<String> {
-    let headers = job.headers.map(str::to_owned);
-    let Some(mut group) = job.group.map(NewGroup::new) else {
-        return headers;
-    };
-    group.place = job.requeued_to;
-    Some(group.before(headers))
-}
-
-/// Converts a job, with its [`packed_headers`].
-pub(in crate::reference) fn as_new_job<'a>(
-    job: &Enqueue<'a>,
-    headers: Option<&'a str>,
-) -> NewJob<'a> {
-    NewJob {
-        queue: job.queue,
-        payload: job.payload,
-        run_at: job.run_at,
-        priority: job.priority,
-        expires: job.expires,
-        settings: job.settings,
-        headers,
-    }
-}
-
 impl Work<'_> {
-    pub(in crate::reference) fn insert_jobs(&mut self, jobs: &[NewJob<'_>]) -> Vec<i64> {
+    pub(in crate::reference) fn insert_jobs(&mut self, jobs: &[Enqueue<'_>]) -> Vec<i64> {
         let mut ids: Vec<_> = jobs.iter().map(|job| self.insert_job(job)).collect();
         if self.rules.breaks(Fault::EnqueueBatchReversed) {
             ids.reverse();
@@ -43,7 +17,7 @@ impl Work<'_> {
         ids
     }
 
-    pub(super) fn insert_job(&mut self, new: &NewJob<'_>) -> i64 {
+    pub(super) fn insert_job(&mut self, new: &Enqueue<'_>) -> i64 {
         let id = 1 + match self.rules.fault {
             Some(Fault::IdsReused) => self.state.jobs.keys().next_back().copied().unwrap_or(0),
             _ => self.state.last_job,
@@ -59,15 +33,14 @@ impl Work<'_> {
 }
 
 impl Rules {
-    pub(super) fn new_job(self, id: i64, new: &NewJob<'_>) -> Job {
+    pub(super) fn new_job(self, id: i64, new: &Enqueue<'_>) -> Job {
         let settings = self.settings(new.settings);
-        let (group, headers) = new.group_and_headers();
         job_of! {
             id,
             queue: new.queue.into(),
-            state: group.map_or(JobState::Pending, |_| JobState::Waiting),
-            group: group.map(|group| group.name.into()),
-            place: group.and_then(|group| group.place),
+            state: new.group.map_or(JobState::Pending, |_| JobState::Waiting),
+            group: new.group.map(str::to_owned),
+            place: new.group.and(new.requeued_to),
             payload: self.payload(new.payload),
             priority: match self.fault {
                 Some(Fault::PriorityNarrowed) => {
@@ -106,9 +79,9 @@ impl Rules {
             headers: match self.fault {
                 Some(Fault::HeadersLost) => Headers::new(),
                 Some(Fault::HeadersLoseWideCharacters) => {
-                    Headers::decode(headers.map(without_wide_characters).as_deref())
+                    Headers::decode(new.headers.map(without_wide_characters).as_deref())
                 }
-                _ => Headers::decode(headers),
+                _ => Headers::decode(new.headers),
             },
             dead_letter_retention_s: settings.dead_letter_retention_s,
             last_error: None,

@@ -1,9 +1,9 @@
 //! Unique jobs: at most one live job for each key of a queue.
 
-use alkstore::engine::{EXPIRED, KeyInfo, KeyedEnqueue, Topic, UniqueJob};
+use alkstore::engine::{EXPIRED, KeyInfo, KeyedEnqueue, Topic};
 use alkstore::{EnqueueOutcome, Enqueued, Headers, Job, JobState, OnConflict};
 
-use super::{Fault, Work, as_new_job, packed_headers};
+use super::{Fault, Work};
 
 /// A key that a job has, or had until lately.
 #[derive(Debug, Clone)]
@@ -65,29 +65,14 @@ impl Work<'_> {
     }
 
     pub(super) fn enqueue_keyed(&mut self, keyed: &KeyedEnqueue<'_>) -> Enqueued {
-        let headers = match self.rules.fault {
-            Some(Fault::UniqueJobLosesGroup) => keyed.job.headers.map(str::to_owned),
-            _ => packed_headers(&keyed.job),
-        };
-        let job = UniqueJob {
-            job: as_new_job(&keyed.job, headers.as_deref()),
-            key: keyed.key,
-            on_conflict: keyed.on_conflict,
-            unique_for_s: keyed.unique_for_s,
-        };
-        let longest_s = match self.rules.fault {
-            Some(Fault::DebounceNeverEnds | Fault::DebounceDropped) => None,
-            _ => keyed.longest_s,
-        };
-        self.insert_unique(&job, longest_s)
-    }
-
-    pub(in crate::reference) fn insert_unique(
-        &mut self,
-        new: &UniqueJob<'_>,
-        longest_s: Option<i64>,
-    ) -> Enqueued {
         let rules = self.rules;
+        let mut new = *keyed;
+        match rules.fault {
+            Some(Fault::UniqueJobLosesGroup) => new.job.group = None,
+            Some(Fault::DebounceNeverEnds | Fault::DebounceDropped) => new.longest_s = None,
+            _ => {}
+        }
+        let new = &new;
         let key = match rules.fault {
             Some(Fault::UniqueKeysTrimmed) => new.key.trim_end(),
             _ => new.key,
@@ -122,7 +107,7 @@ impl Work<'_> {
             (OnConflict::Keep, _) => EnqueueOutcome::Kept,
             _ if !is_live => EnqueueOutcome::Kept,
             (_, Some(JobState::Pending | JobState::Waiting)) => {
-                self.replace(id, &name, new, longest_s);
+                self.replace(id, &name, new);
                 EnqueueOutcome::Replaced
             }
             (OnConflict::Replace, _) => EnqueueOutcome::Kept,
@@ -130,7 +115,7 @@ impl Work<'_> {
                 let mut job = self.rules.new_job(0, &new.job);
                 job.place = job.group.as_ref().map(|_| self.state.last_job);
                 if let Some((first, _)) = &taken.next_run {
-                    debounce(&mut job, first, longest_s);
+                    debounce(&mut job, first, new.longest_s);
                 }
                 match rules.fault {
                     Some(Fault::RerunLosesHeaders) => job.headers = Headers::new(),
@@ -151,7 +136,7 @@ impl Work<'_> {
         Enqueued::new(id, outcome)
     }
 
-    fn insert_with_key(&mut self, name: (String, String), new: &UniqueJob<'_>) -> Enqueued {
+    fn insert_with_key(&mut self, name: (String, String), new: &KeyedEnqueue<'_>) -> Enqueued {
         let id = self.insert_job(&new.job);
         self.take_key(name, id, new.unique_for_s);
         Enqueued::new(id, EnqueueOutcome::New)
@@ -171,13 +156,7 @@ impl Work<'_> {
     }
 
     /// Replaces the pending job of a key, and drops the run that waits for its end.
-    fn replace(
-        &mut self,
-        id: i64,
-        name: &(String, String),
-        new: &UniqueJob<'_>,
-        longest_s: Option<i64>,
-    ) {
+    fn replace(&mut self, id: i64, name: &(String, String), new: &KeyedEnqueue<'_>) {
         let rules = self.rules;
         let mut job = rules.new_job(id, &new.job);
         if let Some(old) = self.state.jobs.get(&id) {
@@ -197,7 +176,7 @@ impl Work<'_> {
                     (job.run_at, job.created_at) = (old.run_at, old.created_at);
                 }
             }
-            debounce(&mut job, old, longest_s);
+            debounce(&mut job, old, new.longest_s);
             // A ready job keeps its place in the queue, or its group's round-robin position.
             let is_ready = job.run_at <= rules.now;
             if is_ready && job.group.is_none() {

@@ -4,7 +4,7 @@ use std::mem;
 use std::sync::Arc;
 
 use alkstore::engine::{
-    JobSettings, NewEvent, NewGroup, NewJob, Queues as _, RunAt, Scope, Streams as _, UniqueJob,
+    Enqueue, JobSettings, KeyedEnqueue, NewEvent, Queues as _, RunAt, Scope, Streams as _,
 };
 use alkstore::{Result, Store};
 
@@ -30,10 +30,6 @@ impl ReferenceConn {
         let engine = Reference::new(Arc::clone(&self.database));
         let (scope, queue, opts) = (Scope::InTx(self), &request.queue, &request.opts);
         let headers = opts.headers.encode()?;
-        let headers = match &opts.group {
-            Some(group) => Some(NewGroup::new(group).before(headers)),
-            None => headers,
-        };
         let (payload, headers) = (request.payload.get().as_bytes(), headers.as_deref());
         if request.is_append {
             let event = NewEvent {
@@ -45,30 +41,24 @@ impl ReferenceConn {
             return engine.stage_event(scope, &event).await;
         }
         let run_at = opts.run_at.map_or(RunAt::Now, RunAt::At);
-        let job = NewJob {
-            queue: request.name,
-            payload,
-            run_at: opts.delay.map_or(run_at, RunAt::After),
-            priority: opts.priority,
-            expires: opts.expires,
-            settings: JobSettings {
-                visibility_timeout_s: queue.visibility_timeout_s,
-                max_attempts: queue.max_attempts,
-                backoff_base_s: queue.backoff_base_s,
-                backoff_max_s: queue.backoff_max_s,
-                dead_letter_retention_s: queue.dead_letter_retention_s,
-            },
-            headers,
+        let settings = JobSettings {
+            visibility_timeout_s: queue.visibility_timeout_s,
+            max_attempts: queue.max_attempts,
+            backoff_base_s: queue.backoff_base_s,
+            backoff_max_s: queue.backoff_max_s,
+            dead_letter_retention_s: queue.dead_letter_retention_s,
         };
+        let mut job = Enqueue::new(request.name, payload, settings);
+        job.run_at = opts.delay.map_or(run_at, RunAt::After);
+        job.priority = opts.priority;
+        job.expires = opts.expires;
+        job.headers = headers;
+        job.group = opts.group.as_deref();
         let Some(key) = request.key else {
-            return engine.insert_jobs(scope, &[job]).await.map(drop);
+            return engine.enqueue_jobs(scope, &[job]).await.map(drop);
         };
-        let job = UniqueJob {
-            job,
-            key,
-            on_conflict: request.on_conflict,
-            unique_for_s: request.unique_for_s.unwrap_or(0),
-        };
-        engine.insert_unique(scope, &[job]).await.map(drop)
+        let mut job = KeyedEnqueue::new(job, key, request.on_conflict);
+        job.unique_for_s = request.unique_for_s.unwrap_or(0);
+        engine.enqueue_keyed(scope, &[job]).await.map(drop)
     }
 }

@@ -116,15 +116,30 @@ impl Backend for Minimal {
 
 impl Queues for Minimal {
     forward! {
-        insert_jobs(scope: In<'_>, jobs: &[NewJob<'_>]) -> Results<i64>;
-        insert_unique(scope: In<'_>, jobs: &[UniqueJob<'_>]) -> Results<Enqueued>;
-        claim_jobs(requests: &[ClaimRequest<'_>]) -> Vec<Vec<Job>> => strip;
-        complete_claims(scope: In<'_>, ends: &[Completion<'_>]) -> Results<bool>;
+        enqueue_jobs(scope: In<'_>, jobs: &[Enqueue<'_>]) -> Results<i64>;
+        settle_claims(scope: In<'_>, ends: &[Settlement<'_>]) -> Results<bool>;
         extend_claims(claims: &[ClaimId<'_>], extend: i64) -> Results<bool>;
         cancel_job(queue: &str, id: i64) -> bool;
         find_job(scope: In<'_>, queue: &str, id: i64) -> Option<Job> => strip;
         read_jobs(scope: In<'_>, queue: &str, after: i64, limit: i64) -> Vec<Job> => strip;
         sweep_jobs(queue: &str) -> SweepStep;
+    }
+
+    async fn enqueue_keyed(
+        &self,
+        scope: In<'_>,
+        jobs: &[KeyedEnqueue<'_>],
+    ) -> Result<Results<Enqueued>> {
+        if jobs.iter().any(|job| job.longest_s.is_some()) {
+            let lack = "the engine lacks debouncing";
+            return Err(Error::unsupported("enqueueing failed", lack));
+        }
+        self.0.engine().enqueue_keyed(scope, jobs).await
+    }
+
+    async fn claim_bounded(&self, claims: &[BoundedClaim<'_>]) -> Result<Vec<Vec<Job>>> {
+        let unbounded = Vec::from_iter(claims.iter().map(|claim| claim.request.into()));
+        Ok(self.0.engine().claim_bounded(&unbounded).await?.strip())
     }
 
     async fn next_ready(&self, queue: &str) -> Result<Option<Duration>> {
@@ -190,7 +205,7 @@ impl Batches for Minimal {
     fn lane(&self, write: &Write<'_>) -> u64 {
         match write {
             // Over a network, the claims of different queues run concurrently.
-            Write::Claim(claim) if self.1.is_some() => claim.queue.parse().unwrap_or(0),
+            Write::Claim(claim) if self.1.is_some() => claim.request.queue.parse().unwrap_or(0),
             _ => self.0.engine().lane(write),
         }
     }

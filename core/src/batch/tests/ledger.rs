@@ -10,8 +10,8 @@ use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
 
 use super::super::{Lanes, batched};
 use crate::engine::{
-    Backend, Batch, BatchError, Batches, Batching, Change, ClaimId, Enqueue, Job, JobSettings,
-    JobState, NewJob, Results, RunAt, TopicSet, Transaction, Write, Written,
+    Backend, Batch, BatchError, Batches, Batching, ClaimId, Enqueue, Job, JobSettings, JobState,
+    Results, RunAt, TopicSet, Transaction, Write, Written,
 };
 use crate::error::{Error, Result};
 
@@ -141,7 +141,7 @@ impl Ledger {
         };
         let places = |written: Results<_>| written.into_iter().map(place).collect();
         let jobs: Vec<_> = entries.iter().map(job).collect();
-        batched(&self.0.lanes, self, &jobs, Change::Enqueue, alone, places).await
+        batched(&self.0.lanes, self, &jobs, Write::Insert, alone, places).await
     }
 
     pub(super) async fn write_one(&self, name: u32) -> Result<Vec<i64>> {
@@ -263,7 +263,7 @@ fn job(entry: &Entry) -> Enqueue<'static> {
     }
 }
 
-fn entry(job: &NewJob<'_>) -> Entry {
+fn entry(job: &Enqueue<'_>) -> Entry {
     Entry {
         name: u32::try_from(job.priority).expect("a name"),
         bad: job.queue == "bad",
@@ -290,7 +290,7 @@ impl Batches for Ledger {
 
     async fn write_batch(&self, mut batch: Batch<'_>) -> Result<Vec<Written>, BatchError> {
         let writer = self.turn().await;
-        let writes = batch.begin(|first, write| match (first, write) {
+        let writes = batch.select(&|first, write| match (first, write) {
             (Write::Insert(first), Write::Insert(job)) => first.expires == job.expires,
             _ => false,
         });

@@ -52,9 +52,10 @@ pub struct Enqueue<'a> {
 }
 
 impl<'a> Enqueue<'a> {
-    /// Creates a job without options.
+    /// Creates a job that is ready now and has no options.
     #[inline]
-    pub(crate) fn new(queue: &'a str, payload: &'a [u8], settings: JobSettings) -> Self {
+    #[must_use]
+    pub fn new(queue: &'a str, payload: &'a [u8], settings: JobSettings) -> Self {
         Self {
             queue,
             payload,

@@ -223,7 +223,10 @@ async fn claims_of_one_batch_follow_the_order_of_priorities() {
             limit,
         };
         let requests = [("a", 60), ("b", 60), ("c", 100), ("d", 60)].map(request);
-        let claimed = engine.claim_jobs(&requests).await.unwrap();
+        let claimed = engine
+            .claim_bounded(&requests.map(Into::into))
+            .await
+            .unwrap();
         for (request, jobs) in std::iter::zip(&requests, &claimed) {
             let own = jobs.iter().map(|job| job.id);
             let limit = usize::try_from(request.limit).unwrap();

@@ -132,7 +132,7 @@ async fn polling_does_not_scan_a_smaller_index() {
         }];
         let poll = || {
             Box::pin(async {
-                engine.claim_jobs(&claims).await?;
+                engine.claim_bounded(&claims.map(Into::into)).await?;
                 engine.next_ready("work").await.map(drop)
             })
         };

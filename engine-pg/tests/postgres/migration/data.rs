@@ -1,6 +1,6 @@
 //! What a migration does with existing tables and rows.
 
-use alkstore::engine::{ClaimId, Completion, Outcome, Queues as _, Schedules as _, Scope};
+use alkstore::engine::{ClaimId, Outcome, Queues as _, Schedules as _, Scope, Settlement};
 use alkstore::{JobState, Migrate};
 use alkstore_postgres::PostgresOptions;
 
@@ -52,14 +52,11 @@ async fn rows_of_version_1_survive() {
         store.engine().extend_claims(&[claim], 300).await.unwrap()[..],
         [true]
     );
-    let ack = Completion {
-        claim,
-        outcome: Outcome::Done,
-        unique: false,
-    };
+    let mut ack = Settlement::release(claim);
+    ack.outcome = Outcome::Done;
     let acked = store
         .engine()
-        .complete_claims(Scope::AutoCommit, &[ack])
+        .settle_claims(Scope::AutoCommit, &[ack])
         .await;
     assert_eq!(acked.unwrap()[..], [true]);
     let jobs = work.claim_batch("w", 9).await.unwrap();

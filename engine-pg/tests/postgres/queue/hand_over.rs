@@ -41,7 +41,7 @@ async fn together(store: &Store<Postgres>, jobs: &[Job], claim: ClaimRequest<'_>
 async fn separately(store: &Store<Postgres>, jobs: &[Job], claim: ClaimRequest<'_>) -> HandedOver {
     let engine = store.engine();
     let acked = engine.settle_claims(Scope::AutoCommit, &acks(jobs)).await;
-    let mut claimed = engine.claim_jobs(&[claim]).await.unwrap();
+    let mut claimed = engine.claim_bounded(&[claim.into()]).await.unwrap();
     HandedOver::new(acked.unwrap().to_vec(), claimed.remove(0))
 }
 

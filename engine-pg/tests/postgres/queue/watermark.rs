@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use alkstore::engine::{ClaimId, Completion, Outcome, Queues as _, Scope};
+use alkstore::engine::{ClaimId, Outcome, Queues as _, Scope, Settlement};
 use alkstore::{EnqueueOpts, Job, Queue, QueueOpts, Store, Tx};
 use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::{Postgres, PostgresOptions};
@@ -114,13 +114,10 @@ impl Processes {
             },
             _ => return,
         };
-        let completions = [Completion {
-            claim,
-            outcome,
-            unique: false,
-        }];
-        let completed = self.engines[0].complete_claims(Scope::AutoCommit, &completions);
-        completed.await.unwrap();
+        let mut ends = [Settlement::release(claim)];
+        ends[0].outcome = outcome;
+        let settled = self.engines[0].settle_claims(Scope::AutoCommit, &ends);
+        settled.await.unwrap();
     }
 
     /// Claims some jobs, which must be the first ones of a scan of the whole table.
