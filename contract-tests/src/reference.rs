@@ -35,6 +35,7 @@ mod policy;
 mod queue;
 mod repair;
 mod rules;
+mod saga;
 mod scheduler;
 mod stream;
 mod transfer;

@@ -69,6 +69,8 @@ pub(super) struct State {
     pub(super) jobs: BTreeMap<i64, Job>,
     /// Taken keys of unique jobs, by queue and key.
     pub(super) keys: BTreeMap<(String, String), TakenKey>,
+    /// The dead job that was the last to have a key, by queue and key.
+    pub(super) died_with_key: BTreeMap<(String, String), i64>,
     /// The greatest id so far.
     pub(super) last_job: i64,
     pub(super) streams: BTreeMap<String, Stream>,
@@ -76,6 +78,8 @@ pub(super) struct State {
     pub(super) offsets: BTreeMap<(String, String), i64>,
     /// Attempts at the next event, by stream and consumer.
     pub(super) attempts: BTreeMap<(String, String), i64>,
+    /// The saved offset at which a consumer is failing, and its failure, by stream and consumer.
+    pub(super) failures: BTreeMap<(String, String), (i64, alkstore::ConsumerFailure)>,
     /// Stream and name of each consumer by key.
     pub(super) by_key: BTreeSet<(String, String)>,
     pub(super) locks: BTreeMap<String, lock::Record>,
@@ -88,6 +92,8 @@ pub(super) struct State {
     pub(super) fan_ins: BTreeMap<i64, alkstore::FanIn>,
     /// Ended members by fan-in and id.
     pub(super) ended_members: BTreeMap<(i64, i64), alkstore::EndedMember>,
+    /// The last leased second of each member that was deleted or expired during an attempt.
+    pub(super) lease_ends: BTreeMap<i64, i64>,
     /// The follow-ups whose members may be live.
     pub(super) awaiting: BTreeSet<i64>,
     /// Steps and signals by run and number.

@@ -9,6 +9,12 @@ impl Drop for Work<'_> {
     fn drop(&mut self) {
         for job in std::mem::take(&mut self.died) {
             self.member_died(&job);
+            if let Some(key) = &job.unique_key
+                && self.find_unique(&job.queue, key).is_none()
+            {
+                let name = (job.queue.clone(), key.clone());
+                self.state.died_with_key.insert(name, job.id);
+            }
             let error = job.last_error.as_deref().unwrap_or_default();
             let is_missed = error == EXPIRED && self.rules.breaks(Fault::ExpiryLeavesNoNotice);
             let Some(settings) = self

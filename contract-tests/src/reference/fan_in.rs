@@ -50,6 +50,9 @@ impl Work<'_> {
 
     pub(super) fn member_died(&mut self, job: &Job) {
         let has_expired = job.last_error.as_deref() == Some(EXPIRED) && self.rules.has_expired(job);
+        if has_expired {
+            self.cut_off(job);
+        }
         match has_expired && !self.rules.breaks(Fault::ExpiredMemberCountsAsDead) {
             true => self.member_ended(job, MemberEnd::Expired),
             false => self.member_ended(job, MemberEnd::Dead),
@@ -124,6 +127,10 @@ impl Work<'_> {
     pub(super) fn follow_fan_ins(&mut self, queue: &str) {
         for id in self.due_follow_ups(queue) {
             self.state.awaiting.remove(&id);
+            let job = &self.state.jobs[&id];
+            if let Some(fan_in) = job.compensates().and(job.fan_in) {
+                self.await_leases(id, fan_in);
+            }
             let job = self.state.jobs.get_mut(&id).expect("it waits");
             if job.place.is_none() {
                 job.run_at = job.run_at.max(self.rules.now);
@@ -184,7 +191,11 @@ impl Work<'_> {
             .find(|fan_in| fan_in.id == id || fan_in.job == id)
     }
 
-    fn members_after(&self, fan_in: i64, after: i64) -> impl Iterator<Item = &EndedMember> {
+    pub(super) fn members_after(
+        &self,
+        fan_in: i64,
+        after: i64,
+    ) -> impl Iterator<Item = &EndedMember> {
         let members = self
             .state
             .ended_members

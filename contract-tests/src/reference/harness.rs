@@ -61,14 +61,7 @@ impl Harness for ReferenceHarness {
     }
 
     fn has(&self, extension: Extension) -> bool {
-        if extension == Extension::Debounce {
-            return self.database.fault != Some(Fault::DebounceDropped);
-        }
-        // This also makes it the engine on which the suite checks that sagas are refused.
-        !matches!(
-            extension,
-            Extension::Sagas | Extension::Outages | Extension::LongRetries
-        )
+        extension != Extension::Debounce || self.database.fault != Some(Fault::DebounceDropped)
     }
 
     fn concurrent_writers(&self) -> bool {

@@ -217,6 +217,10 @@ impl Operate for Reference {
                 info.offset = *offset;
                 info.by_key = work.state.by_key.contains(key);
                 info.attempts = work.state.attempts.get(key).copied().unwrap_or(0);
+                let failure = work.state.failures.get(key);
+                info.failure = failure
+                    .filter(|(after, _)| after == offset)
+                    .map(|(_, failure)| failure.clone());
                 info
             });
             first(limit, consumers)
@@ -228,6 +232,7 @@ impl Operate for Reference {
         let key = (stream.to_owned(), consumer.to_owned());
         self.write(Scope::AutoCommit, |work| {
             work.state.attempts.remove(&key);
+            work.state.failures.remove(&key);
             work.state.by_key.remove(&key);
             work.state.offsets.remove(&key).is_some()
         })
@@ -282,6 +287,14 @@ impl Operate for Reference {
     async fn run_job_now(&self, queue: &str, id: i64) -> Result<RunNowOutcome> {
         self.write(Scope::AutoCommit, |work| work.run_job_now(queue, id))
             .await
+    }
+
+    async fn run_unchanged_now(&self, queue: &str, jobs: &[Job]) -> Result<Vec<i64>> {
+        self.write(Scope::AutoCommit, |work| {
+            let ready = jobs.iter().filter(|job| work.run_unchanged_now(queue, job));
+            ready.map(|job| job.id).collect()
+        })
+        .await
     }
 
     async fn cancel_unchanged(&self, queue: &str, jobs: &[Job]) -> Result<Vec<i64>> {

@@ -25,6 +25,7 @@ impl Work<'_> {
     pub(super) fn set_policy(&mut self, queue: &str, mut policy: Policy) {
         if self.state.by_key.iter().any(|(_, name)| name == queue) {
             policy = policy.group_limit(1).hold_on_dead();
+            policy.free_group_on_retry = false;
         }
         let (old, next) = self.state.policies.remove(queue).unwrap_or_default();
         if !policy.is_empty() {
@@ -277,6 +278,12 @@ impl Work<'_> {
         job.queue == queue
             && (job.kept_until > Some(self.rules.now)
                 || self.rules.breaks(Fault::RetentionOfDoneIgnored))
+    }
+
+    /// Returns the done and cancelled jobs that had this unique key.
+    pub(super) fn kept_with_key(&self, queue: &str, key: &str) -> impl Iterator<Item = &Job> {
+        let jobs = self.state.done.values();
+        jobs.filter(move |job| self.is_kept(queue, job) && job.unique_key.as_deref() == Some(key))
     }
 
     pub(super) fn policy_list(&self, queue: &str, list: PolicyList) -> Vec<&Job> {

@@ -10,10 +10,12 @@ use std::time::Duration;
 
 use alkstore::engine::{
     BoundedClaim, CancelOutcome, CancelTarget, ClaimId, Enqueue, KeyedEnqueue, NewFanIn, NewSignal,
-    NewStep, Outcome, Progress, Queues, RequeuedJob, Results, RunAddress, RunEnd, RunIds, RunPage,
-    SavedStep, Scope, Settlement, SweepStep,
+    NewStep, Outcome, Progress, Queues, RequeuedJob, Results, Rollback, RunAddress, RunEnd,
+    RunFilter, RunIds, RunPage, SavedStep, Scope, Settlement, SweepStep,
 };
-use alkstore::{EndedMember, Enqueued, FanIn, Job, JobState, Policy, Result, Signal, Step};
+use alkstore::{
+    EndedMember, Enqueued, FanIn, Job, JobState, Policy, Result, Signal, Step, StepKind,
+};
 
 pub(super) use unique::TakenKey;
 
@@ -318,11 +320,9 @@ impl Queues for Reference {
         fan_in: &FanIn,
     ) -> Result<Vec<i64>> {
         self.write(scope, |work| {
-            let members = work.live_members(fan_in.id);
-            for id in &members {
-                if !work.rules.breaks(Fault::CancelLeavesMembers) {
-                    work.cancel_job(&fan_in.member_queue, *id);
-                }
+            let mut members = work.live_members(fan_in.id);
+            if !work.rules.breaks(Fault::CancelLeavesMembers) {
+                members.retain(|id| work.cancel_job(&fan_in.member_queue, *id));
             }
             members
         })
@@ -434,6 +434,50 @@ impl Queues for Reference {
         })
         .await
     }
+
+    fn has_sagas(&self) -> bool {
+        true
+    }
+
+    fn has_long_retries(&self) -> bool {
+        true
+    }
+
+    async fn outline_run(&self, scope: Scope<'_, ReferenceConn>, run_id: i64) -> Result<Vec<Step>> {
+        use StepKind::{Cancelled, Compensation, Join, Pivot};
+        self.read(scope, |work| {
+            work.steps_of(run_id)
+                .filter(|step| matches!(step.kind, Join | Compensation | Pivot | Cancelled))
+                .cloned()
+                .collect()
+        })
+        .await
+    }
+
+    async fn find_runs(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        filter: RunFilter<'_>,
+    ) -> Result<Vec<i64>> {
+        self.read(scope, |work| work.find_runs(filter)).await
+    }
+
+    async fn roll_back_run(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        rollback: &Rollback<'_>,
+    ) -> Result<()> {
+        self.write(scope, |work| work.roll_back_run(rollback)).await
+    }
+
+    async fn drop_rerun(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        queue: &str,
+        key: &str,
+    ) -> Result<()> {
+        self.write(scope, |work| work.drop_rerun(queue, key)).await
+    }
 }
 
 impl Work<'_> {
@@ -456,7 +500,7 @@ impl Rules {
     /// Moves a live job to dead.
     fn move_to_dead(self, job: &mut Job, error: &str, died: &mut Vec<Job>) {
         job.state = JobState::Dead;
-        (job.claim_expires_at, job.joined_at) = (None, None);
+        job.joined_at = None;
         job.last_error = Some(error.into());
         if self.breaks(Fault::DeadForgetsWorker) {
             job.worker_id = None;
@@ -464,7 +508,7 @@ impl Rules {
         let now = self.narrowed(Fault::DiedAtNarrowed, self.now);
         job.died_at = (!self.breaks(Fault::DiedAtForgotten)).then_some(now);
         died.push(job.clone());
-        job.member_of = None;
+        (job.claim_expires_at, job.member_of) = (None, None);
     }
 }
 

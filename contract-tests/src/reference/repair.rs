@@ -26,18 +26,18 @@ impl Rules {
 }
 
 impl Work<'_> {
-    fn steps_of(&self, run_id: i64) -> impl Iterator<Item = &Step> {
+    pub(super) fn steps_of(&self, run_id: i64) -> impl Iterator<Item = &Step> {
         let steps = self.state.steps.range((run_id, 0)..=(run_id, i64::MAX));
         steps.map(|(_, step)| step)
     }
 
     /// Returns a workflow's unconsumed signals, without cancellation requests.
-    fn signals_of(&self, run_id: i64) -> impl Iterator<Item = &Signal> {
+    pub(super) fn signals_of(&self, run_id: i64) -> impl Iterator<Item = &Signal> {
         let signals = self.state.signals.range((run_id, 0)..=(run_id, i64::MAX));
         signals.map(|(_, signal)| signal)
     }
 
-    /// Returns the step that a job is suspended at, without its value.
+    /// Returns the step that a job is suspended at.
     fn wait_of(&self, job: &Job) -> Option<Step> {
         let run_id = job.run_id?;
         let mut wait = self
@@ -50,7 +50,6 @@ impl Work<'_> {
             .last();
         wait.suspended_at
             .get_or_insert(last_completed.unwrap_or(job.created_at));
-        wait.value = None;
         Some(wait)
     }
 
@@ -83,6 +82,15 @@ impl Work<'_> {
             }
         }
         let job = self.state.jobs.get_mut(&id).expect("it is live");
+        // The branches of `all` back off separately, but an operator means them all.
+        for step in self.state.steps.values_mut() {
+            if Some(step.run_id) == job.run_id
+                && step.kind == StepKind::Retry
+                && !rules.breaks(Fault::RunNowKeepsDeadline)
+            {
+                step.deadline = step.deadline.min(Some(rules.now));
+            }
+        }
         job.run_at = rules.now;
         if job.state == JobState::Waiting && !self.state.awaiting.contains(&id) {
             // It must still count as delayed, or it would join its group by id instead of by time.
@@ -90,6 +98,12 @@ impl Work<'_> {
         }
         self.wakes.add(Topic::queue(queue));
         RunNowOutcome::Ready
+    }
+
+    pub(super) fn run_unchanged_now(&mut self, queue: &str, listed: &Job) -> bool {
+        let job = self.state.jobs.get(&listed.id);
+        job.is_some_and(|job| job.claims == listed.claims)
+            && self.run_job_now(queue, listed.id) == RunNowOutcome::Ready
     }
 
     pub(super) fn cancel_unchanged(&mut self, queue: &str, listed: &Job) -> bool {
@@ -103,9 +117,12 @@ impl Work<'_> {
 
     pub(super) fn forget_steps(&mut self, forget: ForgetSteps<'_>) {
         let run_id = forget.run_id;
+        for number in forget.discarded_signals {
+            self.state.signals.remove(&(run_id, *number));
+        }
         let forgotten = self
             .steps_of(run_id)
-            .filter(|step| step.number >= forget.from);
+            .filter(|step| step.number >= forget.from && step.kind != StepKind::Compensation);
         let mut signals = Vec::new();
         for step in Vec::from_iter(forgotten.cloned()) {
             self.state.steps.remove(&(run_id, step.number));

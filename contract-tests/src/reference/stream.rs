@@ -169,6 +169,30 @@ impl Streams for Reference {
         .await
     }
 
+    async fn record_consumer_failure(
+        &self,
+        stream: &str,
+        consumer: &str,
+        after: i64,
+        event: i64,
+        error: &str,
+    ) -> Result<()> {
+        self.write(Scope::AutoCommit, |work| {
+            let key = consumer_key(stream, consumer, work.rules.fault);
+            if work.state.offsets.get(&key) != Some(&after) {
+                return;
+            }
+            let (offset, failure) = work.state.failures.entry(key).or_default();
+            if (*offset, failure.event) != (after, event) {
+                *offset = after;
+                (failure.event, failure.attempts, failure.since) = (event, 0, work.rules.now);
+            }
+            failure.attempts += 1;
+            failure.error = error.into();
+        })
+        .await
+    }
+
     async fn trim_events(&self, stream: &str, after: i64, up_to: i64) -> Result<TrimStep> {
         self.write(Scope::AutoCommit, |work| {
             work.trim_events(stream, after, up_to)
@@ -326,6 +350,7 @@ impl Work<'_> {
             return false;
         }
         let key = consumer_key(stream, consumer, rules.fault);
+        self.state.failures.remove(&key);
         if !rules.breaks(Fault::RewindKeepsAttempts) {
             self.state.attempts.remove(&key);
         }

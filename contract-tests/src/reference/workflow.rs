@@ -1,7 +1,7 @@
 //! Workflows. Each operation ends by waking those whose waits are over, and by forgetting those whose jobs are gone.
 
 use alkstore::engine::{ClaimId, EXPORT_PAGE_BYTES, NewSignal, NewStep, RunPage, SavedStep, Topic};
-use alkstore::{Job, JobState, Signal, Step, StepKind};
+use alkstore::{Headers, Job, JobState, Signal, Step, StepKind};
 
 use super::Fault;
 use super::database::Work;
@@ -25,6 +25,14 @@ impl Work<'_> {
         if self.hold_run(&new.claim).is_none() {
             return SavedStep::ClaimLost;
         }
+        let is_saga_step = matches!(new.kind, StepKind::Compensation | StepKind::Pivot);
+        if is_saga_step {
+            if !self.state.steps.contains_key(&key) && self.is_cancel_pending(new.run_id) {
+                return SavedStep::CancelRequested;
+            }
+            let job = self.state.jobs.get_mut(&new.claim.id).expect("it is held");
+            job.headers = Headers::decode(new.headers);
+        }
         let mut step = self.state.steps.get(&key).cloned().unwrap_or_default();
         if let Some(error) = new.error
             && step.ended_at.is_none()
@@ -47,6 +55,7 @@ impl Work<'_> {
                 Err(SavedStep::Waits(deadline))
             }
             (Some(value), _) => Ok(Some(value.to_vec())),
+            _ if is_saga_step => Err(SavedStep::Waits(deadline)),
             _ if self.is_cancelling(&step) => Err(SavedStep::CancelRequested),
             (None, Some(signal)) if rules.breaks(Fault::SignalIsNotConsumed) => {
                 Ok(Some(self.state.signals[&signal].value.clone()))
@@ -69,9 +78,7 @@ impl Work<'_> {
             }
         }
         if step.kind == StepKind::Cancelled {
-            self.state
-                .signals
-                .retain(|_, signal| signal.run_id != new.run_id || signal.number > 0);
+            self.delete_request(new.run_id);
         }
         self.state.steps.insert(key, step);
         value.map_or_else(|open| open, SavedStep::Ended)
@@ -109,7 +116,7 @@ impl Work<'_> {
             .expect("it is stored");
         let job = self.state.jobs.get_mut(&claim.id).expect("it is held");
         wait.suspended_by = Some(claim.claims);
-        wait.suspended_at = Some(rules.now);
+        wait.suspended_at = Some(failing_since(wait).map_or(rules.now, |at| at.min(rules.now)));
         rules.give_back(job, 0);
         job.attempts += i64::from(rules.breaks(Fault::SuspensionUsesAttempt));
         job.run_at = wait.deadline.unwrap_or(0).max(rules.now);
@@ -135,13 +142,13 @@ impl Work<'_> {
             job.run_at = rules.now;
         }
         let mut signal = Signal::default();
-        signal.run_id = *job.run_id.get_or_insert(job.id);
+        let (id, run_id) = (job.id, *job.run_id.get_or_insert(job.id));
+        signal.run_id = run_id;
         signal.number = 1 + self.state.signals.keys().map(|key| key.1).fold(0, i64::max);
         (signal.queue, signal.name) = (new.queue.into(), new.name.into());
         (signal.sent_at, signal.value) = (rules.now, new.value.to_vec());
-        self.state
-            .signals
-            .insert((signal.run_id, signal.number), signal);
+        self.state.signals.insert((run_id, signal.number), signal);
+        self.protect_signals(id, run_id);
         true
     }
 
@@ -172,7 +179,8 @@ impl Work<'_> {
                     wait.suspends(job)
                         && (self.first_signal(wait).is_some()
                             || self.is_joined(wait)
-                            || self.is_cancelling(wait))
+                            || self.is_cancelling(wait)
+                            || self.must_roll_back(job))
                 })
         };
         let woken = Vec::from_iter(jobs().filter(is_over).map(|job| job.id));
@@ -210,6 +218,11 @@ impl Work<'_> {
             .signals
             .insert((signal.run_id, signal.number), signal.clone());
     }
+}
+
+/// Returns when a retried step's tries began to fail.
+fn failing_since(wait: &Step) -> Option<i64> {
+    wait.value_as::<serde_json::Value>().ok()??["since"].as_i64()
 }
 
 pub(super) fn page<T: Clone>(

@@ -1,12 +1,12 @@
 //! Finding, cancelling and continuing workflows.
 
 use alkstore::engine::{CancelTarget, ClaimId, RequeuedJob, RunAddress, RunEnd, RunIds, Topic};
-use alkstore::{CancelOutcome, Headers, Job, JobState, Signal, Step, StepKind};
+use alkstore::{CancelOutcome, Headers, Job, JobState, MemberEnd, Signal, Step, StepKind};
 
 use super::Fault;
 use super::database::Work;
 
-/// The signal number of a cancellation request. A repeated request replaces the earlier one.
+/// The signal number of a cancellation request. Repeated requests share it.
 const REQUEST: i64 = -1;
 
 impl Work<'_> {
@@ -23,7 +23,11 @@ impl Work<'_> {
                 .find(|job| job.id == id || job.run_id == Some(id)),
             RunAddress::Key(key) => jobs
                 .filter(|job| job.unique_key.as_deref() == Some(key))
-                .max_by_key(|job| (job.state != JobState::Dead, job.id)),
+                .max_by_key(|job| (job.state != JobState::Dead, job.id))
+                .filter(|job| {
+                    let is_later = |kept: &Job| kept.state == JobState::Done && kept.id > job.id;
+                    job.state != JobState::Dead || !self.kept_with_key(queue, key).any(is_later)
+                }),
         }?;
         Some(RunIds {
             run_id: job.run_id.unwrap_or(job.id),
@@ -46,8 +50,7 @@ impl Work<'_> {
     /// Returns a job as an export or `take_dead` reports it.
     pub(super) fn exported(&self, job: &Job) -> Job {
         let mut job = job.clone();
-        let is_requeued = job.run_id.is_some_and(|run_id| run_id != job.id);
-        job.is_plain_requeue = is_requeued && !self.state.begun.contains(&job.id);
+        job.is_plain_requeue = job.run_id.is_some() && !self.state.begun.contains(&job.id);
         job
     }
 
@@ -70,20 +73,25 @@ impl Work<'_> {
     }
 
     fn request_cancel_of(&mut self, id: i64) -> CancelOutcome {
-        let Some(job) = self.state.jobs.get_mut(&id) else {
+        let Some(job) = self.state.jobs.get(&id) else {
             return CancelOutcome::NotFound;
         };
+        let run_id = job.run_id.unwrap_or(id);
         self.wakes.add(Topic::queue(&job.queue));
         let outcome = if job.state == JobState::Dead || self.rules.has_expired(job) {
             CancelOutcome::Dead
-        } else if job.state == JobState::Processing || self.state.begun.contains(&id) {
+        } else if job.state == JobState::Processing
+            || self.state.begun.contains(&id)
+            || self.has_signals(run_id)
+            || self.awaits_its_turn(job)
+        {
             CancelOutcome::Requested
         } else {
             self.end_as_cancelled(id);
             return CancelOutcome::Cancelled;
         };
         let mut request = Signal::default();
-        request.run_id = *job.run_id.get_or_insert(id);
+        request.run_id = run_id;
         request.number = REQUEST;
         request.queue.clone_from(&job.queue);
         request.name = "cancel".into();
@@ -91,23 +99,64 @@ impl Work<'_> {
         request.sent_at = self.rules.now;
         self.state
             .signals
-            .insert((request.run_id, REQUEST), request);
+            .entry((run_id, REQUEST))
+            .or_insert(request);
+        self.protect_signals(id, run_id);
+        let must_roll_back = self.must_roll_back(&self.state.jobs[&id]);
+        let job = self.state.jobs.get_mut(&id).expect("it was found");
+        job.run_id = Some(run_id);
+        if must_roll_back && matches!(job.state, JobState::Pending | JobState::Waiting) {
+            job.run_at = job.run_at.min(self.rules.now);
+        }
         outcome
+    }
+
+    /// Treats a job that has both a request and signals as begun. Otherwise a new job with the same
+    /// key could replace it, and take the signals that its clean-up must see.
+    pub(super) fn protect_signals(&mut self, id: i64, run_id: i64) {
+        if self.has_request(run_id) && self.has_signals(run_id) {
+            self.state.begun.insert(id);
+        }
+    }
+
+    fn has_signals(&self, run_id: i64) -> bool {
+        self.signals_of(run_id).next().is_some()
+    }
+
+    pub(super) fn has_request(&self, run_id: i64) -> bool {
+        let mut requests = self.state.signals.range((run_id, i64::MIN)..(run_id, 0));
+        requests.next().is_some()
+    }
+
+    pub(super) fn delete_request(&mut self, run_id: i64) {
+        let signals = &mut self.state.signals;
+        signals.retain(|_, signal| signal.run_id != run_id || signal.number > 0);
+    }
+
+    pub(super) fn is_cancel_pending(&self, run_id: i64) -> bool {
+        let blocks = |step: &Step| match step.kind {
+            StepKind::Cancelled => !self.rules.breaks(Fault::CancellationRepeats),
+            kind => kind == StepKind::Pivot,
+        };
+        self.has_request(run_id) && !self.steps_of(run_id).any(blocks)
     }
 
     /// Returns `true` if a pending cancellation ends this unfinished step.
     pub(super) fn is_cancelling(&self, step: &Step) -> bool {
-        let run_id = step.run_id;
-        let mut requests = self.state.signals.range((run_id, i64::MIN)..(run_id, 0));
-        let mut steps = self.state.steps.range((run_id, 0)..=(run_id, i64::MAX));
-        requests.next().is_some()
-            && (step.kind != StepKind::Retry || self.rules.breaks(Fault::CancellationEndsBackoff))
-            && (steps.all(|(_, step)| step.kind != StepKind::Cancelled)
-                || self.rules.breaks(Fault::CancellationRepeats))
+        let value = step.value.as_deref().unwrap_or_default();
+        let is_cancellable = step.kind != StepKind::Retry
+            || value.starts_with(br#"{"is_cancellable":true"#)
+            || self.rules.breaks(Fault::CancellationEndsBackoff);
+        is_cancellable && self.is_cancel_pending(step.run_id)
     }
 
     pub(super) fn end_run(&mut self, claim: &ClaimId<'_>, end: RunEnd<'_>) -> bool {
         let rules = self.rules;
+        let run_id = self.state.jobs.get(&claim.id).and_then(|job| job.run_id);
+        let has_unseen_signals = |id| self.has_signals(id) && self.steps_of(id).next().is_none();
+        if end == RunEnd::Cancelled && run_id.is_some_and(has_unseen_signals) {
+            return false;
+        }
         let Some(job) = self.hold_run(claim) else {
             return false;
         };
@@ -142,9 +191,11 @@ impl Work<'_> {
         }
     }
 
-    fn end_as_cancelled(&mut self, id: i64) {
-        let job = self.state.jobs[&id].clone();
-        self.cancel_job(&job.queue, id);
+    pub(super) fn end_as_cancelled(&mut self, id: i64) {
+        let job = self.state.jobs.remove(&id).expect("it is live");
+        self.member_ended(&job, MemberEnd::Cancelled);
+        self.settle_keys();
+        self.wakes.add(Topic::queue(&job.queue));
         match self.rules.fault {
             Some(Fault::CancelledIsKeptAsDone) => self.keep(job, JobState::Done),
             _ => self.keep(job, JobState::Cancelled),
@@ -163,6 +214,18 @@ impl Work<'_> {
         let job = self.state.jobs.get_mut(&claim.id).expect("it is suspended");
         job.priority = job.priority.max(policy.resume_priority.unwrap_or(i64::MIN));
         if policy.free_group_on_wait && job.group.is_some() && is_wait && !is_by_key {
+            job.state = JobState::Waiting;
+        }
+        if kind == StepKind::Retry {
+            self.apply_retry_policy(claim);
+        }
+    }
+
+    /// Frees the group of a job that has just begun to back off, if the queue's policy says so.
+    pub(super) fn apply_retry_policy(&mut self, claim: &ClaimId<'_>) {
+        let policy = self.policy(claim.queue);
+        let job = self.state.jobs.get_mut(&claim.id).expect("it is pending");
+        if policy.free_group_on_retry && job.group.is_some() {
             job.state = JobState::Waiting;
         }
     }

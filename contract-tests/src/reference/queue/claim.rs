@@ -62,6 +62,7 @@ impl Work<'_> {
             .collect();
         for job in &mut jobs {
             job.errors.clear();
+            job.is_unstarted = job.run_id.is_some() && !self.state.begun.contains(&job.id);
         }
         self.charge(request.queue, &mut jobs);
         jobs

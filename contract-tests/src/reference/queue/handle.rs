@@ -60,6 +60,9 @@ impl Work<'_> {
                 }
             }
         }
+        if let Outcome::Retry { delay: 1.., .. } | Outcome::Release { delay: 1.. } = end.outcome {
+            self.apply_retry_policy(&end.claim);
+        }
         self.wake_after_end(end.claim.queue);
         true
     }

@@ -4,6 +4,7 @@ use alkstore::engine::{EXPIRED, MAX_PER_STEP, SweepStep};
 use alkstore::{Job, JobState, MemberEnd, Swept};
 
 use super::{Fault, Work, to_usize};
+use crate::reference::saga::owes;
 
 impl Work<'_> {
     pub(in crate::reference) fn cancel_job(&mut self, queue: &str, id: i64) -> bool {
@@ -15,9 +16,13 @@ impl Work<'_> {
                 Some(Fault::CancelTakesDead) => true,
                 _ => job.state != JobState::Dead,
             };
-            state_fits && (job.queue == queue || rules.breaks(Fault::CancelCrossesQueues))
+            state_fits
+                && (job.queue == queue || rules.breaks(Fault::CancelCrossesQueues))
+                && !owes(job)
+                && !self.awaits_its_turn(job)
         });
         if let Some(job) = found.then(|| self.state.jobs.remove(&id)).flatten() {
+            self.cut_off(&job);
             self.member_ended(&job, MemberEnd::Cancelled);
         }
         self.settle_keys();
@@ -136,7 +141,8 @@ impl Work<'_> {
             let stays = purged >= limit
                 || job.queue != queue
                 || job.state != JobState::Dead
-                || !past_retention(job);
+                || !past_retention(job)
+                || owes(job);
             purged += usize::from(!stays);
             stays
         });

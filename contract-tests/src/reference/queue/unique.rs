@@ -43,7 +43,7 @@ impl From<&KeyInfo> for TakenKey {
 }
 
 impl Work<'_> {
-    pub(super) fn find_unique(&self, queue: &str, key: &str) -> Option<i64> {
+    pub(in crate::reference) fn find_unique(&self, queue: &str, key: &str) -> Option<i64> {
         let any_queue = self.rules.breaks(Fault::FindUniqueCrossesQueues);
         let mut live = self
             .state
@@ -152,7 +152,14 @@ impl Work<'_> {
             free_at: None,
             next_run: None,
         };
+        self.state.died_with_key.remove(&name);
         self.state.keys.insert(name, key);
+    }
+
+    pub(in crate::reference) fn drop_rerun(&mut self, queue: &str, key: &str) {
+        if let Some(taken) = self.state.keys.get_mut(&(queue.into(), key.into())) {
+            taken.next_run = None;
+        }
     }
 
     /// Replaces the pending job of a key, and drops the run that waits for its end.
@@ -197,6 +204,9 @@ impl Work<'_> {
             if rules.breaks(Fault::ReplaceKeepsAttempts) {
                 job.attempts = old.attempts;
             }
+        }
+        if let Some(run_id) = job.run_id {
+            self.delete_request(run_id);
         }
         self.state.jobs.insert(id, job);
         self.take_key(name.clone(), id, new.unique_for_s);
