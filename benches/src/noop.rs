@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use alkstore::engine::{
     Advance, After, Backend, Batch, BatchError, Batches, Batching, BoundedClaim, ClaimId, Enqueue,
-    KeyedEnqueue, Locks, NewEvent, NewSchedule, Notify, Queues, Results, ScheduleSnapshot,
-    Schedules, Scope, Settlement, Sharing, Streams, SweepStep, Topic, TopicSet, Transaction,
-    TrimStep, WakeHub, Write, Written,
+    FanIns, KeyedEnqueue, Locks, NewEvent, NewSchedule, Notify, Policies, Queues, Results,
+    ScheduleSnapshot, Schedules, Scope, Settlement, Sharing, Streams, SweepStep, Topic, TopicSet,
+    Transaction, TrimStep, WakeHub, Workflows, Write, Written,
 };
 use alkstore::{EnqueueOutcome, Enqueued, Error, Job, Result, StreamEvent, WakeReceiver};
 
@@ -129,6 +129,10 @@ impl Queues for NoopEngine {
         Ok(SweepStep::default())
     }
 }
+
+impl Policies for NoopEngine {}
+impl FanIns for NoopEngine {}
+impl Workflows for NoopEngine {}
 
 impl Streams for NoopEngine {
     async fn append_events(

@@ -19,8 +19,6 @@ use crate::Harness;
 /// # assert!(MyHarness.has(Extension::Cron) && !MyHarness.has(Extension::Runs));
 /// // contract!(mine: MyHarness, extensions: [Workers, Schedules]);
 /// ```
-///
-/// A group never gains members. New extensions come in new groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ExtensionGroup {
@@ -29,31 +27,22 @@ pub enum ExtensionGroup {
     Workers,
     /// Cancelling in a transaction, debouncing and dead job notices.
     Jobs,
-    /// Stored consumer state, appends that don't block each other, and rewinds.
+    /// Stored consumer state, appends that don't block each other, rewinds, and starting at the end.
     Streams,
     /// Cron, and the rules and controls of schedules.
     Schedules,
     /// Limits, rates, ordered groups, results, progress and consumers by key.
     QueuePolicies,
-    /// Fan-ins and durable workflows. Also needs `Workers`, `Jobs` and `QueuePolicies`.
+    /// Fan-ins, workflows, sagas and repairs. Also needs `Workers`, `Jobs`, `Streams` and
+    /// `QueuePolicies`.
     Workflows,
-    /// Worker activity, restarts, bulk cancels and other repairs. Also needs `Workflows`.
+    /// Statistics of attempts and workers.
     Operations,
     /// Jobs, events and steps that are stored through plain SQL or another driver. Also needs
     /// `Workflows`.
     Sql,
     /// Savepoints.
     Transactions,
-    /// Recovering from a crash next to a long job. Also needs `Operations`.
-    Recovery,
-    /// Sagas, and the stricter rules for cancelling.
-    Compensation,
-    /// Showing what keeps failing, and ending backoffs in bulk. Also needs `Compensation` and `Streams`.
-    Diagnosis,
-    /// Consumers that start at the end of their stream. Also needs `Streams`.
-    Consumers,
-    /// Backoffs that hold up neither groups nor rollbacks. Also needs `Diagnosis`.
-    Retries,
 }
 
 /// An optional part of the contract. Its cases run only if [`Harness::has`] returns `true` for it.
@@ -79,10 +68,11 @@ pub enum Extension {
     ///
     /// Without it, leases can expire during long transactions.
     Upkeep,
-    /// A worker's consumer is listed from its start, and its attempts at an event are stored.
+    /// A worker's consumer is listed from its start, and its attempts at an event and their
+    /// last error are stored.
     ///
-    /// Without it, a consumer isn't listed until it saves an offset, and counts its attempts in
-    /// memory.
+    /// Without it, a consumer isn't listed until it saves an offset, counts its attempts in
+    /// memory, and shows no error.
     ConsumerState,
     /// Schedules keep the maximum of their retry delay.
     ///
@@ -109,40 +99,20 @@ pub enum Extension {
     /// Without it, cron schedules fail, and so does pausing, resuming or triggering any schedule.
     /// Cron and paused schedules can't be imported.
     Cron,
-    /// Queues have policies, and jobs have groups, outputs and progress.
+    /// Queues have policies, and jobs have groups, outputs and progress. See
+    /// [`Policies`](alkstore::engine::Policies).
     ///
     /// Without it, policies, groups, outputs, progress and by-key consumers fail.
     Policies,
-    /// A dead job keeps its progress.
-    ///
-    /// Without it, dead jobs have no progress.
-    DeadProgress,
-    /// A wait for a job ends at its expiry.
-    ///
-    /// Without it, `wait` only notices the expiry at its timeout.
-    ExpiryEndsWaits,
-    /// A drain can move a rate by parts of a second.
-    ///
-    /// Without it, a drain on a running clock gets at most one burst per second from a rate-limited
-    /// queue.
-    RateShift,
     /// The offset of a consumer can be moved back.
     ///
     /// Without it, `Stream::rewind` fails.
     Rewind,
     /// The numbers of attempts are stored by minute and by worker.
     ///
-    /// Without it, the dashboard shows no throughput or workers.
+    /// Without it, the dashboard shows no throughput or workers, and every enqueue makes each idle
+    /// worker attempt a claim.
     Activity,
-    /// The order of a consumer by key is stored with the consumer, and no policy removes it.
-    ///
-    /// Without it, `set_policy` can remove a by-key consumer's ordering until the consumer
-    /// restarts.
-    ConsumerOrder,
-    /// A grouped job that is replaced, or is the next run of a key, keeps the time at which it joined its group.
-    ///
-    /// Without it, a replaced job can overtake a delayed job in its group.
-    JoinTimes,
     /// A unique job can be debounced.
     ///
     /// Without it, `debounce` fails.
@@ -155,9 +125,10 @@ pub enum Extension {
     ///
     /// Without it, `every` and `skip_while_live` fail, including on import.
     ScheduleRules,
-    /// A claim can be bounded in bytes.
+    /// A claim can be bounded in bytes, and never prefetches a job's last attempt.
     ///
-    /// Without it, a worker can prefetch 200 large jobs after seeing small ones.
+    /// Without it, a worker can prefetch 200 large jobs after seeing small ones, and a crash can
+    /// kill prefetched jobs that never started.
     BoundedClaims,
     /// The deaths in a queue can leave notices.
     ///
@@ -171,35 +142,15 @@ pub enum Extension {
     ///
     /// Without it, policies reject `group_rate`.
     GroupRates,
-    /// A job can have steps, waits and signals.
+    /// Workflows, with their cancellation, sagas and repairs. See
+    /// [`Workflows`](alkstore::engine::Workflows). These cases also use the other extensions that
+    /// [their group](ExtensionGroup::Workflows) needs.
     ///
-    /// Without it, workflow steps and signals fail.
+    /// Without it, steps, signals, workflow handles, the workflow policies, `run_now`, `cancel_where`
+    /// and `Queue::suspended` fail, and jobs have no error history.
     Runs,
-    /// A claim honours `BoundedClaim::free_slots`, so it never prefetches a job's last attempt.
-    ///
-    /// Without it, a crash can kill prefetched jobs that never started.
-    FreeSlots,
-    /// Work can't stall unnoticed. A replaced job keeps its place, idle and busy workers both
-    /// detect expiries, and a fan-in can be found while it has live members. These cases also use
-    /// workflows, fan-ins, policies, debouncing and death notices.
-    ///
-    /// Without it, busy unique keys and follow-ups can stall.
-    Liveness,
-    /// Retried steps, workflow handles, graceful cancellation, continuations and the workflow
-    /// policies. These cases also need everything that [`Extension::Liveness`] does, and a stopped
-    /// clock.
-    ///
-    /// Without it, `try_step`, workflow handles, `continue_with`, `resume_priority` and
-    /// `free_group_on_wait` fail.
-    RunControl,
-    /// Running a job now, restarts, bulk cancels, error histories and lists of waits. These cases
-    /// also need everything that [`Extension::RunControl`] does.
-    ///
-    /// Without it, `run_now`, `plan_restart`, `cancel_where` and `Queue::suspended` fail, and jobs
-    /// have no error history.
-    Repairs,
     /// Jobs, events and steps can be stored by a command in the application's own transaction.
-    /// These cases also need everything that [`Extension::RunControl`] does.
+    /// These cases also need [`Extension::Runs`].
     ///
     /// Without it, `command`, `apply_sql` and `step_sql` fail.
     Commands,
@@ -208,36 +159,11 @@ pub enum Extension {
     ///
     /// Without it, `Tx::savepoint` fails.
     Savepoints,
-    /// A running job's attempt can be refunded. These cases also use error histories.
-    ///
-    /// Without it, a long job on its last attempt delays the other jobs that are recovering from a
-    /// crash.
-    AttemptRefunds,
-    /// Compensations, points of no return, and cancellation requests that no job escapes. These cases also
-    /// need everything that [`Extension::Repairs`] does, and [`Extension::CancelInTx`].
-    ///
-    /// Without it, `add_compensation`, `point_of_no_return`, `StepRetry::cancellable`,
-    /// `discard_unconsumed_signals` and `latest` by key fail. A cancellation request can also miss
-    /// a retried or requeued job.
-    Sagas,
-    /// The errors and ages of failing steps and consumers, and running listed jobs now. These cases also
-    /// need everything that [`Extension::Sagas`] does, and [`Extension::ConsumerState`].
-    ///
-    /// Without it, ending backoffs in bulk fails. Failing steps and consumers show no error, and
-    /// each try resets a wait's age.
-    Outages,
     /// A new consumer can skip its stream's history. These cases also need
     /// [`Extension::ConsumerState`].
     ///
     /// Without it, a new consumer with `start_at_end` reports an error and receives nothing.
     StartAtEnd,
-    /// A backoff can free its group, and a cancellation request ends a saga's backoff. These cases also
-    /// need everything that [`Extension::Outages`] does. They include concurrent steps, for which a workflow must be
-    /// able to have several unfinished retries.
-    ///
-    /// Without it, policies reject `free_group_on_retry`, a rollback waits for the next retry, and
-    /// only dead workflows can be restarted.
-    LongRetries,
 }
 
 impl Extension {

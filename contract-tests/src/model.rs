@@ -206,8 +206,7 @@ async fn run_both<M: Harness, H: Harness>(
     let operations = operations
         .iter()
         .filter(|one| one.runs_on(model) && one.runs_on(tested));
-    let compares_errors =
-        model.has(crate::Extension::Repairs) && tested.has(crate::Extension::Repairs);
+    let compares_errors = model.has(crate::Extension::Runs) && tested.has(crate::Extension::Runs);
     let mut model = EngineUnderTest::new(model).await;
     let mut tested = EngineUnderTest::new(tested).await;
     model.known.compares_errors = compares_errors;

@@ -33,5 +33,5 @@ alkstore_macros::cases! {
     #[cover] long_names_are_compared_to_their_end,
     #[cover] names_are_compared_byte_by_byte,
     #[needs(Policies)] groups_are_compared_byte_by_byte,
-    #[needs(Runs, StoppedClock)] steps_and_signals_are_compared_byte_by_byte,
+    #[needs(Runs)] steps_and_signals_are_compared_byte_by_byte,
 }

@@ -79,8 +79,8 @@ alkstore_macros::cases! {
     jobs_claimed_together_end_independently,
     #[cover] an_engine_handles_many_requests_in_one_call,
     #[needs(BoundedClaims)] a_claim_stops_at_its_bytes,
-    #[needs(FreeSlots, BoundedClaims, Policies)] a_claim_stops_before_a_last_attempt_without_a_slot,
-    #[needs(FreeSlots)] a_final_retry_needs_a_free_slot,
+    #[needs(BoundedClaims, Policies)] a_claim_stops_before_a_last_attempt_without_a_slot,
+    #[needs(BoundedClaims)] a_final_retry_needs_a_free_slot,
 
     #[cover] a_job_goes_to_one_worker,
     a_lapsed_claim_goes_to_one_worker,
@@ -112,7 +112,7 @@ alkstore_macros::cases! {
     ack_batch_counts_a_claim_once,
     ack_batch_acks_all_claims_or_none,
     #[needs(StoppedClock, Policies)] every_write_refuses_a_claim_that_does_not_hold,
-    #[needs(LongRetries)] every_write_refuses_the_claim_of_a_waiting_job,
+    #[needs(Runs)] every_write_refuses_the_claim_of_a_waiting_job,
     #[needs(StoppedClock, Policies)] every_write_accepts_a_claim_in_its_last_second,
 
     retry_delays_spread_over_the_whole_range,
@@ -163,16 +163,16 @@ alkstore_macros::cases! {
     #[cover] heartbeats_of_many_claims_are_one_call,
     one_call_extends_over_a_thousand_leases,
     #[cover] the_time_of_the_next_ready_job_is_known,
-    #[needs(Liveness)] the_time_of_the_next_expiry_is_known,
-    #[needs(Liveness)] an_expired_job_is_not_cleared_while_it_is_leased,
-    #[needs(Liveness)] the_earliest_lease_of_an_expired_job_is_watched,
+    #[needs(Runs)] the_time_of_the_next_expiry_is_known,
+    #[needs(Runs)] an_expired_job_is_not_cleared_while_it_is_leased,
+    #[needs(Runs)] the_earliest_lease_of_an_expired_job_is_watched,
 
     a_key_has_one_live_job,
     the_end_of_a_job_frees_its_key,
     an_expired_job_does_not_block_its_key,
     #[cover] a_pending_job_can_be_replaced,
-    #[cover] #[needs(Liveness)] a_replaced_job_keeps_its_place_in_a_backlog,
-    #[needs(Liveness, SqlProducers)] a_job_replaced_from_sql_keeps_its_place_in_a_backlog,
+    #[cover] #[needs(Runs)] a_replaced_job_keeps_its_place_in_a_backlog,
+    #[needs(Runs, SqlProducers)] a_job_replaced_from_sql_keeps_its_place_in_a_backlog,
     a_processing_job_runs_again,
     a_replaced_job_has_no_second_run,
     a_key_can_stay_taken_after_the_end,
@@ -203,7 +203,7 @@ alkstore_macros::cases! {
     #[needs(StoppedClock)] a_job_is_claimed_again_in_the_exact_second,
     #[needs(StoppedClock)] a_full_claim_counts_jobs_that_have_just_expired,
     #[needs(StoppedClock)] claims_keep_their_order_behind_expired_jobs,
-    #[needs(RunControl, StoppedClock)] history_and_keys_are_overdue_in_the_exact_second,
+    #[needs(Runs)] history_and_keys_are_overdue_in_the_exact_second,
     #[needs(Policies, SqlProducers)] sql_replaces_an_old_job_like_the_api,
     #[needs(StoppedClock, Policies, GroupRates)] reads_ignore_every_kind_of_job_in_other_queues,
     a_transaction_keeps_the_rerun_of_each_key,
@@ -313,7 +313,7 @@ fn ids<E: Engine>(claims: &[JobHandle<E>]) -> Vec<i64> {
 }
 
 /// Returns a job's error history, after checking that it has one entry per attempt and ends with
-/// the failure of `claim`. Engines without repairs needn't keep a history.
+/// the failure of `claim`. Engines without workflows needn't keep a history.
 #[track_caller]
 fn checked_history(
     h: &impl crate::Harness,
@@ -321,7 +321,7 @@ fn checked_history(
     claim: &Job,
     message: &str,
 ) -> Vec<JobError> {
-    if h.has(crate::Extension::Repairs) {
+    if h.has(crate::Extension::Runs) {
         let attempts = job.errors.iter().map(|error| error.attempt);
         assert!(
             attempts.eq(1..=claim.attempts),

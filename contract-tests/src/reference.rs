@@ -38,6 +38,7 @@ mod rules;
 mod saga;
 mod scheduler;
 mod stream;
+mod traits;
 mod transfer;
 mod tx;
 mod unlocked;

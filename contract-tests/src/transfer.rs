@@ -419,7 +419,7 @@ async fn an_import_that_is_cut_off_does_not_finish<H: Harness>(h: &H) {
     assert!(error.to_string().contains("cut off"), "{error}");
     copy(&source, &target).await;
     let mut exports = [records(&target).await, records(&source).await];
-    if !h.has(Extension::Repairs) {
+    if !h.has(Extension::Runs) {
         // Such an engine may drop error histories.
         for record in exports.iter_mut().flatten() {
             if let Record::Job(job) = record {

@@ -11,13 +11,16 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 
 use crate::engine::batch::batches_dyn::DynBatches;
+use crate::engine::fan_in::fan_ins_dyn::DynFanIns;
 use crate::engine::lock::locks_dyn::DynLocks;
 use crate::engine::notify::notify_dyn::DynNotify;
 use crate::engine::operate::operate_dyn::DynOperate;
+use crate::engine::policy::policies_dyn::DynPolicies;
 use crate::engine::queue::queues_dyn::DynQueues;
 use crate::engine::scheduler::schedules_dyn::DynSchedules;
 use crate::engine::stream::streams_dyn::DynStreams;
 use crate::engine::transfer::transfer_dyn::DynTransfer;
+use crate::engine::workflow::workflows_dyn::DynWorkflows;
 use crate::engine::{
     Backend, Background, ClaimId, Engine, NewStep, SavepointAction, TopicSet, Transaction, TxOwner,
 };
@@ -70,6 +73,9 @@ impl fmt::Debug for BoxedTx {
 pub(crate) trait DynEngine:
     DynBackend
     + DynQueues
+    + DynPolicies
+    + DynFanIns
+    + DynWorkflows
     + DynStreams
     + DynLocks
     + DynNotify

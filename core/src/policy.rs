@@ -2,8 +2,8 @@
 
 pub(crate) mod wait;
 
-use crate::engine::policy::{LACKS_LONG_RETRIES, Policy};
-use crate::engine::workflow::LACKS_RUN_CONTROL;
+use crate::engine::policy::Policy;
+use crate::engine::workflow::LACKS_RUNS;
 use crate::engine::{Engine, HeldGroup};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
@@ -38,20 +38,11 @@ impl<E: Engine> Queue<E> {
     /// ```
     pub async fn set_policy(&self, policy: Policy) -> Result<()> {
         policy.check()?;
-        if policy.needs_run_control() && !self.engine_if_open()?.has_run_control() {
-            return Err(Error::unsupported(
-                "setting a policy failed",
-                LACKS_RUN_CONTROL,
-            ));
-        }
-        if policy.free_group_on_retry && !self.engine_if_open()?.has_long_retries() {
-            return Err(Error::unsupported(
-                "setting a policy failed",
-                LACKS_LONG_RETRIES,
-            ));
+        if policy.needs_workflows() && !self.engine_if_open()?.has_runs() {
+            return Err(Error::unsupported("setting a policy failed", LACKS_RUNS));
         }
         if policy.group_rate.is_some() && !self.engine_if_open()?.has_group_rates() {
-            let lack = "the engine lacks per-group rate limits, see `Queues::has_group_rates`";
+            let lack = "the engine lacks per-group rate limits, see `Policies::has_group_rates`";
             return Err(Error::unsupported("setting a policy failed", lack));
         }
         self.engine_if_open()?

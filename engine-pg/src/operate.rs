@@ -10,11 +10,10 @@ use std::collections::BTreeMap;
 
 use alkstore::engine::{
     ActivityRow, AttemptCounts, BloatedIndex, ConsumerFailure, ConsumerInfo, DeathNotices,
-    ForgetSteps, HeldGroup, JobCounts, JobList, JobPosition, LaggingVacuum, LockInfo, Operate,
-    PolicyCounts, PolicyList, RunNowOutcome, ScheduleInfo, Stamp, StreamInfo, SuspendedPage, Topic,
-    UnexpectedSignal,
+    JobCounts, JobList, JobPosition, LaggingVacuum, LockInfo, Operate, ScheduleInfo, Stamp,
+    StreamInfo, Topic,
 };
-use alkstore::{Job, Result, Step};
+use alkstore::{Job, Result};
 use sqlx::postgres::PgRow;
 
 use crate::Postgres;
@@ -193,31 +192,6 @@ impl Operate for Postgres {
         self.read_list(list, page).await
     }
 
-    async fn count_policy_jobs(&self, queues: &[&str], limit: i64) -> Result<Vec<PolicyCounts>> {
-        self.count_under_policies(queues, limit).await
-    }
-
-    async fn list_policy_jobs(
-        &self,
-        queue: &str,
-        list: PolicyList,
-        after: JobPosition,
-        limit: i64,
-        bytes: i64,
-    ) -> Result<Vec<Job>> {
-        let page = Page {
-            queue,
-            after,
-            limit,
-            bytes,
-        };
-        self.read_policy_list(list, page).await
-    }
-
-    async fn held_groups(&self, queue: &str, limit: i64) -> Result<Vec<HeldGroup>> {
-        self.read_held_groups(queue, limit).await
-    }
-
     async fn take_dead(&self, scope: Scope<'_>, queue: &str, ids: &[i64]) -> Result<Vec<Job>> {
         self.delete_dead(scope, queue, ids).await
     }
@@ -367,46 +341,6 @@ impl Operate for Postgres {
         self.read_active_workers(queue, max_age_s).await
     }
 
-    fn has_repairs(&self) -> bool {
-        true
-    }
-
-    async fn run_job_now(&self, queue: &str, id: i64) -> Result<RunNowOutcome> {
-        self.end_delay(queue, id).await
-    }
-
-    async fn run_unchanged_now(&self, queue: &str, jobs: &[Job]) -> Result<Vec<i64>> {
-        self.end_listed_delays(queue, jobs).await
-    }
-
-    async fn cancel_unchanged(&self, queue: &str, jobs: &[Job]) -> Result<Vec<i64>> {
-        self.cancel_listed(queue, jobs).await
-    }
-
-    async fn forget_steps(&self, scope: Scope<'_>, steps: ForgetSteps<'_>) -> Result<()> {
-        self.delete_steps(scope, steps).await
-    }
-
-    async fn list_suspended(&self, page: SuspendedPage<'_>) -> Result<Vec<(Job, i64)>> {
-        self.read_suspended(page).await
-    }
-
-    async fn find_waits(&self, run_ids: &[i64]) -> Result<Vec<Step>> {
-        self.read_waits(run_ids).await
-    }
-
-    async fn list_unexpected_signals(
-        &self,
-        min_age_s: i64,
-        limit: i64,
-    ) -> Result<Vec<UnexpectedSignal>> {
-        self.read_unexpected_signals(min_age_s, limit).await
-    }
-
-    async fn list_live_members(&self, fan_in: i64, limit: i64) -> Result<Vec<i64>> {
-        self.read_live_members(fan_in, limit).await
-    }
-
     fn has_erasure(&self) -> bool {
         true
     }
@@ -421,10 +355,6 @@ impl Operate for Postgres {
 
     async fn list_unswept_queues(&self, min_age_s: i64) -> Result<Vec<String>> {
         self.read_unswept(min_age_s).await
-    }
-
-    async fn find_queue_of(&self, id: i64) -> Result<Option<String>> {
-        self.read_queue_of(id).await
     }
 }
 

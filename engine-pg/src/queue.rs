@@ -18,6 +18,7 @@ mod repair;
 pub(crate) mod row;
 #[cfg(test)]
 mod snapshots;
+mod traits;
 mod wake;
 pub(crate) mod watermark;
 mod workflow;
@@ -25,11 +26,10 @@ mod workflow;
 use std::time::Duration;
 
 use alkstore::engine::{
-    BoundedClaim, CancelOutcome, CancelTarget, ClaimId, Enqueue, HandedOver, KeyedEnqueue,
-    NewFanIn, NewSignal, NewStep, Progress, Queues, RequeuedJob, Results, Rollback, RunAddress,
-    RunEnd, RunFilter, RunIds, RunPage, SavedStep, Settlement, SweepStep,
+    BoundedClaim, ClaimId, Enqueue, HandedOver, KeyedEnqueue, Queues, Results, Settlement,
+    SweepStep,
 };
-use alkstore::{EndedMember, Enqueued, FanIn, Job, Policy, Result, Signal, Step};
+use alkstore::{Enqueued, Job, Result};
 use futures::future::BoxFuture;
 
 use crate::Postgres;
@@ -209,170 +209,6 @@ impl Queues for Postgres {
 
     async fn clear_expired(&self, queue: &str) -> Result<Option<Duration>> {
         self.expire_batch(queue).await
-    }
-
-    async fn expire_job(&self, queue: &str, id: i64) -> Result<()> {
-        self.expire(queue, id).await
-    }
-
-    fn has_policies(&self) -> bool {
-        true
-    }
-
-    fn has_group_rates(&self) -> bool {
-        true
-    }
-
-    async fn set_policy(&self, queue: &str, policy: Policy) -> Result<()> {
-        self.store_policy(Scope::AutoCommit, queue, policy).await
-    }
-
-    async fn read_policy(&self, queue: &str) -> Result<Policy> {
-        self.stored_policy(queue).await
-    }
-
-    async fn shift_rate(&self, queue: &str, by_us: i64) -> Result<()> {
-        let shift = &self.sql().policies.shift_rate;
-        let arguments = || arguments![queue, by_us];
-        self.inner()
-            .run(Scope::AutoCommit, shift, arguments)
-            .await
-            .map(drop)
-    }
-
-    async fn save_progress(&self, reports: &[Progress<'_>]) -> Result<Results<bool>> {
-        self.store_progress(reports).await
-    }
-
-    async fn ended_jobs(&self, queue: &str, ids: &[i64]) -> Result<Vec<i64>> {
-        let ended = &self.sql().lists.ended;
-        let arguments = || arguments![self.inner().arguments(); queue, ids];
-        self.inner()
-            .read(Scope::AutoCommit, ended, arguments, |row| get(row, "job"))
-            .await
-    }
-
-    fn has_fan_ins(&self) -> bool {
-        true
-    }
-
-    async fn enqueue_fan_in(&self, scope: Scope<'_>, fan_in: &NewFanIn<'_>) -> Result<Vec<i64>> {
-        self.insert_fan_in(scope, fan_in).await
-    }
-
-    async fn find_fan_in(&self, scope: Scope<'_>, id: i64) -> Result<Option<FanIn>> {
-        self.read_fan_in(scope, id).await
-    }
-
-    async fn list_fan_ins(&self, after: i64, limit: i64) -> Result<Vec<FanIn>> {
-        self.read_fan_ins(after, limit).await
-    }
-
-    async fn list_ended_members(
-        &self,
-        scope: Scope<'_>,
-        id: i64,
-        after: i64,
-        limit: i64,
-    ) -> Result<Vec<EndedMember>> {
-        self.read_ended_members(scope, id, after, limit).await
-    }
-
-    async fn cancel_members(&self, scope: Scope<'_>, fan_in: &FanIn) -> Result<Vec<i64>> {
-        self.cancel_live_members(scope, fan_in).await
-    }
-
-    fn has_runs(&self) -> bool {
-        true
-    }
-
-    async fn begin_run(&self, claim: &ClaimId<'_>) -> Result<bool> {
-        self.begin_workflow(claim).await
-    }
-
-    async fn save_step(&self, scope: Scope<'_>, step: &NewStep<'_>) -> Result<SavedStep> {
-        self.store_step(scope, step).await
-    }
-
-    async fn suspend_run(&self, claim: &ClaimId<'_>, number: i64) -> Result<bool> {
-        self.suspend(claim, number).await
-    }
-
-    async fn send_signal(&self, scope: Scope<'_>, signal: &NewSignal<'_>) -> Result<bool> {
-        self.store_signal(scope, signal).await
-    }
-
-    async fn requeue_run(&self, scope: Scope<'_>, run_id: i64, job: i64) -> Result<()> {
-        self.requeue_workflow(scope, run_id, job).await
-    }
-
-    async fn list_steps(&self, page: RunPage) -> Result<Vec<Step>> {
-        self.read_steps(page).await
-    }
-
-    async fn list_signals(&self, page: RunPage) -> Result<Vec<Signal>> {
-        self.read_signals(page).await
-    }
-
-    fn has_run_control(&self) -> bool {
-        true
-    }
-
-    async fn locate_run(
-        &self,
-        scope: Scope<'_>,
-        queue: &str,
-        address: RunAddress<'_>,
-    ) -> Result<Option<RunIds>> {
-        self.find_workflow(scope, queue, address).await
-    }
-
-    async fn record_requeues(&self, scope: Scope<'_>, jobs: &[RequeuedJob<'_>]) -> Result<()> {
-        self.store_requeues(scope, jobs).await
-    }
-
-    async fn request_cancel(
-        &self,
-        scope: Scope<'_>,
-        target: CancelTarget<'_>,
-    ) -> Result<CancelOutcome> {
-        self.cancel_gracefully(scope, target).await
-    }
-
-    async fn end_run(&self, claim: &ClaimId<'_>, end: RunEnd<'_>) -> Result<bool> {
-        self.end_workflow(claim, end).await
-    }
-
-    async fn count_signals(&self, run_ids: &[i64]) -> Result<Vec<u64>> {
-        self.read_signal_counts(run_ids).await
-    }
-
-    fn has_long_retries(&self) -> bool {
-        true
-    }
-
-    fn has_sagas(&self) -> bool {
-        true
-    }
-
-    async fn outline_run(&self, scope: Scope<'_>, run_id: i64) -> Result<Vec<Step>> {
-        self.read_outline(scope, run_id).await
-    }
-
-    async fn find_runs(&self, scope: Scope<'_>, filter: RunFilter<'_>) -> Result<Vec<i64>> {
-        self.find_workflows(scope, filter).await
-    }
-
-    async fn lock_run(&self, scope: Scope<'_>, queue: &str, id: i64) -> Result<()> {
-        self.lock_workflow(scope, queue, id).await
-    }
-
-    async fn roll_back_run(&self, scope: Scope<'_>, rollback: &Rollback<'_>) -> Result<()> {
-        self.roll_back_workflow(scope, rollback).await
-    }
-
-    async fn drop_rerun(&self, scope: Scope<'_>, queue: &str, key: &str) -> Result<()> {
-        self.delete_rerun(scope, queue, key).await
     }
 
     fn apply_statement(&self) -> Option<String> {

@@ -302,14 +302,14 @@ impl Streams for Postgres {
         registered.await.map(drop)
     }
 
-    async fn register_consumer_by_key(&self, stream: &str, consumer: &str) -> Result<bool> {
+    async fn register_consumer_by_key(&self, stream: &str, consumer: &str) -> Result<()> {
         let inner = self.inner();
         let statements = &inner.statements.stream.consumer;
         let arguments = || inner.arguments().add(stream).add(consumer);
         let register = &statements.register_by_key;
         self.run_waking(Scope::AutoCommit, register, &[consumer], arguments)
-            .await?;
-        Ok(true)
+            .await
+            .map(drop)
     }
 
     async fn find_attempts(

@@ -5,26 +5,22 @@ pub(crate) mod deaths;
 mod facts;
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
 use alkstore::engine::{
-    ActivityRow, AttemptCounts, ConsumerFailure, ConsumerInfo, DeathNotices, ForgetSteps,
-    HeldGroup, JobCounts, JobList, JobPosition, LockInfo, Operate, PolicyCounts, PolicyList,
-    RunNowOutcome, ScheduleInfo, StreamInfo, SuspendedPage, UnexpectedSignal,
+    ActivityRow, AttemptCounts, ConsumerFailure, ConsumerInfo, DeathNotices, JobCounts, JobList,
+    JobPosition, LockInfo, Operate, ScheduleInfo, StreamInfo,
 };
-use alkstore::{Job, Result, Step};
+use alkstore::{Job, Result};
 
 use crate::Sqlite;
-use crate::budget::let_others_write;
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
 use crate::queue::lease::SHORTEN;
-use crate::queue::list::count::{count_jobs, count_policy_jobs, held_groups, list_queues};
-use crate::queue::list::{list_statements, page, policy_list_statements};
+use crate::queue::list::count::{count_jobs, list_queues};
+use crate::queue::list::{list_statements, page};
 use crate::queue::policy::MAY_START;
-use crate::queue::workflow::{control, waits};
-use crate::queue::{fan_in, history, repair, take_dead};
+use crate::queue::{history, take_dead};
 use crate::scheduler::row;
 use crate::scope::Scope;
 use crate::topics::wake_queue;
@@ -47,7 +43,7 @@ const DELETE_CONSUMER: &str = "DELETE FROM __alkstore_offsets WHERE stream = ?1 
 const LOCKS: &str = "SELECT name, owner, token, expires_at FROM __alkstore_locks
      WHERE name > ?1 ORDER BY name LIMIT ?2";
 
-const LISTING: &str = "listing entries";
+pub(crate) const LISTING: &str = "listing entries";
 
 impl Operate for Sqlite {
     async fn ping(&self) -> Result<()> {
@@ -99,45 +95,6 @@ impl Operate for Sqlite {
         let list = async |conn: &mut Executor<'_>, now| {
             page(conn, now, list_statements(list), queue, after, limit, bytes).await
         };
-        self.database().read(LISTING, list).await
-    }
-
-    async fn count_policy_jobs(&self, queues: &[&str], limit: i64) -> Result<Vec<PolicyCounts>> {
-        let mut counts = Vec::with_capacity(queues.len());
-        for queue in queues {
-            let count = async |conn: &mut Executor<'_>, now| {
-                count_policy_jobs(conn, now, queue, limit).await
-            };
-            counts.push(self.database().read("counting jobs", count).await?);
-        }
-        Ok(counts)
-    }
-
-    async fn list_policy_jobs(
-        &self,
-        queue: &str,
-        list: PolicyList,
-        after: JobPosition,
-        limit: i64,
-        bytes: i64,
-    ) -> Result<Vec<Job>> {
-        let list = async |conn: &mut Executor<'_>, now| {
-            page(
-                conn,
-                now,
-                policy_list_statements(list)?,
-                queue,
-                after,
-                limit,
-                bytes,
-            )
-            .await
-        };
-        self.database().read(LISTING, list).await
-    }
-
-    async fn held_groups(&self, queue: &str, limit: i64) -> Result<Vec<HeldGroup>> {
-        let list = async |conn: &mut Executor<'_>, _| held_groups(conn, queue, limit).await;
         self.database().read(LISTING, list).await
     }
 
@@ -303,89 +260,6 @@ impl Operate for Sqlite {
         self.database().read(LISTING, list).await
     }
 
-    fn has_repairs(&self) -> bool {
-        true
-    }
-
-    async fn run_job_now(&self, queue: &str, id: i64) -> Result<RunNowOutcome> {
-        let run = async |conn: &mut Executor<'_>, time: Time, wakes: &mut _| {
-            repair::run_now(conn, time.now, queue, id, wakes).await
-        };
-        self.database()
-            .write_with_wakes(
-                Scope::AutoCommit,
-                Statements::Several,
-                "ending a delay",
-                run,
-            )
-            .await
-    }
-
-    async fn run_unchanged_now(&self, queue: &str, jobs: &[Job]) -> Result<Vec<i64>> {
-        let started = Instant::now();
-        let run = async |conn: &mut Executor<'_>, time: Time, wakes: &mut _| {
-            repair::run_unchanged_now(conn, time.now, queue, jobs, wakes).await
-        };
-        let ids = self
-            .database()
-            .write_with_wakes(Scope::AutoCommit, Statements::Several, "ending delays", run)
-            .await?;
-        let_others_write(started).await;
-        Ok(ids)
-    }
-
-    async fn cancel_unchanged(&self, queue: &str, jobs: &[Job]) -> Result<Vec<i64>> {
-        let started = Instant::now();
-        let run = async |conn: &mut Executor<'_>, time, wakes: &mut _| {
-            repair::cancel_unchanged(conn, time, queue, jobs, wakes).await
-        };
-        let ids = self
-            .database()
-            .write_with_wakes(Scope::AutoCommit, Statements::Several, "cancelling", run)
-            .await?;
-        let_others_write(started).await;
-        Ok(ids)
-    }
-
-    async fn forget_steps(&self, scope: Scope<'_>, steps: ForgetSteps<'_>) -> Result<()> {
-        let run = async |conn: &mut Executor<'_>, time: Time, wakes: &mut _| {
-            repair::forget_steps(conn, time.now, steps, wakes).await
-        };
-        self.database()
-            .write_with_wakes(scope, Statements::Several, "restarting a workflow", run)
-            .await
-    }
-
-    async fn list_suspended(&self, page: SuspendedPage<'_>) -> Result<Vec<(Job, i64)>> {
-        let list = async |conn: &mut Executor<'_>, now| waits::list(conn, now, page).await;
-        self.database().read(LISTING, list).await
-    }
-
-    async fn find_waits(&self, run_ids: &[i64]) -> Result<Vec<Step>> {
-        let find = async |conn: &mut Executor<'_>, _| waits::find(conn, run_ids).await;
-        self.database().read("reading steps", find).await
-    }
-
-    async fn list_unexpected_signals(
-        &self,
-        min_age_s: i64,
-        limit: i64,
-    ) -> Result<Vec<UnexpectedSignal>> {
-        let list = async |conn: &mut Executor<'_>, now: i64| {
-            waits::unexpected_signals(conn, now.saturating_sub(min_age_s), limit).await
-        };
-        self.database().read("reading signals", list).await
-    }
-
-    async fn list_live_members(&self, fan_in: i64, limit: i64) -> Result<Vec<i64>> {
-        let values = values![fan_in, limit];
-        let list = async |conn: &mut Executor<'_>, _| {
-            conn.rows(fan_in::FIRST_LIVE_MEMBERS, &values, |row| row.get(0))
-                .await
-        };
-        self.database().read("reading a fan-in", list).await
-    }
-
     fn has_erasure(&self) -> bool {
         true
     }
@@ -416,13 +290,6 @@ impl Operate for Sqlite {
             history::unswept_queues(conn, now.saturating_sub(min_age_s)).await
         };
         self.database().read(LISTING, list).await
-    }
-
-    async fn find_queue_of(&self, id: i64) -> Result<Option<String>> {
-        let find = async |conn: &mut Executor<'_>, now: i64| {
-            conn.first(control::FIND_QUEUE, &values![id, now]).await
-        };
-        self.database().read("finding a workflow", find).await
     }
 }
 

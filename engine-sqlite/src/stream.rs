@@ -227,7 +227,7 @@ impl Streams for Sqlite {
         registered.await.map(drop)
     }
 
-    async fn register_consumer_by_key(&self, stream: &str, consumer: &str) -> Result<bool> {
+    async fn register_consumer_by_key(&self, stream: &str, consumer: &str) -> Result<()> {
         let register = async |conn: &mut Executor<'_>, _| {
             conn.execute(REGISTER_BY_KEY, &values![stream, consumer])
                 .await?;
@@ -247,7 +247,7 @@ impl Streams for Sqlite {
                 }
             },
         );
-        registered.await.map(|_| true)
+        registered.await.map(drop)
     }
 
     async fn find_attempts(

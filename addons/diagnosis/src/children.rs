@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use alkstore::engine::{Operate as _, Queues as _};
+use alkstore::engine::{FanIns as _, Workflows as _};
 use alkstore::{BoxedStore, EndedMember, FanIn, Job, JobState, MemberEnd, Step, StepKind};
 use serde::Serialize;
 

@@ -1,6 +1,6 @@
 //! Describing sagas, and what deleting or requeuing them would do.
 
-use alkstore::engine::{Queues as _, Scope};
+use alkstore::engine::{Scope, Workflows as _};
 use alkstore::{BoxedEngine, BoxedStore, FanIn, Job, JobState, Queue, SagaState, Step, StepKind};
 use serde::{Deserialize, Serialize};
 
@@ -106,7 +106,7 @@ impl Saga {
 
 /// Reads a workflow's compensations, pivot and joins, without its other steps.
 pub async fn outline(store: &BoxedStore, job: &Job) -> alkstore::Result<Vec<Step>> {
-    match job.run_id.filter(|_| store.engine().has_sagas()) {
+    match job.run_id.filter(|_| store.engine().has_runs()) {
         Some(id) => store.engine().outline_run(Scope::AutoCommit, id).await,
         None => Ok(Vec::new()),
     }

@@ -9,7 +9,7 @@ mod cursor;
 mod sample;
 mod status;
 
-use alkstore::engine::{Operate as _, Queues as _};
+use alkstore::engine::{Operate as _, Policies as _, Workflows as _};
 use alkstore::{BoxedStore, Job, Step};
 
 use crate::outages::{Failing, cause_of_death};
@@ -72,7 +72,7 @@ pub async fn read(store: &BoxedStore, label: &str, from: Cursor, limit: usize) -
     // The extra row shows whether the list goes on.
     let (rows, bytes) = (i64::try_from(limit + 1)?, i64::try_from(CHUNK_BYTES)?);
     let mut jobs = match from.list {
-        List::CANCELLED if !engine.has_run_control() => Vec::new(),
+        List::CANCELLED if !engine.has_runs() => Vec::new(),
         List::Jobs(list) => {
             (engine.list_jobs_within(&queue, list, from.after, rows, bytes)).await?
         }

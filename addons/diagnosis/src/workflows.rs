@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use alkstore::engine::Queues as _;
+use alkstore::engine::Workflows as _;
 use alkstore::{BoxedStore, Job, JobState, Signal, Step, StepKind};
 use serde::Serialize;
 
@@ -29,7 +29,7 @@ pub struct Workflow {
 impl Workflow {
     /// Reads the state of a job whose `queue` is a label.
     pub async fn of(store: &BoxedStore, job: &Job) -> Result<Self> {
-        let cancel_requested_at = if store.engine().has_run_control() {
+        let cancel_requested_at = if store.engine().has_runs() {
             let workflow = label::queue(store, &job.queue)?.workflow(job.id);
             workflow.cancel_requested_at().await?
         } else {

@@ -90,7 +90,7 @@ impl<E: Engine> Known<E> {
             id: position.map_or(-1, to_i64),
             place: job.place.map(|_| 0),
             joined_at: None,
-            // Only an engine with workflow control records a requeued job's original id.
+            // Only an engine with workflows records a requeued job's original id.
             run_id: None,
             is_unstarted: false,
             // An engine need not note lapses.

@@ -42,12 +42,12 @@ impl Operation {
     pub(super) fn runs_on(&self, h: &impl Harness) -> bool {
         match self {
             Self::Stream(_, StreamOperation::Rewind(..)) => h.has(Extension::Rewind),
-            Self::Policy(_, PolicyOperation::RunNow(_)) => h.has(Extension::Repairs),
-            Self::Queue(_, QueueOperation::EnqueueUnique(_, _, opts, (.., on_conflict)))
+            Self::Policy(_, PolicyOperation::RunNow(_)) => h.has(Extension::Runs),
+            Self::Queue(_, QueueOperation::EnqueueUnique(_, _, _, (.., on_conflict)))
                 if *on_conflict != alkstore::OnConflict::Keep =>
             {
-                // Both extensions change where a replaced job goes.
-                h.has(Extension::Liveness) && (opts.group.is_none() || h.has(Extension::JoinTimes))
+                // Only an engine with workflows must keep a replaced job in its place.
+                h.has(Extension::Runs)
             }
             _ => true,
         }

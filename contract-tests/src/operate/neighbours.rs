@@ -1,6 +1,6 @@
 //! Deleting a unique key's data leaves the rows that share only its queue or only its name.
 
-use alkstore::engine::{Queues as _, Scope};
+use alkstore::engine::{Scope, Workflows as _};
 use alkstore::{DAY, EnqueueOutcome, OnConflict, TypedQueue};
 
 use super::*;

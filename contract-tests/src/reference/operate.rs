@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use alkstore::engine::{
-    ActivityRow, AttemptCounts, ConsumerInfo, DeathNotices, ForgetSteps, HeldGroup, JobCounts,
-    JobList, JobPosition, LockInfo, Operate, PolicyCounts, PolicyList, ScheduleInfo, Scope,
-    StreamInfo, SuspendedPage, Topic,
+    ActivityRow, AttemptCounts, ConsumerInfo, DeathNotices, JobCounts, JobList, JobPosition,
+    LockInfo, Operate, ScheduleInfo, Scope, StreamInfo, Topic,
 };
-use alkstore::{Job, JobState, Result, RunNowOutcome, Step, UnexpectedSignal};
+use alkstore::{Job, JobState, Result};
 
 use super::database::Work;
 use super::{Fault, Reference, ReferenceConn};
@@ -64,43 +63,6 @@ impl Operate for Reference {
             let mut jobs: Vec<_> = work.state.jobs.values().filter(is_listed).collect();
             jobs.sort_by_key(|job| list.position(job));
             first(limit, jobs.into_iter().cloned())
-        })
-        .await
-    }
-
-    async fn count_policy_jobs(&self, queues: &[&str], limit: i64) -> Result<Vec<PolicyCounts>> {
-        self.read(Scope::AutoCommit, |work| {
-            queues
-                .iter()
-                .map(|queue| work.count_policy_jobs(queue, limit))
-                .collect()
-        })
-        .await
-    }
-
-    async fn list_policy_jobs(
-        &self,
-        queue: &str,
-        list: PolicyList,
-        after: JobPosition,
-        limit: i64,
-        _bytes: i64,
-    ) -> Result<Vec<Job>> {
-        self.read(Scope::AutoCommit, |work| {
-            first(
-                limit,
-                work.policy_list(queue, list)
-                    .into_iter()
-                    .filter(|job| list.position(job) > after)
-                    .cloned(),
-            )
-        })
-        .await
-    }
-
-    async fn held_groups(&self, queue: &str, limit: i64) -> Result<Vec<HeldGroup>> {
-        self.read(Scope::AutoCommit, |work| {
-            first(limit, work.held_groups(queue))
         })
         .await
     }
@@ -279,77 +241,6 @@ impl Operate for Reference {
         rows.retain(|row| row.queue == queue && row.age_s <= max_age_s);
         Ok(rows.into_iter().filter_map(|row| row.worker).collect())
     }
-
-    fn has_repairs(&self) -> bool {
-        true
-    }
-
-    async fn run_job_now(&self, queue: &str, id: i64) -> Result<RunNowOutcome> {
-        self.write(Scope::AutoCommit, |work| work.run_job_now(queue, id))
-            .await
-    }
-
-    async fn run_unchanged_now(&self, queue: &str, jobs: &[Job]) -> Result<Vec<i64>> {
-        self.write(Scope::AutoCommit, |work| {
-            let ready = jobs.iter().filter(|job| work.run_unchanged_now(queue, job));
-            ready.map(|job| job.id).collect()
-        })
-        .await
-    }
-
-    async fn cancel_unchanged(&self, queue: &str, jobs: &[Job]) -> Result<Vec<i64>> {
-        self.write(Scope::AutoCommit, |work| {
-            let cancelled = jobs.iter().filter(|job| work.cancel_unchanged(queue, job));
-            cancelled.map(|job| job.id).collect()
-        })
-        .await
-    }
-
-    async fn forget_steps(
-        &self,
-        scope: Scope<'_, ReferenceConn>,
-        steps: ForgetSteps<'_>,
-    ) -> Result<()> {
-        self.write(scope, |work| work.forget_steps(steps)).await
-    }
-
-    async fn list_suspended(&self, page: SuspendedPage<'_>) -> Result<Vec<(Job, i64)>> {
-        self.read(Scope::AutoCommit, |work| work.list_suspended(page))
-            .await
-    }
-
-    async fn find_waits(&self, run_ids: &[i64]) -> Result<Vec<Step>> {
-        self.read(Scope::AutoCommit, |work| {
-            let waits = work.suspensions().map(|(_, wait)| wait);
-            waits
-                .filter(|wait| run_ids.contains(&wait.run_id))
-                .collect()
-        })
-        .await
-    }
-
-    async fn list_unexpected_signals(
-        &self,
-        min_age_s: i64,
-        limit: i64,
-    ) -> Result<Vec<UnexpectedSignal>> {
-        self.read(Scope::AutoCommit, |work| {
-            first(limit, work.unexpected_signals(min_age_s))
-        })
-        .await
-    }
-
-    async fn list_live_members(&self, fan_in: i64, limit: i64) -> Result<Vec<i64>> {
-        self.read(Scope::AutoCommit, |work| {
-            first(limit, work.live_members(fan_in).into_iter())
-        })
-        .await
-    }
-
-    async fn find_queue_of(&self, id: i64) -> Result<Option<String>> {
-        self.read(Scope::AutoCommit, |work| work.find_queue_of(id))
-            .await
-    }
 }
 
 impl Work<'_> {
@@ -415,6 +306,6 @@ fn is_in(list: JobList, job: &Job) -> bool {
     }
 }
 
-fn first<T>(limit: i64, entries: impl Iterator<Item = T>) -> Vec<T> {
+pub(super) fn first<T>(limit: i64, entries: impl Iterator<Item = T>) -> Vec<T> {
     entries.take(usize::try_from(limit).unwrap_or(0)).collect()
 }

@@ -9,19 +9,16 @@ mod unique;
 use std::time::Duration;
 
 use alkstore::engine::{
-    BoundedClaim, CancelOutcome, CancelTarget, ClaimId, Enqueue, KeyedEnqueue, NewFanIn, NewSignal,
-    NewStep, Outcome, Progress, Queues, RequeuedJob, Results, Rollback, RunAddress, RunEnd,
-    RunFilter, RunIds, RunPage, SavedStep, Scope, Settlement, SweepStep,
+    BoundedClaim, ClaimId, Enqueue, KeyedEnqueue, Outcome, Queues, Results, Scope, Settlement,
+    SweepStep,
 };
-use alkstore::{
-    EndedMember, Enqueued, FanIn, Job, JobState, Policy, Result, Signal, Step, StepKind,
-};
+use alkstore::{Enqueued, Job, JobState, Result};
 
 pub(super) use unique::TakenKey;
 
 use super::database::Work;
 use super::rules::Rules;
-use super::{Fault, Reference, ReferenceConn, workflow};
+use super::{Fault, Reference, ReferenceConn};
 
 impl Queues for Reference {
     async fn enqueue_jobs(
@@ -212,271 +209,8 @@ impl Queues for Reference {
         }
     }
 
-    async fn expire_job(&self, queue: &str, id: i64) -> Result<()> {
-        self.write(Scope::AutoCommit, |work| work.expire_job(queue, id))
-            .await
-    }
-
-    fn has_policies(&self) -> bool {
-        true
-    }
-
-    fn has_group_rates(&self) -> bool {
-        true
-    }
-
-    async fn set_policy(&self, queue: &str, policy: Policy) -> Result<()> {
-        self.write(Scope::AutoCommit, |work| work.set_policy(queue, policy))
-            .await
-    }
-
-    async fn read_policy(&self, queue: &str) -> Result<Policy> {
-        self.read(Scope::AutoCommit, |work| work.policy(queue))
-            .await
-    }
-
-    async fn shift_rate(&self, queue: &str, by_us: i64) -> Result<()> {
-        self.write(Scope::AutoCommit, |work| {
-            if let Some((_, next)) = work.state.policies.get_mut(queue) {
-                *next -= by_us;
-            }
-            let groups = work
-                .state
-                .rated
-                .iter_mut()
-                .filter(|((name, _), _)| name == queue);
-            groups.for_each(|(_, next)| *next -= by_us);
-        })
-        .await
-    }
-
-    async fn save_progress(&self, reports: &[Progress<'_>]) -> Result<Results<bool>> {
-        self.write(Scope::AutoCommit, |work| {
-            for report in reports {
-                if let Some(job) = work.state.jobs.get_mut(&report.claim.id)
-                    && work.rules.holds(job, &report.claim)
-                    && !work.rules.breaks(Fault::ProgressLost)
-                {
-                    job.progress = Some(report.value.to_vec());
-                }
-            }
-            Results::from_elem(false, reports.len())
-        })
-        .await
-    }
-
-    async fn ended_jobs(&self, queue: &str, ids: &[i64]) -> Result<Vec<i64>> {
-        self.read(Scope::AutoCommit, |work| {
-            let has_ended = |id: &i64| {
-                work.state.jobs.get(id).is_none_or(|job| {
-                    job.queue != queue || job.state == JobState::Dead || work.rules.has_expired(job)
-                })
-            };
-            ids.iter().copied().filter(has_ended).collect()
-        })
-        .await
-    }
-
-    fn has_fan_ins(&self) -> bool {
-        true
-    }
-
-    async fn enqueue_fan_in(
-        &self,
-        scope: Scope<'_, ReferenceConn>,
-        fan_in: &NewFanIn<'_>,
-    ) -> Result<Vec<i64>> {
-        self.write(scope, |work| work.enqueue_fan_in(fan_in)).await
-    }
-
-    async fn find_fan_in(&self, scope: Scope<'_, ReferenceConn>, id: i64) -> Result<Option<FanIn>> {
-        self.read(scope, |work| work.find_fan_in(id)).await
-    }
-
-    async fn list_fan_ins(&self, after: i64, limit: i64) -> Result<Vec<FanIn>> {
-        self.read(Scope::AutoCommit, |work| {
-            work.fan_ins()
-                .filter(|fan_in| fan_in.id > after)
-                .take(to_usize(limit))
-                .collect()
-        })
-        .await
-    }
-
-    async fn list_ended_members(
-        &self,
-        scope: Scope<'_, ReferenceConn>,
-        id: i64,
-        after: i64,
-        limit: i64,
-    ) -> Result<Vec<EndedMember>> {
-        self.read(scope, |work| work.ended_members(id, after, to_usize(limit)))
-            .await
-    }
-
-    async fn cancel_members(
-        &self,
-        scope: Scope<'_, ReferenceConn>,
-        fan_in: &FanIn,
-    ) -> Result<Vec<i64>> {
-        self.write(scope, |work| {
-            let mut members = work.live_members(fan_in.id);
-            if !work.rules.breaks(Fault::CancelLeavesMembers) {
-                members.retain(|id| work.cancel_job(&fan_in.member_queue, *id));
-            }
-            members
-        })
-        .await
-    }
-
-    fn has_runs(&self) -> bool {
-        true
-    }
-
     fn apply_statement(&self) -> Option<String> {
         Some("APPLY ?".to_owned())
-    }
-
-    async fn begin_run(&self, claim: &ClaimId<'_>) -> Result<bool> {
-        self.write(Scope::AutoCommit, |work| work.hold_run(claim).is_some())
-            .await
-    }
-
-    async fn save_step(
-        &self,
-        scope: Scope<'_, ReferenceConn>,
-        step: &NewStep<'_>,
-    ) -> Result<SavedStep> {
-        self.write(scope, |work| work.save_step(step)).await
-    }
-
-    async fn suspend_run(&self, claim: &ClaimId<'_>, number: i64) -> Result<bool> {
-        self.write(Scope::AutoCommit, |work| work.suspend_run(claim, number))
-            .await
-    }
-
-    async fn send_signal(
-        &self,
-        scope: Scope<'_, ReferenceConn>,
-        signal: &NewSignal<'_>,
-    ) -> Result<bool> {
-        self.write(scope, |work| work.send_signal(signal)).await
-    }
-
-    async fn requeue_run(
-        &self,
-        scope: Scope<'_, ReferenceConn>,
-        run_id: i64,
-        job: i64,
-    ) -> Result<()> {
-        self.write(scope, |work| work.requeue_run(run_id, job))
-            .await
-    }
-
-    async fn list_steps(&self, page: RunPage) -> Result<Vec<Step>> {
-        self.read(Scope::AutoCommit, |work| {
-            workflow::page(&work.state.steps, page, Step::page_bytes)
-        })
-        .await
-    }
-
-    async fn list_signals(&self, page: RunPage) -> Result<Vec<Signal>> {
-        let size = |signal: &Signal| signal.value.len();
-        self.read(Scope::AutoCommit, |work| {
-            workflow::page(&work.state.signals, page, size)
-        })
-        .await
-    }
-
-    fn has_run_control(&self) -> bool {
-        true
-    }
-
-    async fn locate_run(
-        &self,
-        scope: Scope<'_, ReferenceConn>,
-        queue: &str,
-        address: RunAddress<'_>,
-    ) -> Result<Option<RunIds>> {
-        self.read(scope, |work| work.locate_run(queue, address))
-            .await
-    }
-
-    async fn record_requeues(
-        &self,
-        scope: Scope<'_, ReferenceConn>,
-        jobs: &[RequeuedJob<'_>],
-    ) -> Result<()> {
-        self.write(scope, |work| {
-            jobs.iter().for_each(|job| work.record_requeue(job))
-        })
-        .await
-    }
-
-    async fn request_cancel(
-        &self,
-        scope: Scope<'_, ReferenceConn>,
-        target: CancelTarget<'_>,
-    ) -> Result<CancelOutcome> {
-        self.write(scope, |work| work.request_cancel(target)).await
-    }
-
-    async fn end_run(&self, claim: &ClaimId<'_>, end: RunEnd<'_>) -> Result<bool> {
-        self.write(Scope::AutoCommit, |work| work.end_run(claim, end))
-            .await
-    }
-
-    async fn count_signals(&self, run_ids: &[i64]) -> Result<Vec<u64>> {
-        self.read(Scope::AutoCommit, |work| {
-            let count =
-                |&id: &i64| work.state.signals.range((id, 0)..=(id, i64::MAX)).count() as u64;
-            run_ids.iter().map(count).collect()
-        })
-        .await
-    }
-
-    fn has_sagas(&self) -> bool {
-        true
-    }
-
-    fn has_long_retries(&self) -> bool {
-        true
-    }
-
-    async fn outline_run(&self, scope: Scope<'_, ReferenceConn>, run_id: i64) -> Result<Vec<Step>> {
-        use StepKind::{Cancelled, Compensation, Join, Pivot};
-        self.read(scope, |work| {
-            work.steps_of(run_id)
-                .filter(|step| matches!(step.kind, Join | Compensation | Pivot | Cancelled))
-                .cloned()
-                .collect()
-        })
-        .await
-    }
-
-    async fn find_runs(
-        &self,
-        scope: Scope<'_, ReferenceConn>,
-        filter: RunFilter<'_>,
-    ) -> Result<Vec<i64>> {
-        self.read(scope, |work| work.find_runs(filter)).await
-    }
-
-    async fn roll_back_run(
-        &self,
-        scope: Scope<'_, ReferenceConn>,
-        rollback: &Rollback<'_>,
-    ) -> Result<()> {
-        self.write(scope, |work| work.roll_back_run(rollback)).await
-    }
-
-    async fn drop_rerun(
-        &self,
-        scope: Scope<'_, ReferenceConn>,
-        queue: &str,
-        key: &str,
-    ) -> Result<()> {
-        self.write(scope, |work| work.drop_rerun(queue, key)).await
     }
 }
 
@@ -567,6 +301,6 @@ impl Work<'_> {
     }
 }
 
-fn to_usize(limit: i64) -> usize {
+pub(super) fn to_usize(limit: i64) -> usize {
     usize::try_from(limit).unwrap_or(usize::MAX)
 }

@@ -129,14 +129,13 @@ impl Streams for Reference {
         .await
     }
 
-    async fn register_consumer_by_key(&self, stream: &str, consumer: &str) -> Result<bool> {
+    async fn register_consumer_by_key(&self, stream: &str, consumer: &str) -> Result<()> {
         self.write(Scope::AutoCommit, |work| {
             let key = consumer_key(stream, consumer, work.rules.fault);
             work.state.offsets.entry(key.clone()).or_default();
             if work.state.by_key.insert(key) {
                 work.set_policy(consumer, work.policy(consumer));
             }
-            true
         })
         .await
     }

@@ -4,6 +4,7 @@ use std::time::SystemTime;
 
 use super::*;
 use crate::operate::deaths::{take_notices, watched};
+use alkstore::engine::Policies as _;
 
 /// A request ends each kind of wait, and every replay sees that. It consumes no signal. Later
 /// steps, waits and children work normally, however often the request is repeated.
@@ -256,10 +257,6 @@ pub(super) async fn only_an_unstarted_job_is_cancelled_at_once<H: Harness>(h: &H
         runs.kill_next().await;
         runs.requeue(requeued).await;
         let keyed = runs.send_keyed(3).await;
-        // With sagas, a job that holds signals gets a request instead.
-        if !h.has(crate::Extension::Sagas) {
-            runs.pay(keyed, 5).await;
-        }
         let delayed = runs.queue.job(&4).delay(HOUR).send().await.unwrap();
         for id in [requeued, keyed, delayed, runs.send_grouped(5).await] {
             assert_eq!(runs.cancel(id).await, CancelOutcome::Cancelled);

@@ -1,7 +1,7 @@
 //! Workflows that start over with `continue_with`.
 
 use alkstore::EnqueueOutcome;
-use alkstore::engine::{ClaimId, RunEnd};
+use alkstore::engine::{ClaimId, RunEnd, Workflows as _};
 
 use super::*;
 use crate::support::assert_eq_abridged;

@@ -1,5 +1,6 @@
 //! Exporting and copying the state that workflow control adds.
 
+use alkstore::engine::Workflows as _;
 use alkstore::{EnqueueOutcome, Record};
 
 use super::*;
@@ -114,7 +115,7 @@ fn assert_export_file_keeps(records: &[Record]) {
 }
 
 /// A requeued job that never began a workflow can be copied to any engine, whether it is live or
-/// dead. With workflow control it keeps its original id, and can still be replaced.
+/// dead. With workflows it keeps its original id, and can still be replaced.
 // Guarantees: WC3, WC10
 pub(super) async fn a_plain_requeue_stays_plain_in_a_copy<H: Harness>(h: &H) {
     let [source, back] = [(); 2].map(|()| Runs::of(reference(), &h.clock()));
@@ -129,7 +130,7 @@ pub(super) async fn a_plain_requeue_stays_plain_in_a_copy<H: Harness>(h: &H) {
     let target = Runs::of(h.open().await, &h.clock());
     copy(&source.store, &target.store).await;
     assert_eq!(target.listed(JobState::Pending).await, [new_id]);
-    if !h.has(crate::Extension::RunControl) {
+    if !h.has(crate::Extension::Runs) {
         return;
     }
     copy(&target.store, &back.store).await;
@@ -146,8 +147,8 @@ pub(super) async fn a_plain_requeue_stays_plain_in_a_copy<H: Harness>(h: &H) {
     assert_eq!(replaced.outcome, EnqueueOutcome::Replaced);
 }
 
-/// An import rejects an inconsistent step, and an engine without workflow control rejects all of
-/// the new state.
+/// An import rejects an inconsistent step, and an engine without workflows rejects all of
+/// their state.
 // Guarantees: WC10
 pub(super) async fn an_import_refuses_workflow_state_that_it_cannot_keep<H: Harness>(h: &H) {
     let store = h.open().await;
@@ -161,7 +162,7 @@ pub(super) async fn an_import_refuses_workflow_state_that_it_cannot_keep<H: Harn
         step.kind = kind;
         refused.push(Record::Step(step.clone()));
     }
-    if !store.engine().has_run_control() {
+    if !store.engine().has_runs() {
         step.value = Some(br#"{"tries":1,"error":"busy"}"#.to_vec());
         refused.push(Record::Step(step));
         let source = Runs::of(reference(), &h.clock());

@@ -1,6 +1,7 @@
 //! The policies `resume_priority` and `free_group_on_wait`.
 
 use super::*;
+use alkstore::engine::Policies as _;
 
 /// With `resume_priority`, a workflow resumes ahead of the backlog after a wait or a step's
 /// backoff. The option never lowers a priority.

@@ -1,5 +1,6 @@
 //! The policy `free_group_on_retry`. A job that has freed its place in its group is called *parked*.
 
+use alkstore::engine::Workflows as _;
 use alkstore::worker::Outcome;
 use alkstore::{EnqueueOutcome, Error, Record, StopToken};
 
@@ -353,10 +354,10 @@ pub(super) async fn free_group_on_retry_is_refused_where_it_would_defeat_another
 
 // Guarantees: LR1
 pub(super) async fn an_engine_without_long_retries_refuses_the_policy<H: Harness>(h: &H) {
-    if h.open().await.engine().has_long_retries() {
+    if h.open().await.engine().has_runs() {
         return;
     }
     let error = format!("{:#}", refusal_of(h, freeing_on_retry()).await);
-    assert!(error.contains("has_long_retries"), "{error}");
-    assert!(!h.has(crate::Extension::LongRetries));
+    assert!(error.contains("has_runs"), "{error}");
+    assert!(!h.has(crate::Extension::Runs));
 }

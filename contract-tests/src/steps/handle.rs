@@ -1,5 +1,6 @@
 //! The workflow handle and its signals.
 
+use alkstore::engine::Workflows as _;
 use alkstore::{EnqueueOutcome, Error};
 
 use super::*;
@@ -234,11 +235,11 @@ pub(super) async fn invalid_workflow_input_stores_nothing<H: Harness>(h: &H) {
     assert_eq!(records(&runs.store).await, []);
 }
 
-/// An engine without workflow control refuses each such call with an error that names the feature.
+/// An engine without workflows refuses each such call with an error that names the feature.
 // Guarantees: WC10
 pub(super) async fn workflow_control_is_refused_if_the_engine_lacks_it<H: Harness>(h: &H) {
     let runs = Runs::of(h.open().await, &h.clock());
-    if runs.store.engine().has_run_control() {
+    if runs.store.engine().has_runs() {
         return;
     }
     let order = runs.queue.workflow(runs.send(1).await);
@@ -271,7 +272,7 @@ pub(super) async fn workflow_control_is_refused_if_the_engine_lacks_it<H: Harnes
     assert_eq!(worker.drain_now().await.unwrap().done, 1);
     let log = runs.log.all();
     assert!(
-        log.iter().all(|error| error.contains("has_run_control")),
+        log.iter().all(|error| error.contains("has_runs")),
         "{log:?}"
     );
 }

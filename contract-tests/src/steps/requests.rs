@@ -1,6 +1,6 @@
 //! Cancellation requests that a job or its children could otherwise escape.
 
-use alkstore::engine::{ClaimId, RunEnd};
+use alkstore::engine::{ClaimId, RunEnd, Workflows as _};
 
 use super::*;
 

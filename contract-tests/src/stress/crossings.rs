@@ -26,15 +26,13 @@ use round::Round;
 /// The number of failed rounds that ends a run early.
 const MAX_FAILED: usize = 20;
 
-const EXTENSIONS: [Extension; 12] = [
+const EXTENSIONS: [Extension; 10] = [
     Extension::CancelInTx,
-    Extension::ConsumerOrder,
     Extension::ConsumerState,
     Extension::DeathNotices,
     Extension::Debounce,
     Extension::FanIns,
     Extension::GroupRates,
-    Extension::JoinTimes,
     Extension::Policies,
     Extension::Runs,
     Extension::SqlProducers,

@@ -1,7 +1,7 @@
 use std::mem::take;
 use std::sync::Mutex;
 
-use alkstore::engine::{NewEvent, Queues as _, Scope, Streams as _};
+use alkstore::engine::{NewEvent, Policies as _, Scope, Streams as _};
 use alkstore::worker::{Attempt, Failure};
 use alkstore::{Headers, Policy, Stream, Tx};
 use tokio::sync::{Barrier, Semaphore};

@@ -1,6 +1,6 @@
 //! Workers with expiries, pauses, rates and progress.
 
-use alkstore::engine::{Backend as _, EXPIRED, Queues as _};
+use alkstore::engine::{Backend as _, EXPIRED, Policies as _};
 use alkstore::{Policy, Waited};
 use tokio::time::sleep;
 
@@ -194,9 +194,7 @@ pub(super) async fn the_last_progress_outlasts_its_attempt<H: Harness>(h: &H) {
     within(h, worker.run(stop)).await.unwrap();
     for id in ids {
         let job = job(&queue, id).await;
-        if job.state != JobState::Dead || !Extension::DeadProgress.skips(h) {
-            assert_eq!(job.progress_as().unwrap(), Some(70), "{job:?}");
-        }
+        assert_eq!(job.progress_as().unwrap(), Some(70), "{job:?}");
     }
 }
 

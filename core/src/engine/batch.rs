@@ -90,7 +90,7 @@ pub struct Writes<'a> {
     ///
     /// These are [plain steps](super::StepKind::Step) that don't [change their
     /// job](NewStep::changes_job). Return [`Written::Completed`] for each: `true` if you stored it
-    /// as [`Queues::save_step`](super::Queues::save_step) would, or `false` to make the store fall
+    /// as [`Workflows::save_step`](super::Workflows::save_step) would, or `false` to make the store fall
     /// back to that method.
     pub steps: Vec<NewStep<'a>>,
     /// Each write's position in the batch before grouping.

@@ -1,13 +1,106 @@
-//! Types for fan-ins. See [`Queues::has_fan_ins`](super::Queues::has_fan_ins).
+//! The engine trait and the types for fan-ins.
 
 use std::fmt;
 
+use std::future::Future;
+
+use alkstore_macros::facade;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::Enqueue;
+use super::{Backend, Enqueue, Scope};
 use crate::error::{Error, Result};
 use crate::payload;
+
+/// Fan-ins, in which a *follow-up* job waits for a set of *member* jobs to finish.
+///
+/// This feature is optional. An engine without it has an empty `impl`. To support it, implement
+/// every method.
+///
+/// When a job with [`Job::member_of`](super::Job::member_of) finishes, store an [`EndedMember`] in the same commit,
+/// including the output if the job was acked. The last member's commit must wake the follow-up's
+/// queue. The follow-up stops [waiting](super::JobState::Waiting) either in that commit or at the
+/// next claim.
+///
+/// A fan-in is readable while its follow-up is live or dead. After that, delete its rows once no
+/// member is live.
+#[facade]
+pub trait FanIns: Backend {
+    /// Returns `true` if the engine implements this trait.
+    ///
+    /// The default returns `false`.
+    fn has_fan_ins(&self) -> bool {
+        false
+    }
+
+    /// Atomically enqueues a follow-up and its members, and wakes their queues. Returns the
+    /// follow-up's id, then the members' ids.
+    ///
+    /// The default returns an error.
+    fn enqueue_fan_in(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        fan_in: &NewFanIn<'_>,
+    ) -> impl Future<Output = Result<Vec<i64>>> + Send {
+        let _ = (scope, fan_in);
+        async { Err(lacks_fan_ins()) }
+    }
+
+    /// Looks up a fan-in by [`FanIn::id`] or [`FanIn::job`]. It exists while it has a live member,
+    /// a live or dead follow-up, or a workflow.
+    ///
+    /// The default returns `None`.
+    fn find_fan_in(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        id: i64,
+    ) -> impl Future<Output = Result<Option<FanIn>>> + Send {
+        let _ = (scope, id);
+        async { Ok(None) }
+    }
+
+    /// Returns up to `limit` fan-ins with ids greater than `after`, ascending.
+    ///
+    /// The default returns an empty list.
+    fn list_fan_ins(
+        &self,
+        after: i64,
+        limit: i64,
+    ) -> impl Future<Output = Result<Vec<FanIn>>> + Send {
+        let _ = (after, limit);
+        async { Ok(Vec::new()) }
+    }
+
+    /// Returns up to `limit` of a fan-in's finished members with ids greater than `after`, in
+    /// ascending order. `id` has the same meaning as in [`FanIns::find_fan_in`].
+    ///
+    /// The default returns an empty list.
+    ///
+    /// Stop after the member that brings the total [size](EndedMember::page_bytes) to
+    /// [`EXPORT_PAGE_BYTES`](super::EXPORT_PAGE_BYTES) or more.
+    fn list_ended_members(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        id: i64,
+        after: i64,
+        limit: i64,
+    ) -> impl Future<Output = Result<Vec<EndedMember>>> + Send {
+        let _ = (scope, id, after, limit);
+        async { Ok(Vec::new()) }
+    }
+
+    /// Cancels the live members of a fan-in, and returns their ids.
+    ///
+    /// The default returns an error.
+    fn cancel_members(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        fan_in: &FanIn,
+    ) -> impl Future<Output = Result<Vec<i64>>> + Send {
+        let _ = (scope, fan_in);
+        async { Err(lacks_fan_ins()) }
+    }
+}
 
 /// A fan-in to enqueue: the member jobs, and a follow-up job that runs once they have all finished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -213,6 +306,6 @@ impl EndedMember {
 pub(crate) fn lacks_fan_ins() -> Error {
     Error::unsupported(
         "sending a fan-in failed",
-        "the engine lacks fan-ins, see `Queues::has_fan_ins`",
+        "the engine lacks fan-ins, see `FanIns::has_fan_ins`",
     )
 }

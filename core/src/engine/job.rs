@@ -5,8 +5,8 @@ use std::fmt;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::operate::repair::JobError;
 use super::queue::{LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED};
+use super::workflow::JobError;
 use crate::engine::Stamp;
 use crate::error::Result;
 use crate::headers::Headers;
@@ -153,9 +153,9 @@ pub struct Job {
     pub run_id: Option<i64>,
 
     // The remaining fields are for engines, and `docs/writing-an-engine.md` lists them.
-    /// Whether a live or dead job was requeued but has never begun a workflow. With
-    /// [sagas](super::Queues::has_sagas), a signal or cancellation request counts like a requeue. Only set
-    /// in exports and by [`Operate::take_dead`](super::Operate::take_dead).
+    /// Whether a live or dead job was requeued but has never begun a workflow. A signal or
+    /// cancellation request counts like a requeue. Only set in exports and by
+    /// [`Operate::take_dead`](super::Operate::take_dead).
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_plain_requeue: bool,
@@ -168,7 +168,7 @@ pub struct Job {
     #[serde(skip)]
     pub is_limited: bool,
     /// Whether the job has a [`run_id`](Self::run_id), but has never begun a workflow. Only set on jobs
-    /// returned by a claim, by engines with [sagas](super::Queues::has_sagas).
+    /// returned by a claim.
     #[doc(hidden)]
     #[serde(skip)]
     pub is_unstarted: bool,

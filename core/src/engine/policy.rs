@@ -1,17 +1,148 @@
-//! Types for policies, groups and done jobs.
+//! The engine trait and the types for policies, groups and done jobs.
 
 mod pace;
 mod rules;
 
+use std::future::Future;
 use std::time::Duration;
 
+use alkstore_macros::facade;
 use serde::Serialize;
 
-use super::{ClaimId, Job, JobPosition};
-use crate::error::Error;
+use super::{Backend, ClaimId, Job, JobPosition, Results};
+use crate::error::{Error, Result};
 
 pub use pace::Pace;
 pub use rules::{Policy, Rate};
+
+/// Policies, groups, keeping done jobs, outputs and progress.
+///
+/// This feature is optional. An engine without it has an empty `impl`. To support it, implement
+/// every method that isn't labelled optional, and follow these rules in [`Queues`](super::Queues):
+///
+/// - Follow the queue's [`Policy`] when claiming, settling and sweeping.
+/// - Wake the queue when a job with a group or policy finishes.
+/// - Keep [`Job::joined_at`] when a grouped job is replaced or is the rerun of a key.
+/// - Keep [`Job::progress`] when a job dies.
+///
+/// Also implement [`Streams::register_consumer_by_key`](super::Streams::register_consumer_by_key).
+#[facade]
+pub trait Policies: Backend {
+    /// Returns `true` if the engine implements this trait.
+    ///
+    /// The default returns `false`.
+    fn has_policies(&self) -> bool {
+        false
+    }
+
+    /// Returns `true` if the engine stores [`Policy::group_rate()`] and enforces it when claiming.
+    ///
+    /// **Optional** (per-group rate limits). The default returns `false`.
+    fn has_group_rates(&self) -> bool {
+        false
+    }
+
+    /// Stores an already validated policy, or deletes the stored one if `policy` is empty. Wakes
+    /// the queue.
+    ///
+    /// The default returns an error.
+    fn set_policy(&self, queue: &str, policy: Policy) -> impl Future<Output = Result<()>> + Send {
+        let _ = (queue, policy);
+        async { Err(lacks_policies("setting a policy failed")) }
+    }
+
+    /// Returns the queue's policy.
+    ///
+    /// The default returns an empty policy.
+    fn read_policy(&self, queue: &str) -> impl Future<Output = Result<Policy>> + Send {
+        let _ = queue;
+        async { Ok(Policy::default()) }
+    }
+
+    /// Makes the queue's rate limits allow their next claims `by_us` microseconds earlier, or later
+    /// if `by_us` is negative.
+    ///
+    /// The default does nothing.
+    ///
+    /// A running test [`Clock`](crate::testing::Clock) advances in whole seconds, so a draining
+    /// worker uses this to skip fractions of a second.
+    fn shift_rate(&self, queue: &str, by_us: i64) -> impl Future<Output = Result<()>> + Send {
+        let _ = (queue, by_us);
+        async { Ok(()) }
+    }
+
+    /// Stores progress for each claim that is still valid. Returns `true` for each report that was
+    /// *skipped* because the job's row is locked.
+    ///
+    /// The default returns an error.
+    fn save_progress(
+        &self,
+        reports: &[Progress<'_>],
+    ) -> impl Future<Output = Result<Results<bool>>> + Send {
+        let _ = reports;
+        async { Err(lacks_policies("saving progress failed")) }
+    }
+
+    /// Returns the `ids` whose jobs have expired or aren't live in this queue.
+    ///
+    /// The default returns an error.
+    fn ended_jobs(
+        &self,
+        queue: &str,
+        ids: &[i64],
+    ) -> impl Future<Output = Result<Vec<i64>>> + Send {
+        let _ = (queue, ids);
+        async { Err(lacks_policies("waiting for jobs failed")) }
+    }
+
+    /// Moves a live job to dead storage ([`EXPIRED`]) if it has expired and isn't locked by a
+    /// transaction.
+    ///
+    /// The default leaves the job for the next claim or sweep.
+    fn expire_job(&self, queue: &str, id: i64) -> impl Future<Output = Result<()>> + Send {
+        let _ = (queue, id);
+        async { Ok(()) }
+    }
+
+    /// Returns each queue's policy and related job counts, capping every count at `limit`.
+    ///
+    /// The default returns empty policies and zero counts.
+    fn count_policy_jobs(
+        &self,
+        queues: &[&str],
+        limit: i64,
+    ) -> impl Future<Output = Result<Vec<PolicyCounts>>> + Send {
+        let _ = limit;
+        std::future::ready(Ok(vec![PolicyCounts::default(); queues.len()]))
+    }
+
+    /// Like [`Operate::list_jobs_within`], for a [`PolicyList`].
+    ///
+    /// The default returns an empty list.
+    fn list_policy_jobs(
+        &self,
+        queue: &str,
+        list: PolicyList,
+        after: JobPosition,
+        limit: i64,
+        bytes: i64,
+    ) -> impl Future<Output = Result<Vec<Job>>> + Send {
+        let _ = (queue, list, after, limit, bytes);
+        async { Ok(Vec::new()) }
+    }
+
+    /// Returns up to `limit` groups that are blocked by a dead job, ordered by name.
+    ///
+    /// The default returns an empty list.
+    fn held_groups(
+        &self,
+        queue: &str,
+        limit: i64,
+    ) -> impl Future<Output = Result<Vec<HeldGroup>>> + Send {
+        let _ = (queue, limit);
+        async { Ok(Vec::new()) }
+    }
+}
 
 /// The longest interval between reads while waiting for a job to finish. Polling is needed because
 /// a job that was claimed before its queue had a policy may finish without sending a wake.
@@ -37,7 +168,7 @@ pub enum PolicyList {
     Waiting,
     /// Done jobs within their retention period, latest `kept_until` first.
     Done,
-    /// The same for cancelled jobs. Needs [workflow control](super::Queues::has_run_control).
+    /// The same for cancelled jobs. Only for an engine with [workflows](super::Workflows).
     Cancelled,
 }
 
@@ -100,9 +231,6 @@ impl HeldGroup {
 pub(crate) fn lacks_policies(context: &'static str) -> Error {
     Error::unsupported(
         context,
-        "the engine lacks policies, see `Queues::has_policies`",
+        "the engine lacks policies, see `Policies::has_policies`",
     )
 }
-
-pub(crate) const LACKS_LONG_RETRIES: &str =
-    "the engine lacks `free_group_on_retry`, see `Queues::has_long_retries`";

@@ -336,20 +336,24 @@ pub trait Streams: Backend {
         async move { Err(Error::unsupported("`start_at_end` failed", lack)) }
     }
 
-    /// Registers a by-key consumer and returns `true`.
+    /// Registers a by-key consumer, as [`Streams::register_consumer`] does.
     ///
-    /// **Optional** (enforced ordering for by-key consumers). The default does nothing and returns
-    /// `false`, and the worker then adds the settings below to the policy when it starts.
+    /// **Optional** (policies). The default returns an error.
     ///
-    /// Until the consumer is deleted, the queue named after it must have a group limit of 1 and
-    /// `hold_on_dead`, whatever policy is set on that queue.
+    /// Until the consumer is deleted, list it with [`by_key`](crate::ConsumerInfo::by_key). The queue
+    /// named after it must have a group limit of 1 and `hold_on_dead`, and neither option that frees a
+    /// group applies there, whatever policy is set on that queue.
     fn register_consumer_by_key(
         &self,
         stream: &str,
         consumer: &str,
-    ) -> impl Future<Output = Result<bool>> + Send {
+    ) -> impl Future<Output = Result<()>> + Send {
         let _ = (stream, consumer);
-        async { Ok(false) }
+        async {
+            Err(super::policy::lacks_policies(
+                "starting a consumer by key failed",
+            ))
+        }
     }
 
     /// Returns the count stored by [`Streams::save_attempts`], or 0 if the consumer's offset has

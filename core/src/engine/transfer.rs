@@ -127,7 +127,7 @@ impl From<ScheduleInfo> for Record {
 }
 
 impl Record {
-    /// Returns `true` if an engine needs [sagas](super::Queues::has_sagas) to store this record, and so
+    /// Returns `true` if an engine needs [sagas](super::Workflows::has_runs) to store this record, and so
     /// does any release that opens the database afterwards.
     #[must_use]
     pub fn needs_sagas(&self) -> bool {

@@ -1,351 +1,446 @@
-//! Types for workflows, which the API calls *runs*. See
-//! [`Queues::has_runs`](super::Queues::has_runs).
+//! The engine trait for workflows, which its methods call *runs*.
 
 mod control;
+mod repair;
 mod saga;
+mod values;
 
-use std::fmt;
+use std::future::Future;
 
-use serde::de::{DeserializeOwned, IgnoredAny};
-use serde::{Deserialize, Serialize};
+use alkstore_macros::facade;
 
-use super::{ClaimId, FanIn, Job, JobState};
+#[cfg(doc)]
+use super::Queues;
+use super::{Backend, ClaimId, Job, Scope};
 use crate::error::{Error, Result};
-use crate::payload;
 pub use control::*;
+pub use repair::*;
 pub use saga::*;
+pub use values::*;
 
-/// The method that recorded a [`Step`], or the way in which it failed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-#[non_exhaustive]
-pub enum StepKind {
-    /// [`Attempt::step`](crate::worker::Attempt::step) or
-    /// [`Attempt::step_tx`](crate::worker::Attempt::step_tx).
-    #[default]
-    Step,
-    /// [`Attempt::sleep`](crate::worker::Attempt::sleep).
-    Sleep,
-    /// [`Attempt::signal`](crate::worker::Attempt::signal).
-    Signal,
-    /// [`Attempt::join`](crate::worker::Attempt::join) or
-    /// [`Attempt::call`](crate::worker::Attempt::call).
-    Join,
-    /// An unfinished [`Attempt::try_step`](crate::worker::Attempt::try_step), whose next try is due
-    /// at the deadline. The value is an object with the number of `tries` and the last `error`.
-    /// `is_polling` is `true` if that was [`Failure::not_yet`](crate::worker::Failure::not_yet), and
-    /// `since` is the unix second at which the tries began to fail or to poll. Both may be absent.
-    Retry,
-    /// A `try_step` that has no tries left. The value has the same form as for `Retry`.
-    Failed,
-    /// A wait that was ended by a cancellation request. The value is the wait's original kind.
-    Cancelled,
-    /// [`Attempt::add_compensation`](crate::worker::Attempt::add_compensation). The value is an object
-    /// that includes the job's `queue`, and its `payload` as a string.
-    Compensation,
-    /// [`Attempt::point_of_no_return`](crate::worker::Attempt::point_of_no_return). It is stored before
-    /// its body runs, and ends when that succeeds.
-    Pivot,
-}
-
-impl StepKind {
-    /// Returns the name in lower case.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Step => "step",
-            Self::Sleep => "sleep",
-            Self::Signal => "signal",
-            Self::Join => "join",
-            Self::Retry => "retry",
-            Self::Failed => "failed",
-            Self::Cancelled => "cancelled",
-            Self::Compensation => "compensation",
-            Self::Pivot => "pivot",
-        }
-    }
-
-    /// Parses a [name](Self::name), for engines. Unknown names map to [`Self::Step`].
-    #[must_use]
-    pub fn named(name: &str) -> Self {
-        let others = [
-            Self::Sleep,
-            Self::Signal,
-            Self::Join,
-            Self::Retry,
-            Self::Failed,
-            Self::Cancelled,
-            Self::Compensation,
-            Self::Pivot,
-        ];
-        let found = others.into_iter().find(|kind| kind.name() == name);
-        found.unwrap_or(Self::Step)
-    }
-
-    /// Like [`Step::was_unsuccessful`], for a step of this kind that has ended with `value`.
-    pub(crate) fn is_unsuccessful(self, value: Option<&[u8]>) -> bool {
-        match (self, value) {
-            (Self::Failed, _) | (Self::Signal | Self::Join, None) => true,
-            // A `join` stores its counts, and a `call` its result.
-            (Self::Join, Some(value)) => match payload::decode::<FanIn>(value) {
-                Ok(counts) => counts.done < counts.members,
-                Err(_) => !matches!(
-                    payload::decode::<Result<IgnoredAny, IgnoredAny>>(value),
-                    Ok(Ok(_))
-                ),
-            },
-            _ => false,
-        }
-    }
-}
-
-impl fmt::Display for StepKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.name())
-    }
-}
-
-/// A branch of [`Attempt::all`](crate::worker::Attempt::all): the call's number within the attempt, and the branch's
-/// position in that call. Both are the same on every replay.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct BranchId(pub(crate) usize, pub(crate) usize);
-
-/// An entry in a workflow's history. See [`Store::steps`](crate::Store::steps).
+/// Durable workflows, with their cancellation, sagas and repairs.
 ///
-/// A plain step is recorded when it completes. A *wait* (a sleep, signal or join) is recorded when
-/// it starts. Times are unix seconds.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Step {
-    /// The [workflow's id](Job::run_id).
-    pub run_id: i64,
-    /// Position in the workflow, starting at 1.
-    pub number: i64,
-    /// The step's name.
-    pub name: String,
-    /// The kind of step.
-    pub kind: StepKind,
-    /// For a wait, the latest time at which it ends.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub deadline: Option<i64>,
-    /// When the step completed, or `None` if it is still waiting.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ended_at: Option<i64>,
-    /// The encoded value. `None` for a sleep, or if the awaited signal didn't arrive.
-    #[serde(
-        default,
-        skip_serializing_if = "Option::is_none",
-        with = "payload::text::optional"
-    )]
-    pub value: Option<Vec<u8>>,
-    /// The [fan-in](crate::FanIn::id) of a join.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub fan_in: Option<i64>,
-    /// For an unfinished wait, the job's [claim count](Job::claims) when it last suspended here.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub suspended_by: Option<i64>,
-    /// When the job was suspended here. Only meaningful while this step [suspends](Self::suspends)
-    /// the job. For a suspension that was stored without a time, engines use the time of the last
-    /// completed step, or else the job's creation. For a [retry](StepKind::Retry), it is the value's `since`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub suspended_at: Option<i64>,
-}
-
-impl Step {
-    /// Returns `true` if the workflow's job is currently suspended at this step.
+/// This feature is optional. An engine without it has an empty `impl`. To support it, implement
+/// every method, as well as [`Policies`](super::Policies), [`FanIns`](super::FanIns) and the
+/// optional methods of [`Queues`] that are labelled "workflows". Several methods of `Queues` also
+/// have a rule for engines with workflows.
+///
+/// A workflow is a job with steps and signals:
+///
+/// - Set [`Job::run_id`] when a job saves its first step, or no later than the claim after its
+///   first signal, and keep it when the job is dead or done.
+/// - Delete a workflow's steps, signals and joined fan-ins when its job is no longer live, dead
+///   or kept as done.
+/// - A workflow can have several unfinished [retries](StepKind::Retry) at once.
+/// - A job can be both a fan-in's member and another's follow-up.
+///
+/// A job *owes* if its [state](Job::saga_state) is `Owing` or `InDoubt`. The engine never deletes
+/// such a job by itself. The store rolls it back first.
+///
+/// # Error histories
+///
+/// Append a [`JobError`] to [`Job::errors`] in the commit that records a failure, dropping the
+/// second entry if the history is full. The failures are:
+///
+/// - A claim that is settled as `Retry` or `Dead`.
+/// - An expired lease that a claim recovers, even if it was the job's last attempt. The message
+///   is [`JobError::LEASE_EXPIRED`].
+/// - A step with [`NewStep::error`].
+///
+/// A job's own expiry adds no entry, even if its lease has expired too. The history stays with
+/// a dead, done, cancelled or requeued job. Only replacing the job or continuing its workflow
+/// clears it.
+#[facade]
+pub trait Workflows: Backend {
+    /// Returns `true` if the engine implements this trait.
     ///
-    /// ```
-    /// # fn example(job: alkstore::Job, steps: Vec<alkstore::Step>) {
-    /// if let Some(wait) = steps.iter().find(|step| step.suspends(&job)) {
-    ///     println!("job {} waits for {}", job.id, wait.name);
-    /// }
-    /// # }
-    /// ```
-    #[must_use]
-    pub fn suspends(&self, job: &Job) -> bool {
-        matches!(job.state, JobState::Pending | JobState::Waiting)
-            && self.suspended_by == Some(job.claims)
+    /// The default returns `false`.
+    fn has_runs(&self) -> bool {
+        false
     }
 
-    /// Decodes the value, if there is one.
+    /// Marks the claimed job's workflow as begun, and commits. Returns `false` if the claim is no
+    /// longer valid.
     ///
-    /// # Errors
+    /// The default returns an error.
     ///
-    /// [`Error::Codec`] if the bytes are not a `T`.
+    /// From then on, unique key conflicts treat the job as processing.
+    fn begin_run(&self, claim: &ClaimId<'_>) -> impl Future<Output = Result<bool>> + Send {
+        let _ = claim;
+        async { Err(lacks_runs()) }
+    }
+
+    /// Stores a workflow step if the claim is valid, and keeps the claim valid until the commit.
     ///
-    /// ```
-    /// # fn example(step: alkstore::Step) -> alkstore::Result<()> {
-    /// let cents: Option<u64> = step.value_as()?;
-    /// # Ok(()) }
-    /// ```
-    pub fn value_as<T: DeserializeOwned>(&self) -> Result<Option<T>> {
-        self.value.as_deref().map(payload::decode).transpose()
+    /// The default returns an error.
+    ///
+    /// Mark the workflow as begun. If the step completes, reset the job's attempts to 1 and clear
+    /// its last error. [`NewStep`] has the rules for each kind of step.
+    ///
+    /// If another transaction has locked the job, fail with [`Error::locked`] instead of waiting.
+    /// The store rolls back the transaction after any error.
+    ///
+    /// If the engine's heartbeats skip locked jobs, make sure that at least half of the lease
+    /// remains, both here and in [`Workflows::begin_run`].
+    fn save_step(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        step: &NewStep<'_>,
+    ) -> impl Future<Output = Result<SavedStep>> + Send {
+        let _ = (scope, step);
+        async { Err(lacks_runs()) }
     }
 
-    /// Returns whether a finished step failed or timed out, or any of its children did.
-    pub(crate) fn was_unsuccessful(&self) -> bool {
-        self.kind.is_unsuccessful(self.value.as_deref())
+    /// Suspends a workflow at the unfinished wait with this step `number`. Returns `false` if the
+    /// claim is no longer valid.
+    ///
+    /// The default returns an error.
+    ///
+    /// Release the job with a delay until the wait's deadline, set [`Step::suspended_by`], and wake
+    /// the queue. While the job is [suspended](Step::suspends), it becomes ready as soon as a
+    /// signal with the wait's name arrives or the join's last member finishes. If that has already
+    /// happened, it is ready immediately.
+    ///
+    /// Apply the queue's [`resume_priority`](crate::Policy::resume_priority()). A grouped job becomes
+    /// a delayed, waiting job under [`free_group_on_retry`](crate::Policy::free_group_on_retry()) if
+    /// the step is a [`Retry`](StepKind::Retry), and under
+    /// [`free_group_on_wait`](crate::Policy::free_group_on_wait()) otherwise.
+    fn suspend_run(
+        &self,
+        claim: &ClaimId<'_>,
+        number: i64,
+    ) -> impl Future<Output = Result<bool>> + Send {
+        let _ = (claim, number);
+        async { Err(lacks_runs()) }
     }
 
-    /// Returns the branch in which a `try_step` failed for the last time, if it was in one.
-    pub(crate) fn failed_branch(&self) -> Option<BranchId> {
-        #[derive(Deserialize)]
-        struct Marked {
-            branch: BranchId,
-        }
-        let marked = (self.kind == StepKind::Failed).then(|| self.value_as::<Marked>())?;
-        Some(marked.ok()??.branch)
+    /// Stores a signal without locking the target job, and wakes the queue. Returns `false` if the
+    /// job isn't live or has expired, except as [`NewSignal::reaches_dead`] allows.
+    ///
+    /// The default returns an error.
+    fn send_signal(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        signal: &NewSignal<'_>,
+    ) -> impl Future<Output = Result<bool>> + Send {
+        let _ = (scope, signal);
+        async { Err(lacks_runs()) }
     }
 
-    /// Returns the step's size for page limits: the bytes in its value.
-    #[must_use]
-    pub fn page_bytes(&self) -> usize {
-        self.value.as_ref().map_or(0, Vec::len)
+    /// Counts each workflow's unconsumed signals, excluding cancellation requests.
+    ///
+    /// The default returns zeros.
+    ///
+    /// A worker calls this before it acks workflows, so it must be cheap, and should use the same
+    /// connections as an ack.
+    fn count_signals(&self, run_ids: &[i64]) -> impl Future<Output = Result<Vec<u64>>> + Send {
+        async { Ok(vec![0; run_ids.len()]) }
+    }
+
+    /// Returns a page of steps from one snapshot.
+    ///
+    /// The default returns an empty list.
+    fn list_steps(&self, page: RunPage) -> impl Future<Output = Result<Vec<Step>>> + Send {
+        let _ = page;
+        async { Ok(Vec::new()) }
+    }
+
+    /// Returns a page of signals.
+    ///
+    /// The default returns an empty list.
+    fn list_signals(&self, page: RunPage) -> impl Future<Output = Result<Vec<Signal>>> + Send {
+        let _ = page;
+        async { Ok(Vec::new()) }
+    }
+
+    /// Finds a workflow's job in one snapshot. The job needn't have any steps.
+    ///
+    /// The default returns an error.
+    ///
+    /// An id finds a job in any state. A key finds the live job that has it, even if that has
+    /// expired, or else the dead job with this key and the highest id. That dead job
+    /// isn't found if a kept done job has the same key and a higher id.
+    fn locate_run(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        queue: &str,
+        address: RunAddress<'_>,
+    ) -> impl Future<Output = Result<Option<RunIds>>> + Send {
+        let _ = (scope, queue, address);
+        async { Err(lacks_runs()) }
+    }
+
+    /// Returns the queue in which [`Workflows::locate_run`](super::Workflows::locate_run) would find `id`.
+    ///
+    /// The default returns an error.
+    fn find_queue_of(&self, id: i64) -> impl Future<Output = Result<Option<String>>> + Send {
+        let _ = id;
+        async { Err(lacks_runs()) }
+    }
+
+    /// Moves a workflow to the new job `job`, after this transaction has removed the dead job with
+    /// [`Operate::take_dead`](super::Operate::take_dead). The workflow counts as begun, and isn't
+    /// suspended.
+    ///
+    /// The default returns an error.
+    fn requeue_run(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        run_id: i64,
+        job: i64,
+    ) -> impl Future<Output = Result<()>> + Send {
+        let _ = (scope, run_id, job);
+        async { Err(lacks_runs()) }
+    }
+
+    /// Records the original ids and error histories of requeued jobs.
+    ///
+    /// The default does nothing.
+    ///
+    /// For a [plain](RequeuedJob::is_plain) job, set [`Job::run_id`] as [`Workflows::requeue_run`]
+    /// does, but don't mark the workflow as begun. Exports then set `Job::is_plain_requeue`.
+    /// The other jobs have already been through `requeue_run`.
+    fn record_requeues(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        jobs: &[RequeuedJob<'_>],
+    ) -> impl Future<Output = Result<()>> + Send {
+        let _ = (scope, jobs);
+        async { Ok(()) }
+    }
+
+    /// Requests the cancellation of jobs without waiting for their locks, and wakes the queue. The
+    /// result is ignored for [`CancelTarget::Members`].
+    ///
+    /// The default returns an error.
+    ///
+    /// End a live job at once, as for [`RunEnd::Cancelled`], if it isn't claimed or locked, has no
+    /// signals and hasn't begun a workflow, unless it is a compensation that
+    /// [`Queues::cancel_job`] spares. For any other live or dead job, store the request as a [`Signal`]
+    /// with a negative number, the name `cancel` and the value `null`. No wait consumes it.
+    ///
+    /// A cancellation is *pending* while a workflow has such a request, and neither a
+    /// [cancelled step](StepKind::Cancelled) nor a [pivot](StepKind::Pivot). It resumes a job that is
+    /// suspended at a sleep, signal wait or join, just as an awaited signal would. It resumes a
+    /// [`Retry`](StepKind::Retry) only if its value starts with `{"is_cancellable":true`.
+    ///
+    /// Make an unclaimed job due if it is [`Owing`](crate::SagaState::Owing) and the request is pending,
+    /// even if it repeats an earlier request.
+    fn request_cancel(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        target: CancelTarget<'_>,
+    ) -> impl Future<Output = Result<CancelOutcome>> + Send {
+        let _ = (scope, target);
+        async { Err(lacks_runs()) }
+    }
+
+    /// Ends a workflow's claim, commits, and wakes the queue. Returns `false` and changes nothing
+    /// if the claim is no longer valid. Also refuse to cancel a job that has
+    /// signals but no steps, because its clean-up hasn't seen them.
+    ///
+    /// The default returns an error.
+    fn end_run(
+        &self,
+        claim: &ClaimId<'_>,
+        end: RunEnd<'_>,
+    ) -> impl Future<Output = Result<bool>> + Send {
+        let _ = (claim, end);
+        async { Err(lacks_runs()) }
+    }
+
+    /// Returns a workflow's joins, compensations, pivot and cancelled wait, in order and from one
+    /// snapshot.
+    ///
+    /// The default returns an error.
+    fn outline_run(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        run_id: i64,
+    ) -> impl Future<Output = Result<Vec<Step>>> + Send {
+        let _ = (scope, run_id);
+        async { Err(lacks_runs()) }
+    }
+
+    /// Returns the ids of the jobs that match `filter`.
+    ///
+    /// The default returns an empty list.
+    fn find_runs(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        filter: RunFilter<'_>,
+    ) -> impl Future<Output = Result<Vec<i64>>> + Send {
+        let _ = (scope, filter);
+        async { Ok(Vec::new()) }
+    }
+
+    /// Locks a live or dead job until the commit, if there is one. `id` is its own or its workflow's.
+    ///
+    /// The default does nothing, which is fine for a single-writer engine.
+    fn lock_run(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        queue: &str,
+        id: i64,
+    ) -> impl Future<Output = Result<()>> + Send {
+        let _ = (scope, queue, id);
+        async { Ok(()) }
+    }
+
+    /// Replaces a job's headers, and makes its compensations wait for each other. Only called in a
+    /// transaction.
+    ///
+    /// The default returns an error.
+    ///
+    /// Make each compensation but the first the waiting follow-up of a new fan-in, whose only member is
+    /// the compensation before it. Do the same for the first if any child is live, with those children as
+    /// the members. Take them out of their joins, and lower those fan-ins' counts.
+    ///
+    /// A member that was deleted or expired while it was claimed may run until its lease ends. No
+    /// compensation may be ready before that, whether the member ended before this call or ends later.
+    fn roll_back_run(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        rollback: &Rollback<'_>,
+    ) -> impl Future<Output = Result<()>> + Send {
+        let _ = (scope, rollback);
+        async { Err(lacks_runs()) }
+    }
+
+    /// Deletes a unique key's pending rerun, if there is one.
+    ///
+    /// The default does nothing.
+    fn drop_rerun(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        queue: &str,
+        key: &str,
+    ) -> impl Future<Output = Result<()>> + Send {
+        let _ = (scope, queue, key);
+        async { Ok(()) }
+    }
+
+    /// Makes an unclaimed job due now, as if its delay had just ended, and wakes the queue. `id` is
+    /// the job's id or its workflow's.
+    ///
+    /// The default returns an error.
+    ///
+    /// If the job is suspended at a sleep or a [retry](StepKind::Retry), move that step's
+    /// deadline to now in the same commit. Do the same for all the workflow's other retries. For
+    /// the cases that change nothing, see [`RunNowOutcome`]. Don't wait for a claimed job's lock.
+    ///
+    /// A job that joins its group now must still count as delayed in an export. If its `created_at`
+    /// isn't before the new `run_at`, set it to one second before.
+    fn run_job_now(
+        &self,
+        queue: &str,
+        id: i64,
+    ) -> impl Future<Output = Result<RunNowOutcome>> + Send {
+        let _ = (queue, id);
+        async { Err(lacks_runs()) }
+    }
+
+    /// Does [`Workflows::run_job_now`] for these jobs in one commit, and returns the ids of those whose
+    /// delay was ended.
+    ///
+    /// The default returns an error.
+    ///
+    /// The caller chose the jobs from a listing. Skip a job that is locked, or whose claim count has
+    /// changed since: it may now be at a sleep that nobody meant to end.
+    fn run_unchanged_now(
+        &self,
+        queue: &str,
+        jobs: &[Job],
+    ) -> impl Future<Output = Result<Vec<i64>>> + Send {
+        let _ = (queue, jobs);
+        async { Err(lacks_runs()) }
+    }
+
+    /// Cancels jobs in one commit, as [`Queues::cancel_job`](super::Queues::cancel_job) does, and
+    /// returns the ids that were deleted.
+    ///
+    /// The default returns an error.
+    ///
+    /// The caller chose the jobs from a listing. Skip a job if its claim count has changed since, if
+    /// it has a unique key and its payload or group has changed, or if cancelling it would wait for
+    /// another transaction's row lock.
+    fn cancel_unchanged(
+        &self,
+        queue: &str,
+        jobs: &[Job],
+    ) -> impl Future<Output = Result<Vec<i64>>> + Send {
+        let _ = (queue, jobs);
+        async { Err(lacks_runs()) }
+    }
+
+    /// Deletes a workflow's last steps, except its compensations, and gives up their fan-ins.
+    ///
+    /// The store calls this in a transaction: after [`Workflows::requeue_run`] for a dead job, or
+    /// after [`Workflows::lock_run`] for a live job that is neither claimed nor suspended.
+    ///
+    /// The default returns an error.
+    ///
+    /// Returned signals keep the order of their waits, and go ahead of all unconsumed signals. Their
+    /// `sent_at` is the time at which they were consumed.
+    fn forget_steps(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        steps: ForgetSteps<'_>,
+    ) -> impl Future<Output = Result<()>> + Send {
+        let _ = (scope, steps);
+        async { Err(lacks_runs()) }
+    }
+
+    /// Returns a page of [suspended](Step::suspends) jobs, each with its [`Step::suspended_at`].
+    /// The cost must depend only on the page's size, whatever the filter.
+    ///
+    /// The default returns an error.
+    fn list_suspended(
+        &self,
+        page: SuspendedPage<'_>,
+    ) -> impl Future<Output = Result<Vec<(Job, i64)>>> + Send {
+        let _ = page;
+        async { Err(lacks_runs()) }
+    }
+
+    /// Returns the steps that these workflows are suspended at, in any order. Only return the values of
+    /// [retries](StepKind::Retry).
+    ///
+    /// The default returns an empty list.
+    fn find_waits(&self, run_ids: &[i64]) -> impl Future<Output = Result<Vec<Step>>> + Send {
+        let _ = run_ids;
+        async { Ok(Vec::new()) }
+    }
+
+    /// Finds up to `limit` workflows, in order of workflow id, that are suspended at a signal wait,
+    /// have no signal with that name, and have another that is at least `min_age_s` seconds old.
+    /// Returns each one's first such signal. Cancellation requests don't count.
+    ///
+    /// The default returns an empty list.
+    fn list_unexpected_signals(
+        &self,
+        min_age_s: i64,
+        limit: i64,
+    ) -> impl Future<Output = Result<Vec<UnexpectedSignal>>> + Send {
+        let _ = (min_age_s, limit);
+        async { Ok(Vec::new()) }
+    }
+
+    /// Returns the lowest `limit` ids among a fan-in's live members, ascending.
+    ///
+    /// The default returns an empty list.
+    fn list_live_members(
+        &self,
+        fan_in: i64,
+        limit: i64,
+    ) -> impl Future<Output = Result<Vec<i64>>> + Send {
+        let _ = (fan_in, limit);
+        async { Ok(Vec::new()) }
     }
 }
 
-/// A signal that its workflow hasn't consumed yet. See [`Store::signals`](crate::Store::signals).
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Signal {
-    /// The [workflow's id](Job::run_id).
-    pub run_id: i64,
-    /// A positive number that orders the workflow's signals. In an export, a negative number marks
-    /// a cancellation request.
-    pub number: i64,
-    /// The queue that the workflow's job is in.
-    pub queue: String,
-    /// The signal's name.
-    pub name: String,
-    /// Unix second at which it was sent.
-    pub sent_at: i64,
-    /// The encoded value.
-    #[serde(with = "payload::text")]
-    pub value: Vec<u8>,
-}
-
-/// A signal to store.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct NewSignal<'a> {
-    /// Queue of the job.
-    pub queue: &'a str,
-    /// The job id or workflow id.
-    pub id: i64,
-    /// Name of the signal.
-    pub name: &'a str,
-    /// The encoded value.
-    pub value: &'a [u8],
-    /// Whether to store the signal even if the job is dead or expired. Always `false` unless the
-    /// engine has [workflow control](super::Queues::has_run_control).
-    pub reaches_dead: bool,
-}
-
-/// A workflow step or wait to store. If it has a value, it is complete. Otherwise the engine
-/// determines its state, as described on [`SavedStep`].
-///
-/// An engine with [workflow control](super::Queues::has_run_control) has three more rules:
-///
-/// - A [`StepKind::Retry`] stays unfinished although it has a value. Return [`SavedStep::Waits`].
-/// - A step with a value replaces the kind and value of an unfinished step with the same number.
-///   If that was a `Retry`, it replaces the deadline too, and `changes_job` is `true`.
-/// - Storing a [`StepKind::Cancelled`] deletes the workflow's cancellation requests.
-///
-/// An engine with [sagas](super::Queues::has_sagas) treats a [`StepKind::Compensation`] or
-/// [`StepKind::Pivot`] like this:
-///
-/// - If the step is new and a cancellation is pending, store nothing and return
-///   [`SavedStep::CancelRequested`].
-/// - Otherwise store it, and give the job [`NewStep::headers`]. Without a value, it stays unfinished and
-///   has no deadline. Return [`SavedStep::Waits`] with any time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct NewStep<'a> {
-    /// The claim on the workflow's job.
-    pub claim: ClaimId<'a>,
-    /// The workflow's id.
-    pub run_id: i64,
-    /// Position in the workflow. If a step is already stored there, keep its deadline and fan-in,
-    /// and also its value if it has completed.
-    pub number: i64,
-    /// The step's name.
-    pub name: &'a str,
-    /// The kind of step.
-    pub kind: StepKind,
-    /// The encoded value.
-    pub value: Option<&'a [u8]>,
-    /// Seconds from now to the deadline of a wait; the sum saturates.
-    pub timeout_s: Option<i64>,
-    /// The fan-in of a join.
-    pub fan_in: Option<i64>,
-    /// Whether the job's row needs updating. `false` if the workflow has already begun, and the job
-    /// has one attempt and no error. Always `true` if `error` is set.
-    pub changes_job: bool,
-    /// For a failed try, the message to add to [`Job::errors`]. Don't add it if the step is already
-    /// stored with this value, because the store repeats a save whose reply was lost.
-    pub error: Option<&'a str>,
-    /// For a compensation or pivot, the job's encoded headers from now on. `None` means that it has none.
-    pub headers: Option<&'a str>,
-}
-
-/// State of a step after [`Queues::save_step`](super::Queues::save_step).
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum SavedStep {
-    /// The claim is no longer valid, so nothing was changed.
-    ClaimLost,
-    /// The step is complete, because it was given a value, a signal with its name has arrived or,
-    /// failing that, its deadline has passed. For a signal, the engine deletes the oldest match and
-    /// returns its value here.
-    Ended(Option<Vec<u8>>),
-    /// The join has no live members left, or has reached its deadline. The step stays unfinished
-    /// until it is saved again with a value.
-    Joined,
-    /// The step is still waiting, until this unix second at the latest.
-    Waits(i64),
-    /// The step is an unfinished wait that was saved without a value, and a
-    /// [cancellation is pending](super::Queues::request_cancel). This takes precedence over
-    /// signals, finished members and the deadline. The step stays unfinished.
-    CancelRequested,
-}
-
-/// A request for a page of steps or signals, ordered by workflow id and then number.
-///
-/// The page stops after the entry that brings the values' total size to
-/// [`EXPORT_PAGE_BYTES`](super::EXPORT_PAGE_BYTES) or more.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct RunPage {
-    /// The workflow id and entry number to start after.
-    pub after: (i64, i64),
-    /// The highest workflow id to include.
-    pub last_run_id: i64,
-    /// Maximum number of entries.
-    pub limit: i64,
-}
-
-impl RunPage {
-    /// The first page across all workflows.
-    pub(crate) const FIRST: Self = Self {
-        after: (i64::MIN, 0),
-        last_run_id: i64::MAX,
-        limit: 1000,
-    };
-
-    /// Returns the first page of a job's workflow.
-    pub(crate) fn of(job: &Job) -> Self {
-        let run_id = job.run_or_own_id();
-        Self {
-            after: (run_id, 0),
-            last_run_id: run_id,
-            ..Self::FIRST
-        }
-    }
-}
+pub(crate) const LACKS_RUNS: &str = "the engine lacks workflows, see `Workflows::has_runs`";
 
 pub(crate) fn lacks_runs() -> Error {
-    Error::unsupported(
-        "storing a step or a signal failed",
-        "the engine lacks them, see `Queues::has_runs`",
-    )
+    Error::unsupported("the operation failed", LACKS_RUNS)
 }

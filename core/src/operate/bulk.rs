@@ -20,7 +20,7 @@ use std::time::Duration;
 use super::jobs::JobCursor;
 use super::restart::live::is_retrying;
 use crate::engine::operate::lacks_erasure;
-use crate::engine::operate::repair::lacks_repairs;
+use crate::engine::workflow::lacks_runs;
 use crate::engine::{Engine, Job, JobState, Scope};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
@@ -156,10 +156,10 @@ impl BulkOpts {
                 "it must be longer than zero",
             );
         }
-        if !queue.engine_if_open()?.has_repairs()
+        if !queue.engine_if_open()?.has_runs()
             && !matches!(self.action, Action::Requeue | Action::Purge)
         {
-            return Err(lacks_repairs());
+            return Err(lacks_runs());
         }
         if self.is_history && !queue.engine_if_open()?.has_erasure() {
             return Err(lacks_erasure());

@@ -64,7 +64,7 @@ impl DeadSaga {
 /// Returns `false` if a wait has already received a request, because the workflow is then cleaning up.
 async fn has_request<E: Engine>(queue: &Queue<E>, job: &Job) -> Result<bool> {
     let (engine, id) = (queue.engine_if_open()?, job.run_or_own_id());
-    if !engine.has_sagas() || queue.store().cancel_requested_at(id).await?.is_none() {
+    if !engine.has_runs() || queue.store().cancel_requested_at(id).await?.is_none() {
         return Ok(false);
     }
     let outline = engine.outline_run(Scope::AutoCommit, id).await?;

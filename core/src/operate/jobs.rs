@@ -274,7 +274,7 @@ impl<E: Engine> Queue<E> {
                         .await?
                 }
                 List::Suspended => return Err(other_state()),
-                List::Policy(PolicyList::Cancelled) if !engine.has_run_control() => Vec::new(),
+                List::Policy(PolicyList::Cancelled) if !engine.has_runs() => Vec::new(),
                 List::Policy(list) => {
                     engine
                         .list_policy_jobs(queue, list, start, rows, size)

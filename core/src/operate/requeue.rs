@@ -226,7 +226,7 @@ impl<E: Engine> Queue<E> {
         let queue = self.shared_name();
         let mut tx = self.store().begin_store_tx().await?;
         let mut last_with_key = Vec::new();
-        if tx.store.engine().has_sagas() {
+        if tx.store.engine().has_runs() {
             let filter = RunFilter::LastWithKey { queue, ids };
             last_with_key =
                 (tx.run(async |engine, scope| engine.find_runs(scope, filter).await)).await?;
@@ -346,7 +346,7 @@ pub(super) async fn needed_key<'j, E: Engine>(
 ) -> Result<Option<&'j str>> {
     let key = dead.unique_key.as_deref();
     let blocks_group = key.is_some() && dead.group.is_some() && queue.policy().await?.hold_on_dead;
-    let can_look_up = queue.engine_if_open()?.has_run_control();
+    let can_look_up = queue.engine_if_open()?.has_runs();
     Ok(key.filter(|_| can_look_up && !blocks_group))
 }
 
@@ -365,27 +365,21 @@ pub async fn key_holder<E: Engine>(queue: &Queue<E>, dead: &Job) -> Result<Optio
 
 /// Gives each new job the original id, workflow and error history of the dead job that it replaces.
 async fn carry_over<E: Engine>(tx: &mut Tx<E>, dead: &[&Job], new: &[i64]) -> Result<()> {
-    // An engine that wraps a newer one can report a plain requeue, but can't record one. The job
-    // would lose its signals.
-    let can_record = tx.store.engine().has_run_control();
-    let keeps_errors = tx.store.engine().has_repairs();
     let mut requeued = Vec::new();
     let errors = Vec::from_iter(dead.iter().map(|dead| errors_after_requeue(dead)));
     for ((dead, &job), errors) in dead.iter().zip(new).zip(&errors) {
         let run_id = dead.run_or_own_id();
-        let is_plain = dead.run_id.is_none() || (dead.is_plain_requeue && can_record);
+        let is_plain = dead.run_id.is_none() || dead.is_plain_requeue;
         if !is_plain {
             tx.run(async |engine, scope| engine.requeue_run(scope, run_id, job).await)
                 .await?;
         }
-        if is_plain || keeps_errors {
-            requeued.push(RequeuedJob {
-                run_id,
-                job,
-                is_plain,
-                errors,
-            });
-        }
+        requeued.push(RequeuedJob {
+            run_id,
+            job,
+            is_plain,
+            errors,
+        });
     }
     tx.run(async |engine, scope| engine.record_requeues(scope, &requeued).await)
         .await

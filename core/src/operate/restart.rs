@@ -10,8 +10,7 @@ mod risks;
 pub(crate) mod stored_failure;
 
 use super::requeue::{RequeueOpts, Requeued, Restarting};
-use crate::engine::operate::repair::lacks_repairs;
-use crate::engine::workflow::lacks_sagas;
+use crate::engine::workflow::lacks_runs;
 use crate::engine::{Engine, ForgetSteps, Job, JobState, Signal, Step, StepKind};
 use crate::error::Result;
 use crate::queue::Queue;
@@ -136,12 +135,10 @@ impl<E: Engine> Workflow<E> {
         &self,
         from: impl Into<StepRef<'a>> + Send,
     ) -> Result<Result<Restart<E>, RestartError>> {
-        if !self.queue.engine_if_open()?.has_repairs() {
-            return Err(lacks_repairs());
+        if !self.queue.engine_if_open()?.has_runs() {
+            return Err(lacks_runs());
         }
-        let restarts_live = self.queue.engine_if_open()?.has_long_retries();
-        let is_stuck =
-            |job: &Job| job.state == JobState::Dead || restarts_live && live::is_retrying(job);
+        let is_stuck = |job: &Job| job.state == JobState::Dead || live::is_retrying(job);
         let Some(job) = self.get().await?.filter(is_stuck) else {
             return Ok(Err(RestartError::NotDead));
         };
@@ -276,9 +273,6 @@ impl<E: Engine> Restart<E> {
     ///
     /// If the future is dropped, the workflow is either restarted or unchanged.
     pub async fn run(self) -> Result<Result<i64, RestartError>> {
-        if self.discards_unconsumed && !self.queue.engine_if_open()?.has_sagas() {
-            return Err(lacks_sagas());
-        }
         // Someone may have requeued a child or requested a cancellation since the plan was made.
         let risks = self.check().await?;
         match risks.map(|risks| risks.into_iter().next()) {

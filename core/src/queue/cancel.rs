@@ -51,7 +51,7 @@ impl<E: Engine> Queue<E> {
     pub async fn cancel(&self, id: i64) -> Result<bool> {
         let call = pin!(self.store.engine_if_open()?.cancel_job(&self.name, id));
         let mut result = self.store.with_fault_point(Write::Cancel, call).await;
-        if matches!(result, Ok(false)) && self.store.engine().has_sagas() {
+        if matches!(result, Ok(false)) && self.store.engine().has_runs() {
             result = outlined(self.cancel_spared(id, None)).await;
             if matches!(result, Ok(false)) {
                 return result;
@@ -230,7 +230,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         let cancelled =
             self.run(async |engine, scope| engine.cancel_job_in(scope, queue, id).await);
         let mut cancelled = cancelled.await?;
-        if !cancelled && self.store.engine().has_sagas() {
+        if !cancelled && self.store.engine().has_runs() {
             cancelled = outlined(self.cancel_saga(queue, id, None)).await?;
         }
         if cancelled && is_own_job {

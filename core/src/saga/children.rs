@@ -30,7 +30,7 @@ pub(crate) fn unsettled_joins(steps: &[Step]) -> impl Iterator<Item = i64> {
 }
 
 /// Returns whether a request can still cancel a workflow with this
-/// [outline](crate::engine::Queues::outline_run).
+/// [outline](crate::engine::Workflows::outline_run).
 pub(crate) fn hears_requests(outline: &[Step]) -> bool {
     let has = |kind| outline.iter().any(|step| step.kind == kind);
     Phase::of(None, has(StepKind::Pivot)).hears_requests() && !has(StepKind::Cancelled)
@@ -97,8 +97,7 @@ pub(crate) async fn forward_request<E: Engine>(
             }
             children.push((child, outcome == CancelOutcome::Dead));
         }
-        // Without sagas we can't read a child's joins. A live child forwards the request when it runs.
-        for (child, is_dead) in children.into_iter().filter(|_| engine.has_sagas()) {
+        for (child, is_dead) in children {
             open.extend(awaited_joins(engine, scope.reborrow(), child, is_dead).await?);
         }
         reached.queues.push(fan_in.member_queue);

@@ -87,7 +87,7 @@ impl<E: Engine> Store<E> {
         let id = job.run_or_own_id();
         let cancel = async {
             let engine = self.engine_if_open()?;
-            if !engine.has_sagas() || !self.has_pending_request(id).await? {
+            if !engine.has_runs() || !self.has_pending_request(id).await? {
                 return Ok::<_, Error>(());
             }
             // A new job can replace this one under the same id, which deletes the request. So look again

@@ -9,8 +9,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use crate::engine::policy::LACKS_LONG_RETRIES;
-use crate::engine::workflow::{LACKS_RUN_CONTROL, LACKS_SAGAS};
+use crate::engine::workflow::LACKS_RUNS;
 use crate::engine::{Engine, JobError, JobState, MemberEnd, Record, Scope, Step, StepKind, locked};
 use crate::error::{Error, Result};
 use crate::name;
@@ -204,8 +203,7 @@ fn without_unusable_run_ids<'r>(engine: &impl Engine, records: &'r [Record]) -> 
     records.iter().cloned().map(convert).collect()
 }
 
-const LACKS_FAN_INS: &str = "the engine lacks fan-ins, see `Queues::has_fan_ins`";
-const LACKS_RUNS: &str = "the engine lacks workflows, see `Queues::has_runs`";
+const LACKS_FAN_INS: &str = "the engine lacks fan-ins, see `FanIns::has_fan_ins`";
 
 /// Rejects records that the engine can't store without losing data.
 fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
@@ -227,7 +225,6 @@ fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
         {
             "a job has at most one of `unique_key`, `member_of` and `fan_in`, unless it is a compensation"
         }
-        _ if record.needs_sagas() && !engine.has_sagas() => LACKS_SAGAS,
         Record::EndedMember(member)
             if member.end == MemberEnd::Done && member.payload.is_some()
                 || member.end != MemberEnd::Done && member.output.is_some() =>
@@ -235,15 +232,7 @@ fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
             "a fan-in member can have an output only if it is done, and a payload only if it is \
              not"
         }
-        Record::Step(_) | Record::Signal(_) if !engine.has_runs() => LACKS_RUNS,
-        Record::ExtendedJob(job) if job.run_id.is_some() && !engine.has_runs() => LACKS_RUNS,
-        Record::FanIn(fan_in) if fan_in.run_id.is_some() && !engine.has_runs() => LACKS_RUNS,
-        Record::Policy { policy, .. }
-            if policy.free_group_on_retry && !engine.has_long_retries() =>
-        {
-            LACKS_LONG_RETRIES
-        }
-        _ if needs_run_control(record) && !engine.has_run_control() => LACKS_RUN_CONTROL,
+        _ if needs_workflows(record) && !engine.has_runs() => LACKS_RUNS,
         Record::Step(step) if !is_consistent(step) => {
             "`number` must be at least 1, a plain step needs `ended_at`, `deadline` must be set \
              for waits only, and `fan_in` for joins only; a retried, failed or cancelled step \
@@ -255,7 +244,7 @@ fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
         Record::Policy { policy, .. }
             if policy.group_rate.is_some() && !engine.has_group_rates() =>
         {
-            "the engine lacks per-group rate limits, see `Queues::has_group_rates`"
+            "the engine lacks per-group rate limits, see `Policies::has_group_rates`"
         }
         Record::Schedule(schedule) if schedule.is_extended() => {
             "a cron or paused schedule must have the kind `extended_schedule`"
@@ -284,7 +273,7 @@ fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
             if !engine.has_policies()
                 && key.next_run.as_ref().is_some_and(|job| job.group.is_some()) =>
         {
-            "the engine lacks groups, see `Queues::has_policies`"
+            "the engine lacks groups, see `Policies::has_policies`"
         }
         _ => return Ok(()),
     };
@@ -296,15 +285,16 @@ fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
     })
 }
 
-fn needs_run_control(record: &Record) -> bool {
+fn needs_workflows(record: &Record) -> bool {
     match record {
-        Record::ExtendedJob(job) => job.state == JobState::Cancelled,
-        Record::Policy { policy, .. } => policy.needs_run_control(),
-        Record::Step(step) => matches!(
-            step.kind,
-            StepKind::Retry | StepKind::Failed | StepKind::Cancelled
-        ),
-        Record::Signal(signal) => signal.number < 0,
+        Record::ExtendedJob(job) => {
+            job.run_id.is_some()
+                || job.state == JobState::Cancelled
+                || job.member_of.and(job.fan_in).is_some()
+        }
+        Record::FanIn(fan_in) => fan_in.run_id.is_some(),
+        Record::Policy { policy, .. } => policy.needs_workflows(),
+        Record::Step(_) | Record::Signal(_) => true,
         _ => false,
     }
 }

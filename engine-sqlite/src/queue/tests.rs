@@ -1,5 +1,6 @@
 //! Tests that claims use the right indexes and read a bounded number of rows.
 
+use alkstore::engine::ClaimRequest;
 use rusqlite::Connection;
 use rusqlite::StatementStatus;
 
@@ -18,6 +19,7 @@ use super::end::{
 };
 use super::insert::keyed::{DELETE_RERUN, ENQUEUE_RERUN, HOLDER, REPLACE};
 use super::lease::{EXTEND, PARK_RETRY, RECLAIM, RETRY_OR_RELEASE};
+use super::workflow::{control, suspension};
 use super::*;
 use crate::executor::{CHUNKS, run_sync};
 use crate::location::{Location, Role};

@@ -1,6 +1,6 @@
 //! The `alkstore_apply` view: malformed commands, ignored errors and open checkpoints.
 
-use alkstore::engine::{ClaimId, Queues as _};
+use alkstore::engine::{ClaimId, Workflows as _};
 use alkstore::{EnqueueOpts, JobHandle, Queue, QueueOpts};
 use alkstore_sqlite::{APPLY, Sqlite};
 use rstest::rstest;

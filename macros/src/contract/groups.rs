@@ -5,26 +5,17 @@
 use proc_macro2::{Ident, TokenStream};
 use quote::{format_ident, quote};
 
-/// A released group never gains a member, because the engines that list it would start to fail.
 #[rustfmt::skip]
-const GROUPS: [(&str, &[&str]); 14] = [
-    ("Workers", &["Upkeep", "LeaseCorrection", "BoundedClaims", "FreeSlots", "StoppedClock"]),
+const GROUPS: [(&str, &[&str]); 9] = [
+    ("Workers", &["Upkeep", "LeaseCorrection", "BoundedClaims", "StoppedClock"]),
     ("Jobs", &["CancelInTx", "Debounce", "DeathNotices"]),
-    ("Streams", &["ConsumerState", "StagedEvents", "Rewind"]),
+    ("Streams", &["ConsumerState", "StagedEvents", "Rewind", "StartAtEnd"]),
     ("Schedules", &["ScheduleBackoff", "Cron", "ScheduleRules"]),
-    ("QueuePolicies", &[
-        "Policies", "GroupRates", "RateShift", "JoinTimes", "DeadProgress", "ExpiryEndsWaits",
-        "ConsumerOrder",
-    ]),
-    ("Workflows", &["FanIns", "Runs", "Liveness", "RunControl"]),
-    ("Operations", &["Activity", "Repairs"]),
+    ("QueuePolicies", &["Policies", "GroupRates"]),
+    ("Workflows", &["FanIns", "Runs"]),
+    ("Operations", &["Activity"]),
     ("Sql", &["SqlProducers", "Commands"]),
     ("Transactions", &["Savepoints"]),
-    ("Recovery", &["AttemptRefunds"]),
-    ("Compensation", &["Sagas"]),
-    ("Diagnosis", &["Outages"]),
-    ("Consumers", &["StartAtEnd"]),
-    ("Retries", &["LongRetries"]),
 ];
 
 /// Returns the members if `name` is a group, and otherwise `name` itself.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use alkstore::__tools::{consumer_lock, just_before};
 use alkstore::engine::{
-    __claims_clean_up, KeyInfo, Operate as _, Queues as _, RunFilter, Scope, Transfer as _,
+    __claims_clean_up, KeyInfo, Operate as _, RunFilter, Scope, Transfer as _, Workflows as _,
 };
 use alkstore::{BoxedStore, ConsumerInfo};
 use alkstore_diagnosis::output::jobs;
@@ -72,7 +72,7 @@ pub(crate) async fn sweep(
 }
 
 async fn overdue_sagas(store: &BoxedStore, queue: &str) -> Result<Vec<i64>> {
-    if !store.engine().has_sagas() {
+    if !store.engine().has_runs() {
         return Ok(Vec::new());
     }
     let overdue = RunFilter::OwingPastRetention { queue };

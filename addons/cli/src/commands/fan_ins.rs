@@ -1,6 +1,6 @@
 //! The `fan-ins` command.
 
-use alkstore::engine::{Queues as _, RunFilter, Scope};
+use alkstore::engine::{RunFilter, Scope, Workflows as _};
 use alkstore::{BoxedStore, FanIn, JobState};
 use alkstore_diagnosis::{fan_ins, label, sagas};
 use serde_json::json;
@@ -50,7 +50,7 @@ pub(crate) async fn list(store: &BoxedStore, after: i64, output: &Output) -> Res
 /// Counts the sagas among a fan-in's live members and follow-up.
 async fn live_sagas(store: &BoxedStore, fan_in: &FanIn) -> Result<sagas::Counts> {
     let mut counts = sagas::Counts::default();
-    if !store.engine().has_sagas() {
+    if !store.engine().has_runs() {
         return Ok(counts);
     }
     let begun = RunFilter::BegunMembers { fan_in: fan_in.id };

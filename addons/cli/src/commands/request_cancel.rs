@@ -1,6 +1,6 @@
 //! The `request-cancel` command.
 
-use alkstore::engine::Queues as _;
+use alkstore::engine::Workflows as _;
 use alkstore::{BoxedStore, CancelOutcome, JobState};
 use alkstore_diagnosis::{label, sagas};
 use serde_json::json;
@@ -19,7 +19,7 @@ pub(crate) async fn request_cancel(
     let queue = label::queue(store, &request.queue)?;
     let workflow = request.workflow.in_queue(&queue);
     let mut saga_effect = None;
-    if store.engine().has_sagas()
+    if store.engine().has_runs()
         && let Some(job) = workflow.get().await?
     {
         saga_effect = sagas::request_effect(&job, &sagas::outline(store, &job).await?);

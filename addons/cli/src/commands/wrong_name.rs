@@ -3,7 +3,7 @@
 //! Queues aren't registered, so every name is valid, and a command on the wrong one succeeds without any effect.
 
 use alkstore::BoxedStore;
-use alkstore::engine::Operate as _;
+use alkstore::engine::{Operate as _, Policies as _};
 use alkstore_diagnosis::label;
 
 use super::arguments::Command;

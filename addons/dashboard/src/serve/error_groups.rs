@@ -1,6 +1,6 @@
 //! A queue's retrying and dead jobs by error, with links to the bulk repairs that fit them.
 
-use alkstore::engine::Operate as _;
+use alkstore::engine::Workflows as _;
 use alkstore_diagnosis::bulk::Action;
 use alkstore_diagnosis::outages::{ErrorGroup, GroupId, Groups, Tally, find_failed_steps};
 use alkstore_diagnosis::scan::{List, Sample, Status};
@@ -122,19 +122,19 @@ impl<'a> Errors<'a> {
 
     /// Links to the previews of the repairs that can work for the listed jobs.
     pub(super) fn bulk_buttons(&self) -> Markup {
-        let has_repairs = self.dashboard.store.engine().has_repairs();
+        let has_runs = self.dashboard.store.engine().has_runs();
         let are_all_rolled_back = !self.dead.total.is_more
             && self
                 .listed_dead()
                 .all(|group| group.rolled_back == group.count);
         let (is_dead, needs_restart) = (
             self.query.tab == Tab::DEAD,
-            self.has_failed_steps() && has_repairs,
+            self.has_failed_steps() && has_runs,
         );
         let restart = format!("{}…", title(Action::Restart));
         let buttons = [
             (
-                self.query.tab == Tab::RETRYING && has_repairs,
+                self.query.tab == Tab::RETRYING && has_runs,
                 Action::RunNow,
                 "Run all now…",
             ),

@@ -1,7 +1,7 @@
 //! The table of jobs on list pages, with one line for each job.
 
 use alkstore::JobState;
-use alkstore::engine::Operate as _;
+use alkstore::engine::Workflows as _;
 use alkstore_diagnosis::bulk::Action;
 use alkstore_diagnosis::output::{duration, time};
 use alkstore_diagnosis::sagas::Saga;
@@ -71,7 +71,7 @@ impl JobTable {
         let is_offered = |action: Action| {
             dashboard.opts.allow_changes
                 && (action != Action::Restart || self.offers_restart)
-                && (dashboard.store.engine().has_repairs()
+                && (dashboard.store.engine().has_runs()
                     || matches!(action, Action::Requeue | Action::Purge))
                 && self
                     .rows

@@ -6,7 +6,7 @@ mod filter;
 mod groups;
 mod listing;
 
-use alkstore::engine::Operate as _;
+use alkstore::engine::Workflows as _;
 use alkstore::{JobState, QueueActivity};
 use alkstore_diagnosis::jobs::find::by_id_or_key;
 use alkstore_diagnosis::output::duration;
@@ -150,7 +150,7 @@ fn cancel_button(dashboard: &Dashboard, query: &ListQuery) -> Markup {
             ("group", &query.group),
         ],
     );
-    html! { @if dashboard.store.engine().has_repairs() { a.button href=(target) { "Cancel jobs in bulk…" } } }
+    html! { @if dashboard.store.engine().has_runs() { a.button href=(target) { "Cancel jobs in bulk…" } } }
 }
 
 /// Says what a scan has covered, unless the list speaks for itself.

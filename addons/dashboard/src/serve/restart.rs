@@ -1,6 +1,5 @@
 //! Previewing and confirming a workflow's restart from a step.
 
-use alkstore::engine::Queues as _;
 use alkstore::{BoxedEngine, BoxedStore, Job, Restart, RestartError};
 use alkstore_diagnosis::{jobs, label, repair, timeline};
 use axum::Form;
@@ -88,7 +87,7 @@ pub(super) async fn preview(
                 input type="checkbox" name="discard_signals" value="true";
                 " Discard the signals that these steps consumed, and wait for new ones. Choose this if a signal's value caused the failure."
             } }
-            @if !unconsumed.is_empty() && dashboard.store.engine().has_sagas() {
+            @if !unconsumed.is_empty() {
                 input type="hidden" name="unconsumed_signals" value=(unconsumed.len());
                 label {
                     input type="checkbox" name="discard_unconsumed_signals" value="true";

@@ -1,6 +1,6 @@
 //! The "Run now" button.
 
-use alkstore::engine::Operate as _;
+use alkstore::engine::Workflows as _;
 use alkstore::{Job, JobState, RunNowOutcome, Step};
 use alkstore_diagnosis::output::duration;
 use alkstore_diagnosis::{label, repair, waits};
@@ -31,7 +31,7 @@ pub(super) fn form(dashboard: &Dashboard, job: &Job, wait: Option<&Step>, now: i
     let is_delayed = matches!(job.state, JobState::Pending | JobState::Waiting)
         && job.run_at > now
         && !wait.is_some_and(waits::can_time_out);
-    html! { @if is_delayed && dashboard.store.engine().has_repairs() {
+    html! { @if is_delayed && dashboard.store.engine().has_runs() {
         form method="post" action="run-now" {
             input type="hidden" name="queue" value=(job.queue);
             input type="hidden" name="id" value=(job.id);

@@ -10,7 +10,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use alkstore::engine::Operate as _;
+use alkstore::engine::Workflows as _;
 use alkstore::{Job, JobState, Step, StepKind};
 use alkstore_diagnosis::children::{Excerpt, MAX_JOINS};
 use alkstore_diagnosis::outages::Tries;
@@ -163,7 +163,7 @@ impl<'a> Timeline<'a> {
     }
 
     fn offers_restarts(&self) -> bool {
-        self.dashboard.opts.allow_changes && self.dashboard.store.engine().has_repairs()
+        self.dashboard.opts.allow_changes && self.dashboard.store.engine().has_runs()
     }
 
     fn can_restart_from(&self, entry: &Entry) -> bool {

@@ -1,6 +1,6 @@
 //! The workflow actions on a job's page: sending a signal and requesting cancellation.
 
-use alkstore::engine::Queues as _;
+use alkstore::engine::Workflows as _;
 use alkstore::{CancelOutcome, Job, JobState, RunNowOutcome, SignalOutcome};
 use alkstore_diagnosis::workflows::Workflow;
 use alkstore_diagnosis::{label, payload, repair, sagas, workflows};
@@ -44,7 +44,7 @@ fn address(job: &Job, workflow: &Workflow) -> Option<Markup> {
 }
 
 pub(super) fn signal_form(dashboard: &Dashboard, job: &Job, workflow: &Workflow) -> Markup {
-    let can_signal = dashboard.store.engine().has_run_control() || job.state != JobState::Dead;
+    let can_signal = dashboard.store.engine().has_runs() || job.state != JobState::Dead;
     html! { @if let Some(address) = address(job, workflow).filter(|_| can_signal) {
         form method="post" action="signal" {
             (address)
@@ -57,7 +57,7 @@ pub(super) fn signal_form(dashboard: &Dashboard, job: &Job, workflow: &Workflow)
 }
 
 pub(super) fn request_cancel_form(dashboard: &Dashboard, job: &Job, workflow: &Workflow) -> Markup {
-    let can_request = dashboard.store.engine().has_run_control()
+    let can_request = dashboard.store.engine().has_runs()
         && workflow.cancel_requested_at.is_none()
         && !sagas::is_in_doubt(job);
     let question = match sagas::request_effect(job, &workflow.steps) {

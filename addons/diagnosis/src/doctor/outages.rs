@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use alkstore::engine::Operate as _;
+use alkstore::engine::Workflows as _;
 use alkstore::{BoxedStore, Count, QueueStats};
 
 use super::{Command, Finding, MAX_NAMED, NamedJob, Remedy};
@@ -232,7 +232,7 @@ pub(super) async fn failed_steps(
     cancelled: &[i64],
     privacy: Privacy,
 ) -> Result<(Option<Finding>, bool)> {
-    if stats.dead.at_least == 0 || !store.engine().has_repairs() {
+    if stats.dead.at_least == 0 || !store.engine().has_runs() {
         return Ok((None, false));
     }
     let name = label::from_stats(stats);

@@ -2,7 +2,7 @@
 //! other dead jobs. Also reports compensations that are held up by a child.
 
 use alkstore::__tools::DeadSaga;
-use alkstore::engine::Queues as _;
+use alkstore::engine::Workflows as _;
 use alkstore::{BoxedStore, Job, JobState, QueueStats};
 
 use super::{Finding, MAX_NAMED, NamedJob, Remedy};
@@ -135,7 +135,7 @@ pub(super) async fn examine(
     stats: &QueueStats,
     privacy: Privacy,
 ) -> Result<DeadSagas> {
-    if stats.dead.at_least == 0 || !store.engine().has_sagas() {
+    if stats.dead.at_least == 0 || !store.engine().has_runs() {
         return Ok(DeadSagas::default());
     }
     let name = label::from_stats(stats);
@@ -213,7 +213,7 @@ pub(super) async fn awaited_children(
     now: i64,
     privacy: Privacy,
 ) -> Result<Option<Finding>> {
-    if stats.waiting.at_least == 0 || !store.engine().has_sagas() {
+    if stats.waiting.at_least == 0 || !store.engine().has_runs() {
         return Ok(None);
     }
     let name = label::from_stats(stats);

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
-use alkstore::engine::Operate as _;
 use alkstore::{BoxedStore, Job, QueueActivity, QueueStats, Step, StepKind, WaitFilter};
 
 use super::{Command, Finding, MAX_NAMED, NamedJob, Remedy};
@@ -36,8 +35,7 @@ pub(super) async fn examine(
     now: i64,
     privacy: Privacy,
 ) -> Result<Vec<Finding>> {
-    // An older engine that wraps one of ours counts suspended workflows, but can't list them.
-    if !store.engine().has_repairs() || !waits::are_used(queues) {
+    if !waits::are_used(queues) {
         return Ok(Vec::new());
     }
     let mut findings = unexpected_signals(store, now, privacy).await?;

@@ -1,6 +1,6 @@
 //! Looking up jobs by id or key. A returned job's `queue` is a label, not the stored name.
 
-use alkstore::engine::{Operate as _, Queues as _, Transfer as _};
+use alkstore::engine::{Operate as _, Policies as _, Transfer as _, Workflows as _};
 use alkstore::{BoxedEngine, BoxedStore, Error, Job, Queue};
 
 use crate::{Result, label};
@@ -21,13 +21,13 @@ pub async fn by_id(store: &BoxedStore, queue: Option<&str>, id: i64) -> Result<O
             return Ok(Some(job));
         }
     }
-    if store.engine().has_repairs() {
+    if store.engine().has_runs() {
         return match store.engine().find_queue_of(id).await? {
             Some(stored) => in_queue(store, &label::from_stored(&stored), id).await,
             None => Ok(None),
         };
     }
-    // Other engines can only look up retained jobs and original ids within a queue, at the cost of
+    // An engine without workflows can only look up retained jobs within a queue, at the cost of
     // a query each. Start with the queues that have retained jobs.
     let queues = store.engine().list_queues(i64::MAX).await?;
     let queues = Vec::from_iter(queues.iter().map(String::as_str));
@@ -54,7 +54,7 @@ pub async fn by_id_or_key(store: &BoxedStore, queue: Option<&str>, text: &str) -
     if let Ok(id) = text.parse() {
         found.extend(by_id(store, queue, id).await?);
     }
-    if !store.engine().has_run_control() {
+    if !store.engine().has_runs() {
         return Ok(found);
     }
     let mut queues = Vec::new();
@@ -70,7 +70,7 @@ pub async fn by_id_or_key(store: &BoxedStore, queue: Option<&str>, text: &str) -
         }));
     }
     for (name, queue) in queues {
-        if let Some(job) = by_key(store, &queue, text).await?
+        if let Some(job) = by_key(&queue, text).await?
             && found.iter().all(|other| other.id != job.id)
         {
             found.push(labelled(job, name));
@@ -79,14 +79,9 @@ pub async fn by_id_or_key(store: &BoxedStore, queue: Option<&str>, text: &str) -
     Ok(found)
 }
 
-async fn by_key(store: &BoxedStore, queue: &Queue<BoxedEngine>, key: &str) -> Result<Option<Job>> {
+async fn by_key(queue: &Queue<BoxedEngine>, key: &str) -> Result<Option<Job>> {
     let workflow = queue.workflow_by_key(key);
-    let found = if store.engine().has_sagas() {
-        workflow.latest().await
-    } else {
-        workflow.get().await
-    };
-    match found {
+    match workflow.latest().await {
         // No job has a key that is invalid.
         Err(Error::InvalidName { .. }) => Ok(None),
         found => Ok(found?),
@@ -95,7 +90,7 @@ async fn by_key(store: &BoxedStore, queue: &Queue<BoxedEngine>, key: &str) -> Re
 
 async fn in_queue(store: &BoxedStore, name: &str, id: i64) -> Result<Option<Job>> {
     let queue = label::queue(store, name)?;
-    let found = if store.engine().has_run_control() {
+    let found = if store.engine().has_runs() {
         queue.workflow(id).get().await?
     } else {
         queue.get_job(id).await?

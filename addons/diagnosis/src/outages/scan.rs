@@ -3,7 +3,7 @@
 //! Retrying jobs have no index, so we filter the lists that can hold them. The delayed list is ordered
 //! by time, which lets us skip the backlog of due jobs. The other two must be read from their start.
 
-use alkstore::engine::Operate as _;
+use alkstore::engine::Workflows as _;
 use alkstore::{BoxedStore, Job, Step};
 
 use super::Failing;
@@ -117,7 +117,7 @@ pub(crate) async fn overdue_retries(
     due_by: i64,
 ) -> Result<(Vec<Retrying>, bool)> {
     let (mut found, mut is_complete) = (Vec::new(), true);
-    if !store.engine().has_repairs() {
+    if !store.engine().has_runs() {
         return Ok((found, is_complete));
     }
     for list in [List::READY, List::OPENED].iter().chain(List::NOT_DUE) {
@@ -164,7 +164,7 @@ async fn read_retrying(
     now: i64,
 ) -> Result<Chunk> {
     // Such an engine doesn't report waits, so we couldn't tell a sleep from a backoff.
-    if !store.engine().has_repairs() {
+    if !store.engine().has_runs() {
         return Ok(Chunk {
             found: Vec::new(),
             examined: 0,

@@ -6,7 +6,7 @@
 
 use std::ops::{Index, IndexMut};
 
-use alkstore::engine::Operate as _;
+use alkstore::engine::{Operate as _, Policies as _};
 use alkstore::{BoxedStore, Count, JobState, QueueStats};
 
 use super::{List, Listed, Sample, Status};

@@ -1,7 +1,7 @@
 //! Answers about dead jobs and workflows that were rolled back.
 
 use alkstore::__tools::{DeadSaga, key_holder};
-use alkstore::engine::{EXPIRED, Operate as _};
+use alkstore::engine::{EXPIRED, Workflows as _};
 use alkstore::{Step, StepKind, StepRef};
 
 use super::{Action, Cause, Question, Reason, quoted, stored_failure};
@@ -181,7 +181,7 @@ async fn failure(question: &Question<'_>) -> Result<Cause> {
 
 async fn restart_only_retries(question: &Question<'_>, step: &Step) -> Result<bool> {
     let Question { store, job, .. } = *question;
-    if !store.engine().has_repairs() {
+    if !store.engine().has_runs() {
         return Ok(false);
     }
     let workflow = label::queue(store, &job.queue)?.workflow(job.id);

@@ -1,6 +1,6 @@
 //! What an unclaimed job itself is waiting for: a time, a signal or other jobs.
 
-use alkstore::engine::Operate as _;
+use alkstore::engine::Workflows as _;
 use alkstore::{JobState, Step, StepKind};
 
 use super::{Action, Cause, MAX_NAMED, Question, Reason, quoted, stored_failure};
@@ -36,7 +36,7 @@ pub(super) async fn explain(question: &Question<'_>) -> Result<Vec<Cause>> {
             causes.extend(unfinished(question, wait.fan_in, Reason::Children, &text).await?);
         }
         Some(wait) if wait.kind == StepKind::Signal => causes.push(signal(question, wait)),
-        None if question.store.engine().has_repairs() => {
+        None if question.store.engine().has_runs() => {
             let stored = stored_failure::explain(question).await?;
             causes.push(stored.unwrap_or_else(|| delay(question, None)));
         }
@@ -174,7 +174,7 @@ fn delay(question: &Question<'_>, wait: Option<&Step>) -> Cause {
         let text = format!("The job is delayed, and is due in {left}.");
         Cause::new(Reason::Delayed, text)
     };
-    if question.store.engine().has_repairs() {
+    if question.store.engine().has_runs() {
         cause.advise(advice, Some(Action::RunNow))
     } else {
         cause

@@ -30,7 +30,7 @@ impl Work<'_> {
         found
     }
 
-    pub(super) fn expire_job(&mut self, queue: &str, id: i64) {
+    pub(in crate::reference) fn expire_job(&mut self, queue: &str, id: i64) {
         let rules = self.rules;
         if let Some(job) = self.state.jobs.get_mut(&id)
             && job.queue == queue

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use alkstore::engine::Workflows as _;
 use alkstore::{BulkCancel, StopToken};
 
 use super::*;

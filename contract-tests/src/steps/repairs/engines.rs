@@ -1,6 +1,7 @@
-//! Copying the state that repairs add, and engines that lack repairs.
+//! Copying the state that repairs add, and engines that lack workflows.
 
 use alkstore::Record;
+use alkstore::engine::Workflows as _;
 
 use super::*;
 use crate::reference::ReferenceHarness;
@@ -128,10 +129,10 @@ pub(in crate::steps) async fn an_import_refuses_only_an_invalid_history<H: Harne
 // Guarantees: RP11
 pub(in crate::steps) async fn an_engine_without_repairs_refuses_them<H: Harness>(h: &H) {
     let runs = Runs::of(h.open().await, &h.clock());
-    if runs.store.engine().has_repairs() {
+    if runs.store.engine().has_runs() {
         return;
     }
-    assert!(!h.has(crate::Extension::Repairs));
+    assert!(!h.has(crate::Extension::Runs));
     let id = runs.queue.job(&1).delay(DAY).send().await.unwrap();
     let before = runs.job(id).await;
     for error in [
@@ -141,7 +142,10 @@ pub(in crate::steps) async fn an_engine_without_repairs_refuses_them<H: Harness>
         error_of(runs.queue.workflow(id).plan_restart("charge").await),
         error_of(runs.queue.suspended(WaitFilter::default(), None, 1).await),
     ] {
-        assert!(format!("{error:#}").contains("lacks repairs"), "{error:#}");
+        assert!(
+            format!("{error:#}").contains("lacks workflows"),
+            "{error:#}"
+        );
     }
     assert_eq!(runs.job(id).await, before);
     assert_eq!(runs.store.waits(&[before]).await.unwrap(), [None]);

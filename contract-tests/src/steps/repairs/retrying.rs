@@ -110,9 +110,6 @@ pub(in crate::steps) async fn other_live_workflows_cannot_be_restarted<H: Harnes
     let id = runs.send(RETURNS_IT).await;
     runs.drain(&worker, NOW).await;
     assert_refused(id, "debit").await;
-    if !runs.store.engine().has_long_retries() {
-        assert_refused(id, "pay out").await;
-    }
     runs.clock.advance(MINUTE);
     let claim = runs.claim_only(id).await;
     assert_refused(id, "pay out").await;

@@ -1,6 +1,7 @@
 //! Finding out what workflows are waiting for.
 
 use super::*;
+use alkstore::engine::{Policies as _, Workflows as _};
 
 /// Each kind of wait is listed, but a delayed job isn't, even if it has a signal.
 // Guarantees: RP9
@@ -36,8 +37,7 @@ pub(in crate::steps) async fn suspended_workflows_are_told_apart_from_delayed_jo
         assert_eq!(*job, runs.job(job.id).await);
         let mut step = runs.store.steps(job).await.unwrap().remove(0);
         assert_eq!(step.suspended_at, Some(suspended_at));
-        // Only engines with the `Outages` extension return a retry's value.
-        if step.kind != StepKind::Retry || wait.as_ref().is_some_and(|wait| wait.value.is_none()) {
+        if step.kind != StepKind::Retry {
             step.value = None;
         }
         assert_eq!(wait, Some(step));

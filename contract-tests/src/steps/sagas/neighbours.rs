@@ -1,7 +1,7 @@
 //! Workflows next to similar ones, and with values that an engine could mistake for its own.
 
 use alkstore::WaitFilter;
-use alkstore::engine::{RunFilter, Scope};
+use alkstore::engine::{RunFilter, Scope, Workflows as _};
 
 use super::*;
 use crate::transfer::records;

@@ -1,5 +1,6 @@
 //! Restarts and copies never change what a workflow owes.
 
+use alkstore::engine::Workflows as _;
 use alkstore::{Record, RestartError, RestartRisk};
 
 use super::*;
@@ -128,20 +129,20 @@ pub(in crate::steps) async fn sagas_survive_a_copy<H: Harness>(h: &H) {
 
     let lacking = ReferenceHarness::new().await.open().await;
     let error = error_of(lacking.import("test").await.unwrap().write(&exported).await);
-    assert!(error.to_string().contains("lacks sagas"), "{error}");
+    assert!(error.to_string().contains("lacks workflows"), "{error}");
 }
 
 // Guarantees: SG10
 pub(in crate::steps) async fn an_engine_without_sagas_refuses_them<H: Harness>(h: &H) {
     let runs = open(h).await;
-    if runs.store.engine().has_sagas() {
+    if runs.store.engine().has_runs() {
         return;
     }
-    assert!(!h.has(crate::Extension::Sagas));
+    assert!(!h.has(crate::Extension::Runs));
     const CANCELLABLE: Script = &[Poll(HOURLY.cancellable())];
     for script in [&[Owe("refund")], &[Pivot("ship")], CANCELLABLE] {
         let id = runs.send(0).await;
-        assert_failed(&runs.play(script, NOW).await, &["lacks sagas"]);
+        assert_failed(&runs.play(script, NOW).await, &["lacks workflows"]);
         assert!(runs.kinds(id).await.is_empty() && runs.queue.cancel(id).await.unwrap());
     }
 }

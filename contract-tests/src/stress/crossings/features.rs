@@ -29,8 +29,8 @@ use crate::Extension;
 /// Draws the features of a round. Their hooks run in this order.
 pub(super) fn draw(rng: &mut Rng, database: &dyn Database) -> Vec<Box<dyn Feature>> {
     let chance_with = |extension, chance| if database.has(extension) { chance } else { 0 };
-    let backlog_chance = chance_with(Extension::Liveness, 35);
-    let saga_chance = chance_with(Extension::RunControl, 50);
+    let backlog_chance = chance_with(Extension::Runs, 35);
+    let saga_chance = chance_with(Extension::Runs, 50);
     // Each with its chance in percent.
     let all: Vec<(u8, Box<dyn Feature>)> = vec![
         (70, Box::new(keys::Keys::draw(rng))),

@@ -151,6 +151,10 @@ impl Queues for Minimal {
     }
 }
 
+impl Policies for Minimal {}
+impl FanIns for Minimal {}
+impl Workflows for Minimal {}
+
 impl Streams for Minimal {
     forward! {
         append_events(scope: In<'_>, events: &[NewEvent<'_>]) -> Results<i64>;

@@ -211,8 +211,8 @@ impl Policy {
         self
     }
 
-    pub(crate) fn needs_run_control(&self) -> bool {
-        self.resume_priority.is_some() || self.free_group_on_wait
+    pub(crate) fn needs_workflows(&self) -> bool {
+        self.resume_priority.is_some() || self.free_group_on_wait || self.free_group_on_retry
     }
 
     /// Returns `true` if a concurrency limit, rate limit or per-group rate limit is set.

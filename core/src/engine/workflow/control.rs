@@ -1,7 +1,4 @@
-//! Types for cancelling, continuing and finding workflows. See
-//! [`Queues::has_run_control`](crate::engine::Queues::has_run_control).
-
-use crate::error::Error;
+//! Types for cancelling, continuing and finding workflows.
 
 /// How a caller refers to a workflow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,7 +18,7 @@ pub struct RunIds {
     pub job: i64,
 }
 
-/// The jobs that [`Queues::request_cancel`](crate::engine::Queues::request_cancel) applies to.
+/// The jobs that [`Workflows::request_cancel`](crate::engine::Workflows::request_cancel) applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CancelTarget<'a> {
     /// One live or dead job.
@@ -55,7 +52,7 @@ pub enum CancelOutcome {
     NotFound,
 }
 
-/// How [`Queues::end_run`](crate::engine::Queues::end_run) ends a claim.
+/// How [`Workflows::end_run`](crate::engine::Workflows::end_run) ends a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RunEnd<'a> {
     /// Finish the job as [`Queues::cancel_job`](crate::engine::Queues::cancel_job) would, with the
@@ -74,11 +71,4 @@ pub enum RunEnd<'a> {
         /// The new encoded headers, stored as they are.
         headers: &'a str,
     },
-}
-
-pub(crate) const LACKS_RUN_CONTROL: &str =
-    "the engine lacks workflow control, see `Queues::has_run_control`";
-
-pub(crate) fn lacks_run_control() -> Error {
-    Error::unsupported("a workflow operation failed", LACKS_RUN_CONTROL)
 }

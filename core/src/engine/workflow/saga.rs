@@ -1,6 +1,6 @@
-//! Types for sagas. See [`Queues::has_sagas`](crate::engine::Queues::has_sagas).
+//! Types for sagas.
 
-/// The jobs that [`Queues::find_runs`](crate::engine::Queues::find_runs) looks for.
+/// The jobs that [`Workflows::find_runs`](crate::engine::Workflows::find_runs) looks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RunFilter<'a> {
     /// All live members of a fan-in that have begun a workflow.
@@ -9,13 +9,15 @@ pub enum RunFilter<'a> {
         fan_in: i64,
     },
     /// Up to [`MAX_PER_STEP`](crate::engine::MAX_PER_STEP) dead jobs that are past their retention and
-    /// [`Owing`](crate::SagaState::Owing).
+    /// [`Owing`](crate::SagaState::Owing). Leave out the jobs whose error history contains
+    /// [`REFUSED_SUCCESS`](crate::JobError::REFUSED_SUCCESS) or
+    /// [`REFUSED_CHANGE`](crate::JobError::REFUSED_CHANGE).
     OwingPastRetention {
         /// The jobs' queue.
         queue: &'a str,
     },
     /// The ended members of a fan-in that were deleted or expired during an attempt, and whose lease hasn't
-    /// ended yet. See [`Queues::roll_back_run`](crate::engine::Queues::roll_back_run).
+    /// ended yet. See [`Workflows::roll_back_run`](crate::engine::Workflows::roll_back_run).
     CutOffMembers {
         /// The fan-in's id.
         fan_in: i64,
@@ -47,7 +49,7 @@ pub enum RunFilter<'a> {
 }
 
 /// The engine's part of rolling back a workflow. See
-/// [`Queues::roll_back_run`](crate::engine::Queues::roll_back_run).
+/// [`Workflows::roll_back_run`](crate::engine::Workflows::roll_back_run).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Rollback<'a> {
@@ -65,10 +67,4 @@ pub struct Rollback<'a> {
     pub requeued_children: &'a [i64],
     /// Whether to end the live job as for [`RunEnd::Cancelled`](crate::engine::RunEnd::Cancelled).
     pub cancels: bool,
-}
-
-pub(crate) const LACKS_SAGAS: &str = "the engine lacks sagas, see `Queues::has_sagas`";
-
-pub(crate) fn lacks_sagas() -> crate::error::Error {
-    crate::error::Error::unsupported("a workflow operation failed", LACKS_SAGAS)
 }

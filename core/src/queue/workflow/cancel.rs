@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use super::{Address, Workflow};
-use crate::engine::workflow::lacks_sagas;
+use crate::engine::workflow::lacks_runs;
 use crate::engine::{
     CancelOutcome, CancelTarget, Engine, RunAddress, RunIds, Scope, StepKind, Topic, only,
 };
@@ -56,7 +56,7 @@ impl<E: Engine> Workflow<E> {
         let can_lose_commits =
             engine.checks_claim_stamps() && self.queue.store.fault_injector().is_none();
         let needs_tx = can_lose_commits
-            && engine.has_sagas()
+            && engine.has_runs()
             && !awaited_joins(engine, Scope::AutoCommit, run_id, true)
                 .await?
                 .is_empty();
@@ -138,8 +138,8 @@ impl<E: Engine> Workflow<E> {
         &self,
         tx: &mut Tx<E, C>,
     ) -> Result<bool> {
-        if !self.queue.engine_if_open()?.has_sagas() {
-            return Err(lacks_sagas());
+        if !self.queue.engine_if_open()?.has_runs() {
+            return Err(lacks_runs());
         }
         tx.run(async |engine, mut scope| {
             let Some(RunIds { run_id, .. }) = self.locate(engine, scope.reborrow()).await? else {
@@ -179,9 +179,7 @@ impl<E: Engine> Workflow<E> {
                 .await?
             {
                 CancelOutcome::NotFound => tried = Some(id),
-                outcome @ (CancelOutcome::Requested | CancelOutcome::Dead)
-                    if forwards && engine.has_sagas() =>
-                {
+                outcome @ (CancelOutcome::Requested | CancelOutcome::Dead) if forwards => {
                     let is_dead = outcome == CancelOutcome::Dead;
                     let reached = outlined(self.forward_request(engine, scope, id, is_dead));
                     return Ok((outcome, reached.await?));

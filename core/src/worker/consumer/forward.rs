@@ -171,18 +171,9 @@ impl<E: Engine> ForwardPart<E> {
         }
         let engine = self.stream.engine_if_open()?;
         let stream = self.stream.name();
-        if engine
+        engine
             .register_consumer_by_key(stream, self.consumer())
-            .await?
-        {
-            return Ok(());
-        }
-        let stored = self.queue.policy().await?;
-        let ordered = stored.group_limit(1).hold_on_dead();
-        if ordered != stored {
-            self.queue.set_policy(ordered).await?;
-        }
-        engine.register_consumer(stream, self.consumer()).await
+            .await
     }
 
     async fn forward_batch(

@@ -2,7 +2,7 @@
 //!
 //! The store uses a role with only the documented grants, which shows that they are enough.
 
-use alkstore::engine::Operate as _;
+use alkstore::engine::{Policies as _, Workflows as _};
 use alkstore::{
     DAY, JobError, JobHandle, OnConflict, RunNowOutcome, Store, TypedQueue, WaitFilter,
 };

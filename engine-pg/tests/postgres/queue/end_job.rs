@@ -4,7 +4,7 @@
 //! in the other, and compares all tables. `end_job` can't fail a job, so only the expiry cases compare
 //! dead jobs. Bulk cancels also use `end`, including for unique jobs, but have no case here.
 
-use alkstore::engine::{ClaimId, Outcome, Queues as _, Scope, Settlement};
+use alkstore::engine::{ClaimId, Outcome, Policies as _, Queues as _, Scope, Settlement};
 use alkstore::testing::Clock;
 use alkstore::{HOUR, Job, OnConflict, Policy, Store};
 use alkstore_contract_tests::postgres_server::Database;

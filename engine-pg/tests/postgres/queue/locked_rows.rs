@@ -5,8 +5,8 @@
 mod rechecks;
 
 use alkstore::engine::{
-    AttemptCounts, CancelTarget, ClaimId, ClaimRequest, Operate as _, Outcome, Queues as _,
-    Schedules as _, Scope, Settlement, Streams as _,
+    AttemptCounts, CancelTarget, ClaimId, ClaimRequest, Operate as _, Outcome, Policies as _,
+    Queues as _, Schedules as _, Scope, Settlement, Streams as _, Workflows as _,
 };
 use alkstore::testing::Clock;
 use alkstore::{

@@ -1,6 +1,6 @@
 //! The `apply` function: malformed commands, privileges, and checkpoints that overlap other writes.
 
-use alkstore::engine::{ClaimId, Queues as _};
+use alkstore::engine::{ClaimId, Queues as _, Workflows as _};
 use alkstore::{JobHandle, Store};
 use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::{APPLY, Postgres, PostgresOptions};

@@ -6,7 +6,7 @@ mod early_signals;
 mod replacements;
 mod sagas;
 
-use alkstore::engine::{ClaimId, Queues as _};
+use alkstore::engine::{ClaimId, Workflows as _};
 use alkstore::{
     CancelOutcome, DAY, JobHandle, JobState, OnConflict, Policy, SignalName, SignalOutcome, Store,
     Tx, TypedQueue, Workflow,

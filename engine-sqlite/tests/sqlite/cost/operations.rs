@@ -3,8 +3,8 @@
 //! Listings and counts have small limits, since their cost rightly grows with what they return.
 
 use alkstore::engine::{
-    Advance, AttemptCounts, Locks as _, Operate as _, Queues as _, Schedules as _, Scope,
-    Streams as _, Transfer as _,
+    Advance, AttemptCounts, Locks as _, Operate as _, Policies as _, Queues as _, Schedules as _,
+    Scope, Streams as _, Transfer as _, Workflows as _,
 };
 use alkstore::testing::Clock;
 use alkstore::worker::StepRetry;

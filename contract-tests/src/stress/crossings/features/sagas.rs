@@ -10,7 +10,7 @@ mod handlers;
 use std::fmt;
 use std::sync::Mutex;
 
-use alkstore::engine::{Queues as _, locked};
+use alkstore::engine::locked;
 use alkstore::{
     CancelOutcome, SECOND, SignalName, SignalOutcome, StepKind, TypedQueue, Waited, Workflow,
 };
@@ -87,8 +87,7 @@ impl Sagas {
     async fn change_policy(&self, round: &Round, rng: &mut Rng) -> Result<()> {
         let mut policy = self.policy;
         policy.free_group_on_wait |= policy.group_limit.is_some() && rng.bool();
-        policy.free_group_on_retry = round.store().engine().has_long_retries()
-            && policy.group_limit.is_some()
+        policy.free_group_on_retry = policy.group_limit.is_some()
             && !policy.hold_on_dead
             && policy.resume_priority.is_none()
             && rng.bool();
@@ -212,9 +211,8 @@ impl Sagas {
                 let record = &mut locked(&self.records)[number];
                 record.is_cancel_requested = true;
                 record.must_be_cancelled |= record.committed_signals < record.script.generations;
-                // Only an engine with sagas spares an unstarted job that has signals.
-                record.may_end_unstarted |= record.committed_signals == 0
-                    || outcome == CancelOutcome::Cancelled && !store.engine().has_sagas();
+                // An unstarted job that has signals is spared.
+                record.may_end_unstarted |= record.committed_signals == 0;
                 record.is_cancelled_unstarted |= outcome == CancelOutcome::Cancelled;
             }
             None => {}

@@ -77,8 +77,7 @@ impl<S> Attempt<S> {
     ) -> Result<(), Failure> {
         let step = async {
             let runner = self.steps.runner(name)?;
-            let checked = (runner.check_sagas())
-                .and_then(|()| compensation(job, runner.store_id(), self.job.run_or_own_id()));
+            let checked = compensation(job, runner.store_id(), self.job.run_or_own_id());
             let compensation = checked.map_err(|error| failure(name, &error))?;
             let value = encode(name, &compensation)?;
             match runner.find(name, Call::Compensation).await? {
@@ -122,9 +121,6 @@ impl<S> Attempt<S> {
     {
         let step = async {
             let runner = self.steps.runner(name)?;
-            runner
-                .check_sagas()
-                .map_err(|error| failure(name, &error))?;
             let mut running = match runner.find(name, Call::Pivot).await? {
                 Lookup::Completed(value) => return Ok(decode(name, value.as_deref())?),
                 Lookup::Failed(failure) => return Err(failure.into()),

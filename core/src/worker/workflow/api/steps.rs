@@ -132,13 +132,12 @@ impl<S> Attempt<S> {
     {
         let step = async {
             let runner = self.steps.runner(name)?;
-            let mut checked = retry.check().and(runner.check_control());
-            let mut call = Call::Step;
-            if retry.is_cancellable {
-                call = Call::CancellableStep;
-                checked = checked.and(runner.check_sagas());
-            }
-            checked.map_err(|error| failure(name, &error))?;
+            retry.check().map_err(|error| failure(name, &error))?;
+            let call = if retry.is_cancellable {
+                Call::CancellableStep
+            } else {
+                Call::Step
+            };
             let running = match runner.find(name, call).await? {
                 Lookup::Completed(value) => return Ok(Ok(decode(name, value.as_deref())?)),
                 Lookup::Failed(failure) if failure.is_cancelled() => return Err(failure.into()),

@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use super::WorkflowRunner;
 use super::all::Branch;
 use crate::command::StepAddress;
-use crate::engine::workflow::{lacks_run_control, lacks_sagas};
+use crate::engine::workflow::lacks_runs;
 use crate::engine::{Engine, Scope};
 use crate::error::Result;
 use crate::faults::Write;
@@ -67,12 +67,6 @@ pub(crate) trait Runner: Any + Send + Sync {
         step: StepGuard<'s>,
         result: Result<(), Failure>,
     ) -> StepFuture<'s, Vec<u8>>;
-
-    /// Fails if the engine can't retry steps or continue workflows.
-    fn check_control(&self) -> Result<()>;
-
-    /// Fails if the engine can't store compensations.
-    fn check_sagas(&self) -> Result<()>;
 
     fn store_id(&self) -> StoreId;
 
@@ -213,19 +207,6 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
         Box::pin(self.finish_checkpoint(step, result))
     }
 
-    fn check_control(&self) -> Result<()> {
-        self.store()
-            .engine()
-            .has_run_control()
-            .then_some(())
-            .ok_or_else(lacks_run_control)
-    }
-
-    fn check_sagas(&self) -> Result<()> {
-        let has_sagas = self.store().engine().has_sagas();
-        has_sagas.then_some(()).ok_or_else(lacks_sagas)
-    }
-
     fn store_id(&self) -> StoreId {
         self.store().id()
     }
@@ -290,7 +271,9 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
 
     fn continue_with(&self, payload: Vec<u8>) -> StepFuture<'_, ()> {
         Box::pin(async move {
-            self.check_control()?;
+            if !self.store().engine().has_runs() {
+                return Err(lacks_runs().into());
+            }
             (self.decode)(&payload)?;
             let next = continuation::next(&self.claimed.job, payload)?;
             self.load_steps().await?;

@@ -1,7 +1,8 @@
 //! The operations to measure. Each leaves its queues as it found them, so that it can be repeated.
 
 use alkstore::engine::{
-    Advance, AttemptCounts, ClaimId, Operate as _, Queues as _, Schedules as _, Scope, Streams as _,
+    Advance, AttemptCounts, ClaimId, Operate as _, Policies as _, Queues as _, Schedules as _,
+    Scope, Streams as _, Workflows as _,
 };
 use alkstore::testing::Clock;
 use alkstore::worker::StepRetry;

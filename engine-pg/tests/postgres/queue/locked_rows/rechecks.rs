@@ -1,6 +1,6 @@
 //! Calls that must wait for a locked row, and then act on what the other transaction has committed.
 
-use alkstore::engine::{Advance, Locks as _};
+use alkstore::engine::{Advance, FanIns as _, Locks as _};
 use alkstore::{EnqueueOutcome, StopToken, Tx};
 use sqlx::Executor as _;
 use tokio::sync::{mpsc, oneshot};

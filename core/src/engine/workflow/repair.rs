@@ -1,9 +1,6 @@
-//! Types for finding and repairing stuck work. See
-//! [`Operate::has_repairs`](crate::engine::Operate::has_repairs).
+//! Types for finding and repairing stuck work.
 
 use serde::{Deserialize, Serialize};
-
-use crate::error::Error;
 
 /// An entry in a job's [error history](crate::Job::errors).
 ///
@@ -103,8 +100,7 @@ pub struct ForgetSteps<'a> {
     pub from: i64,
     /// Whether the signals that these steps consumed are stored again.
     pub returns_signals: bool,
-    /// The [numbers](crate::Signal::number) of unconsumed signals to delete first. Empty unless the engine
-    /// has [sagas](crate::engine::Queues::has_sagas).
+    /// The [numbers](crate::Signal::number) of unconsumed signals to delete first.
     pub discarded_signals: &'a [i64],
 }
 
@@ -116,16 +112,8 @@ pub struct RequeuedJob<'a> {
     pub run_id: i64,
     /// The new job's id.
     pub job: i64,
-    /// Whether the job has never begun a workflow. Always `true` unless the engine supports
-    /// [repairs](crate::engine::Operate::has_repairs).
+    /// Whether the job has never begun a workflow.
     pub is_plain: bool,
     /// The dead job's error history.
     pub errors: &'a [JobError],
-}
-
-pub(crate) fn lacks_repairs() -> Error {
-    Error::unsupported(
-        "an administrative operation failed",
-        "the engine lacks repairs, see `Operate::has_repairs`",
-    )
 }
