@@ -15,6 +15,7 @@ mod rules;
 mod runner;
 mod shift;
 mod spec;
+#[cfg(feature = "cron")]
 mod syntax;
 mod ticks;
 

@@ -10,7 +10,7 @@ use crate::notify::Notifier;
 use crate::old_snapshot::OldSnapshot;
 use crate::queue::watermark::WatermarkCache;
 use crate::queue::{ClaimHistory, KnownQueues, SharedPoll};
-use crate::schema::{STAGED_EVENTS, backfill, reserve};
+use crate::schema::{backfill, reserve};
 use crate::schema_name::{DEFAULT_NAME, Schema};
 use crate::statement::Statement;
 use crate::thresholds::Thresholds;
@@ -68,7 +68,7 @@ impl Statements {
         let channel = &notify::internal_channel(schema);
         Self {
             queue: queue::Statements::new(quoted, channel),
-            stream: stream::Statements::new(quoted, channel, STAGED_EVENTS),
+            stream: stream::Statements::new(quoted, channel),
             lock: lock::Statements::new(quoted, schema.lock_key()),
             notify: notify::Statements::new(channel),
             schedule: scheduler::Statements::new(quoted, channel),

@@ -150,8 +150,8 @@ impl PostgresOptions {
 
     /// Returns the commented SQL that [`Migrate::Apply`] runs to create a new schema.
     ///
-    /// Running it in one transaction has the same result as running all
-    /// [`migrations`](Self::migrations). Unlike theirs, its text changes between releases.
+    /// Run it in one transaction, instead of all [`migrations`](Self::migrations). Unlike theirs, its
+    /// text changes between releases, and the previous release can't open the resulting schema.
     ///
     /// # Errors
     ///

@@ -18,7 +18,7 @@ mod triggers;
 use crate::schema_name::Schema;
 use crate::sql::literal;
 
-pub(crate) use migrations::{NEWEST, STAGED_EVENTS};
+pub(crate) use migrations::NEWEST;
 pub(crate) use time_limit::TimeLimit;
 
 /// Returns the names of our tables as a list of SQL literals. The application may have others in the same schema.

@@ -144,7 +144,7 @@ pub(crate) fn literal(text: &str) -> String {
 /// selecting from the sequence, this needs only `USAGE`.
 ///
 /// From Postgres 18, `pg_sequence_last_value` also returns null to a role without privileges.
-/// `currval` then raises the error that earlier versions did.
+/// `currval` then raises the error that earlier Postgres versions do.
 pub(crate) fn last_value(name: &str) -> String {
     format!(
         "CASE WHEN has_sequence_privilege({name}::regclass, 'USAGE, SELECT') \

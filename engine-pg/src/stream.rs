@@ -39,8 +39,7 @@ pub(crate) struct Statements {
 }
 
 impl Statements {
-    /// `staging_version` is the schema version that staged events require.
-    pub(crate) fn new(schema: &str, channel: &str, staging_version: i64) -> Self {
+    pub(crate) fn new(schema: &str, channel: &str) -> Self {
         let saved =
             format!("SELECT \"offset\" FROM {schema}.offsets WHERE stream = $1 AND consumer = $2");
         let finding = "reading an offset";
@@ -48,7 +47,7 @@ impl Statements {
         Self {
             publishes: Publishes::unless_staged(schema, channel),
             publishes_after_move: Publishes::after_move(schema, channel),
-            staging: Staging::new(schema, channel, staging_version),
+            staging: Staging::new(schema, channel),
             reads: Reads::new(schema, &saved),
             save: save(schema),
             find: Statement::reading(finding, saved),

@@ -4,7 +4,7 @@ mod entry;
 mod statements;
 
 use alkstore::engine::{KeyInfo, LastIds, Record, Transfer};
-use alkstore::{Error, Job, JobState, Result, StepKind};
+use alkstore::{Error, Job, JobState, Result};
 use serde::Serialize;
 use serde_json::json;
 use sqlx::postgres::PgRow;
@@ -72,18 +72,6 @@ impl Transfer for Postgres {
             | Record::ScheduleWithRules(_) => false,
             _ => std::mem::discriminant(a) == std::mem::discriminant(b),
         };
-        if records.iter().any(needs_run_control) {
-            let raise = &self.inner().statements.transfer.require_run_control;
-            self.inner()
-                .run(reborrow(&mut scope), raise, Arguments::default)
-                .await?;
-        }
-        if records.iter().any(Record::needs_sagas) {
-            let raise = &self.inner().statements.transfer.require_sagas;
-            self.inner()
-                .run(reborrow(&mut scope), raise, Arguments::default)
-                .await?;
-        }
         for records in records.chunk_by(same_kind) {
             self.import_kind(&mut scope, records).await?;
         }
@@ -117,16 +105,6 @@ impl Postgres {
             }
             [Record::DeathNotices(notices)] => self.store_notices(reborrow(scope), notices).await,
             [Record::Job(first) | Record::ExtendedJob(first), ..] => {
-                // A requeue alone makes a job's record extended, but mustn't raise the version.
-                if entries!(records, ExtendedJob)
-                    .into_iter()
-                    .any(|job| job.group.is_some() || !job.is_plain_requeue)
-                {
-                    let raise = &statements.require_policies;
-                    self.inner()
-                        .run(reborrow(scope), raise, Arguments::default)
-                        .await?;
-                }
                 let jobs: Vec<_> = records.iter().filter_map(job_of).collect();
                 let payloads: Vec<_> = jobs.iter().map(|job| &*job.payload).collect();
                 let last = jobs.iter().map(|job| job.id).max().unwrap_or(0);
@@ -254,7 +232,8 @@ impl Postgres {
             ] => {
                 let inner = self.inner();
                 let put = &inner.statements.schedule.put;
-                let arguments = || row::arguments(schedule, true, &[]);
+                let schedule = schedule.clone().unshifted();
+                let arguments = || row::arguments(&schedule, true, &[]);
                 inner.run(reborrow(scope), put, arguments).await.map(drop)
             }
             [Record::Paused { .. }, ..] => {
@@ -293,22 +272,6 @@ impl Postgres {
         let arguments = || Arguments::default().add(&*entries).add(payloads);
         let written = self.inner().run(reborrow(scope), statement, arguments);
         written.await.map(drop)
-    }
-}
-
-/// Returns `true` if releases without workflow control would mishandle this record. Policies are
-/// covered by a trigger.
-fn needs_run_control(record: &Record) -> bool {
-    match record {
-        Record::ExtendedJob(job) => {
-            job.state == JobState::Cancelled || job.headers.get("alkstore-continuation").is_some()
-        }
-        Record::Step(step) => matches!(
-            step.kind,
-            StepKind::Retry | StepKind::Failed | StepKind::Cancelled
-        ),
-        Record::Signal(signal) => signal.number < 0,
-        _ => false,
     }
 }
 

@@ -125,7 +125,7 @@ impl SqliteOptions {
     }
 
     /// Returns the migrations as SQL, for use with your own migration tool. Run each in a single
-    /// transaction. Opening with [`Migrate::Apply`] runs the same statements.
+    /// transaction. [`Migrate::Apply`] runs the same statements to upgrade a database.
     ///
     /// ```
     /// use alkstore_sqlite::SqliteOptions;
@@ -137,6 +137,20 @@ impl SqliteOptions {
     #[must_use]
     pub fn migrations() -> Vec<Migration> {
         schema::migrations().collect()
+    }
+
+    /// Returns the SQL that [`Migrate::Apply`] runs to create a new schema.
+    ///
+    /// Run it in one transaction, instead of all [`migrations`](Self::migrations). Unlike theirs, its
+    /// text changes between releases, and the previous release can't open the resulting database.
+    ///
+    /// ```
+    /// let sql = alkstore_sqlite::SqliteOptions::install_sql();
+    /// assert!(sql.contains("CREATE TABLE __alkstore_jobs"));
+    /// ```
+    #[must_use]
+    pub fn install_sql() -> String {
+        schema::install_sql()
     }
 
     /// Sets how long an operation waits for another writer or for a free connection. Defaults to 5

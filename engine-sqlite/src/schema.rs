@@ -1,12 +1,15 @@
 //! The schema and its migrations.
 //!
 //! A schema's *revision* is the last migration applied. Its *version* is the last migration that a
-//! release must understand to open it. See `docs/decisions/compatibility.md`.
+//! release must understand to open it. A migration sets the version to the previous release's
+//! revision, which allows a rolling deploy and its rollback. A new database's version equals its
+//! revision. See `docs/decisions/compatibility.md`.
 
 mod marker;
 mod restore;
 
 use alkstore::Migration;
+use const_format::formatcp;
 use rusqlite::{Connection, OptionalExtension as _, TransactionBehavior};
 
 pub(crate) use self::marker::Marker;
@@ -40,15 +43,28 @@ const MIGRATIONS: &[&str] = &[
     include_str!("../migrations/20_sagas.sql"),
     include_str!("../migrations/21_consumer_failures.sql"),
     include_str!("../migrations/22_long_retries.sql"),
+    include_str!("../migrations/23_fixed_version.sql"),
 ];
 
 /// The result of all migrations. Installing it takes a fifth of the time of replaying them, which
 /// matters to test suites that create a database for each test.
 const CURRENT: &str = include_str!("schema/current.sql");
 
-/// Version of a new database. The migrations after it are additive. Only development builds
-/// before 0.1.1 wrote version 2.
+/// The rows that a new database starts with.
+const FIRST_ROWS: &str = formatcp!(
+    "INSERT INTO __alkstore_meta VALUES ('schema_version', {NEWEST}), ('schema_revision', {NEWEST});
+INSERT INTO __alkstore_last_job VALUES (0);"
+);
+
+/// Migrations up to this one store their number as the version. Later ones store it as the revision.
 const BASE: i64 = 3;
+
+/// The migrations after [`BASE`] leave the version alone, up to this one. The CLI prints a comment
+/// above each of them, so changing either constant would change the checksums that users' tools hold.
+const LAST_ADDITIVE: i64 = 22;
+
+/// The version that the newest migration sets, which is the previous release's revision.
+const MIGRATED_VERSION: i64 = 22;
 
 /// Revision that this crate needs, and the greatest version that it opens.
 #[allow(clippy::cast_possible_wrap, reason = "the list is short")]
@@ -82,12 +98,19 @@ pub(crate) fn read(connection: &Connection) -> SqlResult<Schema> {
 
 pub(crate) fn migrations() -> impl Iterator<Item = Migration> {
     (1..).zip(MIGRATIONS).map(|(number, &sql)| {
-        if number > BASE {
+        if number > BASE && number <= LAST_ADDITIVE {
             Migration::additive(number, sql.into())
         } else {
             Migration::new(number, sql.into())
         }
     })
+}
+
+/// Returns the SQL that creates the newest schema from nothing.
+pub(crate) fn install_sql() -> String {
+    // The file's first paragraph says how to regenerate it.
+    let start = CURRENT.find("CREATE ").unwrap_or(0);
+    format!("{}\n{FIRST_ROWS}\n", &CURRENT[start..])
 }
 
 /// Migrates the schema in one transaction. Several processes can do this at once.
@@ -113,7 +136,7 @@ fn apply_migrations(connection: &mut Connection, marker: Option<&Marker>) -> Sql
     if from == 0 {
         restore::drop_views(&transaction)?;
         transaction.execute_batch(CURRENT)?;
-        restore::insert_missing_rows(&transaction)?;
+        transaction.execute_batch(FIRST_ROWS)?;
     } else {
         let additions = application_additions(&transaction)?;
         for migration in migrations().filter(|migration| migration.version > from) {

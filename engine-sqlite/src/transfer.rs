@@ -133,10 +133,6 @@ impl Transfer for Sqlite {
 }
 
 async fn import(conn: &mut Executor<'_>, now: i64, record: &Record) -> SqlResult<()> {
-    if record.needs_sagas() {
-        conn.execute(queue::workflow::saga::RAISE_VERSION, &[])
-            .await?;
-    }
     match record {
         Record::LastIds(ids) => {
             conn.execute(queue::transfer::SET_LAST_JOB, &values![ids.job])
@@ -168,7 +164,8 @@ async fn import(conn: &mut Executor<'_>, now: i64, record: &Record) -> SqlResult
         Record::Schedule(schedule)
         | Record::ExtendedSchedule(schedule)
         | Record::ScheduleWithRules(schedule) => {
-            scheduler::row::put(conn, schedule, scheduler::row::IfExists::Replace).await?;
+            let schedule = schedule.clone().unshifted();
+            scheduler::row::put(conn, &schedule, scheduler::row::IfExists::Replace).await?;
         }
         Record::Policy { queue, policy } => queue::policy::set_policy(conn, queue, *policy).await?,
         Record::Job(job) | Record::ExtendedJob(job) => {

@@ -211,20 +211,15 @@ pub(super) async fn old_activity_is_deleted<H: Harness>(h: &H) {
     assert_eq!(rows_after_a_record("d").await, 2);
 }
 
-/// A database with nothing but activity is empty, and keeps its version.
+/// A database with nothing but activity is empty.
 // Guarantees: AC3
 pub(super) async fn activity_is_not_copied_and_prevents_no_import<H: Harness>(h: &H) {
     let other = H::new().await;
     let (source, target) = (h.open().await, other.open().await);
-    let before = source.stats().await.unwrap();
     record(&source, "w", &["a"]).await;
     record(&target, "w", &["b"]).await;
     let after = source.stats().await.unwrap();
     assert_eq!(after.queues, []);
-    assert_eq!(
-        after.facts.get("schema_version"),
-        before.facts.get("schema_version")
-    );
     let id = queue(&source)
         .enqueue(&1, EnqueueOpts::default())
         .await

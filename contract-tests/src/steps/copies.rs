@@ -108,10 +108,6 @@ fn assert_export_file_keeps(records: &[Record]) {
     for (line, record) in file.lines().zip(records) {
         assert_eq!(&serde_json::from_str::<Record>(line).unwrap(), record);
     }
-    // Release 0.1.3 would misread these records, so they need kinds that it rejects.
-    for kind in ["cancel_request", "continued_job"] {
-        assert!(file.contains(&format!(r#""record":"{kind}""#)), "{file}");
-    }
 }
 
 /// A requeued job that never began a workflow can be copied to any engine, whether it is live or

@@ -17,10 +17,10 @@ pub enum Migrate {
 #[non_exhaustive]
 pub struct Migration {
     /// The migration's number, starting at 1. Applying the migration sets the schema's revision to
-    /// this number, and also the schema's version unless the migration is additive.
+    /// this number.
     pub version: i64,
-    /// Whether the schema version stays the same, so that earlier releases can still open the
-    /// database.
+    /// Whether the migration leaves the schema version alone. Otherwise it raises the version, which
+    /// locks out old releases. Since 0.2, the previous release can still open the database.
     pub is_additive: bool,
     /// The statements, to run in one transaction.
     pub sql: String,

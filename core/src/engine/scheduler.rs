@@ -311,8 +311,7 @@ pub trait Schedules: Backend {
     ///
     /// **Optional** (cron). The default returns an error.
     ///
-    /// Order them by next tick. Schedules stored with [shifted times](ScheduleInfo::stored_times)
-    /// may come last. You may skip any schedule that another transaction has locked.
+    /// Order them by next tick. You may skip any schedule that another transaction has locked.
     fn lock_cron_schedules(
         &self,
         scope: Scope<'_, Self::Conn>,

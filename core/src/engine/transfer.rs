@@ -127,8 +127,7 @@ impl From<ScheduleInfo> for Record {
 }
 
 impl Record {
-    /// Returns `true` if an engine needs [sagas](super::Workflows::has_runs) to store this record, and so
-    /// does any release that opens the database afterwards.
+    /// Returns `true` if an engine needs [sagas](super::Workflows::has_runs) to store this record.
     #[must_use]
     pub fn needs_sagas(&self) -> bool {
         match self {

@@ -1,16 +1,12 @@
 //! The cron expression parser.
 //!
 //! We parse expressions ourselves so that a dependency update can't change what a stored schedule
-//! means, and because `croner` lacks wrapping ranges and `L-2`. Builds without the `cron` feature
-//! also need the parser, to decide whether a schedule must be stored [shifted](super::shift).
-
-#![cfg_attr(not(feature = "cron"), allow(dead_code, reason = "nothing fires"))]
+//! means, and because `croner` lacks wrapping ranges and `L-2`.
 
 use crate::name::MAX_NAME_BYTES;
 
 const NICKNAMES: [(&str, &str); 8] = [
-    // 0.1.2 doesn't know this nickname. Using `?` instead of `*` marks it as extended syntax.
-    ("@every_minute", "? * * * *"),
+    ("@every_minute", "* * * * *"),
     ("@hourly", "0 * * * *"),
     ("@daily", "0 0 * * *"),
     ("@midnight", "0 0 * * *"),
@@ -51,8 +47,6 @@ pub(super) struct Field {
     pub(super) special_days: Vec<SpecialDay>,
     /// `Some(n)` if the field starts with `*/n`. A bare `*` has step 1, and `?` counts as `*`.
     pub(super) star_step: Option<i8>,
-    /// Whether the field uses syntax that 0.1.2 rejects.
-    is_extended: bool,
 }
 
 /// A day that depends on its month.
@@ -128,13 +122,6 @@ impl Expression {
             _ => Err(SHAPE),
         }
     }
-
-    /// Returns whether the expression uses syntax that 0.1.2 rejects.
-    pub(super) fn is_extended(&self) -> bool {
-        let times = [&self.minutes, &self.hours];
-        let dates = [&self.days, &self.months, &self.weekdays];
-        times.iter().chain(&dates).any(|field| field.is_extended)
-    }
 }
 
 impl Field {
@@ -147,7 +134,6 @@ impl Field {
         for (index, item) in text.split(',').enumerate() {
             if let Some(day) = (domain.special_day)(item) {
                 field.special_days.push(day);
-                field.is_extended = true;
                 continue;
             }
             let (range, step) = match item.split_once('/') {
@@ -173,8 +159,6 @@ impl Field {
             }
             Some((start, end)) => (domain.value(start)?, domain.value(end)?),
         };
-        let is_open = step.is_some() && !range.contains(['*', '-']);
-        self.is_extended |= range == "?" || is_open || end < start;
         if end < start {
             end += domain.period;
         }

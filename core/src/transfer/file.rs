@@ -10,8 +10,7 @@ use std::io::{self, Write};
 
 use serde::{Deserialize, Serialize};
 
-use crate::engine::{Job, LastIds, Record, Signal, Step};
-use crate::headers::CONTINUATION;
+use crate::engine::{LastIds, Record};
 
 pub use reader::{ExportFileError, ExportReader};
 
@@ -28,22 +27,9 @@ struct Marks {
 #[derive(Serialize)]
 struct Line<'r> {
     #[serde(flatten)]
-    record: FileRecord<'r>,
+    record: &'r Record,
     #[serde(flatten)]
     marks: Marks,
-}
-
-/// Gives new kinds to the records that release 0.1.3 must reject. It would take a cancellation
-/// request for a signal, and give a continued workflow the step keys of an earlier round.
-#[derive(Serialize)]
-#[serde(tag = "record", rename_all = "snake_case")]
-enum FileRecord<'r> {
-    CancelRequest(&'r Signal),
-    ContinuedJob(&'r Job),
-    SagaJob(&'r Job),
-    SagaStep(&'r Step),
-    #[serde(untagged)]
-    Other(&'r Record),
 }
 
 /// Writes an export file that `alkstore import` and [`ExportReader`] can read.
@@ -114,15 +100,6 @@ impl<W: Write> ExportWriter<W> {
     }
 
     fn write_line(&mut self, record: &Record, marks: Marks) -> io::Result<()> {
-        let record = match record {
-            Record::Signal(request) if request.number < 0 => FileRecord::CancelRequest(request),
-            Record::ExtendedJob(job) if record.needs_sagas() => FileRecord::SagaJob(job),
-            Record::Step(step) if record.needs_sagas() => FileRecord::SagaStep(step),
-            Record::ExtendedJob(job) if job.headers.get(CONTINUATION).is_some() => {
-                FileRecord::ContinuedJob(job)
-            }
-            other => FileRecord::Other(other),
-        };
         serde_json::to_writer(&mut self.output, &Line { record, marks })?;
         self.output.write_all(b"\n")
     }

@@ -3,7 +3,7 @@
 //!
 //! A group's check has the group's name in `group_key` and a time in `due_at`. A fan-in's or
 //! workflow's check has [`NO_GROUP`], and uses `due_at` as a rank, so that checks which can make a
-//! job ready are processed first. Older releases read these values, so they can't change.
+//! job ready are processed first. These values are stored, so they can't change.
 
 use super::row::IMMEDIATELY;
 

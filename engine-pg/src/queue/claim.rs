@@ -90,8 +90,8 @@ use statements::{fast_path, general};
 /// worker with a linear search of the picked ids, so the cost is quadratic.
 const MAX_FAST_PATH_JOBS: i64 = 128;
 
-/// What to do after a claim statement. `claim_bounded` returns the same numbers to older
-/// releases, so they can't change.
+/// What to do after a claim statement. `claim_bounded` also returns these numbers to the
+/// previous release during a rolling deploy, so they can't change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ClaimStatus {
     /// Nothing is left to do, or the queue is paused.

@@ -154,7 +154,7 @@ pub(super) fn keep_cancelled(schema: &str, now: &str) -> String {
         "INSERT INTO {schema}.done_jobs ({KEPT}, last_error, done_at, kept_until, is_cancelled)
         SELECT {KEPT}, last_error, {now}, {kept_until}, true FROM (
             SELECT *, (SELECT keep_done_s FROM {schema}.policies WHERE policies.queue = ended.queue) FROM ended OFFSET 0
-        ) AS with_policy WHERE CASE WHEN keep_done_s IS NOT NULL THEN (SELECT {schema}.require_run_control()) END"
+        ) AS with_policy WHERE keep_done_s IS NOT NULL"
     )
 }
 

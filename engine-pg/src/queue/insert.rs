@@ -276,7 +276,6 @@ fn one_grouped(schema: &str, channel: &str) -> Statement {
         ), checks AS (
             INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
             SELECT queue, group_key, joins_at, greatest(run_at, created_at), coalesce(place, id) FROM inserted
-            WHERE {schema}.require_policies()
         )
         SELECT id, {notify}, {late} FROM inserted"
     );
@@ -345,7 +344,6 @@ fn any(schema: &str, channel: &str, width: Width) -> Statement {
     let given = given(&format!("{FIRST_PARAMETERS}, {copied}"), copied);
     let notify = notify_all(channel, "$2");
     let late = count_late(schema, IS_LATE);
-    let has_joined = format!("group_key IS NOT NULL AND (SELECT {schema}.require_policies())");
     let (parking, parked, checks) = match width {
         Width::Common | Width::Rare => Default::default(),
         Width::Grouped => (
@@ -353,7 +351,7 @@ fn any(schema: &str, channel: &str, width: Width) -> Statement {
             format!(
                 ", CASE WHEN group_key IS NOT NULL THEN {WAITING} END, CASE WHEN group_key IS NOT NULL THEN {JOINS_AT} END"
             ),
-            format!(", {}", checks(schema, &has_joined)),
+            format!(", {}", checks(schema, "group_key IS NOT NULL")),
         ),
     };
     // The sort makes the ids follow the order of the jobs.

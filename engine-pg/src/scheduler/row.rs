@@ -1,13 +1,10 @@
 //! Reading and writing rows of the `schedules` table.
 //!
-//! Older releases must not fire schedules that they don't understand, so some rows are stored in a
-//! way that never looks due:
-//!
-//! - Cron and paused schedules are *masked*. `next_at` and `interval_s` hold `i64::MAX`, and the
-//!   real values are in the `masked_*` columns (`migrations/11_cron.sql`). With a second
-//!   table, no primary key could keep names unique.
-//! - Cron schedules that 0.1.2 can't run are also *shifted* into the far future; see
-//!   [`ScheduleInfo::stored_times`].
+//! - Cron and paused schedules are *masked*, so that the queries for due intervals never find them.
+//!   `next_at` and `interval_s` hold `i64::MAX`, and the real values are in the `masked_*` columns.
+//!   With a second table, no primary key could keep names unique.
+//! - 0.1.9 stores some cron schedules *shifted* into the far future, also during a rolling deploy.
+//!   We read such rows, but never write them. See `ScheduleInfo::unshifted`.
 
 use alkstore::Result;
 use alkstore::engine::{CatchUp, ScheduleInfo};
@@ -124,18 +121,17 @@ pub(crate) fn arguments(schedule: &ScheduleInfo, replace: bool, wakes: &[String]
     let settings = schedule.settings;
     let is_masked = schedule.is_extended();
     let visible = |value| if is_masked { i64::MAX } else { value };
-    let (next_at, planned_at) = schedule.stored_times();
     let arguments = arguments![replace, wakes]
         .add(&*schedule.name)
         .add(&*schedule.spec)
         .add(visible(schedule.interval_s))
-        .add(visible(next_at))
+        .add(visible(schedule.next_at))
         .add(is_masked.then_some(schedule.interval_s))
-        .add(is_masked.then_some(next_at))
+        .add(is_masked.then_some(schedule.next_at))
         .add(schedule.fired_at)
         .add(schedule.zone.as_deref())
         .add(schedule.catch_up.map(CatchUp::name))
-        .add(planned_at)
+        .add(schedule.planned_at)
         .add(schedule.is_paused)
         .add(schedule.skips_while_live)
         .add(&*schedule.queue)

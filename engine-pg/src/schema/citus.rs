@@ -5,7 +5,7 @@
 //!
 //! Any write to a local table in Citus's metadata forces two phases. So we register an empty table, and
 //! give each of our tables a statement trigger that deletes from it once per transaction. Triggers
-//! cover every driver and older releases too. They aren't installed on plain Postgres.
+//! cover every driver and SQL producers too. They aren't installed on plain Postgres.
 
 use alkstore::{Error, Migrate};
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Row as _};

@@ -13,9 +13,9 @@
 //! # Verification
 //!
 //! The schema's revision doesn't prove that its functions are right. Their bodies contain the
-//! schema's name, so a rename breaks them, and a copy of the tables may not include them. An older
-//! release that repairs either problem installs its own versions. We therefore compare the bodies
-//! whenever a store is opened. See `docs/decisions/compatibility.md`.
+//! schema's name, so a rename breaks them, and a copy of the tables may not include them. They can
+//! also have been edited. We therefore compare the bodies whenever a store is opened. See
+//! `docs/decisions/compatibility.md`.
 
 use std::sync::LazyLock;
 
@@ -23,7 +23,7 @@ use alkstore::engine::Topic;
 use sqlx::PgConnection;
 
 use super::Schema;
-use super::migrations::{NEWEST, early_functions};
+use super::migrations::NEWEST;
 use super::reserve::RESERVED_IDS;
 use crate::notify::HAS_ROOM;
 use crate::queue::watermark::TOOK_LONG;
@@ -35,7 +35,7 @@ use crate::{queue, statement, stream};
 /// The files in the order in which they run. A `GRANT` must come after the functions that it names.
 /// `claim_quiet` is defined next to its caller, in `queue/claim/quiet.sql`.
 const FILES: &[&str] = &[
-    include_str!("functions/triggers_and_versions.sql"),
+    include_str!("functions/triggers_and_revision.sql"),
     include_str!("functions/unique_jobs.sql"),
     include_str!("functions/end_jobs.sql"),
     include_str!("functions/find_jobs.sql"),
@@ -64,7 +64,6 @@ const FILES: &[&str] = &[
 ];
 
 const TRIGGERS: &str = include_str!("triggers.sql");
-const APPEND_TRIGGER: &str = include_str!("append_trigger.sql");
 pub(super) const AUTOVACUUM: &str = include_str!("autovacuum.sql");
 
 const CREATE: &str = "CREATE OR REPLACE FUNCTION {schema}.";
@@ -95,10 +94,6 @@ pub(super) static FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
         .replace("{stream_wake}", &wake(Topic::stream("")));
     functions
         + &queue::quiet_claim_function()
-        + "\n-- The remaining functions are only called by older releases.\n"
-        + early_functions()
-        + "\n"
-        + APPEND_TRIGGER
         + "\n"
         + TRIGGERS
         + "\n"
@@ -139,7 +134,7 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
 }
 
 /// Replaces each `{function name}` line in an unreleased migration with that function's definition,
-/// and `{autovacuum}`, `{triggers}` and `{append_trigger}` with those files.
+/// and `{autovacuum}` and `{triggers}` with those files.
 pub(super) fn with_definitions(migration: &str) -> String {
     let expand = |line: &str| {
         let (name, rest) = line.strip_prefix("{function ")?.split_once('}')?;
@@ -148,8 +143,7 @@ pub(super) fn with_definitions(migration: &str) -> String {
     };
     let migration = migration
         .replace("{autovacuum}", AUTOVACUUM)
-        .replace("{triggers}", TRIGGERS)
-        .replace("{append_trigger}", APPEND_TRIGGER);
+        .replace("{triggers}", TRIGGERS);
     let lines = migration.split_inclusive('\n');
     lines
         .map(|line| expand(line).unwrap_or_else(|| line.to_owned()))
@@ -217,8 +211,8 @@ mod tests {
     #[test]
     fn a_migration_can_refer_to_the_triggers() {
         assert_eq!(
-            with_definitions("{append_trigger}\n{triggers}\nSELECT 1;\n"),
-            format!("{APPEND_TRIGGER}\n{TRIGGERS}\nSELECT 1;\n")
+            with_definitions("{triggers}\nSELECT 1;\n"),
+            format!("{TRIGGERS}\nSELECT 1;\n")
         );
     }
 }

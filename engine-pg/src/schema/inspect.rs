@@ -40,7 +40,7 @@ const LATER_RELATIONS: [(i64, &str); 4] = [
 /// No table owns this sequence, so it survives dropping all the tables.
 const LATE_JOBS: &str = "late_jobs_seq";
 
-/// Indexes of pending jobs that older releases made.
+/// Indexes of pending jobs that only the earliest schemas have.
 const OLD_PENDING_INDEXES: [&str; 2] = ["jobs_pending", "jobs_lifetime"];
 const TOKEN_SEQUENCE: &str = "locks_token_seq";
 /// The tables' own sequences. If one of these names were taken, Postgres would choose another.
@@ -113,8 +113,8 @@ impl Schema {
                 )
             }
             Some(stored) => stored,
-            // The tables were truncated. Any feature may have been used since, so assume that the
-            // version equals the revision.
+            // The tables were truncated. The schema may have been created at this revision, so
+            // assume that the version equals it.
             None if complete => {
                 let added = LATER_RELATIONS.iter().filter(|(_, name)| exists(name));
                 let base = added.map(|(version, _)| *version).max().unwrap_or(1);

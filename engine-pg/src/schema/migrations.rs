@@ -5,7 +5,10 @@
 //! `.ci/freeze-migrations` replaces those references with the definitions.
 //!
 //! The *revision* of a schema is its last migration. Its *version* is the last migration that a
-//! release must know to open it.
+//! release must know to open it. A migration sets the version to the previous release's revision,
+//! which allows a rolling deploy and its rollback. A new schema's version equals its revision.
+
+use std::ops::RangeInclusive;
 
 use alkstore::Migration;
 
@@ -50,14 +53,12 @@ const MIGRATIONS: &[&str] = &[
     include_str!("../../migrations/30_lock_tokens.sql"),
     include_str!("../../migrations/31_event_stamps.sql"),
     include_str!("../../migrations/32_table_settings.sql"),
+    include_str!("../../migrations/33_fixed_version.sql"),
 ];
 
-/// Version of a new schema. The migrations after it are additive. Only development builds before
-/// 0.1.1 wrote versions 2 and 3.
-const BASE: i64 = 4;
-
-/// The revision that added staged events.
-pub(crate) const STAGED_EVENTS: i64 = 8;
+/// The migrations that leave the version alone. The CLI prints a comment above each of them, so
+/// changing this range would change the checksums that users' tools hold.
+const ADDITIVE: RangeInclusive<i64> = 5..=32;
 
 /// Returns the revisions at which an upgrade from `start` commits on its way, for the reason given at the top of
 /// the migration after each. Migrations up to 22 lock the tables of jobs, streams and locks together anyway.
@@ -74,9 +75,7 @@ pub(crate) const NEWEST: i64 = MIGRATIONS.len() as i64;
 
 /// Returns the SQL that creates the newest schema from nothing.
 pub(super) fn install() -> String {
-    let tables = include_str!("tables.sql")
-        .replace("{version}", &BASE.to_string())
-        .replace("{revision}", &NEWEST.to_string());
+    let tables = include_str!("tables.sql").replace("{revision}", &NEWEST.to_string());
     let record_server =
         "SELECT setval(format('%I.last_server_seq', {name}), -{schema}.hash_server());";
     [&tables, AUTOVACUUM, FUNCTIONS.as_str(), record_server, ""].join("\n")
@@ -144,7 +143,7 @@ impl Schema {
 
     pub(crate) fn migrations(&self) -> Vec<Migration> {
         let migration = |(number, sql): (_, String)| {
-            if number > BASE {
+            if ADDITIVE.contains(&number) {
                 Migration::additive(number, self.text(&sql))
             } else {
                 Migration::new(number, self.text(&sql))
@@ -188,13 +187,6 @@ impl Schema {
 pub(super) fn early_repairs() -> &'static str {
     let mut blocks = MIGRATIONS[4].split_inclusive("{quote};");
     blocks.nth(1).unwrap_or_default()
-}
-
-/// Returns migration 4's functions, which are only called by releases built for that schema
-/// version.
-pub(super) fn early_functions() -> &'static str {
-    let parts = MIGRATIONS[3].split_once("SET version = 4;");
-    parts.unwrap_or_default().1
 }
 
 #[cfg(test)]

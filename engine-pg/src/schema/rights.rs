@@ -43,5 +43,7 @@ static PRIVATE: LazyLock<Vec<&str>> = LazyLock::new(|| {
         .filter(|name| !public.contains(name))
         // A migration keeps this function if the application's objects depend on it.
         .chain(["former_enqueue"])
+        // Only migrated schemas have these trigger functions.
+        .chain(["raise_for_groups", "raise_version"])
         .collect()
 });

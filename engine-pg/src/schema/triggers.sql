@@ -1,4 +1,4 @@
--- The schema's other triggers. This file can be run repeatedly.
+-- The schema's triggers, except those in `draw_triggers.sql`. This file can be run repeatedly.
 --
 -- A deferred trigger's function must be SECURITY DEFINER with a fixed `search_path`, because the
 -- transaction may have switched to an unprivileged role by the time it commits.
@@ -12,8 +12,7 @@ BEGIN
         SELECT tgname, relname FROM pg_trigger JOIN pg_class ON pg_class.oid = tgrelid
         WHERE relnamespace = quote_ident({name})::regnamespace AND (relname, tgname) IN (
             ('key_notes', 'note_commits'), ('jobs', 'live_run_gone'), ('dead_jobs', 'dead_run_gone'),
-            ('done_jobs', 'done_run_gone'), ('group_checks', 'first_group'),
-            ('fan_ins', 'fan_in_added'), ('steps', 'step_added'), ('signals', 'signal_added')
+            ('done_jobs', 'done_run_gone')
         )
     LOOP
         EXECUTE format('DROP TRIGGER %I ON %I.%I', existing.tgname, {name}, existing.relname);
@@ -54,43 +53,6 @@ CREATE CONSTRAINT TRIGGER dead_run_gone AFTER DELETE ON {schema}.dead_jobs INITI
 CREATE CONSTRAINT TRIGGER done_run_gone AFTER DELETE ON {schema}.done_jobs INITIALLY DEFERRED
     FOR EACH ROW WHEN (old.run_id IS NOT NULL AND {schema}.fires_triggers())
     EXECUTE FUNCTION {schema}.leave_run();
-
--- These raise the schema version when a feature is first configured.
-CREATE OR REPLACE TRIGGER schedule_backoff AFTER INSERT OR UPDATE OF backoff_max_s ON {schema}.schedules
-    FOR EACH ROW WHEN (new.backoff_max_s IS NOT NULL AND {schema}.fires_triggers())
-    EXECUTE FUNCTION {schema}.raise_version(6);
-CREATE OR REPLACE TRIGGER policy_added AFTER INSERT ON {schema}.policies
-    FOR EACH ROW WHEN ({schema}.fires_triggers())
-    EXECUTE FUNCTION {schema}.raise_version(10);
-CREATE OR REPLACE TRIGGER schedule_masked AFTER INSERT OR UPDATE OF masked_next_at ON {schema}.schedules
-    FOR EACH ROW WHEN (new.masked_next_at IS NOT NULL AND {schema}.fires_triggers())
-    EXECUTE FUNCTION {schema}.raise_version(11);
-CREATE OR REPLACE TRIGGER schedule_rules AFTER INSERT OR UPDATE OF catch_up, skips_while_live ON {schema}.schedules
-    FOR EACH ROW WHEN ((new.skips_while_live OR new.zone IS NULL AND new.catch_up IS NOT NULL) AND {schema}.fires_triggers())
-    EXECUTE FUNCTION {schema}.raise_version(18);
-CREATE OR REPLACE TRIGGER death_notices_added AFTER INSERT ON {schema}.death_notices
-    FOR EACH ROW WHEN ({schema}.fires_triggers())
-    EXECUTE FUNCTION {schema}.raise_version(19);
-CREATE OR REPLACE TRIGGER group_rate_added AFTER INSERT ON {schema}.group_rates
-    FOR EACH ROW WHEN ({schema}.fires_triggers())
-    EXECUTE FUNCTION {schema}.raise_version(20);
-CREATE OR REPLACE TRIGGER workflow_policy_added AFTER INSERT ON {schema}.workflow_policies
-    FOR EACH ROW WHEN ({schema}.fires_triggers())
-    EXECUTE FUNCTION {schema}.raise_version(25);
-
--- These raise it in the application's transactions, so they only lock the version row at commit.
-CREATE CONSTRAINT TRIGGER first_group AFTER INSERT ON {schema}.group_checks INITIALLY DEFERRED
-    FOR EACH ROW WHEN (new.queue = '' AND {schema}.fires_triggers())
-    EXECUTE FUNCTION {schema}.raise_for_groups();
-CREATE CONSTRAINT TRIGGER fan_in_added AFTER INSERT ON {schema}.fan_ins INITIALLY DEFERRED
-    FOR EACH ROW WHEN ({schema}.fires_triggers())
-    EXECUTE FUNCTION {schema}.raise_version(20);
-CREATE CONSTRAINT TRIGGER step_added AFTER INSERT ON {schema}.steps INITIALLY DEFERRED
-    FOR EACH ROW WHEN (new.number = 1 AND {schema}.fires_triggers())
-    EXECUTE FUNCTION {schema}.raise_version(21);
-CREATE CONSTRAINT TRIGGER signal_added AFTER INSERT ON {schema}.signals INITIALLY DEFERRED
-    FOR EACH ROW WHEN ({schema}.fires_triggers())
-    EXECUTE FUNCTION {schema}.raise_version(21);
 
 -- By default, `session_replication_role = replica` disables a trigger. Let `fires_triggers` decide
 -- instead. That has to happen in WHEN, because a replication worker may not be allowed to queue a

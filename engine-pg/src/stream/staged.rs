@@ -78,15 +78,11 @@ pub(super) struct Staging {
 }
 
 impl Staging {
-    /// `staging_version` is the schema version that staged events require.
-    pub(super) fn new(schema: &str, channel: &str, staging_version: i64) -> Self {
+    pub(super) fn new(schema: &str, channel: &str) -> Self {
         let notify = notify_one(channel, "$6");
-        // The first append raises the schema version. A deferred trigger does that, so that the
-        // version row is locked only during the commit.
         let insert = format!(
-            "INSERT INTO {schema}.staged_events (created_at, stream, key, headers, payload, raises_version)
-             VALUES ({NOW}, $2, $3, $4, $5,
-                 EXISTS (SELECT FROM {schema}.schema_version WHERE version < {staging_version}))
+            "INSERT INTO {schema}.staged_events (created_at, stream, key, headers, payload)
+             VALUES ({NOW}, $2, $3, $4, $5)
              RETURNING {notify}"
         );
         let may_write = may_write(schema);

@@ -35,6 +35,7 @@ const LIMIT_LOCK_WAITS: &str = "SET LOCAL lock_timeout = 500; ";
 
 /// Returns the OIDs of the tables on which the application has a deferrable trigger, or null.
 /// Built-in constraints and alkstore's own triggers are left out, since they work under any role.
+/// The last three functions only have triggers in migrated schemas.
 const FIND_TABLES: &str = "SELECT string_agg(DISTINCT tgrelid::text, ',') FROM pg_catalog.pg_trigger
     JOIN pg_catalog.pg_proc function ON function.oid = tgfoid
     WHERE tgdeferrable AND pronamespace <> 'pg_catalog'::regnamespace AND NOT (

@@ -15,6 +15,14 @@ mod versions;
 use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::PostgresOptions;
 
+/// The revision of the last release, 0.1.9.
+const LAST_RELEASE: usize = 32;
+
+/// Returns this release's revision.
+pub(crate) fn newest() -> usize {
+    PostgresOptions::new().migrations().unwrap().len()
+}
+
 /// Creates the schema `alkstore` by applying the migrations up to `revision`.
 fn create_revision(database: &Database<'_>, revision: usize) {
     let migrations = PostgresOptions::new().migrations().unwrap();

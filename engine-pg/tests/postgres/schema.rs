@@ -1,6 +1,5 @@
 //! Schemas with other relations, of older releases, and in publications.
 
-pub(crate) mod first_uses;
 mod process;
 mod rights;
 mod statistics;
@@ -95,11 +94,8 @@ async fn functions_of_the_application_may_have_the_same_names() {
     let functions = later.split("OR REPLACE FUNCTION \"public\".").skip(1);
     let names = BTreeSet::from_iter(functions.filter_map(|rest| rest.split('(').next()));
     assert!(names.contains("has_member"), "{names:?}");
-    // A repair takes the functions of the earliest releases from their migration.
-    let own = |name: &&str| match *name {
-        "end_unique" | "insert_unique" => String::new(),
-        _ => format!("CREATE FUNCTION {name}(point) RETURNS int LANGUAGE sql AS 'SELECT 1';"),
-    };
+    let own =
+        |name| format!("CREATE FUNCTION {name}(point) RETURNS int LANGUAGE sql AS 'SELECT 1';");
     database.sql(&String::from_iter(names.iter().map(own)));
     for _ in 0..2 {
         assert_works(&open_with(&database, options.clone()).await).await;
@@ -160,7 +156,7 @@ async fn an_older_version_table_gets_a_primary_key() {
     assert_eq!(database.sql(WITHOUT_KEY), "");
     assert_eq!(
         database.sql("SELECT version FROM alkstore.schema_version"),
-        "4"
+        crate::migration::newest().to_string()
     );
 }
 

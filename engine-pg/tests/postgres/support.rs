@@ -278,3 +278,21 @@ pub(crate) fn open_transactions(database: &Database<'_>) -> String {
          WHERE datname = current_database() AND state LIKE 'idle in transaction%'",
     )
 }
+
+/// Sends an event, a grouped job, a fan-in and a signal in an application's transaction. `job` must be
+/// a live job in the queue `work`.
+pub(crate) async fn send_each_kind(
+    store: &Store<Postgres>,
+    connection: &mut sqlx::PgConnection,
+    job: i64,
+) {
+    let work = queue(store, "work").typed::<i64>();
+    let events = store.stream("events").unwrap().typed();
+    let tx = &mut store.join_tx(connection);
+    events.event(&1).send_tx(tx).await.unwrap();
+    work.job(&1).group("g").send_tx(tx).await.unwrap();
+    let fan_in = work.each(&[1]).then(work.job(&1));
+    fan_in.send_tx(tx).await.unwrap();
+    let workflow = work.workflow(job);
+    let _ = workflow.signal_untyped_tx(tx, "paid", &()).await.unwrap();
+}

@@ -413,24 +413,6 @@ async fn a_resume_is_no_late_job() {
     assert!(late() - before < 10);
 }
 
-#[tokio::test]
-async fn the_first_signal_or_step_raises_the_version() {
-    for signals in [false, true] {
-        let runs = Runs::new().await;
-        let version = || {
-            runs.database
-                .sql("SELECT version FROM alkstore.schema_version")
-        };
-        let id = runs.queue.job(&()).send().await.unwrap();
-        assert_eq!(version(), "4");
-        match signals {
-            true => runs.pay(id).await,
-            false => assert_eq!(runs.worker().drain_now().await.unwrap().snoozed, 1),
-        }
-        assert_eq!(version(), "21");
-    }
-}
-
 /// The producer has no rights on tables, and has made all constraints immediate.
 #[tokio::test]
 async fn a_run_that_an_enqueue_finds_expired_keeps_its_steps() {

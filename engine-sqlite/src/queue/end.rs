@@ -1,6 +1,6 @@
 //! Finishing live jobs: acks, failures, expiry and cancellation.
 //!
-//! A finished job can affect its unique key, group and fan-in. SQL producers and older releases
+//! A finished job can affect its unique key, group and fan-in. SQL producers and plain SQL
 //! also remove jobs, so triggers record these effects. But triggers can't read the engine's clock
 //! or wake receivers, so the work has three stages:
 //!

@@ -4,7 +4,7 @@
 //! insert a *check* (a row in `__alkstore_fan_in_checks`) when the last member or the follow-up is
 //! removed. [`process_checks`] then releases the follow-up or deletes the fan-in.
 //!
-//! That normally happens in the same transaction. Checks left by an import or an older release are
+//! That normally happens in the same transaction. Checks left by an import or by plain SQL are
 //! processed by the next claim. See `docs/decisions/fan-ins.md`.
 
 use alkstore::engine::{EXPORT_PAGE_BYTES, NewFanIn, Settlement, TopicSet};
@@ -40,10 +40,9 @@ pub(super) const PARK: &str = formatcp!(
     WHERE id = ?1"
 );
 /// The `output` of a member that is being cancelled. Only done members have a result, so the others use
-/// this column for the end of their lease, until which their handler may be running. Older releases would
-/// report that as a result, so it is only stored once they can't open the database.
-pub(super) const LEASE_END: &str = "CASE WHEN typeof(claim_expires_at) = 'integer'
-    AND (SELECT value >= 20 FROM __alkstore_meta WHERE key = 'schema_version') THEN CAST(claim_expires_at AS BLOB) END";
+/// this column for the end of their lease, until which their handler may be running.
+pub(super) const LEASE_END: &str =
+    "CASE WHEN typeof(claim_expires_at) = 'integer' THEN CAST(claim_expires_at AS BLOB) END";
 /// Selects the second after the latest [`LEASE_END`] in the fan-in whose id follows.
 pub(super) const AFTER_LEASES: &str = "SELECT CAST(max(CAST(output AS INTEGER)) + 1 AS INTEGER)
     FROM __alkstore_ended_members AS ended WHERE how <> 'done' AND ended.fan_in =";

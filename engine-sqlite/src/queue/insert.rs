@@ -131,9 +131,6 @@ async fn insert_each(
             ids.push(conn.execute(&ALL_COLUMNS.first, &row).await?.last_id);
             continue;
         };
-        if last_check.is_none() {
-            conn.execute(groups::RAISE_VERSION, &[]).await?;
-        }
         let run_at = job.run_at.resolve(now);
         let joins_at = if run_at > now { run_at } else { IMMEDIATELY };
         let check = (job.queue, group, joins_at);

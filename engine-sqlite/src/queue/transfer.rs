@@ -113,9 +113,6 @@ pub(crate) async fn import_job(conn: &mut Executor<'_>, job: &Job) -> SqlResult<
     if let Some(run_id) = job.run_id {
         super::workflow::attach(conn, run_id, job).await?;
     }
-    if job.group.is_some() || job.state == JobState::Done {
-        conn.execute(groups::RAISE_VERSION, &[]).await?;
-    }
     if job.fan_in.is_some() && job.state == JobState::Waiting {
         conn.execute(super::fan_in::PARK, &values![job.id]).await?;
     } else if let (Some(group), JobState::Waiting) = (&job.group, job.state) {

@@ -4,7 +4,7 @@
 //! all job tables. See `docs/decisions/workflows.md`.
 
 pub(crate) mod control;
-pub(crate) mod saga;
+pub(super) mod saga;
 pub(super) mod suspension;
 pub(crate) mod waits;
 
@@ -27,13 +27,6 @@ use crate::topics::wake_queue;
 use crate::write::Statements;
 use suspension::wake;
 use waits::SUSPENDED_AT;
-
-/// Makes releases without workflow control refuse the database. Steps and continuations run this
-/// themselves, because a trigger would slow down every step or job update.
-const RAISE_VERSION: &str =
-    "UPDATE __alkstore_meta SET value = 19 WHERE key = 'schema_version' AND value < 19";
-/// The header in which the worker counts a workflow's continuations.
-const CONTINUATION_HEADER: &str = "alkstore-continuation";
 
 const SET_STARTED: &str = "run_id = coalesce(run_id, id), has_begun = 1";
 const BEGIN: &str =
@@ -184,7 +177,7 @@ pub(super) fn statements(scope: &Scope<'_>, step: &NewStep<'_>) -> Statements {
     }
 }
 
-/// Whether the step failed or was cancelled. Releases without workflow control lack these kinds.
+/// Whether the step failed or was cancelled.
 fn is_failure(kind: StepKind) -> bool {
     matches!(
         kind,
@@ -229,9 +222,6 @@ pub(crate) async fn save(
     };
     if !conn.update(statement, &row).await? {
         return Ok(SavedStep::ClaimLost);
-    }
-    if is_failure(step.kind) {
-        conn.execute(RAISE_VERSION, &[]).await?;
     }
     if step.kind == StepKind::Cancelled {
         conn.execute(DELETE_CANCEL_REQUESTS, &values![step.run_id])
@@ -419,9 +409,6 @@ pub(super) async fn attach(conn: &mut Executor<'_>, run_id: i64, job: &Job) -> S
         conn.execute(ATTACH_FINISHED, &values![run_id, job.id])
             .await?;
     }
-    if job.headers.get(CONTINUATION_HEADER).is_some() {
-        conn.execute(RAISE_VERSION, &[]).await?;
-    }
     Ok(())
 }
 
@@ -483,9 +470,6 @@ pub(crate) async fn import_step(conn: &mut Executor<'_>, step: &Step) -> SqlResu
         step.suspended_by,
         step.value.as_deref()
     ];
-    if is_failure(step.kind) {
-        conn.execute(RAISE_VERSION, &[]).await?;
-    }
     conn.execute(IMPORT_STEP, &row).await?;
     if step.suspended_by.is_some() {
         // An export has the jobs before their steps.

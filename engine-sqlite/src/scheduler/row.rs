@@ -1,9 +1,9 @@
 //! Reading and writing schedule rows.
 //!
-//! Older releases must not fire schedules they don't understand. Cron and paused schedules are
-//! therefore *masked*: `next_at` and `interval_s` hold `i64::MAX`, and the real values are in the
-//! `masked_` columns (see `migrations/08_cron.sql`). Some rows also have their times
-//! *shifted* by a constant; see [`ScheduleInfo::stored_times`].
+//! - Cron and paused schedules are *masked*, so that the queries for due intervals never find them.
+//!   `next_at` and `interval_s` hold `i64::MAX`, and the real values are in the `masked_` columns.
+//! - 0.1.9 stores some cron schedules *shifted* into the far future, also during a rolling deploy.
+//!   We read such rows, but never write them. See `ScheduleInfo::unshifted`.
 
 use alkstore::engine::{CatchUp, ScheduleInfo};
 use const_format::formatcp;
@@ -84,14 +84,13 @@ pub(crate) async fn put(
     let settings = settings_values(schedule.settings);
     let is_masked = schedule.is_extended();
     let visible = |value| if is_masked { i64::MAX } else { value };
-    let (next_at, planned_at) = schedule.stored_times();
     let values = values![
         &*schedule.name,
         &*schedule.spec,
         visible(schedule.interval_s),
-        visible(next_at),
+        visible(schedule.next_at),
         is_masked.then_some(schedule.interval_s),
-        is_masked.then_some(next_at),
+        is_masked.then_some(schedule.next_at),
         schedule.fired_at,
         &*schedule.queue,
         &*schedule.payload,
@@ -99,7 +98,7 @@ pub(crate) async fn put(
         schedule.expires,
         schedule.zone.as_deref(),
         schedule.catch_up.map(CatchUp::name),
-        planned_at,
+        schedule.planned_at,
         i64::from(schedule.is_paused),
         i64::from(schedule.skips_while_live),
     ];

@@ -33,10 +33,6 @@ CREATE INDEX __alkstore_cancelled_jobs_kept ON __alkstore_cancelled_jobs (queue,
 
 CREATE INDEX __alkstore_cancelled_jobs_keys ON __alkstore_cancelled_jobs (queue, unique_key) WHERE unique_key IS NOT NULL;
 
-CREATE TRIGGER __alkstore_cancelled_job_added AFTER INSERT ON __alkstore_cancelled_jobs BEGIN
-    UPDATE __alkstore_meta SET value = 19 WHERE key = 'schema_version' AND value < 19;
-END;
-
 CREATE TRIGGER __alkstore_cancelled_run_gone AFTER DELETE ON __alkstore_cancelled_jobs WHEN old.run_id IS NOT NULL BEGIN
     INSERT INTO __alkstore_leave_run VALUES (old.run_id, old.id);
 END;
@@ -272,7 +268,6 @@ CREATE TABLE __alkstore_death_notices (
 CREATE TRIGGER __alkstore_death_notices_added AFTER INSERT ON __alkstore_death_notices BEGIN
     -- The payload of a notice is cast from text.
     SELECT RAISE(ABORT, 'alkstore: the encoding of the database must be UTF-8') WHERE CAST('a' AS BLOB) <> x'61';
-    UPDATE __alkstore_meta SET value = 15 WHERE key = 'schema_version' AND value < 15;
 END;
 
 CREATE TABLE __alkstore_done_jobs (
@@ -370,10 +365,6 @@ CREATE TABLE __alkstore_fan_ins (
     member_queue TEXT NOT NULL
 , run_id INTEGER);
 
-CREATE TRIGGER __alkstore_fan_in_added AFTER INSERT ON __alkstore_fan_ins BEGIN
-    UPDATE __alkstore_meta SET value = 16 WHERE key = 'schema_version' AND value < 16;
-END;
-
 CREATE TABLE __alkstore_group_checks (
     queue TEXT NOT NULL,
     group_key TEXT NOT NULL,
@@ -462,25 +453,6 @@ BEGIN
     INSERT OR IGNORE INTO __alkstore_ended_keys VALUES (old.queue, old.unique_key);
 END;
 
-CREATE TRIGGER __alkstore_job_joins_group AFTER UPDATE OF group_key ON __alkstore_jobs
-    WHEN new.group_key IS NOT NULL
-BEGIN
-    UPDATE __alkstore_jobs SET claim_expires_at = 'waiting', turn = NULL,
-        joins_at = CASE WHEN run_at > created_at THEN run_at ELSE -9223372036854775808 END
-    WHERE id = new.id;
-    INSERT INTO __alkstore_group_checks SELECT queue, group_key, joins_at, max(run_at, created_at)
-    FROM __alkstore_jobs WHERE id = new.id AND NOT EXISTS (SELECT 1 FROM __alkstore_group_checks
-        WHERE queue = new.queue AND group_key = new.group_key AND due_at = joins_at);
-    UPDATE __alkstore_meta SET value = 7 WHERE key = 'schema_version' AND value < 7;
-END;
-
-CREATE TRIGGER __alkstore_job_leaves_group AFTER UPDATE OF group_key ON __alkstore_jobs
-    WHEN old.group_key IS NOT NULL AND NOT EXISTS (SELECT 1 FROM __alkstore_group_checks
-        WHERE queue = old.queue AND group_key = old.group_key AND due_at = -9223372036854775808)
-BEGIN
-    INSERT INTO __alkstore_group_checks VALUES (old.queue, old.group_key, -9223372036854775808, new.created_at);
-END;
-
 CREATE TRIGGER __alkstore_grouped_job_gone AFTER DELETE ON __alkstore_jobs
     WHEN old.group_key IS NOT NULL AND NOT EXISTS (SELECT 1 FROM __alkstore_group_checks
         WHERE queue = old.queue AND group_key = old.group_key AND due_at = -9223372036854775808)
@@ -494,6 +466,30 @@ BEGIN
     UPDATE __alkstore_jobs SET joined_at = CASE WHEN new.place IS NOT NULL THEN old.created_at END WHERE id = new.id;
 END;
 
+CREATE TRIGGER __alkstore_job_replaced AFTER UPDATE OF payload ON __alkstore_jobs
+    WHEN new.run_id IS NOT NULL AND new.has_begun IS NULL
+BEGIN
+    DELETE FROM __alkstore_signals WHERE run_id = new.run_id AND number < 0;
+END;
+
+CREATE TRIGGER __alkstore_job_joins_group AFTER UPDATE OF group_key ON __alkstore_jobs
+    WHEN new.group_key IS NOT NULL
+BEGIN
+    UPDATE __alkstore_jobs SET claim_expires_at = 'waiting', turn = NULL,
+        joins_at = CASE WHEN run_at > created_at THEN run_at ELSE -9223372036854775808 END
+    WHERE id = new.id;
+    INSERT INTO __alkstore_group_checks SELECT queue, group_key, joins_at, max(run_at, created_at)
+    FROM __alkstore_jobs WHERE id = new.id AND NOT EXISTS (SELECT 1 FROM __alkstore_group_checks
+        WHERE queue = new.queue AND group_key = new.group_key AND due_at = joins_at);
+END;
+
+CREATE TRIGGER __alkstore_job_leaves_group AFTER UPDATE OF group_key ON __alkstore_jobs
+    WHEN old.group_key IS NOT NULL AND NOT EXISTS (SELECT 1 FROM __alkstore_group_checks
+        WHERE queue = old.queue AND group_key = old.group_key AND due_at = -9223372036854775808)
+BEGIN
+    INSERT INTO __alkstore_group_checks VALUES (old.queue, old.group_key, -9223372036854775808, new.created_at);
+END;
+
 CREATE TRIGGER __alkstore_fan_in_job_gone AFTER DELETE ON __alkstore_jobs
     WHEN coalesce(old.member_of, old.fan_in) IS NOT NULL
 BEGIN
@@ -504,8 +500,7 @@ BEGIN
             WHEN typeof(old.claim_expires_at) = 'integer' THEN 'done' ELSE 'cancelled'
         END, dead.last_error, CASE WHEN dead.id IS NOT NULL OR typeof(old.claim_expires_at) <> 'integer' THEN old.payload END,
         -- The handler of an expired job may run until its lease ends, and compensations wait for that.
-        CASE WHEN dead.last_error = 'expired' AND typeof(old.claim_expires_at) = 'integer'
-            AND (SELECT value >= 20 FROM __alkstore_meta WHERE key = 'schema_version') THEN CAST(old.claim_expires_at AS BLOB) END
+        CASE WHEN dead.last_error = 'expired' AND typeof(old.claim_expires_at) = 'integer' THEN CAST(old.claim_expires_at AS BLOB) END
     FROM __alkstore_fan_ins AS fan_in LEFT JOIN __alkstore_dead_jobs AS dead ON dead.id = old.id
     WHERE fan_in.id = old.member_of
         AND NOT EXISTS (SELECT 1 FROM __alkstore_ended_members WHERE fan_in = old.member_of AND job = old.id);
@@ -522,14 +517,7 @@ CREATE TRIGGER __alkstore_live_run_gone AFTER DELETE ON __alkstore_jobs WHEN old
     INSERT INTO __alkstore_leave_run VALUES (old.run_id, old.id);
     UPDATE __alkstore_ended_members SET output = CAST(max(old.claim_expires_at, coalesce(CAST(output AS INTEGER), 0)) AS BLOB)
     WHERE old.run_id <> old.id AND old.member_of IS NULL AND typeof(old.claim_expires_at) = 'integer'
-        AND job = old.run_id AND how IN ('dead', 'expired')
-        AND (SELECT value >= 20 FROM __alkstore_meta WHERE key = 'schema_version');
-END;
-
-CREATE TRIGGER __alkstore_job_replaced AFTER UPDATE OF payload ON __alkstore_jobs
-    WHEN new.run_id IS NOT NULL AND new.has_begun IS NULL
-BEGIN
-    DELETE FROM __alkstore_signals WHERE run_id = new.run_id AND number < 0;
+        AND job = old.run_id AND how IN ('dead', 'expired');
 END;
 
 CREATE TABLE __alkstore_last_job (
@@ -704,7 +692,6 @@ BEGIN
     UPDATE __alkstore_next_runs
     SET place = (SELECT max(coalesce((SELECT max(id) FROM __alkstore_jobs), 0), id) FROM __alkstore_last_job)
     WHERE queue = new.queue AND unique_key = new.unique_key;
-    UPDATE __alkstore_meta SET value = 7 WHERE key = 'schema_version' AND value < 7;
 END;
 
 CREATE TABLE __alkstore_offsets (
@@ -743,8 +730,6 @@ CREATE TABLE __alkstore_policies (
     next_claim_us INTEGER NOT NULL DEFAULT 0
 , group_rate INTEGER, group_period_ms INTEGER, resume_priority INTEGER, free_group_on_wait INTEGER NOT NULL DEFAULT 0, free_group_on_retry INTEGER NOT NULL DEFAULT 0) WITHOUT ROWID;
 
-CREATE TRIGGER __alkstore_policy_added AFTER INSERT ON __alkstore_policies BEGIN UPDATE __alkstore_meta SET value = 7 WHERE key = 'schema_version' AND value < 7; END;
-
 CREATE TRIGGER __alkstore_policy_keeps_order AFTER INSERT ON __alkstore_policies
     WHEN EXISTS (SELECT 1 FROM __alkstore_offsets WHERE consumer = new.queue AND by_key)
 BEGIN
@@ -755,20 +740,6 @@ CREATE TRIGGER __alkstore_order_outlasts_policy AFTER DELETE ON __alkstore_polic
     WHEN EXISTS (SELECT 1 FROM __alkstore_offsets WHERE consumer = old.queue AND by_key)
 BEGIN
     INSERT INTO __alkstore_policies (queue, group_limit, hold_on_dead) VALUES (old.queue, 1, 1);
-END;
-
-CREATE TRIGGER __alkstore_group_rate_added AFTER INSERT ON __alkstore_policies WHEN new.group_rate IS NOT NULL BEGIN
-    UPDATE __alkstore_meta SET value = 16 WHERE key = 'schema_version' AND value < 16;
-END;
-
-CREATE TRIGGER __alkstore_workflow_policy_added AFTER INSERT ON __alkstore_policies
-    WHEN new.resume_priority IS NOT NULL OR new.free_group_on_wait
-BEGIN
-    UPDATE __alkstore_meta SET value = 19 WHERE key = 'schema_version' AND value < 19;
-END;
-
-CREATE TRIGGER __alkstore_retry_policy_added AFTER INSERT ON __alkstore_policies WHEN new.free_group_on_retry BEGIN
-    UPDATE __alkstore_meta SET value = 22 WHERE key = 'schema_version' AND value < 22;
 END;
 
 CREATE TABLE __alkstore_queue_activity (
@@ -857,42 +828,6 @@ CREATE INDEX __alkstore_schedules_next ON __alkstore_schedules (next_at, name);
 
 CREATE INDEX __alkstore_schedules_unmasked ON __alkstore_schedules (next_at) WHERE masked_next_at IS NULL;
 
-CREATE TRIGGER __alkstore_masked_schedule_added AFTER INSERT ON __alkstore_schedules
-    WHEN new.masked_next_at IS NOT NULL
-BEGIN
-    UPDATE __alkstore_meta SET value = 8 WHERE key = 'schema_version' AND value < 8;
-END;
-
-CREATE TRIGGER __alkstore_masked_schedule_changed AFTER UPDATE ON __alkstore_schedules
-    WHEN new.masked_next_at IS NOT NULL
-BEGIN
-    UPDATE __alkstore_meta SET value = 8 WHERE key = 'schema_version' AND value < 8;
-END;
-
-CREATE TRIGGER __alkstore_schedule_backoff_added AFTER INSERT ON __alkstore_schedules
-    WHEN new.backoff_max_s IS NOT NULL
-BEGIN
-    UPDATE __alkstore_meta SET value = 5 WHERE key = 'schema_version' AND value < 5;
-END;
-
-CREATE TRIGGER __alkstore_schedule_backoff_changed AFTER UPDATE OF backoff_max_s ON __alkstore_schedules
-    WHEN new.backoff_max_s IS NOT NULL
-BEGIN
-    UPDATE __alkstore_meta SET value = 5 WHERE key = 'schema_version' AND value < 5;
-END;
-
-CREATE TRIGGER __alkstore_schedule_rules_added AFTER INSERT ON __alkstore_schedules
-    WHEN new.skips_while_live OR (new.zone IS NULL AND new.catch_up IS NOT NULL)
-BEGIN
-    UPDATE __alkstore_meta SET value = 14 WHERE key = 'schema_version' AND value < 14;
-END;
-
-CREATE TRIGGER __alkstore_schedule_rules_changed AFTER UPDATE ON __alkstore_schedules
-    WHEN new.skips_while_live OR (new.zone IS NULL AND new.catch_up IS NOT NULL)
-BEGIN
-    UPDATE __alkstore_meta SET value = 14 WHERE key = 'schema_version' AND value < 14;
-END;
-
 CREATE VIEW __alkstore_settle_key (queue, unique_key, now) AS
     SELECT NULL, NULL, NULL WHERE 0;
 
@@ -929,14 +864,6 @@ CREATE TABLE __alkstore_signals (
     PRIMARY KEY (run_id, number)
 );
 
-CREATE TRIGGER __alkstore_signal_added AFTER INSERT ON __alkstore_signals BEGIN
-    UPDATE __alkstore_meta SET value = 17 WHERE key = 'schema_version' AND value < 17;
-END;
-
-CREATE TRIGGER __alkstore_cancel_requested AFTER INSERT ON __alkstore_signals WHEN new.number < 0 BEGIN
-    UPDATE __alkstore_meta SET value = 19 WHERE key = 'schema_version' AND value < 19;
-END;
-
 CREATE TABLE __alkstore_steps (
     run_id INTEGER NOT NULL,
     number INTEGER NOT NULL,
@@ -949,10 +876,6 @@ CREATE TABLE __alkstore_steps (
     value BLOB,
     PRIMARY KEY (run_id, number)
 );
-
-CREATE TRIGGER __alkstore_step_added AFTER INSERT ON __alkstore_steps WHEN new.number = 1 BEGIN
-    UPDATE __alkstore_meta SET value = 17 WHERE key = 'schema_version' AND value < 17;
-END;
 
 CREATE TRIGGER __alkstore_step_suspends AFTER UPDATE OF suspended_by ON __alkstore_steps
     WHEN new.suspended_by IS NOT NULL

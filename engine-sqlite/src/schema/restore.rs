@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use rusqlite::{Connection, TransactionBehavior};
 
-use super::{BASE, NEWEST, meta, migrations};
+use super::{MIGRATED_VERSION, NEWEST, meta, migrations};
 use crate::error::{SqlError, SqlResult};
 
 /// Drops the views, and their triggers, left behind after our tables were dropped. Fails if some of
@@ -31,18 +31,22 @@ pub(super) fn drop_views(connection: &Connection) -> SqlResult<()> {
     Ok(())
 }
 
-/// Returns the last migration whose tables, columns, indexes and triggers all exist.
+/// Returns the last migration whose tables, columns, indexes and triggers all exist, apart from
+/// those that it dropped, which must be gone.
 pub(super) fn infer_revision(connection: &Connection) -> SqlResult<i64> {
     let found = objects(connection)?;
     let model = Connection::open_in_memory()?;
+    let mut expected = BTreeSet::new();
     let mut revision = None;
     for migration in migrations() {
         model.execute_batch(&migration.sql)?;
-        if objects(&model)?.is_subset(&found) {
+        let before = std::mem::replace(&mut expected, objects(&model)?);
+        let mut dropped = before.difference(&expected);
+        if expected.is_subset(&found) && !dropped.any(|object| found.contains(object)) {
             revision = Some(migration.version);
         }
     }
-    let is_later = revision == Some(NEWEST) && objects(&model)? != found;
+    let is_later = revision == Some(NEWEST) && expected != found;
     revision.filter(|_| !is_later).ok_or_else(|| {
         SqlError::new(
             "the table __alkstore_meta has no schema version, and the other tables are \
@@ -70,19 +74,12 @@ pub(crate) fn restore_rows(connection: &mut Connection) -> SqlResult<()> {
         return Ok(());
     }
     let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
-    insert_missing_rows(&transaction)?;
-    Ok(transaction.commit()?)
-}
-
-pub(super) fn insert_missing_rows(transaction: &Connection) -> SqlResult<()> {
-    // The no-op update fires the triggers that raise the version for any remaining schedules.
     transaction.execute_batch(&format!(
         "INSERT OR IGNORE INTO __alkstore_meta
-             VALUES ('schema_version', {BASE}), ('schema_revision', {NEWEST});
+             VALUES ('schema_version', {MIGRATED_VERSION}), ('schema_revision', {NEWEST});
          INSERT INTO __alkstore_last_job
              SELECT (SELECT coalesce(max(id), 0) FROM __alkstore_dead_jobs)
-             WHERE NOT EXISTS (SELECT 1 FROM __alkstore_last_job);
-         UPDATE __alkstore_schedules SET backoff_max_s = backoff_max_s"
+             WHERE NOT EXISTS (SELECT 1 FROM __alkstore_last_job)"
     ))?;
-    Ok(())
+    Ok(transaction.commit()?)
 }

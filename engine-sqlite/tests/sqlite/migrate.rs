@@ -1,11 +1,11 @@
 //! Databases of earlier releases.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use alkstore::engine::{
     ClaimId, Locks as _, Outcome, Queues as _, Schedules as _, Scope, Settlement,
 };
-use alkstore::{EnqueueOpts, JobState, Migrate, OnConflict, QueueOpts, ScheduleOpts};
+use alkstore::{EnqueueOpts, JobState, Migrate, OnConflict, QueueOpts};
 use alkstore_sqlite::SqliteOptions;
 use sqlx::Executor as _;
 
@@ -151,50 +151,6 @@ async fn a_tool_can_run_the_migrations_for_a_store_that_only_checks() {
         .expect("enqueued");
 }
 
-/// Earlier releases check only the version, and this one accepts later revisions.
-#[tokio::test]
-async fn revisions_leave_the_version_until_something_needs_them() {
-    let files = Files::new();
-    let (url, pool) = (files.database(), files.pool().await);
-    let run = async |sql: &str| {
-        let sql = sqlx::raw_sql(sqlx::AssertSqlSafe(sql.to_owned()));
-        pool.execute(sql).await.expect("the statements run");
-    };
-    let checking = || SqliteOptions::new().migrate(Migrate::Check);
-    let migrations = SqliteOptions::migrations();
-    for migration in migrations.iter().filter(|one| !one.is_additive) {
-        run(&migration.sql).await;
-    }
-    let error = checking()
-        .open(&url)
-        .await
-        .expect_err("revisions are missing");
-    assert!(
-        format!("{error:#}").contains("up to version 3,"),
-        "{error:#}"
-    );
-
-    let store = files.open().await;
-    let fact = async |name| store.stats().await.expect("statistics").facts[name];
-    let newest = migrations.last().expect("a migration").version;
-    assert_eq!(fact("schema_revision").await, newest);
-    let hour = Duration::from_secs(3600);
-    let slow = QueueOpts::default().backoff_base(hour);
-    for (opts, version) in [(slow.clone(), 3), (slow.backoff_max(hour), 5)] {
-        let opts = ScheduleOpts::default().queue_opts(opts);
-        store
-            .schedule("s", "@every 1h", "q", &1, opts)
-            .await
-            .expect("scheduled");
-        assert_eq!(fact("schema_version").await, version);
-    }
-
-    run("UPDATE __alkstore_meta SET value = 99 WHERE key = 'schema_revision'").await;
-    checking().open(&url).await.expect("a later revision");
-    files.open().await;
-    assert_eq!(fact("schema_revision").await, 99);
-}
-
 #[tokio::test]
 async fn a_database_of_each_revision_opens_after_its_tables_were_emptied() {
     let migrations = SqliteOptions::migrations();
@@ -214,7 +170,7 @@ async fn a_database_of_each_revision_opens_after_its_tables_were_emptied() {
             let newest = migrations.last().expect("a migration").version;
             assert_eq!(
                 (facts["schema_version"], facts["schema_revision"]),
-                (3, newest)
+                (crate::versions::LAST_RELEASE, newest)
             );
             let queue = store.queue("q", QueueOpts::default()).expect("a queue");
             for expected in 1..=2 {
@@ -230,63 +186,6 @@ async fn a_database_of_each_revision_opens_after_its_tables_were_emptied() {
         let error = SqliteOptions::new().open(&files.database()).await;
         let error = format!("{:#}", error.expect_err("its version is unknown"));
         assert!(error.contains("a later release"), "{error}");
-    }
-}
-
-#[tokio::test]
-async fn the_first_schedule_with_rules_raises_the_version() {
-    for is_cron in [true, false] {
-        let files = Files::new();
-        let store = files.open().await;
-        let version = async || store.stats().await.unwrap().facts["schema_version"];
-        let queue = store.queue("q", QueueOpts::default()).unwrap().typed();
-        let cron = || queue.job(&1).cron("s", "@daily", "UTC");
-        cron().await.unwrap();
-        assert_eq!(version().await, 8);
-        let schedule = match is_cron {
-            true => cron().skip_while_live(),
-            false => queue.job(&1).every("s", alkstore::HOUR),
-        };
-        schedule.await.unwrap();
-        assert_eq!(version().await, 14);
-    }
-}
-
-#[tokio::test]
-async fn the_first_cron_schedule_or_pause_raises_the_version() {
-    for is_cron in [true, false] {
-        let files = Files::new();
-        let store = files.open().await;
-        let version = async || store.stats().await.unwrap().facts["schema_version"];
-        store
-            .schedule("s", "@every 1h", "q", &1, ScheduleOpts::default())
-            .await
-            .unwrap();
-        store.run_schedule("s").await.unwrap();
-        store.resume_schedule("s").await.unwrap();
-        assert_eq!(version().await, 3);
-        if is_cron {
-            let queue = store.queue("q", QueueOpts::default()).unwrap();
-            queue
-                .typed()
-                .job(&1)
-                .cron("c", "@daily", "UTC")
-                .await
-                .unwrap();
-        } else {
-            store.pause_schedule("s").await.unwrap();
-        }
-        assert_eq!(version().await, 8);
-
-        // A process of an earlier release sets these columns when it registers the name.
-        let mut tx = store.begin_tx().await.unwrap();
-        let replace = sqlx::query("UPDATE __alkstore_schedules SET interval_s = 60, next_at = 5");
-        let error = replace
-            .execute(tx.connection())
-            .await
-            .unwrap_err()
-            .to_string();
-        assert!(error.contains("schedule_needs_a_later_release"), "{error}");
     }
 }
 
@@ -323,23 +222,34 @@ async fn a_database_whose_tables_were_dropped_opens_as_a_new_one() {
     run("DROP VIEW alkstore_users; DROP VIEW alkstore_enqueue");
 }
 
+/// 0.1.9 shifts such a schedule's times whenever it stores them.
 #[tokio::test]
-async fn a_runner_of_2176618_finds_only_the_specs_that_it_reads() {
+async fn shifted_times_are_read_but_never_written() {
     let files = Files::new();
     let store = files.open().await;
     let queue = store.queue("q", QueueOpts::default()).unwrap().typed();
-    for spec in ["0 17 */1 * sat-sun", "0 22 L * *", "0/5 22-2 * * ?"] {
-        let added = queue.job(&1).cron(spec, spec, "UTC");
-        added.await.unwrap();
-        store.pause_schedule(spec).await.unwrap();
-        store.resume_schedule(spec).await.unwrap();
-    }
-    // Its condition, with a clock in the year 9999, and with one that was set back to 1970.
-    let due = "SELECT group_concat(spec) FROM __alkstore_schedules
-         WHERE zone IS NOT NULL AND NOT is_paused AND (masked_next_at <= 253402300799 OR planned_at > 0)";
+    queue.job(&1).cron("s", "0 22 L * *", "UTC").await.unwrap();
+    let file = rusqlite::Connection::open(files.database()).unwrap();
+    let query = "SELECT masked_next_at FROM __alkstore_schedules";
+    let stored = || -> i64 { file.query_row(query, [], |row| row.get(0)).unwrap() };
+    let next_at = stored();
+    assert!(next_at < 1 << 40, "{next_at}");
+
+    let shift = "UPDATE __alkstore_schedules
+        SET masked_next_at = masked_next_at + (1 << 62), planned_at = planned_at - (1 << 62)";
+    file.execute_batch(shift).unwrap();
     let mut tx = store.begin_tx().await.unwrap();
-    let due = sqlx::query_scalar::<_, String>(due).fetch_one(tx.connection());
-    assert_eq!(due.await.unwrap(), "0 17 */1 * sat-sun");
+    for (due_by, expected) in [(next_at - 1, vec![]), (next_at, vec![next_at])] {
+        let scope = Scope::InTx(tx.connection());
+        let due = store
+            .engine()
+            .lock_cron_schedules(scope, due_by, next_at, 9);
+        let due = due.await.unwrap();
+        assert_eq!(Vec::from_iter(due.iter().map(|one| one.next_at)), expected);
+    }
+    tx.rollback().await.unwrap();
+    store.pause_schedule("s").await.unwrap();
+    assert_eq!(stored(), next_at);
 }
 
 #[test]

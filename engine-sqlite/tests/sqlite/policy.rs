@@ -1,8 +1,8 @@
-//! Policies over several processes, and beside earlier releases.
+//! Policies over several processes, and beside plain SQL.
 
 use alkstore::engine::{AttemptCounts, Operate as _};
 use alkstore::testing::Clock;
-use alkstore::{EnqueueOpts, HOUR, Policy, QueueOpts};
+use alkstore::{HOUR, QueueOpts};
 use alkstore_contract_tests::{Harness as _, crash};
 use alkstore_sqlite::{Sqlite, SqliteOptions};
 
@@ -27,25 +27,6 @@ async fn killed_and_suspended_processes_keep_the_limit_and_the_rate() {
 #[ignore = "started by another test of this module, in a process of its own"]
 async fn limited_process() {
     crash::limits::work(crash::open::<Sqlite>().await).await;
-}
-
-#[tokio::test]
-async fn the_first_policy_or_group_raises_the_version() -> alkstore::Result<()> {
-    let (plain, none) = (EnqueueOpts::default, Policy::default());
-    for (policy, opts, version) in [
-        (none, plain(), 3),
-        (none.limit(1), plain(), 7),
-        (none.group_rate(1, alkstore::SECOND), plain(), 16),
-        (none, plain().group("a"), 7),
-    ] {
-        let harness = SqliteHarness::new().await;
-        let store = harness.open().await;
-        let queue = store.queue("work", QueueOpts::default())?;
-        queue.set_policy(policy).await?;
-        queue.enqueue(&1, opts).await?;
-        assert_eq!(store.stats().await?.facts["schema_version"], version);
-    }
-    Ok(())
 }
 
 #[tokio::test]
@@ -78,13 +59,11 @@ async fn checks_of_a_job_that_is_put_off_go_with_it() -> alkstore::Result<()> {
 }
 
 #[tokio::test]
-async fn a_fan_in_raises_the_version_and_follows_the_ends_by_an_earlier_release()
--> alkstore::Result<()> {
+async fn a_fan_in_follows_members_that_were_deleted_with_plain_sql() -> alkstore::Result<()> {
     let harness = SqliteHarness::new().await;
     let store = harness.open().await;
     let queue = store.queue("work", QueueOpts::default())?.typed();
     let sent = queue.each(&[1, 2]).then(queue.job(&0)).send().await?;
-    assert_eq!(store.stats().await?.facts["schema_version"], 16);
     queue.claim_one("w").await?;
     let earlier = rusqlite::Connection::open(harness.database()).unwrap();
     earlier

@@ -98,7 +98,6 @@ async fn the_list_of_suspended_workflows_follows_an_older_release() -> Result {
     assert_eq!(app.suspended().await?, [requeued]);
     app.sql.execute_batch("DELETE FROM __alkstore_jobs")?;
     assert_eq!(app.entries()?, 0);
-    assert_eq!(app.store.stats().await?.facts["schema_version"], 17);
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! The views `alkstore_enqueue` and `alkstore_append`: loose types, conflict clauses and the version.
+//! The views `alkstore_enqueue` and `alkstore_append`: loose types and conflict clauses.
 
 use alkstore::QueueOpts;
 use rstest::rstest;
@@ -74,6 +74,4 @@ async fn conflict_clauses_and_loose_types_change_nothing(
         .iter()
         .map(|event| (event.offset, event.key.as_deref()));
     assert_eq!(Vec::from_iter(events), [(1, Some("7")), (2, Some("7"))]);
-    let version = "SELECT value FROM __alkstore_meta WHERE key = 'schema_version'";
-    assert_eq!(client.query_row(version, [], |row| row.get(0)), Ok(3));
 }

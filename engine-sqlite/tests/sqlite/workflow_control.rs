@@ -1,7 +1,7 @@
-//! Workflow control: the schema version, storage, other processes and SQL producers.
+//! Workflow control: storage, other processes and SQL producers.
 
 use alkstore::testing::Clock;
-use alkstore::worker::{Attempt, Failure, StepRetry};
+use alkstore::worker::{Attempt, Failure};
 use alkstore::{
     CancelOutcome, DAY, HOUR, JobState, OnConflict, Policy, QueueOpts, SignalName, Store,
     TypedQueue,
@@ -20,17 +20,6 @@ const GO: SignalName<i64> = SignalName::new("go");
 /// Runs the workflow that the payload names.
 async fn handler(mut run: Attempt<Queue>, task: String) -> std::result::Result<(), Failure> {
     match task.as_str() {
-        "succeed" | "fail" | "retry" => {
-            let retry = StepRetry::attempts(if task == "retry" { 2 } else { 1 }).backoff(HOUR);
-            let result = if task == "succeed" {
-                Ok(())
-            } else {
-                Err("declined".into())
-            };
-            run.try_step("charge", retry, async || result).await?.ok();
-        }
-        "continue" => return run.continue_with("wait").await,
-        "clean up" => drop(run.sleep("nap", HOUR).await),
         "loop" => {
             run.receive(GO, HOUR).await?;
             run.step("bill", async || Ok(1)).await?;
@@ -105,65 +94,6 @@ impl App {
         })?;
         Ok(counts.collect::<rusqlite::Result<_>>()?)
     }
-}
-
-#[rstest]
-#[case::requeue("requeue", 3)]
-#[case::deleted_job("cancel", 3)]
-#[case::signal("signal", 17)]
-#[case::successful_try("succeed", 17)]
-#[case::retry("retry", 19)]
-#[case::failed_step("fail", 19)]
-#[case::request("request", 19)]
-#[case::cancelled_step("clean up", 19)]
-#[case::kept_job("cancel and keep", 19)]
-#[case::continuation("continue", 19)]
-#[case::resume_priority("priority", 19)]
-#[case::free_group_on_wait("free group", 19)]
-#[tokio::test]
-async fn only_new_state_raises_the_version_of_a_database_and_its_copy(
-    #[case] action: &str,
-    #[case] version: i64,
-) -> Result {
-    let files = Files::new();
-    let app = App::open(&files, &Clock::stopped()).await?;
-    let workflow = app.queue.workflow(app.send(action).await?);
-    let policy = Policy::default();
-    match action {
-        "requeue" => _ = app.fail_and_requeue().await?,
-        "signal" => _ = workflow.signal(GO, &1).await?,
-        "cancel" => _ = workflow.request_cancel().await?,
-        "cancel and keep" => {
-            app.queue.set_policy(policy.keep_done(DAY)).await?;
-            workflow.request_cancel().await?;
-        }
-        "request" | "clean up" => {
-            app.drain().await?;
-            workflow.request_cancel().await?;
-            if action == "clean up" {
-                app.drain().await?;
-            }
-        }
-        "priority" => app.queue.set_policy(policy.resume_priority(0)).await?,
-        "free group" => {
-            app.queue
-                .set_policy(policy.group_limit(1).free_group_on_wait())
-                .await?
-        }
-        _ => app.drain().await?,
-    }
-
-    let target = Files::new();
-    let copy = target.open().await;
-    app.store
-        .copy_to(&copy, "source")
-        .await?
-        .finish(|_| {})
-        .await?;
-    for store in [&app.store, &copy] {
-        assert_eq!(store.stats().await?.facts["schema_version"], version);
-    }
-    Ok(())
 }
 
 #[tokio::test]

@@ -15,8 +15,7 @@ pub(crate) async fn migrate(database: &Database, migrate: &Migrate, output: &Out
         let sql = if open::is_postgres(url) {
             open::postgres_options(database).install_sql()?
         } else {
-            // New SQLite databases run every migration.
-            Vec::from_iter(SqliteOptions::migrations().iter().map(text)).join("\n")
+            SqliteOptions::install_sql()
         };
         output.print(&json!({ "sql": sql }), || sql.clone())?;
         return Ok(SUCCESS);

@@ -96,6 +96,43 @@ fn released_migrations_are_unchanged() -> Result<()> {
     Ok(())
 }
 
+/// What a migrated Postgres schema keeps, but a new one lacks. 0.1.9 refuses a schema without these functions, and
+/// dropping the triggers or the index would block sends. The triggers are those that call the first three functions.
+const LEFT_BY_MIGRATIONS: [&str; 13] = [
+    "EXECUTE FUNCTION alkstore.require_staged_events",
+    "alkstore.raise_version(",
+    "alkstore.raise_for_groups(",
+    "alkstore.require_version(",
+    "alkstore.require_policies(",
+    "alkstore.require_run_control(",
+    "alkstore.require_sagas(",
+    "alkstore.claim_gated(",
+    "alkstore.insert_keyed(",
+    "alkstore.read_events(",
+    "alkstore.insert_unique(",
+    "alkstore.end_unique(",
+    "unique_keys_ended",
+];
+
+/// Returns a migrated schema without the objects in [`LEFT_BY_MIGRATIONS`].
+fn without_leftovers(schema: &str) -> String {
+    let mut kept = Vec::new();
+    let (mut is_in_body, mut is_left) = (false, false);
+    for part in schema.split(";\n\n") {
+        // Only an object's first line counts, so that a function which calls a leftover one is still compared.
+        if !is_in_body {
+            let head = part.lines().next().unwrap_or("");
+            is_left = LEFT_BY_MIGRATIONS.iter().any(|name| head.contains(name));
+        }
+        // A function's body can contain the separator too.
+        is_in_body ^= part.matches("$function$").count() % 2 == 1;
+        if !is_left {
+            kept.push(part);
+        }
+    }
+    kept.join(";\n\n")
+}
+
 async fn schema(target: &Target) -> String {
     let objects = match target {
         Target::Postgres(database) => database.sql(include_str!("schema.sql")),
@@ -152,7 +189,8 @@ async fn assert_upgrades_match(current: &str, prefix: &str, create: fn() -> Targ
     assert!(stored.len() >= 4, "{stored:?}");
     for file in stored {
         let old = create().restore(&file);
-        assert_same(&old, &opened(&old).await?, current, &file);
+        let upgraded = without_leftovers(&opened(&old).await?);
+        assert_same(&old, &upgraded, current, &file);
     }
     Ok(())
 }
@@ -197,22 +235,15 @@ async fn the_postgres_migrations_create_the_functions_that_a_repair_does() -> Re
     for migration in PostgresOptions::new().migrations()? {
         database.sql(&migration.sql);
     }
-    let migrated = schema(&target).await;
-    let public = "SELECT string_agg(proname, ' ' ORDER BY proname) FROM pg_proc
-        WHERE pronamespace = 'alkstore'::regnamespace AND has_function_privilege('public', oid, 'EXECUTE')";
-    let granted = database.sql(public);
+    let migrated = without_leftovers(&schema(&target).await);
     let functions = database.sql(
         "SELECT string_agg(oid::regprocedure::text, ', ') FROM pg_proc
          WHERE pronamespace = 'alkstore'::regnamespace",
     );
     database.sql(&format!("DROP FUNCTION {functions} CASCADE"));
-    assert_same(
-        &target,
-        &opened(&target).await?,
-        &migrated,
-        "schema/functions",
-    );
-    assert_eq!(database.sql(public), granted);
+    // The functions' grants are part of the comparison.
+    let repaired = without_leftovers(&opened(&target).await?);
+    assert_same(&target, &repaired, &migrated, "schema/functions");
     Ok(())
 }
 
@@ -229,10 +260,10 @@ async fn a_postgres_install_and_the_migrations_agree_under_default_privileges() 
          ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC",
     );
     // The server's stamp depends on an OID, which differs between the two.
-    let state = "SELECT schema_version, sequencename, replace(last_value::text, alkstore.hash_server()::text, 'stamp')
+    let state = "SELECT revision, sequencename, replace(last_value::text, alkstore.hash_server()::text, 'stamp')
         FROM alkstore.schema_version, pg_sequences ORDER BY 2";
     database.sql(&migrations);
-    let migrated = schema(&target).await + &database.sql(state);
+    let migrated = without_leftovers(&schema(&target).await) + &database.sql(state);
     database.sql("DROP SCHEMA alkstore CASCADE");
     database.sql(&options.install_sql()?);
     let installed = schema(&target).await + &database.sql(state);
@@ -242,10 +273,15 @@ async fn a_postgres_install_and_the_migrations_agree_under_default_privileges() 
 
 #[test]
 fn the_cli_prints_the_current_schema() -> Result<()> {
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_alkstore"));
-    command.args("migrate --print --current --url postgres:// --schema shop".split(' '));
-    let printed = command.output().expect("the CLI runs").stdout;
-    let expected = PostgresOptions::new().schema("shop").install_sql()?;
-    assert!(String::from_utf8_lossy(&printed).trim() == expected.trim());
+    let postgres = PostgresOptions::new().schema("shop").install_sql()?;
+    for (database, expected) in [
+        ("postgres:// --schema shop", postgres),
+        ("app.db", SqliteOptions::install_sql()),
+    ] {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_alkstore"));
+        command.args(format!("migrate --print --current --url {database}").split(' '));
+        let printed = command.output().expect("the CLI runs").stdout;
+        assert!(String::from_utf8_lossy(&printed).trim() == expected.trim());
+    }
     Ok(())
 }

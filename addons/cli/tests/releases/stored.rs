@@ -6,18 +6,17 @@
 //! of 1658019.
 //!
 //! Databases and dumps are compressed with `gzip -9n`, and the tests name them without the `.gz`.
-//! Exports aren't compressed, because the frozen programs read them directly.
+//! Exports aren't compressed, so that they can be read and searched.
 
 mod branches;
 mod compensations;
 mod expected;
 mod jobs;
-mod sagas;
 mod target;
 mod workflow_control;
 mod workflows;
 
-use alkstore::{Result, StepKind};
+use alkstore::Result;
 use rstest::rstest;
 use serde_json::Value;
 
@@ -25,9 +24,8 @@ use self::branches::{finish_backoff, finish_branches};
 use self::compensations::finish_sagas;
 use self::expected::*;
 use self::jobs::{check_keys, check_plain, check_policies};
-use self::sagas::check_first_saga_call;
 pub(crate) use self::target::Target;
-use self::workflow_control::check_workflow_control;
+use self::workflow_control::{check_workflow_control, finish_payment};
 use self::workflows::{check_replays, check_suspended, check_workflows};
 
 /// Clock time for the files up to 2176618, which were all written in the preceding 24 hours.
@@ -44,6 +42,8 @@ const NOW_61A56EF: i64 = 1_798_810_710;
 const NOW_EEBF7CC: i64 = 1_799_033_310;
 /// Clock time for the files of 67d531c, about a minute after they were written.
 const NOW_67D531C: i64 = 1_799_100_590;
+/// Clock time for the files of a3e605c, about a minute after they were written.
+const NOW_A3E605C: i64 = 1_799_172_610;
 /// Length of the leases and delays in the files: twenty years.
 const LEASE: i64 = 630_720_000;
 /// Length of the leases and retentions in queues with a policy: nine years.
@@ -236,15 +236,26 @@ async fn the_postgres_data_of_67d531c_opens_whole_and_its_workflows_finish() -> 
     finish_backoff(target(), NOW_67D531C).await
 }
 
+/// These files have the same kinds of data as those of eebf7cc, and a workflow that has stored its
+/// step key. The databases also have the application's own tables.
 #[rstest]
-#[case::sqlite_20(Target::sqlite, "sqlite-c3c0658.db", 20)]
-#[case::postgres_26(Target::postgres, "postgres-c3c0658.sql", 26)]
+#[case::sqlite_22(Target::sqlite, "sqlite-a3e605c.db", "export-a3e605c.jsonl")]
+#[case::postgres_32(Target::postgres, "postgres-a3e605c.sql", "postgres-a3e605c.jsonl")]
+#[case::export_on_sqlite(Target::sqlite, "export-a3e605c.jsonl", "export-a3e605c.jsonl")]
+#[case::export_on_postgres(Target::postgres, "export-a3e605c.jsonl", "export-a3e605c.jsonl")]
 #[tokio::test]
-async fn c3c0658_can_use_its_data_until_the_first_saga_call(
+async fn the_data_of_a3e605c_opens_whole_and_keeps_its_step_keys(
     #[case] empty: fn() -> Target,
     #[case] file: &str,
-    #[case] saga_version: i64,
-    #[values(StepKind::Compensation, StepKind::Pivot)] first_call: StepKind,
+    #[case] export: &str,
 ) -> Result<()> {
-    check_first_saga_call(empty().restore(file), empty(), saga_version, first_call).await
+    let expected = records(export);
+    let target = || empty().load(file, NOW_A3E605C);
+    let copies = [target().await?, target().await?, target().await?];
+    check_workflows(copies, NOW_A3E605C, &expected).await?;
+    check_workflow_control(target().await?, NOW_A3E605C, &expected).await?;
+    finish_sagas(target().await?, NOW_A3E605C, &expected).await?;
+    finish_branches(target().await?, NOW_A3E605C).await?;
+    finish_backoff(target().await?, NOW_A3E605C).await?;
+    finish_payment(target().await?, NOW_A3E605C, &expected).await
 }

@@ -95,8 +95,8 @@ mod tests {
 
     use super::*;
 
-    /// Parses as 0.1.2 does, using `croner` without its extensions.
-    fn of_2176618(fields: [&str; 5]) -> Option<Cron> {
+    /// Parses with `croner` without its extensions, which defined the earliest stored schedules.
+    fn standard_cron(fields: [&str; 5]) -> Option<Cron> {
         let is_standard = |value: &str| {
             let is_name = value.len() == 3 && value.bytes().all(|byte| byte.is_ascii_alphabetic());
             let is_number = value.len() <= 2 && value.parse::<u8>().is_ok();
@@ -108,11 +108,11 @@ mod tests {
     }
 
     #[test]
-    fn a_spec_of_2176618_keeps_its_times_and_any_other_is_extended() {
+    fn a_standard_spec_keeps_its_times() {
         let values = "* * ? 0 1 2 06 7 12 23 31 59 sun SUN fri jul L 5L 1W 1#2";
         let values = Vec::from_iter(values.split(' '));
         let mut rng = fastrand::Rng::with_seed(crate::dials::seed().unwrap_or(1));
-        let mut counts = [0, 0];
+        let mut standard_specs = 0;
         for _ in 0..crate::dials::size(20_000, 200_000) {
             let mut text = values[rng.usize(..values.len())].to_owned();
             for _ in 0..rng.usize(..4) {
@@ -121,13 +121,14 @@ mod tests {
             }
             let mut fields = ["0,30", "5", ["*", "9"][rng.usize(..2)], "*", "*"];
             fields[rng.usize(..5)] = &text;
-            let old = of_2176618(fields);
+            let Some(old) = standard_cron(fields) else {
+                continue;
+            };
             let new = Expression::parse(&fields.join(" "));
-            let is_plain = new.as_ref().is_ok_and(|new| !new.is_extended());
-            assert_eq!(old.is_some(), is_plain, "{fields:?}");
-            counts[usize::from(is_plain)] += usize::from(new.is_ok());
-            // The meaning of `*/1` deliberately changed after 0.1.2.
-            if let (Some(old), Ok(new), false) = (old, new, text.starts_with("*/1")) {
+            let new = new.unwrap_or_else(|reason| panic!("{fields:?}: {reason}"));
+            standard_specs += 1;
+            // We deliberately differ from `croner` here: in a field of days, `*/1` means `*`.
+            if !text.starts_with("*/1") {
                 let start = Some(date(2024, 1, 25).at(0, 0, 0, 0));
                 let old = successors(start, |at| old.find_next_occurrence(at, false).ok());
                 let new = successors(start, |at| new.after(*at));
@@ -135,8 +136,8 @@ mod tests {
             }
         }
         assert!(
-            counts.iter().all(|count| *count > 1000) || !crate::dials::is_small(),
-            "{counts:?}"
+            standard_specs > 1000 || !crate::dials::is_small(),
+            "{standard_specs}"
         );
     }
 }

@@ -129,8 +129,8 @@ pub(super) fn gated(schema: &str) -> Statement {
 
 /// Calls the SQL function with the arguments of [`gated`], except that `queue` replaces `$2`.
 pub(super) fn claim_bounded(schema: &str, queue: &str) -> String {
-    // `fit_jobs` reads `free_slots` from a transaction-local setting, so that both functions keep the
-    // signatures that older releases call. Setting it inside an argument guarantees that this happens
+    // `fit_jobs` reads `free_slots` from a transaction-local setting, because `claim_bounded` has no
+    // such parameter. Setting it inside an argument guarantees that this happens
     // before the call. `claim_bounded` skips `fit_jobs` if `max_bytes` is NULL.
     let max_bytes = format!(
         "CASE WHEN $6::bigint IS NULL THEN $5::bigint

@@ -52,7 +52,7 @@ impl Purges {
 ///   whose key is being enqueued, because a rollback would bring back the key's row.
 /// - Deletes unique keys whose reservation has run out, except as in `schema/functions/dead_keys.sql`.
 /// - Looks among the oldest waiting jobs for follow-ups with no live members, and inserts their
-///   checks. An older release may have finished the last member without inserting one.
+///   checks. There is none if the last member was deleted with plain SQL.
 ///
 /// It returns the `expired` and `purged` counts, and whether there may be `more` to do.
 ///

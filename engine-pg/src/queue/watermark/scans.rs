@@ -23,9 +23,6 @@ fn late(sequence: &str) -> String {
     format!("coalesce(pg_sequence_last_value({sequence}::regclass), 0)")
 }
 
-/// What releases up to 0.1.6 pass instead of the server's stamp.
-const SERVER_START_MS: &str = "(date_part('epoch', pg_postmaster_start_time()) * 1000)::bigint";
-
 /// Converts a check's number, which comes from the job id sequence, to its UUID.
 fn check_id(number: &str) -> String {
     format!("lpad(to_hex(({number})::bigint), 32, '0')::uuid")
@@ -76,10 +73,10 @@ impl<'s> Scans<'s> {
 
     /// A condition that the watermarks are still valid: there has been no late job or server
     /// restart, and the clock isn't behind the mark.
-    fn are_valid(starts: &str, sequence: &str, servers: &str) -> String {
+    fn are_valid(starts: &str, sequence: &str, server: &str) -> String {
         let late = late(sequence);
         format!(
-            "coalesce({starts}::bigint[] <> '{{}}' AND {starts}[1] = {late} AND {starts}[2] IN ({servers}) AND {starts}[3] <= {NOW}, false)"
+            "coalesce({starts}::bigint[] <> '{{}}' AND {starts}[1] = {late} AND {starts}[2] IN ({server}) AND {starts}[3] <= {NOW}, false)"
         )
     }
 
@@ -106,11 +103,7 @@ impl<'s> Scans<'s> {
         levels := NULL;
     END IF;
     first_check := {}",
-            Self::are_valid(
-                "starts",
-                "{late_jobs}",
-                &format!("{{schema}}.server_stamp(), {SERVER_START_MS}")
-            ),
+            Self::are_valid("starts", "{late_jobs}", "{schema}.server_stamp()"),
             check_id(&format!("coalesce(starts[{}], 0)", Start::Check as u8))
         )
     }

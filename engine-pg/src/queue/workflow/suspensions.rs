@@ -12,10 +12,6 @@
 //! - `leave_run`, when the job finishes, dies or is cancelled.
 //!
 //! A page therefore skips at most one outdated row per running job.
-//!
-//! Release 0.1.3 calls the same functions, but has its own statements for making a job pending. If
-//! it does that before the handler reaches its wait, the row stays until a later attempt. Lists
-//! still skip the row, but counts include it.
 
 use alkstore::engine::Scope::AutoCommit;
 use alkstore::engine::{SuspendedPage, UnexpectedSignal};

@@ -50,8 +50,8 @@ END
 
 GRANT EXECUTE ON FUNCTION {schema}.fit_claim(bigint[], bigint, bigint) TO PUBLIC;
 
--- Called by `claim_bounded` and by earlier releases. `free_slots` arrives in a transaction-local
--- setting, so that both functions keep the signatures that running processes use.
+-- Called by `claim_bounded`. `free_slots` arrives in a transaction-local setting, because a new parameter
+-- would change the signature that the previous release calls during a rolling deploy.
 CREATE OR REPLACE FUNCTION {schema}.fit_jobs(ids bigint[], max_bytes bigint) RETURNS bigint[] LANGUAGE plpgsql STABLE AS {quote}
 DECLARE
     free_slots bigint := nullif(current_setting('alkstore.free_slots', true), '');

@@ -57,8 +57,7 @@ DECLARE
     item jsonb;
     job bigint;
 BEGIN
-    -- Test this function's own grant. If release 0.1.3 opens a restored schema, it only revokes the
-    -- default grant from the functions that it knows.
+    -- As in `enqueue`, this detects a restore without grants.
     IF has_function_privilege('public', {inner_quote}{schema}.apply(text){inner_quote}::regprocedure, 'EXECUTE') THEN
         PERFORM {schema}.check_producer('apply');
     END IF;

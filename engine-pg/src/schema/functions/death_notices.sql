@@ -1,13 +1,12 @@
 -- Dead job notices, which feed a queue's `deaths()` source.
 
--- Enqueues a dead job notice. As a trigger, it also covers jobs that die under older releases.
+-- Enqueues a dead job notice. As a trigger, it covers every statement and function in which a job can die.
 CREATE OR REPLACE FUNCTION {schema}.leave_notice() RETURNS trigger LANGUAGE plpgsql {planner} AS {quote}
 DECLARE
     notices record;
 BEGIN
-    -- Imported jobs get no notice. The name differs if an older release opened a renamed schema without
-    -- recreating this function, which it can only do if no queue uses notices.
-    IF TG_TABLE_SCHEMA <> {name} OR current_setting('alkstore.imports', true) = 'yes' THEN
+    -- Imported jobs get no notice.
+    IF current_setting('alkstore.imports', true) = 'yes' THEN
         RETURN NULL;
     END IF;
     SELECT * INTO notices FROM {schema}.death_notices WHERE queue = new.queue;

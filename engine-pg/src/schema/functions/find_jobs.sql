@@ -47,7 +47,6 @@ GRANT EXECUTE ON FUNCTION {schema}.lock_key(text, text, boolean), {schema}.debou
     {schema}.replace_job(bigint, text, {schema}.next_runs, bigint, bigint), {schema}.hold_job(bigint, text, text),
     {schema}.mark_skipped(bigint, bigint[], bigint[], bigint),
     {schema}.put_keyed({schema}.next_runs, text, bigint, boolean, boolean, bigint),
-    {schema}.insert_keyed(bigint, text, text, text, bigint, bytea, bigint, bigint, bigint, bigint, bigint, bigint, bigint, bigint, text, text, bigint),
     {schema}.end_job(bigint, text, bigint, text, bigint, bytea, bigint, boolean, boolean),
     {schema}.ack_plain(bigint, text, bigint[], bigint[]), {schema}.find_job(bigint), {schema}.find_key(text, text) TO PUBLIC;
 GRANT EXECUTE ON FUNCTION {schema}.put_keyed_serializable({schema}.next_runs, bigint),

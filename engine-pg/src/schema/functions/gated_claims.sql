@@ -318,19 +318,9 @@ BEGIN
 END
 {quote};
 
--- The entry point to `claim_bounded` for older releases.
-CREATE OR REPLACE FUNCTION {schema}.claim_gated(
-    clock_offset bigint, of_queue text, workers text[], totals bigint[], done int
-) RETURNS TABLE (job {schema}.jobs, step int, has_policy boolean, is_limited boolean) LANGUAGE plpgsql AS {quote}
-BEGIN
-    RETURN QUERY SELECT * FROM {schema}.claim_bounded(clock_offset, of_queue, workers, totals, NULL, done, NULL, NULL, false);
-END
-{quote};
-
 GRANT EXECUTE ON FUNCTION {schema}.set_queue_policy(bigint, {schema}.policies),
     {schema}.end_gated(bigint, {schema}.jobs, boolean), {schema}.fit_jobs(bigint[], bigint),
-    {schema}.claim_bounded(bigint, text, text[], bigint[], bigint, int, bigint[], bigint[], boolean),
-    {schema}.claim_gated(bigint, text, text[], bigint[], int) TO PUBLIC;
+    {schema}.claim_bounded(bigint, text, text[], bigint[], bigint, int, bigint[], bigint[], boolean) TO PUBLIC;
 GRANT EXECUTE ON FUNCTION {schema}.check_groups(bigint, text), {schema}.set_group_rate(bigint, {schema}.group_rates),
     {schema}.check_rated_groups(numeric, {schema}.group_rates, numeric), {schema}.park_retries(bigint, bigint[]),
     {schema}.charge_groups(numeric, {schema}.group_rates, bigint[], text[]), {schema}.drop_bookmarks({schema}.bookmarks) TO PUBLIC;

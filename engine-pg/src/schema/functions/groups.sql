@@ -9,27 +9,6 @@
 -- stores a position (`place`) and lists the open jobs before it. Every other job that is open, or
 -- waiting without a delay, must be at or after either that position or some check's `first_place`.
 
--- Raises the schema version when the first grouped or done job is stored. It inserts a dummy check
--- with an empty queue name to fire a deferred trigger, so the version row is only locked at commit.
-CREATE OR REPLACE FUNCTION {schema}.require_policies() RETURNS boolean LANGUAGE plpgsql AS {quote}
-BEGIN
-    IF EXISTS (SELECT FROM {schema}.schema_version WHERE version < 10) THEN
-        INSERT INTO {schema}.group_checks VALUES ('', gen_random_uuid(), 0, 0);
-    END IF;
-    RETURN true;
-END
-{quote};
-CREATE OR REPLACE FUNCTION {schema}.raise_for_groups() RETURNS trigger
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {quote}
-BEGIN
-    -- `require_run_control` passes a higher version in `due_at`.
-    PERFORM {schema}.require_version(greatest(10, new.due_at));
-    DELETE FROM {schema}.group_checks WHERE queue = '' AND group_key = new.group_key;
-    RETURN NULL;
-END
-{quote};
-REVOKE ALL ON FUNCTION {schema}.raise_for_groups() FROM PUBLIC;
-
 -- Parks an existing job in a group, and inserts a check.
 CREATE OR REPLACE FUNCTION {schema}.join_group(job bigint, name text, first_id bigint)
 RETURNS void LANGUAGE plpgsql {planner} AS {quote}
@@ -40,7 +19,7 @@ BEGIN
         WHERE id = job RETURNING queue, group_key, joins_at, greatest(run_at, created_at), coalesce(place, id)
     )
     INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
-    SELECT * FROM parked WHERE {schema}.require_policies();
+    SELECT * FROM parked;
 END
 {quote};
 
@@ -280,5 +259,5 @@ BEGIN
 END
 {quote};
 
-GRANT EXECUTE ON FUNCTION {schema}.require_policies(), {schema}.join_group(bigint, text, bigint), {schema}.mark_groups(text, jsonb),
+GRANT EXECUTE ON FUNCTION {schema}.join_group(bigint, text, bigint), {schema}.mark_groups(text, jsonb),
     {schema}.open_groups(bigint, text, bigint, boolean, bigint, uuid, boolean) TO PUBLIC;

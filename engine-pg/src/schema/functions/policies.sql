@@ -15,7 +15,7 @@ END
 
 -- Stores a queue's per-group rate, or deletes it if `claims` is null. Call `set_queue_policy`
 -- first, with `interval_us` set if the queue has either kind of rate. The two are separate because
--- older releases depend on the row type of `policies`.
+-- processes pass a whole row of `policies`, so a new column would break them during a rolling deploy.
 CREATE OR REPLACE FUNCTION {schema}.set_group_rate(now bigint, given {schema}.group_rates)
 RETURNS boolean LANGUAGE plpgsql {planner} AS {quote}
 DECLARE
@@ -87,8 +87,6 @@ CREATE OR REPLACE FUNCTION {schema}.set_retry_policy(of_queue text, frees_group 
 BEGIN
     IF frees_group THEN
         INSERT INTO {schema}.workflow_policies VALUES (of_queue, NULL, false, true) ON CONFLICT (queue) DO UPDATE SET free_group_on_retry = true;
-        -- Raises the schema version at commit; see `require_policies`.
-        INSERT INTO {schema}.group_checks VALUES ('', gen_random_uuid(), 28, 0);
     END IF;
     RETURN true;
 END

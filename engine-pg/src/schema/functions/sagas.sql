@@ -3,16 +3,6 @@
 --
 -- A saga's state is a header of its job, so the job's row lock orders a step against a deletion.
 
--- Raises the schema version at commit, like `require_run_control`.
-CREATE OR REPLACE FUNCTION {schema}.require_sagas() RETURNS boolean LANGUAGE plpgsql AS {quote}
-BEGIN
-    IF EXISTS (SELECT FROM {schema}.schema_version WHERE version < 26) THEN
-        INSERT INTO {schema}.group_checks VALUES ('', gen_random_uuid(), 26, 0);
-    END IF;
-    RETURN true;
-END
-{quote};
-
 -- Saves a compensation or pivot, and returns a `state` like that of `save_step`.
 CREATE OR REPLACE FUNCTION {schema}.save_saga_step(
     now bigint, of_queue text, job bigint, claims bigint, nth bigint, its_name text, its_kind text, given bytea, new_headers text
@@ -36,7 +26,6 @@ BEGIN
     WHERE stored.ended_at IS NULL AND excluded.value IS NOT NULL;
     -- Write the row even if it doesn't change, so that a rollback with an older snapshot fails instead of missing this step.
     UPDATE {schema}.jobs SET headers = new_headers WHERE id = job;
-    PERFORM {schema}.require_sagas();
     IF given IS NULL THEN
         RETURN 'waits';
     END IF;
@@ -100,20 +89,20 @@ END
 {quote};
 
 -- Returns the `output` of a claimed member that is deleted or expires. Only done members have a result, so the
--- others use this column for the end of their lease, until which their handler may be running. Older releases
--- would report that as a result, so it is only stored once they can't open the schema.
+-- others use this column for the end of their lease, until which their handler may be running.
+--
+-- The body must name the schema. Otherwise 0.1.9 concludes that the schema was renamed, and refuses it.
 CREATE OR REPLACE FUNCTION {schema}.encode_lease(lease_end bigint) RETURNS bytea LANGUAGE plpgsql AS {quote}
-BEGIN
+DECLARE
     -- A saturated lease is capped, so that `after_leases` can add a second.
-    RETURN (
-        SELECT convert_to(least(lease_end, {opened} - 1)::text, 'UTF8') FROM {schema}.schema_version
-        WHERE version >= 26 AND lease_end NOT IN ({opened}, {waiting})
-    );
+    capped {schema}.jobs.claim_expires_at%TYPE := least(lease_end, {opened} - 1);
+BEGIN
+    RETURN CASE WHEN lease_end NOT IN ({opened}, {waiting}) THEN convert_to(capped::text, 'UTF8') END;
 END
 {quote};
 
 -- Tells `leave_run` that a requeued job's handler has ended, so that nothing waits for its lease. Always returns true.
--- Unmarked jobs cause a wait, so deletions by older releases stay safe.
+-- Unmarked jobs cause a wait, which is the safe choice for any other kind of deletion.
 CREATE OR REPLACE FUNCTION {schema}.mark_settled(job_id bigint, its_run bigint) RETURNS boolean
 LANGUAGE plpgsql {generic_planner} AS {quote}
 DECLARE
@@ -160,7 +149,6 @@ DECLARE
     moved bigint;
     children bigint := 0;
 BEGIN
-    PERFORM {schema}.require_sagas();
     UPDATE {schema}.jobs SET headers = new_headers WHERE id = job_id;
     IF NOT FOUND THEN
         UPDATE {schema}.dead_jobs SET headers = new_headers
@@ -206,7 +194,7 @@ BEGIN
 END
 {quote};
 
-GRANT EXECUTE ON FUNCTION {schema}.require_sagas(),
+GRANT EXECUTE ON FUNCTION
     {schema}.save_saga_step(bigint, text, bigint, bigint, bigint, text, text, bytea, text), {schema}.lock_run(text, bigint),
     {schema}.await_members(bigint, bigint), {schema}.roll_back_run(bigint, bigint, text, bigint[], bigint[], bigint[], boolean),
     {schema}.encode_lease(bigint), {schema}.after_leases(bigint), {schema}.begin_if_signalled(bigint, bigint),

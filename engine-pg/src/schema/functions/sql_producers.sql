@@ -195,9 +195,8 @@ BEGIN
     ELSIF octet_length(convert_to(key, 'UTF8')) NOT BETWEEN 1 AND 1048576 THEN
         PERFORM {schema}.refuse_argument('key', 'have between 1 byte and 1 MiB');
     END IF;
-    INSERT INTO {schema}.staged_events (created_at, stream, key, headers, payload, raises_version)
-    VALUES (floor(date_part('epoch', clock_timestamp())), wanted, key, {schema}.headers_argument(headers),
-        body, EXISTS (SELECT FROM {schema}.schema_version WHERE version < 8))
+    INSERT INTO {schema}.staged_events (created_at, stream, key, headers, payload)
+    VALUES (floor(date_part('epoch', clock_timestamp())), wanted, key, {schema}.headers_argument(headers), body)
     RETURNING id <= (
         SELECT staged_mark FROM {schema}.streams
         WHERE hashtextextended(name, 0) = hashtextextended(wanted, 0) AND name IS NOT DISTINCT FROM wanted
@@ -214,13 +213,13 @@ BEGIN
 END
 {quote};
 
--- Raises the schema version on the first append, because older releases would miss staged events.
--- The trigger is deferred so that the version row is only locked at commit.
+-- Does nothing. It is the private function whose grant `enqueue` and `append` test; see `check_producer`. Migrated
+-- schemas also have a trigger that calls it. `rights.rs` recognizes our functions by the schema's name in their body.
 CREATE OR REPLACE FUNCTION {schema}.require_staged_events() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {quote}
 BEGIN
-    PERFORM {schema}.require_version(8);
     RETURN NULL;
+    PERFORM {schema}.latest_migration();
 END
 {quote};
 

@@ -12,15 +12,6 @@ BEGIN
 END
 {quote};
 
--- Only older releases call this.
-CREATE OR REPLACE FUNCTION {schema}.read_events(wanted text, after bigint, max_rows bigint)
-RETURNS TABLE ("offset" bigint, key text, payload bytea, created_at bigint, headers text) LANGUAGE plpgsql AS {quote}
-#variable_conflict use_column
-BEGIN
-    RETURN QUERY SELECT "offset", key, payload, created_at, headers FROM {schema}.read_stamped_events(wanted, after, max_rows);
-END
-{quote};
-
 -- Returns the transaction ids that wrote a stream's first `max_rows` staged events. A null
 -- `max_rows` means no limit. A non-null `of_writer` restricts the search to that transaction.
 CREATE OR REPLACE FUNCTION {schema}.staged_writers(wanted text, of_writer xid8, max_rows bigint)
@@ -117,7 +108,7 @@ BEGIN
 END
 {quote};
 
-GRANT EXECUTE ON FUNCTION {schema}.read_events(text, bigint, bigint), {schema}.staged_writers(text, xid8, bigint),
+GRANT EXECUTE ON FUNCTION {schema}.staged_writers(text, xid8, bigint),
     {schema}.may_have_staged(text), {schema}.take_offsets(text, bigint, boolean, boolean),
     {schema}.hold_offset(text, text), {schema}.find_attempts(text, text), {schema}.read_stamped_events(text, bigint, bigint) TO PUBLIC;
 

@@ -86,7 +86,7 @@ BEGIN
     IF run.group_key IS NOT NULL THEN
         INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
         SELECT queue, group_key, {joins_at}, greatest(run_at, created_at), coalesce(place, job)
-        FROM (SELECT run.*) AS given WHERE {schema}.require_policies();
+        FROM (SELECT run.*) AS given;
     END IF;
     -- The job may sort before a watermark, where claims start scanning.
     IF run.group_key IS NULL AND run.run_at < now OR run.expires_at <= now OR {took_long} THEN
@@ -678,21 +678,5 @@ BEGIN
         END IF;
         RETURN;
     END LOOP;
-END
-{quote};
-
--- The entry point for version 0.1.2. It disables notes, which that version's reads wouldn't apply.
-CREATE OR REPLACE FUNCTION {schema}.insert_keyed(
-    now bigint, policy text, queue text, key text, unique_for_s bigint, payload bytea, run_at bigint,
-    priority bigint, expires_at bigint, visibility_timeout_s bigint, max_attempts bigint,
-    backoff_base_s bigint, dead_letter_retention_s bigint, backoff_max_s bigint, headers text,
-    new_group text, new_place bigint,
-    OUT id bigint, OUT outcome text, OUT wakes boolean
-) LANGUAGE plpgsql AS {quote}
-BEGIN
-    SELECT * INTO id, outcome, wakes FROM {schema}.put_keyed(ROW(
-        priority, run_at, max_attempts, now, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
-        dead_letter_retention_s, queue, key, headers, payload, new_group, new_place
-    ), policy, unique_for_s, false, true);
 END
 {quote};

@@ -4,17 +4,6 @@
 -- way. Both are stored under the workflow's id, which survives a death, a requeue and a
 -- continuation. A sender therefore locks no row, and may act on an outdated snapshot.
 
--- Raises the schema version at commit, like `require_policies`. Triggers on `steps` and `jobs`
--- would slow down every write to those tables.
-CREATE OR REPLACE FUNCTION {schema}.require_run_control() RETURNS boolean LANGUAGE plpgsql AS {quote}
-BEGIN
-    IF EXISTS (SELECT FROM {schema}.schema_version WHERE version < 25) THEN
-        INSERT INTO {schema}.group_checks VALUES ('', gen_random_uuid(), 25, 0);
-    END IF;
-    RETURN true;
-END
-{quote};
-
 -- The body of `find_run`. STABLE gives all lookups one snapshot, so that we can't miss a job that
 -- moves between tables. See `forget_run` for the ranges.
 CREATE OR REPLACE FUNCTION {schema}.find_run_in_snapshot(
@@ -106,7 +95,6 @@ END
 CREATE OR REPLACE FUNCTION {schema}.store_cancel_request(now bigint, of_queue text, workflow_id bigint)
 RETURNS boolean LANGUAGE plpgsql AS {quote}
 BEGIN
-    PERFORM {schema}.require_run_control();
     IF (CASE WHEN {schema}.announce_sender(of_queue, workflow_id) THEN {schema}.store_findable_request(now, of_queue, workflow_id) END) THEN
         RETURN true;
     END IF;
@@ -195,7 +183,7 @@ BEGIN
     WITH gone AS (DELETE FROM {schema}.steps WHERE run_id = workflow_id RETURNING fan_in)
     SELECT array_agg(fan_in) INTO joins FROM gone WHERE fan_in IS NOT NULL;
     DELETE FROM {schema}.suspensions WHERE run_id = workflow_id;
-    PERFORM {schema}.release_joins(now, joins), {schema}.require_run_control();
+    PERFORM {schema}.release_joins(now, joins);
     UPDATE {schema}.jobs SET {to_pending}, payload = new_payload, headers = new_headers, run_at = now,
         attempts = 0, released = released + attempts, last_error = NULL, errors = NULL, progress = NULL
     WHERE id = job;
@@ -215,7 +203,7 @@ BEGIN
 END
 {quote};
 
-GRANT EXECUTE ON FUNCTION {schema}.require_run_control(), {schema}.release_joins(bigint, bigint[]),
+GRANT EXECUTE ON FUNCTION {schema}.release_joins(bigint, bigint[]),
     {schema}.store_signal(bigint, text, bigint, bigint, text, bytea), {schema}.store_cancel_request(bigint, text, bigint),
     {schema}.find_run_in_snapshot(bigint, text, bigint),
     {schema}.find_run(bigint, text, bigint), {schema}.find_run_by_key(text, text), {schema}.link_dead_job(bigint),

@@ -92,7 +92,6 @@ BEGIN
         SELECT ended_at IS NOT NULL, value, deadline, {cancel_requested_at} IS NOT NULL
         INTO has_ended, result, until, must_cancel FROM {schema}.steps WHERE run_id = workflow_id AND number = nth;
     ELSIF its_kind IN ('retry', 'failed', 'cancelled') THEN
-        PERFORM {schema}.require_run_control();
         DELETE FROM {schema}.signals WHERE its_kind = 'cancelled' AND run_id = workflow_id AND number < 0;
         SELECT deadline INTO until FROM {schema}.steps WHERE run_id = workflow_id AND number = nth AND ended_at IS NULL;
         IF FOUND THEN

@@ -79,7 +79,7 @@ async fn concurrent_opens_create_one_schema() {
     assert_eq!(database.sql("SELECT count(*) FROM alkstore.jobs"), "20");
     assert_eq!(
         database.sql("SELECT version FROM alkstore.schema_version"),
-        "4"
+        crate::migration::newest().to_string()
     );
 }
 

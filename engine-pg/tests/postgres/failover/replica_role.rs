@@ -4,7 +4,6 @@ use alkstore::{OnConflict, Store};
 use alkstore_contract_tests::postgres_server::{Database, PostgresServer, ServerOptions};
 use alkstore_postgres::{Postgres, PostgresOptions};
 
-use crate::schema::first_uses::{VERSIONS, use_feature};
 use crate::stream::staged_sessions::{begin, run};
 use crate::support::{database, enqueue, eventually, open, queue};
 
@@ -13,7 +12,6 @@ const ENABLE_NOTICES: &str =
     "INSERT INTO alkstore.death_notices VALUES (300, 3, 5, NULL, NULL, 'work')";
 const NOTICES: &str = "SELECT count(*) FROM alkstore.jobs WHERE queue = 'work:deaths'";
 const SIGNALS: &str = "SELECT count(*) FROM alkstore.signals";
-const VERSION: &str = "SELECT version FROM alkstore.schema_version";
 
 /// Fails a grouped job that has a signal, and returns its id.
 async fn fail_a_workflow(database: &Database<'_>, store: &Store<Postgres>) -> i64 {
@@ -33,7 +31,6 @@ async fn triggers_fire_in_the_stores_sessions() {
     let store = open(&database).await;
     let id = fail_a_workflow(&database, &store).await;
     assert_eq!(database.sql(NOTICES), "1");
-    assert_eq!(database.sql(VERSION), "21");
     let work = queue(&store, "work");
     work.requeue(id).await.unwrap().unwrap();
     let job = work.claim_one("w").await.unwrap().unwrap();
@@ -53,11 +50,22 @@ async fn triggers_fire_in_the_applications_sessions() {
     let job = enqueue(&work, 1).await;
     let mut session = begin(&database.url(), "").await;
     run(&mut session, REPLICA).await;
-    for version in VERSIONS {
-        use_feature(&store, &mut session, version, job).await;
-        run(&mut session, "COMMIT AND CHAIN").await;
-        assert_eq!(database.sql(VERSION), version.to_string());
-    }
+    let workflow = work.clone().typed::<i64>().workflow(job);
+    let _ = workflow
+        .signal_untyped_tx(&mut store.join_tx(&mut session), "paid", &())
+        .await
+        .unwrap();
+    run(&mut session, "COMMIT AND CHAIN").await;
+    assert_eq!(database.sql(SIGNALS), "1");
+    // Only a deferred trigger deletes the signals of a workflow that is gone.
+    database.sql("UPDATE alkstore.jobs SET run_id = id");
+    assert!(
+        work.cancel_tx(&mut store.join_tx(&mut session), job)
+            .await
+            .unwrap()
+    );
+    run(&mut session, "COMMIT AND CHAIN").await;
+    assert_eq!(database.sql(SIGNALS), "0");
 
     database.sql(ENABLE_NOTICES);
     work.typed()

@@ -5,6 +5,7 @@ use alkstore::{JobState, Migrate};
 use alkstore_postgres::PostgresOptions;
 
 use super::create_revision;
+use super::versions::{migrated, versions};
 use crate::support::{assert_works, empty_database, open, open_with, queue};
 
 /// Rows of every kind, as version 1 wrote them.
@@ -38,8 +39,7 @@ async fn rows_of_version_1_survive() {
     create_revision(&database, 1);
     database.sql(ROWS);
     let store = open(&database).await;
-    let version = "SELECT version FROM alkstore.schema_version";
-    assert_eq!(database.sql(version), "4");
+    assert_eq!(versions(&database), migrated());
 
     let work = queue(&store, "work");
     // A process of the old release claimed it.

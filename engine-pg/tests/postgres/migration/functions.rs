@@ -3,6 +3,7 @@
 use alkstore::{EnqueueOpts, EnqueueOutcome, Migrate, OnConflict, Store};
 use alkstore_postgres::PostgresOptions;
 
+use super::LAST_RELEASE;
 use crate::support::{assert_works, empty_database, open, open_with, queue};
 
 /// Functions contain the name of their schema, and a copy of the tables has none.
@@ -12,7 +13,7 @@ async fn functions_are_those_of_their_schema() {
     open(&database).await.close().await;
     for change in [
         "ALTER SCHEMA alkstore RENAME TO renamed; CREATE SCHEMA alkstore",
-        "DROP FUNCTION renamed.end_unique, renamed.insert_unique",
+        "DROP FUNCTION renamed.end_key, renamed.put_keyed",
     ] {
         database.sql(change);
         let store = open_with(&database, PostgresOptions::new().schema("renamed")).await;
@@ -34,16 +35,17 @@ async fn functions_are_those_of_their_schema() {
 }
 
 /// Another body of a function, as an earlier or a later release would leave it.
-const OTHER_BODY: &str = "CREATE OR REPLACE FUNCTION alkstore.require_policies() RETURNS boolean
-    LANGUAGE sql AS 'SELECT false FROM \"alkstore\".schema_version'";
-const IS_OWN_BODY: &str = "SELECT alkstore.require_policies()::int";
+const OTHER_BODY: &str =
+    "CREATE OR REPLACE FUNCTION alkstore.set_retry_policy(of_queue text, frees_group boolean)
+    RETURNS boolean LANGUAGE sql AS 'SELECT false FROM \"alkstore\".schema_version'";
+const IS_OWN_BODY: &str = "SELECT alkstore.set_retry_policy('q', false)::int";
 
 #[tokio::test]
 async fn an_open_replaces_other_bodies_and_keeps_the_grants() {
     let database = empty_database();
     let store = open(&database).await;
     database.sql(OTHER_BODY);
-    database.sql("REVOKE ALL ON FUNCTION alkstore.require_policies FROM PUBLIC");
+    database.sql("REVOKE ALL ON FUNCTION alkstore.set_retry_policy FROM PUBLIC");
     open_with(&database, PostgresOptions::new().migrate(Migrate::Check)).await;
     assert_eq!(database.sql(IS_OWN_BODY), "0");
 
@@ -53,8 +55,7 @@ async fn an_open_replaces_other_bodies_and_keeps_the_grants() {
         .unwrap();
     open(&database).await;
     assert_eq!(database.sql(IS_OWN_BODY), "1");
-    let is_public =
-        "SELECT has_function_privilege('public', 'alkstore.require_policies()', 'EXECUTE')::int";
+    let is_public = "SELECT has_function_privilege('public', 'alkstore.set_retry_policy(text, boolean)', 'EXECUTE')::int";
     assert_eq!(database.sql(is_public), "0");
     tx.commit().await.unwrap();
 }
@@ -84,11 +85,11 @@ async fn a_function_that_cannot_be_replaced_does_not_stop_a_migration() {
     database.sql(&format!(
         "CREATE ROLE {role} LOGIN PASSWORD 'secret'; CREATE SCHEMA alkstore AUTHORIZATION {role}"
     ));
-    for migration in &PostgresOptions::new().migrations().unwrap()[..4] {
+    for migration in &PostgresOptions::new().migrations().unwrap()[..LAST_RELEASE] {
         database.sql(&format!("SET ROLE {role}; {}", migration.sql));
     }
     database.sql(
-        "UPDATE pg_proc SET prosrc = prosrc || ' ', proowner = current_user::regrole WHERE proname = 'end_unique'",
+        "UPDATE pg_proc SET prosrc = prosrc || ' ', proowner = current_user::regrole WHERE proname = 'refuse_argument'",
     );
     let warnings = crate::logs::Logs::warnings();
     let url = database

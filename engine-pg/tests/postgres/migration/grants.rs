@@ -48,8 +48,6 @@ async fn rights_survive_a_migration() {
         .schedule("capped", "@every 1h", "q", &1, opts)
         .await
         .unwrap();
-    let version = "SELECT version FROM alkstore.schema_version";
-    assert_eq!(database.sql(version), "6");
     store.close().await;
     database.sql(&format!("DROP OWNED BY {role}; DROP ROLE {role}"));
 }

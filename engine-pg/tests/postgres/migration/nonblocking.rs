@@ -1,4 +1,4 @@
-//! Migration 32 takes no lock that blocks sends or claims, whoever applies it.
+//! The migrations after 31 take no lock that blocks sends or claims, whoever applies them.
 
 use alkstore::{Migrate, Store};
 use alkstore_contract_tests::postgres_server::Database;
@@ -6,12 +6,14 @@ use alkstore_postgres::PostgresOptions;
 use rstest::rstest;
 use sqlx::PgConnection;
 
-use super::create_revision;
+use super::versions::{migrated, versions};
+use super::{LAST_RELEASE, create_revision};
 use crate::stream::staged_sessions::{begin, run};
 use crate::support::{assert_works, empty_database, open, poll_sql, soon};
 
 const REVISION: &str = "SELECT revision FROM alkstore.schema_version ORDER BY version DESC LIMIT 1";
-const SEND: &str = "SELECT alkstore.enqueue('other', 1), alkstore.append('others', 1)";
+const SEND: &str = "SELECT alkstore.enqueue('other', 1), alkstore.append('others', 1),
+    alkstore.enqueue('other', 1, group_key => 'g')";
 pub(super) const WAITING: &str = "SELECT count(*) FROM pg_locks WHERE NOT granted
     AND database = (SELECT oid FROM pg_database WHERE datname = current_database())";
 
@@ -26,9 +28,12 @@ async fn upgrade(database: &Database<'_>, applied: Applied) {
         Applied::ByLibrary => open(database).await.close().await,
         Applied::AsPrinted => {
             let migrations = PostgresOptions::new().migrations().unwrap();
-            let mut tool = begin(&database.url(), "").await;
-            run(&mut tool, &migrations[31].sql).await;
-            run(&mut tool, "COMMIT").await;
+            let applied: usize = database.sql(REVISION).parse().unwrap();
+            for migration in &migrations[applied..] {
+                let mut tool = begin(&database.url(), "").await;
+                run(&mut tool, &migration.sql).await;
+                run(&mut tool, "COMMIT").await;
+            }
         }
     }
 }
@@ -56,26 +61,50 @@ async fn assert_is_current(database: &Database<'_>) {
     assert_works(&Store::new(checking.open(&database.url()).await.unwrap())).await;
 }
 
-/// The append is the first, so its commit raises the schema version. At `REPEATABLE READ`, that
-/// adds a row to the version table, which must have the new revision too.
+/// The transaction's first append and first grouped job have queued the triggers that used to raise
+/// the version. At `REPEATABLE READ`, it can't see the migration's change to the version row.
 #[rstest]
 #[case(Applied::ByLibrary, "ISOLATION LEVEL READ COMMITTED")]
 #[case(Applied::AsPrinted, "ISOLATION LEVEL REPEATABLE READ")]
+#[case(Applied::ByLibrary, "ISOLATION LEVEL SERIALIZABLE")]
 #[tokio::test]
 async fn it_passes_while_a_transaction_has_sent_a_job_and_an_event(
     #[case] applied: Applied,
     #[case] isolation: &str,
+    #[values(31, LAST_RELEASE)] revision: usize,
 ) {
     let database = empty_database();
-    create_revision(&database, 31);
+    create_revision(&database, revision);
     let mut client = begin(&database.url(), isolation).await;
     write_everywhere(&database, &mut client).await;
     soon(upgrade(&database, applied)).await;
-    assert_eq!(database.sql(REVISION), "32");
+    assert_eq!(versions(&database), migrated());
     run(&mut client, &format!("{SEND}; COMMIT")).await;
-    assert_eq!(database.sql(REVISION), "32");
-    assert_eq!(database.sql("SELECT count(*) FROM alkstore.jobs"), "2");
+    assert_eq!(versions(&database), migrated());
+    assert_eq!(database.sql("SELECT count(*) FROM alkstore.jobs"), "4");
+    let dummies = "SELECT count(*) FROM alkstore.group_checks WHERE queue = ''";
+    assert_eq!(database.sql(dummies), "0");
     assert_is_current(&database).await;
+}
+
+/// The last release locks the version row while it commits the first use of a feature.
+#[rstest]
+#[tokio::test]
+async fn it_waits_for_a_transaction_that_has_raised_the_version(
+    #[values(Applied::ByLibrary, Applied::AsPrinted)] applied: Applied,
+) {
+    let database = empty_database();
+    create_revision(&database, 32);
+    let mut raising = begin(&database.url(), "").await;
+    run(&mut raising, "SELECT alkstore.require_version(21)").await;
+    tokio::join!(upgrade(&database, applied), async {
+        let waiting = "SELECT count(*) FROM pg_stat_activity
+            WHERE datname = current_database() AND wait_event = 'transactionid'";
+        poll_sql(&database, waiting, |count| count != "0").await;
+        database.sql("SET lock_timeout = '500ms'; SELECT alkstore.enqueue('other', 1)");
+        run(&mut raising, "COMMIT").await;
+    });
+    assert_eq!(versions(&database), migrated());
 }
 
 #[rstest]

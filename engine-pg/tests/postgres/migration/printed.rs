@@ -3,6 +3,7 @@
 use alkstore::{EnqueueOutcome, Migrate, OnConflict, Store};
 use alkstore_postgres::PostgresOptions;
 
+use super::create_revision;
 use crate::support::{empty_database, open, queue};
 
 #[tokio::test]
@@ -72,6 +73,7 @@ async fn the_owner_of_the_schema_gets_the_same_from_printed_migrations() {
             );
         }
     }
+    create_revision(&applied, 1);
     open(&applied).await.close().await;
     assert_eq!(printed.sql(OBJECTS), applied.sql(OBJECTS));
     printed.sql(&format!("DROP OWNED BY {role}; DROP ROLE {role}"));

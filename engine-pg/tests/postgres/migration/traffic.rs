@@ -8,36 +8,20 @@ use alkstore_postgres::PostgresOptions;
 use futures::future::join_all;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
-use super::create_revision;
+use super::{LAST_RELEASE, create_revision};
 use crate::stream::staged_sessions::{begin, run};
 use crate::support::{assert_works, empty_database, eventually, open, poll_sql};
 
-/// Returns the latest revision in the upgrade guide's version table from which an upgrade locks
-/// tables exclusively.
-fn previous_revision() -> usize {
-    let guide = include_str!("../../../../docs/guide/upgrading.md");
-    let is_release = |line: &&str| {
-        line.contains("` | ") && line.contains(", revision ") && !line.contains("unreleased")
-    };
-    let revision = |row: &str| {
-        let (_, rest) = row.rsplit_once("revision ").unwrap();
-        rest.split(' ').next().unwrap().parse().unwrap()
-    };
-    let migrations = PostgresOptions::new().migrations().unwrap();
-    let locks_tables = |revision: &usize| {
-        let mut later = migrations[*revision..].iter();
-        later.any(|migration| migration.sql.contains("IN ACCESS EXCLUSIVE MODE"))
-    };
-    let mut released = guide.lines().filter(is_release).map(revision);
-    released.rfind(locks_tables).unwrap()
-}
+/// The latest released revision from which an upgrade locks tables exclusively.
+const LAST_BLOCKING: usize = 28;
 
 /// A transaction holds one table, and uses all the others once the upgrade waits for it. Trying
 /// every table covers whichever ones the new migrations alter.
+#[rstest::rstest]
 #[tokio::test]
-async fn an_upgrade_from_the_previous_release_aborts_no_transaction() {
+async fn an_upgrade_aborts_no_transaction(#[values(LAST_BLOCKING, LAST_RELEASE)] revision: usize) {
     let template = empty_database();
-    create_revision(&template, previous_revision());
+    create_revision(&template, revision);
     let tables = template.sql(
         "SELECT string_agg('alkstore.' || tablename, ',') FROM pg_tables WHERE schemaname = 'alkstore'",
     );
@@ -75,7 +59,8 @@ async fn an_upgrade_from_the_previous_release_aborts_no_transaction() {
         let jobs = database.sql("SELECT count(*) FROM alkstore.jobs");
         assert_eq!(jobs, "1", "while holding {table}");
     }
-    assert!(conflicts > 0, "the upgrade never waited for a transaction");
+    // An upgrade from the last release must never wait for a writer.
+    assert_eq!(conflicts > 0, revision == LAST_BLOCKING, "{conflicts}");
 }
 
 #[rstest::rstest]
@@ -187,7 +172,7 @@ async fn an_upgrade_outwaits_a_reader_without_blocking_clients() {
 #[rstest::rstest]
 #[tokio::test]
 async fn an_upgrade_succeeds_while_clients_enqueue_in_overlapping_transactions(
-    #[values(22, previous_revision())] revision: usize,
+    #[values(22, LAST_BLOCKING, LAST_RELEASE)] revision: usize,
 ) {
     let database = empty_database();
     create_revision(&database, revision);
@@ -220,7 +205,7 @@ async fn an_upgrade_succeeds_while_clients_enqueue_in_overlapping_transactions(
 #[rstest::rstest]
 #[tokio::test]
 async fn an_upgrade_succeeds_while_two_tables_are_always_in_use(
-    #[values(22, previous_revision())] revision: usize,
+    #[values(22, LAST_BLOCKING, LAST_RELEASE)] revision: usize,
 ) {
     use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
 

@@ -1,184 +1,155 @@
-//! The schema version only rises when a feature needs it.
+//! The schema version lets the last release open a migrated schema, but not a new one.
 
-use std::time::Duration;
-
-use alkstore::engine::Transfer as _;
-use alkstore::worker::StepRetry;
-use alkstore::{DAY, Migrate, Policy, QueueOpts, ScheduleOpts};
+use alkstore::{HOUR, Migrate, Policy};
+use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::PostgresOptions;
+use rstest::rstest;
 
-use crate::support::{database, empty_database, open, queue};
+use super::{LAST_RELEASE, create_revision, newest};
+use crate::stream::staged_sessions::{begin, run};
+use crate::support::{
+    assert_works, empty_database, enqueue, open, open_with, queue, send_each_kind,
+};
 
-/// Earlier releases check only the version, and this one accepts later revisions.
+/// Returns the version table's rows.
+pub(super) fn versions(database: &Database<'_>) -> String {
+    database.sql("SELECT concat(version, ' at ', revision) FROM alkstore.schema_version")
+}
+
+pub(super) fn migrated() -> String {
+    format!("{LAST_RELEASE} at {}", newest())
+}
+
+fn new() -> String {
+    format!("{0} at {0}", newest())
+}
+
+fn run_printed(database: &Database<'_>, after: usize) {
+    for migration in &PostgresOptions::new().migrations().unwrap()[after..] {
+        database.sql(&migration.sql);
+    }
+}
+
 #[tokio::test]
-async fn revisions_leave_the_version_until_something_needs_them() {
+async fn a_new_schema_starts_at_this_releases_version() {
+    let (opened, installed) = (empty_database(), empty_database());
+    open(&opened).await.close().await;
+    assert_eq!(versions(&opened), new());
+    installed.sql(&PostgresOptions::new().install_sql().unwrap());
+    assert_eq!(versions(&installed), new());
+
+    // A tool that repeats this release's migrations must not lower the version.
+    run_printed(&installed, LAST_RELEASE);
+    assert_eq!(versions(&installed), new());
+}
+
+#[rstest]
+#[tokio::test]
+async fn a_migrated_schema_has_the_last_releases_version(
+    #[values(4, LAST_RELEASE)] start: usize,
+    #[values(false, true)] is_printed: bool,
+) {
     let database = empty_database();
-    let (url, run) = (database.url(), |sql: &str| database.sql(sql));
+    create_revision(&database, start);
     let checking = || PostgresOptions::new().migrate(Migrate::Check);
-    let migrations = checking().migrations().unwrap();
-    for migration in migrations.iter().filter(|one| !one.is_additive) {
-        run(&migration.sql);
-    }
-    let error = checking()
-        .open(&url)
-        .await
-        .expect_err("revisions are missing");
-    assert!(
-        format!("{error:#}").contains("up to version 4,"),
-        "{error:#}"
-    );
+    let error = checking().open(&database.url()).await.unwrap_err();
+    let expected = format!("up to version {start},");
+    assert!(format!("{error:#}").contains(&expected), "{error:#}");
 
+    if is_printed {
+        run_printed(&database, start);
+    } else {
+        open(&database).await.close().await;
+    }
+    assert_eq!(versions(&database), migrated());
+    assert_works(&open_with(&database, checking()).await).await;
+}
+
+/// The last release leaves a second row when it raises the version from an old snapshot.
+#[rstest]
+#[case::two_rows("INSERT INTO alkstore.schema_version VALUES (21, 32)")]
+#[case::no_row("TRUNCATE alkstore.schema_version")]
+#[tokio::test]
+async fn a_migration_leaves_one_version_row(#[case] change: &str) {
+    let database = empty_database();
+    create_revision(&database, 32);
+    database.sql(change);
+    open(&database).await.close().await;
+    assert_eq!(versions(&database), migrated());
+}
+
+#[tokio::test]
+async fn a_later_releases_revision_is_accepted() {
+    let database = empty_database();
+    open(&database).await.close().await;
+    database.sql("UPDATE alkstore.schema_version SET revision = 99");
+    for migrate in [Migrate::Check, Migrate::Apply] {
+        assert_works(&open_with(&database, PostgresOptions::new().migrate(migrate)).await).await;
+    }
+    assert_eq!(versions(&database), format!("{} at 99", newest()));
+}
+
+/// The test locks the version table, so even reading it would time out.
+#[rstest]
+#[tokio::test]
+async fn using_features_never_touches_the_version(#[values(false, true)] is_migrated: bool) {
+    let database = empty_database();
+    if is_migrated {
+        create_revision(&database, LAST_RELEASE);
+    }
     let store = open(&database).await;
-    let fact = async |name| store.stats().await.expect("statistics").facts[name];
-    let newest = migrations.last().expect("a migration").version;
-    assert_eq!(fact("schema_revision").await, newest);
-    let hour = Duration::from_secs(3600);
-    let slow = QueueOpts::default().backoff_base(hour);
-    for (opts, version) in [(slow.clone(), 4), (slow.backoff_max(hour), 6)] {
-        let opts = ScheduleOpts::default().queue_opts(opts);
-        store
-            .schedule("s", "@every 1h", "q", &1, opts)
-            .await
-            .expect("scheduled");
-        assert_eq!(fact("schema_version").await, version);
-    }
+    let mut locker = begin(&database.url(), "").await;
+    run(&mut locker, "LOCK alkstore.schema_version").await;
 
-    run("UPDATE alkstore.schema_version SET revision = 99");
-    checking().open(&url).await.expect("a later revision");
-    open(&database).await;
-    assert_eq!(fact("schema_revision").await, 99);
+    let work = queue(&store, "work").typed::<i64>();
+    let policy = Policy::default().group_limit(1).group_rate(9, HOUR);
+    let policy = policy.free_group_on_wait().free_group_on_retry();
+    work.set_policy(policy).await.unwrap();
+    work.job(&1).cron("s", "@daily", "UTC").await.unwrap();
+    let job = enqueue(&queue(&store, "work"), 1).await;
+    work.workflow(job).request_cancel().await.unwrap();
+    let job = enqueue(&queue(&store, "work"), 2).await;
+    let mut client = begin(&database.url(), "ISOLATION LEVEL SERIALIZABLE").await;
+    run(&mut client, "SET lock_timeout = '5s'").await;
+    send_each_kind(&store, &mut client, job).await;
+    let from_sql = "SELECT alkstore.append('s', 1), alkstore.enqueue('q', 1, group_key => 'g')";
+    run(&mut client, &format!("{from_sql}; COMMIT")).await;
+    run(&mut locker, "COMMIT").await;
+    assert_eq!(
+        versions(&database),
+        if is_migrated { migrated() } else { new() }
+    );
 }
 
+/// The last release calls its functions by their signatures. It also refuses a schema in which one
+/// is missing, or no longer names the schema.
 #[tokio::test]
-async fn the_first_schedule_with_rules_raises_the_version() {
-    for is_cron in [true, false] {
-        let database = empty_database();
-        let store = open(&database).await;
-        let version = async || store.stats().await.unwrap().facts["schema_version"];
-        let queue = store.queue("q", QueueOpts::default()).unwrap().typed();
-        let cron = || queue.job(&1).cron("s", "@daily", "UTC");
-        cron().await.unwrap();
-        assert_eq!(version().await, 11);
-        let schedule = match is_cron {
-            true => cron().skip_while_live(),
-            false => queue.job(&1).every("s", alkstore::HOUR),
-        };
-        schedule.await.unwrap();
-        assert_eq!(version().await, 18);
-    }
-}
-
-#[tokio::test]
-async fn the_first_cron_schedule_or_pause_raises_the_version() {
-    for is_cron in [true, false] {
-        let database = empty_database();
-        let store = open(&database).await;
-        let version = async || store.stats().await.unwrap().facts["schema_version"];
-        store
-            .schedule("s", "@every 1h", "q", &1, ScheduleOpts::default())
-            .await
-            .unwrap();
-        store.run_schedule("s").await.unwrap();
-        store.resume_schedule("s").await.unwrap();
-        assert_eq!(version().await, 4);
-        if is_cron {
-            let queue = store.queue("q", QueueOpts::default()).unwrap();
-            queue
-                .typed()
-                .job(&1)
-                .cron("c", "@daily", "UTC")
-                .await
-                .unwrap();
-        } else {
-            store.pause_schedule("s").await.unwrap();
-        }
-        assert_eq!(version().await, 11);
-
-        // A process of an earlier release sets these columns when it registers the name.
-        let mut tx = store.begin_tx().await.unwrap();
-        let replace = sqlx::query("UPDATE alkstore.schedules SET interval_s = 60, next_at = 5");
-        let error = replace
-            .execute(tx.connection())
-            .await
-            .unwrap_err()
-            .to_string();
-        assert!(error.contains("schedule_needs_a_later_release"), "{error}");
+async fn a_migration_keeps_what_the_last_release_requires_of_its_functions() {
+    let functions = r#"SELECT concat(oid::regprocedure, ' ', pg_get_function_result(oid), ' ',
+            strpos(prosrc, ' "alkstore".') > 0, ' ', has_function_privilege('public', oid, 'EXECUTE'))
+        FROM pg_proc WHERE pronamespace = 'alkstore'::regnamespace"#;
+    let database = empty_database();
+    create_revision(&database, LAST_RELEASE);
+    let before = database.sql(functions);
+    open(&database).await.close().await;
+    let after = database.sql(functions);
+    assert!(before.lines().count() > 100, "{before}");
+    for function in before.lines() {
+        assert!(after.lines().any(|line| line == function), "{function}");
     }
 }
 
+/// A repair doesn't update the functions of the triggers that only migrated schemas have.
 #[tokio::test]
-async fn workflow_control_raises_the_version_when_stored_or_imported() {
-    let source = database();
-    let target = database();
-    let store = open(&source).await;
-    let copy = open(&target).await;
-    let flows = queue(&store, "flows").typed::<String>();
-    let worker = store
-        .worker("w", ())
-        .handle(flows.slots(1), async |mut run, feature| {
-            let retry = StepRetry::attempts(if feature == "retry" { 2 } else { 1 }).backoff(DAY);
-            match &*feature {
-                "continuation" => return run.continue_with(&"").await,
-                "retry" | "failure" => run
-                    .try_step::<(), _>("try", retry, async || Err("no".into()))
-                    .await?
-                    .unwrap_or(()),
-                _ => run.try_step("try", retry, async || Ok(())).await??,
-            }
-            run.sleep("pause", DAY).await
-        });
-    let features = [
-        ("requeue", 4),
-        ("success", 21),
-        ("retry", 25),
-        ("failure", 25),
-        ("continuation", 25),
-        ("request", 25),
-        ("kept", 25),
-        ("policy", 25),
-    ];
-    for (feature, expected) in features {
-        let id = flows.job(&feature.to_owned()).send().await.unwrap();
-        match feature {
-            "requeue" => {
-                flows
-                    .claim_one("w")
-                    .await
-                    .unwrap()
-                    .unwrap()
-                    .fail(None)
-                    .await
-                    .unwrap();
-                flows.requeue(id).await.unwrap().unwrap();
-            }
-            "kept" => flows
-                .set_policy(Policy::default().keep_done(DAY))
-                .await
-                .unwrap(),
-            "policy" => flows
-                .set_policy(Policy::default().resume_priority(1))
-                .await
-                .unwrap(),
-            _ => drop(worker.drain_now().await.unwrap()),
-        }
-        if matches!(feature, "request" | "kept") {
-            flows.workflow(id).request_cancel().await.unwrap();
-        }
-        store
-            .copy_to(&copy, feature)
-            .await
-            .unwrap()
-            .finish(drop)
-            .await
-            .unwrap();
-        for (store, database) in [(&store, &source), (&copy, &target)] {
-            assert_eq!(
-                store.stats().await.unwrap().facts["schema_version"],
-                expected,
-                "{feature}"
-            );
-            store.engine().clear("").await.unwrap();
-            database.sql("UPDATE alkstore.schema_version SET version = 4");
-        }
-    }
+async fn a_migrated_schema_can_be_renamed() {
+    let database = empty_database();
+    create_revision(&database, LAST_RELEASE);
+    open(&database).await.close().await;
+    database.sql("ALTER SCHEMA alkstore RENAME TO renamed");
+    let store = open_with(&database, PostgresOptions::new().schema("renamed")).await;
+    let job = enqueue(&queue(&store, "work"), 1).await;
+    let mut client = begin(&database.url(), "").await;
+    send_each_kind(&store, &mut client, job).await;
+    run(&mut client, "COMMIT").await;
+    assert_eq!(database.sql("SELECT count(*) FROM renamed.signals"), "1");
 }

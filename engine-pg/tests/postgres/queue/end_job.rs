@@ -27,10 +27,7 @@ enum Ending {
 
 /// Fills the optional columns, asks for dead job notices, and turns two jobs into workflows with a
 /// step and a signal. The second is a child that was requeued after it had died.
-///
-/// It also raises the schema version, because `encode_lease` records no leases below version 26.
 const DETAILS: &str = "
-    UPDATE alkstore.schema_version SET version = 26;
     UPDATE alkstore.jobs SET progress = '50', dead_letter_retention_s = 60, backoff_max_s = 70;
     INSERT INTO alkstore.death_notices VALUES (300, 3, 5, NULL, NULL, 'work');
     UPDATE alkstore.jobs SET has_begun = true, run_id = id WHERE payload = '\"workflow\"';

@@ -1,10 +1,10 @@
-//! Fan-ins: the schema's version, their checks, and an earlier release.
+//! Fan-ins' checks, and their cleanup.
 
 use alkstore::{HOUR, Policy, SentFanIn, Store};
 use alkstore_postgres::Postgres;
 use sqlx::Executor as _;
 
-use crate::support::{database, open, queue, soon};
+use crate::support::{database, open, queue};
 
 async fn send(store: &Store<Postgres>, members: usize) -> SentFanIn {
     let (rows, sums) = (queue(store, "rows").typed(), queue(store, "sums").typed());
@@ -13,26 +13,6 @@ async fn send(store: &Store<Postgres>, members: usize) -> SentFanIn {
         .send()
         .await
         .unwrap()
-}
-
-#[tokio::test]
-async fn the_first_fan_in_raises_the_version_and_holds_up_no_other() {
-    let database = database();
-    let store = open(&database).await;
-    let (rows, mut tx) = (
-        queue(&store, "rows").typed(),
-        store.begin_tx().await.unwrap(),
-    );
-    rows.each(&[0])
-        .then(rows.job(&0))
-        .send_tx(&mut tx)
-        .await
-        .unwrap();
-    let version = || database.sql("SELECT version FROM alkstore.schema_version");
-    assert_eq!(version(), "4");
-    soon(send(&store, 1)).await;
-    assert_eq!(version(), "20");
-    tx.commit().await.unwrap();
 }
 
 /// So the other ends send no `NOTIFY`, for which their commits would take turns.
@@ -50,7 +30,7 @@ async fn only_the_last_end_leaves_a_check() {
 }
 
 #[tokio::test]
-async fn a_sweep_finds_the_ends_by_an_earlier_release() {
+async fn a_sweep_finds_members_that_were_deleted_with_plain_sql() {
     let database = database();
     let store = open(&database).await;
     let (sent, sums) = (send(&store, 2).await, queue(&store, "sums"));
@@ -79,31 +59,6 @@ async fn claims_delete_a_large_fan_in_in_steps() {
         );
     }
     assert_eq!(database.sql("SELECT count(*) FROM alkstore.fan_ins"), "0");
-}
-
-#[tokio::test]
-async fn a_first_fan_in_with_an_old_snapshot_never_leaves_the_version_low() {
-    let database = database();
-    let store = open(&database).await;
-    let (rows, mut tx) = (
-        queue(&store, "rows").typed(),
-        store.begin_tx().await.unwrap(),
-    );
-    tx.connection()
-        .execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
-        .await
-        .unwrap();
-    rows.each(&[0])
-        .then(rows.job(&0))
-        .send_tx(&mut tx)
-        .await
-        .unwrap();
-    queue(&store, "other")
-        .set_policy(Policy::default().limit(1))
-        .await
-        .unwrap();
-    tx.commit().await.unwrap();
-    assert_eq!(store.stats().await.unwrap().facts["schema_version"], 20);
 }
 
 /// One claim works off 1024 checks.

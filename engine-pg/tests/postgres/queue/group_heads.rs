@@ -113,7 +113,7 @@ async fn the_last_ack_of_a_group_leaves_a_check_only_during_a_claim() {
     let database = database();
     let work = queue(&open(&database).await, "work").typed::<u8>();
     let mut session = PgConnection::connect(&database.socket_url()).await.unwrap();
-    let claim = "BEGIN; SELECT FROM alkstore.claim_gated(0, 'work', '{w}', '{1}', 2)";
+    let claim = "BEGIN; SELECT FROM alkstore.claim_bounded(0, 'work', '{w}', '{1}', NULL, 2, NULL, NULL, false)";
     for (concurrently, checks) in [("SELECT", "0"), (claim, "1")] {
         work.job(&0).group("a").send().await.unwrap();
         let job = work.claim_one("w").await.unwrap().unwrap();

@@ -19,7 +19,7 @@ async fn scanned(
     session: &mut PgConnection,
 ) -> i64 {
     let rows = async |tx: &mut JoinedTx<'_, Postgres>| -> i64 {
-        let text = "SELECT sum(seq_tup_read)::bigint FROM pg_stat_xact_user_tables WHERE relname <> 'schema_version'";
+        let text = "SELECT sum(seq_tup_read)::bigint FROM pg_stat_xact_user_tables";
         sqlx::query_scalar(text)
             .fetch_one(tx.connection())
             .await

@@ -1,8 +1,8 @@
-//! Policies over several processes, and beside earlier releases.
+//! Policies over several processes.
 
 use alkstore::engine::{AttemptCounts, Operate as _};
 use alkstore::testing::Clock;
-use alkstore::{EnqueueOpts, HOUR, Policy, QueueOpts};
+use alkstore::{HOUR, Policy, QueueOpts};
 use alkstore_contract_tests::{Harness as _, crash};
 use alkstore_postgres::{Postgres, PostgresOptions};
 
@@ -31,25 +31,6 @@ async fn killed_and_suspended_processes_keep_the_limit_and_the_rate() {
 #[ignore = "started by another test of this module, in a process of its own"]
 async fn limited_process() {
     crash::limits::work(crash::open::<Postgres>().await).await;
-}
-
-#[tokio::test]
-async fn the_first_policy_or_group_raises_the_version() -> alkstore::Result<()> {
-    let (plain, none) = (EnqueueOpts::default, Policy::default());
-    for (policy, opts, version) in [
-        (none, plain(), 4),
-        (none.limit(1), plain(), 10),
-        (none.group_rate(1, alkstore::SECOND), plain(), 20),
-        (none, plain().group("a"), 10),
-    ] {
-        let harness = PostgresHarness::new().await;
-        let store = harness.open().await;
-        let queue = store.queue("work", QueueOpts::default())?;
-        queue.set_policy(policy).await?;
-        queue.enqueue(&1, opts).await?;
-        assert_eq!(store.stats().await?.facts["schema_version"], version);
-    }
-    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -85,18 +66,6 @@ async fn a_thousand_callers_wait_without_a_connection() -> alkstore::Result<()> 
             ));
         }
     }
-    Ok(())
-}
-
-#[tokio::test]
-async fn the_version_is_raised_although_an_earlier_first_use_rolls_back() -> alkstore::Result<()> {
-    let database = database();
-    let (store, opts) = (open(&database).await, EnqueueOpts::default().group("a"));
-    let mut tx = store.begin_tx().await?;
-    tx.enqueue_tx("work", opts.clone(), &1).await?;
-    soon(queue(&store, "work").enqueue(&2, opts)).await?;
-    tx.rollback().await?;
-    assert_eq!(store.stats().await?.facts["schema_version"], 10);
     Ok(())
 }
 

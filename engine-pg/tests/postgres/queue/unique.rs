@@ -150,7 +150,7 @@ async fn conflicts_under_repeatable_read_are_transient_errors() {
     }
 }
 
-/// Processes of an older release, and SQL, delete a job without its key.
+/// Plain SQL deletes a job without its key.
 #[tokio::test]
 async fn a_key_without_its_job_is_freed_by_the_next_enqueue() {
     let database = database();

@@ -1,25 +1,38 @@
-//! Tests of cron warnings, query cost and compatibility with older releases.
+//! Tests of cron warnings, query cost and shifted rows.
 
 use alkstore::engine::{Schedules as _, Scope};
 
 use crate::logs::Logs;
 use crate::support::{database, open, queue};
 
+pub(super) const SHIFT: &str = "UPDATE alkstore.schedules
+    SET masked_next_at = masked_next_at + (1::bigint << 62), planned_at = planned_at - (1::bigint << 62)";
+
+/// 0.1.9 shifts such a schedule's times whenever it stores them.
 #[tokio::test]
-async fn a_runner_of_2176618_finds_only_the_specs_that_it_reads() {
+async fn shifted_times_are_read_but_never_written() {
     let database = database();
     let store = open(&database).await;
     let queue = queue(&store, "q").typed();
-    for spec in ["0 17 */1 * sat-sun", "0 22 L * *", "0/5 22-2 * * ?"] {
-        let added = queue.job(&1).cron(spec, spec, "UTC");
-        added.await.unwrap();
-        store.pause_schedule(spec).await.unwrap();
-        store.resume_schedule(spec).await.unwrap();
+    queue.job(&1).cron("s", "0 22 L * *", "UTC").await.unwrap();
+    let query = "SELECT masked_next_at FROM alkstore.schedules";
+    let stored = || database.sql(query).parse::<i64>().unwrap();
+    let next_at = stored();
+    assert!(next_at < 1 << 40, "{next_at}");
+
+    database.sql(SHIFT);
+    let mut tx = store.begin_tx().await.unwrap();
+    for (due_by, expected) in [(next_at - 1, vec![]), (next_at, vec![next_at])] {
+        let scope = Scope::InTx(tx.connection());
+        let due = store
+            .engine()
+            .lock_cron_schedules(scope, due_by, next_at, 9);
+        let due = due.await.unwrap();
+        assert_eq!(Vec::from_iter(due.iter().map(|one| one.next_at)), expected);
     }
-    // Its condition, with a clock in the year 9999, and with one that was set back to 1970.
-    let due = "SELECT spec FROM alkstore.schedules
-         WHERE zone IS NOT NULL AND NOT is_paused AND (masked_next_at <= 253402300799 OR planned_at > 0)";
-    assert_eq!(database.sql(due), "0 17 */1 * sat-sun");
+    tx.rollback().await.unwrap();
+    store.pause_schedule("s").await.unwrap();
+    assert_eq!(stored(), next_at);
 }
 
 #[tokio::test]

@@ -90,6 +90,7 @@ async fn locked_schedules_do_not_delay_the_others() {
             queue.job(&1).cron(&name(spec), spec, "UTC").await.unwrap();
         }
     }
+    database.sql(&format!("{} WHERE spec LIKE '%?'", super::cron::SHIFT));
     clock.advance(2 * hour);
     let mut tx = store.begin_tx().await.unwrap();
     let lock = "SELECT FROM alkstore.schedules WHERE name < '29' FOR UPDATE";

@@ -106,6 +106,6 @@ async fn processes_that_open_a_new_database_at_once_create_one_schema() {
     assert_eq!(database.sql("SELECT count(*) FROM alkstore.jobs"), "20");
     assert_eq!(
         database.sql("SELECT version FROM alkstore.schema_version"),
-        "4"
+        crate::migration::newest().to_string()
     );
 }

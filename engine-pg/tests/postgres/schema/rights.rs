@@ -80,10 +80,14 @@ async fn a_restore_without_grants_lets_no_reader_write_before_an_open() {
     }
 }
 
+/// A migrated schema also has private functions that a new one lacks.
+#[rstest::rstest]
 #[tokio::test]
-async fn a_migration_revokes_what_a_restore_has_made_public() {
+async fn a_restore_leaves_nothing_public_in_a_migrated_schema(
+    #[values(12, crate::migration::newest())] revision: usize,
+) {
     let (restored, new) = (empty_database(), empty_database());
-    for migration in &PostgresOptions::new().migrations().unwrap()[..12] {
+    for migration in &PostgresOptions::new().migrations().unwrap()[..revision] {
         restored.sql(&migration.sql);
     }
     lose_grants(&restored);

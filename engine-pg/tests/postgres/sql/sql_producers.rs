@@ -1,4 +1,4 @@
-//! The functions `enqueue` and `append`: types, privileges, versions and late jobs.
+//! The functions `enqueue` and `append`: types, privileges and late jobs.
 
 use alkstore::Store;
 use alkstore_postgres::{Postgres, PostgresOptions};
@@ -6,8 +6,6 @@ use sqlx::{Connection as _, Executor as _, PgConnection};
 
 use crate::queue::watermark::hold_snapshot;
 use crate::support::{database, enqueue, open, open_with, queue, soon};
-
-const VERSION: &str = "SELECT version FROM alkstore.schema_version";
 
 async fn events(store: &Store<Postgres>) -> Vec<String> {
     let events = store
@@ -62,7 +60,6 @@ async fn a_producer_needs_usage_and_execute_only() {
         [b"1"; 2]
     );
     assert_eq!(events(&store).await, ["1"]);
-    assert_eq!(database.sql(VERSION), "8");
     database.sql(&format!("DROP OWNED BY {role}; DROP ROLE {role}"));
 }
 
@@ -99,20 +96,16 @@ async fn arguments_can_have_other_types_and_collations() {
 }
 
 #[tokio::test]
-async fn only_a_committed_append_raises_the_version_and_waits_for_no_open_one() {
+async fn an_append_waits_for_no_open_one() {
     let database = database();
     let store = open(&database).await;
-    database
-        .sql("SELECT alkstore.enqueue('q', '1'), alkstore.enqueue('q', '1', unique_key => 'k')");
     database.sql("BEGIN; SELECT alkstore.append('s', '0'); ROLLBACK");
     let mut first = PgConnection::connect(&database.url()).await.unwrap();
     first
         .execute("BEGIN; SELECT alkstore.append('s', '2')")
         .await
         .unwrap();
-    assert_eq!(database.sql(VERSION), "4");
     database.sql("SET lock_timeout = '5s'; SELECT alkstore.append('s', '1')");
-    assert_eq!(database.sql(VERSION), "8");
     assert_eq!(events(&store).await, ["1"]);
     soon(first.execute("COMMIT")).await.unwrap();
     assert_eq!(events(&store).await, ["1", "2"]);

@@ -28,13 +28,10 @@ async fn append(store: &Store<Postgres>, stream: &str, events: i64) {
 }
 
 #[tokio::test]
-async fn the_first_append_raises_the_version_even_with_one_connection() {
+async fn an_append_can_be_read_with_only_one_connection() {
     let database = database();
     let store = open_with(&database, PostgresOptions::new().pool(1)).await;
-    let version = || database.sql("SELECT version FROM alkstore.schema_version");
-    assert_eq!(version(), "4");
     append(&store, "s", 1).await;
-    assert_eq!(version(), "8");
     let mut tx = store.begin_tx().await.unwrap();
     assert_eq!(tx.read_since_tx("s", 0, 9).await.unwrap().len(), 1);
 }

@@ -313,36 +313,11 @@ async fn writes_in_a_transaction_need_no_second_connection() {
     tx.commit().await.unwrap();
 }
 
-#[tokio::test]
-async fn first_uses_in_several_snapshots_all_commit() {
-    let (append, grouped) = ("append('s', 1)", "enqueue('q', 1, group_key => 'g')");
-    for (level, first_use, version) in [(0, append, "8"), (1, append, "8"), (0, grouped, "10")] {
-        let database = database();
-        let (store, url, level) = (open(&database).await, database.url(), SNAPSHOTS[level]);
-        let mut connections = [begin(&url, level).await, begin(&url, level).await];
-        for connection in &mut connections {
-            store
-                .stream("s")
-                .unwrap()
-                .typed()
-                .event(&1)
-                .send_tx(&mut store.join_tx(connection))
-                .await
-                .unwrap();
-            run(connection, &format!("SELECT alkstore.{first_use}; COMMIT")).await;
-        }
-        assert_eq!(
-            database.sql("SELECT version FROM alkstore.schema_version"),
-            version
-        );
-    }
-}
-
 /// The plans are made while the server takes all tables for empty.
 #[tokio::test]
 async fn no_plan_in_a_transaction_scans_a_table() {
     const SCANS: &str = "SELECT coalesce(string_agg(relname, ' '), '') FROM pg_stat_xact_all_tables
-        WHERE schemaname = 'alkstore' AND relname <> 'schema_version' AND seq_scan > 0";
+        WHERE schemaname = 'alkstore' AND seq_scan > 0";
     let database = database();
     let store = open(&database).await;
     database.sql("VACUUM ANALYZE");

@@ -41,10 +41,7 @@ async fn every_deferred_trigger_commits_under_another_role() {
     work.cancel_tx(&mut tx, workflow).await.unwrap();
     run(tx.connection(), &format!("SET LOCAL ROLE {tenant}")).await;
     tx.commit().await.unwrap();
-    assert_eq!(
-        database.sql("SELECT version FROM alkstore.schema_version"),
-        "21"
-    );
+    assert_eq!(database.sql("SELECT count(*) FROM alkstore.next_runs"), "1");
 
     let unfit = "SELECT tgname FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid WHERE tgdeferrable AND (
         prosecdef AND 'search_path=pg_catalog, pg_temp' = ANY (proconfig)

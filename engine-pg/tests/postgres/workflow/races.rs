@@ -67,10 +67,8 @@ impl Races {
         let database = database();
         let store = open(&database).await;
         let sender = open(&database).await;
-        // Raise the version now, or the paused commit would hold its row.
         database.sql(&format!(
-            "UPDATE alkstore.schema_version SET version = revision;
-            CREATE FUNCTION pause() RETURNS trigger LANGUAGE plpgsql SET lock_timeout = 0
+            "CREATE FUNCTION pause() RETURNS trigger LANGUAGE plpgsql SET lock_timeout = 0
                 AS 'BEGIN PERFORM pg_advisory_xact_lock_shared(1); RETURN NULL; END';
             CREATE CONSTRAINT TRIGGER pause AFTER {event} INITIALLY DEFERRED FOR EACH ROW WHEN ({condition}) EXECUTE FUNCTION pause()"
         ));

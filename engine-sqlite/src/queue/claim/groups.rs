@@ -37,10 +37,6 @@ pub(crate) const INSERT_CHECK: &str =
 pub(crate) const CHECK_GROUP_OF_JOB: &str = formatcp!(
     "INSERT OR IGNORE INTO __alkstore_group_checks SELECT queue, group_key, {IMMEDIATELY}, ?2 FROM __alkstore_jobs WHERE id = ?1"
 );
-/// Raises the schema version so that releases without groups refuse the database. Doing this in a
-/// trigger would slow down every check or job insert.
-pub(crate) const RAISE_VERSION: &str =
-    "UPDATE __alkstore_meta SET value = 7 WHERE key = 'schema_version' AND value < 7";
 /// Sets an existing job's group, which fires the trigger that parks it.
 pub(crate) const JOIN: &str = "UPDATE __alkstore_jobs SET group_key = ?2 WHERE id = ?1";
 const DUE_CHECKS: &str =

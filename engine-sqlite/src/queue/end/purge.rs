@@ -114,7 +114,7 @@ pub(crate) async fn sweep(
 ) -> SqlResult<SweepStep> {
     let budget = &mut Budget::new(MAX_JOBS);
     let expired = finish(conn, time, queue, Selection::Swept(budget), wakes).await?;
-    // Call this even if nothing expired. It processes jobs finished by older releases, and wakes
+    // Call this even if nothing expired. It processes jobs deleted with plain SQL, and wakes
     // the queue in case the purge below unblocks a group.
     apply_effects(conn, now, queue, wakes).await?;
     let dead = PURGE.run(conn, queue, now, budget).await?;

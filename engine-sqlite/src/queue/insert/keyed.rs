@@ -95,7 +95,7 @@ pub(crate) async fn insert_keyed(
 ) -> SqlResult<Results<Enqueued>> {
     let mut results = Results::with_capacity(jobs.len());
     for same_queue in jobs.chunk_by(|one, next| one.job.queue == next.job.queue) {
-        // Older releases finish jobs without freeing their keys, so catch up first.
+        // Deleting a job with plain SQL doesn't free its key, so catch up first.
         apply_effects(conn, time.now, same_queue[0].job.queue, wakes).await?;
         for new in same_queue {
             results.push(insert_one(conn, time, new, wakes).await?);

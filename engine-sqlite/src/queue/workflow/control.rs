@@ -9,7 +9,7 @@ use const_format::formatcp;
 
 use super::saga::LATEST_DONE;
 use super::suspension::{wake, wake_members};
-use super::{JOB, RAISE_VERSION, SET_STARTED, mark_any_recipient, mark_live_recipient};
+use super::{JOB, SET_STARTED, mark_any_recipient, mark_live_recipient};
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
@@ -196,7 +196,6 @@ pub(in crate::queue) async fn end(
             conn.execute(RELEASE_FAN_INS, &values![run_id]).await?;
             conn.execute(CLEAR_STEPS, &values![run_id]).await?;
             fan_in::process_checks(conn, time.now, wakes).await?;
-            conn.execute(RAISE_VERSION, &[]).await?;
         }
     }
     wake_queue(conn, claim.queue, wakes).await.map(|()| true)

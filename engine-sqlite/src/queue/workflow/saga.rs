@@ -16,10 +16,6 @@ use crate::queue::lease::claim_values;
 use crate::queue::row::{CLAIM_IS_VALID, WAITING};
 use crate::topics::wake_queue;
 
-/// Makes releases without sagas refuse the database.
-pub(crate) const RAISE_VERSION: &str =
-    "UPDATE __alkstore_meta SET value = 20 WHERE key = 'schema_version' AND value < 20";
-
 /// The start of a saga's header, up to the part that all states which owe have in common.
 const OWES_HEADER: &str = "'\"alkstore-saga\":\"' || run_id || '/owes'";
 /// Matches live or dead jobs that may be deleted.
@@ -131,7 +127,6 @@ pub(super) async fn save(
     conn.execute(SAVE, &row).await?;
     conn.execute(SET_HEADERS, &values![id, step.headers])
         .await?;
-    conn.execute(RAISE_VERSION, &[]).await?;
     if ended_at.is_none() {
         return Ok(SavedStep::Waits(i64::MAX));
     }
@@ -189,7 +184,6 @@ pub(in crate::queue) async fn roll_back(
     if !conn.update(SET_HEADERS, &headers).await? {
         conn.execute(SET_DEAD_HEADERS, &headers).await?;
     }
-    conn.execute(RAISE_VERSION, &[]).await?;
     if let Some(&first) = rollback.compensations.first() {
         for &join in rollback.joins {
             conn.execute(AWAIT_LEASES, &values![join, first]).await?;

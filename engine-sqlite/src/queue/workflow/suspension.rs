@@ -92,7 +92,7 @@ pub(in crate::queue) async fn suspend(
         return Ok(false);
     };
     let since = tries.and_then(|tries| waits::failing_since(&tries));
-    // Add the entry first. Otherwise the trigger for older releases would add one too.
+    // Add the entry first. Otherwise the trigger on `suspended_by` would add one with an estimated time.
     let entry = values![
         run_id,
         number,

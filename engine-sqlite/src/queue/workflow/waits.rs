@@ -5,9 +5,8 @@
 //! only serve listings and counts. Running a workflow never depends on them.
 //!
 //! Suspending adds the entry. The next claim removes it, and so does a trigger when the job leaves
-//! the live table. Older releases don't know the table, so triggers on `suspended_by` maintain it
-//! for them. In that case an entry outlives the claim until the handler reaches its wait again.
-//! Listings therefore check the job's row. Counts don't, and can be too high for that long.
+//! the live table. Triggers on `suspended_by` also maintain the entries, as a fallback for
+//! statements that don't. An entry can then outlive a claim, so listings check the job's row.
 
 use alkstore::engine::{SuspendedPage, UnexpectedSignal};
 use alkstore::{Job, Step};

@@ -88,31 +88,18 @@ async fn the_cli_sets_validates_and_removes_the_policy(#[case] target: Target) -
 }
 
 #[rstest]
-#[case::sqlite(Target::sqlite, 19, 22)]
-#[case::postgres(Target::postgres, 25, 28)]
+#[case::sqlite(Target::sqlite)]
+#[case::postgres(Target::postgres)]
 #[tokio::test]
-async fn the_policys_first_use_raises_the_version_of_a_database_and_its_copy(
-    #[case] empty: fn() -> Target,
-    #[case] version_before: i64,
-    #[case] version_after: i64,
-) -> Result<()> {
-    let version = |target: &Target| json(target, "stats")["facts"]["schema_version"].take();
+async fn the_policy_survives_an_export(#[case] empty: fn() -> Target) -> Result<()> {
     let service = Service::open(empty()).await?;
     let hooks = service.queue("hooks", long_retries())?;
-    // Neither the older policies nor a grouped job's backoff may lock out earlier releases.
-    let limited = Policy::default().group_limit(1);
-    hooks.set_policy(limited.free_group_on_wait()).await?;
-    hooks.job(&1).group("acme").send().await?;
-    assert_eq!(service.sender(&hooks).drain_now().await?.retried, 1);
-    assert_eq!(version(&service.target), version_before);
-
-    hooks.set_policy(limited.free_group_on_retry()).await?;
-    assert_eq!(version(&service.target), version_after);
+    let policy = Policy::default().group_limit(1).free_group_on_retry();
+    hooks.set_policy(policy).await?;
 
     let copy = empty();
     let imported = run(&copy.url(), &["import"], service.target.run(&["export"]));
     assert!(imported.status.success(), "{imported:?}");
-    assert_eq!(version(&copy), version_after);
     assert_eq!(json(&copy, "policy hooks")["free_group_on_retry"], true);
     Ok(())
 }

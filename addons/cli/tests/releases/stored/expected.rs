@@ -12,10 +12,18 @@ pub(super) fn parse_lines(export: &str) -> Vec<Value> {
     export.lines().map(parse).collect()
 }
 
-/// Returns an export's records without its end mark.
+/// Returns an export's records without its end mark, and with the kinds that this release writes.
 pub(super) fn records(file: &str) -> Vec<Value> {
     let mut records = parse_lines(&read(file));
     records.retain(|record| record.get("end_after").is_none());
+    for record in &mut records {
+        record["record"] = Value::from(match record["record"].as_str() {
+            Some("continued_job" | "saga_job") => "extended_job",
+            Some("saga_step") => "step",
+            Some("cancel_request") => "signal",
+            _ => continue,
+        });
+    }
     records
 }
 

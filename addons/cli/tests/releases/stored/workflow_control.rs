@@ -123,6 +123,24 @@ async fn finish_continuation(store: &BoxedStore, id: i64) -> Result<()> {
     Ok(())
 }
 
+/// In a3e605c, the workflow stored its step key as a step's result. A different key would charge twice.
+pub(super) async fn finish_payment(target: Target, now: i64, records: &[Value]) -> Result<()> {
+    let store = target.open(now).await?;
+    let payments = queue(&store, "key-payments")?;
+    let worker = store.worker("new", ());
+    let worker = worker.handle(payments.slots(1), async |mut run, _| {
+        let stored = run.step("note", async || Ok(String::new())).await?;
+        assert_eq!(run.step_key("charge"), stored);
+        run.receive(GO, DAY).await.map(drop)
+    });
+    let payment = payments.workflow(job_with_key(records, "p"));
+    payment.signal(GO, &1).await?;
+    let drained = worker.drain_now().await?;
+    assert_eq!(drained.done, 1, "{drained:?}");
+    store.close().await;
+    Ok(())
+}
+
 async fn requeue_with_error_history(store: &BoxedStore) -> Result<()> {
     let flaky = queue(store, "flaky")?;
     let dead = flaky.jobs(JobState::Dead, None, 1).await?.jobs[0].id;

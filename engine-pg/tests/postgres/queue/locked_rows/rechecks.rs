@@ -372,22 +372,3 @@ async fn calls_outside_a_transaction_wait_only_briefly_at_a_time() -> alkstore::
     }
     Ok(())
 }
-
-#[tokio::test]
-async fn a_features_first_use_does_not_lower_a_version_that_was_just_raised() {
-    let site = Site::new(Policy::default()).await;
-    let mut tx = site.begin().await;
-    let require = run(tx.connection(), "SELECT alkstore.require_version(21)");
-    site.overtake(
-        "schema_version",
-        "SELECT alkstore.require_version(26)",
-        require,
-    )
-    .await;
-    tx.commit().await.unwrap();
-    assert_eq!(
-        site.database
-            .sql("SELECT version FROM alkstore.schema_version"),
-        "26"
-    );
-}

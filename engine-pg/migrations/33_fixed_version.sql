@@ -1,0 +1,78 @@
+-- Stop all processes older than 0.1.9 before this migration. It sets the schema version to 32, which 0.1.9 accepts, and
+-- using a feature no longer raises it.
+--
+-- This migration blocks no reader or writer, and can be run repeatedly. It drops nothing: 0.1.9 refuses a schema that
+-- lacks one of its functions, and dropping a trigger or an index takes an exclusive lock.
+
+-- The triggers that raised the version now do nothing. Each body must still name the schema, or 0.1.9 concludes that
+-- the schema was renamed, and refuses it.
+CREATE OR REPLACE FUNCTION {schema}.require_version(needed bigint) RETURNS void LANGUAGE plpgsql AS {quote}
+BEGIN
+    RETURN;
+    PERFORM {schema}.latest_migration();
+END
+{quote};
+
+CREATE OR REPLACE FUNCTION {schema}.raise_version() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {quote}
+BEGIN
+    RETURN NULL;
+    PERFORM {schema}.latest_migration();
+END
+{quote};
+
+-- A transaction that still sees the previous version inserts a dummy check to fire this trigger.
+CREATE OR REPLACE FUNCTION {schema}.raise_for_groups() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {quote}
+BEGIN
+    -- Nothing updates this function if the schema is renamed.
+    IF tg_table_schema = {name} THEN
+        DELETE FROM {schema}.group_checks WHERE queue = '' AND group_key = new.group_key;
+    END IF;
+    RETURN NULL;
+END
+{quote};
+
+REVOKE ALL ON FUNCTION {schema}.raise_version(), {schema}.raise_for_groups() FROM PUBLIC;
+
+{function require_staged_events}
+
+{function append}
+
+{function apply}
+
+{function claim_bounded}
+
+{function claim_quiet}
+
+{function continue_run}
+
+{function encode_lease}
+
+{function end_cancelled}
+
+{function insert_run}
+
+{function join_group}
+
+{function leave_notice}
+
+{function roll_back_run}
+
+{function save_saga_step}
+
+{function save_step}
+
+{function set_retry_policy}
+
+{function store_cancel_request}
+
+{function latest_migration}
+
+-- These come last, because a transaction that is already raising the version waits for the row. Such transactions can
+-- also have left several rows, of which the highest counts. There is none if the table was truncated.
+UPDATE {schema}.schema_version SET version = greatest(version, 32), revision = {schema}.latest_migration()
+WHERE version >= (SELECT max(version) FROM {schema}.schema_version);
+DELETE FROM {schema}.schema_version WHERE version < 32;
+INSERT INTO {schema}.schema_version (version, revision) SELECT 32, {schema}.latest_migration()
+WHERE NOT EXISTS (SELECT FROM {schema}.schema_version WHERE version >= 32);
