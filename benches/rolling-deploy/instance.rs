@@ -31,8 +31,8 @@ pub(crate) enum Request {
     Begin,
     /// Finishes the orders that another instance began.
     Finish(Vec<Begun>),
-    /// Returns the schema's revision.
-    Revision,
+    /// Returns the schema's version and revision.
+    Schema,
     /// Sends a job and an event in a transaction, and keeps it open.
     OpenTransaction,
     /// Commits that transaction.
@@ -132,9 +132,9 @@ async fn answer(
             let orders = try_join_all(Kind::ALL.map(|kind| shop.begin(kind))).await?;
             return Ok(json!(orders));
         }
-        Request::Revision => {
+        Request::Schema => {
             let facts = shop.store.stats().await?.facts;
-            return Ok(json!(facts.get("schema_revision").ok_or("no revision")?));
+            return Ok(json!([facts["schema_version"], facts["schema_revision"]]));
         }
         Request::OpenTransaction => *open_tx = Some(shop.begin_long_transaction().await?),
         Request::Commit => open_tx.take().ok_or("no transaction")?.commit().await?,

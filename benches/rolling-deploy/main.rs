@@ -4,9 +4,10 @@
 //! so it can only use the release's API.
 //!
 //! ```text
-//! rolling-deploy check OLD URL   upgrades an empty database from the build OLD to this one
-//! rolling-deploy instance URL    runs one instance of the application, for `check`
-//! rolling-deploy database        prints a new Postgres database's URL, and keeps it until stdin closes
+//! rolling-deploy deploy OLD URL    upgrades an empty database from the build OLD to this one, and back
+//! rolling-deploy refusal OLD URL   checks that OLD refuses a database that this build has created
+//! rolling-deploy instance URL      runs one instance of the application, for the two checks
+//! rolling-deploy database          prints a new Postgres database's URL, and keeps it until stdin closes
 //! ```
 
 #![allow(clippy::print_stdout, reason = "the program shows its result")]
@@ -15,6 +16,8 @@ mod instance;
 mod shop;
 
 use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use instance::{Instance, Request};
 use shop::{Begun, Order, Shop};
@@ -24,8 +27,9 @@ type Result<T = (), E = Box<dyn std::error::Error + Send + Sync>> = std::result:
 /// The version of alkstore in this build.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The Postgres migrations after this one take no lock that blocks sends or claims.
-const LAST_BLOCKING_REVISION: i64 = 31;
+/// How long an open transaction keeps a starting instance waiting on SQLite. That is enough for the
+/// instance to reach its migration, and well within every writer's busy timeout.
+const SQLITE_TRANSACTION: Duration = Duration::from_secs(1);
 
 #[tokio::main]
 async fn main() -> Result {
@@ -34,10 +38,11 @@ async fn main() -> Result {
         .init();
     let arguments = Vec::from_iter(std::env::args().skip(1));
     match Vec::from_iter(arguments.iter().map(String::as_str))[..] {
-        ["check", old, url] => {
+        ["deploy", old, url] => {
             let handed_over = deploy(Path::new(old), &std::env::current_exe()?, url)?;
             audit(url, &handed_over).await
         }
+        ["refusal", old, url] => check_refusal(old, url).await,
         ["instance", url] => instance::serve(url).await,
         #[cfg(unix)]
         ["database"] => {
@@ -78,27 +83,41 @@ fn deploy(old: &Path, new: &Path, url: &str) -> Result<Vec<Order>> {
 /// Starts an instance, and waits until it has opened the store, which migrates the schema. The
 /// running instance keeps working meanwhile, and exits if one of its calls fails.
 ///
-/// A short migration could pass between two of those calls. So on Postgres, the running instance
-/// also keeps a transaction open, and a migration that would block senders has to wait for it and
-/// times out. On SQLite, that transaction would block every writer.
+/// A short migration could pass between two of those calls, so the running instance also has a
+/// transaction open. On Postgres, it stays open until the store has opened, so a migration that would
+/// block senders times out. On SQLite, it blocks every writer, so the migration must wait for it.
 fn start_beside(running: &mut Instance, program: &Path, url: &str) -> Result<Instance> {
-    let before: i64 = running.ask(&Request::Revision)?;
-    let keeps_transaction = url.starts_with("postgres") && before >= LAST_BLOCKING_REVISION;
-    if keeps_transaction {
-        running.tell(&Request::OpenTransaction)?;
-    }
+    let (_, before): (i64, i64) = running.ask(&Request::Schema)?;
+    running.tell(&Request::OpenTransaction)?;
     let mut next = Instance::start(program, url)?;
-    let after: i64 = next.ask(&Request::Revision)?;
-    if keeps_transaction {
-        running.tell(&Request::Commit)?;
-    }
-    let beside = if keeps_transaction {
-        " beside an open transaction"
+    if url.starts_with("postgres") {
+        next.ask::<(i64, i64)>(&Request::Schema)?;
     } else {
-        ""
-    };
-    println!("ok: opened{beside}, at revision {before} before and {after} afterwards");
+        std::thread::sleep(SQLITE_TRANSACTION);
+    }
+    running.tell(&Request::Commit)?;
+    let (version, revision): (i64, i64) = next.ask(&Request::Schema)?;
+    println!(
+        "ok: opened during an open transaction, at revision {before} before and {revision} \
+         afterwards, with version {version}"
+    );
     Ok(next)
+}
+
+/// A new database has this release's own version, so there is no rolling back from it.
+async fn check_refusal(old: &str, url: &str) -> Result {
+    Shop::open(url).await?.store.close().await;
+    let mut instance = Command::new(old);
+    instance.args(["instance", url]).stdin(Stdio::null());
+    let output = instance.output()?;
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        !output.status.success() && error.contains("supports versions up to"),
+        "the old version ended with {}: {error}",
+        output.status
+    );
+    println!("ok: the old version refuses a database that the new one has created");
+    Ok(())
 }
 
 async fn audit(url: &str, handed_over: &[Order]) -> Result {
@@ -132,6 +151,8 @@ async fn audit(url: &str, handed_over: &[Order]) -> Result {
     for order in handed_over {
         assert!(shared.contains(&order), "{order:?} didn't change versions");
     }
+    // One transaction was open during the upgrade, and one during the rollback.
+    assert_eq!(shop.count_long_transactions().await?, (2, 2));
     println!(
         "ok: each effect happened once, {by_old} in the old version and {by_new} in the new; \
          {} of {} workflows ran in both",

@@ -138,6 +138,13 @@ impl Shop {
         Ok(tx)
     }
 
+    /// Counts the jobs and the events that those transactions have committed.
+    pub(crate) async fn count_long_transactions(&self) -> Result<(usize, usize)> {
+        let queue = self.store.queue("imports", QueueOpts::default())?;
+        let jobs = queue.claim_batch("audit", 100).await?;
+        Ok((jobs.len(), self.read::<()>("imports").await?.len()))
+    }
+
     /// Signals or cancels an order, and waits for it to end.
     pub(crate) async fn finish(&self, Begun { order, job }: &Begun) -> Result {
         let workflow = self.checkouts.workflow(*job);
