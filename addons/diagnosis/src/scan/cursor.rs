@@ -59,11 +59,6 @@ impl Cursor {
         }
     }
 
-    /// Also accepts a `JobCursor`, as in a bookmarked page.
-    pub fn parse_any(text: &str) -> Result<Self, BoxError> {
-        text.parse().or_else(|_| format!("{text}.0").parse())
-    }
-
     pub fn past(self, job: &Job) -> Self {
         let after = match self.list {
             List::Jobs(list) => list.position(job),

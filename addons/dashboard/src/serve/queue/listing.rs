@@ -180,7 +180,7 @@ fn first_cursor(query: &ListQuery) -> Result<Option<Cursor>> {
     if query.after.is_empty() {
         return Ok(lists.first().copied().map(Cursor::start));
     }
-    let cursor = Cursor::parse_any(&query.after)?;
+    let cursor: Cursor = query.after.parse()?;
     if !lists.contains(&cursor.list) {
         return Err("the cursor is for jobs in another state".into());
     }
