@@ -31,8 +31,8 @@ pub(super) enum QueueOperation {
     Sweep(usize),
 }
 
-/// The payload, the `unique_for`, the key and the policy of a unique job.
-type UniqueJob = (Payload, Duration, &'static str, OnConflict);
+/// The `unique_for`, the payload, the key and the policy of a unique job.
+type UniqueJob = (Duration, Payload, &'static str, OnConflict);
 
 pub(super) fn operation() -> impl Strategy<Value = QueueOperation> {
     use QueueOperation as Op;
@@ -108,9 +108,9 @@ pub(super) fn enqueue_opts() -> impl Strategy<Value = EnqueueOpts> {
 fn unique_job() -> impl Strategy<Value = UniqueJob> {
     use OnConflict::{Keep, Replace, RunAgain};
     let policy = select(vec![Keep, Replace, RunAgain, RunAgain]);
-    let unique_for = prop_oneof![Just(0), any_seconds()]
-        .prop_map(|seconds| Duration::from_secs(seconds.try_into().unwrap_or(0)));
-    (payload(), unique_for, select(vec!["k", "k", "l"]), policy)
+    let unique_for = option::of(any_seconds())
+        .prop_map(|seconds| Duration::from_secs(seconds.unwrap_or(0).max(0).unsigned_abs()));
+    (unique_for, payload(), select(vec!["k", "k", "l"]), policy)
 }
 
 impl<H: Harness> EngineUnderTest<'_, H> {
@@ -136,7 +136,7 @@ impl<H: Harness> EngineUnderTest<'_, H> {
                     .await?;
                 Ok(self.known.enqueued(&ids))
             }
-            Op::EnqueueUnique(queue, settings, opts, (payload, unique_for, key, on_conflict)) => {
+            Op::EnqueueUnique(queue, settings, opts, (unique_for, payload, key, on_conflict)) => {
                 let queue = self.stores[store].queue(QUEUES[*queue], settings.clone())?;
                 let queue = queue.typed();
                 let job = queue
