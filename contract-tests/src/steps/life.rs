@@ -35,7 +35,7 @@ pub(super) async fn a_requeue_keeps_the_run<H: Harness>(h: &H) {
     let mut id = first;
     for _ in 0..2 {
         assert_eq!(runs.drain(&worker, NOW).await.dead, 1);
-        assert!(!runs.signal(first, "paid", 9).await);
+        assert!(!runs.signal(first, "other", 9).await);
         id = runs.queue.requeue(id).await.unwrap().unwrap();
         assert_eq!(runs.job(id).await.run_id, Some(first));
     }

@@ -41,6 +41,16 @@ impl<E: Engine> Runs<E> {
         self.plan(id, from.into()).await?.run().await.unwrap()
     }
 
+    /// Checks that a restart is refused because of `risk`, and then accepts it.
+    async fn restart_despite(&self, id: i64, from: &str, risk: alkstore::RestartRisk) {
+        assert_eq!(
+            self.restart(id, from).await,
+            Err(RestartError::Unconfirmed(risk))
+        );
+        let plan = self.plan(id, from.into()).await.unwrap();
+        plan.accept_risks().run().await.unwrap().unwrap();
+    }
+
     async fn plan(&self, id: i64, from: StepRef<'_>) -> Result<alkstore::Restart<E>, RestartError> {
         self.queue.workflow(id).plan_restart(from).await.unwrap()
     }

@@ -212,7 +212,9 @@ pub(in crate::steps) async fn a_restart_waits_for_the_children_of_forgotten_join
     assert_eq!(plan.run().await.unwrap(), refused);
     runs.finish_child().await;
 
-    runs.restart(id, "pack").await.unwrap();
+    let step = "ship".into();
+    runs.restart_despite(id, "pack", RestartRisk::ReusedKeys { step })
+        .await;
     assert_eq!(runs.store.fan_in(fan_in).await.unwrap(), None);
     assert_eq!(runs.done(&worker, NOW).await, 0);
     assert_eq!(runs.finish_child().await, 7);
@@ -284,7 +286,9 @@ pub(in crate::steps) async fn a_restart_does_not_silently_forget_a_compensation<
             step: "pay out".into()
         }))
     );
-    runs.restart(id, "debit").await.unwrap();
+    let step = "pay out".into();
+    runs.restart_despite(id, "debit", RestartRisk::ReusedKeys { step })
+        .await;
     runs.drain(&worker, NOW).await;
     let plan = runs.plan(id, "pay out".into()).await.unwrap();
     plan.accept_risks().run().await.unwrap().unwrap();
@@ -315,7 +319,11 @@ pub(in crate::steps) async fn a_restart_accounts_for_finished_children<H: Harnes
         Err(RestartError::Unconfirmed(risk))
     );
     assert_eq!(runs.children().purge_dead(|_| true, 9).await.unwrap(), 1);
-    runs.restart(id, "pay").await.unwrap();
+    let risk = RestartRisk::RequeuedChild {
+        step: "pay".into(),
+        job: child_id,
+    };
+    runs.restart_despite(id, "pay", risk).await;
 
     runs.drain(&worker, NOW).await;
     runs.finish_child().await;
