@@ -52,7 +52,7 @@ fn the_version_table_has_the_pinned_revisions() {
 fn the_compatibility_checks_cover_the_newest_release() {
     let (_, commit) = newest_release();
     let text = format!("release={commit}");
-    for path in [".ci/public-api", ".ci/last-release"] {
+    for path in [".ci/public-api", ".ci/last-docs", ".ci/last-release"] {
         assert!(read(path).contains(&text), "{path} lacks `{text}`");
     }
 }
