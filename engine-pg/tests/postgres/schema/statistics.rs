@@ -46,7 +46,7 @@ async fn the_guides_statement_clears_samples_from_before_the_upgrade() {
 
     let files = "SELECT sum(relfilenode::bigint) FROM pg_class";
     let before = database.sql(files);
-    let guide = include_str!("../../../../docs/guide/upgrading.md");
+    let guide = include_str!("../../../../docs/upgrading-old.md");
     let (_, section) = guide.split_once("### Deleting old samples").unwrap();
     let (_, recipe) = section.split_once("```sql").unwrap();
     database.sql(recipe.split_once("```").unwrap().0);
