@@ -95,7 +95,7 @@ pub trait Policies: Backend {
         async { Err(lacks_policies("waiting for jobs failed")) }
     }
 
-    /// Moves a live job to dead storage ([`EXPIRED`]) if it has expired and isn't locked by a
+    /// Moves a live job to dead storage ([`EXPIRED`](super::EXPIRED)) if it has expired and isn't locked by a
     /// transaction.
     ///
     /// The default leaves the job for the next claim or sweep.
@@ -116,7 +116,7 @@ pub trait Policies: Backend {
         std::future::ready(Ok(vec![PolicyCounts::default(); queues.len()]))
     }
 
-    /// Like [`Operate::list_jobs_within`], for a [`PolicyList`].
+    /// Like [`Operate::list_jobs_within`](super::Operate::list_jobs_within), for a [`PolicyList`].
     ///
     /// The default returns an empty list.
     fn list_policy_jobs(

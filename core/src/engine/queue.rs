@@ -340,8 +340,8 @@ pub trait Queues: Backend {
     /// For a step, lock the job until the commit. It must be processing with this claim count and
     /// worker, but its lease may have expired, and no completed step may have this number. Otherwise
     /// make the whole transaction fail, even if the caller ignores the error. Then store a plain step
-    /// as [`Workflows::save_step`] does with `changes_job`, and renew the lease if less than half of it
-    /// remains. The store has already called [`Workflows::begin_run`]. It calls that again before
+    /// as [`Workflows::save_step`](super::Workflows::save_step) does with `changes_job`, and renew the lease if less than half of it
+    /// remains. The store has already called [`Workflows::begin_run`](super::Workflows::begin_run). It calls that again before
     /// reading the step, so it must wait for the job's lock or fail with [`Error::locked`].
     fn apply_statement(&self) -> Option<String> {
         None

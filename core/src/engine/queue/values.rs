@@ -45,7 +45,7 @@ pub struct Enqueue<'a> {
     pub settings: JobSettings,
     /// The encoded headers, if there are any, stored as they are.
     pub headers: Option<&'a str>,
-    /// The group. Always `None` unless the engine [supports policies](super::Policies::has_policies).
+    /// The group. Always `None` unless the engine [supports policies](crate::engine::Policies::has_policies).
     pub group: Option<&'a str>,
     /// For a requeued job, the [`Job::place`] to restore within its group.
     pub requeued_to: Option<i64>,

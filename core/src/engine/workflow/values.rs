@@ -165,7 +165,7 @@ impl Step {
     ///
     /// # Errors
     ///
-    /// [`Error::Codec`] if the bytes are not a `T`.
+    /// [`Error::Codec`](crate::Error::Codec) if the bytes are not a `T`.
     ///
     /// ```
     /// # fn example(step: alkstore::Step) -> alkstore::Result<()> {
@@ -280,7 +280,7 @@ pub struct NewStep<'a> {
     pub headers: Option<&'a str>,
 }
 
-/// State of a step after [`Queues::save_step`](crate::engine::Queues::save_step).
+/// State of a step after [`Workflows::save_step`](crate::engine::Workflows::save_step).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SavedStep {
@@ -296,7 +296,7 @@ pub enum SavedStep {
     /// The step is still waiting, until this unix second at the latest.
     Waits(i64),
     /// The step is an unfinished wait that was saved without a value, and a
-    /// [cancellation is pending](crate::engine::Queues::request_cancel). This takes precedence over
+    /// [cancellation is pending](crate::engine::Workflows::request_cancel). This takes precedence over
     /// signals, finished members and the deadline. The step stays unfinished.
     CancelRequested,
 }
