@@ -252,7 +252,7 @@ alkstore_macros::cases! {
     #[needs(Runs)] a_sagas_short_lease_causes_one_warning_per_queue,
     #[needs(Runs)] a_compensations_retention_causes_one_warning,
     #[cover] #[needs(Runs)] sagas_survive_a_copy,
-    #[cover] #[needs(Runs)] an_engine_without_sagas_refuses_them,
+    #[cover] an_engine_without_sagas_refuses_them,
 
     #[cover] #[needs(Runs)] a_plain_job_with_a_request_does_not_run_again,
     #[needs(Runs)] a_workflow_without_stored_steps_still_cleans_up,
@@ -283,7 +283,7 @@ alkstore_macros::cases! {
     #[needs(Runs)] a_parked_job_can_expire_or_be_cancelled,
     #[needs(Runs)] parked_jobs_and_their_policy_survive_a_copy,
     #[needs(Runs)] free_group_on_retry_is_refused_where_it_would_defeat_another_option,
-    #[cover] #[needs(Policies)] an_engine_without_long_retries_refuses_the_policy,
+    #[cover] an_engine_without_long_retries_refuses_the_policy,
     #[cover] #[needs(Runs)] a_request_refunds_a_failing_saga_at_once,
     #[needs(Runs)] a_request_ends_every_kind_of_retry_delay,
     #[needs(Runs)] a_request_ends_the_backoff_of_a_manual_claim,

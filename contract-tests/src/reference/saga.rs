@@ -16,10 +16,17 @@ pub(super) fn owes(job: &Job) -> bool {
 impl Work<'_> {
     /// Returns `true` for a compensation whose turn hasn't come. Deleting it would release the next one.
     pub(super) fn awaits_its_turn(&self, job: &Job) -> bool {
+        let is_blocked = match job.fan_in {
+            // Only a claim releases a follow-up, so its state may be out of date.
+            Some(id) if self.state.awaiting.contains(&job.id) => {
+                !self.live_members(id).is_empty() || self.running_members(id).next().is_some()
+            }
+            _ => job.state == JobState::Waiting,
+        };
         job.compensates().is_some()
             && job.member_of.is_some()
             && job.claims == 0
-            && (job.state == JobState::Waiting || !self.rules.is_ready(job))
+            && (is_blocked || !self.rules.is_ready(job))
     }
 
     /// Returns `true` if the job's next claim will roll it back.
@@ -44,6 +51,13 @@ impl Work<'_> {
             .filter_map(|member| Some((member.id, *self.state.lease_ends.get(&member.id)?)))
     }
 
+    /// Returns the members that were cut off, and whose handlers may still be running.
+    fn running_members(&self, fan_in: i64) -> impl Iterator<Item = i64> {
+        self.cut_off_members(fan_in)
+            .filter(|(_, lease_end)| *lease_end >= self.rules.now)
+            .map(|(id, _)| id)
+    }
+
     /// Delays a compensation until no member of this fan-in can still be running.
     pub(super) fn await_leases(&mut self, compensation: i64, fan_in: i64) {
         let last = self.cut_off_members(fan_in).map(|(_, end)| end).max();
@@ -66,11 +80,7 @@ impl Work<'_> {
                     .map(|job| job.id)
                     .collect()
             }
-            RunFilter::CutOffMembers { fan_in } => self
-                .cut_off_members(fan_in)
-                .filter(|(_, lease_end)| *lease_end >= self.rules.now)
-                .map(|(id, _)| id)
-                .collect(),
+            RunFilter::CutOffMembers { fan_in } => self.running_members(fan_in).collect(),
             RunFilter::Requested { run_id } => {
                 Vec::from_iter(self.has_request(run_id).then_some(run_id))
             }

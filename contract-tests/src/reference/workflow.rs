@@ -185,7 +185,8 @@ impl Work<'_> {
         };
         let woken = Vec::from_iter(jobs().filter(is_over).map(|job| job.id));
         let mut kept = state.requeued.clone();
-        kept.extend(jobs().filter_map(|job| job.run_id));
+        // A join's fan-in is stored before its step, when the job may have no workflow id yet.
+        kept.extend(jobs().map(|job| job.run_id.unwrap_or(job.id)));
         for id in woken {
             let job = self.state.jobs.get_mut(&id).expect("it is pending");
             job.run_at = self.rules.now;

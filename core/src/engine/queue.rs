@@ -229,7 +229,7 @@ pub trait Queues: Backend {
     ///
     /// - A job that [owes](super::Workflows), even if it starts to owe concurrently.
     /// - A [compensation](Job::compensates) that is a fan-in's member, has never been claimed, and is
-    ///   waiting or delayed.
+    ///   delayed or still has members of its own to wait for.
     fn cancel_job(&self, queue: &str, id: i64) -> impl Future<Output = Result<bool>> + Send;
 
     /// Like [`Queues::cancel_job`], but can run in the caller's transaction.

@@ -126,15 +126,11 @@ pub(in crate::steps) async fn sagas_survive_a_copy<H: Harness>(h: &H) {
     assert_eq!(target.compensate(HOUR).await, ["c", "b", "a"]);
     assert!(target.queue.cancel(owing).await.unwrap());
     assert_eq!(target.compensate(NOW).await[3..], ["release", "refund"]);
-
-    let lacking = ReferenceHarness::new().await.open().await;
-    let error = error_of(lacking.import("test").await.unwrap().write(&exported).await);
-    assert!(error.to_string().contains("lacks workflows"), "{error}");
 }
 
 // Guarantees: SG10
 pub(in crate::steps) async fn an_engine_without_sagas_refuses_them<H: Harness>(h: &H) {
-    let runs = open(h).await;
+    let runs = Runs::of(h.open().await, &h.clock());
     if runs.store.engine().has_runs() {
         return;
     }
@@ -145,4 +141,10 @@ pub(in crate::steps) async fn an_engine_without_sagas_refuses_them<H: Harness>(h
         assert_failed(&runs.play(script, NOW).await, &["lacks workflows"]);
         assert!(runs.kinds(id).await.is_empty() && runs.queue.cancel(id).await.unwrap());
     }
+
+    let source = open(&ReferenceHarness::new().await).await;
+    source.start(ORDER).await;
+    let import = runs.store.import("test").await.unwrap();
+    let error = error_of(import.write(&records(&source.store).await).await);
+    assert!(error.to_string().contains("lacks"), "{error}");
 }
