@@ -19,7 +19,7 @@ use std::time::Duration;
 use alkstore_contract_tests::reference::{Fault, ReferenceHarness};
 use alkstore_contract_tests::{
     __cover, CaseFn, Erased, batch, fan_in, lock, name, notify, operate, outbox, payload, policy,
-    queue, scheduler, steps, store, stream, transfer, tx, worker,
+    queue, scheduler, store, stream, transfer, tx, worker,
 };
 
 type Case = (&'static str, CaseFn<Erased>);
@@ -44,6 +44,20 @@ worker_cases! {
     keyed: ["keyed_"];
     open_publishes: ["an_open_publish"];
     trims: ["a_worker_trims"];
+}
+
+/// The cases on workflows, without those from outages to concurrent steps. No mutant needs them, and
+/// some need more time than mutants have.
+mod steps {
+    pub(super) fn table<H: alkstore_contract_tests::Harness>()
+    -> Vec<(&'static str, super::CaseFn<H>)> {
+        let mut cases = alkstore_contract_tests::steps::table::<H>();
+        let position = |part| cases.iter().position(|(name, _)| name.contains(part));
+        let first = position("a_failing_step_shows").expect("the first case to omit");
+        let end = position("a_late_attempt_asks").expect("the next case to keep");
+        cases.drain(first..end);
+        cases
+    }
 }
 
 /// The cases on workflow control, without the slower workflow cases that precede them.

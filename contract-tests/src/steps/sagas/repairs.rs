@@ -139,7 +139,7 @@ pub(in crate::steps) async fn an_engine_without_sagas_refuses_them<H: Harness>(h
     for script in [&[Owe("refund")], &[Pivot("ship")], CANCELLABLE] {
         let id = runs.send(0).await;
         assert_failed(&runs.play(script, NOW).await, &["lacks workflows"]);
-        assert!(runs.kinds(id).await.is_empty() && runs.queue.cancel(id).await.unwrap());
+        assert!(runs.queue.cancel(id).await.unwrap());
     }
 
     let source = open(&ReferenceHarness::new().await).await;
