@@ -1,6 +1,6 @@
 //! Repairs: older releases, damaged rows, SQL producers, other processes and costs.
 
-use alkstore::engine::{Operate as _, Workflows as _};
+use alkstore::engine::Workflows as _;
 use alkstore::testing::Clock;
 use alkstore::{
     DAY, HOUR, JobHandle, JobState, OnConflict, Policy, QueueOpts, RunNowOutcome, Store,
