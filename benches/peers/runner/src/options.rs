@@ -35,7 +35,7 @@ pub(crate) struct Options {
     /// Measure only work in transactions, beside the same work by hand.
     #[arg(long)]
     pub(crate) transactions: bool,
-    /// Checkout of release 0.1.3 or later to compare with. Its results are only printed.
+    /// Checkout of the last release to compare with. Its results are only printed.
     #[arg(long, value_name = "FOLDER", requires = "transactions")]
     pub(crate) before: Option<PathBuf>,
     /// Set-ups to measure, separated by commas.

@@ -96,7 +96,7 @@ fn plan(setups: &[Setup], rows: &[&Row], options: &Options) -> Vec<(Setup, Run)>
     let mut plan = Vec::new();
     for &setup in setups {
         for row in rows {
-            let before = row.before().filter(|_| options.before.is_some());
+            let before = options.before.is_some().then(|| row.before());
             let peers = rows::PEERS
                 .into_iter()
                 .filter(|peer| setup != Setup::Sqlite && options.includes_peer(peer));

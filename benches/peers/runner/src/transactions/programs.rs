@@ -65,5 +65,5 @@ fn build_before(folder: &Path, checkout: &Path, package: &Path) -> Result<PathBu
     fs::write(package.join("Cargo.toml"), manifest + &binary + workspace)?;
     // Both builds get the same versions of their common dependencies.
     fs::copy(folder.join("../Cargo.lock"), package.join("Cargo.lock"))?;
-    cargo::build(package, &["--no-default-features"])
+    cargo::build(package, &[])
 }

@@ -106,12 +106,9 @@ impl Row {
         }
     }
 
-    /// Returns the run of an earlier release, unless the row needs a newer call.
-    pub(super) fn before(&self) -> Option<Run> {
-        match self.ours.workload {
-            QueueTxShared => None,
-            workload => Some(self.with("before", workload)),
-        }
+    /// Returns the run of the last release.
+    pub(super) fn before(&self) -> Run {
+        self.with("before", self.ours.workload)
     }
 
     /// Returns the run of another library, if it can do the same work.

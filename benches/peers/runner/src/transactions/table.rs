@@ -102,8 +102,8 @@ impl Section<'_> {
         for row in rows {
             let ours = Some(row.ours);
             let cells = [
-                self.cell(row.before()),
-                format_ratio(self.ratio(ours, row.before())),
+                self.cell(Some(row.before())),
+                format_ratio(self.ratio(ours, Some(row.before()))),
                 format_verdict(self.ratio(ours, row.baseline()), row.target(self.setup)),
                 format_verdict(self.ratio_to_best_peer(row), Some(row.peer_target())),
             ];

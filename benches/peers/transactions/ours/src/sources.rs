@@ -22,7 +22,6 @@ pub(crate) fn register<E: Business>(
         Workload::QueueTx | Workload::QueueTxInterleaved => {
             worker.handle_tx(jobs, async |tx, _, _| E::insert_rows(tx, 1).await)
         }
-        #[cfg(feature = "new-api")]
         Workload::QueueTxShared => worker.handle_tx(jobs.per_commit(10), async |tx, _, _| {
             E::insert_rows(tx, 1).await
         }),
