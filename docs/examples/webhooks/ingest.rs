@@ -33,17 +33,20 @@ pub(crate) fn check_format(input: &str) -> Result<(), String> {
     if serde_json::from_str::<Vec<IgnoredAny>>(input).is_ok() {
         return Err(format!("it is a JSON array; {EXPECTED}"));
     }
-    let mut first_error = None;
-    for (index, line) in non_empty(input.lines()) {
-        match serde_json::from_str::<Delivery>(line) {
-            Ok(_) => return Ok(()),
-            Err(error) => _ = first_error.get_or_insert((index + 1, error)),
-        }
+    let lines = non_empty(input.lines()).count();
+    if lines == 0 {
+        return Err(format!("it is empty; {EXPECTED}"));
     }
-    Err(match first_error {
-        Some((line, error)) => format!("no line is a delivery (line {line}: {error}); {EXPECTED}"),
-        None => format!("it is empty; {EXPECTED}"),
-    })
+    let errors = Vec::from_iter(non_empty(input.lines()).filter_map(|(index, line)| {
+        Some((index + 1, serde_json::from_str::<Delivery>(line).err()?))
+    }));
+    match errors.first() {
+        // In other JSON, the odd line can pass for a delivery, such as an array's last element.
+        Some((line, error)) if errors.len() > lines / 2 => Err(format!(
+            "most lines aren't deliveries (line {line}: {error}); {EXPECTED}"
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Returns the lines that aren't empty, each with its index.

@@ -96,6 +96,11 @@ fn a_file_that_is_not_json_lines_of_deliveries_is_refused() {
         (format!("[{delivery},{delivery}]"), "JSON array"),
         // The last element is on a line of its own, and would pass for a delivery.
         (format!("[\n{delivery},\n{delivery}\n]\n"), "JSON array"),
+        (format!("[\n{delivery},\n{delivery}\n"), "line 1"),
+        (
+            format!("{{\"all\":[\n{delivery},\n{delivery}\n]}}"),
+            "line 1",
+        ),
         ("\ndelivery,event\na,push\n".to_owned(), "line 2"),
         ("\n".to_owned(), "empty"),
     ] {
