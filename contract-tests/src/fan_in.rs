@@ -15,7 +15,7 @@ use follow_ups::*;
 
 alkstore_macros::cases! {
     fan_in in crate::run::sendable:
-    #[cover] #[needs(FanIns)] each_way_to_end_tells_the_fan_in,
+    #[cover] #[needs(FanIns, CancelInTx)] each_way_to_end_tells_the_fan_in,
     #[needs(FanIns, StoppedClock)] a_member_that_fails_at_its_expiry_ends_by_its_error,
     #[needs(FanIns)] a_fan_in_without_members_is_ready_at_once,
     #[cover] #[needs(FanIns)] the_first_end_of_a_member_is_final,
@@ -24,12 +24,12 @@ alkstore_macros::cases! {
     #[needs(FanIns)] a_follow_up_reads_outputs_and_fans_out_again,
     #[needs(FanIns)] pages_of_members_are_bounded,
     #[needs(FanIns)] a_follow_up_expires_and_is_requeued,
-    #[needs(FanIns)] a_fan_in_is_cancelled_with_its_members,
-    #[needs(FanIns)] members_cut_their_fan_in_short,
+    #[needs(FanIns, CancelInTx)] a_fan_in_is_cancelled_with_its_members,
+    #[needs(FanIns, CancelInTx)] members_cut_their_fan_in_short,
     #[needs(FanIns)] a_cancelled_member_cuts_nothing_short,
     #[needs(FanIns)] a_copied_follow_up_keeps_its_place,
     #[needs(FanIns)] members_and_follow_ups_have_groups_and_delays,
-    #[needs(FanIns)] a_drain_follows_members_that_expire,
+    #[needs(FanIns, DeathNotices)] a_drain_follows_members_that_expire,
     #[cover] a_fan_in_is_stored_wholly_or_not_at_all,
     #[cover] fan_ins_are_copied_or_refused,
 }

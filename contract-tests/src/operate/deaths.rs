@@ -54,6 +54,9 @@ pub(super) async fn each_death_leaves_one_notice<H: Harness>(h: &H) {
         for way in [
             "fail", "retry", "lapse", "claim", "sweep", "enqueue", "sql", "done", "cancel",
         ] {
+            if way == "sql" && crate::Extension::SqlProducers.skips(h) {
+                continue;
+            }
             let job = queue
                 .job(&5)
                 .header("tenant", "ada")
