@@ -342,16 +342,19 @@ pub trait Streams: Backend {
     ///
     /// Until the consumer is deleted, list it with [`by_key`](crate::ConsumerInfo::by_key). The queue
     /// named after it must have a group limit of 1 and `hold_on_dead`, and neither option that frees a
-    /// group applies there, whatever policy is set on that queue.
+    /// group applies there, whatever policy is set on that queue. Importing a consumer with
+    /// `by_key` has the same effect.
     fn register_consumer_by_key(
         &self,
         stream: &str,
         consumer: &str,
     ) -> impl Future<Output = Result<()>> + Send {
         let _ = (stream, consumer);
-        async {
-            Err(super::policy::lacks_policies(
+        let lack = "the engine lacks `Streams::register_consumer_by_key`";
+        async move {
+            Err(Error::unsupported(
                 "starting a consumer by key failed",
+                lack,
             ))
         }
     }

@@ -9,7 +9,6 @@ use crate::engine::backend::{Backend, Scope};
 use crate::engine::job::Job;
 use crate::engine::operate::{ConsumerInfo, LockInfo, ScheduleInfo, StreamInfo};
 use crate::engine::stream::StreamEvent;
-use crate::engine::workflow::StepKind;
 use crate::error::Result;
 
 /// The highest job id and lock token ever issued. Exported so that the destination never reuses
@@ -105,7 +104,7 @@ pub enum Record {
 }
 
 impl From<Job> for Record {
-    /// Picks the variant so that older releases reject a job that they would otherwise misread.
+    /// Picks the variant so that an engine without a feature can reject a job that uses it.
     fn from(job: Job) -> Self {
         if job.group.is_some() || job.done_at.or(job.run_id).is_some() || job.has_fan_in() {
             Self::ExtendedJob(Box::new(job))
@@ -116,26 +115,12 @@ impl From<Job> for Record {
 }
 
 impl From<ScheduleInfo> for Record {
-    /// Picks the variant so that older releases reject a schedule they would otherwise misread.
+    /// Picks the variant so that an engine without a feature can reject a schedule that uses it.
     fn from(schedule: ScheduleInfo) -> Self {
         match schedule.is_extended() {
             _ if schedule.has_rules() => Self::ScheduleWithRules(schedule),
             true => Self::ExtendedSchedule(schedule),
             false => Self::Schedule(schedule),
-        }
-    }
-}
-
-impl Record {
-    /// Returns `true` if an engine needs [sagas](super::Workflows::has_runs) to store this record.
-    #[must_use]
-    pub fn needs_sagas(&self) -> bool {
-        match self {
-            Self::ExtendedJob(job) => {
-                job.saga_state().is_some() || job.member_of.and(job.fan_in).is_some()
-            }
-            Self::Step(step) => matches!(step.kind, StepKind::Compensation | StepKind::Pivot),
-            _ => false,
         }
     }
 }

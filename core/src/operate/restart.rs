@@ -256,7 +256,7 @@ impl<E: Engine> Restart<E> {
     }
 
     /// Drops the [unconsumed signals](Restart::unconsumed_signals). Any that were sent after the plan was
-    /// made are kept. [`Restart::run`] fails if the engine doesn't support sagas.
+    /// made are kept.
     pub fn discard_unconsumed_signals(mut self) -> Self {
         self.discards_unconsumed = true;
         self

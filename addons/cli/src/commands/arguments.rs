@@ -84,7 +84,7 @@ pub(crate) enum Command {
     Enqueue(Enqueue),
     /// Publish one event, or an atomic batch from stdin
     Publish(Publish),
-    /// Send a signal to an unfinished workflow job
+    /// Send a signal to a live or dead workflow
     Signal(NewSignal),
     /// Ask a workflow to clean up and stop
     RequestCancel(RequestCancel),

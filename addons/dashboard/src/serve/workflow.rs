@@ -44,7 +44,7 @@ fn address(job: &Job, workflow: &Workflow) -> Option<Markup> {
 }
 
 pub(super) fn signal_form(dashboard: &Dashboard, job: &Job, workflow: &Workflow) -> Markup {
-    let can_signal = dashboard.store.engine().has_runs() || job.state != JobState::Dead;
+    let can_signal = dashboard.store.engine().has_runs();
     html! { @if let Some(address) = address(job, workflow).filter(|_| can_signal) {
         form method="post" action="signal" {
             (address)

@@ -125,7 +125,7 @@ impl<E: Engine> Workflow<E> {
     ///
     /// # Errors
     ///
-    /// See [`Workflow`]. Also fails if the engine doesn't support sagas.
+    /// See [`Workflow`].
     ///
     /// ```
     /// # use alkstore::{CancelOutcome, Engine, Result, Tx, Workflow};

@@ -49,7 +49,7 @@ impl<S> Attempt<S> {
     /// - its queue wasn't created from the worker's [`Store`](crate::Store) or a clone of it;
     /// - the job's JSON reaches 1 MiB;
     /// - the call comes after the point of no return;
-    /// - the engine doesn't support sagas.
+    /// - the engine doesn't support workflows.
     ///
     /// # Cancel safety
     ///
@@ -106,7 +106,7 @@ impl<S> Attempt<S> {
     /// # Errors
     ///
     /// Same as for [`Attempt::step`]. Also fails if the workflow already has a point of no return with
-    /// another name, or the engine doesn't support sagas.
+    /// another name, or the engine doesn't support workflows.
     ///
     /// # Cancel safety
     ///
