@@ -1,8 +1,11 @@
 -- Stop all processes older than 0.1.9 before this migration. It sets the schema version to 32, which 0.1.9 accepts, and
 -- using a feature no longer raises it.
 --
--- This migration blocks no reader or writer, and can be run repeatedly. It drops nothing: 0.1.9 refuses a schema that
--- lacks one of its functions, and dropping a trigger or an index takes an exclusive lock.
+-- Commit it by itself: it locks no table, but a 0.1.9 transaction that uses a feature for the first time waits for it.
+-- It can be run repeatedly.
+--
+-- It drops nothing: 0.1.9 refuses a schema that lacks one of its functions, and dropping a trigger or an index takes an
+-- exclusive lock.
 
 -- The triggers that raised the version now do nothing. Each body must still name the schema, or 0.1.9 concludes that
 -- the schema was renamed, and refuses it.

@@ -1,6 +1,8 @@
 use alkstore::{BoxedEngine, EnqueueOpts, TypedQueue, TypedStream};
 
-fn send<T>(events: TypedStream<BoxedEngine, T>, jobs: TypedQueue<BoxedEngine, T>) {
+type NotSync = std::cell::Cell<i64>;
+
+fn send(events: TypedStream<BoxedEngine, NotSync>, jobs: TypedQueue<BoxedEngine, NotSync>) {
     let _ = events.publish(&"ada");
     let _ = events.publish_with_key(None, &"ada");
     let _ = jobs.enqueue(&"ada", EnqueueOpts::default());
