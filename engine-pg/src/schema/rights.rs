@@ -21,7 +21,9 @@ const REVOCATIONS: &str = "SELECT coalesce(string_agg(format('REVOKE ALL ON FUNC
     WHERE nspname = $1 AND proname = ANY ($2::name[]) AND prosecdef AND pg_has_role(proowner, 'USAGE')
         AND (proacl IS NULL OR proacl[1]::text LIKE '=%')
         -- The application may have functions of the same names.
-        AND 'search_path=pg_catalog, pg_temp' = ANY (proconfig) AND strpos(prosrc, $3) > 0";
+        AND 'search_path=pg_catalog, pg_temp' = ANY (proconfig) AND (strpos(prosrc, $3) > 0
+            -- A migrated schema's trigger functions still name the old schema after a rename.
+            OR prorettype = 'trigger'::regtype AND prosrc ~ '[.](latest_migration|group_checks)')";
 
 impl Schema {
     /// Returns SQL that revokes the default `PUBLIC` grant from our private functions.

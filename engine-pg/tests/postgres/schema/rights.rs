@@ -97,6 +97,26 @@ async fn a_restore_leaves_nothing_public_in_a_migrated_schema(
     assert_eq!(restored.sql(PUBLIC_DEFINERS), new.sql(PUBLIC_DEFINERS));
 }
 
+/// Opening a renamed schema rewrites the current functions, but not those that only a migrated one has.
+#[tokio::test]
+async fn a_restore_leaves_nothing_public_in_a_renamed_schema() {
+    let (restored, new) = (empty_database(), empty_database());
+    for migration in PostgresOptions::new()
+        .schema("former")
+        .migrations()
+        .unwrap()
+    {
+        restored.sql(&migration.sql);
+    }
+    restored.sql("ALTER SCHEMA former RENAME TO alkstore");
+    open(&restored).await.close().await;
+    lose_grants(&restored);
+    for database in [&restored, &new] {
+        open(database).await.close().await;
+    }
+    assert_eq!(restored.sql(PUBLIC_DEFINERS), new.sql(PUBLIC_DEFINERS));
+}
+
 #[tokio::test]
 async fn the_documented_grants_allow_exports_and_imports() {
     let databases = [empty_database(), empty_database()];
