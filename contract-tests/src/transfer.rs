@@ -17,6 +17,7 @@ alkstore_macros::cases! {
     #[cover] a_copy_to_another_engine_and_back_changes_nothing,
     any_database_can_be_copied,
     #[cover] cron_and_paused_schedules_are_copied_or_refused,
+    #[needs(Cron)] an_import_restores_shifted_cron_times,
     #[cover] schedules_with_rules_are_copied_or_refused,
     #[cover] notices_of_deaths_are_copied_or_refused,
     pages_of_keys_continue_across_queues,
@@ -428,6 +429,21 @@ async fn an_import_that_is_cut_off_does_not_finish<H: Harness>(h: &H) {
         }
     }
     assert_same(&exports[0], &exports[1]);
+}
+
+/// An export by 0.1.2 has some cron schedules' times 2^62 seconds away.
+// Guarantees: CR15
+async fn an_import_restores_shifted_cron_times<H: Harness>(h: &H) {
+    let (source, target) = (reference(), h.open().await);
+    let queue = source.queue("q", QueueOpts::default()).unwrap().typed();
+    queue.job(&1).cron("s", "0 22 L * *", "UTC").await.unwrap();
+    let real = source.schedules("", 9).await.unwrap();
+    let mut shifted = real[0].clone();
+    shifted.next_at += 1 << 62;
+    shifted.planned_at = shifted.planned_at.map(|at| at - (1 << 62));
+    let import = target.import("test").await.unwrap();
+    import.write(&[shifted.into()]).await.unwrap();
+    assert_eq!(target.schedules("", 9).await.unwrap(), real);
 }
 
 /// Cron and paused schedules have a kind of record of their own. An engine without them refuses it.

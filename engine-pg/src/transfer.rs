@@ -232,8 +232,7 @@ impl Postgres {
             ] => {
                 let inner = self.inner();
                 let put = &inner.statements.schedule.put;
-                let schedule = schedule.clone().unshifted();
-                let arguments = || row::arguments(&schedule, true, &[]);
+                let arguments = || row::arguments(schedule, true, &[]);
                 inner.run(reborrow(scope), put, arguments).await.map(drop)
             }
             [Record::Paused { .. }, ..] => {

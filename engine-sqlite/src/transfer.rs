@@ -164,8 +164,7 @@ async fn import(conn: &mut Executor<'_>, now: i64, record: &Record) -> SqlResult
         Record::Schedule(schedule)
         | Record::ExtendedSchedule(schedule)
         | Record::ScheduleWithRules(schedule) => {
-            let schedule = schedule.clone().unshifted();
-            scheduler::row::put(conn, &schedule, scheduler::row::IfExists::Replace).await?;
+            scheduler::row::put(conn, schedule, scheduler::row::IfExists::Replace).await?;
         }
         Record::Policy { queue, policy } => queue::policy::set_policy(conn, queue, *policy).await?,
         Record::Job(job) | Record::ExtendedJob(job) => {

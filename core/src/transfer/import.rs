@@ -184,6 +184,16 @@ fn check_names(record: &Record) -> Result<()> {
     }
 }
 
+/// Restores the real times of cron schedules, which an export by 0.1.2 can have shifted.
+fn with_real_times(mut records: Cow<'_, [Record]>) -> Cow<'_, [Record]> {
+    for at in 0..records.len() {
+        if let Record::ExtendedSchedule(schedule) = &records[at] {
+            records.to_mut()[at] = Record::ExtendedSchedule(schedule.clone().unshifted());
+        }
+    }
+    records
+}
+
 /// Drops the original ids of requeued jobs if the engine has no workflows, so that a requeue
 /// doesn't prevent a copy. Real workflows are still refused because of their steps and signals.
 fn without_unusable_run_ids<'r>(engine: &impl Engine, records: &'r [Record]) -> Cow<'r, [Record]> {
@@ -351,7 +361,7 @@ impl<E: Engine> Import<E> {
     ///
     /// If the future is dropped, some records may have been stored. Retry with the same records.
     pub async fn write(&self, records: &[Record]) -> Result<()> {
-        let records = &*without_unusable_run_ids(self.store.engine(), records);
+        let records = &*with_real_times(without_unusable_run_ids(self.store.engine(), records));
         for record in records {
             check_names(record)?;
             check_storable(self.store.engine(), record)?;
