@@ -22,7 +22,8 @@ const REVOCATIONS: &str = "SELECT coalesce(string_agg(format('REVOKE ALL ON FUNC
         AND (proacl IS NULL OR proacl[1]::text LIKE '=%')
         -- The application may have functions of the same names.
         AND 'search_path=pg_catalog, pg_temp' = ANY (proconfig) AND (strpos(prosrc, $3) > 0
-            -- A migrated schema's trigger functions still name the old schema after a rename.
+            -- The functions that only a migrated schema has still name the old schema after a rename.
+            OR proname = 'former_enqueue'
             OR prorettype = 'trigger'::regtype AND prosrc ~ '[.](latest_migration|group_checks)')";
 
 impl Schema {
