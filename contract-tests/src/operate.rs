@@ -24,7 +24,7 @@ use stats::*;
 
 alkstore_macros::cases! {
     operate in crate::run::sendable:
-    #[needs(DeathNotices, Policies, CancelInTx)] each_death_leaves_one_notice,
+    #[needs(DeathNotices)] each_death_leaves_one_notice,
     #[needs(DeathNotices)] the_notice_of_the_deepest_payload_can_be_decoded,
     #[needs(DeathNotices)] notices_last_from_the_first_start_to_their_deletion,
     #[cover] #[needs(DeathNotices)] a_notice_shares_the_commit_of_its_death,

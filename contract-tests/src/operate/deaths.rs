@@ -54,14 +54,16 @@ pub(super) async fn each_death_leaves_one_notice<H: Harness>(h: &H) {
         for way in [
             "fail", "retry", "lapse", "claim", "sweep", "enqueue", "sql", "done", "cancel",
         ] {
-            if way == "sql" && crate::Extension::SqlProducers.skips(h) {
+            if way == "sql" && (Extension::SqlProducers.skips(h) || Extension::CancelInTx.skips(h))
+            {
                 continue;
             }
-            let job = queue
-                .job(&5)
-                .header("tenant", "ada")
-                .group("g")
-                .expires(10 * MINUTE);
+            let job = queue.job(&5).header("tenant", "ada").expires(10 * MINUTE);
+            let job = if h.has(Extension::Policies) {
+                job.group("g")
+            } else {
+                job
+            };
             // SQL has the clock of the server.
             let id = match way {
                 "sql" => {
@@ -149,8 +151,10 @@ pub(super) async fn notices_last_from_the_first_start_to_their_deletion<H: Harne
     let queue = watched(&store, QueueOpts::default()).await;
     let mut notices = store.death_notices().await.unwrap().remove(0);
     assert_eq!(notices.queue, "work");
-    queue.set_policy(Policy::default().limit(9)).await.unwrap();
-    queue.set_policy(Policy::default()).await.unwrap();
+    if h.has(Extension::Policies) {
+        queue.set_policy(Policy::default().limit(9)).await.unwrap();
+        queue.set_policy(Policy::default()).await.unwrap();
+    }
     let purged = kill(&queue, "purged").await;
     queue.purge_dead(|_| true, 9).await.unwrap();
     let requeued = kill(&queue, "requeued").await;

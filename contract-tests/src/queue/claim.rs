@@ -296,6 +296,9 @@ pub(super) async fn an_engine_handles_many_requests_in_one_call<H: Harness>(h: &
 pub(super) async fn a_claim_stops_at_its_bytes<H: Harness>(h: &H) {
     let store = h.open().await;
     for kind in ["plain", "priorities", "expiring", "grouped"] {
+        if kind == "grouped" && crate::Extension::Policies.skips(h) {
+            continue;
+        }
         let queue = store.queue(kind, QueueOpts::default()).unwrap();
         let (queue, mut ids) = (queue.typed::<i64>(), Vec::new());
         // Each payload has three bytes.

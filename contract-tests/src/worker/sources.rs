@@ -204,6 +204,9 @@ pub(super) async fn large_jobs_after_small_ones_are_not_claimed_far_ahead<H: Har
     let small = vec![large_text(0); 300];
     let large = vec![large_text(1 << 20); 24];
     for kind in ["plain", "expiring", "grouped"] {
+        if kind == "grouped" && crate::Extension::Policies.skips(h) {
+            continue;
+        }
         let queue = store.queue(kind, QueueOpts::default()).unwrap();
         let queue = queue.typed::<Box<serde_json::value::RawValue>>();
         let calls = Calls::default();
