@@ -21,6 +21,7 @@ use crate::queue::list::count::{count_jobs, list_queues};
 use crate::queue::list::{list_statements, page};
 use crate::queue::policy::MAY_START;
 use crate::queue::{history, take_dead};
+use crate::read::LISTING;
 use crate::scheduler::row;
 use crate::scope::Scope;
 use crate::topics::wake_queue;
@@ -42,8 +43,6 @@ const CONSUMERS: &str = "SELECT saved.stream, saved.consumer, \"offset\",
 const DELETE_CONSUMER: &str = "DELETE FROM __alkstore_offsets WHERE stream = ?1 AND consumer = ?2";
 const LOCKS: &str = "SELECT name, owner, token, expires_at FROM __alkstore_locks
      WHERE name > ?1 ORDER BY name LIMIT ?2";
-
-pub(crate) const LISTING: &str = "listing entries";
 
 impl Operate for Sqlite {
     async fn ping(&self) -> Result<()> {

@@ -10,6 +10,9 @@ use crate::error::{SqlError, SqlResult};
 use crate::executor::{Executor, run_sync};
 use crate::location::Role;
 
+/// The operation that a failed listing names.
+pub(crate) const LISTING: &str = "listing entries";
+
 impl Database {
     /// Runs `run` on a read connection, retrying while the database is busy.
     pub(crate) async fn read<T>(

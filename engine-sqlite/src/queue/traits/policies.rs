@@ -1,6 +1,6 @@
 //! The `Policies` implementation.
 
-use crate::operate::LISTING;
+use crate::read::LISTING;
 use alkstore::engine::{
     HeldGroup, JobPosition, Policies, PolicyCounts, PolicyList, Progress, Results, Topic,
 };

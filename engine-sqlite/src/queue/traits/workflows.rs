@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use crate::operate::LISTING;
+use crate::read::LISTING;
 use alkstore::engine::{
     CancelTarget, ClaimId, ForgetSteps, NewSignal, NewStep, RequeuedJob, Rollback, RunAddress,
     RunEnd, RunFilter, RunIds, RunPage, SavedStep, SuspendedPage, Workflows,
