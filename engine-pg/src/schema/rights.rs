@@ -23,7 +23,7 @@ const REVOCATIONS: &str = "SELECT coalesce(string_agg(format('REVOKE ALL ON FUNC
         -- The application may have functions of the same names.
         AND 'search_path=pg_catalog, pg_temp' = ANY (proconfig) AND (strpos(prosrc, $3) > 0
             -- The functions that only a migrated schema has still name the old schema after a rename.
-            OR proname = 'former_enqueue'
+            OR proname = 'former_enqueue' AND pronargs = 17
             OR prorettype = 'trigger'::regtype AND prosrc ~ '[.](latest_migration|group_checks)')";
 
 impl Schema {

@@ -106,6 +106,10 @@ async fn a_restore_leaves_nothing_public_in_a_renamed_schema() {
         .migrations()
         .unwrap()
     {
+        if migration.version == 17 {
+            // The view makes the migration keep `enqueue` as `former_enqueue`.
+            restored.sql("CREATE VIEW sent AS SELECT former.enqueue('q', '1')");
+        }
         restored.sql(&migration.sql);
     }
     restored.sql("ALTER SCHEMA former RENAME TO alkstore");
