@@ -152,6 +152,7 @@ trait DynTransaction: Send {
     fn step_with_commit(&mut self, step: &NewStep<'_>) -> bool;
     fn hand_over(&mut self) -> BoxFuture<'_, Result<bool>>;
     fn restore_role(&mut self) -> BoxFuture<'_, Result<()>>;
+    fn shares_flush(&self) -> bool;
     fn commit(self: Box<Self>, wakes: TopicSet) -> BoxFuture<'static, Result<()>>;
     fn rollback(self: Box<Self>) -> BoxFuture<'static, Result<()>>;
 }
@@ -190,6 +191,10 @@ impl<E: Backend> DynTransaction for Erased<E> {
 
     fn restore_role(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(self.0.restore_role())
+    }
+
+    fn shares_flush(&self) -> bool {
+        self.0.shares_flush()
     }
 
     fn commit(self: Box<Self>, wakes: TopicSet) -> BoxFuture<'static, Result<()>> {
@@ -234,6 +239,10 @@ impl Transaction for BoxedTx {
 
     async fn restore_role(&mut self) -> Result<()> {
         self.0.restore_role().await
+    }
+
+    fn shares_flush(&self) -> bool {
+        self.0.shares_flush()
     }
 
     async fn commit(self, wakes: TopicSet) -> Result<()> {

@@ -137,6 +137,34 @@ impl Error {
         Self::of_kind(Kind::Locked, context.into(), source.into())
     }
 
+    /// Creates a permanent error after which every call fails until the store is reopened. Intended for
+    /// engine implementations.
+    ///
+    /// A worker retries after other errors, but stops and returns this one.
+    ///
+    /// ```
+    /// let error = alkstore::Error::fatal("flushing to disk failed", "input/output error");
+    /// assert!(error.is_fatal() && !error.is_transient());
+    /// ```
+    pub fn fatal(
+        context: impl Into<Cow<'static, str>>,
+        source: impl Into<Box<dyn StdError + Send + Sync>>,
+    ) -> Self {
+        Self::of_kind(Kind::Fatal, context.into(), source.into())
+    }
+
+    /// Returns `true` if the store can't be used until you reopen it, as after a failed flush on SQLite.
+    ///
+    /// The call may have taken effect, so check before you repeat it.
+    ///
+    /// ```
+    /// assert!(!alkstore::Error::store_closed().is_fatal());
+    /// ```
+    #[must_use]
+    pub fn is_fatal(&self) -> bool {
+        matches!(self, Self::Database(error) if error.kind == Kind::Fatal)
+    }
+
     /// Creates the error for an optional feature that an engine lacks. `source` names the feature.
     ///
     /// ```
@@ -272,6 +300,7 @@ enum Kind {
     Transient,
     Locked,
     Unsupported,
+    Fatal,
 }
 
 impl fmt::Display for DatabaseError {

@@ -11,6 +11,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use tokio::sync::OwnedSemaphorePermit;
 use tracing::Instrument as _;
 
 use crate::engine::{
@@ -155,6 +156,8 @@ pub struct Tx<E: Engine, T = <E as Backend>::Tx> {
     in_doubt: bool,
     /// The open savepoints, outermost first.
     savepoints: Vec<savepoint::Snapshot>,
+    /// See [`Tx::take_permit`].
+    permit: Option<OwnedSemaphorePermit>,
     /// Tells the crash explorer that the transaction is open.
     _open: Option<Arc<()>>,
 }
@@ -259,6 +262,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             reports_own_cancel: None,
             in_doubt: false,
             savepoints: Vec::new(),
+            permit: None,
         }
     }
 
@@ -351,7 +355,8 @@ impl<E: Engine> Tx<E> {
     /// tx.commit().await?;
     /// # Ok(()) }
     /// ```
-    pub async fn commit(self) -> Result<()> {
+    pub async fn commit(mut self) -> Result<()> {
+        self.permit = None;
         if self.is_poisoned() {
             self.inner.rollback().await?;
             return Err(interrupted_error("the transaction was rolled back"));
@@ -468,8 +473,17 @@ impl<E: Engine> Tx<E> {
     /// tx.rollback().await?;
     /// # Ok(()) }
     /// ```
-    pub async fn rollback(self) -> Result<()> {
+    pub async fn rollback(mut self) -> Result<()> {
+        self.permit = None;
         self.inner.rollback().await
+    }
+
+    /// Takes over a worker's transaction permit if commits share flushes. The permit is then returned as
+    /// soon as the transaction begins to end, so that the next handler can commit in time for the same flush.
+    pub(crate) fn take_permit(&mut self, permit: &mut Option<OwnedSemaphorePermit>) {
+        if permit.is_some() && self.inner.shares_flush() {
+            self.permit = permit.take();
+        }
     }
 }
 

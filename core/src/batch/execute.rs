@@ -7,9 +7,12 @@ use tokio::sync::oneshot;
 
 use super::deadline_after;
 use super::host::{Instant, background_runtime, sleep};
-use super::lanes::{Call, LaneGuard, Lanes, Outcome, fail_calls};
+use super::lanes::{Call, Flush, LaneGuard, Lanes, Outcome, fail_calls};
 use crate::background::cleanup::{CLEANUP_TIMEOUT, Cleanup};
-use crate::engine::{Backoff, Batch, BatchError, Batches, Calls, ClaimProof, Job, Write, Written};
+use crate::engine::{
+    Backoff, Batch, BatchError, Batches, Calls, ClaimProof, Job, PendingFlush, Results, Write,
+    Written,
+};
 use crate::error::{Error, Result};
 
 /// How many times to try releasing a dropped call's jobs before leaving their leases to expire.
@@ -26,6 +29,8 @@ struct BatchCalls {
     source_lane: Option<Arc<LaneGuard>>,
     calls: Vec<Call>,
     has_begun: bool,
+    /// One for each call, if they must wait for a flush.
+    flushes: Vec<Flush>,
 }
 
 impl Calls for BatchCalls {
@@ -54,6 +59,12 @@ impl Calls for BatchCalls {
     fn lane(&self) -> u64 {
         self.lane
     }
+
+    fn await_flush(&mut self) -> PendingFlush {
+        let senders;
+        (senders, self.flushes) = self.calls.iter().map(|_| oneshot::channel()).unzip();
+        PendingFlush(senders)
+    }
 }
 
 /// Runs the waiting calls of a lane, or just `single_call`, and sends their outcomes.
@@ -64,6 +75,7 @@ pub(super) async fn run_batch<E: Batches>(engine: E, guard: LaneGuard, single_ca
         source_lane: single_call.is_none().then(|| Arc::clone(&guard)),
         calls: Vec::from_iter(single_call),
         has_begun: false,
+        flushes: Vec::new(),
     };
     let result = engine.write_batch(Batch::new(&mut batch)).await;
     let calls = batch.calls;
@@ -73,7 +85,8 @@ pub(super) async fn run_batch<E: Batches>(engine: E, guard: LaneGuard, single_ca
             // Hold the calls' cleanups until the release has registered its own. Otherwise the
             // store could close in between and leave the jobs leased.
             let _cleanups = Vec::from_iter(calls.iter().filter_map(|call| call.cleanup.clone()));
-            release_undelivered(&guard.lanes, &engine, deliver(calls, written));
+            let undelivered = deliver(calls, written, batch.flushes);
+            release_undelivered(&guard.lanes, &engine, undelivered);
         }
         // Keep the guard while backing off, so that a waiting call doesn't retry at once.
         Err(BatchError::Blocked(reason)) => sleep(guard.requeue_blocked(calls, reason)).await,
@@ -94,9 +107,10 @@ pub(super) async fn run_batch<E: Batches>(engine: E, guard: LaneGuard, single_ca
 
 /// Runs the writes of one call as a batch of their own, outside of the lanes.
 pub(crate) async fn write_alone<E: Batches>(
+    lanes: &Lanes,
     engine: &E,
     writes: &[Write<'_>],
-) -> Result<Vec<Written>> {
+) -> Result<Results<Written>> {
     let call = Call {
         writes: writes.iter().map(|write| (*write).into()).collect(),
         bytes: 0,
@@ -110,11 +124,47 @@ pub(crate) async fn write_alone<E: Batches>(
         calls: vec![call],
         // The call has no receiver, so `begin` would otherwise discard it as dropped.
         has_begun: true,
+        flushes: Vec::new(),
     };
-    engine
-        .write_batch(Batch::new(&mut batch))
-        .await
-        .map_err(into_error)
+    let written = engine.write_batch(Batch::new(&mut batch)).await;
+    let written = written.map_err(into_error)?.into();
+    match batch.flushes.pop() {
+        Some(flush) => flushed(lanes, engine, written, flush).await,
+        None => Ok(written),
+    }
+}
+
+/// Returns a call's results once they are on disk. If dropped before that, it releases the call's jobs.
+pub(super) async fn flushed<E: Batches>(
+    lanes: &Lanes,
+    engine: &E,
+    written: Results<Written>,
+    flush: Flush,
+) -> Result<Results<Written>> {
+    let mut unread = Unread {
+        lanes,
+        engine,
+        written,
+    };
+    let result = flush.await;
+    // After a failed flush, a release couldn't be written either.
+    let written = std::mem::take(&mut unread.written);
+    let abandoned = |error| Error::database("the write may not be on disk", error);
+    result.map_err(abandoned)?.map(|()| written)
+}
+
+/// Results whose jobs are released on drop.
+struct Unread<'u, E: Batches> {
+    lanes: &'u Lanes,
+    engine: &'u E,
+    written: Results<Written>,
+}
+
+impl<E: Batches> Drop for Unread<'_, E> {
+    fn drop(&mut self) {
+        let outcome = Outcome::Done(Ok(std::mem::take(&mut self.written)));
+        release_undelivered(self.lanes, self.engine, [outcome]);
+    }
 }
 
 fn into_error(error: BatchError) -> Error {
@@ -127,7 +177,7 @@ fn into_error(error: BatchError) -> Error {
 }
 
 /// Sends each call its results. Returns the outcomes whose callers have been dropped.
-fn deliver(calls: Vec<Call>, written: Vec<Written>) -> Vec<Outcome> {
+fn deliver(calls: Vec<Call>, written: Vec<Written>, flushes: Vec<Flush>) -> Vec<Outcome> {
     if written.len() != calls.iter().map(|call| call.writes.len()).sum::<usize>() {
         fail_calls(
             calls,
@@ -135,10 +185,14 @@ fn deliver(calls: Vec<Call>, written: Vec<Written>) -> Vec<Outcome> {
         );
         return Vec::new();
     }
-    let mut written = written.into_iter();
+    let (mut written, mut flushes) = (written.into_iter(), flushes.into_iter());
     let send = |call: Call| {
         let own = written.by_ref().take(call.writes.len()).collect();
-        call.outcome.send(Outcome::Done(Ok(own))).err()
+        let outcome = match flushes.next() {
+            Some(flush) => Outcome::Flushing(own, flush),
+            None => Outcome::Done(Ok(own)),
+        };
+        call.outcome.send(outcome).err()
     };
     calls.into_iter().filter_map(send).collect()
 }
@@ -151,7 +205,7 @@ pub(super) fn release_undelivered<E: Batches>(
 ) {
     let mut jobs = Vec::new();
     for outcome in outcomes {
-        let Outcome::Done(Ok(written)) = outcome else {
+        let (Outcome::Done(Ok(written)) | Outcome::Flushing(written, _)) = outcome else {
             continue;
         };
         for written in written {

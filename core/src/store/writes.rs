@@ -138,14 +138,19 @@ impl<E: Engine> Store<E> {
     pub(crate) async fn claim_jobs(&self, claim: BoundedClaim<'_>) -> Result<Vec<Job>> {
         let engine = self.engine_if_open()?;
         let claims = &[claim];
+        let jobs = |written: Results<_>| written.into_iter().flat_map(claimed).collect();
         let alone = pin!(async {
+            if engine.shares_flushes() {
+                let writes = &[Write::Claim(claim)];
+                let written = outlined(write_alone(self.lanes(), engine, writes)).await;
+                return written.map(jobs);
+            }
             Ok(engine
                 .claim_bounded(claims)
                 .await?
                 .pop()
                 .unwrap_or_default())
         });
-        let jobs = |written: Results<_>| written.into_iter().flat_map(claimed).collect();
         let span = telemetry::receive(claim.request.queue);
         let mut jobs: Vec<Job> = batched(self.lanes(), engine, claims, Write::Claim, alone, jobs)
             .instrument(span)
@@ -180,9 +185,8 @@ impl<E: Engine> Store<E> {
             (collect_results(written, was_applied), jobs)
         };
         let alone = pin!(async {
-            write_alone(engine, &writes)
-                .await
-                .map(|written| results(written.into()))
+            let written = write_alone(self.lanes(), engine, &writes).await;
+            written.map(results)
         });
         let span = telemetry::receive(claim.request.queue);
         batched(self.lanes(), engine, &writes, |write| write, alone, results)

@@ -14,7 +14,8 @@ use crate::error::{Error, Result};
 impl<E: Engine> Shared<E> {
     /// Returns whether an error is fatal to the worker.
     pub(crate) fn is_final(&self, error: &Error) -> bool {
-        matches!(error, Error::Closed) || error.is_store_closed() || self.store.is_closed()
+        let is_closed = matches!(error, Error::Closed) || error.is_store_closed();
+        is_closed || error.is_fatal() || self.store.is_closed()
     }
 
     /// Passes on a success or a fatal error. For other errors, sleeps until the backoff ends or

@@ -39,7 +39,11 @@ pub(crate) async fn run<E: Engine>(
         cleanup.begin_on_drop(shared.limits.abort.saturating_add(FINAL_RELEASE_TIMEOUT));
     let run = runtime.spawn(async move {
         let _cleanup = cleanup;
-        outlined(supervise(shared, parts, until_idle)).await
+        let store = shared.store.clone();
+        match outlined(supervise(shared, parts, until_idle)).await {
+            Err(Error::Closed) => Err(outlined(store.why_receivers_closed()).await),
+            result => result,
+        }
     });
     run.await
         .unwrap_or_else(|error| Err(Error::transient("the worker was interrupted", error)))

@@ -224,7 +224,7 @@ impl<E: Engine> ForwardPart<E> {
                 ..Enqueue::new(queue, &event.payload, self.queue.settings)
             })
             .collect();
-        let _permit = shared.store.handler_limits().transaction_permit().await;
+        let mut permit = shared.store.handler_limits().transaction_permit().await;
         let Some(mut tx) = advance(
             shared,
             TxOwner::Internal,
@@ -237,6 +237,7 @@ impl<E: Engine> ForwardPart<E> {
         else {
             return Ok(false);
         };
+        tx.take_permit(&mut permit);
         tx.wakes.add(Topic::queue(queue));
         let inserted = tx.run(async |engine, scope| engine.enqueue_jobs(scope, &jobs).await);
         inserted

@@ -72,7 +72,8 @@ enum Phase {
     /// Owned by a slot, which calls [`State::try_start`] before each call of the handler.
     /// Jobs that were taken together have the same `batch`: the key of the first one.
     Running { batch: Key },
-    /// The handler's transaction is committing. The next claim can already count on the slot.
+    /// The handler's transaction is committing. The next claim can already count on the slot, and
+    /// within [`Capacity::overlap`] the next job can start.
     Committing,
     /// The handler succeeded, and the ack is queued or in flight.
     Acking,
@@ -161,6 +162,8 @@ pub(crate) struct State<J> {
     waiting: VecDeque<(Key, Uptime)>,
     /// The number of `Running` jobs in each busy slot, by batch.
     busy_slots: BTreeMap<Key, usize>,
+    /// The number of `Committing` jobs.
+    committing: usize,
     /// Jobs that will expire, ordered by the second on the database's clock.
     expiring: BTreeSet<(i64, Key)>,
 
@@ -190,6 +193,7 @@ impl<J: Clone> State<J> {
             filling: VecDeque::new(),
             waiting: VecDeque::new(),
             busy_slots: BTreeMap::new(),
+            committing: 0,
             expiring: BTreeSet::new(),
             slot_tasks: 0,
             unspawned_tasks: 0,
@@ -425,7 +429,8 @@ impl<J: Clone> State<J> {
                     self.busy_slots.remove(&batch);
                 }
             }
-            Phase::Committing | Phase::Acking | Phase::Completing | Phase::Releasing => {}
+            Phase::Committing => self.committing -= 1,
+            Phase::Acking | Phase::Completing | Phase::Releasing => {}
         }
     }
 }

@@ -60,10 +60,10 @@ impl<E: Engine> BatchExecutor<E> {
             let Some(first) = jobs.first() else { continue };
             let mut permit = None;
             if self.handler.in_tx {
-                permit = acquire_permit(tracker, first).await;
+                permit = Some(acquire_permit(tracker, first).await);
             }
             let jobs = gate::pass_batch(tracker, jobs, self.waits_to_fill).await;
-            if self.handler.in_tx && permit.is_none() {
+            if permit.as_ref().is_some_and(|permit| !permit.is_held()) {
                 // The gate has removed the first job. The others wait for a permit again.
                 calls.push_front(jobs);
                 continue;

@@ -15,6 +15,8 @@ pub(crate) struct Capacity {
     pub(crate) slots: usize,
     /// Extra batches to prefetch when there are fewer transaction permits than requested slots.
     pub(crate) reserve: usize,
+    /// How many committing jobs may pass their slot on before they are on disk. 0 unless commits share flushes.
+    pub(crate) overlap: usize,
     pub(crate) batch_size: usize,
     /// How long a partial batch waits for more jobs.
     pub(crate) batch_wait: Duration,
@@ -31,6 +33,12 @@ impl Capacity {
             reserve: if may_prefetch { reserve } else { 0 },
             ..self
         }
+    }
+
+    /// Returns how long a job kept the next one waiting, given its total time and that of its commit.
+    pub(crate) fn time_in_slot(&self, total: Duration, commit: Duration) -> Duration {
+        let tasks = u32::try_from(self.overlap.saturating_add(1)).unwrap_or(u32::MAX);
+        total.saturating_sub(commit).max(total / tasks)
     }
 }
 

@@ -29,7 +29,14 @@ impl<J: Clone> State<J> {
         }
         let jobs = self.filling.drain(..).map(|(key, _)| (key, now));
         self.waiting.extend(jobs);
-        if self.slot_tasks < self.capacity.slots {
+        self.add_slot_task();
+    }
+
+    /// Asks for another task if a job is waiting and a slot is free.
+    fn add_slot_task(&mut self) {
+        let without_slot = self.committing.min(self.capacity.overlap);
+        let tasks_with_slot = self.slot_tasks.saturating_sub(without_slot);
+        if !self.waiting.is_empty() && tasks_with_slot < self.capacity.slots {
             self.slot_tasks += 1;
             self.unspawned_tasks += 1;
         }
@@ -74,7 +81,9 @@ impl<J: Clone> State<J> {
         if let Some(time) = previous {
             self.window.record_call(time);
         }
-        let Some(&(first, _)) = self.waiting.front() else {
+        // Another task may have taken over the slot during this one's commit.
+        let has_slot = self.busy_slots.len() < self.capacity.slots;
+        let Some(&(first, _)) = self.waiting.front().filter(|_| has_slot) else {
             self.slot_tasks -= 1;
             return None;
         };
@@ -122,7 +131,12 @@ impl<J: Clone> State<J> {
 
     /// The handler succeeded, and its transaction is about to commit together with the ack.
     pub(crate) fn committing(&mut self, key: Key) {
-        self.set_phase(key, Phase::Committing);
+        if self.set_phase(key, Phase::Committing).is_some() {
+            self.committing += 1;
+            if self.capacity.overlap > 0 {
+                self.add_slot_task();
+            }
+        }
     }
 
     /// The handler succeeded outside a transaction. Queues the ack.

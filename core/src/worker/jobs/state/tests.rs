@@ -36,6 +36,7 @@ fn new_state(slots: usize, batch_size: usize, prefetch: Prefetch) -> State<Key> 
     let capacity = Capacity {
         slots,
         reserve: 0,
+        overlap: 0,
         batch_size,
         batch_wait: BATCH_WAIT,
     };

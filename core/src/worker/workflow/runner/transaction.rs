@@ -33,9 +33,10 @@ impl<E: Engine> WorkflowRunner<E> {
             let begun = self.tracker.begin_tx(from_ref(&self.claimed)).await;
             Ok::<_, StepError>((begun, permit))
         });
-        let (begun, permit) = begin.await?;
+        let (begun, mut permit) = begin.await?;
         let mut tx = begun.map_err(|error| self.end_with(Failure::interrupted(&error)))?;
         self.check_can_run(name)?;
+        tx.take_permit(&mut permit);
         tx.own
             .push(OwnClaim::new(self.claimed.job.id, self.claimed.proof()));
         Ok((tx, permit))

@@ -83,6 +83,14 @@ fn in_transactions() {
 }
 
 #[test]
+fn in_transactions_that_share_flushes() {
+    search(Prefetch::Jobs(1), |scenario| {
+        scenario.in_tx = true;
+        scenario.shares_flushes = true;
+    });
+}
+
+#[test]
 fn in_shared_transactions() {
     search(Prefetch::Jobs(1), |scenario| scenario.shares_commits = true);
 }

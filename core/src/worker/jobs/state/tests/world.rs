@@ -22,6 +22,7 @@ const TICK: Duration = Duration::from_secs(1);
 pub(super) struct Scenario {
     pub(super) in_tx: bool,
     pub(super) shares_commits: bool,
+    pub(super) shares_flushes: bool,
     pub(super) has_batches: bool,
     pub(super) has_last_attempts: bool,
     pub(super) ignores_free_slots: bool,
@@ -101,6 +102,10 @@ impl World {
     pub(super) fn new(scenario: Scenario, prefetch: Prefetch, disturbances: u8) -> Self {
         let batch_size = if scenario.has_batches { 2 } else { 1 };
         let mut state = new_state(SLOTS, batch_size, prefetch);
+        if scenario.shares_flushes {
+            state.capacity.slots = 1;
+            state.capacity.overlap = SLOTS - 1;
+        }
         if prefetch == Prefetch::Auto {
             // As if earlier jobs had been quick. Three jobs are too few to open the window.
             state.window.batches = 1;

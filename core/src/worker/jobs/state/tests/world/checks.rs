@@ -59,6 +59,7 @@ impl World {
         let is_busy = |slot: &&Slot| matches!(slot, Slot::AtGate(_) | Slot::InHandler(_));
         let busy = self.slots.iter().filter(is_busy).count();
         assert_eq!(state.busy_slots.len(), busy, "a slot has leaked");
+        assert!(busy <= state.capacity.slots, "too many handlers");
         if self.scenario.has_last_attempts {
             assert!(busy + state.waiting.len() <= SLOTS, "a last attempt waits");
         }
@@ -113,7 +114,8 @@ impl World {
         } else {
             assert!(!state.needs_producer(), "the producer is woken for nothing");
             let has_work = self.has_ready_job() || !state.waiting.is_empty();
-            assert!(!has_work || self.slots.len() == SLOTS, "an idle slot");
+            let slots = state.capacity.slots;
+            assert!(!has_work || self.slots.len() == slots, "an idle slot");
         }
         if self.slots.is_empty() && self.writes.is_empty() {
             assert!(self.held.is_empty(), "a job never ends");
