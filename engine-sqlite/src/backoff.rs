@@ -38,6 +38,11 @@ impl Backoff {
         })
     }
 
+    /// Postpones the deadline by time that wasn't spent waiting for a lock.
+    pub(crate) fn extend(&mut self, time: Duration) {
+        self.deadline = self.deadline.and_then(|at| at.checked_add(time));
+    }
+
     /// Returns when the operation first found the database busy.
     pub(crate) fn blocked_since(&self) -> Option<Instant> {
         self.blocked_since

@@ -58,6 +58,22 @@ struct Shared {
     is_restarting: AtomicBool,
 }
 
+/// Reports that the WAL is being restarted. Only the holder of the writer lock may have one.
+pub(crate) struct Restarting(Arc<Shared>);
+
+impl Restarting {
+    fn new(shared: &Arc<Shared>) -> Self {
+        shared.is_restarting.store(true, Relaxed);
+        Self(Arc::clone(shared))
+    }
+}
+
+impl Drop for Restarting {
+    fn drop(&mut self) {
+        self.0.is_restarting.store(false, Relaxed);
+    }
+}
+
 #[derive(Debug)]
 struct Thread {
     signals: SyncSender<()>,
@@ -85,9 +101,14 @@ impl Checkpoints {
         3 * RESTART_BYTES / self.page_size
     }
 
-    /// Returns whether the thread is pausing the writers.
+    /// Returns whether a restart of the WAL is pausing the writers.
     pub(crate) fn is_restarting(&self) -> bool {
         self.shared.is_restarting.load(Relaxed)
+    }
+
+    /// Reports a restart until the guard is dropped.
+    pub(crate) fn set_restarting(&self) -> Restarting {
+        Restarting::new(&self.shared)
     }
 
     /// Returns whether a restart is overdue because a checkpoint is still waiting for the disk.
@@ -136,7 +157,7 @@ impl Checkpoints {
         shared.is_behind.store(is_behind, Relaxed);
         if !self.signal_checkpointer(new_checkpointer) && length >= RESTART_BYTES {
             shared.is_behind.store(false, Relaxed);
-            statement::run(connection, Mode::Restart, Duration::ZERO);
+            statement::run(connection, Mode::Restart, Duration::ZERO).ok();
         }
     }
 

@@ -57,6 +57,9 @@ pub(crate) enum Busy {
          finish it first, or use a database file"
     )]
     OwnReader,
+    /// A checkpoint, or the first commit after it, holds the writer lock.
+    #[error("the write-ahead log is being restarted, which is waiting for the disk")]
+    Disk,
     /// All of the pool's connections are in use.
     #[error("all of the pool's connections are in use")]
     Pool,
@@ -105,6 +108,10 @@ impl SqlError {
     /// Returns whether the connection cannot write.
     pub(crate) fn is_read_only(&self) -> bool {
         self.primary() == Some(ffi::SQLITE_READONLY)
+    }
+
+    pub(crate) fn is_failed_flush(&self) -> bool {
+        self.code == Some(ffi::SQLITE_IOERR_FSYNC)
     }
 
     /// Returns whether another connection held a conflicting lock.

@@ -92,6 +92,8 @@ pub(crate) struct Session {
     begin: Arc<str>,
     /// The number of open savepoints from [`Session::savepoint`].
     savepoints: usize,
+    /// Whether commits rely on the flusher to become durable.
+    shares_flushes: bool,
 }
 
 impl Session {
@@ -99,6 +101,7 @@ impl Session {
     pub(crate) async fn new(
         mut connection: SqliteConnection,
         busy_timeout: Duration,
+        shares_flushes: bool,
     ) -> SqlResult<Self> {
         let limit = busy_timeout.as_millis().min(i32::MAX.unsigned_abs().into());
         // `BEGIN` must fail immediately if the database is busy. Sleeping in SQLite would block
@@ -130,6 +133,7 @@ impl Session {
             phase,
             begin,
             savepoints: 0,
+            shares_flushes,
         })
     }
 
@@ -295,6 +299,10 @@ impl SessionGuard {
     pub(crate) fn get_mut(&mut self) -> SqlResult<&mut Session> {
         let session = self.session.as_mut();
         session.ok_or_else(|| SqlError::new(TRANSACTION_ABORTED))
+    }
+
+    pub(crate) fn shares_flushes(&self) -> bool {
+        (self.session.as_ref()).is_some_and(|session| session.shares_flushes)
     }
 
     /// Fails once the transaction has ended.

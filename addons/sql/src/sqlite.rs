@@ -15,6 +15,7 @@ use sqlx::{Connection as _, Error, Executor as _, Result, SqlStr, SqliteConnecti
 
 use self::interrupt::Interrupt;
 use crate::driver::Connection;
+use crate::error::StoreError;
 use crate::sqlite_text::{has_parameter_zero, has_wildcard, is_several, only_reads};
 use crate::statement::{Call, Reply, Want};
 
@@ -64,6 +65,9 @@ pub(crate) async fn read<T>(engine: &Sqlite, call: Call<T>) -> Result<T> {
     if let Some(interrupt) = reader.interrupt.take() {
         interrupt.disarm();
     }
+    drop(reader);
+    // We may have seen a commit that a power failure could still undo.
+    engine.__until_durable().await.map_err(StoreError::new)?;
     result
 }
 

@@ -1,7 +1,7 @@
 //! Tests on SQLite.
 
 use alkstore::testing::Clock;
-use alkstore_sqlite::{Sqlite, SqliteOptions};
+use alkstore_sqlite::{Sqlite, SqliteOptions, Synchronous};
 use tempfile::TempDir;
 
 use crate::engine::{BoxError, TestEngine};
@@ -21,7 +21,9 @@ impl TestEngine for Sqlite {
     }
 
     async fn open(_: &TempDir, url: &str, clock: &Clock) -> alkstore::Result<Self> {
-        SqliteOptions::new().clock(clock).open(url).await
+        // A test's database needn't survive a power failure.
+        let options = SqliteOptions::new().synchronous(Synchronous::Normal);
+        options.clock(clock).open(url).await
     }
 }
 

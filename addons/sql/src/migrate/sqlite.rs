@@ -42,14 +42,14 @@ pub(super) async fn migrate<E: Engine>(
         _ = refresh(&mut pooled).await;
         drop(pooled);
         _ = timeout(REFRESH_TIMEOUT, refresh_connections(store, engine)).await;
-        return Ok(());
+        return engine.__until_durable().await.map_err(store_error);
     }
     // Unlike a new connection, this one has been through the application's hooks.
     let mut connection = pooled.detach();
     let result = run(&mut connection, migrator).await;
     // After an error, this rolls back.
     _ = connection.close().await;
-    // Even after an error, earlier files may have been applied.
+    // Even after an error, earlier files may have been applied. The refresh also waits until they are on disk.
     let refreshed = refresh_connections(store, engine).await;
     result.and(refreshed)
 }

@@ -1,0 +1,163 @@
+//! Failed flushes, and a full disk.
+
+use std::time::Duration;
+
+use alkstore::{Error, QueueOpts, StopToken, Store};
+use alkstore_sqlite::Sqlite;
+use futures::future::join_all;
+use rstest::rstest;
+use tokio::time::{sleep, timeout};
+
+use crate::disk::Disk;
+use crate::support::{Mode, NEWEST_ORDER, create, number, open, order, queue, until_visible};
+
+const JOBS: &str = "SELECT count(*) FROM __alkstore_jobs";
+const ANY_THREAD: &str = "";
+const LONG: Duration = Duration::from_secs(30);
+
+fn assert_is_failed_flush(error: &Error) {
+    let message = format!("{error:#}");
+    assert!(!error.is_transient(), "{message}");
+    for part in ["flush", "may have taken effect", "reopen"] {
+        assert!(message.contains(part), "{message}");
+    }
+}
+
+async fn assert_refuses_all_calls(disk: &Disk, store: &Store<Sqlite>) {
+    let before = number(&disk.path(), JOBS);
+    let plain = store.queue("q", QueueOpts::default()).expect("a queue");
+    for result in [
+        queue(store, "q").job(&0).send().await.map(drop),
+        order(store).await.map(drop),
+        plain.claim_one("w").await.map(drop),
+        plain.get_job(1).await.map(drop),
+        store.try_lock("l", "me", 60).await.map(drop),
+        store.listen("c").await.map(drop),
+        store.ping().await,
+    ] {
+        assert_is_failed_flush(&result.expect_err("it is refused"));
+    }
+    let read = alkstore_sql::query_scalar::<i64>(NEWEST_ORDER);
+    read.fetch_one(store).await.expect_err("it is refused");
+    assert_eq!(number(&disk.path(), JOBS), before);
+}
+
+#[tokio::test]
+async fn a_failed_flush_fails_its_waiters_and_all_later_calls() {
+    let disk = Disk::new();
+    let store = create(&disk, Mode::Default).await;
+    let mut wakes = store.listen("c").await.expect("a receiver");
+    let (jobs, stall) = (queue(&store, "q"), disk.stall());
+    disk.fail_once(ANY_THREAD);
+    let sends = join_all((0..4).map(|_| jobs.job(&0).send()));
+    let resume = async {
+        until_visible(&disk, JOBS, 5).await;
+        drop(stall);
+    };
+    let (notified, sends, ordered, ()) =
+        tokio::join!(store.notify("c", "x"), sends, order(&store), resume);
+    assert_is_failed_flush(&notified.expect_err("it isn't on disk"));
+    for result in sends.into_iter().chain([ordered]) {
+        assert_is_failed_flush(&result.expect_err("it isn't on disk"));
+    }
+    let wake = timeout(LONG, wakes.recv()).await;
+    assert!(wake.expect("the receiver is closed").is_none());
+    assert_refuses_all_calls(&disk, &store).await;
+}
+
+#[tokio::test]
+async fn a_failed_flush_is_final_over_a_pool_that_flushes_by_itself() {
+    let disk = Disk::new();
+    let store = create(&disk, Mode::DefaultPool).await;
+    disk.fail_once("sqlx");
+    assert_is_failed_flush(&order(&store).await.expect_err("it isn't on disk"));
+    assert_refuses_all_calls(&disk, &store).await;
+}
+
+#[rstest]
+#[case::in_a_checkpoint("alkstore-sqlite-checkpoint")]
+#[case::of_a_new_logs_header("alkstore-sqlite-new-log")]
+#[tokio::test]
+async fn a_failed_flush_is_final(#[case] thread: &'static str) {
+    let disk = Disk::new();
+    let store = create(&disk, Mode::Default).await;
+    disk.fail_once(thread);
+    let large = store.queue("large", QueueOpts::default()).expect("a queue");
+    let (large, payload) = (large.typed(), "x".repeat(100_000));
+    let fail = async {
+        loop {
+            match large.job(&payload).send().await {
+                Ok(_) => sleep(Duration::from_millis(30)).await,
+                Err(error) => break error,
+            }
+        }
+    };
+    assert_is_failed_flush(&timeout(LONG, fail).await.expect("a send fails"));
+    assert_refuses_all_calls(&disk, &store).await;
+}
+
+#[rstest]
+#[tokio::test]
+async fn a_worker_returns_a_failed_flush(
+    #[values("jobs", "transactions", "events")] source: &str,
+    #[values(false, true)] has_work: bool,
+) {
+    let disk = Disk::new();
+    let store = create(&disk, Mode::Default).await;
+    let other = open(&disk.path(), Mode::Normal).await;
+    let (jobs, worker) = (queue(&store, "q").slots(4), store.worker("w", ()));
+    let events = store.stream("s").expect("a stream").typed::<u32>();
+    let worker = match source {
+        "jobs" => worker.handle(jobs, async |_, _| Ok(())),
+        "transactions" => worker.handle_tx(jobs, async |_, _, _| Ok(())),
+        _ => worker.handle(events.consumer("c"), async |_, _| Ok(())),
+    };
+    let worker = tokio::spawn(worker.run(StopToken::new()));
+    sleep(Duration::from_millis(300)).await;
+    disk.fail_once(ANY_THREAD);
+    if has_work {
+        order(&other).await.expect("committed");
+        let stream = other.stream("s").expect("a stream");
+        stream.publish(&0).await.expect("published");
+    } else {
+        store.notify("c", "x").await.expect_err("it isn't on disk");
+    }
+    let result = timeout(LONG, worker).await.expect("the worker stops");
+    assert_is_failed_flush(&result.expect("no panic").expect_err("it failed"));
+}
+
+/// The failed store stays open, so that the log and its hole outlive it as they do a crash.
+#[tokio::test]
+async fn a_commit_after_reopening_survives_despite_an_earlier_failed_flush() {
+    let disk = Disk::new();
+    let failed = create(&disk, Mode::Default).await;
+    disk.fail_once(ANY_THREAD);
+    order(&failed).await.expect_err("it isn't on disk");
+
+    let reopened = open(&disk.path(), Mode::Default).await;
+    let id = order(&reopened).await.expect("committed");
+    assert_eq!(number(&disk.cut(None, || ()).0.path(), NEWEST_ORDER), id);
+    let marker = format!("{}-unflushed", disk.path());
+    assert!(!std::fs::exists(marker).expect("a folder"));
+}
+
+#[rstest]
+#[tokio::test]
+async fn a_full_disk_fails_writes_until_there_is_room(#[values(false, true)] is_new_log: bool) {
+    let disk = Disk::new();
+    let store = create(&disk, Mode::Default).await;
+    let jobs = queue(&store, "q");
+    if is_new_log {
+        assert_eq!(number(&disk.path(), "PRAGMA wal_checkpoint(RESTART)"), 0);
+    }
+    disk.set_full(true);
+    for result in [jobs.job(&0).send().await, order(&store).await] {
+        let error = result.expect_err("there is no room");
+        assert!(!error.is_transient());
+        assert!(error.to_string().contains("is full"), "{error:#}");
+    }
+    store.ping().await.expect("reads go on");
+    disk.set_full(false);
+    order(&store).await.expect("committed");
+    assert_eq!(number(&disk.cut(None, || ()).0.path(), JOBS), 1);
+}
