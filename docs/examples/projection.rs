@@ -37,7 +37,8 @@ async fn main() -> Result<(), BoxError> {
     // The count and the consumer's offset commit together.
     let instance = || {
         let worker = store.worker("counter", stop.clone());
-        worker.handle_tx(orders.consumer("totals"), async move |tx, event, _order| {
+        let totals = orders.consumer("totals").per_commit(20);
+        worker.handle_tx(totals, async move |tx, event, _order| {
             query("UPDATE totals SET orders = orders + 1")
                 .execute(tx)
                 .await?;

@@ -12,7 +12,7 @@ use futures::future::poll_immediate;
 use rstest::rstest;
 
 use super::host::{Mutex, on_thread, set_step};
-use super::{Lanes, batched};
+use super::{Lanes, batched, write_alone};
 use crate::engine::{
     Backend, Batch, BatchError, Batches, Batching, ClaimId, ClaimRequest, Job, TopicSet,
     Transaction, Write, Written,
@@ -25,12 +25,27 @@ struct Plan {
     inline: bool,
     stale: bool,
     refuses: bool,
+    shares_flushes: bool,
+    timeout: Duration,
+}
+
+impl Plan {
+    /// Whether each batch, or its flush, takes a thread.
+    fn has_own_threads(self) -> bool {
+        !self.inline || self.shares_flushes
+    }
 }
 
 const INLINE: Plan = Plan {
     inline: true,
     stale: false,
     refuses: false,
+    shares_flushes: false,
+    timeout: Duration::MAX,
+};
+const SHARED_FLUSHES: Plan = Plan {
+    shares_flushes: true,
+    ..INLINE
 };
 const ON_TASKS: Plan = Plan {
     inline: false,
@@ -46,6 +61,7 @@ struct Inner {
     plan: Plan,
     lanes: Arc<Lanes>,
     made: Mutex<Vec<i64>>,
+    flushed: Mutex<Vec<i64>>,
     released: Mutex<Vec<i64>>,
 }
 
@@ -55,6 +71,7 @@ impl Claims {
             plan,
             lanes: Arc::default(),
             made: Mutex::default(),
+            flushed: Mutex::default(),
             released: Mutex::default(),
         }))
     }
@@ -66,12 +83,15 @@ impl Claims {
             worker: "worker",
             limit: number,
         };
+        let lanes = &self.0.lanes;
         let alone = async {
+            if self.shares_flushes() {
+                return write_alone(lanes, self, &[Write::Claim(request.into())]).await;
+            }
             // The engine works on it.
             tokio::task::yield_now().await;
             Ok([self.make(number)].into_iter().collect())
         };
-        let lanes = &self.0.lanes;
         let written = batched(lanes, self, &[request.into()], Write::Claim, alone, |all| {
             all
         })
@@ -80,6 +100,7 @@ impl Claims {
             panic!("one result for one call: {written:?}")
         };
         assert_eq!((jobs.len(), jobs[0].id), (1, number), "its own result");
+        assert!(!self.shares_flushes() || self.0.flushed.lock().unwrap().contains(&number));
         Ok(())
     }
 
@@ -108,7 +129,7 @@ fn explore(plan: Plan, body: impl Fn(Claims) + Sync + Send + 'static) {
     set_step(Duration::from_millis(if plan.stale { 500 } else { 0 }));
     let mut builder = loom::model::Builder::new();
     // A batch on a task needs one more thread: two preemptions would take minutes.
-    builder.preemption_bound = Some(if plan.inline { 2 } else { 1 });
+    builder.preemption_bound = Some(if plan.has_own_threads() { 1 } else { 2 });
     builder.check(move || body(Claims::new(plan)));
 }
 
@@ -119,10 +140,17 @@ fn explore(plan: Plan, body: impl Fn(Claims) + Sync + Send + 'static) {
 #[case::on_tasks(ON_TASKS)]
 #[case::on_tasks_with_a_holder_that_seems_dead(Plan { stale: true, ..ON_TASKS })]
 #[case::on_tasks_refused(Plan { refuses: true, ..ON_TASKS })]
+#[case::shared_flushes(SHARED_FLUSHES)]
+#[case::shared_flushes_with_a_holder_that_seems_dead(Plan { stale: true, ..SHARED_FLUSHES })]
+#[case::shared_flushes_refused(Plan { refuses: true, ..SHARED_FLUSHES })]
 fn each_call_runs_once(#[case] plan: Plan) {
     explore(plan, |claims| {
         // Each batch on a task takes one of the five threads that loom has.
-        let calls = 0..if claims.0.plan.inline { 3 } else { 2 };
+        let calls = 0..if claims.0.plan.has_own_threads() {
+            2
+        } else {
+            3
+        };
         let threads: Vec<_> = calls.clone().map(|number| claims.start(number)).collect();
         for thread in threads {
             thread.join().unwrap().unwrap();
@@ -136,6 +164,7 @@ fn each_call_runs_once(#[case] plan: Plan) {
 #[rstest]
 #[case::inline(INLINE)]
 #[case::on_tasks(ON_TASKS)]
+#[case::shared_flushes(SHARED_FLUSHES)]
 fn a_dropped_call_blocks_no_other_and_releases_its_job(#[case] plan: Plan) {
     explore(plan, |claims| {
         let dropped = {
@@ -155,6 +184,7 @@ fn a_dropped_call_blocks_no_other_and_releases_its_job(#[case] plan: Plan) {
 #[rstest]
 #[case::inline(INLINE)]
 #[case::on_tasks(ON_TASKS)]
+#[case::shared_flushes(SHARED_FLUSHES)]
 fn closing_ends_all_calls(#[case] plan: Plan) {
     explore(plan, |claims| {
         let other = claims.start(1);
@@ -178,11 +208,27 @@ fn closing_ends_all_calls(#[case] plan: Plan) {
     });
 }
 
+#[test]
+fn a_call_that_times_out_has_no_effect() {
+    let plan = Plan {
+        timeout: Duration::from_millis(1200),
+        stale: true,
+        ..INLINE
+    };
+    explore(plan, |claims| {
+        let threads = [0, 1, 2].map(|number| (number, claims.start(number)));
+        let results = threads.map(|(number, thread)| (number, thread.join().unwrap()));
+        for (number, result) in results {
+            assert_eq!(claims.count(number), (usize::from(result.is_ok()), 0));
+        }
+    });
+}
+
 impl Batches for Claims {
     fn batching(&self) -> Batching {
         Batching {
             inline: self.0.plan.inline,
-            timeout: Duration::MAX,
+            timeout: self.0.plan.timeout,
         }
     }
 
@@ -191,7 +237,11 @@ impl Batches for Claims {
     }
 
     fn timeout_error(&self, _: &Write<'_>) -> Error {
-        unreachable!("no timer ends")
+        Error::transient("claiming timed out", "the lane was busy")
+    }
+
+    fn shares_flushes(&self) -> bool {
+        self.0.plan.shares_flushes
     }
 
     async fn write_batch(&self, mut batch: Batch<'_>) -> Result<Vec<Written>, BatchError> {
@@ -207,7 +257,16 @@ impl Batches for Claims {
             Write::Claim(claim) => Some(claim.request.limit),
             _ => None,
         });
-        Ok(numbers.map(|number| self.make(number)).collect())
+        let numbers = Vec::from_iter(numbers);
+        let written = numbers.iter().map(|number| self.make(*number)).collect();
+        if self.shares_flushes() && !numbers.is_empty() {
+            let (calls, claims) = (batch.await_flush(), self.clone());
+            on_thread(async move {
+                claims.0.flushed.lock().unwrap().extend(numbers);
+                calls.finish(&Ok(()));
+            });
+        }
+        Ok(written)
     }
 
     async fn release_claims(&self, claims: &[ClaimId<'_>]) -> Result<()> {

@@ -1,5 +1,6 @@
 //! Ingests deliveries, each in a transaction.
 
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -9,6 +10,9 @@ use crate::{BoxError, business};
 
 /// Every tenth delivery is ingested twice, as if the sender had missed the response and retried.
 const REPEAT_EVERY: usize = 10;
+
+/// Deliveries arrive concurrently, as requests do, so their commits share flushes to disk.
+const CONCURRENCY: usize = 4;
 
 /// A line of the input.
 #[derive(Deserialize)]
@@ -61,12 +65,13 @@ pub(crate) async fn ingest(
     service: &Service,
     lines: impl Iterator<Item = &str>,
 ) -> Result<(), BoxError> {
-    for (number, (index, line)) in non_empty(lines).enumerate() {
+    let lines = stream::iter(non_empty(lines).enumerate()).map(Ok);
+    let ingest = async |(number, (index, line)): (usize, _)| {
         let delivery: Delivery = match serde_json::from_str(line) {
             Ok(delivery) => delivery,
             Err(error) => {
                 service.counters.malformed(index + 1, &error);
-                continue;
+                return Ok(());
             }
         };
         let times = if (number + 1).is_multiple_of(REPEAT_EVERY) {
@@ -81,8 +86,9 @@ pub(crate) async fn ingest(
                 service.counters.rolled_back(1);
             }
         }
-    }
-    Ok(())
+        Ok(())
+    };
+    lines.try_for_each_concurrent(CONCURRENCY, &ingest).await
 }
 
 /// Ingests one delivery in a transaction. Rolls back and returns `false` for a duplicate.

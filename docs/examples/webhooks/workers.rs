@@ -19,7 +19,7 @@ pub(crate) async fn work(service: Service) -> Result<(), BoxError> {
         .worker("webhooks", service.clone())
         .handle_tx(service.jobs.slots(4), handle)
         .handle_tx(ticks.slots(1), tick)
-        .handle_tx(service.events.consumer("audit"), audit)
+        .handle_tx(service.events.consumer("audit").per_commit(50), audit)
         .handle(service.acks.slots(4), send)
         .schedules()
         .sweep(MINUTE);

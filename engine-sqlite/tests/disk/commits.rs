@@ -5,20 +5,20 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use alkstore::{EnqueueOpts, QueueOpts};
-use alkstore_sqlite::{SqliteOptions, Synchronous};
+use alkstore_sqlite::SqliteOptions;
 use tokio::time::sleep;
 
 use crate::support::{database, open};
 
-fn durable() -> SqliteOptions {
-    SqliteOptions::new().synchronous(Synchronous::Full)
-}
-
 #[tokio::test]
 async fn a_slow_commit_wakes_another_store() {
     let (_folder, path) = database();
-    let here = open(&path, durable()).await;
-    let there = open(&path, durable().reread_interval(Duration::from_secs(600))).await;
+    let here = open(&path, SqliteOptions::new()).await;
+    let there = open(
+        &path,
+        SqliteOptions::new().reread_interval(Duration::from_secs(600)),
+    )
+    .await;
     let mut delays = Vec::new();
     for channel in ["a", "b", "c", "d", "e"] {
         let mut wakes = there.listen(channel).await.expect("a receiver");
@@ -38,7 +38,7 @@ async fn a_slow_commit_wakes_another_store() {
 #[tokio::test]
 async fn a_loop_of_slow_commits_lets_timers_run() {
     let (_folder, path) = database();
-    let store = open(&path, durable()).await;
+    let store = open(&path, SqliteOptions::new()).await;
     let queue = store.queue("q", QueueOpts::default()).expect("a queue");
     let commits = Arc::new(AtomicU32::new(0));
     let counted = Arc::clone(&commits);

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use alkstore::{EnqueueOpts, QueueOpts, Store};
-use alkstore_sqlite::{Sqlite, SqliteOptions};
+use alkstore_sqlite::{Sqlite, SqliteOptions, Synchronous};
 use rusqlite::Connection;
 
 use crate::dials;
@@ -14,6 +14,11 @@ use crate::support::{DATABASE, child, database, open, size};
 const LIMIT: u64 = 64_000_000;
 /// Environment variable with the way in which a child writes.
 const WRITES: &str = "ALKSTORE_SQLITE_TEST_WRITES";
+
+/// Writers that wait for the disk couldn't outrun the checkpoints.
+fn without_flushes() -> SqliteOptions {
+    SqliteOptions::new().synchronous(Synchronous::Normal)
+}
 
 fn begin_read(connection: &Connection) {
     connection.execute_batch("BEGIN").expect("begun");
@@ -62,7 +67,7 @@ async fn write_job(store: &Store<Sqlite>, writes: &str) {
 #[ignore = "started by other tests, in a process of its own"]
 async fn writer() {
     let variable = |name| std::env::var(name).expect("a variable");
-    let store = open(&variable(DATABASE), SqliteOptions::new()).await;
+    let store = open(&variable(DATABASE), without_flushes()).await;
     let jobs = dials::size_unless_small(60_u32).map_or(100, |seconds| 200 * seconds);
     let writes = variable(WRITES);
     let mut pace = tokio::time::interval(Duration::from_millis(5));
@@ -137,7 +142,7 @@ async fn the_log_stays_short_with_joined_transactions() {
 #[tokio::test]
 async fn a_long_read_pauses_writers_once_and_the_log_shrinks_after_it() {
     let (_folder, path) = database();
-    let store = open(&path, SqliteOptions::new()).await;
+    let store = open(&path, without_flushes()).await;
     add_ballast(&path);
     let reader = Connection::open(&path).expect("a connection");
     begin_read(&reader);
