@@ -51,8 +51,8 @@ impl Bank {
             EngineName::Sqlite => {
                 let mut options =
                     SqliteOptions::new().clock(&alkstore::testing::Clock::from_offset(offset));
-                if config.syncs_commits && !config.has(Plant::NoSync) {
-                    options = options.synchronous(Synchronous::Full);
+                if config.uses_normal || config.has(Plant::NoSync) {
+                    options = options.synchronous(Synchronous::Normal);
                 }
                 Store::new(options.open(&config.target).await?).boxed()
             }

@@ -4,11 +4,14 @@ use std::time::Duration;
 
 use alkstore::StopToken;
 use fastrand::Rng;
+use futures::channel::mpsc::{self, UnboundedReceiver};
 use futures::future::{FutureExt as _, LocalBoxFuture, join_all};
+use futures::stream::{self, StreamExt as _};
 use serde::{Deserialize, Serialize};
 
 use crate::bank::{Bank, CHANNEL};
 use crate::books::Kind;
+use crate::disk::Syncs;
 use crate::journal::Note;
 use crate::lag::{self, Standby};
 use crate::saga::Version;
@@ -21,8 +24,8 @@ pub(crate) const VARIABLE: &str = "ALKSTORE_BANK_CLIENT";
 pub(crate) struct Config {
     pub(crate) arguments: Arguments,
     pub(crate) target: String,
-    /// Selects `Synchronous::Full` on SQLite.
-    pub(crate) syncs_commits: bool,
+    /// Selects `Synchronous::Normal` on SQLite, instead of the default.
+    pub(crate) uses_normal: bool,
     /// Seed of this process.
     pub(crate) seed: u64,
     /// This process's version of the saga.
@@ -40,8 +43,9 @@ impl Config {
 pub(crate) enum Order {
     /// Lets this number of further writes to the disk succeed.
     AllowWrites(i64),
-    /// Keeps further syncs of the log from ending.
-    StallSyncs,
+    SetSyncs(Syncs),
+    /// Starts a few extra transfers.
+    Rush,
     Announce(Standby),
     /// Ends new business. The worker continues.
     Close,
@@ -58,12 +62,14 @@ pub(crate) fn main(config: &str) -> Result {
     disk::report_syncs();
     let closed = StopToken::new();
     let close = closed.clone();
+    let (request_rush, rushes) = mpsc::unbounded();
     std::thread::spawn(move || {
         let orders = serde_json::Deserializer::from_reader(std::io::stdin()).into_iter();
         for order in orders.map_while(std::result::Result::ok) {
             match order {
                 Order::AllowWrites(writes) => disk::allow_writes(writes),
-                Order::StallSyncs => disk::stall_syncs(),
+                Order::SetSyncs(syncs) => disk::set_syncs(syncs),
+                Order::Rush => request_rush.unbounded_send(()).unwrap_or_default(),
                 Order::Announce(standby) => lag::announce(standby),
                 Order::Close => close.cancel(),
             }
@@ -76,7 +82,7 @@ pub(crate) fn main(config: &str) -> Result {
         tokio::select! {
             ended = worker => Err(format!("the worker ended: {ended:?}").into()),
             () = listen(&bank) => Err("the listener ended".into()),
-            () = serve(&bank, &closed) => Ok(()),
+            () = serve(&bank, &closed, rushes) => Ok(()),
         }
     })
 }
@@ -93,7 +99,7 @@ async fn listen(bank: &Bank) {
     }
 }
 
-async fn serve(bank: &Bank, closed: &StopToken) {
+async fn serve(bank: &Bank, closed: &StopToken, rushes: UnboundedReceiver<()>) {
     // A trim waits only for consumers that are listed.
     for (kind, consumers) in [(Kind::Transfer, 3), (Kind::Published, 1)] {
         let listed = async || Ok(bank.stream(kind)?.consumers("", 9).await?.len());
@@ -113,6 +119,7 @@ async fn serve(bank: &Bank, closed: &StopToken) {
     let transfers = join_all(transfers).map(drop).boxed_local();
     let business = join_all([
         transfers,
+        rush(bank, closed, rushes).boxed_local(),
         every(250 + 2 * pause_ms, closed).run(async |bank, _| load::watch_backlog(bank).await),
         every(pause_ms * 16, closed).run(teller::payroll),
         every(pause_ms * 8, closed).run(saga::purchase),
@@ -131,6 +138,18 @@ async fn serve(bank: &Bank, closed: &StopToken) {
         every(1000, &never).run(operator::repair),
     ])
     .await;
+}
+
+/// Makes a few concurrent transfers for each request. Without them, a power cut would find little
+/// to remove, because each teller soon waits for a sync that doesn't end.
+async fn rush(bank: &Bank, closed: &StopToken, requests: UnboundedReceiver<()>) {
+    let transfer = async |delay_ms| {
+        pause(delay_ms).await;
+        noted(teller::transfer_now(bank, &mut Rng::new()).await);
+    };
+    let requests = requests.take_until(closed.cancelled());
+    let delays = requests.flat_map(|()| stream::iter([20, 120]));
+    delays.for_each_concurrent(None, transfer).await;
 }
 
 /// Repeats a step with random pauses.

@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -19,8 +20,18 @@ const LOG_HEADER: u64 = 32;
 const FRAME: u64 = 24 + 4096;
 
 static WRITES_LEFT: AtomicI64 = AtomicI64::new(i64::MAX);
-static STALLS_SYNCS: AtomicBool = AtomicBool::new(false);
+static SYNCS: Mutex<Syncs> = Mutex::new(Syncs::Working);
 static REPORTS_SYNCS: AtomicBool = AtomicBool::new(false);
+
+/// What happens to a sync of the log that starts now.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Syncs {
+    Working,
+    /// It ends when this state does.
+    Slow,
+    /// It doesn't end unless the disk works again.
+    Stalled,
+}
 
 /// The end of the frames in a write-ahead log. SQLite reuses the file, with a new salt each time,
 /// so its length does not tell.
@@ -55,11 +66,12 @@ impl LogEnd {
     }
 }
 
-/// Truncates a log that nobody has open, at a random byte after its syncs. Returns the bytes lost.
+/// Truncates a log that nobody has open, and returns the bytes lost. `keep` chooses how many of the
+/// unsynced bytes survive. A sync covers the whole file, whichever process wrote to it.
 pub(crate) fn cut(
     log: &Path,
     syncs: impl Iterator<Item = LogEnd>,
-    mut rng: fastrand::Rng,
+    keep: impl FnOnce(u64) -> u64,
 ) -> Result<u64> {
     let Some(end) = LogEnd::of(log) else {
         return Ok(0);
@@ -68,7 +80,8 @@ pub(crate) fn cut(
         .filter(|sync| sync.salt == end.salt)
         .map(|sync| sync.bytes)
         .max();
-    let length = rng.u64(synced.unwrap_or(0).min(end.bytes)..=end.bytes);
+    let synced = synced.unwrap_or(0).min(end.bytes);
+    let length = synced + keep(end.bytes - synced);
     File::options().write(true).open(log)?.set_len(length)?;
     Ok(end.bytes - length)
 }
@@ -77,8 +90,12 @@ pub(crate) fn allow_writes(writes: i64) {
     WRITES_LEFT.store(writes, Relaxed);
 }
 
-pub(crate) fn stall_syncs() {
-    STALLS_SYNCS.store(true, Relaxed);
+fn syncs() -> Syncs {
+    *SYNCS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+pub(crate) fn set_syncs(syncs: Syncs) {
+    *SYNCS.lock().unwrap_or_else(PoisonError::into_inner) = syncs;
 }
 
 pub(crate) fn report_syncs() {
@@ -87,14 +104,15 @@ pub(crate) fn report_syncs() {
 
 #[unsafe(no_mangle)]
 extern "C" fn fsync(file: c_int) -> c_int {
-    let at = now();
+    // A sync only covers what was written before it started, so we find the end before we wait.
+    let (at, state) = (now(), syncs());
     if REPORTS_SYNCS.load(Relaxed)
         && let Ok(path) = fs::read_link(format!("/proc/self/fd/{file}"))
         && path.to_string_lossy().ends_with("-wal")
         && let Some(end) = LogEnd::of(&path)
     {
-        while STALLS_SYNCS.load(Relaxed) {
-            std::thread::sleep(Duration::from_secs(1));
+        while state != Syncs::Working && syncs() == state {
+            std::thread::sleep(Duration::from_millis(5));
         }
         Note::Synced { end, at }.send();
     }

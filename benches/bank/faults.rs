@@ -12,14 +12,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::books::Kind;
 use crate::client::{Config, Order};
-use crate::disk::{self, LogEnd};
-use crate::fleet::{CLIENTS, Fleet};
+use crate::disk::{self, LogEnd, Syncs};
+use crate::fleet::{CLIENTS, Fleet, TIMEOUT};
 use crate::journal::{Epoch, Micros, Note, now};
 use crate::lag::Standby;
 use crate::outage::{self, MIN_OUTAGE};
 use crate::saga::Version;
 use crate::servers::Servers;
-use crate::{Arguments, EngineName, Result, block_on, provider};
+use crate::{Arguments, EngineName, Plant, Result, block_on, provider};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
 pub(crate) enum Fault {
@@ -39,7 +39,7 @@ pub(crate) enum Fault {
     /// Loses any answer that leaves no transaction open, such as that of a claim.
     LostAnswer,
     FullDisk,
-    /// Cuts the log. The clients then change between `Full` and `Normal`.
+    /// Cuts the log. The clients then change between the default and `Synchronous::Normal`.
     PowerCut,
 }
 
@@ -74,7 +74,7 @@ pub(crate) struct System {
     pub(crate) epochs: Vec<Epoch>,
     /// See [`Epoch::lags`].
     pub(crate) lags: Vec<Range<Micros>>,
-    /// Number of cuts that removed bytes from the log, under `Normal` and under `Full`.
+    /// Number of cuts that removed bytes from the log, under the default and under `Normal`.
     pub(crate) shortening_cuts: [u32; 2],
     /// For each freeze or partition on Postgres, the work that didn't go on.
     pub(crate) held_up: Vec<Vec<String>>,
@@ -90,7 +90,7 @@ impl System {
         let mut fleet = Fleet::new(Config {
             arguments: arguments.clone(),
             target: servers.as_ref().map_or(file, Servers::url),
-            syncs_commits: true,
+            uses_normal: false,
             seed: arguments.seed,
             version: Version::Original,
         });
@@ -239,33 +239,79 @@ impl System {
         Ok(answers)
     }
 
-    fn cut_power(&mut self, rng: Rng) -> Result {
-        // Otherwise a cut rarely falls between a commit's writes and its sync.
-        self.fleet.order(Order::StallSyncs)?;
-        sleep(Duration::from_millis(200));
+    /// Makes syncs slow and then stalls them, each for `phase`. Returns when the stall began.
+    ///
+    /// The stall leaves commits that are visible but not durable. The slow syncs end just as it
+    /// begins, which exposes a store that credits a sync with commits made while it was running.
+    fn stall_syncs(&mut self, phase: Duration) -> Result<Micros> {
+        self.fleet.order(Order::SetSyncs(Syncs::Slow))?;
+        self.fleet.order(Order::Rush)?;
+        sleep(phase);
+        self.fleet.order(Order::SetSyncs(Syncs::Stalled))?;
+        let stalled = now();
+        self.fleet.order(Order::Rush)?;
+        sleep(phase);
+        self.fleet.collect()?;
+        Ok(stalled)
+    }
+
+    fn cut_power(&mut self, mut rng: Rng) -> Result {
+        let is_normal = self.fleet.config.uses_normal;
+        // Long enough for a few transfers and their handlers.
+        let mut phase = Duration::from_millis(300);
+        let mut stalled = self.stall_syncs(phase)?;
+        // Finding this planted bug must not depend on timing. A stalled checkpoint can block all
+        // writers, so we let it finish before we try again.
+        let must_lose = self.fleet.config.has(Plant::NoSync) && !is_normal;
+        while must_lose && !has_handled_transfer_since(&self.fleet.notes, stalled) {
+            phase *= 2;
+            if phase > TIMEOUT {
+                return Err("timed out waiting for a handled transfer to lose".into());
+            }
+            self.fleet.order(Order::SetSyncs(Syncs::Working))?;
+            sleep(phase);
+            stalled = self.stall_syncs(phase)?;
+        }
         self.fleet.kill(0..CLIENTS)?;
         let notes = std::mem::take(&mut self.fleet.notes);
         let syncs = notes.iter().filter_map(|note| match note {
             Note::Synced { end, at } => Some((*end, *at)),
             _ => None,
         });
-        let lost_bytes = disk::cut(&self.log(), syncs.clone().map(|(end, _)| end), rng)?;
+        // Losing everything finds the most early acknowledgements. A random byte tears a commit.
+        let keep = |unsynced| match must_lose || rng.bool() {
+            true => 0,
+            false => rng.u64(..=unsynced),
+        };
+        let lost_bytes = disk::cut(&self.log(), syncs.clone().map(|(end, _)| end), keep)?;
         std::fs::remove_file(self.folder.path().join("bank.db-shm"))?;
-        let is_full = self.fleet.config.syncs_commits;
-        self.shortening_cuts[usize::from(is_full)] += u32::from(lost_bytes > 0);
-        let may_lose_after = (!is_full).then(|| syncs.map(|(_, at)| at).max().unwrap_or(0));
+        self.shortening_cuts[usize::from(is_normal)] += u32::from(lost_bytes > 0);
+        let may_lose_after = is_normal.then(|| syncs.map(|(_, at)| at).max().unwrap_or(0));
         self.epochs.push(Epoch {
             notes,
             may_lose_after,
             lags: Vec::new(),
         });
-        self.fleet.config.syncs_commits = !is_full;
+        self.fleet.config.uses_normal = !is_normal;
         self.power_on()
     }
 
     fn log(&self) -> PathBuf {
         self.folder.path().join("bank.db-wal")
     }
+}
+
+/// Returns whether a transfer that began after `since` has reached the outbox's handler and another.
+fn has_handled_transfer_since(notes: &[Note], since: Micros) -> bool {
+    let mut ids = notes.iter().filter_map(|note| match note {
+        Note::Acked(ack) if ack.kind == Kind::Transfer && ack.during.start > since => Some(ack.id),
+        _ => None,
+    });
+    ids.any(|id| {
+        let is_delivery = |note: &Note| matches!(note, Note::Delivered(of) if *of == id);
+        let is_receipt = |note: &Note| matches!(note, Note::Received(_, of) if *of == id);
+        notes.iter().any(is_delivery) && notes.iter().any(is_receipt)
+    })
 }
 
 fn has_ack_since(notes: &[Note], kind: Kind, since: Micros) -> bool {

@@ -90,6 +90,9 @@ async fn book_job(tx: &mut Tx, attempt: Attempt<Load>, mut entry: Entry) -> Atte
             output.book(tx, Kind::Output).await?;
             attempt.output(&output.id)?;
         }
+        Kind::Fee | Kind::Grouped | Kind::KeyConsumer | Kind::UniqueRunAgain | Kind::Statement => {
+            Note::Received(kind, entry.id).send();
+        }
         _ => {}
     }
     entry.book(tx, kind).await?;
@@ -120,6 +123,7 @@ async fn book_salaries(
 
 /// Books a transfer in steps. Its fee sends the signal with the amount, and some runs die after that.
 async fn wire(mut run: Attempt<Load>, entry: Entry) -> AttemptResult {
+    Note::Received(Kind::Debit, entry.id).send();
     let load = run.state;
     let book = async |run: &Attempt<Load>, entry: Entry, kind: Kind| {
         run.step_tx(&kind.name(), async |tx| {
@@ -138,17 +142,12 @@ async fn wire(mut run: Attempt<Load>, entry: Entry) -> AttemptResult {
 }
 
 async fn book_event(tx: &mut Tx, event: Received<Load>, entry: Entry) -> AttemptResult {
-    let is_transfer = *event.stream == Kind::Transfer.name();
-    entry
-        .book(
-            tx,
-            if is_transfer {
-                Kind::Consumer
-            } else {
-                Kind::Published
-            },
-        )
-        .await?;
+    if *event.stream == Kind::Transfer.name() {
+        Note::Received(Kind::Consumer, entry.id).send();
+        entry.book(tx, Kind::Consumer).await?;
+    } else {
+        entry.book(tx, Kind::Published).await?;
+    }
     mostly_done(event.state)
 }
 
@@ -158,6 +157,7 @@ async fn book_events(
     entries: Vec<Entry>,
 ) -> AttemptResult {
     for entry in entries {
+        Note::Received(Kind::BatchConsumer, entry.id).send();
         entry.book(tx, Kind::BatchConsumer).await?;
     }
     mostly_done(batch.state)

@@ -27,6 +27,10 @@ pub(crate) enum Note {
     },
     /// The outbox delivered the message of this transfer.
     Delivered(i64),
+    /// A handler was given a job or event that this transfer had sent.
+    Received(Kind, i64),
+    /// The lock was granted with this fencing token.
+    Granted(i64),
     /// An attempt wrote an entry, which may yet roll back.
     Attempted(Kind),
     /// A claim on the limited queue was valid throughout this time.
@@ -46,6 +50,7 @@ pub(crate) enum Note {
     Woken {
         process: u32,
     },
+    /// A sync of the log has ended. Both fields are from its start.
     Synced {
         end: LogEnd,
         at: Micros,

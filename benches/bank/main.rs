@@ -34,7 +34,8 @@
 //!
 //! | Name | The audit reports |
 //! |---|---|
-//! | `false-ack`, `no-sync` | a lost acknowledged operation |
+//! | `false-ack` | a lost acknowledged operation |
+//! | `no-sync` | the same, and a message, job or event that was handed out and then lost |
 //! | `double-job` | a duplicate effect |
 //! | `no-message` | a missing message |
 //! | `no-compensation` | an unsettled saga, and balances that don't add up |
@@ -150,7 +151,7 @@ enum Plant {
     NoPolicy,
     /// Gives each caller a lock of its own.
     NoLock,
-    /// Runs SQLite with Normal where the audit expects Full.
+    /// Runs SQLite with Normal where the audit expects the default.
     NoSync,
 }
 

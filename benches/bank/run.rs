@@ -86,8 +86,8 @@ fn inject_faults(system: &mut System, arguments: &Arguments) -> Result<Vec<Sampl
     }
     println!("faults in {} s: {counts:?}", begun.elapsed().as_secs());
     if arguments.engine == EngineName::Sqlite {
-        let [normal, full] = system.shortening_cuts;
-        println!("cuts that shortened the log: {normal} with Normal, {full} with Full");
+        let [default, normal] = system.shortening_cuts;
+        println!("cuts that shortened the log: {default} with the default, {normal} with Normal");
     }
     Ok(samples)
 }

@@ -13,12 +13,17 @@ use crate::client::{pause, retry};
 use crate::journal::{Note, ack, now};
 use crate::{Plant, Result, lag};
 
-/// Moves money, with its jobs, message, event and notify. One transaction in ten rolls back.
+/// Makes a transfer, unless the workers are behind.
 pub(crate) async fn transfer(bank: &Bank, rng: &mut Rng) -> Result {
     // A lag ends only after a transfer, and the sagas' backlog can't shrink until then.
     if bank.is_behind.load(Relaxed) && !lag::has_begun().await {
         return Ok(());
     }
+    transfer_now(bank, rng).await
+}
+
+/// Moves money, with its jobs, message, event and notify. One transaction in ten rolls back.
+pub(crate) async fn transfer_now(bank: &Bank, rng: &mut Rng) -> Result {
     let accounts = bank.load.accounts;
     let (id, value, payer) = (new_id(rng), rng.i64(1..10_000), rng.i64(0..accounts));
     let payee = (payer + rng.i64(1..accounts)) % accounts;
@@ -265,6 +270,7 @@ pub(crate) async fn count_under_lock(bank: &Bank, rng: &mut Rng) -> Result {
         &name,
         Duration::from_secs(LEASE_S.unsigned_abs()),
         async |lock| {
+            Note::Granted(lock.token()).send();
             let next = "SELECT coalesce(max(serial), 0) + 1 FROM entries WHERE kind = 'Lock'";
             let serial = query_scalar(next).fetch_one(store).await?;
             pause(rng.u64(..600)).await;

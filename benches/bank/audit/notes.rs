@@ -23,6 +23,7 @@ pub(super) fn check(books: &Books, booked: &Booked, epochs: &[Epoch], findings: 
     }
     println!();
     outcomes(books, booked, epochs, findings);
+    tokens(epochs, findings);
     let lost: usize = epochs
         .iter()
         .map(|epoch| losses(epoch, booked, findings))
@@ -67,22 +68,32 @@ pub(super) fn check(books: &Books, booked: &Booked, epochs: &[Epoch], findings: 
         .for_each(|(error, count)| println!("{count:8} {error}"));
 }
 
-/// Checks rollbacks and deliveries, and prints the counts of notes.
+/// Checks rollbacks and what handlers were given, and prints the counts of notes.
 fn outcomes(books: &Books, booked: &Booked, epochs: &[Epoch], findings: &mut Findings) {
     let exists = |id| booked.contains(&(Kind::Transfer, id));
     let (mut delivered, mut rolled_back) = (HashSet::new(), Vec::new());
     let mut counts = BTreeMap::<_, u64>::new();
     for epoch in epochs {
         let unreplicated = transfers_during_lags(epoch);
+        // A handler may act outside the database, where a power cut undoes nothing.
+        let may_hand_out =
+            |id| exists(id) || epoch.may_lose_after.is_some() || unreplicated.contains(&id);
         for note in &epoch.notes {
             let (name, count) = match *note {
                 Note::Delivered(id) => {
-                    let may_be_cut = epoch.may_lose_after.is_some() || unreplicated.contains(&id);
-                    findings.require(exists(id) || may_be_cut, "a message has no transfer", id);
+                    findings.require(may_hand_out(id), "a message has no transfer", id);
                     match (delivered.insert(id), exists(id)) {
                         (true, true) => ("messages delivered", 1),
                         (true, false) => ("messages delivered for a lost transfer", 1),
                         (false, _) => ("messages delivered again", 1),
+                    }
+                }
+                Note::Received(kind, id) => {
+                    let rule = "a handled job or event has no transfer";
+                    findings.require(may_hand_out(id), rule, (kind, id));
+                    match exists(id) {
+                        true => continue,
+                        false => ("jobs and events handled for a lost transfer", 1),
                     }
                 }
                 Note::RolledBack(id) => {
@@ -113,6 +124,24 @@ fn outcomes(books: &Books, booked: &Booked, epochs: &[Epoch], findings: &mut Fin
     counts
         .iter()
         .for_each(|(name, count)| println!("{count:8} {name}"));
+}
+
+/// Checks that a power cut under the default takes back no fencing token, even an unused one.
+fn tokens(epochs: &[Epoch], findings: &mut Findings) {
+    let mut last_durable = None;
+    for epoch in epochs {
+        let granted = epoch.notes.iter().filter_map(|note| match note {
+            Note::Granted(token) => Some(*token),
+            _ => None,
+        });
+        for token in granted.clone() {
+            let is_new = Some(token) > last_durable;
+            findings.require(is_new, "a fencing token was granted again", token);
+        }
+        if epoch.may_lose_after.is_none() {
+            last_durable = last_durable.max(granted.max());
+        }
+    }
 }
 
 fn transfers_during_lags(epoch: &Epoch) -> HashSet<i64> {
