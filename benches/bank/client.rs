@@ -44,7 +44,7 @@ pub(crate) enum Order {
     /// Lets this number of further writes to the disk succeed.
     AllowWrites(i64),
     SetSyncs(Syncs),
-    /// Starts a few extra transfers.
+    /// Starts a few extra transfers and reads.
     Rush,
     Announce(Standby),
     /// Ends new business. The worker continues.
@@ -140,16 +140,22 @@ async fn serve(bank: &Bank, closed: &StopToken, rushes: UnboundedReceiver<()>) {
     .await;
 }
 
-/// Makes a few concurrent transfers for each request. Without them, a power cut would find little
-/// to remove, because each teller soon waits for a sync that doesn't end.
+/// Makes a few concurrent transfers and reads for each request. Without them, a power cut would test
+/// little, because each teller and consumer soon waits for a sync that doesn't end.
 async fn rush(bank: &Bank, closed: &StopToken, requests: UnboundedReceiver<()>) {
-    let transfer = async |delay_ms| {
+    let transfer_and_read = async |delay_ms| {
         pause(delay_ms).await;
-        noted(teller::transfer_now(bank, &mut Rng::new()).await);
+        let transfer = async { noted(teller::transfer_now(bank, &mut Rng::new()).await) };
+        let read = async {
+            // By then, some transfers have usually committed.
+            pause(100).await;
+            noted(handlers::read_transfers(bank).await)
+        };
+        tokio::join!(transfer, read);
     };
     let requests = requests.take_until(closed.cancelled());
     let delays = requests.flat_map(|()| stream::iter([20, 120]));
-    delays.for_each_concurrent(None, transfer).await;
+    delays.for_each_concurrent(None, transfer_and_read).await;
 }
 
 /// Repeats a step with random pauses.

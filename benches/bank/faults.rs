@@ -301,7 +301,7 @@ impl System {
     }
 }
 
-/// Returns whether a transfer that began after `since` has reached the outbox's handler and another.
+/// Returns whether a transfer that began after `since` was both delivered and received.
 fn has_handled_transfer_since(notes: &[Note], since: Micros) -> bool {
     let mut ids = notes.iter().filter_map(|note| match note {
         Note::Acked(ack) if ack.kind == Kind::Transfer && ack.during.start > since => Some(ack.id),

@@ -163,6 +163,14 @@ async fn book_events(
     mostly_done(batch.state)
 }
 
+/// Reads events without a consumer, so that no claim or commit waits for the disk on our behalf.
+pub(crate) async fn read_transfers(bank: &Bank) -> Result {
+    for event in bank.stream(Kind::Transfer)?.read_since(0, 1000).await? {
+        Note::Received(Kind::Transfer, event.payload_as::<Entry>()?.id).send();
+    }
+    Ok(())
+}
+
 async fn deliver(attempt: Attempt<Load>, entry: Entry) -> AttemptResult {
     mostly_done(attempt.state)?;
     pause(10).await;

@@ -27,7 +27,7 @@ pub(crate) enum Note {
     },
     /// The outbox delivered the message of this transfer.
     Delivered(i64),
-    /// A handler was given a job or event that this transfer had sent.
+    /// A handler or reader was given a job or event that this transfer had sent.
     Received(Kind, i64),
     /// The lock was granted with this fencing token.
     Granted(i64),

@@ -89,11 +89,11 @@ fn outcomes(books: &Books, booked: &Booked, epochs: &[Epoch], findings: &mut Fin
                     }
                 }
                 Note::Received(kind, id) => {
-                    let rule = "a handled job or event has no transfer";
+                    let rule = "a received job or event has no transfer";
                     findings.require(may_hand_out(id), rule, (kind, id));
                     match exists(id) {
                         true => continue,
-                        false => ("jobs and events handled for a lost transfer", 1),
+                        false => ("jobs and events received for a lost transfer", 1),
                     }
                 }
                 Note::RolledBack(id) => {
