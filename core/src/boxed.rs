@@ -96,6 +96,7 @@ pub(crate) trait DynBackend: Send + Sync {
     fn max_transactions(&self) -> Option<usize>;
     fn checks_claim_stamps(&self) -> bool;
     fn leases_are_paused(&self) -> bool;
+    fn fatal_error(&self) -> Option<Error>;
     fn reread_interval(&self) -> Duration;
     fn close(&self) -> BoxFuture<'_, ()>;
     fn as_any(&self) -> &dyn Any;
@@ -127,6 +128,10 @@ impl<E: Backend> DynBackend for E {
 
     fn leases_are_paused(&self) -> bool {
         Backend::leases_are_paused(self)
+    }
+
+    fn fatal_error(&self) -> Option<Error> {
+        Backend::fatal_error(self)
     }
 
     fn reread_interval(&self) -> Duration {
@@ -292,6 +297,10 @@ impl Backend for BoxedEngine {
 
     fn leases_are_paused(&self) -> bool {
         DynBackend::leases_are_paused(&*self.0)
+    }
+
+    fn fatal_error(&self) -> Option<Error> {
+        DynBackend::fatal_error(&*self.0)
     }
 
     fn reread_interval(&self) -> Duration {

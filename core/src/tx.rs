@@ -110,9 +110,10 @@ impl<E: Engine> Store<E> {
                 Ok(value)
             }
             Err(error) => {
-                // If the rollback fails too, the body's error is still the more useful one.
-                tx.rollback().await.ok();
-                Err(error)
+                // If the rollback fails too, the body's error is still the more useful one. But after a
+                // fatal error, it may be about a row that isn't on disk, such as a duplicate key.
+                let fatal = tx.rollback().await.err().filter(Error::is_fatal);
+                Err(fatal.map_or(error, X::from))
             }
         }
     }

@@ -57,8 +57,8 @@ pub(crate) enum Busy {
          finish it first, or use a database file"
     )]
     OwnReader,
-    /// A checkpoint, or the first commit after it, holds the writer lock.
-    #[error("the write-ahead log is being restarted, which is waiting for the disk")]
+    /// SQLite is flushing by itself, and holds its write lock meanwhile.
+    #[error("a commit or a checkpoint in this process is waiting for the disk")]
     Disk,
     /// All of the pool's connections are in use.
     #[error("all of the pool's connections are in use")]

@@ -13,6 +13,7 @@ use const_format::formatcp;
 use rusqlite::{Connection, TransactionBehavior};
 
 use crate::error::SqlResult;
+use crate::flush::Flusher;
 use crate::identity::Identity;
 use crate::writer_lock::{WriterGuard, WriterLock};
 
@@ -48,9 +49,11 @@ impl StatisticsCheck {
     }
 
     /// Deletes any statistics if a check is due. A failure, such as a busy database, doesn't
-    /// concern the caller's operation, and the next check tries again.
-    pub(crate) fn before_write(&self, guard: &WriterGuard) {
+    /// concern the caller's operation, and the next check tries again. So does the first commit of
+    /// a new log, which would wait for the disk.
+    pub(crate) fn before_write(&self, guard: &WriterGuard, flusher: &Flusher) {
         if self.is_due()
+            && !flusher.is_log_at_start()
             && let Some(connection) = &mut guard.writer().connection
         {
             delete(connection).ok();
@@ -63,6 +66,7 @@ impl StatisticsCheck {
         reader: &Connection,
         writer_lock: &Arc<WriterLock>,
         identity: &Identity,
+        flusher: &Flusher,
     ) {
         if self.is_due() && exist(reader).unwrap_or(false) {
             // If the lock is taken, the next operation tries again.
@@ -70,7 +74,7 @@ impl StatisticsCheck {
             if let Some(guard) = writer_lock.try_lock()
                 && identity.check().is_ok()
             {
-                self.before_write(&guard);
+                self.before_write(&guard, flusher);
             }
         }
     }

@@ -118,8 +118,12 @@ async fn on_its_own<E: Engine, T: Send + 'static>(store: Store<E>, call: Call<T>
     let result = reply.and_then(call.finish);
     match result {
         Ok(_) => tx.commit().await.map_err(StoreError::new)?,
-        // If the rollback fails too, the statement's error is still the more useful one.
-        Err(_) => _ = tx.rollback().await,
+        // If the rollback fails too, the statement's error is still the more useful one. But after a
+        // fatal error, it may be about a row that isn't on disk, such as a duplicate key.
+        Err(_) => match tx.rollback().await {
+            Err(error) if error.is_fatal() => return Err(StoreError::new(error).into()),
+            _ => {}
+        },
     }
     result
 }

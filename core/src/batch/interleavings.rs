@@ -209,7 +209,7 @@ fn closing_ends_all_calls(#[case] plan: Plan) {
 }
 
 #[test]
-fn a_call_that_times_out_has_no_effect() {
+fn each_late_call_runs_once_or_times_out() {
     let plan = Plan {
         timeout: Duration::from_millis(1200),
         stale: true,

@@ -182,7 +182,7 @@ impl<E: Engine> Runner<'_, E> {
             wake = self.wakes.recv() => match wake {
                 Some(_) => Ok(Wakeup::Woken),
                 None if self.store.is_closed() => Err(Error::store_closed()),
-                None => Err(self.store.why_receivers_closed().await),
+                None => Err(self.store.engine().fatal_error().unwrap_or(Error::Closed)),
             },
             () = sleep_until(until) => Ok(Wakeup::Timer),
         }

@@ -40,10 +40,9 @@ pub(crate) async fn run<E: Engine>(
     let run = runtime.spawn(async move {
         let _cleanup = cleanup;
         let store = shared.store.clone();
-        match outlined(supervise(shared, parts, until_idle)).await {
-            Err(Error::Closed) => Err(outlined(store.why_receivers_closed()).await),
-            result => result,
-        }
+        let result = outlined(supervise(shared, parts, until_idle)).await;
+        // Otherwise the worker would only report closed receivers, or nothing if it was stopping anyway.
+        store.engine().fatal_error().map_or(result, Err)
     });
     run.await
         .unwrap_or_else(|error| Err(Error::transient("the worker was interrupted", error)))

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use alkstore::engine::locked;
 
-use super::{Shared, State};
+use super::{Log, Shared, State};
 
 /// The thread exits after this long without work, so that a quiet store has none.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,8 +38,12 @@ impl Shared {
             drop(state);
 
             let started = Instant::now();
-            if let Some(Err(reason)) = log.as_ref().map(|log| log.flush()) {
+            let flush = || log.as_ref().map(Log::flush);
+            if let Some(Err(reason)) = self.leases.pause_disk_for(flush) {
                 self.fail(reason);
+            } else if self.marker.is_set() {
+                // Not every system reports an error to all processes.
+                self.fail("another store on this database could not flush it".to_owned());
             }
             let gather_time = (started.elapsed() / 2).min(MAX_GATHER_TIME);
             let mut state = locked(&self.state);

@@ -16,12 +16,17 @@ const TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Location {
     /// Tests a connection with the pool's options. Rejects read-only and exclusively locking
-    /// connections, which would otherwise cause confusing transaction errors later.
-    pub(crate) async fn check_pool(&self, options: &SqliteConnectOptions) -> Result<()> {
+    /// connections, which would otherwise cause confusing transaction errors later. If the
+    /// store `is_durable`, it also rejects connections that never flush.
+    pub(crate) async fn check_pool(
+        &self,
+        options: &SqliteConnectOptions,
+        is_durable: bool,
+    ) -> Result<()> {
         let mut backoff = Backoff::new(TIMEOUT);
         let options = options.clone().busy_timeout(Duration::ZERO);
         let reason = loop {
-            match try_connection(&options).await {
+            match try_connection(&options, is_durable).await {
                 Ok(None) => return Ok(()),
                 Ok(Some(reason)) => break reason,
                 Err(failure) if !failure.is_busy() => {
@@ -39,14 +44,28 @@ impl Location {
 }
 
 /// Opens a connection and returns the reason why it cannot be used, if there is one.
-async fn try_connection(options: &SqliteConnectOptions) -> SqlResult<Option<&'static str>> {
+async fn try_connection(
+    options: &SqliteConnectOptions,
+    is_durable: bool,
+) -> SqlResult<Option<&'static str>> {
     let mut connection = options.connect().await?;
-    let found = try_locks(&mut connection).await;
+    let found = find_fault(&mut connection, is_durable).await;
     connection.close().await?;
     found
 }
 
-async fn try_locks(connection: &mut SqliteConnection) -> SqlResult<Option<&'static str>> {
+async fn find_fault(
+    connection: &mut SqliteConnection,
+    is_durable: bool,
+) -> SqlResult<Option<&'static str>> {
+    let synchronous: i64 = sqlx::query_scalar("PRAGMA synchronous")
+        .fetch_one(&mut *connection)
+        .await?;
+    if is_durable && synchronous == 0 {
+        let reason = "with `synchronous=OFF`, its checkpoints can lose acknowledged commits in a power \
+             failure: use NORMAL or FULL, or accept the risk with `Synchronous::Normal`";
+        return Ok(Some(reason));
+    }
     let mode: String = sqlx::query_scalar("PRAGMA locking_mode")
         .fetch_one(&mut *connection)
         .await?;

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use crate::disk::{Cut, Disk};
 use crate::load::{OBSERVED_KINDS, PRODUCED_KINDS, Told, observe, produce};
-use crate::support::{Mode, NEWEST_ORDER, create, number, open, queue};
+use crate::support::{DAMAGE, Mode, NEWEST_ORDER, create, number, open, queue};
 
 /// Environment variables of the second process.
 const ROOT: &str = "ALKSTORE_SQLITE_TEST_DISK";
@@ -114,8 +114,7 @@ fn run(mode: Mode, other: Option<Mode>, rng: &mut Rng) -> Vec<String> {
 async fn losses(cut: &Cut, told: Numbers) -> Vec<String> {
     let path = &cut.path();
     let store = open(path, Mode::Normal).await;
-    let damage = "SELECT count(*) FROM pragma_integrity_check WHERE integrity_check <> 'ok'";
-    assert_eq!(number(path, damage), 0, "the database is corrupt");
+    assert_eq!(number(path, DAMAGE), 0, "the database is corrupt");
     if number(path, "SELECT count(*) FROM pragma_table_info('orders')") == 0 {
         return Vec::from_iter(told.into_keys());
     }

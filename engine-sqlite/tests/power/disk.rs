@@ -17,7 +17,7 @@ use fastrand::Rng;
 use tempfile::TempDir;
 
 const DATABASE: &str = "app.db";
-pub(crate) const LOG: &str = "app.db-wal";
+const LOG: &str = "app.db-wal";
 const BLOCK: usize = 4096;
 const MIN_FLUSH_TIME: Duration = Duration::from_millis(2);
 
@@ -122,6 +122,21 @@ impl Disk {
     pub(crate) fn fail_once(&self, thread: &'static str) {
         IS_ANY_FAULTY.store(true, SeqCst);
         self.state().fails_on = Some(thread);
+    }
+
+    /// Drops the holes from the cache, as Btrfs and macOS do at once, and others when memory is short.
+    pub(crate) fn evict_holes(&self) {
+        let on_disk = fs::read(self.platter(LOG)).expect("a log");
+        let mut cached = fs::read(self.live(LOG)).expect("a log");
+        for block in self.state().holes.iter() {
+            let bytes = cached
+                .iter_mut()
+                .enumerate()
+                .skip(block * BLOCK)
+                .take(BLOCK);
+            bytes.for_each(|(at, byte)| *byte = on_disk.get(at).copied().unwrap_or(0));
+        }
+        fs::write(self.live(LOG), cached).expect("written");
     }
 
     pub(crate) fn flushes_by_thread(&self) -> BTreeMap<String, usize> {

@@ -1,23 +1,29 @@
 //! Failed flushes, and a full disk.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use alkstore::{Error, QueueOpts, StopToken, Store};
-use alkstore_sqlite::Sqlite;
+use alkstore_sqlite::{Sqlite, SqliteOptions, Synchronous};
 use futures::future::join_all;
+use futures::{FutureExt as _, StreamExt as _};
 use rstest::rstest;
+use sqlx::SqlitePool;
+use sqlx::sqlite::{SqliteConnectOptions, SqliteSynchronous};
 use tokio::time::{sleep, timeout};
 
 use crate::disk::Disk;
-use crate::support::{Mode, NEWEST_ORDER, create, number, open, order, queue, until_visible};
+use crate::support::{
+    DAMAGE, JOBS, MOMENT, Mode, NEWEST_ORDER, create, end_log, number, open, order, queue,
+    until_visible,
+};
 
-const JOBS: &str = "SELECT count(*) FROM __alkstore_jobs";
 const ANY_THREAD: &str = "";
 const LONG: Duration = Duration::from_secs(30);
 
 fn assert_is_failed_flush(error: &Error) {
     let message = format!("{error:#}");
-    assert!(!error.is_transient(), "{message}");
+    assert!(error.is_fatal() && !error.is_transient(), "{message}");
     for part in ["flush", "may have taken effect", "reopen"] {
         assert!(message.contains(part), "{message}");
     }
@@ -143,12 +149,144 @@ async fn a_commit_after_reopening_survives_despite_an_earlier_failed_flush() {
 
 #[rstest]
 #[tokio::test]
+async fn a_failed_flush_corrupts_nothing_if_its_pages_are_discarded(
+    #[values(Mode::Default, Mode::NormalPool)] mode: Mode,
+    #[values(false, true)] is_closed: bool,
+) {
+    let disk = Disk::new();
+    let failed = create(&disk, mode).await;
+    for _ in 0..10 {
+        order(&failed).await.expect("committed");
+    }
+    let pool = failed.engine().pool();
+    let read = sqlx::query(NEWEST_ORDER).execute(pool).await;
+    read.expect("the pool has a connection");
+    disk.fail_once(ANY_THREAD);
+    order(&failed).await.expect_err("it isn't on disk");
+    disk.evict_holes();
+    if is_closed {
+        failed.close().await;
+        pool.close().await;
+    }
+
+    let reopened = open(&disk.path(), Mode::Default).await;
+    assert_eq!(order(&reopened).await.expect("committed"), 11);
+    let cut = disk.cut(None, || ()).0;
+    assert_eq!([JOBS, DAMAGE].map(|sql| number(&cut.path(), sql)), [11, 0]);
+}
+
+#[rstest]
+#[tokio::test]
+async fn another_stores_failed_flush_is_final_too(
+    #[values(Mode::Default, Mode::Normal)] mode: Mode,
+) {
+    let disk = Disk::new();
+    let store = create(&disk, Mode::Default).await;
+    let other = open(&disk.path(), mode).await;
+    disk.fail_once(ANY_THREAD);
+    // This is large enough to start a checkpoint, which is the only flush with `Normal`.
+    let large = other.queue("large", QueueOpts::default()).expect("a queue");
+    let payload = "x".repeat(1_000_000);
+    large.typed().job(&payload).send().await.ok();
+    let marker = format!("{}-unflushed", disk.path());
+    let marked = async {
+        while !std::fs::exists(&marker).expect("a folder") {
+            sleep(MOMENT / 10).await;
+        }
+    };
+    timeout(LONG, marked).await.expect("a flush fails");
+    assert_is_failed_flush(&order(&store).await.expect_err("the log has a hole"));
+}
+
+/// Otherwise the caller would conclude that its row had been saved.
+#[rstest]
+#[tokio::test]
+async fn a_failed_flush_replaces_a_duplicate_key_error(#[values(false, true)] with_tx: bool) {
+    const INSERT: &str = "INSERT INTO orders VALUES (7)";
+    let disk = Disk::new();
+    let store = create(&disk, Mode::Default).await;
+    let stall = disk.stall();
+    disk.fail_once(ANY_THREAD);
+    let insert = || alkstore_sql::query(INSERT).execute(&store);
+    let retry = async {
+        until_visible(&disk, NEWEST_ORDER, 7).await;
+        if !with_tx {
+            return insert().await.expect_err("it fails").to_string();
+        }
+        let result = store.with_tx(async |tx| {
+            let inserted = sqlx::query(INSERT).execute(tx.connection()).await;
+            inserted.map_err(|error| Error::database("inserting", error))
+        });
+        result.await.expect_err("it fails").to_string()
+    };
+    let resume = sleep(3 * MOMENT).map(|()| drop(stall));
+    let (_, message, ()) = tokio::join!(insert(), retry, resume);
+    assert!(message.contains("flush"), "{message}");
+}
+
+#[tokio::test]
+async fn a_worker_returns_a_flush_that_fails_during_shutdown() {
+    let disk = Disk::new();
+    let store = create(&disk, Mode::Default).await;
+    let (jobs, stop) = (queue(&store, "q"), StopToken::new());
+    jobs.job(&0).send().await.expect("sent");
+    let worker = store.worker("w", (Arc::clone(&disk), stop.clone()));
+    let worker = worker.handle(jobs.slots(1), async |attempt, _| {
+        let (disk, stop) = &attempt.state;
+        stop.cancel();
+        sleep(MOMENT).await;
+        disk.fail_once(ANY_THREAD);
+        Ok(())
+    });
+    assert_is_failed_flush(&worker.run(stop).await.expect_err("the ack isn't on disk"));
+}
+
+#[tokio::test]
+async fn a_subscription_ends_with_a_failed_flush() {
+    let disk = Disk::new();
+    let store = create(&disk, Mode::Default).await;
+    let stream = store.stream("s").expect("a stream");
+    let subscription = stream.subscribe("c").await.expect("subscribed");
+    let fail = async {
+        sleep(MOMENT).await;
+        disk.fail_once(ANY_THREAD);
+        order(&store).await.expect_err("it isn't on disk");
+    };
+    let (subscribed, followed, _) = tokio::join!(
+        subscription.take(2).collect::<Vec<_>>(),
+        stream.follow(0).take(2).collect(),
+        fail
+    );
+    let followed_later = stream.follow(0).take(2).collect().await;
+    for items in [subscribed, followed, followed_later] {
+        let [Err(error)] = &items[..] else {
+            panic!("expected one error: {items:?}");
+        };
+        assert_is_failed_flush(error);
+    }
+}
+
+#[tokio::test]
+async fn a_pool_that_never_flushes_is_refused_by_default() {
+    let disk = Disk::new();
+    let options = SqliteConnectOptions::new().filename(disk.path());
+    let options = options.create_if_missing(true);
+    let pool = SqlitePool::connect_lazy_with(options.synchronous(SqliteSynchronous::Off));
+    let refused = SqliteOptions::new().over_pool(pool.clone()).await;
+    let error = refused.expect_err("its checkpoints lose commits");
+    assert!(error.to_string().contains("synchronous=OFF"), "{error}");
+    let normal = SqliteOptions::new().synchronous(Synchronous::Normal);
+    normal.over_pool(pool).await.expect("it opens");
+}
+
+#[rstest]
+#[tokio::test]
 async fn a_full_disk_fails_writes_until_there_is_room(#[values(false, true)] is_new_log: bool) {
     let disk = Disk::new();
     let store = create(&disk, Mode::Default).await;
     let jobs = queue(&store, "q");
     if is_new_log {
-        assert_eq!(number(&disk.path(), "PRAGMA wal_checkpoint(RESTART)"), 0);
+        end_log(&disk);
     }
     disk.set_full(true);
     for result in [jobs.job(&0).send().await, order(&store).await] {

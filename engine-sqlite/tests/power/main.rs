@@ -11,6 +11,7 @@
 mod cuts;
 mod disk;
 mod failures;
+mod leases;
 mod load;
 mod sharing;
 mod stalls;

@@ -13,7 +13,9 @@ use rstest::rstest;
 use tokio::time::{sleep, timeout};
 
 use crate::disk::Disk;
-use crate::support::{Mode, NEWEST_ORDER, ORDER, create, number, order, queue, until_visible};
+use crate::support::{
+    JOBS, Mode, NEWEST_ORDER, ORDER, create, end_log, number, open, order, queue, until_visible,
+};
 
 /// Also stops the worker if an earlier order has committed, but isn't on disk yet.
 async fn insert_order(
@@ -118,17 +120,20 @@ async fn a_lone_write_needs_at_most_one_flush(#[case] mode: Mode, #[case] flushe
 #[tokio::test]
 async fn the_callers_thread_never_flushes(#[values(Mode::Default, Mode::DefaultPool)] mode: Mode) {
     let disk = Disk::new();
-    let store = crate::support::open(&disk.path(), mode).await;
+    let store = open(&disk.path(), mode).await;
     let large = store.queue("large", QueueOpts::default()).expect("a queue");
     let (large, payload) = (large.typed(), "x".repeat(200_000));
     for _ in 0..20 {
         large.job(&payload).send().await.expect("sent");
         sleep(Duration::from_millis(20)).await;
     }
-    // Another program may run a checkpoint too.
-    let path = disk.path();
-    let checkpoint = move || number(&path, "PRAGMA wal_checkpoint(TRUNCATE)");
-    std::thread::spawn(checkpoint).join().expect("no panic");
+    // The next write deletes these statistics, unless that would begin the log.
+    let analyzed = sqlx::raw_sql("ANALYZE")
+        .execute(store.engine().pool())
+        .await;
+    analyzed.expect("analyzed");
+    end_log(&disk);
+    sleep(Duration::from_millis(150)).await;
     large.job(&payload).send().await.expect("sent");
     store.close().await;
 
@@ -144,25 +149,24 @@ fn a_send_outside_of_a_runtime_is_durable() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let store = runtime.block_on(create(&disk, Mode::Default));
     let (jobs, stall) = (queue(&store, "q"), disk.stall());
-    let count = "SELECT count(*) FROM __alkstore_jobs";
     std::thread::scope(|threads| {
         // The second send arrives while the first waits for its flush.
         for sent in 1..=2 {
-            threads.spawn(|| {
-                let mut send = pin!(jobs.job(&0).send());
-                while send
-                    .as_mut()
-                    .now_or_never()
-                    .transpose()
-                    .expect("sent")
-                    .is_none()
-                {
-                    std::thread::sleep(Duration::from_millis(1));
-                }
-            });
-            runtime.block_on(until_visible(&disk, count, sent));
+            // Without a runtime, a send fails if the first one hasn't released the writer lock yet.
+            threads.spawn(|| while poll_until_ready(jobs.job(&0).send()).is_err() {});
+            runtime.block_on(until_visible(&disk, JOBS, sent));
         }
         drop(stall);
     });
-    assert_eq!(number(&disk.cut(None, || ()).0.path(), count), 2);
+    assert_eq!(number(&disk.cut(None, || ()).0.path(), JOBS), 2);
+}
+
+fn poll_until_ready<T>(future: impl Future<Output = T>) -> T {
+    let mut future = pin!(future);
+    loop {
+        match future.as_mut().now_or_never() {
+            Some(output) => return output,
+            None => std::thread::sleep(Duration::from_millis(1)),
+        }
+    }
 }

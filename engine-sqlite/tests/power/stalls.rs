@@ -1,24 +1,19 @@
 //! While the disk is stalled, calls wait for it, and nothing else does.
 
 use std::pin::pin;
-use std::time::Duration;
 
-use alkstore::worker::Failure;
-use alkstore::{QueueOpts, Result, StopToken, Store};
+use alkstore::{OnConflict, QueueOpts, Result, Store};
 use alkstore_sqlite::{Sqlite, SqliteOptions};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use rstest::rstest;
-use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{sleep, timeout};
 
 use crate::disk::Disk;
-use crate::support::{Mode, NEWEST_ORDER, create, number, open, order, queue, until_visible};
-
-const JOBS: &str = "SELECT count(*) FROM __alkstore_jobs";
-const CLAIMED: &str = "SELECT count(*) FROM __alkstore_jobs WHERE worker_id IS NOT NULL";
-/// Long enough for a call that doesn't wait for the disk.
-const MOMENT: Duration = Duration::from_millis(150);
+use crate::support::{
+    CLAIMED, JOBS, MOMENT, Mode, NEWEST_ORDER, create, end_log, number, open, order, queue,
+    until_visible,
+};
 
 type Call = fn(&Store<Sqlite>) -> BoxFuture<'_, Result<()>>;
 
@@ -131,42 +126,48 @@ async fn a_claim_that_is_dropped_during_its_flush_releases_the_job(#[values(1, 3
     assert_eq!(job.job().attempts, 1);
 }
 
-/// The stall outlasts both the busy timeout and the lease.
+/// The client retries a send that has timed out. The retry changes nothing, so SQLite wouldn't flush it.
+#[rstest]
 #[tokio::test]
-async fn a_stall_of_ten_seconds_fails_no_call_and_repeats_no_job() {
+async fn a_repeated_unique_send_waits_for_the_first(
+    #[values(Mode::Default, Mode::DefaultPool)] mode: Mode,
+) {
     let disk = Disk::new();
-    let store = create(&disk, Mode::Default).await;
-    let short_lease = QueueOpts::default().lease(Duration::from_secs(2));
-    let long = store.queue("long", short_lease).expect("a queue").typed();
-    let id = long.job(&0_u32).send().await.expect("sent");
-    let (started, mut starts) = unbounded_channel();
-    let (resumed, stop) = (StopToken::new(), StopToken::new());
-    let worker = store.worker("w", (started, resumed.clone()));
-    let worker = worker.handle(long.slots(2), async |attempt, _| {
-        let (started, resumed) = &attempt.state;
-        started.send(attempt.job().id).expect("the test waits");
-        resumed.cancelled().await;
-        assert!(!attempt.cancel.is_cancelled(), "the job was interrupted");
-        Ok::<_, Failure>(())
-    });
-    let worker = tokio::spawn(worker.run(stop.clone()));
-    assert_eq!(starts.recv().await, Some(id));
+    let store = create(&disk, mode).await;
+    let (jobs, _stall) = (queue(&store, "q"), disk.stall());
+    let job = || jobs.job(&0).unique("key", OnConflict::Keep);
+    timeout(MOMENT, job().send()).await.expect_err("it waits");
+    let retry = store.with_tx(async |tx| job().send_tx(tx).await);
+    timeout(2 * MOMENT, retry).await.expect_err("it waits too");
+}
 
-    let stall = disk.stall();
-    let jobs = queue(&store, "q");
-    let sends = join_all((0..8).map(|_| jobs.job(&0).send()));
-    let orders = join_all((0..4).map(|_| order(&store)));
-    let resume = sleep(Duration::from_secs(10)).map(|()| drop(stall));
-    let (sends, orders, ()) = tokio::join!(sends, orders, resume);
-    for result in sends.into_iter().chain(orders) {
-        result.expect("it only waited");
+/// The trigger makes a batch outlast the deadlines of the calls that it has taken.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_call_does_not_time_out_while_another_thread_commits_it() {
+    let disk = Disk::new();
+    let options = SqliteOptions::new().busy_timeout(4 * MOMENT);
+    let store = Store::new(options.open(&disk.path()).await.expect("it opens"));
+    let mut tx = store.begin_tx().await.expect("begun");
+    let trigger =
+        "CREATE TRIGGER slow BEFORE INSERT ON __alkstore_jobs WHEN new.queue = 'slow' BEGIN
+            SELECT count(*) FROM (WITH RECURSIVE n(i) AS (
+                SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 2000000) SELECT i FROM n);
+        END";
+    let created = sqlx::raw_sql(trigger).execute(tx.connection()).await;
+    created.expect("created");
+    let mut sends = Vec::new();
+    for name in ["first", "slow", "slow", "slow"] {
+        let jobs = queue(&store, name);
+        sends.push(tokio::spawn(async move { jobs.job(&0).send().await }));
+        sleep(MOMENT / 5).await;
     }
-    resumed.cancel();
-    until_visible(&disk, JOBS, 12).await;
-    stop.cancel();
-    let summary = worker.await.expect("no panic").expect("it ran");
-    assert_eq!(summary.done, 1);
-    assert_eq!(starts.try_recv().ok(), None, "the job ran again");
+    tx.commit().await.expect("committed");
+    let mut sent = 0;
+    for result in join_all(sends).await {
+        sent += i64::from(result.expect("no panic").is_ok());
+    }
+    store.close().await;
+    assert_eq!(number(&disk.path(), JOBS), sent);
 }
 
 /// A batch with an invalid call is refused, and the others are then retried one by one.
@@ -195,7 +196,7 @@ async fn a_stall_at_the_start_of_a_log_only_fails_writes_that_had_no_effect() {
     let disk = Disk::new();
     let options = SqliteOptions::new().busy_timeout(MOMENT);
     let store = Store::new(options.open(&disk.path()).await.expect("it opens"));
-    assert_eq!(number(&disk.path(), "PRAGMA wal_checkpoint(RESTART)"), 0);
+    end_log(&disk);
     let (jobs, stall) = (queue(&store, "q"), disk.stall());
     let sends = join_all((0..4).map(|_| jobs.job(&0).send()));
     let (sent, ()) = tokio::join!(sends, sleep(6 * MOMENT).map(|()| drop(stall)));
@@ -207,20 +208,38 @@ async fn a_stall_at_the_start_of_a_log_only_fails_writes_that_had_no_effect() {
     }
 }
 
+#[tokio::test]
+async fn a_write_that_waits_for_a_stalled_transaction_blames_the_disk() {
+    let disk = Disk::new();
+    let store = create(&disk, Mode::DefaultPool).await;
+    let (jobs, stall) = (queue(&store, "q"), disk.stall());
+    let send = async {
+        sleep(2 * MOMENT).await;
+        let sent = jobs.job(&0).send().await;
+        drop(stall);
+        sent
+    };
+    let (ordered, sent) = tokio::join!(order(&store), send);
+    ordered.expect("committed");
+    let error = sent.expect_err("it times out");
+    assert!(format!("{error:#}").contains("disk"), "{error:#}");
+}
+
+/// In a new log, the commit only asks for its flush after the store has been closed.
 #[rstest]
 #[tokio::test]
-async fn closing_lets_a_commit_finish_its_flush(#[values(false, true)] is_unpolled: bool) {
+async fn closing_lets_a_commit_finish(#[values(false, true)] is_in_new_log: bool) {
     let disk = Disk::new();
     let store = create(&disk, Mode::Default).await;
+    if is_in_new_log {
+        end_log(&disk);
+    }
     let stall = disk.stall();
     let mut tx = store.begin_tx().await.expect("begun");
     let sent = queue(&store, "q").job(&0).send_tx(&mut tx).await;
     sent.expect("sent");
     let mut commit = pin!(tx.commit());
-    match is_unpolled {
-        true => assert!(commit.as_mut().now_or_never().is_none()),
-        false => assert!(timeout(MOMENT, &mut commit).await.is_err()),
-    }
+    assert!(timeout(MOMENT, &mut commit).await.is_err());
     tokio::join!(store.close(), sleep(MOMENT).map(|()| drop(stall)));
     commit.await.expect("committed");
     assert_eq!(number(&disk.cut(None, || ()).0.path(), JOBS), 1);

@@ -12,6 +12,12 @@ use crate::disk::Disk;
 
 pub(crate) const ORDER: &str = "INSERT INTO orders DEFAULT VALUES";
 pub(crate) const NEWEST_ORDER: &str = "SELECT coalesce(max(id), 0) FROM orders";
+pub(crate) const JOBS: &str = "SELECT count(*) FROM __alkstore_jobs";
+pub(crate) const DAMAGE: &str =
+    "SELECT count(*) FROM pragma_integrity_check WHERE integrity_check <> 'ok'";
+pub(crate) const CLAIMED: &str = "SELECT count(*) FROM __alkstore_jobs WHERE worker_id IS NOT NULL";
+/// Long enough for a call that doesn't wait for the disk.
+pub(crate) const MOMENT: Duration = Duration::from_millis(150);
 
 /// How a store is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +77,13 @@ pub(crate) fn number(path: &str, sql: &str) -> i64 {
     let connection = rusqlite::Connection::open(path).expect("a connection");
     let number = connection.query_row(sql, [], |row| row.get(0));
     number.expect("a number")
+}
+
+/// Runs a checkpoint as another program would, so that the next commit begins a new log.
+pub(crate) fn end_log(disk: &Disk) {
+    let path = disk.path();
+    let run = move || while number(&path, "PRAGMA wal_checkpoint(RESTART)") != 0 {};
+    std::thread::spawn(run).join().expect("no panic");
 }
 
 /// Waits until the query returns `expected`, whether or not that is on disk.
