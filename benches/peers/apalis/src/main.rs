@@ -16,6 +16,7 @@ const VERSION: &str = "1.0.0";
 const WORKLOADS: &[Workload] = &[
     Workload::Enqueue,
     Workload::EnqueueBatch,
+    Workload::EnqueueWithRow,
     Workload::ClaimAck,
     Workload::ClaimWithReadyBehind,
     Workload::Worker,

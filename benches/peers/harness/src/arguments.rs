@@ -37,7 +37,7 @@ pub(crate) enum Command {
         #[arg(long)]
         store: String,
         /// Durability of commits.
-        #[arg(long, default_value = "normal")]
+        #[arg(long, default_value = "full")]
         durability: Durability,
     },
     /// Run a worker process for the `trickle` workload.
@@ -49,7 +49,7 @@ pub(crate) enum Command {
         #[arg(long, value_parser = parse_positive)]
         slots: usize,
         /// Durability of commits.
-        #[arg(long, default_value = "normal")]
+        #[arg(long, default_value = "full")]
         durability: Durability,
     },
 }
@@ -93,8 +93,8 @@ pub(crate) struct Measurement {
     /// Maximum measured time, or the duration of `idle` and `worker_idle`.
     #[arg(long = "seconds", value_name = "SECONDS", default_value = "10", value_parser = parse_seconds)]
     pub(crate) time: Duration,
-    /// Durability of commits, if the library has a setting for it.
-    #[arg(long, default_value = "normal")]
+    /// Durability of commits on SQLite.
+    #[arg(long, default_value = "full")]
     pub(crate) durability: Durability,
 }
 
@@ -219,14 +219,14 @@ mod tests {
         assert_eq!(measurement.operations, 1500);
         assert_eq!(measurement.tasks, 4);
         assert_eq!(measurement.time, Duration::from_millis(500));
-        assert_eq!(measurement.durability, Durability::Normal);
+        assert_eq!(measurement.durability, Durability::Full);
     }
 
     #[test]
     fn commands_need_no_workload() {
         let arguments = parse("workloads postgres").unwrap();
         assert_eq!(arguments.engine(), Engine::Postgres);
-        let arguments = parse("listen --store file.db --durability full").unwrap();
+        let arguments = parse("listen --store file.db --durability normal").unwrap();
         assert_eq!(arguments.engine(), Engine::Sqlite);
         assert!(arguments.measurement.is_none());
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use peer_disk::Flushes;
 use tokio::time::sleep;
 
 use crate::arguments::Measurement;
@@ -98,6 +99,7 @@ impl<'p, P: Peer> Drain<'p, P> {
         }
         let before = self.peer.count_jobs().await?;
         let (start, end) = (Instant::now(), self.handler.finished() + jobs);
+        let flushes = Flushes::so_far();
         self.handler.permit(jobs);
         while self.handler.finished() < end && start.elapsed() < self.limit {
             self.pause(false).await?;
@@ -108,7 +110,10 @@ impl<'p, P: Peer> Drain<'p, P> {
             let done = before - self.peer.count_jobs().await?;
             let done = usize::try_from(done).unwrap_or(0).min(jobs);
             if done == jobs || (done > 0 && time >= self.limit) {
-                return Ok(Outcome::new(done, time));
+                return Ok(Outcome {
+                    flushes: flushes.since().count,
+                    ..Outcome::new(done, time)
+                });
             }
             self.pause(done == 0 && time > START_TIMEOUT).await?;
         }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Barrier};
 use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
+use peer_disk::Flushes;
 
 use crate::arguments::Measurement;
 use crate::pace::Pace;
@@ -65,14 +66,32 @@ pub(crate) async fn measure<P: Peer>(
             time: measurement.time.saturating_sub(outcome.time),
             period,
         };
+        let flushes = Flushes::so_far();
         let run;
         (callers, run) = run_tasks::<P>(workload, callers, remaining).await?;
         outcome.operations += run.operations;
         outcome.time += run.time;
+        outcome.flushes += flushes.since().count;
         outcome.calls.extend(run.calls);
         first = callers.first_mut().ok_or("there is no task")?;
     }
     prefill.annotate(outcome)
+}
+
+/// Runs [`Workload::EnqueueWithRow`], and checks that each counted transaction stored a row and a job.
+pub(crate) async fn measure_with_rows<P: Peer>(
+    peer: &P,
+    measurement: &Measurement,
+) -> Result<Outcome> {
+    peer.create_rows().await?;
+    let outcome = measure(peer, measurement, None).await?;
+    let (rows, jobs) = (peer.count_rows().await?, peer.count_jobs().await?);
+    let counted = outcome.operations;
+    let with_warmup = counted + warmup_calls(measurement.workload) * measurement.tasks;
+    if rows != jobs || !(counted..=with_warmup).contains(&usize::try_from(rows)?) {
+        return Err(format!("{counted} transactions stored {rows} rows and {jobs} jobs").into());
+    }
+    Ok(outcome)
 }
 
 /// Enqueues the unclaimable jobs of a workload that has some.
@@ -238,6 +257,7 @@ async fn call(workload: Workload, caller: &mut impl Caller, wanted: usize) -> Re
     match workload {
         Workload::Enqueue => caller.enqueue().await.map(|()| 1),
         Workload::EnqueueBatch => caller.enqueue_batch(BATCH).await.map(|()| BATCH),
+        Workload::EnqueueWithRow => caller.enqueue_with_row().await.map(|()| 1),
         Workload::ClaimAck | Workload::ClaimWithReadyBehind | Workload::ClaimWithInFront(_) => {
             caller.claim_ack().await.map(usize::from)
         }

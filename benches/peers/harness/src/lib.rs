@@ -50,6 +50,15 @@ pub use workload::{Unclaimable, Workload};
 pub const PAYLOAD: &str = "a payload of about one hundred bytes, as jobs and events have that carry \
                            an id and a few words";
 
+/// Creates the application's table for `enqueue_with_row`.
+pub const CREATE_ROWS: &str = "CREATE TABLE business (v int)";
+
+/// Inserts the application's row.
+pub const INSERT_ROW: &str = "INSERT INTO business (v) VALUES (1)";
+
+/// Counts the application's rows.
+pub const COUNT_ROWS: &str = "SELECT count(*) FROM business";
+
 /// Number of jobs that `enqueue_batch` commits at once, and of events that `read_since` reads.
 pub const BATCH: usize = 1000;
 
@@ -67,6 +76,8 @@ pub type Result<T, E = BoxError> = std::result::Result<T, E>;
 struct Outcome {
     operations: usize,
     time: Duration,
+    /// Number of flushes during `time`, if they were counted.
+    flushes: u64,
     /// Durations of all calls, if they were made at a constant rate.
     calls: Vec<Duration>,
     /// Additional fields of the JSON output.
@@ -78,6 +89,7 @@ impl Outcome {
         Self {
             operations,
             time,
+            flushes: 0,
             calls: Vec::new(),
             fields: Vec::new(),
         }
@@ -98,6 +110,7 @@ pub fn main<P: Peer>(arguments: Arguments) {
 }
 
 fn run<P: Peer>(arguments: Arguments) -> Result<()> {
+    peer_disk::init()?;
     match arguments.command {
         Some(Command::Workloads { .. }) => {
             list_workloads::<P>();
@@ -186,6 +199,7 @@ async fn measure<P: Peer>(peer: P, measurement: &Measurement) -> Result<Outcome>
         Workload::ClaimAtHalfLoad => {
             half_load::measure(&*peer, measurement, Workload::ClaimAck).await
         }
+        Workload::EnqueueWithRow => drive::measure_with_rows(&*peer, measurement).await,
         workload if drain::is_needed::<P>(workload) => drain::measure(&peer, measurement).await,
         _ => drive::measure(&*peer, measurement, None).await,
     }
@@ -210,6 +224,9 @@ fn json_line<P: Peer>(measurement: &Measurement, outcome: &Outcome) -> Value {
     });
     if measurement.workload.is_measured_per_call() {
         line["ms_per_call"] = (1000.0 / per_second).into();
+    }
+    if outcome.flushes > 0 {
+        line["flushes_per_operation"] = (outcome.flushes as f64 / outcome.operations as f64).into();
     }
     for (name, value) in &outcome.fields {
         line[*name] = value.clone();

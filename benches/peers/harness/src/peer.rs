@@ -25,13 +25,14 @@ pub trait Peer: Sized + Send + Sync + 'static {
     /// The operations of one task.
     type Caller: Caller;
 
-    /// Opens the database for a number of concurrent tasks, and creates the schema.
+    /// Opens the database for a number of concurrent tasks, and creates the schema. A file gets
+    /// [`Durability::Normal`].
     fn open(store: &str, tasks: usize) -> impl Future<Output = Result<Self>> + Send;
 
     /// Opens a file so that each commit waits for the disk.
     #[expect(clippy::must_use_candidate, reason = "a future is `must_use` itself")]
     fn open_full(_store: &str, _tasks: usize) -> impl Future<Output = Result<Self>> + Send {
-        async { Err("the library has no setting for durability".into()) }
+        async { Err("the library only supports `--durability normal`".into()) }
     }
 
     /// Describes the durability settings, so that readers can judge whether results compare.
@@ -57,6 +58,16 @@ pub trait Peer: Sized + Send + Sync + 'static {
         async { Err("the library has no workers".into()) }
     }
 
+    /// Runs [`CREATE_ROWS`](crate::CREATE_ROWS).
+    fn create_rows(&self) -> impl Future<Output = Result<()>> + Send {
+        async { Err("the library has no transactions".into()) }
+    }
+
+    /// Runs [`COUNT_ROWS`](crate::COUNT_ROWS).
+    fn count_rows(&self) -> impl Future<Output = Result<i64>> + Send {
+        async { Err("the library has no transactions".into()) }
+    }
+
     /// Listens for the wakes of [`Caller::wake`] until the process ends. Reports when the listener
     /// is ready, and then each wake.
     fn listen(&self, _reporter: WakeReporter) -> impl Future<Output = Result<()>> + Send {
@@ -78,6 +89,11 @@ pub trait Caller: Send + 'static {
         _payload: String,
     ) -> impl Future<Output = Result<()>> + Send {
         async { Err("the library has no workers in other processes".into()) }
+    }
+
+    /// Runs [`INSERT_ROW`](crate::INSERT_ROW) and enqueues one job, in one transaction.
+    fn enqueue_with_row(&mut self) -> impl Future<Output = Result<()>> + Send {
+        async { Err("the library has no transactions".into()) }
     }
 
     /// Enqueues several jobs in one commit.

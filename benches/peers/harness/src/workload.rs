@@ -11,6 +11,8 @@ pub enum Workload {
     Enqueue,
     /// Enqueues jobs, [`BATCH`](crate::BATCH) in a commit.
     EnqueueBatch,
+    /// Commits an application row and a job in each transaction, on SQLite.
+    EnqueueWithRow,
     /// Claims jobs one at a time and acks them one at a time.
     ClaimAck,
     /// Claims [`CLAIM_BATCH`](crate::CLAIM_BATCH) jobs at a time and acks them together.
@@ -57,6 +59,7 @@ impl Workload {
     pub const ALL: &[Self] = &[
         Self::Enqueue,
         Self::EnqueueBatch,
+        Self::EnqueueWithRow,
         Self::ClaimAck,
         Self::ClaimBatchAck,
         Self::Publish,
@@ -81,6 +84,7 @@ impl Workload {
         match self {
             Self::Enqueue => "enqueue",
             Self::EnqueueBatch => "enqueue_batch",
+            Self::EnqueueWithRow => "enqueue_with_row",
             Self::ClaimAck => "claim_ack",
             Self::ClaimBatchAck => "claim_batch_ack",
             Self::Publish => "publish",

@@ -4,8 +4,8 @@
 
 use honker::{Database, EnqueueOpts, Queue, QueueOpts, Stream};
 use peer_harness::{
-    Arguments, BATCH, Caller, Handler, PAYLOAD, Peer, Result, Unclaimable, WakeReporter, Workers,
-    Workload,
+    Arguments, BATCH, COUNT_ROWS, CREATE_ROWS, Caller, Handler, INSERT_ROW, PAYLOAD, Peer, Result,
+    Unclaimable, WakeReporter, Workers, Workload,
 };
 
 /// Channel of the wakes.
@@ -25,12 +25,21 @@ struct Task {
     stream: Stream,
 }
 
+impl Honker {
+    fn count(&self, sql: &str) -> Result<i64> {
+        Ok(self
+            .0
+            .with_conn(|connection| connection.query_row(sql, [], |row| row.get(0)))?)
+    }
+}
+
 impl Peer for Honker {
     const NAME: &'static str = "honker";
     const VERSION: &'static str = "0.5.0";
     const WORKLOADS: &'static [Workload] = &[
         Workload::Enqueue,
         Workload::EnqueueBatch,
+        Workload::EnqueueWithRow,
         Workload::ClaimAck,
         Workload::ClaimBatchAck,
         Workload::Publish,
@@ -89,10 +98,17 @@ impl Peer for Honker {
 
     /// Counts all jobs. The library deletes those that are done.
     async fn count_jobs(&self) -> Result<i64> {
-        let jobs = self
+        self.count(COUNT_JOBS)
+    }
+
+    async fn create_rows(&self) -> Result<()> {
+        Ok(self
             .0
-            .with_conn(|connection| connection.query_row(COUNT_JOBS, [], |row| row.get(0)));
-        Ok(jobs?)
+            .with_conn(|connection| connection.execute_batch(CREATE_ROWS))?)
+    }
+
+    async fn count_rows(&self) -> Result<i64> {
+        self.count(COUNT_ROWS)
     }
 
     async fn listen(&self, reporter: WakeReporter) -> Result<()> {
@@ -128,6 +144,14 @@ impl Caller for Task {
     async fn enqueue_for_idle_worker(&mut self, payload: String) -> Result<()> {
         self.queue.enqueue(&payload, EnqueueOpts::default())?;
         Ok(())
+    }
+
+    async fn enqueue_with_row(&mut self) -> Result<()> {
+        let tx = self.database.transaction()?;
+        tx.conn().prepare_cached(INSERT_ROW)?.execute([])?;
+        self.queue
+            .enqueue_tx(&tx, &PAYLOAD, EnqueueOpts::default())?;
+        Ok(tx.commit()?)
     }
 
     async fn enqueue_batch(&mut self, jobs: usize) -> Result<()> {

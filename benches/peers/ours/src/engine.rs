@@ -6,43 +6,54 @@ use alkstore::{Open, Store, Tx};
 use alkstore_postgres::Postgres;
 use alkstore_sqlite::{Sqlite, SqliteOptions, Synchronous};
 use peer_harness::Result;
-use sqlx::query_scalar;
+use sqlx::{query, query_scalar};
 
 /// An engine that can be measured.
 pub(crate) trait Measured: Open {
-    /// `true` if the engine has a setting for durability.
-    const SUPPORTS_FULL_DURABILITY: bool;
+    /// Statement that counts the jobs in the database.
+    const COUNT_JOBS: &str;
 
-    /// Opens a store whose commits wait for the disk.
-    fn open_full(store: &str) -> impl Future<Output = Result<Store<Self>>> + Send;
+    /// Opens a store with `synchronous=NORMAL` on SQLite, and with the defaults on Postgres.
+    fn open_normal(store: &str) -> impl Future<Output = Result<Store<Self>>> + Send;
 
-    /// Counts the jobs in the database.
-    fn live_jobs(tx: &mut Tx<Self>) -> impl Future<Output = Result<i64>> + Send;
+    /// Runs a statement that returns nothing.
+    fn execute(tx: &mut Tx<Self>, sql: &'static str) -> impl Future<Output = Result<()>> + Send;
+
+    /// Runs a statement that returns a number.
+    fn count(tx: &mut Tx<Self>, sql: &'static str) -> impl Future<Output = Result<i64>> + Send;
 }
 
 impl Measured for Sqlite {
-    const SUPPORTS_FULL_DURABILITY: bool = true;
+    const COUNT_JOBS: &str = "SELECT count(*) FROM __alkstore_jobs";
 
-    async fn open_full(store: &str) -> Result<Store<Self>> {
-        let options = SqliteOptions::new().synchronous(Synchronous::Full);
+    async fn open_normal(store: &str) -> Result<Store<Self>> {
+        let options = SqliteOptions::new().synchronous(Synchronous::Normal);
         Ok(Store::new(options.open(store).await?))
     }
 
-    async fn live_jobs(tx: &mut Tx<Self>) -> Result<i64> {
-        let count = query_scalar("SELECT count(*) FROM __alkstore_jobs");
-        Ok(count.fetch_one(tx.connection()).await?)
+    async fn execute(tx: &mut Tx<Self>, sql: &'static str) -> Result<()> {
+        query(sql).execute(tx.connection()).await?;
+        Ok(())
+    }
+
+    async fn count(tx: &mut Tx<Self>, sql: &'static str) -> Result<i64> {
+        Ok(query_scalar(sql).fetch_one(tx.connection()).await?)
     }
 }
 
 impl Measured for Postgres {
-    const SUPPORTS_FULL_DURABILITY: bool = false;
+    const COUNT_JOBS: &str = "SELECT count(*) FROM alkstore.jobs";
 
-    async fn open_full(_store: &str) -> Result<Store<Self>> {
-        Err("durability on Postgres is a setting of the server".into())
+    async fn open_normal(store: &str) -> Result<Store<Self>> {
+        Ok(Store::open(store).await?)
     }
 
-    async fn live_jobs(tx: &mut Tx<Self>) -> Result<i64> {
-        let count = query_scalar("SELECT count(*) FROM alkstore.jobs");
-        Ok(count.fetch_one(tx.connection()).await?)
+    async fn execute(tx: &mut Tx<Self>, sql: &'static str) -> Result<()> {
+        query(sql).execute(tx.connection()).await?;
+        Ok(())
+    }
+
+    async fn count(tx: &mut Tx<Self>, sql: &'static str) -> Result<i64> {
+        Ok(query_scalar(sql).fetch_one(tx.connection()).await?)
     }
 }

@@ -11,8 +11,8 @@ use alkstore::{QueueOpts, StopToken, Store, TypedQueue, TypedStream};
 use alkstore_postgres::Postgres;
 use alkstore_sqlite::Sqlite;
 use peer_harness::{
-    Arguments, Caller, Engine, Handler, Json, PAYLOAD, Peer, Result, Unclaimable, WakeReporter,
-    Workers, Workload, payload, payloads,
+    Arguments, COUNT_ROWS, CREATE_ROWS, Caller, Engine, Handler, INSERT_ROW, Json, PAYLOAD, Peer,
+    Result, Unclaimable, WakeReporter, Workers, Workload, payload, payloads,
 };
 
 use engine::Measured;
@@ -33,21 +33,31 @@ struct Task<E> {
     payload: String,
 }
 
+impl<E: Measured> Ours<E> {
+    async fn count(&self, sql: &'static str) -> Result<i64> {
+        let mut tx = self.0.begin_tx().await?;
+        let count = E::count(&mut tx, sql).await?;
+        tx.rollback().await?;
+        Ok(count)
+    }
+}
+
 impl<E: Measured> Peer for Ours<E> {
     const NAME: &'static str = "ours";
     const VERSION: &'static str = "this repository";
     const WORKLOADS: &'static [Workload] = Workload::ALL;
-    const SUPPORTS_FULL_DURABILITY: bool = E::SUPPORTS_FULL_DURABILITY;
+    const SUPPORTS_FULL_DURABILITY: bool = true;
     const SUPPORTS_OBJECTS: bool = true;
 
     type Caller = Task<E>;
 
     async fn open(store: &str, _tasks: usize) -> Result<Self> {
-        Ok(Self(Store::open(store).await?))
+        Ok(Self(E::open_normal(store).await?))
     }
 
+    /// Uses the defaults, so that the published figures describe them.
     async fn open_full(store: &str, _tasks: usize) -> Result<Self> {
-        Ok(Self(E::open_full(store).await?))
+        Ok(Self(Store::open(store).await?))
     }
 
     async fn caller(&self, number: usize) -> Result<Task<E>> {
@@ -77,10 +87,17 @@ impl<E: Measured> Peer for Ours<E> {
     }
 
     async fn count_jobs(&self) -> Result<i64> {
+        self.count(E::COUNT_JOBS).await
+    }
+
+    async fn create_rows(&self) -> Result<()> {
         let mut tx = self.0.begin_tx().await?;
-        let jobs = E::live_jobs(&mut tx).await?;
-        tx.rollback().await?;
-        Ok(jobs)
+        E::execute(&mut tx, CREATE_ROWS).await?;
+        Ok(tx.commit().await?)
+    }
+
+    async fn count_rows(&self) -> Result<i64> {
+        self.count(COUNT_ROWS).await
     }
 
     async fn listen(&self, reporter: WakeReporter) -> Result<()> {
@@ -102,6 +119,13 @@ impl<E: Measured> Caller for Task<E> {
     async fn enqueue_for_idle_worker(&mut self, payload: String) -> Result<()> {
         self.queue.job(&Json::String(payload)).send().await?;
         Ok(())
+    }
+
+    async fn enqueue_with_row(&mut self) -> Result<()> {
+        let mut tx = self.store.begin_tx().await?;
+        E::execute(&mut tx, INSERT_ROW).await?;
+        self.queue.job(payload()).send_tx(&mut tx).await?;
+        Ok(tx.commit().await?)
     }
 
     async fn enqueue_batch(&mut self, jobs: usize) -> Result<()> {

@@ -5,14 +5,16 @@
 use std::time::Duration;
 
 use peer_harness::{
-    Arguments, Caller, Handler, Json, Peer, Result, Workers, Workload, payload, payloads,
+    Arguments, COUNT_ROWS, CREATE_ROWS, Caller, Handler, INSERT_ROW, Json, Peer, Result, Workers,
+    Workload, payload, payloads,
 };
+use riverqueue::database::begin_sqlite_write;
 use riverqueue::migrate::{PostgresMigrator, SqliteMigrator};
 use riverqueue::sqlx::postgres::PgPoolOptions;
 use riverqueue::sqlx::sqlite::{
     SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions, SqliteSynchronous,
 };
-use riverqueue::sqlx::{PgPool, SqlitePool, query_scalar};
+use riverqueue::sqlx::{PgPool, SqlitePool, query, query_scalar};
 use riverqueue::{
     BoxError, Client, ClientBuilder, Job, JobArgs, QueueConfig, WorkContext, WorkOutcome,
 };
@@ -44,38 +46,7 @@ enum River {
 }
 
 impl River {
-    fn builder(&self) -> ClientBuilder {
-        match self {
-            Self::Postgres(pool) => Client::builder(pool.clone()),
-            Self::Sqlite(pool) => Client::builder(pool.clone()),
-        }
-    }
-}
-
-struct Task {
-    client: Client,
-    /// Sends a notification for each job.
-    prompt_client: Client,
-}
-
-impl Peer for River {
-    const NAME: &'static str = "riverqueue";
-    const VERSION: &'static str = "0.5.0";
-    const WORKLOADS: &'static [Workload] = &[
-        Workload::Enqueue,
-        Workload::EnqueueBatch,
-        Workload::ClaimAck,
-        Workload::ClaimWithReadyBehind,
-        Workload::Worker,
-        Workload::Trickle,
-        Workload::WorkerIdle,
-    ];
-    const CLAIMS_ONLY_IN_WORKERS: bool = true;
-    const SUPPORTS_OBJECTS: bool = true;
-
-    type Caller = Task;
-
-    async fn open(store: &str, tasks: usize) -> Result<Self> {
+    async fn with(store: &str, tasks: usize, synchronous: SqliteSynchronous) -> Result<Self> {
         // One connection for each task, and some for the worker.
         let connections = u32::try_from(tasks)? + 4;
         if store.contains("://") {
@@ -90,7 +61,7 @@ impl Peer for River {
             .filename(store)
             .create_if_missing(true)
             .journal_mode(SqliteJournalMode::Wal)
-            .synchronous(SqliteSynchronous::Normal)
+            .synchronous(synchronous)
             .busy_timeout(Duration::from_secs(60));
         let pool = SqlitePoolOptions::new()
             .max_connections(connections)
@@ -100,9 +71,59 @@ impl Peer for River {
         Ok(Self::Sqlite(pool))
     }
 
+    fn sqlite(&self) -> Result<&SqlitePool> {
+        match self {
+            Self::Postgres(_) => Err("this workload only runs on SQLite".into()),
+            Self::Sqlite(pool) => Ok(pool),
+        }
+    }
+
+    fn builder(&self) -> ClientBuilder {
+        match self {
+            Self::Postgres(pool) => Client::builder(pool.clone()),
+            Self::Sqlite(pool) => Client::builder(pool.clone()),
+        }
+    }
+}
+
+struct Task {
+    river: River,
+    client: Client,
+    /// Sends a notification for each job.
+    prompt_client: Client,
+}
+
+impl Peer for River {
+    const NAME: &'static str = "riverqueue";
+    const VERSION: &'static str = "0.5.0";
+    const WORKLOADS: &'static [Workload] = &[
+        Workload::Enqueue,
+        Workload::EnqueueBatch,
+        Workload::EnqueueWithRow,
+        Workload::ClaimAck,
+        Workload::ClaimWithReadyBehind,
+        Workload::Worker,
+        Workload::Trickle,
+        Workload::WorkerIdle,
+    ];
+    const CLAIMS_ONLY_IN_WORKERS: bool = true;
+    const SUPPORTS_FULL_DURABILITY: bool = true;
+    const SUPPORTS_OBJECTS: bool = true;
+
+    type Caller = Task;
+
+    async fn open(store: &str, tasks: usize) -> Result<Self> {
+        Self::with(store, tasks, SqliteSynchronous::Normal).await
+    }
+
+    async fn open_full(store: &str, tasks: usize) -> Result<Self> {
+        Self::with(store, tasks, SqliteSynchronous::Full).await
+    }
+
     async fn caller(&self, _number: usize) -> Result<Task> {
         let builder = || self.builder().allow_unregistered_job_kinds();
         Ok(Task {
+            river: self.clone(),
             client: builder().build()?,
             prompt_client: builder().fetch_cooldown(COOLDOWN).build()?,
         })
@@ -133,6 +154,15 @@ impl Peer for River {
             Self::Sqlite(pool) => query_scalar(COUNT_JOBS).fetch_one(pool).await?,
         })
     }
+
+    async fn create_rows(&self) -> Result<()> {
+        query(CREATE_ROWS).execute(self.sqlite()?).await?;
+        Ok(())
+    }
+
+    async fn count_rows(&self) -> Result<i64> {
+        Ok(query_scalar(COUNT_ROWS).fetch_one(self.sqlite()?).await?)
+    }
 }
 
 impl Caller for Task {
@@ -146,6 +176,13 @@ impl Caller for Task {
             .insert(Mail { body: text.into() })
             .await?;
         Ok(())
+    }
+
+    async fn enqueue_with_row(&mut self) -> Result<()> {
+        let mut tx = begin_sqlite_write(self.river.sqlite()?).await?;
+        query(INSERT_ROW).execute(&mut *tx).await?;
+        self.client.insert(Mail::new(payload())).tx(&mut tx).await?;
+        Ok(tx.commit().await?)
     }
 
     async fn enqueue_batch(&mut self, jobs: usize) -> Result<()> {

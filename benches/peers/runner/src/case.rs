@@ -3,6 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use peer_disk::Disk;
+
 use crate::options::Options;
 use crate::peers::Engine;
 use crate::results::Results;
@@ -44,6 +46,7 @@ pub(crate) struct Case {
     pub(crate) time: Duration,
     /// `true` if each commit waits for the disk. On a server it always does.
     pub(crate) full: bool,
+    pub(crate) disk: Disk,
     /// Size of the JSON objects that replace the plain payload.
     pub(crate) object_bytes: Option<usize>,
     /// The libraries besides `ours`.
@@ -80,17 +83,20 @@ const ALL: &[Name] = &[
     "graphile_worker",
     "sqlxmq",
 ];
-const CLAIMS: &[Name] = &["raw", "effectum", "pgmq", "graphile_worker", "apalis"];
-const WORKERS: &[Name] = &["effectum", "graphile_worker", "riverqueue"];
+const CLAIMS: &[Name] = &["raw", "honker", "pgmq", "graphile_worker", "apalis"];
+const WORKERS: &[Name] = &["graphile_worker", "riverqueue"];
+/// The fastest libraries with `synchronous=NORMAL`. effectum and `published` have no other setting.
+const NORMAL: &[Name] = &["honker", "effectum", "raw", "published"];
 
 /// All cases. The numbers of operations keep the fastest library busy for up to a second, and
 /// limit a queue of large payloads to 80 MB. Slower libraries stop at the time limit.
+///
+/// SQLite uses `synchronous=FULL` on the real disk, unless the id ends with `-normal`, `-slow` or `-fast`.
 #[rustfmt::skip]
 const CASES: &[Spec] = &[
     ("enqueue-1", "enqueue, 1 task", "enqueue", 1, 60_000, 0, ALL),
     ("enqueue-16", "enqueue, 16 tasks", "enqueue", 16, 120_000, 0, ALL),
-    ("enqueue-16-full", "enqueue, 16 tasks, FULL", "enqueue", 16, 40_000, 0, ALL),
-    ("enqueue-batch", "enqueue, batches of 1,000", "enqueue_batch", 1, 500_000, 0, &["raw", "effectum", "pgmq"]),
+    ("enqueue-batch", "enqueue, batches of 1,000", "enqueue_batch", 1, 500_000, 0, &["raw", "honker", "pgmq"]),
     ("claim-1", "claim + ack, 1 task", "claim_ack", 1, 25_000, 0, CLAIMS),
     ("claim-8", "claim + ack, 8 tasks", "claim_ack", 8, 40_000, 0, CLAIMS),
     ("claim-batch", "claim + ack, batches of 100", "claim_batch_ack", 1, 200_000, 0, ALL),
@@ -102,6 +108,14 @@ const CASES: &[Spec] = &[
     ("worker-64", "worker, 64 slots", "worker", 64, 200_000, 0, WORKERS),
     ("publish-16", "publish, 16 tasks", "publish", 16, 150_000, 0, ALL),
     ("read", "read 1,000 events", "read_since", 1, 5_000, 0, ALL),
+    ("enqueue-16-slow", "enqueue, 16 tasks, slow disk", "enqueue", 16, 120_000, 0, ALL),
+    ("enqueue-16-fast", "enqueue, 16 tasks, fast disk", "enqueue", 16, 120_000, 0, ALL),
+    ("worker-8-slow", "worker, 8 slots, slow disk", "worker", 8, 150_000, 0, ALL),
+    ("worker-8-fast", "worker, 8 slots, fast disk", "worker", 8, 150_000, 0, ALL),
+    ("row-10-slow", "row + job, 10 tasks, slow disk", "enqueue_with_row", 10, 20_000, 0, ALL),
+    ("enqueue-1-normal", "enqueue, 1 task, NORMAL", "enqueue", 1, 60_000, 0, NORMAL),
+    ("enqueue-16-normal", "enqueue, 16 tasks, NORMAL", "enqueue", 16, 120_000, 0, NORMAL),
+    ("worker-8-normal", "worker, 8 slots, NORMAL", "worker", 8, 150_000, 0, NORMAL),
     ("behind-1k", "claim + ack, 1 k ready behind", "claim_with_ready_behind", 1, 2_000, 1_000, &["graphile_worker", "apalis"]),
     ("behind-100k", "claim + ack, 100 k ready behind", "claim_with_ready_behind", 1, 2_000, 100_000, &["graphile_worker"]),
     ("behind-1m", "claim + ack, 1 M ready behind", "claim_with_ready_behind", 1, 2_000, 1_000_000, &[]),
@@ -112,7 +126,7 @@ const CASES: &[Spec] = &[
     ("enqueue-tail", "enqueue p99, 16 tasks at half load", "enqueue_at_half_load", 16, 120_000, 0, &["honker", "published", "pgmq"]),
     ("claim-tail", "claim + ack p99, 8 tasks at half load", "claim_at_half_load", 8, 40_000, 0, &["honker", "pgmq"]),
     ("wake-other", "commit to wake in another process", "wake_other_process", 1, 150, 0, ALL),
-    ("idle", "idle listener, share of a core", "idle", 1, 1, 0, &["published"]),
+    ("idle", "idle listener, share of a core", "idle", 1, 1, 0, &["honker", "published"]),
     ("worker-idle", "idle worker with 20 queues, share of a core", "worker_idle", 1, 1, 0, &["sqlxmq"]),
     ("fleet-1", "1 process", "trickle", 8, 160, 0, &["riverqueue", "sqlxmq"]),
     ("fleet-8", "8 processes", "trickle", 8, 110, 0, &["honker", "riverqueue", "sqlxmq"]),
@@ -181,7 +195,12 @@ impl Case {
             operations: scaled(operations, options.scale),
             behind: scaled(behind, options.scale),
             time: time.mul_f64(options.scale),
-            full: id.ends_with("-full"),
+            full: !id.ends_with("-normal"),
+            disk: match id.rsplit('-').next() {
+                Some("slow") => Disk::Slow,
+                Some("fast") => Disk::Fast,
+                _ => Disk::Real,
+            },
             object_bytes: match id.rsplit('-').next() {
                 Some("250b") => Some(250),
                 Some("8kb") => Some(8_000),
@@ -199,7 +218,7 @@ impl Case {
 
     /// Returns `true` if the case is measured for this engine and peer.
     pub(crate) fn is_for(&self, engine: Engine, peer: &str) -> bool {
-        let is_sqlite_only = self.full || self.id == "fleet-32-busy";
+        let is_sqlite_only = !self.full || self.disk != Disk::Real || self.id == "fleet-32-busy";
         (peer == "ours" || self.peers.contains(&peer))
             && (!is_sqlite_only || engine == Engine::Sqlite)
     }

@@ -4,12 +4,11 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::Result;
 use crate::machine::Machine;
 use crate::options::Options;
 use crate::peers::Engine;
-use crate::plots;
 use crate::results::Results;
+use crate::{Result, page, plots};
 
 /// Start of the file with the table.
 const HEADER: &str = "<!-- Written by benches/peers/runner. -->\n\n# Comparison: all figures\n\n";
@@ -24,7 +23,7 @@ pub(crate) fn write(
     options: &Options,
 ) -> Result<()> {
     std::fs::create_dir_all(folder)?;
-    std::fs::write(folder.join("table.md"), format!("{HEADER}{table}"))?;
+    page::update(&folder.join("table.md"), &format!("{HEADER}{table}"))?;
     for engine in Engine::ALL {
         if let Some(plot) = plots::throughput(results, *engine) {
             std::fs::write(folder.join(format!("{engine}-throughput.svg")), plot)?;

@@ -17,6 +17,7 @@ mod files;
 mod machine;
 mod measure;
 mod options;
+mod page;
 mod peers;
 mod plots;
 mod results;
@@ -93,7 +94,11 @@ type Built = Result<Peer, String>;
 fn build(folder: &Path, options: &Options) -> Vec<(&'static Package, Built)> {
     let selected = peers::PACKAGES
         .iter()
-        .filter(|package| options.includes_peer(package.name));
+        .filter(|package| options.includes_peer(package.name))
+        .filter(|package| {
+            let mut engines = Engine::ALL.iter();
+            engines.any(|&engine| options.includes_engine(engine) && package.runs_on(engine))
+        });
     selected
         .map(|package| {
             eprintln!("building {}", package.name);

@@ -68,6 +68,7 @@ fn run(peer: &Peer, case: &Case, store: &str, server_pid: Option<&str>) -> Resul
     let folder = tempfile::tempdir()?;
     let (out, err) = (folder.path().join("out"), folder.path().join("err"));
     let mut command = peer.command();
+    case.disk.select_for(&mut command);
     command
         .args([case.workload, "--store", store])
         .args(["--n", &case.operations.to_string()])

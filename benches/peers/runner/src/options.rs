@@ -20,7 +20,7 @@ pub(crate) struct Options {
     repeat_all: bool,
     /// Skip the remaining repeats after this many minutes. The first round always finishes.
     #[arg(long, default_value = "19.5", value_parser = parse_positive)]
-    #[arg(default_value_if("transactions", "true", "9.7"))]
+    #[arg(default_value_if("transactions", "true", "14.5"))]
     minutes: f64,
     /// Factor on times, numbers of operations and sizes of backlogs.
     #[arg(long, default_value = "1", value_parser = parse_positive)]
@@ -41,7 +41,8 @@ pub(crate) struct Options {
     /// Set-ups to measure, separated by commas.
     #[arg(long, value_delimiter = ',', requires = "transactions")]
     setups: Option<Vec<Setup>>,
-    /// Folder for the results. Without it, only a complete run writes files.
+    /// Folder for the results. Without it, only a run of everything, or of all of one `--engine`,
+    /// writes files. They keep the figures of engines and set-ups that weren't measured.
     #[arg(long, value_name = "FOLDER")]
     out: Option<PathBuf>,
     /// Folders of the peers to measure, separated by commas. `ours` is always measured.
@@ -76,13 +77,10 @@ impl Options {
         }
     }
 
-    /// Returns the folder for the results. Only a complete run may write to `default`, which is in
-    /// the repository.
+    /// Returns the folder for the results. Only a complete run of at least one engine may write to
+    /// `default`, which is in the repository.
     pub(crate) fn out(&self, default: PathBuf) -> Option<PathBuf> {
-        let is_partial = self.peers.is_some()
-            || self.workloads.is_some()
-            || self.engine.is_some()
-            || self.setups.is_some();
+        let is_partial = self.peers.is_some() || self.workloads.is_some() || self.setups.is_some();
         let is_complete = !is_partial && self.scale >= 1.0;
         self.out.clone().or_else(|| is_complete.then_some(default))
     }
@@ -166,6 +164,12 @@ mod tests {
         assert!(!options.includes_workload("enqueue", "enqueue-1"));
         assert!(!options.includes_engine(Engine::Postgres));
         assert_eq!(options.out("docs".into()), None);
+    }
+
+    #[test]
+    fn a_complete_run_of_one_engine_writes_files() {
+        let options = parse("--engine sqlite").unwrap();
+        assert_eq!(options.out("docs".into()), Some("docs".into()));
     }
 
     #[test]

@@ -130,7 +130,8 @@ impl Peer {
             let mut listed = self.workloads.iter();
             listed.any(|(on, workload)| *on == engine && workload == name)
         };
-        is_listed(case.workload) && (!case.full || is_listed("full"))
+        let needs_full = case.full && engine == Engine::Sqlite;
+        is_listed(case.workload) && (!needs_full || is_listed("full"))
     }
 
     /// Creates a command that runs the binary.

@@ -9,11 +9,12 @@ use crate::peers::Engine;
 use crate::results::{Results, Row};
 use crate::targets::{Rule, Verdict};
 
-const LEGEND: &str = "
+const LEGEND: &str = "\
 `ours` is this library, `raw` is plain SQL on minimal tables, and `published` is alkdev/alkstore, the separate project on crates.io.
 Payloads are strings of 100 bytes unless a row says JSON. Rates count jobs or events. *Lead* is the factor by which we beat the best other library,
 so **below 1 we are behind**. A library that was measured once is compared with our first round.
-SQLite uses WAL mode with `synchronous=NORMAL` unless a row says `FULL`. Postgres has `fsync` and `synchronous_commit` on.
+SQLite uses WAL mode with `synchronous=FULL` unless a row says `NORMAL`. The slow and fast disks are simulated.
+*Flushes* are `fsync` calls per job or event. Postgres has `fsync` and `synchronous_commit` on.
 [The benchmark's README](../../benches/peers/README.md#workloads) describes the workloads.
 ";
 
@@ -27,14 +28,20 @@ pub(crate) fn markdown(results: &Results, machine: &Machine, options: &Options) 
     };
     // Writing to a string cannot fail.
     writeln!(text, "Measured on {machine}. Figures are medians of up to {} rounds of {} s, each on a new database.", options.rounds, options.seconds).ok();
-    text.push_str(LEGEND);
-    write_tables(&mut text, results).ok();
-    text
+    let mut page = LEGEND.to_owned();
+    write_tables(&mut page, results, &text).ok();
+    page
 }
 
-fn write_tables(text: &mut String, results: &Results) -> fmt::Result {
+/// Each engine's section has its own `origin`, because it can be refreshed without the other.
+fn write_tables(text: &mut String, results: &Results, origin: &str) -> fmt::Result {
     for engine in Engine::ALL {
         if results.iter().any(|(other, ..)| other == *engine) {
+            let title = match engine {
+                Engine::Sqlite => "SQLite",
+                Engine::Postgres => "Postgres",
+            };
+            write!(text, "\n## {title}\n\n{origin}")?;
             write_cases(text, results, *engine)?;
             write_trickle(text, results, *engine)?;
             write_libraries(text, results, *engine)?;
@@ -127,14 +134,7 @@ fn main_cases(results: &Results, engine: Engine) -> Vec<(&Case, &[Row])> {
 
 /// Writes a table with a row for each case: our result, the best other one, and the upper bound.
 fn write_cases(text: &mut String, results: &Results, engine: Engine) -> fmt::Result {
-    let title = match engine {
-        Engine::Sqlite => "SQLite",
-        Engine::Postgres => "Postgres",
-    };
-    writeln!(
-        text,
-        "\n## {title}\n\n| Workload | ours | Best other | raw | Lead |\n|---|--:|--:|--:|--:|"
-    )?;
+    text.push_str("\n| Workload | ours | Best other | raw | Lead |\n|---|--:|--:|--:|--:|\n");
     for (case, rows) in main_cases(results, engine) {
         let [ours, raw] = ["ours", "raw"].map(|peer| {
             find(rows, peer).map_or_else(|| "–".to_owned(), |row| format_median(case, row))
@@ -180,11 +180,18 @@ fn format_median(case: &Case, row: &Row) -> String {
     )
 }
 
+/// Formats a number of flushes per operation.
+pub(crate) fn format_flushes(flushes: Option<f64>) -> String {
+    flushes.map_or_else(|| "–".to_owned(), |flushes| format!("{flushes:.3}"))
+}
+
 /// Writes a table with a row for each case and library.
 fn write_libraries(text: &mut String, results: &Results, engine: Engine) -> fmt::Result {
-    text.push_str(
-        "\n### Every library\n\n| Workload | Library | Median | Range |\n|---|---|--:|---|\n",
-    );
+    text.push_str("\n### Every library\n\n| Workload | Library | Median | Range |");
+    text.push_str(match engine {
+        Engine::Sqlite => " Flushes |\n|---|---|--:|---|--:|\n",
+        Engine::Postgres => "\n|---|---|--:|---|\n",
+    });
     for (case, rows) in main_cases(results, engine) {
         let mut label = case.to_string();
         for row in rows {
@@ -197,11 +204,19 @@ fn write_libraries(text: &mut String, results: &Results, engine: Engine) -> fmt:
                 .map(|remark| format!(" ({remark})"))
                 .unwrap_or_default();
             let (label, median) = (std::mem::take(&mut label), format_median(case, row));
-            writeln!(
+            write!(
                 text,
                 "| {label} | {}{remark} | {median} | {range} |",
                 row.peer
             )?;
+            if engine == Engine::Sqlite {
+                write!(
+                    text,
+                    " {} |",
+                    format_flushes(row.median_of("flushes_per_operation"))
+                )?;
+            }
+            text.push('\n');
         }
     }
     Ok(())

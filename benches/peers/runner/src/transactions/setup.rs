@@ -4,6 +4,7 @@ use std::fmt;
 
 use alkstore_test_postgres::{Database, PostgresServer, ServerOptions};
 use clap::ValueEnum;
+use peer_disk::Disk;
 use tempfile::TempDir;
 
 use super::proxy;
@@ -19,8 +20,12 @@ const ANALYZE: &str = "DO $$ DECLARE t regclass; BEGIN
 /// An engine with its environment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Setup {
-    /// A SQLite file.
+    /// A SQLite file on the machine's own disk.
     Sqlite,
+    /// SQLite on a simulated disk with slow flushes.
+    Slow,
+    /// SQLite on a simulated disk with fast flushes.
+    Fast,
     /// Postgres on the same machine.
     Local,
     /// Postgres with slower round trips and commits.
@@ -30,8 +35,16 @@ pub(crate) enum Setup {
 impl Setup {
     pub(crate) fn engine(self) -> Engine {
         match self {
-            Self::Sqlite => Engine::Sqlite,
+            Self::Sqlite | Self::Slow | Self::Fast => Engine::Sqlite,
             Self::Local | Self::Hosted => Engine::Postgres,
+        }
+    }
+
+    pub(super) fn disk(self) -> Disk {
+        match self {
+            Self::Slow => Disk::Slow,
+            Self::Fast => Disk::Fast,
+            Self::Sqlite | Self::Local | Self::Hosted => Disk::Real,
         }
     }
 }
@@ -40,6 +53,8 @@ impl fmt::Display for Setup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Sqlite => "SQLite",
+            Self::Slow => "SQLite, slow disk",
+            Self::Fast => "SQLite, fast disk",
             Self::Local => "Postgres, local",
             Self::Hosted => "Postgres, hosted",
         })
@@ -59,7 +74,7 @@ pub(super) enum Store<'s> {
 impl Databases {
     /// Starts a server if a set-up needs one.
     pub(super) fn start(setups: &[Setup]) -> Result<Self> {
-        if setups == [Setup::Sqlite] {
+        if setups.iter().all(|setup| setup.engine() == Engine::Sqlite) {
             return Ok(Self(None));
         }
         let server = PostgresServer::start(&ServerOptions::new().durable(true));
@@ -72,7 +87,7 @@ impl Databases {
     }
 
     pub(super) fn create(&self, setup: Setup) -> Result<Store<'_>> {
-        if setup == Setup::Sqlite {
+        if setup.engine() == Engine::Sqlite {
             return Ok(Store::Sqlite(tempfile::tempdir()?));
         }
         let (server, port) = self.0.as_ref().ok_or("there is no server")?;

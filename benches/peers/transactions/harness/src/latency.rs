@@ -2,9 +2,9 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
-use crate::{Arguments, Library, Result, progress, read_line, wait_for_start};
+use crate::{Arguments, Library, Result, Totals, Window, progress, read_line, wait_for_start};
 
 /// Step of the worker's process.
 pub(crate) const WORKER_STEP: &str = "work";
@@ -15,11 +15,11 @@ const WARM_UP: usize = 4;
 /// Minimum number of measured jobs.
 const MIN_JOBS: usize = 15;
 
-/// Returns the median in milliseconds, and the measured time.
+/// Returns the median in milliseconds, and the totals of this process.
 pub(crate) async fn measure(
     library: &'static impl Library,
     arguments: &Arguments,
-) -> Result<(f64, Duration)> {
+) -> Result<(f64, Totals)> {
     wait_for_start()?;
     let mut worker = Command::new(std::env::current_exe()?)
         .args([&arguments.library, WORKER_STEP])
@@ -28,8 +28,8 @@ pub(crate) async fn measure(
         .stdout(Stdio::piped())
         .spawn()?;
     let mut starts = BufReader::new(worker.stdout.take().ok_or("no output pipe")?).lines();
-    let (start, mut times) = (Instant::now(), Vec::new());
-    while times.len() < WARM_UP + MIN_JOBS || start.elapsed() < arguments.time {
+    let (window, mut times) = (Window::open(), Vec::new());
+    while times.len() < WARM_UP + MIN_JOBS || window.start.elapsed() < arguments.time {
         let commit = tokio::spawn(library.write(arguments.workload)).await??;
         let nanos = starts.next().ok_or("the worker ended")??.parse()?;
         times.push((UNIX_EPOCH + Duration::from_nanos(nanos)).duration_since(commit)?);
@@ -44,7 +44,7 @@ pub(crate) async fn measure(
     times.sort();
     Ok((
         times[times.len() / 2].as_secs_f64() * 1000.0,
-        start.elapsed(),
+        window.close(),
     ))
 }
 

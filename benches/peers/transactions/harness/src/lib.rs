@@ -4,7 +4,8 @@
 //!
 //! - `prepare` creates the tables and the backlog.
 //! - `measure` prints `ready` and waits for a line of input, so that several processes start
-//!   together. Then it prints the result, the measured seconds and the number of all operations.
+//!   together. Then it prints the result, the measured seconds and the number of all operations,
+//!   followed by the operations, the flushes and the seconds of flushing in the measured time.
 //! - `verify` reads a number of operations, and fails unless the database shows exactly these.
 
 #![deny(missing_docs)]
@@ -18,7 +19,9 @@ mod rate;
 mod verify;
 mod workload;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+use peer_disk::Flushes;
 
 pub use arguments::Arguments;
 pub use library::Library;
@@ -37,6 +40,8 @@ pub const FILL: usize = 1000;
 pub const GROUPS: usize = 1000;
 /// Number of jobs in a group.
 pub const GROUP_SIZE: usize = 200;
+/// Number of steps in a workflow.
+pub const STEPS: usize = 5;
 
 /// Time limit of a step, in addition to its measured time.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -44,8 +49,41 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// A result with any error. The harness only prints it.
 pub type Result<T, E = Box<dyn std::error::Error + Send + Sync>> = std::result::Result<T, E>;
 
+/// The start of the measured time.
+struct Window {
+    start: Instant,
+    operations: usize,
+    flushes: Flushes,
+}
+
+/// What happened during the measured time.
+struct Totals {
+    time: Duration,
+    operations: usize,
+    flushes: Flushes,
+}
+
+impl Window {
+    fn open() -> Self {
+        Self {
+            start: Instant::now(),
+            operations: progress::count(),
+            flushes: Flushes::so_far(),
+        }
+    }
+
+    fn close(self) -> Totals {
+        Totals {
+            time: self.start.elapsed(),
+            operations: progress::count() - self.operations,
+            flushes: self.flushes.since(),
+        }
+    }
+}
+
 /// Runs one step with a library, on a runtime with two threads.
 pub fn run<L: Library>(arguments: &Arguments) -> Result<()> {
+    peer_disk::init()?;
     let limit = TIMEOUT + arguments.time * 2;
     std::thread::spawn(move || {
         std::thread::sleep(limit);
@@ -72,14 +110,21 @@ async fn step<L: Library>(arguments: &Arguments) -> Result<()> {
             }
         }
         "measure" => {
-            let (value, time) = match workload.kind() {
+            let (value, totals) = match workload.kind() {
                 Kind::Writes => rate::of_writers(library, arguments).await?,
-                Kind::Jobs | Kind::TxJobs | Kind::Events => {
+                Kind::Jobs | Kind::TxJobs | Kind::Events | Kind::Reads => {
                     rate::of_worker(library, arguments).await?
                 }
                 Kind::Latency => latency::measure(library, arguments).await?,
             };
-            println!("{value} {} {}", time.as_secs_f64(), progress::count());
+            println!(
+                "{value} {} {} {} {} {}",
+                totals.time.as_secs_f64(),
+                progress::count(),
+                totals.operations,
+                totals.flushes.count,
+                totals.flushes.time.as_secs_f64(),
+            );
         }
         "verify" => verify::counts(library, arguments, read_line()?.parse()?).await?,
         latency::WORKER_STEP => latency::work(library, arguments).await?,

@@ -15,7 +15,8 @@ pub trait Library: Sized + Sync + 'static {
     /// Adds [`FILL`](crate::FILL) jobs or events to the backlog.
     fn fill(&self, workload: Workload) -> impl Future<Output = Result<()>>;
 
-    /// Commits a row with a job or event. Returns the time at which it called `commit`.
+    /// Commits a row with a job or event. Returns the time at which it called `commit`, or `send`
+    /// in a workload without a transaction.
     fn write(&self, workload: Workload) -> impl Future<Output = Result<SystemTime>> + Send;
 
     /// Runs a worker or consumer that reports to [`progress`](crate::progress), until that stops it.
@@ -28,6 +29,6 @@ pub trait Library: Sized + Sync + 'static {
     /// Counts the application's rows.
     fn count_rows(&self) -> impl Future<Output = Result<i64>>;
 
-    /// Counts the jobs that are not completed, or the events after the consumer's offset.
+    /// Counts the jobs that are not completed, or the events minus those that consumers have handled.
     fn count_pending(&self, workload: Workload) -> impl Future<Output = Result<i64>>;
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::{Arguments, Library, Result, progress, wait_for_start};
+use crate::{Arguments, Kind, Library, Result, Totals, Window, progress, wait_for_start};
 
 /// Returns the time before a rate is measured for `time`. New Postgres sessions plan their statements
 /// during it.
@@ -17,7 +17,7 @@ pub fn warm_up(time: Duration) -> Duration {
 pub(crate) async fn of_writers(
     library: &'static impl Library,
     arguments: &Arguments,
-) -> Result<(f64, Duration)> {
+) -> Result<(f64, Totals)> {
     let (workload, tasks) = (arguments.workload, arguments.tasks);
     let write = move || async move { library.write(workload).await.map(|_| 1) };
     // The first transactions open the connections.
@@ -38,28 +38,32 @@ pub(crate) async fn of_writers(
 pub(crate) async fn of_worker(
     library: &'static impl Library,
     arguments: &Arguments,
-) -> Result<(f64, Duration)> {
+) -> Result<(f64, Totals)> {
     wait_for_start()?;
     let work = tokio::spawn(library.work(arguments.workload, arguments.tasks));
     while progress::count() < arguments.tasks && !work.is_finished() {
         std::thread::sleep(Duration::from_millis(1));
     }
-    observe(work, arguments.time, arguments.backlog).await
+    let limit = match arguments.workload.kind() {
+        Kind::Reads => usize::MAX,
+        _ => arguments.backlog,
+    };
+    observe(work, arguments.time, limit).await
 }
 
-/// Returns the rate after a warm-up, and the measured time. Stops before the backlog is empty.
+/// Returns the rate and the totals after a warm-up. Stops before the backlog is empty.
 async fn observe(
     work: JoinHandle<Result<()>>,
     time: Duration,
     backlog: usize,
-) -> Result<(f64, Duration)> {
+) -> Result<(f64, Totals)> {
     wait(warm_up(time), backlog / 3);
-    let (before, start) = (progress::count(), Instant::now());
+    let window = Window::open();
     wait(time, backlog / 10 * 9);
-    let (operations, time) = (progress::count() - before, start.elapsed());
+    let totals = window.close();
     progress::stop();
     work.await??;
-    Ok((operations as f64 / time.as_secs_f64(), time))
+    Ok((totals.operations as f64 / totals.time.as_secs_f64(), totals))
 }
 
 /// Blocks the main thread for a time, or until the counter reaches a limit. A timer of the busy

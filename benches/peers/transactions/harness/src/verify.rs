@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::{Arguments, Kind, Library, Result};
+use crate::{Arguments, Kind, Library, Result, STEPS, Workload};
 
 /// Maximum time until appended events can be read.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -13,18 +13,27 @@ pub(crate) async fn counts(
     arguments: &Arguments,
     operations: i64,
 ) -> Result<()> {
-    let left = i64::try_from(arguments.backlog)? - operations;
-    let expected = match arguments.workload.kind() {
-        Kind::Writes => (operations, operations),
-        Kind::Jobs => (0, left),
-        Kind::TxJobs | Kind::Events => (operations, left),
-        Kind::Latency => (operations, 0),
+    let (workload, backlog) = (arguments.workload, i64::try_from(arguments.backlog)?);
+    let rows = if workload.inserts_rows() {
+        operations
+    } else {
+        0
     };
+    let pending = match workload.kind() {
+        Kind::Writes => operations,
+        Kind::Jobs if workload == Workload::Workflow => {
+            backlog - operations / i64::try_from(STEPS)?
+        }
+        Kind::Jobs | Kind::TxJobs | Kind::Events => backlog - operations,
+        Kind::Reads => backlog,
+        Kind::Latency => 0,
+    };
+    let expected = (rows, pending);
     let start = Instant::now();
     loop {
         let found = (
             library.count_rows().await?,
-            library.count_pending(arguments.workload).await?,
+            library.count_pending(workload).await?,
         );
         if found == expected {
             return Ok(());

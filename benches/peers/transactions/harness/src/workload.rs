@@ -7,6 +7,8 @@ use crate::GROUPS;
 /// A measured workload. Its name on the command line is that of its variant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Workload {
+    /// A job outside a transaction.
+    Send,
     /// A row and a job in one transaction.
     Enqueue,
     /// A row and a job in a transaction that the application began.
@@ -27,6 +29,14 @@ pub enum Workload {
     ConsumerBatch,
     /// [`Self::Consumer`] with 500 events in a commit, and one statement for all rows.
     ConsumerSet,
+    /// An event whose handler does nothing. Each task is a consumer of the same stream.
+    ConsumerEmpty,
+    /// A job that is claimed and then acked, without a worker.
+    ClaimAck,
+    /// One of a workflow's [`STEPS`](crate::STEPS) steps, which do nothing.
+    Workflow,
+    /// A read of a job while nothing writes.
+    Read,
     /// A job whose handler does nothing.
     Worker,
     /// [`Self::Worker`] under a concurrency limit that it never reaches.
@@ -37,19 +47,23 @@ pub enum Workload {
     Start,
     /// [`Self::Start`] with the transaction of [`Self::Join`].
     StartJoin,
+    /// [`Self::Start`] from the call of [`Self::Send`].
+    StartSend,
 }
 
 /// A group of workloads that are measured and verified in the same way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Transactions of the application.
+    /// Writes of the application.
     Writes,
     /// A backlog of jobs that write nothing.
     Jobs,
     /// A backlog of jobs that write a row each.
     TxJobs,
-    /// A backlog of events that write a row each.
+    /// A backlog of events.
     Events,
+    /// Reads of jobs that stay in the queue.
+    Reads,
     /// Single jobs for an idle worker.
     Latency,
 }
@@ -59,14 +73,28 @@ impl Workload {
     #[must_use]
     pub fn kind(self) -> Kind {
         match self {
-            Self::Enqueue | Self::Join | Self::Event => Kind::Writes,
-            Self::Worker | Self::WorkerLimit | Self::WorkerInterleaved => Kind::Jobs,
+            Self::Send | Self::Enqueue | Self::Join | Self::Event => Kind::Writes,
+            Self::Worker
+            | Self::WorkerLimit
+            | Self::WorkerInterleaved
+            | Self::ClaimAck
+            | Self::Workflow => Kind::Jobs,
             Self::QueueTx | Self::QueueTxShared | Self::QueueTxInterleaved | Self::QueueTxSet => {
                 Kind::TxJobs
             }
-            Self::Consumer | Self::ConsumerBatch | Self::ConsumerSet => Kind::Events,
-            Self::Start | Self::StartJoin => Kind::Latency,
+            Self::Consumer | Self::ConsumerBatch | Self::ConsumerSet | Self::ConsumerEmpty => {
+                Kind::Events
+            }
+            Self::Read => Kind::Reads,
+            Self::Start | Self::StartJoin | Self::StartSend => Kind::Latency,
         }
+    }
+
+    /// Returns `true` if each operation inserts a row into the application's table.
+    #[must_use]
+    pub fn inserts_rows(self) -> bool {
+        !matches!(self.kind(), Kind::Jobs | Kind::Reads)
+            && !matches!(self, Self::Send | Self::StartSend | Self::ConsumerEmpty)
     }
 
     /// Returns `true` if the backlog consists of [`GROUPS`] groups of [`GROUP_SIZE`](crate::GROUP_SIZE) jobs.
@@ -95,6 +123,7 @@ impl FromStr for Workload {
 
     fn from_str(name: &str) -> Result<Self, String> {
         Ok(match name {
+            "Send" => Self::Send,
             "Enqueue" => Self::Enqueue,
             "Join" => Self::Join,
             "Event" => Self::Event,
@@ -105,11 +134,16 @@ impl FromStr for Workload {
             "Consumer" => Self::Consumer,
             "ConsumerBatch" => Self::ConsumerBatch,
             "ConsumerSet" => Self::ConsumerSet,
+            "ConsumerEmpty" => Self::ConsumerEmpty,
+            "ClaimAck" => Self::ClaimAck,
+            "Workflow" => Self::Workflow,
+            "Read" => Self::Read,
             "Worker" => Self::Worker,
             "WorkerLimit" => Self::WorkerLimit,
             "WorkerInterleaved" => Self::WorkerInterleaved,
             "Start" => Self::Start,
             "StartJoin" => Self::StartJoin,
+            "StartSend" => Self::StartSend,
             _ => return Err(format!("unknown workload {name}")),
         })
     }

@@ -2,12 +2,13 @@
 
 use std::time::SystemTime;
 
-use sqlx::{Database, Pool, query, query_as, query_scalar, raw_sql};
+use sqlx::{Connection as _, PgPool, query, query_as, query_scalar, raw_sql};
 use transactions_harness::{
     COUNT_ROWS, CREATE_ROWS, FILL, INSERT_ROW, Library, Result, Workload, progress,
 };
 
-use crate::{BATCH, pools};
+use crate::BATCH;
+use crate::pools::{self, Shared};
 
 const CREATE_OFFSET: &str = "CREATE TABLE consumer (at bigint); INSERT INTO consumer VALUES (0)";
 const INSERT: &str = "INSERT INTO items (payload) VALUES ('1')";
@@ -16,22 +17,27 @@ const INSERT_MANY: &str =
     INSERT INTO items (payload) SELECT '1' FROM n";
 const READ: &str =
     "SELECT id, payload FROM items WHERE id > (SELECT at FROM consumer) ORDER BY id LIMIT $1";
+/// Only one task claims at a time, so this needs no row lock.
+const CLAIM: &str = "UPDATE items SET claimed = true
+    WHERE id = (SELECT id FROM items WHERE claimed IS NULL ORDER BY id LIMIT 1) RETURNING id, payload";
+const ACK: &str = "DELETE FROM items WHERE id = $1";
 const SAVE_OFFSET: &str = "UPDATE consumer SET at = $1";
 const COUNT_PENDING: &str = "SELECT count(*) FROM items WHERE id > (SELECT at FROM consumer)";
 
-pub(crate) struct ByHand<D: Database>(Pool<D>);
+pub(crate) struct ByHand<C>(C);
 
 /// Implements the workloads for one driver. Generic code would need a bound for each SQL type.
 macro_rules! implement {
-    ($driver:ty, $pool:path, $id:literal, $lock:literal) => {
-        impl ByHand<$driver> {
+    ($connections:ty, $open:expr, $id:literal, $lock:literal) => {
+        impl ByHand<$connections> {
             async fn run_job(&self) -> Result<usize> {
                 let take = concat!(
                     "DELETE FROM items WHERE id = (SELECT id FROM items ORDER BY id LIMIT 1 ",
                     $lock,
                     ") RETURNING payload"
                 );
-                let mut tx = self.0.begin().await?;
+                let mut connection = self.0.acquire().await?;
+                let mut tx = connection.begin().await?;
                 let jobs = query(take).fetch_all(&mut *tx).await?.len();
                 if jobs > 0 {
                     query(INSERT_ROW).execute(&mut *tx).await?;
@@ -40,8 +46,33 @@ macro_rules! implement {
                 Ok(jobs)
             }
 
+            async fn claim_and_ack(&self) -> Result<usize> {
+                let mut connection = self.0.acquire().await?;
+                let jobs: Vec<(i64, String)> = query_as(CLAIM).fetch_all(&mut *connection).await?;
+                for (id, _) in &jobs {
+                    query(ACK).bind(id).execute(&mut *connection).await?;
+                }
+                Ok(jobs.len())
+            }
+
+            /// Reads a batch of events, and commits the offset after each one.
+            async fn consume_singly(&self) -> Result<usize> {
+                let mut connection = self.0.acquire().await?;
+                let read = query_as(READ).bind(i64::from(BATCH));
+                let events: Vec<(i64, String)> = read.fetch_all(&mut *connection).await?;
+                for (id, _) in events {
+                    progress::add(1);
+                    query(SAVE_OFFSET)
+                        .bind(id)
+                        .execute(&mut *connection)
+                        .await?;
+                }
+                Ok(0)
+            }
+
             async fn consume(&self) -> Result<usize> {
-                let mut tx = self.0.begin().await?;
+                let mut connection = self.0.acquire().await?;
+                let mut tx = connection.begin().await?;
                 let read = query_as(READ).bind(i64::from(BATCH));
                 let events: Vec<(i64, String)> = read.fetch_all(&mut *tx).await?;
                 for _ in &events {
@@ -57,19 +88,21 @@ macro_rules! implement {
             }
         }
 
-        impl Library for ByHand<$driver> {
+        impl Library for ByHand<$connections> {
             async fn open(store: &str) -> Result<Self> {
-                Ok(Self($pool(store)?))
+                Ok(Self($open(store).await?))
             }
 
             async fn create(&self) -> Result<()> {
                 let items = concat!(
                     "CREATE TABLE items (id ",
                     $id,
-                    " PRIMARY KEY, payload text)"
+                    " PRIMARY KEY, payload text, claimed boolean)"
                 );
                 for statement in [CREATE_ROWS, CREATE_OFFSET, items] {
-                    raw_sql(statement).execute(&self.0).await?;
+                    raw_sql(statement)
+                        .execute(&mut *self.0.acquire().await?)
+                        .await?;
                 }
                 Ok(())
             }
@@ -77,13 +110,19 @@ macro_rules! implement {
             async fn fill(&self, _: Workload) -> Result<()> {
                 query(INSERT_MANY)
                     .bind(i64::try_from(FILL)?)
-                    .execute(&self.0)
+                    .execute(&mut *self.0.acquire().await?)
                     .await?;
                 Ok(())
             }
 
-            async fn write(&self, _: Workload) -> Result<SystemTime> {
-                let mut tx = self.0.begin().await?;
+            async fn write(&self, workload: Workload) -> Result<SystemTime> {
+                let mut connection = self.0.acquire().await?;
+                if workload == Workload::Send {
+                    let time = SystemTime::now();
+                    query(INSERT).execute(&mut *connection).await?;
+                    return Ok(time);
+                }
+                let mut tx = connection.begin().await?;
                 query(INSERT_ROW).execute(&mut *tx).await?;
                 query(INSERT).execute(&mut *tx).await?;
                 let time = SystemTime::now();
@@ -95,25 +134,31 @@ macro_rules! implement {
                 match workload {
                     Workload::QueueTx => progress::repeat(slots, || self.run_job()).await,
                     Workload::ConsumerBatch => progress::repeat(1, || self.consume()).await,
+                    Workload::ConsumerEmpty => progress::repeat(1, || self.consume_singly()).await,
+                    Workload::ClaimAck => progress::repeat(1, || self.claim_and_ack()).await,
                     other => other.unsupported(),
                 }
             }
 
             async fn count_rows(&self) -> Result<i64> {
-                Ok(query_scalar(COUNT_ROWS).fetch_one(&self.0).await?)
+                Ok(query_scalar(COUNT_ROWS)
+                    .fetch_one(&mut *self.0.acquire().await?)
+                    .await?)
             }
 
             async fn count_pending(&self, _: Workload) -> Result<i64> {
-                Ok(query_scalar(COUNT_PENDING).fetch_one(&self.0).await?)
+                Ok(query_scalar(COUNT_PENDING)
+                    .fetch_one(&mut *self.0.acquire().await?)
+                    .await?)
             }
         }
     };
 }
 
-implement!(sqlx::Sqlite, pools::sqlite, "integer", "");
+implement!(Shared, Shared::open, "integer", "");
 implement!(
-    sqlx::Postgres,
-    pools::postgres,
+    PgPool,
+    async |url| pools::postgres(url),
     "bigserial",
     "FOR UPDATE SKIP LOCKED"
 );

@@ -24,8 +24,8 @@ fn main() -> Result<()> {
     match (arguments.library.as_str(), arguments.store.contains("://")) {
         ("ours" | "before", false) => run::<Ours<Sqlite, sqlx::Sqlite>>(&arguments),
         ("ours" | "before", true) => run::<Ours<Postgres, sqlx::Postgres>>(&arguments),
-        ("sqlx", false) => run::<ByHand<sqlx::Sqlite>>(&arguments),
-        ("sqlx", true) => run::<ByHand<sqlx::Postgres>>(&arguments),
+        ("sqlx", false) => run::<ByHand<pools::Shared>>(&arguments),
+        ("sqlx", true) => run::<ByHand<sqlx::PgPool>>(&arguments),
         (other, _) => Err(format!("unknown library {other}").into()),
     }
 }

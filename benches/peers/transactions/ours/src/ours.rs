@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use alkstore::worker::{Done, Failure};
 use alkstore::{Engine, Policy, QueueOpts, StopToken, Store, Tx, TypedQueue, TypedStream};
 use alkstore_postgres::Postgres;
-use alkstore_sqlite::Sqlite;
+use alkstore_sqlite::{Sqlite, SqliteOptions, Synchronous};
 use sqlx::{Database, Pool, query, query_scalar};
 use transactions_harness::{
     COUNT_ROWS, CREATE_ROWS, FILL, INSERT_ROW, Kind, Library, Result, Workload, progress,
@@ -16,7 +16,8 @@ use crate::{pools, sources};
 
 const QUEUE: &str = "mail";
 const STREAM: &str = "orders";
-pub(crate) const CONSUMER: &str = "billing";
+/// Names of the consumers. Most workloads only run the first.
+pub(crate) const CONSUMERS: [&str; 4] = ["billing", "shipping", "search", "audit"];
 
 /// A concurrency limit far above the worker's slots.
 const LIMIT: i64 = 1000;
@@ -45,7 +46,7 @@ pub(crate) struct Ours<E, D: Database> {
 
 /// Implements the workloads for one engine. Generic code would need a bound for each SQL type.
 macro_rules! implement {
-    ($engine:ty, $driver:ty, $pool:path, $jobs:literal) => {
+    ($engine:ty, $driver:ty, $open:path, $pool:path, $jobs:literal) => {
         impl Business for $engine {
             async fn insert_rows(tx: &mut Tx<Self>, rows: usize) -> Result<Done, Failure> {
                 let insert = match rows {
@@ -60,7 +61,7 @@ macro_rules! implement {
 
         impl Library for Ours<$engine, $driver> {
             async fn open(store: &str) -> Result<Self> {
-                let opened = Store::<$engine>::open(store).await?;
+                let opened = $open(store).await?;
                 Ok(Self {
                     queue: opened.queue(QUEUE, QueueOpts::default())?.typed(),
                     stream: opened.stream(STREAM)?.typed(),
@@ -100,6 +101,11 @@ macro_rules! implement {
             }
 
             async fn write(&self, workload: Workload) -> Result<SystemTime> {
+                if matches!(workload, Workload::Send | Workload::StartSend) {
+                    let time = SystemTime::now();
+                    self.queue.job(&1).send().await?;
+                    return Ok(time);
+                }
                 if matches!(workload, Workload::Join | Workload::StartJoin) {
                     let mut tx = self.pool.begin().await?;
                     query(INSERT_ROW).execute(&mut *tx).await?;
@@ -126,6 +132,13 @@ macro_rules! implement {
             }
 
             async fn work(&'static self, workload: Workload, slots: usize) -> Result<()> {
+                match workload {
+                    Workload::ClaimAck => {
+                        return progress::repeat(slots, || claim_and_ack(&self.queue)).await;
+                    }
+                    Workload::Read => return progress::repeat(slots, || read(&self.queue)).await,
+                    _ => {}
+                }
                 let worker = self.store.worker("bench", ());
                 let worker = sources::register(worker, &self.queue, &self.stream, workload, slots)?;
                 worker.run(stop_token()).await?;
@@ -143,10 +156,14 @@ macro_rules! implement {
                     return Ok(count.fetch_one(&self.pool).await?);
                 }
                 let stream = self.store.stream(STREAM)?;
-                let (offset, mut count) = (stream.get_offset(CONSUMER).await?, 0);
+                let (offset, mut count) = (stream.get_offset(CONSUMERS[0]).await?, 0);
+                let mut handled_by_others = 0;
+                for consumer in &CONSUMERS[1..] {
+                    handled_by_others += stream.get_offset(consumer).await?;
+                }
                 loop {
                     match stream.read_since(offset + count, 1000).await?.len() {
-                        0 => return Ok(count),
+                        0 => return Ok(count - handled_by_others),
                         events => count += i64::try_from(events)?,
                     }
                 }
@@ -155,8 +172,42 @@ macro_rules! implement {
     };
 }
 
-implement!(Sqlite, sqlx::Sqlite, pools::sqlite, "__alkstore_jobs");
-implement!(Postgres, sqlx::Postgres, pools::postgres, "alkstore.jobs");
+implement!(
+    Sqlite,
+    sqlx::Sqlite,
+    open_sqlite,
+    pools::sqlite,
+    "__alkstore_jobs"
+);
+implement!(
+    Postgres,
+    sqlx::Postgres,
+    Store::<Postgres>::open,
+    pools::postgres,
+    "alkstore.jobs"
+);
+
+/// Opens a store with the default options. The build for `--before` asks for the same durability,
+/// because older releases had another default.
+async fn open_sqlite(file: &str) -> Result<Store<Sqlite>> {
+    let options = match env!("CARGO_PKG_NAME") {
+        "transactions-before" => SqliteOptions::new().synchronous(Synchronous::Full),
+        _ => SqliteOptions::new(),
+    };
+    Ok(Store::new(options.open(file).await?))
+}
+
+async fn claim_and_ack<E: Engine>(queue: &TypedQueue<E, u8>) -> Result<usize> {
+    match queue.claim_one("bench").await? {
+        Some(job) => Ok(job.ack().await?.into()),
+        None => Ok(0),
+    }
+}
+
+async fn read<E: Engine>(queue: &TypedQueue<E, u8>) -> Result<usize> {
+    queue.get_job(1).await?.ok_or("the first job is missing")?;
+    Ok(1)
+}
 
 /// Returns a token that is cancelled at the end of the measurement.
 fn stop_token() -> StopToken {

@@ -1,10 +1,10 @@
 //! The sources that the guide teaches.
 
-use alkstore::worker::Worker;
+use alkstore::worker::{Attempt, Failure, Worker};
 use alkstore::{TypedQueue, TypedStream};
-use transactions_harness::{Result, Workload, progress};
+use transactions_harness::{Result, STEPS, Workload, progress};
 
-use crate::ours::{Business, CONSUMER};
+use crate::ours::{Business, CONSUMERS};
 use crate::{BATCH, SET};
 
 /// Number of jobs in the commit of a handler of batches.
@@ -17,7 +17,7 @@ pub(crate) fn register<E: Business>(
     workload: Workload,
     slots: usize,
 ) -> Result<Worker<E, ()>> {
-    let (jobs, events) = (queue.slots(slots), stream.consumer(CONSUMER));
+    let (jobs, events) = (queue.slots(slots), stream.consumer(CONSUMERS[0]));
     Ok(match workload {
         Workload::QueueTx | Workload::QueueTxInterleaved => {
             worker.handle_tx(jobs, async |tx, _, _| E::insert_rows(tx, 1).await)
@@ -45,10 +45,29 @@ pub(crate) fn register<E: Business>(
         Workload::ConsumerSet => worker.handle_tx(events.batches(SET), async |tx, _, all| {
             E::insert_rows(tx, all.len()).await
         }),
-        Workload::Start | Workload::StartJoin => worker.handle(jobs, async |_, _| {
-            progress::print_start();
-            Ok(())
+        Workload::ConsumerEmpty => CONSUMERS[..slots].iter().fold(worker, |worker, name| {
+            worker.handle(stream.consumer(name), async |_, _| {
+                progress::add(1);
+                Ok(())
+            })
         }),
+        Workload::Workflow => worker.handle(jobs, workflow),
+        Workload::Start | Workload::StartJoin | Workload::StartSend => {
+            worker.handle(jobs, async |_, _| {
+                progress::print_start();
+                Ok(())
+            })
+        }
         other => return other.unsupported(),
     })
+}
+
+async fn workflow(attempt: Attempt<()>, _: u8) -> Result<(), Failure> {
+    for step in 0..STEPS {
+        attempt.step(&step.to_string(), async || Ok(step)).await?;
+    }
+    // Shutdown suspends a workflow between steps. Only whole workflows count, so that the number of
+    // remaining jobs can be verified.
+    progress::add(STEPS);
+    Ok(())
 }
