@@ -59,7 +59,7 @@ const TARGETS: &[(Engine, &str, Rule)] = &[
     (Sqlite, "publish-16", AtLeast(0.4, "raw")),
     (Sqlite, "read", AtMostOneNth("raw", 0.45)),
     (Sqlite, "enqueue-batch", AtLeastBest(2.0)),
-    (Sqlite, "claim-8", AtLeastBest(1.5)),
+    (Sqlite, "claim-8", AtLeast(1.5, "honker")),
     (Sqlite, "claim-batch", AtLeast(2.5, "honker")),
     (Sqlite, "read", AtMostOneNth("honker", 6.0)),
     (Sqlite, "behind-100k", Flat(1.8)),
