@@ -31,7 +31,7 @@ const KEY: &str = "long_transaction_at";
 const MARK: &str = "INSERT OR REPLACE INTO __alkstore_meta (key, value) VALUES (?1, ?2)";
 
 /// Marks the open transaction as a store's. It is only a hint, so errors are ignored.
-pub(crate) fn mark_transaction(connection: &mut SqliteConnection) {
+pub(crate) fn mark_long_transaction(connection: &mut SqliteConnection) {
     let mark = sqlx::query(MARK);
     let mark = pin!(mark.bind(KEY).bind(unix_micros()).execute(connection));
     // One poll queues the statement on sqlx's thread. If we awaited it, a caller that stopped

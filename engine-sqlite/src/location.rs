@@ -15,6 +15,7 @@ use sqlx::SqliteConnection;
 use sqlx::sqlite::SqliteConnectOptions;
 
 use crate::error::{Busy, SqlError, SqlResult};
+use crate::hole::{self, Marker};
 use crate::identity::Identity;
 pub use target::__file_of;
 
@@ -122,6 +123,12 @@ impl Location {
         // could corrupt the database. Any connection can run one, if it is the last to close. Other
         // systems ignore this setting.
         connection.pragma_update(None, "checkpoint_fullfsync", true)?;
+        // Do this before anything reads the schema.
+        let unflushed = Marker::of(&connection);
+        if role == Role::Writer && unflushed.is_set() {
+            hole::repair(&connection)?;
+            unflushed.remove();
+        }
         connection.set_prepared_statement_cache_capacity(STATEMENT_CACHE_CAPACITY);
         // Without the query planner stability guarantee, SQLite re-prepares a statement when
         // certain parameters change, such as a limit. That costs more than running it.

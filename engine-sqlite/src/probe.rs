@@ -1,9 +1,9 @@
 //! Finding out whether other connections are writing or have committed.
 
-use rusqlite::Connection;
+use rusqlite::{Connection, ffi};
 
 use crate::error::{SqlError, SqlResult};
-use crate::library::{NOOP_CHECKPOINT, has_noop_checkpoint};
+use crate::library::has_noop_checkpoint;
 
 /// Reads a number that changes when another connection has committed.
 pub(crate) fn data_version(connection: &Connection) -> SqlResult<i64> {
@@ -12,10 +12,20 @@ pub(crate) fn data_version(connection: &Connection) -> SqlResult<i64> {
 }
 
 /// Returns whether the log is empty or fully checkpointed. Older versions of SQLite can't tell.
+#[allow(
+    unsafe_code,
+    reason = "the pragma would be prepared again for every write"
+)]
 pub(crate) fn is_log_at_start(connection: &Connection) -> bool {
-    let is_copied = |row: &rusqlite::Row<'_>| Ok(row.get::<_, i64>(1)? == row.get::<_, i64>(2)?);
-    let ask = || (connection.prepare_cached(NOOP_CHECKPOINT)?).query_row([], is_copied);
-    has_noop_checkpoint() && ask().unwrap_or(false)
+    /// `SQLITE_CHECKPOINT_NOOP`, which older bindings lack.
+    const NOOP: i32 = -1;
+    let (mut pages, mut copied) = (0, 0);
+    // SAFETY: the connection is open and no other thread uses it, and the pointers outlive the call.
+    let mut measure = || unsafe {
+        let (handle, name) = (connection.handle(), c"main".as_ptr());
+        ffi::sqlite3_wal_checkpoint_v2(handle, name, NOOP, &raw mut pages, &raw mut copied)
+    };
+    has_noop_checkpoint() && measure() == ffi::SQLITE_OK && pages == copied
 }
 
 /// Returns whether another connection holds the write lock.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::deadline_after;
 use super::host::{Instant, background_runtime, sleep};
@@ -224,11 +224,16 @@ pub(crate) fn release_in_background<E: Batches>(lanes: &Lanes, engine: &E, jobs:
     {
         let cleanup = lanes.background.cleanups().prepare();
         cleanup.begin(CLEANUP_TIMEOUT);
-        background.poll_or_spawn(release(engine.clone(), jobs, cleanup));
+        let guards = (cleanup, lanes.releases.subscribe());
+        background.poll_or_spawn(release(engine.clone(), jobs, guards));
     }
 }
 
-async fn release<E: Batches>(engine: E, mut jobs: Vec<Job>, _cleanup: Cleanup) {
+async fn release<E: Batches>(
+    engine: E,
+    mut jobs: Vec<Job>,
+    _guards: (Cleanup, watch::Receiver<()>),
+) {
     let claims = jobs.iter_mut().map(|job| {
         job.keep_stamp_if_checked(&engine);
         ClaimProof::of(job).claim_id(&job.queue, job.id)

@@ -30,21 +30,17 @@ impl Shared {
     fn run(&self, idle_timeout: Duration) {
         loop {
             let mut state = self.wait_for(1, idle_timeout);
-            let Some(last) = state.waiters.back().map(|waiter| waiter.position) else {
+            let Some(position) = state.waiters.back().map(|waiter| waiter.position) else {
                 return self.exit(state);
             };
-            let position = state.position().unwrap_or(last);
             let log = state.log.take();
             drop(state);
 
             let started = Instant::now();
-            let flush = || log.as_ref().map(Log::flush);
-            if let Some(Err(reason)) = self.leases.pause_disk_for(flush) {
+            if let Some(Err(reason)) = log.as_ref().map(Log::flush) {
                 self.fail(reason);
-            } else if self.marker.is_set() {
-                // Not every system reports an error to all processes.
-                self.fail("another store on this database could not flush it".to_owned());
             }
+            self.look_for_marker();
             let gather_time = (started.elapsed() / 2).min(MAX_GATHER_TIME);
             let mut state = locked(&self.state);
             state.log = log;
@@ -70,6 +66,8 @@ impl Shared {
             }
             let waiters = Vec::from_iter(state.waiters.drain(..count));
             state.calls -= waiters.iter().map(|waiter| waiter.calls).sum::<usize>();
+            let oldest = state.waiters.front().map(|waiter| waiter.since);
+            self.leases.set_oldest_flush_wait(oldest);
             let results = Vec::from_iter(waiters.iter().map(|_| state.check()));
             drop(state);
             for (waiter, result) in std::iter::zip(waiters, results) {

@@ -16,6 +16,8 @@ use std::time::Duration;
 use fastrand::Rng;
 use tempfile::TempDir;
 
+/// For [`Disk::fail_once`].
+pub(crate) const ANY_THREAD: &str = "";
 const DATABASE: &str = "app.db";
 const LOG: &str = "app.db-wal";
 const BLOCK: usize = 4096;

@@ -12,13 +12,11 @@ use sqlx::SqlitePool;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteSynchronous};
 use tokio::time::{sleep, timeout};
 
-use crate::disk::Disk;
+use crate::disk::{ANY_THREAD, Disk};
 use crate::support::{
-    DAMAGE, JOBS, MOMENT, Mode, NEWEST_ORDER, create, end_log, number, open, order, queue,
-    until_visible,
+    JOBS, MOMENT, Mode, NEWEST_ORDER, create, end_log, number, open, order, queue, until_visible,
 };
 
-const ANY_THREAD: &str = "";
 const LONG: Duration = Duration::from_secs(30);
 
 fn assert_is_failed_flush(error: &Error) {
@@ -130,72 +128,6 @@ async fn a_worker_returns_a_failed_flush(
     }
     let result = timeout(LONG, worker).await.expect("the worker stops");
     assert_is_failed_flush(&result.expect("no panic").expect_err("it failed"));
-}
-
-/// The failed store stays open, so that the log and its hole outlive it as they do a crash.
-#[tokio::test]
-async fn a_commit_after_reopening_survives_despite_an_earlier_failed_flush() {
-    let disk = Disk::new();
-    let failed = create(&disk, Mode::Default).await;
-    disk.fail_once(ANY_THREAD);
-    order(&failed).await.expect_err("it isn't on disk");
-
-    let reopened = open(&disk.path(), Mode::Default).await;
-    let id = order(&reopened).await.expect("committed");
-    assert_eq!(number(&disk.cut(None, || ()).0.path(), NEWEST_ORDER), id);
-    let marker = format!("{}-unflushed", disk.path());
-    assert!(!std::fs::exists(marker).expect("a folder"));
-}
-
-#[rstest]
-#[tokio::test]
-async fn a_failed_flush_corrupts_nothing_if_its_pages_are_discarded(
-    #[values(Mode::Default, Mode::NormalPool)] mode: Mode,
-    #[values(false, true)] is_closed: bool,
-) {
-    let disk = Disk::new();
-    let failed = create(&disk, mode).await;
-    for _ in 0..10 {
-        order(&failed).await.expect("committed");
-    }
-    let pool = failed.engine().pool();
-    let read = sqlx::query(NEWEST_ORDER).execute(pool).await;
-    read.expect("the pool has a connection");
-    disk.fail_once(ANY_THREAD);
-    order(&failed).await.expect_err("it isn't on disk");
-    disk.evict_holes();
-    if is_closed {
-        failed.close().await;
-        pool.close().await;
-    }
-
-    let reopened = open(&disk.path(), Mode::Default).await;
-    assert_eq!(order(&reopened).await.expect("committed"), 11);
-    let cut = disk.cut(None, || ()).0;
-    assert_eq!([JOBS, DAMAGE].map(|sql| number(&cut.path(), sql)), [11, 0]);
-}
-
-#[rstest]
-#[tokio::test]
-async fn another_stores_failed_flush_is_final_too(
-    #[values(Mode::Default, Mode::Normal)] mode: Mode,
-) {
-    let disk = Disk::new();
-    let store = create(&disk, Mode::Default).await;
-    let other = open(&disk.path(), mode).await;
-    disk.fail_once(ANY_THREAD);
-    // This is large enough to start a checkpoint, which is the only flush with `Normal`.
-    let large = other.queue("large", QueueOpts::default()).expect("a queue");
-    let payload = "x".repeat(1_000_000);
-    large.typed().job(&payload).send().await.ok();
-    let marker = format!("{}-unflushed", disk.path());
-    let marked = async {
-        while !std::fs::exists(&marker).expect("a folder") {
-            sleep(MOMENT / 10).await;
-        }
-    };
-    timeout(LONG, marked).await.expect("a flush fails");
-    assert_is_failed_flush(&order(&store).await.expect_err("the log has a hole"));
 }
 
 /// Otherwise the caller would conclude that its row had been saved.

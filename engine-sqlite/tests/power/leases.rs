@@ -78,7 +78,11 @@ async fn a_last_attempt_that_is_claimed_during_a_stall_runs() {
     let worker = tokio::spawn(worker.run(stop));
     sleep(3 * MOMENT).await;
     let stall = disk.stall();
-    let resume = sleep(2 * LEASE).map(|()| drop(stall));
+    // The claim commits during the send's flush, so it also has to wait for a second one.
+    let resume = sleep(2 * LEASE).map(|()| {
+        disk.set_flush_time(5 * MOMENT);
+        drop(stall);
+    });
     tokio::join!(jobs.job(&0).send(), resume).0.expect("sent");
     let ran = timeout(10 * LEASE, worker).await.expect("the job starts");
     assert_eq!(ran.expect("no panic").expect("it ran").done, 1);
@@ -122,29 +126,6 @@ async fn a_stalled_commit_does_not_count_against_the_run_limit() {
     assert_eq!(worker.await.expect("no panic").expect("it ran").done, 1);
 }
 
-#[tokio::test]
-async fn shutdown_during_a_claims_flush_releases_the_job() {
-    let disk = Disk::new();
-    let store = create(&disk, Mode::Default).await;
-    let (jobs, stop) = (queue(&store, "q"), StopToken::new());
-    let worker = store.worker("w", ());
-    let worker = worker.handle(jobs.slots(4), async |_, _| Ok(()));
-    let worker = tokio::spawn(worker.run(stop.clone()));
-    sleep(3 * MOMENT).await;
-    let stall = disk.stall();
-    let sent = timeout(MOMENT, jobs.job(&0).send()).await;
-    sent.expect_err("it waits");
-    until_visible(&disk, CLAIMED, 1).await;
-    stop.cancel();
-    let end = async {
-        worker.await.expect("no panic").expect("it ran");
-        store.close().await;
-    };
-    tokio::join!(end, sleep(2 * MOMENT).map(|()| drop(stall)));
-    let cut = disk.cut(None, || ()).0;
-    assert_eq!([JOBS, CLAIMED].map(|sql| number(&cut.path(), sql)), [1, 0]);
-}
-
 /// The second write finds the lock held, which pauses leases until the next write succeeds.
 #[tokio::test]
 async fn a_lock_is_lost_after_a_failed_flush() {
@@ -161,4 +142,49 @@ async fn a_lock_is_lost_after_a_failed_flush() {
         Ok::<_, Error>(lost.is_ok())
     });
     assert_eq!(result.await.expect("it ran"), Some(true));
+}
+
+/// A renewal can wait for two flushes, which together take longer than is left of its lease.
+#[tokio::test]
+async fn a_lock_is_kept_on_a_very_slow_disk() {
+    let disk = Disk::new();
+    let store = create(&disk, Mode::Default).await;
+    let jobs = queue(&store, "q");
+    let lost = store.run_locked("books", SECOND, async |lock| {
+        disk.set_flush_time(Duration::from_millis(470));
+        for _ in 0..6 {
+            jobs.job(&0).send().await?;
+        }
+        Ok::<_, Error>(lock.lost.is_cancelled())
+    });
+    assert_eq!(lost.await.expect("it ran"), Some(false));
+}
+
+/// The process may exit as soon as `run` returns. The transaction delays the release.
+#[tokio::test]
+async fn shutdown_during_a_claims_flush_waits_for_the_release() {
+    let disk = Disk::new();
+    let store = create(&disk, Mode::Default).await;
+    let (jobs, stop) = (queue(&store, "q"), StopToken::new());
+    let worker = store.worker("w", ());
+    let worker = worker.handle(jobs.slots(4), async |_, _| Ok(()));
+    let run = worker.run(stop.clone()).map(|summary| {
+        summary.expect("it ran");
+        let cut = disk.cut(None, || ()).0;
+        [JOBS, CLAIMED].map(|sql| number(&cut.path(), sql))
+    });
+    let shut_down = async {
+        sleep(3 * MOMENT).await;
+        let stall = disk.stall();
+        let sent = timeout(MOMENT, jobs.job(&0).send()).await;
+        sent.expect_err("it waits");
+        until_visible(&disk, CLAIMED, 1).await;
+        let tx = store.begin_tx().await.expect("begun");
+        stop.cancel();
+        sleep(MOMENT).await;
+        drop(stall);
+        sleep(2 * MOMENT).await;
+        drop(tx);
+    };
+    assert_eq!(tokio::join!(run, shut_down).0, [1, 0]);
 }

@@ -11,6 +11,7 @@
 mod cuts;
 mod disk;
 mod failures;
+mod holes;
 mod leases;
 mod load;
 mod sharing;

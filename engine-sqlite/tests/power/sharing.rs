@@ -101,6 +101,21 @@ async fn a_quiet_database_needs_no_flush() {
 }
 
 #[rstest]
+#[tokio::test]
+async fn commits_without_changes_need_no_flush(
+    #[values(Mode::Default, Mode::DefaultPool)] mode: Mode,
+) {
+    let disk = Disk::new();
+    let store = create(&disk, mode).await;
+    let commit = async || store.begin_tx().await?.commit().await;
+    // This one may cover the previous commit.
+    commit().await.expect("committed");
+    let before = disk.flushes();
+    commit().await.expect("committed");
+    assert_eq!(disk.flushes(), before);
+}
+
+#[rstest]
 #[case(Mode::Default, 20)]
 #[case(Mode::DefaultPool, 20)]
 #[case(Mode::Normal, 0)]

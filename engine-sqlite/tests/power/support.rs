@@ -74,9 +74,11 @@ pub(crate) async fn order(store: &Store<Sqlite>) -> Result<i64> {
 
 /// Reads a number through a driver of the application, which waits for no flush.
 pub(crate) fn number(path: &str, sql: &str) -> i64 {
-    let connection = rusqlite::Connection::open(path).expect("a connection");
-    let number = connection.query_row(sql, [], |row| row.get(0));
-    number.expect("a number")
+    try_number(path, sql).expect("a number")
+}
+
+pub(crate) fn try_number(path: &str, sql: &str) -> rusqlite::Result<i64> {
+    rusqlite::Connection::open(path)?.query_row(sql, [], |row| row.get(0))
 }
 
 /// Runs a checkpoint as another program would, so that the next commit begins a new log.

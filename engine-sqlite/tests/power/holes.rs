@@ -1,0 +1,156 @@
+//! A failed flush leaves a hole in the log. It must not cost acknowledged commits, or corrupt the database.
+
+use alkstore::{QueueOpts, Result, SECOND, Store};
+use alkstore_sqlite::Sqlite;
+use rstest::rstest;
+use tokio::time::{sleep, timeout};
+
+use crate::disk::{ANY_THREAD, Disk};
+use crate::support::{
+    DAMAGE, MOMENT, Mode, NEWEST_ORDER, create, end_log, number, open, order, try_number,
+};
+
+async fn send_large(store: &Store<Sqlite>, bytes: usize) -> Result<i64> {
+    let large = store.queue("large", QueueOpts::default())?;
+    large.typed().job(&"x".repeat(bytes)).send().await
+}
+
+async fn ten_orders(disk: &Disk, mode: Mode) -> Store<Sqlite> {
+    let store = create(disk, mode).await;
+    for _ in 0..10 {
+        order(&store).await.expect("committed");
+    }
+    store
+}
+
+fn assert_is_intact(path: &str, orders: i64) {
+    assert_eq!(
+        [NEWEST_ORDER, DAMAGE].map(|sql| number(path, sql)),
+        [orders, 0]
+    );
+}
+
+/// The failed store stays open, so that the log and its hole outlive it as they do a crash.
+#[tokio::test]
+async fn a_commit_after_reopening_survives_despite_an_earlier_failed_flush() {
+    let disk = Disk::new();
+    let failed = create(&disk, Mode::Default).await;
+    disk.fail_once(ANY_THREAD);
+    order(&failed).await.expect_err("it isn't on disk");
+
+    let reopened = open(&disk.path(), Mode::Default).await;
+    let id = order(&reopened).await.expect("committed");
+    assert_eq!(number(&disk.cut(None, || ()).0.path(), NEWEST_ORDER), id);
+    let marker = format!("{}-unflushed", disk.path());
+    assert!(!std::fs::exists(marker).expect("a folder"));
+}
+
+#[rstest]
+#[tokio::test]
+async fn another_stores_failed_flush_is_final_too(
+    #[values(Mode::Default, Mode::DefaultPool)] own_mode: Mode,
+    #[values(Mode::Default, Mode::Normal)] mode: Mode,
+) {
+    let disk = Disk::new();
+    let store = create(&disk, own_mode).await;
+    let other = open(&disk.path(), mode).await;
+    disk.fail_once(ANY_THREAD);
+    // This is large enough to start a checkpoint, which is the only flush with `Normal`.
+    send_large(&other, 1_000_000).await.ok();
+    let marker = format!("{}-unflushed", disk.path());
+    let marked = async {
+        while !std::fs::exists(&marker).expect("a folder") {
+            sleep(MOMENT / 10).await;
+        }
+    };
+    timeout(30 * SECOND, marked).await.expect("a flush fails");
+    assert!(
+        order(&store)
+            .await
+            .expect_err("the log has a hole")
+            .is_fatal()
+    );
+}
+
+/// The failed commit grows the database, so the hole includes page 1.
+#[rstest]
+#[tokio::test]
+async fn a_failed_flush_corrupts_nothing_if_its_pages_are_discarded(
+    #[values(Mode::Default, Mode::NormalPool)] mode: Mode,
+    #[values(false, true)] is_closed: bool,
+) {
+    let disk = Disk::new();
+    let failed = ten_orders(&disk, mode).await;
+    disk.fail_once(ANY_THREAD);
+    send_large(&failed, 20_000)
+        .await
+        .expect_err("it isn't on disk");
+    // This makes the store's connections forget their cached pages.
+    let pool = failed.engine().pool();
+    let note = sqlx::query("INSERT INTO notes DEFAULT VALUES").execute(pool);
+    note.await.expect("inserted");
+    disk.evict_holes();
+    if is_closed {
+        failed.close().await;
+        pool.close().await;
+    }
+
+    let reopened = open(&disk.path(), Mode::Default).await;
+    order(&reopened).await.expect("committed");
+    assert_is_intact(&disk.cut(None, || ()).0.path(), 11);
+}
+
+#[tokio::test]
+async fn the_repair_waits_for_a_transaction_that_outlasts_the_store() {
+    let disk = Disk::new();
+    let failed = ten_orders(&disk, Mode::NormalPool).await;
+    let pool = failed.engine().pool();
+    disk.fail_once(ANY_THREAD);
+    order(&failed).await.expect_err("it isn't on disk");
+    let tx = pool.begin_with("BEGIN IMMEDIATE").await.expect("begun");
+    disk.evict_holes();
+    failed.close().await;
+    tx.rollback().await.expect("rolled back");
+    pool.close().await;
+    let repaired = async {
+        while try_number(&disk.path(), NEWEST_ORDER) != Ok(10) {
+            sleep(MOMENT).await;
+        }
+    };
+    timeout(30 * SECOND, repaired)
+        .await
+        .expect("it is repaired");
+    assert_is_intact(&disk.path(), 10);
+}
+
+/// Recovery would stop at the hole, and replay older pages over those that were copied from beyond it.
+#[rstest]
+#[tokio::test]
+async fn no_store_checkpoints_a_log_with_a_hole(#[values(Mode::Default, Mode::Normal)] mode: Mode) {
+    let disk = Disk::new();
+    let failed = ten_orders(&disk, Mode::Default).await;
+    let other = open(&disk.path(), mode).await;
+    end_log(&disk);
+    order(&failed).await.expect("committed");
+    disk.set_flush_time(MOMENT / 3);
+    disk.fail_once(ANY_THREAD);
+    let note = alkstore_sql::query("INSERT INTO notes DEFAULT VALUES").execute(&failed);
+    note.await.expect_err("it isn't on disk");
+    send_large(&other, 1_000_000).await.ok();
+    sleep(SECOND).await;
+    assert_is_intact(&disk.cut(None, || ()).0.path(), 11);
+}
+
+#[tokio::test]
+async fn a_stale_marker_is_harmless() {
+    let disk = Disk::new();
+    let mark = || std::fs::write(format!("{}-unflushed", disk.path()), "").expect("written");
+    mark();
+    let store = ten_orders(&disk, Mode::Default).await;
+    mark();
+    let reopened = open(&disk.path(), Mode::Default).await;
+    for store in [store.clone(), reopened] {
+        order(&store).await.expect("committed");
+    }
+    assert_is_intact(&disk.cut(None, || ()).0.path(), 12);
+}
