@@ -5,7 +5,7 @@
 //! commit. If it discards them, SQLite's index of the log points to garbage, which a checkpoint would
 //! copy into the database. So we make SQLite verify the log, and then write all of it again.
 //!
-//! Both closing and opening do this. In between, a marker file stops all stores' checkpoints, and fails the durable ones.
+//! Both closing and opening do this. In between, a marker file fails the other stores on the database.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, Write as _};
@@ -101,12 +101,12 @@ fn rewrite(log: &Path) -> io::Result<()> {
 /// Runs `work` under SQLite's write lock. The next connection that reads or checkpoints then rebuilds
 /// the index from the log's valid frames.
 ///
-/// The index has two copies of its header, which differ if a writer has crashed while updating them.
-/// See <https://sqlite.org/walformat.html>.
+/// We mark both copies of the index's header as uninitialized, which also keeps an open read from
+/// becoming a write. See <https://sqlite.org/walformat.html>.
 #[allow(unsafe_code, reason = "SQLite has no statement that starts a recovery")]
 fn with_invalid_index<T>(connection: &Connection, work: impl FnOnce() -> T) -> SqlResult<T> {
     const REGION_BYTES: i32 = 32_768;
-    const SECOND_IS_INIT: usize = 48 + 12;
+    const IS_INIT_OFFSETS: [usize; 2] = [12, 48 + 12];
     const WRITE_LOCK: i32 = 0;
     let check = |code| match code {
         ffi::SQLITE_OK => Ok(()),
@@ -136,7 +136,9 @@ fn with_invalid_index<T>(connection: &Connection, work: impl FnOnce() -> T) -> S
         };
         lock(ffi::SQLITE_SHM_LOCK)?;
         let result = work();
-        header.add(SECOND_IS_INIT).write_volatile(0);
+        for offset in IS_INIT_OFFSETS {
+            header.add(offset).write_volatile(0);
+        }
         lock(ffi::SQLITE_SHM_UNLOCK)?;
         Ok(result)
     }

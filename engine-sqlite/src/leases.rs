@@ -11,10 +11,14 @@ use alkstore::engine::{LeaseClock, locked};
 
 use crate::settings::Settings;
 
-/// A wait for the disk pauses the clock after this long, which is half of a heartbeat's shortest timeout.
+/// A wait for the disk pauses the clock after this long. Even the shortest lease survives less.
 const LONG_WAIT: Duration = Duration::from_millis(250);
-/// How long the pause outlasts the wait, so that the caller can renew its lease.
-const GRACE_PERIOD: Duration = Duration::from_millis(500);
+/// How long the pause outlasts the wait, so that the caller can renew its lease. It is longer than a
+/// transaction takes to pause the writer's clock.
+const GRACE_PERIOD: Duration = Duration::from_millis(750);
+/// The grace period while a transaction blocks that renewal. Without a limit, a series of long
+/// transactions would keep a crashed worker's leases alive.
+const BLOCKED_GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(crate) struct Leases {
@@ -70,7 +74,10 @@ impl Leases {
 
     fn waits(&self) -> MutexGuard<'_, FlushWaits> {
         let mut waits = locked(&self.flushes);
-        waits.ended.retain(|(_, end)| end.elapsed() < GRACE_PERIOD);
+        waits.ended.retain(|(_, end)| match end.elapsed() {
+            age if age < GRACE_PERIOD => true,
+            age => age < BLOCKED_GRACE_PERIOD && self.writer.is_paused(),
+        });
         waits
     }
 

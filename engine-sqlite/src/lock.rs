@@ -77,7 +77,7 @@ impl Locks for Sqlite {
                 .await
         };
         self.database()
-            .write_renewal("resuming a lock", resume)
+            .write_heartbeat("resuming a lock", resume)
             .await
     }
 

@@ -132,6 +132,18 @@ impl Queues for Sqlite {
             .await
     }
 
+    async fn try_extend_claims(
+        &self,
+        claims: &[ClaimId<'_>],
+        extend: i64,
+    ) -> Result<Results<Option<bool>>> {
+        let extend = async |conn: &mut Executor<'_>, now| {
+            lease::extend(conn, self.database().time(now), claims, extend).await
+        };
+        let extended = self.database().write_heartbeat("extending claims", extend);
+        Ok(extended.await?.into_iter().map(Some).collect())
+    }
+
     async fn refund_attempt(&self, claim: &ClaimId<'_>) -> Result<bool> {
         let refund = async |conn: &mut Executor<'_>, now| {
             let values = lease::claim_values(claim, self.database().time(now));

@@ -138,7 +138,45 @@ async fn no_store_checkpoints_a_log_with_a_hole(#[values(Mode::Default, Mode::No
     note.await.expect_err("it isn't on disk");
     send_large(&other, 1_000_000).await.ok();
     sleep(SECOND).await;
+    order(&other).await.expect_err("it has seen the marker");
     assert_is_intact(&disk.cut(None, || ()).0.path(), 11);
+}
+
+#[tokio::test]
+async fn a_read_from_before_the_repair_cannot_become_a_write() {
+    let disk = Disk::new();
+    let failed = ten_orders(&disk, Mode::NormalPool).await;
+    let pool = failed.engine().pool();
+    disk.fail_once(ANY_THREAD);
+    order(&failed).await.expect_err("it isn't on disk");
+    let mut tx = pool.begin().await.expect("begun");
+    let read = sqlx::query("SELECT * FROM notes").execute(&mut *tx).await;
+    read.expect("read");
+    disk.evict_holes();
+    failed.close().await;
+    let note = sqlx::query("INSERT INTO notes DEFAULT VALUES").execute(&mut *tx);
+    note.await.expect_err("its snapshot is stale");
+    tx.commit().await.expect("committed");
+    pool.close().await;
+    assert_is_intact(&disk.path(), 10);
+}
+
+#[tokio::test]
+async fn a_failed_checkpoint_is_final_with_normal_too() {
+    let disk = Disk::new();
+    let store = create(&disk, Mode::Normal).await;
+    disk.fail_once(ANY_THREAD);
+    send_large(&store, 1_000_000).await.expect("sent");
+    let fail = async {
+        while store.ping().await.is_ok() {
+            sleep(MOMENT).await;
+        }
+    };
+    timeout(30 * SECOND, fail).await.expect("calls fail");
+    assert!(order(&store).await.expect_err("it is refused").is_fatal());
+    disk.evict_holes();
+    store.close().await;
+    assert_eq!(number(&disk.path(), DAMAGE), 0);
 }
 
 #[tokio::test]

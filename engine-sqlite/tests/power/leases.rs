@@ -6,7 +6,7 @@ use std::time::Duration;
 use alkstore::worker::Failure;
 use alkstore::{Error, QueueOpts, SECOND, StopToken};
 use futures::FutureExt as _;
-use futures::future::join_all;
+use futures::future::{OptionFuture, join_all};
 use rstest::rstest;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{sleep, timeout};
@@ -63,8 +63,9 @@ async fn a_stall_of_ten_seconds_fails_no_call_and_repeats_no_job(
     assert_eq!(starts.try_recv().ok(), None, "the job ran again");
 }
 
+#[rstest]
 #[tokio::test]
-async fn a_last_attempt_that_is_claimed_during_a_stall_runs() {
+async fn a_last_attempt_that_is_claimed_during_a_stall_runs(#[values(false, true)] has_tx: bool) {
     let disk = Disk::new();
     let store = create(&disk, Mode::Default).await;
     let once = QueueOpts::default().lease(LEASE).max_attempts(1);
@@ -79,10 +80,14 @@ async fn a_last_attempt_that_is_claimed_during_a_stall_runs() {
     sleep(3 * MOMENT).await;
     let stall = disk.stall();
     // The claim commits during the send's flush, so it also has to wait for a second one.
-    let resume = sleep(2 * LEASE).map(|()| {
+    let resume = async {
+        sleep(2 * LEASE).await;
+        // This delays the job's first heartbeat.
+        let _tx = OptionFuture::from(has_tx.then(|| store.begin_tx())).await;
         disk.set_flush_time(5 * MOMENT);
         drop(stall);
-    });
+        sleep(LEASE).await;
+    };
     tokio::join!(jobs.job(&0).send(), resume).0.expect("sent");
     let ran = timeout(10 * LEASE, worker).await.expect("the job starts");
     assert_eq!(ran.expect("no panic").expect("it ran").done, 1);
@@ -144,9 +149,9 @@ async fn a_lock_is_lost_after_a_failed_flush() {
     assert_eq!(result.await.expect("it ran"), Some(true));
 }
 
-/// A renewal can wait for two flushes, which together take longer than is left of its lease.
+/// A renewal that waited for the disk would take longer than is left of its lease.
 #[tokio::test]
-async fn a_lock_is_kept_on_a_very_slow_disk() {
+async fn a_very_slow_disk_neither_costs_a_lock_nor_hides_its_loss() {
     let disk = Disk::new();
     let store = create(&disk, Mode::Default).await;
     let jobs = queue(&store, "q");
@@ -155,9 +160,15 @@ async fn a_lock_is_kept_on_a_very_slow_disk() {
         for _ in 0..6 {
             jobs.job(&0).send().await?;
         }
+        assert!(!lock.lost.is_cancelled());
+        let delete = alkstore_sql::query("DELETE FROM __alkstore_locks");
+        delete.execute(&store).await.expect("deleted");
+        for _ in 0..4 {
+            jobs.job(&0).send().await?;
+        }
         Ok::<_, Error>(lock.lost.is_cancelled())
     });
-    assert_eq!(lost.await.expect("it ran"), Some(false));
+    assert_eq!(lost.await.expect("it ran"), Some(true));
 }
 
 /// The process may exit as soon as `run` returns. The transaction delays the release.
