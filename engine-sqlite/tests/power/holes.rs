@@ -179,6 +179,24 @@ async fn a_failed_checkpoint_is_final_with_normal_too() {
     assert_eq!(number(&disk.path(), DAMAGE), 0);
 }
 
+#[rstest]
+#[tokio::test]
+async fn a_store_that_only_renews_a_lock_notices_the_hole(
+    #[values(Mode::Default, Mode::Normal)] mode: Mode,
+) {
+    let disk = Disk::new();
+    let failed = create(&disk, Mode::Default).await;
+    let other = open(&disk.path(), mode).await;
+    let lost = other.run_locked("books", SECOND, async |lock| {
+        disk.fail_once(ANY_THREAD);
+        order(&failed).await.expect_err("it isn't on disk");
+        Ok::<_, alkstore::Error>(timeout(30 * SECOND, lock.lost.cancelled()).await.is_ok())
+    });
+    assert_eq!(lost.await.expect("it ran"), Some(true));
+    let read = other.stream("s").expect("a stream").get_offset("c").await;
+    assert!(read.expect_err("reads fail too").is_fatal());
+}
+
 #[tokio::test]
 async fn a_stale_marker_is_harmless() {
     let disk = Disk::new();
