@@ -49,13 +49,15 @@ impl StatisticsCheck {
     }
 
     /// Deletes any statistics if a check is due. A failure, such as a busy database, doesn't
-    /// concern the caller's operation, and the next check tries again. So does the first commit of
-    /// a new log, which would wait for the disk.
+    /// concern the caller's operation, and the next check tries again.
     pub(crate) fn before_write(&self, guard: &WriterGuard, flusher: &Flusher) {
-        if self.is_due()
-            && !flusher.is_log_at_start()
-            && let Some(connection) = &mut guard.writer().connection
-        {
+        if !self.is_due() {
+            return;
+        }
+        if flusher.is_log_at_start() {
+            // The first commit of a new log would wait for the disk, so leave this to the next write.
+            self.make_due();
+        } else if let Some(connection) = &mut guard.writer().connection {
             delete(connection).ok();
         }
     }

@@ -58,20 +58,20 @@ async fn find_fault(
     connection: &mut SqliteConnection,
     is_durable: bool,
 ) -> SqlResult<Option<&'static str>> {
-    let synchronous: i64 = sqlx::query_scalar("PRAGMA synchronous")
-        .fetch_one(&mut *connection)
-        .await?;
-    if is_durable && synchronous == 0 {
-        let reason = "with `synchronous=OFF`, its checkpoints can lose acknowledged commits in a power \
-             failure: use NORMAL or FULL, or accept the risk with `Synchronous::Normal`";
-        return Ok(Some(reason));
-    }
     let mode: String = sqlx::query_scalar("PRAGMA locking_mode")
         .fetch_one(&mut *connection)
         .await?;
     if mode == "exclusive" {
         let reason = "its connections lock the database exclusively: the locking mode of the pool \
                       must be normal";
+        return Ok(Some(reason));
+    }
+    let synchronous: i64 = sqlx::query_scalar("PRAGMA synchronous")
+        .fetch_one(&mut *connection)
+        .await?;
+    if is_durable && synchronous == 0 {
+        let reason = "with `synchronous=OFF`, its checkpoints can lose acknowledged commits in a power \
+             failure: use NORMAL or FULL, or accept the risk with `Synchronous::Normal`";
         return Ok(Some(reason));
     }
     let tables = "SELECT count(*) FROM sqlite_schema WHERE name = '__alkstore_last_job'";

@@ -13,7 +13,7 @@ use crate::support::Files;
 const THREADS: usize = 6;
 const ROUNDS: usize = 200;
 
-fn poll_until_ready<T>(future: impl Future<Output = T>) -> T {
+pub(crate) fn poll_until_ready<T>(future: impl Future<Output = T>) -> T {
     let mut future = std::pin::pin!(future);
     loop {
         match future
