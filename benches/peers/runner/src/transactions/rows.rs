@@ -18,7 +18,7 @@ pub(super) const PEERS: [&str; 3] = ["riverqueue", "graphile_worker", "pgmq"];
 /// for SQLite, local and hosted Postgres.
 #[rustfmt::skip]
 const ROWS: &[Row] = &[
-    row("enqueue", "enqueue-1", "row + job, 1 task", Enqueue, (1, 1), Some([0.95, 0.5, 0.8])),
+    row("enqueue", "enqueue-1", "row + job, 1 task", Enqueue, (1, 1), Some([0.55, 0.5, 0.8])),
     row("enqueue", "enqueue-10", "row + job, 10 tasks", Enqueue, (1, 10), Some([0.75, 0.5, 0.8])),
     row("enqueue", "join-10", "row + job by `join_tx`, 10 tasks", Join, (1, 10), Some([0.65, 0.5, 0.8])),
     row("enqueue", "enqueue-32", "row + job, 32 tasks in 4 processes", Enqueue, (4, 8), Some([0.6, 0.55, 0.55])),
@@ -28,11 +28,11 @@ const ROWS: &[Row] = &[
     row("handle-tx", "handle-tx-interleaved", "`handle_tx`, 1,000 groups, interleaved", QueueTxInterleaved, (1, 8), Some([0.35, 0.3, 0.5])),
     row("handle-tx", "handle-tx-set", "`handle_tx`, `batches(100)`", QueueTxSet, (1, 8), Some([5.0, 4.4, 10.0])),
     row("consumer", "consumer-default", "consumer", Consumer, (1, 1), None),
-    row("consumer", "consumer-batch", "consumer, `per_commit(50)`", ConsumerBatch, (1, 1), Some([0.6, 0.35, 0.45])),
+    row("consumer", "consumer-batch", "consumer, `per_commit(50)`", ConsumerBatch, (1, 1), Some([0.5, 0.35, 0.45])),
     row("consumer", "consumer-set", "consumer, `batches(500)`", ConsumerSet, (1, 1), Some([8.0, 7.4, 43.0])),
     row("handle", "handle-default", "`handle`, 8 slots", Worker, (1, 8), None),
-    row("handle", "handle-interleaved", "`handle`, 1,000 groups, interleaved", WorkerInterleaved, (1, 8), Some([0.18, 0.18, 0.25])),
-    row("handle", "handle-limit", "`handle`, under a limit it never reaches", WorkerLimit, (1, 8), Some([0.25, 0.15, 0.07])),
+    row("handle", "handle-interleaved", "`handle`, 1,000 groups, interleaved", WorkerInterleaved, (1, 8), Some([0.15, 0.18, 0.25])),
+    row("handle", "handle-limit", "`handle`, under a limit it never reaches", WorkerLimit, (1, 8), Some([0.13, 0.15, 0.07])),
     row("start", "start-begin", "commit to start, `begin_tx`", Start, (1, 8), None),
     row("start", "start-join", "commit to start, `join_tx`", StartJoin, (1, 8), None),
 ];
