@@ -35,6 +35,8 @@ pub(super) async fn a_batch_waits_until_it_is_full_or_its_time_is_up<H: Harness>
     assert_eq!(calls.first(h, 1).await, [[1, 2, 3]]);
     let attempts = async || queue.get_job(last).await.unwrap().unwrap().attempts;
     eventually(h, async || (attempts().await == 1).then_some(())).await;
+    // The worker may not have the claim's reply yet, and wouldn't count a job that it never got.
+    never(h, calls.first(h, 2)).await;
     let released = running.stop(h).await.released;
     // A claim that is in flight at shutdown can take the released job, which is then released again.
     let job = queue.get_job(last).await.unwrap().unwrap();
