@@ -4,6 +4,7 @@ mod attempts;
 mod backlog;
 mod blocked_batches;
 mod cancellation;
+mod causes;
 mod cleanup;
 mod consumer;
 mod crashes;
@@ -56,6 +57,7 @@ use attempts::*;
 use backlog::*;
 use blocked_batches::*;
 use cancellation::*;
+use causes::*;
 use cleanup::*;
 use consumer::*;
 use crashes::*;
@@ -147,6 +149,9 @@ alkstore_macros::cases! {
     #[cover] retry_after_delays_jobs_and_events,
     retry_after_delays_only_the_throttled_job_of_a_batch,
     #[needs(Runs)] retry_after_delays_every_kind_of_step,
+    #[cover] an_error_keeps_each_cause_once,
+    #[cover] a_wrapped_failure_keeps_its_effect,
+    #[needs(Runs)] a_wrapped_failure_in_a_step_rolls_a_saga_back,
     #[cover] retry_for_is_stored_as_attempts,
     #[cover] retry_options_that_only_the_worker_has_cause_one_warning,
     #[cover] #[needs(Policies)] a_backlog_keeps_its_limit_and_order_across_instances,
