@@ -29,6 +29,7 @@ alkstore_macros::cases! {
     tokens_grow_across_a_restart,
     a_paused_holder_has_a_lower_token_than_the_next,
     #[cover] a_transaction_can_rely_on_a_lock,
+    #[needs(Runs)] a_handler_cannot_commit_after_losing_its_lock,
     #[cover] an_asserted_lock_keeps_its_owner_until_the_commit,
     a_transaction_sees_that_its_lock_was_taken_over,
     a_lease_starts_after_waiting_for_an_asserted_lock,

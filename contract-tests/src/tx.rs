@@ -68,6 +68,7 @@ alkstore_macros::cases! {
     an_ack_of_a_lapsed_claim_is_refused,
     an_ack_after_a_later_claim_is_refused,
     a_claim_can_be_acked_once,
+    #[needs(Savepoints)] a_refused_ack_ends_with_its_savepoint,
     #[cover] a_write_beside_an_open_transaction_does_not_hang,
     a_read_beside_an_open_transaction_returns_at_once,
     two_transactions_in_one_task_do_not_deadlock,

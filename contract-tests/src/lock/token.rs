@@ -1,5 +1,9 @@
+use alkstore::worker::Failure;
+use alkstore::{QueueOpts, Tx};
+
 use super::*;
 use crate::Harness;
+use crate::support::count_rows;
 
 /// `renew` and `release` affect their own acquisition only, even if the same owner holds the lock
 /// again.
@@ -117,7 +121,13 @@ pub(super) async fn a_transaction_can_rely_on_a_lock<H: Harness>(h: &H) {
         let mut tx = store.begin_tx().await.unwrap();
         let holds = tx.assert_lock(lock).await.unwrap();
         assert_eq!(tx.assert_lock(lock).await.unwrap(), holds);
-        tx.commit().await.unwrap();
+        let rows = H::count_rows(tx.connection()).await.unwrap();
+        let key = rows.to_string();
+        H::insert_row(tx.connection(), &key).await.unwrap();
+        let refusal = tx.commit().await.err();
+        assert_eq!(refusal.is_none(), holds, "only the owner may commit");
+        assert!(!refusal.is_some_and(|error| error.is_transient()));
+        assert_eq!(count_rows::<H>(&store).await, rows + i64::from(holds));
         holds
     };
     let first = held(&store, "a", 10).await;
@@ -134,4 +144,39 @@ pub(super) async fn a_transaction_can_rely_on_a_lock<H: Harness>(h: &H) {
     let same = held(&store, "b", 10).await;
     assert!(second.release().await.unwrap());
     assert!(!check(&same).await, "it was released");
+}
+
+/// The worker commits these transactions, so a handler that ignores `false` must fail instead.
+// Guarantees: L6
+pub(super) async fn a_handler_cannot_commit_after_losing_its_lock<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let lock = std::sync::Arc::new(held(&store, "a", 60).await);
+    assert!(held(&store, "a", 60).await.release().await.unwrap());
+    let write = async move |tx: &mut Tx<H::Engine>| {
+        tx.assert_lock(&lock).await?;
+        H::insert_row(tx.connection(), "guarded").await?;
+        Ok::<_, Failure>(())
+    };
+    let [plain, steps] =
+        ["plain", "steps"].map(|name| store.queue(name, QueueOpts::default()).unwrap().typed());
+    let events = store.stream("events").unwrap().typed();
+    plain.job(&()).send().await.unwrap();
+    steps.job(&()).send().await.unwrap();
+    events.event(&()).send().await.unwrap();
+    let (in_job, in_consumer) = (write.clone(), write.clone());
+    let worker = (store.worker("w", ()))
+        .handle_tx(plain.slots(1), async move |tx, _, ()| in_job(tx).await)
+        .handle_tx(events.consumer("c"), async move |tx, _, ()| {
+            in_consumer(tx).await
+        })
+        .handle(steps.slots(1), async move |run, ()| {
+            run.step_tx("write", write).await
+        });
+    let drained = worker.drain_now().await.unwrap();
+    assert_eq!(count_rows::<H>(&store).await, 0);
+    for name in ["plain", "events", "steps"] {
+        let failed = drained.failures.iter().find(|failed| failed.queue == name);
+        let error = &failed.expect(name).error;
+        assert!(error.contains("`assert_lock` returned `false`"), "{error}");
+    }
 }

@@ -1,9 +1,9 @@
 //! Acks in a transaction.
 
-use alkstore::{EnqueueOpts, QueueOpts};
+use alkstore::{EnqueueOpts, Error, QueueOpts};
 
 use crate::Harness;
-use crate::support::{count_rows, find_job};
+use crate::support::{count_rows, error_of, find_job};
 
 /// The business writes of a job and its ack commit together.
 // Guarantees: X6
@@ -65,7 +65,9 @@ pub(super) async fn an_ack_of_a_lapsed_claim_is_refused<H: Harness>(h: &H) {
     h.advance(101);
     let mut tx = store.begin_tx().await.unwrap();
     assert!(!tx.ack_tx(&job).await.unwrap(), "the claim has lapsed");
-    tx.commit().await.unwrap();
+    H::insert_row(tx.connection(), "effect").await.unwrap();
+    assert!(!error_of(tx.commit().await).is_transient());
+    assert_eq!(count_rows::<H>(&store).await, 0);
     assert_eq!(find_job(&store, "queue", id).await, before);
 }
 
@@ -81,6 +83,8 @@ pub(super) async fn an_ack_after_a_later_claim_is_refused<H: Harness>(h: &H) {
     assert_eq!((second.id, second.attempts), (id, 2));
     let mut tx = store.begin_tx().await.unwrap();
     assert!(!tx.ack_tx(&first).await.unwrap());
+    tx.rollback().await.unwrap();
+    let mut tx = store.begin_tx().await.unwrap();
     assert!(tx.ack_tx(&second).await.unwrap());
     tx.commit().await.unwrap();
     assert_eq!(find_job(&store, "queue", id).await, None);
@@ -98,11 +102,36 @@ pub(super) async fn a_claim_can_be_acked_once<H: Harness>(h: &H) {
     assert!(tx.ack_tx(&jobs[0]).await.unwrap());
     assert!(!tx.ack_tx(&jobs[0]).await.unwrap());
     assert!(!tx.ack_tx(&jobs[1]).await.unwrap());
-    tx.commit().await.unwrap();
-    assert!(
-        !store
-            .with_tx(async |tx| tx.ack_tx(&jobs[0]).await)
-            .await
-            .unwrap()
-    );
+    tx.rollback().await.unwrap();
+    let ack = || store.with_tx(async |tx| tx.ack_tx(&jobs[0]).await);
+    assert!(ack().await.unwrap());
+    assert!(!error_of(ack().await).is_transient());
+}
+
+/// Rolling back to a savepoint undoes the writes that a refused ack guards, so the rest may commit.
+// Guarantees: X6
+pub(super) async fn a_refused_ack_ends_with_its_savepoint<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let queue = store.queue("queue", QueueOpts::default()).unwrap();
+    let id = queue.enqueue(&1, EnqueueOpts::default()).await.unwrap();
+    let job = queue.claim_one("worker").await.unwrap().unwrap();
+    assert!(queue.cancel(id).await.unwrap());
+    for (is_refused_earlier, rolls_back) in [(false, false), (true, true), (false, true)] {
+        let mut tx = store.begin_tx().await.unwrap();
+        H::insert_row(tx.connection(), "outside").await.unwrap();
+        if is_refused_earlier {
+            assert!(!tx.ack_tx(&job).await.unwrap());
+        }
+        let ended = tx.savepoint(async |tx| {
+            assert!(!tx.ack_tx(&job).await?);
+            match rolls_back {
+                true => Err(Error::Closed),
+                false => Ok(()),
+            }
+        });
+        assert_eq!(ended.await.is_err(), rolls_back);
+        let commits = rolls_back && !is_refused_earlier;
+        assert_eq!(tx.commit().await.is_ok(), commits);
+        assert_eq!(count_rows::<H>(&store).await, i64::from(commits));
+    }
 }
