@@ -26,6 +26,7 @@ alkstore_macros::cases! {
     payloads_keep_their_key_order,
     #[cover] payloads_read_back_as_their_type,
     #[cover] floats_read_back_with_the_same_bits,
+    #[cover] nan_and_infinity_are_refused,
     reading_a_payload_as_another_type_is_a_codec_error,
     payloads_with_127_levels_read_back,
     payloads_with_128_levels_are_refused,
@@ -287,7 +288,7 @@ async fn reading_a_payload_as_another_type_is_a_codec_error<H: Harness>(h: &H) {
     assert_eq!(job.payload_as::<i64>().unwrap(), i64::MAX);
 }
 
-/// A float is decoded to the bits that were encoded. NaN and infinity are stored as `null`.
+/// A float is decoded to the bits that were encoded.
 // Guarantees: P6
 async fn floats_read_back_with_the_same_bits<H: Harness>(h: &H) {
     let store = h.open().await;
@@ -303,24 +304,32 @@ async fn floats_read_back_with_the_same_bits<H: Harness>(h: &H) {
     let events = read_all(&store, "s").await;
     assert_eq!(events[0].payload_as::<Vec<f64>>().unwrap(), prices);
 
-    let edges = [
-        -0.0,
-        5e-324,
-        f64::MAX,
-        f64::NAN,
-        f64::INFINITY,
-        f64::NEG_INFINITY,
-    ];
-    store
-        .stream("edges")
-        .unwrap()
-        .publish(&edges)
-        .await
-        .unwrap();
-    let read: [Option<f64>; 6] = read_all(&store, "edges").await[0].payload_as().unwrap();
-    assert_eq!(
-        read.map(|float| float.map(f64::to_bits)),
-        edges.map(|float| float.is_finite().then(|| float.to_bits())),
-        "{edges:?} was read back as {read:?}"
-    );
+    let edges = [-0.0, 5e-324, f64::MAX];
+    let stream = store.stream("edges").unwrap();
+    stream.publish(&edges).await.unwrap();
+    let read: [f64; 3] = read_all(&store, "edges").await[0].payload_as().unwrap();
+    assert_eq!(read.map(f64::to_bits), edges.map(f64::to_bits));
+}
+
+/// JSON has no such numbers. Stored as `null`, one would block every consumer that expects a float.
+// Guarantees: P6
+async fn nan_and_infinity_are_refused<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let stream = store.stream("s").unwrap();
+    let queue = store.queue("q", QueueOpts::default()).unwrap();
+    for float in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY] {
+        let reading = BTreeMap::from([("ratios", [None, Some(float)])]);
+        let floats = queue.clone().typed::<f64>();
+        let errors = [
+            stream.publish(&reading).await.err(),
+            queue.enqueue(&reading, EnqueueOpts::default()).await.err(),
+            floats.each(&[1.0, float]).send().await.err(),
+            store.notify("c", &reading).await.err(),
+        ];
+        for error in errors {
+            assert!(matches!(error, Some(Error::Codec(_))), "{error:?}");
+        }
+    }
+    assert_eq!(read_all(&store, "s").await, []);
+    assert!(queue.claim_one("w").await.unwrap().is_none());
 }
