@@ -189,6 +189,7 @@ alkstore_macros::cases! {
     #[cover] a_worker_is_drained_through_time,
     a_drain_tries_a_failing_event_once,
     a_drain_lists_its_failures,
+    a_drain_returns_a_handlers_panic,
     a_drain_refuses_a_clock_of_another_store,
     a_drain_finds_each_kind_of_job_in_an_empty_queue,
     a_drain_keeps_its_claims,

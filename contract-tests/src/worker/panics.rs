@@ -63,3 +63,40 @@ pub(super) async fn a_panic_of_a_payload_fails_one_job_of_a_batch<H: Harness>(h:
     });
     assert_last_panicked(h, &jobs_with_long_backoff(&store), worker).await;
 }
+
+/// A failed assertion must fail the test, even if the worker recovers from it.
+// Guarantees: K8
+pub(super) async fn a_drain_returns_a_handlers_panic<H: Harness>(h: &H) {
+    let store = h.open().await;
+    for how in ["job", "batch", "event", "wrapped"] {
+        let queue = store.queue(how, QueueOpts::default()).unwrap().typed();
+        let events = store.stream(how).unwrap().typed::<i64>();
+        put(&queue, [1, 2]).await;
+        events.event(&2).send().await.unwrap();
+        let check = async |number: i64| {
+            assert_ne!(number, 2, "two");
+            Ok(Done)
+        };
+        let worker = store.worker("w", ());
+        let worker = match how {
+            // The jobs succeed when they are rerun alone.
+            "batch" => worker.handle(queue.batches(2), async |_, numbers| {
+                assert_ne!(numbers.len(), 2, "two");
+                Ok(Done)
+            }),
+            "event" => worker.handle(events.consumer("c"), move |_, number| check(number)),
+            _ => worker.handle(queue.slots(1), move |_, number| check(number)),
+        };
+        let worker = match how {
+            "wrapped" => worker.around(async |_, attempt| attempt.await.or(Ok(Outcome::Done))),
+            _ => worker,
+        };
+        let error = worker.drain_now().await.expect_err(how).to_string();
+        let is_panic = error.starts_with("a handler panicked") && error.contains("two");
+        assert!(is_panic, "{how}: {error}");
+        if how != "event" {
+            let later = worker.drain_now().await.unwrap();
+            assert_eq!(later.done, 0, "the first drain must finish its work");
+        }
+    }
+}
