@@ -402,7 +402,7 @@ impl fmt::Display for Quoted<'_> {
 }
 
 /// Text with escaped control characters.
-struct Escaped<'a>(&'a str);
+pub(crate) struct Escaped<'a>(pub(crate) &'a str);
 
 impl fmt::Display for Escaped<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -33,7 +33,7 @@ pub(crate) fn panic_text(panic: Box<dyn Any + Send>) -> String {
 }
 
 /// Drops an application value, catching any panic from its `Drop`.
-fn drop_quietly<T>(value: T) {
+pub(crate) fn drop_quietly<T>(value: T) {
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| drop(value))) {
         // Leak the panic payload, because dropping it could panic again.
         std::mem::forget(panic);

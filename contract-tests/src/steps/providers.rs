@@ -3,7 +3,7 @@
 use super::*;
 
 fn through_box(failure: Failure) -> Failure {
-    Failure::with_causes(Box::<dyn std::error::Error + Send + Sync>::from(failure))
+    Box::<dyn std::error::Error + Send + Sync>::from(failure).into()
 }
 
 /// The provider answers three calls an hour.
@@ -40,7 +40,8 @@ pub(super) async fn a_throttled_branch_keeps_its_place_on_replay<H: Harness>(h: 
     runs.send(0).await;
     let worker = runs.worker(async |run, _, log| {
         let branches = [("a", DAY), ("b", HOUR), ("c", HOUR)].map(async |(name, delay)| {
-            let call = async || Err::<(), _>(Failure::retry_after(delay, log.add(name)));
+            let call =
+                async || Err::<(), _>(Failure::retry_after(delay, log.add(name).to_string()));
             run.try_step(name, HOURLY, call).await
         });
         run.all_of(2, branches).await.map(drop)

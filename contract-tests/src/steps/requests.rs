@@ -258,8 +258,8 @@ pub(super) async fn a_cancellation_survives_another_error_type<H: Harness>(h: &H
         };
         Err(match way {
             0 => String::from(failure).into(),
-            1 => Boxed::from(failure).into(),
-            _ => Failure::with_causes(Boxed::from(failure)),
+            1 => std::io::Error::other(failure).into(),
+            _ => Boxed::from(failure).into(),
         })
     });
     let ids = runs.queue.each(&[0, 1, 2]).send().await.unwrap();

@@ -1,18 +1,32 @@
 //! The error type that handlers return.
 
+use std::error::Error;
 use std::fmt::{self, Display};
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use futures::FutureExt as _;
 
+use crate::error::Escaped;
 use crate::user_code;
 
-/// The error that a handler returns. Any error converts into it, so `?` works in handlers.
+/// The error that a handler returns. Strings and errors convert into it, so `?` works in handlers.
 ///
-/// The job is retried with backoff, and the error's `{:#}` output is stored as its last error. For
-/// alkstore, anyhow and eyre errors, that output includes the chain of causes. Use
-/// [`Failure::with_causes`] to include the causes of other errors.
+/// The job is retried with backoff, and the error's message and causes are stored as its last error.
+/// If the error is a boxed `Failure`, or has one among its sources, it keeps that failure's effect:
+/// its delay, or being permanent, "not yet" or a cancellation.
+///
+/// ```
+/// # use alkstore::worker::Failure;
+/// #[derive(Debug, thiserror::Error)]
+/// #[error("sending failed")]
+/// struct NotSent(#[source] std::io::Error);
+///
+/// let failure = Failure::from(NotSent(std::io::Error::other("no route")));
+/// assert_eq!(failure.message(), "sending failed: no route");
+/// ```
+///
+/// An error must be `Send` and `Sync`. Convert any other with `to_string`.
 ///
 /// The blanket conversion prevents `Failure` from implementing `Error` or `Display`. To print the
 /// message, format a `&Failure` or use `Debug`. It also converts into a `String` or a boxed error.
@@ -80,43 +94,48 @@ enum Kind {
 }
 
 impl Failure {
-    /// Creates a failure from an error and its chain of sources.
-    ///
-    /// If the error is a boxed `Failure`, or wraps one as a source, the result keeps its delay, and is still
-    /// permanent, "not yet" or a cancellation. `?` alone only keeps the text.
+    /// Converts an error as `?` does. Use it to register a function that returns its own error type.
     ///
     /// ```
-    /// # use alkstore::worker::{Done, Failure};
-    /// #[derive(Debug, thiserror::Error)]
-    /// #[error("sending failed")]
-    /// struct NotSent(#[source] std::io::Error);
+    /// # use alkstore::worker::{Failure, Worker};
+    /// # use alkstore::{Engine, TypedQueue};
+    /// async fn print(path: String) -> std::io::Result<()> { Ok(()) }
     ///
-    /// let sent: Result<(), _> = Err(NotSent(std::io::Error::other("no route")));
-    /// let failure = sent.map_err(Failure::with_causes).unwrap_err();
-    /// assert_eq!(failure.message(), "sending failed: no route");
+    /// # fn example<E: Engine>(worker: Worker<E, ()>, paths: TypedQueue<E, String>) -> Worker<E, ()> {
+    /// worker.handle(paths.slots(1), async |_, path| print(path).await.map_err(Failure::with_causes))
+    /// # }
     /// ```
-    pub fn with_causes<'e>(
-        error: impl Into<Box<dyn std::error::Error + Send + Sync + 'e>>,
-    ) -> Self {
+    pub fn with_causes<'e>(error: impl Into<Box<dyn Error + Send + Sync + 'e>>) -> Self {
         let error = error.into();
-        let mut text = user_code::error_text(&error);
+        let failure = Self::describe(&*error);
+        user_code::drop_quietly(error);
+        failure
+    }
+
+    fn describe(error: &dyn Error) -> Self {
+        let mut text = user_code::error_text(error);
         let (mut kind, mut after) = (Kind::Ordinary, Duration::ZERO);
         // Bounded, in case the chain of sources has a cycle.
-        for cause in std::iter::successors(error.source(), |cause| cause.source()).take(32) {
+        for cause in std::iter::successors(error.source(), |&cause| cause.source()).take(32) {
             if let Some(mark) = cause.downcast_ref::<Mark>() {
                 Mark(kind, after) = *mark;
+                // An error that prints its own chain has printed the mark too.
+                if let Some(rest) = text.strip_suffix(&format!(": {mark}")) {
+                    text.truncate(rest.len());
+                }
                 break;
             }
-            let cause = user_code::error_text(cause);
-            // Many errors repeat the text of their source.
-            if !text.ends_with(&cause) {
+            // Without `#`, so that the cause doesn't append its own causes.
+            let cause = user_code::error_text(format_args!("{cause}"));
+            // Many errors print their causes themselves. Ours also escape them.
+            if !text.contains(&cause) && !text.contains(&Escaped(&cause).to_string()) {
                 text = format!("{text}: {cause}");
             }
         }
         Self {
+            error: text,
             kind,
             after,
-            ..text.into()
         }
     }
 
@@ -141,7 +160,6 @@ impl Failure {
     /// Unlike [`Outcome::Retry`](super::Outcome::Retry), it never shortens the backoff, so retries
     /// last at least as long as [`retry_for`](crate::QueueOpts::retry_for) says. Return it from a job's or
     /// consumer's handler, or from a step's body. Jobs and steps round the delay up to whole seconds.
-    /// To keep the delay through a boxed error, convert that back with [`Failure::with_causes`].
     ///
     /// As with any failure, the jobs of a batch or shared transaction are first rerun alone, without a
     /// delay. To avoid that in a batch, return one result per job. A consumer keeps its delay in memory,
@@ -207,7 +225,6 @@ impl Failure {
     ///
     /// This uses a try like any other error, but isn't logged, counted as a failure or added to the job's
     /// error history. So normal polling doesn't look like an outage. Anywhere else, it is an ordinary error.
-    /// If it passes through a boxed error, convert that back with [`Failure::with_causes`].
     ///
     /// ```
     /// # use alkstore::worker::{Attempt, Failure, StepRetry};
@@ -259,7 +276,8 @@ impl Failure {
     /// Returns `true` if a wait failed because of
     /// [`Workflow::request_cancel`](crate::Workflow::request_cancel).
     ///
-    /// After cleaning up, return the error unchanged to end the workflow as cancelled.
+    /// After cleaning up, return the error to end the workflow as cancelled. Added context doesn't
+    /// change that, so if the clean-up fails, return its error instead.
     ///
     /// ```
     /// # use alkstore::worker::{Attempt, Failure};
@@ -276,7 +294,7 @@ impl Failure {
         self.kind == Kind::Cancelled
     }
 
-    /// Returns whether this is `cancellation`, possibly after a trip through another error type. An error
+    /// Returns whether this is `cancellation`, possibly after a trip through another error type. A string
     /// that adds to its text may be about a failed clean-up.
     pub(crate) fn passes_on(&self, cancellation: &Self) -> bool {
         // anyhow prints the source of a `Boxed` too.
@@ -307,13 +325,17 @@ impl Failure {
     }
 }
 
-impl<X: Display> From<X> for Failure {
+// A `Failure` converts into the box too. The `Display` bound excludes it, which keeps this from
+// overlapping with `From<T> for T`.
+impl<'e, X: Display + Into<Box<dyn Error + Send + Sync + 'e>>> From<X> for Failure {
     fn from(error: X) -> Self {
-        Self {
-            error: user_code::error_text(error),
-            kind: Kind::Ordinary,
-            after: Duration::ZERO,
-        }
+        Self::with_causes(error)
+    }
+}
+
+impl From<&Self> for Failure {
+    fn from(failure: &Self) -> Self {
+        failure.clone()
     }
 }
 
@@ -335,7 +357,7 @@ impl From<Failure> for String {
     }
 }
 
-impl From<Failure> for Box<dyn std::error::Error + Send + Sync> {
+impl From<Failure> for Box<dyn Error + Send + Sync> {
     fn from(Failure { error, kind, after }: Failure) -> Self {
         match kind {
             Kind::Ordinary if after.is_zero() => error.into(),
@@ -348,9 +370,9 @@ impl From<Failure> for Box<dyn std::error::Error + Send + Sync> {
     }
 }
 
-impl From<Failure> for Box<dyn std::error::Error> {
+impl From<Failure> for Box<dyn Error> {
     fn from(failure: Failure) -> Self {
-        Box::<dyn std::error::Error + Send + Sync>::from(failure)
+        Box::<dyn Error + Send + Sync>::from(failure)
     }
 }
 

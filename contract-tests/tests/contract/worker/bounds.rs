@@ -100,7 +100,7 @@ async fn a_consumer_keeps_its_retry_delay_in_memory() {
         let (stop, run) = start(worker.handle(events.consumer("c"), async |_, _| {
             let boxed: Box<dyn std::error::Error + Send + Sync> =
                 Failure::retry_after(HOUR, "429").into();
-            Err::<Done, _>(Failure::with_causes(boxed))
+            Err::<Done, _>(boxed.into())
         }));
         sleep(MINUTE).await;
         stop.cancel();

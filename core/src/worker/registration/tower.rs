@@ -1,6 +1,5 @@
 //! Using tower services as handlers.
 
-use std::fmt::Display;
 use std::future::poll_fn;
 
 use futures::future::BoxFuture;
@@ -52,14 +51,16 @@ where
     T: Send + 'static,
     V: Service<(Attempt<S>, T)> + Clone + Send + Sync + 'static,
     V::Response: Into<Outcome> + Send,
-    V::Error: Display + Send,
+    V::Error: Into<Failure> + Send,
     V::Future: Send + 'static,
 {
     move |attempt, payload| {
         let mut service = service.clone();
         Box::pin(async move {
-            poll_fn(|cx| service.poll_ready(cx)).await?;
-            Ok(service.call((attempt, payload)).await?)
+            poll_fn(|cx| service.poll_ready(cx))
+                .await
+                .map_err(Into::into)?;
+            service.call((attempt, payload)).await.map_err(Into::into)
         })
     }
 }

@@ -28,8 +28,8 @@ enum Reply {
 
 impl Crm {
     async fn sync(&self, contact: u64) -> Result<Reply, Failure> {
-        self.calls.lock()?.push(contact);
-        Ok(self.replies.lock()?.pop().unwrap_or(Reply::Accepted))
+        self.calls.lock().expect("no panic").push(contact);
+        Ok(self.replies.lock().expect("no panic").pop().unwrap_or(Reply::Accepted))
     }
 }
 
@@ -83,7 +83,7 @@ async fn a_cooldown_holds_across_instances_and_ends_by_itself(
     let crm = Crm::default();
     let retry_after = 10 * MINUTE;
     crm.replies
-        .lock()?
+        .lock().expect("no panic")
         .push(Reply::TooManyRequests { retry_after });
     let instance = async || {
         let store = db.open().await?;
@@ -110,7 +110,7 @@ async fn a_cooldown_holds_across_instances_and_ends_by_itself(
         .drain_for(db.clock(), retry_after - SECOND)
         .await?
         .into_result()?;
-    assert_eq!(*crm.calls.lock()?, [1]);
+    assert_eq!(*crm.calls.lock().expect("no panic"), [1]);
     let summary = worker
         .drain_for(db.clock(), retry_after)
         .await?

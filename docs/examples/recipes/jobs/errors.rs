@@ -66,7 +66,7 @@ async fn each_failed_attempt_is_reported_once(db: TestDb) -> Result<(), Failure>
     ] {
         let id = mail.job(&kind.to_owned()).send().await?;
         assert_eq!(worker.drain_now().await?.failures.len(), count, "{kind}");
-        let reports = std::mem::take(&mut *tracker.0.lock()?);
+        let reports = std::mem::take(&mut *tracker.0.lock().expect("no panic"));
         assert_eq!(reports.len(), count, "{kind}");
         for report in reports {
             assert!(

@@ -14,7 +14,7 @@ struct App(Arc<Mutex<Vec<String>>>);
 
 impl App {
     async fn send_report(&self, day: Date) -> Result<(), Failure> {
-        self.0.lock()?.push(day.to_string());
+        self.0.lock().expect("no panic").push(day.to_string());
         Ok(())
     }
 }
@@ -58,13 +58,13 @@ async fn reports_stay_two_weeks_apart(db: TestDb) -> Result<(), Failure> {
         .drain_for(db.clock(), 28 * DAY)
         .await?
         .into_result()?;
-    assert_eq!(*app.0.lock()?, ["2099-12-14", "2099-12-28"]);
+    assert_eq!(*app.0.lock().expect("no panic"), ["2099-12-14", "2099-12-28"]);
 
     // The service is down for a report's tick, and for the next one.
     db.clock().advance(14 * DAY);
     worker.drain_now().await?.into_result()?;
     store.run_schedule("report").await?;
     worker.drain_now().await?.into_result()?;
-    assert_eq!(app.0.lock()?[2..], ["2100-01-11", "2100-01-19"]);
+    assert_eq!(app.0.lock().expect("no panic")[2..], ["2100-01-11", "2100-01-19"]);
     Ok(())
 }

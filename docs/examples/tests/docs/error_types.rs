@@ -54,7 +54,7 @@ async fn permanent_failures_and_cancellations_survive() -> Result<(), Failure> {
     let a = store.queue("box", QueueOpts::default())?.typed::<String>();
     let b = store.queue("anyhow", QueueOpts::default())?.typed::<String>();
     let worker = register(store.worker("test", ()), &b)
-        .handle(a.slots(8), async |run, port| with_box(run, port).await.map_err(Failure::with_causes));
+        .handle(a.slots(8), async |run, port| Ok(with_box(run, port).await?));
 
     for queue in [&a, &b] {
         queue.set_policy(Policy::default().keep_done(DAY)).await?;
@@ -71,6 +71,37 @@ async fn permanent_failures_and_cancellations_survive() -> Result<(), Failure> {
     Ok(())
 }
 
+#[derive(Debug, thiserror::Error)]
+enum Wrapper {
+    #[error("not reserved")]
+    Source(#[source] BoxError),
+    #[error("not reserved: {0}")]
+    Repeated(#[source] BoxError),
+    #[error(transparent)]
+    Transparent(anyhow::Error),
+}
+
+#[test]
+fn thiserror_and_anyhow_keep_a_failures_effect() {
+    let makers: [fn(&str) -> Failure; 3] = [
+        |text| Failure::permanent(text),
+        |text| Failure::retry_after(HOUR, text),
+        |text| Failure::not_yet(text),
+    ];
+    for make in makers {
+        let with_context = || to_anyhow(make("out of stock")).context("not reserved");
+        let converted: [Failure; 4] = [
+            with_context().into(),
+            Wrapper::Transparent(with_context()).into(),
+            Wrapper::Source(make("out of stock").into()).into(),
+            Wrapper::Repeated(make("out of stock").into()).into(),
+        ];
+        for failure in converted {
+            assert_eq!(failure, make("not reserved: out of stock"));
+        }
+    }
+}
+
 mod with_thiserror {
     include!("error_types/with_thiserror.rs");
 
@@ -83,18 +114,16 @@ mod with_thiserror {
     }
 
     #[alkstore_test::test]
-    async fn only_with_causes_names_the_missing_table(db: TestDb) -> Result<(), Failure> {
+    async fn the_error_names_the_missing_table(db: TestDb) -> Result<(), Failure> {
         let store = db.store();
         let payments = store.queue("payments", QueueOpts::default())?.typed::<i64>();
         let plain = store.worker("plain", ())
             .handle_tx(payments.slots(1), async |tx, attempt, n| Ok(record(tx, attempt, n).await?));
-        payments.job(&1).send().await?;
-        assert_eq!(plain.drain_now().await?.failures[0].error, "database error");
-
-        payments.job(&2).send().await?;
-        let drained = register(store.worker("causes", ()), &payments).drain_now().await?;
-        let error = &drained.failures[0].error;
-        assert!(error.starts_with("database error: ") && error.contains("payments"), "{error}");
+        for worker in [plain, register(store.worker("converted", ()), &payments)] {
+            payments.job(&1).send().await?;
+            let error = &worker.drain_now().await?.failures[0].error;
+            assert!(error.starts_with("database error: ") && error.contains("payments"), "{error}");
+        }
         Ok(())
     }
 }

@@ -3,7 +3,7 @@ use alkstore::{DAY, QueueOpts, SECOND, StopToken, Store, Tx, TypedQueue};
 use alkstore_sqlite::{Sqlite, sqlx};
 use serde::{Deserialize, Serialize};
 
-type Error = Box<dyn std::error::Error>;
+type Error = Box<dyn std::error::Error + Send + Sync>;
 
 const SCHEMA: &str =
     "CREATE TABLE IF NOT EXISTS orders (id INTEGER PRIMARY KEY, parcels INTEGER)";
