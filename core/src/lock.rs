@@ -81,7 +81,9 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// Checks that `lock` is still held, and prevents anyone else from acquiring it until this
     /// transaction ends.
     ///
-    /// Roll back if this returns `false`. That way, an owner that has lost the lock never commits.
+    /// If this returns `false`, [`Tx::commit`] rolls back and fails, so an owner that has lost the lock
+    /// never commits. Rolling back a [savepoint](Tx::savepoint) around the call undoes that too. A
+    /// [joined](Store::join_tx) transaction is yours to roll back.
     ///
     /// Keep the rest of the transaction short. Once the lease expires, anyone trying to acquire the
     /// lock has to wait for the transaction.
@@ -108,8 +110,9 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     pub async fn assert_lock(&mut self, lock: &Lock<E>) -> Result<bool> {
         let name = &lock.name;
         let token = lock.token;
-        self.run(async |engine, scope| engine.check_lock(scope, name, token).await)
-            .await
+        let check = self.run(async |engine, scope| engine.check_lock(scope, name, token).await);
+        let is_held = check.await?;
+        Ok(self.commit_only_if(is_held, "`assert_lock` returned `false`: the lock was lost"))
     }
 }
 

@@ -155,6 +155,8 @@ pub struct Tx<E: Engine, T = <E as Backend>::Tx> {
     pub(crate) reports_own_cancel: Option<Arc<AtomicBool>>,
     /// Set during each operation, and left set if the operation's future is dropped.
     in_doubt: bool,
+    /// Why the transaction must not commit, if it has found a lock or a claim lost.
+    lost: Option<&'static str>,
     /// The open savepoints, outermost first.
     savepoints: Vec<savepoint::Snapshot>,
     /// See [`Tx::take_permit`].
@@ -262,6 +264,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             own: Results::new(),
             reports_own_cancel: None,
             in_doubt: false,
+            lost: None,
             savepoints: Vec::new(),
             permit: None,
         }
@@ -272,6 +275,15 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             let has_cancel = self.own.iter().any(|own| own.cancel.is_some());
             flag.store(has_cancel, Ordering::Relaxed);
         }
+    }
+
+    /// Returns `is_held`. If that is `false`, [`Tx::commit`] will roll back and report `reason`, so that
+    /// a caller who ignores the result can't commit a former owner's writes.
+    pub(crate) fn commit_only_if(&mut self, is_held: bool, reason: &'static str) -> bool {
+        if !is_held {
+            self.lost = Some(reason);
+        }
+        is_held
     }
 
     fn check_not_in_doubt(&self) -> Result<()> {
@@ -344,7 +356,8 @@ impl<E: Engine> Tx<E> {
     /// lost during the commit, in which case the outcome is unknown.
     ///
     /// If an earlier operation's future was dropped before completing, this rolls back and returns
-    /// a transient error.
+    /// a transient error. If [`Tx::assert_lock`] or [`Tx::ack_tx`] has returned `false`, it rolls back
+    /// and returns an error that isn't transient.
     ///
     /// # Cancel safety
     ///
@@ -358,6 +371,10 @@ impl<E: Engine> Tx<E> {
     /// ```
     pub async fn commit(mut self) -> Result<()> {
         self.permit = None;
+        if let Some(reason) = self.lost {
+            self.inner.rollback().await?;
+            return Err(Error::database("the transaction was rolled back", reason));
+        }
         if self.is_poisoned() {
             self.inner.rollback().await?;
             return Err(interrupted_error("the transaction was rolled back"));
@@ -382,7 +399,7 @@ impl<E: Engine> Tx<E> {
         self.in_doubt = true;
     }
 
-    /// Returns whether [`Tx::commit`] would roll back.
+    /// Returns whether an interrupted operation would make [`Tx::commit`] roll back.
     pub(crate) fn is_poisoned(&self) -> bool {
         // A savepoint is only open here if its future was leaked.
         self.in_doubt || !self.savepoints.is_empty()

@@ -56,7 +56,10 @@ impl<H: Harness> EngineUnderTest<'_, H> {
                 let whole = stepper.run(&mut tx, &operation.steps, Some(self.h)).await;
                 let observed;
                 (self.known, observed) = stepper.end();
-                let commit = whole && frame == Frame::Commit;
+                // A refused ack would make the commit fail, which would hide the steps' results.
+                let is_refused = std::iter::zip(&operation.steps, &observed)
+                    .any(|step| matches!(step, (TxCall::Ack(_), Observation::Flag(false))));
+                let commit = whole && !is_refused && frame == Frame::Commit;
                 let ended = end(tx, commit, frame).await;
                 ended.map(|()| (observed, commit))
             }

@@ -73,8 +73,10 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
 
     /// Acks a job in this transaction, so that the job's writes and the ack commit together.
     ///
-    /// Returns `false` if the lease has expired. Roll back in that case, because another worker may
-    /// run the job.
+    /// Returns `false` if the claim no longer holds the job, for example because the lease has expired.
+    /// [`Tx::commit`] then rolls back and fails, because another worker may run the job. Rolling back
+    /// a [savepoint](Tx::savepoint) around the call undoes that too. A [joined](crate::Store::join_tx)
+    /// transaction is yours to roll back.
     ///
     /// # Errors
     ///
@@ -93,7 +95,8 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// # }
     /// ```
     pub async fn ack_tx(&mut self, job: &JobHandle<E>) -> Result<bool> {
-        only(self.settle(&[job.settlement(Outcome::Done)?]).await?)
+        let is_held = only(self.settle(&[job.settlement(Outcome::Done)?]).await?)?;
+        Ok(self.commit_only_if(is_held, "`ack_tx` returned `false`: the claim was lost"))
     }
 
     /// Records the outcomes of claims, which must all be from the same queue.

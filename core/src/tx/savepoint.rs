@@ -14,6 +14,7 @@ use crate::error::{Error, Result};
 pub(super) struct Snapshot {
     wakes: TopicSet,
     own: Results<OwnClaim>,
+    lost: Option<&'static str>,
 }
 
 /// # Savepoints
@@ -89,6 +90,7 @@ impl<E: Engine> Tx<E> {
         self.savepoints.push(Snapshot {
             wakes: self.wakes.clone(),
             own: self.own.clone(),
+            lost: self.lost,
         });
         Ok(())
     }
@@ -120,9 +122,10 @@ impl<E: Engine> Tx<E> {
         self.check_not_in_doubt()?;
         self.in_doubt = true;
         self.inner.savepoint(action).await?;
-        if let Some(Snapshot { wakes, own }) = self.savepoints.pop() {
+        if let Some(Snapshot { wakes, own, lost }) = self.savepoints.pop() {
             self.wakes = wakes;
             self.own = own;
+            self.lost = lost;
             self.report_own_cancel();
             self.in_doubt = false;
         }

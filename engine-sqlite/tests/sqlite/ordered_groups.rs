@@ -48,7 +48,8 @@ async fn history(seed: u64, uses_fast_paths: bool) -> Result<Vec<String>> {
                 let applied = if rng.u8(..5) == 0 {
                     job.fail(None).await?
                 } else if uses_fast_paths {
-                    store.with_tx(async |tx| tx.ack_tx(&job).await).await?
+                    let mut tx = store.begin_tx().await?;
+                    tx.ack_tx(&job).await? && tx.commit().await.map(|()| true)?
                 } else {
                     job.ack().await?
                 };
@@ -100,7 +101,7 @@ async fn an_ack_in_a_transaction_never_commits_without_its_wake() -> Result<()> 
     let allow = "DROP TRIGGER refuse";
     sqlx::query(allow).execute(tx.connection()).await.unwrap();
     assert!(tx.ack_tx(&job).await?);
-    assert!(!tx.ack_tx(&job).await?);
+    assert_eq!(tx.get_job_tx("work", job.id).await?, None);
     tx.commit().await?;
     assert!(soon(wakes.recv()).await.is_some());
     Ok(())

@@ -257,10 +257,11 @@ async fn batches_on_the_same_jobs_do_not_deadlock() {
                     }
                     _ => {
                         let mut tx = store.begin_tx().await.unwrap();
+                        let mut are_held = true;
                         for job in jobs.iter().take(2) {
-                            tx.ack_tx(job).await.unwrap();
+                            are_held &= tx.ack_tx(job).await.unwrap();
                         }
-                        tx.commit().await.unwrap();
+                        assert_eq!(tx.commit().await.is_ok(), are_held);
                     }
                 }
             }

@@ -360,14 +360,14 @@ async fn enqueue_in_tx(store: &Store<Postgres>, random: &mut fastrand::Rng) {
             let job = work.job(&6).unique(key, policy).unique_for(unique_for);
             job.__exact(opts).send_tx(&mut tx).await?;
         }
-        if let Some(job) = &claimed {
-            tx.ack_tx(job).await?;
+        match &claimed {
+            Some(job) => tx.ack_tx(job).await,
+            None => Ok::<_, Error>(true),
         }
-        Ok::<_, Error>(())
     };
     match done.await {
-        Ok(()) if random.u8(0..4) > 0 => tx.commit().await.unwrap(),
-        Ok(()) => drop(tx),
+        Ok(true) if random.u8(0..4) > 0 => tx.commit().await.unwrap(),
+        Ok(_) => drop(tx),
         // Two transactions can wait for each other.
         Err(error) => assert!(error.is_transient(), "{error}"),
     }
