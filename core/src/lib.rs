@@ -90,8 +90,8 @@
 //!   engine's clock. Time arithmetic saturates, and `i64::MAX` means never.
 //! - Methods on [`Tx`], and methods whose names end in `_tx`, run in a transaction. All other
 //!   methods commit before they return.
-//! - Payloads are JSON. Finite floats round-trip exactly. NaN and infinity are stored as `null`,
-//!   which can't be decoded as a float.
+//! - Payloads are JSON. Finite floats round-trip exactly. NaN and infinity are rejected with
+//!   [`Error::Codec`].
 //! - Losing a race, for example for a job or a lock, returns `None` or `false`, never an error.
 //!
 //! To support another database, see [`engine`].

@@ -1,10 +1,11 @@
 //! Encoding and decoding JSON payloads.
 //!
-//! `serde_json` can write values that it can't read back, such as very deeply nested ones. The
-//! encoder rejects these so that they are never stored. Checking a `serde_json::Value`
+//! `serde_json` can write values that it can't read back, such as NaN or very deeply nested ones.
+//! The encoder rejects these so that they are never stored. Checking a `serde_json::Value`
 //! beforehand wouldn't cover other payload types.
 
 mod buffer;
+mod finite;
 pub(crate) mod text;
 
 use std::{fmt, io};
@@ -20,6 +21,7 @@ use smallvec::SmallVec;
 use crate::error::CodecError;
 use crate::error::{Error, Result};
 use buffer::Buffer;
+use finite::Finite;
 
 /// The deepest nesting of arrays and objects that `serde_json` can decode.
 const MAX_DEPTH: usize = 127;
@@ -37,8 +39,8 @@ const MAX_BATCH_BYTES: usize = 512 << 20;
 /// Encodes a payload to exactly the bytes of `serde_json::to_vec`.
 ///
 /// Returns [`Error::Codec`] if that fails, if the value nests deeper than 127 containers, or if it
-/// holds raw JSON that could not be decoded again. Stops with [`Error::PayloadTooLarge`] at `limit`
-/// bytes.
+/// holds NaN, infinity or raw JSON that could not be decoded again. Stops with
+/// [`Error::PayloadTooLarge`] at `limit` bytes.
 pub(crate) fn encode<P: Serialize + ?Sized>(payload: &P, limit: usize) -> Result<Vec<u8>> {
     let mut buffer = Buffer::with_capacity(128);
     write(&mut buffer, payload, limit)?;
@@ -51,7 +53,7 @@ fn write<P: Serialize + ?Sized>(buffer: &mut Buffer, payload: &P, limit: usize) 
         &mut *buffer,
         DepthLimitedFormatter { levels: MAX_DEPTH },
     );
-    let written = payload.serialize(&mut serializer);
+    let written = payload.serialize(Finite(&mut serializer));
     if buffer.has_reached_limit() {
         return Err(Error::PayloadTooLarge { limit });
     }
@@ -313,10 +315,53 @@ mod tests {
                     none: None,
                 },
             ],
-            f64::NAN,
+            (
+                u128::MAX,
+                i128::MIN,
+                0.1f32,
+                'c',
+                std::net::Ipv4Addr::LOCALHOST,
+            ),
         );
         let plain = serde_json::to_vec(&values).expect("serde_json encodes it");
         assert_eq!(encode(&values).expect("so do we"), plain);
+    }
+
+    #[test]
+    fn nan_is_refused_in_every_kind_of_container() {
+        #[derive(Serialize)]
+        struct Newtype(f32);
+        #[derive(Serialize)]
+        struct Pair(u8, f64);
+        #[derive(Serialize)]
+        struct Named {
+            float: f64,
+        }
+        #[derive(Serialize)]
+        enum Variant {
+            Newtype(f64),
+            Tuple(u8, f64),
+            Struct { float: f64 },
+        }
+        let encode_all = |float: f64, short: f32| {
+            [
+                encode(&float),
+                encode(&Some(float)),
+                encode(&vec![float]),
+                encode(&(0, float)),
+                encode(&std::collections::BTreeMap::from([("key", float)])),
+                encode(&Newtype(short)),
+                encode(&Pair(0, float)),
+                encode(&Named { float }),
+                encode(&Variant::Newtype(float)),
+                encode(&Variant::Tuple(0, float)),
+                encode(&Variant::Struct { float }),
+            ]
+        };
+        assert!(encode_all(0.5, 0.5).iter().all(Result::is_ok));
+        for encoded in encode_all(f64::NAN, f32::INFINITY) {
+            assert!(matches!(encoded, Err(Error::Codec(_))), "{encoded:?}");
+        }
     }
 
     #[test]

@@ -54,6 +54,12 @@ pub(super) async fn a_step_that_has_ended_is_not_run_again<H: Harness>(h: &H) {
     assert_eq!(runs.names(id).await, ["first", "second", "third", "last"]);
 }
 
+#[derive(Debug, serde::Serialize, serde::Deserialize)]
+struct Undecodable {
+    #[serde(skip_serializing)]
+    _required: u8,
+}
+
 /// Rows, jobs and the step commit together or not at all. A step may cancel its own job.
 // Guarantees: RU2
 pub(super) async fn a_step_commits_with_its_effects<H: Harness>(h: &H) {
@@ -66,10 +72,9 @@ pub(super) async fn a_step_commits_with_its_effects<H: Harness>(h: &H) {
     let (sent, own) = (labels.clone(), runs.queue.clone());
     runs.send(1).await;
     let worker = runs.worker(async move |run, _, log| {
-        // JSON has no such number.
         let undecodable = async |tx: &mut Tx<H::Engine>| {
             H::insert_row(tx.connection(), "undecodable").await?;
-            Ok(f64::NAN)
+            Ok(Undecodable { _required: 1 })
         };
         if log.all().is_empty() {
             run.step_tx("reserve", undecodable).await.unwrap_err();
