@@ -85,6 +85,14 @@ pub enum Error {
     /// The receiver is permanently closed, because the store was closed or the database is gone.
     #[error("the receiver is closed")]
     Closed,
+    /// A handler or middleware panicked during a [drain](crate::worker::Worker::drain_now), for example in
+    /// a failed assertion. A running worker never returns this, and only fails the attempt.
+    #[error("a handler panicked: {}", Escaped(message))]
+    #[non_exhaustive]
+    HandlerPanicked {
+        /// The message of the first panic.
+        message: String,
+    },
     /// A payload can't be encoded, or stored bytes can't be decoded as the requested type.
     #[error(transparent)]
     Codec(CodecError),
@@ -467,6 +475,9 @@ mod tests {
             },
             Error::LeadershipLost,
             Error::Closed,
+            Error::HandlerPanicked {
+                message: reason.into(),
+            },
             codec,
             encoding,
             Error::store_closed(),

@@ -3,6 +3,32 @@
 use std::any::Any;
 use std::fmt::{Display, Write as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, OnceLock};
+
+tokio::task_local! {
+    /// Where a drain collects the first panic of its handlers. Their results won't do, because middleware
+    /// can replace those, and a batch's result is discarded when its jobs are rerun alone.
+    static FIRST_PANIC: Option<Arc<OnceLock<String>>>;
+}
+
+/// Runs `work`, and also returns the first message that it passed to [`report_panic`].
+pub(crate) async fn with_first_panic<T>(work: impl Future<Output = T>) -> (T, Option<String>) {
+    let first = Arc::default();
+    let output = FIRST_PANIC.scope(Some(Arc::clone(&first)), work).await;
+    (output, first.get().cloned())
+}
+
+/// Lets a task that is about to be spawned report to the caller's [`with_first_panic`].
+pub(crate) fn reporting_panics<F: Future>(task: F) -> impl Future<Output = F::Output> {
+    FIRST_PANIC.scope(FIRST_PANIC.try_with(Clone::clone).ok().flatten(), task)
+}
+
+/// Reports a caught panic. Does nothing outside [`with_first_panic`].
+pub(crate) fn report_panic(text: &str) {
+    if let Ok(Some(first)) = FIRST_PANIC.try_with(Clone::clone) {
+        first.get_or_init(|| text.to_owned());
+    }
+}
 
 /// Formats and drops an application error, even if its `Display` fails or panics, or its `Drop`
 /// panics.

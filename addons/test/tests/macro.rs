@@ -67,13 +67,10 @@ async fn a_drain_returns_its_failures_as_an_error<E: Engine>(db: TestDb<E>) -> R
         .queue("jobs", QueueOpts::default())?
         .typed::<i64>();
     let worker = db.store().worker("test", ());
-    let worker = worker.handle(jobs.slots(1), async |_, number| {
-        assert_ne!(number, 2, "an even number");
-        if number == 3 {
-            Err("a prime".into())
-        } else {
-            Ok(())
-        }
+    let worker = worker.handle(jobs.slots(1), async |_, number| match number {
+        2 => Err("an even number".into()),
+        3 => Err("a prime".into()),
+        _ => Ok(()),
     });
     jobs.job(&1).send().await?;
     assert_eq!(worker.drain_now().await?.into_result()?.done, 1);

@@ -66,7 +66,9 @@ pub(super) async fn only_errors_and_timeouts_use_tries<H: Harness>(h: &H) {
         run.sleep("pause", DAY).await
     });
     for (time, tries, error) in [(HOUR / 2, 1, "timed out after 1ms"), (HOUR, 2, "attempt 3")] {
-        runs.drain(&worker, time).await;
+        let drained = Box::pin(worker.drain_for(&runs.clock, time)).await;
+        let has_panicked = matches!(drained, Err(alkstore::Error::HandlerPanicked { .. }));
+        assert_eq!(has_panicked, tries == 2, "{drained:?}");
         let steps = runs.queue.workflow(id).steps().await.unwrap();
         let value: serde_json::Value = steps[0].value_as().unwrap().unwrap();
         let since = value["since"].as_i64().unwrap();

@@ -297,7 +297,7 @@ pub(super) async fn a_second_wrapper_wraps_the_first<H: Harness>(h: &H) {
     const HANDLER: i64 = 30;
     let store = h.open().await;
     let queue = jobs(&store);
-    put(&queue, [1, 2, 3]).await;
+    let ids = put(&queue, [1, 2, 3]).await;
     let calls = Calls::default();
     let (inner, outer) = (calls.clone(), calls.clone());
     let worker = store
@@ -324,7 +324,11 @@ pub(super) async fn a_second_wrapper_wraps_the_first<H: Harness>(h: &H) {
                 Ok(Outcome::Done)
             }
         });
-    assert_eq!(within(h, worker.drain_now()).await.unwrap().done, 3);
+    let error = error_of(within(h, worker.drain_now()).await);
+    assert!(matches!(error, Error::HandlerPanicked { .. }), "{error:?}");
+    for id in ids {
+        assert_eq!(queue.get_job(id).await.unwrap(), None);
+    }
     let expected = [
         [OUTER, 1],
         [INNER, 1],

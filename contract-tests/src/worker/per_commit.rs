@@ -132,8 +132,13 @@ pub(super) async fn per_commit_charges_only_the_bad_job<H: Harness>(h: &H) {
                     Ok(Outcome::Done)
                 });
             let started_at = std::time::Instant::now();
-            let drained = worker.drain_now().await.unwrap();
-            assert_eq!((drained.done, drained.retried + drained.snoozed), (2, 1));
+            let drained = worker.drain_now().await;
+            if how == "panics" {
+                assert!(matches!(drained, Err(Error::HandlerPanicked { .. })));
+            } else {
+                let drained = drained.unwrap();
+                assert_eq!((drained.done, drained.retried + drained.snoozed), (2, 1));
+            }
             assert_eq!(
                 count_rows::<H>(&store).await,
                 rows + 2,

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::finding::{Finding, PANICKED, describe_leftovers};
+use super::finding::{Finding, describe_leftovers};
 use super::{Clock, Effects};
 use crate::engine::{Engine, locked};
 use crate::faults::{Fault, FaultInjector, FaultKind, Recording};
@@ -21,6 +21,7 @@ use crate::options::QueueOpts;
 use crate::queue::Queue;
 use crate::store::Store;
 use crate::times::{DAY, HOUR, MINUTE};
+use crate::user_code::with_first_panic;
 use crate::worker::{FailedAttempt, Failure, Worker, catch_panic};
 
 /// Time limit for one trial, in real time rather than on the test clock.
@@ -145,7 +146,7 @@ impl Explorer {
     /// - **after the suspension**, each time they suspend, which includes the delay between tries.
     ///
     /// Your check must accept every legitimate outcome of these trials, including cancelled and dead
-    /// jobs. So that this doesn't hide a bug, they also fail if a handler panics.
+    /// jobs.
     ///
     /// ```
     /// let explorer = alkstore::testing::Explorer::new().with_unhappy_paths();
@@ -176,7 +177,7 @@ impl Explorer {
     ///
     /// - for the first trial that fails or takes longer than a minute of real time;
     /// - if a workflow suspends inside [`Store::run_locked`];
-    /// - if a handler panics on an [unhappy path](Explorer::with_unhappy_paths);
+    /// - if a handler panics;
     /// - if no trial fails but one never reached its point, which means that the handlers aren't
     ///   deterministic;
     /// - if no trial has the name given to [`Explorer::only`].
@@ -324,14 +325,6 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Processes<'_, E, S> {
                 another().await?
             }
         };
-        // Checks accept dead jobs on unhappy paths, so they could miss a panic.
-        if kind.is_some_and(FaultKind::is_unhappy_path)
-            && let Some(panic) = failures
-                .iter()
-                .find(|failure| failure.error.starts_with(PANICKED))
-        {
-            injector.report_mistake(panic.error.clone());
-        }
         *locked(self.failures) = failures;
         let recording = injector.disarm();
         match recording.mistake {
@@ -355,7 +348,13 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Processes<'_, E, S> {
         // Drain twice, because a failed consumer isn't retried until the clock has advanced.
         let first = self.time.min(HOUR);
         for time in [first, self.time - first] {
-            failures.extend(worker.drain_for(self.clock, time).await?.failures);
+            let drain = Box::pin(worker.drain_past_panics(self.clock, time));
+            let (drained, panic) = with_first_panic(drain).await;
+            // Some trials ignore a drain's error, so report the panic separately.
+            if let (Some(panic), Some(injector)) = (panic, store.fault_injector()) {
+                injector.report_mistake(format!("a panic: {panic}"));
+            }
+            failures.extend(drained?.failures);
         }
         Ok(failures)
     }

@@ -10,7 +10,7 @@ use crate::worker::FailedAttempt;
 const SHOWN_NOTES: usize = 40;
 
 /// How the worker begins the error of an attempt that panicked.
-pub(super) const PANICKED: &str = "the handler panicked";
+const PANICKED: &str = "the handler panicked";
 
 /// A report of a failed crash explorer trial. `Debug` prints the same text as `Display`.
 #[derive(Clone, PartialEq, Eq)]

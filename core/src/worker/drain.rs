@@ -17,8 +17,9 @@ use super::jobs::leases::Leases;
 use super::{Shared, Summary, Worker};
 use crate::clock::Clock;
 use crate::engine::Engine;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::stop::StopToken;
+use crate::user_code::with_first_panic;
 use drained::Drained;
 use locked::LockedJobs;
 use pass::{Pass, Sweep};
@@ -27,7 +28,7 @@ use time::Time;
 /// # Running in tests
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// Runs the worker's handlers until nothing is ready, and returns the counts and failures.
-    /// To fail the test if a handler failed or panicked, call [`Drained::into_result`].
+    /// To fail the test if a handler returned an error, call [`Drained::into_result`].
     ///
     /// A failing event is tried up to its [`Consumer`](super::Consumer)'s attempt limit, or once if
     /// there is no limit. If an event's handler requests a delay, this worker remembers the delay
@@ -36,6 +37,9 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// # Errors
     ///
     /// Same as for [`Worker::run`], but also returns the first database error.
+    ///
+    /// [`Error::HandlerPanicked`] if a handler panicked, even if its retry succeeded. The drain
+    /// finishes its work first, and treats the panic as a failed attempt, as a running worker does.
     ///
     /// # Cancel safety
     ///
@@ -49,7 +53,9 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// # Ok(()) }
     /// ```
     pub async fn drain_now(&self) -> Result<Drained> {
-        self.drain_with(&Clock::new(), Duration::ZERO).await
+        let clock = Clock::new();
+        let drain = Box::pin(self.drain_with(&clock, Duration::ZERO));
+        fail_on_panic(with_first_panic(drain).await)
     }
 
     /// Advances `clock` by `time`, running everything that becomes ready along the way.
@@ -62,7 +68,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     ///
     /// # Errors
     ///
-    /// Returns [`Error::InvalidArgument`](crate::Error::InvalidArgument) before running anything if
+    /// Returns [`Error::InvalidArgument`] before running anything if
     /// the store doesn't use `clock`. This check briefly shifts the clock by a small amount. Other
     /// errors are the same as for [`Worker::drain_now`].
     ///
@@ -79,6 +85,12 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// # Ok(()) }
     /// ```
     pub async fn drain_for(&self, clock: &Clock, time: Duration) -> Result<Drained> {
+        let drain = Box::pin(self.drain_past_panics(clock, time));
+        fail_on_panic(with_first_panic(drain).await)
+    }
+
+    /// Like [`Worker::drain_for`], but leaves panics to the caller's [`with_first_panic`].
+    pub(crate) async fn drain_past_panics(&self, clock: &Clock, time: Duration) -> Result<Drained> {
         clock.check_used_by(self.store.engine_if_open()?).await?;
         self.drain_with(clock, time).await
     }
@@ -132,4 +144,8 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             time.pass(step, &shared.queues).await?;
         }
     }
+}
+
+fn fail_on_panic((drained, panic): (Result<Drained>, Option<String>)) -> Result<Drained> {
+    panic.map_or(drained, |message| Err(Error::HandlerPanicked { message }))
 }

@@ -383,6 +383,7 @@ pub(crate) async fn catch_panic<T>(
     let result = AssertUnwindSafe(work).catch_unwind().await;
     result.unwrap_or_else(|panic| {
         let text = user_code::panic_text(panic);
+        user_code::report_panic(&text);
         Err(format!("the handler panicked: {text}").into())
     })
 }

@@ -21,8 +21,7 @@ pub struct Drained {
 impl Drained {
     /// Returns the counts if no attempt failed.
     ///
-    /// A worker catches its handlers' errors and panics, including a failed `assert_eq!`, so the
-    /// drain itself succeeds. Call this to fail the test instead.
+    /// A drain succeeds even if handlers return errors. Call this to fail the test instead.
     ///
     /// # Errors
     ///

@@ -65,7 +65,8 @@ async fn each_failed_attempt_is_reported_once(db: TestDb) -> Result<(), Failure>
         ("done", 0),
     ] {
         let id = mail.job(&kind.to_owned()).send().await?;
-        assert_eq!(worker.drain_now().await?.failures.len(), count, "{kind}");
+        let failures = worker.drain_now().await.map(|drained| drained.failures.len());
+        assert_eq!(failures.ok(), (kind != "panic").then_some(count), "{kind}");
         let reports = std::mem::take(&mut *tracker.0.lock().expect("no panic"));
         assert_eq!(reports.len(), count, "{kind}");
         for report in reports {

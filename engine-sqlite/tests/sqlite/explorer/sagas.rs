@@ -210,8 +210,7 @@ async fn a_panic_behind_three_tries_is_found_only_on_unhappy_paths() {
     .await;
     let found = found.expect_err("a finding");
     assert_eq!(found.trial, CHARGE_FAILS, "{found}");
-    let expected = r#"a panic: the refund has a bug (step "refund" is unfinished)"#;
-    assert_eq!(found.error, expected);
+    assert_eq!(found.error, "a panic: the refund has a bug");
 }
 
 #[tokio::test]

@@ -54,8 +54,10 @@ async fn a_handlers_errors_are_filtered<E: Engine>(db: TestDb<E>) -> Result<(), 
     for case in 0..5 {
         numbers.job(&case).send().await?;
     }
-    assert_eq!(worker.drain_now().await?.dead, 5);
-    for job in mail.jobs(JobState::Dead, None, 5).await?.jobs {
+    assert!(worker.drain_now().await.is_err(), "one handler panics");
+    let dead = mail.jobs(JobState::Dead, None, 5).await?.jobs;
+    assert_eq!(dead.len(), 5);
+    for job in dead {
         let error = job.last_error.unwrap_or_default();
         assert!(error.ends_with("550 no mailbox [email]"), "{error}");
     }
