@@ -95,17 +95,17 @@ async fn an_operation_takes_one_round_trip() {
         }
         assert_eq!(least, 2, "begin and end, commit: {commit}");
     }
-    // A step travels with its commit, unless its value has text.
+    // A step travels with its commit, if its value is null or a boolean.
     let (runs, count) = (queue(&store, "runs").typed(), relay.clone());
     let worker = store
         .worker("w", ())
         .handle(runs.slots(1), async move |run, ()| {
-            for (value, expected) in [(json!(7), 2), (json!("seven"), 3)] {
+            for (value, expected) in [(json!(null), 2), (json!(true), 2), (json!(7), 3)] {
                 let mut least = u64::MAX;
                 for number in 0..5 {
                     let before = count.round_trips();
                     let body = async |_: &mut Tx<Postgres>| Ok(value.clone());
-                    run.step_tx(&format!("{expected} {number}"), body).await?;
+                    run.step_tx(&format!("{value} {number}"), body).await?;
                     least = least.min(count.round_trips() - before);
                 }
                 assert_eq!(least, expected, "a step with {value}");

@@ -70,7 +70,7 @@ async fn the_setting_keeps_payloads_out_of_logged_statements() -> Result<(), Fai
 }
 
 #[tokio::test]
-async fn a_cancelled_step_logs_its_result_only_if_that_is_a_number() -> Result<(), Failure> {
+async fn a_cancelled_step_does_not_log_its_result() -> Result<(), Failure> {
     let Some(server) = PostgresServer::start_or_skip(&with_log_file()) else {
         return Ok(());
     };
@@ -103,7 +103,7 @@ async fn a_cancelled_step_logs_its_result_only_if_that_is_a_number() -> Result<(
 
     let log = read_log(&database).await;
     assert_eq!(log.matches("EXECUTE alkstore_step").count(), 3, "{log}");
-    assert!(contains(&log, "15550101"), "{log}");
+    assert!(!contains(&log, "15550101"), "{log}");
     assert!(!contains(&log, "15550102"), "{log}");
     assert!(!contains(&log, "15550103"), "{log}");
     Ok(())
