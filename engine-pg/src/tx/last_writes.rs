@@ -81,11 +81,11 @@ pub(super) const SEND_VALUE: &str =
 
 /// Returns a write that saves an ordinary step, or raises an error if the claim was lost.
 ///
-/// SQL text may be logged, so it only includes a value that is null, a boolean or a number.
+/// SQL text may be logged, so it only includes a value that is null or a boolean. A number can be
+/// a secret, such as a login code.
 pub(super) fn step(clock_offset: i64, mark: &str, step: &NewStep<'_>) -> Option<LastWrites> {
     let bytes = step.value.filter(|_| step.kind == StepKind::Step)?;
-    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
-    let (argument, value) = if bytes.iter().all(is_plain) {
+    let (argument, value) = if matches!(bytes, b"null" | b"true" | b"false") {
         (literal(str::from_utf8(bytes).ok()?), None)
     } else {
         (
