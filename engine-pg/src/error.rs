@@ -153,6 +153,11 @@ fn is_certificate_refused(error: &sqlx::Error) -> bool {
         && ["certificate", "unknownca"].iter().any(names)
 }
 
+/// Returns whether the server has no TLS, or a certificate was refused. Neither is transient.
+pub(crate) fn is_tls_failure(error: &sqlx::Error) -> bool {
+    matches!(error, sqlx::Error::Tls(_)) || is_certificate_refused(error)
+}
+
 /// Returns whether the connection can no longer be used.
 pub(crate) fn is_lost(error: &sqlx::Error) -> bool {
     match error {

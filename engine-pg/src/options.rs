@@ -63,7 +63,8 @@ impl fmt::Debug for ListenerUrl {
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct PostgresOptions {
-    schema: String,
+    /// `None` until the application chooses one.
+    schema: Option<String>,
     pool: u32,
     acquire_timeout: Duration,
     operation_timeout: Duration,
@@ -84,7 +85,7 @@ pub struct PostgresOptions {
 impl Default for PostgresOptions {
     fn default() -> Self {
         Self {
-            schema: DEFAULT_NAME.into(),
+            schema: None,
             pool: 10,
             acquire_timeout: Duration::from_secs(10),
             operation_timeout: Duration::from_secs(30),
@@ -114,9 +115,16 @@ impl PostgresOptions {
     ///
     /// The schema is created if it is missing. Its name can be up to 63 bytes long and contain any
     /// character except NUL.
+    ///
+    /// The search path has no effect on it. So if the URL names a schema other than `public`, opening
+    /// fails unless you call this, even if only with `"alkstore"`.
     pub fn schema(mut self, name: &str) -> Self {
-        self.schema = name.to_owned();
+        self.schema = Some(name.to_owned());
         self
+    }
+
+    fn checked_schema(&self) -> Result<Schema> {
+        Schema::new(self.schema.as_deref().unwrap_or(DEFAULT_NAME))
     }
 
     /// Sets what happens if the schema is not up to date; by default it is migrated.
@@ -145,7 +153,7 @@ impl PostgresOptions {
     /// # Ok(()) }
     /// ```
     pub fn migrations(&self) -> Result<Vec<Migration>> {
-        Schema::new(&self.schema).map(|schema| schema.migrations())
+        self.checked_schema().map(|schema| schema.migrations())
     }
 
     /// Returns the commented SQL that [`Migrate::Apply`] runs to create a new schema.
@@ -164,7 +172,7 @@ impl PostgresOptions {
     /// # Ok::<(), alkstore::Error>(())
     /// ```
     pub fn install_sql(&self) -> Result<String> {
-        Schema::new(&self.schema).map(|schema| schema.install_sql())
+        self.checked_schema().map(|schema| schema.install_sql())
     }
 
     /// Sets the maximum size of the connection pool. The default is 10 and the minimum is 1.

@@ -402,15 +402,22 @@ pub fn skip(reason: &str) {
 /// Without such variables it is empty, so that callers can append their own.
 fn overrides() -> String {
     let mut parameters = Vec::new();
-    // `system` demands TLS, whereas any other value is ignored without TLS.
+    // `system` demands TLS, whereas any other value is ignored with `sslmode=disable`.
     let has_system_roots = std::env::var_os("PGSSLROOTCERT").is_some_and(|roots| roots == "system");
     if has_system_roots {
         parameters.push("sslrootcert=none");
     }
-    if has_system_roots || std::env::var_os("PGSSLMODE").is_some() {
+    let is_set = |name| std::env::var_os(name).is_some();
+    if is_set("PGCHANNELBINDING") {
+        parameters.push("channel_binding=disable");
+    }
+    if ["PGSSLMODE", "PGSSLROOTCERT", "PGREQUIRESSL"]
+        .into_iter()
+        .any(is_set)
+    {
         parameters.push("sslmode=disable");
     }
-    if std::env::var_os("PGHOSTADDR").is_some() {
+    if is_set("PGHOSTADDR") {
         parameters.push("hostaddr=127.0.0.1");
     }
     let separator = if parameters.is_empty() { "" } else { "?" };

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use alkstore::engine::{Background, check_runtime, outlined};
+use alkstore::engine::{Background, check_runtime, outlined, without_login};
 use alkstore::{Error, Result};
-use sqlx::postgres::PgConnectOptions;
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{AssertSqlSafe, PgConnection, PgPool, Row as _};
 use tokio::time::timeout;
 
 use super::PostgresOptions;
-use super::url::{ambiguous, parse};
+use super::url::{ambiguous, parse, search_path, tls};
 use crate::Postgres;
 use crate::connect_options::ConnectTarget;
 use crate::database::{Inner, Settings};
@@ -59,8 +59,13 @@ impl PostgresOptions {
     ///
     /// # Errors
     ///
-    /// Returns [`Error::InvalidArgument`] if the URL or schema name is invalid, or a timeout is
-    /// zero. Returns [`Error::Database`] if:
+    /// Returns [`Error::InvalidArgument`] if:
+    ///
+    /// - the URL or schema name is invalid, or a timeout is zero;
+    /// - the URL or a libpq variable asks for a protection that the engine can't enforce; or
+    /// - the URL names a schema other than `public`, and you haven't set [`schema`](Self::schema).
+    ///
+    /// Returns [`Error::Database`] if:
     ///
     /// - there is no Tokio runtime;
     /// - connecting or authenticating fails, or the role lacks privileges;
@@ -90,9 +95,12 @@ impl PostgresOptions {
     /// ```
     pub async fn open(mut self, url: &str) -> Result<Postgres> {
         let schema = self.check()?;
+        let shown = without_login(url);
         let url = parse(url)?;
+        self.check_named_schema(url.schema.as_deref())
+            .map_err(|reason| invalid("url", shown, reason))?;
         self.session_pooler = self.session_pooler.or(url.session_pooler);
-        let options = url.options;
+        let options = url.options.clone();
         let target = self.target(options.clone());
         let limit = TimeLimit::start(self.operation_timeout);
         let opening = async {
@@ -101,8 +109,7 @@ impl PostgresOptions {
                 .await;
             let mut connection = match session {
                 Ok(session) => session.connection,
-                Err(failure) if url.is_ambiguous => return Err(ambiguous::redact(&failure.error)),
-                Err(failure) => return Err(failure.error),
+                Err(failure) => return Err(url.explain(failure.error, failure.tls_failed)),
             };
             let prepared = self
                 .prepare(&mut connection, &schema, &target, &limit)
@@ -170,6 +177,7 @@ impl PostgresOptions {
     #[doc(alias = "from_pool", alias = "with_pool")]
     pub async fn over_pool(self, pool: PgPool) -> Result<Postgres> {
         let schema = self.check()?;
+        self.check_pool(&pool.connect_options())?;
         let target = ConnectTarget::Pool(pool.clone());
         tls_provider::install_if_needed(&pool.connect_options());
         let limit = TimeLimit::start(self.operation_timeout);
@@ -401,7 +409,25 @@ impl PostgresOptions {
                 });
             }
         }
-        Schema::new(&self.schema)
+        self.checked_schema()
+    }
+
+    /// Fails if the connection names a schema, and the store's wasn't chosen.
+    fn check_named_schema(&self, named: Option<&str>) -> Result<(), String> {
+        match (named, &self.schema) {
+            (Some(named), None) => Err(search_path::refusal(named)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Applies the checks of a URL, as far as sqlx has kept its settings.
+    fn check_pool(&self, options: &PgConnectOptions) -> Result<()> {
+        let refused = |reason| invalid("pool", options.get_host().to_owned(), reason);
+        if matches!(options.get_ssl_mode(), PgSslMode::Prefer) {
+            tls::check_mode_variable().map_err(refused)?;
+        }
+        self.check_named_schema(search_path::in_options(options).as_deref())
+            .map_err(refused)
     }
 
     async fn within<T>(
@@ -413,6 +439,14 @@ impl PostgresOptions {
             Some(opened) => opened,
             None => Err(error::timed_out(OPENING, self.operation_timeout)),
         }
+    }
+}
+
+fn invalid(argument: &'static str, value: String, reason: String) -> Error {
+    Error::InvalidArgument {
+        argument,
+        value,
+        reason: reason.into(),
     }
 }
 

@@ -2,7 +2,8 @@
 
 pub(super) mod ambiguous;
 mod parameters;
-mod tls;
+pub(super) mod search_path;
+pub(super) mod tls;
 
 use alkstore::engine::{Open as _, scheme, without_login};
 use alkstore::{Error, Result};
@@ -26,6 +27,21 @@ pub(crate) struct ParsedUrl {
     pub(crate) session_pooler: Option<bool>,
     /// Whether connection errors could show the password; see [`ambiguous`].
     pub(crate) is_ambiguous: bool,
+    /// The setting that has raised the TLS mode above the stated one.
+    tls_request: Option<tls::Request>,
+    /// A schema other than `public` that the URL or `PGOPTIONS` names.
+    pub(crate) schema: Option<String>,
+}
+
+impl ParsedUrl {
+    /// Prepares the error of a failed connection for the caller.
+    pub(crate) fn explain(&self, error: Error, tls_failed: bool) -> Error {
+        match self.tls_request {
+            _ if self.is_ambiguous => ambiguous::redact(&error),
+            Some(request) if tls_failed => request.explain(error),
+            _ => error,
+        }
+    }
 }
 
 pub(crate) fn parse(url: &str) -> Result<ParsedUrl> {
@@ -72,7 +88,7 @@ pub(crate) fn parse(url: &str) -> Result<ParsedUrl> {
         .clear()
         .extend_pairs(parameters.for_driver());
     let options = PgConnectOptions::from_url(&parsed).map_err(|error| malformed(&error))?;
-    let options = tls::configure(options, &parameters).map_err(invalid)?;
+    let (options, tls_request) = tls::configure(options, &parameters).map_err(invalid)?;
     let session_pooler = parameters.get("session_pooler").map(str::parse).transpose();
     let session_pooler =
         session_pooler.map_err(|_| invalid("session_pooler must be true or false".to_owned()))?;
@@ -84,7 +100,13 @@ pub(crate) fn parse(url: &str) -> Result<ParsedUrl> {
         Some(_) => options,
         None => options.application_name(name.unwrap_or(APPLICATION_NAME)),
     };
+    let schema = parameters.schemas().find_map(search_path::in_path);
+    let schema = schema.or_else(|| search_path::in_options(&options));
+    // The name may be part of the password.
+    let is_secret = is_ambiguous || after_path.contains('@');
     Ok(ParsedUrl {
+        tls_request,
+        schema: schema.map(|name| if is_secret { "…".to_owned() } else { name }),
         options,
         session_pooler,
         is_ambiguous,

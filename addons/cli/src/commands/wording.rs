@@ -1,7 +1,7 @@
 //! Rewording the library's errors and warnings, whose advice is meant for Rust programmers.
 
 /// Parts of the library's messages, and what the CLI says instead.
-const REPLACEMENTS: [(&str, &str); 9] = [
+const REPLACEMENTS: [(&str, &str); 10] = [
     (", and `Migrate::Check` does not apply migrations", ""),
     (
         "run the SQL from `migrations()`, or open the database once with `Migrate::Apply`",
@@ -9,6 +9,10 @@ const REPLACEMENTS: [(&str, &str); 9] = [
     ),
     ("`operation_timeout` or `alkstore", "`alkstore"),
     ("`PostgresOptions::schema`", "`--schema`"),
+    (
+        "call `.schema(\"alkstore\")` on `PostgresOptions`",
+        "pass `--schema alkstore`",
+    ),
     ("set `PostgresOptions::pool`", CLI_IGNORES_IT),
     ("set `PostgresOptions::acquire_timeout`", CLI_IGNORES_IT),
     ("set a `listener_url` that", "pass a `--url` that"),

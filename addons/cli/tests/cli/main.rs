@@ -43,6 +43,7 @@ mod outage_shop;
 mod outages;
 mod passwords;
 mod policies;
+mod postgres_urls;
 mod produce;
 mod repairs;
 mod sagas;

@@ -55,8 +55,8 @@ fn a_postgres_schema_is_chosen_with_a_flag() {
     let url = target.url();
     let separator = if url.contains('?') { '&' } else { '?' };
     let url = format!("{url}{separator}schema=shop&connection_limit=1&connect_timeout=5");
-    let warnings = String::from_utf8(run(&url, &["migrate"], "").stderr).expect("UTF-8");
+    let warnings =
+        String::from_utf8(run(&url, &["migrate", "--schema=alkstore"], "").stderr).expect("UTF-8");
     assert_eq!(warnings.matches("has no effect").count(), 3, "{warnings}");
-    assert!(warnings.contains("`--schema`"), "{warnings}");
     assert!(!warnings.contains("PostgresOptions"), "{warnings}");
 }

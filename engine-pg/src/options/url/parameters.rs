@@ -1,4 +1,4 @@
-//! Validating URL query parameters. Unsupported ones produce a warning, and likely typos an error.
+//! Validating URL query parameters. Ignored ones produce a warning, and likely typos an error.
 
 use sqlx_core::Url;
 
@@ -20,20 +20,30 @@ const DRIVER: &[&str] = &[
 ];
 
 /// Parameters that the engine honours, or does not need.
-const ENGINE: &[&str] = &[
-    "fallback_application_name",
-    "pgbouncer",
+const ENGINE: &[&str] = &["fallback_application_name", "pgbouncer", "session_pooler"];
+
+/// Other clients' parameters that can ask for protection, which [`tls`](super::tls) honours or refuses.
+const PROTECTION: &[&str] = &[
+    "channel_binding",
+    "gssencmode",
+    "require_auth",
+    "requirepeer",
     "requiressl",
-    "session_pooler",
     "ssl",
+    "ssl_min_protocol_version",
+    "sslaccept",
+    "sslcertmode",
+    "sslcrl",
+    "sslcrldir",
+    "sslfactory",
+    "sslnegotiation",
 ];
 
 /// Valid parameters for libpq or other clients. They have no effect here, but aren't typos.
-const IGNORED: &str = "channel_binding client_encoding connect_timeout connectTimeout connection_limit \
-     gssdelegation gssencmode gsslib keepalives keepalives_count keepalives_idle keepalives_interval \
-     krbsrvname load_balance_hosts passfile pool pool_timeout require_auth requirepeer schema service \
-     ssl_max_protocol_version ssl_min_protocol_version sslaccept sslcertmode sslcompression sslcrl \
-     sslcrldir sslfactory sslidentity sslkeylogfile sslnegotiation sslpassword sslsni \
+const IGNORED: &str = "client_encoding connect_timeout connectTimeout connection_limit \
+     gssdelegation gsslib keepalives keepalives_count keepalives_idle keepalives_interval \
+     krbsrvname load_balance_hosts passfile pool pool_timeout schema service \
+     ssl_max_protocol_version sslcompression sslidentity sslkeylogfile sslpassword sslsni \
      statement_cache_size target_session_attrs tcp_user_timeout ApplicationName";
 
 /// Decoded names and values, in URL order.
@@ -83,7 +93,21 @@ impl Parameters {
                 parameters.push((name.to_owned(), value.into_owned()));
             }
         }
+        let values = parameters.iter().map(|(name, value)| (&**name, &**value));
+        let others = [("", url.path()), ("", url.fragment().unwrap_or_default())];
+        if let Some(name) = values.chain(others).find_map(misplaced) {
+            return Err(format!(
+                "its {name} is inside another part, and would be ignored: put `?` before the \
+                 first parameter, and `&` before each other one"
+            ));
+        }
         Ok(Self(parameters))
+    }
+
+    /// Returns the values of other clients' parameters that choose a schema.
+    pub(super) fn schemas(&self) -> impl Iterator<Item = &str> {
+        let named = self.0.iter().filter(|(name, _)| is_schema_parameter(name));
+        named.map(|(_, value)| value.as_str())
     }
 
     /// Returns the last value of a parameter.
@@ -100,19 +124,37 @@ impl Parameters {
         for (name, _) in &self.0 {
             let advice = match name.as_str() {
                 name if is_driver_parameter(name) || ENGINE.contains(&name) => continue,
-                "channel_binding" => "authenticate the server with sslmode=verify-full",
+                name if PROTECTION.contains(&name) => continue,
                 "connect_timeout" | "pool_timeout" => "set `PostgresOptions::acquire_timeout`",
                 "connection_limit" => "set `PostgresOptions::pool`",
-                "schema" => "set `PostgresOptions::schema`",
                 _ => "remove it unless another client needs it",
             };
-            warn_ignored(name, advice);
+            tracing::warn!(parameter = name, advice, "a URL parameter has no effect");
         }
     }
 }
 
-pub(super) fn warn_ignored(parameter: &str, advice: &str) {
-    tracing::warn!(parameter, advice, "a URL parameter has no effect");
+/// Finds a parameter for protection or a schema that a wrong separator has made part of `owner`'s value,
+/// as in `connect_timeout=10?sslmode=require`. The result never quotes the text, which may be a password.
+fn misplaced((owner, text): (&str, &str)) -> Option<&'static str> {
+    let is_separator = |letter: char| !(letter.is_ascii_alphanumeric() || "_-.".contains(letter));
+    let text = text.to_ascii_lowercase().replace("%20", " ");
+    let (before_last, _) = text.rsplit_once('=')?;
+    let mut names = (before_last.split('=')).filter_map(|part| part.rsplit(is_separator).next());
+    names.find_map(|name| {
+        let name = name.replace('-', "");
+        let mut protections = PROTECTION.iter().chain(&["sslmode", "sslrootcert"]);
+        // `options` is the right place for a search path.
+        let is_schema = is_schema_parameter(&name) && !owner.starts_with("options");
+        let protection = protections.find(|known| **known == name).copied();
+        protection.or(is_schema.then_some("schema"))
+    })
+}
+
+/// Recognizes Prisma's `schema`, JDBC's `currentSchema` and pgx's `search_path`, in any spelling.
+fn is_schema_parameter(name: &str) -> bool {
+    let name = name.to_ascii_lowercase().replace(['_', '-', ' '], "");
+    matches!(&*name, "schema" | "currentschema" | "searchpath")
 }
 
 pub(super) fn is_driver_parameter(name: &str) -> bool {
@@ -123,6 +165,7 @@ fn known() -> impl Iterator<Item = &'static str> {
     DRIVER
         .iter()
         .chain(ENGINE)
+        .chain(PROTECTION)
         .copied()
         .chain(IGNORED.split(' '))
 }
@@ -134,7 +177,10 @@ fn similar(name: &str) -> Option<&'static str> {
     if distance(&name, nearest) <= 2 {
         return Some(nearest);
     }
-    (name.contains("ssl") || name.contains("tls")).then_some("sslmode")
+    let is_about_tls = ["ssl", "tls", "encrypt"]
+        .iter()
+        .any(|word| name.contains(word));
+    is_about_tls.then_some("sslmode")
 }
 
 /// Returns the Levenshtein distance in bytes.

@@ -418,7 +418,6 @@ async fn parameters_of_other_clients_are_accepted_with_a_warning() {
     url.push(if url.contains('?') { '&' } else { '?' });
     url.push_str("pgbouncer=true");
     let ignored = [
-        ("channel_binding", "require"),
         ("connect_timeout", "10"),
         ("target_session_attrs", "read-write"),
         ("sslpassword", "secret"),
@@ -434,4 +433,24 @@ async fn parameters_of_other_clients_are_accepted_with_a_warning() {
         assert!(warnings.count(name) > 0, "{name}");
     }
     assert_eq!(warnings.count("secret") + warnings.count("pgbouncer"), 0);
+}
+
+#[tokio::test]
+async fn a_search_path_in_a_url_or_a_pool_needs_a_chosen_schema() {
+    let database = empty_database();
+    let mut url = database.url();
+    url.push(if url.contains('?') { '&' } else { '?' });
+    url.push_str("options=-c%20search_path%3Dstaging");
+    let pool = PgPool::connect(&url).await.unwrap();
+    let over_pool = PostgresOptions::new().over_pool(pool.clone()).await;
+    for error in [refused(&database, &url).await, over_pool.unwrap_err()] {
+        assert!(matches!(error, Error::InvalidArgument { .. }), "{error}");
+        assert!(
+            error.to_string().contains(r#".schema("alkstore")"#),
+            "{error}"
+        );
+    }
+    let chosen = || PostgresOptions::new().schema("alkstore");
+    assert_works(&Store::new(chosen().open(&url).await.unwrap())).await;
+    chosen().over_pool(pool).await.unwrap();
 }

@@ -66,9 +66,9 @@ async fn certificates_are_checked_as_the_url_asks() {
     };
     for query in [
         "ssl=true",
-        "sslmode=require&channel_binding=require",
+        "sslmode=require&channel_binding=require&sslrootcert=~/ca.crt&host=localhost",
+        "sslrootcert=~/ca.crt",
         "sslmode=require&sslrootcert=~/ca.crt",
-        "sslmode=require&sslrootcert=~/missing.crt",
         "sslmode=verify-full&sslrootcert=~/ca.crt&host=localhost",
         "sslmode=require&user=app&sslcert=~/app.crt&sslkey=~/app.key",
     ] {
@@ -81,6 +81,13 @@ async fn certificates_are_checked_as_the_url_asks() {
     }
     for (query, reason) in [
         ("sslmode=require&sslrootcert=~/other.crt", "UnknownIssuer"),
+        ("sslrootcert=~/other.crt", "UnknownIssuer"),
+        ("sslmode=require&sslrootcert=~/missing", "cannot be read"),
+        ("sslmode=require&channel_binding=require", "channel_binding"),
+        (
+            "channel_binding=require&sslrootcert=~/ca.crt",
+            "not valid for",
+        ),
         ("sslmode=verify-ca&ssl-ca=~/other.crt", "UnknownIssuer"),
         ("sslmode=verify-full&sslrootcert=~/ca.crt", "not valid for"),
         ("sslmode=verify-ca&sslrootcert=~/missing", "cannot be read"),
