@@ -46,7 +46,8 @@ use credentials::Credentials;
 use findings::Checks;
 use history::History;
 
-/// Options for the dashboard.
+/// Options for the dashboard, which refuses every request unless you set a [`token`](Self::token) or
+/// declare it to be [`behind_own_login`](Self::behind_own_login).
 ///
 /// ```
 /// use alkstore_dashboard::serve::PageOpts;
@@ -60,9 +61,7 @@ pub struct PageOpts {
     expect_deaths: Vec<String>,
     privacy: Privacy,
     credentials: Option<Credentials>,
-    /// Whether requests must come directly from this machine, as far as their headers show.
-    #[doc(hidden)]
-    pub only_local: bool,
+    is_behind_own_login: bool,
 }
 
 impl std::fmt::Debug for PageOpts {
@@ -73,6 +72,7 @@ impl std::fmt::Debug for PageOpts {
             .field("expect_deaths", &self.expect_deaths)
             .field("hide_data", &self.privacy.hides())
             .field("has_token", &has_token)
+            .field("behind_own_login", &self.is_behind_own_login)
             .finish_non_exhaustive()
     }
 }
@@ -124,11 +124,31 @@ impl PageOpts {
     /// Requires this token to access the dashboard. Whitespace around it is ignored, and a blank
     /// token lets nobody in.
     ///
-    /// Visitors enter the token on a login page, and programs send it as a bearer token. The dashboard
-    /// shows job payloads, so if you don't set a token, mount it behind your service's own authentication.
+    /// Visitors enter the token on a login page, and programs send it as a bearer token.
     #[must_use]
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.credentials = Some(Credentials::new(&token.into()));
+        self
+    }
+
+    /// Declares that your service authenticates every request before it reaches the router, including
+    /// those for `/metrics`. The dashboard then serves whoever reaches it, unless it also has a token.
+    ///
+    /// ```
+    /// let opts = alkstore_dashboard::serve::PageOpts::default().behind_own_login();
+    /// ```
+    #[must_use]
+    pub fn behind_own_login(mut self) -> Self {
+        self.is_behind_own_login = true;
+        self
+    }
+
+    /// Requires a token that nobody is told, and lets one visit to `/login?code={code}` log in. For
+    /// `alkstore serve`, and not part of the stable API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn __login_link(mut self, token: &str, code: &str) -> Self {
+        self.credentials = Some(Credentials::with_link(token, code));
         self
     }
 }
@@ -142,6 +162,9 @@ struct Dashboard {
 }
 
 /// Creates an axum router that serves the dashboard, and Prometheus metrics at `/metrics`.
+///
+/// It answers 403 unless `opts` has a [`token`](PageOpts::token) or is
+/// [`behind_own_login`](PageOpts::behind_own_login).
 ///
 /// This spawns a task on the current Tokio runtime that samples statistics every few seconds for
 /// the backlog charts. The task stops after the router is dropped.
@@ -157,8 +180,9 @@ struct Dashboard {
 /// use alkstore::BoxedStore;
 /// use alkstore_dashboard::serve::{PageOpts, router};
 ///
-/// fn service(store: BoxedStore) -> axum::Router {
-///     axum::Router::new().nest_service("/queues", router(store, PageOpts::default()))
+/// fn service(store: BoxedStore, token: &str) -> axum::Router {
+///     let opts = PageOpts::default().token(token);
+///     axum::Router::new().nest_service("/queues", router(store, opts))
 /// }
 /// ```
 #[doc(alias = "dashboard")]

@@ -7,6 +7,7 @@
 
 #![allow(clippy::print_stdout, reason = "the program prints its URL")]
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -63,12 +64,15 @@ async fn main() -> Result<(), Failure> {
     let model = Model::new(LATENCY, THROTTLE_EVERY);
     let app = App::open(store, model, Tools { latency: LATENCY }).await?;
     let address = listener.local_addr()?;
-    println!("http://{address}\nThe dashboard is at http://{address}/dashboard");
+    // A real service loads its token from its secrets.
+    let token = format!("{:016x}", RandomState::new().hash_one(address));
+    println!(
+        "http://{address}\nThe dashboard is at http://{address}/dashboard, and its token is {token}"
+    );
 
-    // Anyone who can reach this port can change jobs. A real service must set a token.
     let dashboard = router(
         app.store.clone().boxed(),
-        PageOpts::default().allow_changes(true),
+        PageOpts::default().token(token).allow_changes(true),
     );
     let routes = http::router(app.clone()).nest_service("/dashboard", dashboard);
 

@@ -1,5 +1,6 @@
 //! The `serve` command.
 
+use std::io::{IsTerminal as _, stdout};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -15,29 +16,30 @@ use crate::serve::{PageOpts, router};
 /// axum would otherwise wait for a stalled client indefinitely.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
+const NEEDS_TOKEN: &str =
+    "outside a terminal, the dashboard needs a token: set one with --token or ALKSTORE_TOKEN";
+
 /// Serves the dashboard until Ctrl-C.
 pub(crate) async fn serve(store: &BoxedStore, serve: Serve) -> Result<u8> {
-    let is_loopback = serve.listen.ip().is_loopback();
-    // An unset variable in a deployment's template often arrives as an empty string.
-    let token = serve.token.filter(|token| !token.is_empty());
-    if token.is_none() && !is_loopback {
-        return Err(
-            "this address is reachable from other hosts: set a token with --token or \
-             ALKSTORE_TOKEN"
-                .into(),
-        );
-    }
     let mut opts = PageOpts::default()
         .allow_changes(serve.allow_changes)
         .hide_data(serve.hide_data);
     opts = (serve.expected.expect_deaths.into_iter()).fold(opts, PageOpts::expect_deaths);
-    match token {
+    let mut path = String::new();
+    // An unset variable in a deployment's template often arrives as an empty string.
+    match serve.token.filter(|token| !token.is_empty()) {
         Some(token) => opts = opts.token(token),
-        None => opts.only_local = true,
+        None if stdout().is_terminal() => {
+            let code = secret()?;
+            opts = opts.__login_link(&secret()?, &code);
+            path = format!("/login?code={code}");
+        }
+        // Other users of this host can reach a loopback address too, and a link would end up in a log.
+        None => return Err(NEEDS_TOKEN.into()),
     }
     let listener = TcpListener::bind(serve.listen).await?;
     let address: SocketAddr = listener.local_addr()?;
-    print(&format!("http://{address}"))?;
+    print(&format!("http://{address}{path}"))?;
     let stop = StopToken::new();
     let stopped = stop.clone();
     let server = axum::serve(listener, router(store.clone(), opts))
@@ -54,4 +56,11 @@ pub(crate) async fn serve(store: &BoxedStore, serve: Serve) -> Result<u8> {
         result = server => result?,
     }
     Ok(SUCCESS)
+}
+
+/// Returns 128 random bits as text.
+fn secret() -> Result<String> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).map_err(|error| format!("cannot generate a token: {error}"))?;
+    Ok(format!("{:032x}", u128::from_le_bytes(bytes)))
 }

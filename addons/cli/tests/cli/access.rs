@@ -48,20 +48,87 @@ async fn text(response: Response) -> String {
 }
 
 #[tokio::test]
-async fn serve_without_a_token_refuses_a_proxy_but_a_mounted_router_does_not() {
+async fn a_router_without_a_token_or_a_login_of_its_own_refuses_everything() {
     let target = Target::sqlite().seed();
-    let store = target.open().await;
-    let mut opts = PageOpts::default();
-    let mounted = router(store.clone(), opts.clone());
-    opts.only_local = true;
-    let (served, host) = (router(store, opts), ("host", "127.0.0.1:8080"));
-    assert!(admits(&served, &[host]).await);
-    for name in ["forwarded", "x-forwarded-for", "x-forwarded-proto"] {
-        let refusal = get(&served, &[host, (name, "x")]).await;
-        assert_eq!(refusal.status(), StatusCode::FORBIDDEN, "{name}");
-        assert!(text(refusal).await.contains("--token"));
-        assert!(admits(&mounted, &[host, (name, "x")]).await);
+    let site = router(target.open().await, PageOpts::default().allow_changes(true));
+    for path in ["/", "/job?id=1", "/metrics", "/login"] {
+        let (status, text) = crate::site::get(&site, path).await;
+        assert_eq!(status, StatusCode::FORBIDDEN, "{path}");
+        assert!(text.contains("`PageOpts::token`") && text.contains("behind_own_login"));
     }
+    let status = post(&site, "/pause", &[], "queue=mail").await;
+    assert_eq!(status, StatusCode::FORBIDDEN);
+
+    let own = PageOpts::default().behind_own_login();
+    assert!(admits(&router(target.open().await, own.clone()), &[]).await);
+    assert!(!admits(&router(target.open().await, own.token("secret")), &[]).await);
+}
+
+#[test]
+fn serve_needs_a_token_outside_a_terminal() {
+    use std::io::{BufRead as _, BufReader, Read as _};
+    use std::process::{Command, Stdio};
+
+    let target = Target::sqlite().seed();
+    let mut serve = Command::new(env!("CARGO_BIN_EXE_alkstore"));
+    serve.args(["serve", "--listen=127.0.0.1:0", "--url", &target.url()]);
+    serve.env("ALKSTORE_TOKEN", "");
+    let serve = serve.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+    let mut serve = crate::browser::Process(serve.expect("it starts"));
+    let mut output = BufReader::new(serve.0.stdout.take().expect("a pipe")).lines();
+    assert!(output.next().is_none(), "it printed an address");
+    let (mut pipe, mut error) = (serve.0.stderr.take().expect("a pipe"), String::new());
+    pipe.read_to_string(&mut error).expect("UTF-8");
+    assert!(error.contains("ALKSTORE_TOKEN"), "{error}");
+    assert_eq!(serve.0.wait().expect("it ends").code(), Some(1));
+}
+
+/// util-linux's `script` provides the terminal. The dashboard ends when that is closed.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn serve_in_a_terminal_prints_a_link_that_logs_in_once() {
+    use std::io::{BufRead as _, BufReader};
+    use std::process::{Command, Stdio};
+
+    let target = Target::sqlite().seed();
+    let mut script = Command::new("script");
+    script.args([
+        "-qfc",
+        r#"exec "$CLI" serve --listen=127.0.0.1:0"#,
+        "/dev/null",
+    ]);
+    script
+        .env("CLI", env!("CARGO_BIN_EXE_alkstore"))
+        .env("SHELL", "/bin/sh");
+    script
+        .env("ALKSTORE_URL", target.url())
+        .env_remove("ALKSTORE_TOKEN");
+    let script = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+    let mut script = crate::browser::Process(script.expect("`script` is installed"));
+    let mut lines = BufReader::new(script.0.stdout.take().expect("a pipe")).lines();
+    let link = lines.next().expect("a line").expect("UTF-8");
+    let (address, code) = link.trim().split_once("/login?code=").expect(&link);
+
+    let client = hyper_util::client::legacy::Client::builder(hyper_util::rt::TokioExecutor::new());
+    let client = client.build_http();
+    let get = async |path: &str, cookie: &str| {
+        let request = Request::get(format!("{address}{path}")).header("cookie", cookie);
+        let request = request.body(Body::empty()).expect("a request");
+        client.request(request).await.expect("an answer")
+    };
+    for path in ["/metrics", "/login?code=", "/login?code=wrong"] {
+        assert_eq!(get(path, "").await.status(), StatusCode::UNAUTHORIZED);
+    }
+    let link = format!("/login?code={code}");
+    let first = get(&link, "").await;
+    assert_eq!(first.status(), StatusCode::SEE_OTHER);
+    let header = |name| first.headers()[name].to_str().expect("ASCII");
+    assert!(!header("location").contains(code) && !header("set-cookie").contains(code));
+    let cookie = header("set-cookie").split(';').next().expect("a pair");
+    assert_eq!(get("/", cookie).await.status(), StatusCode::OK);
+
+    assert_eq!(get(&link, "").await.status(), StatusCode::UNAUTHORIZED);
+    assert_eq!(get(&link, cookie).await.status(), StatusCode::SEE_OTHER);
 }
 
 #[tokio::test]
@@ -284,6 +351,7 @@ async fn serve_prints_the_audit_log() {
         "serve",
         "--allow-changes",
         "--listen=127.0.0.1:0",
+        "--token=secret",
         "--url",
         &target.url(),
     ]);
@@ -293,6 +361,7 @@ async fn serve_prints_the_audit_log() {
     let address = address.next().expect("a line").expect("UTF-8");
     let client = hyper_util::client::legacy::Client::builder(hyper_util::rt::TokioExecutor::new());
     let request = Request::post(format!("{address}/pause"))
+        .header("authorization", "Bearer secret")
         .header("content-type", "application/x-www-form-urlencoded")
         .body(Body::from("queue=mail"));
     let response = client
@@ -316,6 +385,7 @@ async fn a_stalled_client_does_not_keep_serve_running() {
     let target = Target::sqlite().seed();
     let mut serve = Command::new(env!("CARGO_BIN_EXE_alkstore"));
     serve.args(["serve", "--allow-changes", "--listen=127.0.0.1:0", "--url"]);
+    serve.env("ALKSTORE_TOKEN", "secret");
     let serve = serve.arg(target.url()).stdout(Stdio::piped()).spawn();
     let mut serve = serve.expect("it starts");
     let mut address = BufReader::new(serve.stdout.take().expect("a pipe")).lines();
@@ -324,7 +394,7 @@ async fn a_stalled_client_does_not_keep_serve_running() {
     let mut client = std::net::TcpStream::connect(host).expect("it connects");
     let head = format!(
         "POST /pause HTTP/1.1\r\nhost: {host}\r\nexpect: 100-continue\r\ncontent-length: 10\r\n\
-         content-type: application/x-www-form-urlencoded\r\n\r\n"
+         authorization: Bearer secret\r\ncontent-type: application/x-www-form-urlencoded\r\n\r\n"
     );
     client.write_all(head.as_bytes()).expect("sent");
     // The server now waits for a body that never comes.

@@ -240,18 +240,24 @@ pub(crate) async fn launch() -> Option<(Process, Browser)> {
     Some((driver, Browser::start(&port).await))
 }
 
-/// Serves the dashboard and returns its address.
-fn serve(target: &Target) -> (Process, String) {
+/// Serves the dashboard, logs the browser in, and returns the address.
+async fn serve(target: &Target, browser: &Browser) -> (Process, String) {
     let mut serve = Command::new(env!("CARGO_BIN_EXE_alkstore"));
     serve.args([
         "serve",
         "--allow-changes",
+        "--token=secret",
         "--listen",
         "127.0.0.1:0",
         "--url",
         &target.url(),
     ]);
-    start(&mut serve, "http://").expect("the page is served")
+    let (site, address) = start(&mut serve, "http://").expect("the page is served");
+    browser.open(&address).await;
+    browser.fill("token", "secret").await;
+    browser.click("//button[.='Show']").await;
+    browser.find("//*[@aria-label='Findings']").await;
+    (site, address)
 }
 
 #[tokio::test]
@@ -261,8 +267,7 @@ async fn three_of_300_checkouts_are_found_and_repaired_by_clicks() -> alkstore::
     };
     let target = Target::sqlite();
     let store = checkouts::fill(&target, 300).await?;
-    let (_site, address) = serve(&target);
-    browser.open(&address).await;
+    let (_site, address) = serve(&target, &browser).await;
     let mut links = Vec::new();
     for text in ["1 dead job", "payed", "no signal"] {
         links.push(
@@ -342,8 +347,7 @@ async fn jobs_are_requeued_signalled_and_cancelled_by_clicks() {
         return;
     };
     let target = Target::sqlite().seed();
-    let (site, address) = serve(&target);
-    browser.open(&address).await;
+    let (site, address) = serve(&target, &browser).await;
     browser
         .find("//*[@aria-label='Findings']//li[contains(., '2 dead jobs')]")
         .await;

@@ -72,7 +72,7 @@ async fn the_cli_cancels_only_the_selected_jobs(#[case] target: Target) -> Resul
 async fn the_dashboard_cancels_only_the_selected_jobs(#[case] target: Target) -> Result<()> {
     let target = seeded(target);
     let store = target.open().await;
-    let opts = PageOpts::default().allow_changes(true);
+    let opts = PageOpts::default().behind_own_login().allow_changes(true);
     let site = router(store.clone(), opts.clone());
     let hidden = router(store.clone(), opts.hide_data(true));
     let path = "/cancel-jobs?queue=mail";
@@ -121,7 +121,10 @@ async fn a_large_cancel_takes_several_requests_and_spares_newer_jobs() -> Result
     let store = target.open().await;
     let queue = store.outbox("hooks")?.queue().clone();
     queue.clone().typed().each(&vec![1; 5001]).send().await?;
-    let site = router(store, PageOpts::default().allow_changes(true));
+    let site = router(
+        store,
+        PageOpts::default().behind_own_login().allow_changes(true),
+    );
     let page = shows(&site, "/cancel-jobs?queue=outbox:hooks", &["at least"]).await;
     let newer = queue.enqueue(&1, EnqueueOpts::default()).await?;
     let further = values(&page, "href=\"cancel-jobs").concat();
@@ -141,7 +144,10 @@ async fn a_large_cancel_takes_several_requests_and_spares_newer_jobs() -> Result
 #[tokio::test]
 async fn a_preview_keeps_the_state_and_asks_for_a_pause() {
     let target = Target::sqlite().seed();
-    let site = router(target.open().await, PageOpts::default().allow_changes(true));
+    let site = router(
+        target.open().await,
+        PageOpts::default().behind_own_login().allow_changes(true),
+    );
     shows(
         &site,
         "/queue?name=mail&state=processing",

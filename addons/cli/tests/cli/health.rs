@@ -26,7 +26,7 @@ async fn a_queue_that_keeps_up_is_shown_with_its_workers(#[case] target: Target)
                 Ok(Done)
             });
     worker.run(stop).await?;
-    let site = router(store, PageOpts::default());
+    let site = router(store, PageOpts::default().behind_own_login());
     for (path, expected) in [
         ("/", "in the last hour: 1 done, 0 failed"),
         ("/queue?name=mail", "&lt;mailer&gt;-"),
@@ -46,7 +46,10 @@ async fn a_queue_that_keeps_up_is_shown_with_its_workers(#[case] target: Target)
 async fn findings_are_reused_until_the_page_changes_something() -> Result<()> {
     let target = Target::sqlite();
     let store = target.open().await;
-    let site = router(store.clone(), PageOpts::default().allow_changes(true));
+    let site = router(
+        store.clone(),
+        PageOpts::default().behind_own_login().allow_changes(true),
+    );
     wait_for(&site, "/", "No problems found").await;
     store.queue("a", QueueOpts::default())?.pause().await?;
     assert!(get(&site, "/").await.1.contains("No problems found"));
@@ -70,7 +73,7 @@ async fn metrics_escape_labels_and_need_the_token() -> Result<()> {
     let target = Target::sqlite().seed();
     let store = target.open().await;
     target.run(&["publish", "a\"b\\c\nd", "1"]);
-    let site = router(store.clone(), PageOpts::default());
+    let site = router(store.clone(), PageOpts::default().behind_own_login());
     let (_, text) = get(&site, "/metrics").await;
     for expected in [
         r#"alkstore_stream_head{stream="a\"b\\c\nd"} 1"#,

@@ -53,7 +53,7 @@ async fn a_page_shows_only_the_start_of_a_huge_value() -> Result<()> {
         .job(&huge)
         .send()
         .await?;
-    let site = router(store, PageOpts::default());
+    let site = router(store, PageOpts::default().behind_own_login());
     for path in [
         format!("/value?id={id}&part=payload"),
         format!("/job?id={id}&payload=show"),

@@ -35,7 +35,7 @@ async fn no_name_is_missed_and_cut_lists_say_so(#[case] target: Target) {
     check(&target, "stats", 0, "cut: queues, streams, schedules");
     assert!(!check(&target, "stats --all --json", 0, "orders").contains("truncated"));
 
-    let site = router(target.open().await, PageOpts::default());
+    let site = router(target.open().await, PageOpts::default().behind_own_login());
     for list in ["streams", "schedules", "locks"] {
         shows(
             &site,

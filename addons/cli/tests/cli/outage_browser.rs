@@ -11,7 +11,7 @@ use crate::outage_shop::Shop;
 pub(crate) async fn serve(store: &BoxedStore, opts: PageOpts) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
-    let site = router(store.clone(), opts.allow_changes(true));
+    let site = router(store.clone(), opts.behind_own_login().allow_changes(true));
     tokio::spawn(async move { axum::serve(listener, site).await });
     format!("http://{address}")
 }

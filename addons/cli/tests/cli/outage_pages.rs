@@ -149,7 +149,7 @@ async fn a_repair_is_guarded_and_only_changes_the_selected_jobs() -> Result<()> 
         }
         shows(&site, path, &[count, ERROR]).await;
     }
-    let read_only = router(shop.store.clone(), PageOpts::default());
+    let read_only = router(shop.store.clone(), PageOpts::default().behind_own_login());
     assert!(
         !shows(&read_only, RESTART, &[])
             .await
@@ -268,7 +268,10 @@ async fn requeue_all_and_delete_all_offer_to_continue() {
         ("/purge", "Delete the rest"),
     ] {
         let target = with_dead_mail(1..10_003);
-        let site = router(target.open().await, PageOpts::default().allow_changes(true));
+        let site = router(
+            target.open().await,
+            PageOpts::default().behind_own_login().allow_changes(true),
+        );
         let fields = [("queue", "mail"), ("error", "refused")];
         let url = location(&submit(&site, path, &fields).await);
         let expected = [" 10000 jobs.", "remain: 2.", button, "&amp;error=refused"];
@@ -282,7 +285,10 @@ async fn requeue_all_and_delete_all_offer_to_continue() {
 #[tokio::test]
 async fn a_large_repair_continues_until_all_jobs_are_done() {
     let target = with_dead_mail(1..1102);
-    let site = router(target.open().await, PageOpts::default().allow_changes(true));
+    let site = router(
+        target.open().await,
+        PageOpts::default().behind_own_login().allow_changes(true),
+    );
     shows(&site, "/queue?name=mail&state=dead", &["> 1000+<"]).await;
     let path = "/repair?queue=mail&action=requeue";
     shows(&site, path, &["at least", "Count further"]).await;

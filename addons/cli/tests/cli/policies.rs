@@ -145,7 +145,10 @@ async fn commands_know_waiting_and_done_jobs_also_after_a_copy(
 #[tokio::test]
 async fn pages_escape_groups_and_hide_outputs(#[case] target: Target) {
     let with_ids = hold_a_group(&target).await;
-    let site = router(target.open().await, PageOpts::default().allow_changes(true));
+    let site = router(
+        target.open().await,
+        PageOpts::default().behind_own_login().allow_changes(true),
+    );
     for (path, present, absent) in [
         ("/queue?name=sync", "keep-done 1h", "receipt"),
         ("/queue?name=sync", "is blocking 1 job in group", "<ada>"),
@@ -183,8 +186,11 @@ async fn progress_is_shown(#[case] target: Target) {
             attempt.state.cancelled().await;
             Ok(Done)
         });
-    let hiding = router(store.clone(), PageOpts::default().hide_data(true));
-    let site = router(store, PageOpts::default());
+    let hiding = router(
+        store.clone(),
+        PageOpts::default().behind_own_login().hide_data(true),
+    );
+    let site = router(store, PageOpts::default().behind_own_login());
     let look = async {
         for path in ["/job?id=1", "/queue?name=sync&state=processing"] {
             while !get(&site, path).await.1.contains("&lt;half&gt;") {

@@ -94,8 +94,11 @@ async fn the_cli_finds_and_cancels_a_workflow_by_key_or_original_id(
 #[tokio::test]
 async fn the_dashboard_signals_and_cancels_workflows(#[case] target: Target) -> Result<()> {
     let (store, [ada, bob, _]) = start_checkouts(&target).await?;
-    let read_only = router(store.clone(), PageOpts::default());
-    let site = router(store.clone(), PageOpts::default().allow_changes(true));
+    let read_only = router(store.clone(), PageOpts::default().behind_own_login());
+    let site = router(
+        store.clone(),
+        PageOpts::default().behind_own_login().allow_changes(true),
+    );
     let prefilled = r#"name="name" value="&lt;paid&gt;""#;
     assert!(
         get(&site, &format!("/job?id={ada}"))
@@ -162,7 +165,10 @@ async fn the_dashboard_signals_and_cancels_workflows(#[case] target: Target) -> 
 #[tokio::test]
 async fn a_mounted_dashboard_works_with_or_without_a_trailing_slash() {
     let target = Target::sqlite().seed();
-    let site = Router::new().nest_service("/ops", router(target.open().await, PageOpts::default()));
+    let site = Router::new().nest_service(
+        "/ops",
+        router(target.open().await, PageOpts::default().behind_own_login()),
+    );
     for (path, needs_base) in [("/ops", true), ("/ops/", false), ("/ops/streams", false)] {
         let (status, page) = get(&site, path).await;
         assert_eq!(status, StatusCode::OK, "{path}");

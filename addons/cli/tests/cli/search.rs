@@ -11,7 +11,10 @@ use crate::support::{SEED, Target, run};
 #[tokio::test]
 async fn jobs_are_found_by_id_or_text() {
     let target = Target::sqlite().seed();
-    let site = router(target.open().await, PageOpts::default().allow_changes(true));
+    let site = router(
+        target.open().await,
+        PageOpts::default().behind_own_login().allow_changes(true),
+    );
     for (query, present, absent) in [
         ("search=", "&lt;script&gt;", "Found"),
         (
@@ -45,7 +48,7 @@ async fn a_search_ends_at_its_limit_and_can_be_continued() -> Result<()> {
     mail.clone().typed().each(&vec![0; 2001]).send().await?;
     mail.enqueue(&("é".repeat(500) + "needle!"), EnqueueOpts::default())
         .await?;
-    let site = router(store, PageOpts::default());
+    let site = router(store, PageOpts::default().behind_own_login());
     let (_, page) = get(&site, "/queue?name=mail&search=needle").await;
     assert!(page.contains("in 0 of 2000 jobs"), "{page}");
     let (before, _) = page.split_once("\">Search further").expect("a link");
@@ -101,7 +104,10 @@ async fn hidden_data_is_on_no_page() {
         for hide in [false, true] {
             let site = router(
                 target.open().await,
-                PageOpts::default().allow_changes(true).hide_data(hide),
+                PageOpts::default()
+                    .behind_own_login()
+                    .allow_changes(true)
+                    .hide_data(hide),
             );
             let pages = all_pages(&site, queue).await;
             for secret in secrets {
@@ -116,7 +122,10 @@ async fn hidden_data_cannot_be_searched_or_filtered() {
     let target = Target::sqlite().seed();
     let site = router(
         target.open().await,
-        PageOpts::default().allow_changes(true).hide_data(true),
+        PageOpts::default()
+            .behind_own_login()
+            .allow_changes(true)
+            .hide_data(true),
     );
     assert_eq!(get(&site, "/queue?name=mail&search=acme").await.0, 403);
     for path in ["/requeue", "/purge"] {

@@ -75,9 +75,9 @@ pub(crate) async fn shows(site: &Router, path: &str, expected: &[&str]) -> Strin
 
 /// Checks that an action needs `allow_changes`, the token and a request from the same site.
 pub(crate) async fn assert_guarded(store: &alkstore::BoxedStore, path: &str, form: &str) {
-    let open = PageOpts::default().allow_changes(true);
+    let open = PageOpts::default().behind_own_login().allow_changes(true);
     for (opts, origin, status) in [
-        (PageOpts::default(), "same-origin", 403),
+        (PageOpts::default().behind_own_login(), "same-origin", 403),
         (open.clone().token("secret"), "same-origin", 401),
         (open, "cross-site", 403),
     ] {
@@ -93,7 +93,10 @@ pub(crate) async fn assert_guarded(store: &alkstore::BoxedStore, path: &str, for
 #[tokio::test]
 async fn pages_show_everything_and_escape_it() {
     let target = Target::sqlite().seed();
-    let site = Router::new().nest("/ops", router(target.open().await, PageOpts::default()));
+    let site = Router::new().nest(
+        "/ops",
+        router(target.open().await, PageOpts::default().behind_own_login()),
+    );
     for (path, expected) in [
         ("/ops", "outbox:invoices"),
         ("/ops/queue?name=mail", "Ready"),
@@ -121,12 +124,15 @@ async fn changes_need_the_option_and_the_page_itself() {
     let target = Target::sqlite().seed();
     let store = target.open().await;
     let mail = store.queue("mail", QueueOpts::default()).expect("a queue");
-    let reads = router(store.clone(), PageOpts::default());
+    let reads = router(store.clone(), PageOpts::default().behind_own_login());
     assert_eq!(
         post(&reads, "/pause", &[], "queue=mail").await,
         StatusCode::FORBIDDEN
     );
-    let writes = router(store, PageOpts::default().allow_changes(true));
+    let writes = router(
+        store,
+        PageOpts::default().behind_own_login().allow_changes(true),
+    );
     for foreign in [
         ("sec-fetch-site", "cross-site"),
         ("origin", "http://evil.example"),
@@ -232,7 +238,7 @@ fn resolve(path: &str, link: &str) -> String {
 async fn links_and_redirects_work_behind_a_proxy_that_strips_a_prefix() {
     let target = Target::sqlite().seed();
     let store = target.open().await;
-    let plain = router(store.clone(), PageOpts::default());
+    let plain = router(store.clone(), PageOpts::default().behind_own_login());
     let nested = Router::new().nest("/admin", plain.clone());
     for (site, start) in [(&plain, "/ops/"), (&nested, "/ops/admin")] {
         let (mut open, mut seen) = (vec![start.to_owned()], std::collections::BTreeSet::new());
@@ -272,7 +278,10 @@ async fn queues_whose_names_look_alike_are_operated_separately(
     #[case] target: Target,
 ) -> alkstore::Result<()> {
     let store = target.open().await;
-    let site = router(store.clone(), PageOpts::default().allow_changes(true));
+    let site = router(
+        store.clone(),
+        PageOpts::default().behind_own_login().allow_changes(true),
+    );
     for name in ["x", "outbox:x", "x ", "x\n+", "x__alkstore_outbox:"] {
         for queue in [
             &store.queue(name, QueueOpts::default())?,
@@ -319,7 +328,10 @@ async fn schedules_are_paused_resumed_and_run_by_the_page_and_the_command(
             .count(),
         1 + 5
     );
-    let site = router(store.clone(), PageOpts::default().allow_changes(true));
+    let site = router(
+        store.clone(),
+        PageOpts::default().behind_own_login().allow_changes(true),
+    );
     let path = "/schedules?name=report";
 
     assert!(
@@ -345,7 +357,7 @@ async fn schedules_are_paused_resumed_and_run_by_the_page_and_the_command(
             .contains("paused")
     );
 
-    let reads = router(store, PageOpts::default());
+    let reads = router(store, PageOpts::default().behind_own_login());
     assert_eq!(
         post(&reads, path, &[], "change=run").await,
         StatusCode::FORBIDDEN
@@ -403,7 +415,7 @@ async fn a_fan_in_shows_its_progress(#[case] target: Target) {
         .await
         .expect("a fan-in");
     assert!(rows.cancel(sent.members[0]).await.expect("a cancel"));
-    let site = router(store, PageOpts::default());
+    let site = router(store, PageOpts::default().behind_own_login());
     let (_, follow_up) = get(&site, &format!("/job?id={}", sent.id)).await;
     assert!(follow_up.contains("max=\"2\" value=\"1\""), "{follow_up}");
     let (_, member) = get(&site, &format!("/job?id={}", sent.members[1])).await;

@@ -11,7 +11,7 @@ use crate::site::{assert_guarded, get, post, shows, wait_for};
 use crate::support::{Target, check, json};
 
 pub(crate) fn dashboards(store: &BoxedStore) -> [Router; 2] {
-    let opts = PageOpts::default().allow_changes(true);
+    let opts = PageOpts::default().behind_own_login().allow_changes(true);
     [false, true].map(|hide| router(store.clone(), opts.clone().hide_data(hide)))
 }
 

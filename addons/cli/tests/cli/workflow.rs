@@ -80,7 +80,10 @@ async fn a_run_is_shown_signalled_and_moved_to_another_database(
         "\"kind\": \"signal\"",
     );
     for hides in [false, true] {
-        let site = router(store.clone(), PageOpts::default().hide_data(hides));
+        let site = router(
+            store.clone(),
+            PageOpts::default().behind_own_login().hide_data(hides),
+        );
         let (_, page) = get(&site, &format!("/job?id={id}")).await;
         assert!(
             page.contains("&lt;reserve&gt;") && page.contains("Waits for"),
@@ -170,7 +173,10 @@ async fn failed_parked_cancelled_and_requeued_jobs_are_shown() -> alkstore::Resu
     shows("jobs checkouts --done", "no jobs");
     check(&target, "cancel checkouts 1", 4, "no jobs");
     for hides in [false, true] {
-        let opts = PageOpts::default().allow_changes(true).hide_data(hides);
+        let opts = PageOpts::default()
+            .behind_own_login()
+            .allow_changes(true)
+            .hide_data(hides);
         let site = router(store.clone(), opts);
         for (path, is_live) in [("/job?id=1", false), ("/job?id=2", true)] {
             let (_, page) = get(&site, path).await;

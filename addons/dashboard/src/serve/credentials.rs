@@ -4,6 +4,9 @@
 //! therefore holds a keyed hash of the token, which can't be used to log in or as a bearer token. Its
 //! name is another such hash, so that two dashboards don't overwrite each other's cookie.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use axum::http::{HeaderMap, HeaderValue, header};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
@@ -14,6 +17,13 @@ pub(super) struct Credentials {
     token: String,
     cookie_name: String,
     cookie_value: String,
+    link: Option<Arc<Link>>,
+}
+
+/// The secret of a login link. It works only once, because terminals and browsers keep the links that they have seen.
+struct Link {
+    code: String,
+    is_used: AtomicBool,
 }
 
 impl Credentials {
@@ -29,7 +39,31 @@ impl Credentials {
             cookie_name: format!("alkstore_{}", &hash("alkstore cookie name")[..16]),
             cookie_value: hash("alkstore cookie value"),
             token,
+            link: None,
         }
+    }
+
+    pub(super) fn with_link(token: &str, code: &str) -> Self {
+        let link = Link {
+            code: code.to_owned(),
+            is_used: AtomicBool::new(false),
+        };
+        Self {
+            link: Some(Arc::new(link)),
+            ..Self::new(token)
+        }
+    }
+
+    /// Returns whether visitors log in with a link, instead of the token.
+    pub(super) fn has_link(&self) -> bool {
+        self.link.is_some()
+    }
+
+    /// Returns `true` the first time that it is given the link's code.
+    pub(super) fn redeem(&self, code: &str) -> bool {
+        self.link.as_ref().is_some_and(|link| {
+            self.matches(code.as_bytes(), &link.code) && !link.is_used.swap(true, Ordering::Relaxed)
+        })
     }
 
     pub(super) fn is_token(&self, given: &[u8]) -> bool {
@@ -48,7 +82,7 @@ impl Credentials {
     /// login's folder, even if a proxy hides that folder from us.
     ///
     /// `Lax` keeps the user logged in on a link from another site. That is safe only as long as no `GET`
-    /// changes anything.
+    /// changes any data.
     pub(super) fn cookie(&self, login: &HeaderMap) -> String {
         let secure = if is_https(login) { "; Secure" } else { "" };
         let (name, value) = (&self.cookie_name, &self.cookie_value);

@@ -1,7 +1,5 @@
-//! Dashboard access control: token authentication, read-only mode, and protection against CSRF and
-//! DNS rebinding.
+//! Dashboard access control: token authentication, read-only mode, and protection against CSRF.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::Form;
@@ -12,6 +10,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
 use serde::Deserialize;
 
+use super::credentials::Credentials;
 use super::page::{HOME, Page, Params, RequestContext, base, link};
 use super::{Dashboard, audit, credentials, metrics};
 
@@ -66,19 +65,11 @@ fn rejection(dashboard: &Dashboard, request: &Request) -> Option<Response> {
         }
         Some((StatusCode::FORBIDDEN, reason).into_response())
     };
-    if dashboard.opts.only_local {
-        // A proxy may rewrite `Host` to the loopback address, and pass on requests from anywhere.
-        if is_forwarded(headers) {
-            return forbid(
-                "behind a proxy, `alkstore serve` needs a token: set one with --token or ALKSTORE_TOKEN",
-            );
-        }
-        // Prevent DNS rebinding, where another site points its own hostname at this machine.
-        if !has_loopback_host(headers) {
-            return forbid(
-                "use the address printed by `alkstore serve`, or set a token with --token",
-            );
-        }
+    if dashboard.opts.credentials.is_none() && !dashboard.opts.is_behind_own_login {
+        return forbid(
+            "the dashboard is closed: set `PageOpts::token`, or call `PageOpts::behind_own_login` \
+             if your service authenticates every request to it",
+        );
     }
     if is_write && !is_same_origin(headers) {
         return forbid(
@@ -115,27 +106,6 @@ fn rejection(dashboard: &Dashboard, request: &Request) -> Option<Response> {
     None
 }
 
-fn is_forwarded(headers: &HeaderMap) -> bool {
-    (headers.keys())
-        .any(|name| name == header::FORWARDED || name.as_str().starts_with("x-forwarded-"))
-}
-
-fn has_loopback_host(headers: &HeaderMap) -> bool {
-    let host = headers
-        .get(header::HOST)
-        .and_then(|host| host.to_str().ok())
-        .unwrap_or_default();
-    let name = match host.rsplit_once(':') {
-        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
-        _ => host,
-    };
-    let address = name
-        .trim_start_matches('[')
-        .trim_end_matches(']')
-        .parse::<IpAddr>();
-    name == "localhost" || address.is_ok_and(|address| address.is_loopback())
-}
-
 /// The CSRF check. Browsers send `Sec-Fetch-Site` or `Origin`. A request with neither is allowed,
 /// because it comes from a non-browser client, which another site can't control.
 fn is_same_origin(headers: &HeaderMap) -> bool {
@@ -167,12 +137,27 @@ fn is_own_page(next: &str) -> bool {
 #[derive(Deserialize)]
 pub(super) struct LoginQuery {
     next: Option<String>,
+    /// The secret of a login link.
+    code: Option<String>,
 }
 
 pub(super) async fn login_form(
-    RequestContext { base, .. }: RequestContext,
+    RequestContext { dashboard, base }: RequestContext,
+    OriginalUri(uri): OriginalUri,
+    headers: HeaderMap,
     Params(query): Params<LoginQuery>,
-) -> Page {
+) -> Response {
+    if let Some(credentials) = &dashboard.opts.credentials
+        && credentials.has_link()
+    {
+        return login_by_link(
+            credentials,
+            query.code.as_deref(),
+            base,
+            uri.path(),
+            &headers,
+        );
+    }
     let form = html! {
         form.login method="post" action="login" {
             label for="token" { "Token" }
@@ -181,7 +166,36 @@ pub(super) async fn login_form(
             button type="submit" { "Show" }
         }
     };
-    Page::new("Token", base, form)
+    Page::new("Token", base, form).into_response()
+}
+
+/// Exchanges the link's code for the cookie. The redirect takes the code out of the address bar.
+fn login_by_link(
+    credentials: &Credentials,
+    code: Option<&str>,
+    base: String,
+    path: &str,
+    headers: &HeaderMap,
+) -> Response {
+    let to_home = Redirect::to(&format!("{base}{HOME}"));
+    if code.is_some_and(|code| credentials.redeem(code)) {
+        audit::login(path);
+        let cookie = [(header::SET_COOKIE, credentials.cookie(headers))];
+        return (cookie, to_home).into_response();
+    }
+    if credentials.admit(headers) {
+        return to_home.into_response();
+    }
+    if code.is_some() {
+        audit::wrong_token(path);
+    }
+    let advice = html! {
+        p {
+            "Log in with the link that " code { "alkstore serve" } " printed. It works only once, so if it \
+             has been used, restart the command. To share the dashboard, start it with " code { "--token" } "."
+        }
+    };
+    (StatusCode::UNAUTHORIZED, Page::new("Log in", base, advice)).into_response()
 }
 
 #[derive(Deserialize)]
@@ -226,21 +240,6 @@ mod tests {
             (name, HeaderValue::from_static(value))
         });
         pairs.collect()
-    }
-
-    #[test]
-    fn only_names_of_this_machine_are_local() {
-        for host in ["localhost:8080", "127.0.0.1", "[::1]:80", "localhost"] {
-            assert!(has_loopback_host(&headers(&[("host", host)])), "{host}");
-        }
-        for host in [
-            "",
-            "evil.example:8080",
-            "10.0.0.1:8080",
-            "localhost.evil.example",
-        ] {
-            assert!(!has_loopback_host(&headers(&[("host", host)])), "{host}");
-        }
     }
 
     #[test]

@@ -10,7 +10,7 @@ pub(crate) struct Serve {
     /// Address to listen on
     #[arg(long, default_value = "127.0.0.1:8080")]
     pub(crate) listen: SocketAddr,
-    /// Access token for the dashboard; required unless listening on a loopback address
+    /// Access token for the dashboard; without one, a terminal gets a link that logs in once
     #[arg(long, env = "ALKSTORE_TOKEN", hide_env_values = true)]
     pub(crate) token: Option<String>,
     /// Let users change jobs, workflows, queues and schedules

@@ -36,7 +36,10 @@ async fn the_read_only_role_reads_everything_and_changes_nothing() -> Result<(),
 
     // The role can't give this event its offset, which must not break the pages.
     database.sql("SELECT alkstore.append('orders', '8')");
-    let app = router(store.clone().boxed(), PageOpts::default());
+    let app = router(
+        store.clone().boxed(),
+        PageOpts::default().behind_own_login(),
+    );
     for (path, text) in [
         ("/", "mail"),
         ("/queue?name=mail", "mail"),
