@@ -1,9 +1,10 @@
 //! The `copy` command.
 
+use std::io::{BufRead as _, IsTerminal as _, stdin};
 use std::time::Duration;
 
 use alkstore::engine::{JobCounts, Operate as _};
-use alkstore::{BoxedStore, Copied, Migrate};
+use alkstore::{BoxedStore, Copied, Migrate, StopToken};
 use alkstore_diagnosis::label;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
@@ -12,7 +13,7 @@ use tokio::task::spawn_blocking;
 use super::arguments::{Copy, Database};
 use super::terminal::{Output, without_secrets};
 use super::{SUCCESS, open, permissions};
-use crate::Result;
+use crate::{BoxError, Result};
 
 /// How often `--follow` polls for new events.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,18 +41,24 @@ pub(crate) async fn copy(database: &Database, copy: &Copy, output: &Output) -> R
     let mut copying = from.copy_to(&to, &without_secrets(&copy.from)).await?;
     let mut paused = if copy.follow {
         eprintln!("copying events: press Enter to pause the queues and copy the rest");
-        let mut enter_pressed = std::pin::pin!(spawn_blocking(
-            || std::io::stdin().read_line(&mut String::new())
-        ));
-        loop {
-            copying.copy_events(show).await?;
-            if tokio::time::timeout(FOLLOW_INTERVAL, &mut enter_pressed)
-                .await
-                .is_ok()
-            {
-                break;
+        let pressed = StopToken::new();
+        let waiting = async {
+            spawn_blocking(wait_for_enter).await??;
+            pressed.cancel();
+            Ok::<_, BoxError>(())
+        };
+        let following = async {
+            loop {
+                copying.copy_events(show).await?;
+                if tokio::time::timeout(FOLLOW_INTERVAL, pressed.cancelled())
+                    .await
+                    .is_ok()
+                {
+                    return Ok::<_, BoxError>(());
+                }
             }
-        }
+        };
+        tokio::try_join!(waiting, following)?;
         pause_all(&from).await?
     } else {
         Vec::new()
@@ -105,6 +112,20 @@ pub(crate) async fn copy(database: &Database, copy: &Copy, output: &Output) -> R
     from.close().await;
     to.close().await;
     Ok(SUCCESS)
+}
+
+/// Blocks until the operator presses Enter. The end of the input isn't such a decision. Nor is other text
+/// from a pipe, which may be the rest of the script that started this command.
+fn wait_for_enter() -> Result<()> {
+    let mut line = Vec::new();
+    stdin().lock().read_until(b'\n', &mut line)?;
+    if line.ends_with(b"\n") && (stdin().is_terminal() || line.trim_ascii().is_empty()) {
+        return Ok(());
+    }
+    let reason = "`--follow` waits for Enter, but its input is closed or holds other text, so nothing was \
+                  paused: run it in a terminal (`ssh -t`, `docker run -it`), or stop the service and \
+                  omit `--follow`";
+    Err(reason.into())
 }
 
 /// Returns every queue's stored name and job counts, capped at 1. `Store::stats` would stop at 1000

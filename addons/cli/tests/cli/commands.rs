@@ -221,9 +221,12 @@ fn a_database_moves_to_postgres_and_back() {
 #[test]
 fn a_service_moves_to_postgres_while_it_runs() {
     let (sqlite, postgres) = (Target::sqlite().seed(), Target::postgres());
-    // The end of the input is the word to switch, like Enter. One job is still claimed.
+    // The copy would wait for this claimed job.
     sqlite.run(&["cancel", "mail", "4", "--yes"]);
-    let copied = sqlite.run(&["copy", "--follow", &sqlite.url(), &postgres.url()]);
+    let copied = crate::copy::with_enter(
+        &sqlite,
+        &["copy", "--follow", &sqlite.url(), &postgres.url()],
+    );
     assert!(copied.contains("stay paused"), "{copied}");
     let paused = |target: &Target| target.run(&["queues"]).matches("paused").count();
     assert_eq!((paused(&sqlite), paused(&postgres)), (3, 1));

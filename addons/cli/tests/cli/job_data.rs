@@ -91,14 +91,14 @@ fn a_new_copy_is_no_more_readable_than_its_source(#[case] source: Target) {
 fn a_copy_through_a_link_has_a_private_log() {
     use std::fs::{Permissions, metadata, set_permissions};
     use std::os::unix::fs::{PermissionsExt as _, symlink};
-    use std::process::Command;
+    use std::process::{Command, Stdio};
 
     let (source, link, real) = (Target::sqlite().seed(), Target::sqlite(), Target::sqlite());
     set_permissions(source.url(), Permissions::from_mode(0o600)).expect("our file");
     symlink(real.url(), link.url()).expect("a link");
     let mut copy = Command::new(env!("CARGO_BIN_EXE_alkstore"));
     copy.args(["copy", "--follow", &source.url(), &link.url()]);
-    let _copy = crate::browser::Process(copy.spawn().expect("it starts"));
+    let _copy = crate::browser::Process(copy.stdin(Stdio::piped()).spawn().expect("it starts"));
     let mode = || metadata(real.url() + "-wal").map(|log| log.permissions().mode() & 0o777);
     for _ in 0..600 {
         if mode().is_ok_and(|mode| mode == 0o600) {
