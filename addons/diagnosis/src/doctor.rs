@@ -226,7 +226,18 @@ fn bloat_hint(index: BloatedIndex) -> Finding {
 }
 
 /// Thresholds for `Stats::facts`, as `(name, lowest value to report, advice)`.
-const THRESHOLDS: [(&str, i64, &str); 9] = [
+const THRESHOLDS: [(&str, i64, &str); 11] = [
+    (
+        "fsync_off",
+        1,
+        "a power failure can corrupt the database: set fsync = on",
+    ),
+    (
+        "synchronous_commit_off",
+        1,
+        "a crash of the server can lose acknowledged jobs and repeat completed ones: set \
+         synchronous_commit = on for the server, the database and this role",
+    ),
     (
         "row_security_tables",
         1,

@@ -22,7 +22,12 @@ const GENERAL: [&str; 5] = [
 ];
 
 /// Further columns, which are only reported if they aren't zero.
-const PROBLEMS: [&str; 2] = ["unreadable_system_views", "row_security_tables"];
+const PROBLEMS: [&str; 4] = [
+    "unreadable_system_views",
+    "row_security_tables",
+    "fsync_off",
+    "synchronous_commit_off",
+];
 
 #[derive(Debug)]
 pub(super) struct Statements {
@@ -48,6 +53,8 @@ impl Statements {
                      (SELECT count(*) FROM unnest(ARRAY['pg_stat_activity', 'pg_locks']) AS name
                          WHERE NOT has_table_privilege(session_user, name, 'SELECT')) AS unreadable_system_views,
                      ({}) AS row_security_tables,
+                     (current_setting('fsync') = 'off')::int::bigint AS fsync_off,
+                     (current_setting('synchronous_commit') = 'off')::int::bigint AS synchronous_commit_off,
                      {} AS has_citus",
                 row_security::count_affected_tables(name),
                 citus::IS_INSTALLED

@@ -13,7 +13,9 @@ const JOBS: &str = r#""Our ""jobs""".jobs"#;
 #[tokio::test]
 async fn doctor_tells_postgres_bloat_from_a_backlog_and_its_sql_removes_the_bloat() -> Result<()> {
     // On a shared server, other tests' snapshots could keep the deleted rows from being vacuumed.
-    let options = ServerOptions::new().setting("autovacuum", "off");
+    let options = ServerOptions::new()
+        .durable(true)
+        .setting("autovacuum", "off");
     let Some(server) = PostgresServer::start_or_skip(&options) else {
         return Ok(());
     };

@@ -22,6 +22,7 @@ mod commands;
 mod copy;
 mod debugging;
 mod deleting;
+mod durability;
 mod failing_consumer;
 mod files;
 #[cfg(unix)]

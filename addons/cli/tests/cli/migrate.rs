@@ -1,7 +1,6 @@
 //! `migrate` while other transactions hold locks.
 
 use alkstore::Store;
-use alkstore_contract_tests::postgres_server::PostgresServer;
 use alkstore_postgres::PostgresOptions;
 use alkstore_postgres::sqlx::{Connection as _, Executor as _, PgConnection};
 
@@ -9,7 +8,7 @@ use crate::support::{Target, check, json};
 
 /// Creates a database as release 0.1.3 did, runs `sql`, and applies the migrations up to `revision`.
 pub(crate) fn upgraded(sql: &str, revision: usize) -> Target {
-    let database = PostgresServer::shared().create_database();
+    let database = crate::support::server().create_database();
     let migrations = PostgresOptions::new().migrations().expect("the migrations");
     let (old, new) = migrations[..revision.min(migrations.len())].split_at(22);
     database.sql(&String::from_iter(

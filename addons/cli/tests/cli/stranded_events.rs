@@ -1,7 +1,6 @@
 //! `doctor`'s check for appended events that no reader can find.
 
 use alkstore::{Result, Store};
-use alkstore_contract_tests::postgres_server::PostgresServer;
 use alkstore_postgres::PostgresOptions;
 use serde_json::Value;
 
@@ -13,7 +12,7 @@ const STREAMS: [&str; 2] = ["orders", "Bob's; -- \"orders\""];
 
 #[tokio::test]
 async fn doctor_finds_stranded_postgres_events_and_its_sql_delivers_them() -> Result<()> {
-    let database = PostgresServer::shared().create_database();
+    let database = crate::support::server().create_database();
     let sql = |text: &str| database.sql(&format!("{SEARCH_PATH}; {text}"));
     let doctor = |status: i32| -> Vec<Value> {
         let output = run(

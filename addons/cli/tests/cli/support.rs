@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
+use std::sync::Once;
 
 use alkstore::{BoxedStore, Drivers};
 use alkstore_contract_tests::postgres_server::{Database, PostgresServer};
@@ -11,6 +12,19 @@ use tempfile::TempDir;
 
 /// The entries of a seeded database, as `alkstore export` writes them.
 pub(crate) const SEED: &str = include_str!("seed.jsonl");
+
+/// Returns the shared Postgres server, with `fsync` on so that `doctor` has nothing to say about it.
+pub(crate) fn server() -> &'static PostgresServer {
+    static DURABLE: Once = Once::new();
+    let server = PostgresServer::shared();
+    DURABLE.call_once(|| {
+        if server.is_own() {
+            server.sql("postgres", "ALTER SYSTEM SET fsync = on");
+            server.sql("postgres", "SELECT pg_reload_conf()");
+        }
+    });
+    server
+}
 
 /// A database of either engine.
 pub(crate) enum Target {
@@ -24,7 +38,7 @@ impl Target {
     }
 
     pub(crate) fn postgres() -> Self {
-        Self::Postgres(PostgresServer::shared().create_database())
+        Self::Postgres(server().create_database())
     }
 
     pub(crate) fn url(&self) -> String {

@@ -14,7 +14,9 @@ const TABLE: &str = r#""Our ""jobs""".requeued_runs"#;
 #[tokio::test]
 async fn doctor_names_what_holds_back_autovacuum_and_its_sql_fixes_that() -> Result<()> {
     // Autovacuum is on, but doesn't come during the test.
-    let options = ServerOptions::new().setting("autovacuum_naptime", "1d");
+    let options = ServerOptions::new()
+        .durable(true)
+        .setting("autovacuum_naptime", "1d");
     let Some(server) = PostgresServer::start_or_skip(&options) else {
         return Ok(());
     };
@@ -70,7 +72,9 @@ async fn doctor_names_what_holds_back_autovacuum_and_its_sql_fixes_that() -> Res
 
 #[tokio::test]
 async fn doctor_counts_the_dead_rows_of_large_postgres_payloads() -> Result<()> {
-    let options = ServerOptions::new().setting("autovacuum_naptime", "1d");
+    let options = ServerOptions::new()
+        .durable(true)
+        .setting("autovacuum_naptime", "1d");
     let Some(server) = PostgresServer::start_or_skip(&options) else {
         return Ok(());
     };
