@@ -19,30 +19,44 @@ use rusqlite::{Connection, ffi};
 use crate::error::{SqlError, SqlResult};
 use crate::identity::files;
 use crate::probe::data_version;
+use crate::system::__open_beside;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The path of a database's marker, unless the database is in memory.
+/// A database's marker, unless the database is in memory.
 #[derive(Debug)]
-pub(crate) struct Marker(Option<PathBuf>);
+pub(crate) struct Marker(Option<Paths>);
+
+#[derive(Debug)]
+struct Paths {
+    database: PathBuf,
+    marker: PathBuf,
+}
 
 impl Marker {
     pub(crate) fn of(connection: &Connection) -> Self {
         let path = connection.path().filter(|path| !path.is_empty());
-        Self(path.map(|path| format!("{path}-unflushed").into()))
+        Self(path.map(|path| Paths {
+            database: path.into(),
+            marker: format!("{path}-unflushed").into(),
+        }))
     }
 
     /// The marker needn't be durable, because SQLite verifies the log after a reboot.
     pub(crate) fn set(&self) {
-        self.0.iter().for_each(|path| drop(File::create(path)));
+        if let Some(paths) = &self.0 {
+            __open_beside(&paths.database, &paths.marker).ok();
+        }
     }
 
     pub(crate) fn is_set(&self) -> bool {
-        self.0.as_deref().is_some_and(Path::exists)
+        self.0.as_ref().is_some_and(|paths| paths.marker.exists())
     }
 
     pub(crate) fn remove(&self) {
-        self.0.iter().for_each(|path| drop(fs::remove_file(path)));
+        if let Some(paths) = &self.0 {
+            fs::remove_file(&paths.marker).ok();
+        }
     }
 }
 

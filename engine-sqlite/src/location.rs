@@ -17,6 +17,7 @@ use sqlx::sqlite::SqliteConnectOptions;
 use crate::error::{Busy, SqlError, SqlResult};
 use crate::hole::{self, Marker};
 use crate::identity::Identity;
+use crate::system::create_database;
 pub use target::__file_of;
 
 /// Statement cache capacity, large enough for all of this crate's statements.
@@ -105,6 +106,13 @@ impl Location {
             }
             Role::Writer | Role::Reader => OpenFlags::SQLITE_OPEN_READ_WRITE,
         };
+        // Any other VFS may not keep the database in a file of this name.
+        if flags.contains(OpenFlags::SQLITE_OPEN_CREATE)
+            && self.vfs.as_ref().is_none_or(|vfs| vfs.starts_with("unix"))
+            && let Some(file) = self.file()
+        {
+            create_database(&file);
+        }
         let connection = match &self.vfs {
             Some(vfs) => Connection::open_with_flags_and_vfs(&self.name, flags, vfs.as_str()),
             None => Connection::open_with_flags(&self.name, flags),

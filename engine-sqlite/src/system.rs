@@ -1,13 +1,16 @@
-//! What the operating system can tell us about a database's files.
+//! What the operating system can tell us about a database's files, and creating them.
 //!
 //! Nothing here opens a database file in the ordinary way, because on Unix closing the descriptor
 //! would drop SQLite's locks. See `docs/decisions/sqlite.md`.
 
+mod create;
 mod file_system;
 
 use std::path::Path;
 use std::{fs, io};
 
+pub use self::create::__open_beside;
+pub(crate) use self::create::create_database;
 pub(crate) use self::file_system::FileSystem;
 
 /// A file's device and inode numbers. They are only available on Unix.

@@ -23,7 +23,6 @@ mod jobs;
 mod locks;
 mod migrate;
 mod open;
-mod permissions;
 mod policy;
 mod produce;
 mod request_cancel;

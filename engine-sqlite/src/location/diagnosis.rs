@@ -25,7 +25,7 @@ impl Location {
     }
 
     fn open_reason(&self) -> Option<String> {
-        let file = follow_links(self.file()?);
+        let file = self.file()?;
         let folder = file.parent()?;
         // Unlike `exists`, this doesn't mistake a lack of permission for a missing file.
         let is_missing = |path: &Path| match path.try_exists() {
@@ -43,8 +43,8 @@ impl Location {
         }
     }
 
-    /// Returns the absolute path of the database, even if no connection could open it.
-    fn file(&self) -> Option<PathBuf> {
+    /// Returns the absolute path of the file that SQLite opens, even if it doesn't exist.
+    pub(super) fn file(&self) -> Option<PathBuf> {
         if self.memory {
             return None;
         }
@@ -53,12 +53,14 @@ impl Location {
             .to_str()
             .and_then(|name| name.strip_prefix("file:"))
         else {
-            return Some(self.name.clone());
+            return Some(follow_links(self.name.clone()));
         };
         // sqlx's URLs encode a path in the same way as SQLite's URIs.
         let path = uri.strip_prefix("//localhost").unwrap_or(uri);
         let options: SqliteConnectOptions = format!("sqlite:{path}").parse().ok()?;
-        std::path::absolute(options.get_filename()).ok()
+        std::path::absolute(options.get_filename())
+            .ok()
+            .map(follow_links)
     }
 
     /// Warns if the file is a mount point, as when a container mounts it without its folder. The

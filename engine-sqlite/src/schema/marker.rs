@@ -11,20 +11,28 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
-/// The path of a database's marker.
+use crate::system::__open_beside;
+
+/// A database's marker.
 #[derive(Debug)]
-pub(crate) struct Marker(PathBuf);
+pub(crate) struct Marker {
+    database: PathBuf,
+    path: PathBuf,
+}
 
 impl Marker {
     /// Returns `None` if the database has no file.
     pub(crate) fn of(connection: &Connection) -> Option<Self> {
         let path = connection.path().filter(|path| !path.is_empty())?;
-        Some(Self(format!("{path}-migrating").into()))
+        Some(Self {
+            database: path.into(),
+            path: format!("{path}-migrating").into(),
+        })
     }
 
     /// Marks a migration. The caller must hold the write lock, so that nobody else does this.
     pub(crate) fn set(&self) -> Option<Migrating> {
-        let file = File::create(&self.0).ok()?;
+        let file = __open_beside(&self.database, &self.path).ok()?;
         // Another opener may be checking the marker. Retry instead of blocking, because that
         // process could freeze while it holds the lock.
         for _ in 0..100 {
@@ -34,13 +42,13 @@ impl Marker {
             }
         }
         Some(Migrating {
-            path: self.0.clone(),
+            path: self.path.clone(),
             _file: file,
         })
     }
 
     pub(crate) fn is_set(&self) -> bool {
-        File::open(&self.0)
+        File::open(&self.path)
             .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
     }
 }

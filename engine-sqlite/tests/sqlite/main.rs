@@ -32,6 +32,8 @@ mod options;
 mod ordered_groups;
 mod per_commit;
 #[cfg(unix)]
+#[cfg(unix)]
+mod permissions;
 mod policy;
 mod process;
 mod quiet;

@@ -12,7 +12,7 @@ use tokio::task::spawn_blocking;
 
 use super::arguments::{Copy, Database};
 use super::terminal::{Output, without_secrets};
-use super::{SUCCESS, open, permissions};
+use super::{SUCCESS, open};
 use crate::{BoxError, Result};
 
 /// How often `--follow` polls for new events.
@@ -22,11 +22,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn copy(database: &Database, copy: &Copy, output: &Output) -> Result<u8> {
     let from = open::existing(database, &copy.from).await?;
-    let new_file = open::file_of(&copy.to).filter(|file| !file.exists());
     let to = open::open(database, &copy.to, Migrate::Apply).await?;
-    if let Some(file) = new_file {
-        permissions::restrict(&file, open::file_of(&copy.from).as_deref())?;
-    }
     let progress = progress();
     let show = |copied: Copied| {
         let Copied {

@@ -15,7 +15,7 @@ use encoding_rs_io::DecodeReaderBytesBuilder;
 use super::arguments::{Database, Export, Import};
 use super::copy::progress;
 use super::terminal::print;
-use super::{SUCCESS, open, permissions};
+use super::{SUCCESS, open};
 use crate::{BoxError, Result};
 use ascii::AsciiJson;
 
@@ -49,7 +49,7 @@ async fn write_file(store: &BoxedStore, path: &Path) -> Result<()> {
     // The name is random, so that a partial file left by a killed export doesn't block this one.
     let random = RandomState::new().hash_one(path);
     let partial = path.with_file_name(format!("export-{random:016x}.partial"));
-    let file = permissions::create_private(&partial).map_err(cannot_create)?;
+    let file = create_private(&partial).map_err(cannot_create)?;
     let written = async {
         write(store, &file).await?;
         // Some file systems only report a full disk when the file is flushed.
@@ -72,6 +72,14 @@ async fn write_file(store: &BoxedStore, path: &Path) -> Result<()> {
         )
         .into()
     })
+}
+
+/// Creates a file that must not exist yet. On Unix, only its owner can read it.
+fn create_private(path: &Path) -> io::Result<File> {
+    let mut options = File::options();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    options.write(true).create_new(true).open(path)
 }
 
 /// As elsewhere in the CLI, `-` stands for standard input or output.

@@ -1,7 +1,5 @@
 //! Opening databases by URL.
 
-use std::path::PathBuf;
-
 use alkstore::engine::{scheme, without_login};
 use alkstore::{BoxedStore, Drivers, Migrate, Store};
 use alkstore_postgres::{Postgres, PostgresOptions};
@@ -54,11 +52,6 @@ pub(crate) fn is_postgres(url: &str) -> bool {
 
 fn is_sqlite(url: &str) -> bool {
     scheme(url).eq_ignore_ascii_case("sqlite") || scheme(url).is_empty() && !url.trim().is_empty()
-}
-
-/// Returns the file that a path or a SQLite URL names.
-pub(super) fn file_of(url: &str) -> Option<PathBuf> {
-    __file_of(url).ok().flatten()
 }
 
 /// Fails if the SQLite file doesn't exist, since opening it would create an empty one.

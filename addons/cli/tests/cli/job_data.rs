@@ -68,13 +68,13 @@ async fn a_page_shows_only_the_start_of_a_huge_value() -> Result<()> {
 #[rstest]
 #[case::sqlite(Target::sqlite())]
 #[case::postgres(Target::postgres())]
-fn a_new_copy_is_no_more_readable_than_its_source(#[case] source: Target) {
+fn a_new_copy_is_private(#[case] source: Target) {
     use std::fs::{Permissions, metadata, set_permissions};
     use std::os::unix::fs::PermissionsExt as _;
 
     let source = source.seed();
     if let Target::Sqlite(_) = source {
-        set_permissions(source.url(), Permissions::from_mode(0o600)).expect("our file");
+        set_permissions(source.url(), Permissions::from_mode(0o644)).expect("our file");
     }
     for prefix in ["", "sqlite://"] {
         let copy = Target::sqlite();
@@ -107,4 +107,36 @@ fn a_copy_through_a_link_has_a_private_log() {
         std::thread::sleep(std::time::Duration::from_millis(50));
     }
     panic!("the log's mode is {:?}", mode());
+}
+
+#[cfg(unix)]
+#[tokio::test]
+async fn an_import_is_private_and_the_lock_for_migrations_follows_the_database() {
+    use std::fs::{Permissions, metadata, set_permissions, write};
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
+
+    use alkstore_sqlite::sqlx::migrate::Migrator;
+
+    let target = Target::sqlite().seed();
+    let access = |path: String| {
+        let file = metadata(path).expect("a file");
+        (file.mode() & 0o777, file.uid(), file.gid())
+    };
+    assert_eq!(access(target.url()).0, 0o600);
+
+    set_permissions(target.url(), Permissions::from_mode(0o660)).expect("our file");
+    // Only root can give the database away.
+    chown(target.url(), Some(65534), Some(65534)).ok();
+    let folder = tempfile::tempdir().expect("a folder");
+    write(
+        folder.path().join("1_users.sql"),
+        "CREATE TABLE users (name TEXT)",
+    )
+    .expect("a file");
+    let migrator = Migrator::new(folder.path()).await.expect("a migration");
+    let store = target.open().await;
+    alkstore_sql::migrate(&store, &migrator, &migrator)
+        .await
+        .expect("it is applied");
+    assert_eq!(access(target.url() + "-migrations"), access(target.url()));
 }

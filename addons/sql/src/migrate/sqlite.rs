@@ -7,7 +7,7 @@ use std::fs::{File, TryLockError};
 use std::time::Duration;
 
 use alkstore::{Engine, Store};
-use alkstore_sqlite::Sqlite;
+use alkstore_sqlite::{__open_beside, Sqlite};
 use sqlx::migrate::{Migrate as _, Migration, Migrator};
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, SqliteConnection, query_scalar};
 use tokio::sync::Mutex;
@@ -84,7 +84,7 @@ async fn run(connection: &mut SqliteConnection, migrator: &Migrator) -> Result<(
     let path = query_scalar::<_, String>("SELECT file FROM pragma_database_list WHERE seq = 0");
     let _lock = match path.fetch_one(&mut *connection).await?.as_str() {
         "" => (None, Some(IN_MEMORY.lock().await)),
-        path => (Some(lock(&format!("{path}-migrations")).await?), None),
+        path => (Some(lock(path).await?), None),
     };
     let has_keys: bool = query_scalar("PRAGMA foreign_keys")
         .fetch_one(&mut *connection)
@@ -164,14 +164,12 @@ async fn begin(connection: &mut SqliteConnection) -> sqlx::Result<()> {
 }
 
 /// The file is never deleted, because a waiter would then lock a file that the next instance doesn't see.
-async fn lock(path: &str) -> sqlx::Result<File> {
+async fn lock(database: &str) -> sqlx::Result<File> {
+    let path = format!("{database}-migrations");
     let describe = |error: std::io::Error| {
         std::io::Error::new(error.kind(), format!("locking {path:?} failed: {error}"))
     };
-    // Another user may have created the file, and reading is enough to lock it.
-    let file = File::open(path)
-        .or_else(|_| File::create(path))
-        .map_err(describe)?;
+    let file = __open_beside(database.as_ref(), path.as_ref()).map_err(describe)?;
     let mut wait = Wait::new("another instance");
     loop {
         match file.try_lock() {
