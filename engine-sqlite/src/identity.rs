@@ -115,15 +115,6 @@ impl Identity {
         check_files(self.files.first())
     }
 
-    /// Returns whether the database file is on another mount than its folder, if that is known.
-    ///
-    /// Device numbers can't tell: a bind mount may keep the number, and on an overlay it can differ
-    /// without a mount. The mount table can't easily either, because it also lists hidden mounts.
-    pub(crate) fn is_mount_point(&self) -> Option<bool> {
-        let folder = PathHandle::open(self.database()?.parent()?)?;
-        Some(self.handle.as_deref()?.mount_id()? != folder.mount_id()?)
-    }
-
     fn since_check(&self) -> Duration {
         let checked = Duration::from_micros(self.checked.load(Ordering::Relaxed));
         self.opened.elapsed().saturating_sub(checked)

@@ -40,6 +40,8 @@ pub(crate) struct Location {
     pub(crate) memory: bool,
     pub(crate) create: bool,
     read_only: bool,
+    /// The application has declared that no other host opens the database.
+    pub(crate) is_single_host: bool,
     /// The files are only recorded once [`Location::set_opened`] has been called.
     pub(crate) identity: Identity,
 }
@@ -71,6 +73,7 @@ impl Location {
             memory: false,
             create: true,
             read_only: false,
+            is_single_host: false,
             identity: Identity::of(None),
         }
     }

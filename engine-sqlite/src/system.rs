@@ -11,7 +11,7 @@ use std::{fs, io};
 
 pub use self::create::__open_beside;
 pub(crate) use self::create::create_database;
-pub(crate) use self::file_system::FileSystem;
+pub(crate) use self::file_system::{FileSystem, Sharing};
 
 /// A file's device and inode numbers. They are only available on Unix.
 pub(crate) type FileId = (u64, u64);
@@ -58,7 +58,7 @@ impl PathHandle {
 
     /// Returns the id of the mount through which the file was opened.
     #[cfg(target_os = "linux")]
-    pub(crate) fn mount_id(&self) -> Option<u64> {
+    fn mount_id(&self) -> Option<u64> {
         use std::os::fd::AsRawFd as _;
         let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", self.0.as_raw_fd())).ok()?;
         let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:"))?;
@@ -66,9 +66,18 @@ impl PathHandle {
     }
 
     #[cfg(not(target_os = "linux"))]
-    pub(crate) fn mount_id(&self) -> Option<u64> {
+    fn mount_id(&self) -> Option<u64> {
         None
     }
+}
+
+/// Returns whether a file is on another mount than its folder, if that is known.
+///
+/// Device numbers can't tell: a bind mount may keep the number, and on an overlay it can differ
+/// without a mount. The mount table can't easily either, because it also lists hidden mounts.
+pub(crate) fn is_mount_point(file: &Path) -> Option<bool> {
+    let mount_id = |path: &Path| PathHandle::open(path)?.mount_id();
+    Some(file.is_file() && mount_id(file)? != mount_id(file.parent()?)?)
 }
 
 /// Returns whether the process or the system has run out of file descriptors.

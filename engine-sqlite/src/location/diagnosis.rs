@@ -6,8 +6,8 @@ use sqlx::sqlite::SqliteConnectOptions;
 
 use super::Location;
 use super::access::{follow_links, write_problems};
-use crate::error::SqlError;
-use crate::system::{FileSystem, has_no_file_handles};
+use crate::error::{SqlError, SqlResult};
+use crate::system::{FileSystem, Sharing, has_no_file_handles, is_mount_point};
 
 impl Location {
     /// Adds the reason why SQLite cannot open or write the database, if it can be found.
@@ -63,32 +63,39 @@ impl Location {
             .map(follow_links)
     }
 
-    /// Warns if the file is a mount point, as when a container mounts it without its folder. The
-    /// WAL is then created in the container, and its commits are lost with it.
-    pub(crate) fn warn_about_mounted_file(&self) {
-        if let Some(path) = self.identity.database()
-            && self.identity.is_mount_point() == Some(true)
-        {
-            tracing::warn!(
-                path = %path.display(),
-                "the database file is a mount point, so its write-ahead log is outside the mount \
-                 and commits can be lost with the container: mount its folder instead",
-            );
+    /// Fails if WAL mode would lose commits at this path. This neither opens nor creates the database.
+    pub(crate) fn check_storage(&self) -> SqlResult<()> {
+        let Some(file) = self.file() else {
+            return Ok(());
+        };
+        if is_mount_point(&file) == Some(true) {
+            return Err(SqlError::new(
+                "the file is a mount point, so its write-ahead log would be outside the mount, and \
+                 commits would be lost with the container: mount its folder instead. If an old \
+                 process has used this mount, close it cleanly before you remove its container, \
+                 which holds the latest commits",
+            ));
         }
-    }
-
-    /// Warns if the database is on a network file system, because WAL mode's locks and shared
-    /// memory don't work across hosts.
-    pub(crate) fn warn_about_network(&self) {
-        if let Some(path) = self.identity.database()
-            && let Some(kind) = FileSystem::of(path).network
-        {
-            tracing::warn!(
-                path = %path.display(),
+        let Some(folder) = file.parent().filter(|_| !self.is_single_host) else {
+            return Ok(());
+        };
+        match FileSystem::of(&folder.canonicalize().unwrap_or_else(|_| folder.to_owned())).sharing {
+            Sharing::Local => {}
+            Sharing::Network(kind) => {
+                return Err(SqlError::new(format!(
+                    "it is on a network file system ({kind}), where processes on two hosts would \
+                     corrupt it: close the old process cleanly and move the database to a local \
+                     disk. If only one host ever opens it, set `SqliteOptions::single_host`, or \
+                     use a URL such as sqlite://app.db?single_host=true"
+                )));
+            }
+            Sharing::Unknown(kind) => tracing::warn!(
+                path = %file.display(),
                 file_system = kind,
-                "the database is on a network or FUSE file system, where SQLite's WAL mode may \
-                 lose or damage data; use a local file system",
-            );
+                "the database is on a FUSE or virtual machine file system, where SQLite's WAL mode \
+                 can damage it if another machine opens it too: set `single_host` if none does",
+            ),
         }
+        Ok(())
     }
 }

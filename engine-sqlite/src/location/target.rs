@@ -73,17 +73,22 @@ impl Location {
     /// Parses the part of a URL after its scheme.
     fn from_url(target: &str, rest: &str) -> Result<Self> {
         let example = "write a URL such as sqlite://app.db?mode=rwc, or sqlite::memory:";
-        let options = SqliteConnectOptions::from_str(&format!("sqlite{rest}"))
+        let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
+        // sqlx refuses parameters that it doesn't know.
+        let is_ours = |pair: &&str| pair.starts_with("single_host=");
+        let for_driver = Vec::from_iter(query.split('&').filter(|pair| !is_ours(pair))).join("&");
+        let options = SqliteConnectOptions::from_str(&format!("sqlite{path}?{for_driver}"))
             .map_err(|error| invalid(target, format!("{error}; {example}")))?;
-        let query = target.split_once('?').map_or("", |(_, query)| query);
+        let mut is_single_host = false;
         let mut mode = None;
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             match pair.split_once('=').unwrap_or((pair, "")) {
                 ("mode", value) => mode = Some(value),
+                ("single_host", value @ ("true" | "false")) => is_single_host = value == "true",
                 ("vfs", _) | ("cache", "private") | ("immutable", "false" | "0") => {}
                 (key, value) => {
                     let reason = format!(
-                        "`{key}={value}` is not supported: the parameters are mode and vfs"
+                        "`{key}={value}` is not supported: the parameters are mode, vfs and single_host=true"
                     );
                     return Err(invalid(target, reason));
                 }
@@ -105,6 +110,7 @@ impl Location {
             vfs,
             create: matches!(mode, None | Some("rwc")),
             read_only: mode == Some("ro"),
+            is_single_host,
             ..Self::from_file(file, target)?
         })
     }

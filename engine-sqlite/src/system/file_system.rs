@@ -1,4 +1,4 @@
-//! Recognizing file systems that need a warning or a workaround.
+//! Recognizing file systems that are unsafe for WAL mode, or need a workaround.
 
 use std::path::Path;
 
@@ -6,10 +6,38 @@ use std::path::Path;
 /// ordinary local one, and is also used if the system doesn't tell us.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct FileSystem {
-    /// The file system's type, if it is a network or FUSE file system.
-    pub(crate) network: Option<String>,
+    pub(crate) sharing: Sharing,
     /// A file's inode number can change while the file stays in place.
     pub(crate) has_unstable_inodes: bool,
+}
+
+/// Whether other hosts can reach a file system. WAL mode's locks and shared memory don't work across hosts.
+/// The text is the file system's type.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) enum Sharing {
+    #[default]
+    Local,
+    Network(String),
+    /// FUSE, or a virtual machine's share of its host's disk, as in Docker Desktop. These are often safe.
+    Unknown(String),
+}
+
+impl Sharing {
+    /// Classifies a file system by its type, if it isn't known to be local.
+    fn of(kind: Option<&str>) -> Self {
+        let Some(kind) = kind else {
+            return Self::Local;
+        };
+        let lowercase = kind.to_ascii_lowercase();
+        if ["fuse", "9p", "virtio"]
+            .iter()
+            .any(|name| lowercase.contains(name))
+        {
+            Self::Unknown(kind.to_owned())
+        } else {
+            Self::Network(kind.to_owned())
+        }
+    }
 }
 
 impl FileSystem {
@@ -18,7 +46,7 @@ impl FileSystem {
     pub(crate) fn of(path: &Path) -> Self {
         let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
         Self {
-            network: network_file_system(&mounts, path).map(str::to_owned),
+            sharing: Sharing::of(network_file_system(&mounts, path)),
             ..Self::default()
         }
     }
@@ -27,14 +55,22 @@ impl FileSystem {
     #[cfg(windows)]
     pub(crate) fn of(path: &Path) -> Self {
         use std::path::{Component, Prefix};
-        let is_share = |path: &Path| {
-            matches!(path.components().next(), Some(Component::Prefix(prefix))
-                if matches!(prefix.kind(), Prefix::UNC(..) | Prefix::VerbatimUNC(..)))
+        let kind = |path: &Path| {
+            let Some(Component::Prefix(prefix)) = path.components().next() else {
+                return None;
+            };
+            let (Prefix::UNC(server, _) | Prefix::VerbatimUNC(server, _)) = prefix.kind() else {
+                return None;
+            };
+            let is_wsl = ["wsl$", "wsl.localhost"]
+                .iter()
+                .any(|name| server.eq_ignore_ascii_case(name));
+            Some(if is_wsl { "9p" } else { "a Windows share" })
         };
         // The canonical path of a file on a mapped drive names the share.
-        let is_remote = is_share(path) || path.canonicalize().is_ok_and(|path| is_share(&path));
+        let kind = kind(path).or_else(|| kind(&path.canonicalize().ok()?));
         Self {
-            network: is_remote.then(|| "network share".to_owned()),
+            sharing: Sharing::of(kind),
             ..Self::default()
         }
     }
@@ -64,7 +100,7 @@ impl FileSystem {
     pub(crate) fn on_macos(name: &str, is_local: bool) -> Self {
         Self {
             // macFUSE can mark a mount as local.
-            network: (!is_local || name.contains("fuse")).then(|| name.to_owned()),
+            sharing: Sharing::of((!is_local || name.contains("fuse")).then_some(name)),
             // On FAT and exFAT, an empty file's inode number changes with its first byte. macOS 13
             // reports both as `lifs`.
             has_unstable_inodes: matches!(name, "msdos" | "exfat" | "lifs"),
@@ -140,16 +176,20 @@ mod tests {
     }
 
     #[test]
-    fn macos_mounts_are_remote_unless_they_are_local_and_not_fuse() {
-        for (name, is_local, is_remote) in [
-            ("apfs", true, false),
-            ("exfat", true, false),
-            ("smbfs", false, true),
-            ("nfs", false, true),
-            ("macfuse", true, true),
+    fn macos_mounts_are_classified_by_their_type_and_flag() {
+        for (name, is_local, sharing) in [
+            ("apfs", true, Sharing::Local),
+            ("exfat", true, Sharing::Local),
+            ("smbfs", false, Sharing::Network("smbfs".into())),
+            ("nfs", false, Sharing::Network("nfs".into())),
+            ("macfuse", true, Sharing::Unknown("macfuse".into())),
+            (
+                "AppleVirtIOFS",
+                false,
+                Sharing::Unknown("AppleVirtIOFS".into()),
+            ),
         ] {
-            let network = FileSystem::on_macos(name, is_local).network;
-            assert_eq!(network.as_deref(), is_remote.then_some(name));
+            assert_eq!(FileSystem::on_macos(name, is_local).sharing, sharing);
         }
     }
 }

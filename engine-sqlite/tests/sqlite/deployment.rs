@@ -1,4 +1,4 @@
-//! Mistakes in a deployment: files that the service can't write, and mounting only the database file.
+//! Mistakes in a deployment: files that the service can't write, a mounted file, and network file systems.
 //!
 //! Each scenario runs in a child process, because it changes the user or the mounts.
 
@@ -230,7 +230,6 @@ fn the_error_names_a_read_only_file_system() {
 #[tokio::test]
 #[ignore = "started by another test, in a process of its own"]
 async fn open_on_read_only_mounts() {
-    const FILE: &str = "a read-only file system holds the file";
     const PARENT: &str = "a read-only file system holds the folder";
     let Some(root) = std::env::var_os(FOLDER).map(PathBuf::from) else {
         return;
@@ -241,39 +240,39 @@ async fn open_on_read_only_mounts() {
     bind_read_only(&folder);
     errors.check(&database, PARENT, &folder).await;
     errors.check(&folder.join("new.db"), PARENT, &folder).await;
-
-    let (_, database) = existing_database(&root, "file").await;
-    bind_read_only(&database);
-    errors.check(&database, FILE, &database).await;
-
-    // A container with a read-only root, into which only the database is mounted.
-    let (_, outside) = existing_database(&root, "host").await;
-    let folder = new_folder(&root, "container");
-    let database = empty_file(folder.join("app.db"));
-    bind_read_only(&folder);
-    bind(&outside, &database);
-    errors.check(&database, PARENT, &folder).await;
     errors.assert_none();
 }
 
 #[test]
-fn opening_warns_if_only_the_file_is_mounted() {
+fn a_mounted_file_is_refused() {
     run_in_mount_namespace("open_on_mounts");
 }
 
-/// Returns the number of warnings about the mount from `open` and from `over_pool`.
-async fn mount_warnings(database: &Path) -> [usize; 2] {
-    let mut counts = [0; 2];
-    for (count, has_pool) in counts.iter_mut().zip([false, true]) {
-        let logs = Logs::warnings();
+/// Returns whether `open` and `over_pool` refuse the database, with an error that has `advice`.
+async fn refusals(database: &Path, advice: &str) -> [bool; 2] {
+    let mut refused = [false; 2];
+    for (is_refused, has_pool) in refused.iter_mut().zip([false, true]) {
+        let size = || fs::metadata(database).map(|file| file.len()).ok();
+        let before = size();
         let opened = match has_pool {
             true => over_pool(database).await,
             false => open(database).await,
         };
-        Store::new(opened.expect("it opens")).close().await;
-        *count = logs.count("mount its folder");
+        match opened {
+            Ok(engine) => Store::new(engine).close().await,
+            Err(error) => {
+                assert!(chain(&error).contains(advice), "{error:?}");
+                assert!(!error.is_transient(), "{error:?}");
+                assert_eq!(size(), before, "the database has changed");
+                *is_refused = true;
+            }
+        }
     }
-    counts
+    refused
+}
+
+async fn mount_refusals(database: &Path) -> [bool; 2] {
+    refusals(database, "close it cleanly").await
 }
 
 #[tokio::test]
@@ -286,18 +285,18 @@ async fn open_on_mounts() {
     let container = new_folder(&root, "odd \\ \t name");
     let (link, database) = (root.join("link.db"), container.join("app.db"));
     symlink(&database, &link).expect("a link");
-    assert_eq!(mount_warnings(&link).await, [0, 0], "no mount");
+    assert_eq!(mount_refusals(&link).await, [false; 2], "no mount");
 
     // The file keeps the device number of its folder.
     bind(&empty_file(host.join("app.db")), &database);
-    assert_eq!(mount_warnings(&link).await, [1, 1], "through a link");
+    assert_eq!(mount_refusals(&link).await, [true; 2], "through a link");
     let plain = empty_file(root.join("plain.db"));
     bind(&empty_file(host.join("plain.db")), &plain);
-    assert_eq!(mount_warnings(&plain).await, [1, 1], "the file");
+    assert_eq!(mount_refusals(&plain).await, [true; 2], "the file");
 
     // The file's mount still exists, but the folder's hides it.
     bind(&host, &container);
-    assert_eq!(mount_warnings(&link).await, [0, 0], "the folder");
+    assert_eq!(mount_refusals(&link).await, [false; 2], "the folder");
 
     // With layers on two file systems, a file's device number differs from its folder's.
     let [lower, upper, merged] = ["lower", "upper", "merged"].map(|name| new_folder(&root, name));
@@ -314,5 +313,49 @@ async fn open_on_mounts() {
         return report_skip("a part of `open_on_mounts` needs an overlay file system");
     }
     let database = merged.join("app.db");
-    assert_eq!(mount_warnings(&database).await, [0, 0], "an overlay");
+    assert_eq!(mount_refusals(&database).await, [false; 2], "an overlay");
+}
+
+#[test]
+fn a_network_file_system_is_refused_unless_one_host_uses_it() {
+    run_in_mount_namespace("open_on_shared_file_systems");
+}
+
+#[tokio::test]
+#[ignore = "started by another test, in a process of its own"]
+async fn open_on_shared_file_systems() {
+    let Some(root) = std::env::var_os(FOLDER).map(PathBuf::from) else {
+        return;
+    };
+    // In this process's own mount namespace, a file stands in for the kernel's table of mounts.
+    assert!(mount(&["-t", "tmpfs"], "tmpfs", Path::new("/proc")));
+    let table = new_folder(Path::new("/proc"), "self").join("mountinfo");
+    for (kind, is_network) in [
+        ("nfs4", true),
+        ("cifs", true),
+        ("virtiofs", false),
+        ("9p", false),
+        ("fuse.sshfs", false),
+    ] {
+        let folder = new_folder(&root, kind);
+        let line = format!("30 22 0:40 / {} rw - {kind} source rw", folder.display());
+        fs::write(&table, line).expect("a table");
+        let (link, database) = (root.join(format!("{kind}.db")), folder.join("app.db"));
+        symlink(&database, &link).expect("a link");
+        for path in [&database, &link] {
+            assert_eq!(
+                refusals(path, "single_host").await,
+                [is_network; 2],
+                "{path:?}"
+            );
+        }
+
+        let logs = Logs::warnings();
+        let url = format!("sqlite:{}?single_host=true&mode=rwc", database.display());
+        Store::<Sqlite>::open(&url).await.expect(kind).close().await;
+        let declared = SqliteOptions::new().single_host(true);
+        let engine = declared.open(database.to_str().expect("text")).await;
+        Store::new(engine.expect(kind)).close().await;
+        assert_eq!(logs.count("file system"), 0);
+    }
 }

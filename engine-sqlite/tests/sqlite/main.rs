@@ -26,6 +26,7 @@ mod memory;
 mod meter;
 mod migrate;
 mod model;
+#[cfg(windows)]
 mod network;
 mod open;
 mod options;

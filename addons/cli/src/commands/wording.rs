@@ -1,7 +1,7 @@
 //! Rewording the library's errors and warnings, whose advice is meant for Rust programmers.
 
 /// Parts of the library's messages, and what the CLI says instead.
-const REPLACEMENTS: [(&str, &str); 10] = [
+const REPLACEMENTS: [(&str, &str); 11] = [
     (", and `Migrate::Check` does not apply migrations", ""),
     (
         "run the SQL from `migrations()`, or open the database once with `Migrate::Apply`",
@@ -16,6 +16,7 @@ const REPLACEMENTS: [(&str, &str); 10] = [
     ("set `PostgresOptions::pool`", CLI_IGNORES_IT),
     ("set `PostgresOptions::acquire_timeout`", CLI_IGNORES_IT),
     ("set a `listener_url` that", "pass a `--url` that"),
+    ("set `SqliteOptions::single_host`, or use", "use"),
     (", or poll with `listen(false)`", ""),
     (
         "open the store again to create it",
