@@ -198,6 +198,11 @@ impl Shop {
 async fn checkout(mut run: Attempt<Shop>, order: Order) -> Result<(), Failure> {
     let tasks = run.state.tasks.clone();
     let task = |name: &str| (order.clone(), name.to_owned());
+    // Another version may have stored the key. A retry would hide a difference.
+    let key = run.step_key("charge");
+    if run.step("key", async || Ok(key.clone())).await? != key {
+        return Err(Failure::permanent("the step key has changed"));
+    }
     let is_saga = order.kind != Kind::Workflow;
     if is_saga {
         for name in ["refund", "release"] {

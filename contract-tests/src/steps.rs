@@ -11,6 +11,7 @@ mod failures;
 mod fairness;
 mod group_retries;
 mod handle;
+mod keys;
 mod life;
 mod locks;
 mod mailbox;
@@ -51,6 +52,7 @@ use failures::*;
 use fairness::*;
 use group_retries::*;
 use handle::*;
+use keys::*;
 use life::*;
 use locks::*;
 use mailbox::*;
@@ -92,6 +94,13 @@ alkstore_macros::cases! {
     #[needs(Runs)] a_sleeper_keeps_its_group_and_frees_a_limit,
     #[needs(Runs)] a_run_goes_with_the_last_trace_of_its_job,
     #[cover] runs_are_copied_or_refused,
+    #[cover] #[needs(Runs)] a_new_database_has_its_own_step_keys,
+    #[needs(Runs)] every_kind_of_handler_gets_the_same_step_keys,
+    #[cover] #[needs(Runs)] step_keys_survive_a_copy_and_an_export,
+    #[needs(Runs)] a_running_worker_uses_the_step_keys_of_a_copy,
+    #[cover] #[needs(Runs)] an_import_cannot_change_the_step_keys_of_a_used_database,
+    #[needs(Runs)] a_job_that_overtakes_an_import_keeps_its_step_keys,
+    #[needs(Runs)] only_the_start_of_an_import_sets_the_step_keys,
 
     #[cover] #[needs(Runs)] a_final_failure_is_stored_for_every_replay,
     #[needs(Runs)] only_errors_and_timeouts_use_tries,

@@ -20,5 +20,6 @@ mod newest;
 mod routes;
 mod sample;
 mod schema;
+mod step_keys;
 mod stored;
 mod types;
