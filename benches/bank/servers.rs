@@ -90,7 +90,7 @@ impl Servers {
         sql(&copy, &Books::schema(Dialect::Postgres))?;
         sql(
             &copy,
-            &format!("{MARKER}; TRUNCATE alkstore.schema_version"),
+            &format!("{MARKER}; TRUNCATE alkstore.schema_version, alkstore.step_key_salt"),
         )?;
         self.execute(&format!("{MARKER}; CREATE PUBLICATION bank FOR ALL TABLES"))?;
         let source = self.primary.url("postgres");

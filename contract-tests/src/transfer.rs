@@ -118,13 +118,13 @@ async fn fill<E: Engine>(store: &Store<E>) {
         .unwrap();
 }
 
-/// Returns everything that is stored, except for the last ids.
+/// Returns everything that is stored, except for the last ids and the salt.
 pub(crate) async fn records<E: Engine>(store: &Store<E>) -> Vec<Record> {
     let (mut export, mut all) = (store.export(), Vec::new());
     while let Some(records) = export.next().await.unwrap() {
         all.extend(records);
     }
-    all.retain(|record| !matches!(record, Record::LastIds(_)));
+    all.retain(|record| !matches!(record, Record::LastIds(_) | Record::StepKeySalt { .. }));
     all
 }
 

@@ -7,6 +7,7 @@
 mod export;
 mod file;
 mod import;
+mod target;
 
 use crate::engine::{Engine, Record};
 use crate::error::Result;
@@ -35,7 +36,7 @@ impl Copied {
             match record {
                 Record::Job(_) | Record::ExtendedJob(_) => self.jobs += 1,
                 Record::Event(_) => self.events += 1,
-                Record::Stream(_) | Record::LastIds(_) => {}
+                Record::Stream(_) | Record::LastIds(_) | Record::StepKeySalt { .. } => {}
                 _ => self.others += 1,
             }
         }
@@ -54,7 +55,8 @@ pub struct DatabaseCopy<E: Engine, F: Engine> {
 impl<E: Engine> Store<E> {
     /// Starts copying this database to an empty one, which may use a different engine.
     ///
-    /// Ids, offsets, fencing tokens, attempt counts, timestamps and payloads are preserved.
+    /// Ids, offsets, fencing tokens, attempt counts, timestamps, payloads and
+    /// [step keys](crate::worker::Attempt::step_key) are preserved.
     ///
     /// `source` is a name of your choice for this database. To resume an interrupted copy, call
     /// this method again with the same name.
@@ -66,7 +68,8 @@ impl<E: Engine> Store<E> {
     /// # Errors
     ///
     /// - [`Error::InvalidArgument`](crate::Error::InvalidArgument) if the target contains anything
-    ///   other than an unfinished copy with the same name.
+    ///   other than an unfinished copy with the same name, or if it has had jobs and the copy would
+    ///   change its step keys.
     /// - [`Error::InvalidName`](crate::Error::InvalidName) if `source` is not a valid name.
     /// - [`Error::Database`](crate::Error::Database) if a database call fails.
     ///
@@ -90,9 +93,13 @@ impl<E: Engine> Store<E> {
         target: &Store<F>,
         source: &str,
     ) -> Result<DatabaseCopy<E, F>> {
+        // Pass the salt on now, because the target's workers may get a job while events are copied.
+        let salt = export::salt_of(self.engine_if_open()?).await?;
+        let to = target.import(source).await?;
+        to.set_salt(salt).await?;
         Ok(DatabaseCopy {
             from: self.clone(),
-            to: target.import(source).await?,
+            to,
             copied: Copied::default(),
         })
     }

@@ -1,7 +1,7 @@
 -- Stop all processes older than 0.1.9 before this migration. It sets the schema version to 32, which 0.1.9 accepts, and
 -- using a feature no longer raises it.
 --
--- Commit it by itself: it locks no table, but a 0.1.9 transaction that uses a feature for the first time waits for it.
+-- Commit it by itself: it locks no existing table, but a 0.1.9 transaction that uses a feature for the first time waits for it.
 -- It can be run repeatedly.
 --
 -- It drops nothing: 0.1.9 refuses a schema that lacks one of its functions, and dropping a trigger or an index takes an
@@ -37,6 +37,39 @@ END
 {quote};
 
 REVOKE ALL ON FUNCTION {schema}.raise_version(), {schema}.raise_for_groups() FROM PUBLIC;
+
+-- This table stays empty, so that step keys don't change. Only a new schema has a salt.
+DO {quote}
+DECLARE
+    jobs regclass := format('%I.jobs', {name});
+    owner regrole := (SELECT relowner FROM pg_class WHERE oid = jobs);
+    granted record;
+BEGIN
+    IF EXISTS (
+        SELECT FROM pg_class JOIN pg_attribute ON attrelid = pg_class.oid
+        WHERE relname = 'step_key_salt' AND attname = 'is_only_row'
+            AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name})
+    ) THEN
+        RETURN;
+    END IF;
+    CREATE TABLE {schema}.step_key_salt (
+        salt bigint,
+        is_only_row boolean PRIMARY KEY DEFAULT true CHECK (is_only_row)
+    );
+    -- It gets the grants and the owner of `jobs`, so that it doesn't depend on the role that runs the migration.
+    FOR granted IN
+        SELECT DISTINCT privilege_type AS privilege, CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END AS role
+        FROM pg_class CROSS JOIN LATERAL aclexplode(coalesce(relacl, acldefault('r', relowner))) WHERE oid = jobs
+    LOOP
+        EXECUTE format('GRANT %s ON %I.step_key_salt TO %s', granted.privilege, {name}, granted.role);
+    END LOOP;
+    BEGIN
+        EXECUTE format('ALTER TABLE %I.step_key_salt OWNER TO %s', {name}, owner);
+    EXCEPTION WHEN insufficient_privilege THEN
+        RAISE WARNING 'alkstore: % could not become the owner of step_key_salt, so % must not be dropped', owner, current_user;
+    END;
+END
+{quote};
 
 {function require_staged_events}
 

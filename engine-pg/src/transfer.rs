@@ -66,6 +66,7 @@ impl Transfer for Postgres {
         let same_kind = |a: &Record, b: &Record| match a {
             Record::Job(_) | Record::ExtendedJob(_) => table_of(a) == table_of(b),
             Record::Policy { .. }
+            | Record::StepKeySalt { .. }
             | Record::DeathNotices(_)
             | Record::Schedule(_)
             | Record::ExtendedSchedule(_)
@@ -91,6 +92,15 @@ macro_rules! entries {
 }
 
 impl Postgres {
+    pub(crate) async fn read_salt(&self) -> Result<Option<i64>> {
+        let inner = self.inner();
+        let salt = &inner.statements.transfer.salt;
+        let rows = inner
+            .run(Scope::AutoCommit, salt, Arguments::default)
+            .await?;
+        rows.first().map_or(Ok(None), |row| get(row, "salt"))
+    }
+
     async fn import_kind(&self, scope: &mut Scope<'_>, records: &[Record]) -> Result<()> {
         let statements = &self.inner().statements.transfer;
         match records {
@@ -99,6 +109,13 @@ impl Postgres {
                 let ids = entries!(records, LastIds);
                 self.import_entries(scope, &statements.set_last_ids, &ids, &[])
                     .await
+            }
+            [Record::StepKeySalt { salt }] => {
+                let arguments = || Arguments::default().add(*salt);
+                let set = self
+                    .inner()
+                    .run(reborrow(scope), &statements.set_salt, arguments);
+                set.await.map(drop)
             }
             [Record::Policy { queue, policy }] => {
                 self.store_policy(reborrow(scope), queue, *policy).await

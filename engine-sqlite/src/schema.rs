@@ -50,9 +50,10 @@ const MIGRATIONS: &[&str] = &[
 /// matters to test suites that create a database for each test.
 const CURRENT: &str = include_str!("schema/current.sql");
 
-/// The rows that a new database starts with.
+/// The rows that a new database starts with. Nothing else may draw a salt, because that would change
+/// the step keys of running workflows.
 const FIRST_ROWS: &str = formatcp!(
-    "INSERT INTO __alkstore_meta VALUES ('schema_version', {NEWEST}), ('schema_revision', {NEWEST});
+    "INSERT INTO __alkstore_meta VALUES ('schema_version', {NEWEST}), ('schema_revision', {NEWEST}), ('step_key_salt', random());
 INSERT INTO __alkstore_last_job VALUES (0);"
 );
 

@@ -32,12 +32,16 @@ const CONSUMER: &str = "INSERT OR REPLACE INTO __alkstore_offsets (stream, consu
 const LOCK: &str = "INSERT OR REPLACE INTO __alkstore_locks (name, owner, token, expires_at)
      VALUES (?1, ?2, ?3, ?4)";
 const PAUSED: &str = "INSERT OR IGNORE INTO __alkstore_paused_queues VALUES (?1)";
+const SALT: &str = "INSERT OR REPLACE INTO __alkstore_meta VALUES ('step_key_salt', ?1)";
+/// Releases that only know lower versions would ignore the salt, and compute other step keys.
+const REQUIRE_SALT_VERSION: &str =
+    "UPDATE __alkstore_meta SET value = max(value, 23) WHERE key = 'schema_version'";
 /// Greatest offset plus one.
 const OFFSET_LIMIT: i64 = 1 << 40;
 
 /// The statements for [`Transfer::clear`]. Triggers make the order matter: deleting jobs adds rows
 /// to `__alkstore_ended_keys`, and a `by_key` consumer preserves its queue's policy.
-const CLEAR: [&str; 21] = [
+const CLEAR: [&str; 22] = [
     "DELETE FROM __alkstore_suspensions",
     "DELETE FROM __alkstore_steps",
     "DELETE FROM __alkstore_signals",
@@ -59,6 +63,7 @@ const CLEAR: [&str; 21] = [
     "DELETE FROM __alkstore_ended_keys",
     "DELETE FROM __alkstore_locks",
     "DELETE FROM __alkstore_schedules",
+    "DELETE FROM __alkstore_meta WHERE key = 'step_key_salt'",
 ];
 const RESUME_OTHERS: &str = "DELETE FROM __alkstore_paused_queues WHERE queue <> ?1";
 
@@ -144,6 +149,10 @@ async fn import(conn: &mut Executor<'_>, now: i64, record: &Record) -> SqlResult
                 conn.execute(ADD_LAST_TOKEN, &values![ids.lock_token])
                     .await?;
             }
+        }
+        Record::StepKeySalt { salt } => {
+            conn.execute(SALT, &values![*salt]).await?;
+            conn.execute(REQUIRE_SALT_VERSION, &[]).await?;
         }
         Record::Event(event) => import_event(conn, event).await?,
         Record::Stream(stream) => import_stream(conn, stream).await?,

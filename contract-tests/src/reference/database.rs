@@ -1,6 +1,7 @@
 //! The database: the committed state, the writer and the clock.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
@@ -73,6 +74,7 @@ pub(super) struct State {
     pub(super) died_with_key: BTreeMap<(String, String), i64>,
     /// The greatest id so far.
     pub(super) last_job: i64,
+    pub(super) step_key_salt: Option<i64>,
     pub(super) streams: BTreeMap<String, Stream>,
     /// Saved offsets by stream and consumer.
     pub(super) offsets: BTreeMap<(String, String), i64>,
@@ -139,7 +141,7 @@ impl Database {
     pub fn with_fault(fault: Option<Fault>) -> Arc<Self> {
         Arc::new(Self {
             fault,
-            ..Self::default()
+            ..Self::installed()
         })
     }
 
@@ -148,8 +150,20 @@ impl Database {
     pub fn on_tokio_time() -> Arc<Self> {
         Arc::new(Self {
             started: Some((Instant::now(), since_epoch())),
-            ..Self::default()
+            ..Self::installed()
         })
+    }
+
+    fn installed() -> Self {
+        let state = State {
+            // A test may have seeded `fastrand`.
+            step_key_salt: Some(RandomState::new().hash_one(()).cast_signed()),
+            ..State::default()
+        };
+        Self {
+            committed: Mutex::new(state),
+            ..Self::default()
+        }
     }
 
     /// Sets the outcome of operations from now on.

@@ -90,6 +90,7 @@ impl Work<'_> {
                 state.last_job = state.last_job.max(ids.job);
                 state.last_token = state.last_token.max(ids.lock_token);
             }
+            Record::StepKeySalt { salt } => state.step_key_salt = Some(*salt),
             Record::Event(event) => state.import_event(event),
             Record::Stream(stream) => state.import_stream(stream),
             Record::Consumer(saved) => {

@@ -150,6 +150,9 @@ pub(super) async fn a_continuation_is_refused_while_children_are_live<H: Harness
 // Guarantees: WC7
 pub(super) async fn each_continuation_has_its_own_step_keys<H: Harness>(h: &H) {
     let runs = open(h).await;
+    // The hashes below are those of a database without a salt, so copy one.
+    let unsalted = super::keys::unsalted_reference(h).await;
+    crate::transfer::copy(&unsalted.store, &runs.store).await;
     let id = runs.send(1).await;
     let worker = runs.worker(
         async |mut run, payload, log| match log.add(run.step_key("bill")) {

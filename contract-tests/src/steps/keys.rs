@@ -62,7 +62,7 @@ fn new_reference(h: &impl Harness) -> Runs<crate::reference::Reference> {
 }
 
 /// Returns a database that has imported an export from before there were salts.
-async fn unsalted_reference(h: &impl Harness) -> Runs<crate::reference::Reference> {
+pub(super) async fn unsalted_reference(h: &impl Harness) -> Runs<crate::reference::Reference> {
     let runs = new_reference(h);
     let export = br#"{"record":"last_ids","job":5,"lock_token":0}"#;
     runs.import_file(export).await.unwrap();

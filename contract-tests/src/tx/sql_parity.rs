@@ -69,6 +69,7 @@ pub(super) async fn exported<E: Engine>(store: &Store<E>) -> Vec<Record> {
     while let Some(page) = export.next().await.unwrap() {
         records.extend(page);
     }
+    records.retain(|record| !matches!(record, Record::StepKeySalt { .. }));
     records
 }
 

@@ -101,6 +101,26 @@ pub enum Record {
     /// A signal that its workflow hasn't consumed. Follows all steps.
     #[serde(alias = "cancel_request")]
     Signal(super::Signal),
+    /// The database's [salt](super::Workflows::step_key_salt), if it has one. Precedes all other records.
+    StepKeySalt {
+        /// The salt. In JSON it is a string, because some tools round large numbers.
+        #[serde(with = "decimal")]
+        salt: i64,
+    },
+}
+
+mod decimal {
+    use serde::{Deserialize as _, Deserializer, Serializer, de};
+
+    pub(super) fn serialize<S: Serializer>(number: &i64, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(number)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<i64, D::Error> {
+        String::deserialize(from)?
+            .parse()
+            .map_err(de::Error::custom)
+    }
 }
 
 impl From<Job> for Record {
@@ -163,6 +183,9 @@ pub trait Transfer: Backend {
     /// Deletes everything but events, and resumes all queues except for `paused`.
     ///
     /// **Required.**
+    ///
+    /// Also delete the [salt](super::Workflows::step_key_salt), so that the workflows of a source
+    /// without one keep their step keys.
     fn clear(&self, paused: &str) -> impl Future<Output = Result<()>> + Send;
 
     /// Returns `true` if [`Transfer::import`] recognizes this record, and will either store it or

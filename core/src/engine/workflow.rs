@@ -59,6 +59,22 @@ pub trait Workflows: Backend {
         false
     }
 
+    /// Returns the number that makes this database's [step keys](crate::worker::Attempt::step_key)
+    /// differ from those of all others, or `None` if it has none.
+    ///
+    /// The default returns an error, so a worker runs no jobs until you implement this.
+    ///
+    /// Draw a random salt when you install a whole new schema, and at no other time. If a migration
+    /// or a repair drew one, running workflows would get new keys and repeat their effects.
+    ///
+    /// [`Transfer::clear`](super::Transfer::clear) deletes the salt, and importing a
+    /// [`Record::StepKeySalt`](super::Record::StepKeySalt) stores it. Make sure that versions of your
+    /// engine which ignore the salt can't open a database that has one.
+    fn step_key_salt(&self) -> impl Future<Output = Result<Option<i64>>> + Send {
+        let reason = "the engine lacks `Workflows::step_key_salt`";
+        async move { Err(Error::database("reading the step key salt failed", reason)) }
+    }
+
     /// Marks the claimed job's workflow as begun, and commits. Returns `false` if the claim is no
     /// longer valid.
     ///

@@ -35,7 +35,8 @@ pub struct Export<E: Engine> {
 /// The export's position: what to read next.
 #[derive(Debug)]
 enum Cursor {
-    LastIds,
+    /// The salt and the last ids.
+    Start,
     Policies,
     /// The done or cancelled jobs in `queues[index]`. They are read before live jobs, so that a job
     /// that completes during the export doesn't appear as both.
@@ -108,7 +109,7 @@ impl<E: Engine> Store<E> {
     pub fn export(&self) -> Export<E> {
         Export {
             store: self.clone(),
-            next: Cursor::LastIds,
+            next: Cursor::Start,
             only_events: false,
             heads: BTreeMap::new(),
         }
@@ -155,10 +156,12 @@ impl<E: Engine> Export<E> {
     async fn page(&self) -> Result<(Vec<Record>, Cursor)> {
         let engine = self.store.engine_if_open()?;
         Ok(match &self.next {
-            Cursor::LastIds => (
-                vec![Record::LastIds(engine.last_ids().await?)],
-                Cursor::Policies,
-            ),
+            Cursor::Start => {
+                let salt = salt_of(engine).await?;
+                let mut records = Vec::from_iter(salt.map(|salt| Record::StepKeySalt { salt }));
+                records.push(Record::LastIds(engine.last_ids().await?));
+                (records, Cursor::Policies)
+            }
             Cursor::Policies => self.policies().await?,
             Cursor::Done {
                 queues,
@@ -402,6 +405,13 @@ impl<E: Engine> Export<E> {
                 after,
             },
         ))
+    }
+}
+
+pub(super) async fn salt_of(engine: &impl Engine) -> Result<Option<i64>> {
+    match engine.has_runs() {
+        true => engine.step_key_salt().await,
+        false => Ok(None),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The export file format: JSON Lines, with one record per line.
 //!
 //! To make truncation detectable, the last line is an end marker with the record count, and the
-//! first line says to expect that marker. Both are `last_ids` records with an extra field, so older
+//! first line says to expect that marker. Both are ordinary records with an extra field, so
 //! readers that only know [`Record`] still accept the file. See `docs/decisions/operating.md`.
 
 mod reader;

@@ -1,14 +1,13 @@
 //! Writes exported records into an empty database.
 //!
-//! An import spans many commits, so it must be resumable without ever overwriting a database in
-//! use. It first marks the empty target by pausing a queue with a reserved name, and only writes to
-//! a database with that marker. A restarted import keeps the events, which never change, and clears
-//! everything else. `finish` removes the marker. See `docs/decisions/operating.md`.
+//! An import spans many commits, so it must be resumable. [`Target`] marks the database while the
+//! import is unfinished, and `finish` removes the marker. See `docs/decisions/operating.md`.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
+use super::target::Target;
 use crate::engine::workflow::LACKS_RUNS;
 use crate::engine::{Engine, JobError, JobState, MemberEnd, Record, Scope, Step, StepKind, locked};
 use crate::error::{Error, Result};
@@ -17,8 +16,6 @@ use crate::runtime::yield_between_chunks;
 use crate::saga::compensation::Compensation;
 use crate::store::Store;
 
-/// Prefix of the paused queue that marks a database whose import has not finished.
-const MARK: &str = "__alkstore_import:";
 /// Number of streams that are listed at a time.
 const PAGE: i64 = 1000;
 
@@ -26,7 +23,7 @@ const PAGE: i64 = 1000;
 #[derive(Debug)]
 pub struct Import<E: Engine> {
     store: Store<E>,
-    mark: String,
+    target: Target,
     written: Mutex<Written>,
 }
 
@@ -99,6 +96,9 @@ impl<E: Engine> Store<E> {
     /// import, call this method again with the same name. Events that were already imported are
     /// kept, but all other records must be written again.
     ///
+    /// The database takes on the source's [step keys](crate::worker::Attempt::step_key). If it has
+    /// had jobs and its keys would change, the first [`Import::write`] fails.
+    ///
     /// # Errors
     ///
     /// - [`Error::InvalidArgument`] if the database contains anything other than an unfinished
@@ -123,33 +123,9 @@ impl<E: Engine> Store<E> {
     /// ```
     #[doc(alias = "restore")]
     pub async fn import(&self, source: &str) -> Result<Import<E>> {
-        let mark = format!("{MARK}{source}");
-        name::check_local(&mark)?;
-        let engine = self.engine_if_open()?;
-        let queues = engine.list_queues(i64::MAX).await?;
-        match queues.iter().find_map(|queue| queue.strip_prefix(MARK)) {
-            Some(begun) if begun == source => {}
-            Some(begun) => {
-                return Err(refused(format!("an import of `{begun}` has not finished")));
-            }
-            None => {
-                let is_empty = queues.is_empty()
-                    && engine.list_streams("", 1).await?.is_empty()
-                    && engine.list_locks("", 1).await?.is_empty()
-                    && engine.list_schedules("", 1).await?.is_empty()
-                    && engine.list_consumers("", "", 1).await?.is_empty()
-                    && engine.list_death_notices().await?.is_empty();
-                if !is_empty {
-                    return Err(refused("it is not empty".to_owned()));
-                }
-                engine.pause_queue(&mark, true).await?;
-            }
-        }
-        engine.clear(&mark).await?;
-        let store = self.clone();
         Ok(Import {
-            store,
-            mark,
+            target: Target::begin(self.engine_if_open()?, source).await?,
+            store: self.clone(),
             written: Mutex::default(),
         })
     }
@@ -159,7 +135,7 @@ impl<E: Engine> Store<E> {
 fn check_names(record: &Record) -> Result<()> {
     let check_queue = |queue| name::check_local(name::outbox_of(queue).unwrap_or(queue));
     match record {
-        Record::LastIds(_) | Record::EndedMember(_) => Ok(()),
+        Record::LastIds(_) | Record::EndedMember(_) | Record::StepKeySalt { .. } => Ok(()),
         Record::FanIn(fan_in) => check_queue(&fan_in.queue).and(check_queue(&fan_in.member_queue)),
         Record::Step(step) => name::check_local(&step.name),
         Record::Signal(signal) => check_queue(&signal.queue).and(name::check_local(&signal.name)),
@@ -194,9 +170,9 @@ fn with_real_times(mut records: Cow<'_, [Record]>) -> Cow<'_, [Record]> {
     records
 }
 
-/// Drops the original ids of requeued jobs if the engine has no workflows, so that a requeue
-/// doesn't prevent a copy. Real workflows are still refused because of their steps and signals.
-fn without_unusable_run_ids<'r>(engine: &impl Engine, records: &'r [Record]) -> Cow<'r, [Record]> {
+/// Drops the salt and the original ids of requeued jobs if the engine has no workflows, so that they
+/// don't prevent a copy. Real workflows are still refused because of their steps and signals.
+fn without_workflow_extras<'r>(engine: &impl Engine, records: &'r [Record]) -> Cow<'r, [Record]> {
     if engine.has_runs() {
         return Cow::Borrowed(records);
     }
@@ -210,7 +186,8 @@ fn without_unusable_run_ids<'r>(engine: &impl Engine, records: &'r [Record]) -> 
         }
         other => other,
     };
-    records.iter().cloned().map(convert).collect()
+    let kept = records.iter().filter(|record| salt_in(record).is_none());
+    kept.cloned().map(convert).collect()
 }
 
 const LACKS_FAN_INS: &str = "the engine lacks fan-ins, see `FanIns::has_fan_ins`";
@@ -338,11 +315,10 @@ fn is_consistent(step: &Step) -> bool {
     step.number >= 1 && fits_kind
 }
 
-fn refused(reason: String) -> Error {
-    Error::InvalidArgument {
-        argument: "target",
-        value: "a database in use".to_owned(),
-        reason: format!("{reason}; import into an empty database").into(),
+fn salt_in(record: &Record) -> Option<i64> {
+    match record {
+        Record::StepKeySalt { salt } => Some(*salt),
+        _ => None,
     }
 }
 
@@ -353,7 +329,8 @@ impl<E: Engine> Import<E> {
     ///
     /// - [`Error::InvalidName`] if a record contains an invalid name.
     /// - [`Error::InvalidArgument`] if the engine doesn't support a record's kind or a schedule's
-    ///   options.
+    ///   options, if the records would change the step keys of a database that has had jobs, or if
+    ///   a [`Record::StepKeySalt`] isn't the import's first record.
     /// - [`Error::Database`] if the write fails. Some records may have been stored. Retry with the
     ///   same records.
     ///
@@ -361,12 +338,28 @@ impl<E: Engine> Import<E> {
     ///
     /// If the future is dropped, some records may have been stored. Retry with the same records.
     pub async fn write(&self, records: &[Record]) -> Result<()> {
-        let records = &*with_real_times(without_unusable_run_ids(self.store.engine(), records));
+        let records = &*with_real_times(without_workflow_extras(self.store.engine(), records));
         for record in records {
             check_names(record)?;
             check_storable(self.store.engine(), record)?;
         }
         locked(&self.written).check_compensations(records)?;
+        let Some(first) = records.first() else {
+            return Ok(());
+        };
+        let salt = self.set_salt(salt_in(first)).await?;
+        if let Some(late) = records
+            .iter()
+            .filter_map(salt_in)
+            .find(|&other| Some(other) != salt)
+        {
+            return Err(Error::InvalidArgument {
+                argument: "records",
+                value: format!("the salt {late}"),
+                reason: "it would change the step keys of earlier records, so it must come first"
+                    .into(),
+            });
+        }
         yield_between_chunks().await;
         self.store
             .engine_if_open()?
@@ -375,7 +368,7 @@ impl<E: Engine> Import<E> {
         let mut written = locked(&self.written);
         records
             .iter()
-            .for_each(|record| written.add(record, &self.mark));
+            .for_each(|record| written.add(record, &self.target.mark));
         Ok(())
     }
 
@@ -396,9 +389,19 @@ impl<E: Engine> Import<E> {
         let written = std::mem::take(&mut *locked(&self.written));
         written.check()?;
         engine
-            .pause_queue(&self.mark, written.has_mark)
+            .pause_queue(&self.target.mark, written.has_mark)
             .await
             .map(drop)
+    }
+
+    /// See [`Target::set_salt`].
+    pub(super) async fn set_salt(&self, salt: Option<i64>) -> Result<Option<i64>> {
+        let engine = self.store.engine_if_open()?;
+        let salt = salt.filter(|_| engine.has_runs());
+        if let Some(salt) = salt {
+            check_storable(engine, &Record::StepKeySalt { salt })?;
+        }
+        self.target.set_salt(engine, salt).await
     }
 
     /// Returns the last offset of each stream.

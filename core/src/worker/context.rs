@@ -33,6 +33,8 @@ pub struct Attempt<S> {
     pub(crate) job: Arc<Job>,
     pub(crate) reports: Arc<Reports>,
     pub(crate) steps: Steps,
+    /// The salt of the database's step keys.
+    pub(crate) key_salt: Option<i64>,
 }
 
 impl Attempt<()> {
@@ -43,6 +45,7 @@ impl Attempt<()> {
             job: self.job,
             reports: self.reports,
             steps: self.steps,
+            key_salt: self.key_salt,
         }
     }
 }
@@ -56,6 +59,7 @@ impl<S> Attempt<S> {
             job,
             reports,
             steps: Steps::default(),
+            key_salt: None,
         }
     }
 

@@ -346,6 +346,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         Ok(Shared {
             activity: self.records_activity.then(Unrecorded::default),
             reporter: super::report::Reporter::new(&self.store),
+            key_salt: Default::default(),
             background: self.store.background().spawner()?,
             health: self.health(),
             counters: Counters::default(),

@@ -11,6 +11,7 @@ use tracing::Span;
 use super::handler::AttemptResult;
 use super::health::Health;
 use super::idle_detector::IdleDetector;
+use super::key_salt::KeySalt;
 use super::report::Reporter;
 use super::summary::{Counters, FailedAttempt};
 use super::suspect_events::SuspectEvents;
@@ -42,6 +43,7 @@ pub(crate) struct Shared<E: Engine> {
     pub(crate) counters: Counters,
     pub(crate) health: Health,
     pub(crate) reporter: Arc<Reporter>,
+    pub(crate) key_salt: KeySalt,
     /// `None` if the worker records no activity.
     pub(crate) activity: Option<Unrecorded>,
     /// Cancelled when shutdown begins.

@@ -681,6 +681,15 @@ CREATE TABLE {schema}.schema_version (
 COMMENT ON TABLE {schema}.schema_version IS 'alkstore';
 INSERT INTO {schema}.schema_version (version, revision) VALUES ({revision}, {revision});
 
+-- Has at most one row, with the number that makes this database's step keys unique. A migration adds no row, because
+-- that would change the keys of running workflows.
+CREATE TABLE {schema}.step_key_salt (
+    -- Null if an import has removed the salt. The row stays, so that it conflicts with a logical subscriber's own.
+    salt bigint,
+    is_only_row boolean PRIMARY KEY DEFAULT true CHECK (is_only_row)
+);
+INSERT INTO {schema}.step_key_salt (salt) VALUES (uuid_hash_extended(gen_random_uuid(), 0));
+
 -- ANALYZE would copy samples of these values to `pg_stats`, where they outlive their rows. No plan needs them.
 ALTER TABLE {schema}.jobs
     ALTER payload SET STATISTICS 0, ALTER headers SET STATISTICS 0, ALTER progress SET STATISTICS 0,

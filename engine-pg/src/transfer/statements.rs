@@ -22,12 +22,17 @@ const JOB: &str = "id bigint, queue text, priority bigint, run_at bigint, claims
 /// The sequences of job ids and of fencing tokens.
 const SEQUENCES: [&str; 2] = ["jobs_id_seq", "locks_token_seq"];
 
+/// The first schema version that can have a salt. Releases that only know lower ones would ignore it.
+const SALT_VERSION: i64 = 33;
+
 #[derive(Debug)]
 pub(crate) struct Statements {
     pub(super) last_ids: Statement,
     pub(super) keys: Statement,
     pub(super) clear: Statement,
     pub(super) set_last_ids: Statement,
+    pub(super) salt: Statement,
+    pub(super) set_salt: Statement,
     pub(super) jobs: Statement,
     pub(super) dead_jobs: Statement,
     pub(super) done_jobs: Statement,
@@ -230,6 +235,8 @@ impl Statements {
             keys: keys(schema),
             clear: clear(schema),
             set_last_ids: set_last_ids(schema),
+            salt: salt(schema),
+            set_salt: set_salt(schema),
             jobs: count_late(schema, &jobs.import(schema)),
             dead_jobs: without_notices(&dead_jobs.import(schema)),
             done_jobs: done_jobs.import(schema),
@@ -318,6 +325,29 @@ fn set_last_ids(schema: &str) -> Statement {
     ))
 }
 
+/// A lower version row next to a salt has come from another database, by logical replication or a
+/// data-only restore into a new schema. That database's workflows have keys without a salt.
+fn salt(schema: &str) -> Statement {
+    let text = format!(
+        "SELECT salt FROM {schema}.step_key_salt
+         WHERE NOT EXISTS (SELECT FROM {schema}.schema_version WHERE version < {SALT_VERSION})"
+    );
+    Statement::reading("reading the step key salt", text)
+}
+
+/// Stores the salt, and raises the schema version. There can be several version rows.
+fn set_salt(schema: &str) -> Statement {
+    importing(format!(
+        "WITH older AS (DELETE FROM {schema}.schema_version WHERE version < {SALT_VERSION} RETURNING revision),
+         raised AS (
+             INSERT INTO {schema}.schema_version (version, revision)
+             SELECT {SALT_VERSION}, max(revision) FROM older HAVING count(*) > 0 ON CONFLICT DO NOTHING
+         )
+         INSERT INTO {schema}.step_key_salt (salt) VALUES ($1)
+         ON CONFLICT (is_only_row) DO UPDATE SET salt = excluded.salt"
+    ))
+}
+
 fn keys(schema: &str) -> Statement {
     let text = format!(
         "SELECT key, job, unique_for_s, free_at, runs_again, {LIVE}
@@ -357,7 +387,8 @@ fn clear(schema: &str) -> Statement {
     ];
     let deletes = tables.map(|table| format!("{table} AS (DELETE FROM {schema}.{table})"));
     let text = format!(
-        "WITH {} DELETE FROM {schema}.paused_queues WHERE queue <> $1",
+        "WITH {}, salt AS (UPDATE {schema}.step_key_salt SET salt = NULL)
+         DELETE FROM {schema}.paused_queues WHERE queue <> $1",
         deletes.join(", ")
     );
     Statement::new("deleting all entries", text)

@@ -28,7 +28,7 @@ const MODE: &str = "ALKSTORE_TEST_POSTGRES_MODE";
 
 /// The tables whose rows outlive jobs. Any other counts as bookkeeping.
 const LASTING: &str = "{bookmarks, consumer_failures, death_notices, done_jobs, early_signals, events, group_rates, jobs, offsets, policies, queue_activity, reserved_ids, \
-    schema_version, streams, worker_activity, workflow_policies}";
+    schema_version, step_key_salt, streams, worker_activity, workflow_policies}";
 
 static TEMPLATE: LazyLock<Database<'static>> = LazyLock::new(|| with_business_table(database()));
 

@@ -16,6 +16,11 @@ impl Workflows for Reference {
         true
     }
 
+    async fn step_key_salt(&self) -> Result<Option<i64>> {
+        self.read(Scope::AutoCommit, |work| work.state.step_key_salt)
+            .await
+    }
+
     async fn begin_run(&self, claim: &ClaimId<'_>) -> Result<bool> {
         self.write(Scope::AutoCommit, |work| work.hold_run(claim).is_some())
             .await

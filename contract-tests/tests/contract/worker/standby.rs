@@ -391,13 +391,16 @@ async fn alerts_after_a_slow_check(check: Check, handler_time: Duration) -> Vec<
             block_writes(STALE_AFTER).await;
         }
         Check::StaleJobInTransaction => {
-            // The job is still fresh when the claim returns, and becomes stale while a short freeze delays its `BEGIN`.
-            // Our second transaction then holds `BEGIN` until the long freeze below, which thus hits the recheck.
-            block_writes(STALE_AFTER - millis(5)).await;
-            database.set_connectivity(Connectivity::Silent);
-            sleep(millis(6)).await;
-            database.set_connectivity(Connectivity::Up);
-            block_writes(millis(2)).await;
+            // The job is still fresh when the claim returns. A second transaction, which is next in line after the claim,
+            // then holds `BEGIN` until the job is stale and the freeze below begins. The freeze thus hits the recheck.
+            let block_begin = async {
+                sleep(millis(10)).await;
+                let other = process(&database);
+                let tx = other.begin_tx().await.unwrap();
+                sleep(millis(8)).await;
+                tx.commit().await.unwrap();
+            };
+            tokio::join!(block_writes(STALE_AFTER - millis(5)), block_begin);
         }
         Check::CancelsAfterBatchWait => sleep(millis(40)).await,
     }

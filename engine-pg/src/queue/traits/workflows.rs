@@ -14,6 +14,10 @@ impl Workflows for Postgres {
         true
     }
 
+    async fn step_key_salt(&self) -> Result<Option<i64>> {
+        self.read_salt().await
+    }
+
     async fn begin_run(&self, claim: &ClaimId<'_>) -> Result<bool> {
         self.begin_workflow(claim).await
     }

@@ -17,7 +17,7 @@ async fn refused(database: &Database<'_>, url: &str) -> Error {
     let error = opened.expect_err("this must be refused");
     assert!(!format!("{error:#}").contains("secret"), "{error}");
     let tables = database.sql("SELECT count(*) FROM pg_tables WHERE schemaname = 'alkstore'");
-    assert!(["0", "1", "33"].contains(&&*tables), "{tables} tables");
+    assert!(["0", "1", "34"].contains(&&*tables), "{tables} tables");
     error
 }
 

@@ -47,8 +47,8 @@ async fn a_copy_reuses_no_ids(#[case] route: Route, #[case] schema: Schema) {
         Schema::Migrated => Node::for_copy().migrate().await,
         _ => source.dump_and_restore("--schema-only"),
     };
-    // The migrations' row would conflict with the source's.
-    copy.sql("TRUNCATE alkstore.schema_version");
+    // The new schema's rows would conflict with the source's.
+    copy.sql("TRUNCATE alkstore.schema_version, alkstore.step_key_salt");
     source.sql("CREATE PUBLICATION moving FOR ALL TABLES");
     copy.sql(&format!(
         "CREATE SUBSCRIPTION moving CONNECTION '{}' PUBLICATION moving",

@@ -40,7 +40,7 @@ async fn a_subscriber_gives_out_no_number_again() {
     source.sql("CREATE PUBLICATION moving FOR ALL TABLES");
     source.sql("SELECT pg_create_logical_replication_slot('moving', 'pgoutput')");
     copy.sql(&format!(
-        "TRUNCATE alkstore.schema_version;
+        "TRUNCATE alkstore.schema_version, alkstore.step_key_salt;
          CREATE ROLE app LOGIN PASSWORD 'secret';
          GRANT USAGE ON SCHEMA alkstore TO app;
          GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA alkstore TO app;

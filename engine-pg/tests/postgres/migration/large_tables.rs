@@ -57,9 +57,9 @@ fn later_migrations_scan_no_table_that_can_be_large() {
     // lease reads `jobs` and `locks` before it blocks anyone, so we disable that search.
     let later = later.replace("IF tables <> '{}' AND", "IF false AND");
     let scanned = database.sql(&format!(
-        "{later} SELECT relname FROM pg_stat_xact_user_tables WHERE seq_scan + idx_scan > 0"
+        "{later} SELECT relname FROM pg_stat_xact_user_tables WHERE seq_scan + idx_scan > 0 ORDER BY 1"
     ));
-    assert_eq!(scanned, "schema_version");
+    assert_eq!(scanned, "schema_version\nstep_key_salt");
 }
 
 /// Creates a database in which each migration after 27 takes at least this long.

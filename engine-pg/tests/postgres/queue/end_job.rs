@@ -131,7 +131,7 @@ fn end_by_function(database: &Database<'_>, job: &Job, ending: Ending, now: i64)
 /// Returns every row of every table. It omits the ids of checks and notices, because `end` and
 /// `end_job` allocate them in different orders.
 fn rows(database: &Database<'_>) -> Vec<String> {
-    let tables = database.sql("SELECT tablename FROM pg_tables WHERE schemaname = 'alkstore'");
+    let tables = database.sql("SELECT tablename FROM pg_tables WHERE schemaname = 'alkstore' AND tablename <> 'step_key_salt'");
     let selects = tables.lines().map(|table| {
         format!(
             "SELECT '{table} ' || CASE WHEN '{table}' = 'group_checks' OR fields ->> 'queue' = 'work:deaths'

@@ -24,6 +24,14 @@ impl Workflows for Sqlite {
         true
     }
 
+    async fn step_key_salt(&self) -> Result<Option<i64>> {
+        let sql = "SELECT value FROM __alkstore_meta WHERE key = 'step_key_salt'";
+        let read = async |conn: &mut Executor<'_>, _| conn.first(sql, &[]).await;
+        self.database()
+            .read("reading the step key salt", read)
+            .await
+    }
+
     async fn begin_run(&self, claim: &ClaimId<'_>) -> Result<bool> {
         let begin = async |conn: &mut Executor<'_>, time, _: &mut _| {
             workflow::begin(conn, time, claim).await
