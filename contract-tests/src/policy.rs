@@ -33,6 +33,7 @@ alkstore_macros::cases! {
     #[needs(Policies)] waiting_jobs_expire_and_are_cancelled_and_replaced,
     #[needs(Policies)] a_dead_job_frees_its_group,
     #[cover] #[needs(Policies)] a_dead_job_can_hold_its_group,
+    #[cover] #[needs(Policies)] retention_spares_a_job_that_holds_its_group,
     #[cover] #[needs(Policies)] groups_take_turns,
     #[cover] #[needs(Policies, CancelInTx)] open_transactions_strand_no_job,
     #[needs(Policies)] concurrent_groups_run_in_order,

@@ -166,6 +166,30 @@ pub(super) async fn a_dead_job_can_hold_its_group<H: Harness>(h: &H) {
     assert_eq!(run_all(&queue).await, [2, 3]);
 }
 
+/// With a retention of zero, the sweep that finds a job expired would otherwise delete it at once.
+// Guarantees: Y9
+pub(super) async fn retention_spares_a_job_that_holds_its_group<H: Harness>(h: &H) {
+    let (store, _) = open(h, serial().hold_on_dead()).await;
+    let opts = QueueOpts::default().dead_letter_retention(Duration::ZERO);
+    let queue = store.queue("work", opts).unwrap();
+    put(&queue, "failed", [1, 2]).await;
+    let [job] = claim(&queue, [1]).await;
+    job.fail(None).await.unwrap();
+    for opts in [of("expired"), EnqueueOpts::default()] {
+        queue.enqueue(&3, opts.expires(MINUTE)).await.unwrap();
+    }
+    put(&queue, "expired", [4]).await;
+    h.advance(3600);
+    // Only the job without a group blocks nothing.
+    let swept = queue.sweep_expired().await.unwrap();
+    assert_eq!((swept.expired, swept.purged), (2, 1));
+    claim(&queue, []).await;
+    assert_eq!(queue.held_groups(9).await.unwrap().len(), 2);
+
+    queue.set_policy(serial()).await.unwrap();
+    assert_eq!(queue.sweep_expired().await.unwrap().purged, 2);
+}
+
 /// A group with many jobs has only its open ones ahead of another's first, within one second too.
 // Guarantees: Y10
 pub(super) async fn groups_take_turns<H: Harness>(h: &H) {

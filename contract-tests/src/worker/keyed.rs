@@ -138,10 +138,10 @@ pub(super) async fn keyed_jobs_have_the_values_of_their_events<H: Harness>(h: &H
 // Guarantees: KC3
 pub(super) async fn keyed_consumers_hold_up_only_the_bad_key<H: Harness>(h: &H) {
     let store = h.open().await;
-    let queue = store
-        .queue("work", QueueOpts::default().max_attempts(1))
-        .unwrap()
-        .typed();
+    let opts = QueueOpts::default()
+        .max_attempts(1)
+        .dead_letter_retention(Duration::ZERO);
+    let queue = store.queue("work", opts).unwrap().typed();
     let (stream, policy) = (
         store.stream("stream").unwrap(),
         Policy::default().limit(9).group_limit(5),
@@ -168,6 +168,8 @@ pub(super) async fn keyed_consumers_hold_up_only_the_bad_key<H: Harness>(h: &H) 
         queue.policy().await.unwrap(),
         policy.group_limit(1).hold_on_dead()
     );
+    // Deleting the dead job would skip its event.
+    assert_eq!(queue.sweep_expired().await.unwrap().purged, 0);
     let held = queue.held_groups(9).await.unwrap().remove(0);
     assert_eq!((&*held.group, held.waiting), ("bad", 6));
     queue.requeue(held.dead_job).await.unwrap();

@@ -21,7 +21,7 @@ use rstest::rstest;
 use serde_json::Value;
 
 use self::branches::{finish_backoff, finish_branches};
-use self::compensations::finish_sagas;
+use self::compensations::{finish_sagas, keep_old_dead_sagas};
 use self::expected::*;
 use self::jobs::{check_keys, check_plain, check_policies};
 pub(crate) use self::target::Target;
@@ -258,4 +258,15 @@ async fn the_data_of_a3e605c_opens_whole_and_keeps_its_step_keys(
     finish_branches(target().await?, NOW_A3E605C).await?;
     finish_backoff(target().await?, NOW_A3E605C).await?;
     finish_payment(target().await?, NOW_A3E605C, &expected).await
+}
+
+#[rstest]
+#[case::sqlite_22(Target::sqlite, "sqlite-a3e605c.db")]
+#[case::postgres_32(Target::postgres, "postgres-a3e605c.sql")]
+#[tokio::test]
+async fn an_upgrade_refunds_no_dead_saga_that_is_past_its_retention(
+    #[case] empty: fn() -> Target,
+    #[case] file: &str,
+) -> Result<()> {
+    keep_old_dead_sagas(empty().restore(file), NOW_A3E605C).await
 }

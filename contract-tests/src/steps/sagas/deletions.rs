@@ -95,8 +95,8 @@ pub(in crate::steps) async fn cancels_spare_a_saga_in_doubt<H: Harness>(h: &H) {
     assert_eq!(runs.compensate(HOUR).await, [""; 0]);
 }
 
-// Guarantees: SG7
-pub(in crate::steps) async fn purges_and_retention_roll_back<H: Harness>(h: &H) {
+// Guarantees: SG7, SG14
+pub(in crate::steps) async fn only_a_purge_rolls_back_a_dead_saga<H: Harness>(h: &H) {
     let runs = open(h).await;
     let opts = QueueOpts::default()
         .max_attempts(1)
@@ -113,14 +113,17 @@ pub(in crate::steps) async fn purges_and_retention_roll_back<H: Harness>(h: &H) 
         runs.play(script, NOW).await;
     }
     runs.clock.advance(2 * HOUR);
-    assert_eq!(runs.queue.sweep_expired().await.unwrap().purged, 2);
+    let swept = runs.queue.sweep_expired().await.unwrap();
+    assert_eq!((swept.expired, swept.purged), (1, 0));
+    assert_eq!(runs.compensate(NOW).await, [""; 0]);
+    for (id, state) in ids.into_iter().zip([InDoubt, Owing, Owing]) {
+        assert_eq!(runs.state(id).await, (JobState::Dead, Some(state)));
+    }
+
+    assert_eq!(runs.queue.purge_dead(|_| true, 9).await.unwrap(), 3);
     let mut log = runs.compensate(NOW).await;
     log.sort();
-    assert_eq!(log, ["died", "expired"]);
-    assert_eq!(runs.state(ids[0]).await, (JobState::Dead, Some(InDoubt)));
-
-    assert_eq!(runs.queue.purge_dead(|_| true, 9).await.unwrap(), 1);
-    assert_eq!(runs.compensate(NOW).await[2..], ["in doubt"]);
+    assert_eq!(log, ["died", "expired", "in doubt"]);
     runs.assert_all_tidy(h).await;
 }
 

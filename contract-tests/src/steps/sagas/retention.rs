@@ -1,4 +1,4 @@
-//! Retention spares a saga whose handler returned `Ok` while it owed, because it may have shipped.
+//! Retention spares sagas that owe, and compensations. Only an operator knows whether they are settled.
 
 use alkstore::engine::MAX_PER_STEP;
 
@@ -54,19 +54,33 @@ pub(in crate::steps) async fn retention_does_not_refund_what_a_reverted_handler_
     runs.assert_all_tidy(h).await;
 }
 
+/// The rolled-back saga owes nothing, and the notice only has a copy of the compensation's header.
 // Guarantees: SG14
-pub(in crate::steps) async fn retention_spares_a_saga_whose_refused_ok_is_not_its_last_error<
-    H: Harness,
->(
-    h: &H,
-) {
+pub(in crate::steps) async fn retention_spares_a_dead_compensation<H: Harness>(h: &H) {
     let runs = open_with_retention(h).await;
-    let id = runs.start(&[Owe("refund"), Fail]).await;
-    runs.clock.advance(MINUTE);
-    assert_failed(&runs.play(REVERTED, NOW).await, &["point_of_no_return"]);
-    assert_eq!(errors(&runs.play(&[Fail], HOUR).await), ["outage"; 2]);
-    assert_eq!(runs.sweep_later().await, 0);
-    assert_eq!(runs.state(id).await, (JobState::Dead, Some(Owing)));
+    let opts = || QueueOpts::default().dead_letter_retention(DAY);
+    let undo = runs.store.queue("undo", opts()).unwrap().typed::<String>();
+    let queues = (undo.clone(), runs.children());
+    let worker =
+        runs.worker(move |run, _, log| play(&[Owe(BROKEN), FailForGood], run, log, queues));
+    let worker = runs
+        .with_undo(worker)
+        .handle(undo.deaths().opts(opts()), async |_, _| {
+            fail("nobody is on call").map_err(Failure::permanent)
+        });
+    let id = runs.send(0).await;
+    assert_eq!(runs.drain(&worker, NOW).await.dead, 3);
+
+    assert_eq!(runs.sweep_later().await, 1);
+    let notices = undo.deaths().notices().unwrap();
+    assert_eq!(notices.sweep_expired().await.unwrap().purged, 1);
+    assert_eq!(undo.sweep_expired().await.unwrap().purged, 0);
+    let dead = undo.jobs(JobState::Dead, None, 9).await.unwrap().jobs;
+    assert_eq!(
+        Vec::from_iter(dead.iter().map(|job| job.compensates())),
+        [Some(id)]
+    );
+    assert_eq!(undo.purge_dead(|_| true, 9).await.unwrap(), 1);
 }
 
 /// The spared sagas are older, and would fill a whole step of the sweep.
@@ -86,7 +100,7 @@ pub(in crate::steps) async fn spared_sagas_do_not_block_the_retention_of_others<
     assert_eq!(until_idle(worker).await.dead, orders.len() as u64);
 
     runs.send(0).await;
-    runs.play(&[Owe("refund"), Fail], HOUR).await;
+    runs.play(&[Fail], HOUR).await;
     assert_eq!(runs.sweep_later().await, 1);
-    assert_eq!(runs.compensate(NOW).await, ["refund"]);
+    assert_eq!(runs.compensate(NOW).await, [""; 0]);
 }

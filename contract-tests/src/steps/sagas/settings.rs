@@ -1,4 +1,4 @@
-//! Leases and retention periods that put a saga's compensations at risk.
+//! Leases that put a saga's compensations at risk.
 
 use alkstore::StopToken;
 use tokio::sync::{mpsc, oneshot};
@@ -120,25 +120,5 @@ pub(in crate::steps) async fn a_sagas_short_lease_causes_one_warning_per_queue<H
         for name in expected {
             assert!(lines.iter().any(|line| line.contains(name)), "{lines:?}");
         }
-    }
-}
-
-// Guarantees: SG13, K20
-pub(in crate::steps) async fn a_compensations_retention_causes_one_warning<H: Harness>(h: &H) {
-    let with_retention = || QueueOpts::default().dead_letter_retention(DAY);
-    // The saga's own retention is no reason to warn.
-    let runs = open(h).await.with_opts(with_retention());
-    for (opts, is_drain, expected) in [
-        (QueueOpts::default(), false, 0),
-        (with_retention(), true, 0),
-        (with_retention(), false, 1),
-    ] {
-        runs.queue.each(&[0, 1]).send().await.unwrap();
-        let undo = runs.store.queue("undo", opts).unwrap().typed();
-        let queues = (undo, runs.children());
-        let script = &[Owe("refund"), Owe("release"), Pivot("ship")];
-        let worker = runs.worker(move |run, _, log| play(script, run, log, queues));
-        let lines = warnings(worker, is_drain, "`dead_letter_retention`").await;
-        assert_eq!(lines.len(), expected, "{lines:?}");
     }
 }

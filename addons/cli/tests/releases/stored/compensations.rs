@@ -1,7 +1,7 @@
 //! Checks that the sagas that 33470df first stored either complete or roll back, without repeating a step.
 
 use alkstore::engine::locked;
-use alkstore::{DAY, QueueOpts, Result, SagaState};
+use alkstore::{DAY, JobState, QueueOpts, Result, SagaState, StopToken};
 use serde_json::Value;
 
 use super::Target;
@@ -71,6 +71,35 @@ pub(super) async fn finish_sagas(target: Target, now: i64, records: &[Value]) ->
 
     for id in [waiting, job_with_key(records, "o3"), owing, in_doubt] {
         assert!(orders.workflow(id).get().await?.is_none(), "job {id}");
+    }
+    store.close().await;
+    Ok(())
+}
+
+/// The old release had a retention, but nothing swept. Support may have settled its dead sagas by hand.
+pub(super) async fn keep_old_dead_sagas(target: Target, now: i64) -> Result<()> {
+    target.set_retention_of_dead_jobs().await;
+    let store = target.open(now + 3600).await?;
+    let orders = queue(&store, "saga-orders")?;
+    let undo = store.queue("saga-undo", QueueOpts::default())?;
+    let log = Log::default();
+    let worker = store.worker("new", log.clone());
+    let worker = worker.handle(undo.typed::<String>().slots(1), async |job, action| {
+        locked(&job.state).push(action);
+        Ok(())
+    });
+    // The pause keeps the live orders from running. Sweeps ignore it.
+    orders.pause().await?;
+    let worker = worker.handle(orders.slots(1), async |_, _| Ok(()));
+    orders.sweep_expired().await?;
+    worker.run_until_idle(StopToken::new()).await?;
+
+    // Order 2 was rolled back before the upgrade.
+    assert_eq!(*locked(&log), ["release 2", "refund 2"]);
+    let dead = orders.jobs(JobState::Dead, None, 9).await?.jobs;
+    assert_eq!(dead.len(), 2);
+    for state in [SagaState::Owing, SagaState::InDoubt] {
+        assert!(dead.iter().any(|job| job.saga_state() == Some(state)));
     }
     store.close().await;
     Ok(())

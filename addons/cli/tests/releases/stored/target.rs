@@ -9,6 +9,7 @@ use alkstore::{BoxedStore, ExportReader, Result, Store};
 use alkstore_contract_tests::postgres_server::{Database, PostgresServer};
 use alkstore_postgres::PostgresOptions;
 use alkstore_sqlite::SqliteOptions;
+use alkstore_sqlite::sqlx::{self, Connection as _, SqliteConnection};
 use flate2::read::GzDecoder;
 use tempfile::TempDir;
 
@@ -43,6 +44,29 @@ impl Target {
             }
         }
         self
+    }
+
+    /// Gives a restored database's dead jobs a retention of one second, without migrating it.
+    pub(super) async fn set_retention_of_dead_jobs(&self) {
+        const SET: &str = "SET dead_letter_retention_s = 1, purge_at = died_at + 1";
+        match self {
+            Self::Sqlite(folder) => {
+                let options = sqlx::sqlite::SqliteConnectOptions::new();
+                let options = options.filename(folder.path().join("app.db"));
+                let mut conn = SqliteConnection::connect_with(&options)
+                    .await
+                    .expect("the file opens");
+                let update = sqlx::AssertSqlSafe(format!("UPDATE __alkstore_dead_jobs {SET}"));
+                sqlx::raw_sql(update)
+                    .execute(&mut conn)
+                    .await
+                    .expect("an update");
+                conn.close().await.expect("the file closes");
+            }
+            Self::Postgres(database) => {
+                database.sql(&format!("UPDATE alkstore.dead_jobs {SET}"));
+            }
+        }
     }
 
     /// Imports an export at the time `now`, or restores any other file.
