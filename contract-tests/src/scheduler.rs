@@ -101,6 +101,7 @@ alkstore_macros::cases! {
     #[cover] #[needs(ScheduleRules)] built_schedules_have_the_options_of_their_job,
     #[cover] options_that_a_schedule_cannot_store_are_refused,
     #[cover] #[needs(ScheduleRules)] an_interval_never_starts_early,
+    #[cover] #[needs(Cron, ScheduleRules)] a_changed_timing_keeps_a_due_tick,
     #[cover] #[needs(ScheduleRules)] missed_intervals_fire_by_the_rule_of_their_schedule,
     #[needs(ScheduleRules)] a_replaced_schedule_loses_its_rules,
     #[cover] #[needs(ScheduleRules)] a_boundary_is_skipped_while_the_last_job_is_live,

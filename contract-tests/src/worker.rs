@@ -19,6 +19,7 @@ mod keyed;
 mod kit;
 mod last_attempts;
 mod long_suspects;
+mod maintenance;
 mod offset_saves;
 mod panics;
 mod per_commit;
@@ -72,6 +73,7 @@ use keyed::*;
 use kit::*;
 use last_attempts::*;
 use long_suspects::*;
+use maintenance::*;
 use offset_saves::*;
 use panics::*;
 use per_commit::*;
@@ -106,6 +108,10 @@ alkstore_macros::cases! {
     a_worker_delivers_the_messages_of_an_outbox,
     a_batch_has_a_result_for_each_job,
     a_worker_fires_schedules_and_sweeps,
+    #[cover] a_worker_fires_schedules_once_one_sends_to_its_queue,
+    short_lived_workers_fire_the_schedules_of_their_queues,
+    #[needs(Cron)] a_paused_schedule_starts_no_scheduler,
+    #[cover] workers_sweep_by_default_but_drains_only_on_request,
     each_attempt_can_be_wrapped,
     #[cover] a_second_wrapper_wraps_the_first,
     a_panic_fails_one_attempt,

@@ -105,6 +105,7 @@ pub(super) async fn an_interval_never_starts_early<H: Harness>(h: &H) {
     let store = open_at(h, MONDAY).await;
     let queue = queue(&store, "q").typed::<()>();
     for (interval, spec) in [(SECOND / 2, "@every 1s"), (MINUTE, "@every 1m")] {
+        store.unschedule("s").await.unwrap();
         let before = store.now().await.unwrap();
         let schedule = queue.job(&()).every("s", interval).await.unwrap();
         assert!(schedule.next_time() >= before + interval);
@@ -120,6 +121,35 @@ pub(super) async fn an_interval_never_starts_early<H: Harness>(h: &H) {
     let longest = queue.job(&()).every("s", Duration::MAX).await.unwrap();
     store.engine().reset_boundaries().await.unwrap();
     assert_eq!(listed(&store, "s").await.next_at, longest.next_at);
+}
+
+/// A deploy changes the timing while nothing fires schedules. The new timing applies after the due tick.
+// Guarantees: SB7
+pub(super) async fn a_changed_timing_keeps_a_due_tick<H: Harness>(h: &H) {
+    let store = open_at(h, MONDAY + 10).await;
+    let queue = queue(&store, "s").typed();
+    for (was_cron, is_cron) in [(true, true), (true, false), (false, true), (false, false)] {
+        let change = async || match is_cron {
+            true => queue.job(&()).cron("s", "@yearly", "UTC").await.unwrap(),
+            false => queue.job(&()).every("s", alkstore::DAY).await.unwrap(),
+        };
+        for (late, is_paused, is_kept) in
+            [(30, false, true), (30, true, false), (-600, false, false)]
+        {
+            let tick = hourly(&queue, "s", was_cron).await.unwrap().next_at;
+            if is_paused {
+                store.pause_schedule("s").await.unwrap();
+            }
+            set_clock(h, &store, tick + late).await;
+            assert_eq!(change().await.next_at == tick, is_kept);
+            store.resume_schedule("s").await.unwrap();
+            fire_at(h, &store, tick + 40).await;
+            let jobs = fired(h, &queue, usize::from(is_kept)).await;
+            assert_eq!(boundaries(&jobs), Vec::from_iter(is_kept.then_some(tick)));
+            assert!(listed(&store, "s").await.next_at > tick + 2 * HOUR);
+            store.unschedule("s").await.unwrap();
+        }
+    }
 }
 
 /// An interval schedule fires the latest of its missed boundaries unless it has another rule, and keeps its phase.

@@ -110,11 +110,12 @@ pub(super) async fn cron_boundaries_follow_clock_changes<H: Harness>(h: &H) {
     }
 }
 
-/// An overdue boundary outlasts a registration with the same spec and zone, and no other.
+/// A paused schedule keeps an overdue tick only if it is registered with the same spec and zone.
 // Guarantees: CR8
 pub(super) async fn the_same_cron_spec_and_zone_keep_the_boundary<H: Harness>(h: &H) {
     let store = open_at(h, MONDAY + 10).await;
     let first = cron(&store, "s", "@daily", Latest).await;
+    store.pause_schedule("s").await.unwrap();
     h.advance(2 * DAY);
     let other = queue(&store, "other").typed();
     for (zone, expected) in [

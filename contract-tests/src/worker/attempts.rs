@@ -236,7 +236,6 @@ pub(super) async fn a_worker_fires_schedules_and_sweeps<H: Harness>(h: &H) {
             attempt.state.store(usize::try_from(n)?, Ordering::SeqCst);
             Ok(Done)
         })
-        .schedules()
         .sweep(Duration::from_millis(10));
     let running = Running::start(worker);
     eventually(h, async || (seen.load(Ordering::SeqCst) == 7).then_some(())).await;

@@ -206,7 +206,7 @@ pub(super) async fn run_until_idle_skips_a_consumer_that_runs_elsewhere<H: Harne
     assert_eq!(until_idle(h, worker()).await.done, 1);
 }
 
-/// Schedules only fire on request. The trim includes the events that this call has processed.
+/// The sweep comes before the jobs, and the trim after them. So it includes the events that this call has processed.
 // Guarantees: K18
 pub(super) async fn run_until_idle_does_maintenance_once<H: Harness>(h: &H) {
     let store = h.open().await;
@@ -225,14 +225,13 @@ pub(super) async fn run_until_idle_does_maintenance_once<H: Harness>(h: &H) {
     scheduled.await.unwrap();
     h.advance(3601);
     let summary = until_idle(h, worker()).await;
-    assert_eq!((summary.dead, summary.done), (1, 0));
+    assert_eq!((summary.dead, summary.done), (1, 1));
+    assert!(queue.get_job(dead).await.unwrap().is_some());
 
-    h.advance(2);
+    h.advance(3600);
     let stream = filled(&store, 3).await;
     let worker = worker()
         .handle(billing::<_, i64>(&store), async |_, _| Ok(()))
-        .schedules()
-        .sweep(HOUR)
         .trim(&stream, TrimOpts::default().max_events(1));
     assert_eq!(until_idle(h, worker).await.done, 4);
     assert!(queue.get_job(dead).await.unwrap().is_none());

@@ -286,6 +286,25 @@ async fn prefetched_jobs_start_in_order_and_are_released_on_shutdown() {
     );
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_worker_sweeps_about_every_ten_minutes_by_default() {
+    let store = process(&Database::on_tokio_time());
+    let opts = QueueOpts::default().dead_letter_retention(Duration::ZERO);
+    let jobs = store.queue("work", opts).unwrap().typed::<i64>();
+    let worker = store.worker("w", ());
+    start(worker.handle(jobs.slots(1), async |_, _| {
+        Err::<(), _>(alkstore::worker::Failure::permanent("a bad job"))
+    }));
+    // Jitter moves each sweep by up to a quarter of its delay.
+    for (kept_s, deleted_s) in [(5, 5), (440, 310)] {
+        let id = jobs.job(&0).send().await.unwrap();
+        sleep(kept_s * SECOND).await;
+        assert!(jobs.get_job(id).await.unwrap().is_some());
+        sleep(deleted_s * SECOND).await;
+        assert!(jobs.get_job(id).await.unwrap().is_none());
+    }
+}
+
 /// A process may be replaced long before its interval has passed.
 #[tokio::test(start_paused = true)]
 async fn the_first_sweep_comes_within_ten_seconds() {

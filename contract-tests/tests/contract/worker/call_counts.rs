@@ -2,7 +2,9 @@
 
 use super::*;
 
-/// An idle worker makes no calls, however many queues it has and however many jobs are delayed.
+const AFTER_FIRST_SWEEP: Duration = Duration::from_secs(10);
+
+/// Between its sweeps, an idle worker makes no calls, however many queues it has and however many jobs are delayed.
 #[tokio::test(start_paused = true)]
 async fn an_idle_worker_makes_no_calls() {
     let database = Database::on_tokio_time();
@@ -19,12 +21,38 @@ async fn an_idle_worker_makes_no_calls() {
         worker = worker.handle(queue.slots(4), async |_, _| Ok(Done));
     }
     let (stop, run) = start(worker);
-    sleep(Duration::from_secs(1)).await;
+    sleep(AFTER_FIRST_SWEEP).await;
     let before = database.calls();
     sleep(Duration::from_secs(60)).await;
     assert_eq!(database.calls(), before);
     stop.cancel();
     assert_eq!(run.await.unwrap().unwrap().done, 0);
+}
+
+/// A database without schedules costs nothing but sweeps. Another service's ticks wake the worker,
+/// as the timer of an engine that polls does, and cause few reads.
+#[tokio::test(start_paused = true)]
+async fn a_worker_without_schedules_rarely_looks_for_them() {
+    let database = Database::on_tokio_time();
+    let store = process(&database);
+    let worker = store.worker("w", ());
+    start(worker.handle(queue(&store, "work").slots(1), async |_, _| Ok(Done)));
+    sleep(AFTER_FIRST_SWEEP).await;
+    let before = database.calls();
+    sleep(alkstore::HOUR).await;
+    let calls = database.calls() - before;
+    // The queue is read every two minutes, with two calls, and swept up to eight times.
+    assert!(calls <= 2 * 30 + 8, "{calls} calls");
+
+    let before = database.calls();
+    for _ in 0..1200 {
+        let opts = alkstore::ScheduleOpts::default();
+        let foreign = store.schedule("tick", "@every 1h", "other", &0, opts);
+        foreign.await.unwrap();
+        sleep(SECOND / 4).await;
+    }
+    let calls = database.calls() - before - 1200;
+    assert!(calls < 40, "{calls} calls in five minutes");
 }
 
 /// Activity costs a call in about ten seconds of work, none after it, and none if it is switched off.
@@ -36,6 +64,7 @@ async fn activity_is_recorded_in_aggregate() {
         let jobs = queue(&store, "work");
         let worker = store.worker("w", ()).record_activity(records);
         let (stop, run) = start(worker.handle(jobs.slots(4), async |_, _| Ok(Done)));
+        sleep(AFTER_FIRST_SWEEP).await;
         // The first record comes early.
         jobs.job(&0).send().await.unwrap();
         sleep(Duration::from_secs(3)).await;
@@ -99,7 +128,7 @@ async fn the_steps_of_a_drain_do_not_ask_empty_queues() {
             .schedule("tick", "@every 1m", "0", &0, opts)
             .await
             .unwrap();
-        let mut worker = store.worker("w", ()).schedules().sweep(alkstore::MINUTE);
+        let mut worker = store.worker("w", ()).sweep(alkstore::MINUTE);
         for name in 0..=empty {
             worker = worker.handle(queue(&store, &name.to_string()).slots(1), async |_, _| {
                 Ok(())
@@ -126,9 +155,9 @@ async fn an_idle_queue_is_read_again_after_two_minutes() {
             .worker("w", ())
             .handle(jobs.slots(1), async |_, _| Ok(Done)),
     );
-    sleep(SECOND).await;
+    sleep(AFTER_FIRST_SWEEP).await;
     let before = database.calls();
-    sleep(118 * SECOND).await;
+    sleep(109 * SECOND).await;
     assert_eq!(database.calls(), before);
     sleep(2 * SECOND).await;
     assert!(database.calls() > before);

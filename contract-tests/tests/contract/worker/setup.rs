@@ -2,18 +2,15 @@
 
 use std::future::pending;
 
-use alkstore::{DAY, HOUR, MINUTE, ScheduleOpts};
+use alkstore::{DAY, HOUR, MINUTE};
 
 use super::*;
 use crate::logs::Logs;
 
-const SCHEDULE: &str = "a schedule is long overdue";
-const RETENTION: &str = "long past its retention";
 const RETRIES: &str = "retry options on a worker's queue handle";
 const LONG_RUN: &str = "a handler has run for an hour";
 
 struct Setup {
-    database: Arc<Database>,
     store: Store<Reference>,
     log: Logs,
 }
@@ -24,7 +21,6 @@ impl Setup {
         let database = Database::on_tokio_time();
         Self {
             store: process(&database),
-            database,
             log,
         }
     }
@@ -39,112 +35,11 @@ impl Setup {
         start(worker.handle(jobs.slots(1), async |_, _| Ok(Done)));
     }
 
-    async fn schedule(&self, spec: &str) {
-        let opts = ScheduleOpts::default();
-        let scheduled = self.store.schedule("tick", spec, "work", &0, opts);
-        scheduled.await.unwrap();
-    }
-
-    /// Returns a queue with a job that died three days ago.
-    async fn queue_with_dead_job(&self, name: &str, opts: QueueOpts) -> Queue {
-        let jobs = self.queue(name, opts);
-        jobs.job(&0).expires(SECOND).send().await.unwrap();
-        self.database.advance(10);
-        assert_eq!(jobs.sweep_expired().await.unwrap().expired, 1);
-        self.database.advance(3 * 86_400);
-        jobs
-    }
-
     #[track_caller]
     fn assert_warnings(&self, message: &str, count: usize) {
         let found = (self.log.count(message), self.log.count("WARN"));
         assert_eq!(found, (count, count));
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_schedule_that_nothing_fires_is_reported_once() {
-    let setup = Setup::new();
-    setup.schedule("@every 1m").await;
-    setup.work_on(&queue(&setup.store, "work"));
-    sleep(20 * MINUTE).await;
-    setup.assert_warnings(SCHEDULE, 1);
-    sleep(2 * DAY).await;
-    setup.assert_warnings(SCHEDULE, 1);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_daily_schedule_is_reported_by_a_later_check() {
-    let setup = Setup::new();
-    setup.schedule("@every 24h").await;
-    setup.work_on(&queue(&setup.store, "work"));
-    sleep(23 * HOUR).await;
-    setup.assert_warnings(SCHEDULE, 0);
-    sleep(3 * HOUR).await;
-    setup.assert_warnings(SCHEDULE, 1);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_schedule_that_is_paused_or_fired_elsewhere_is_not_reported() {
-    let setup = Setup::new();
-    setup.schedule("@every 1m").await;
-    assert!(setup.store.pause_schedule("tick").await.unwrap());
-    setup.work_on(&queue(&setup.store, "work"));
-    sleep(20 * MINUTE).await;
-    setup.assert_warnings(SCHEDULE, 0);
-
-    assert!(setup.store.resume_schedule("tick").await.unwrap());
-    start(process(&setup.database).worker("timer", ()).schedules());
-    setup.work_on(&queue(&setup.store, "other"));
-    sleep(20 * MINUTE).await;
-    setup.assert_warnings(SCHEDULE, 0);
-}
-
-#[tokio::test(start_paused = true)]
-async fn retention_that_nothing_sweeps_is_reported_once() {
-    let setup = Setup::new();
-    let opts = QueueOpts::default().dead_letter_retention(HOUR);
-    setup.work_on(&setup.queue_with_dead_job("work", opts).await);
-    sleep(20 * MINUTE).await;
-    setup.assert_warnings(RETENTION, 1);
-    sleep(2 * DAY).await;
-    setup.assert_warnings(RETENTION, 1);
-}
-
-#[tokio::test(start_paused = true)]
-async fn dead_jobs_that_are_kept_or_will_be_swept_are_not_reported() {
-    let setup = Setup::new();
-    let keep = |time| QueueOpts::default().dead_letter_retention(time);
-    let swept_here = setup.queue_with_dead_job("here", keep(HOUR)).await;
-    let kept = setup
-        .queue_with_dead_job("kept", QueueOpts::default())
-        .await;
-    // A day past its retention, which a daily sweep in another process allows.
-    let swept_daily = setup.queue_with_dead_job("daily", keep(2 * DAY)).await;
-    let worker = setup.store.worker("w", ()).sweep(DAY);
-    start(worker.handle(swept_here.slots(1), async |_, _| Ok(Done)));
-    setup.work_on(&kept);
-    setup.work_on(&swept_daily);
-    sleep(20 * MINUTE).await;
-    setup.assert_warnings(RETENTION, 0);
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_database_is_checked_only_three_times() {
-    let setup = Setup::new();
-    // A trim that is never due keeps the worker running without any calls of its own.
-    let stream = setup.store.stream("events").unwrap();
-    let never = alkstore::worker::TrimOpts::default()
-        .max_age(DAY)
-        .interval(300 * DAY);
-    start(setup.store.worker("w", ()).trim(&stream, never));
-    sleep(MINUTE).await;
-    let before = setup.database.calls();
-    sleep(HOUR).await;
-    let per_check = setup.database.calls() - before;
-    assert!(per_check > 0);
-    sleep(20 * DAY).await;
-    assert_eq!(setup.database.calls() - before, 3 * per_check);
 }
 
 #[tokio::test(start_paused = true)]

@@ -124,19 +124,4 @@ mod schedules {
         assert_eq!(number(&db, "SELECT orders FROM reports").await, 1);
         Ok(())
     }
-
-    #[alkstore_test::test]
-    async fn only_a_new_timing_drops_an_overdue_tick(db: TestDb) -> Result<(), Failure> {
-        let store = db.store();
-        let ticks = store.queue("ticks", QueueOpts::default())?.typed::<()>();
-        let worker = store.worker("test", ()).schedules();
-        let worker = worker.handle(ticks.slots(1), async |_, ()| Ok(()));
-        ticks.job(&()).cron("tick", "0 3 * * *", "UTC").await?;
-        for (expression, fired) in [("0 3 * * *", 1), ("0 3,15 * * *", 0)] {
-            db.clock().advance(24 * HOUR);
-            ticks.job(&()).cron("tick", expression, "UTC").await?;
-            assert_eq!(worker.drain_now().await?.done, fired, "{expression}");
-        }
-        Ok(())
-    }
 }

@@ -122,10 +122,7 @@ impl Service {
     fn worker(&self, handled: Handled) -> Worker<Postgres, Handled> {
         let feature = self.feature;
         let slots = self.jobs.slots(4);
-        let mut worker = self.store.worker("w", handled);
-        if matches!(feature, Feature::Schedule) {
-            worker = worker.schedules();
-        }
+        let worker = self.store.worker("w", handled);
         match feature {
             Feature::Transaction => {
                 worker.handle_tx(slots, async |_, job, _| Ok(job.state.send(())?))
