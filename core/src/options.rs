@@ -188,6 +188,10 @@ impl QueueOpts {
     }
 
     /// Sets how long dead jobs are kept, rounded up to whole seconds.
+    ///
+    /// A job that owes or blocks something stays until you requeue or purge it: a saga with outstanding
+    /// compensations, a compensation, and a job that [holds its group](crate::Policy::hold_on_dead())
+    /// or a by-key consumer's key.
     #[must_use]
     pub fn dead_letter_retention(mut self, retention: Duration) -> Self {
         self.dead_letter_retention_s = Some(whole_seconds(retention));

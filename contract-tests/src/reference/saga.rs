@@ -1,7 +1,7 @@
 //! Sagas: sparing the jobs that owe, and making compensations wait for their turn.
 
-use alkstore::engine::{MAX_PER_STEP, Rollback, RunFilter};
-use alkstore::{FanIn, Headers, Job, JobError, JobState, MemberEnd, SagaState};
+use alkstore::engine::{Rollback, RunFilter};
+use alkstore::{FanIn, Headers, Job, JobState, MemberEnd, SagaState};
 
 use super::database::Work;
 
@@ -73,13 +73,6 @@ impl Work<'_> {
                 let members = self.live_members(fan_in).into_iter();
                 members.filter(|id| state.begun.contains(id)).collect()
             }
-            RunFilter::OwingPastRetention { queue } => {
-                let jobs = state.jobs.values();
-                jobs.filter(|job| job.queue == queue && self.is_overdue(job))
-                    .take(usize::try_from(MAX_PER_STEP).unwrap_or(usize::MAX))
-                    .map(|job| job.id)
-                    .collect()
-            }
             RunFilter::CutOffMembers { fan_in } => self.running_members(fan_in).collect(),
             RunFilter::Requested { run_id } => {
                 Vec::from_iter(self.has_request(run_id).then_some(run_id))
@@ -95,18 +88,6 @@ impl Work<'_> {
                 Vec::from_iter(self.kept_with_key(queue, key).map(|job| job.id).max())
             }
         }
-    }
-
-    /// Returns `true` for a dead saga that its retention should roll back.
-    fn is_overdue(&self, job: &Job) -> bool {
-        let is_refusal = |error: &JobError| {
-            error.message.contains(JobError::REFUSED_SUCCESS)
-                || error.message.contains(JobError::REFUSED_CHANGE)
-        };
-        let retention = job.died_at.zip(job.dead_letter_retention_s);
-        job.saga_state() == Some(SagaState::Owing)
-            && retention.is_some_and(|(at, kept_s)| at.saturating_add(kept_s) <= self.rules.now)
-            && !job.errors.iter().any(is_refusal)
     }
 
     pub(super) fn roll_back_run(&mut self, rollback: &Rollback<'_>) {

@@ -290,7 +290,10 @@ pub trait Queues: Backend {
     ///
     /// Process at most [`MAX_PER_STEP`](crate::engine::MAX_PER_STEP) jobs, and at least one if any
     /// qualify. The last step may use further commits for [erasure](super::Operate::has_erasure).
-    /// With workflows, never delete a job that [owes](super::Workflows).
+    ///
+    /// Whatever its retention, never delete a job that [owes](super::Workflows), a
+    /// [compensation](Job::compensates), or a grouped job in a queue with
+    /// [`hold_on_dead`](crate::Policy::hold_on_dead()). Those don't count towards the limit.
     fn sweep_jobs(&self, queue: &str) -> impl Future<Output = Result<SweepStep>> + Send;
 
     /// Moves a bounded number of the queue's expired jobs to dead storage, except those with a

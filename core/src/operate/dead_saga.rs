@@ -3,7 +3,7 @@
 use crate::engine::{Engine, Job, Scope, StepKind};
 use crate::error::Result;
 use crate::queue::Queue;
-use crate::saga::rules::{Deletion, Phase};
+use crate::saga::rules::Phase;
 
 /// A dead job's part in a saga.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,9 +49,7 @@ impl DeadSaga {
 
     fn with_request(job: &Job, has_request: bool) -> Option<Self> {
         Some(match job.phase() {
-            Phase::Owing if job.retention() == Deletion::RetentionAfterSuccess => {
-                Self::RefusedSuccess { has_request }
-            }
+            Phase::Owing if job.has_refused_success() => Self::RefusedSuccess { has_request },
             Phase::Owing if has_request => Self::Requested,
             Phase::Owing => Self::Owing,
             Phase::InDoubt => Self::InDoubt,

@@ -2,7 +2,6 @@
 
 use crate::engine::{Engine, Swept};
 use crate::error::Result;
-use crate::outlined::outlined;
 use crate::queue::Queue;
 
 /// A sweep in progress. Logs the number of expired jobs on drop, so that they are reported even if
@@ -27,9 +26,7 @@ impl<'q, E: Engine> Sweep<'q, E> {
             .await?;
         self.swept.expired += step.swept.expired;
         self.swept.purged += step.swept.purged;
-        // The engine has skipped the dead workflows that owe. The next step purges them.
-        let store = self.queue.store();
-        Ok(step.more || outlined(store.release_overdue(self.queue.shared_name())).await?)
+        Ok(step.more)
     }
 }
 

@@ -3,7 +3,7 @@
 //! A saga's header is `<workflow id>/<state>`, so that it has no effect on another job to which the
 //! application, or a death notice, copies it. Engines match its text, so the format must not change.
 
-use super::rules::{Deletion, Phase, SagaState};
+use super::rules::{Phase, SagaState};
 use crate::engine::deaths::NOTICES;
 use crate::engine::{Job, JobError};
 use crate::error::Result;
@@ -76,16 +76,9 @@ impl Job {
         self.headers.get(SAGA_CHILD) == Some(queue)
     }
 
-    /// Returns the kind of deletion that applies when this dead job's retention ends.
-    pub(crate) fn retention(&self) -> Deletion {
-        let has_error = |part| (self.errors.iter()).any(|error| error.message.contains(part));
-        if has_error(JobError::REFUSED_SUCCESS) {
-            Deletion::RetentionAfterSuccess
-        } else if has_error(JobError::REFUSED_CHANGE) {
-            Deletion::RetentionAfterChange
-        } else {
-            Deletion::Retention
-        }
+    /// Returns whether the job's errors show that its handler returned `Ok` while it owed.
+    pub(crate) fn has_refused_success(&self) -> bool {
+        (self.errors.iter()).any(|error| error.message.contains(JobError::REFUSED_SUCCESS))
     }
 
     /// Returns the phase as far as the header shows it. That leaves out [`Phase::Committed`].

@@ -11,8 +11,8 @@ use super::compensation::Compensation;
 use super::header;
 use super::rules::{Deletion, OnDeletion, Phase};
 use crate::engine::{
-    ClaimId, EXPIRED, Engine, Job, JobError, JobState, Outcome, Rollback, RunAt, RunFilter, Scope,
-    Settlement, StepKind, Topic, only,
+    ClaimId, EXPIRED, Engine, Job, JobError, JobState, Outcome, Rollback, RunAt, Settlement,
+    StepKind, Topic, only,
 };
 use crate::error::{Result, storable};
 use crate::payload;
@@ -90,35 +90,18 @@ impl<E: Engine> Store<E> {
         tx.commit().await.map(|()| true)
     }
 
-    /// Rolls back a dead workflow that is about to be deleted. Returns whether it may be deleted.
-    pub(crate) async fn release_dead(
-        &self,
-        queue: &str,
-        id: i64,
-        deletion: fn(&Job) -> Deletion,
-    ) -> Result<bool> {
+    /// Rolls back a dead workflow that is about to be purged. Returns whether it may be deleted.
+    pub(crate) async fn release_dead(&self, queue: &str, id: i64) -> Result<bool> {
         let mut tx = self.begin_store_tx().await?;
         let may_delete = match tx.lock_job(queue, id).await? {
             Some(job) if job.state == JobState::Dead => {
                 let lease_end = cut_off_at(&job).map(|at| lease_end_after(&job, at));
-                tx.prepare_deletion(queue, &job, deletion(&job), lease_end)
+                tx.prepare_deletion(queue, &job, Deletion::Purge, lease_end)
                     .await?
             }
             _ => false,
         };
         tx.commit().await.map(|()| may_delete)
-    }
-
-    /// Rolls back some dead workflows that are past their retention, so that the engine can purge them.
-    /// Returns whether there were any.
-    pub(crate) async fn release_overdue(&self, queue: &str) -> Result<bool> {
-        let overdue = RunFilter::OwingPastRetention { queue };
-        let ids = self.engine_if_open()?.find_runs(Scope::AutoCommit, overdue);
-        let mut has_released = false;
-        for id in ids.await? {
-            has_released |= self.release_dead(queue, id, Job::retention).await?;
-        }
-        Ok(has_released)
     }
 }
 

@@ -14,7 +14,7 @@ mod search;
 pub enum SagaState {
     /// Its compensations run if it is cancelled, is deleted or fails permanently.
     Owing,
-    /// Its point of no return has begun, and may have taken effect. Cancels and retention leave it
+    /// Its point of no return has begun, and may have taken effect. Cancels leave it
     /// alone. If it dies, check for the effect before you purge it, which runs its compensations.
     InDoubt,
     /// Its compensations have been enqueued, and its handler won't run again.
@@ -78,17 +78,13 @@ pub(crate) enum OnEnding {
     RollBack,
 }
 
+/// Retention isn't among these, because engines never let it delete a workflow that owes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Deletion {
     /// Of a live job.
     Cancel,
     /// Of a dead job, by an operator.
     Purge,
-    Retention,
-    /// Retention, for a workflow whose errors show that its handler returned `Ok` while it owed.
-    RetentionAfterSuccess,
-    /// Retention, for a workflow whose errors show that `strict_steps` has refused its handler.
-    RetentionAfterChange,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -174,11 +170,7 @@ impl Phase {
         match (self, deletion) {
             _ if !self.owes() => OnDeletion::Delete,
             // Only an operator can find out whether the pivot took effect, and only once it has died.
-            (Self::InDoubt, Deletion::Retention | Deletion::Cancel) => OnDeletion::Keep,
-            // After a reverted deploy, the old handler may have shipped in a plain step.
-            (_, Deletion::RetentionAfterSuccess) => OnDeletion::Keep,
-            // A bad deploy must not refund everyone.
-            (_, Deletion::RetentionAfterChange) => OnDeletion::Keep,
+            (Self::InDoubt, Deletion::Cancel) => OnDeletion::Keep,
             _ => OnDeletion::RollBackFirst,
         }
     }

@@ -18,8 +18,6 @@ use crate::error::Result;
 use crate::name;
 use crate::options::QueueOpts;
 use crate::queue::Queue;
-use crate::saga::compensation::Compensation;
-use crate::saga::rules::OnDeletion;
 use crate::times::{DAY, HOUR, MINUTE};
 
 /// The pauses before each check of the database. There are only three, so that an idle worker makes
@@ -113,7 +111,7 @@ fn is_long_past_retention(job: &Job, now: i64) -> bool {
     let (Some(died_at), Some(retention)) = (job.died_at, job.dead_letter_retention_s) else {
         return false;
     };
-    let is_spared = job.phase().on_deletion(job.retention()) == OnDeletion::Keep;
+    let is_spared = job.phase().owes();
     !is_spared && now.saturating_sub(died_at.saturating_add(retention)) > RETENTION_OVERDUE_S
 }
 
@@ -189,22 +187,6 @@ pub(super) fn warn_if_lease_is_short<E: Engine>(shared: &Shared<E>, job: &Job, l
             queue = job.queue.as_str(),
             lease_s = job.visibility_timeout_s,
             "a deleted saga's handler is dropped when its lease ends, which can be before `abort_after`: lengthen the `lease`"
-        );
-    }
-}
-
-/// Warns if retention would delete this compensation after it died. It is the last trace of the debt.
-pub(super) fn warn_if_compensation_expires<E: Engine>(
-    shared: &Shared<E>,
-    compensation: &Compensation,
-) {
-    let job = compensation.to_enqueue();
-    if job.settings.dead_letter_retention_s.is_some()
-        && is_first(shared, Warning::CompensationRetention, job.queue)
-    {
-        tracing::warn!(
-            queue = job.queue,
-            "a dead compensation would be deleted although it has undone nothing: remove `dead_letter_retention` from its queue"
         );
     }
 }

@@ -8,7 +8,6 @@ use std::sync::Mutex;
 pub(super) enum Warning {
     LongHandler { consumer: Option<String> },
     ShortLease,
-    CompensationRetention,
     ChangedHandler { step: String },
 }
 

@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use alkstore::__tools::{consumer_lock, just_before};
-use alkstore::engine::{
-    __claims_clean_up, KeyInfo, Operate as _, RunFilter, Scope, Transfer as _, Workflows as _,
-};
+use alkstore::engine::{__claims_clean_up, KeyInfo, Operate as _, Transfer as _};
 use alkstore::{BoxedStore, ConsumerInfo};
 use alkstore_diagnosis::output::jobs;
 use alkstore_diagnosis::{label, schedules};
@@ -52,31 +50,14 @@ pub(crate) async fn sweep(
             output.note("No job was overdue. If you expected some, check the queue's name.");
         }
     } else {
-        let sagas = overdue_sagas(store, &label::to_stored(name)).await?;
-        let rollbacks = match sagas.first() {
-            Some(id) => format!(
-                "It would run the compensations of at least {}, starting with job {id}.",
-                jobs(sagas.len() as u64)
-            ),
-            None => "No dead saga is past its retention. An expired saga with a retention of zero would still be rolled back.".to_owned(),
-        };
-        output.print(&json!({ "dry_run": true, "rollbacks": sagas }), || {
+        output.print(&json!({ "dry_run": true }), || {
             format!(
                 "this would sweep {name}: add --yes to do it\n\
-                 A sweep marks expired jobs as dead, and deletes the jobs and keys that are past their retention.\n\
-                 {rollbacks}{caveat}"
+                 A sweep marks expired jobs as dead, and deletes the jobs and keys that are past their retention.{caveat}"
             )
         })?;
     }
     Ok(SUCCESS)
-}
-
-async fn overdue_sagas(store: &BoxedStore, queue: &str) -> Result<Vec<i64>> {
-    if !store.engine().has_runs() {
-        return Ok(Vec::new());
-    }
-    let overdue = RunFilter::OwingPastRetention { queue };
-    Ok(store.engine().find_runs(Scope::AutoCommit, overdue).await?)
 }
 
 pub(crate) async fn key(

@@ -98,7 +98,7 @@ impl Simulation<'_> {
     pub(crate) fn queue(&self, name: &str) -> Result<TypedQueue<BoxedEngine, String>> {
         let mut opts = self.opts.clone();
         if name == "orders" {
-            // Short enough that it often comes before the operator.
+            // It often ends before the operator comes, and must not delete an order that owes.
             opts = opts.dead_letter_retention(8 * HOUR);
         }
         Ok(self.store.queue(name, opts)?.typed())

@@ -387,7 +387,6 @@ const _: fn(SavepointAction) -> bool = |action| match action {
 };
 const _: fn(RunFilter<'_>) -> bool = |filter| match filter {
     RunFilter::BegunMembers { fan_in } | RunFilter::CutOffMembers { fan_in } => fan_in == 0,
-    RunFilter::OwingPastRetention { queue } => queue.is_empty(),
     RunFilter::Requested { run_id } => run_id == 0,
     RunFilter::LastWithKey { queue, ids } => queue.is_empty() || ids.is_empty(),
     RunFilter::LatestKept { queue, key } => queue == key,

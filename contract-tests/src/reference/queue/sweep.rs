@@ -121,7 +121,7 @@ impl Work<'_> {
         self.state.jobs.values().filter(past).count()
     }
 
-    /// Deletes at most `limit` dead jobs whose retention has passed.
+    /// Deletes at most `limit` dead jobs whose retention has passed, except those that owe or block something.
     fn purge_dead(&mut self, queue: &str, limit: usize) -> usize {
         let rules = self.rules;
         let past_retention = |job: &Job| {
@@ -136,13 +136,16 @@ impl Work<'_> {
             let died_at = job.died_at.unwrap_or(i64::MAX);
             kept_s.is_some_and(|kept_s| died_at.saturating_add(kept_s) <= rules.now)
         };
+        let holds_groups = self.policy(queue).hold_on_dead;
         let mut purged = 0;
         self.state.jobs.retain(|_, job| {
             let stays = purged >= limit
                 || job.queue != queue
                 || job.state != JobState::Dead
                 || !past_retention(job)
-                || owes(job);
+                || owes(job)
+                || job.compensates().is_some()
+                || holds_groups && job.group.is_some();
             purged += usize::from(!stays);
             stays
         });

@@ -8,14 +8,6 @@ pub enum RunFilter<'a> {
         /// The fan-in's id.
         fan_in: i64,
     },
-    /// Up to [`MAX_PER_STEP`](crate::engine::MAX_PER_STEP) dead jobs that are past their retention and
-    /// [`Owing`](crate::SagaState::Owing). Leave out the jobs whose error history contains
-    /// [`REFUSED_SUCCESS`](crate::JobError::REFUSED_SUCCESS) or
-    /// [`REFUSED_CHANGE`](crate::JobError::REFUSED_CHANGE).
-    OwingPastRetention {
-        /// The jobs' queue.
-        queue: &'a str,
-    },
     /// The ended members of a fan-in that were deleted or expired during an attempt, and whose lease hasn't
     /// ended yet. See [`Workflows::roll_back_run`](crate::engine::Workflows::roll_back_run).
     CutOffMembers {

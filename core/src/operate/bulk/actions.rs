@@ -103,11 +103,7 @@ impl<E: Engine> Bulk<'_, E> {
         let (store, queue) = (self.queue.store(), self.queue.shared_name());
         let mut ids = Vec::new();
         for job in jobs {
-            if !job.phase().owes()
-                || store
-                    .release_dead(queue, job.id, |_| Deletion::Purge)
-                    .await?
-            {
+            if !job.phase().owes() || store.release_dead(queue, job.id).await? {
                 ids.push(job.id);
             }
         }

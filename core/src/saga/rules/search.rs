@@ -89,8 +89,6 @@ struct World {
     charge: Effect,
     reservation: Effect,
     is_shipped: bool,
-    /// Whether the order has shipped, and the job's errors show a refused `Ok`.
-    has_refused_success: bool,
     /// Whether one of the two documented mistakes was made.
     is_excused: bool,
 }
@@ -166,11 +164,7 @@ impl World {
         };
         match self.phase.on_ending(ending) {
             OnEnding::Accept => moves.push(("end", self.end_attempt(job))),
-            OnEnding::Refuse => {
-                let is_success = ending == Ending::Success && self.is_shipped;
-                self.with(|world| world.has_refused_success |= is_success)
-                    .fail(moves);
-            }
+            OnEnding::Refuse => self.fail(moves),
             OnEnding::RollBack => {
                 moves.push(("roll back", self.with(Self::roll_back).end_attempt(job)))
             }
@@ -324,11 +318,6 @@ impl World {
             OnDeletion::Keep => return,
             OnDeletion::Delete => {}
             OnDeletion::RollBackFirst => {
-                assert_ne!(
-                    deletion,
-                    Deletion::RetentionAfterSuccess,
-                    "retention refunds a shipped order"
-                );
                 let is_deliberate = deletion == Deletion::Purge;
                 self.is_excused |= self.phase == Phase::InDoubt && self.is_shipped && is_deliberate;
                 self.roll_back();
@@ -462,11 +451,6 @@ impl World {
                 moves.push(("requeue", self.end_attempt(Job::Pending)));
                 self.restart(&mut moves);
                 self.delete(Deletion::Purge, &mut moves);
-                let retention = match self.has_refused_success {
-                    true => Deletion::RetentionAfterSuccess,
-                    false => Deletion::Retention,
-                };
-                self.delete(retention, &mut moves);
             }
             Job::Gone => moves.push(("end the lease", self.end_attempt(Job::Gone))),
         }
@@ -556,7 +540,7 @@ fn workflows_end_when_they_safely_can() {
     assert_eq!(InDoubt.on_ending(Ending::PivotRefused), OnEnding::RollBack);
     assert_eq!(Committed.on_ending(Ending::Success), OnEnding::Accept);
     assert_eq!(
-        Owing.on_deletion(Deletion::Retention),
+        Owing.on_deletion(Deletion::Cancel),
         OnDeletion::RollBackFirst
     );
     assert_eq!(

@@ -20,7 +20,7 @@ use crate::queue::row::{
     job_with_origin,
 };
 use crate::queue::wake::waking;
-use crate::queue::workflow::saga::OWES_NOTHING;
+use crate::queue::workflow::saga::{HAS_COMPENSATES_HEADER, OWES_NOTHING};
 use crate::sql::{MAX, NOW, READ_NOW, SAME_NOW, count, get};
 use crate::statement::{Scope, Statement, arguments};
 
@@ -48,8 +48,8 @@ impl Purges {
 /// One bounded step of a sweep of queue `$2`. The statement:
 ///
 /// - Moves expired jobs to `dead_jobs`.
-/// - Deletes dead and done jobs past their retention, except sagas that owe. It also spares a workflow
-///   whose key is being enqueued, because a rollback would bring back the key's row.
+/// - Deletes dead and done jobs past their retention, except those that [`is_disposable`] leaves out.
+///   It also spares a workflow whose key is being enqueued, because a rollback would bring back the key's row.
 /// - Deletes unique keys whose reservation has run out, except as in `schema/functions/dead_keys.sql`.
 /// - Looks among the oldest waiting jobs for follow-ups with no live members, and inserts their
 ///   checks. There is none if the last member was deleted with plain SQL.
@@ -70,8 +70,9 @@ fn sweep(schema: &str, channel: &str) -> Statement {
     let [first, first_past, first_done] = ["expired", "past", "done"].map(within_chunk);
     let has_notices =
         format!("EXISTS (SELECT FROM {schema}.death_notices WHERE death_notices.queue = $2)");
+    let is_disposable = is_disposable(schema);
     let is_stored = format!(
-        "dead_letter_retention_s IS DISTINCT FROM 0 OR fan_in IS NOT NULL OR NOT {OWES_NOTHING} OR {has_notices}"
+        "dead_letter_retention_s IS DISTINCT FROM 0 OR fan_in IS NOT NULL OR NOT {is_disposable} OR {has_notices}"
     );
     let end = expire(schema, &first, &is_stored);
     let wakes = format!("{WAKES} OR EXISTS (SELECT FROM purged WHERE group_key IS NOT NULL)");
@@ -82,7 +83,7 @@ fn sweep(schema: &str, channel: &str) -> Statement {
         "WITH {READ_NOW}, expired AS MATERIALIZED ({expired}), {end},
          past AS MATERIALIZED (
              SELECT ctid AS id, purge_at AS at, {size} FROM {schema}.dead_jobs
-             WHERE queue = $2 AND purge_at IS NOT NULL AND purge_at <= {SAME_NOW} AND {OWES_NOTHING}
+             WHERE queue = $2 AND purge_at IS NOT NULL AND purge_at <= {SAME_NOW} AND {is_disposable}
                  AND CASE WHEN num_nonnulls(unique_key, run_id) = 2 THEN {schema}.lock_key(queue, unique_key, false) END IS NOT FALSE
              ORDER BY purge_at, dead_jobs.id LIMIT {MAX_PER_STEP} - (SELECT count(*) FROM expired)
              FOR UPDATE SKIP LOCKED
@@ -132,6 +133,15 @@ fn sweep(schema: &str, channel: &str) -> Statement {
                  OR EXISTS (SELECT FROM ended WHERE dead_letter_retention_s = 0 AND ({is_stored})) AS more"
     );
     Statement::new("sweeping", text)
+}
+
+/// Matches the jobs of queue `$2` that retention may delete: all but sagas that owe, compensations and
+/// jobs that hold their group. Never null.
+fn is_disposable(schema: &str) -> String {
+    format!(
+        "({OWES_NOTHING} AND ({HAS_COMPENSATES_HEADER} AND $2 NOT LIKE '%:deaths') IS NOT TRUE
+            AND (group_key IS NULL OR NOT EXISTS (SELECT FROM {schema}.policies WHERE policies.queue = $2 AND hold_on_dead)))"
+    )
 }
 
 /// Selects the earliest ids from `rows (id, at, size)` until they reach [`MAX_BYTES_PER_CHUNK`].

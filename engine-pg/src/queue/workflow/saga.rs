@@ -1,7 +1,7 @@
 //! Statements for sagas. Most of the logic is in `schema/functions/sagas.sql`.
 
-use alkstore::engine::{MAX_PER_STEP, Rollback, RunFilter};
-use alkstore::{JobError, Result, Step};
+use alkstore::engine::{Rollback, RunFilter};
+use alkstore::{Result, Step};
 use const_format::formatcp;
 use sqlx::postgres::PgRow;
 
@@ -25,12 +25,16 @@ pub(in crate::queue) const IS_OWING: &str = formatcp!("strpos(headers, {OWES_HEA
 pub(in crate::queue) const OWES_NOTHING: &str =
     formatcp!("((strpos(headers, {OWES_HEADER}) > 0) IS NOT TRUE)");
 
+/// Matches compensations, and their death notices, which have a copy of the header.
+pub(in crate::queue) const HAS_COMPENSATES_HEADER: &str =
+    "strpos(headers, '\"alkstore-compensates\":') > 0";
+
 /// Matches jobs other than a compensation whose turn hasn't come at `now`. Deleting that would release the next one.
 ///
 /// A follow-up stays parked until its queue's next claim, which may never come. So we look at its members.
 pub(in crate::queue) fn may_be_skipped(schema: &str) -> String {
     format!(
-        "(CASE WHEN member_of IS NOT NULL AND attempts + released = 0 AND strpos(headers, '\"alkstore-compensates\":') > 0
+        "(CASE WHEN member_of IS NOT NULL AND attempts + released = 0 AND {HAS_COMPENSATES_HEADER}
             THEN run_at > now OR {schema}.has_member(fan_in) OR {schema}.after_leases(fan_in) > now END IS NOT TRUE)"
     )
 }
@@ -42,7 +46,6 @@ pub(super) struct Sagas {
     begun_members: Statement,
     cut_off_members: Statement,
     requested: Statement,
-    owing_past_retention: Statement,
     last_with_key: Statement,
     latest_kept: Statement,
     lock: Statement,
@@ -69,14 +72,6 @@ impl Sagas {
             WHERE fan_in = $2 AND CASE WHEN how <> 'done' THEN convert_from(output, 'UTF8')::bigint END >= {NOW}"
         );
         let requested = format!("SELECT $1::bigint AS id WHERE {schema}.lock_if_requested($1)");
-        let owing_past_retention = format!(
-            "SELECT id FROM {schema}.dead_jobs
-            WHERE queue = $2 AND purge_at IS NOT NULL AND purge_at <= {NOW} AND {IS_OWING}
-                AND (strpos(errors::text, '{}') + strpos(errors::text, '{}') > 0) IS NOT TRUE
-            ORDER BY purge_at, id LIMIT {MAX_PER_STEP}",
-            JobError::REFUSED_SUCCESS,
-            JobError::REFUSED_CHANGE
-        );
         let last_with_key = format!("SELECT id FROM {schema}.last_with_key($1, $2, $3) AS id");
         let roll_back = format!(
             "SELECT {} FROM {schema}.roll_back_run({NOW}, $2, $3, $4, $5, $6, $7)",
@@ -92,7 +87,6 @@ impl Sagas {
             begun_members: Statement::reading(FINDING, begun_members).replanned(),
             cut_off_members: Statement::reading(FINDING, cut_off_members).replanned(),
             requested: Statement::new(FINDING, requested),
-            owing_past_retention: Statement::reading(FINDING, owing_past_retention),
             last_with_key: Statement::new(FINDING, last_with_key),
             latest_kept: Statement::reading(FINDING, latest_kept(schema, "")),
             lock: Statement::new(
@@ -142,7 +136,6 @@ impl Postgres {
             RunFilter::BegunMembers { .. } => &self.sagas().begun_members,
             RunFilter::CutOffMembers { .. } => &self.sagas().cut_off_members,
             RunFilter::Requested { .. } => &self.sagas().requested,
-            RunFilter::OwingPastRetention { .. } => &self.sagas().owing_past_retention,
             RunFilter::LastWithKey { .. } => &self.sagas().last_with_key,
             RunFilter::LatestKept { .. } => &self.sagas().latest_kept,
         };
@@ -151,7 +144,6 @@ impl Postgres {
             RunFilter::BegunMembers { fan_in } => arguments![fan_in],
             RunFilter::CutOffMembers { fan_in } => inner.arguments().add(fan_in),
             RunFilter::Requested { run_id } => arguments![run_id],
-            RunFilter::OwingPastRetention { queue } => inner.arguments().add(queue),
             RunFilter::LastWithKey { queue, ids } => arguments![queue, ids, in_tx],
             RunFilter::LatestKept { queue, key } => arguments![inner.arguments(); queue, key],
         };

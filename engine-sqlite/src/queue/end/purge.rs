@@ -11,7 +11,7 @@ use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, values};
 use crate::queue::row::{DEAD_WITH_REQUEUE_FLAG, job_with_requeue_flag};
-use crate::queue::workflow::saga::OWES_NOTHING;
+use crate::queue::workflow::saga::{LACKS_COMPENSATES_HEADER, OWES_NOTHING};
 use crate::queue::{fan_in, workflow};
 use crate::topics::wake_queue;
 
@@ -26,8 +26,14 @@ pub(crate) struct Overdue {
     pub(crate) remove: &'static str,
 }
 
+/// Matches the dead jobs of queue `?1` that retention may delete: all but sagas that owe, compensations
+/// and jobs that hold their group.
+const IS_DISPOSABLE: &str = formatcp!(
+    "{OWES_NOTHING} AND ({LACKS_COMPENSATES_HEADER} OR ?1 GLOB '*:deaths')
+    AND (+group_key IS NULL OR NOT EXISTS (SELECT 1 FROM __alkstore_policies WHERE queue = ?1 AND hold_on_dead))"
+);
 const PAST_RETENTION: &str = formatcp!(
-    "FROM __alkstore_dead_jobs WHERE queue = ?1 AND purge_at <= ?2 AND {OWES_NOTHING} ORDER BY purge_at LIMIT ?3"
+    "FROM __alkstore_dead_jobs WHERE queue = ?1 AND purge_at <= ?2 AND {IS_DISPOSABLE} ORDER BY purge_at LIMIT ?3"
 );
 pub(crate) const PURGE: Overdue = Overdue {
     sizes: formatcp!("SELECT length(payload) {PAST_RETENTION}"),

@@ -1,8 +1,8 @@
 //! Storing compensations and rolling workflows back. Core makes the decisions; see
 //! `docs/decisions/sagas.md`.
 
-use alkstore::engine::{MAX_PER_STEP, NewStep, Rollback, RunFilter, SavedStep, TopicSet};
-use alkstore::{JobError, Step};
+use alkstore::Step;
+use alkstore::engine::{NewStep, Rollback, RunFilter, SavedStep, TopicSet};
 use const_format::formatcp;
 
 use super::{JOB, RESET_ATTEMPTS, SAVE, SET_STARTED, STEP_COLUMNS, step_from_row};
@@ -28,10 +28,14 @@ pub(super) const MUST_ROLL_BACK: &str = formatcp!(
         AND NOT EXISTS (SELECT 1 FROM __alkstore_steps WHERE run_id = job.run_id AND kind = 'cancelled')"
 );
 
+/// Matches jobs other than compensations and their death notices, which have a copy of the header.
+pub(in crate::queue) const LACKS_COMPENSATES_HEADER: &str =
+    "coalesce(instr(headers, '\"alkstore-compensates\":'), 0) = 0";
+
 /// Matches jobs other than a compensation whose turn hasn't come at time `?3`. Deleting that would
 /// release the next one.
 pub(in crate::queue) const MAY_BE_SKIPPED: &str = formatcp!(
-    "(member_of IS NULL OR attempts + released > 0 OR coalesce(instr(headers, '\"alkstore-compensates\":'), 0) = 0
+    "(member_of IS NULL OR attempts + released > 0 OR {LACKS_COMPENSATES_HEADER}
         OR +claim_expires_at IS NOT '{WAITING}' AND +run_at <= ?3)"
 );
 
@@ -54,13 +58,6 @@ const BEGUN_MEMBERS: &str = "SELECT id FROM __alkstore_jobs WHERE member_of = ?1
 const CUT_OFF_MEMBERS: &str = "SELECT job FROM __alkstore_ended_members
     WHERE fan_in = ?1 AND how <> 'done' AND CAST(output AS INTEGER) >= ?2";
 const REQUESTED: &str = "SELECT run_id FROM __alkstore_signals WHERE run_id = ?1 AND number < 0";
-const OWING_PAST_RETENTION: &str = formatcp!(
-    "SELECT id FROM __alkstore_dead_jobs WHERE queue = ?1 AND purge_at <= ?2 AND instr(headers, {OWES_HEADER} || '\"')
-        AND coalesce(instr(errors, '{}') + instr(errors, '{}'), 0) = 0
-    ORDER BY purge_at LIMIT {MAX_PER_STEP}",
-    JobError::REFUSED_SUCCESS,
-    JobError::REFUSED_CHANGE
-);
 const KEPT_WITH_KEY: &str =
     "WHERE queue = ?1 AND unique_key = ?2 AND +kept_until > ?3 ORDER BY id DESC LIMIT 1";
 pub(super) const LATEST_DONE: &str =
@@ -92,7 +89,6 @@ pub(in crate::queue) const ALL: &[&str] = &[
     BEGUN_MEMBERS,
     CUT_OFF_MEMBERS,
     REQUESTED,
-    OWING_PAST_RETENTION,
     LATEST_DONE,
     LATEST_CANCELLED,
     ADOPT_MEMBERS,
@@ -157,10 +153,6 @@ pub(in crate::queue) async fn find(
         }
         RunFilter::Requested { run_id } => {
             conn.rows(REQUESTED, &values![run_id], |row| row.get(0))
-                .await
-        }
-        RunFilter::OwingPastRetention { queue } => {
-            conn.rows(OWING_PAST_RETENTION, &values![queue, now], |row| row.get(0))
                 .await
         }
         RunFilter::LastWithKey { queue, ids } => dead_keys::last_with_key(conn, queue, ids).await,

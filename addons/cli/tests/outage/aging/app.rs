@@ -63,7 +63,7 @@ pub(super) struct App {
     pub(super) undo: Tasks,
     rated: Tasks,
     outbox: Tasks,
-    keyed: Tasks,
+    pub(super) keyed: Tasks,
     skipped: TypedQueue<BoxedEngine, SkippedEvent>,
 }
 

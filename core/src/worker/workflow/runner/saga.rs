@@ -7,12 +7,10 @@ use super::{Runner as _, WorkflowRunner};
 use crate::engine::{Engine, SavedStep, StepKind};
 use crate::operate::restart::{has_cut_off_child, has_live_child};
 use crate::outlined::outlined;
-use crate::payload;
 use crate::saga::header;
 use crate::saga::rollback::Cause;
 use crate::saga::rules::{Ending, OnCompensation, OnEnding, Phase};
 use crate::worker::jobs::claimed::{CLAIM_LOST, Verdict};
-use crate::worker::setup::warn_if_compensation_expires;
 use crate::worker::workflow::replay::{Halt, StepError, StepGuard, failure, in_step};
 use crate::worker::{Failure, Outcome};
 
@@ -44,9 +42,6 @@ impl<E: Engine> WorkflowRunner<E> {
         self.replay.set_phase(phase);
         self.claimed.has_new_debt.store(true, Ordering::Relaxed);
         self.claimed.warn_if_lease_is_short(&self.tracker.shared);
-        if let Ok(compensation) = payload::decode(value) {
-            warn_if_compensation_expires(&self.tracker.shared, &compensation);
-        }
         let saved = self.save_in_phase(&mut step, Some(value), phase).await?;
         self.apply_saved(step, Some(value), saved).map(drop)
     }
