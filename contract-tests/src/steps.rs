@@ -252,7 +252,7 @@ alkstore_macros::cases! {
     #[cover] #[needs(Runs)] a_restart_keeps_the_compensations,
     #[needs(Runs)] a_restart_lists_a_signal_that_a_compensation_may_depend_on,
     #[needs(Runs)] retention_does_not_refund_what_a_reverted_handler_shipped,
-    #[needs(Runs, DeathNotices)] retention_spares_a_dead_compensation,
+    #[cover] #[needs(Runs, DeathNotices)] retention_spares_a_dead_compensation,
     #[needs(Runs)] spared_sagas_do_not_block_the_retention_of_others,
     #[cover] #[needs(Runs)] a_cancel_endpoint_can_tell_that_the_pivot_has_begun,
     #[needs(Runs)] a_saga_stays_past_its_pivot_after_a_requeue_and_when_done,

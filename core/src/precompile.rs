@@ -60,8 +60,6 @@ pub fn precompile_worker<E: Open>() -> Unused {
         };
         let worker = store
             .worker("", ())
-            .schedules()
-            .sweep(Duration::ZERO)
             .handle(queue.slots(1), workflow)
             .handle(queue.batches(1), async |_, _| Ok(()))
             .handle_tx(stream.consumer(""), async |_, _, ()| Ok(()))

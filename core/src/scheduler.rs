@@ -37,15 +37,15 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// # Low-level scheduling
 ///
-/// Most applications create schedules with [`JobBuilder::every`](crate::JobBuilder::every) and run them
-/// with [`Worker::schedules`](crate::worker::Worker::schedules).
+/// Most applications create schedules with [`JobBuilder::every`](crate::JobBuilder::every), and let
+/// their [workers](crate::worker::Worker::schedules) fire them.
 impl<E: Engine> Store<E> {
     /// Creates or replaces the schedule `name`, which enqueues `payload` into `queue` at a fixed
     /// interval, with the options `opts`.
     ///
     /// Most applications should use [`JobBuilder::every`](crate::JobBuilder::every) instead, or
-    /// `JobBuilder::cron` for times of day. Schedules only fire while [`Store::run_schedules`] is
-    /// running.
+    /// `JobBuilder::cron` for times of day. Schedules fire while a worker for their queue or
+    /// [`Store::run_schedules`] is running.
     ///
     /// `spec` is `@every <n><unit>`, where the unit is `s`, `m`, `h` or `d`. The first tick is one
     /// interval from now, so `@every 1d` counts from registration rather than from midnight.

@@ -78,6 +78,5 @@ impl App {
             .worker("agent", self.clone())
             .handle(chats.run_limit(10 * MINUTE), workflow::mailbox)
             .handle(reports.run_limit(MINUTE), tools::write_report)
-            .sweep(10 * MINUTE)
     }
 }

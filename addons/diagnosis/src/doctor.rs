@@ -157,7 +157,7 @@ pub async fn examine_expecting(
         findings.push(Finding {
             subject: format!("schedule {}", schedule.name),
             finding: format!("{} late", duration(late_s)),
-            advice: "run a worker with `schedules()` enabled, or delete the schedule if it is unused",
+            advice: "run a worker for its queue, or delete the schedule if it is unused",
             command: Some(Command::new("schedules", &[])),
             is_urgent: true,
             ..Finding::default()
@@ -188,9 +188,9 @@ async fn check_unswept(store: &BoxedStore) -> Result<Vec<Finding>> {
     Ok(Vec::from_iter(names.map(|name| Finding {
         subject: format!("queue {name}"),
         finding: format!("history or keys are overdue for deletion by {UNSWEPT_DAYS} days or more"),
-        advice: "delete them with `alkstore sweep QUEUE`, and use `Worker::sweep` if the queue is still in use",
+        advice: "delete them with `alkstore sweep QUEUE`, and run a worker if the queue is still in use",
         remedy: Some(Remedy {
-            advice: "delete them with the CLI's `sweep` command, and use `Worker::sweep` if the queue is still in use",
+            advice: "delete them with the CLI's `sweep` command, and run a worker if the queue is still in use",
             link: None,
         }),
         queue: Some(name.clone()),

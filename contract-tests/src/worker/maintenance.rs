@@ -1,6 +1,5 @@
 //! The schedules and sweeps that a worker runs without being told to.
 
-use alkstore::engine::Operate as _;
 use alkstore::{HOUR, ScheduleOpts};
 
 use super::*;

@@ -149,8 +149,7 @@ impl<E: Engine> Queue<E> {
     /// A workflow that owes [compensations](crate::worker::Attempt::add_compensation) is rolled back, even
     /// if it is [in doubt](crate::SagaState::InDoubt).
     ///
-    /// To delete dead jobs by age, set `dead_letter_retention` in the queue's options and call
-    /// [`Queue::sweep_expired`].
+    /// To delete dead jobs by age, set `dead_letter_retention` in the queue's options.
     ///
     /// # Errors
     ///

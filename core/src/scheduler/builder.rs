@@ -113,10 +113,10 @@ impl<'a, E: Engine, T: Serialize> JobBuilder<'a, E, T> {
 /// A builder for a schedule, created by [`JobBuilder::every`] or `JobBuilder::cron`.
 ///
 /// Await it to store the schedule, replacing any with the same name. A paused schedule stays
-/// paused.
+/// paused. Otherwise, a tick that is already due still fires, even if the timing has changed.
 ///
-/// Schedules only fire while [`Store::run_schedules`] is running. Each job gets the queue handle's
-/// options, the job builder's `priority`, `max_attempts` and `expires`, and its
+/// The [workers](crate::worker::Worker::schedules) of the schedule's queue fire it. Each job gets the
+/// queue handle's options, the job builder's `priority`, `max_attempts` and `expires`, and its
 /// [scheduled time](crate::Job::boundary_time).
 ///
 /// # Errors
@@ -264,6 +264,13 @@ async fn try_register<E: Engine>(store: &Store<E>, new: &mut ScheduleInfo) -> Re
             let same = old.as_ref().filter(|old| old.interval_s == new.interval_s);
             new.next_at = same.map_or(first, |old| old.next_at.min(first));
         }
+    }
+    // A deploy that changes the timing may have been down for a tick. Firing it plans the next one.
+    if let Some(old) = &old
+        && !old.is_paused
+        && old.next_at <= now
+    {
+        new.next_at = old.next_at;
     }
     let is_stored = engine
         .put_schedule(Scope::InTx(conn), new, old.is_some())

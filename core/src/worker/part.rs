@@ -7,8 +7,9 @@ use super::consumer::ConsumerPart;
 use super::consumer::forward::ForwardPart;
 use super::jobs::QueuePart;
 use super::jobs::leases::Leases;
+use super::maintenance::schedules::{self, Firing};
+use super::maintenance::sweep;
 use super::maintenance::trim::TrimPart;
-use super::shared::Loop;
 use super::shared_slots::Member;
 use crate::engine::Engine;
 use crate::error::Result;
@@ -21,9 +22,9 @@ pub(crate) enum Part<E: Engine> {
     Consumer(ConsumerPart<E>),
     Forward(ForwardPart<E>),
     Trim(TrimPart<E>),
-    Schedules(Loop<E, ()>),
-    /// Sweeps the queues at about this interval.
-    Sweep(Duration, Loop<E, Duration>),
+    Schedules(Firing),
+    /// Sweeps the queues. Holds the interval if the application has set one.
+    Sweep(Option<Duration>),
 }
 
 impl<E: Engine> Part<E> {
@@ -79,8 +80,8 @@ impl<E: Engine> Part<E> {
             }
             Self::Forward(forward) => (forward.run)(&forward, &leases).await,
             Self::Trim(trim) => (trim.run)(&trim, &shared).await,
-            Self::Schedules(run) => run(&(), &shared).await,
-            Self::Sweep(interval, run) => run(&interval, &shared).await,
+            Self::Schedules(firing) => outlined(schedules::run(firing, &shared)).await,
+            Self::Sweep(interval) => outlined(sweep(interval, &shared)).await,
         }
     }
 }

@@ -15,8 +15,8 @@ use super::failure::catch_panic;
 use super::handler::AttemptResult;
 use super::health::{Health, HealthGuard};
 use super::idle_detector::IdleDetector;
+use super::maintenance::schedules::Firing;
 use super::maintenance::trim::{TrimOpts, TrimPart};
-use super::maintenance::{run_schedules, sweep};
 use super::part::{Part, queues};
 use super::shared::{Around, Limits, PrepareSpan, Shared};
 use super::summary::{Counters, Summary};
@@ -51,7 +51,7 @@ impl<E: Engine> Store<E> {
             store: self.clone(),
             label: label.to_owned(),
             state,
-            parts: Vec::new(),
+            parts: vec![Part::Schedules(Firing::IfNeeded), Part::Sweep(None)],
             limits: Limits {
                 grace: Duration::from_secs(20),
                 abort: Duration::from_secs(5),
@@ -98,20 +98,24 @@ impl<E: Engine, S> fmt::Debug for Worker<E, S> {
 
 /// # Configuring and running
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
-    /// Runs the scheduler as part of this worker. See [`Store::run_schedules`].
+    /// Runs the [scheduler](Store::run_schedules) even if no schedule sends to this worker's queues.
+    ///
+    /// By default, a worker starts the scheduler once an unpaused schedule sends to a queue that it
+    /// handles. Either way, the scheduler fires all the database's schedules.
     pub fn schedules(mut self) -> Self {
-        self.parts.push(Part::Schedules(|(), shared| {
-            outlined(run_schedules(shared))
-        }));
+        (self.parts).retain(|part| !matches!(part, Part::Schedules(_)));
+        self.parts.push(Part::Schedules(Firing::Always));
         self
     }
 
-    /// Calls [`Queue::sweep_expired`](crate::Queue::sweep_expired) at roughly this interval, on every queue and
-    /// outbox whose jobs or dead job notices this worker handles. The first sweep starts within ten seconds.
+    /// Sets roughly how often the worker calls [`Queue::sweep_expired`](crate::Queue::sweep_expired) on every queue
+    /// and outbox whose jobs or dead job notices it handles. Defaults to ten minutes. The first sweep starts within
+    /// ten seconds.
+    ///
+    /// A [test drain](Worker::drain_now) only sweeps if you call this.
     pub fn sweep(mut self, interval: Duration) -> Self {
-        self.parts.push(Part::Sweep(interval, |interval, shared| {
-            outlined(sweep(*interval, shared))
-        }));
+        self.parts.retain(|part| !matches!(part, Part::Sweep(_)));
+        self.parts.push(Part::Sweep(Some(interval)));
         self
     }
 
@@ -240,10 +244,8 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// outlast [`Worker::grace`] and [`Worker::abort_after`]. Their jobs are released in one call,
     /// without using an attempt, and other workers can claim them immediately.
     ///
-    /// The worker warns if no process seems to be firing schedules or deleting old dead jobs. The
-    /// signs are a schedule that is ten minutes overdue, or a dead job that is two days past its
-    /// retention. The worker first checks about 15 minutes after it starts. It checks again after
-    /// one day, and a last time after eight days.
+    /// The worker also [sweeps](Worker::sweep) its queues, and fires the [schedules](Worker::schedules)
+    /// that send to them.
     ///
     /// If a job keeps crashing the process, the interrupted jobs are eventually started one by one to
     /// find the culprit. Each normally runs alone until it finishes or two seconds have passed.
@@ -285,7 +287,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     ///   add up across calls.
     /// - A `handle` consumer is skipped while another instance runs it, and for 15 seconds after that instance crashes.
     /// - On Postgres, events aren't ready while a transaction that has called `publish_tx` on their stream is open.
-    /// - If configured, due [schedules](Worker::schedules) fire and [sweeps](Worker::sweep) run once
+    /// - Due [schedules](Worker::schedules) fire and [sweeps](Worker::sweep) run once
     ///   at the start, and [trims](Worker::trim) once at the end. Their intervals are ignored.
     ///
     /// # Errors
@@ -303,7 +305,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// # use alkstore::{Engine, Result, StopToken, Store, TypedQueue};
     /// # async fn example<E: Engine>(store: Store<E>, mail: TypedQueue<E, String>) -> Result<()> {
     /// let worker = store.worker("nightly", ()).handle(mail.slots(8), async |_, _to| Ok(()));
-    /// let summary = worker.schedules().run_until_idle(StopToken::new()).await?;
+    /// let summary = worker.run_until_idle(StopToken::new()).await?;
     /// println!("{} done, {} to retry", summary.done, summary.retried);
     /// # Ok(()) }
     /// ```
@@ -326,7 +328,8 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             ..self.shared(&stop)?
         };
         let names = queues(&self.parts).map(Queue::shared_name);
-        let writes = |part: &Part<E>| matches!(part, Part::Consumer(_) | Part::Schedules(_));
+        let writes =
+            |part: &Part<E>| matches!(part, Part::Consumer(_) | Part::Schedules(Firing::Always));
         let has_other_writers = self.parts.iter().any(writes);
         health.start(
             self.store.clone(),
@@ -366,6 +369,9 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             death_notices_stamp: 0.into(),
             around: self.around.clone(),
             prepare_span: self.prepare_span.clone(),
+            handled: queues(&self.parts)
+                .map(|queue| Arc::clone(queue.shared_name()))
+                .collect(),
             queues: self.queues(),
         })
     }

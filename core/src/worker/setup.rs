@@ -1,7 +1,7 @@
 //! Warnings about setups that raise no error but don't do what the application expects.
 //!
-//! A worker's configuration alone proves nothing, because another process may fire the schedules,
-//! sweep or send the jobs. Each warning therefore waits for evidence, and is logged at most once in
+//! A worker's configuration alone proves nothing, because another process may send the jobs.
+//! Each warning therefore waits for evidence, and is logged at most once in
 //! a worker's lifetime. Test drains log none of them.
 
 use std::convert::Infallible;
@@ -11,32 +11,13 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
+use super::Shared;
 use super::warned::Warning;
-use super::{Shared, catch_engine_panic};
-use crate::engine::{Engine, Job, JobList, locked};
-use crate::error::Result;
+use crate::engine::{Engine, Job, locked};
 use crate::name;
 use crate::options::QueueOpts;
 use crate::queue::Queue;
-use crate::times::{DAY, HOUR, MINUTE};
-
-/// The pauses before each check of the database. There are only three, so that an idle worker makes
-/// no periodic queries. The later ones catch daily and weekly schedules.
-const CHECK_AFTER: [Duration; 3] = [
-    MINUTE.saturating_mul(15),
-    DAY.saturating_add(HOUR),
-    DAY.saturating_mul(7),
-];
-
-/// How overdue a schedule must be. A failover takes seconds, and a deployment a few minutes.
-const SCHEDULE_OVERDUE_S: i64 = 10 * 60;
-
-/// How far past its retention a dead job must be. Another process may sweep only once a day.
-const RETENTION_OVERDUE_S: i64 = 2 * 86_400;
-
-/// Limits on how much of each queue's oldest dead jobs a check reads.
-const DEAD_JOBS: i64 = 100;
-const DEAD_BYTES: i64 = 1 << 20;
+use crate::times::HOUR;
 
 /// How many jobs must have the default retry options. A single job may have been given a
 /// `max_attempts` that happens to equal the default.
@@ -47,73 +28,6 @@ const LONG_RUN: Duration = HOUR;
 
 /// How many changed steps to warn of in each queue. Names can contain ids, so there may be any number.
 const MAX_CHANGED_STEPS: usize = 20;
-
-/// Checks that some process does the maintenance that this worker doesn't.
-pub(super) struct MaintenanceCheck {
-    /// Whether to look for overdue schedules.
-    pub(super) schedules: bool,
-    /// Whether to look for dead jobs past their retention.
-    pub(super) retention: bool,
-}
-
-impl MaintenanceCheck {
-    /// Runs the checks. Never returns.
-    pub(super) async fn run<E: Engine>(mut self, shared: &Shared<E>) -> Infallible {
-        for pause in CHECK_AFTER {
-            if !(self.schedules || self.retention) || shared.stops_within(pause).await {
-                break;
-            }
-            // The worker's other loops already report a failing database.
-            catch_engine_panic(self.check(shared)).await.ok();
-        }
-        pending().await
-    }
-
-    async fn check<E: Engine>(&mut self, shared: &Shared<E>) -> Result<()> {
-        let engine = shared.store.engine_if_open()?;
-        // This leaves out paused schedules.
-        let outlook = engine.schedule_outlook().await?;
-        let now = outlook.intervals.now;
-        let ticks = [outlook.intervals.next_at, outlook.cron_next_at];
-        let earliest_tick = ticks.into_iter().flatten().min();
-        let overdue_s = now.saturating_sub(earliest_tick.unwrap_or(now));
-        if self.schedules && overdue_s > SCHEDULE_OVERDUE_S {
-            self.schedules = false;
-            tracing::warn!(
-                overdue_s,
-                "a schedule is long overdue: call `schedules()` on at least one running worker"
-            );
-        }
-
-        if !self.retention {
-            return Ok(());
-        }
-        for queue in &shared.queues {
-            let name = queue.shared_name();
-            let dead = engine
-                .list_jobs_within(name, JobList::Dead, JobList::START, DEAD_JOBS, DEAD_BYTES)
-                .await?;
-            if let Some(job) = dead.iter().find(|job| is_long_past_retention(job, now)) {
-                self.retention = false;
-                tracing::warn!(
-                    queue = queue.name(),
-                    id = job.id,
-                    "a dead job is long past its retention: call `sweep` on one of its queue's workers"
-                );
-                break;
-            }
-        }
-        Ok(())
-    }
-}
-
-fn is_long_past_retention(job: &Job, now: i64) -> bool {
-    let (Some(died_at), Some(retention)) = (job.died_at, job.dead_letter_retention_s) else {
-        return false;
-    };
-    let is_spared = job.phase().owes();
-    !is_spared && now.saturating_sub(died_at.saturating_add(retention)) > RETENTION_OVERDUE_S
-}
 
 /// `max_attempts`, `backoff_base_s` and `backoff_max_s`.
 type RetryOptions = (i64, i64, Option<i64>);

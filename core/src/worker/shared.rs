@@ -60,7 +60,9 @@ pub(crate) struct Shared<E: Engine> {
     pub(crate) consumers: Vec<(String, String)>,
     pub(crate) around: Option<Around>,
     pub(crate) prepare_span: Option<PrepareSpan>,
-    /// The queues to sweep.
+    /// The stored names of the queues that have a handler.
+    pub(crate) handled: Vec<Arc<str>>,
+    /// The queues to sweep. These include the ones that only have a handler for dead job notices.
     pub(crate) queues: Vec<Queue<E>>,
     pub(crate) suspect_events: SuspectEvents,
     pub(crate) warned: Warned,

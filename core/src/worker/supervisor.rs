@@ -12,7 +12,6 @@ use super::jobs::leases::Leases;
 use super::jobs::{FINAL_RELEASE_TIMEOUT, settle_leftovers};
 use super::maintenance::activity::Recorder;
 use super::part::{self, Part};
-use super::setup::MaintenanceCheck;
 use super::{Shared, Summary, idle};
 use crate::engine::Engine;
 use crate::error::{Error, Result};
@@ -76,10 +75,6 @@ async fn supervise<E: Engine>(
         settling: 0,
     };
     let mut tasks = JoinSet::new();
-    let check = MaintenanceCheck {
-        schedules: !parts.iter().any(|part| matches!(part, Part::Schedules(_))),
-        retention: !parts.iter().any(|part| matches!(part, Part::Sweep(..))),
-    };
     let orders = Vec::from_iter(parts.iter().map(|part| part.ordered_by(&parts)));
     let queues = Vec::from_iter(part::queues(&parts).cloned());
     let mut run_once = Vec::new();
@@ -136,7 +131,6 @@ async fn supervise<E: Engine>(
             result.and(work.await)
         }
         () = dropped => Ok(()),
-        never = check.run(&shared) => match never {},
     };
     abandoned.settling = leases.count_claims();
     outlined(settle_leftovers(&leases)).await;

@@ -24,8 +24,6 @@ pub fn worker<E: Engine>(app: &Arc<App<E>>) -> Worker<E, Arc<App<E>>> {
         .handle(app.bills.slots(4).run_limit(MINUTE), bill)
         .handle(app.exports.slots(2).run_limit(10 * MINUTE), export)
         .handle(app.closing.slots(1).run_limit(10 * MINUTE), close_day)
-        .schedules()
-        .sweep(10 * MINUTE)
         .grace(20 * SECOND)
 }
 

@@ -21,7 +21,6 @@ pub(crate) async fn work(service: Service) -> Result<(), BoxError> {
         .handle_tx(ticks.slots(1), tick)
         .handle_tx(service.events.consumer("audit").per_commit(50), audit)
         .handle(service.acks.slots(4), send)
-        .schedules()
         .sweep(MINUTE);
     let summary = worker.run(service.stop).await?;
     service.counters.retried(summary.retried);

@@ -41,8 +41,8 @@ async fn a_worker_without_schedules_rarely_looks_for_them() {
     let before = database.calls();
     sleep(alkstore::HOUR).await;
     let calls = database.calls() - before;
-    // The queue is read every two minutes, with two calls, and swept up to eight times.
-    assert!(calls <= 2 * 30 + 8, "{calls} calls");
+    // The queue is read every two minutes, with three calls, and swept up to eight times.
+    assert!(calls <= 3 * 30 + 8, "{calls} calls");
 
     let before = database.calls();
     for _ in 0..1200 {

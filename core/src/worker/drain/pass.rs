@@ -28,7 +28,7 @@ pub(super) struct Pass<'s, 'p, E: Engine> {
     claims: usize,
 }
 
-/// Which queues to sweep, if the worker has sweeps enabled.
+/// Which queues to sweep, if the test has called `Worker::sweep`.
 #[derive(PartialEq, Eq)]
 pub(super) enum Sweep {
     All,
@@ -117,11 +117,16 @@ impl<'s, 'p, E: Engine> Pass<'s, 'p, E> {
             Part::Trim(trim) => Box::pin(trim.trim(shared))
                 .await
                 .map(|()| PartStatus::Idle(None))?,
+            Part::Schedules(firing) if !Box::pin(firing.applies(shared)).await? => {
+                PartStatus::Idle(None)
+            }
             Part::Schedules(_) => match Box::pin(scheduler::fire_due(&shared.store)).await? {
                 Some(Duration::ZERO) => PartStatus::Worked,
                 next => PartStatus::Idle(next),
             },
-            Part::Sweep(..) => {
+            // Sweeping in every round would take several times as many statements as the jobs do.
+            Part::Sweep(None) => PartStatus::Idle(None),
+            Part::Sweep(Some(_)) => {
                 let mut swept = 0;
                 for queue in &shared.queues {
                     if self.sweep == Sweep::All || !self.is_empty(queue).await? {

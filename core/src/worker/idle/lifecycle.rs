@@ -74,7 +74,7 @@ async fn until_idle<E: Engine>(
     // would never let the worker finish if a job took longer than its schedule's interval.
     for part in maintenance {
         match part {
-            Part::Schedules(_) => {
+            Part::Schedules(firing) if retry(shared, || firing.applies(shared)).await? => {
                 while retry(shared, || fire_due(&shared.store)).await? == Some(Duration::ZERO) {
                     tokio::task::yield_now().await;
                 }

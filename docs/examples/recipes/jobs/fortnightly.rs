@@ -51,7 +51,7 @@ async fn reports_stay_two_weeks_apart(db: TestDb) -> Result<(), Failure> {
     advance_to(&db, "2099-12-08T12:00:00+01").await?; // That year has 53 ISO weeks.
     let (store, app) = (db.store(), App::default());
     let reports = store.queue("reports", QueueOpts::default())?.typed();
-    let worker = store.worker("test", app.clone()).schedules();
+    let worker = store.worker("test", app.clone());
     let worker = worker.handle(reports.slots(1), report);
     register(&reports).await?;
     worker

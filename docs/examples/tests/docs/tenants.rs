@@ -271,7 +271,7 @@ async fn charge_daily<E: Engine>(ticks: &Ticks<E>, tenant: String, zone: &str) -
 }
 
 fn relay<E: Engine>(store: &Store<E>, ticks: &Ticks<E>, fees: TypedQueue<E, i64>) -> Worker<E, ()> {
-    let worker = store.worker("relay", ()).schedules();
+    let worker = store.worker("relay", ());
     worker.handle_tx(ticks.slots(1), async move |tx, _, tenant| {
         let fee = fees.job(&5).header("tenant", &tenant).group(&tenant);
         fee.send_tx(tx).await?;

@@ -71,7 +71,7 @@ fn register<T: Task>(
 
 pub(super) fn worker(store: &Store<Postgres>, app: App) -> Result<AppWorker> {
     let shared = SharedSlots::new(SLOTS);
-    let worker = store.worker("app", app).sweep(10 * MINUTE);
+    let worker = store.worker("app", app);
     let worker = register::<Welcome>(worker, store, &shared)?;
     register::<Reindex>(worker, store, &shared)
 }

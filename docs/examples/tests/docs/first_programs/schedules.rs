@@ -22,7 +22,6 @@ async fn main<E: alkstore::Engine>(store: Store<E>) -> Result<(), Box<dyn std::e
 
     let worker = store
         .worker("shop", ())
-        .schedules()
         .handle_tx(cleanups.slots(1), async |tx, attempt, ()| {
             let delete = query("DELETE FROM sessions WHERE expires_at < $1");
             delete.bind(attempt.created_at).execute(tx).await?;
