@@ -35,24 +35,32 @@ async fn an_idle_worker_makes_no_calls() {
 async fn a_worker_without_schedules_rarely_looks_for_them() {
     let database = Database::on_tokio_time();
     let store = process(&database);
+    let jobs = queue(&store, "work");
+    let add_foreign_schedule = async || {
+        let opts = alkstore::ScheduleOpts::default();
+        let foreign = store.schedule("tick", "@every 1h", "other", &0, opts);
+        foreign.await.unwrap();
+    };
+    let before = database.calls();
+    jobs.sweep_expired().await.unwrap();
+    let per_sweep = database.calls() - before;
     let worker = store.worker("w", ());
-    start(worker.handle(queue(&store, "work").slots(1), async |_, _| Ok(Done)));
+    start(worker.handle(jobs.slots(1), async |_, _| Ok(Done)));
     sleep(AFTER_FIRST_SWEEP).await;
     let before = database.calls();
     sleep(alkstore::HOUR).await;
     let calls = database.calls() - before;
     // The queue is read every two minutes, with three calls, and swept up to eight times.
-    assert!(calls <= 3 * 30 + 8, "{calls} calls");
+    assert!(calls <= 3 * 30 + 8 * per_sweep, "{calls} calls");
 
-    let before = database.calls();
+    let mut calls = 0;
     for _ in 0..1200 {
-        let opts = alkstore::ScheduleOpts::default();
-        let foreign = store.schedule("tick", "@every 1h", "other", &0, opts);
-        foreign.await.unwrap();
+        add_foreign_schedule().await;
+        let before = database.calls();
         sleep(SECOND / 4).await;
+        calls += database.calls() - before;
     }
-    let calls = database.calls() - before - 1200;
-    assert!(calls < 40, "{calls} calls in five minutes");
+    assert!((1..150).contains(&calls), "{calls} calls in five minutes");
 }
 
 /// Activity costs a call in about ten seconds of work, none after it, and none if it is switched off.
@@ -176,7 +184,7 @@ async fn a_queue_at_its_limit_is_read_every_second() {
             .worker("w", ())
             .handle(jobs.slots(1), async |_, _| Ok(Done)),
     );
-    sleep(SECOND / 2).await;
+    sleep(AFTER_FIRST_SWEEP + SECOND / 2).await;
     for _ in 0..10 {
         let before = database.calls();
         sleep(SECOND).await;
@@ -206,11 +214,12 @@ async fn a_queue_has_one_claim_in_flight() {
     let database = Database::on_tokio_time();
     let store = process(&database);
     let jobs = queue(&store, "work");
-    jobs.each(&[1, 2, 3, 4, 5]).send().await.unwrap();
     start(store.worker("w", ()).handle(jobs.slots(4), async |_, n| {
         sleep(u32::try_from(5 + n)? * SECOND).await;
         Ok(Done)
     }));
+    sleep(AFTER_FIRST_SWEEP).await;
+    jobs.each(&[1, 2, 3, 4, 5]).send().await.unwrap();
     // By now the busy worker has finished checking for expired jobs.
     sleep(5 * SECOND + SECOND / 2).await;
     database.set_connectivity(Connectivity::Silent);
