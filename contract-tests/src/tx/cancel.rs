@@ -106,10 +106,16 @@ pub(super) async fn a_dropped_read_or_ack_leaves_all_or_nothing<H: Harness>(h: &
     let (store, other) = (h.open().await, h.open().await);
     let queue = store.queue("queue", QueueOpts::default()).unwrap();
     queue.enqueue(&1, EnqueueOpts::default()).await.unwrap();
-    let job = queue.claim_one("worker").await.unwrap().unwrap();
+    let mut job = queue.claim_one("worker").await.unwrap().unwrap();
+    let acks = store.queue("acks", QueueOpts::default()).unwrap();
     let mut committed = 0;
     for number in 0..5 {
         for when in DropPoint::points() {
+            if number == 4 {
+                // A second ack of one claim would prevent the commit.
+                acks.enqueue(&1, EnqueueOpts::default()).await.unwrap();
+                job = acks.claim_one("worker").await.unwrap().unwrap();
+            }
             let mut tx = store.begin_tx().await.unwrap();
             tx.publish_tx("stream", &0).await.unwrap();
             let read = async {
