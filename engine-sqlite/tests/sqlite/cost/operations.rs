@@ -1,6 +1,8 @@
 //! The operations whose cost is measured.
 //!
 //! Listings and counts have small limits, since their cost rightly grows with what they return.
+//!
+//! The workers call `schedules()`. Otherwise a drain lists all schedules, to see if it must fire any.
 
 use alkstore::engine::{
     Advance, AttemptCounts, Locks as _, Operate as _, Policies as _, Queues as _, Schedules as _,
@@ -369,7 +371,7 @@ impl Service<'_> {
 
     async fn workflows(&mut self, q: &Queue) -> Result {
         let children: Queue = self.store.queue("children", QueueOpts::default())?.typed();
-        let worker = self.store.worker("w", children.clone());
+        let worker = self.store.worker("w", children.clone()).schedules();
         let worker = worker.handle(q.slots(1), async |mut run, _| {
             run.step("one", async || Ok(1)).await?;
             run.signal::<i64>("go", HOUR).await?;
@@ -405,7 +407,7 @@ impl Service<'_> {
         fair.set_policy(policy.free_group_on_wait().resume_priority(1))
             .await?;
         let children: Queue = self.store.queue("children", QueueOpts::default())?.typed();
-        let worker = self.store.worker("w", children.clone());
+        let worker = self.store.worker("w", children.clone()).schedules();
         let worker = worker.handle(fair.slots(1), async |mut run, round| {
             if round == 1 {
                 let retry = StepRetry::attempts(2).backoff(MINUTE);
@@ -465,7 +467,7 @@ impl Service<'_> {
     async fn repairs(&mut self, q: &Queue) -> Result {
         let engine = self.store.engine();
         let parts: Queue = self.store.queue("parts", QueueOpts::default())?.typed();
-        let worker = self.store.worker("w", parts.clone());
+        let worker = self.store.worker("w", parts.clone()).schedules();
         let worker = worker.handle(q.slots(1), async |mut run, _| {
             run.sleep("pause", HOUR).await?;
             run.signal::<i64>("go", HOUR).await?;

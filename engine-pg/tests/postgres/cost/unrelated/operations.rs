@@ -1,4 +1,6 @@
 //! The operations to measure. Each leaves its queues as it found them, so that it can be repeated.
+//!
+//! The workers call `schedules()`. Otherwise a drain lists all schedules, to see if it must fire any.
 
 use alkstore::engine::{
     Advance, AttemptCounts, ClaimId, Operate as _, Policies as _, Queues as _, Schedules as _,
@@ -223,7 +225,7 @@ impl Client {
     async fn workflows(&self) -> Result<()> {
         let flows = self.queue("flows");
         let children = self.queue("children");
-        let worker = self.store.worker("w", children.clone());
+        let worker = self.store.worker("w", children.clone()).schedules();
         let worker = worker.handle(flows.slots(1), async |mut run, _| {
             let children = run.state.clone();
             run.step("plain", async || Ok(1)).await?;
@@ -246,7 +248,7 @@ impl Client {
 
     async fn workflow_control(&self) -> Result<()> {
         let groups = self.queue("groups");
-        let worker = self.store.worker("w", self.queue("children"));
+        let worker = self.store.worker("w", self.queue("children")).schedules();
         let worker = worker.handle(groups.slots(1), async |mut run, continuations| {
             if continuations == 0 {
                 let retry = StepRetry::attempts(2).backoff(std::time::Duration::ZERO);
@@ -291,7 +293,7 @@ impl Client {
     /// Omits `unexpected_signals`, which has to read all signals.
     async fn repairs(&self) -> Result<()> {
         let flows = self.queue("flows");
-        let worker = self.store.worker("w", ());
+        let worker = self.store.worker("w", ()).schedules();
         let worker = worker.handle(flows.slots(1), async |mut run, _| {
             run.signal::<i64>("go", DAY).await?;
             run.sleep("nap", DAY).await
