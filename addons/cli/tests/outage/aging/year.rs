@@ -82,7 +82,6 @@ async fn run_month(app: &App, clock: &Clock, month: u32) -> Result {
     }
     if uses_every_feature {
         app.store.unschedule(&tenant).await?;
-        app.worker(false).run_until_idle(StopToken::new()).await?;
         // Retention leaves dead compensations and the jobs that block a key to an operator.
         for queue in [&app.undo, &app.keyed] {
             queue.purge_dead(|_| true, u64::MAX).await?;
