@@ -228,11 +228,19 @@ async fn a_mistake_is_found_and_its_correction_passes(
     assert_eq!(found.trial, trial, "{found}");
     assert!(found.error.contains("charges and cents"), "{found}");
     let alone = explore(Explorer::new().only(trial), mistake, false, expected).await;
-    assert_eq!(alone, Err(found));
+    assert_eq!(alone.map_err(without_keys), Err(without_keys(found)));
     let explored = explore(Explorer::new(), mistake, true, expected)
         .await
         .expect("no finding");
     assert!(explored.trials.len() >= 6, "{explored:?}");
+}
+
+/// Each trial has a new database, and so its own step keys.
+fn without_keys(mut finding: alkstore::testing::Finding) -> alkstore::testing::Finding {
+    for note in &mut finding.notes {
+        note.truncate(note.find("the key ").unwrap_or(note.len()));
+    }
+    finding
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use alkstore::{HOUR, QueueOpts, SagaState, Store, TypedQueue};
 use alkstore_sqlite::{Sqlite, SqliteOptions};
 use rstest::rstest;
 
-use super::orders;
+use super::{orders, without_keys};
 
 const CHARGE_FAILS: &str =
     r#"a failure of every try of the effect "charge" in step "charge" of job 1 in "orders""#;
@@ -185,7 +185,7 @@ async fn a_charge_without_a_compensation_is_found(#[case] scenario: Scenario) {
     assert_eq!(found.trial, CHARGE_IS_UNANSWERED, "{found}");
     assert!(found.error.contains("[1, 0, 0]"), "{found}");
     let alone = explore(Explorer::new().only(&found.trial), scenario).await;
-    assert_eq!(alone, Err(found));
+    assert_eq!(alone.map_err(without_keys), Err(without_keys(found)));
 }
 
 #[rstest]
