@@ -175,10 +175,7 @@ pub(crate) fn register(
     worker: Worker<BoxedEngine, Load>,
 ) -> Result<Worker<BoxedEngine, Load>> {
     let purchases = bank.queue(Kind::Purchase)?;
-    let purchase_slots = purchases
-        .slots(bank.load.slots)
-        .no_prefetch()
-        .strict_steps();
+    let purchase_slots = purchases.slots(bank.load.slots).no_prefetch();
     let decision_slots = bank.queue(Kind::Decision)?.slots(1).no_prefetch();
     let refund_slots = refunds(bank)?.slots(bank.load.slots).no_prefetch();
     let pays_back = !bank.config.has(Plant::NoCompensation);
@@ -250,7 +247,7 @@ async fn saga(
     }
     authorized.map_err(Failure::permanent)?;
     run.receive(CONFIRMED, DAY).await?.ok_or("no signal")?;
-    // Once a process has stored the sleep, `strict_steps` needs every version to replay it.
+    // Once a process has stored the sleep, every version must replay it.
     let steps = bank.store.steps(&run).await?;
     if version == Version::CoolingOff || steps.iter().any(|step| step.name == "cooling off") {
         run.sleep("cooling off", SECOND).await?;

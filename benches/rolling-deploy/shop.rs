@@ -97,7 +97,7 @@ impl Shop {
 
     pub(crate) fn worker(&self) -> Worker<BoxedEngine, Self> {
         // With fewer slots than clients, one instance can't take all the workflows.
-        let checkouts = self.checkouts.slots(2).strict_steps();
+        let checkouts = self.checkouts.slots(2);
         let keyed = self.events.by_key(self.keyed_events.slots(1));
         self.store
             .worker("shop", self.clone())

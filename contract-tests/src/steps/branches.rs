@@ -398,7 +398,8 @@ pub(super) async fn a_rollback_waits_for_the_running_branches<H: Harness>(h: &H)
     let worker = runs.worker(async move |run, _, log| {
         run.add_compensation("refund", refunds.job(&7)).await?;
         let requested = Barrier::new(2);
-        let charge = run.step("charge", async || {
+        let retry = StepRetry::attempts(2).backoff(10 * SECOND);
+        let charge = run.try_step("charge", retry, async || {
             if run.claims > 1 {
                 queue.workflow(id).request_cancel().await?;
             }

@@ -27,23 +27,26 @@ pub(super) async fn changing_a_cancelled_wait_does_not_undo_the_cancellation<H: 
         runs.done(&before, NOW).await;
 
         let drained = runs.drain(&after, HOUR).await;
-        assert_eq!((drained.done, drained.dead), (0, 1), "{payload}");
-        assert!(drained.failures[0].error.contains("cancelled at \"pause\""));
+        assert_failed(&drained, &[r#"stored step "pause""#]);
+        assert!(runs.queue.cancel(id).await.unwrap(), "{payload}");
     }
     assert_eq!(runs.log.all(), ["charge"; 4]);
 }
 
 // Guarantees: WC5
-pub(super) async fn removing_steps_and_waits_does_not_block_the_clean_up<H: Harness>(h: &H) {
+pub(super) async fn a_guarded_removal_does_not_block_the_clean_up<H: Harness>(h: &H) {
     let runs = open(h).await;
     let version = |has_survey: bool| {
         runs.worker(async move |mut run, _, log| {
             log.step(&run, "charge").await?;
-            if has_survey {
+            let mut slept = Ok(());
+            if has_survey || run.will_replay("survey").await? {
                 log.step(&run, "survey").await?;
-                run.sleep("answers", DAY).await?;
+                slept = run.sleep("answers", DAY).await;
             }
-            let slept = run.sleep("release", DAY).await;
+            if slept.is_ok() {
+                slept = run.sleep("release", DAY).await;
+            }
             log.step(&run, "refund").await?;
             slept
         })

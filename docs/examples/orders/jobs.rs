@@ -11,7 +11,7 @@ use super::{App, Export, Imported, Mail, Order, partner, shop};
 /// Builds the worker. Any number of instances can run it concurrently.
 pub fn worker<E: Engine>(app: &Arc<App<E>>) -> Worker<E, Arc<App<E>>> {
     let totals = app.orders.consumer("totals").per_commit(50);
-    let checkouts = app.checkouts.slots(8).strict_steps();
+    let checkouts = app.checkouts.slots(8);
     app.store
         .worker("orders", Arc::clone(app))
         .handle_tx(app.packing.slots(4).run_limit(10 * SECOND), pack)

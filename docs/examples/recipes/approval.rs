@@ -53,7 +53,7 @@ async fn reminders_end_with_a_decision_or_an_escalation() -> Result<(), Finding>
                 user_acts_after(app, answer_after).await
             },
             |app| worker(app)
-                .handle(workflows(app).slots(1).strict_steps(), review_expense)
+                .handle(workflows(app).slots(1), review_expense)
                 .handle_tx(user(app).slots(1), async |tx, attempt, ()| {
                     let expense = workflows::<()>(&attempt.state).workflow(FIRST);
                     expense.signal_tx(tx, APPROVED, &true).await?;

@@ -32,7 +32,7 @@ async fn auction(
 async fn a_workflow_that_runs_late_ignores_late_bids() -> Result<(), Failure> {
     let (app, clock) = open().await?;
     let (auctions, closes_at) = (workflows(&app), app.store.now().await? + 3 * MINUTE);
-    let worker = worker(&app).handle(auctions.slots(1).strict_steps(), auction);
+    let worker = worker(&app).handle(auctions.slots(1), auction);
     let workflow = auctions.workflow(auctions.job(&closes_at).send().await?);
     worker.drain_now().await?;
     for cents in [10, 20, 30, 40] {

@@ -46,7 +46,7 @@ async fn a_preorder_is_either_refunded_or_shipped() -> Result<(), Finding> {
                 user_acts_after(app, cancel_after).await
             },
             |app| worker(app)
-                .handle(workflows(app).slots(1).strict_steps(), preorder)
+                .handle(workflows(app).slots(1), preorder)
                 .handle(queue(app, "refunds").slots(1), refund)
                 .handle_tx(user(app).slots(1), user_cancels),
             |api, job| {

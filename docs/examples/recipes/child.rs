@@ -48,8 +48,8 @@ async fn the_parent_gets_the_childs_output_or_error() -> Result<(), Finding> {
                 Ok(())
             },
             |app| worker(app)
-                .handle(workflows(app).slots(1).strict_steps(), fulfil)
-                .handle(queue(app, "shipments").slots(1).strict_steps(), ship),
+                .handle(workflows(app).slots(1), fulfil)
+                .handle(queue(app, "shipments").slots(1), ship),
             |api, job| {
                 if api.was_unhappy(&job) {
                     let ending = (job.state, api.counts(["/labels/7", "/support/7"]));

@@ -48,7 +48,7 @@ async fn each_branch_reports_its_quote_or_its_failure() -> Result<(), Finding> {
             workflows(app).job(&["a", "b", "c"]).send().await?;
             Ok(())
         },
-        |app| worker(app).handle(workflows(app).slots(1).strict_steps(), get_quotes),
+        |app| worker(app).handle(workflows(app).slots(1), get_quotes),
         |_, job| {
             let quotes = job.output_as::<Vec<Result<String, String>>>().expect("a list").expect("an output");
             let [Ok(a), Err(b), Ok(c)] = &quotes[..] else { panic!("{quotes:?}") };
@@ -68,7 +68,7 @@ async fn the_first_answer_wins_and_an_error_does_not() -> Result<(), Finding> {
             workflows(app).job(&()).send().await?;
             Ok(())
         },
-        |app| worker(app).handle(workflows(app).slots(1).strict_steps(), get_rate),
+        |app| worker(app).handle(workflows(app).slots(1), get_rate),
         |_, job| {
             assert_eq!(job.state, JobState::Done);
             assert_eq!(job.output_as::<String>().expect("a string").as_deref(), Some("reply to /broker/rate"));

@@ -62,7 +62,7 @@ async fn each_page_is_sent_once_or_given_up() -> Result<(), Finding> {
                 Ok(())
             },
             |app| worker(app)
-                .handle(workflows(app).slots(1).strict_steps(), send_campaign)
+                .handle(workflows(app).slots(1), send_campaign)
                 .handle(queue::<u64>(app, "mail").slots(1), async |job, customer| {
                     // The key includes the job's id, so a duplicate child would be counted.
                     job.state.api.post(&format!("/mail/{customer}"), &job.step_key("mail")).await?;

@@ -61,7 +61,7 @@ async fn replays_pay_each_seller_once() -> Result<(), Finding> {
             workflows(app).job(&[2, 0, 1]).send().await?;
             Ok(())
         },
-        |app| worker(app).handle(workflows(app).slots(1).strict_steps(), pay_sellers),
+        |app| worker(app).handle(workflows(app).slots(1), pay_sellers),
         |api, job| assert_eq!((job.state, &payouts(api)[..3]), (JobState::Done, &[1; 3][..])),
     ).await
 }
@@ -70,7 +70,7 @@ async fn replays_pay_each_seller_once() -> Result<(), Finding> {
 async fn a_failing_call_holds_up_the_later_chunks() -> Result<(), Failure> {
     for (failures, state, paid) in [(2, JobState::Done, 10), (u32::MAX, JobState::Dead, 7)] {
         let (app, clock) = open().await?;
-        let worker = worker(&app).handle(workflows(&app).slots(1).strict_steps(), pay_sellers);
+        let worker = worker(&app).handle(workflows(&app).slots(1), pay_sellers);
         app.api.fail("/pay/0", failures);
         workflows(&app).job(&Vec::from_iter(0..10)).send().await?;
         worker.drain_now().await?;
@@ -85,7 +85,7 @@ async fn a_failing_call_holds_up_the_later_chunks() -> Result<(), Failure> {
 async fn an_interrupted_loop_keeps_its_names() -> Result<(), Failure> {
     for starts_on in [false, true] {
         let (app, clock) = open().await?;
-        let release = |is_on| worker(&app).handle(workflows(&app).slots(1).strict_steps(), async move |run, sellers| {
+        let release = |is_on| worker(&app).handle(workflows(&app).slots(1), async move |run, sellers| {
             pay_during_rename(run, sellers, is_on).await
         });
         app.api.fail("/pay/5", 1);

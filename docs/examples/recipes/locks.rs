@@ -36,7 +36,7 @@ async fn a_workflow_waits_for_a_lock_without_failing() -> Result<(), Finding> {
             assert_eq!(app.api.counts(["/deploy/7"]), [0]);
             Ok(())
         },
-        |app| worker(app).handle(workflows(app).slots(1).strict_steps(), deploy),
+        |app| worker(app).handle(workflows(app).slots(1), deploy),
         |api, job| {
             assert_eq!((job.state, job.errors.len()), (JobState::Done, 0));
             assert_eq!(api.counts(["/deploy/7"]), [1]);
@@ -53,7 +53,7 @@ async fn a_group_admits_workflows_in_order_and_holds_across_waits() -> Result<()
             workflows(app).each(&[1_u64, 2, 3]).group("production").send().await?;
             Ok(())
         },
-        |app| worker(app).handle(workflows(app).slots(3).strict_steps(), async |mut run, version: u64| {
+        |app| worker(app).handle(workflows(app).slots(3), async |mut run, version: u64| {
             let api = run.state.api.clone();
             if version > 1 && api.counts([&format!("/leave/{}", version - 1)]) == [0] {
                 return Err(Failure::permanent("entered before the previous workflow had left"));

@@ -57,7 +57,7 @@ pub async fn send_message(
     Ok(tx.commit().await?)
 }
 
-/// Register this with `handle(chats.queue.slots(8).strict_steps(), mailbox)`.
+/// Register this with `handle(chats.queue.slots(8), mailbox)`.
 pub async fn mailbox(mut run: Attempt<Chats>, chat: String) -> Result<(), Failure> {
     let next: Option<(i64, String)> = run
         .step_tx("read", async |tx: &mut Tx<Db>| {

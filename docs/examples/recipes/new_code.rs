@@ -74,12 +74,12 @@ async fn old_and_new_workflows_finish_on_the_new_code() -> Result<(), Finding> {
             async |app| {
                 workflows(app).job(&7).send().await?;
                 if is_old {
-                    let old = worker(app).handle(workflows(app).slots(1).strict_steps(), old_code);
+                    let old = worker(app).handle(workflows(app).slots(1), old_code);
                     assert_eq!(old.drain_now().await?.snoozed, 1);
                 }
                 Ok(())
             },
-            |app| worker(app).handle(workflows(app).slots(1).strict_steps(), async |run, user| onboard(run, user, true).await),
+            |app| worker(app).handle(workflows(app).slots(1), async |run, user| onboard(run, user, true).await),
             |api, job| {
                 let counts = api.counts(["/coupon/7", "/survey/7", "/welcome/7", "/offer/7"]);
                 if api.was_unhappy(&job) {
@@ -97,9 +97,9 @@ async fn old_and_new_workflows_finish_on_the_new_code() -> Result<(), Finding> {
 async fn the_guard_repairs_a_reverted_deploy() -> Result<(), Failure> {
     let (app, clock) = open().await?;
     let signups = workflows::<u64>(&app);
-    let original = worker(&app).handle(signups.slots(1).strict_steps(), old_code);
+    let original = worker(&app).handle(signups.slots(1), old_code);
     let guarded = |is_changed| worker(&app)
-        .handle(signups.slots(1).strict_steps(), async move |run, user| onboard(run, user, is_changed).await);
+        .handle(signups.slots(1), async move |run, user| onboard(run, user, is_changed).await);
 
     let new = signups.job(&8).send().await?;
     guarded(true).drain_now().await?;

@@ -74,7 +74,7 @@ impl Shop {
     }
 
     /// Add your workflow with
-    /// `.handle(shop.queue("orders")?.slots(8).strict_steps(), checkout)`.
+    /// `.handle(shop.queue("orders")?.slots(8), checkout)`.
     pub fn worker(&self) -> alkstore::Result<Worker<Db, Self>> {
         Ok(self
             .store

@@ -66,7 +66,7 @@ async fn polling_ends_with_the_result_or_the_last_try() -> Result<(), Finding> {
                 workflows(app).job(&7_u64).send().await?;
                 Ok(())
             },
-            |app| worker(app).handle(workflows(app).slots(1).strict_steps(), export),
+            |app| worker(app).handle(workflows(app).slots(1), export),
             |api, job| {
                 if api.was_unhappy(&job) {
                     assert!(matches!(job.state, JobState::Dead | JobState::Cancelled));
@@ -92,7 +92,7 @@ async fn a_request_ends_the_polling() -> Result<(), Finding> {
             user_acts_after(app, 3 * MINUTE).await
         },
         |app| worker(app)
-            .handle(workflows(app).slots(1).strict_steps(), export)
+            .handle(workflows(app).slots(1), export)
             .handle_tx(user(app).slots(1), user_cancels),
         |_, job| assert_eq!(job.state, JobState::Cancelled),
     ).await
@@ -102,7 +102,7 @@ async fn a_request_ends_the_polling() -> Result<(), Finding> {
 async fn rounds_end_with_the_results_the_last_round_or_a_request() -> Result<(), Failure> {
     for (misses, expected) in [(4, JobState::Done), (5, JobState::Dead), (5, JobState::Cancelled)] {
         let (app, clock) = open().await?;
-        let worker = worker(&app).handle(workflows(&app).slots(1).strict_steps(), await_exports);
+        let worker = worker(&app).handle(workflows(&app).slots(1), await_exports);
         app.api.withhold("/exports/7/link", misses);
         workflows(&app).job(&([6, 7], 5)).send().await?;
         worker.drain_for(&clock, 2 * MINUTE).await?;

@@ -43,7 +43,7 @@ async fn explore_payouts(explorer: Explorer, count: u8, mistake: Option<Mistake>
             Ok((store, effects))
         },
         |store, effects| Ok(store.worker("test", (store.clone(), effects.clone()))
-            .handle(payouts(store)?.slots(1).strict_steps(), async move |run, sent_at| pay(run, sent_at, count, mistake).await)),
+            .handle(payouts(store)?.slots(1), async move |run, sent_at| pay(run, sent_at, count, mistake).await)),
         async |store, effects| {
             let is_paid_once = (0..count).all(|seller| effects.count(&format!("seller {seller}")) == 1);
             let dead = payouts(store)?.jobs(JobState::Dead, None, 1).await?.jobs;
@@ -85,7 +85,7 @@ async fn order(mut run: Attempt<App>, refund: Refund) -> Result<(), Failure> {
 async fn a_compensation_needs_a_stable_payload_or_a_guard() -> Result<(), Failure> {
     let (app, clock) = open().await?;
     let orders = workflows::<()>(&app);
-    let release = |refund| worker(&app).handle(orders.slots(1).strict_steps(), async move |run, ()| order(run, refund).await);
+    let release = |refund| worker(&app).handle(orders.slots(1), async move |run, ()| order(run, refund).await);
 
     let stable = orders.job(&()).send().await?;
     release(Refund::Stable).drain_for(&clock, 2 * DAY).await?;

@@ -62,7 +62,7 @@ async fn a_trip_is_booked_completely_or_undone() -> Result<(), Finding> {
                 Ok(())
             },
             |app| worker(app)
-                .handle(workflows(app).slots(1).strict_steps(), book_trip)
+                .handle(workflows(app).slots(1), book_trip)
                 .handle(queue(app, "cancellations").slots(1), cancel_booking),
             |api, job| {
                 let parts = ["/hotel/7", "/flight/7", "/car/7"];

@@ -148,7 +148,7 @@ async fn the_check_finds_a_step_whose_name_changes() {
             Ok((store, ()))
         },
         |store, ()| {
-            let orders = queue(store)?.typed::<()>().slots(1).strict_steps();
+            let orders = queue(store)?.typed::<()>().slots(1);
             Ok(store
                 .worker("test", ())
                 .handle(orders, async |mut run, ()| {

@@ -47,7 +47,7 @@ async fn each_period_is_billed_once_until_the_cancellation() -> Result<(), Findi
             user_acts_after(app, 45 * DAY).await
         },
         |app| worker(app)
-            .handle(workflows(app).slots(1).strict_steps(), subscription)
+            .handle(workflows(app).slots(1), subscription)
             .handle_tx(user(app).slots(1), user_cancels),
         |api, job| {
             if api.was_unhappy(&job) {

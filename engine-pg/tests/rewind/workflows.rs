@@ -25,7 +25,7 @@ pub(crate) fn step_tx(app: &App) -> Worker {
 
 /// The plain step has a new value each time, so an effect that used a lost value stands out.
 pub(crate) fn plain_step(app: &App) -> Worker {
-    let source = app.orders.slots(2).strict_steps();
+    let source = app.orders.slots(2);
     app.worker().handle(source, async |mut run, order| {
         let quote = run.step("quote", async || Ok(fastrand::u32(..))).await?;
         let debit = async |tx: &mut Tx| book(tx, order, "debit").await.map(|()| quote);
@@ -107,7 +107,7 @@ pub(crate) fn all_of(app: &App) -> Worker {
 /// The second attempt reaches "flaky" before it has replayed "b", so the handler is called twice.
 /// Then the failure is moved last.
 pub(crate) fn failed_branch(app: &App) -> Worker {
-    let source = app.orders.slots(2).strict_steps();
+    let source = app.orders.slots(2);
     app.worker().handle(source, async |run, order| {
         let branches = ["broken", "a", "b"].map(async |name| {
             if name == "broken" {

@@ -49,7 +49,7 @@ fn worker(shop: &Shop) -> Result<Worker<Db, Shop>> {
     // One slot keeps the order of attempts reproducible.
     let jobs = |name| {
         shop.queue(name)
-            .map(|queue| queue.slots(1).run_limit(MINUTE).strict_steps())
+            .map(|queue| queue.slots(1).run_limit(MINUTE))
     };
     Ok(shop
         .worker()?

@@ -33,7 +33,7 @@ pub(crate) enum Release {
     #[default]
     Stable,
     NewCompensation,
-    /// Renames the calls of its children, which would run again without `strict_steps`.
+    /// Renames the calls of its children, which the worker refuses.
     Renamed,
     /// Fails before its first step.
     Broken,

@@ -1,16 +1,14 @@
-//! Deploys that change a handler, with and without `strict_steps`.
+//! Deploys that change a handler.
 
 use alkstore::JobError;
-use tracing::Level;
 
 use super::*;
-use crate::support::capture_logs;
 
-const CHARGED: Script = &[Do("charge"), Sleep("wait"), Do("ship")];
+pub(super) const CHARGED: Script = &[Do("charge"), Sleep("wait"), Do("ship")];
 
 impl<E: Engine> Runs<E> {
     /// The handler turns every error into a permanent failure, which a refusal must not become.
-    fn strict_worker<Fut>(
+    pub(super) fn strict_worker<Fut>(
         &self,
         handler: impl FnOnce(Attempt<()>) -> Fut + Clone + Send + Sync + 'static,
     ) -> Worker<E, ()>
@@ -22,27 +20,23 @@ impl<E: Engine> Runs<E> {
             Box::pin(async { result.await.map_err(Failure::permanent) })
         });
         let log = self.log.clone();
-        let source = self.queue.slots(1).strict_steps();
+        let source = self.queue.slots(1);
         self.with_undo(
             (self.store.worker("w", ()))
                 .handle(source, move |run, payload| handler(run, payload, log)),
         )
     }
 
-    fn deploy_strict(&self, script: Script) -> Worker<E, ()> {
+    pub(super) fn deploy_strict(&self, script: Script) -> Worker<E, ()> {
         let (log, queues) = (self.log.clone(), (self.undo(), self.children()));
         self.strict_worker(move |run| play(script, run, log, queues))
     }
 }
 
 // Guarantees: DP1, DP3
-pub(in crate::steps) async fn strict_steps_starts_nothing_new_until_all_steps_are_replayed<
-    H: Harness,
->(
-    h: &H,
-) {
+pub(in crate::steps) async fn nothing_new_starts_until_all_steps_are_replayed<H: Harness>(h: &H) {
     let runs = open(h).await;
-    let changes: [(Script, [&str; 2]); 9] = [
+    let changes: [(Script, [&str; 2]); 8] = [
         (&[Do("charge v2")], ["charge v2", "charge"]),
         (
             &[Do("charge"), Do("check"), Sleep("wait")],
@@ -54,7 +48,6 @@ pub(in crate::steps) async fn strict_steps_starts_nothing_new_until_all_steps_ar
         (&[Do("charge"), Pivot("ship")], ["ship", "wait"]),
         (&[Do("charge"), Continue], ["finished", "wait"]),
         (&[Do("charge")], ["finished", "wait"]),
-        (&[], ["finished", "charge"]),
     ];
     for (change, [new, stored]) in changes {
         let id = runs.start(CHARGED).await;
@@ -73,21 +66,11 @@ pub(in crate::steps) async fn strict_steps_starts_nothing_new_until_all_steps_ar
         assert_eq!(runs.log.all(), ["charge", "ship"]);
     }
     runs.assert_all_tidy(h).await;
-
-    let in_tx = (runs.store.worker("w", ()))
-        .handle_tx(runs.queue.slots(1).strict_steps(), async |_, _, _| Ok(()));
-    assert!(
-        error_of(in_tx.drain_now().await)
-            .to_string()
-            .contains("strict_steps")
-    );
 }
 
 /// The restart keeps "release", which comes after the step that it repeats.
 // Guarantees: DP1
-pub(in crate::steps) async fn strict_steps_accepts_restarts_reordering_and_later_additions<
-    H: Harness,
->(
+pub(in crate::steps) async fn restarts_reordering_and_later_additions_are_accepted<H: Harness>(
     h: &H,
 ) {
     let runs = open(h).await;
@@ -134,11 +117,7 @@ pub(in crate::steps) async fn strict_steps_accepts_restarts_reordering_and_later
 }
 
 // Guarantees: DP1, DP3
-pub(in crate::steps) async fn strict_steps_refuses_a_step_that_was_renamed_in_a_branch<
-    H: Harness,
->(
-    h: &H,
-) {
+pub(in crate::steps) async fn a_step_that_was_renamed_in_a_branch_is_refused<H: Harness>(h: &H) {
     let runs = open(h).await;
     let deploy = |limit, names: [&'static str; 3]| {
         let log = runs.log.clone();
@@ -193,9 +172,7 @@ pub(in crate::steps) async fn a_sibling_that_has_not_started_may_still_replay_a_
 
 /// The first call only replays, and is dropped while it holds a lock.
 // Guarantees: DP7
-pub(in crate::steps) async fn strict_steps_checks_all_branches_within_one_attempt<H: Harness>(
-    h: &H,
-) {
+pub(in crate::steps) async fn all_branches_are_checked_within_one_attempt<H: Harness>(h: &H) {
     let runs = open(h).await;
     let (store, log) = (runs.store.clone(), runs.log.clone());
     let worker = runs.strict_worker(async move |run| {
@@ -212,7 +189,7 @@ pub(in crate::steps) async fn strict_steps_checks_all_branches_within_one_attemp
 }
 
 // Guarantees: DP2
-pub(in crate::steps) async fn strict_steps_ignores_a_compensations_empty_fields<H: Harness>(h: &H) {
+pub(in crate::steps) async fn a_compensation_may_gain_or_lose_empty_fields<H: Harness>(h: &H) {
     let runs = open(h).await;
     let deploy = |json: &str| {
         let refunds = runs
@@ -257,9 +234,7 @@ pub(in crate::steps) async fn strict_steps_ignores_a_compensations_empty_fields<
 }
 
 // Guarantees: DP2
-pub(in crate::steps) async fn strict_steps_refuses_a_changed_compensation_before_the_pivot<
-    H: Harness,
->(
+pub(in crate::steps) async fn a_changed_compensation_is_refused_before_the_pivot<H: Harness>(
     h: &H,
 ) {
     #[derive(serde::Serialize, Clone, Copy)]
@@ -307,43 +282,6 @@ pub(in crate::steps) async fn strict_steps_refuses_a_changed_compensation_before
     )
     .await;
     assert_eq!(runs.done(&changes[0], DAY).await, 1);
-}
-
-// Guarantees: DP3
-pub(in crate::steps) async fn retention_spares_a_saga_that_strict_steps_has_stopped<H: Harness>(
-    h: &H,
-) {
-    let runs = open_with_retention(h).await;
-    let id = runs.start(ORDER).await;
-    let renamed = runs.deploy_strict(&[Owe("refund"), Do("charge v2")]);
-    assert_eq!(runs.drain(&renamed, DAY + HOUR).await.dead, 1);
-    assert_eq!(runs.sweep_later().await, 0);
-    assert_eq!(runs.state(id).await, (JobState::Dead, Some(Owing)));
-
-    runs.requeue(id).await;
-    assert_eq!(runs.done(&runs.deploy_strict(ORDER), NOW).await, 1);
-    assert_eq!(runs.log.all(), SHIPPED);
-}
-
-// Guarantees: DP4
-pub(in crate::steps) async fn a_changed_handler_is_logged_once_for_each_step<H: Harness>(h: &H) {
-    let runs = open(h).await;
-    runs.queue.each(&[0; 3]).send().await.unwrap();
-    let refunds = runs.children();
-    let before = runs.worker(async move |mut run, _, log| {
-        run.add_compensation("refund", refunds.job(&7)).await?;
-        log.step(&run, "charge").await?;
-        log.step(&run, "reserve").await?;
-        run.sleep("wait", DAY).await
-    });
-    runs.done(&before, NOW).await;
-    let renamed = runs.deploy(&[Owe("refund"), Sleep("wait"), Do("charge v2"), Pivot("ship")]);
-    let (done, logs) = capture_logs(async move { runs.done(&renamed, DAY).await }).await;
-    let lines = logs.lines(Level::WARN, "`strict_steps` would refuse");
-    assert_eq!((done, lines.len()), (3, 3), "{lines:?}");
-    for (line, step) in lines.iter().zip(["refund", "charge", "reserve"]) {
-        assert!(line.contains(&format!("{step:?}")), "{line}");
-    }
 }
 
 /// Workflows start with and without the step, and then meet the guard in both settings.

@@ -35,7 +35,7 @@ async fn open(database: &Database, clock: &Clock, effects: Effects) -> Result<Ch
 
 fn worker(chats: &Chats) -> Worker<Db, Chats> {
     let worker = chats.store.worker("test", chats.clone());
-    worker.handle(chats.queue.slots(4).strict_steps(), mailbox)
+    worker.handle(chats.queue.slots(4), mailbox)
 }
 
 #[tokio::test]
@@ -134,7 +134,7 @@ async fn a_hundred_messages_arrive_without_warnings_while_workflows_end() -> Res
     let worker = chats.store.worker("test", chats.clone());
     let running = tokio::spawn(
         worker
-            .handle(chats.queue.slots(1).strict_steps(), handler)
+            .handle(chats.queue.slots(1), handler)
             .run(stop.clone()),
     );
 

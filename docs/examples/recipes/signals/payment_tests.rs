@@ -26,7 +26,7 @@ async fn open(database: &Database, clock: &Clock, effects: Effects) -> Result<Sh
 fn worker(shop: &Shop) -> Result<Worker<Db, Shop>, Failure> {
     Ok(shop
         .worker()?
-        .handle(shop.queue("orders")?.slots(4).strict_steps(), checkout))
+        .handle(shop.queue("orders")?.slots(4), checkout))
 }
 
 async fn place(shop: &Shop, order: &str) -> Result<i64, Failure> {

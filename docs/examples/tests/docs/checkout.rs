@@ -74,7 +74,7 @@ async fn explore(explorer: Explorer, is_paid: bool) -> Result<Vec<String>, Findi
         let app = App::new(store.clone(), *partner)?;
         Ok(store
             .worker("test", Arc::clone(&app))
-            .handle(app.checkouts.slots(8).strict_steps(), checkout))
+            .handle(app.checkouts.slots(8), checkout))
     };
     let check = async |_: &Store<Sqlite>, (app, _, effects): &World| {
         assert_eq!(effects.count("charge"), 1);

@@ -1,4 +1,4 @@
-//! Workflows with concurrent steps, and those that `strict_steps` has stopped.
+//! Workflows with concurrent steps, and those whose handler has changed.
 
 use std::time::Duration;
 
@@ -97,21 +97,18 @@ async fn a_refused_workflow_is_repaired_with_a_guard(
     let refunds = service.queue("refunds", one_attempt())?;
     let deploy = |name: &'static str, has_guard: bool| {
         let (worker, refunds) = (service.worker(), refunds.clone());
-        worker.handle(
-            orders.slots(1).strict_steps(),
-            async move |mut run, order| {
-                if is_saga {
-                    run.add_compensation("refund", refunds.job(&order)).await?;
-                }
-                let is_old = has_guard && run.will_replay("charge").await?;
-                let name = if is_old { "charge" } else { name };
-                run.step(name, async || run.state.record("charge", order))
-                    .await?;
-                run.sleep("wait", MINUTE).await?;
-                run.point_of_no_return("ship", async || run.state.record("ship", order))
-                    .await
-            },
-        )
+        worker.handle(orders.slots(1), async move |mut run, order| {
+            if is_saga {
+                run.add_compensation("refund", refunds.job(&order)).await?;
+            }
+            let is_old = has_guard && run.will_replay("charge").await?;
+            let name = if is_old { "charge" } else { name };
+            run.step(name, async || run.state.record("charge", order))
+                .await?;
+            run.sleep("wait", MINUTE).await?;
+            run.point_of_no_return("ship", async || run.state.record("ship", order))
+                .await
+        })
     };
     let id = orders.job(&1).send().await?;
     assert_eq!(
@@ -155,7 +152,7 @@ async fn only_the_refused_child_is_said_to_have_changed() -> Result<()> {
             .handle(orders.slots(1), async move |mut run, order| {
                 Ok(run.call::<()>("hotel", children.job(&order), DAY).await??)
             });
-        parent.handle(hotels.slots(1).strict_steps(), async move |mut run, _| {
+        parent.handle(hotels.slots(1), async move |mut run, _| {
             run.step(name, async || Ok(())).await?;
             run.sleep("wait", MINUTE).await
         })

@@ -225,7 +225,7 @@ impl Rollout<'_> {
             seed: self.rng.u64(..),
             ..self.fleet.clone()
         };
-        let slots = self.orders.slots(4).run_limit(MINUTE).strict_steps();
+        let slots = self.orders.slots(4).run_limit(MINUTE);
         let worker = self.store.worker("shop", fleet).handle(slots, checkout);
         for failure in worker.drain_now().await?.failures {
             if !failure.error.contains(LOST_RESPONSE) {

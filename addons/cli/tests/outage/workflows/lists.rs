@@ -35,7 +35,6 @@ enum Fault {
 struct Plan {
     fault: Fault,
     limit: usize,
-    is_strict: bool,
     /// Which items use `step` instead of `try_step`.
     is_plain: [bool; ITEMS],
     minutes_down: [i64; ITEMS],
@@ -65,7 +64,6 @@ impl Plan {
             } else {
                 rng.usize(2..4)
             },
-            is_strict: fault == Fault::Rename || rng.bool(),
             is_plain: std::array::from_fn(|_| rng.u8(..3) < plain_thirds),
             minutes_down,
         }
@@ -177,10 +175,7 @@ async fn run_list(store: &BoxedStore, clock: &Clock, plan: Plan, is_loop: bool) 
         outcome: Mutex::default(),
     });
     let deploy = |prefix: &'static str, run_limit| {
-        let (mut slots, refunds) = (queue.slots(1).run_limit(run_limit), refunds.clone());
-        if plan.is_strict {
-            slots = slots.strict_steps();
-        }
+        let (slots, refunds) = (queue.slots(1).run_limit(run_limit), refunds.clone());
         store
             .worker("lists", Arc::clone(&provider))
             .abort_after(SECOND / 10)
@@ -307,7 +302,6 @@ async fn a_step_and_a_try_step_that_both_give_up_need_a_repair_each() -> Result 
     let plan = Plan {
         fault: Fault::Outage,
         limit: 2,
-        is_strict: false,
         is_plain: std::array::from_fn(|item| item > 0),
         minutes_down: std::array::from_fn(|item| if item < 2 { LONG_OUTAGE } else { 0 }),
     };

@@ -13,7 +13,7 @@ pub(super) async fn finish_branches(target: Target, now: i64) -> Result<()> {
     let store = target.open(now + POLICY_LEASE).await?;
     let reviews = queue(&store, "branch-reviews")?;
     let worker = store.worker("new", ());
-    let worker = worker.handle(reviews.slots(1).strict_steps(), async |run, _| {
+    let worker = worker.handle(reviews.slots(1), async |run, _| {
         let branches = run.all((
             run.step("credit", async || Ok(0)),
             run.try_step("fraud", StepRetry::attempts(5), async || Ok(1)),

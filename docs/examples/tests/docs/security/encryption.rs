@@ -102,20 +102,17 @@ async fn find_markers<E: Engine, T: Text>(
             Ok(run.output(&T::new("in-result"))?)
         })
         // The child's payload is encrypted again on each replay, which `strict_steps` accepts.
-        .handle(
-            parents.slots(1).strict_steps(),
-            async move |mut run, job| {
-                note(&job);
-                note(&run.step("step", async || Ok(T::new("in-step"))).await?);
-                let child = T::new("in-child");
-                note(&run.call("call", children.job(&child), DAY).await??);
-                run.progress(&T::new("in-progress"))?;
-                run.sleep("sleep", HOUR).await?;
-                let signal = run.receive(SignalName::new("signal"), DAY).await?;
-                note(&signal.ok_or("no signal")?);
-                Ok(run.output(&T::new("in-output"))?)
-            },
-        );
+        .handle(parents.slots(1), async move |mut run, job| {
+            note(&job);
+            note(&run.step("step", async || Ok(T::new("in-step"))).await?);
+            let child = T::new("in-child");
+            note(&run.call("call", children.job(&child), DAY).await??);
+            run.progress(&T::new("in-progress"))?;
+            run.sleep("sleep", HOUR).await?;
+            let signal = run.receive(SignalName::new("signal"), DAY).await?;
+            note(&signal.ok_or("no signal")?);
+            Ok(run.output(&T::new("in-output"))?)
+        });
 
     events.event(&T::new("in-event")).send().await?;
     let id = parents.job(&T::new("in-job")).send().await?;
@@ -232,7 +229,7 @@ async fn run_saga<E: Engine>(
         .handle(by_id.slots(1), async move |_, id| {
             note_id(&format!("refund account {id}"))
         })
-        .handle(orders.slots(1).strict_steps(), async move |mut run, ()| {
+        .handle(orders.slots(1), async move |mut run, ()| {
             add_refund(&mut run, how, &refunds, &by_id).await?;
             let (charge, ship) = (note.clone(), note.clone());
             run.step("charge", async move || charge("charge")).await?;

@@ -110,7 +110,7 @@ pub(super) fn register(
     let store = store.clone();
     let records = Arc::clone(records);
     Ok(worker.handle(
-        queue::<Input>(&store, SAGAS)?.slots(3).strict_steps(),
+        queue::<Input>(&store, SAGAS)?.slots(3),
         move |run, input| {
             let script = locked(&records)[input.number].script;
             let round = Arc::clone(&run.state);
