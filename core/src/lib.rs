@@ -168,7 +168,8 @@ pub mod __tools {
     pub use crate::operate::dead_saga::DeadSaga;
     pub use crate::operate::requeue::key_holder;
     pub use crate::operate::restart::stored_failure::{
-        blamed_step, failed_step, is_refused_change, replayed_failure, suspected_failure,
+        blamed_step, failed_step, is_refused_change, refused_since, replayed_failure,
+        suspected_failure,
     };
 }
 

@@ -71,7 +71,6 @@ impl App {
 
     /// Builds the worker. Any number of instances can run it concurrently.
     pub fn worker(&self) -> Worker<Sqlite, Self> {
-        // With `strict_steps`, a deploy that renames a step stops the chat instead of repeating a tool call.
         let chats = self.chats.slots(SLOTS);
         let reports = self.reports.slots(SLOTS);
         self.store

@@ -13,7 +13,7 @@ use crate::sagas;
 
 pub use crate::scan::Cursor;
 pub use alkstore::__tools::{
-    blamed_step, failed_step, is_refused_change, replayed_failure, suspected_failure,
+    blamed_step, failed_step, is_refused_change, refused_since, replayed_failure, suspected_failure,
 };
 pub(crate) use failing::most_telling;
 pub use failing::{Failing, Tries, cause_of_death, is_polling, waits};

@@ -5,6 +5,7 @@
 mod backoffs;
 mod children;
 mod deletions;
+mod guards;
 mod neighbours;
 mod refusals;
 mod repairs;
@@ -22,6 +23,7 @@ use Call::*;
 pub(super) use backoffs::*;
 pub(super) use children::*;
 pub(super) use deletions::*;
+pub(super) use guards::*;
 pub(super) use neighbours::*;
 pub(super) use refusals::*;
 pub(super) use repairs::*;

@@ -30,6 +30,8 @@ pub(crate) enum Report {
     Retried,
     /// A try of a `try_step` failed, and isn't the last.
     FailedTry,
+    /// A handler doesn't match its workflow's stored steps.
+    Refused,
     Dead,
     Lost,
     /// The handler's transaction couldn't begin, or backed off from another transaction's lock.
@@ -137,6 +139,9 @@ fn write(report: Report, queue: &str, id: i64, attempt: i64, cause: &str, left_o
                 left_out,
                 "a step failed and will be retried"
             );
+        }
+        Report::Refused => {
+            tracing::error!(queue, id, cause, left_out, "a workflow waits for a deploy");
         }
         Report::Dead => {
             tracing::error!(queue, id, attempt, cause, left_out, "a job is dead");

@@ -9,6 +9,7 @@ mod locked;
 mod pass;
 mod time;
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use super::{Shared, Summary, Worker};
 use crate::clock::Clock;
 use crate::engine::Engine;
 use crate::error::{Error, Result};
+use crate::options::whole_seconds;
 use crate::stop::StopToken;
 use crate::user_code::with_first_panic;
 use drained::Drained;
@@ -118,6 +120,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
                 // This is the last chance to find a job, so allow the full number of claims again.
                 locked.empty_claims.clear();
             }
+            (shared.drain_left_s).store(whole_seconds(time.left()), Ordering::Relaxed);
             let pass = Pass::new(&leases, sweep, &mut locked.empty_claims);
             let mut waits = pass.run(&self.parts).await?;
             let before = std::mem::replace(&mut summary, shared.counters.summary());

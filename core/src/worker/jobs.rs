@@ -34,6 +34,7 @@ mod orphans;
 mod producer;
 mod reads;
 mod recent_attempts;
+pub(crate) mod refusal;
 mod run_limit;
 mod signals;
 pub(crate) mod slot_usage;

@@ -365,6 +365,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             warned: Default::default(),
             waits_for_rates: self.waits_for_rates,
             failures: None,
+            drain_left_s: 0.into(),
             death_notices: self.death_notices.clone(),
             death_notices_stamp: 0.into(),
             around: self.around.clone(),

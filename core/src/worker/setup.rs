@@ -26,9 +26,6 @@ const JOBS_WITH_DEFAULTS: i32 = 3;
 /// How long a handler without a `run_limit` runs before we suspect that it hangs.
 const LONG_RUN: Duration = HOUR;
 
-/// How many changed steps to warn of in each queue. Names can contain ids, so there may be any number.
-const MAX_CHANGED_STEPS: usize = 20;
-
 /// `max_attempts`, `backoff_base_s` and `backoff_max_s`.
 type RetryOptions = (i64, i64, Option<i64>);
 
@@ -101,31 +98,6 @@ pub(super) fn warn_if_lease_is_short<E: Engine>(shared: &Shared<E>, job: &Job, l
             queue = job.queue.as_str(),
             lease_s = job.visibility_timeout_s,
             "a deleted saga's handler is dropped when its lease ends, which can be before `abort_after`: lengthen the `lease`"
-        );
-    }
-}
-
-/// Warns of a change that `strict_steps` would refuse. Unlike the other warnings, this is logged in a drain too.
-pub(super) fn warn_of_changed_handler<E: Engine>(
-    shared: &Shared<E>,
-    job: &Job,
-    step: &str,
-    problem: &str,
-) {
-    let warning = Warning::ChangedHandler { step: step.into() };
-    let warned = &mut *locked(&shared.warned.0);
-    let is_change = |(warning, queue): &&(Warning, String)| {
-        matches!(warning, Warning::ChangedHandler { .. }) && *queue == job.queue
-    };
-    if warned.iter().filter(is_change).count() < MAX_CHANGED_STEPS
-        && warned.insert((warning, job.queue.clone()))
-    {
-        tracing::warn!(
-            queue = job.queue.as_str(),
-            workflow = job.run_or_own_id(),
-            step,
-            problem,
-            "a workflow's handler has changed, so it may repeat an effect: `strict_steps` would refuse this"
         );
     }
 }

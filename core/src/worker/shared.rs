@@ -68,6 +68,8 @@ pub(crate) struct Shared<E: Engine> {
     pub(crate) warned: Warned,
     /// Failed attempts, collected only during a drain.
     pub(crate) failures: Option<std::sync::Mutex<Vec<FailedAttempt>>>,
+    /// How many seconds a drain has yet to advance its clock.
+    pub(crate) drain_left_s: AtomicI64,
     /// The queues whose dead job notices this worker handles.
     pub(crate) death_notices: Vec<crate::engine::DeathNotices>,
     /// The stamp of the server on which they were last found to be enabled, or 0 if the engine has no stamps.

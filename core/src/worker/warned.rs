@@ -8,7 +8,6 @@ use std::sync::Mutex;
 pub(super) enum Warning {
     LongHandler { consumer: Option<String> },
     ShortLease,
-    ChangedHandler { step: String },
 }
 
 /// The warnings that have been logged, with their queue or stream.

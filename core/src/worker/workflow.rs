@@ -119,6 +119,15 @@ pub(crate) fn encode<T: Serialize>(name: &str, value: &T) -> Result<Vec<u8>, Fai
     payload::encode(value, VALUE_LIMIT).map_err(|error| Failure::permanent(failure(name, &error)))
 }
 
+/// Decodes the value of a step that an earlier attempt has completed. If that fails, the step's type has changed.
+pub(crate) fn replayed<T: DeserializeOwned>(
+    runner: &dyn Runner,
+    name: &str,
+    value: Option<Vec<u8>>,
+) -> Result<T, StepError> {
+    decode(name, value.as_deref()).map_err(|error| runner.replay().refuse_value(name, &error))
+}
+
 pub(crate) fn decode<T: DeserializeOwned>(name: &str, value: Option<&[u8]>) -> Result<T, Failure> {
     payload::decode(value.unwrap_or_default()).map_err(|error| {
         let cause = std::error::Error::source(&error).map_or(String::new(), ToString::to_string);

@@ -9,21 +9,18 @@ use super::support::*;
 use alkstore::worker::{Attempt, Failure};
 use alkstore::{DAY, JobState, QueueOpts};
 
-/// Inserts "coupon", removes "survey" and renames "trial". `is_changed` is false in the first
-/// release, and true in the second.
-async fn onboard(mut run: Attempt<App>, user: u64, is_changed: bool) -> Result<(), Failure> {
-    // Either "survey" or "welcome" can come next.
-    let is_past_coupon = run.will_replay("survey").await? || run.will_replay("welcome").await?;
-    if run.will_replay("coupon").await? || is_changed && !is_past_coupon {
+/// Inserts "coupon", removes "survey" and renames "trial".
+async fn onboard(mut run: Attempt<App>, user: u64) -> Result<(), Failure> {
+    if run.is_new("coupon").await? {
         post(&run, "coupon", user).await?;
     }
-    if run.will_replay("survey").await? || !is_changed && !run.will_replay("welcome").await? {
+    if run.will_replay("survey").await? {
         post(&run, "survey", user).await?;
     }
     post(&run, "welcome", user).await?;
 
-    let is_renamed = run.will_replay("free period").await? || is_changed && !run.will_replay("trial").await?;
-    run.sleep(if is_renamed { "free period" } else { "trial" }, 14 * DAY).await?;
+    let is_old = run.will_replay("trial").await?;
+    run.sleep(if is_old { "trial" } else { "free period" }, 14 * DAY).await?;
     post(&run, "offer", user).await
 }
 
@@ -79,7 +76,7 @@ async fn old_and_new_workflows_finish_on_the_new_code() -> Result<(), Finding> {
                 }
                 Ok(())
             },
-            |app| worker(app).handle(workflows(app).slots(1), async |run, user| onboard(run, user, true).await),
+            |app| worker(app).handle(workflows(app).slots(1), onboard),
             |api, job| {
                 let counts = api.counts(["/coupon/7", "/survey/7", "/welcome/7", "/offer/7"]);
                 if api.was_unhappy(&job) {
@@ -94,24 +91,22 @@ async fn old_and_new_workflows_finish_on_the_new_code() -> Result<(), Finding> {
 }
 
 #[tokio::test]
-async fn the_guard_repairs_a_reverted_deploy() -> Result<(), Failure> {
+async fn workflows_outlast_a_reverted_deploy() -> Result<(), Failure> {
     let (app, clock) = open().await?;
     let signups = workflows::<u64>(&app);
     let original = worker(&app).handle(signups.slots(1), old_code);
-    let guarded = |is_changed| worker(&app)
-        .handle(signups.slots(1), async move |run, user| onboard(run, user, is_changed).await);
+    let guarded = worker(&app).handle(signups.slots(1), onboard);
 
     let new = signups.job(&8).send().await?;
-    guarded(true).drain_now().await?;
+    guarded.drain_now().await?;
     original.drain_for(&clock, 15 * DAY).await?;
-    assert_eq!(state_of(&app, new).await?, JobState::Dead);
+    assert_eq!(state_of(&app, new).await?, JobState::Pending);
     let old = signups.job(&7).send().await?;
     original.drain_now().await?;
     assert_eq!(find_workflows(&app, "workflows", |names| names.contains(&"survey")).await?, [old]);
     assert_eq!(find_workflows(&app, "workflows", |names| names.contains(&"coupon")).await?, [new]);
 
-    signups.requeue(new).await?;
-    guarded(false).drain_for(&clock, 15 * DAY).await?;
+    guarded.drain_for(&clock, 15 * DAY).await?;
     assert_eq!(app.api.counts(["/welcome/7", "/offer/7", "/offer/8", "/survey/8"]), [1, 1, 1, 0]);
     assert!(find_workflows(&app, "workflows", |_| true).await?.is_empty());
     Ok(())

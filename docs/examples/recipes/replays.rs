@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use alkstore::testing::{Clock, Effects, Explorer, Finding};
 use alkstore::worker::{Attempt, Failure};
-use alkstore::{DAY, JobState, MINUTE, QueueOpts, Store};
+use alkstore::{DAY, JobError, JobState, MINUTE, QueueOpts, Store};
 use alkstore_sqlite::{Sqlite, SqliteOptions};
 
 use super::support::*;
@@ -57,7 +57,8 @@ async fn the_explorer_finds_steps_that_depend_on_hash_order_or_the_time() -> Res
     // With 20 sellers, the right payouts by chance are too rare to matter.
     for (count, mistake) in [(20, Mistake::HashOrder), (20, Mistake::HashOrderWithIndexes), (1, Mistake::Time)] {
         let finding = explore_payouts(Explorer::new(), count, Some(mistake)).await.expect_err("a finding");
-        assert_eq!(finding.error, "wrong payouts", "{finding}");
+        let is_found = finding.error == "wrong payouts" || finding.error.contains(JobError::REFUSED_CHANGE);
+        assert!(is_found, "{finding}");
     }
     explore_payouts(restarts(), 20, None).await
 }
@@ -93,9 +94,8 @@ async fn a_compensation_needs_a_stable_payload_or_a_guard() -> Result<(), Failur
 
     let unstable = orders.job(&()).send().await?;
     release(Refund::Unstable).drain_for(&clock, 2 * DAY).await?;
-    assert_eq!(state_of(&app, unstable).await?, JobState::Dead);
-    orders.requeue(unstable).await?;
-    release(Refund::Guarded).drain_now().await?;
+    assert_eq!(state_of(&app, unstable).await?, JobState::Pending);
+    release(Refund::Guarded).drain_for(&clock, MINUTE).await?;
     assert_eq!((state_of(&app, unstable).await?, app.api.counts(["/charge"])), (JobState::Done, [2]));
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Checks that `strict_steps` doesn't refuse a handler that hasn't changed.
+//! Checks that the worker doesn't refuse a handler that hasn't changed.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex};

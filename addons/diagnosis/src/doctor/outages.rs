@@ -196,10 +196,10 @@ fn outage(
     };
     let (advice, remedy) = if is_refused_change(group.shared_error()) {
         (
-            "guard the handler's change with `will_replay`, or fix steps that depend on hash order or the time; \
-             then end the backoff with `alkstore run-now QUEUE --retrying`",
-            "guard the handler's change with `will_replay`, or fix steps that depend on hash order or the time; \
-             then run the workflows now to end their backoff",
+            "guard the handler's change with `is_new` or `will_replay`, or fix steps that depend on hash order or the time; \
+             the workflows carry on within ten minutes of that deploy, or at once with `alkstore run-now QUEUE --retrying`",
+            "guard the handler's change with `is_new` or `will_replay`, or fix steps that depend on hash order or the time; \
+             the workflows carry on within ten minutes of that deploy, or at once if you run them now",
         )
     } else {
         (

@@ -1,4 +1,4 @@
-//! Reports dead sagas, compensations and workflows that `strict_steps` has stopped, which need different advice from
+//! Reports dead sagas, compensations and workflows that a changed handler has stopped, which need different advice from
 //! other dead jobs. Also reports compensations that are held up by a child.
 
 use alkstore::__tools::DeadSaga;
@@ -40,11 +40,11 @@ fn is_refused(job: &Job) -> bool {
 const REFUSED: Kind = Kind {
     leaves_debt: false,
     matches: |job, saga| saga.is_none() && job.compensates().is_none() && is_refused(job),
-    singular: "dead workflow was stopped by `strict_steps`",
-    plural: "dead workflows were stopped by `strict_steps`",
-    advice: "guard the handler's change with `will_replay`, or fix steps that depend on hash order or the time; \
+    singular: "dead workflow was stopped by a changed handler",
+    plural: "dead workflows were stopped by a changed handler",
+    advice: "guard the handler's change with `is_new` or `will_replay`, or fix steps that depend on hash order or the time; \
              then carry on with `alkstore requeue QUEUE ID`, unless it is a child whose parent has moved on",
-    remedy: "guard the handler's change with `will_replay`, or fix steps that depend on hash order or the time; \
+    remedy: "guard the handler's change with `is_new` or `will_replay`, or fix steps that depend on hash order or the time; \
              then requeue the workflow, unless it is a child whose parent has moved on",
 };
 
@@ -89,8 +89,8 @@ const KINDS: [Kind; 9] = [
     Kind {
         leaves_debt: true,
         matches: |job, saga| saga == Some(DeadSaga::Owing) && is_refused(job),
-        singular: "dead workflow was stopped by `strict_steps`, and still owes compensations",
-        plural: "dead workflows were stopped by `strict_steps`, and still owe compensations",
+        singular: "dead workflow was stopped by a changed handler, and still owes compensations",
+        plural: "dead workflows were stopped by a changed handler, and still owe compensations",
         ..REFUSED
     },
     Kind {

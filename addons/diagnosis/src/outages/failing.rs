@@ -4,7 +4,7 @@ use alkstore::engine::{EXPIRED, MAX_ATTEMPTS_EXCEEDED};
 use alkstore::{BoxedStore, Job, JobError, JobState, Step, StepKind};
 use serde::{Deserialize, Serialize};
 
-use super::GroupId;
+use super::{GroupId, refused_since};
 
 /// Why a live job is backing off.
 #[derive(Debug, Clone, Serialize)]
@@ -42,6 +42,15 @@ impl Failing {
 
     fn of_attempt(job: &Job) -> Option<Self> {
         let error = job.last_error.as_deref()?;
+        // A refusal uses no attempt, and only the first is recorded.
+        if let Some(since) = refused_since(job) {
+            return Some(Self {
+                step: None,
+                tries: job.attempts,
+                error: error.to_owned(),
+                since,
+            });
+        }
         // A snooze keeps the last error, but was claimed after that error was recorded.
         let is_snoozed = (job.errors.last()).is_some_and(|last| job.claimed_at > Some(last.at));
         if job.attempts == 0 || is_snoozed {

@@ -105,7 +105,7 @@ async fn failure(question: &Question<'_>) -> Result<Cause> {
         let text = format!(
             "The workflow died {age} ago, because its handler didn't replay exactly the stored steps.{error}"
         );
-        let advice = "Deploy a handler that matches them, guarding the change with `will_replay`, and then requeue the workflow. \
+        let advice = "Deploy a handler that matches them, guarding the change with `is_new` or `will_replay`, and then requeue the workflow. \
              If the code hasn't changed, look for steps that depend on hash order, the time or data that a restart replaced, \
              or for a branch that fails outside its steps. \
              Don't send the workflow again, which would repeat its effects.";

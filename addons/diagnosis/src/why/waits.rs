@@ -123,9 +123,10 @@ fn delay(question: &Question<'_>, wait: Option<&Step>) -> Cause {
         advice = if job.expires_at.is_some_and(|expiry| expiry <= job.run_at) {
             "The job expires before that retry. Fix the cause, and run it now."
         } else if outages::is_refused_change(&failing.error) {
-            "The handler no longer matches the stored steps. Deploy one that does, guarding the change with `will_replay`, \
-             and then run the workflow now. If the code hasn't changed, look for steps that depend on hash order, the time \
-             or data that a restart replaced. Don't send the workflow again, which would repeat its effects."
+            "The handler no longer matches the stored steps. Deploy one that does, guarding the change with `is_new` or \
+             `will_replay`. The workflow then carries on by itself, or you can run it now. If the code hasn't changed, look for \
+             steps that depend on hash order, the time or other data that was read outside a step. Don't send the workflow \
+             again, which would repeat its effects."
         } else {
             "Fix the cause. Then wait for the retry, or run it now."
         };
@@ -139,13 +140,18 @@ fn delay(question: &Question<'_>, wait: Option<&Step>) -> Cause {
                 .unwrap_or(job.run_at)
                 .max(job.run_at),
         );
-        let text = format!(
-            "{subject} has been failing for {}, and is backing off for another {left} after try \
-             {}. Last error: {}.",
-            question.since(failing.since),
-            failing.tries,
-            question.data(&failing.error)
-        );
+        let (age, error) = (question.since(failing.since), question.data(&failing.error));
+        let text = if wait.is_none() && outages::refused_since(job).is_some() {
+            format!(
+                "The workflow has been waiting for a deploy for {age}, and is tried again in {left}. Error: {error}."
+            )
+        } else {
+            format!(
+                "{subject} has been failing for {age}, and is backing off for another {left} after try \
+                 {}. Last error: {error}.",
+                failing.tries
+            )
+        };
         Cause::new(
             Reason::Backoff,
             text + &stored_failure::suspicion(question).unwrap_or_default(),

@@ -28,7 +28,7 @@ pub(in crate::steps) async fn a_refusal_uses_no_attempt_and_is_reported_once<H: 
         runs
     })
     .await;
-    let lines = logs.lines(Level::WARN, "a workflow waits for a deploy");
+    let lines = logs.lines(Level::ERROR, "a workflow waits for a deploy");
     assert_eq!(lines.len(), 1, "{lines:?}");
     let job = runs.job(id).await;
     assert_eq!((job.attempts, job.errors.len()), (0, 1));

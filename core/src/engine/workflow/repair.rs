@@ -33,8 +33,8 @@ impl JobError {
     pub const LEASE_EXPIRED: &str = "the lease expired";
     /// Part of the message for a handler that returned `Ok` while its workflow owed compensations.
     pub const REFUSED_SUCCESS: &str = "so it can only succeed after `point_of_no_return`";
-    /// The start of the message for a handler that [`strict_steps`](crate::worker::Slots::strict_steps) has stopped.
-    pub const REFUSED_CHANGE: &str = "`strict_steps` stopped the workflow";
+    /// The start of the message for a handler that doesn't match its workflow's stored steps.
+    pub const REFUSED_CHANGE: &str = "the handler doesn't match the stored steps";
 }
 
 /// The result of [`Queue::run_now`](crate::Queue::run_now). Only `Ready` means that the job changed.

@@ -18,10 +18,23 @@ fn own_part(error: &str) -> &str {
     error.split(CALL_ERROR).next().unwrap_or(error)
 }
 
-/// Returns whether `strict_steps` has stopped this workflow itself, rather than one of its children.
+/// What releases up to 0.1.9 stored in place of [`JobError::REFUSED_CHANGE`].
+const FORMER_REFUSAL: &str = "`strict_steps` stopped the workflow";
+
+/// Returns whether this workflow's own handler was refused, rather than a child's.
 #[must_use]
 pub fn is_refused_change(error: &str) -> bool {
-    own_part(error).contains(JobError::REFUSED_CHANGE)
+    [JobError::REFUSED_CHANGE, FORMER_REFUSAL]
+        .iter()
+        .any(|refusal| own_part(error).contains(refusal))
+}
+
+/// Returns the unix second at which the workflow's handler was first refused, unless a step has completed or
+/// failed since then.
+#[must_use]
+pub fn refused_since(job: &Job) -> Option<i64> {
+    let is_refused = (job.last_error.as_deref()?).starts_with(JobError::REFUSED_CHANGE);
+    is_refused.then(|| job.errors.last().map_or(job.created_at, |last| last.at))
 }
 
 /// Returns the step to name as the cause of the job's error. A restart begins at `first`, but the

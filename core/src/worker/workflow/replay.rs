@@ -3,6 +3,7 @@
 mod branches;
 mod cancellation;
 mod halt;
+mod refusal;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
@@ -52,6 +53,10 @@ struct State {
     sequences: Sequences,
     branches: branches::Branches,
     unreplayed: Unreplayed,
+    /// The first answer of `is_new` for each name. It would otherwise change as steps are replayed.
+    guards: BTreeMap<String, bool>,
+    /// When the latest stored wait began.
+    suspended_at: Option<i64>,
     /// Whether the first unfinished step has handed out a checkpoint, which may commit at any time.
     has_open_checkpoint: bool,
     last_number: i64,
@@ -63,8 +68,8 @@ struct State {
     has_reported_success: bool,
     /// Whether a stored step has failed or timed out, or one of its children has.
     has_failed_step: bool,
-    /// The name of a wait that is stored as cancelled, until the replay reaches it.
-    cancelled_wait: Option<String>,
+    /// Whether a wait is stored as cancelled.
+    has_cancelled_wait: bool,
     /// The error that the cancelled wait has returned in this attempt.
     returned_cancellation: Option<Failure>,
     /// Assumes that a compensation or the start of a pivot was stored, unless it is known not to be.
@@ -180,13 +185,26 @@ impl ReplayState {
         state.sequences.check_handler_is_free(None)
     }
 
-    /// Returns the first stored step that unchanged code would have replayed by now. Each is only returned once.
-    pub(super) fn take_skipped(&self, novelty: Novelty) -> Option<String> {
-        let unreplayed = &mut locked(&self.state).unreplayed;
-        let (number, name) = unreplayed.skipped_by(novelty)?;
-        let name = name.to_owned();
-        unreplayed.remove(number);
-        Some(name)
+    /// Returns the first stored step that unchanged code would have replayed by now.
+    pub(super) fn skipped(&self, novelty: Novelty) -> Option<String> {
+        let unreplayed = &locked(&self.state).unreplayed;
+        Some(unreplayed.skipped_by(novelty)?.1.to_owned())
+    }
+
+    pub(super) fn is_new(&self, name: &str) -> Result<bool, Failure> {
+        let state = &mut *locked(&self.state);
+        if let Some(answer) = state.guards.get(name) {
+            return Ok(*answer);
+        }
+        if state.sequences.is_in_all() {
+            // What is left to replay depends on the other branches' timing.
+            let reason = "a branch of `all` can't be the first to ask `is_new`; ask before `all`";
+            return Err(failure(name, &reason));
+        }
+        // Compensations don't count, because a restart keeps those that followed the steps it forgets.
+        let answer = state.names.contains_key(name) || !state.unreplayed.has_steps();
+        state.guards.insert(name.to_owned(), answer);
+        Ok(answer)
     }
 
     pub(super) fn will_replay(&self, name: &str) -> bool {
@@ -225,11 +243,10 @@ impl ReplayState {
         state.phase = Phase::of(state.phase.state(), pivot.is_some());
         for mut step in steps {
             state.last_number = step.number;
+            state.suspended_at = state.suspended_at.max(step.suspended_at);
             state.bytes += step.page_bytes();
             state.has_failed_step |= step.ended_at.is_some() && step.was_unsuccessful();
-            if step.kind == StepKind::Cancelled {
-                state.cancelled_wait = Some(step.name.clone());
-            }
+            state.has_cancelled_wait |= step.kind == StepKind::Cancelled;
             let (number, name, kind) = (step.number, std::mem::take(&mut step.name), step.kind);
             state.name(&name, called_as(&step)).stored.push_back(step);
             state.unreplayed.add(number, name, kind);
@@ -338,9 +355,20 @@ impl<'s> StepGuard<'s> {
             [known.kind, self.kind] == [StepKind::Signal; 2] && known.stored.is_empty()
         });
         is_new.then_some(match self.kind {
-            StepKind::Compensation => Novelty::Compensation,
+            // A handler that has asked `is_new` hasn't renamed a stored compensation by mistake.
+            StepKind::Compensation if state.guards.get(self.name) != Some(&true) => {
+                Novelty::Compensation
+            }
             _ => state.sequences.novelty_of_step(),
         })
+    }
+
+    /// Returns the kind of the stored step that this call would replay, if the call has another.
+    pub(super) fn former_kind(&self) -> Option<StepKind> {
+        let state = locked(&self.replay.state);
+        let known = state.names.get(self.name)?;
+        (!known.is_used && !known.stored.is_empty() && known.kind != self.kind)
+            .then_some(known.kind)
     }
 
     /// Looks the step up by its name.
@@ -425,10 +453,7 @@ impl<'s> StepGuard<'s> {
                 self.is_unnumbered = true;
             }
         }
-        match state.check_cancellation_reached() {
-            Ok(()) => Ok(Lookup::Open(self)),
-            Err(reason) => refuse(&reason),
-        }
+        Ok(Lookup::Open(self))
     }
 
     /// Returns whether an earlier call has stored the step as unfinished.

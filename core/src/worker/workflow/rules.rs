@@ -259,6 +259,15 @@ impl Sequences {
         Ok(self.all_count)
     }
 
+    pub(super) fn is_in_all(&self) -> bool {
+        self.all.is_some()
+    }
+
+    /// Returns whether the branches only replay, to find a renamed step.
+    pub(super) fn is_checking(&self) -> bool {
+        self.all.as_ref().is_some_and(|all| all.is_checking)
+    }
+
     /// Returns whether a halt must still wait for a branch's step. Dropping its body could let a call take
     /// effect after its compensation.
     pub(super) fn has_running_branch(&self) -> bool {

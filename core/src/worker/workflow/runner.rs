@@ -30,7 +30,6 @@ use crate::faults::FaultInjector;
 use crate::lock::dropped::locks_dropped_by;
 use crate::outlined::outlined;
 use crate::store::Store;
-use crate::worker::jobs::SourceOptions;
 use crate::worker::jobs::claimed::{ClaimedJob, Verdict};
 use crate::worker::jobs::executor::attempt::{renew_limit, with_limit_paused};
 use crate::worker::jobs::executor::plain::Caller;
@@ -45,7 +44,6 @@ pub(crate) struct WorkflowRunner<E: Engine> {
     replay: ReplayState,
     /// Checks that the handler could decode a continuation's payload.
     decode: Decode,
-    is_strict: bool,
     /// Whether `all` makes sure that no stored step was renamed, before a branch starts a new one.
     checks_branches: bool,
     /// Runs the handler again after that check, which has dropped its branches.
@@ -54,13 +52,8 @@ pub(crate) struct WorkflowRunner<E: Engine> {
 }
 
 impl<E: Engine> Caller<E> for WorkflowRunner<E> {
-    fn new(
-        tracker: &Arc<Tracker<E>>,
-        job: &Arc<ClaimedJob>,
-        handler: &JobHandler<E>,
-        options: &SourceOptions,
-    ) -> Self {
-        Self::start(tracker, job, handler.decode, options.has_strict_steps)
+    fn new(tracker: &Arc<Tracker<E>>, job: &Arc<ClaimedJob>, handler: &JobHandler<E>) -> Self {
+        Self::start(tracker, job, handler.decode)
     }
 
     async fn call(self: Arc<Self>, handler: Arc<JobHandler<E>>) -> AttemptResult {
@@ -74,19 +67,13 @@ impl<E: Engine> Caller<E> for WorkflowRunner<E> {
 }
 
 impl<E: Engine> WorkflowRunner<E> {
-    fn start(
-        tracker: &Arc<Tracker<E>>,
-        claimed: &Arc<ClaimedJob>,
-        decode: Decode,
-        is_strict: bool,
-    ) -> Self {
+    fn start(tracker: &Arc<Tracker<E>>, claimed: &Arc<ClaimedJob>, decode: Decode) -> Self {
         Self {
             tracker: Arc::clone(tracker),
             claimed: Arc::clone(claimed),
             replay: ReplayState::new(claimed.job.phase()),
             decode,
-            is_strict,
-            checks_branches: is_strict,
+            checks_branches: true,
             successor: OnceLock::new(),
             write_lock: Mutex::default(),
         }
@@ -131,7 +118,7 @@ impl<E: Engine> WorkflowRunner<E> {
             renew_limit(&self.tracker, &self.claimed);
             let successor = Self {
                 checks_branches: false,
-                ..Self::start(&self.tracker, &self.claimed, self.decode, self.is_strict)
+                ..Self::start(&self.tracker, &self.claimed, self.decode)
             };
             runner = self.successor.get_or_init(|| Arc::new(successor));
         }
@@ -144,7 +131,7 @@ impl<E: Engine> WorkflowRunner<E> {
         let mut result = self.replay.run(handler.as_mut()).await;
         if matches!(result, Ok(Outcome::Done))
             && self.may_have_history()
-            && outlined(self.check_ending()).await.is_err()
+            && self.check_ending().is_err()
         {
             result = self.replay.attempt_result(None);
         }

@@ -86,14 +86,7 @@ async fn a_refused_workflow_is_repaired_with_a_guard(
     #[values(false, true)] is_saga: bool,
 ) -> Result<()> {
     let service = Service::open(Target::sqlite()).await?;
-    let orders = service.queue(
-        "orders",
-        if is_dead {
-            one_attempt()
-        } else {
-            long_retries()
-        },
-    )?;
+    let orders = service.queue("orders", one_attempt())?;
     let refunds = service.queue("refunds", one_attempt())?;
     let deploy = |name: &'static str, has_guard: bool| {
         let (worker, refunds) = (service.worker(), refunds.clone());
@@ -110,7 +103,9 @@ async fn a_refused_workflow_is_repaired_with_a_guard(
                 .await
         })
     };
-    let id = orders.job(&1).send().await?;
+    // Only its expiry can kill a refused workflow.
+    let lifetime = if is_dead { 10 * MINUTE } else { DAY };
+    let id = orders.job(&1).expires(lifetime).send().await?;
     assert_eq!(
         service.effects(&deploy("charge", false)).await?,
         ["charge 1"]
@@ -118,6 +113,7 @@ async fn a_refused_workflow_is_repaired_with_a_guard(
     deploy("pay", false)
         .drain_for(&service.clock, 20 * MINUTE)
         .await?;
+    orders.sweep_expired().await?;
     for advice in [
         service.why(id).await,
         service.findings_about(id).await,
@@ -159,14 +155,10 @@ async fn only_the_refused_child_is_said_to_have_changed() -> Result<()> {
     };
     let id = orders.job(&1).send().await?;
     deploy("book").drain_now().await?;
-    assert_eq!(
-        deploy("book v2")
-            .drain_for(&service.clock, HOUR)
-            .await?
-            .dead,
-        2
-    );
-    assert_omits(&service.why(id).await, "exactly the stored steps");
+    let drained = deploy("book v2").drain_for(&service.clock, HOUR).await?;
+    assert_eq!((drained.dead, drained.retried), (0, 1));
+    assert_omits(&service.why(id).await, "waiting for a deploy");
+    assert_says(&service.why(id + 1).await, "waiting for a deploy for 59m");
     Ok(())
 }
 

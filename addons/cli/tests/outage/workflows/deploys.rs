@@ -1,8 +1,8 @@
-//! Takes a random saga through the guide's three releases for inserting, removing or renaming a step.
+//! Inserts, removes or renames a step of a random saga with the guide's guard, and later deletes the guard.
 //!
 //! Releases overlap and are reverted. Orders keep arriving and calls fail, so each deploy meets
-//! workflows that are new, waiting, retrying, dead or just repaired. No attempt may be refused, no
-//! effect may repeat, and every order must ship.
+//! workflows that are new, waiting, retrying, dead or just repaired. Only the original code may be
+//! refused, no effect may repeat, and every order must ship.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use alkstore::engine::locked;
 use alkstore::testing::Clock;
 use alkstore::worker::{Attempt, StepRetry};
-use alkstore::{BoxedStore, DAY, HOUR, JobState, MINUTE, QueueOpts, SignalName};
+use alkstore::{BoxedStore, DAY, HOUR, JobError, JobState, MINUTE, QueueOpts, SignalName};
 use fastrand::Rng;
 
 use super::{Jobs, repair};
@@ -40,7 +40,7 @@ enum Change {
     Insert,
     Remove,
     Rename,
-    /// The negative control: release 2 removes a step by emptying its body.
+    /// The negative control: release 1 removes a step by emptying its body.
     EmptyBody,
 }
 
@@ -77,7 +77,7 @@ struct Provider {
 #[derive(Clone)]
 struct Fleet {
     plan: Plan,
-    /// Each attempt runs on one of these. Release 0 is the original code.
+    /// Each attempt runs on one of these. Release 0 is the original code, 1 has the guard, and 2 no longer has it.
     releases: [u8; 2],
     has_faults: bool,
     seed: u64,
@@ -154,22 +154,25 @@ async fn will_replay_any(run: &Attempt<Fleet>, names: &[String]) -> Result<bool>
 async fn guard(run: &Attempt<Fleet>, release: u8) -> Result<Option<&'static str>> {
     let plan = run.state.plan;
     let (name, own) = (NAMES[plan.target], plan.original_steps(plan.target));
-    let (first, second) = match plan.change {
-        Change::Rename => (plan.steps(plan.target, NEW_NAME), own),
-        _ => (own, plan.original_steps(plan.target + 1)),
-    };
-    let is_on = (release >= 2) == matches!(plan.change, Change::Insert | Change::Rename);
-    let is_taken = match (plan.change, release) {
-        (Change::EmptyBody, 2) => {
-            run.step(name, async || Ok(serde_json::Value::Null)).await?;
-            false
+    let is_inserted = plan.change == Change::Insert;
+    Ok(match (plan.change, release) {
+        (_, 0) => (!is_inserted).then_some(name),
+        (Change::Insert, _) => {
+            // `all` doesn't always store the same step first, so an empty one precedes it.
+            let has_branches = plan.stages[plan.target] == Stage::Branches;
+            let is_new = release == 2 || run.is_new(name).await?;
+            if is_new && has_branches {
+                run.step(name, async || Ok(())).await?;
+            }
+            is_new.then_some(name)
         }
-        (Change::EmptyBody, _) | (_, 0 | 3) => is_on,
-        _ => will_replay_any(run, &first).await? || is_on && !will_replay_any(run, &second).await?,
-    };
-    Ok(match plan.change {
-        Change::Rename => Some(if is_taken { NEW_NAME } else { name }),
-        _ => is_taken.then_some(name),
+        (Change::EmptyBody, 1) => {
+            run.step(name, async || Ok(serde_json::Value::Null)).await?;
+            None
+        }
+        (_, 1) if will_replay_any(run, &own).await? => Some(name),
+        (Change::Rename, _) => Some(NEW_NAME),
+        _ => None,
     })
 }
 
@@ -228,7 +231,9 @@ impl Rollout<'_> {
         let slots = self.orders.slots(4).run_limit(MINUTE);
         let worker = self.store.worker("shop", fleet).handle(slots, checkout);
         for failure in worker.drain_now().await?.failures {
-            if !failure.error.contains(LOST_RESPONSE) {
+            let is_outdated =
+                releases.contains(&0) && failure.error.contains(JobError::REFUSED_CHANGE);
+            if !(is_outdated || failure.error.contains(LOST_RESPONSE)) {
                 self.problems
                     .push(format!("releases {releases:?}: {failure:?}"));
             }
@@ -277,7 +282,7 @@ impl Rollout<'_> {
             if !is_found {
                 return Ok(true);
             }
-            self.tick([release; 2], release < 3).await?;
+            self.tick([release; 2], release < 2).await?;
         }
         Ok(false)
     }
@@ -285,7 +290,6 @@ impl Rollout<'_> {
     async fn run(&mut self) -> Result {
         let plan = self.fleet.plan;
         self.deploy(1).await?;
-        self.deploy(2).await?;
         let is_old = |stored: &[String]| {
             let has = |index| {
                 plan.original_steps(index)
@@ -297,12 +301,12 @@ impl Rollout<'_> {
                 _ => has(plan.target),
             }
         };
-        if !self.wait_for_none(2, is_old).await? {
-            self.problems.push("release 3 never becomes safe".into());
+        if !self.wait_for_none(1, is_old).await? {
+            self.problems.push("the guard can never be deleted".into());
             return Ok(());
         }
-        self.deploy(3).await?;
-        if !self.wait_for_none(3, |_| true).await? {
+        self.deploy(2).await?;
+        if !self.wait_for_none(2, |_| true).await? {
             self.problems.push("a workflow is stranded".into());
         }
         let mut provider = locked(&self.fleet.provider);

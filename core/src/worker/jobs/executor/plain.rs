@@ -5,7 +5,6 @@ use std::sync::Arc;
 use super::{attempt, gate};
 use crate::engine::Engine;
 use crate::worker::handler::AttemptResult;
-use crate::worker::jobs::SourceOptions;
 use crate::worker::jobs::claimed::{ClaimedJob, Verdict};
 use crate::worker::jobs::tracker::Tracker;
 use crate::worker::untyped::JobHandler;
@@ -15,12 +14,7 @@ use crate::worker::untyped::JobHandler;
 /// Any handler may call workflow steps, so the only implementation is `workflow::WorkflowRunner`. The
 /// comments below describe what it does for a handler that calls none.
 pub(crate) trait Caller<E: Engine>: Send + Sync + 'static {
-    fn new(
-        tracker: &Arc<Tracker<E>>,
-        job: &Arc<ClaimedJob>,
-        handler: &JobHandler<E>,
-        options: &SourceOptions,
-    ) -> Self;
+    fn new(tracker: &Arc<Tracker<E>>, job: &Arc<ClaimedJob>, handler: &JobHandler<E>) -> Self;
 
     /// Decodes the payload, and calls the handler with the job's [context](ClaimedJob::context).
     fn call(
@@ -36,12 +30,11 @@ pub(super) async fn execute<E: Engine, C: Caller<E>>(
     tracker: &Arc<Tracker<E>>,
     job: &Arc<ClaimedJob>,
     handler: Arc<JobHandler<E>>,
-    options: SourceOptions,
 ) {
     if !gate::pass(tracker, job).await {
         return;
     }
-    let caller = Arc::new(C::new(tracker, job, &handler, &options));
+    let caller = Arc::new(C::new(tracker, job, &handler));
     // Boxed, because each layer around this future would hold another copy of it.
     let call = Box::pin(Arc::clone(&caller).call(handler));
     let result = attempt::run(tracker, job, call).await;

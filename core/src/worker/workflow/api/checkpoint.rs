@@ -12,7 +12,7 @@ use crate::command::{Command, StepAddress, as_text};
 use crate::error::Result;
 use crate::payload;
 use crate::queue::workflow::history::VALUE_LIMIT;
-use crate::worker::workflow::{Call, Lookup, decode, failure};
+use crate::worker::workflow::{Call, Lookup, decode, failure, replayed};
 use crate::worker::{Attempt, Failure};
 
 /// Creates the command that stores a step with a value of type `T`. See [`Attempt::step_sql`].
@@ -114,7 +114,7 @@ impl<S> Attempt<S> {
         let step = async {
             let runner = self.steps.runner(name)?;
             let running = match runner.find(name, Call::SqlStep).await? {
-                Lookup::Completed(value) => return Ok(decode(name, value.as_deref())?),
+                Lookup::Completed(value) => return replayed(&*runner, name, value),
                 Lookup::Failed(failure) => return Err(failure.into()),
                 Lookup::Open(running) => running,
             };

@@ -10,7 +10,7 @@ use crate::queue::builder::JobBuilder;
 use crate::queue::request::Sent;
 use crate::saga::compensation::Compensation;
 use crate::store::StoreId;
-use crate::worker::workflow::{Call, Lookup, decode, encode, failure};
+use crate::worker::workflow::{Call, Lookup, decode, encode, failure, replayed};
 use crate::worker::{Attempt, Failure};
 
 /// # Sagas
@@ -34,12 +34,11 @@ impl<S> Attempt<S> {
     /// This is a step, so `name` must be distinct, and replays don't store the job again. If a
     /// cancellation request rolls the workflow back at this call, `job` runs too.
     ///
-    /// Pass the same payload on every replay, or [`strict_steps`](crate::worker::Slots::strict_steps) stops the
-    /// workflow. Use a `BTreeSet` instead of a `HashSet`, and take a time or UUID from a step. If the payload has
+    /// Pass the same payload on every replay, or the worker [refuses](Attempt::is_new) the
+    /// handler. Use a `BTreeSet` instead of a `HashSet`, and take a time or UUID from a step. If the payload has
     /// changed but the stored job is still right, skip this call when [`will_replay`](Attempt::will_replay) finds it.
     ///
-    /// A deploy may add this call before a point of no return that some workflows have begun. They
-    /// skip the call if that step has succeeded, and otherwise store the job.
+    /// To add this call while workflows are running, guard it with [`is_new`](Attempt::is_new).
     ///
     /// # Errors
     ///
@@ -122,7 +121,7 @@ impl<S> Attempt<S> {
         let step = async {
             let runner = self.steps.runner(name)?;
             let mut running = match runner.find(name, Call::Pivot).await? {
-                Lookup::Completed(value) => return Ok(decode(name, value.as_deref())?),
+                Lookup::Completed(value) => return replayed(&*runner, name, value),
                 Lookup::Failed(failure) => return Err(failure.into()),
                 Lookup::Open(running) => running,
             };

@@ -182,10 +182,19 @@ impl AllGuard<'_> {
         self.replay.branches_polled.notify_waiters();
     }
 
-    /// Returns whether the attempt has halted, and no step is left to wait for.
+    /// Returns whether the attempt has halted or the check for renames has passed, and no step is left to wait for.
+    /// Any other branch may be waiting for one that was dropped.
     pub(crate) fn is_drained(&self) -> bool {
         let state = locked(&self.replay.state);
-        state.halt.is_some() && !state.sequences.has_running_branch()
+        let has_passed = state.sequences.is_checking() && !state.unreplayed.has_steps();
+        (state.halt.is_some() || has_passed) && !state.sequences.has_running_branch()
+    }
+
+    /// Returns how many steps are left to replay, if the check for renames is waiting for code outside the steps.
+    pub(crate) fn awaited_steps(&self) -> Option<usize> {
+        let state = locked(&self.replay.state);
+        (state.sequences.is_checking() && !state.sequences.has_running_branch())
+            .then(|| state.unreplayed.count())
     }
 
     pub(in crate::worker::workflow) fn end(self) -> AllEnding {

@@ -1,11 +1,7 @@
 //! Replaying a cancellation, possibly with a newer version of the handler.
 //!
-//! The clean-up is whatever code follows the cancelled wait, so a deploy that changes the waits can
-//! bypass it. If the handler no longer reaches a wait that is stored as cancelled, we fail the
-//! attempt, and the workflow can be requeued once the code is fixed.
-//!
-//! If a newly added wait is cancelled before the steps that need undoing, we only log a warning.
-//! That looks exactly like a deploy that removed those steps, where the clean-up must still run.
+//! The clean-up is whatever code follows the cancelled wait. A deploy that moves a stored wait before
+//! other stored steps can bypass it without starting anything new, so the worker logs what was skipped.
 
 use super::{ReplayState, State, failure};
 use crate::engine::{StepKind, locked};
@@ -23,7 +19,7 @@ impl ReplayState {
     /// Returns whether a request would end a wait now.
     pub(crate) fn hears_requests(&self) -> bool {
         let state = locked(&self.state);
-        let was_cancelled = state.cancelled_wait.is_some() || state.returned_cancellation.is_some();
+        let was_cancelled = state.has_cancelled_wait || state.returned_cancellation.is_some();
         state.phase.hears_requests() && !was_cancelled
     }
 
@@ -53,19 +49,7 @@ impl ReplayState {
 
 impl State {
     pub(super) fn cancel(&mut self, name: &str) -> Failure {
-        self.cancelled_wait = None;
         let cancellation = failure(name, &"the workflow was cancelled").into_cancelled();
         self.returned_cancellation.insert(cancellation).clone()
-    }
-
-    /// Fails until the handler has reached the wait that is stored as cancelled, if there is one. A
-    /// handler without that wait would carry on as if the workflow had never been cancelled.
-    pub(super) fn check_cancellation_reached(&self) -> Result<(), String> {
-        match &self.cancelled_wait {
-            Some(wait) => Err(format!(
-                "the workflow was cancelled at {wait:?}, so the handler must reach that wait before it does anything new"
-            )),
-            None => Ok(()),
-        }
     }
 }

@@ -19,6 +19,7 @@ use crate::saga::rules::{Ending, OnEnding};
 use crate::worker::jobs::claimed::Continuation;
 use crate::worker::jobs::claimed::Verdict;
 use crate::worker::jobs::executor::transaction::NOT_RUN;
+use crate::worker::jobs::refusal::Refusal;
 use crate::worker::{AttemptResult, Failure, Outcome};
 
 /// Why a step ended the attempt.
@@ -33,6 +34,8 @@ pub(crate) enum Halt {
     Shutdown,
     /// `all` has dropped its branches to look for a renamed step. It found none, so the handler is called again.
     Checked,
+    /// The handler doesn't match the stored steps.
+    Refuse(Failure),
     Continue(Arc<Continuation>),
     RollBack(Cause),
     End(AttemptResult),
@@ -97,6 +100,7 @@ impl ReplayState {
                 Err(Failure::from("the workflow was cancelled").into_cancelled())
             }
             Some(Halt::RollBack(Cause::Failed(error))) => Err(Failure::permanent(error)),
+            Some(Halt::Refuse(failure)) => Err(failure),
             Some(Halt::End(result)) => result,
             None => {
                 let result = result.ok_or("the attempt was halted")?;
@@ -117,11 +121,18 @@ impl ReplayState {
     }
 
     /// Decides what to write for an attempt. The `around` wrapper sees a suspension, continuation
-    /// or shutdown as a snooze, and overrides it by returning anything else. It can't override a rollback.
+    /// or shutdown as a snooze, and overrides it by returning anything else. It can't override a rollback
+    /// or a refusal.
     pub(crate) fn verdict(&self, result: AttemptResult) -> Verdict {
         let state = &mut *locked(&self.state);
         match (&state.halt, &result) {
             (Some(Halt::RollBack(cause)), _) => return Verdict::RolledBack(cause.clone()),
+            (Some(Halt::Refuse(cause)), _) => {
+                return Verdict::Refused(Refusal {
+                    cause: cause.clone(),
+                    suspended_at: state.suspended_at,
+                });
+            }
             (Some(Halt::Suspend { step, .. }), Ok(Outcome::Snooze(_))) => {
                 return Verdict::Suspended { step: *step };
             }
@@ -151,7 +162,7 @@ impl State {
         if self.phase.on_ending(Ending::Success) != OnEnding::Accept {
             return Err(STILL_OWES.to_owned());
         }
-        self.check_cancellation_reached()
+        Ok(())
     }
 
     fn verdict_for_failure(&mut self, failure: Failure) -> Verdict {

@@ -25,7 +25,7 @@ impl Sequences {
         }
     }
 
-    /// Returns whether a strict handler's branch must be dropped at a step without a result.
+    /// Returns whether a branch must be dropped at a step without a result.
     ///
     /// A new step may be a renamed one, which only shows once all branches have replayed. The
     /// branch can't wait for that, because its siblings may need its place or its mutex.

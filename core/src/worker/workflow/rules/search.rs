@@ -92,7 +92,7 @@ fn search() {
         "a saga's restart",
         "a success",
         "a throttled branch kept its place",
-        "strict_steps refused a rename",
+        "a rename was refused",
         "the clean-up ran",
         "the workflow was deleted",
     ];

@@ -42,6 +42,11 @@ impl Unreplayed {
         self.waits_and_pivot.remove(&number);
     }
 
+    /// Returns how many steps are left that a branch could run.
+    pub(crate) fn count(&self) -> usize {
+        self.steps.len()
+    }
+
     /// Returns whether anything but compensations is left.
     pub(crate) fn has_steps(&self) -> bool {
         self.skipped_by(Novelty::Other).is_some()

@@ -55,6 +55,8 @@ pub(crate) trait Runner: Any + Send + Sync {
 
     fn will_replay<'s>(&'s self, name: &'s str) -> StepFuture<'s, bool>;
 
+    fn is_new<'s>(&'s self, name: &'s str) -> StepFuture<'s, bool>;
+
     /// Runs up to `limit` branches at a time.
     fn all<'s>(&'s self, limit: usize, branches: Vec<Branch<'s>>) -> StepFuture<'s, ()>;
 
@@ -72,7 +74,7 @@ pub(crate) trait Runner: Any + Send + Sync {
 
     fn add_compensation<'s>(&'s self, step: StepGuard<'s>, value: &'s [u8]) -> StepFuture<'s, ()>;
 
-    /// Halts if the worker is strict, and the handler's compensation differs from the stored one.
+    /// Halts if the handler's compensation differs from the stored one.
     fn replay_compensation(
         &self,
         name: &str,
@@ -165,6 +167,13 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
         Box::pin(async move {
             self.load_steps().await?;
             Ok(self.replay.will_replay(name))
+        })
+    }
+
+    fn is_new<'s>(&'s self, name: &'s str) -> StepFuture<'s, bool> {
+        Box::pin(async move {
+            self.load_steps().await?;
+            Ok(self.replay.is_new(name)?)
         })
     }
 
@@ -278,7 +287,7 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
             let next = continuation::next(&self.claimed.job, payload)?;
             self.load_steps().await?;
             self.replay.check_can_continue()?;
-            self.check_ending().await?;
+            self.check_ending()?;
             if let Some(id) = self.live_fan_in().await? {
                 return Err(
                     format!("fan-in {id} still has live children; cancel them first").into(),

@@ -1,23 +1,33 @@
-//! Refusing or reporting a handler that has changed. See [`rules::strict`](crate::worker::workflow::rules::strict).
+//! Refusing a handler that has changed. See [`rules::strict`](crate::worker::workflow::rules::strict).
 
 use super::WorkflowRunner;
-use crate::engine::{Engine, JobError};
+use crate::engine::Engine;
 use crate::error::truncated;
 use crate::payload;
 use crate::saga::compensation::Compensation;
 use crate::saga::rules::{OnCompensation, Phase};
 use crate::worker::Failure;
-use crate::worker::setup::warn_of_changed_handler;
 use crate::worker::workflow::replay::{StepError, StepGuard};
 use crate::worker::workflow::rules::strict::Novelty;
 
 /// Leaves room for the advice in the job's error history.
 const MAX_QUOTED_BYTES: usize = 120;
 
+const GUARD: &str =
+    "guard a new step with `is_new`, and a removed or renamed one with `will_replay`";
+
 impl<E: Engine> WorkflowRunner<E> {
     /// Checks a step before it is looked up.
     pub(super) fn check_step(&self, step: &StepGuard<'_>) -> Result<(), StepError> {
-        let Some(novelty) = self.may_have_history().then(|| step.novelty()).flatten() else {
+        if !self.may_have_history() {
+            return Ok(());
+        }
+        if let Some(former) = step.former_kind() {
+            let problem = format!("{:?} is stored as a {former}", step.name);
+            let remedy = "give the new call another name, and guard the old one with `will_replay`";
+            return Err(self.replay.refuse(&problem, remedy));
+        }
+        let Some(novelty) = step.novelty() else {
             return Ok(());
         };
         if novelty == Novelty::Compensation {
@@ -34,29 +44,31 @@ impl<E: Engine> WorkflowRunner<E> {
     }
 
     /// Checks an `all` whose branches have only replayed. A branch's `error` may be why a stored step is left over.
-    pub(super) fn check_branches(&self, error: Option<&Failure>) -> Result<(), StepError> {
-        let reached = "reached a new step in `all`";
-        let Some(error) = error else {
-            return self.check_nothing_skipped(Novelty::Other, || reached.to_owned());
-        };
-        let Some(skipped) = self.replay.take_skipped(Novelty::Other) else {
+    pub(super) fn check_branches(
+        &self,
+        error: Option<&Failure>,
+        has_stalled: bool,
+    ) -> Result<(), StepError> {
+        let Some(skipped) = self.replay.skipped(Novelty::Other) else {
             return Ok(());
         };
-        let message = format!(
-            "{}: the handler {reached} without replaying the stored step {skipped:?}, and a branch has failed ({}); \
-             fix that failure or guard the handler's change with `will_replay`; then requeue the workflow if it has died",
-            JobError::REFUSED_CHANGE,
-            truncated(error.message(), MAX_QUOTED_BYTES),
-        );
-        let delay = error.min_delay().unwrap_or_default();
-        Err(self.end_with(Failure::retry_after(delay, message)))
+        let mut problem = skipping("reached a new step in `all`", &skipped);
+        let mut remedy = GUARD;
+        if let Some(error) = error {
+            let error = truncated(error.message(), MAX_QUOTED_BYTES);
+            problem += &format!(", and a branch has failed ({error})");
+            remedy = "fix that failure, or guard the change with `is_new` or `will_replay`";
+        } else if has_stalled {
+            problem += ", and a branch is stuck outside its steps";
+            remedy = "branches must not wait for each other, and slow calls belong in steps";
+        }
+        let delay = error.and_then(Failure::min_delay).unwrap_or_default();
+        Err(self.replay.refuse_for(delay, &problem, remedy))
     }
 
-    /// Checks a handler that has returned `Ok`, or wants to continue. It may not have called any step.
-    pub(super) async fn check_ending(&self) -> Result<(), StepError> {
-        if self.is_strict {
-            self.load_steps().await?;
-        }
+    /// Checks a handler that has returned `Ok`, or wants to continue. One that hasn't loaded the steps passes.
+    /// It may be older than they are, and would then repeat its effects after each refusal.
+    pub(super) fn check_ending(&self) -> Result<(), StepError> {
         self.check_nothing_skipped(Novelty::Other, || "finished".to_owned())
     }
 
@@ -80,37 +92,25 @@ impl<E: Engine> WorkflowRunner<E> {
         );
         let remedy = "deploy a handler that passes the stored job or, if the stored job is still right, one that skips \
             the call when `will_replay` finds it";
-        self.on_change(name, &problem, remedy)
+        Err(self.replay.refuse(&problem, remedy))
     }
 
     pub(super) fn may_have_history(&self) -> bool {
         self.claimed.job.run_id.is_some()
     }
 
-    pub(super) fn check_nothing_skipped(
+    fn check_nothing_skipped(
         &self,
         novelty: Novelty,
         reached: impl Fn() -> String,
     ) -> Result<(), StepError> {
-        while let Some(skipped) = self.replay.take_skipped(novelty) {
-            let problem = format!(
-                "the handler {} without replaying the stored step {skipped:?}",
-                reached()
-            );
-            let remedy = "deploy a handler that calls the stored step, guarding any change with `will_replay`; if the code \
-                hasn't changed, its steps may depend on hash order or the time";
-            self.on_change(&skipped, &problem, remedy)?;
+        match self.replay.skipped(novelty) {
+            Some(skipped) => Err(self.replay.refuse(&skipping(&reached(), &skipped), GUARD)),
+            None => Ok(()),
         }
-        Ok(())
     }
+}
 
-    /// Halts instead of returning an error, which the handler could turn into a rollback.
-    fn on_change(&self, stored: &str, problem: &str, remedy: &str) -> Result<(), StepError> {
-        if self.is_strict {
-            let error = format!("{}: {problem}; {remedy}", JobError::REFUSED_CHANGE);
-            return Err(self.end_with(error.into()));
-        }
-        warn_of_changed_handler(&self.tracker.shared, &self.claimed.job, stored, problem);
-        Ok(())
-    }
+fn skipping(reached: &str, skipped: &str) -> String {
+    format!("it {reached} without replaying the stored step {skipped:?}")
 }

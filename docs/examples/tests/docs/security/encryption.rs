@@ -101,7 +101,7 @@ async fn find_markers<E: Engine, T: Text>(
             note_child(&child);
             Ok(run.output(&T::new("in-result"))?)
         })
-        // The child's payload is encrypted again on each replay, which `strict_steps` accepts.
+        // The child's payload is encrypted again on each replay, which the worker accepts.
         .handle(parents.slots(1), async move |mut run, job| {
             note(&job);
             note(&run.step("step", async || Ok(T::new("in-step"))).await?);
@@ -206,7 +206,7 @@ async fn add_refund<E: Engine>(
     Ok(())
 }
 
-/// Runs a strict saga that is replayed after its charge. Returns its effects and its errors.
+/// Runs a saga that is replayed after its charge. Returns its effects and its errors.
 async fn run_saga<E: Engine>(
     db: &TestDb<E>,
     how: Refund,
@@ -247,14 +247,12 @@ async fn run_saga<E: Engine>(
 }
 
 #[alkstore_test::test]
-async fn an_encrypted_compensation_kills_a_strict_saga<E: Engine>(
-    db: TestDb<E>,
-) -> Result<(), Failure> {
+async fn an_encrypted_compensation_stops_a_saga<E: Engine>(db: TestDb<E>) -> Result<(), Failure> {
     let (effects, errors) = run_saga(&db, Refund::Encrypted, true).await?;
     assert_eq!(effects, ["charge"]);
     assert!(errors[0].contains("its payload differs"), "{errors:?}");
     let orders = db.store().queue("orders", QueueOpts::default())?;
-    assert_eq!(orders.jobs(JobState::Dead, None, 2).await?.jobs.len(), 1);
+    assert_eq!(orders.jobs(JobState::Pending, None, 2).await?.jobs.len(), 1);
     Ok(())
 }
 

@@ -446,9 +446,9 @@ impl<'w> Attempt<'w> {
     fn check_strict(&mut self, novelty: Novelty) -> Result<(), Halt> {
         match (self.unreplayed.skipped_by(novelty), &self.world.renamed) {
             (None, _) => Ok(()),
-            (Some(_), None) => violation("strict_steps refused unchanged code"),
+            (Some(_), None) => violation("unchanged code was refused"),
             (Some(_), Some(_)) => {
-                self.world.seen.insert("strict_steps refused a rename");
+                self.world.seen.insert("a rename was refused");
                 Err(Halt::Error("the handler has changed"))
             }
         }
