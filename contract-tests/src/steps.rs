@@ -228,7 +228,7 @@ alkstore_macros::cases! {
     #[needs(Runs)] a_rolled_back_saga_takes_no_signal,
     #[needs(Runs)] a_payment_and_a_request_before_the_first_claim_are_refunded,
     #[needs(Runs)] a_new_compensation_is_skipped_once_the_pivot_has_succeeded,
-    #[needs(Runs)] a_new_compensation_is_stored_while_the_pivot_is_in_doubt,
+    #[needs(Runs)] a_new_compensation_is_refused_while_the_pivot_is_in_doubt,
     #[needs(Runs)] a_request_during_the_last_attempt_rolls_back,
     #[needs(Runs)] a_key_finds_the_result_of_a_workflow_that_has_just_ended,
     #[needs(Runs)] deleting_a_live_saga_rolls_it_back,

@@ -63,11 +63,12 @@ pub(super) async fn all_runs_its_branches_concurrently_and_stores_ordinary_steps
     });
     within(h, runs.done(&concurrent, NOW)).await;
     runs.end_delay(id).await;
-    let sequential = runs.worker(async |run, _, log| {
+    let sequential = runs.worker(async |mut run, _, log| {
         for name in ["quote", "fraud", "credit"] {
             log.add(log.step(&run, name).await?);
         }
-        insert::<H>(&run, "book").await
+        insert::<H>(&run, "book").await?;
+        run.sleep("pause", HOUR).await
     });
     assert_eq!(runs.done(&sequential, NOW).await, 1);
     assert_eq!(runs.log.all(), [r#"(1, Ok(2), "3")"#, "3", "2", "1"]);
@@ -480,10 +481,12 @@ pub(super) async fn branches_cannot_exceed_the_limit_on_steps<H: Harness>(h: &H)
     job.run_id = Some(job.id);
     let mut step = alkstore::Step::default();
     (step.run_id, step.number, step.ended_at) = (job.id, 9_997, Some(0));
+    (step.name, step.value) = ("old".into(), Some("1".into()));
     let records = [job.into(), alkstore::Record::Step(step)];
     let import = (runs.store.engine()).import(alkstore::engine::Scope::AutoCommit, &records);
     import.await.unwrap();
     let worker = runs.worker(async |run, _, log| {
+        log.step(&run, "old").await?;
         let others = ["b", "c", "d"].map(async |name: &str| {
             sleep(MOMENT).await;
             log.slow_step(&run, name).await

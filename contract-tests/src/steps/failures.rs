@@ -100,10 +100,17 @@ pub(super) async fn a_run_has_limits<H: Harness>(h: &H) {
         matches!(error, alkstore::Error::PayloadTooLarge { .. }),
         "{error}"
     );
-    for (payload, numbers) in [(0, 1..=1), (1, 8_999..=10_000), (2, 1..=17)] {
+    fn stored(payload: i64) -> std::ops::RangeInclusive<i64> {
+        match payload {
+            0 => 1..=1,
+            1 => 8_999..=10_000,
+            _ => 1..=17,
+        }
+    }
+    for payload in 0..3 {
         let mut job = runs.job(runs.send(payload).await).await;
         job.run_id = Some(job.id);
-        let steps = numbers.map(|number| {
+        let steps = stored(payload).map(|number| {
             let mut step = Step::default();
             (step.run_id, step.number, step.name) = (job.id, number, number.to_string());
             let value = if payload == 2 { &large } else { "7" };
@@ -115,15 +122,15 @@ pub(super) async fn a_run_has_limits<H: Harness>(h: &H) {
         engine.import(Scope::AutoCommit, &records).await.unwrap();
     }
     let worker = runs.worker(async |run, payload, log| {
+        for name in stored(payload).map(|number| number.to_string()) {
+            let value = run.step(&name, async || Ok(serde_json::Value::Null));
+            assert!(!value.await?.is_null(), "{name} wasn't replayed");
+        }
         let result = match payload {
             0 => run
                 .step("large", async || Ok("x".repeat(1 << 20)))
                 .await
                 .map(drop),
-            1 => {
-                assert_eq!(log.step(&run, "10000").await?, 7);
-                log.step(&run, "more").await.map(drop)
-            }
             _ => log.step(&run, "more").await.map(drop),
         };
         log.add(result.unwrap_err().message());

@@ -157,7 +157,10 @@ pub(super) async fn a_lost_claim_stores_no_step<H: Harness>(h: &H) {
             log.add(format!("{result:?}"));
             Ok(())
         });
-        let other = runs.worker(async |mut run, _, _| run.sleep("other", DAY).await);
+        let other = runs.worker(async |mut run, _, log| {
+            log.step(&run, "first").await?;
+            run.sleep("other", DAY).await
+        });
         assert!(runs.signal(id, "paid", 1).await);
         overtake(h, &runs, (late, other), &resume).await;
         assert_eq!(
@@ -269,39 +272,37 @@ pub(super) async fn a_late_attempt_asks_before_its_next_effect<H: Harness>(h: &H
         tokio::join!(resumed.notified(), sleep(SECOND + SECOND / 10));
         log.step(&run, "charge").await.map(drop)
     });
-    let other = runs.worker(async |run, _, log| log.step(&run, "charge").await.map(drop));
+    let other = runs.worker(async |run, _, log| {
+        log.step(&run, "first").await?;
+        log.step(&run, "charge").await.map(drop)
+    });
     overtake(h, &runs, (late, other), &resume).await;
     assert_eq!(runs.log.all(), ["first", "waits", "charge"]);
 }
 
-/// A new version of a handler adds, removes, renames and reorders steps. What it cannot use fails with the step's name.
+/// A new version of a handler reorders the stored steps and adds others. A name that it can't use fails, and is in the error.
 // Guarantees: RU3
 pub(super) async fn steps_go_by_name<H: Harness>(h: &H) {
     let runs = open(h).await;
     runs.send(1).await;
     let old = runs.worker(async |mut run, _, log| {
-        for name in ["kept", "removed", "old name", "moved", "typed", "no sleep"] {
+        for name in ["kept", "moved"] {
             log.step(&run, name).await?;
         }
         run.sleep("deploy", HOUR).await
     });
     assert_eq!(runs.done(&old, NOW).await, 0);
     let new = runs.worker(async |mut run, _, log| {
-        for name in ["moved", "added", "kept", "new name"] {
+        for name in ["moved", "kept"] {
             assert_eq!(log.step(&run, name).await?, 1);
         }
+        run.sleep("deploy", HOUR).await?;
+        log.step(&run, "added").await?;
         let failures = [
             ("kept", "repeated", log.step(&run, "kept").await.map(drop)),
             ("added", "repeated", log.step(&run, "added").await.map(drop)),
             (" ", "blank", log.step(&run, " ").await.map(drop)),
-            (
-                "typed",
-                "not of the type",
-                run.step("typed", async || Ok(String::new()))
-                    .await
-                    .map(drop),
-            ),
-            ("no sleep", "has a step", run.sleep("no sleep", DAY).await),
+            ("moved", "has a step", run.sleep("moved", DAY).await),
         ];
         for (name, reason, result) in failures {
             let text = result.unwrap_err().to_string();
@@ -317,6 +318,6 @@ pub(super) async fn steps_go_by_name<H: Harness>(h: &H) {
         log.step(&run, "retried").await.map(drop)
     });
     assert_eq!(runs.done(&new, HOUR).await, 1);
-    assert_eq!(runs.log.all()[6..], ["added", "new name", "retried"]);
+    assert_eq!(runs.log.all()[2..], ["added", "retried"]);
     runs.assert_tidy(h).await;
 }

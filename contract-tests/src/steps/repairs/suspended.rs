@@ -154,13 +154,16 @@ pub(in crate::steps) async fn a_workflow_is_listed_only_while_it_is_suspended<H:
     runs.assert_suspended(&[requeued]).await;
 }
 
-/// A deploy can leave an unfinished wait behind. Only the current one counts.
 // Guarantees: RP9
 pub(in crate::steps) async fn a_workflow_is_listed_under_its_latest_wait<H: Harness>(h: &H) {
     let runs = open(h).await;
     let id = runs.send(0).await;
     runs.done(&runs.suspending_worker(), NOW).await;
-    runs.done(&runs.worker(await_payment), DAY).await;
+    let extended = runs.worker(async |mut run, payload, log| {
+        run.sleep("pause", DAY).await?;
+        await_payment(run, payload, log).await
+    });
+    runs.done(&extended, DAY).await;
     runs.assert_suspended(&[id]).await;
     let wait = runs
         .store

@@ -1,7 +1,9 @@
 //! What happens to a workflow whose handler doesn't match its stored steps.
 
 use alkstore::JobError;
+use alkstore::worker::Outcome;
 use tokio::sync::Notify;
+use tokio::time::sleep;
 use tracing::Level;
 
 use super::strict::CHARGED;
@@ -131,7 +133,7 @@ fn chained<E: Engine>(runs: &Runs<E>, dependent: &'static str) -> Worker<E, ()> 
             log.step(&run, dependent).await
         };
         let slow = async {
-            sleep(MOMENT).await;
+            sleep(SECOND / 30).await;
             log.step(&run, "audit").await
         };
         run.all((quote, after_quote, slow)).await.map(drop)

@@ -44,7 +44,7 @@ pub(in crate::steps) async fn a_restart_keeps_the_compensations<H: Harness>(h: &
     runs.play(&[Fail], HOUR).await;
     assert_eq!(plan(id, "charge").await.err(), refusal);
     runs.requeue(id).await;
-    runs.play(&[Pivot("ship"), Do("mail"), FailForGood], NOW)
+    runs.play(&[Do("charge"), Pivot("ship"), Do("mail"), FailForGood], NOW)
         .await;
     assert_eq!(plan(id, "ship").await.err(), refusal);
     assert!(plan(id, "mail").await.is_ok());

@@ -28,7 +28,7 @@ pub(in crate::steps) async fn retention_does_not_refund_what_a_reverted_handler_
 ) {
     let runs = open_with_retention(h).await;
     for repair in ["requeue", "request", "purge"] {
-        let id = runs.start(&[Owe("refund"), Sleep("wait")]).await;
+        let id = runs.start(&[Owe("refund"), Fail]).await;
         assert_eq!(runs.play(REVERTED, DAY + HOUR).await.dead, 1);
         runs.log.take();
         assert_eq!(runs.sweep_later().await, 0);
@@ -43,7 +43,11 @@ pub(in crate::steps) async fn retention_does_not_refund_what_a_reverted_handler_
         } else {
             runs.requeue(id).await;
         }
-        runs.play(&[Owe("refund"), Pivot("ship")], NOW).await;
+        runs.play(
+            &[Owe("refund"), Do("ship in a plain step"), Pivot("ship")],
+            NOW,
+        )
+        .await;
         let expected = if repair == "requeue" {
             "ship"
         } else {

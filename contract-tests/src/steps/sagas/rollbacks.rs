@@ -180,12 +180,11 @@ pub(in crate::steps) async fn only_its_own_refusal_rolls_back_a_pivot<H: Harness
     let id = runs.start(&[Owe("refund"), ShipmentTimesOut]).await;
     assert_eq!(runs.state(id).await, (JobState::Pending, Some(InDoubt)));
     runs.cancel(id).await;
-    runs.play(&[Sleep("new wait"), FailForGood], 2 * DAY).await;
+    runs.play(&[FailForGood], 2 * DAY).await;
     assert_eq!(runs.state(id).await, (JobState::Dead, Some(InDoubt)));
     runs.requeue(id).await;
-    assert_failed(&runs.play(&[Pivot("renamed")], NOW).await, &["already has"]);
-    runs.play(&[Pivot("renamed")], HOUR).await;
-    runs.requeue(id).await;
+    let renamed = runs.play(&[Pivot("renamed")], NOW).await;
+    assert_failed(&renamed, &[r#"stored step "ship""#]);
     let script = &[Owe("refund"), Pivot("ship"), Sleep("review"), Do("mail")];
     assert_eq!(runs.done(&runs.deploy(script), 2 * DAY).await, 1);
     assert_eq!(runs.log.all(), ["ship", "mail"]);

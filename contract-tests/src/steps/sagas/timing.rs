@@ -67,30 +67,23 @@ pub(in crate::steps) async fn a_new_compensation_is_skipped_once_the_pivot_has_s
 }
 
 // Guarantees: SG2
-pub(in crate::steps) async fn a_new_compensation_is_stored_while_the_pivot_is_in_doubt<
+pub(in crate::steps) async fn a_new_compensation_is_refused_while_the_pivot_is_in_doubt<
     H: Harness,
 >(
     h: &H,
 ) {
     let runs = open(h).await;
-    let olds: [Script; 2] = [&[Owe("refund"), ShipmentTimesOut], &[ShipmentTimesOut]];
-    let endings: [(Script, &[&str]); 2] = [
-        (&[Pivot("ship")], &["ship"]),
-        (&[ShipmentIsRefused], &["release", "refund"]),
-    ];
-    for old in olds {
-        for (ending, expected) in endings {
-            let id = runs.start(old).await;
-            // The new calls must not act on this request.
-            runs.cancel(id).await;
-            runs.play(&[Owe("refund"), Owe("release"), ShipmentTimesOut], HOUR)
-                .await;
-            assert_eq!(runs.state(id).await, (JobState::Dead, Some(InDoubt)));
-            runs.requeue(id).await;
-            runs.play(ending, NOW).await;
-            assert_eq!(runs.log.all(), expected);
-        }
-    }
+    let id = runs.start(&[Owe("refund"), ShipmentTimesOut]).await;
+    // The refusal must not act on this request.
+    runs.cancel(id).await;
+    let added = &[Owe("refund"), Owe("release"), Pivot("ship")];
+    assert_failed(
+        &runs.play(added, HOUR).await,
+        &[r#""release" without replaying the stored step "ship""#],
+    );
+    assert_eq!(runs.state(id).await, (JobState::Pending, Some(InDoubt)));
+    runs.play(&[Owe("refund"), ShipmentIsRefused], MINUTE).await;
+    assert_eq!(runs.log.all(), ["refund"]);
 }
 
 // Guarantees: SG3

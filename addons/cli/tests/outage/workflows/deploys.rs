@@ -387,7 +387,7 @@ fn guarded_changes_are_safe_on_postgres() {
 }
 
 #[tokio::test]
-async fn an_emptied_step_can_be_neither_reverted_nor_removed() -> Result {
+async fn an_emptied_step_can_never_be_removed() -> Result {
     let (database, clock) = (SqliteDatabase::with_tables("").await?, Clock::stopped());
     let store = database.reset(&clock).await?.boxed();
     let plan = Plan {
@@ -399,9 +399,6 @@ async fn an_emptied_step_can_be_neither_reverted_nor_removed() -> Result {
         .await?
         .join("\n");
     store.close().await;
-    assert!(
-        problems.contains("null") && problems.contains("never becomes safe"),
-        "{problems}"
-    );
+    assert!(problems.contains("can never be deleted"), "{problems}");
     Ok(())
 }
