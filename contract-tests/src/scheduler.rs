@@ -84,6 +84,7 @@ alkstore_macros::cases! {
     #[cover] #[needs(Cron)] cron_specs_have_their_boundaries_in_their_zone,
     #[cover] #[needs(Cron)] invalid_cron_specs_are_refused_with_their_cause,
     #[cover] #[needs(Cron)] a_spec_with_seconds_is_stored_without_them_or_refused,
+    #[needs(Cron)] advice_on_another_dialects_spec_keeps_its_times,
     #[cover] #[needs(Cron)] cron_boundaries_follow_clock_changes,
     #[cover] #[needs(Cron)] the_same_cron_spec_and_zone_keep_the_boundary,
     #[cover] #[needs(Cron)] both_kinds_of_schedules_share_their_names,

@@ -175,8 +175,9 @@ pub(super) async fn a_spec_with_seconds_is_stored_without_them_or_refused<H: Har
         ("*/10 * * * * *", "its second"),
         ("30 0 3 * * *", "its second"),
         ("0 0 3 * * * 2030", "its year"),
-        ("0 0 3 * * 1", "a digit"),
-        ("0 0 3 * * */2", "a digit"),
+        ("0 0 3 * * 1", "names"),
+        ("0 0 3 * * */2", "names"),
+        ("0 0 3 ? * 2#1", "names"),
         ("0 0 3 1-7 * mon", "both"),
         ("0 12 * * ? *", "AWS"),
         ("15 10 ? * MON *", "AWS"),
@@ -197,6 +198,7 @@ pub(super) async fn a_spec_with_seconds_is_stored_without_them_or_refused<H: Har
         ("0 30 3 * * *", "30 3 * * *"),
         (" 00\t*/5 9-17 ? * Mon-Fri *", "*/5 9-17 ? * Mon-Fri"),
         ("0 0 0 L * ?", "0 0 L * ?"),
+        ("0 0 9 ? * MON#1", "0 9 ? * MON#1"),
         ("@weekly", "@weekly"),
     ] {
         let schedule = queue
@@ -207,4 +209,40 @@ pub(super) async fn a_spec_with_seconds_is_stored_without_them_or_refused<H: Har
         assert_eq!(schedule.next_at, cron(&store, "five", stored, Latest).await);
         assert_eq!(listed(&store, "s").await.spec, stored);
     }
+}
+
+/// AWS and Quartz count from Sunday as 1. Without their year or second, these lines are valid here,
+/// but fire a day late, or in every year.
+// Guarantees: CR17
+pub(super) async fn advice_on_another_dialects_spec_keeps_its_times<H: Harness>(h: &H) {
+    let store = open_at(h, MONDAY + 10).await;
+    let queue = queue(&store, "q").typed();
+    for (spec, advice) in [
+        ("0 18 ? * 2-6 *", "names"),
+        ("0 18 ? * 6L *", "names"),
+        ("0 18 ? * 3#2 *", "names"),
+        ("0 18 ? * MON/2 *", "names"),
+        ("0 18 ? * L *", "names"),
+        ("0 18 ? * 2-6 2030", "names"),
+        ("0 18 ? * MON-FRI 2030", "`run_at`"),
+        ("0 18 ? * MON-FRI *", "drop the year"),
+        ("0 18 ? * TUE#2 *", "drop the year"),
+        ("0 18 1 * ? *", "drop the year"),
+    ] {
+        for result in [
+            queue.job(&1).cron_with_seconds("s", spec, "UTC").await,
+            queue.job(&1).cron("s", spec, "UTC").await,
+        ] {
+            let error = result.unwrap_err().to_string();
+            let drops_year = error.contains("drop the year");
+            assert!(error.contains(advice), "{error}");
+            assert_eq!(drops_year, advice == "drop the year", "{error}");
+        }
+    }
+    for quartz in ["0 0 18 ? * 2-6", "0 0 18 ? * 2-6 *", "0 18 ? * 2-6"] {
+        let result = queue.job(&1).cron_with_seconds("s", quartz, "UTC").await;
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains("names") && !error.contains("`cron`"), "{error}");
+    }
+    assert_eq!(store.schedules("", 9).await.unwrap(), []);
 }

@@ -62,6 +62,26 @@ fn a_bad_line_is_named_and_nothing_is_stored(#[case] target: Target) {
     assert_eq!(target.run(&["tail", "new"]), "");
 }
 
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
+fn cr_line_ends_are_named_as_the_cause(#[case] target: Target) {
+    let target = target.seed();
+    let export = target.run(&["export"]).replace('\n', "\r");
+    let empty = Target::sqlite();
+    for (url, command, input) in [
+        (target.url(), &["enqueue", "new"][..], "{\"a\":1}\r{\"a\":2}\r"),
+        (target.url(), &["publish", "new"], "1 \r\r2"),
+        (empty.url(), &["import"], export.as_str()),
+    ] {
+        let refused = run(&url, command, input);
+        let error = String::from_utf8_lossy(&refused.stderr);
+        assert_eq!(refused.status.code(), Some(1), "{error}");
+        assert!(error.contains("carriage return"), "{error}");
+    }
+    assert!(payloads(&target).is_empty());
+}
+
 #[test]
 fn a_payload_may_span_lines() {
     let (target, indented) = (Target::sqlite().seed(), "{\n  \"a\": [\n\n    1\n  ]\n}");

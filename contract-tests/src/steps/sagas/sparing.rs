@@ -1,0 +1,91 @@
+//! Bulk calls leave the jobs that need an operator's decision, and name them.
+
+
+use super::retention::REVERTED;
+use super::*;
+
+
+
+// Guarantees: SG16
+pub(in crate::steps) async fn a_bulk_purge_spares_sagas_that_may_have_shipped<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let in_doubt = runs.start(&[Owe("in doubt"), ShipmentTimesOut]).await;
+    assert_eq!(runs.play(&[Owe("in doubt"), ShipmentTimesOut], HOUR).await.dead, 1);
+    let shipped = runs.start(&[Owe("shipped"), Sleep("wait")]).await;
+    assert_eq!(runs.play(REVERTED, DAY + HOUR).await.dead, 1);
+    runs.start(&[Owe("died"), Fail]).await;
+    assert_eq!(runs.play(&[Owe("died"), Fail], HOUR).await.dead, 1);
+
+    // The spared jobs come first, and don't use up the limit.
+    let purged = runs.queue.purge_dead(|_| true, 1).await.unwrap();
+    assert_eq!(runs.compensate(NOW).await, ["died"]);
+
+    runs.assert_all_tidy(h).await;
+}
+
+// Guarantees: SG16
+pub(in crate::steps) async fn a_bulk_purge_spares_a_dead_compensation<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    runs.start(&[Owe(BROKEN), FailForGood]).await;
+    let undo = runs.undo();
+    let purged = undo.purge_dead(|_| true, 9).await.unwrap();
+    let dead = undo.jobs(JobState::Dead, None, 9).await.unwrap().jobs;
+    assert_eq!(dead.len(), 1);
+
+}
+
+// Guarantees: SG16
+pub(in crate::steps) async fn a_bulk_requeue_spares_a_rolled_back_sagas_child<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let children = runs.children();
+    let payments = |is_down: bool| {
+        let log = runs.log.clone();
+        let handler = async move |run: Attempt<()>, _| {
+            log.step(&run, "reserve").await?;
+            if is_down {
+                fail("503").map_err(Failure::permanent)?;
+            }
+            log.step(&run, "charge").await?;
+            Ok::<_, Failure>(())
+        };
+        (runs.store.worker("w", ())).handle(children.slots(1), handler)
+    };
+    let script = &[Owe("refund"), Join(1), FailForGood];
+    runs.start(script).await;
+    assert_eq!(runs.drain(&payments(true), NOW).await.dead, 1);
+    runs.play(script, NOW).await;
+    let child = children.jobs(JobState::Dead, None, 9).await.unwrap().jobs[0].id;
+
+    for requeued in [
+        children.requeue_where(|_| true, 9).await,
+        children.requeue_with_retries(|_| true, 9, DAY).await,
+    ] {
+        runs.drain(&payments(false), NOW).await;
+        assert_eq!(runs.log.all(), ["reserve", "refund"]);
+    }
+    assert!(children.requeue(child).await.unwrap().is_some());
+}
+
+// Guarantees: SG16
+pub(in crate::steps) async fn a_bulk_requeue_spares_sagas_that_must_not_run_again<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let shipped = runs.start(&[Owe("shipped"), Sleep("wait")]).await;
+    assert_eq!(runs.play(REVERTED, DAY + HOUR).await.dead, 1);
+    let rolled_back = runs.start(&[Owe("refund"), FailForGood]).await;
+    let in_doubt = runs.start(&[Owe("refund"), ShipmentTimesOut]).await;
+    assert_eq!(runs.play(&[Owe("refund"), ShipmentTimesOut], HOUR).await.dead, 1);
+
+    let requeued = runs.queue.requeue_where(|_| true, 9).await.unwrap();
+    assert_eq!(runs.listed(JobState::Dead).await, [shipped, rolled_back]);
+    assert_eq!(runs.state(in_doubt).await, (JobState::Pending, Some(InDoubt)));
+}
+
+// Guarantees: SG16
+pub(in crate::steps) async fn a_bulk_cancel_names_the_jobs_that_it_spares<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let in_doubt = runs.start(&[Owe("refund"), ShipmentTimesOut]).await;
+    let cancelled = runs.start(&[Owe("refund"), Sleep("wait")]).await;
+    assert!(runs.queue.cancel(cancelled).await.unwrap());
+    let undo = runs.undo();
+    let refund = undo.claim_one("w").await.unwrap().unwrap().id;
+}
