@@ -223,7 +223,13 @@ pub(crate) async fn claim(bank: &Bank, kind: Kind) -> Result {
 /// Requeues the dead jobs that hold up their groups, and dead wires. The operator looks after sagas.
 pub(crate) async fn requeue(bank: &Bank) -> Result {
     for kind in [Kind::Grouped, Kind::KeyConsumer, Kind::Debit] {
-        Note::Requeued(bank.queue(kind)?.requeue_where(|_| true, 100).await?).send();
+        Note::Requeued(
+            bank.queue(kind)?
+                .requeue_where(|_| true, 100)
+                .await?
+                .changed,
+        )
+        .send();
     }
     Ok(())
 }

@@ -79,7 +79,7 @@ async fn act(bank: &Bank, rng: &mut Rng, job: &Job, action: Action) -> Result {
         Action::Delete => purchases.cancel_running(id).await?,
         Action::Requeue => purchases.requeue(id).await?.is_some(),
         Action::Restart => restart(bank, rng, job).await?,
-        Action::Purge => purchases.purge_dead(|dead| dead.id == id, 1).await? > 0,
+        Action::Purge => purchases.purge(id).await?,
     };
     Note::Operated {
         action,

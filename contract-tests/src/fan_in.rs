@@ -77,7 +77,7 @@ impl<E: Engine> Queues<E> {
     async fn assert_tidy(&self, h: &impl Harness) {
         assert_eq!(self.store.fan_ins(0, 9).await.unwrap(), []);
         for queue in [&self.rows, &self.sums] {
-            queue.purge_dead(|_| true, 999).await.unwrap();
+            let _ = queue.purge_dead(|_| true, 999).await.unwrap();
             assert!(queue.claim_one("w").await.unwrap().is_none());
         }
         let mut rows = h.bookkeeping().await;

@@ -163,7 +163,7 @@ pub use times::{DAY, HOUR, MINUTE, SECOND};
 pub mod __tools {
     pub use crate::name::{check_shared as check_name, consumer_lock, just_before};
     pub use crate::operate::bulk::{
-        Action, Bulk, BulkOpts, Changed, Choice, SkipReason, Skipped, Totals,
+        Action, Bulk, BulkOpts, Choice, Handled, SkipReason, Skipped, Totals,
     };
     pub use crate::operate::dead_saga::DeadSaga;
     pub use crate::operate::requeue::key_holder;
@@ -192,8 +192,9 @@ pub mod queues_and_jobs {
         RunNowOutcome, Swept,
     };
     pub use crate::headers::Headers;
-    pub use crate::operate::bulk::CancelCursor;
+    pub use crate::operate::bulk::{CancelCursor, SpareReason, Spared};
     pub use crate::operate::cancel::{BulkCancel, CancelCounts};
+    pub use crate::operate::requeue::BulkOutcome;
     pub use crate::options::{EnqueueOpts, QueueOpts};
     pub use crate::outbox::{Delivery, Outbox};
     pub use crate::policy::wait::Waited;

@@ -1,6 +1,6 @@
-//! Selecting the jobs for a bulk operation, and sparing those that need an operator's attention.
+//! Selecting the jobs for a bulk operation.
 //!
-//! Core does the paging and the changes. Nothing here is redacted, so callers must apply
+//! Core pages through the jobs, and spares or changes them. Nothing here is redacted, so callers must apply
 //! [`Privacy`](crate::privacy::Privacy).
 
 mod plan;
@@ -10,8 +10,8 @@ use std::collections::HashMap;
 use std::ops::ControlFlow;
 
 pub use alkstore::__tools::{Action, BulkOpts, SkipReason};
-use alkstore::__tools::{Bulk, Changed, Choice, DeadSaga};
-use alkstore::{BoxedEngine, BoxedStore, Job, JobState, Queue};
+use alkstore::__tools::{Bulk, Choice, Handled};
+use alkstore::{BoxedEngine, BoxedStore, Job, JobState};
 
 pub use self::plan::Plan;
 pub use self::report::{Report, describe, verbs};
@@ -38,8 +38,6 @@ pub struct Selection<'a> {
     pub dead_by: Option<i64>,
     /// If set, matching jobs are only changed if they are in this plan.
     pub planned: Option<&'a Plan>,
-    /// Whether a requeue takes sagas that were rolled back, which ends them as cancelled.
-    pub includes_rolled_back: bool,
 }
 
 impl Selection<'_> {
@@ -79,9 +77,7 @@ impl Request<'_> {
         let queue = label::queue(self.store, self.label)?;
         let mut bulk = Bulk::start(&queue, self.opts).await?;
         bulk.totals = std::mem::take(&mut report.totals);
-        let blocks_key = |job: &Job| {
-            !sagas::is_rolled_back(job) && self.selection.matches(job, &cause_of_death(job))
-        };
+        let blocks_key = |job: &Job| self.selection.matches(job, &cause_of_death(job));
         bulk.recall_skipped_keys(&blocks_key).await?;
 
         for id in self.selection.ids {
@@ -92,18 +88,18 @@ impl Request<'_> {
             if found.is_none() {
                 bulk.totals.skip(*id, SkipReason::NotDead);
             }
-            self.apply(&queue, &mut bulk, Vec::from_iter(found), &mut report)
+            self.apply(&mut bulk, Vec::from_iter(found), &mut report)
                 .await?;
         }
         if !self.selection.jobs.is_empty() {
-            (self.apply(&queue, &mut bulk, self.selection.jobs.to_vec(), &mut report)).await?;
+            (self.apply(&mut bulk, self.selection.jobs.to_vec(), &mut report)).await?;
         } else if self.selection.ids.is_empty() {
             let mut is_selected = |job: &Job| {
                 (self.selection).matches(job, job.last_error.as_deref().unwrap_or_default())
             };
             bulk.narrow_to_lowest_ids(&mut is_selected).await?;
             while let Some(page) = bulk.next_page().await? {
-                self.apply(&queue, &mut bulk, page, &mut report).await?;
+                self.apply(&mut bulk, page, &mut report).await?;
                 if on_page(bulk.totals.examined).is_break() {
                     break;
                 }
@@ -124,7 +120,6 @@ impl Request<'_> {
 
     async fn apply(
         &self,
-        queue: &Queue<BoxedEngine>,
         bulk: &mut Bulk<'_, BoxedEngine>,
         page: Vec<Job>,
         report: &mut Report,
@@ -142,17 +137,20 @@ impl Request<'_> {
             } else if job.state != JobState::Dead && !has_stored_failure {
                 continue;
             }
-            choices.insert(job.id, self.choose(queue, job).await?);
+            choices.insert(job.id, self.choose(job));
         }
-        let mut choose = |job: &Job| {
-            let choice = choices.get(&job.id).copied().unwrap_or(Choice::Ignore);
-            if matches!(choice, Choice::Change | Choice::Skip(SkipReason::InDoubt)) {
-                report.count(job);
+        let mut choose = |job: &Job| choices.get(&job.id).copied().unwrap_or(Choice::Ignore);
+        for handled in bulk.apply(page, &mut choose).await? {
+            let Handled {
+                mut job,
+                outcome,
+                was_tried,
+            } = handled;
+            // No warning is about spared jobs, except for one that explains sagas in doubt.
+            if was_tried || outcome == Err(SkipReason::InDoubt) {
+                report.count(&job);
             }
-            choice
-        };
-        let changed = bulk.apply(page, &mut choose).await?;
-        for Changed { mut job, new_id } in changed {
+            let Ok(new_id) = outcome else { continue };
             report.replays_failure = report
                 .replays_failure
                 .saturating_add(replaying.contains(&job.id).into());
@@ -217,48 +215,17 @@ impl Request<'_> {
         Ok(find(job, &self.store.steps(job).await?).is_some())
     }
 
-    async fn choose(&self, queue: &Queue<BoxedEngine>, job: &Job) -> Result<Choice> {
-        let is_planned = (self.selection.planned).is_none_or(|plan| plan.contains(job.id));
-        let is_past_limit =
-            (self.selection.planned).is_some_and(|plan| plan.ends_before(job.id, self.opts.limit));
-        let had_key_conflict =
-            self.opts.action == Action::Requeue && job.unique_key.is_some() && !is_past_limit;
-        Ok(match self.reason_to_spare(queue, job).await? {
-            Some(reason) => Choice::Skip(reason),
-            None if is_planned => Choice::Change,
-            // Core never sees unplanned jobs, so it can't report key conflicts and sagas in doubt
-            // as it did in the preview.
-            None if had_key_conflict => Choice::Skip(SkipReason::KeyIsTaken),
-            None if self.opts.action == Action::Cancel && sagas::is_in_doubt(job) => {
-                Choice::Skip(SkipReason::InDoubt)
+    fn choose(&self, job: &Job) -> Choice {
+        match self.selection.planned {
+            Some(plan) if !plan.contains(job.id) => {
+                // Core doesn't try this job, so it can't report the key conflict that the preview has shown.
+                let had_key_conflict = self.opts.action == Action::Requeue
+                    && job.unique_key.is_some()
+                    && !plan.ends_before(job.id, self.opts.limit);
+                Choice::Leave(had_key_conflict.then_some(SkipReason::KeyIsTaken))
             }
-            None => Choice::Ignore,
-        })
-    }
-
-    async fn reason_to_spare(
-        &self,
-        queue: &Queue<BoxedEngine>,
-        job: &Job,
-    ) -> Result<Option<SkipReason>> {
-        Ok(match self.opts.action {
-            _ if !self.selection.ids.is_empty() => None,
-            Action::RunNow => None,
-            Action::Purge if self.opts.is_history => None,
-            Action::Cancel => job.compensates().map(|_| SkipReason::Compensation),
-            Action::Purge => match DeadSaga::of(job) {
-                Some(DeadSaga::InDoubt) => Some(SkipReason::InDoubt),
-                Some(DeadSaga::RefusedSuccess { .. }) => Some(SkipReason::RefusedSuccess),
-                _ => None,
-            },
-            Action::Requeue | Action::Restart => match DeadSaga::read(queue, job).await? {
-                Some(DeadSaga::CancelledChild) => Some(SkipReason::CancelledChild),
-                Some(DeadSaga::RefusedSuccess { .. }) => Some(SkipReason::RefusedSuccess),
-                Some(DeadSaga::RolledBack) if !self.selection.includes_rolled_back => {
-                    Some(SkipReason::RolledBack)
-                }
-                _ => None,
-            },
-        })
+            _ if self.selection.ids.is_empty() => Choice::Change,
+            _ => Choice::Force,
+        }
     }
 }

@@ -142,7 +142,7 @@ pub(super) async fn the_first_end_of_a_member_is_final<H: Harness>(h: &H) {
     let last = q.row().await;
     assert!(q.sum().await.is_none());
     q.rows.requeue(sent.members[0]).await.unwrap().unwrap();
-    assert_eq!(q.rows.purge_dead(|_| true, 9).await.unwrap(), 1);
+    assert_eq!(q.rows.purge_dead(|_| true, 9).await.unwrap().changed, 1);
     let again = q.row().await;
     assert!(again.member_of.is_none() && last.ack().await.unwrap());
     let follow_up = q.sum().await.unwrap();

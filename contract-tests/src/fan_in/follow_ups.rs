@@ -106,7 +106,7 @@ pub(super) async fn a_follow_up_expires_and_is_requeued<H: Harness>(h: &H) {
     );
     assert!(q.row().await.ack().await.unwrap() && q.sum().await.is_none());
 
-    assert_eq!(q.sums.requeue_where(|_| true, 9).await.unwrap(), 2);
+    assert_eq!(q.sums.requeue_where(|_| true, 9).await.unwrap().changed, 2);
     for (nth, id) in sent.iter().enumerate() {
         if nth == 1 {
             assert!(q.row().await.ack().await.unwrap());
@@ -121,7 +121,7 @@ pub(super) async fn a_follow_up_expires_and_is_requeued<H: Harness>(h: &H) {
         assert!(again.fail(None).await.unwrap());
     }
     assert_eq!(q.store.fan_ins(sent[0], 9).await.unwrap().len(), 1);
-    assert_eq!(q.sums.purge_dead(|_| true, 9).await.unwrap(), 2);
+    assert_eq!(q.sums.purge_dead(|_| true, 9).await.unwrap().changed, 2);
     q.assert_tidy(h).await;
 }
 

@@ -135,9 +135,9 @@ impl<H: Harness> EngineUnderTest<'_, H> {
                     );
                 }
             }
-            PolicyOperation::PurgeFirst => {
-                observed.push(Observation::Flag(queue.purge_dead(|_| true, 1).await? == 1))
-            }
+            PolicyOperation::PurgeFirst => observed.push(Observation::Flag(
+                queue.purge_dead(|_| true, 1).await?.changed == 1,
+            )),
             PolicyOperation::Sweep => _ = queue.sweep_expired().await?,
             PolicyOperation::List => {
                 for state in [

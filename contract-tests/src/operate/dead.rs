@@ -84,7 +84,7 @@ pub(super) async fn a_dead_job_is_taken_by_one_requeue_or_purge<H: Harness>(h: &
         );
         let rival = async {
             match purges {
-                true => queue.purge_dead(|_| true, 1).await.unwrap() > 0,
+                true => queue.purge_dead(|_| true, 1).await.unwrap().changed > 0,
                 false => queue.requeue(ids[0]).await.unwrap().is_some(),
             }
         };
@@ -155,11 +155,18 @@ pub(super) async fn jobs_that_satisfy_a_filter_are_requeued<H: Harness>(h: &H) {
         dead.push(kill(&queue, &n.to_string(), EnqueueOpts::default(), error).await);
     }
     let timed_out = |job: &alkstore::Job| job.last_error.as_deref() == Some("timeout");
-    assert_eq!(queue.requeue_where(timed_out, 0).await.unwrap(), 0);
-    assert_eq!(queue.requeue_where(timed_out, 2).await.unwrap(), 2);
+    assert_eq!(queue.requeue_where(timed_out, 0).await.unwrap().changed, 0);
+    assert_eq!(queue.requeue_where(timed_out, 2).await.unwrap().changed, 2);
     let left = [dead[1], dead[3], dead[4], dead[5]];
     assert_eq!(list(&queue, JobState::Dead, 10).await, left);
-    assert_eq!(queue.requeue_where(|_| true, u64::MAX).await.unwrap(), 4);
+    assert_eq!(
+        queue
+            .requeue_where(|_| true, u64::MAX)
+            .await
+            .unwrap()
+            .changed,
+        4
+    );
     let payloads = queue.claim_batch("w", 10).await.unwrap();
     let payloads: Vec<String> = payloads
         .iter()
@@ -182,13 +189,13 @@ pub(super) async fn jobs_that_satisfy_a_filter_are_purged<H: Harness>(h: &H) {
         dead.push(kill(&queue, &n.to_string(), EnqueueOpts::default(), "broken").await);
     }
     let is_late = |job: &alkstore::Job| job.id > dead[1];
-    assert_eq!(queue.purge_dead(is_late, 2).await.unwrap(), 2);
+    assert_eq!(queue.purge_dead(is_late, 2).await.unwrap().changed, 2);
     assert_eq!(
         list(&queue, JobState::Dead, 10).await,
         [dead[0], dead[1], dead[4]]
     );
-    assert_eq!(queue.purge_dead(|_| true, 100).await.unwrap(), 3);
-    assert_eq!(queue.purge_dead(|_| true, 100).await.unwrap(), 0);
+    assert_eq!(queue.purge_dead(|_| true, 100).await.unwrap().changed, 3);
+    assert_eq!(queue.purge_dead(|_| true, 100).await.unwrap().changed, 0);
     assert!(queue.get_job(live).await.unwrap().is_some());
 }
 
@@ -241,7 +248,7 @@ pub(super) async fn a_purged_job_frees_no_key_of_a_later_one<H: Harness>(h: &H) 
     assert_eq!(enqueue().await, EnqueueOutcome::New);
     let claim = queue.claim_one("w").await.unwrap().unwrap();
     assert!(claim.ack().await.unwrap());
-    assert_eq!(queue.purge_dead(|_| true, 10).await.unwrap(), 1);
+    assert_eq!(queue.purge_dead(|_| true, 10).await.unwrap().changed, 1);
     assert_eq!(enqueue().await, EnqueueOutcome::Kept);
 }
 
@@ -265,7 +272,7 @@ pub(super) async fn a_bulk_requeue_keeps_the_order_of_jobs_with_and_without_keys
     for claim in queue.claim_batch("w", 9).await.unwrap().into_iter().rev() {
         assert!(claim.fail(None).await.unwrap());
     }
-    assert_eq!(queue.requeue_where(|_| true, 9).await.unwrap(), 7);
+    assert_eq!(queue.requeue_where(|_| true, 9).await.unwrap().changed, 7);
     let claims = queue.claim_batch("w", 9).await.unwrap();
     let numbers = claims
         .iter()

@@ -156,7 +156,7 @@ pub(super) async fn notices_last_from_the_first_start_to_their_deletion<H: Harne
         queue.set_policy(Policy::default()).await.unwrap();
     }
     let purged = kill(&queue, "purged").await;
-    queue.purge_dead(|_| true, 9).await.unwrap();
+    let _ = queue.purge_dead(|_| true, 9).await.unwrap();
     let requeued = kill(&queue, "requeued").await;
     let again = queue.requeue(requeued).await.unwrap().unwrap();
     let job = queue.claim_one("w").await.unwrap().unwrap();

@@ -55,7 +55,7 @@ pub(super) async fn history_is_purged_without_its_keys<H: Harness>(h: &H) {
         run.step("step", async || Ok(())).await
     });
     assert_eq!(worker.drain_now().await.unwrap().done, 3);
-    assert_eq!(work.purge_dead(|_| true, 9).await.unwrap(), 0);
+    assert_eq!(work.purge_dead(|_| true, 9).await.unwrap().changed, 0);
     let dead = kill(&work, "", EnqueueOpts::default(), "broken").await;
     let live = work.job(&7).send().await.unwrap();
     let engine = store.engine();

@@ -45,7 +45,7 @@ pub(super) async fn freeing_a_key_frees_no_other<H: Harness>(h: &H) {
         };
         assert!(has_ended.unwrap());
         if call == "purge_dead" {
-            assert_eq!(work.purge_dead(|_| true, 9).await.unwrap(), 2);
+            assert_eq!(work.purge_dead(|_| true, 9).await.unwrap().changed, 2);
         }
         for (queue, key) in &neighbours {
             let sent = queue.job(&0).unique(key, OnConflict::Keep).send().await;

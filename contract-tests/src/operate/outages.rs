@@ -24,7 +24,7 @@ pub(super) async fn a_requeue_with_retries_outlasts_the_outage<H: Harness>(h: &H
     let (down, up, clock) = (worker(false), worker(true), h.clock());
     assert_eq!(down.drain_for(&clock, HOUR).await.unwrap().dead, 2);
     let requeued = queue.requeue_with_retries(|_| true, 9, 2 * HOUR).await;
-    assert_eq!(requeued.unwrap(), 2);
+    assert_eq!(requeued.unwrap().changed, 2);
     assert_eq!(down.drain_for(&clock, 2 * HOUR).await.unwrap().dead, 0);
     assert_eq!(up.drain_for(&clock, 2 * HOUR).await.unwrap().done, 2);
 }
@@ -47,7 +47,7 @@ pub(super) async fn a_requeue_with_retries_gives_the_attempts_of_retry_for<H: Ha
         let sender = store.queue("work", sent_with).unwrap();
         kill(&sender, "requeued", EnqueueOpts::default(), "503").await;
         let requeued = queue(&store).requeue_with_retries(|_| true, 9, HOUR).await;
-        assert_eq!(requeued.unwrap(), 1);
+        assert_eq!(requeued.unwrap().changed, 1);
         let patient = store.queue("work", expected.retry_for(HOUR)).unwrap();
         patient
             .enqueue("new", EnqueueOpts::default())
@@ -78,7 +78,7 @@ pub(super) async fn a_requeue_with_retries_checks_its_time_filter_and_limit<H: H
     assert_eq!(list(&queue, JobState::Dead, 9).await, dead);
 
     let requeued = queue.requeue_with_retries(is_outage, 1, DAY).await;
-    assert_eq!(requeued.unwrap(), 1);
+    assert_eq!(requeued.unwrap().changed, 1);
     assert_eq!(list(&queue, JobState::Dead, 9).await, [dead[0], dead[2]]);
 }
 
@@ -93,7 +93,7 @@ pub(super) async fn a_requeue_with_retries_extends_a_shorter_expiry<H: Harness>(
     ] {
         kill(&queue, "hook", sent_with, "503").await;
         let requeued = queue.requeue_with_retries(|_| true, 9, 2 * HOUR).await;
-        assert_eq!(requeued.unwrap(), 1);
+        assert_eq!(requeued.unwrap().changed, 1);
         let claim = queue.claim_one("w").await.unwrap().unwrap();
         let job = claim.job();
         assert_eq!(job.expires_at.map(|at| at - job.created_at), expected_s);
@@ -132,10 +132,10 @@ pub(super) async fn repeated_bulk_requeues_deliver_a_keys_jobs_in_order<H: Harne
         }
         job.unique_key.is_some()
     };
-    queue.requeue_where(is_price, u64::MAX).await.unwrap();
+    let _ = queue.requeue_where(is_price, u64::MAX).await.unwrap();
     assert_eq!(*delivered.lock().unwrap(), [1], "the key was freed midway");
     for _ in 0..2 {
-        queue.requeue_where(is_price, u64::MAX).await.unwrap();
+        let _ = queue.requeue_where(is_price, u64::MAX).await.unwrap();
         deliver().await;
     }
     assert_eq!(*delivered.lock().unwrap(), [1, 2, 3]);

@@ -158,7 +158,7 @@ pub(super) async fn a_dead_job_can_hold_its_group<H: Harness>(h: &H) {
         );
         let mut wakes = queue.listen().await.unwrap();
         match round {
-            2 => assert_eq!(queue.purge_dead(|_| true, 9).await.unwrap(), 1),
+            2 => assert_eq!(queue.purge_dead(|_| true, 9).await.unwrap().changed, 1),
             _ => assert!(queue.requeue(id).await.unwrap().is_some()),
         }
         within(h, wakes.recv()).await.unwrap();

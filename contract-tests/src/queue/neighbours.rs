@@ -141,6 +141,6 @@ pub(super) async fn a_bulk_requeue_mixes_grouped_and_ungrouped_jobs<H: Harness>(
         put(&queue, opts).await;
         assert!(take(&queue, "w").await.fail(None).await.unwrap());
     }
-    queue.requeue_where(|_| true, 9).await.unwrap();
+    let _ = queue.requeue_where(|_| true, 9).await.unwrap();
     take_many(&queue, "w", 2).await;
 }

@@ -242,7 +242,10 @@ pub(super) async fn advice_on_another_dialects_spec_keeps_its_times<H: Harness>(
     for quartz in ["0 0 18 ? * 2-6", "0 0 18 ? * 2-6 *", "0 18 ? * 2-6"] {
         let result = queue.job(&1).cron_with_seconds("s", quartz, "UTC").await;
         let error = result.unwrap_err().to_string();
-        assert!(error.contains("names") && !error.contains("`cron`"), "{error}");
+        assert!(
+            error.contains("names") && !error.contains("`cron`"),
+            "{error}"
+        );
     }
     assert_eq!(store.schedules("", 9).await.unwrap(), []);
 }

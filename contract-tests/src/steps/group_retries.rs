@@ -297,7 +297,7 @@ pub(super) async fn a_parked_job_can_expire_or_be_cancelled<H: Harness>(h: &H) {
                 assert_eq!((dead.state, dead.attempts), (JobState::Dead, 1));
                 assert_eq!(dead.last_error.as_deref(), Some("expired"));
                 assert_eq!(dead.errors[0].message, "503");
-                assert_eq!(runs.queue.purge_dead(|_| true, 1).await.unwrap(), 1);
+                assert_eq!(runs.queue.purge_dead(|_| true, 1).await.unwrap().changed, 1);
             }
         }
         runs.claim_all(&[]).await;

@@ -86,7 +86,7 @@ pub(super) async fn a_key_finds_the_live_or_latest_dead_workflow<H: Harness>(h: 
         );
     }
     assert_eq!(order.request_cancel().await.unwrap(), CancelOutcome::Dead);
-    assert_eq!(runs.queue.purge_dead(|_| true, 9).await.unwrap(), 2);
+    assert_eq!(runs.queue.purge_dead(|_| true, 9).await.unwrap().changed, 2);
     assert_eq!(found().await, None);
     runs.assert_tidy(h).await;
 }

@@ -200,7 +200,8 @@ pub(super) async fn a_run_goes_with_the_last_trace_of_its_job<H: Harness>(h: &H)
             runs.queue
                 .purge_dead(|job| job.id == ids[2], 9)
                 .await
-                .unwrap(),
+                .unwrap()
+                .changed,
             1
         );
         assert!(runs.queue.cancel(ids[4]).await.unwrap());

@@ -267,7 +267,7 @@ pub(super) async fn a_join_waits_for_its_children<H: Harness>(h: &H) {
     assert_eq!((errors(&drained), drained.snoozed), (vec!["zero"], 2));
     assert_eq!(runs.done(&worker, DAY + HOUR).await, 2);
     assert_eq!(runs.log.all(), ["1", "0", "2", "3", "end"]);
-    children.purge_dead(|_| true, 9).await.unwrap();
+    let _ = children.purge_dead(|_| true, 9).await.unwrap();
     runs.assert_tidy(h).await;
 }
 

@@ -129,7 +129,7 @@ pub(super) async fn keyed_jobs_have_the_values_of_their_events<H: Harness>(h: &H
                 "__alkstore_key:af639d4c8601817f"
             ]
         );
-        assert_eq!(queue.requeue_where(|_| true, 9).await.unwrap(), 5);
+        assert_eq!(queue.requeue_where(|_| true, 9).await.unwrap().changed, 5);
     }
 }
 

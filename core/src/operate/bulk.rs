@@ -8,13 +8,15 @@
 //!
 //! - No job is changed twice, even if it fails again during the operation.
 //! - Every chosen job is counted as changed, or as skipped for a reason.
+//! - The rules for [sparing] jobs apply to every caller, except for jobs that an operator has named by id.
 
 mod actions;
 mod cursor;
 mod oldest;
+mod sparing;
 mod totals;
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 use super::jobs::JobCursor;
@@ -25,7 +27,9 @@ use crate::engine::{Engine, Job, JobState, Scope};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
 use crate::runtime::yield_between_chunks;
+use crate::saga::rules::Phase;
 pub use cursor::CancelCursor;
+pub use sparing::{SpareReason, Spared};
 pub use totals::{SkipReason, Skipped, Totals};
 
 /// A page ends early once it reaches this size.
@@ -190,10 +194,13 @@ impl BulkOpts {
 pub enum Choice {
     /// The job isn't selected.
     Ignore,
-    /// Apply the action.
+    /// Apply the action, unless the job must be spared.
     Change,
-    /// The job is selected, but must be left alone.
-    Skip(SkipReason),
+    /// Apply the action, because an operator has named the job by its id.
+    Force,
+    /// The job is selected, but must be left alone. Unless it would be spared anyway, it is counted with this
+    /// reason, if any.
+    Leave(Option<SkipReason>),
 }
 
 impl From<bool> for Choice {
@@ -206,13 +213,15 @@ impl From<bool> for Choice {
     }
 }
 
-/// A job that was changed, or would be in a dry run.
+/// What became of a selected job, or would in a dry run.
 #[derive(Debug)]
-pub struct Changed {
+pub struct Handled {
     /// The job before the change.
     pub job: Job,
-    /// The id of its replacement, if it has one.
-    pub new_id: Option<i64>,
+    /// A change has the id of the job's replacement, if there is one.
+    pub outcome: Result<Option<i64>, SkipReason>,
+    /// Whether the action was tried. It isn't for jobs that are spared or left.
+    pub was_tried: bool,
 }
 
 /// A bulk operation in progress. Pass each [page](Self::next_page) to [`Bulk::apply`].
@@ -225,6 +234,8 @@ pub struct Bulk<'q, E> {
     cursor: CancelCursor,
     pages: u64,
     is_finished: bool,
+    /// The jobs that this call has spared. A cancel keeps only those of its latest pass.
+    spared: BTreeMap<i64, SpareReason>,
     /// The unique keys whose further jobs must stay dead, so that they don't overtake an earlier one.
     blocked_keys: HashSet<String>,
     /// The sorted ids that [`Bulk::narrow_to_lowest_ids`] has chosen.
@@ -258,6 +269,7 @@ impl<'q, E: Engine> Bulk<'q, E> {
             cursor,
             pages: 0,
             is_finished: false,
+            spared: BTreeMap::new(),
             blocked_keys: HashSet::new(),
             only_ids: None,
         })
@@ -273,6 +285,12 @@ impl<'q, E: Engine> Bulk<'q, E> {
     #[must_use]
     pub fn missed(&self) -> u64 {
         self.cursor.skipped
+    }
+
+    /// Returns the jobs that were spared, in the order of their ids.
+    pub(super) fn spared(&self) -> Vec<Spared> {
+        let jobs = self.spared.iter();
+        jobs.map(|(&id, &reason)| Spared { id, reason }).collect()
     }
 
     /// Reads the next jobs to choose from. Returns `None` at the end, or after the last page that is allowed.
@@ -300,6 +318,7 @@ impl<'q, E: Engine> Bulk<'q, E> {
                     }
                     self.cursor.start_pass();
                     self.totals.skipped.clear();
+                    self.spared.clear();
                 }
                 None => break,
             }
@@ -353,13 +372,13 @@ impl<'q, E: Engine> Bulk<'q, E> {
         Ok(jobs)
     }
 
-    /// Changes the jobs that `choose` selects, up to the limit, and returns them.
+    /// Changes the jobs that `choose` selects, up to the limit. Returns them, and the skipped ones.
     pub async fn apply(
         &mut self,
         page: Vec<Job>,
         choose: &mut (dyn FnMut(&Job) -> Choice + Send),
-    ) -> Result<Vec<Changed>> {
-        let mut changed = Vec::new();
+    ) -> Result<Vec<Handled>> {
+        let mut handled = Vec::new();
         let mut page = page.into_iter();
         // Skipped jobs don't use up the limit, so that a locked job can't hide later ones.
         while page.len() > 0 && self.cursor.changed < self.opts.limit {
@@ -368,10 +387,24 @@ impl<'q, E: Engine> Bulk<'q, E> {
             while (chosen.len() as u64) < room
                 && let Some(job) = page.next()
             {
-                match choose(&job) {
-                    Choice::Ignore => {}
-                    Choice::Change => chosen.push(job),
-                    Choice::Skip(reason) => self.totals.skip(job.id, reason),
+                let choice = choose(&job);
+                let reason = match choice {
+                    Choice::Ignore | Choice::Force => None,
+                    Choice::Change => self.reason_to_spare(&job).await?,
+                    Choice::Leave(reason) => self.reason_to_spare(&job).await?.or(reason),
+                };
+                if let Some(reason) = reason {
+                    // A live saga's doubt usually ends soon, so another pass or another cancel may get it.
+                    let is_missed = self.opts.action == Action::Cancel
+                        && (choice, reason) == (Choice::Change, SkipReason::InDoubt);
+                    self.count_skip(job.id, reason, is_missed);
+                    handled.push(Handled {
+                        job,
+                        outcome: Err(reason),
+                        was_tried: false,
+                    });
+                } else if matches!(choice, Choice::Change | Choice::Force) {
+                    chosen.push(job);
                 }
             }
             if chosen.is_empty() {
@@ -380,19 +413,25 @@ impl<'q, E: Engine> Bulk<'q, E> {
             let outcomes = self.change(&chosen).await?;
             for (job, outcome) in chosen.into_iter().zip(outcomes) {
                 match outcome {
-                    Ok(new_id) => {
-                        self.cursor.count_change(new_id);
-                        changed.push(Changed { job, new_id });
-                    }
-                    Err(reason) => {
-                        self.cursor.skipped = self.cursor.skipped.saturating_add(1);
-                        self.totals.skip(job.id, reason);
-                    }
+                    Ok(new_id) => self.cursor.count_change(new_id),
+                    Err(reason) => self.count_skip(job.id, reason, true),
                 }
+                handled.push(Handled {
+                    job,
+                    outcome,
+                    was_tried: true,
+                });
             }
         }
         self.totals.changed = self.cursor.changed;
-        Ok(changed)
+        Ok(handled)
+    }
+
+    fn count_skip(&mut self, id: i64, reason: SkipReason, is_missed: bool) {
+        self.cursor.skipped = self.cursor.skipped.saturating_add(is_missed.into());
+        self.totals.skip(id, reason);
+        self.spared
+            .extend(SpareReason::of(reason).map(|reason| (id, reason)));
     }
 
     /// After a resume, finds the keys that earlier calls have skipped. A cursor has no room for them, so we read
@@ -417,10 +456,9 @@ impl<'q, E: Engine> Bulk<'q, E> {
                 .queue
                 .jobs_within(JobState::Dead, after, usize::MAX, PAGE_BYTES)
                 .await?;
-            let skipped = page
-                .jobs
-                .into_iter()
-                .filter(|job| job.id <= end.id() && is_selected(job));
+            let skipped = page.jobs.into_iter().filter(|job| {
+                job.id <= end.id() && job.phase() != Phase::RolledBack && is_selected(job)
+            });
             self.blocked_keys
                 .extend(skipped.filter_map(|job| job.unique_key));
             after = page.next;

@@ -5,13 +5,13 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::bulk::{Action, Bulk, BulkOpts, CancelCursor, Choice};
+use super::bulk::{Action, Bulk, BulkOpts, CancelCursor, Choice, Spared};
 use crate::engine::{Engine, Job, JobState};
 use crate::error::Result;
 use crate::queue::Queue;
 
 /// The progress or result of a [`BulkCancel`].
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct CancelCounts {
     /// Jobs that were cancelled, or would be in a dry run.
@@ -19,6 +19,9 @@ pub struct CancelCounts {
     /// Matching jobs that are left because they were locked or kept changing. Run the cancel again
     /// to get them. This includes sagas that are [in doubt](crate::SagaState::InDoubt), which no cancel deletes.
     pub skipped: u64,
+    /// The matching compensations and sagas in doubt, by id. Progress reports leave this empty. If you
+    /// [resume](BulkCancel::resume), each call lists only the jobs that it has seen, and a job can be in several lists.
+    pub spared: Vec<Spared>,
     /// Where to continue, if the call stopped at [`BulkCancel::max_batches`].
     #[serde(skip)]
     pub next: Option<CancelCursor>,
@@ -47,8 +50,8 @@ impl<E: Engine> Queue<E> {
     /// Prepares to cancel all live jobs that match `filter`.
     ///
     /// Each job is deleted as by [`Queue::cancel_running`], so **workflows don't run their clean-up
-    /// code**, although their stored compensations do run. Compensations themselves are
-    /// never cancelled in bulk.
+    /// code**, although their stored compensations do run. Compensations themselves, and sagas that are
+    /// in doubt, are [spared](CancelCounts::spared).
     ///
     /// Jobs that are enqueued after the cancel starts are left alone, and so is a unique
     /// job's rerun.
@@ -74,7 +77,7 @@ impl<E: Engine> Queue<E> {
     ///
     /// - If it declines a job, it isn't asked about that job again, even if the job changes. The call
     ///   remembers these ids, which takes about 30 bytes each.
-    /// - If it accepts a job that turns out to be locked, claimed or replaced, it is asked again. It
+    /// - If it accepts a job that turns out to be locked, claimed, replaced or spared, it is asked again. It
     ///   must then accept the job again, or the job is neither cancelled nor counted as skipped.
     ///
     /// So a filter can remember payloads to find duplicates, unless you use [`resume`](BulkCancel::resume).
@@ -163,16 +166,17 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
     ///
     /// If the future is dropped, some of the jobs may have been cancelled.
     pub async fn run(mut self) -> Result<CancelCounts> {
-        let counts = |bulk: &Bulk<'_, E>, next| CancelCounts {
+        let counts = |bulk: &Bulk<'_, E>, spared, next| CancelCounts {
             cancelled: bulk.totals.changed,
             skipped: bulk.missed(),
+            spared,
             next,
         };
         // A job can be listed twice: in a later pass, or after it has changed state. A filter that looks
         // for duplicates would then mistake the job for its own copy.
         let mut decided = HashSet::new();
         let mut choose = |job: &Job| {
-            if job.compensates().is_some() || decided.contains(&job.id) {
+            if decided.contains(&job.id) {
                 return Choice::Ignore;
             }
             let is_selected = (self.filter)(job);
@@ -184,8 +188,8 @@ impl<'a, E: Engine> BulkCancel<'a, E> {
         let mut bulk = Bulk::start(self.queue, self.opts).await?;
         while let Some(page) = bulk.next_page().await? {
             bulk.apply(page, &mut choose).await?;
-            (self.on_progress)(counts(&bulk, None));
+            (self.on_progress)(counts(&bulk, Vec::new(), None));
         }
-        Ok(counts(&bulk, bulk.next()))
+        Ok(counts(&bulk, bulk.spared(), bulk.next()))
     }
 }

@@ -44,7 +44,7 @@ impl<E: Engine> Queue<E> {
             is_history: true,
             ..BulkOpts::new(Action::Purge)
         };
-        self.change_matching(opts, filter).await
+        Ok(self.change_matching(opts, filter).await?.changed)
     }
 
     /// Deletes a key that [`unique_for`](crate::JobBuilder::unique_for) has reserved, so that the

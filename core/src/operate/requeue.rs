@@ -6,16 +6,28 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::bulk::{Action, Bulk, BulkOpts};
+use super::bulk::{Action, Bulk, BulkOpts, Spared};
 use crate::engine::{
-    Engine, Enqueue, EnqueueOutcome, ForgetSteps, Job, KeyedEnqueue, NewFanIn, OnConflict,
-    RequeuedJob, RunAt, RunFilter, Scope, Topic,
+    Engine, Enqueue, EnqueueOutcome, ForgetSteps, Job, JobState, KeyedEnqueue, NewFanIn,
+    OnConflict, RequeuedJob, RunAt, RunFilter, Scope, Topic,
 };
 use crate::error::Result;
 use crate::options::whole_seconds;
 use crate::queue::Queue;
 use crate::saga::rollback::errors_after_requeue;
 use crate::tx::Tx;
+
+/// The result of a bulk requeue or purge.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[must_use = "jobs that matched may have been spared, and are still dead"]
+#[non_exhaustive]
+pub struct BulkOutcome {
+    /// The number of jobs that were requeued or deleted.
+    pub changed: u64,
+    /// The matching jobs that are still dead, by id. They don't count towards the call's limit, and the list ends
+    /// where the limit was reached. Decide about each, and then call [`Queue::requeue`] or [`Queue::purge`].
+    pub spared: Vec<Spared>,
+}
 
 /// Whether requeued jobs keep their unique keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -35,7 +47,7 @@ impl<E: Engine> Queue<E> {
     /// keys and signals. A [follow-up](crate::JobBuilder::then) stays attached to its fan-in, but a
     /// requeued member is no longer part of one. [`Queue::workflow`] still finds the job by its
     /// original id. A workflow that was [rolled back](crate::SagaState::RolledBack) ends as cancelled,
-    /// without running again.
+    /// without running again. Unlike [`Queue::requeue_where`], this spares no saga or child.
     ///
     /// Returns `None` and changes nothing if there is no dead job with this id, or if a live job
     /// holds the same unique key. As an exception, a dead job that is blocking its group is
@@ -68,13 +80,16 @@ impl<E: Engine> Queue<E> {
         )
     }
 
-    /// Requeues up to `limit` dead jobs that match `filter`, and returns how many were requeued.
+    /// Requeues up to `limit` dead jobs that match `filter`.
     ///
     /// See [`Queue::requeue`] for what each job keeps. Jobs are requeued in the order of their ids.
     /// One that dies again during the call is not requeued a second time.
     ///
-    /// If a job's unique key is taken, it stays dead, and so do the key's later jobs. Call this again once the live job
-    /// has finished. Unlike the CLI, this doesn't skip the children of a saga that was rolled back.
+    /// These jobs are [spared](BulkOutcome::spared), and stay dead:
+    ///
+    /// - a job whose unique key is taken, and that key's later jobs;
+    /// - a saga that was rolled back, or whose handler returned `Ok` without a point of no return;
+    /// - a saga's child that could take effect after its parent's compensations.
     ///
     /// # Errors
     ///
@@ -93,13 +108,14 @@ impl<E: Engine> Queue<E> {
     ///     job.last_error.as_deref().is_some_and(|error| error.contains("connection refused"))
     /// };
     /// let requeued = mail.requeue_where(refused, 10_000).await?;
+    /// println!("requeued {}, spared {:?}", requeued.changed, requeued.spared);
     /// # Ok(()) }
     /// ```
     pub async fn requeue_where(
         &self,
         filter: impl Fn(&Job) -> bool + Send,
         limit: u64,
-    ) -> Result<u64> {
+    ) -> Result<BulkOutcome> {
         self.change_matching(
             BulkOpts {
                 limit,
@@ -127,7 +143,8 @@ impl<E: Engine> Queue<E> {
     /// # use alkstore::{DAY, Engine, Queue, Result};
     /// # async fn example<E: Engine>(mail: Queue<E>) -> Result<()> {
     /// // The mail server is still down.
-    /// mail.requeue_with_retries(|_| true, 10_000, DAY).await?;
+    /// let requeued = mail.requeue_with_retries(|_| true, 10_000, DAY).await?;
+    /// println!("requeued {}, spared {:?}", requeued.changed, requeued.spared);
     /// # Ok(()) }
     /// ```
     pub async fn requeue_with_retries(
@@ -135,7 +152,7 @@ impl<E: Engine> Queue<E> {
         filter: impl Fn(&Job) -> bool + Send,
         limit: u64,
         time: Duration,
-    ) -> Result<u64> {
+    ) -> Result<BulkOutcome> {
         let opts = BulkOpts {
             limit,
             retry_for: Some(time),
@@ -144,10 +161,43 @@ impl<E: Engine> Queue<E> {
         self.change_matching(opts, filter).await
     }
 
-    /// Deletes up to `limit` dead jobs that match `filter`, and returns how many were deleted.
+    /// Deletes one dead job. Returns `false` if there is no dead job with this id.
     ///
-    /// A workflow that owes [compensations](crate::worker::Attempt::add_compensation) is rolled back, even
-    /// if it is [in doubt](crate::SagaState::InDoubt).
+    /// A workflow that owes [compensations](crate::worker::Attempt::add_compensation) is rolled back, **even
+    /// if it is [in doubt](crate::SagaState::InDoubt).** Unlike [`Queue::purge_dead`], this spares nothing.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Database`](crate::Error::Database) if a database call fails.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the job may or may not have been deleted. A saga may have been rolled back, but not
+    /// yet deleted. It is safe to call this again.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Queue, Result};
+    /// # async fn example<E: Engine>(orders: Queue<E>, dead: i64) -> Result<()> {
+    /// // The carrier has confirmed that the order never shipped.
+    /// orders.purge(dead).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn purge(&self, id: i64) -> Result<bool> {
+        let is_target = |job: &Job| job.id == id && job.state == JobState::Dead;
+        let Some(job) = self.get_job(id).await?.filter(is_target) else {
+            return Ok(false);
+        };
+        Ok(!self.delete_dead(&[job]).await?.is_empty())
+    }
+
+    /// Deletes up to `limit` dead jobs that match `filter`.
+    ///
+    /// A workflow that owes [compensations](crate::worker::Attempt::add_compensation) is rolled back. These jobs are
+    /// [spared](BulkOutcome::spared), and only [`Queue::purge`] deletes them:
+    ///
+    /// - a saga that may have done its work, because it is [in doubt](crate::SagaState::InDoubt) or its handler
+    ///   returned `Ok` without a point of no return;
+    /// - a compensation.
     ///
     /// To delete dead jobs by age, set `dead_letter_retention` in the queue's options.
     ///
@@ -164,13 +214,14 @@ impl<E: Engine> Queue<E> {
     /// # use alkstore::{Engine, Queue, Result};
     /// # async fn example<E: Engine>(mail: Queue<E>) -> Result<()> {
     /// let purged = mail.purge_dead(|job| job.last_error.as_deref() == Some("expired"), 1000).await?;
+    /// println!("purged {}, spared {:?}", purged.changed, purged.spared);
     /// # Ok(()) }
     /// ```
     pub async fn purge_dead(
         &self,
         filter: impl Fn(&Job) -> bool + Send,
         limit: u64,
-    ) -> Result<u64> {
+    ) -> Result<BulkOutcome> {
         self.change_matching(
             BulkOpts {
                 limit,
@@ -185,7 +236,7 @@ impl<E: Engine> Queue<E> {
         &self,
         opts: BulkOpts,
         filter: impl Fn(&Job) -> bool + Send,
-    ) -> Result<u64> {
+    ) -> Result<BulkOutcome> {
         let mut is_selected = move |job: &Job| filter(job);
         let mut bulk = Bulk::start(self, opts).await?;
         let is_narrowed = bulk.narrow_to_lowest_ids(&mut is_selected).await?;
@@ -193,7 +244,23 @@ impl<E: Engine> Queue<E> {
         while let Some(page) = bulk.next_page().await? {
             bulk.apply(page, &mut choose).await?;
         }
-        Ok(bulk.totals.changed)
+        Ok(BulkOutcome {
+            changed: bulk.totals.changed,
+            spared: bulk.spared(),
+        })
+    }
+
+    /// Rolls back the jobs that owe, and then deletes and returns those that are still dead.
+    pub(super) async fn delete_dead(&self, jobs: &[Job]) -> Result<Vec<Job>> {
+        let (store, queue) = (self.store(), self.shared_name());
+        let mut ids = Vec::new();
+        for job in jobs {
+            if !job.phase().owes() || store.release_dead(queue, job.id).await? {
+                ids.push(job.id);
+            }
+        }
+        let engine = self.engine_if_open()?;
+        engine.take_dead(Scope::AutoCommit, queue, &ids).await
     }
 
     /// Requeues dead jobs in one transaction and returns the new ids. A unique key conflict leaves

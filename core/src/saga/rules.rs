@@ -175,7 +175,7 @@ impl Phase {
         }
     }
 
-    /// Returns whether the tools may requeue a saga's dead child in bulk. A request means that the parent may
+    /// Returns whether a saga's dead child may be requeued in bulk. A request means that the parent may
     /// have been rolled back, so the child's handler must not run.
     pub(crate) fn may_requeue_child(self, has_request: bool) -> bool {
         !has_request || self.on_claim(has_request) != OnClaim::Run

@@ -57,7 +57,7 @@ async fn history(seed: u64, uses_fast_paths: bool) -> Result<Vec<String>> {
                 history.push(format!("settled {id}: {applied}, {state:?}"));
             }
             _ => {
-                queue.requeue_where(|_| true, 10).await?;
+                let _ = queue.requeue_where(|_| true, 10).await?;
             }
         }
     }

@@ -64,11 +64,11 @@ async fn purging_yields_after_each_page() {
     let (requeued, most) = work
         .most_per_poll(queue.requeue_where(select(false), u64::MAX))
         .await;
-    assert_eq!((requeued.expect("a scan"), most), (0, PAGE));
+    assert_eq!((requeued.expect("a scan").changed, most), (0, PAGE));
     let (purged, most) = work
         .most_per_poll(queue.purge_dead(select(true), u64::MAX))
         .await;
-    assert_eq!((purged.expect("a purge"), most), (500, PAGE));
+    assert_eq!((purged.expect("a purge").changed, most), (500, PAGE));
 }
 
 /// Each unique job is requeued in a transaction of its own.

@@ -60,7 +60,6 @@ async fn change(
             ids: &ids,
             group,
             error: given.error.as_deref(),
-            includes_rolled_back: true,
             ..Default::default()
         },
     };

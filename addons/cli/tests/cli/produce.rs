@@ -70,7 +70,11 @@ fn cr_line_ends_are_named_as_the_cause(#[case] target: Target) {
     let export = target.run(&["export"]).replace('\n', "\r");
     let empty = Target::sqlite();
     for (url, command, input) in [
-        (target.url(), &["enqueue", "new"][..], "{\"a\":1}\r{\"a\":2}\r"),
+        (
+            target.url(),
+            &["enqueue", "new"][..],
+            "{\"a\":1}\r{\"a\":2}\r",
+        ),
         (target.url(), &["publish", "new"], "1 \r\r2"),
         (empty.url(), &["import"], export.as_str()),
     ] {

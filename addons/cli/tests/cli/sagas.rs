@@ -88,7 +88,8 @@ async fn the_cli_shows_sagas_and_warns_before_deleting_them(#[case] target: Targ
         &format!("purge orders {in_doubt}"),
         "compensations: 1. Deleting one rolls it back",
     );
-    ok("requeue orders --all", "rolled back: 1.");
+    ok("requeue orders --all", "1 skipped: rolled back");
+    ok(&format!("requeue orders {undone}"), "rolled back: 1.");
     ok(
         &format!("request-cancel orders --id {in_doubt}"),
         "is ignored",

@@ -33,7 +33,6 @@ impl Change {
         let selection = Selection {
             ids: self.id.as_slice(),
             error: self.id.is_none().then_some(self.error.as_str()),
-            includes_rolled_back: true,
             ..Selection::default()
         };
         let opts = BulkOpts {

@@ -156,6 +156,12 @@ pub fn describe(reason: SkipReason) -> (&'static str, Option<&'static str>) {
             ),
         ),
         SkipReason::Compensation => ("a compensation, which can only be cancelled by id", None),
+        SkipReason::DeadCompensation => (
+            "a compensation, which can only be deleted by id",
+            Some(
+                "Fix the cause and requeue it. If you delete it, you must undo its step's effect yourself.",
+            ),
+        ),
         SkipReason::NoFailedStep => (
             "no failed step to restart from",
             Some("Requeue these instead."),

@@ -62,7 +62,7 @@ pub(in crate::steps) async fn a_bulk_cancel_deletes_all_live_jobs<H: Harness>(h:
     assert_eq!(runs.listed(JobState::Dead).await, [dead]);
     runs.finish_child().await;
     runs.ack_only(runs.send_keyed(0).await).await;
-    runs.queue.purge_dead(|_| true, 1).await.unwrap();
+    let _ = runs.queue.purge_dead(|_| true, 1).await.unwrap();
     runs.assert_tidy(h).await;
 }
 

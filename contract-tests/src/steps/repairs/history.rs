@@ -151,7 +151,10 @@ pub(in crate::steps) async fn the_history_survives_requeues_and_completion<H: Ha
     });
     for _ in 0..2 {
         runs.drain(&worker, NOW).await;
-        assert_eq!(runs.queue.requeue_where(|_| true, 9).await.unwrap(), 5);
+        assert_eq!(
+            runs.queue.requeue_where(|_| true, 9).await.unwrap().changed,
+            5
+        );
     }
     assert_eq!(runs.cancel(ids[0]).await, CancelOutcome::Cancelled);
     assert_eq!(runs.done(&worker, NOW).await, 4);

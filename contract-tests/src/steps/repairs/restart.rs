@@ -94,7 +94,7 @@ pub(in crate::steps) async fn a_restart_returns_or_discards_consumed_signals<H: 
         .unwrap();
     runs.drain(&worker, NOW).await;
     assert_eq!(runs.log.all(), ["[1, 2, 3]", "[1, 2, 3]", "[1, 4, 5]"]);
-    assert_eq!(runs.queue.purge_dead(|_| true, 1).await.unwrap(), 1);
+    assert_eq!(runs.queue.purge_dead(|_| true, 1).await.unwrap().changed, 1);
     runs.assert_tidy(h).await;
 }
 
@@ -318,7 +318,14 @@ pub(in crate::steps) async fn a_restart_accounts_for_finished_children<H: Harnes
         runs.restart(id, "pay").await,
         Err(RestartError::Unconfirmed(risk))
     );
-    assert_eq!(runs.children().purge_dead(|_| true, 9).await.unwrap(), 1);
+    assert_eq!(
+        runs.children()
+            .purge_dead(|_| true, 9)
+            .await
+            .unwrap()
+            .changed,
+        1
+    );
     let risk = RestartRisk::RequeuedChild {
         step: "pay".into(),
         job: child_id,

@@ -116,11 +116,12 @@ pub(in crate::steps) async fn only_a_purge_rolls_back_a_dead_saga<H: Harness>(h:
     let swept = runs.queue.sweep_expired().await.unwrap();
     assert_eq!((swept.expired, swept.purged), (1, 0));
     assert_eq!(runs.compensate(NOW).await, [""; 0]);
-    for (id, state) in ids.into_iter().zip([InDoubt, Owing, Owing]) {
+    for (&id, state) in ids.iter().zip([InDoubt, Owing, Owing]) {
         assert_eq!(runs.state(id).await, (JobState::Dead, Some(state)));
     }
 
-    assert_eq!(runs.queue.purge_dead(|_| true, 9).await.unwrap(), 3);
+    assert_eq!(runs.queue.purge_dead(|_| true, 9).await.unwrap().changed, 2);
+    assert!(runs.queue.purge(ids[0]).await.unwrap());
     let mut log = runs.compensate(NOW).await;
     log.sort();
     assert_eq!(log, ["died", "expired", "in doubt"]);

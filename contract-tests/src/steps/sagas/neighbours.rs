@@ -109,7 +109,7 @@ pub(in crate::steps) async fn a_childs_output_is_not_a_lease<H: Harness>(h: &H) 
             .unwrap()
             .is_ok()
     );
-    assert_eq!(runs.queue.purge_dead(|_| true, 1).await.unwrap(), 1);
+    assert_eq!(runs.queue.purge_dead(|_| true, 1).await.unwrap().changed, 1);
     assert_eq!(runs.compensate(NOW).await, ["refund"]);
 }
 

@@ -39,7 +39,7 @@ pub(in crate::steps) async fn retention_does_not_refund_what_a_reverted_handler_
             runs.cancel(id).await;
         }
         if repair == "purge" {
-            assert_eq!(runs.queue.purge_dead(|_| true, 9).await.unwrap(), 1);
+            assert!(runs.queue.purge(id).await.unwrap());
         } else {
             runs.requeue(id).await;
         }
@@ -84,7 +84,7 @@ pub(in crate::steps) async fn retention_spares_a_dead_compensation<H: Harness>(h
         Vec::from_iter(dead.iter().map(|job| job.compensates())),
         [Some(id)]
     );
-    assert_eq!(undo.purge_dead(|_| true, 9).await.unwrap(), 1);
+    assert!(undo.purge(dead[0].id).await.unwrap());
 }
 
 /// The spared sagas are older, and would fill a whole step of the sweep.

@@ -243,10 +243,10 @@ pub(in crate::steps) async fn compensations_run_last_to_first_past_a_dead_one<H:
         [Some(id)]
     );
 
-    runs.undo().requeue(dead[0].id).await.unwrap().unwrap();
+    let requeued = runs.undo().requeue(dead[0].id).await.unwrap().unwrap();
     assert_eq!(runs.compensate(NOW).await[4..], [BROKEN]);
-    assert_eq!(runs.undo().purge_dead(|_| true, 9).await.unwrap(), 1);
-    assert_eq!(runs.queue.purge_dead(|_| true, 9).await.unwrap(), 1);
+    assert!(runs.undo().purge(requeued).await.unwrap());
+    assert_eq!(runs.queue.purge_dead(|_| true, 9).await.unwrap().changed, 1);
     assert_eq!(runs.compensate(NOW).await.len(), 5);
     runs.assert_all_tidy(h).await;
 }

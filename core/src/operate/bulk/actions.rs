@@ -4,13 +4,12 @@ use std::collections::HashSet;
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::{Action, Bulk, SkipReason};
-use crate::engine::{Engine, Job, JobState, Scope};
+use crate::engine::{Engine, Job, JobState};
 use crate::error::Result;
 use crate::operate::requeue::{RequeueOpts, Requeued, key_holder, needed_key};
 use crate::operate::restart::RestartError;
 use crate::operate::restart::stored_failure::{failed_step, suspected_failure};
 use crate::runtime::yield_between_chunks;
-use crate::saga::rules::{Deletion, OnDeletion};
 use crate::times::SECOND;
 
 /// What became of a job. A change has the id of the job's replacement, if there is one.
@@ -60,10 +59,9 @@ impl<E: Engine> Bulk<'_, E> {
             cancelled.extend(self.queue.cancel_unchanged(jobs).await?);
         }
         // A page has a job twice if it moved to another list while the page was being read.
-        let of_job = |job: &Job| match job.phase().on_deletion(Deletion::Cancel) {
-            _ if cancelled.remove(&job.id) => Ok(None),
-            OnDeletion::Keep => Err(SkipReason::InDoubt),
-            _ => outcome(self.opts.is_dry_run, SkipReason::Busy),
+        let of_job = |job: &Job| {
+            let is_cancelled = self.opts.is_dry_run || cancelled.remove(&job.id);
+            outcome(is_cancelled, SkipReason::Busy)
         };
         Ok(jobs.iter().map(of_job).collect())
     }
@@ -100,17 +98,7 @@ impl<E: Engine> Bulk<'_, E> {
     }
 
     async fn purge(&self, jobs: &[Job]) -> Result<Vec<Outcome>> {
-        let (store, queue) = (self.queue.store(), self.queue.shared_name());
-        let mut ids = Vec::new();
-        for job in jobs {
-            if !job.phase().owes() || store.release_dead(queue, job.id).await? {
-                ids.push(job.id);
-            }
-        }
-        let purged = store
-            .engine_if_open()?
-            .take_dead(Scope::AutoCommit, queue, &ids)
-            .await?;
+        let purged = self.queue.delete_dead(jobs).await?;
         let is_purged = |job: &Job| purged.iter().any(|purged| purged.id == job.id);
         Ok(jobs
             .iter()

@@ -26,8 +26,10 @@ pub enum SkipReason {
     RefusedSuccess,
     /// It is a saga's child with a cancellation request.
     CancelledChild,
-    /// It is a compensation.
+    /// It is a live compensation.
     Compensation,
+    /// It is a compensation that has failed.
+    DeadCompensation,
     /// It didn't die of a `try_step`.
     NoFailedStep,
     /// Its restart would do more than try the step again.

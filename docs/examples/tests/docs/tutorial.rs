@@ -220,7 +220,7 @@ async fn each_command_prints_what_the_page_shows() -> Result {
     worker.prints(page.output_of(""))?;
     page.lists(&mail, JobState::Dead).await?;
     let shown = page.output_of("alkstore requeue mail --all --yes");
-    let requeued = mail.requeue_where(|_| true, 10).await?;
+    let requeued = mail.requeue_where(|_| true, 10).await?.changed;
     assert_eq!(shown, format!("requeued {requeued} job\n"));
     worker.prints(page.output_of(""))?;
     worker.press_ctrl_c()?;

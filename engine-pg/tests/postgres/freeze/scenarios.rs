@@ -16,7 +16,7 @@ type Probe = fn(&App, i64) -> LocalBoxFuture<'_, Result>;
 macro_rules! step {
     (|$($argument:pat_param),+| $($call:expr);*) => {
         |$($argument),+| Box::pin(async move {
-            $($call.await?;)*
+            $(let _ = $call.await?;)*
             Ok(())
         })
     };

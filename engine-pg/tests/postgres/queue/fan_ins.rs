@@ -86,7 +86,10 @@ async fn no_job_passes_one_of_many_requeued_follow_ups() {
         .send()
         .await
         .unwrap();
-    assert_eq!(sums.requeue_where(|_| true, 1100).await.unwrap(), 1100);
+    assert_eq!(
+        sums.requeue_where(|_| true, 1100).await.unwrap().changed,
+        1100
+    );
     let mut claimed = Vec::new();
     for _ in 0..4 {
         claimed.extend(sums.claim_batch("w", 1100).await.unwrap());

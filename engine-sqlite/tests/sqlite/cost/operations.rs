@@ -222,7 +222,7 @@ impl Service<'_> {
         self.record("ordered group");
         assert!(claim(ordered).await?.fail(None).await?);
         assert_eq!(ordered.held_groups(1).await?.len(), 1);
-        assert_eq!(ordered.purge_dead(|_| true, 1).await?, 1);
+        assert_eq!(ordered.purge_dead(|_| true, 1).await?.changed, 1);
         self.record("held group");
         self.clock.advance(2 * MINUTE);
         ordered.each(&[1, 2]).send().await?;

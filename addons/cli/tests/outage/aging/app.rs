@@ -215,7 +215,8 @@ impl App {
             assert_eq!(
                 self.orders
                     .requeue_where(|job| job.unique_key == key, 1)
-                    .await?,
+                    .await?
+                    .changed,
                 1
             );
         }

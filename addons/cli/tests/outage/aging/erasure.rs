@@ -128,7 +128,11 @@ async fn delete_jobs(app: &App, has_worker: bool) -> Result {
         for queue in app.queues() {
             let counts = queue.cancel_where(is_erased).run().await?;
             found += counts.cancelled + counts.skipped;
-            found += queue.purge_dead(is_erased, u64::MAX).await?;
+            let dead = queue.purge_dead(is_erased, u64::MAX).await?;
+            found += dead.changed;
+            for job in dead.spared {
+                found += u64::from(queue.purge(job.id).await?);
+            }
             found += queue.purge_history(is_erased, u64::MAX).await?;
         }
         if found == 0 {

@@ -84,7 +84,9 @@ async fn run_month(app: &App, clock: &Clock, month: u32) -> Result {
         app.store.unschedule(&tenant).await?;
         // Retention leaves dead compensations and the jobs that block a key to an operator.
         for queue in [&app.undo, &app.keyed] {
-            queue.purge_dead(|_| true, u64::MAX).await?;
+            for job in queue.purge_dead(|_| true, u64::MAX).await?.spared {
+                queue.purge(job.id).await?;
+            }
         }
         app.worker(false).run_until_idle(StopToken::new()).await?;
     }
@@ -99,7 +101,9 @@ async fn retire_orders(app: &App) -> Result {
             assert_eq!(queue.jobs(state, None, 1).await?.jobs, []);
         }
         queue.set_policy(Policy::default()).await?;
-        queue.purge_dead(|_| true, u64::MAX).await?;
+        for job in queue.purge_dead(|_| true, u64::MAX).await?.spared {
+            queue.purge(job.id).await?;
+        }
         queue.purge_history(|_| true, u64::MAX).await?;
         queue.sweep_expired().await?;
     }

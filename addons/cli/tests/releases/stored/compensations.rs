@@ -61,7 +61,7 @@ pub(super) async fn finish_sagas(target: Target, now: i64, records: &[Value]) ->
     assert_eq!(drain().await?, ["ship 1"]);
 
     let is_owing = |job: &alkstore::Job| job.saga_state() == Some(SagaState::Owing);
-    assert_eq!(orders.purge_dead(is_owing, 10).await?, 1);
+    assert_eq!(orders.purge_dead(is_owing, 10).await?.changed, 1);
     assert_eq!(drain().await?, ["release 4", "refund 4"]);
 
     let job = orders.get_job(in_doubt).await?.expect("the dead job");

@@ -79,7 +79,7 @@ async fn end_dead_jobs(round: &Round, requeues: bool) -> Result<()> {
         locked(&round.work.dead).insert(job.id);
         let number = job.payload_as()?;
         if !requeues {
-            let purge = async || queue.purge_dead(|dead| dead.id == job.id, 1).await;
+            let purge = async || queue.purge(job.id).await;
             round.patiently(purge).await?;
             round.work.update(number, |call| call.has_died = true);
         } else if (round

@@ -378,7 +378,7 @@ impl Feature for Sagas {
                 })
                 .await?;
             let purge = async || round.queue(CHILDREN).purge_dead(|_| true, 99).await;
-            round.patiently(purge).await?;
+            let _ = round.patiently(purge).await?;
             if self.policy.keep_done_s.is_some() {
                 let sweep = async || round.queue(SAGAS).sweep_expired().await;
                 round.patiently(sweep).await?;

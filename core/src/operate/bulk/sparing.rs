@@ -1,0 +1,89 @@
+//! The jobs that no bulk operation may change, because an operator has to decide about each.
+//!
+//! A filter such as "all dead jobs" doesn't express a wish to refund an order that may have shipped, or to charge
+//! for one that was refunded. So the library, the CLI and the dashboard only change such a job by its id.
+
+use serde::Serialize;
+
+use super::{Action, Bulk, SkipReason};
+use crate::engine::{Engine, Job};
+use crate::error::Result;
+use crate::operate::dead_saga::DeadSaga;
+use crate::saga::rules::{Deletion, OnDeletion};
+
+/// A job that matched a bulk call's filter, but was left alone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Spared {
+    /// The job's id.
+    pub id: i64,
+    /// Why it was left alone.
+    pub reason: SpareReason,
+}
+
+/// Why a bulk call has [spared](Spared) a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum SpareReason {
+    /// The saga is [in doubt](crate::SagaState::InDoubt), so its compensations could undo an order that has
+    /// shipped. Purges and cancels spare it.
+    InDoubt,
+    /// The saga's handler has returned `Ok` without a point of no return, so it may have done its work. Purges and
+    /// requeues spare it.
+    RefusedSuccess,
+    /// The saga was [rolled back](crate::SagaState::RolledBack), and can't run again. Requeues spare it.
+    RolledBack,
+    /// The job's parent is a saga that was rolled back or is being cancelled, so the job could take effect after the
+    /// compensations. Requeues spare it.
+    CancelledChild,
+    /// The job is a [compensation](Job::compensates), whose effect is still owed. Purges and cancels spare it.
+    Compensation,
+    /// A live job has the same unique key, or an earlier dead one has to run first. Requeue it once that job has
+    /// finished.
+    KeyIsTaken,
+}
+
+impl SpareReason {
+    /// Returns `None` for lost races, and for the reasons that only restarts have.
+    pub(super) fn of(reason: SkipReason) -> Option<Self> {
+        Some(match reason {
+            SkipReason::InDoubt => Self::InDoubt,
+            SkipReason::RefusedSuccess => Self::RefusedSuccess,
+            SkipReason::RolledBack => Self::RolledBack,
+            SkipReason::CancelledChild => Self::CancelledChild,
+            SkipReason::Compensation | SkipReason::DeadCompensation => Self::Compensation,
+            SkipReason::KeyIsTaken => Self::KeyIsTaken,
+            SkipReason::Busy
+            | SkipReason::NotDelayed
+            | SkipReason::NotDead
+            | SkipReason::NoFailedStep
+            | SkipReason::NeedsReview
+            | SkipReason::Refused => return None,
+        })
+    }
+}
+
+impl<E: Engine> Bulk<'_, E> {
+    pub(super) async fn reason_to_spare(&self, job: &Job) -> Result<Option<SkipReason>> {
+        let is_compensation = job.compensates().is_some();
+        Ok(match self.opts.action {
+            Action::RunNow => None,
+            Action::Cancel if is_compensation => Some(SkipReason::Compensation),
+            Action::Cancel => (job.phase().on_deletion(Deletion::Cancel) == OnDeletion::Keep)
+                .then_some(SkipReason::InDoubt),
+            Action::Purge if self.opts.is_history => None,
+            Action::Purge => match DeadSaga::of(job) {
+                Some(DeadSaga::InDoubt) => Some(SkipReason::InDoubt),
+                Some(DeadSaga::RefusedSuccess { .. }) => Some(SkipReason::RefusedSuccess),
+                _ => is_compensation.then_some(SkipReason::DeadCompensation),
+            },
+            Action::Requeue | Action::Restart => match DeadSaga::read(self.queue, job).await? {
+                Some(DeadSaga::CancelledChild) => Some(SkipReason::CancelledChild),
+                Some(DeadSaga::RefusedSuccess { .. }) => Some(SkipReason::RefusedSuccess),
+                Some(DeadSaga::RolledBack) => Some(SkipReason::RolledBack),
+                _ => None,
+            },
+        })
+    }
+}
