@@ -74,7 +74,7 @@ impl<'a, E: Engine, T: Serialize> JobBuilder<'a, E, T> {
     /// Libraries disagree about the following, so awaiting the builder returns
     /// [`Error::InvalidSpec`](crate::Error::InvalidSpec) for them:
     ///
-    /// - a digit in the day of week, since Sunday can be 0 or 1;
+    /// - a number for a day of week, since Sunday can be 0 or 1;
     /// - restricting both the day of month and the day of week;
     /// - `?` as the hour or month, which suggests AWS's format without seconds.
     ///

@@ -111,6 +111,7 @@ impl Expression {
             [first, ..] if first.starts_with("cron_tz=") || first.starts_with("tz=") => {
                 Err("give its time zone as the argument `zone`, not as `CRON_TZ=` or `TZ=`")
             }
+            _ if looks_like_aws(&fields) => Err(advice_for_aws(fields[4], fields[5])),
             [minutes, hours, days, months, weekdays] => Ok(Self {
                 minutes: Field::parse(minutes, &MINUTES).ok_or(MINUTE)?,
                 hours: Field::parse(hours, &HOURS).ok_or(HOUR)?,
@@ -188,6 +189,33 @@ impl Domain {
             |(_, value)| Some(value),
         )
     }
+}
+
+/// AWS has a year but no seconds, and needs a `?` in one of its day fields. After seconds, those would be the hour
+/// and the month, where no library allows it.
+pub(super) fn looks_like_aws(fields: &[&str]) -> bool {
+    matches!(fields, [_, _, "?", _, _, _, ..] | [_, _, _, _, "?", _, ..])
+}
+
+/// Only advises dropping the year if the remaining fields have the same times here.
+fn advice_for_aws(weekdays: &str, year: &str) -> &'static str {
+    if has_numbered_weekday(weekdays) {
+        "it looks like AWS's format, where 1 is Sunday and not Monday; first write its weekdays as names, such as \
+         `mon-fri` for `2-6`, `friL` for `6L` and `sat` for `L`"
+    } else if year != "*" {
+        "it looks like AWS's format, but its year must be `*`; to run a job once, use `run_at`"
+    } else {
+        "it looks like AWS's format, which has a year but no seconds; drop the year and use `cron`, with the zone \
+         `UTC` unless you set another at AWS"
+    }
+}
+
+/// Returns whether a day of week depends on how the days are numbered. So do steps, and `L` for the week's last day.
+pub(super) fn has_numbered_weekday(field: &str) -> bool {
+    field.split(',').any(|item| {
+        let (days, _nth) = item.split_once('#').unwrap_or((item, ""));
+        days.eq_ignore_ascii_case("l") || days.contains(|letter: char| letter.is_ascii_digit())
+    })
 }
 
 fn special_date(item: &str) -> Option<SpecialDay> {

@@ -114,8 +114,14 @@ fn take_payload(input: &mut &[u8]) -> Result<Box<RawValue>, String> {
     let payload = payload.map_err(|error| error.to_string())?;
     let after = &input[values.byte_offset()..];
     *input = after.trim_ascii_start();
-    if !input.is_empty() && !after[..after.len() - input.len()].contains(&b'\n') {
-        return Err("unexpected text after the payload".to_owned());
+    let gap = &after[..after.len() - input.len()];
+    if !input.is_empty() && !gap.contains(&b'\n') {
+        return Err(if gap.contains(&b'\r') {
+            r"it ends in a carriage return (CR) without a line feed; pipe the input through `tr '\r' '\n'`"
+        } else {
+            "unexpected text after the payload"
+        }
+        .to_owned());
     }
     payload::validate(payload)
 }

@@ -1,23 +1,25 @@
 //! Cron expressions that begin with seconds. They are stored with five fields, like all others.
 
 use crate::error::{Error, Result, excerpt};
+use crate::scheduler::syntax::{has_numbered_weekday, looks_like_aws};
+
+const NUMBERED_WEEKDAY: &str = "its day of week must use names, as in `mon-fri`, `mon#1` or `friL`, because 1 is \
+     Sunday in Quartz, AWS and the cron crate, but Monday in Unix and Spring";
 
 /// Drops the second and the year, unless libraries disagree about the expression's meaning.
 pub(in crate::scheduler) fn five_fields(spec: &str) -> Result<String> {
     let fields = Vec::from_iter(spec.split_ascii_whitespace());
     let is_any = |field| matches!(field, "*" | "?");
     let reason = match fields[..] {
-        // The parser accepts nicknames, and explains `@every` and `CRON_TZ=`.
+        // The parser accepts nicknames, and explains `@every`, `CRON_TZ=` and AWS's format.
         [first, ..] if first.starts_with('@') || first.contains('=') => return Ok(spec.to_owned()),
+        _ if looks_like_aws(&fields) => return Ok(spec.to_owned()),
         [second, minute, hour, day, month, weekday]
         | [second, minute, hour, day, month, weekday, "*"] => {
-            if hour == "?" || month == "?" {
-                "a `?` in the third or fifth field suggests AWS's format, which has a year but no seconds; drop the year and use `cron`"
-            } else if !matches!(second, "0" | "00") {
+            if !matches!(second, "0" | "00") {
                 "its second must be 0; for intervals under a minute, use `every`"
-            } else if weekday.contains(|letter: char| letter.is_ascii_digit()) {
-                "its day of week can't contain a digit, because libraries number the days differently; use names, as in \
-                 `mon-fri`, or five fields with `cron`"
+            } else if has_numbered_weekday(weekday) {
+                NUMBERED_WEEKDAY
             } else if !is_any(day) && !is_any(weekday) {
                 "it can't restrict both the day of month and the day of week, because libraries combine them differently"
             } else {
@@ -25,6 +27,8 @@ pub(in crate::scheduler) fn five_fields(spec: &str) -> Result<String> {
             }
         }
         [_, _, _, _, _, _, _] => "its year must be `*`; to run a job once, use `run_at`",
+        // This may be what is left of a line from Quartz or AWS, which `cron` would fire a day late.
+        [_, _, _, _, weekday] if has_numbered_weekday(weekday) => NUMBERED_WEEKDAY,
         _ => {
             "it must have six fields (second, minute, hour, day of month, month, day of week); for five fields, use `cron`"
         }

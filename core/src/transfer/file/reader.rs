@@ -235,7 +235,13 @@ impl<R: io::Read> ExportReader<R> {
         // If the line stops right after a minus sign in a skipped field, `serde_json` reports an
         // invalid number instead of EOF. That is still a truncation.
         let ends_in_number = error.column() == line.len() && line.ends_with(b"-");
-        if !error.is_eof() && !ends_in_number {
+        // An export has no raw carriage returns, and the one of a CRLF has been trimmed.
+        let before_error = line
+            .get(..error.column().saturating_sub(1))
+            .unwrap_or_default();
+        if before_error.ends_with(b"\r") {
+            self.invalid("it ends in a carriage return (CR) without a line feed; convert the line ends to LF")
+        } else if !error.is_eof() && !ends_in_number {
             self.invalid(&error.to_string().replace(" at line 1 column", " at column"))
         } else if self.input.fill_buf().is_ok_and(<[u8]>::is_empty) {
             self.cut_off()
