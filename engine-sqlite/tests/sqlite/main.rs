@@ -33,8 +33,8 @@ mod options;
 mod ordered_groups;
 mod per_commit;
 #[cfg(unix)]
-#[cfg(unix)]
 mod permissions;
+#[cfg(unix)]
 mod policy;
 mod process;
 mod quiet;
