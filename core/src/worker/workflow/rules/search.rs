@@ -87,12 +87,12 @@ fn search() {
         "a check found no rename",
         "a failure was moved",
         "a halt waited for a step",
+        "a rename was refused",
         "a restart had no risk",
         "a rollback",
         "a saga's restart",
         "a success",
         "a throttled branch kept its place",
-        "a rename was refused",
         "the clean-up ran",
         "the workflow was deleted",
     ];
