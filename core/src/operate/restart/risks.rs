@@ -88,7 +88,7 @@ pub enum RestartRisk {
     /// The workflow owes, and the restart repeats a wait for a signal that came before a compensation.
     ///
     /// Suppose the signal said 9000, and the workflow stored a refund of that amount. If you replace the
-    /// signal with 90, a rollback still refunds 9000.
+    /// signal with 90, the worker refuses the handler, and a rollback still refunds 9000.
     #[error(
         "the compensations that were stored after the signal {step:?} stay as they are; if they depend on its \
          value, don't replace the signal, but purge the workflow and start a new one"

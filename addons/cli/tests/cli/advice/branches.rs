@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use alkstore::worker::{Failure, StepRetry};
-use alkstore::{DAY, HOUR, MINUTE, Result};
+use alkstore::{DAY, HOUR, JobState, MINUTE, Result};
 
 use super::output::{assert_omits, assert_says, visible_text};
 use super::service::{Service, long_retries, one_attempt};
@@ -158,7 +158,8 @@ async fn only_the_refused_child_is_said_to_have_changed() -> Result<()> {
     let drained = deploy("book v2").drain_for(&service.clock, HOUR).await?;
     assert_eq!((drained.dead, drained.retried), (0, 1));
     assert_omits(&service.why(id).await, "waiting for a deploy");
-    assert_says(&service.why(id + 1).await, "waiting for a deploy for 59m");
+    let child = hotels.jobs(JobState::Pending, None, 1).await?.jobs[0].id;
+    assert_says(&service.why(child).await, "waiting for a deploy for 59m");
     Ok(())
 }
 

@@ -197,7 +197,9 @@ async fn replacing_a_signal_that_a_compensation_used_warns_but_is_not_refused(
     service
         .cli(&format!("signal orders amount 90 --id {id}"))
         .await;
-    assert_eq!(service.effects(&worker).await?, ["charge 90"]);
+    // The worker won't charge 90 while a refund of 9000 is stored.
+    assert_eq!(service.effects(&worker).await?, [""; 0]);
+    assert_says(&service.why(id).await, "its payload differs");
     Ok(())
 }
 
