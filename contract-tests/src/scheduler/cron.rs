@@ -107,6 +107,8 @@ pub(super) async fn cron_boundaries_follow_clock_changes<H: Harness>(h: &H) {
             minutes.map(|n| change + n * 60),
             "wrong ticks around the clock change for {spec}"
         );
+        // The next row's timing would keep a tick that has become due.
+        assert!(store.unschedule("s").await.unwrap());
     }
 }
 
