@@ -28,10 +28,9 @@ pub(super) async fn finish_sagas(target: Target, now: i64, records: &[Value]) ->
         Ok(())
     });
     let worker = worker.handle(orders.slots(1), async move |mut run, order| {
-        // A rollback must use the stored compensations instead.
-        let unused = "added again".to_owned();
         for (compensation, step) in [("refund", "charge"), ("release", "reserve")] {
-            run.add_compensation(compensation, undo.job(&unused))
+            let action = format!("{compensation} {order}");
+            run.add_compensation(compensation, undo.job(&action))
                 .await?;
             logged_step(&run, step, order).await?;
         }
