@@ -31,7 +31,7 @@ async fn a_cancelled_workflow_logs_the_steps_that_it_skips() {
     #[derive(Clone, Copy, PartialEq)]
     enum Handler {
         Original,
-        WithAddedWait,
+        WithMovedWait,
         WithFailingRefund,
     }
 
@@ -45,8 +45,8 @@ async fn a_cancelled_workflow_logs_the_steps_that_it_skips() {
         store
             .worker("w", ())
             .handle(queue.slots(1), async move |mut run, ()| {
-                if handler == Handler::WithAddedWait {
-                    run.sleep("cooling off", DAY).await?;
+                if handler == Handler::WithMovedWait {
+                    run.sleep("release", DAY).await?;
                 }
                 run.step("charge", async || Ok(())).await?;
                 let slept = run.sleep("release", DAY).await;
@@ -60,7 +60,7 @@ async fn a_cancelled_workflow_logs_the_steps_that_it_skips() {
     };
     for handler in [
         Handler::Original,
-        Handler::WithAddedWait,
+        Handler::WithMovedWait,
         Handler::WithFailingRefund,
     ] {
         let id = queue.job(&()).send().await.unwrap();
