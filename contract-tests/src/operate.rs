@@ -60,6 +60,7 @@ alkstore_macros::cases! {
     a_requeue_with_retries_checks_its_time_filter_and_limit,
     a_requeue_with_retries_extends_a_shorter_expiry,
     #[cover] repeated_bulk_requeues_deliver_a_keys_jobs_in_order,
+    #[needs(Policies, Runs)] a_bulk_requeue_spares_a_job_whose_successor_is_done,
 
     #[cover] statistics_count_the_jobs_of_each_state,
     every_ready_job_has_an_age,

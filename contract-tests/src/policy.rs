@@ -58,6 +58,7 @@ alkstore_macros::cases! {
     #[needs(Policies)] a_handler_sets_the_output,
     #[cover] #[needs(Policies)] wait_answers_with_the_end_of_a_job,
     #[cover] #[needs(Policies)] progress_is_visible_during_the_attempt,
+    #[cover] #[needs(Policies)] an_output_that_cannot_be_encoded_fails_permanently,
     #[cover] #[needs(Policies)] done_jobs_end_with_their_retention,
     #[cover] #[needs(Policies)] the_last_valid_policy_holds,
     #[needs(Policies)] a_changed_policy_strands_no_job,

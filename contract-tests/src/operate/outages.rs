@@ -140,3 +140,39 @@ pub(super) async fn repeated_bulk_requeues_deliver_a_keys_jobs_in_order<H: Harne
     }
     assert_eq!(*delivered.lock().unwrap(), [1, 2, 3]);
 }
+
+/// The application has sent the work of the key `again` a second time, with success.
+// Guarantees: RP18
+pub(super) async fn a_bulk_requeue_spares_a_job_whose_successor_is_done<H: Harness>(h: &H) {
+    let queue = queue(&h.open().await).typed::<i64>();
+    let policy = alkstore::Policy::default().keep_done(DAY);
+    queue.set_policy(policy).await.unwrap();
+    let mut ids = Vec::new();
+    for (key, succeeds) in [
+        ("once", true),
+        ("once", false),
+        ("once", false),
+        ("again", false),
+        ("again", true),
+    ] {
+        let job = queue.job(&1).unique(key, OnConflict::Keep);
+        ids.push(job.send().await.unwrap().id);
+        let claim = queue.claim_one("w").await.unwrap().unwrap();
+        let ended = match succeeds {
+            true => claim.ack().await,
+            false => claim.fail(None).await,
+        };
+        assert!(ended.unwrap());
+    }
+    // Neither an earlier success nor an earlier job's requeue stands in for a dead job.
+    for _ in 0..2 {
+        let requeued = queue.requeue_where(|_| true, u64::MAX).await.unwrap();
+        assert_eq!(requeued.changed, 1);
+        let spared = requeued.spared.last().unwrap();
+        let reason = serde_json::to_value(spared.reason).unwrap();
+        assert_eq!((spared.id, reason), (ids[3], "superseded".into()));
+        let claim = queue.claim_one("w").await.unwrap().unwrap();
+        assert!(claim.ack().await.unwrap());
+    }
+    assert!(queue.requeue(ids[3]).await.unwrap().is_some());
+}

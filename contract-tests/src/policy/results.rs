@@ -164,10 +164,9 @@ pub(super) async fn progress_is_visible_during_the_attempt<H: Harness>(h: &H) {
         queue.clone().typed().slots(1),
         async |attempt, steps: i64| {
             (1..=steps).try_for_each(|step| attempt.progress(&step))?;
-            assert!(matches!(
-                attempt.progress(&"x".repeat(16 << 10)),
-                Err(Error::PayloadTooLarge { .. })
-            ));
+            // Values that can't be stored are skipped.
+            attempt.progress(&"x".repeat(16 << 10))?;
+            attempt.progress(&f64::NAN)?;
             attempt.state.cancelled().await;
             Ok(Done)
         },
@@ -187,6 +186,41 @@ pub(super) async fn progress_is_visible_during_the_attempt<H: Harness>(h: &H) {
     .await;
     stop.cancel();
     assert_eq!(running.await.unwrap().unwrap().done, 1);
+}
+
+/// A retry would repeat the job's work, and then fail in the same way.
+// Guarantees: Y14
+pub(super) async fn an_output_that_cannot_be_encoded_fails_permanently<H: Harness>(h: &H) {
+    let store = h.open().await.with_payload_limit(99);
+    let handler = async |attempt: Attempt<()>, way: i64| {
+        match way {
+            0 => attempt.output(&f64::NAN)?,
+            1 => attempt.output(&"x".repeat(99))?,
+            // The handler does without its output, and then fails for another reason.
+            _ => assert!(attempt.output(&f64::NAN).is_err()),
+        }
+        Err::<(), _>(Failure::from("no route"))
+    };
+    for kind in ["plain", "tx", "batch"] {
+        let queue = store.queue(kind, QueueOpts::default()).unwrap().typed();
+        let worker = store.worker("w", ());
+        let worker = match kind {
+            "plain" => worker.handle(queue.slots(1), handler),
+            "tx" => worker.handle_tx(queue.slots(1), async move |_, attempt, way| {
+                handler(attempt, way).await
+            }),
+            _ => worker.handle(queue.batches(3), async move |batch, ways| {
+                handler(batch[0].clone(), ways[0]).await
+            }),
+        };
+        for (way, attempts) in [(0, 1), (1, 1), (2, 3)] {
+            let id = queue.job(&way).send().await.unwrap();
+            worker.drain_for(&h.clock(), 10 * MINUTE).await.unwrap();
+            let job = queue.get_job(id).await.unwrap().unwrap();
+            let ended = (job.state, job.attempts);
+            assert_eq!(ended, (JobState::Dead, attempts), "{kind} {way}");
+        }
+    }
 }
 
 /// A done job is not returned after its retention. Later acks delete it, or a sweep does.

@@ -123,7 +123,7 @@ pub(super) async fn an_interval_never_starts_early<H: Harness>(h: &H) {
     assert_eq!(listed(&store, "s").await.next_at, longest.next_at);
 }
 
-/// A deploy changes the timing while nothing fires schedules. The new timing applies after the due tick.
+/// A deploy changes the timing while nothing fires schedules.
 // Guarantees: SB7
 pub(super) async fn a_changed_timing_keeps_a_due_tick<H: Harness>(h: &H) {
     let store = open_at(h, MONDAY + 10).await;
@@ -141,7 +141,7 @@ pub(super) async fn a_changed_timing_keeps_a_due_tick<H: Harness>(h: &H) {
                 store.pause_schedule("s").await.unwrap();
             }
             set_clock(h, &store, tick + late).await;
-            assert_eq!(change().await.next_at == tick, is_kept);
+            assert!(change().await.next_at > tick + 2 * HOUR);
             store.resume_schedule("s").await.unwrap();
             fire_at(h, &store, tick + 40).await;
             let jobs = fired(h, &queue, usize::from(is_kept)).await;
@@ -150,6 +150,40 @@ pub(super) async fn a_changed_timing_keeps_a_due_tick<H: Harness>(h: &H) {
             store.unschedule("s").await.unwrap();
         }
     }
+}
+
+/// The ticks up to the change are those of the old schedule, with its payload and catch-up rule.
+// Guarantees: SB7
+pub(super) async fn a_changed_timing_neither_loses_nor_invents_ticks<H: Harness>(h: &H) {
+    let store = open_at(h, MONDAY).await;
+    let queue = queue(&store, "s").typed::<i64>();
+    for (day, (old, new, rule, hours)) in (0..).zip([
+        ("0 * * * *", "0 9 * * *", All, 9..=14),
+        ("0 * * * *", "0 9 * * *", Latest, 14..=14),
+        ("0 9 * * *", "30 9 * * *", All, 9..=9),
+        ("0 9 * * *", "30 9 * * *", Latest, 9..=9),
+        ("0 9 * * *", "*/5 * * * *", All, 9..=9),
+    ]) {
+        let midnight = MONDAY + day * DAY;
+        for (time, version, spec) in [(8 * HOUR + 1800, 1, old), (14 * HOUR + 60, 2, new)] {
+            set_clock(h, &store, midnight + time).await;
+            let schedule = queue.job(&version).cron("s", spec, "UTC").catch_up(rule);
+            schedule.await.unwrap();
+        }
+        let jobs = fire_now(h, &store, "s").await;
+        let expected = Vec::from_iter(hours.map(|hour| midnight + hour * HOUR));
+        assert_eq!(boundaries(&jobs), expected, "{old} to {new}");
+        assert!(jobs.iter().all(|job| job.payload == b"1"));
+        assert_eq!(listed(&store, "s").await.fired_at, expected.last().copied());
+        store.unschedule("s").await.unwrap();
+    }
+
+    let opts = alkstore::ScheduleOpts::default();
+    let plain = store.schedule("s", "@every 1h", "s", &1, opts).await;
+    set_clock(h, &store, plain.unwrap().next_at + 2 * HOUR + 60).await;
+    let schedule = queue.job(&2).every("s", MINUTE).catch_up(All);
+    schedule.await.unwrap();
+    assert_eq!(fire_now(h, &store, "s").await.len(), 3);
 }
 
 /// An interval schedule fires the latest of its missed boundaries unless it has another rule, and keeps its phase.

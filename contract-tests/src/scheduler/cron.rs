@@ -251,3 +251,36 @@ pub(super) async fn advice_on_another_dialects_spec_keeps_its_times<H: Harness>(
     }
     assert_eq!(store.schedules("", 9).await.unwrap(), []);
 }
+
+/// Debian's cron, AWS or Quartz would fire these lines on other days. Earlier releases have stored them.
+// Guarantees: CR19
+pub(super) async fn a_spec_with_two_meanings_is_refused_but_fires_if_stored<H: Harness>(h: &H) {
+    use alkstore::engine::{Schedules as _, Scope};
+
+    let store = open_at(h, MONDAY + 10).await;
+    let queue = queue(&store, "s").typed();
+    for (spec, advice, clear) in [
+        ("0 12 1-7 * */7", "`sun#1`", "0 12 1-7 * sun"),
+        ("0 12 */2 * mon", "`1-31/2`", "0 12 1-31/2 * mon"),
+        ("0 12 ? * 1-5", "names", "0 12 ? * mon-fri"),
+        ("0 12 ? * 1#1", "names", "0 12 * * 1#1"),
+    ] {
+        let result = queue.job(&1).cron("s", spec, BERLIN).await;
+        let is_named =
+            matches!(&result, Err(Error::InvalidSpec { reason, .. }) if reason.contains(advice));
+        assert!(is_named, "{spec}: {result:?}");
+
+        let tick = cron(&store, "s", clear, Latest).await;
+        let mut stored = listed(&store, "s").await;
+        stored.spec = spec.to_owned();
+        let mut tx = store.begin_tx().await.unwrap();
+        let scope = Scope::InTx(tx.connection());
+        let engine = store.engine();
+        engine.put_schedule(scope, &stored, true).await.unwrap();
+        tx.commit().await.unwrap();
+        set_clock(h, &store, tick).await;
+        assert_eq!(boundaries(&fire_now(h, &store, "s").await), [tick]);
+        let next_at = cron(&store, "clear", clear, Latest).await;
+        assert_eq!(listed(&store, "s").await.next_at, next_at, "{spec}");
+    }
+}

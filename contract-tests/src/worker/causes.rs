@@ -109,3 +109,97 @@ pub(super) async fn a_wrapped_failure_in_a_step_rolls_a_saga_back<H: Harness>(h:
     assert!(error.contains("not reserved: out of stock"), "{error}");
     assert!(refunds.claim_one("w").await.unwrap().is_some());
 }
+
+// Guarantees: ER1
+pub(super) async fn a_cause_is_kept_if_the_message_only_has_its_letters<H: Harness>(h: &H) {
+    const ERRORS: [(&str, &str, &str); 5] = [
+        ("invoice 14045", "404", "invoice 14045: 404"),
+        ("invoice 404", "404", "invoice 404: 404"),
+        ("GET /?timeout=3", "timeout", "GET /?timeout=3: timeout"),
+        ("invoice: 404 (order 7)", "404", "invoice: 404 (order 7)"),
+        ("invoice 404 (404)", "404", "invoice 404 (404)"),
+    ];
+    let store = h.open().await;
+    let queue = jobs_with_long_backoff(&store);
+    let ids = put(&queue, 0..5).await;
+    let worker = store.worker("w", ());
+    let worker = worker.handle(queue.slots(1), async |_, way| {
+        let (text, cause, _) = ERRORS[usize::try_from(way)?];
+        Ok(with_context(text, cause)?)
+    });
+    worker.drain_now().await.unwrap();
+    for (id, (.., expected)) in std::iter::zip(ids, ERRORS) {
+        assert_eq!(job(&queue, id).await.last_error.unwrap(), expected);
+    }
+}
+
+/// An application's error whose variants print what they hold.
+#[derive(Debug)]
+enum Shop {
+    Job(Failure),
+    Boxed(BoxError),
+    /// Prints its source's source too, as anyhow does with `{:#}`.
+    Chain(BoxError),
+    /// Only mentions the failure, and has another cause.
+    CleanUp(Failure, BoxError),
+    Both(Failure, Failure),
+}
+
+impl fmt::Display for Shop {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Job(failure) => write!(f, "{failure:?}"),
+            Self::Boxed(error) => write!(f, "shop: {error}"),
+            Self::Chain(error) => write!(f, "{error}: {} (order 7)", error.source().unwrap()),
+            Self::CleanUp(failure, _) => write!(f, "no clean-up after {failure}"),
+            Self::Both(first, second) => write!(f, "{first}, {second}"),
+        }
+    }
+}
+
+impl StdError for Shop {
+    fn source(&self) -> Option<&(dyn StdError + 'static)> {
+        match self {
+            Self::Chain(source) | Self::CleanUp(_, source) => Some(&**source),
+            _ => None,
+        }
+    }
+}
+
+// Guarantees: ER2
+pub(super) async fn a_failure_that_an_error_prints_keeps_its_effect<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let queue = jobs_with_long_backoff(&store);
+    let ids = put(&queue, 0..8).await;
+    let worker = store.worker("w", ());
+    let worker = worker.handle(queue.slots(1), async |_, way| {
+        let gone = Failure::permanent("gone");
+        let add_context = |error, _| BoxError::from(Context("order", error));
+        let error: BoxError = match way {
+            0 => Shop::Job(gone).into(),
+            1 => Shop::Boxed(gone.into()).into(),
+            2 => Context("order", Shop::Job(gone).into()).into(),
+            3 => Shop::Chain(gone.into()).into(),
+            4 => (0..100).fold(gone.into(), add_context),
+            5 => Shop::CleanUp(gone, "timeout".into()).into(),
+            6 => Shop::Both(gone, "timeout".into()).into(),
+            _ => Failure::retry_after(HOUR, "429: try again later").into(),
+        };
+        Err::<(), _>(error.into())
+    });
+    worker.drain_now().await.unwrap();
+    let expected = [
+        (JobState::Dead, "gone"),
+        (JobState::Dead, "shop: gone"),
+        (JobState::Dead, "order: gone"),
+        (JobState::Dead, "gone (order 7)"),
+        (JobState::Dead, "order: gone"),
+        (JobState::Pending, "no clean-up after gone: timeout"),
+        (JobState::Pending, "gone, timeout"),
+        (JobState::Pending, "429: try again later"),
+    ];
+    for (id, (state, error)) in std::iter::zip(ids, expected) {
+        let job = job(&queue, id).await;
+        assert_eq!((job.state, job.last_error.as_deref()), (state, Some(error)));
+    }
+}

@@ -162,21 +162,37 @@ pub(super) async fn a_consumer_is_listed_from_its_start<H: Harness>(h: &H) {
     assert_eq!(stream.consumers("", 9).await.unwrap(), []);
 }
 
-/// A running consumer that is deleted starts at the first event, also if it would skip its next one.
-// Guarantees: K9
-pub(super) async fn a_consumer_that_is_deleted_while_it_runs_starts_again<H: Harness>(h: &H) {
+/// Starting over would repeat the effects of every event.
+// Guarantees: K25
+pub(super) async fn a_consumer_that_is_deleted_while_it_runs_stops<H: Harness>(h: &H) {
     let store = h.open().await;
-    let (stream, seen) = (filled(&store, 3).await, Seen::default());
-    let worker = store.worker("w", Arc::clone(&seen));
-    let running = Running::start(worker.handle_tx(skipping(&store, 1), note));
-    processed(h, &store, 3).await;
-    for payload in [serde_json::json!(4), serde_json::json!("no number")] {
+    let stream = filled(&store, 3).await;
+    for kind in ["tx", "skipping", "plain"] {
+        stream.save_offset("billing", 1).await.unwrap();
+        let seen = Seen::default();
+        let worker = store.worker("w", Arc::clone(&seen));
+        let worker = match kind {
+            "tx" => worker.handle_tx(billing(&store), note),
+            "skipping" => worker.handle_tx(skipping(&store, 1), note),
+            _ => worker.handle(billing(&store), async |event, n| {
+                event.state.lock().unwrap().push(n);
+                Ok(Done)
+            }),
+        };
+        let running = tokio::spawn(worker.run(StopToken::new()));
+        processed(h, &store, stream.publish(&0).await.unwrap()).await;
+        // A rewind to the start isn't a deletion.
+        assert!(stream.rewind("billing", 0).await.unwrap());
+        processed(h, &store, stream.publish(&0).await.unwrap()).await;
+
         seen.lock().unwrap().clear();
         assert!(stream.delete_consumer("billing").await.unwrap());
-        processed(h, &store, stream.publish(&payload).await.unwrap()).await;
-        assert_eq!(*seen.lock().unwrap(), [1, 2, 3, 4]);
+        stream.publish(&9).await.unwrap();
+        let summary = within(h, running).await.unwrap().unwrap();
+        assert_eq!(summary.stopped, 1, "{kind}");
+        assert!(seen.lock().unwrap().iter().all(|n| *n == 9), "{kind}");
+        assert_eq!(stream.consumers("", 9).await.unwrap(), [], "{kind}");
     }
-    assert_eq!(running.stop(h).await.dead, 1);
 }
 
 /// The summary counts a consumer that gives up. Its next start has all attempts again.

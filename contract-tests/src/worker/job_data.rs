@@ -35,6 +35,20 @@ pub(super) async fn a_handles_headers_reach_another_stores_transaction<H: Harnes
     }
 }
 
+// Guarantees: Q19
+pub(super) async fn a_second_header_function_runs_after_the_first<H: Harness>(h: &H) {
+    let tenant = h.open().await.with_headers(|headers| {
+        headers.insert("tenant", "acme");
+        headers.insert("source", "first");
+    });
+    let both = tenant.with_headers(|headers| headers.insert("source", "second"));
+    let queue = jobs(&both);
+    let id = queue.job(&1).send().await.unwrap();
+    let expected = [("source", "second"), ("tenant", "acme")];
+    let headers = job(&queue, id).await.headers;
+    assert_eq!(Vec::from_iter(headers.iter()), expected);
+}
+
 /// The worker's own headers don't replace the event's.
 // Guarantees: K6
 pub(super) async fn the_job_of_a_skipped_event_has_its_headers<H: Harness>(h: &H) {

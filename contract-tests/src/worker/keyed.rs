@@ -328,6 +328,28 @@ pub(super) async fn keyed_order_outlasts_every_policy<H: Harness>(h: &H) {
     }
 }
 
+// Guarantees: K25
+pub(super) async fn a_keyed_consumer_that_is_deleted_while_it_runs_stops<H: Harness>(h: &H) {
+    let (store, seen) = (h.open().await, Seen::default());
+    let stream = store.stream("stream").unwrap();
+    publish(&store, "a", &[1, 2]).await;
+    let source = stream.clone().typed().by_key(jobs(&store).slots(1));
+    let worker = store.worker("w", (Arc::clone(&seen), stream.clone()));
+    let worker = worker.handle(source, async |attempt, n: i64| {
+        let (seen, stream) = &attempt.state;
+        seen.lock().unwrap().push(n);
+        if seen.lock().unwrap().len() == 2 {
+            stream.delete_consumer("work").await?;
+            stream.publish(&3).await?;
+        }
+        Ok(Done)
+    });
+    let summary = within(h, worker.run_until_idle(StopToken::new())).await;
+    assert_eq!(summary.unwrap().stopped, 1);
+    assert_eq!(*seen.lock().unwrap(), [1, 2]);
+    assert_eq!(stream.consumers("", 9).await.unwrap(), []);
+}
+
 /// A worker that finds jobs without their order claims none of them before it has stored the order.
 // Guarantees: KC10
 pub(super) async fn keyed_order_is_stored_before_the_first_claim<H: Harness>(h: &H) {

@@ -68,7 +68,7 @@ pub(super) async fn a_panic_of_a_payload_fails_one_job_of_a_batch<H: Harness>(h:
 // Guarantees: K8
 pub(super) async fn a_drain_returns_a_handlers_panic<H: Harness>(h: &H) {
     let store = h.open().await;
-    for how in ["job", "batch", "event", "wrapped"] {
+    for how in ["job", "batch", "event", "wrapped", "spawned"] {
         let queue = store.queue(how, QueueOpts::default()).unwrap().typed();
         let events = store.stream(how).unwrap().typed::<i64>();
         put(&queue, [1, 2]).await;
@@ -82,6 +82,10 @@ pub(super) async fn a_drain_returns_a_handlers_panic<H: Harness>(h: &H) {
             // The jobs succeed when they are rerun alone.
             "batch" => worker.handle(queue.batches(2), async |_, numbers| {
                 assert_ne!(numbers.len(), 2, "two");
+                Ok(Done)
+            }),
+            "spawned" => worker.handle(queue.slots(1), async |_, number| {
+                tokio::task::spawn_blocking(move || assert_ne!(number, 2, "two")).await?;
                 Ok(Done)
             }),
             "event" => worker.handle(events.consumer("c"), move |_, number| check(number)),

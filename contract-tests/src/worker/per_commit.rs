@@ -73,6 +73,50 @@ pub(super) async fn per_commit_shares_a_transaction_among_ready_jobs<H: Harness>
     }
 }
 
+/// A handler may set a tenant for its transaction, which a later call would inherit.
+///
+/// The last call fails once, so the calls that shared its transaction are the ones that run twice.
+// Guarantees: H7, K14
+pub(super) async fn only_equal_headers_share_a_commit<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let call = |calls: &Calls, n| {
+        calls.add(&[n]);
+        let fails = n == 4 && calls_of(calls, n) == 1;
+        if fails { Err("bad".into()) } else { Ok(Done) }
+    };
+    for kind in ["jobs", "events"] {
+        for queue in tries(&store, kind) {
+            let stream = store.stream(queue.name()).unwrap().typed();
+            for (n, tenant) in (0..).zip([Some("acme"), Some("globex"), Some("acme"), None, None]) {
+                let mut job = queue.job(&n).header("traceparent", n.to_string());
+                let mut event = stream.event(&n).header("traceparent", n.to_string());
+                if let Some(tenant) = tenant {
+                    job = job.header("tenant", tenant);
+                    event = event.header("tenant", tenant);
+                }
+                job.send().await.unwrap();
+                event.send().await.unwrap();
+            }
+            let calls = Calls::default();
+            let worker = store.worker("w", calls.clone());
+            let worker = match kind {
+                "jobs" => worker.handle_tx(queue.slots(1).per_commit(9), async move |_, job, n| {
+                    call(&job.state, n)
+                }),
+                _ => worker.handle_tx(
+                    stream.consumer("c").per_commit(9),
+                    async move |_, event, n| call(&event.state, n),
+                ),
+            };
+            worker.drain_now().await.unwrap();
+            assert_eq!([0, 1, 2].map(|n| calls_of(&calls, n)), [1; 3], "{kind}");
+            if calls_of(&calls, 3) == 2 {
+                break;
+            }
+        }
+    }
+}
+
 /// If these jobs shared a transaction, the second one's failure would make the first run again.
 // Guarantees: H7
 pub(super) async fn per_commit_runs_retries_and_last_attempts_alone<H: Harness>(h: &H) {

@@ -1,8 +1,7 @@
-//! Tests of cron warnings, query cost and shifted rows.
+//! Tests of cron schedules' query cost and shifted rows.
 
 use alkstore::engine::{Schedules as _, Scope};
 
-use crate::logs::Logs;
 use crate::support::{database, open, queue};
 
 pub(super) const SHIFT: &str = "UPDATE alkstore.schedules
@@ -33,28 +32,6 @@ async fn shifted_times_are_read_but_never_written() {
     tx.rollback().await.unwrap();
     store.pause_schedule("s").await.unwrap();
     assert_eq!(stored(), next_at);
-}
-
-#[tokio::test]
-async fn a_starred_step_beside_a_second_field_of_days_is_logged() {
-    let (database, log) = (database(), Logs::warnings());
-    let store = open(&database).await;
-    let queue = queue(&store, "q").typed();
-    for (spec, warnings) in [
-        ("0 0 */2 * *", 0),
-        ("0 0 */1 * mon", 0),
-        ("0 0 1-31/2 * mon", 0),
-        ("0 0 */2 * mon", 1),
-        ("0 0 1-7 * */7", 2),
-    ] {
-        let added = queue.job(&1).cron("s", spec, "UTC");
-        added.await.unwrap();
-        assert_eq!(
-            log.count("either day of month or day of week"),
-            warnings,
-            "{spec}"
-        );
-    }
 }
 
 #[tokio::test]
