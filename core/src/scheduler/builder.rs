@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::{Schedule, check_storable, spec};
+use super::{Schedule, check_storable, fire, spec};
 use crate::engine::{CatchUp, Engine, ScheduleInfo, Scope, Topic};
 use crate::error::{Result, refused};
 use crate::options::{at_least, whole_seconds};
@@ -113,7 +113,8 @@ impl<'a, E: Engine, T: Serialize> JobBuilder<'a, E, T> {
 /// A builder for a schedule, created by [`JobBuilder::every`] or `JobBuilder::cron`.
 ///
 /// Await it to store the schedule, replacing any with the same name. A paused schedule stays
-/// paused. Otherwise, a tick that is already due still fires, even if the timing has changed.
+/// paused. Otherwise, if the timing has changed, the old schedule first fires the ticks that are
+/// already due, and the new timing starts from now.
 ///
 /// The [workers](crate::worker::Worker::schedules) of the schedule's queue fire it. Each job gets the
 /// queue handle's options, the job builder's `priority`, `max_attempts` and `expires`, and its
@@ -246,11 +247,19 @@ async fn register<E: Engine>(store: &Store<E>, mut new: ScheduleInfo) -> Result<
 /// fired, so the caller must retry to pick up its state.
 async fn try_register<E: Engine>(store: &Store<E>, new: &mut ScheduleInfo) -> Result<bool> {
     let mut tx = store.begin_store_tx().await?;
-    let (engine, conn, wakes) = tx.parts();
-    let old = engine
+    let (engine, conn, _) = tx.parts();
+    let mut old = engine
         .lock_schedule(Scope::InTx(&mut *conn), &new.name)
         .await?;
-    let now = engine.read_clock(Scope::InTx(&mut *conn)).await?;
+    let now = engine.read_clock(Scope::InTx(conn)).await?;
+    // A deploy that changes the timing may have been down for some ticks. Only the old timing knows which.
+    if let Some(old) = &mut old
+        && !old.is_paused
+        && old.next_at <= now
+        && !has_same_timing(old, new)
+    {
+        Box::pin(fire::one(&mut tx, old, now)).await?;
+    }
     if let Some(old) = &old {
         new.fired_at = old.fired_at;
         new.is_paused = old.is_paused;
@@ -265,16 +274,18 @@ async fn try_register<E: Engine>(store: &Store<E>, new: &mut ScheduleInfo) -> Re
             new.next_at = same.map_or(first, |old| old.next_at.min(first));
         }
     }
-    // A deploy that changes the timing may have been down for a tick. Firing it plans the next one.
-    if let Some(old) = &old
-        && !old.is_paused
-        && old.next_at <= now
-    {
-        new.next_at = old.next_at;
-    }
+    let (engine, conn, wakes) = tx.parts();
     let is_stored = engine
         .put_schedule(Scope::InTx(conn), new, old.is_some())
         .await?;
     wakes.add(Topic::SCHEDULES);
     tx.commit().await.map(|()| is_stored)
+}
+
+fn has_same_timing(old: &ScheduleInfo, new: &ScheduleInfo) -> bool {
+    old.zone == new.zone
+        && match new.zone {
+            Some(_) => old.spec == new.spec,
+            None => old.interval_s == new.interval_s,
+        }
 }

@@ -10,6 +10,7 @@ use super::rules;
 use crate::engine::{Advance, Engine, Enqueue, RunAt, ScheduleInfo, ScheduleOutlook, Scope, Topic};
 use crate::error::Result;
 use crate::store::Store;
+use crate::tx::Tx;
 
 /// Maximum number of missed ticks that a schedule catches up on.
 pub(super) const MAX_CATCH_UP: u8 = 64;
@@ -68,7 +69,7 @@ async fn intervals<E: Engine>(store: &Store<E>) -> Result<bool> {
         .lock_due_intervals(Scope::InTx(&mut *conn), MAX_DUE)
         .await?;
     let found_any = !due.is_empty();
-    let (with_rules, plain): (Vec<_>, _) = due.into_iter().partition(ScheduleInfo::has_rules);
+    let (mut with_rules, plain): (Vec<_>, _) = due.into_iter().partition(ScheduleInfo::has_rules);
     let catch_ups = plain.iter().map(|due| (due, catch_up(due, now)));
     let catch_ups: Vec<_> = catch_ups.collect();
     let advances = catch_ups.iter().map(|(due, elapsed)| Advance {
@@ -85,22 +86,45 @@ async fn intervals<E: Engine>(store: &Store<E>) -> Result<bool> {
         if !moved {
             continue;
         }
-        if elapsed.skipped > 0 {
-            tracing::warn!(
-                schedule = due.name,
-                skipped = elapsed.skipped,
-                "skipped a schedule's missed ticks"
-            );
-        }
         wakes.add(Topic::queue(&due.queue));
-        // Use the tick rather than `now` as the ready time. If the clock is ahead and is later
-        // corrected, the job would otherwise have to wait for that future time.
-        let run_at = RunAt::At(due.next_at.min(now));
-        jobs.extend((0..elapsed.fires).map(|_| job_of(due, run_at, None)));
+        jobs.extend(plain_jobs(due, elapsed, now));
     }
     insert(engine, conn, &jobs).await?;
-    rules::fire(&mut tx, with_rules, now, advance).await?;
+    rules::fire(&mut tx, &mut with_rules, now, advance).await?;
     tx.commit().await.map(|()| found_any)
+}
+
+/// Fires a due schedule of any kind, which the transaction has locked and is about to replace.
+pub(super) async fn one<E: Engine>(tx: &mut Tx<E>, due: &mut ScheduleInfo, now: i64) -> Result<()> {
+    let advance: rules::AdvanceFn = match due.zone {
+        #[cfg(feature = "cron")]
+        Some(_) => super::cron::advance,
+        // This build can't compute the ticks after the stored one.
+        #[cfg(not(feature = "cron"))]
+        Some(_) => |due, _, _| vec![due.next_at],
+        None if due.has_rules() => advance,
+        None => {
+            let (engine, conn, wakes) = tx.parts();
+            wakes.add(Topic::queue(&due.queue));
+            return insert(engine, conn, &plain_jobs(due, &catch_up(due, now), now)).await;
+        }
+    };
+    rules::fire(tx, std::slice::from_mut(due), now, advance).await
+}
+
+/// Creates the jobs of a schedule from `Store::schedule`, and logs the ticks that it skips.
+fn plain_jobs<'s>(due: &'s ScheduleInfo, elapsed: &Elapsed, now: i64) -> Vec<Enqueue<'s>> {
+    if elapsed.skipped > 0 {
+        tracing::warn!(
+            schedule = due.name,
+            skipped = elapsed.skipped,
+            "skipped a schedule's missed ticks"
+        );
+    }
+    // Use the tick rather than `now` as the ready time. If the clock is ahead and is later
+    // corrected, the job would otherwise have to wait for that future time.
+    let run_at = RunAt::At(due.next_at.min(now));
+    Vec::from_iter((0..elapsed.fires).map(|_| job_of(due, run_at, None)))
 }
 
 /// The [`rules::AdvanceFn`] of an interval schedule.

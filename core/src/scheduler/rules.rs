@@ -21,13 +21,13 @@ pub(super) type AdvanceFn = fn(&mut ScheduleInfo, i64, usize) -> Vec<i64>;
 /// Fires and stores due schedules that the transaction has locked.
 pub(super) async fn fire<E: Engine>(
     tx: &mut Tx<E>,
-    mut due: Vec<ScheduleInfo>,
+    due: &mut [ScheduleInfo],
     now: i64,
     advance: AdvanceFn,
 ) -> Result<()> {
     let (engine, conn, wakes) = tx.parts();
     let mut fired = Vec::new();
-    for schedule in &mut due {
+    for schedule in due {
         let mut plain = Vec::new();
         for at in ticks_to_fire(schedule, now, advance) {
             let headers = Headers::from_iter([(HEADER, at.to_string())]).encode()?;
