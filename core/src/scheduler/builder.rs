@@ -47,6 +47,9 @@ impl<'a, E: Engine, T: Serialize> JobBuilder<'a, E, T> {
     /// special days such as `L`, `15W`, `mon#1` and `friL`. If both day fields are restricted (not
     /// `*`, `*/1` or `?`), a date only has to match one of them.
     ///
+    /// Two forms are refused, because other crons would fire them on different days: a day field
+    /// that starts with `*/` while the other is restricted, and numbered weekdays after a `?`.
+    ///
     /// `zone` is an IANA name. The time zone data is compiled in.
     ///
     /// When the clocks change, a skipped time fires at the end of the gap, and a repeated time

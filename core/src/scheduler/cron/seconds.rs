@@ -3,7 +3,7 @@
 use crate::error::{Error, Result, excerpt};
 use crate::scheduler::syntax::{has_numbered_weekday, looks_like_aws};
 
-const NUMBERED_WEEKDAY: &str = "its day of week must use names, as in `mon-fri`, `mon#1` or `friL`, because 1 is \
+pub(super) const NUMBERED_WEEKDAY: &str = "its day of week must use names, as in `mon-fri`, `mon#1` or `friL`, because 1 is \
      Sunday in Quartz, AWS and the cron crate, but Monday in Unix and Spring";
 
 /// Drops the second and the year, unless libraries disagree about the expression's meaning.
