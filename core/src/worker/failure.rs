@@ -1,5 +1,7 @@
 //! The error type that handlers return.
 
+mod causes;
+
 use std::error::Error;
 use std::fmt::{self, Display};
 use std::panic::AssertUnwindSafe;
@@ -7,14 +9,16 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 
-use crate::error::Escaped;
 use crate::user_code;
+use causes::{Boxed, NOT_RETRIED, note_printed};
 
 /// The error that a handler returns. Strings and errors convert into it, so `?` works in handlers.
 ///
 /// The job is retried with backoff, and the error's message and causes are stored as its last error.
-/// If the error is a boxed `Failure`, or has one among its sources, it keeps that failure's effect:
-/// its delay, or being permanent, "not yet" or a cancellation.
+///
+/// An error that was caused by a `Failure` keeps that failure's effect: its delay, or being permanent,
+/// "not yet" or a cancellation. The failure must be among the error's sources, in a box, or be the only
+/// one that the last source prints. A failure that was turned into a string has lost its effect.
 ///
 /// ```
 /// # use alkstore::worker::Failure;
@@ -44,37 +48,6 @@ pub struct Failure {
     kind: Kind,
     /// The retry delay that the handler requested, or zero.
     pub(crate) after: Duration,
-}
-
-/// A failure in a box. Boxes can only be downcast if they are `'static`, but their sources always can. So
-/// its kind and delay travel as the source.
-#[derive(thiserror::Error)]
-#[error("{text}")]
-struct Boxed {
-    text: String,
-    #[source]
-    mark: Mark,
-}
-
-/// A failure's kind and delay.
-#[derive(Debug, Clone, Copy, thiserror::Error)]
-struct Mark(Kind, Duration);
-
-impl Display for Mark {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self.0 {
-            Kind::Permanent | Kind::Cancelled => NOT_RETRIED,
-            _ => "try again later",
-        })
-    }
-}
-
-const NOT_RETRIED: &str = "it won't be retried";
-
-impl fmt::Debug for Boxed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&self.text, f)
-    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,35 +80,25 @@ impl Failure {
     /// ```
     pub fn with_causes<'e>(error: impl Into<Box<dyn Error + Send + Sync + 'e>>) -> Self {
         let error = error.into();
-        let failure = Self::describe(&*error);
+        let failure = causes::describe(&*error);
         user_code::drop_quietly(error);
         failure
     }
 
-    fn describe(error: &dyn Error) -> Self {
-        let mut text = user_code::error_text(error);
-        let (mut kind, mut after) = (Kind::Ordinary, Duration::ZERO);
-        // Bounded, in case the chain of sources has a cycle.
-        for cause in std::iter::successors(error.source(), |&cause| cause.source()).take(32) {
-            if let Some(mark) = cause.downcast_ref::<Mark>() {
-                Mark(kind, after) = *mark;
-                // An error that prints its own chain has printed the mark too.
-                if let Some(rest) = text.strip_suffix(&format!(": {mark}")) {
-                    text.truncate(rest.len());
-                }
-                break;
-            }
-            // Without `#`, so that the cause doesn't append its own causes.
-            let cause = user_code::error_text(format_args!("{cause}"));
-            // Many errors print their causes themselves. Ours also escape them.
-            if !text.contains(&cause) && !text.contains(&Escaped(&cause).to_string()) {
-                text = format!("{text}: {cause}");
-            }
-        }
+    fn ordinary(error: String) -> Self {
         Self {
-            error: text,
-            kind,
-            after,
+            error,
+            kind: Kind::Ordinary,
+            after: Duration::ZERO,
+        }
+    }
+
+    /// Returns whether this failure has an effect that must survive in another error type.
+    fn has_effect(&self) -> bool {
+        match self.kind {
+            Kind::Ordinary => !self.after.is_zero(),
+            Kind::Interrupted | Kind::ExactDelay => false,
+            Kind::Permanent | Kind::Cancelled | Kind::NotYet => true,
         }
     }
 
@@ -341,12 +304,14 @@ impl From<&Self> for Failure {
 
 impl Display for &Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        note_printed(self);
         f.pad(&self.error)
     }
 }
 
 impl fmt::Debug for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        note_printed(self);
         f.write_str(&self.error)
     }
 }
@@ -358,14 +323,11 @@ impl From<Failure> for String {
 }
 
 impl From<Failure> for Box<dyn Error + Send + Sync> {
-    fn from(Failure { error, kind, after }: Failure) -> Self {
-        match kind {
-            Kind::Ordinary if after.is_zero() => error.into(),
-            Kind::Interrupted | Kind::ExactDelay => error.into(),
-            _ => Box::new(Boxed {
-                text: error,
-                mark: Mark(kind, after),
-            }),
+    fn from(failure: Failure) -> Self {
+        if failure.has_effect() {
+            Box::new(Boxed::new(failure))
+        } else {
+            failure.error.into()
         }
     }
 }

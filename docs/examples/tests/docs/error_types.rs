@@ -79,6 +79,12 @@ enum Wrapper {
     Repeated(#[source] BoxError),
     #[error(transparent)]
     Transparent(anyhow::Error),
+    #[error(transparent)]
+    Job(#[from] BoxError),
+    #[error("not reserved: {0:?}")]
+    Held(Failure),
+    #[error("{0:#}")]
+    Chain(anyhow::Error),
 }
 
 #[test]
@@ -90,8 +96,11 @@ fn thiserror_and_anyhow_keep_a_failures_effect() {
     ];
     for make in makers {
         let with_context = || to_anyhow(make("out of stock")).context("not reserved");
-        let converted: [Failure; 4] = [
+        let converted: [Failure; 7] = [
             with_context().into(),
+            Wrapper::Job(make("not reserved: out of stock").into()).into(),
+            Wrapper::Held(make("out of stock")).into(),
+            Wrapper::Chain(with_context()).into(),
             Wrapper::Transparent(with_context()).into(),
             Wrapper::Source(make("out of stock").into()).into(),
             Wrapper::Repeated(make("out of stock").into()).into(),
