@@ -113,8 +113,19 @@ fn print(error: impl Display) -> (String, Option<Failure>) {
     let (text, mut printed) = PRINTED.sync_scope(RefCell::default(), || {
         (user_code::error_text(error), PRINTED.with(RefCell::take))
     });
+    if is_task_panic(&text) {
+        user_code::report_panic(&text);
+    }
     printed.dedup();
     (text, printed.pop().filter(|_| printed.is_empty()))
+}
+
+/// Recognizes Tokio's `JoinError` for a panic by its message, because the outermost error can't be downcast.
+fn is_task_panic(text: &str) -> bool {
+    let id_and_rest = text
+        .strip_prefix("task ")
+        .and_then(|rest| rest.split_once(' '));
+    id_and_rest.is_some_and(|(id, rest)| id.parse::<u64>().is_ok() && rest.starts_with("panicked"))
 }
 
 /// Returns whether `text` has `cause` between separators. Elsewhere, the letters may be a coincidence,
