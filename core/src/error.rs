@@ -41,7 +41,7 @@ pub enum Error {
     ///
     /// Payloads and outputs must be smaller than the [store's
     /// limit](crate::Store::with_payload_limit), and notification payloads must also be smaller
-    /// than the engine's limit. Progress values must be smaller than 16 KiB.
+    /// than the engine's limit.
     #[error("the encoded payload must be shorter than {limit} bytes")]
     PayloadTooLarge {
         /// The exclusive limit in bytes.

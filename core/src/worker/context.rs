@@ -80,7 +80,8 @@ impl<S> Attempt<S> {
     /// Returns [`Error::Codec`](crate::Error::Codec) or
     /// [`Error::PayloadTooLarge`](crate::Error::PayloadTooLarge) under the same rules as for
     /// payloads, and [`Error::Database`](crate::Error::Database) if the engine doesn't support
-    /// policies.
+    /// policies. If the handler passes on one of the first two, the job fails
+    /// [permanently](super::Failure::permanent), because a retry would only repeat its work.
     ///
     /// ```
     /// # use alkstore::worker::{Attempt, Done, Failure};
@@ -99,9 +100,12 @@ impl<S> Attempt<S> {
     /// [`Job::progress`](crate::Job::progress) within a second. On SQLite, it can't be saved while
     /// a transaction is open. The job keeps the last value if it runs again or dies.
     ///
+    /// A value that can't be encoded, such as NaN, or that takes 16 KiB or more, is skipped. The
+    /// first one in an attempt is logged.
+    ///
     /// # Errors
     ///
-    /// Same as for [`Attempt::output`], with a limit of 16 KiB.
+    /// Returns [`Error::Database`](crate::Error::Database) if the engine doesn't support policies.
     ///
     /// ```
     /// # use alkstore::worker::{Attempt, Done, Failure};

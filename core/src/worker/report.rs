@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::panic::RefUnwindSafe;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -19,7 +19,7 @@ use crate::error::Result;
 use crate::outlined::outlined;
 use crate::payload;
 use crate::store::Store;
-use crate::worker::catch_engine_panic;
+use crate::worker::{Failure, catch_engine_panic};
 
 /// How long progress updates accumulate before they are saved together.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -39,7 +39,10 @@ pub(crate) struct Reports {
     /// The queue's name as stored in the database.
     pub(crate) queue: Arc<str>,
     pub(crate) output: Mutex<Option<Vec<u8>>>,
+    /// The error from the first output that couldn't be encoded.
+    output_error: OnceLock<String>,
     pub(crate) has_progress: AtomicBool,
+    has_skipped_progress: AtomicBool,
 }
 
 /// The progress buffer that all of a worker's attempts share.
@@ -69,7 +72,9 @@ impl Reports {
             reporter: Arc::clone(reporter),
             queue: Arc::clone(queue),
             output: Mutex::default(),
+            output_error: OnceLock::new(),
             has_progress: AtomicBool::new(false),
+            has_skipped_progress: AtomicBool::new(false),
         }
     }
 
@@ -79,17 +84,53 @@ impl Reports {
     }
 
     pub(crate) fn set_output<T: Serialize + ?Sized>(&self, value: &T) -> Result<()> {
-        let value = self.reporter.encode(value, self.reporter.output_limit)?;
-        *locked(&self.output) = Some(value);
+        self.reporter.check_support()?;
+        self.store_output(payload::encode(value, self.reporter.output_limit))
+    }
+
+    fn store_output(&self, value: Result<Vec<u8>>) -> Result<()> {
+        if let Err(error) = &value {
+            self.output_error.get_or_init(|| error.to_string());
+        }
+        *locked(&self.output) = Some(value?);
         Ok(())
     }
 
+    /// Makes a failure permanent if it passes on an output's error. A retry would repeat the job's
+    /// work, and then fail in the same way.
+    pub(crate) fn permanent_if_from_output(&self, failure: Failure) -> Failure {
+        match self.output_error.get() {
+            Some(error) if failure.message().contains(error) => Failure::permanent(failure),
+            _ => failure,
+        }
+    }
+
     pub(crate) fn set_progress<T: Serialize + ?Sized>(&self, job: &Job, value: &T) -> Result<()> {
-        let value = self.reporter.encode(value, PROGRESS_LIMIT)?;
+        self.reporter.check_support()?;
+        self.store_progress(job, payload::encode(value, PROGRESS_LIMIT));
+        Ok(())
+    }
+
+    /// Progress is only informative, so a value that can't be encoded must not fail the job.
+    fn store_progress(&self, job: &Job, value: Result<Vec<u8>>) {
+        let value = match value {
+            Ok(value) => value,
+            Err(error) => {
+                if !self.has_skipped_progress.swap(true, Ordering::Relaxed) {
+                    let (queue, error) = (&*job.queue, format!("{error:#}"));
+                    tracing::warn!(
+                        queue,
+                        job = job.id,
+                        error,
+                        "skipped a progress value that can't be stored"
+                    );
+                }
+                return;
+            }
+        };
         locked(&self.reporter.unsaved).insert(self.claim(job), value);
         self.has_progress.store(true, Ordering::Release);
         self.reporter.changed.notify_one();
-        Ok(())
     }
 
     fn claim(&self, job: &Job) -> Claim {
@@ -145,9 +186,9 @@ impl Reporter {
         })
     }
 
-    fn encode<T: Serialize + ?Sized>(&self, value: &T, limit: usize) -> Result<Vec<u8>> {
+    fn check_support(&self) -> Result<()> {
         if self.has_policies {
-            payload::encode(value, limit)
+            Ok(())
         } else {
             Err(lacks_policies("reporting an output or progress failed"))
         }

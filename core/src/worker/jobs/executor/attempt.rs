@@ -40,9 +40,11 @@ pub(crate) async fn run<E: Engine>(
     claimed.warn_if_lease_is_short(&tracker.shared);
     let shared = Arc::clone(&tracker.shared);
     let job = Arc::clone(&claimed.job);
+    let reports = Arc::clone(&claimed.reports);
     let work = catch_panic(async move {
         let span = shared.process_span(&job.queue, job.id, job.attempts, &job.headers);
-        handler.instrument(span).await
+        let result = handler.instrument(span).await;
+        result.map_err(|failure| reports.permanent_if_from_output(failure))
     });
     let Some(around) = &tracker.shared.around else {
         return supervise(tracker, claimed, pin!(work)).await;
