@@ -117,6 +117,16 @@ impl Headers {
         Some(self.without(&[EVENT_OFFSET, EVENT_KEY]))
     }
 
+    /// Returns whether two handler calls with these headers may share a transaction. A handler may apply a
+    /// header to its transaction, as with a tenant, and the next call would inherit that. Our own headers
+    /// and the trace context don't count, because they differ for almost every job.
+    pub(crate) fn may_share_commit(&self, other: &Self) -> bool {
+        let counts = |(name, _): &(&str, &str)| {
+            !matches!(*name, "traceparent" | "tracestate") && !name.starts_with("alkstore-")
+        };
+        self.iter().filter(counts).eq(other.iter().filter(counts))
+    }
+
     pub(crate) fn without(&self, names: &[&str]) -> Self {
         self.iter()
             .filter(|(name, _)| !names.contains(name))

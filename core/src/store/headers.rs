@@ -33,10 +33,10 @@ impl fmt::Debug for HeaderFn {
 
 /// # Headers
 impl<E: MaybeEngine> Store<E> {
-    /// Sets a function that adds headers, such as a tenant or the current trace context, to every job,
+    /// Adds a function that sets headers, such as a tenant or the current trace context, to every job,
     /// outbox message and event sent through this store.
     ///
-    /// The function receives the headers set by the sender and may change them. It replaces any earlier
+    /// The function receives the headers set by the sender and may change them. It runs after any earlier
     /// function. Existing clones of the store aren't affected, and schedules carry no headers.
     ///
     /// A queue or stream of one clone can send in another clone's transaction. The transaction's function then
@@ -54,7 +54,13 @@ impl<E: MaybeEngine> Store<E> {
     /// ```
     #[must_use]
     pub fn with_headers(mut self, add: impl Fn(&mut Headers) + Send + Sync + 'static) -> Self {
-        self.header_fn = Some(HeaderFn(Arc::new(add)));
+        let earlier = self.header_fn.take();
+        self.header_fn = Some(HeaderFn(Arc::new(move |headers| {
+            if let Some(earlier) = &earlier {
+                earlier.0(headers);
+            }
+            add(headers);
+        })));
         self
     }
 
@@ -89,9 +95,9 @@ impl<E: MaybeEngine> Store<E> {
     /// Makes this store send `kept` in place of any other headers. Its former function only adds the missing ones.
     ///
     /// This never fails a send: if the headers are too large, it omits the function's, or else all of them.
-    pub(crate) fn with_kept_headers(self, kept: &Headers) -> Self {
+    pub(crate) fn with_kept_headers(mut self, kept: &Headers) -> Self {
         let mut all = kept.clone();
-        if let Some(own) = self.header_fn() {
+        if let Some(own) = self.header_fn.take() {
             own.add_missing(&mut all);
         }
         let fitting = [&all, kept].into_iter().find(|one| one.encode().is_ok());

@@ -150,7 +150,8 @@ impl<E: Engine, T> Consumer<E, T> {
     /// Shares one commit among up to `events` handler calls. Defaults to 1.
     ///
     /// The rules of [`Consumer::batches`] apply. Once 200 milliseconds have passed or shutdown has
-    /// begun, the consumer commits as soon as the current call returns.
+    /// begun, the consumer commits as soon as the current call returns. With `handle_tx`, it also
+    /// commits before an event with other headers, as [`Slots::per_commit`](crate::worker::Slots::per_commit) does.
     pub fn per_commit(mut self, events: usize) -> Self {
         self.rules.batch = Some(events);
         self

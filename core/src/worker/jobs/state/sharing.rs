@@ -30,6 +30,12 @@ impl<J: Clone> State<J> {
             && self.sharing_resumes_at.is_none_or(|at| at <= now)
     }
 
+    /// Returns the job that [`State::take_to_share`] would consider.
+    pub(crate) fn next_to_share(&self) -> Option<&J> {
+        let (next, _) = self.waiting.front()?;
+        Some(&self.jobs.get(next)?.job)
+    }
+
     /// Moves the next prefetched job into the slot that is running `first`. On `None`, the slot
     /// must commit.
     pub(crate) fn take_to_share(&mut self, first: Key, now: Instant) -> Option<J> {
