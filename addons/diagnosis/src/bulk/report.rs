@@ -133,6 +133,10 @@ pub fn describe(reason: SkipReason) -> (&'static str, Option<&'static str>) {
                 "A key's jobs are retried one at a time, oldest first. If these are still needed, run this again once the live job with that key has finished.",
             ),
         ),
+        SkipReason::Superseded => (
+            "a newer job with the same unique key has succeeded",
+            Some("Such a job could repeat that work. Delete it, or requeue it by its id."),
+        ),
         SkipReason::RolledBack => (
             "rolled back, and can't run again",
             Some("Delete these, and start new workflows if the work is still needed."),

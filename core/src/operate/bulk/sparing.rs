@@ -6,7 +6,7 @@
 use serde::Serialize;
 
 use super::{Action, Bulk, SkipReason};
-use crate::engine::{Engine, Job};
+use crate::engine::{Engine, Job, JobState, RunFilter, Scope};
 use crate::error::Result;
 use crate::operate::dead_saga::DeadSaga;
 use crate::saga::rules::{Deletion, OnDeletion};
@@ -42,6 +42,9 @@ pub enum SpareReason {
     /// A live job has the same unique key, or an earlier dead one has to run first. Requeue it once that job has
     /// finished.
     KeyIsTaken,
+    /// A newer job with the same unique key has succeeded, so this one could repeat its work. Requeues spare it.
+    /// That is only known while the queue [keeps](crate::Policy::keep_done) the newer job.
+    Superseded,
 }
 
 impl SpareReason {
@@ -54,6 +57,7 @@ impl SpareReason {
             SkipReason::CancelledChild => Self::CancelledChild,
             SkipReason::Compensation | SkipReason::DeadCompensation => Self::Compensation,
             SkipReason::KeyIsTaken => Self::KeyIsTaken,
+            SkipReason::Superseded => Self::Superseded,
             SkipReason::Busy
             | SkipReason::NotDelayed
             | SkipReason::NotDead
@@ -82,8 +86,27 @@ impl<E: Engine> Bulk<'_, E> {
                 Some(DeadSaga::CancelledChild) => Some(SkipReason::CancelledChild),
                 Some(DeadSaga::RefusedSuccess { .. }) => Some(SkipReason::RefusedSuccess),
                 Some(DeadSaga::RolledBack) => Some(SkipReason::RolledBack),
-                _ => None,
+                // A restart has a stricter rule, `Restart::only_retries`.
+                _ if self.opts.action == Action::Restart => None,
+                _ => (self.is_superseded(job).await?).then_some(SkipReason::Superseded),
             },
         })
+    }
+
+    /// A dead job frees its key, so the application may have sent the same work again.
+    async fn is_superseded(&self, dead: &Job) -> Result<bool> {
+        let engine = self.queue.engine_if_open()?;
+        let Some(key) = dead.unique_key.as_deref().filter(|_| engine.has_runs()) else {
+            return Ok(false);
+        };
+        let queue = self.queue.shared_name();
+        let latest = engine.find_runs(Scope::AutoCommit, RunFilter::LatestKept { queue, key });
+        let Some(id) = latest.await?.pop() else {
+            return Ok(false);
+        };
+        // Compare the original ids, because requeueing an older job gives it a higher one.
+        let is_newer = |job: &Job| job.run_or_own_id() > dead.run_or_own_id();
+        let latest = self.queue.get_job(id).await?;
+        Ok(latest.is_some_and(|job| job.state == JobState::Done && is_newer(&job)))
     }
 }

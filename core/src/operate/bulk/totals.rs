@@ -18,6 +18,8 @@ pub enum SkipReason {
     NotDead,
     /// A live job has its key, or an earlier dead one has to run first.
     KeyIsTaken,
+    /// A newer job with its key has succeeded.
+    Superseded,
     /// It is a saga that was rolled back.
     RolledBack,
     /// It is a saga whose pivot may have taken effect.
