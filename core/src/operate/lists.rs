@@ -125,8 +125,9 @@ impl<E: Engine> Stream<E> {
     /// Deletes the saved offset of a consumer that you no longer run. Returns `false` if there was
     /// no saved offset.
     ///
-    /// Any consumer that still uses the name starts over from the first event. A running worker
-    /// does so when it receives its next event.
+    /// A worker that is still running the consumer stops it at its next event, logs an error and counts
+    /// it in [`Summary::stopped`](crate::worker::Summary::stopped). A worker that starts later sees a new
+    /// consumer, which reads from the first event.
     ///
     /// A by-key consumer enforces an ordering policy on its queue. Once the consumer is deleted,
     /// `set_policy` can remove that ordering.

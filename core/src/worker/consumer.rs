@@ -6,7 +6,7 @@
 //! loses this race reads again from the new offset.
 //!
 //! [`chunk`] calls the handler and commits, [`batch`] groups events, [`retry`] handles failures and
-//! [`count`] persists attempt counts. [`report`] stores errors for operators. After a crash,
+//! [`count`] persists attempt counts. [`report`] stores errors for operators, and [`deletion`] stops a deleted consumer. After a crash,
 //! [`suspect_events`](super::suspect_events) keeps events from using up each other's attempts. [`drain`] replaces the
 //! main loop in tests, [`start`] implements `start_at_end`, and [`forward`] implements `by_key` consumers. See
 //! "Stream consumers" in `docs/decisions/workers.md`.
@@ -20,6 +20,7 @@
 mod batch;
 mod chunk;
 mod count;
+mod deletion;
 pub(crate) mod drain;
 pub(crate) mod forward;
 mod options;
@@ -46,6 +47,7 @@ use crate::worker::shared::Loop;
 use batch::Pending;
 use chunk::Chunk;
 use count::AttemptCount;
+use deletion::DeletionWatch;
 use retry::Handled;
 
 pub(crate) use chunk::{LastSave, Process, for_batches, for_events};
@@ -99,8 +101,9 @@ impl<E: Engine> ConsumerPart<E> {
     }
 
     async fn run_when_elected(&self, shared: &Arc<Shared<E>>) -> Result<()> {
+        let mut watch = DeletionWatch::default();
         if self.in_tx {
-            return self.run_until(&StopToken::new(), shared).await;
+            return self.run_until(&StopToken::new(), &mut watch, shared).await;
         }
         // Without a transaction, nothing locks the offset while the handler runs. Elect one
         // instance, or all of them would handle every event.
@@ -112,10 +115,22 @@ impl<E: Engine> ConsumerPart<E> {
             |error: &str| tracing::warn!(error, stream, consumer, "locking a consumer failed");
         loop {
             let round = shared.idle.unanswered();
+            let election = async {
+                let is_responsive = self.pulse.is_responsive();
+                let guard = shared
+                    .store
+                    .hold_lock(&name, LEASE_S, is_responsive)
+                    .await?;
+                // When the active instance stops after a deletion, a standby must not start over.
+                if guard.is_none() && !watch.has_progress() {
+                    watch.note(self.stream.get_offset(consumer).await?);
+                }
+                Ok(guard)
+            };
             let guard = tokio::select! {
                 biased;
                 () = shared.stop.cancelled() => return Ok(()),
-                guard = catch_engine_panic(shared.store.hold_lock(&name, LEASE_S, self.pulse.is_responsive())) => guard,
+                guard = catch_engine_panic(election) => guard,
             };
             if shared.idle.is_enabled() && matches!(guard, Ok(None)) {
                 // The lock's holder has the events for now, but may have gone by the next round.
@@ -133,7 +148,7 @@ impl<E: Engine> ConsumerPart<E> {
                 shared.stops_within(STANDBY_INTERVAL).await;
                 continue;
             };
-            let ended = self.run_until(&guard.lock.lost, shared).await;
+            let ended = self.run_until(&guard.lock.lost, &mut watch, shared).await;
             if !guard.lock.lost.is_cancelled() || ended.is_err() {
                 timeout(CLEANUP_TIMEOUT, guard.release()).await.ok();
                 return ended;
@@ -141,13 +156,20 @@ impl<E: Engine> ConsumerPart<E> {
         }
     }
 
-    async fn run_until(&self, lost: &StopToken, shared: &Arc<Shared<E>>) -> Result<()> {
+    async fn run_until(
+        &self,
+        lost: &StopToken,
+        watch: &mut DeletionWatch,
+        shared: &Arc<Shared<E>>,
+    ) -> Result<()> {
         let mut instance = Instance::new(self, shared);
+        instance.watch = *watch;
         let result = tokio::select! {
             result = instance.work() => result,
             () = shared.grace_period_elapsed() => Ok(()),
             () = lost.cancelled() => Ok(()),
         };
+        *watch = instance.watch;
         // If the refund fails, the attempt counts as though the process had crashed.
         timeout(
             CLEANUP_TIMEOUT,
@@ -165,6 +187,7 @@ struct Instance<'w, E: Engine> {
     shared: &'w Arc<Shared<E>>,
     /// The saved offset that this instance last read or wrote.
     offset: i64,
+    watch: DeletionWatch,
     /// Whether to persist the next attempt before making it. True at startup and after a failure.
     stores_attempt: bool,
     /// Batching is off up to this offset, to isolate an event that may have caused a failure.
@@ -188,6 +211,7 @@ impl<'w, E: Engine> Instance<'w, E> {
             part,
             shared,
             offset: 0,
+            watch: DeletionWatch::default(),
             stores_attempt: true,
             unbatched_up_to: 0,
             attempted: EventId::default(),
@@ -236,14 +260,21 @@ impl<'w, E: Engine> Instance<'w, E> {
             Some(rewinds) => rewinds,
             None => rewinds.insert(self.part.stream.listen_to_rewinds().await?),
         };
-        // The consumer is new again if it was deleted since it started.
-        self.part.skip_history_if_new().await?;
+        // Registering again would hide a deletion.
+        if !self.watch.has_progress() {
+            self.part.skip_history_if_new().await?;
+        }
         let mut events = self
             .part
             .stream
             .subscribe_unchecked(&self.part.consumer)
             .await?;
-        self.start_after(events.fetched()).await?;
+        let (part, saved) = (self.part, events.fetched());
+        let must_stop = (self.watch).must_stop(self.shared, &part.stream, &part.consumer, saved);
+        if must_stop.await? {
+            return Ok(false);
+        }
+        self.start_after(saved).await?;
         let mut pending = Pending::new();
         loop {
             let event = tokio::select! {
@@ -300,10 +331,12 @@ impl<'w, E: Engine> Instance<'w, E> {
 
     /// Updates the cached offset and, if it changed, resets the per-event retry state.
     fn move_to(&mut self, offset: i64) {
+        self.watch.note(offset);
         if offset != self.offset {
             self.shared.idle.note_success();
             *self = Self {
                 offset,
+                watch: self.watch,
                 stores_attempt: self.stores_attempt,
                 unbatched_up_to: if offset > self.offset {
                     self.unbatched_up_to

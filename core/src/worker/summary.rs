@@ -21,7 +21,8 @@ pub struct Summary {
     pub released: u64,
     /// Attempts that lost their claim before finishing.
     pub lost: u64,
-    /// Consumers that stopped because an event ran out of attempts. The event remains unprocessed.
+    /// Consumers that stopped because an event ran out of attempts, which leaves it unprocessed, or
+    /// because they were deleted.
     pub stopped: u64,
     /// Jobs that this worker ended because of a cancellation request, including sagas that it rolled
     /// back. A saga that is rolled back after a failure counts as `dead`.

@@ -1,5 +1,6 @@
 //! What the instances do. To cover a new kind of handler or write, add a row to [`all`].
 
+use alkstore::engine::Streams as _;
 use alkstore::{EnqueueOutcome, HOUR, OnConflict, Policy, SECOND};
 use futures::future::LocalBoxFuture;
 
@@ -68,10 +69,19 @@ fn jobs(name: &'static str, worker: fn(&App) -> Worker) -> Scenario {
     workflow(name, worker, &["done"]).backlog(2)
 }
 
+/// A consumer whose first start is lost can't tell that from a deletion, and stops.
+const REGISTERED: Call = call!(|app| app.store.engine().register_consumer("events", NAME).await?);
+const REGISTERED_BY_KEY: Call = call!(|app| app
+    .store
+    .engine()
+    .register_consumer("events", "tasks")
+    .await?);
+
 fn stream(name: &'static str, worker: fn(&App) -> Worker) -> Scenario {
     Scenario {
         is_ordered: true,
         later: 2,
+        prepare: Some(REGISTERED),
         ..workflow(name, worker, &["done"]).send(EVENT)
     }
 }
@@ -223,8 +233,8 @@ pub(crate) fn all() -> Vec<Scenario> {
         stream("consumer_batches", h::consumer_batches).expect(Handled),
         stream("consumer_batches_tx", h::consumer_batches_in_tx),
         stream("consumer_trim", h::consumer_with_trim),
-        stream("by_key", h::by_key),
-        stream("by_key_backlog", h::by_key_with_backlog),
+        stream("by_key", h::by_key).prepare(REGISTERED_BY_KEY),
+        stream("by_key_backlog", h::by_key_with_backlog).prepare(REGISTERED_BY_KEY),
         stream("receiver", App::worker).client(|app| Box::pin(h::receiver(app))).expect(Handled),
 
         jobs("try_lock", h::try_lock).backlog(1).expect(Handled),

@@ -147,7 +147,7 @@ async fn preview_consumer(
         )
     };
     let warning = format!(
-        "{state} After --yes, a worker that still runs it reads all stored events again and repeats their effects. Trims will no longer wait for it."
+        "{state} After --yes, a worker that still runs it stops it. After a restart, that worker reads all stored events again and repeats their effects. Trims will no longer wait for it."
     );
     let mut answer = preview_json(&warning);
     answer["is_moving"] = json!(offset != first);

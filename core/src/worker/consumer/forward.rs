@@ -20,6 +20,7 @@ use futures::future::BoxFuture;
 use tracing::Instrument as _;
 
 use super::chunk::advance;
+use super::deletion::DeletionWatch;
 use super::start::skip_history;
 use super::warn_trimmed;
 use crate::engine::{Backoff, Engine, Enqueue, EventId, LONGEST_WAIT, StreamEvent, Topic, TxOwner};
@@ -74,6 +75,8 @@ enum Forwarded {
     All,
     /// The backlog is full. Try again after this delay.
     Paused(Duration),
+    /// The consumer was deleted, and must stop.
+    Deleted,
 }
 
 impl<E: Engine> ForwardPart<E> {
@@ -81,20 +84,25 @@ impl<E: Engine> ForwardPart<E> {
         self.queue.name()
     }
 
-    /// Forwards events until the worker stops.
+    /// Forwards events until the worker stops or the consumer is deleted.
     pub(crate) async fn run(&self, leases: &Leases<E>) -> Result<()> {
         let shared = &*leases.shared;
         let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         let stream = self.stream.name();
         let queue = self.queue.name();
         let warn = |error: &str| tracing::warn!(error, stream, queue, "forwarding events failed");
+        let mut watch = DeletionWatch::default();
         loop {
             let result = tokio::select! {
-                result = catch_engine_panic(self.follow(leases, &mut backoff)) => result,
+                result = catch_engine_panic(self.follow(leases, &mut backoff, &mut watch)) => result,
                 () = shared.grace_period_elapsed() => Ok(()),
             };
-            shared.ok_or_back_off(result, &mut backoff, warn).await?;
+            let ended = shared.ok_or_back_off(result, &mut backoff, warn).await?;
             if shared.stop.is_cancelled() {
+                return Ok(());
+            }
+            if ended.is_some() {
+                shared.idle.leave();
                 return Ok(());
             }
         }
@@ -124,12 +132,21 @@ impl<E: Engine> ForwardPart<E> {
     pub(crate) async fn drain(&self, shared: &Shared<E>) -> Result<bool> {
         self.prepare().await?;
         let mut backlog = Backlog::new(self.max_backlog, None);
-        Ok(self.forward_batch(shared, &mut backlog).await? == Forwarded::Batch)
+        let mut watch = DeletionWatch::default();
+        Ok(self.forward_batch(shared, &mut backlog, &mut watch).await? == Forwarded::Batch)
     }
 
-    async fn follow(&self, leases: &Leases<E>, backoff: &mut Backoff) -> Result<()> {
+    async fn follow(
+        &self,
+        leases: &Leases<E>,
+        backoff: &mut Backoff,
+        watch: &mut DeletionWatch,
+    ) -> Result<()> {
         let shared = &*leases.shared;
-        self.prepare().await?;
+        // Registering again would hide a deletion.
+        if !watch.has_progress() {
+            self.prepare().await?;
+        }
         let mut publishes = self.stream.listen().await?;
         let mut rewinds = self.stream.listen_to_rewinds().await?;
         let reread = shared.store.engine().reread_interval().min(LONGEST_WAIT);
@@ -140,7 +157,7 @@ impl<E: Engine> ForwardPart<E> {
                 .idle
                 .unanswered()
                 .filter(|_| backlog.pause().is_zero());
-            let forwarded = self.forward_batch(shared, &mut backlog).await?;
+            let forwarded = self.forward_batch(shared, &mut backlog, watch).await?;
             if forwarded == Forwarded::Batch {
                 shared.idle.note_work();
                 shared.idle.note_success();
@@ -148,6 +165,7 @@ impl<E: Engine> ForwardPart<E> {
                 shared.idle.answer(round);
             }
             match forwarded {
+                Forwarded::Deleted => break,
                 Forwarded::Batch => tokio::task::yield_now().await,
                 Forwarded::Paused(pause) => _ = shared.stops_within(pause).await,
                 Forwarded::All => tokio::select! {
@@ -180,10 +198,17 @@ impl<E: Engine> ForwardPart<E> {
         &self,
         shared: &Shared<E>,
         backlog: &mut Backlog<'_, E>,
+        watch: &mut DeletionWatch,
     ) -> Result<Forwarded> {
         let stream = self.stream.name();
         let consumer = self.consumer();
         let after = self.stream.get_offset(consumer).await?;
+        if watch
+            .must_stop(shared, &self.stream, consumer, after)
+            .await?
+        {
+            return Ok(Forwarded::Deleted);
+        }
         let capacity = backlog.capacity_after(after, &self.queue).await?;
         if capacity == 0 {
             return Ok(Forwarded::Paused(backlog.pause()));
@@ -199,8 +224,12 @@ impl<E: Engine> ForwardPart<E> {
             // Offset 0 may mean that the consumer was deleted, which also removes the ordering.
             self.prepare().await?;
         }
-        if self.commit(shared, after, events).await? && missed > 0 {
-            warn_trimmed(stream, consumer, after, missed);
+        let last = events.last().map_or(after, |event| event.offset);
+        if self.commit(shared, after, events).await? {
+            watch.note(last);
+            if missed > 0 {
+                warn_trimmed(stream, consumer, after, missed);
+            }
         }
         Ok(Forwarded::Batch)
     }

@@ -169,9 +169,9 @@ pub(super) fn all() -> Vec<Scenario> {
         call("read_appended", APPENDED, step!(|app| app.events.read_since(0, 9))).with(h::consumer_in_tx).expect(&[1, 2]).on_stream(),
         call("save_offset", EVENTS, step!(|app| app.events.save_offset(NAME, 1))).with(h::consumer_in_tx).expect(&[2]).on_stream(),
         call("trim_to", CONSUMED, step!(|app| app.events.trim_to(2))).with(h::consumer_in_tx).on_stream(),
-        // These two repeat events on purpose.
+        // This repeats events on purpose.
         call("rewind", CONSUMED, step!(|app| app.events.rewind(NAME, 0))).with(h::consumer).expect(&[1, 2]).on_stream(),
-        call("delete_consumer", CONSUMED, step!(|app| app.events.delete_consumer(NAME))).with(h::consumer).on_stream(),
+        call("delete_consumer", CONSUMED, step!(|app| app.events.delete_consumer(NAME))),
         call("schedule", HOURLY, step!(|app| app.work.job(&app.number).cron(NAME, "0 0 29 2 *", "Europe/Berlin"))),
         call("pause_schedule", HOURLY, PAUSE_SCHEDULE),
         call("run_schedule", HOURLY, step!(|app| app.store.run_schedule(NAME))).then(PAUSE_SCHEDULE),
