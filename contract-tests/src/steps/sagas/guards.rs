@@ -96,3 +96,110 @@ pub(in crate::steps) async fn is_new_lets_a_compensation_precede_a_stored_one<H:
     assert_eq!(runs.drain(&worker, MINUTE).await.dead, 1);
     assert_eq!(runs.compensate(NOW).await, ["release", "refund"]);
 }
+
+/// Returns a worker whose only step takes effect, and then fails.
+fn timing_out<E: Engine>(runs: &Runs<E>, name: &'static str, is_guarded: bool) -> Worker<E, ()> {
+    runs.worker(async move |run, _, log| {
+        assert!(!is_guarded || run.is_new(name).await?);
+        let body = async || {
+            log.add(name);
+            fail("timed out")
+        };
+        run.step(name, body).await
+    })
+}
+
+// Guarantees: DP9
+pub(in crate::steps) async fn a_step_that_is_being_retried_cannot_be_renamed_by_mistake<
+    H: Harness,
+>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    runs.send(0).await;
+    runs.drain(&timing_out(&runs, "charge", false), NOW).await;
+    // The second refusal only has the first one's error to go by.
+    for renamed in [
+        &[Do("pay")],
+        &[Do("pay")],
+        &[Pivot("pay")],
+        &[Sleep("wait")],
+    ] {
+        let drained = runs.play(renamed, HOUR).await;
+        assert_failed(&drained, &[JobError::REFUSED_CHANGE, r#"step "charge""#]);
+    }
+    assert_eq!(runs.done(&runs.deploy(&[Do("charge")]), HOUR).await, 1);
+    assert_eq!(runs.log.all(), ["charge", "charge"]);
+}
+
+// Guarantees: DP9
+pub(in crate::steps) async fn a_guard_or_a_revert_passes_a_step_that_is_being_retried<
+    H: Harness,
+>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    let renamed = runs.worker(async |run, _, log| {
+        assert!(!run.will_replay("charge").await?);
+        log.step(&run, "pay").await.map(drop)
+    });
+    let inserted = runs.worker(async |run, _, log| {
+        assert!(run.is_new("check").await?);
+        log.step(&run, "check").await?;
+        log.step(&run, "score").await?;
+        log.step(&run, "charge").await.map(drop)
+    });
+    let reverted = runs.deploy(&[Do("charge")]);
+    for (before, after, path) in [
+        (timing_out(&runs, "charge", false), renamed, "charge pay"),
+        (
+            timing_out(&runs, "charge", false),
+            inserted,
+            "charge check score charge",
+        ),
+        (timing_out(&runs, "check", true), reverted, "check charge"),
+    ] {
+        runs.send(0).await;
+        runs.drain(&before, NOW).await;
+        assert_eq!(runs.done(&after, MINUTE).await, 1);
+        assert_eq!(runs.log.take().join(" "), path);
+    }
+}
+
+/// The new code stores only its compensation. If the old code went on from there, the new one could never
+/// run its step.
+// Guarantees: DP8
+pub(in crate::steps) async fn older_code_cannot_pass_an_inserted_compensation<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let (id, undo) = (runs.send(0).await, runs.undo());
+    let new = runs.worker(async move |mut run, _, log| {
+        log.step(&run, "charge").await?;
+        if run.is_new("release").await? {
+            run.add_compensation("release", undo.job(&"release".to_owned()))
+                .await?;
+            if run.claims == 1 {
+                fail("outage")?;
+            }
+            log.step(&run, "reserve").await?;
+        }
+        run.sleep("wait", DAY).await?;
+        run.point_of_no_return("ship", async || Ok(())).await
+    });
+    runs.drain(&new, NOW).await;
+    let old = runs.play(&[Do("charge"), Sleep("wait")], MINUTE).await;
+    assert_failed(&old, &[r#"stored step "release""#]);
+    runs.done(&new, MINUTE).await;
+
+    // A restart keeps the compensation, but the step before it must run again.
+    runs.end_delay(id).await;
+    runs.kill_next().await;
+    let restart = runs.queue.workflow(id).plan_restart("charge").await;
+    let restart = restart.unwrap().unwrap().accept_risks();
+    restart.run().await.unwrap().unwrap();
+    assert_eq!(
+        runs.done(&runs.deploy(&[Do("charge"), Pivot("ship")]), NOW)
+            .await,
+        1
+    );
+    assert_eq!(runs.log.all(), ["charge", "reserve", "charge", "ship"]);
+}

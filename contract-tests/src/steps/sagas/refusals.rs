@@ -166,3 +166,44 @@ pub(in crate::steps) async fn a_stored_step_that_waits_for_a_new_one_is_refused<
     );
     assert_eq!(runs.log.all(), ["price", "charge"]);
 }
+
+/// The old code has carried on after the failure. A plain step would return it, and roll the saga back.
+// Guarantees: DP4
+pub(in crate::steps) async fn a_try_steps_stored_failure_is_refused_as_a_plain_step<H: Harness>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    let old = runs.worker(async |mut run, _, _| {
+        let sms = run.try_step("sms", StepRetry::attempts(1), async || fail("no number"));
+        sms.await?.unwrap_err();
+        run.sleep("wait", DAY).await
+    });
+    let id = runs.send(0).await;
+    runs.drain(&old, NOW).await;
+    let in_tx = runs.strict_worker(async |run| insert::<H>(&run, "sms").await);
+    for changed in [runs.deploy_strict(&[Do("sms")]), in_tx] {
+        runs.end_delay(id).await;
+        let drained = runs.drain(&changed, NOW).await;
+        assert_failed(&drained, &[JobError::REFUSED_CHANGE, "`try_step`"]);
+    }
+    assert_eq!(runs.done(&old, MINUTE).await, 1);
+}
+
+/// Whoever has made an incomplete repair must see what is still wrong.
+// Guarantees: DP3
+pub(in crate::steps) async fn a_refusal_with_another_cause_is_stored_too<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let id = runs.start(CHARGED).await;
+    let deploys: [(Script, &str); 4] = [
+        (&[Do("first")], "first"),
+        (&[Do("second")], "second"),
+        (&[Do("third")], "third"),
+        (&[Do("fourth")], "third"),
+    ];
+    for (script, stored) in deploys {
+        runs.end_delay(id).await;
+        runs.play(script, NOW).await;
+        let error = runs.job(id).await.last_error.unwrap();
+        assert!(error.contains(stored), "{error}");
+    }
+}
