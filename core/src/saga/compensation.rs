@@ -18,6 +18,9 @@ pub(crate) struct Compensation {
     headers: Option<String>,
     priority: i64,
     settings: JobSettings,
+    /// Whether a deploy has inserted it behind `is_new`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_inserted: bool,
 }
 
 impl Compensation {
@@ -28,6 +31,7 @@ impl Compensation {
             headers: job.headers.map(str::to_owned),
             priority: job.priority,
             settings: job.settings,
+            is_inserted: false,
         }
     }
 

@@ -1,6 +1,6 @@
 //! Putting off a workflow whose handler doesn't match its stored steps.
 //!
-//! Only a deploy can help, so a refusal uses no attempt. Its error is stored once. Repeating it would
+//! Only a deploy can help, so a refusal uses no attempt. Each error is stored once. Repeating it would
 //! push out the earlier errors, which tell a restart what may have taken effect.
 
 use std::sync::atomic::Ordering;
@@ -9,7 +9,7 @@ use super::claimed::ClaimedJob;
 use super::completer::settle;
 use super::tracker::Tracker;
 use crate::engine::log::Report;
-use crate::engine::{Engine, Outcome, Scope};
+use crate::engine::{Engine, Job, JobError, Outcome, Scope};
 use crate::error::storable;
 use crate::operate::restart::stored_failure::refused_since;
 use crate::worker::Failure;
@@ -19,6 +19,9 @@ use crate::worker::summary::End;
 const MIN_DELAY_S: i64 = 5;
 /// A bad deploy can stop very many workflows, whose replays must not crowd out the others.
 const MAX_DELAY_S: i64 = 600;
+
+/// How many different refusals in a row are stored. Steps in hash order give another text on every try.
+const MAX_STORED: usize = 3;
 
 #[derive(Debug)]
 pub(crate) struct Refusal {
@@ -43,8 +46,10 @@ impl Refusal {
             (engine.find_job(Scope::AutoCommit, claim.queue, claim.id)).await
         };
         let stored = tracker.retry_while_leased(claimed, read).await;
-        let since = (stored.ok().flatten().as_ref().and_then(refused_since))
+        let stored = stored.ok().flatten();
+        let since = (stored.as_ref().and_then(refused_since))
             .filter(|since| Some(*since) >= self.suspended_at);
+        let is_news = since.is_none() || stored.is_some_and(|job| has_other_cause(&job, error));
         let waited = (job.claimed_at.zip(since)).map_or(0, |(now, since)| now - since);
         // No deploy can happen during a drain, so the next try comes after its end.
         let past_drain = (shared.drain_left_s.load(Ordering::Relaxed)).saturating_add(1);
@@ -53,7 +58,7 @@ impl Refusal {
             .max(past_drain);
 
         let mut outcome = Outcome::Release { delay };
-        if since.is_none() {
+        if is_news {
             store
                 .attempt_log()
                 .log(Report::Refused, job, attempts, error);
@@ -69,4 +74,11 @@ impl Refusal {
         }
         tracker.remove(claimed, End::Retried, written);
     }
+}
+
+/// Returns whether a job that is already stored as refused should get this error instead.
+fn has_other_cause(job: &Job, error: &str) -> bool {
+    let is_refusal = |stored: &&JobError| stored.message.starts_with(JobError::REFUSED_CHANGE);
+    let refusals = job.errors.iter().rev().take_while(is_refusal);
+    job.last_error.as_deref() != Some(error) && refusals.count() < MAX_STORED
 }

@@ -20,11 +20,13 @@ use crate::engine::{BranchId, Step, StepKind, locked};
 use crate::faults::FaultInjector;
 use crate::name;
 use crate::saga::children::unsettled_joins;
+use crate::saga::compensation::Compensation;
 use crate::saga::rules::{Phase, StoredPivot};
 use crate::worker::Failure;
 pub(super) use branches::{AllGuard, BranchStop};
 pub(super) use halt::Halt;
 pub(crate) use halt::StepError;
+pub(super) use refusal::GUARD;
 
 /// Limits a workflow's steps and waits, because every attempt loads all of them.
 const MAX_STEPS: i64 = 10_000;
@@ -55,6 +57,8 @@ struct State {
     unreplayed: Unreplayed,
     /// The first answer of `is_new` for each name. It would otherwise change as steps are replayed.
     guards: BTreeMap<String, bool>,
+    /// The quoted name of a step that failed last and isn't stored, until the handler calls it or asks a guard.
+    retried_step: Option<String>,
     /// When the latest stored wait began.
     suspended_at: Option<i64>,
     /// Whether the first unfinished step has handed out a checkpoint, which may commit at any time.
@@ -193,6 +197,7 @@ impl ReplayState {
 
     pub(super) fn is_new(&self, name: &str) -> Result<bool, Failure> {
         let state = &mut *locked(&self.state);
+        state.acknowledge(name);
         if let Some(answer) = state.guards.get(name) {
             return Ok(*answer);
         }
@@ -207,8 +212,14 @@ impl ReplayState {
         Ok(answer)
     }
 
+    /// Returns whether `is_new` has let the handler call this name.
+    pub(crate) fn is_inserted(&self, name: &str) -> bool {
+        locked(&self.state).is_inserted(name)
+    }
+
     pub(super) fn will_replay(&self, name: &str) -> bool {
         let state = &mut *locked(&self.state);
+        state.acknowledge(name);
         let next = state.names.get(name).and_then(|known| known.stored.front());
         // A handler that asks about a compensation knows of it, so it hasn't renamed it by mistake.
         if let Some(step) = next.filter(|step| step.kind == StepKind::Compensation) {
@@ -230,7 +241,7 @@ impl ReplayState {
     /// If the list is empty or wasn't read in one snapshot, another worker may have finished the
     /// workflow and deleted its steps. `has_begun` then stays false, which forces a write to verify
     /// the claim before any step runs.
-    pub(super) fn load(&self, steps: Vec<Step>, is_snapshot: bool) {
+    pub(super) fn load(&self, steps: Vec<Step>, is_snapshot: bool, last_error: Option<&str>) {
         let state = &mut *locked(&self.state);
         // `will_replay` can be called concurrently with a step.
         if std::mem::replace(&mut state.is_loaded, true) {
@@ -241,13 +252,22 @@ impl ReplayState {
         let pivot = steps.iter().find(|step| step.kind == StepKind::Pivot);
         state.pivot = pivot.map(|step| step.name.clone());
         state.phase = Phase::of(state.phase.state(), pivot.is_some());
+        state.retried_step = last_error.and_then(|error| refusal::retried_step(error, &steps));
+        let mut has_gap = false;
         for mut step in steps {
+            has_gap |= step.number != state.last_number + 1;
             state.last_number = step.number;
             state.suspended_at = state.suspended_at.max(step.suspended_at);
             state.bytes += step.page_bytes();
             state.has_failed_step |= step.ended_at.is_some() && step.was_unsuccessful();
             state.has_cancelled_wait |= step.kind == StepKind::Cancelled;
-            let (number, name, kind) = (step.number, std::mem::take(&mut step.name), step.kind);
+            // Older code mustn't go on from an inserted compensation, which the step that it undoes has yet to
+            // follow. But a gap means that a restart has forgotten steps, which must run before it again.
+            let kind = match step.kind {
+                StepKind::Compensation if !has_gap && is_inserted(&step) => StepKind::Step,
+                kind => kind,
+            };
+            let (number, name) = (step.number, std::mem::take(&mut step.name));
             state.name(&name, called_as(&step)).stored.push_back(step);
             state.unreplayed.add(number, name, kind);
         }
@@ -312,7 +332,21 @@ fn called_as(step: &Step) -> StepKind {
     }
 }
 
+fn is_inserted(compensation: &Step) -> bool {
+    matches!(
+        compensation.value_as(),
+        Ok(Some(Compensation {
+            is_inserted: true,
+            ..
+        }))
+    )
+}
+
 impl State {
+    fn is_inserted(&self, name: &str) -> bool {
+        self.guards.get(name) == Some(&true)
+    }
+
     fn name(&mut self, name: &str, kind: StepKind) -> &mut NameEntry {
         self.names.entry(name.to_owned()).or_insert(NameEntry {
             kind,
@@ -356,9 +390,7 @@ impl<'s> StepGuard<'s> {
         });
         is_new.then_some(match self.kind {
             // A handler that has asked `is_new` hasn't renamed a stored compensation by mistake.
-            StepKind::Compensation if state.guards.get(self.name) != Some(&true) => {
-                Novelty::Compensation
-            }
+            StepKind::Compensation if !state.is_inserted(self.name) => Novelty::Compensation,
             _ => state.sequences.novelty_of_step(),
         })
     }

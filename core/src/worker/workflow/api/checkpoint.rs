@@ -115,7 +115,9 @@ impl<S> Attempt<S> {
             let runner = self.steps.runner(name)?;
             let running = match runner.find(name, Call::SqlStep).await? {
                 Lookup::Completed(value) => return replayed(&*runner, name, value),
-                Lookup::Failed(failure) => return Err(failure.into()),
+                Lookup::Failed(failure) => {
+                    return Err(runner.replay().refuse_failure(name, failure));
+                }
                 Lookup::Open(running) => running,
             };
             let address = runner

@@ -77,7 +77,8 @@ impl<S> Attempt<S> {
         let step = async {
             let runner = self.steps.runner(name)?;
             let checked = compensation(job, runner.store_id(), self.job.run_or_own_id());
-            let compensation = checked.map_err(|error| failure(name, &error))?;
+            let mut compensation = checked.map_err(|error| failure(name, &error))?;
+            compensation.is_inserted = runner.replay().is_inserted(name);
             let value = encode(name, &compensation)?;
             match runner.find(name, Call::Compensation).await? {
                 Lookup::Completed(stored) => {

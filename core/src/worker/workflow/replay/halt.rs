@@ -149,7 +149,8 @@ impl ReplayState {
             result => Verdict::Returned(result),
         };
         if let Verdict::Returned(result) = verdict {
-            verdict = Verdict::Returned(state.name_unfinished_step(result));
+            let result = state.name_unfinished_step(result);
+            verdict = Verdict::Returned(result.map_err(|error| state.mark_if_inserted(error)));
         }
         state.account_for_compensations(verdict)
     }

@@ -2,11 +2,81 @@
 
 use std::time::Duration;
 
-use super::{Halt, ReplayState, StepError};
-use crate::engine::JobError;
+use super::{Halt, ReplayState, State, StepError, StepGuard};
+use crate::engine::{JobError, Step, locked};
 use crate::worker::Failure;
+use crate::worker::workflow::rules::is_blocked;
+
+pub(crate) const GUARD: &str =
+    "guard a new step with `is_new`, and a removed or renamed one with `will_replay`";
+/// Ends the error of a step that `is_new` has guarded. It can't be another step under a new name, so a
+/// revert may leave it out.
+const INSERTED: &str = " (the step is new)";
+/// Ends a refusal, followed by the retried step's name. The refusal replaces the error that named it.
+const RETRIED: &str = ". The last step that failed was ";
+
+/// Returns the quoted name of the step that a job's last error blames, unless it is stored.
+///
+/// A plain step's failure isn't stored, but the step may have taken effect. Only the error remembers it.
+pub(super) fn retried_step(error: &str, stored: &[Step]) -> Option<String> {
+    let quoted = if error.starts_with(JobError::REFUSED_CHANGE) {
+        error.rsplit_once(RETRIED)?.1
+    } else {
+        let rest = error.strip_prefix("step ").filter(|_| !is_blocked(error))?;
+        &rest[..=rest.find("\": ")?]
+    };
+    // A quote that ends in a backslash was cut off within the name.
+    let is_whole = quoted.starts_with('"') && !quoted.ends_with("\\\"");
+    let is_stored = || (stored.iter()).any(|step| format!("{:?}", step.name) == quoted);
+    (is_whole && !error.ends_with(INSERTED) && !is_stored()).then(|| quoted.to_owned())
+}
+
+impl State {
+    /// Notes that the handler knows of this name, so it hasn't renamed that step by mistake.
+    pub(super) fn acknowledge(&mut self, name: &str) {
+        self.retried_step
+            .take_if(|retried| *retried == format!("{name:?}"));
+    }
+
+    pub(super) fn mark_if_inserted(&self, error: Failure) -> Failure {
+        match self.sequences.unfinished().first() {
+            Some(name) if self.is_inserted(name) => error.map_message(|text| text + INSERTED),
+            _ => error,
+        }
+    }
+}
 
 impl ReplayState {
+    /// Refuses a new step that comes in place of the one that failed last.
+    pub(crate) fn check_retried_step(&self, step: &StepGuard<'_>) -> Result<(), StepError> {
+        {
+            let state = &mut *locked(&self.state);
+            state.acknowledge(step.name);
+            // The error names only one of the branches, and they start in any order.
+            if step.branch.is_some() || state.is_inserted(step.name) {
+                state.retried_step = None;
+            }
+        }
+        let Some(retried) = locked(&self.state).retried_step.clone() else {
+            return Ok(());
+        };
+        let problem = format!(
+            "it reached step {:?} instead of trying step {retried} again, which may have taken effect",
+            step.name
+        );
+        Err(self.refuse(&problem, GUARD))
+    }
+
+    /// Handles a stored failure that a plain step has found. It would end a workflow that had carried on.
+    pub(crate) fn refuse_failure(&self, name: &str, failure: Failure) -> StepError {
+        if failure.is_cancelled() {
+            return failure.into();
+        }
+        let problem = format!("{name:?} is stored as a `try_step` that has failed");
+        let remedy = "keep the `try_step` for the workflows in which `will_replay` finds it";
+        self.refuse(&problem, remedy)
+    }
+
     /// Halts instead of returning an error, which the handler could turn into a rollback.
     pub(crate) fn refuse(&self, problem: &str, remedy: &str) -> StepError {
         self.refuse_for(Duration::ZERO, problem, remedy)
@@ -14,11 +84,14 @@ impl ReplayState {
 
     /// Like [`ReplayState::refuse`], but the next try waits for at least `delay`.
     pub(crate) fn refuse_for(&self, delay: Duration, problem: &str, remedy: &str) -> StepError {
-        let error = format!(
+        let mut error = format!(
             "{}: {problem}. Either a deploy changed the handler, or it depends on something that it read \
              outside a step; {remedy}",
             JobError::REFUSED_CHANGE
         );
+        if let Some(retried) = &locked(&self.state).retried_step {
+            error += &format!("{RETRIED}{retried}");
+        }
         self.halt(Halt::Refuse(Failure::retry_after(delay, error)))
     }
 

@@ -66,7 +66,8 @@ impl<E: Engine> WorkflowRunner<E> {
                 None => Default::default(),
             };
             self.claimed.is_workflow.store(true, Ordering::Relaxed);
-            self.replay.load(steps, is_snapshot);
+            let last_error = self.claimed.job.last_error.as_deref();
+            self.replay.load(steps, is_snapshot, last_error);
         }
         Ok(())
     }

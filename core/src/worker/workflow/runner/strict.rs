@@ -7,14 +7,11 @@ use crate::payload;
 use crate::saga::compensation::Compensation;
 use crate::saga::rules::{OnCompensation, Phase};
 use crate::worker::Failure;
-use crate::worker::workflow::replay::{StepError, StepGuard};
+use crate::worker::workflow::replay::{GUARD, StepError, StepGuard};
 use crate::worker::workflow::rules::strict::Novelty;
 
 /// Leaves room for the advice in the job's error history.
 const MAX_QUOTED_BYTES: usize = 120;
-
-const GUARD: &str =
-    "guard a new step with `is_new`, and a removed or renamed one with `will_replay`";
 
 impl<E: Engine> WorkflowRunner<E> {
     /// Checks a step before it is looked up.
@@ -40,7 +37,8 @@ impl<E: Engine> WorkflowRunner<E> {
                 return Ok(());
             }
         }
-        self.check_nothing_skipped(novelty, || format!("reached step {:?}", step.name))
+        self.check_nothing_skipped(novelty, || format!("reached step {:?}", step.name))?;
+        self.replay.check_retried_step(step)
     }
 
     /// Checks an `all` whose branches have only replayed. A branch's `error` may be why a stored step is left over.
