@@ -20,7 +20,8 @@ fn imitate_citus(database: &Database<'_>) {
         "SET allow_system_table_mods = on;
         CREATE TABLE pg_catalog.pg_dist_partition (logicalrelid regclass);
         CREATE TABLE pg_catalog.pg_dist_local_group AS SELECT 0 AS groupid;
-        GRANT SELECT ON pg_dist_partition, pg_dist_local_group TO PUBLIC;
+        CREATE TABLE pg_catalog.pg_dist_node AS SELECT 0 AS groupid;
+        GRANT SELECT ON pg_dist_partition, pg_dist_local_group, pg_dist_node TO PUBLIC;
         CREATE FUNCTION pg_catalog.citus_is_coordinator() RETURNS bool RETURN (TABLE pg_dist_local_group) = 0;
         CREATE TABLE two_phase (id xid8 PRIMARY KEY DEFAULT pg_current_xact_id());
         CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql
@@ -125,6 +126,28 @@ async fn a_missing_set_up_is_reported_until_the_owner_migrates() {
             "{change}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_missing_set_up_is_refused_if_there_are_nodes() {
+    let database = database();
+    open(&database).await.close().await;
+    let role = Role::with_documented_grants(&database);
+    imitate_citus(&database);
+    database.sql("INSERT INTO pg_dist_node VALUES (1)");
+    for (url, migrate) in [
+        (&database.url(), Migrate::Check),
+        (&role.url, Migrate::Apply),
+    ] {
+        let opened = PostgresOptions::new().migrate(migrate).open(url).await;
+        let error = format!("{:#}", opened.unwrap_err());
+        assert!(error.contains("alkstore migrate"), "{error}");
+    }
+    // A reader commits nothing.
+    let read_only = with_setting(&role.url, "default_transaction_read_only", "on");
+    Store::<Postgres>::open(&read_only).await.unwrap();
+    open(&database).await;
+    Store::<Postgres>::open(&role.url).await.unwrap();
 }
 
 #[tokio::test]

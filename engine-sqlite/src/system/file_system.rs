@@ -157,6 +157,8 @@ mod tests {
 33 22 8:3 / /usb rw - fuseblk /dev/sdc1 rw
 34 22 8:4 / /over rw - ext4 /dev/sdd1 rw
 35 34 0:42 / /over rw - cifs //host/share rw
+36 22 0:43 / /gpfs rw - gpfs scale rw
+37 22 0:44 / /scratch rw - beegfs beegfs_nodev rw
 ";
 
     #[test]
@@ -169,6 +171,8 @@ mod tests {
             ("/mnt/my share/app.db", Some("fuse.sshfs")),
             ("/usb/app.db", None),
             ("/over/app.db", Some("cifs")),
+            ("/gpfs/app.db", Some("gpfs")),
+            ("/scratch/app.db", Some("beegfs")),
         ] {
             assert_eq!(network_file_system(MOUNTS, Path::new(path)), kind, "{path}");
         }

@@ -52,3 +52,14 @@ async fn an_existing_database_keeps_its_permissions() {
         .expect("it opens");
     assert_modes(&files, 0o660);
 }
+
+/// NFS only grants an exclusive lock on a file that is open for writing.
+#[test]
+fn an_existing_lock_file_is_opened_for_writing() {
+    let files = Files::new();
+    let (database, lock) = (files.database(), files.database() + "-migrations");
+    for _ in 0..2 {
+        let file = alkstore_sqlite::__open_beside(database.as_ref(), lock.as_ref());
+        file.expect("it opens").set_len(0).expect("it is writable");
+    }
+}

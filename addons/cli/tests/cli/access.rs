@@ -64,15 +64,18 @@ async fn a_router_without_a_token_or_a_login_of_its_own_refuses_everything() {
     assert!(!admits(&router(target.open().await, own.token("secret")), &[]).await);
 }
 
-#[test]
-fn serve_needs_a_token_outside_a_terminal() {
+#[rstest::rstest]
+#[case::empty("")]
+#[case::blank(" \n")]
+#[case::byte_order_mark("\u{feff}\r\n")]
+fn serve_needs_a_token_outside_a_terminal(#[case] token: &str) {
     use std::io::{BufRead as _, BufReader, Read as _};
     use std::process::{Command, Stdio};
 
     let target = Target::sqlite().seed();
     let mut serve = Command::new(env!("CARGO_BIN_EXE_alkstore"));
     serve.args(["serve", "--listen=127.0.0.1:0", "--url", &target.url()]);
-    serve.env("ALKSTORE_TOKEN", "");
+    serve.env("ALKSTORE_TOKEN", token);
     let serve = serve.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut serve = crate::browser::Process(serve.expect("it starts"));
     let mut output = BufReader::new(serve.0.stdout.take().expect("a pipe")).lines();
@@ -120,6 +123,15 @@ async fn serve_in_a_terminal_prints_a_link_that_logs_in_once() {
         assert_eq!(get(path, "").await.status(), StatusCode::UNAUTHORIZED);
     }
     let link = format!("/login?code={code}");
+    // A link checker sends this before the user clicks.
+    let check = Request::head(format!("{address}{link}")).body(Body::empty());
+    let check = client.request(check.expect("a request")).await;
+    assert!(
+        !check
+            .expect("an answer")
+            .headers()
+            .contains_key("set-cookie")
+    );
     let first = get(&link, "").await;
     assert_eq!(first.status(), StatusCode::SEE_OTHER);
     let header = |name| first.headers()[name].to_str().expect("ASCII");

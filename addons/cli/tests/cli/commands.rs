@@ -223,7 +223,7 @@ fn a_service_moves_to_postgres_while_it_runs() {
     let (sqlite, postgres) = (Target::sqlite().seed(), Target::postgres());
     // The copy would wait for this claimed job.
     sqlite.run(&["cancel", "mail", "4", "--yes"]);
-    let copied = crate::copy::with_enter(
+    let copied = crate::copy::with_switch(
         &sqlite,
         &["copy", "--follow", &sqlite.url(), &postgres.url()],
     );

@@ -75,3 +75,17 @@ async fn migrate_waits_for_another_process_to_finish_a_postgres_backfill() {
     check(&target, "migrate", 0, "up to date");
     check(&target, "migrate --dry-run", 0, "up to date");
 }
+
+#[test]
+fn printed_migrations_point_new_databases_to_the_current_schema() {
+    let sql = Target::sqlite().run(&["migrate", "--print"]);
+    let (comment, _) = sql
+        .split_once("-- version 1\n")
+        .expect("the first migration");
+    assert!(comment.contains("--current"), "{comment}");
+    assert!(
+        comment
+            .lines()
+            .all(|line| line.is_empty() || line.starts_with("-- "))
+    );
+}

@@ -156,9 +156,9 @@ async fn the_libraries_never_show_a_postgres_password() {
 }
 
 fn run_in(folder: &Path, url: &str, line: &str) -> String {
-    // `copy --follow` waits for Enter.
+    // `copy --follow` waits for this word.
     let (input, mut keyboard) = std::io::pipe().expect("a pipe");
-    std::io::Write::write_all(&mut keyboard, b"\n").expect("it has room");
+    std::io::Write::write_all(&mut keyboard, b"switch\n").expect("it has room");
     drop(keyboard);
     let output = Command::new(env!("CARGO_BIN_EXE_alkstore"))
         .args(line.split(' ').map(|word| word.replace("{}", url)))

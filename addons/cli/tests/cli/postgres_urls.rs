@@ -5,6 +5,8 @@
 use std::process::Command;
 
 use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
+use alkstore_postgres::PostgresOptions;
+use alkstore_postgres::sqlx::PgPool;
 
 type Variables<'a> = &'a [(&'a str, &'a str)];
 
@@ -36,13 +38,28 @@ fn a_request_for_protection_never_reaches_postgres_in_plain_text() {
     let Some((_server, url)) = plain_server() else {
         return;
     };
-    let readable = format!("?sslrootcert={}/Cargo.toml", env!("CARGO_MANIFEST_DIR"));
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
+    let readable = format!("?sslrootcert={file}");
     let requests: &[(&str, Variables<'_>, &str)] = &[
         ("", &[("PGSSLMODE", "verify_full")], "PGSSLMODE"),
         ("", &[("PGREQUIRESSL", "1")], NO_TLS),
         ("", &[("PGCHANNELBINDING", "require")], "channel_binding"),
         ("", &[("PGGSSENCMODE", "require")], "PGGSSENCMODE"),
-        ("", &[("PGSSLROOTCERT", "/missing")], "cannot be read"),
+        ("", &[("PGSSLROOTCERT", "/missing")], "PGSSLROOTCERT"),
+        ("", &[("PGSSLROOTCERT", file)], "PGSSLROOTCERT"),
+        ("", &[("PGSSLROOTCERT", "system")], "PGSSLROOTCERT"),
+        ("", &[("PGSERVICE", "shop")], "PGSERVICE"),
+        ("", &[("PGSSLCRL", "revoked.pem")], "PGSSLCRL"),
+        (
+            "?ssl=true",
+            &[("PGSSLMODE", "disable"), ("PGSSLCRL", "revoked.pem")],
+            "PGSSLCRL",
+        ),
+        (
+            "?sslmode=disable",
+            &[("PGREQUIREAUTH", "gss")],
+            "PGREQUIREAUTH",
+        ),
         ("?connect_timeout=10?sslmode=verify-full", &[], "`&`"),
         ("?application_name=shop;ssl=true", &[], "`&`"),
         ("?connect_timeout=10 channel_binding=require", &[], "`&`"),
@@ -87,6 +104,16 @@ fn a_request_for_protection_never_reaches_postgres_in_plain_text() {
         ("?sslmode=disable", &[("PGSSLMODE", "verify_full")]),
         ("?sslmode=disable", &[("PGSSLROOTCERT", "/missing")]),
         ("?sslmode=disable", &[("PGREQUIRESSL", "1")]),
+        ("?sslmode=disable", &[("PGSERVICE", "shop")]),
+        ("?sslmode=disable", &[("PGSSLCRL", "revoked.pem")]),
+        (
+            "?sslmode=disable",
+            &[("PGSSLMINPROTOCOLVERSION", "TLSv1.3")],
+        ),
+        (
+            "",
+            &[("PGSSLCERT", ""), ("PGSSLKEY", ""), ("PGSERVICE", "")],
+        ),
         (
             "?channel_binding=disable",
             &[("PGCHANNELBINDING", "require")],
@@ -95,6 +122,93 @@ fn a_request_for_protection_never_reaches_postgres_in_plain_text() {
     for (query, variables) in others {
         let error = migrate(&format!("{url}{query}"), variables, &[]);
         assert_eq!(error, None, "{query} with {variables:?}");
+    }
+}
+
+#[test]
+fn tls_variables_do_not_apply_to_a_postgres_socket() {
+    let Some((server, _)) = plain_server() else {
+        return;
+    };
+    for variable in [
+        ("PGSSLROOTCERT", "/missing"),
+        ("PGSSLROOTCERT", "system"),
+        ("PGSSLCRL", "revoked.pem"),
+        ("PGREQUIRESSL", "1"),
+    ] {
+        let error = migrate(&server.socket_url("postgres"), &[variable], &[]);
+        assert_eq!(error, None, "{variable:?}");
+    }
+}
+
+#[test]
+fn an_empty_certificate_variable_is_ignored_or_named() {
+    use std::io::{Read as _, Write as _};
+
+    // The client reads its certificate files as soon as a server has agreed to use TLS.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = listener.local_addr().expect("an address");
+    std::thread::spawn(move || {
+        for mut client in listener.incoming().map_while(Result::ok) {
+            client.read_exact(&mut [0; 8]).ok();
+            client.write_all(b"S").ok();
+        }
+    });
+    let url = format!("postgres://app@{address}/app");
+    for variables in [
+        &[("PGSSLKEY", "")][..],
+        &[("PGSSLCERT", ""), ("PGSSLKEY", "")],
+    ] {
+        let error = migrate(&url, variables, &[]).expect("it is no server");
+        assert!(error.contains(variables[0].0), "{error}");
+    }
+    let url = format!("{url}?sslmode=verify-full");
+    let error = migrate(&url, &[("PGSSLROOTCERT", "")], &[]).expect("it is no server");
+    assert!(!error.contains("No such file"), "{error}");
+}
+
+/// Runs itself in a child process, which opens the pool.
+#[tokio::test]
+async fn a_postgres_pool_that_ignores_a_variable_is_refused() {
+    const URL: &str = "ALKSTORE_POSTGRES_TEST_DATABASE";
+    const NAME: &str = "postgres_urls::a_postgres_pool_that_ignores_a_variable_is_refused";
+    if let Ok(url) = std::env::var(URL) {
+        let pool = PgPool::connect_lazy(&url).expect("a pool");
+        let opened = PostgresOptions::new().over_pool(pool).await;
+        opened.expect("the pool is accepted");
+        return;
+    }
+    let Some((_server, url)) = plain_server() else {
+        return;
+    };
+    let open = |query: &str, variable: (&str, &str)| {
+        let output = Command::new(std::env::current_exe().expect("this program"))
+            .args(["--exact", NAME])
+            .env_clear()
+            .envs([variable, (URL, &format!("{url}{query}"))])
+            .output()
+            .expect("it runs");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    for (variable, applies_without_tls) in [
+        (("PGSSLMODE", "verify_full"), false),
+        (("PGCHANNELBINDING", "require"), false),
+        (("PGREQUIRESSL", "1"), false),
+        (("PGSSLROOTCERT", "root.pem"), false),
+        (("PGSSLCRL", "revoked.pem"), false),
+        (("PGSERVICE", "shop"), false),
+        (("PGREQUIREAUTH", "gss"), true),
+        (("PGGSSENCMODE", "require"), true),
+    ] {
+        let output = open("", variable);
+        assert!(output.contains(variable.0), "{variable:?}: {output}");
+        let output = open("?sslmode=disable", variable);
+        let expected = if applies_without_tls {
+            variable.0
+        } else {
+            "1 passed"
+        };
+        assert!(output.contains(expected), "{variable:?}: {output}");
     }
 }
 
@@ -114,6 +228,11 @@ fn a_postgres_url_that_names_a_schema_needs_the_schema_flag() {
         ("?schema=staging", &[]),
         ("?currentSchema=staging", &[]),
         ("?search_path=staging", &[]),
+        ("?schema_search_path=staging", &[]),
+        ("?defaultSchema=staging", &[]),
+        ("?default_schema=staging", &[]),
+        ("?schemaName=staging", &[]),
+        ("?Search%20Path=staging", &[]),
         ("", &[("PGOPTIONS", "-c search_path=staging")]),
     ];
     for (query, variables) in named {
@@ -122,8 +241,17 @@ fn a_postgres_url_that_names_a_schema_needs_the_schema_flag() {
             assert!(error.contains(part), "{query}: {error}");
         }
     }
-    let misplaced = format!("{url}?connect_timeout=10?schema=staging");
-    assert!(migrate(&misplaced, &[], &[]).is_some_and(|error| error.contains("`&`")));
+    for (query, reason) in [
+        ("?connect_timeout=10?schema=staging", "`&`"),
+        ("?connect_timeout=3?options=-csearch_path=staging", "`&`"),
+        ("?connect_timeout=3?options[search_path]=staging", "`&`"),
+        ("#options=-c%20search_path%3Dstaging", "`&`"),
+        // The name may be part of the password.
+        ("?password=a&currentSchema=staging", "the schema \"…\""),
+    ] {
+        let error = migrate(&format!("{url}{query}"), &[], &[]).expect(query);
+        assert!(error.contains(reason), "{query}: {error}");
+    }
     let stores = "SELECT count(*) FROM pg_namespace WHERE nspname = 'alkstore'";
     assert_eq!(server.sql("postgres", stores), "0");
 
@@ -136,6 +264,7 @@ fn a_postgres_url_that_names_a_schema_needs_the_schema_flag() {
         "?schema=public",
         "?options=-c%20search_path=%22$user%22,PUBLIC,pg_temp",
         "?options=-c%20app.search_path=staging",
+        "?options[app.schema]=staging",
     ] {
         assert_eq!(migrate(&format!("{url}{query}"), &[], &[]), None, "{query}");
     }

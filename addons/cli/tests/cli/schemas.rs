@@ -183,18 +183,37 @@ async fn on_postgres_printed_commands_change_only_the_schema_that_was_asked_abou
     Ok(())
 }
 
+/// Returns the command that `why` prints for the job in a paused queue.
+fn resume_command(shells_own: &Target, start: &str) -> String {
+    let answer = stdout(shell(shells_own, &format!("{start} why 3 --json")));
+    let answer: Value = serde_json::from_str(&answer).expect("JSON");
+    answer[0]["command"].as_str().expect("a command").to_owned()
+}
+
 #[test]
-fn a_command_for_another_url_fails_until_it_is_completed() {
-    let (asked, other) = (Target::sqlite().seed(), Target::sqlite().seed());
+fn a_command_names_its_sqlite_database() {
+    for start in ["alkstore --url {}", "ALKSTORE_URL={} alkstore"] {
+        let (asked, other) = (Target::sqlite().seed(), Target::sqlite().seed());
+        let before = other.run(&["export"]);
+        let command = resume_command(&other, &start.replace("{}", &asked.url()));
+        assert!(shell(&other, &command).status.success(), "{command}");
+        assert_eq!(other.run(&["export"]), before, "{command}");
+        assert_ne!(asked.run(&["export"]), before, "{command}");
+    }
+}
+
+#[test]
+fn a_command_for_another_postgres_database_fails() {
+    let (asked, other) = (Target::postgres().seed(), Target::postgres().seed());
     let before = other.run(&["export"]);
-    let why = format!("alkstore --url {} why 3 --json", asked.url());
-    let answer: Value = serde_json::from_str(&stdout(shell(&other, &why))).expect("JSON");
-    let command = answer[0]["command"].as_str().expect("a command");
-    assert!(!command.contains(&asked.url()), "{command}");
-    assert!(!shell(&other, command).status.success(), "{command}");
-    let completed = command.replace("YOUR_DATABASE_URL", &asked.url());
-    assert!(shell(&other, &completed).status.success());
-    assert_eq!(other.run(&["export"]), before);
+    for start in ["alkstore --url '{}'", "ALKSTORE_URL='{}' alkstore"] {
+        let command = resume_command(&other, &start.replace("{}", &asked.url()));
+        assert!(!shell(&other, &command).status.success(), "{command}");
+        assert_eq!(other.run(&["export"]), before, "{command}");
+    }
+    let command = resume_command(&asked, "alkstore");
+    assert!(shell(&asked, &command).status.success(), "{command}");
+    assert!(!asked.run(&["queues"]).contains("paused"));
 }
 
 #[test]

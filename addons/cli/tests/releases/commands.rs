@@ -34,7 +34,7 @@ fn jobs_streams_and_transfers() {
         ("requeue mäil 1 --yes", 0, "1"),
         ("purge mäil --all --yes", 0, ""),
         ("cancel mäil 2 3 --yes", 0, "2"),
-        // The input is the export, and not the Enter that `--follow` waits for.
+        // The input is the export, and not the word that `--follow` waits for.
         ("copy --follow app.db copy.db", 1, ""),
         ("copy app.db copy.db", 0, ""),
         ("--url copy.db job 5", 0, "urgent"),

@@ -155,6 +155,77 @@ async fn a_new_postgres_schema_with_the_rows_of_an_older_one_ignores_its_salt() 
     Ok(())
 }
 
+/// Copies the salt and the version, as `pg_dump --data-only | psql` does. It carries on after a conflict.
+fn restore_data(from: &Target, to: &Target) {
+    let (Target::Postgres(from), Target::Postgres(to)) = (from, to) else {
+        panic!("both must be on Postgres");
+    };
+    for table in ["alkstore.schema_version", "alkstore.step_key_salt"] {
+        let row = from.sql(&format!("SELECT one::text FROM {table} AS one"));
+        to.try_sql(&format!("INSERT INTO {table} SELECT ('{row}'::{table}).*"))
+            .ok();
+    }
+}
+
+async fn assert_refused(target: &Target) {
+    let error = next_hash(target).await.expect_err("the keys would change");
+    assert!(format!("{error:#}").contains("step_key_salt"), "{error:#}");
+}
+
+#[tokio::test]
+async fn restoring_postgres_data_never_changes_its_step_keys() -> Result<()> {
+    let source = Target::postgres();
+    let hash = next_hash(&source).await?;
+
+    let target = installed(Target::postgres()).await?;
+    restore_data(&source, &target);
+    assert_refused(&target).await;
+    let own = "DELETE FROM alkstore.step_key_salt WHERE drawn_at = (SELECT max(drawn_at) FROM alkstore.step_key_salt)";
+    run_sql(&target, "", own).await;
+    assert_eq!(next_hash(&target).await?, hash);
+
+    let target = migrated(Target::postgres()).await?;
+    restore_data(&source, &target);
+    assert_eq!(next_hash(&target).await?, hash);
+    Ok(())
+}
+
+/// Leaves a workflow that has stored a step.
+async fn suspend_a_workflow(target: &Target) -> Result<()> {
+    let store = target.open(NOW).await?;
+    let queue = store.queue("sleepers", QueueOpts::default())?.typed();
+    queue.job(&1).send().await?;
+    let worker = store.worker("w", ());
+    let worker = worker.handle(queue.slots(1), async |mut run, _| {
+        run.sleep("rest", alkstore::DAY).await
+    });
+    worker.drain_now().await?;
+    store.close().await;
+    Ok(())
+}
+
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
+#[tokio::test]
+async fn no_job_runs_after_the_salt_was_lost(#[case] target: Target) -> Result<()> {
+    suspend_a_workflow(&target).await?;
+    let sqlite = "DELETE FROM __alkstore_meta WHERE key = 'step_key_salt'";
+    run_sql(&target, sqlite, "DELETE FROM alkstore.step_key_salt").await;
+    assert_refused(&target).await;
+    Ok(())
+}
+
+/// Tools that clean a database between tests often spare the table with the schema's version.
+#[tokio::test]
+async fn an_emptied_postgres_database_keeps_working_without_a_salt() -> Result<()> {
+    let target = installed(Target::postgres()).await?;
+    run_sql(&target, "", "TRUNCATE alkstore.step_key_salt").await;
+    suspend_a_workflow(&target).await?;
+    assert_eq!(next_hash(&target).await?, UNSALTED);
+    Ok(())
+}
+
 #[rstest]
 #[case::sqlite(Target::sqlite())]
 #[case::postgres(Target::postgres())]

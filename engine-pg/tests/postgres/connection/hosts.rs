@@ -111,7 +111,7 @@ async fn revoked_system_views_are_reported() {
 }
 
 #[tokio::test]
-async fn row_level_security_on_our_tables_is_reported() {
+async fn row_level_security_on_our_tables_is_refused_or_reported() {
     const FACT: &str = "row_security_tables";
     let database = database();
     let owner = open(&database).await;
@@ -136,7 +136,25 @@ async fn row_level_security_on_our_tables_is_reported() {
              END LOOP;
          END $$",
     );
+    let refusal = Store::<Postgres>::open(&role.url).await.unwrap_err();
+    assert!(
+        format!("{refusal:#}").contains("row-level security"),
+        "{refusal:#}"
+    );
+
+    // We can't tell what a policy allows.
+    database.sql(
+        "DO $$ DECLARE name text; BEGIN
+             FOR name IN SELECT tablename FROM pg_tables WHERE schemaname = 'alkstore' LOOP
+                 EXECUTE format('CREATE POLICY everyone ON alkstore.%I USING (true)', name);
+             END LOOP;
+         END $$",
+    );
     assert!(facts().await[FACT] > 10);
     assert_eq!(warnings.count("row-level security"), 1);
     assert!(!owner.stats().await.unwrap().facts.contains_key(FACT));
+
+    database.sql("ALTER POLICY everyone ON alkstore.jobs TO pg_monitor");
+    let refusal = Store::<Postgres>::open(&role.url).await.unwrap_err();
+    assert!(format!("{refusal:#}").contains("jobs"), "{refusal:#}");
 }

@@ -70,7 +70,7 @@ async fn the_read_only_role_reads_everything_and_changes_nothing() -> Result<(),
 }
 
 #[tokio::test]
-async fn row_level_security_hides_jobs_until_it_is_disabled() -> Result<(), Failure> {
+async fn row_level_security_is_refused_until_it_is_disabled() -> Result<(), Failure> {
     let server = PostgresServer::shared();
     let database = server.create_database();
     let owner = Store::<Postgres>::open(&database.url()).await?;
@@ -87,13 +87,13 @@ async fn row_level_security_hides_jobs_until_it_is_disabled() -> Result<(), Fail
     ));
 
     let url = server.url_of_role(&role, "secret", database.name());
+    assert!(Store::<Postgres>::open(&url).await.is_err());
+
+    database.sql(sql_block("DISABLE ROW LEVEL SECURITY"));
     let store = Store::<Postgres>::open(&url).await?;
     let mail = store.queue("mail", QueueOpts::default())?.typed();
     let worker = store.worker("test", ());
     let worker = worker.handle(mail.slots(1), async |_, ()| Ok(()));
-    assert_eq!(worker.drain_now().await?.done, 0);
-
-    database.sql(sql_block("DISABLE ROW LEVEL SECURITY"));
     assert_eq!(worker.drain_now().await?.done, 1);
 
     store.close().await;
