@@ -8,7 +8,7 @@ use alkstore::{BoxedStore, Copied, Migrate, StopToken};
 use alkstore_diagnosis::label;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
-use tokio::task::spawn_blocking;
+use tokio::sync::oneshot;
 
 use super::arguments::{Copy, Database};
 use super::terminal::{Output, without_secrets};
@@ -19,9 +19,16 @@ use crate::{BoxError, Result};
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for running jobs to finish after pausing the queues.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// A busy worker records its activity at least every 13 seconds, and once more when it stops.
+const ACTIVE_WITHIN_S: i64 = 15;
+/// What the operator types to end `--follow`. A script or a stray key could send a mere Enter.
+const SWITCH: &str = "switch";
 
 pub(crate) async fn copy(database: &Database, copy: &Copy, output: &Output) -> Result<u8> {
     let from = open::existing(database, &copy.from).await?;
+    if !copy.follow {
+        refuse_active_workers(&from).await?;
+    }
     let to = open::open(database, &copy.to, Migrate::Apply).await?;
     let progress = progress();
     let show = |copied: Copied| {
@@ -36,17 +43,20 @@ pub(crate) async fn copy(database: &Database, copy: &Copy, output: &Output) -> R
     };
     let mut copying = from.copy_to(&to, &without_secrets(&copy.from)).await?;
     let mut paused = if copy.follow {
-        eprintln!("copying events: press Enter to pause the queues and copy the rest");
-        let pressed = StopToken::new();
+        eprintln!("copying events: type `{SWITCH}` to pause the queues and copy the rest");
+        let confirmed = StopToken::new();
         let waiting = async {
-            spawn_blocking(wait_for_enter).await??;
-            pressed.cancel();
+            // After an error, the runtime's shutdown would wait for a `spawn_blocking` read.
+            let (sender, answer) = oneshot::channel();
+            std::thread::spawn(move || sender.send(wait_for_switch()).ok());
+            answer.await??;
+            confirmed.cancel();
             Ok::<_, BoxError>(())
         };
         let following = async {
             loop {
                 copying.copy_events(show).await?;
-                if tokio::time::timeout(FOLLOW_INTERVAL, pressed.cancelled())
+                if tokio::time::timeout(FOLLOW_INTERVAL, confirmed.cancelled())
                     .await
                     .is_ok()
                 {
@@ -110,18 +120,40 @@ pub(crate) async fn copy(database: &Database, copy: &Copy, output: &Output) -> R
     Ok(SUCCESS)
 }
 
-/// Blocks until the operator presses Enter. The end of the input isn't such a decision. Nor is other text
-/// from a pipe, which may be the rest of the script that started this command.
-fn wait_for_enter() -> Result<()> {
-    let mut line = Vec::new();
-    stdin().lock().read_until(b'\n', &mut line)?;
-    if line.ends_with(b"\n") && (stdin().is_terminal() || line.trim_ascii().is_empty()) {
-        return Ok(());
+/// Blocks until the operator types [`SWITCH`]. Other text from a pipe is an error, because it may be the
+/// rest of the script that started this command.
+fn wait_for_switch() -> Result<()> {
+    for line in stdin().lock().split(b'\n') {
+        if line?.trim_ascii() == SWITCH.as_bytes() {
+            return Ok(());
+        }
+        if !stdin().is_terminal() {
+            break;
+        }
+        eprintln!("nothing was paused: type `{SWITCH}` to finish, or press Ctrl-C to stop");
     }
-    let reason = "`--follow` waits for Enter, but its input is closed or holds other text, so nothing was \
-                  paused: run it in a terminal (`ssh -t`, `docker run -it`), or stop the service and \
-                  omit `--follow`";
+    let reason = format!(
+        "`--follow` waits for the word `{SWITCH}`, but its input is closed or holds other text, so \
+         nothing was paused: run it in a terminal (`ssh -t`, `docker run -it`), or stop the service \
+         and omit `--follow`"
+    );
     Err(reason.into())
+}
+
+/// Without `--follow`, nothing pauses the source, so a running service would repeat the copied jobs.
+async fn refuse_active_workers(store: &BoxedStore) -> Result<()> {
+    let activity = store.activity().await?;
+    let workers = activity.iter().flat_map(|queue| &queue.workers);
+    let recent = workers.filter(|worker| worker.age_s < ACTIVE_WITHIN_S);
+    match recent.min_by_key(|worker| worker.age_s) {
+        Some(worker) => Err(format!(
+            "the worker {:?} was active in the source {}s ago, so jobs could run in both databases: \
+             stop the service and wait {ACTIVE_WITHIN_S}s, or use `--follow`, which pauses the source",
+            worker.name, worker.age_s
+        )
+        .into()),
+        None => Ok(()),
+    }
 }
 
 /// Returns every queue's stored name and job counts, capped at 1. `Store::stats` would stop at 1000

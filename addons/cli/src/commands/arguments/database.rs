@@ -33,7 +33,7 @@ pub(crate) struct Copy {
     pub(crate) from: String,
     /// URL or path of the target database; a missing SQLite file is created
     pub(crate) to: String,
-    /// Keep copying new events until you press Enter, then pause the source queues and finish
+    /// Keep copying new events until you type `switch`, then pause the source queues and finish
     #[arg(long)]
     pub(crate) follow: bool,
 }
