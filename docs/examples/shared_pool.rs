@@ -18,8 +18,9 @@ struct Welcome {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let url = std::env::args().nth(1).ok_or("usage: shared-pool URL")?;
-    let pool = sqlx::PgPool::connect(&url).await?;
-    let store = Store::new(PostgresOptions::new().over_pool(pool.clone()).await?);
+    let options = PostgresOptions::new();
+    let pool = sqlx::PgPool::connect_with(options.parse_url(&url)?).await?;
+    let store = Store::new(options.over_pool(pool.clone()).await?);
     let mail = store
         .queue("mail", QueueOpts::default().retry_for(DAY))?
         .typed::<Welcome>();

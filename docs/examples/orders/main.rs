@@ -37,8 +37,9 @@ async fn main() -> Result<(), BoxError> {
     let listener = TcpListener::bind(address).await?;
     // The store can share a pool that the application already has.
     if database.starts_with("postgres") {
-        let pool = PgPool::connect(&database).await?;
-        let engine = PostgresOptions::new().over_pool(pool.clone()).await?;
+        let options = PostgresOptions::new();
+        let pool = PgPool::connect_with(options.parse_url(&database)?).await?;
+        let engine = options.over_pool(pool.clone()).await?;
         serve(Store::new(engine), listener).await?;
         pool.close().await;
     } else {

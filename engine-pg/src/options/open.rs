@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use alkstore::engine::{Background, check_runtime, outlined, without_login};
 use alkstore::{Error, Result};
-use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use sqlx::postgres::PgConnectOptions;
 use sqlx::{AssertSqlSafe, PgConnection, PgPool, Row as _};
 use tokio::time::timeout;
 
 use super::PostgresOptions;
-use super::url::{ambiguous, parse, search_path, tls};
+use super::url::{ambiguous, parse, parse_unnamed, search_path, tls};
 use crate::Postgres;
 use crate::connect_options::ConnectTarget;
 use crate::database::{Inner, Settings};
@@ -136,7 +136,36 @@ impl PostgresOptions {
         self.build(&schema, source, target, prepared).await
     }
 
-    /// Opens the engine on your application's connection pool.
+    /// Parses a URL as [`open`](Self::open) does, so that you can build a pool for
+    /// [`over_pool`](Self::over_pool).
+    ///
+    /// sqlx's own parser drops the parameters that it doesn't know, so its pool may connect in plain
+    /// text despite `ssl=true` or `channel_binding=require`.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::InvalidArgument`] for the same URLs and variables as [`open`](Self::open).
+    ///
+    /// ```
+    /// use alkstore_postgres::PostgresOptions;
+    /// use sqlx::postgres::PgSslMode;
+    ///
+    /// let options = PostgresOptions::new();
+    /// let parsed = options.parse_url("postgres://app@db/app?sslmode=prefer&ssl=verify-full")?;
+    /// assert!(matches!(parsed.get_ssl_mode(), PgSslMode::VerifyFull));
+    /// assert!(options.parse_url("postgres://app@db/app?schema=staging").is_err());
+    /// # Ok::<(), alkstore::Error>(())
+    /// ```
+    pub fn parse_url(&self, url: &str) -> Result<PgConnectOptions> {
+        let parsed = parse_unnamed(url)?;
+        self.check_named_schema(parsed.schema.as_deref())
+            .map_err(|reason| invalid("url", without_login(url), reason))?;
+        tls_provider::install_if_needed(&parsed.options);
+        Ok(parsed.options)
+    }
+
+    /// Opens the engine on your application's connection pool. Build that pool from
+    /// [`parse_url`](Self::parse_url), so that it honours all of the URL's requests for TLS.
     ///
     /// The engine uses the pool's options to open up to two more connections: one for `LISTEN` and
     /// one reserved for heartbeats. Close the store before closing the pool. If the pool closes
@@ -158,7 +187,8 @@ impl PostgresOptions {
     ///
     /// # Errors
     ///
-    /// As for [`PostgresOptions::open`].
+    /// As for [`PostgresOptions::open`]. A pool is also refused if a libpq variable asks for a
+    /// stricter TLS mode than it has.
     ///
     /// # Cancel safety
     ///
@@ -170,8 +200,9 @@ impl PostgresOptions {
     /// use sqlx::PgPool;
     ///
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-    /// let pool = PgPool::connect("postgres://app@localhost/app").await?;
-    /// let store = Store::new(PostgresOptions::new().over_pool(pool.clone()).await?);
+    /// let options = PostgresOptions::new();
+    /// let pool = PgPool::connect_with(options.parse_url("postgres://app@localhost/app")?).await?;
+    /// let store = Store::new(options.over_pool(pool.clone()).await?);
     /// # Ok(()) }
     /// ```
     #[doc(alias = "from_pool", alias = "with_pool")]
@@ -423,9 +454,7 @@ impl PostgresOptions {
     /// Applies the checks of a URL, as far as sqlx has kept its settings.
     fn check_pool(&self, options: &PgConnectOptions) -> Result<()> {
         let refused = |reason| invalid("pool", options.get_host().to_owned(), reason);
-        if matches!(options.get_ssl_mode(), PgSslMode::Prefer) {
-            tls::check_mode_variable().map_err(refused)?;
-        }
+        tls::check_pool(options).map_err(refused)?;
         self.check_named_schema(search_path::in_options(options).as_deref())
             .map_err(refused)
     }

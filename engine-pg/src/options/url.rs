@@ -27,8 +27,7 @@ pub(crate) struct ParsedUrl {
     pub(crate) session_pooler: Option<bool>,
     /// Whether connection errors could show the password; see [`ambiguous`].
     pub(crate) is_ambiguous: bool,
-    /// The setting that has raised the TLS mode above the stated one.
-    tls_request: Option<tls::Request>,
+    tls: tls::Causes,
     /// A schema other than `public` that the URL or `PGOPTIONS` names.
     pub(crate) schema: Option<String>,
 }
@@ -36,15 +35,25 @@ pub(crate) struct ParsedUrl {
 impl ParsedUrl {
     /// Prepares the error of a failed connection for the caller.
     pub(crate) fn explain(&self, error: Error, tls_failed: bool) -> Error {
-        match self.tls_request {
-            _ if self.is_ambiguous => ambiguous::redact(&error),
-            Some(request) if tls_failed => request.explain(error),
-            _ => error,
+        if self.is_ambiguous {
+            ambiguous::redact(&error)
+        } else {
+            self.tls.explain(error, tls_failed)
         }
     }
 }
 
+/// Parses a URL for the engine's own connections.
 pub(crate) fn parse(url: &str) -> Result<ParsedUrl> {
+    let mut parsed = parse_unnamed(url)?;
+    if parsed.options.get_application_name().is_none() {
+        parsed.options = parsed.options.application_name(APPLICATION_NAME);
+    }
+    Ok(parsed)
+}
+
+/// Parses a URL without giving its connections our application name.
+pub(crate) fn parse_unnamed(url: &str) -> Result<ParsedUrl> {
     let refused = |reason: String| Error::InvalidArgument {
         argument: "url",
         value: without_login(url),
@@ -88,7 +97,7 @@ pub(crate) fn parse(url: &str) -> Result<ParsedUrl> {
         .clear()
         .extend_pairs(parameters.for_driver());
     let options = PgConnectOptions::from_url(&parsed).map_err(|error| malformed(&error))?;
-    let (options, tls_request) = tls::configure(options, &parameters).map_err(invalid)?;
+    let (options, tls) = tls::configure(options, &parameters).map_err(invalid)?;
     let session_pooler = parameters.get("session_pooler").map(str::parse).transpose();
     let session_pooler =
         session_pooler.map_err(|_| invalid("session_pooler must be true or false".to_owned()))?;
@@ -96,16 +105,16 @@ pub(crate) fn parse(url: &str) -> Result<ParsedUrl> {
     let name = parameters.get("fallback_application_name");
     // Supported servers print all digits by default, and some poolers refuse the setting.
     let options = options.extra_float_digits(None);
-    let options = match options.get_application_name() {
-        Some(_) => options,
-        None => options.application_name(name.unwrap_or(APPLICATION_NAME)),
+    let options = match (options.get_application_name(), name) {
+        (None, Some(name)) => options.application_name(name),
+        _ => options,
     };
-    let schema = parameters.schemas().find_map(search_path::in_path);
+    let schema = parameters.schema;
     let schema = schema.or_else(|| search_path::in_options(&options));
     // The name may be part of the password.
     let is_secret = is_ambiguous || after_path.contains('@');
     Ok(ParsedUrl {
-        tls_request,
+        tls,
         schema: schema.map(|name| if is_secret { "…".to_owned() } else { name }),
         options,
         session_pooler,

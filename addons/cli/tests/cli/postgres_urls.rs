@@ -43,7 +43,7 @@ fn a_request_for_protection_never_reaches_postgres_in_plain_text() {
     let requests: &[(&str, Variables<'_>, &str)] = &[
         ("", &[("PGSSLMODE", "verify_full")], "PGSSLMODE"),
         ("", &[("PGREQUIRESSL", "1")], NO_TLS),
-        ("", &[("PGCHANNELBINDING", "require")], "channel_binding"),
+        ("", &[("PGCHANNELBINDING", "require")], "PGCHANNELBINDING"),
         ("", &[("PGGSSENCMODE", "require")], "PGGSSENCMODE"),
         ("", &[("PGSSLROOTCERT", "/missing")], "PGSSLROOTCERT"),
         ("", &[("PGSSLROOTCERT", file)], "PGSSLROOTCERT"),

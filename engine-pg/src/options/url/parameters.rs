@@ -2,6 +2,8 @@
 
 use sqlx_core::Url;
 
+use super::search_path;
+
 /// Parameters that the driver honours.
 const DRIVER: &[&str] = &[
     "application_name",
@@ -46,10 +48,23 @@ const IGNORED: &str = "client_encoding connect_timeout connectTimeout connection
      ssl_max_protocol_version sslcompression sslidentity sslkeylogfile sslpassword sslsni \
      statement_cache_size target_session_attrs tcp_user_timeout ApplicationName";
 
-/// Decoded names and values, in URL order.
-pub(super) struct Parameters(Vec<(String, String)>);
+#[derive(Default)]
+pub(super) struct Parameters {
+    /// Decoded names and values, in URL order.
+    pairs: Vec<(String, String)>,
+    /// The first unusual schema that another client's parameter names.
+    pub(super) schema: Option<String>,
+}
 
 impl Parameters {
+    /// Stands for a URL of which we only know that it has an `sslmode`.
+    pub(super) fn with_mode() -> Self {
+        Self {
+            pairs: vec![("sslmode".to_owned(), String::new())],
+            schema: None,
+        }
+    }
+
     /// Parses the parameters. Rejects likely typos, because a misspelt `sslmode` could disable
     /// encryption.
     pub(super) fn of(url: &Url, is_ambiguous: bool) -> Result<Self, String> {
@@ -57,6 +72,7 @@ impl Parameters {
         let may_be_secret =
             url.password().is_none() && url.query().is_some_and(|query| query.contains('@'));
         let mut parameters = Vec::new();
+        let mut schema = None;
         let mut follows_password = false;
         for (name, value) in url.query_pairs() {
             let mut name = match &*name {
@@ -67,6 +83,17 @@ impl Parameters {
                 "ssl-key" => "sslkey",
                 name => name,
             };
+            if schema.is_none() && !is_driver_parameter(name) && is_schema_parameter(name) {
+                // The value may be the rest of the password.
+                let shown = |schema| {
+                    if follows_password {
+                        "…".to_owned()
+                    } else {
+                        schema
+                    }
+                };
+                schema = search_path::in_path(&value).map(shown);
+            }
             let lowercase = name.to_ascii_lowercase();
             let is_password = lowercase.starts_with("pass") || lowercase == "pwd";
             if !is_driver_parameter(name) && !known().any(|known| known == name) {
@@ -101,27 +128,26 @@ impl Parameters {
                  first parameter, and `&` before each other one"
             ));
         }
-        Ok(Self(parameters))
-    }
-
-    /// Returns the values of other clients' parameters that choose a schema.
-    pub(super) fn schemas(&self) -> impl Iterator<Item = &str> {
-        let named = self.0.iter().filter(|(name, _)| is_schema_parameter(name));
-        named.map(|(_, value)| value.as_str())
+        Ok(Self {
+            pairs: parameters,
+            schema,
+        })
     }
 
     /// Returns the last value of a parameter.
     pub(super) fn get(&self, wanted: &str) -> Option<&str> {
-        let found = self.0.iter().rfind(|(name, _)| name == wanted);
+        let found = self.pairs.iter().rfind(|(name, _)| name == wanted);
         found.map(|(_, value)| value.as_str())
     }
 
     pub(super) fn for_driver(&self) -> impl Iterator<Item = &(String, String)> {
-        self.0.iter().filter(|(name, _)| is_driver_parameter(name))
+        self.pairs
+            .iter()
+            .filter(|(name, _)| is_driver_parameter(name))
     }
 
     pub(super) fn warn_of_ignored(&self) {
-        for (name, _) in &self.0 {
+        for (name, _) in &self.pairs {
             let advice = match name.as_str() {
                 name if is_driver_parameter(name) || ENGINE.contains(&name) => continue,
                 name if PROTECTION.contains(&name) => continue,
@@ -139,6 +165,7 @@ impl Parameters {
 fn misplaced((owner, text): (&str, &str)) -> Option<&'static str> {
     let is_separator = |letter: char| !(letter.is_ascii_alphanumeric() || "_-.".contains(letter));
     let text = text.to_ascii_lowercase().replace("%20", " ");
+    let text = text.replace("%3d", "=").replace("]=", "=");
     let (before_last, _) = text.rsplit_once('=')?;
     let mut names = (before_last.split('=')).filter_map(|part| part.rsplit(is_separator).next());
     names.find_map(|name| {
@@ -151,10 +178,11 @@ fn misplaced((owner, text): (&str, &str)) -> Option<&'static str> {
     })
 }
 
-/// Recognizes Prisma's `schema`, JDBC's `currentSchema` and pgx's `search_path`, in any spelling.
+/// Recognizes names such as Prisma's `schema`, JDBC's `currentSchema` and Rails's `schema_search_path`.
+/// The test is broad, because missing one opens the wrong store, whereas a false match only asks for a choice.
 fn is_schema_parameter(name: &str) -> bool {
     let name = name.to_ascii_lowercase().replace(['_', '-', ' '], "");
-    matches!(&*name, "schema" | "currentschema" | "searchpath")
+    name.contains("schema") || name.contains("searchpath")
 }
 
 pub(super) fn is_driver_parameter(name: &str) -> bool {
