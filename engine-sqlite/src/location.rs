@@ -109,16 +109,18 @@ impl Location {
             }
             Role::Writer | Role::Reader => OpenFlags::SQLITE_OPEN_READ_WRITE,
         };
+        let open = || match &self.vfs {
+            Some(vfs) => Connection::open_with_flags_and_vfs(&self.name, flags, vfs.as_str()),
+            None => Connection::open_with_flags(&self.name, flags),
+        };
         // Any other VFS may not keep the database in a file of this name.
-        if flags.contains(OpenFlags::SQLITE_OPEN_CREATE)
+        let connection = if flags.contains(OpenFlags::SQLITE_OPEN_CREATE)
             && self.vfs.as_ref().is_none_or(|vfs| vfs.starts_with("unix"))
             && let Some(file) = self.file()
         {
-            create_database(&file);
-        }
-        let connection = match &self.vfs {
-            Some(vfs) => Connection::open_with_flags_and_vfs(&self.name, flags, vfs.as_str()),
-            None => Connection::open_with_flags(&self.name, flags),
+            create_database(&file, open)
+        } else {
+            open()
         };
         let connection = connection.map_err(|error| self.add_open_reason(error.into()))?;
         // SQLite silently opens an unwritable file for reading. Refuse it before the first read,

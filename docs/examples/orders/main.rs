@@ -44,7 +44,8 @@ async fn main() -> Result<(), BoxError> {
         pool.close().await;
     } else {
         let file = database.parse::<SqliteConnectOptions>()?;
-        let pool = SqlitePool::connect_with(file.create_if_missing(true)).await?;
+        // With a lazy pool, the store creates the file, and makes it private.
+        let pool = SqlitePool::connect_lazy_with(file.create_if_missing(true));
         let engine = SqliteOptions::new().over_pool(pool.clone()).await?;
         serve(Store::new(engine), listener).await?;
         pool.close().await;

@@ -112,7 +112,7 @@ impl FileSystem {
 /// Linux's `/proc/self/mountinfo`.
 #[cfg(any(test, not(any(windows, target_os = "macos"))))]
 fn network_file_system<'m>(mounts: &'m str, path: &Path) -> Option<&'m str> {
-    const NETWORK: [&str; 15] = [
+    const NETWORK: [&str; 20] = [
         "nfs",
         "nfs4",
         "cifs",
@@ -123,6 +123,11 @@ fn network_file_system<'m>(mounts: &'m str, path: &Path) -> Option<&'m str> {
         "afs",
         "ceph",
         "lustre",
+        "gpfs",
+        "beegfs",
+        "panfs",
+        "pvfs2",
+        "wekafs",
         "gfs2",
         "ocfs2",
         "glusterfs",
