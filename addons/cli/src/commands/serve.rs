@@ -26,8 +26,10 @@ pub(crate) async fn serve(store: &BoxedStore, serve: Serve) -> Result<u8> {
         .hide_data(serve.hide_data);
     opts = (serve.expected.expect_deaths.into_iter()).fold(opts, PageOpts::expect_deaths);
     let mut path = String::new();
-    // An unset variable in a deployment's template often arrives as an empty string.
-    match serve.token.filter(|token| !token.is_empty()) {
+    // An unset variable in a deployment's template often arrives as an empty string. The dashboard trims
+    // a token, and admits nobody if nothing is left.
+    let is_blank = |token: &str| token.trim_start_matches('\u{feff}').trim().is_empty();
+    match serve.token.filter(|token| !is_blank(token)) {
         Some(token) => opts = opts.token(token),
         None if stdout().is_terminal() => {
             let code = secret()?;

@@ -144,19 +144,16 @@ pub(super) struct LoginQuery {
 pub(super) async fn login_form(
     RequestContext { dashboard, base }: RequestContext,
     OriginalUri(uri): OriginalUri,
+    method: Method,
     headers: HeaderMap,
     Params(query): Params<LoginQuery>,
 ) -> Response {
     if let Some(credentials) = &dashboard.opts.credentials
         && credentials.has_link()
     {
-        return login_by_link(
-            credentials,
-            query.code.as_deref(),
-            base,
-            uri.path(),
-            &headers,
-        );
+        // A link checker's `HEAD` request must not use up the link.
+        let code = query.code.as_deref().filter(|_| method == Method::GET);
+        return login_by_link(credentials, code, base, uri.path(), &headers);
     }
     let form = html! {
         form.login method="post" action="login" {
