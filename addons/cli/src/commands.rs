@@ -100,8 +100,8 @@ fn without_passwords(error: clap::Error) -> clap::Error {
 }
 
 async fn execute(arguments: Arguments) -> Result<u8> {
-    let output = Output::new(arguments.json, Shell::new(&arguments.database));
-    let database = arguments.database;
+    let database = arguments.database.completed()?;
+    let output = Output::new(arguments.json, Shell::new(&database));
     // These commands open their own databases, which may not exist yet.
     match arguments.command {
         Command::Migrate(migrate) => return migrate::migrate(&database, &migrate, &output).await,

@@ -49,6 +49,12 @@ pub(crate) struct Database {
 }
 
 impl Database {
+    /// Restores the URL that a printed command has abbreviated.
+    pub(crate) fn completed(mut self) -> Result<Self> {
+        self.url = self.url.map(super::shell::complete).transpose()?;
+        Ok(self)
+    }
+
     pub(crate) fn url(&self) -> Result<&str> {
         let missing = "no database specified: pass --url or set ALKSTORE_URL";
         self.url.as_deref().ok_or_else(|| missing.into())

@@ -1,6 +1,9 @@
 //! Writing commands that users can paste into a shell.
 
+use alkstore::engine::without_login;
+
 use super::arguments::Database;
+use super::open::is_postgres;
 use super::terminal::escape;
 
 /// Writes commands for the store that this command line has opened.
@@ -11,12 +14,12 @@ pub(crate) struct Shell {
 }
 
 impl Shell {
-    /// The URL may contain a password, so it becomes a placeholder unless the environment has it. The
-    /// placeholder names no database, so the command fails until the user replaces it.
+    /// Every command names its database, because we can't tell whether the user's shell has the same
+    /// `ALKSTORE_URL` as this process.
     pub(super) fn new(database: &Database) -> Self {
         let mut start = "alkstore".to_owned();
-        if database.url().ok() != std::env::var("ALKSTORE_URL").ok().as_deref() {
-            start += " --url YOUR_DATABASE_URL";
+        if let Ok(url) = database.url() {
+            start += &format!(" --url={}", quote(&printable(url)));
         }
         if let Some(schema) = &database.schema {
             start += &format!(" --schema={}", quote(schema));
@@ -35,6 +38,52 @@ impl Shell {
         };
         name_shell(command)
     }
+}
+
+/// Stands for the parts of a Postgres URL that may hold a password.
+const OMITTED: &str = "...";
+
+/// Returns what a printed command passes to `--url`. [`complete`] restores an abbreviated URL. If it
+/// couldn't, we print a placeholder, so that the command fails until the user replaces it.
+fn printable(url: &str) -> String {
+    let short = abbreviate(url);
+    if short == url || from_environment().is_some_and(|own| own == url) {
+        short
+    } else {
+        "YOUR_DATABASE_URL".to_owned()
+    }
+}
+
+/// Omits the login and the parameters of a Postgres URL.
+fn abbreviate(url: &str) -> String {
+    if !is_postgres(url) {
+        return url.to_owned();
+    }
+    let short = without_login(url).replace('…', OMITTED);
+    if url.contains(['?', '#']) {
+        format!("{short}?{OMITTED}")
+    } else {
+        short
+    }
+}
+
+/// Replaces an abbreviated URL with `ALKSTORE_URL`. Fails if that names another database.
+pub(super) fn complete(url: String) -> crate::Result<String> {
+    let is_abbreviated = is_postgres(&url)
+        && (url.contains(&format!("://{OMITTED}@"))
+            || [':', '/', '?']
+                .iter()
+                .any(|before| url.ends_with(&format!("{before}{OMITTED}"))));
+    if !is_abbreviated {
+        return Ok(url);
+    }
+    let reason = "`--url` is abbreviated, and ALKSTORE_URL doesn't name the same database: pass the whole URL";
+    let own = from_environment().filter(|own| abbreviate(own) == url);
+    own.ok_or_else(|| reason.into())
+}
+
+fn from_environment() -> Option<String> {
+    std::env::var("ALKSTORE_URL").ok()
 }
 
 /// Quotes a word for this system's shells, without printing characters that could control the
@@ -114,6 +163,20 @@ fn quote_for_posix(word: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_postgres_urls_login_and_parameters_are_omitted() {
+        for (url, short) in [
+            ("sqlite:app.db?mode=rw", "sqlite:app.db?mode=rw"),
+            ("postgres://db:5432/app", "postgres://db:5432/app"),
+            ("postgres://app:secret@db/app", "postgres://...@db/app"),
+            ("postgres://db/app?password=secret", "postgres://db/app?..."),
+            ("postgres://app:a@secret/b@db/app", "postgres://..."),
+        ] {
+            assert_eq!(abbreviate(url), short);
+            assert_eq!(complete(short.to_owned()).is_ok(), short == url, "{short}");
+        }
+    }
 
     #[test]
     fn windows_gets_double_quotes_and_the_shell_is_named_if_it_matters() {

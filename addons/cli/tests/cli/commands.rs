@@ -16,6 +16,8 @@ fn without_ages(text: &str) -> String {
     let mut lines = Vec::new();
     for line in text.lines() {
         let mut words: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
+        // Each run has another database.
+        words.retain(|word| !word.starts_with("--url="));
         for index in 1..words.len() {
             let is_number = words[index - 1].bytes().all(|byte| byte.is_ascii_digit());
             if is_number && UNITS.contains(&&*words[index].replace(',', "")) {

@@ -141,6 +141,6 @@ fn the_printed_command_acts_on_the_same_store() {
         .output()
         .expect("the CLI");
     let preview = String::from_utf8_lossy(&output.stdout);
-    let command = "alkstore --url YOUR_DATABASE_URL --schema=acme locks --release books --token";
+    let command = "alkstore --url=YOUR_DATABASE_URL --schema=acme locks --release books --token";
     assert!(preview.contains(command), "{output:?}");
 }

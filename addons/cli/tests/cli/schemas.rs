@@ -219,8 +219,9 @@ fn a_command_for_another_postgres_database_fails() {
 #[test]
 fn only_json_confirms_a_command_that_repeats_work() {
     let target = Target::sqlite().seed();
-    let text = check(&target, "why 6", 0, "alkstore requeue mail 6");
+    let text = check(&target, "why 6", 0, " requeue mail 6");
     assert!(!text.contains("requeue mail 6 --yes"), "{text}");
     let command = &json(&target, "why 6")[0]["command"];
-    assert_eq!(command, "alkstore requeue mail 6 --yes");
+    let expected = format!("alkstore --url={} requeue mail 6 --yes", target.url());
+    assert_eq!(command, &expected);
 }
