@@ -47,14 +47,14 @@ DECLARE
 BEGIN
     IF EXISTS (
         SELECT FROM pg_class JOIN pg_attribute ON attrelid = pg_class.oid
-        WHERE relname = 'step_key_salt' AND attname = 'is_only_row'
+        WHERE relname = 'step_key_salt' AND attname = 'drawn_at'
             AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name})
     ) THEN
         RETURN;
     END IF;
     CREATE TABLE {schema}.step_key_salt (
         salt bigint,
-        is_only_row boolean PRIMARY KEY DEFAULT true CHECK (is_only_row)
+        drawn_at timestamptz PRIMARY KEY DEFAULT clock_timestamp()
     );
     -- It gets the grants and the owner of `jobs`, so that it doesn't depend on the role that runs the migration.
     FOR granted IN

@@ -94,11 +94,35 @@ macro_rules! entries {
 impl Postgres {
     pub(crate) async fn read_salt(&self) -> Result<Option<i64>> {
         let inner = self.inner();
-        let salt = &inner.statements.transfer.salt;
-        let rows = inner
-            .run(Scope::AutoCommit, salt, Arguments::default)
-            .await?;
-        rows.first().map_or(Ok(None), |row| get(row, "salt"))
+        let statements = &inner.statements.transfer;
+        let run = |statement| inner.run(Scope::AutoCommit, statement, Arguments::default);
+        let rows = run(&statements.salt).await?;
+        let Some(row) = rows.first() else {
+            return Ok(None);
+        };
+        let refused = |reason| {
+            Err(Error::database(
+                "running workflows could get other step keys",
+                reason,
+            ))
+        };
+        match get::<Vec<Option<i64>>>(row, "salts")?[..] {
+            [salt] => Ok(salt),
+            [] if !get::<bool>(row, "needs_row")? => Ok(None),
+            [] if get(row, "has_steps")? => refused(
+                "the table step_key_salt is empty: restore its row from the database that started \
+                 the workflows",
+            ),
+            [] => match run(&statements.note_no_salt).await {
+                Err(error) if error.is_transient() => Err(error),
+                // An export may be using a read-only role.
+                _ => Ok(None),
+            },
+            _ => refused(
+                "the table step_key_salt has several rows, as after restoring data into an installed \
+                 schema: keep only the restored row, which `drawn_at` identifies",
+            ),
+        }
     }
 
     async fn import_kind(&self, scope: &mut Scope<'_>, records: &[Record]) -> Result<()> {

@@ -33,6 +33,7 @@ const LOCK: &str = "INSERT OR REPLACE INTO __alkstore_locks (name, owner, token,
      VALUES (?1, ?2, ?3, ?4)";
 const PAUSED: &str = "INSERT OR IGNORE INTO __alkstore_paused_queues VALUES (?1)";
 const SALT: &str = "INSERT OR REPLACE INTO __alkstore_meta VALUES ('step_key_salt', ?1)";
+const FORGET_NO_SALT: &str = "DELETE FROM __alkstore_meta WHERE key = 'no_step_key_salt'";
 /// Releases that only know lower versions would ignore the salt, and compute other step keys.
 const REQUIRE_SALT_VERSION: &str =
     "UPDATE __alkstore_meta SET value = max(value, 23) WHERE key = 'schema_version'";
@@ -63,7 +64,8 @@ const CLEAR: [&str; 22] = [
     "DELETE FROM __alkstore_ended_keys",
     "DELETE FROM __alkstore_locks",
     "DELETE FROM __alkstore_schedules",
-    "DELETE FROM __alkstore_meta WHERE key = 'step_key_salt'",
+    // The renamed row shows that the salt wasn't lost.
+    "UPDATE OR REPLACE __alkstore_meta SET key = 'no_step_key_salt', value = 0 WHERE key = 'step_key_salt'",
 ];
 const RESUME_OTHERS: &str = "DELETE FROM __alkstore_paused_queues WHERE queue <> ?1";
 
@@ -152,6 +154,7 @@ async fn import(conn: &mut Executor<'_>, now: i64, record: &Record) -> SqlResult
         }
         Record::StepKeySalt { salt } => {
             conn.execute(SALT, &values![*salt]).await?;
+            conn.execute(FORGET_NO_SALT, &[]).await?;
             conn.execute(REQUIRE_SALT_VERSION, &[]).await?;
         }
         Record::Event(event) => import_event(conn, event).await?,

@@ -681,12 +681,13 @@ CREATE TABLE {schema}.schema_version (
 COMMENT ON TABLE {schema}.schema_version IS 'alkstore';
 INSERT INTO {schema}.schema_version (version, revision) VALUES ({revision}, {revision});
 
--- Has at most one row, with the number that makes this database's step keys unique. A migration adds no row, because
--- that would change the keys of running workflows.
+-- The number that makes this database's step keys unique. A migration adds no row, because that would change the keys
+-- of running workflows. Restoring another database's data adds a second row, and workers then refuse to run jobs. A
+-- conflict would be worse, because `psql` carries on without the restored row.
 CREATE TABLE {schema}.step_key_salt (
-    -- Null if an import has removed the salt. The row stays, so that it conflicts with a logical subscriber's own.
+    -- Null if the database has no salt, for example after an import. The row shows that none was lost.
     salt bigint,
-    is_only_row boolean PRIMARY KEY DEFAULT true CHECK (is_only_row)
+    drawn_at timestamptz PRIMARY KEY DEFAULT clock_timestamp()
 );
 INSERT INTO {schema}.step_key_salt (salt) VALUES (uuid_hash_extended(gen_random_uuid(), 0));
 

@@ -32,6 +32,7 @@ pub(crate) struct Statements {
     pub(super) clear: Statement,
     pub(super) set_last_ids: Statement,
     pub(super) salt: Statement,
+    pub(super) note_no_salt: Statement,
     pub(super) set_salt: Statement,
     pub(super) jobs: Statement,
     pub(super) dead_jobs: Statement,
@@ -236,6 +237,7 @@ impl Statements {
             clear: clear(schema),
             set_last_ids: set_last_ids(schema),
             salt: salt(schema),
+            note_no_salt: note_no_salt(schema),
             set_salt: set_salt(schema),
             jobs: count_late(schema, &jobs.import(schema)),
             dead_jobs: without_notices(&dead_jobs.import(schema)),
@@ -325,14 +327,33 @@ fn set_last_ids(schema: &str) -> Statement {
     ))
 }
 
-/// A lower version row next to a salt has come from another database, by logical replication or a
-/// data-only restore into a new schema. That database's workflows have keys without a salt.
+/// Returns one row: the distinct salts, and what tells a lost salt from one that never existed.
+///
+/// Logical replication or a data-only restore can leave two databases' version rows. If the schema was
+/// installed with a salt, the lower row is from a database whose workflows have keys without one. Only a
+/// migrated schema has `raise_version`, and any salt in it is the restored one.
 fn salt(schema: &str) -> Statement {
+    let leftover = literal(&format!("{schema}.raise_version()"));
     let text = format!(
-        "SELECT salt FROM {schema}.step_key_salt
-         WHERE NOT EXISTS (SELECT FROM {schema}.schema_version WHERE version < {SALT_VERSION})"
+        "SELECT ARRAY(
+                 SELECT DISTINCT salt FROM {schema}.step_key_salt
+                 WHERE lowest IS NULL OR lowest >= {SALT_VERSION}
+                     OR highest >= {SALT_VERSION} AND to_regprocedure({leftover}) IS NOT NULL
+             ) AS salts,
+             coalesce(lowest >= {SALT_VERSION}, false) AS needs_row,
+             (SELECT true FROM {schema}.steps LIMIT 1) IS NOT NULL AS has_steps
+         FROM (SELECT min(version) AS lowest, max(version) AS highest FROM {schema}.schema_version) AS versions"
     );
     Statement::reading("reading the step key salt", text)
+}
+
+/// Records that an emptied database has no salt, so that its next steps don't suggest a lost one.
+fn note_no_salt(schema: &str) -> Statement {
+    let text = format!(
+        "INSERT INTO {schema}.step_key_salt (salt) SELECT NULL
+         WHERE NOT EXISTS (SELECT FROM {schema}.step_key_salt) ON CONFLICT DO NOTHING"
+    );
+    Statement::new("recording that there is no step key salt", text)
 }
 
 /// Stores the salt, and raises the schema version. There can be several version rows.
@@ -342,9 +363,9 @@ fn set_salt(schema: &str) -> Statement {
          raised AS (
              INSERT INTO {schema}.schema_version (version, revision)
              SELECT {SALT_VERSION}, max(revision) FROM older HAVING count(*) > 0 ON CONFLICT DO NOTHING
-         )
-         INSERT INTO {schema}.step_key_salt (salt) VALUES ($1)
-         ON CONFLICT (is_only_row) DO UPDATE SET salt = excluded.salt"
+         ),
+         replaced AS (DELETE FROM {schema}.step_key_salt)
+         INSERT INTO {schema}.step_key_salt (salt) VALUES ($1)"
     ))
 }
 

@@ -9,6 +9,10 @@ use super::terminal::Output;
 use super::{SUCCESS, open};
 use crate::Result;
 
+const FOR_NEW_DATABASES: &str = "\
+-- These migrations upgrade an existing database. For a new one, use `alkstore migrate --print --current`.
+-- A database that is built from migrations has no salt, so its step keys can equal another database's.";
+
 pub(crate) async fn migrate(database: &Database, migrate: &Migrate, output: &Output) -> Result<u8> {
     let url = database.url()?;
     if migrate.current {
@@ -30,7 +34,7 @@ pub(crate) async fn migrate(database: &Database, migrate: &Migrate, output: &Out
         let all: Vec<_> = migrations.iter().map(json).collect();
         output.print(&all, || {
             let all: Vec<_> = migrations.iter().map(text).collect();
-            all.join("\n")
+            format!("{FOR_NEW_DATABASES}\n\n{}", all.join("\n"))
         })?;
         return Ok(SUCCESS);
     }

@@ -7,7 +7,7 @@ use alkstore::engine::{
     CancelTarget, ClaimId, ForgetSteps, NewSignal, NewStep, RequeuedJob, Rollback, RunAddress,
     RunEnd, RunFilter, RunIds, RunPage, SavedStep, SuspendedPage, Workflows,
 };
-use alkstore::{CancelOutcome, Job, Result, RunNowOutcome, Signal, Step, UnexpectedSignal};
+use alkstore::{CancelOutcome, Error, Job, Result, RunNowOutcome, Signal, Step, UnexpectedSignal};
 
 use crate::Sqlite;
 use crate::budget::let_others_write;
@@ -25,11 +25,26 @@ impl Workflows for Sqlite {
     }
 
     async fn step_key_salt(&self) -> Result<Option<i64>> {
-        let sql = "SELECT value FROM __alkstore_meta WHERE key = 'step_key_salt'";
-        let read = async |conn: &mut Executor<'_>, _| conn.first(sql, &[]).await;
-        self.database()
+        const SALT: &str = "SELECT value FROM __alkstore_meta WHERE key = 'step_key_salt'";
+        // Only storing a salt sets this version, and an import that removes one leaves a note.
+        const LOST: &str = "SELECT value FROM __alkstore_meta WHERE key = 'schema_version' AND value >= 23
+            AND NOT EXISTS (SELECT 1 FROM __alkstore_meta WHERE key IN ('step_key_salt', 'no_step_key_salt'))";
+        let read = async |conn: &mut Executor<'_>, _| {
+            let salt = conn.first(SALT, &[]).await?;
+            let is_lost = salt.is_none() && conn.first::<i64>(LOST, &[]).await?.is_some();
+            Ok((salt, is_lost))
+        };
+        let (salt, is_lost) = self
+            .database()
             .read("reading the step key salt", read)
-            .await
+            .await?;
+        if is_lost {
+            return Err(Error::database(
+                "running workflows could get other step keys",
+                "the row step_key_salt is missing from __alkstore_meta: restore it from a backup",
+            ));
+        }
+        Ok(salt)
     }
 
     async fn begin_run(&self, claim: &ClaimId<'_>) -> Result<bool> {
