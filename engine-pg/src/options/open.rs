@@ -74,6 +74,8 @@ impl PostgresOptions {
     /// - other transactions block a migration until the [timeout](Self::operation_timeout);
     /// - the database encoding is neither `UTF8` nor `SQL_ASCII`;
     /// - the schema's triggers are disabled for this session and can't be enabled;
+    /// - row-level security hides one of the schema's tables from this role;
+    /// - a Citus coordinator with nodes lacks the engine's triggers, and they can't be added;
     /// - the schema is too new for this library; or
     /// - the schema contains other relations whose names clash with alkstore's.
     ///
@@ -244,11 +246,8 @@ impl PostgresOptions {
             Ok(should_backfill) => should_backfill,
             Err(error) => return Err(citus::explain(connection, error).await),
         };
-        schema
-            .set_up_citus(connection, self.migrate)
-            .await
-            .map_err(fail)?;
-        schema.check_row_security(connection).await.map_err(fail)?;
+        schema.set_up_citus(connection, self.migrate).await?;
+        schema.check_row_security(connection).await?;
         let mapping = match self.session_pooler {
             Some(is_session_mode) => Mapping::declared(is_session_mode),
             None => Mapping::detect(connection, target).await.map_err(fail)?,

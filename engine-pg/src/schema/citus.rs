@@ -7,11 +7,11 @@
 //! give each of our tables a statement trigger that deletes from it once per transaction. Triggers
 //! cover every driver and SQL producers too. They aren't installed on plain Postgres.
 
-use alkstore::{Error, Migrate};
+use alkstore::{Error, Migrate, Result};
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Row as _};
 
 use super::Schema;
-use crate::error::is_rejected;
+use crate::error::{failed, is_rejected};
 use crate::sql::{identifier, literal};
 
 /// SQL for whether the database has Citus. Queries that name its catalog fail without it.
@@ -39,23 +39,36 @@ pub(crate) fn unprotected_tables(schema_name: &str) -> String {
 }
 
 impl Schema {
-    /// Adds any missing triggers, or else warns. The store works without them until a server crashes.
+    /// Adds any missing triggers. If it can't, it fails, unless this session can't write to a node.
     pub(crate) async fn set_up_citus(
         &self,
         connection: &mut PgConnection,
         migrate: Migrate,
-    ) -> sqlx::Result<()> {
-        if !is_installed(connection).await? {
+    ) -> Result<()> {
+        let fail = |error| failed("setting up two-phase commit on Citus", error);
+        if !is_installed(connection).await.map_err(fail)? {
             return Ok(());
         }
-        let is_protected = self.protect_tables(connection, migrate).await;
-        if !matches!(is_protected, Ok(true)) {
-            tracing::warn!(
-                schema = self.name,
-                error = is_protected.err().map(tracing::field::display),
-                "transactions are not atomic on Citus: run `alkstore migrate` as the schema's owner"
-            );
+        let error = match self.protect_tables(connection, migrate).await {
+            Ok(true) => return Ok(()),
+            other => other.err(),
+        };
+        if can_write_to_nodes(connection).await.map_err(fail)? {
+            return Err(error.map_or_else(
+                || {
+                    Error::database(
+                        "transactions are not atomic on Citus",
+                        "run `alkstore migrate` as the schema's owner",
+                    )
+                },
+                fail,
+            ));
         }
+        tracing::warn!(
+            schema = self.name,
+            error = error.map(tracing::field::display),
+            "transactions are not atomic on Citus: run `alkstore migrate` as the schema's owner"
+        );
         Ok(())
     }
 
@@ -119,6 +132,13 @@ async fn advice(connection: &mut PgConnection) -> sqlx::Result<Option<&'static s
         Some(_) => Some(WOULD_DISTRIBUTE),
         None => None,
     })
+}
+
+/// The coordinator is in group 0.
+async fn can_write_to_nodes(connection: &mut PgConnection) -> sqlx::Result<bool> {
+    let text = "SELECT current_setting('transaction_read_only') = 'off'
+        AND EXISTS (SELECT FROM pg_catalog.pg_dist_node WHERE groupid <> 0)";
+    connection.fetch_one(text).await?.try_get(0)
 }
 
 async fn is_installed(connection: &mut PgConnection) -> sqlx::Result<bool> {
