@@ -411,9 +411,18 @@ fn overrides() -> String {
     if is_set("PGCHANNELBINDING") {
         parameters.push("channel_binding=disable");
     }
-    if ["PGSSLMODE", "PGSSLROOTCERT", "PGREQUIRESSL"]
-        .into_iter()
-        .any(is_set)
+    if [
+        "PGSSLMODE",
+        "PGSSLROOTCERT",
+        "PGREQUIRESSL",
+        "PGCHANNELBINDING",
+        "PGSERVICE",
+        "PGSSLCRL",
+        "PGSSLCRLDIR",
+        "PGSSLMINPROTOCOLVERSION",
+    ]
+    .into_iter()
+    .any(is_set)
     {
         parameters.push("sslmode=disable");
     }
