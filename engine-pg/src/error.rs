@@ -158,6 +158,14 @@ pub(crate) fn is_tls_failure(error: &sqlx::Error) -> bool {
     matches!(error, sqlx::Error::Tls(_)) || is_certificate_refused(error)
 }
 
+/// While connecting, sqlx's only configuration error is for a client certificate or key on its own.
+pub(crate) fn lacks_file(error: &sqlx::Error) -> bool {
+    match error {
+        sqlx::Error::Io(error) => error.kind() == std::io::ErrorKind::NotFound,
+        other => matches!(other, sqlx::Error::Configuration(_)),
+    }
+}
+
 /// Returns whether the connection can no longer be used.
 pub(crate) fn is_lost(error: &sqlx::Error) -> bool {
     match error {

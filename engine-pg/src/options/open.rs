@@ -111,7 +111,7 @@ impl PostgresOptions {
                 .await;
             let mut connection = match session {
                 Ok(session) => session.connection,
-                Err(failure) => return Err(url.explain(failure.error, failure.tls_failed)),
+                Err(failure) => return Err(url.explain(failure)),
             };
             let prepared = self
                 .prepare(&mut connection, &schema, &target, &limit)

@@ -13,6 +13,7 @@ use sqlx_core::Url;
 
 use crate::Postgres;
 use crate::connect_options::APPLICATION_NAME;
+use crate::pool::ConnectError;
 use parameters::Parameters;
 
 const EXAMPLE: &str = "postgres://role:password@host:port/database";
@@ -34,11 +35,11 @@ pub(crate) struct ParsedUrl {
 
 impl ParsedUrl {
     /// Prepares the error of a failed connection for the caller.
-    pub(crate) fn explain(&self, error: Error, tls_failed: bool) -> Error {
+    pub(crate) fn explain(&self, failure: ConnectError) -> Error {
         if self.is_ambiguous {
-            ambiguous::redact(&error)
+            ambiguous::redact(&failure.error)
         } else {
-            self.tls.explain(error, tls_failed)
+            self.tls.explain(failure)
         }
     }
 }

@@ -3,15 +3,13 @@
 //! Clients have many ways to ask for protection, and sqlx knows few of them. Ignoring one would send the
 //! password and the jobs in plain text. So each request either raises the mode, or is refused.
 
-use std::error::Error as _;
 use std::fs::File;
-use std::io;
-use std::iter::successors;
 
 use alkstore::Error;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
 use super::parameters::Parameters;
+use crate::pool::ConnectError;
 
 /// What sqlx can't enforce: the parameter, libpq's variable, and the values that demand nothing more than we do.
 type Unsupported = (&'static str, &'static str, &'static [&'static str]);
@@ -55,14 +53,15 @@ pub(super) struct Causes {
 
 impl Causes {
     /// Adds the responsible setting to a connection's error.
-    pub(super) fn explain(self, error: Error, tls_failed: bool) -> Error {
+    pub(super) fn explain(self, failure: ConnectError) -> Error {
+        let error = failure.error;
         if let Some(name) = self.empty_variable
-            && is_about_files(&error)
+            && failure.lacks_file
         {
             let advice = format!("the variable {name} is empty: unset it, or name a file");
             return Error::database(advice, error);
         }
-        let Some(request) = self.raised.filter(|_| tls_failed) else {
+        let Some(request) = self.raised.filter(|_| failure.tls_failed) else {
             return error;
         };
         let needs = match request.mode {
@@ -86,14 +85,6 @@ impl Request {
         };
         format!("{} is read as sslmode={mode}", self.setting)
     }
-}
-
-/// Recognizes sqlx's errors for a missing file, and for a certificate without a key.
-fn is_about_files(error: &Error) -> bool {
-    successors(error.source(), |&cause| cause.source()).any(|cause| {
-        matches!(cause.downcast_ref(), Some(sqlx::Error::Configuration(_)))
-            || cause.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::NotFound)
-    })
 }
 
 /// Sets the mode and the root certificates. Fails if a request can't be honoured, or a file cannot be read.
