@@ -16,8 +16,6 @@ fn without_ages(text: &str) -> String {
     let mut lines = Vec::new();
     for line in text.lines() {
         let mut words: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
-        // Each run has another database.
-        words.retain(|word| !word.starts_with("--url="));
         for index in 1..words.len() {
             let is_number = words[index - 1].bytes().all(|byte| byte.is_ascii_digit());
             if is_number && UNITS.contains(&&*words[index].replace(',', "")) {
@@ -41,7 +39,7 @@ fn assert_golden(target: Target, name: &str, arguments: &[&str]) {
     let text = String::from_utf8(output.stdout).expect("the output is UTF-8");
     // The facts are those of an engine.
     let text = text.split("\nFACT").next().unwrap_or_default();
-    let shown = without_ages(text);
+    let shown = without_ages(&crate::support::without_urls(text));
     if std::env::var_os("ALKSTORE_BLESS").is_some() {
         std::fs::write(&file, &shown).expect("the file is written");
     }

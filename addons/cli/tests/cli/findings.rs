@@ -20,8 +20,9 @@ fn quoted_commands(text: &str) -> impl Iterator<Item = &str> {
 /// `--yes` if it shows a preview.
 fn follow_advice(target: &Target) {
     let shell = |command: &str, flag: &str| {
-        let script =
-            format!("alkstore() {{ verb=$1; shift; \"$0\" $verb {flag} \"$@\"; }}; {command}");
+        let script = format!(
+            "alkstore() {{ url=$1 verb=$2; shift 2; \"$0\" \"$url\" $verb {flag} \"$@\"; }}; {command}"
+        );
         let output = Command::new("sh")
             .args(["-c", &script, env!("CARGO_BIN_EXE_alkstore")])
             .env("ALKSTORE_URL", target.url())

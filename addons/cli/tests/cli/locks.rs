@@ -23,7 +23,8 @@ async fn only_the_previewed_token_is_released(#[case] target: Target) -> Result<
         assert!(preview.contains(part), "{preview}");
     }
     let answer = json(&target, "locks --release books");
-    assert_eq!(answer["command"], format!("alkstore {confirm}"));
+    let command = crate::support::without_urls(answer["command"].as_str().expect("a command"));
+    assert_eq!(command, format!("alkstore {confirm}"));
     assert_eq!(answer["token"], token);
     for (flags, status, expected) in [
         ("--release books --yes", 2, "--token"),

@@ -216,10 +216,7 @@ async fn a_requeue_says_that_it_replays_a_failed_step() -> Result<()> {
             note.contains(&format!("died of a failed step: {count}.")),
             "{note}"
         );
-        assert!(
-            note.ends_with("alkstore restart checkouts --failed\n"),
-            "{note}"
-        );
+        assert!(note.ends_with(" restart checkouts --failed\n"), "{note}");
         assert_eq!(drain(&store, &provider).await?.dead, count);
     }
     check(

@@ -183,8 +183,8 @@ async fn on_postgres_printed_commands_change_only_the_schema_that_was_asked_abou
     Ok(())
 }
 
-/// Returns the command that `why` prints for the job in a paused queue.
-fn resume_command(shells_own: &Target, start: &str) -> String {
+/// Returns the command that `why` prints for a job that needs one.
+fn advised_command(shells_own: &Target, start: &str) -> String {
     let answer = stdout(shell(shells_own, &format!("{start} why 3 --json")));
     let answer: Value = serde_json::from_str(&answer).expect("JSON");
     answer[0]["command"].as_str().expect("a command").to_owned()
@@ -195,7 +195,7 @@ fn a_command_names_its_sqlite_database() {
     for start in ["alkstore --url {}", "ALKSTORE_URL={} alkstore"] {
         let (asked, other) = (Target::sqlite().seed(), Target::sqlite().seed());
         let before = other.run(&["export"]);
-        let command = resume_command(&other, &start.replace("{}", &asked.url()));
+        let command = advised_command(&other, &start.replace("{}", &asked.url()));
         assert!(shell(&other, &command).status.success(), "{command}");
         assert_eq!(other.run(&["export"]), before, "{command}");
         assert_ne!(asked.run(&["export"]), before, "{command}");
@@ -207,19 +207,19 @@ fn a_command_for_another_postgres_database_fails() {
     let (asked, other) = (Target::postgres().seed(), Target::postgres().seed());
     let before = other.run(&["export"]);
     for start in ["alkstore --url '{}'", "ALKSTORE_URL='{}' alkstore"] {
-        let command = resume_command(&other, &start.replace("{}", &asked.url()));
+        let command = advised_command(&other, &start.replace("{}", &asked.url()));
         assert!(!shell(&other, &command).status.success(), "{command}");
         assert_eq!(other.run(&["export"]), before, "{command}");
     }
-    let command = resume_command(&asked, "alkstore");
+    let (before, command) = (asked.run(&["export"]), advised_command(&asked, "alkstore"));
     assert!(shell(&asked, &command).status.success(), "{command}");
-    assert!(!asked.run(&["queues"]).contains("paused"));
+    assert_ne!(asked.run(&["export"]), before, "{command}");
 }
 
 #[test]
 fn only_json_confirms_a_command_that_repeats_work() {
     let target = Target::sqlite().seed();
-    let text = check(&target, "why 6", 0, " requeue mail 6");
+    let text = check(&target, "why 6", 0, "alkstore requeue mail 6");
     assert!(!text.contains("requeue mail 6 --yes"), "{text}");
     let command = &json(&target, "why 6")[0]["command"];
     let expected = format!("alkstore --url={} requeue mail 6 --yes", target.url());

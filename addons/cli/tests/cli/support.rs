@@ -91,12 +91,19 @@ pub(crate) fn run(url: &str, arguments: &[&str], input: impl AsRef<[u8]>) -> Out
     child.wait_with_output().expect("the command ends")
 }
 
-/// Runs a command line, and checks its status and a part of its output. Returns the output with single spaces.
+/// Removes the database from the printed commands in `text`, because each run has another one.
+pub(crate) fn without_urls(text: &str) -> String {
+    let words = text.split(' ').filter(|word| !word.starts_with("--url="));
+    Vec::from_iter(words).join(" ")
+}
+
+/// Runs a command line, and checks its status and a part of its output. Returns the output with single spaces,
+/// and [`without_urls`].
 #[track_caller]
 pub(crate) fn check(target: &Target, line: &str, status: i32, expected: &str) -> String {
     let output = run(&target.url(), &Vec::from_iter(line.split(' ')), "");
     let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("UTF-8");
-    let text = Vec::from_iter(text.split_whitespace()).join(" ");
+    let text = without_urls(&Vec::from_iter(text.split_whitespace()).join(" "));
     assert_eq!(
         output.status.code(),
         Some(status),

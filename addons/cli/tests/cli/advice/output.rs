@@ -8,11 +8,13 @@ use crate::site::{shows, values};
 
 #[track_caller]
 pub(super) fn assert_says(text: &str, words: &str) {
+    let text = crate::support::without_urls(text);
     assert!(text.contains(words), "no {words:?} in: {text}");
 }
 
 #[track_caller]
 pub(super) fn assert_omits(text: &str, words: &str) {
+    let text = crate::support::without_urls(text);
     assert!(!text.contains(words), "unexpected {words:?} in: {text}");
 }
 
