@@ -16,6 +16,7 @@ use crate::executor::{Executor, values};
 use crate::queue::workflow::{control, saga, suspension, waits};
 use crate::queue::{fan_in, repair, workflow};
 use crate::scope::Scope;
+use crate::system::has_no_file_handles;
 use crate::write::Statements;
 use crate::write::Statements::Several;
 
@@ -34,10 +35,14 @@ impl Workflows for Sqlite {
             let is_lost = salt.is_none() && conn.first::<i64>(LOST, &[]).await?.is_some();
             Ok((salt, is_lost))
         };
-        let (salt, is_lost) = self
-            .database()
-            .read("reading the step key salt", read)
-            .await?;
+        let (database, operation) = (self.database(), "reading the step key salt");
+        let (salt, is_lost) = match database.read(operation, read).await {
+            // A worker that can't open a read connection can still run jobs on the writer's.
+            Err(_) if has_no_file_handles() => {
+                database.write_and_wake(operation, read, |_, _| {}).await?
+            }
+            result => result?,
+        };
         if is_lost {
             return Err(Error::database(
                 "running workflows could get other step keys",
