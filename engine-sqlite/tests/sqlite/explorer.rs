@@ -4,7 +4,7 @@ mod sagas;
 
 use alkstore::testing::{Clock, Effects, Explored, Explorer, Finding};
 use alkstore::worker::{Attempt, Failure, Worker};
-use alkstore::{HOUR, QueueOpts, Store, Tx, TypedQueue};
+use alkstore::{HOUR, JobError, QueueOpts, Store, Tx, TypedQueue};
 use alkstore_sqlite::{Sqlite, SqliteOptions, sqlx};
 use rstest::rstest;
 
@@ -211,7 +211,6 @@ async fn explore(
 #[case(Mistake::KeyFromTheAttempt, (1, 0), r#"death after the effect "charge" in step "charge" of job 1 in "orders""#)]
 #[case(Mistake::CheckBeforeTheCall, (1, 0), r#"a pause before the effect "charge" in step "charge" of job 1 in "orders""#)]
 #[case(Mistake::WriteBesideTheTransaction, (0, 250), r#"a pause before the transaction in step "book" of job 1 in "orders""#)]
-#[case(Mistake::NameFromTheClock, (0, 250), r#"death before the end of the attempt of job 1 in "orders""#)]
 #[case(Mistake::ReadOutsideOfAStep, (0, 250), r#"death after the commit in step "deposit" of job 1 in "orders""#)]
 #[case(Mistake::ResultInAVariable, (1, 250), r#"death after the commit in step "book" of job 1 in "orders""#)]
 #[case(Mistake::TimeoutTakenForARefusal, (1, 250), r#"a lost answer to the effect "charge" in step "charge" of job 1 in "orders""#)]
@@ -233,6 +232,20 @@ async fn a_mistake_is_found_and_its_correction_passes(
         .await
         .expect("no finding");
     assert!(explored.trials.len() >= 6, "{explored:?}");
+}
+
+#[tokio::test]
+async fn a_name_from_the_clock_is_found_as_a_refusal() {
+    let (mistake, expected) = (Mistake::NameFromTheClock, (0, 250));
+    let trial = r#"death before the end of the attempt of job 1 in "orders""#;
+    for explorer in [Explorer::new(), Explorer::new().only(trial)] {
+        let found = explore(explorer, mistake, false, expected).await;
+        let found = found.expect_err("a finding");
+        assert_eq!(found.trial, trial, "{found}");
+        assert!(found.error.contains(JobError::REFUSED_CHANGE), "{found}");
+    }
+    let explored = explore(Explorer::new(), mistake, true, expected).await;
+    assert!(explored.expect("no finding").trials.len() >= 6);
 }
 
 /// Each trial has a new database, and so its own step keys.
