@@ -79,6 +79,7 @@ pub(super) async fn steps_outside_of_the_handlers_flow_do_no_harm<H: Harness>(h:
             tokio::spawn(sleep).await?;
             return Err("the task has returned too early".into());
         }
+        run.sleep("pause", HOUR).await?;
         assert!(futures::FutureExt::now_or_never(log.step(&run, "charge")).is_none());
         log.step(&run, "release").await.unwrap_err();
         Ok(())
