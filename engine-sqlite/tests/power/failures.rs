@@ -120,9 +120,11 @@ async fn a_worker_returns_a_failed_flush(
     sleep(Duration::from_millis(300)).await;
     disk.fail_once(ANY_THREAD);
     if has_work {
-        order(&other).await.expect("committed");
         let stream = other.stream("s").expect("a stream");
-        stream.publish(&0).await.expect("published");
+        // The worker's flush can fail before these have committed, which stops the other store too.
+        if let Err(error) = order(&other).await.and(stream.publish(&0).await) {
+            assert_is_failed_flush(&error);
+        }
     } else {
         store.notify("c", "x").await.expect_err("it isn't on disk");
     }
