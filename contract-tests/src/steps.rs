@@ -357,6 +357,7 @@ alkstore_macros::cases! {
     #[needs(Runs)] is_new_keeps_its_first_answer_and_is_asked_before_all,
     #[cover] #[needs(Runs)] a_step_that_is_being_retried_cannot_be_renamed_by_mistake,
     #[needs(Runs)] a_guard_or_a_revert_passes_a_step_that_is_being_retried,
+    #[needs(Runs)] a_guarded_wait_passes_a_step_that_is_being_retried,
     #[needs(Runs)] older_code_cannot_pass_an_inserted_compensation,
     #[needs(Runs)] a_try_steps_stored_failure_is_refused_as_a_plain_step,
     #[needs(Runs)] a_refusal_with_another_cause_is_stored_too,

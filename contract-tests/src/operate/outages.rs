@@ -176,3 +176,22 @@ pub(super) async fn a_bulk_requeue_spares_a_job_whose_successor_is_done<H: Harne
     }
     assert!(queue.requeue(ids[3]).await.unwrap().is_some());
 }
+
+/// A schedule's ticks share a unique key, but each is different work.
+// Guarantees: RP18
+pub(super) async fn a_later_tick_does_not_stand_in_for_a_dead_one<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let queue = queue(&store).typed::<i64>();
+    let policy = alkstore::Policy::default().keep_done(DAY);
+    queue.set_policy(policy).await.unwrap();
+    let daily = queue.job(&1).every("daily", DAY).skip_while_live();
+    daily.await.unwrap();
+    let tick = async || {
+        store.run_schedule("daily").await.unwrap();
+        queue.claim_one("w").await.unwrap().unwrap()
+    };
+    assert!(tick().await.fail(None).await.unwrap());
+    assert!(tick().await.ack().await.unwrap());
+    let requeued = queue.requeue_where(|_| true, u64::MAX).await.unwrap();
+    assert_eq!((requeued.changed, requeued.spared.len()), (1, 0));
+}

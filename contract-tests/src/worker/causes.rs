@@ -143,6 +143,8 @@ enum Shop {
     /// Only mentions the failure, and has another cause.
     CleanUp(Failure, BoxError),
     Both(Failure, Failure),
+    /// Only mentions the failure, and goes on to say what else went wrong.
+    Fallback(Failure),
 }
 
 impl fmt::Display for Shop {
@@ -153,6 +155,7 @@ impl fmt::Display for Shop {
             Self::Chain(error) => write!(f, "{error}: {} (order 7)", error.source().unwrap()),
             Self::CleanUp(failure, _) => write!(f, "no clean-up after {failure}"),
             Self::Both(first, second) => write!(f, "{first}, {second}"),
+            Self::Fallback(first) => write!(f, "A refused ({first}), and B timed out"),
         }
     }
 }
@@ -170,7 +173,7 @@ impl StdError for Shop {
 pub(super) async fn a_failure_that_an_error_prints_keeps_its_effect<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = jobs_with_long_backoff(&store);
-    let ids = put(&queue, 0..8).await;
+    let ids = put(&queue, 0..9).await;
     let worker = store.worker("w", ());
     let worker = worker.handle(queue.slots(1), async |_, way| {
         let gone = Failure::permanent("gone");
@@ -183,6 +186,7 @@ pub(super) async fn a_failure_that_an_error_prints_keeps_its_effect<H: Harness>(
             4 => (0..100).fold(gone.into(), add_context),
             5 => Shop::CleanUp(gone, "timeout".into()).into(),
             6 => Shop::Both(gone, "timeout".into()).into(),
+            7 => Shop::Fallback(gone).into(),
             _ => Failure::retry_after(HOUR, "429: try again later").into(),
         };
         Err::<(), _>(error.into())
@@ -196,6 +200,7 @@ pub(super) async fn a_failure_that_an_error_prints_keeps_its_effect<H: Harness>(
         (JobState::Dead, "order: gone"),
         (JobState::Pending, "no clean-up after gone: timeout"),
         (JobState::Pending, "gone, timeout"),
+        (JobState::Pending, "A refused (gone), and B timed out"),
         (JobState::Pending, "429: try again later"),
     ];
     for (id, (state, error)) in std::iter::zip(ids, expected) {

@@ -203,3 +203,22 @@ pub(in crate::steps) async fn older_code_cannot_pass_an_inserted_compensation<H:
     );
     assert_eq!(runs.log.all(), ["charge", "reserve", "charge", "ship"]);
 }
+
+/// The wait leaves the job's error as it is, so the next attempt finds the failed step again.
+// Guarantees: DP9
+pub(in crate::steps) async fn a_guarded_wait_passes_a_step_that_is_being_retried<H: Harness>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    runs.send(0).await;
+    runs.drain(&timing_out(&runs, "charge", false), NOW).await;
+    let inserted = runs.worker(async |mut run, _, log| {
+        if run.is_new("review").await? {
+            run.sleep("review", HOUR).await?;
+            log.step(&run, "notify").await?;
+        }
+        log.step(&run, "charge").await.map(drop)
+    });
+    assert_eq!(runs.done(&inserted, DAY).await, 1);
+    assert_eq!(runs.log.all(), ["charge", "notify", "charge"]);
+}
