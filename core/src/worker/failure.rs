@@ -18,7 +18,8 @@ use causes::{Boxed, NOT_RETRIED, note_printed};
 ///
 /// An error that was caused by a `Failure` keeps that failure's effect: its delay, or being permanent,
 /// "not yet" or a cancellation. The failure must be among the error's sources, in a box, or be the only
-/// one that the last source prints. A failure that was turned into a string has lost its effect.
+/// one that the last source prints, at the end of its message. A failure that was turned into a string has
+/// lost its effect.
 ///
 /// ```
 /// # use alkstore::worker::Failure;

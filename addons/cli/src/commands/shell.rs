@@ -47,7 +47,9 @@ const OMITTED: &str = "...";
 /// couldn't, we print a placeholder, so that the command fails until the user replaces it.
 fn printable(url: &str) -> String {
     let short = abbreviate(url);
-    if short == url || from_environment().is_some_and(|own| own == url) {
+    // Without a host, it would match other databases too.
+    let has_host = !short.contains(&format!("://{OMITTED}")) || short.contains('@');
+    if short == url || has_host && from_environment().is_some_and(|own| own == url) {
         short
     } else {
         "YOUR_DATABASE_URL".to_owned()

@@ -8,6 +8,7 @@ use serde::Serialize;
 use super::{Action, Bulk, SkipReason};
 use crate::engine::{Engine, Job, JobState, RunFilter, Scope};
 use crate::error::Result;
+use crate::name::RESERVED_PREFIX;
 use crate::operate::dead_saga::DeadSaga;
 use crate::saga::rules::{Deletion, OnDeletion};
 
@@ -96,7 +97,9 @@ impl<E: Engine> Bulk<'_, E> {
     /// A dead job frees its key, so the application may have sent the same work again.
     async fn is_superseded(&self, dead: &Job) -> Result<bool> {
         let engine = self.queue.engine_if_open()?;
-        let Some(key) = dead.unique_key.as_deref().filter(|_| engine.has_runs()) else {
+        // A schedule's ticks share a reserved key, but each is different work.
+        let key = (dead.unique_key.as_deref()).filter(|key| !key.starts_with(RESERVED_PREFIX));
+        let Some(key) = key.filter(|_| engine.has_runs()) else {
             return Ok(false);
         };
         let queue = self.queue.shared_name();

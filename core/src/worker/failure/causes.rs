@@ -108,7 +108,7 @@ pub(super) fn describe(error: &dyn Error) -> Failure {
     inner.map_message(|_| text)
 }
 
-/// Returns an error's message, and the failure that it contains if there is exactly one.
+/// Returns an error's message, and the failure that it ends with if it contains exactly one.
 fn print(error: impl Display) -> (String, Option<Failure>) {
     let (text, mut printed) = PRINTED.sync_scope(RefCell::default(), || {
         (user_code::error_text(error), PRINTED.with(RefCell::take))
@@ -117,7 +117,21 @@ fn print(error: impl Display) -> (String, Option<Failure>) {
         user_code::report_panic(&text);
     }
     printed.dedup();
-    (text, printed.pop().filter(|_| printed.is_empty()))
+    let only = printed.pop().filter(|_| printed.is_empty());
+    let inner = only.filter(|failure| ends_with(&text, failure));
+    (text, inner)
+}
+
+/// Returns whether at most a remark in brackets follows the failure. More text may name the real cause, as
+/// in "A refused (…), and B timed out".
+fn ends_with(text: &str, failure: &Failure) -> bool {
+    let quoted = format!("{:?}", failure.message());
+    let split = (text.rsplit_once(&quoted)).or_else(|| text.rsplit_once(failure.message()));
+    split.is_some_and(|(_, rest)| {
+        let mark = Mark::text(failure);
+        let rest = rest.split_once(mark).map_or(rest, |(_, after)| after);
+        matches!(rest, "" | "." | ")") || rest.starts_with(" (") && rest.ends_with(')')
+    })
 }
 
 /// Recognizes Tokio's `JoinError` for a panic by its message, because the outermost error can't be downcast.

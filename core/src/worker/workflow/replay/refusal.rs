@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Halt, ReplayState, State, StepError, StepGuard};
+use super::{Halt, NameEntry, ReplayState, State, StepError, StepGuard};
 use crate::engine::{JobError, Step, locked};
 use crate::worker::Failure;
 use crate::worker::workflow::rules::is_blocked;
@@ -47,16 +47,22 @@ impl State {
 }
 
 impl ReplayState {
+    /// Stops expecting the step that failed last, if this call is that step or may come before it. That includes
+    /// a stored call, because an inserted wait doesn't clear the job's error until it ends.
+    pub(crate) fn note_call(&self, step: &StepGuard<'_>) {
+        let state = &mut *locked(&self.state);
+        state.acknowledge(step.name);
+        let is_waiting =
+            |known: &NameEntry| known.stored.iter().any(|stored| stored.ended_at.is_none());
+        let is_open = state.names.get(step.name).is_none_or(is_waiting);
+        // The error names only one of the branches, and they start in any order.
+        if is_open && (step.branch.is_some() || state.is_inserted(step.name)) {
+            state.retried_step = None;
+        }
+    }
+
     /// Refuses a new step that comes in place of the one that failed last.
     pub(crate) fn check_retried_step(&self, step: &StepGuard<'_>) -> Result<(), StepError> {
-        {
-            let state = &mut *locked(&self.state);
-            state.acknowledge(step.name);
-            // The error names only one of the branches, and they start in any order.
-            if step.branch.is_some() || state.is_inserted(step.name) {
-                state.retried_step = None;
-            }
-        }
         let Some(retried) = locked(&self.state).retried_step.clone() else {
             return Ok(());
         };
@@ -64,7 +70,8 @@ impl ReplayState {
             "it reached step {:?} instead of trying step {retried} again, which may have taken effect",
             step.name
         );
-        Err(self.refuse(&problem, GUARD))
+        let remedy = format!("{GUARD}; to fall back after a failure, use `try_step`");
+        Err(self.refuse(&problem, &remedy))
     }
 
     /// Handles a stored failure that a plain step has found. It would end a workflow that had carried on.

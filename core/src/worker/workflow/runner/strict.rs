@@ -24,6 +24,7 @@ impl<E: Engine> WorkflowRunner<E> {
             let remedy = "give the new call another name, and guard the old one with `will_replay`";
             return Err(self.replay.refuse(&problem, remedy));
         }
+        self.replay.note_call(step);
         let Some(novelty) = step.novelty() else {
             return Ok(());
         };
