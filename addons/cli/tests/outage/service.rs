@@ -111,7 +111,7 @@ async fn checkout(mut run: Attempt<Shop>, order: String) -> Result {
     run.all_of(2, branches).await?;
 
     let ship = async || post(&run, "ship", &order).await;
-    if release == Release::NoPivot || has_step("dispatch") {
+    if release == Release::NoPivot || run.will_replay("dispatch").await? {
         run.step("dispatch", ship).await?;
     }
     if release == Release::NoPivot {
