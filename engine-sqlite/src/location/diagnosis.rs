@@ -79,7 +79,9 @@ impl Location {
         let Some(folder) = file.parent().filter(|_| !self.is_single_host) else {
             return Ok(());
         };
-        match FileSystem::of(&folder.canonicalize().unwrap_or_else(|_| folder.to_owned())).sharing {
+        // On Windows, `of` looks at both forms, because the canonical one can hide a share.
+        let canonical = folder.canonicalize().ok().filter(|_| !cfg!(windows));
+        match FileSystem::of(canonical.as_deref().unwrap_or(folder)).sharing {
             Sharing::Local => {}
             Sharing::Network(kind) => {
                 return Err(SqlError::new(format!(
