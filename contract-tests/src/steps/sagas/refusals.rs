@@ -189,7 +189,7 @@ pub(in crate::steps) async fn a_try_steps_stored_failure_is_refused_as_a_plain_s
     assert_eq!(runs.done(&old, MINUTE).await, 1);
 }
 
-/// Whoever has made an incomplete repair must see what is still wrong.
+/// After a partial fix, the job's error must describe the remaining problem.
 // Guarantees: DP3
 pub(in crate::steps) async fn a_refusal_with_another_cause_is_stored_too<H: Harness>(h: &H) {
     let runs = open(h).await;

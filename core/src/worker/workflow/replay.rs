@@ -212,7 +212,7 @@ impl ReplayState {
         Ok(answer)
     }
 
-    /// Returns whether `is_new` has let the handler call this name.
+    /// Returns whether `is_new` has returned `true` for this name in this attempt.
     pub(crate) fn is_inserted(&self, name: &str) -> bool {
         locked(&self.state).is_inserted(name)
     }

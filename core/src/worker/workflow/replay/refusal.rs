@@ -61,7 +61,7 @@ impl ReplayState {
         }
     }
 
-    /// Refuses a new step that comes in place of the one that failed last.
+    /// Refuses a new step if the handler should be retrying a failed one, which a deploy may have renamed.
     pub(crate) fn check_retried_step(&self, step: &StepGuard<'_>) -> Result<(), StepError> {
         let Some(retried) = locked(&self.state).retried_step.clone() else {
             return Ok(());
