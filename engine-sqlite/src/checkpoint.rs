@@ -22,7 +22,8 @@ use rusqlite::Connection;
 use tokio::sync::oneshot;
 
 pub(crate) use self::checkpointer::Checkpointer;
-use self::statement::Mode;
+use self::statement::{Mode, WalStatus};
+use crate::flush::Flusher;
 use crate::identity::Identity;
 
 /// WAL growth between passive checkpoints. Kept small because large flushes slow writers down.
@@ -134,6 +135,7 @@ impl Checkpoints {
     pub(crate) fn check_after_commit(
         &self,
         connection: &Connection,
+        flusher: &Flusher,
         new_checkpointer: impl FnOnce() -> Option<Checkpointer>,
     ) {
         let Self {
@@ -157,7 +159,7 @@ impl Checkpoints {
         shared.is_behind.store(is_behind, Relaxed);
         if !self.signal_checkpointer(new_checkpointer) && length >= RESTART_BYTES {
             shared.is_behind.store(false, Relaxed);
-            statement::run(connection, Mode::Restart, Duration::ZERO).ok();
+            checkpoint(connection, flusher, Mode::Restart, Duration::ZERO);
         }
     }
 
@@ -190,6 +192,18 @@ impl Checkpoints {
         }
         thread.is_some()
     }
+}
+
+/// Returns `None` on failure. After a failed flush the log may contain garbage, so nothing is copied.
+fn checkpoint(
+    connection: &Connection,
+    flusher: &Flusher,
+    mode: Mode,
+    wait: Duration,
+) -> Option<WalStatus> {
+    flusher.check().ok()?;
+    let status = statement::run(connection, mode, wait);
+    status.inspect_err(|failure| flusher.note(failure)).ok()
 }
 
 fn start(mut checkpointer: Checkpointer) -> Option<Thread> {

@@ -110,6 +110,14 @@ impl SqlError {
         self.primary() == Some(ffi::SQLITE_READONLY)
     }
 
+    /// Returns whether SQLite has read a page that makes no sense.
+    pub(crate) fn is_corrupt(&self) -> bool {
+        matches!(
+            self.primary(),
+            Some(ffi::SQLITE_CORRUPT | ffi::SQLITE_NOTADB)
+        )
+    }
+
     pub(crate) fn is_failed_flush(&self) -> bool {
         self.code == Some(ffi::SQLITE_IOERR_FSYNC)
     }

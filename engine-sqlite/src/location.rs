@@ -15,7 +15,7 @@ use sqlx::SqliteConnection;
 use sqlx::sqlite::SqliteConnectOptions;
 
 use crate::error::{Busy, SqlError, SqlResult};
-use crate::hole::{self, Marker};
+use crate::hole;
 use crate::identity::Identity;
 use crate::system::create_database;
 pub use target::__file_of;
@@ -137,10 +137,8 @@ impl Location {
         // systems ignore this setting.
         connection.pragma_update(None, "checkpoint_fullfsync", true)?;
         // Do this before anything reads the schema.
-        let unflushed = Marker::of(&connection);
-        if role == Role::Writer && unflushed.is_set() {
+        if role == Role::Writer && !self.memory && hole::log_of(&connection).is_some() {
             hole::repair(&connection)?;
-            unflushed.remove();
         }
         connection.set_prepared_statement_cache_capacity(STATEMENT_CACHE_CAPACITY);
         // Without the query planner stability guarantee, SQLite re-prepares a statement when

@@ -40,9 +40,8 @@ impl Shared {
             if let Some(Err(reason)) = log.as_ref().map(Log::flush) {
                 self.fail(reason);
             }
-            self.look_for_marker();
             let gather_time = (started.elapsed() / 2).min(MAX_GATHER_TIME);
-            let mut state = locked(&self.state);
+            let mut state = self.lock();
             state.log = log;
             let expected = state.calls;
             self.answer(state, position);
@@ -81,7 +80,7 @@ impl Shared {
     fn wait_for(&self, calls: usize, limit: Duration) -> MutexGuard<'_, State> {
         let mut state = locked(&self.state);
         state.wake_at = calls;
-        let must_wait = |state: &mut State| state.calls < calls && state.probe.is_some();
+        let must_wait = |state: &mut State| state.calls < calls && !state.is_closed;
         let waited = self.changed.wait_timeout_while(state, limit, must_wait);
         let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
         state.wake_at = usize::MAX;
@@ -89,11 +88,10 @@ impl Shared {
     }
 
     fn exit<'s>(&'s self, mut state: MutexGuard<'s, State>) {
-        if state.probe.is_none() {
-            // Closing the last connection runs a checkpoint, so don't hold the mutex.
-            let log = state.log.take();
+        if state.is_closed {
+            let connections = state.take_connections();
             drop(state);
-            drop(log);
+            drop(connections);
             state = locked(&self.state);
         }
         state.has_thread = false;

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
+use std::os::fd::{AsRawFd as _, RawFd};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -46,6 +47,11 @@ struct State {
     /// Blocks of the log that a failed flush has dropped. As on Linux, they stay in the cache, but
     /// later flushes skip them until they are written again.
     holes: BTreeSet<usize>,
+    /// Whether a failed flush also evicts its holes.
+    discards: bool,
+    /// Whether a failure is also reported to each other descriptor of the log, at its next flush.
+    tells_all: bool,
+    untold: BTreeSet<RawFd>,
     /// The number of flushes that each thread has begun, by its name.
     flushes: BTreeMap<String, usize>,
 }
@@ -126,19 +132,31 @@ impl Disk {
         self.state().fails_on = Some(thread);
     }
 
-    /// Drops the holes from the cache, as Btrfs and macOS do at once, and others when memory is short.
+    /// Makes a failed flush drop its pages from the cache, as Btrfs and macOS do.
+    pub(crate) fn discard_on_failure(&self) {
+        self.state().discards = true;
+    }
+
+    /// Reports failures as Linux does. By default, only the caller of the failed flush hears of it.
+    pub(crate) fn tell_every_descriptor(&self) {
+        self.state().tells_all = true;
+    }
+
+    /// Drops the holes from the cache, as any system may when memory is short.
     pub(crate) fn evict_holes(&self) {
         let on_disk = fs::read(self.platter(LOG)).expect("a log");
-        let mut cached = fs::read(self.live(LOG)).expect("a log");
-        for block in self.state().holes.iter() {
-            let bytes = cached
-                .iter_mut()
-                .enumerate()
-                .skip(block * BLOCK)
-                .take(BLOCK);
-            bytes.for_each(|(at, byte)| *byte = on_disk.get(at).copied().unwrap_or(0));
+        let cached = File::options().write(true).open(self.live(LOG));
+        let cached = cached.expect("a log");
+        let holes = self.state().holes.clone();
+        for start in holes.iter().map(|block| block * BLOCK) {
+            let bytes = (start..start + BLOCK).map(|at| on_disk.get(at).copied().unwrap_or(0));
+            let written = cached.write_all_at(&Vec::from_iter(bytes), start as u64);
+            written.expect("written");
         }
-        fs::write(self.live(LOG), cached).expect("written");
+    }
+
+    pub(crate) fn has_holes(&self) -> bool {
+        !self.state().holes.is_empty()
     }
 
     pub(crate) fn flushes_by_thread(&self) -> BTreeMap<String, usize> {
@@ -190,8 +208,19 @@ impl Disk {
                 }
             }
             if fails.is_some() {
+                if state.tells_all {
+                    state.untold = descriptors_of(path);
+                    state.untold.remove(&file.as_raw_fd());
+                }
+                if state.discards {
+                    drop(state);
+                    self.evict_holes();
+                }
                 return false;
             }
+        }
+        if name == LOG && state.untold.remove(&file.as_raw_fd()) {
+            return false;
         }
         drop(state);
         let _no_cut = self.lock("cut");
@@ -270,6 +299,12 @@ fn names(folder: &Path) -> Vec<u8> {
     let entries = folder.read_dir().expect("a folder");
     let lines = entries.map(|entry| format!("{}\n", entry.expect("a file").file_name().display()));
     String::from_iter(lines).into_bytes()
+}
+
+fn descriptors_of(path: &Path) -> BTreeSet<RawFd> {
+    let links = fs::read_dir("/proc/self/fd").expect("a folder").flatten();
+    let links = links.filter(|link| fs::read_link(link.path()).is_ok_and(|it| it == path));
+    BTreeSet::from_iter(links.filter_map(|link| link.file_name().to_str()?.parse().ok()))
 }
 
 fn read(file: &File) -> Vec<u8> {
