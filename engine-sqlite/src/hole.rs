@@ -9,97 +9,125 @@
 //! disk, and the count never goes down. A store fails once the count has changed, and starts a repair.
 //!
 //! The index only lasts while the database is open. A log whose index no store has marked as
-//! repaired may have a failure that nobody recorded, so opening repairs it too.
+//! repaired may have a failure that nobody recorded, so opening tries to repair it too.
 
 mod index;
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::mpsc;
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
+use alkstore::engine::locked;
 use rusqlite::Connection;
 
 pub(crate) use self::index::Index;
 use crate::error::{SqlError, SqlResult};
-use crate::identity::files;
+use crate::identity::{Identity, files};
 use crate::probe::data_version;
 
 const BUSY_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// Each try writes the whole log to a disk that is failing.
 const FAILED_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns the path of the connection's log, if there is one.
-pub(crate) fn log_of(connection: &Connection) -> Option<PathBuf> {
-    let database = connection.path().filter(|path| !path.is_empty())?;
-    let [_, log] = files(Path::new(database));
-    log.exists().then_some(log)
+fn log_of(connection: &Connection) -> PathBuf {
+    let [_, log] = files(Path::new(connection.path().unwrap_or_default()));
+    log
+}
+
+/// Returns whether the connection will use a log that already exists. SQLite ignores an empty one.
+pub(crate) fn has_log(connection: &Connection) -> bool {
+    log_of(connection).metadata().is_ok_and(|log| log.len() > 0)
 }
 
 /// Makes the log on disk match what SQLite reads from it, unless that has been done since the last
-/// failure. Fails as busy if it has work to do while someone is writing.
+/// failure. Fails as busy if a flush is known to have failed, and someone is writing.
 ///
 /// This must not depend on any page of the database, because even the first may be in the hole.
-pub(crate) fn repair(connection: &Connection) -> SqlResult<()> {
+pub(crate) fn repair(connection: &Connection, identity: &Identity) -> SqlResult<()> {
     // Even a read of a damaged page opens the log, and keeps other connections from deleting it.
     match data_version(connection) {
         Err(failure) if !failure.is_corrupt() => return Err(failure),
         _ => {}
     }
-    let Some(log) = log_of(connection) else {
+    let path = log_of(connection);
+    if !path.exists() {
         return Ok(());
-    };
+    }
     let index = Index::of(connection)?;
     let failures = index.failures();
     if index.is_repaired(failures) {
         return Ok(());
     }
     if failures > 0 || index.has_commits() {
-        (index.invalidate_after(|| rewrite(&log))?).map_err(|error| {
-            SqlError::new(format!("the log {log:?} cannot be flushed: {error}"))
-        })?;
+        let failed = |error| SqlError::new(format!("the log {path:?} cannot be flushed: {error}"));
+        // Opening the log is safe, because SQLite has no lock on it to lose.
+        let log = File::options().read(true).write(true).open(&path);
+        let log = log.map_err(failed)?;
+        // Our locks don't cover another database at the same path.
+        identity.check()?;
+        match index.invalidate_after(|| rewrite(&log)) {
+            Ok(Ok(())) => log.sync_all().map_err(failed)?,
+            // A mere precaution mustn't keep a busy or full database from opening.
+            _ if failures == 0 => return Ok(()),
+            refused => refused?.map_err(failed)?,
+        }
     }
     index.set_repaired(failures);
     Ok(())
 }
 
-/// Tries to repair the log until that succeeds, so that other programs can go on writing safely.
-///
-/// Meanwhile this connection keeps others from being the last to close, which runs a checkpoint.
-pub(crate) fn repair_in_background(connection: Connection) {
-    let (sender, receiver) = mpsc::channel();
-    let run = move || {
-        let Ok(connection) = receiver.recv() else {
-            return;
-        };
-        while let Err(failure) = repair(&connection)
-            && log_of(&connection).is_some()
-        {
-            thread::sleep(match failure.is_busy() {
-                true => BUSY_RETRY_INTERVAL,
-                false => FAILED_RETRY_INTERVAL,
-            });
-        }
-    };
-    let thread = thread::Builder::new().name("alkstore-sqlite-repair".to_owned());
-    thread.spawn(run).ok();
-    // Without a thread, the connection stays open, and the next store to open does the repair.
-    sender.send(connection).unwrap_or_else(std::mem::forget);
-}
-
-/// Opening the log is safe, because SQLite has no lock on it to lose.
-fn rewrite(log: &Path) -> io::Result<()> {
-    let mut file = File::options().read(true).write(true).open(log)?;
+fn rewrite(mut log: &File) -> io::Result<()> {
     let mut chunk = vec![0; 1 << 20];
     loop {
-        let start = file.stream_position()?;
-        let length = file.read(&mut chunk)?;
+        let start = log.stream_position()?;
+        let length = log.read(&mut chunk)?;
         if length == 0 {
-            return file.sync_all();
+            return Ok(());
         }
-        file.seek(io::SeekFrom::Start(start))?;
-        file.write_all(&chunk[..length])?;
+        log.seek(io::SeekFrom::Start(start))?;
+        log.write_all(&chunk[..length])?;
+    }
+}
+
+/// A repair that goes on in the background until it succeeds, so that other programs can write safely.
+///
+/// Meanwhile its connection keeps others from being the last to close, which runs a checkpoint.
+#[derive(Clone)]
+pub(crate) struct Repair {
+    /// `None` once the repair is over.
+    connection: Arc<Mutex<Option<Connection>>>,
+    identity: Identity,
+}
+
+impl Repair {
+    pub(crate) fn start(connection: Connection, identity: Identity) -> Self {
+        let connection = Arc::new(Mutex::new(Some(connection)));
+        let repair = Self {
+            connection,
+            identity,
+        };
+        let for_thread = repair.clone();
+        let run = move || {
+            while let Some(delay) = for_thread.try_once() {
+                thread::sleep(delay);
+            }
+        };
+        // Without a thread, closing or reopening the store does the repair.
+        let thread = thread::Builder::new().name("alkstore-sqlite-repair".to_owned());
+        thread.spawn(run).ok();
+        repair
+    }
+
+    /// Blocks for one try. Returns the delay before the next, if one is needed.
+    pub(crate) fn try_once(&self) -> Option<Duration> {
+        let mut connection = locked(&self.connection);
+        match repair(connection.as_ref()?, &self.identity) {
+            Err(failure) if failure.is_busy() => Some(BUSY_RETRY_INTERVAL),
+            Err(_) if self.identity.check().is_ok() => Some(FAILED_RETRY_INTERVAL),
+            _ => connection.take().and(None),
+        }
     }
 }

@@ -137,14 +137,16 @@ impl Location {
         // systems ignore this setting.
         connection.pragma_update(None, "checkpoint_fullfsync", true)?;
         // Do this before anything reads the schema.
-        if role == Role::Writer && !self.memory && hole::log_of(&connection).is_some() {
-            hole::repair(&connection)?;
+        if role == Role::Writer && !self.memory && hole::has_log(&connection) {
+            hole::repair(&connection, &self.identity)?;
         }
         connection.set_prepared_statement_cache_capacity(STATEMENT_CACHE_CAPACITY);
         // Without the query planner stability guarantee, SQLite re-prepares a statement when
         // certain parameters change, such as a limit. That costs more than running it.
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
         if role == Role::Writer {
+            // SQLite's automatic checkpoints ignore a failed flush.
+            connection.pragma_update(None, "wal_autocheckpoint", 0)?;
             connection.pragma_update(None, "journal_size_limit", MAX_WAL_BYTES)?;
             connection.pragma_update(None, "cache_size", -WRITER_CACHE_KIB)?;
         } else {

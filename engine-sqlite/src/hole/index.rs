@@ -13,7 +13,8 @@ use rusqlite::{Connection, ffi};
 use crate::error::{SqlError, SqlResult};
 
 const REGION_BYTES: c_int = 32_768;
-const WRITE_LOCK: c_int = 0;
+/// The write lock is number 0, and the checkpoint lock follows it.
+const WRITE_AND_CHECKPOINT_LOCKS: (c_int, c_int) = (0, 2);
 
 // Positions in the header, in words of four bytes.
 const HEADER_WORDS: usize = 136 / 4;
@@ -79,10 +80,13 @@ impl<'c> Index<'c> {
 
     /// Runs `work` under SQLite's write lock, and then marks the header as uninitialized. The next read
     /// or checkpoint rebuilds the index from the log's valid frames, and no open read can become a write.
+    ///
+    /// We take the checkpoint lock too. The rebuild needs it, so a slow checkpoint would block all reads.
     pub(super) fn invalidate_after<T>(&self, work: impl FnOnce() -> T) -> SqlResult<T> {
+        let (first, count) = WRITE_AND_CHECKPOINT_LOCKS;
         // SAFETY: the file is open, and its connection is idle for as long as we borrow it.
         let lock = |action| unsafe {
-            (self.lock)(self.file, WRITE_LOCK, 1, action | ffi::SQLITE_SHM_EXCLUSIVE)
+            (self.lock)(self.file, first, count, action | ffi::SQLITE_SHM_EXCLUSIVE)
         };
         check(lock(ffi::SQLITE_SHM_LOCK))?;
         let result = work();

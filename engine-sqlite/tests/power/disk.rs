@@ -142,6 +142,11 @@ impl Disk {
         self.state().tells_all = true;
     }
 
+    /// Call this after closing the descriptors that haven't been told yet, because their numbers are reused.
+    pub(crate) fn forget_descriptors(&self) {
+        self.state().untold.clear();
+    }
+
     /// Drops the holes from the cache, as any system may when memory is short.
     pub(crate) fn evict_holes(&self) {
         let on_disk = fs::read(self.platter(LOG)).expect("a log");

@@ -13,12 +13,12 @@ use crate::support::{
     until_visible,
 };
 
-async fn send_large(store: &Store<Sqlite>, bytes: usize) -> Result<i64> {
+pub(crate) async fn send_large(store: &Store<Sqlite>, bytes: usize) -> Result<i64> {
     let large = store.queue("large", QueueOpts::default())?;
     large.typed().job(&"x".repeat(bytes)).send().await
 }
 
-async fn ten_orders(disk: &Disk, mode: Mode) -> Store<Sqlite> {
+pub(crate) async fn ten_orders(disk: &Disk, mode: Mode) -> Store<Sqlite> {
     let store = create(disk, mode).await;
     for _ in 0..10 {
         order(&store).await.expect("committed");
@@ -26,7 +26,7 @@ async fn ten_orders(disk: &Disk, mode: Mode) -> Store<Sqlite> {
     store
 }
 
-fn assert_is_intact(path: &str, orders: i64) {
+pub(crate) fn assert_is_intact(path: &str, orders: i64) {
     assert_eq!(
         [NEWEST_ORDER, DAMAGE].map(|sql| number(path, sql)),
         [orders, 0]
@@ -34,7 +34,7 @@ fn assert_is_intact(path: &str, orders: i64) {
 }
 
 /// Commits through a connection of the application, which is the only one to hear that a flush fails.
-fn fail_in_another_program(disk: &Disk) -> Connection {
+pub(crate) fn fail_in_another_program(disk: &Disk) -> Connection {
     let connection = Connection::open(disk.path()).expect("it opens");
     let notes = "PRAGMA synchronous = NORMAL; INSERT INTO notes DEFAULT VALUES;
         INSERT INTO notes DEFAULT VALUES; INSERT INTO notes DEFAULT VALUES";
@@ -65,22 +65,6 @@ async fn a_commit_after_reopening_survives_despite_an_earlier_failed_flush() {
     let reopened = open(&disk.path(), Mode::Default).await;
     let id = order(&reopened).await.expect("committed");
     assert_eq!(number(&disk.cut(None, || ()).0.path(), NEWEST_ORDER), id);
-}
-
-/// A store that was killed before it could record its failure leaves the same state behind.
-#[rstest]
-#[tokio::test]
-async fn opening_repairs_a_hole_that_no_store_has_heard_of(#[values(false, true)] discards: bool) {
-    let disk = Disk::new();
-    ten_orders(&disk, Mode::Default).await.close().await;
-    if discards {
-        disk.discard_on_failure();
-    }
-    let _keeps_the_log = fail_in_another_program(&disk);
-
-    let store = open(&disk.path(), Mode::Default).await;
-    order(&store).await.expect("committed");
-    assert_is_intact(&disk.cut(None, || ()).0.path(), 11);
 }
 
 #[rstest]

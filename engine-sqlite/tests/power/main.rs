@@ -14,6 +14,7 @@ mod failures;
 mod holes;
 mod leases;
 mod load;
+mod repairs;
 mod sharing;
 mod stalls;
 mod support;
