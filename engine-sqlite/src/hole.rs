@@ -18,7 +18,7 @@ use std::io::{self, Read as _, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use alkstore::engine::locked;
 use rusqlite::Connection;
@@ -68,11 +68,13 @@ pub(crate) fn repair(connection: &Connection, identity: &Identity) -> SqlResult<
         let log = log.map_err(failed)?;
         // Our locks don't cover another database at the same path.
         identity.check()?;
-        match index.invalidate_after(|| rewrite(&log)) {
-            Ok(Ok(())) => log.sync_all().map_err(failed)?,
+        // Flush under the lock, or a reader could rebuild the index from pages that a failure then discards.
+        let flush = |()| log.sync_all().inspect_err(|_| index.add_failure());
+        match index.invalidate_after(|| rewrite(&log).map(flush)) {
+            Ok(Ok(flushed)) => flushed.map_err(failed)?,
             // A mere precaution mustn't keep a busy or full database from opening.
             _ if failures == 0 => return Ok(()),
-            refused => refused?.map_err(failed)?,
+            refused => refused?.flatten().map_err(failed)?,
         }
     }
     index.set_repaired(failures);
@@ -121,8 +123,16 @@ impl Repair {
         repair
     }
 
-    /// Blocks for one try. Returns the delay before the next, if one is needed.
-    pub(crate) fn try_once(&self) -> Option<Duration> {
+    /// Blocks until the repair has succeeded or failed, or has waited this long for a writer.
+    pub(crate) fn finish(&self, limit: Duration) {
+        let started = Instant::now();
+        while self.try_once() == Some(BUSY_RETRY_INTERVAL) && started.elapsed() < limit {
+            thread::sleep(BUSY_RETRY_INTERVAL);
+        }
+    }
+
+    /// Returns the delay before the next try, if one is needed.
+    fn try_once(&self) -> Option<Duration> {
         let mut connection = locked(&self.connection);
         match repair(connection.as_ref()?, &self.identity) {
             Err(failure) if failure.is_busy() => Some(BUSY_RETRY_INTERVAL),

@@ -1,13 +1,17 @@
 //! Opening and closing around a failed flush.
 
-use alkstore::SECOND;
+use std::sync::Arc;
+
+use alkstore::{SECOND, Store};
+use alkstore_sqlite::{Sqlite, SqliteOptions};
+use futures::FutureExt as _;
 use rstest::rstest;
 use rusqlite::Connection;
 use tokio::time::sleep;
 
 use crate::disk::{ANY_THREAD, Disk};
 use crate::holes::{assert_is_intact, fail_in_another_program, send_large, ten_orders};
-use crate::support::{MOMENT, Mode, ORDER, open, order};
+use crate::support::{MOMENT, Mode, NEWEST_ORDER, ORDER, open, order, until_visible};
 
 /// Returns a connection that keeps a log with one order, which no store has seen.
 async fn another_programs_log(disk: &Disk) -> Connection {
@@ -15,6 +19,20 @@ async fn another_programs_log(disk: &Disk) -> Connection {
     let connection = Connection::open(disk.path()).expect("it opens");
     connection.execute_batch(ORDER).expect("inserted");
     connection
+}
+
+/// Fails an order's flush, and returns a connection whose transaction holds up the repair.
+async fn fail_beside_a_writer(disk: &Arc<Disk>, store: &Store<Sqlite>) -> Connection {
+    let other = Connection::open(disk.path()).expect("it opens");
+    let stall = disk.stall();
+    disk.fail_once(ANY_THREAD);
+    let begin = async {
+        until_visible(disk, NEWEST_ORDER, 11).await;
+        other.execute_batch("BEGIN IMMEDIATE").expect("begun");
+        drop(stall);
+    };
+    tokio::join!(order(store), begin).0.expect_err("it failed");
+    other
 }
 
 #[rstest]
@@ -103,6 +121,27 @@ async fn closing_waits_for_the_repair() {
 }
 
 #[tokio::test]
+async fn closing_lets_the_repair_wait_for_a_brief_writer() {
+    let disk = Disk::new();
+    let failed = ten_orders(&disk, Mode::Default).await;
+    let other = fail_beside_a_writer(&disk, &failed).await;
+    let close = failed.close().map(|()| disk.cut(None, || ()).0);
+    let end = sleep(MOMENT).map(|()| other.execute_batch("ROLLBACK").expect("rolled back"));
+    assert_is_intact(&tokio::join!(close, end).0.path(), 11);
+}
+
+#[tokio::test]
+async fn a_flush_that_fails_while_opening_is_recorded() {
+    let disk = Disk::new();
+    let other = another_programs_log(&disk).await;
+    disk.fail_once(ANY_THREAD);
+    let (options, path) = (SqliteOptions::new().busy_timeout(MOMENT), disk.path());
+    options.clone().open(&path).await.expect_err("it fails");
+    other.execute_batch("BEGIN IMMEDIATE").expect("begun");
+    options.open(&path).await.expect_err("it must repair");
+}
+
+#[tokio::test]
 async fn closing_hears_of_another_programs_failed_flush() {
     let disk = Disk::new();
     let store = ten_orders(&disk, Mode::Default).await;
@@ -127,7 +166,7 @@ async fn the_first_transaction_over_a_pool_hears_of_another_programs_failed_flus
 }
 
 #[tokio::test]
-async fn a_checkpoint_that_outlasts_the_store_still_records_its_failure() {
+async fn closing_waits_for_a_slow_checkpoint_that_fails() {
     let disk = Disk::new();
     let store = ten_orders(&disk, Mode::Normal).await;
     let other = Connection::open(disk.path()).expect("it opens");
@@ -138,9 +177,8 @@ async fn a_checkpoint_that_outlasts_the_store_still_records_its_failure() {
     while disk.flushes() == flushes {
         sleep(MOMENT / 10).await;
     }
-    store.close().await;
-    drop(stall);
-    sleep(SECOND).await;
+    // This is longer than closing waits for anything else.
+    tokio::join!(store.close(), sleep(6 * SECOND).map(|()| drop(stall)));
     let reopened = open(&disk.path(), Mode::Default).await;
     order(&reopened).await.expect("committed");
     assert_is_intact(&disk.cut(None, || ()).0.path(), 12);
@@ -151,17 +189,7 @@ async fn a_checkpoint_that_outlasts_the_store_still_records_its_failure() {
 async fn a_repair_leaves_another_database_at_the_same_path_alone() {
     let disk = Disk::new();
     let failed = ten_orders(&disk, Mode::Default).await;
-    let other = Connection::open(disk.path()).expect("it opens");
-    let stall = disk.stall();
-    disk.fail_once(ANY_THREAD);
-    let begin = async {
-        sleep(MOMENT).await;
-        other.execute_batch("BEGIN IMMEDIATE").expect("begun");
-        drop(stall);
-    };
-    tokio::join!(order(&failed), begin)
-        .0
-        .expect_err("it failed");
+    let other = fail_beside_a_writer(&disk, &failed).await;
     let log = format!("{}-wal", disk.path());
     std::fs::remove_file(&log).expect("removed");
     std::fs::write(&log, "another log").expect("written");
