@@ -1,6 +1,8 @@
 //! Writing commands that users can paste into a shell.
 
-use alkstore::engine::without_login;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use alkstore_postgres::PostgresOptions;
 
 use super::arguments::Database;
 use super::open::is_postgres;
@@ -40,43 +42,40 @@ impl Shell {
     }
 }
 
-/// Stands for the parts of a Postgres URL that may hold a password.
-const OMITTED: &str = "...";
+/// Begins what stands for a Postgres URL, which may hold a password.
+const ABBREVIATED: &str = "postgres:...";
 
 /// Returns what a printed command passes to `--url`. [`complete`] restores an abbreviated URL. If it
 /// couldn't, we print a placeholder, so that the command fails until the user replaces it.
 fn printable(url: &str) -> String {
     let short = abbreviate(url);
-    // Without a host, it would match other databases too.
-    let has_host = !short.contains(&format!("://{OMITTED}")) || short.contains('@');
-    if short == url || has_host && from_environment().is_some_and(|own| own == url) {
+    if short == url || from_environment().is_some_and(|own| own == url) {
         short
     } else {
         "YOUR_DATABASE_URL".to_owned()
     }
 }
 
-/// Omits the login and the parameters of a Postgres URL.
+/// Replaces a Postgres URL with a hash of what selects its database. Behind some poolers, the user does.
 fn abbreviate(url: &str) -> String {
     if !is_postgres(url) {
         return url.to_owned();
     }
-    let short = without_login(url).replace('…', OMITTED);
-    if url.contains(['?', '#']) {
-        format!("{short}?{OMITTED}")
-    } else {
-        short
+    let parsed = PostgresOptions::new()
+        .schema("alkstore")
+        .parse_url(url)
+        .ok();
+    let mut hasher = DefaultHasher::new();
+    if let Some(it) = &parsed {
+        (it.get_host(), it.get_socket(), it.get_port()).hash(&mut hasher);
+        (it.get_username(), it.get_database(), it.get_options()).hash(&mut hasher);
     }
+    format!("{ABBREVIATED}{:08x}", hasher.finish() >> 32)
 }
 
 /// Replaces an abbreviated URL with `ALKSTORE_URL`. Fails if that names another database.
 pub(super) fn complete(url: String) -> crate::Result<String> {
-    let is_abbreviated = is_postgres(&url)
-        && (url.contains(&format!("://{OMITTED}@"))
-            || [':', '/', '?']
-                .iter()
-                .any(|before| url.ends_with(&format!("{before}{OMITTED}"))));
-    if !is_abbreviated {
+    if !url.starts_with(ABBREVIATED) {
         return Ok(url);
     }
     let reason = "`--url` is abbreviated, and ALKSTORE_URL doesn't name the same database: pass the whole URL";
@@ -167,17 +166,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_postgres_urls_login_and_parameters_are_omitted() {
-        for (url, short) in [
-            ("sqlite:app.db?mode=rw", "sqlite:app.db?mode=rw"),
-            ("postgres://db:5432/app", "postgres://db:5432/app"),
-            ("postgres://app:secret@db/app", "postgres://...@db/app"),
-            ("postgres://db/app?password=secret", "postgres://db/app?..."),
-            ("postgres://app:a@secret/b@db/app", "postgres://..."),
+    fn an_abbreviation_tells_databases_apart_and_ignores_the_password() {
+        let short = abbreviate("postgres://app:secret@db/shop");
+        assert_eq!(abbreviate("postgres://app@db/shop?password=other"), short);
+        for other in [
+            "postgres://app.staging:secret@db/shop",
+            "postgres://app:secret@db/shop?host=staging",
+            "postgres://app:secret@db/shop?options=endpoint%3Dstaging",
+            "postgres://app:secret@db:6432/shop",
+            "postgres://app:secret@db/staging",
         ] {
-            assert_eq!(abbreviate(url), short);
-            assert_eq!(complete(short.to_owned()).is_ok(), short == url, "{short}");
+            assert_ne!(abbreviate(other), short, "{other}");
         }
+        complete(short).expect_err("the variable names no such database");
+        assert_eq!(abbreviate("sqlite:app.db"), "sqlite:app.db");
     }
 
     #[test]
