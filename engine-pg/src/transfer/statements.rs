@@ -408,7 +408,8 @@ fn clear(schema: &str) -> Statement {
     ];
     let deletes = tables.map(|table| format!("{table} AS (DELETE FROM {schema}.{table})"));
     let text = format!(
-        "WITH {}, salt AS (UPDATE {schema}.step_key_salt SET salt = NULL)
+        "WITH {}, salt AS (UPDATE {schema}.step_key_salt SET salt = NULL),
+         no_salt AS (INSERT INTO {schema}.step_key_salt (salt) SELECT NULL WHERE NOT EXISTS (SELECT FROM {schema}.step_key_salt))
          DELETE FROM {schema}.paused_queues WHERE queue <> $1",
         deletes.join(", ")
     );

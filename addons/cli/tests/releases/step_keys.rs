@@ -226,6 +226,19 @@ async fn an_emptied_postgres_database_keeps_working_without_a_salt() -> Result<(
     Ok(())
 }
 
+#[tokio::test]
+async fn an_emptied_postgres_database_imports_workflows_without_a_salt() -> Result<()> {
+    let (source, target) = (
+        migrated(Target::sqlite()).await?,
+        installed(Target::postgres()).await?,
+    );
+    suspend_a_workflow(&source).await?;
+    run_sql(&target, "", "TRUNCATE alkstore.step_key_salt").await;
+    copy(&source, &target).await?.close().await;
+    assert_eq!(next_hash(&target).await?, UNSALTED);
+    Ok(())
+}
+
 #[rstest]
 #[case::sqlite(Target::sqlite())]
 #[case::postgres(Target::postgres())]
