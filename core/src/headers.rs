@@ -118,13 +118,23 @@ impl Headers {
     }
 
     /// Returns whether two handler calls with these headers may share a transaction. A handler may apply a
-    /// header to its transaction, as with a tenant, and the next call would inherit that. Our own headers
-    /// and the trace context don't count, because they differ for almost every job.
+    /// header to its transaction, as with a tenant, and the next call would inherit that.
     pub(crate) fn may_share_commit(&self, other: &Self) -> bool {
-        let counts = |(name, _): &(&str, &str)| {
+        self.of_application().eq(other.of_application())
+    }
+
+    /// Adds those of a workflow's headers that its child or compensation lacks, such as the tenant.
+    pub(crate) fn inherit(&mut self, workflow: &Self) {
+        for (name, value) in workflow.of_application() {
+            self.0.entry(name.to_owned()).or_insert(value.to_owned());
+        }
+    }
+
+    /// Leaves out our own headers and the trace context, which differ for almost every job.
+    fn of_application(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.iter().filter(|(name, _)| {
             !matches!(*name, "traceparent" | "tracestate") && !name.starts_with("alkstore-")
-        };
-        self.iter().filter(counts).eq(other.iter().filter(counts))
+        })
     }
 
     pub(crate) fn without(&self, names: &[&str]) -> Self {

@@ -1,6 +1,5 @@
 //! Named locks with a lease and fencing tokens.
 
-pub(crate) mod dropped;
 pub(crate) mod held;
 mod release;
 

@@ -501,9 +501,9 @@ pub(super) async fn branches_cannot_exceed_the_limit_on_steps<H: Harness>(h: &H)
 }
 
 /// The quick step starts later and ends earlier, so it would take over the slow step's label.
-// Guarantees: CS9, WC11
+// Guarantees: CS9
 pub(super) async fn the_explorer_names_each_branchs_step<H: Harness>(_: &H) {
-    let explore = |explorer: Explorer, holds_lock: bool| {
+    let explore = |explorer: Explorer| {
         let set_up = async |clock: Clock, effects| {
             let h = H::new().await;
             let runs = Runs::of(h.open_with_stopped_clock(&clock).await, &clock);
@@ -511,9 +511,9 @@ pub(super) async fn the_explorer_names_each_branchs_step<H: Harness>(_: &H) {
             Ok((runs.store, (clock, effects, h)))
         };
         let worker = |store: &Store<H::Engine>, (clock, effects, _): &(Clock, Effects, H)| {
-            let (store, effects) = (store.clone(), effects.clone());
+            let effects = effects.clone();
             Ok(
-                Runs::of(store.clone(), clock).worker(async move |run, _, log| {
+                Runs::of(store.clone(), clock).worker(async move |run, _, _| {
                     let call = async |name: &str, delay| {
                         let body = async || {
                             sleep(delay).await;
@@ -521,19 +521,7 @@ pub(super) async fn the_explorer_names_each_branchs_step<H: Harness>(_: &H) {
                         };
                         run.step(name, body).await
                     };
-                    let locked = async {
-                        if holds_lock {
-                            store
-                                .run_locked("account", MINUTE, async |_| {
-                                    log.failing(&run, "poll", HOURLY).await
-                                })
-                                .await
-                                .map(drop)
-                        } else {
-                            Ok(())
-                        }
-                    };
-                    run.all((call("slow", MOMENT), call("quick", NOW), locked))
+                    run.all((call("slow", MOMENT), call("quick", NOW)))
                         .await
                         .map(drop)
                 }),
@@ -549,12 +537,10 @@ pub(super) async fn the_explorer_names_each_branchs_step<H: Harness>(_: &H) {
         };
         block_on(explorer.lasting(HOUR).explore(set_up, worker, check))
     };
-    let finding = explore(Explorer::new(), true).unwrap_err();
-    assert!(finding.error.contains(r#"the lock "account""#), "{finding}");
     for name in ["slow", "quick"] {
         // This fails if no trial has the name.
         let trial =
             format!(r#"death after the effect {name:?} in step {name:?} of job 1 in "runs""#);
-        explore(Explorer::new().only(trial), false).unwrap();
+        explore(Explorer::new().only(trial)).unwrap();
     }
 }

@@ -1,45 +1,26 @@
 //! Locks in workflows.
 
-use alkstore::testing::Explorer;
-use tokio::runtime::Handle;
-use tokio::task::block_in_place;
-
 use super::*;
 
-/// The crash explorer names a lock that a workflow released by suspending, but not one that the
-/// workflow had already released.
+/// The wait would release the lock, and the steps after it would take that for one critical section.
 // Guarantees: WC11
-pub(super) async fn the_explorer_reports_a_wait_inside_a_lock<H: Harness>(h: &H) {
-    let explored = Explorer::new().lasting(MINUTE).explore(
-        async |clock, _| {
-            let runs = Runs::of(h.open_with_stopped_clock(&clock).await, &clock);
-            runs.send(1).await;
-            Ok((runs.store, clock))
-        },
-        |store, clock| {
-            let store = store.clone();
-            Ok(
-                Runs::of(store.clone(), clock).worker(async move |mut run, _, _| {
-                    store
-                        .run_locked("brief", MINUTE, async |_| Ok::<_, Failure>(()))
-                        .await?;
-                    store
-                        .run_locked("account", MINUTE, async move |_| {
-                            run.sleep("pause", DAY).await
-                        })
-                        .await
-                        .map(drop)
-                }),
-            )
-        },
-        async |_, _| Ok(()),
-    );
-    // The explorer's future isn't `Send`, so a case can't await it.
-    let error = block_in_place(|| Handle::current().block_on(explored))
-        .unwrap_err()
-        .error;
-    assert!(
-        error.contains("\"account\"") && error.contains("group"),
-        "{error}"
-    );
+pub(super) async fn a_wait_inside_a_lock_fails<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let store = runs.store.clone();
+    let worker = runs.worker(async move |mut run, _, log| {
+        let brief = store.run_locked("brief", MINUTE, async |_| log.step(&run, "read").await);
+        brief.await?;
+        run.sleep("outside", NOW).await?;
+        let locked = store.run_locked("account", MINUTE, async move |_| {
+            run.sleep("inside", MINUTE).await?;
+            log.step(&run, "write").await
+        });
+        locked.await.map(drop)
+    });
+    let id = runs.send(1).await;
+    // A lock around the whole worker is none of the workflow's.
+    let drain = async |_: &_| Ok::<_, alkstore::Error>(runs.drain(&worker, NOW).await);
+    let drained = runs.store.run_locked("leader", MINUTE, drain).await;
+    assert_failed(&drained.unwrap().unwrap(), &[r#""account""#, "group"]);
+    assert_eq!(runs.names(id).await, ["read", "outside"]);
 }

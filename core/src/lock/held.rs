@@ -14,7 +14,6 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Lock;
-use super::dropped::Holding;
 use crate::background::cleanup::{BeginOnDrop, CLEANUP_TIMEOUT, Cleanup};
 use crate::engine::{Engine, LONGEST_WAIT, Spawner};
 use crate::error::{Error, Result};
@@ -47,6 +46,15 @@ impl<E> Deref for HeldLock<E> {
     fn deref(&self) -> &Lock<E> {
         &self.lock
     }
+}
+
+tokio::task_local! {
+    static ENCLOSING: String;
+}
+
+/// Returns the name of the innermost lock in whose `run_locked` the caller is running.
+pub(crate) fn enclosing_lock() -> Option<String> {
+    ENCLOSING.try_with(String::clone).ok()
 }
 
 /// # Locks
@@ -97,8 +105,7 @@ impl<E: Engine> Store<E> {
         let Some(guard) = self.hold_lock(name, whole_seconds(lease), || true).await? else {
             return Ok(None);
         };
-        let _holding = Holding(name);
-        let result = body(&guard.lock).await;
+        let result = ENCLOSING.scope(name.to_owned(), body(&guard.lock)).await;
         guard.release().await;
         result.map(Some)
     }

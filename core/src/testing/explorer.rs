@@ -176,7 +176,6 @@ impl Explorer {
     /// Returns a [`Finding`]:
     ///
     /// - for the first trial that fails or takes longer than a minute of real time;
-    /// - if a workflow suspends inside [`Store::run_locked`];
     /// - if a handler panics;
     /// - if no trial fails but one never reached its point, which means that the handlers aren't
     ///   deterministic;

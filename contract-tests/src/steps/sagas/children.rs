@@ -279,3 +279,75 @@ pub(in crate::steps) async fn a_restart_waits_for_the_lease_of_a_deleted_child<H
     runs.clock.advance(HOUR);
     assert!(workflow.plan_restart("join").await.unwrap().is_ok());
 }
+
+// Guarantees: SG17
+pub(in crate::steps) async fn a_child_that_is_requeued_after_the_rollback_only_cleans_up<
+    H: Harness,
+>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    let children = runs.children();
+    for is_in_branch in [false, true] {
+        let payments = |is_down: bool| {
+            let log = runs.log.clone();
+            let handler = async move |run: Attempt<()>, _| {
+                log.step(&run, "reserve").await?;
+                if is_down {
+                    fail("503").map_err(Failure::permanent)?;
+                }
+                let charged = match is_in_branch {
+                    true => run.all_of(1, [log.step(&run, "charge")]).await.map(drop),
+                    false => log.step(&run, "charge").await.map(drop),
+                };
+                if charged.as_ref().is_err_and(Failure::is_cancelled) {
+                    log.step(&run, "clean up").await?;
+                }
+                charged
+            };
+            (runs.store.worker("w", ())).handle(children.slots(1), handler)
+        };
+        let script = &[Owe("refund"), Join(1), FailForGood];
+        runs.start(script).await;
+        assert_eq!(runs.drain(&payments(true), NOW).await.dead, 1);
+        runs.play(script, NOW).await;
+        let child = children.jobs(JobState::Dead, None, 9).await.unwrap().jobs[0].id;
+
+        children.requeue(child).await.unwrap().unwrap();
+        let drained = runs.drain(&payments(false), NOW).await;
+        let path = ["reserve", "refund", "clean up"];
+        assert_eq!(runs.log.all(), path[..3 - usize::from(is_in_branch)]);
+        assert_eq!(drained.cancelled, 1);
+    }
+}
+
+/// Without its tenant, a refund under row-level security would change nothing, and succeed.
+// Guarantees: SG18
+pub(in crate::steps) async fn children_and_compensations_inherit_headers<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let (undo, children) = (runs.undo(), runs.children());
+    let order = runs
+        .queue
+        .job(&0)
+        .header("tenant", "acme")
+        .header("step", "order");
+    let id = order.header("traceparent", "00-1").send().await.unwrap();
+    let worker = runs.worker(async move |mut run, _, _| {
+        let refund = "refund".to_owned();
+        let refund = undo.job(&refund).header("step", "other");
+        run.add_compensation("refund", refund).await?;
+        let child = children.each(&[0]).header("step", "other");
+        run.join("join", child, HOUR).await.map(drop)
+    });
+    runs.done(&worker, NOW).await;
+    let child = runs.children().claim_one("w").await.unwrap().unwrap();
+    let child_headers = child.headers.clone();
+    assert!(child.ack().await.unwrap());
+    assert!(runs.queue.cancel(id).await.unwrap());
+    let refund = runs.undo().claim_one("w").await.unwrap().unwrap();
+    for headers in [&child_headers, &refund.headers] {
+        let names = ["tenant", "step", "traceparent", "alkstore-saga"];
+        let expected = [Some("acme"), Some("other"), None, None];
+        assert_eq!(names.map(|name| headers.get(name)), expected);
+    }
+}

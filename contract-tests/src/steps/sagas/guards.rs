@@ -222,3 +222,60 @@ pub(in crate::steps) async fn a_guarded_wait_passes_a_step_that_is_being_retried
     assert_eq!(runs.done(&inserted, DAY).await, 1);
     assert_eq!(runs.log.all(), ["charge", "notify", "charge"]);
 }
+
+// Guarantees: DP9
+pub(in crate::steps) async fn a_rename_is_refused_however_the_step_has_failed<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    for failure in ["reworded", "dropped", "panic", "branch"] {
+        let version = |name: &'static str, is_down: bool| {
+            runs.worker(async move |run, _, log| {
+                let hangs = tokio::sync::Notify::new();
+                let charge = run.step(name, async || {
+                    log.add(name);
+                    match failure {
+                        _ if !is_down => Ok(()),
+                        "dropped" => {
+                            hangs.notify_one();
+                            std::future::pending().await
+                        }
+                        "panic" => std::panic::resume_unwind(Box::new("a bug")),
+                        _ => fail("timed out"),
+                    }
+                });
+                if failure == "branch" {
+                    let other = run.step("other", async || Ok(()));
+                    return run.all((other, charge)).await.map(drop);
+                }
+                let charged = tokio::select! {
+                    result = charge => result,
+                    () = hangs.notified() => fail("too slow"),
+                };
+                charged.map_err(|_| "the payment failed".into())
+            })
+        };
+        runs.send(0).await;
+        until_idle(version("charge", true)).await;
+        let drained = runs.drain(&version("pay", false), HOUR).await;
+        assert_failed(&drained, &[JobError::REFUSED_CHANGE, r#"step "charge""#]);
+        assert_eq!(runs.done(&version("charge", false), HOUR).await, 1);
+        assert_eq!(runs.log.take(), ["charge", "charge"], "{failure}");
+    }
+}
+
+/// Otherwise the handler would ship an order that a cancellation then refunds.
+// Guarantees: DP1
+pub(in crate::steps) async fn a_handler_that_has_lost_its_compensation_starts_nothing<
+    H: Harness,
+>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    let saga: Script = &[Owe("refund"), Do("charge"), Pivot("ship")];
+    for reverted in [&[Do("charge"), Do("ship")][..], &[Do("charge")]] {
+        runs.start(&[Owe("refund"), Do("charge"), Fail]).await;
+        let drained = runs.play(reverted, DAY).await;
+        assert_failed(&drained, &[r#"stored step "refund""#]);
+        assert_eq!(runs.done(&runs.deploy(saga), MINUTE).await, 1);
+        assert_eq!(runs.log.all(), ["charge", "ship"]);
+    }
+}

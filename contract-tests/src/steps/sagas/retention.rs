@@ -4,8 +4,8 @@ use alkstore::engine::MAX_PER_STEP;
 
 use super::*;
 
-/// The handler from before the workflow became a saga.
-pub(super) const REVERTED: Script = &[Do("ship in a plain step")];
+/// A handler that has lost its point of no return.
+const REVERTED: Script = &[Owe("refund"), Do("ship in a plain step")];
 
 pub(super) async fn open_with_retention<H: Harness>(h: &H) -> Runs<H::Engine> {
     let opts = QueueOpts::default().dead_letter_retention(DAY);

@@ -277,7 +277,14 @@ pub(in crate::steps) async fn no_ack_succeeds_while_a_workflow_owes<H: Harness>(
     let worker = || runs.store.worker("w", ());
     let workers = [
         runs.deploy(&[]),
-        runs.deploy(&[Continue]),
+        runs.deploy(&[
+            Owe("refund"),
+            Do("charge"),
+            Owe("release"),
+            Do("reserve"),
+            Sleep("wait"),
+            Continue,
+        ]),
         runs.deploy(&[Fail])
             .around(async |_, attempt| attempt.await.or(Ok(Outcome::Done))),
         worker().handle_tx(runs.queue.slots(1), async |_, _, _| Ok(())),

@@ -2,8 +2,9 @@
 
 use alkstore::{BulkOutcome, SpareReason, Spared};
 
-use super::retention::REVERTED;
 use super::*;
+
+const WITHOUT_PIVOT: Script = &[Owe("shipped"), Do("ship in a plain step")];
 
 fn listed(spared: &[Spared]) -> Vec<(i64, SpareReason)> {
     Vec::from_iter(spared.iter().map(|job| (job.id, job.reason)))
@@ -28,7 +29,7 @@ pub(in crate::steps) async fn a_bulk_purge_spares_sagas_that_may_have_shipped<H:
         1
     );
     let shipped = runs.start(&[Owe("shipped"), Fail]).await;
-    assert_eq!(runs.play(REVERTED, DAY + HOUR).await.dead, 1);
+    assert_eq!(runs.play(WITHOUT_PIVOT, DAY + HOUR).await.dead, 1);
     runs.start(&[Owe("died"), Fail]).await;
     assert_eq!(runs.play(&[Owe("died"), Fail], HOUR).await.dead, 1);
 
@@ -110,7 +111,7 @@ pub(in crate::steps) async fn a_bulk_requeue_spares_sagas_that_must_not_run_agai
 ) {
     let runs = open(h).await;
     let shipped = runs.start(&[Owe("shipped"), Fail]).await;
-    assert_eq!(runs.play(REVERTED, DAY + HOUR).await.dead, 1);
+    assert_eq!(runs.play(WITHOUT_PIVOT, DAY + HOUR).await.dead, 1);
     let rolled_back = runs.start(&[Owe("refund"), FailForGood]).await;
     let in_doubt = runs.start(&[Owe("refund"), ShipmentTimesOut]).await;
     assert_eq!(

@@ -2,6 +2,7 @@
 
 mod branches;
 mod cancellation;
+mod guards;
 mod halt;
 mod refusal;
 
@@ -23,7 +24,7 @@ use crate::saga::children::unsettled_joins;
 use crate::saga::compensation::Compensation;
 use crate::saga::rules::{Phase, StoredPivot};
 use crate::worker::Failure;
-pub(super) use branches::{AllGuard, BranchStop};
+pub(super) use branches::AllGuard;
 pub(super) use halt::Halt;
 pub(crate) use halt::StepError;
 pub(super) use refusal::GUARD;
@@ -57,8 +58,10 @@ struct State {
     unreplayed: Unreplayed,
     /// The first answer of `is_new` for each name. It would otherwise change as steps are replayed.
     guards: BTreeMap<String, bool>,
-    /// The quoted name of a step that failed last and isn't stored, until the handler calls it or asks a guard.
-    retried_step: Option<String>,
+    /// Whether a restart has forgotten steps, which must run again before the compensations that it kept.
+    has_gap: bool,
+    /// The steps whose bodies have begun in this attempt, and may have taken effect without being stored.
+    begun: Vec<String>,
     /// When the latest stored wait began.
     suspended_at: Option<i64>,
     /// Whether the first unfinished step has handed out a checkpoint, which may commit at any time.
@@ -191,41 +194,12 @@ impl ReplayState {
 
     /// Returns the first stored step that unchanged code would have replayed by now.
     pub(super) fn skipped(&self, novelty: Novelty) -> Option<String> {
-        let unreplayed = &locked(&self.state).unreplayed;
-        Some(unreplayed.skipped_by(novelty)?.1.to_owned())
-    }
-
-    pub(super) fn is_new(&self, name: &str) -> Result<bool, Failure> {
-        let state = &mut *locked(&self.state);
-        state.acknowledge(name);
-        if let Some(answer) = state.guards.get(name) {
-            return Ok(*answer);
-        }
-        if state.sequences.is_in_all() {
-            // What is left to replay depends on the other branches' timing.
-            let reason = "a branch of `all` can't be the first to ask `is_new`; ask before `all`";
-            return Err(failure(name, &reason));
-        }
-        // Compensations don't count, because a restart keeps those that followed the steps it forgets.
-        let answer = state.names.contains_key(name) || !state.unreplayed.has_steps();
-        state.guards.insert(name.to_owned(), answer);
-        Ok(answer)
-    }
-
-    /// Returns whether `is_new` has returned `true` for this name in this attempt.
-    pub(crate) fn is_inserted(&self, name: &str) -> bool {
-        locked(&self.state).is_inserted(name)
-    }
-
-    pub(super) fn will_replay(&self, name: &str) -> bool {
-        let state = &mut *locked(&self.state);
-        state.acknowledge(name);
-        let next = state.names.get(name).and_then(|known| known.stored.front());
-        // A handler that asks about a compensation knows of it, so it hasn't renamed it by mistake.
-        if let Some(step) = next.filter(|step| step.kind == StepKind::Compensation) {
-            state.unreplayed.remove(step.number);
-        }
-        next.is_some()
+        let state = locked(&self.state);
+        let skipped = state.unreplayed.skipped_by(novelty);
+        let compensation = || {
+            (state.unreplayed.first_compensation()).filter(|_| state.must_replay_compensations())
+        };
+        Some(skipped.or_else(compensation)?.1.to_owned())
     }
 
     pub(super) fn has_reported_success(&self) -> bool {
@@ -252,10 +226,10 @@ impl ReplayState {
         let pivot = steps.iter().find(|step| step.kind == StepKind::Pivot);
         state.pivot = pivot.map(|step| step.name.clone());
         state.phase = Phase::of(state.phase.state(), pivot.is_some());
-        state.retried_step = last_error.and_then(|error| refusal::retried_step(error, &steps));
-        let mut has_gap = false;
+        state.unreplayed.retried =
+            last_error.and_then(|error| refusal::retried_step(error, &steps));
         for mut step in steps {
-            has_gap |= step.number != state.last_number + 1;
+            state.has_gap |= step.number != state.last_number + 1;
             state.last_number = step.number;
             state.suspended_at = state.suspended_at.max(step.suspended_at);
             state.bytes += step.page_bytes();
@@ -264,7 +238,7 @@ impl ReplayState {
             // Older code mustn't go on from an inserted compensation, which the step that it undoes has yet to
             // follow. But a gap means that a restart has forgotten steps, which must run before it again.
             let kind = match step.kind {
-                StepKind::Compensation if !has_gap && is_inserted(&step) => StepKind::Step,
+                StepKind::Compensation if !state.has_gap && is_inserted(&step) => StepKind::Step,
                 kind => kind,
             };
             let (number, name) = (step.number, std::mem::take(&mut step.name));
@@ -343,10 +317,6 @@ fn is_inserted(compensation: &Step) -> bool {
 }
 
 impl State {
-    fn is_inserted(&self, name: &str) -> bool {
-        self.guards.get(name) == Some(&true)
-    }
-
     fn name(&mut self, name: &str, kind: StepKind) -> &mut NameEntry {
         self.names.entry(name.to_owned()).or_insert(NameEntry {
             kind,

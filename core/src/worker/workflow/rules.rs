@@ -330,7 +330,7 @@ impl Sequences {
     /// none has a try left, and they are the last in the history.
     pub(super) fn steps_to_sort(&self, unreplayed: &Unreplayed) -> Option<&BranchPositions> {
         let all = self.all.as_ref()?;
-        let is_over = all.next_try.is_none() && !all.is_checking && !unreplayed.has_steps();
+        let is_over = all.next_try.is_none() && !all.is_checking && !unreplayed.has_stored_steps();
         (all.has_stored_failure && is_over).then_some(&all.names)
     }
 

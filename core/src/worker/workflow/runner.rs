@@ -15,10 +15,8 @@ mod strict;
 mod transaction;
 mod tries;
 
-use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 
-use futures::future::OptionFuture;
 use tokio::sync::{Mutex, MutexGuard};
 
 pub(crate) use self::erased::Runner;
@@ -27,7 +25,6 @@ use super::replay::{Halt, ReplayState, StepError, failure};
 use crate::engine::Engine;
 use crate::error::{Error, Result};
 use crate::faults::FaultInjector;
-use crate::lock::dropped::locks_dropped_by;
 use crate::outlined::outlined;
 use crate::store::Store;
 use crate::worker::jobs::claimed::{ClaimedJob, Verdict};
@@ -126,19 +123,13 @@ impl<E: Engine> WorkflowRunner<E> {
 
     /// Runs a handler until it returns or a step halts it.
     async fn run(&self, handler: impl Future<Output = AttemptResult>) -> AttemptResult {
-        // The `Option` lets us choose the moment at which the pinned handler is dropped.
-        let mut handler = pin!(OptionFuture::from(Some(handler)));
-        let mut result = self.replay.run(handler.as_mut()).await;
-        if matches!(result, Ok(Outcome::Done))
+        let mut result = self.replay.run(handler).await;
+        // A saga's `Ok` has become an error, which a refusal replaces too.
+        if self.replay.has_reported_success()
             && self.may_have_history()
             && self.check_ending().is_err()
         {
             result = self.replay.attempt_result(None);
-        }
-        if matches!(result, Ok(Outcome::Snooze(_))) && self.replay.is_suspending() {
-            for lock in locks_dropped_by(|| handler.set(None.into())) {
-                self.report_released_lock(&lock);
-            }
         }
         if matches!(result, Ok(Outcome::Done)) || result.as_ref().is_err_and(Failure::is_cancelled)
         {
@@ -156,19 +147,6 @@ impl<E: Engine> WorkflowRunner<E> {
                 ?steps,
                 "a cancelled workflow skipped steps, so its clean-up may be incomplete"
             );
-        }
-    }
-
-    fn report_released_lock(&self, lock: &str) {
-        tracing::error!(
-            lock,
-            "a workflow released a lock by suspending; use a group to run workflows one at a time"
-        );
-        if let Some(injector) = self.store().fault_injector() {
-            injector.report_mistake(format!(
-                "a workflow released the lock {lock:?} by suspending inside `run_locked`; use a \
-                 group to run workflows one at a time"
-            ));
         }
     }
 

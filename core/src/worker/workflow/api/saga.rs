@@ -72,8 +72,9 @@ impl<S> Attempt<S> {
     pub async fn add_compensation(
         &self,
         name: &str,
-        job: JobBuilder<'_, impl Engine, impl Serialize + Sync, impl Sent>,
+        mut job: JobBuilder<'_, impl Engine, impl Serialize + Sync, impl Sent>,
     ) -> Result<(), Failure> {
+        job.options.headers.inherit(&self.job.headers);
         let step = async {
             let runner = self.steps.runner(name)?;
             let checked = compensation(job, runner.store_id(), self.job.run_or_own_id());

@@ -22,14 +22,8 @@ pub(super) struct Branches {
 struct Polled {
     thread: ThreadId,
     branch: BranchId,
-    stop: Option<BranchStop>,
-}
-
-/// Why a branch will never be ready.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum BranchStop {
-    Halted,
-    BetweenTries,
+    /// Whether it will never be ready, because it has halted or is between tries.
+    has_stopped: bool,
 }
 
 /// A call of `all` in progress. Dropping it leaves the call unfinished.
@@ -48,9 +42,9 @@ impl Branches {
         self.first_step = Some(self.first_step.map_or(number, |first| first.min(number)));
     }
 
-    fn stop_current(&mut self, stop: BranchStop) {
+    fn stop_current(&mut self) {
         if let (Some(_), Some(polled)) = (self.current(), &mut self.polled) {
-            polled.stop.get_or_insert(stop);
+            polled.has_stopped = true;
         }
     }
 }
@@ -72,7 +66,7 @@ impl ReplayState {
 
     /// Tells `all` to drop the caller's branch, if it is in one.
     pub(crate) fn halt_branch(&self) {
-        (locked(&self.state).branches).stop_current(BranchStop::Halted);
+        (locked(&self.state).branches).stop_current();
     }
 }
 
@@ -120,7 +114,7 @@ impl StepGuard<'_> {
         else {
             return false;
         };
-        state.branches.stop_current(BranchStop::BetweenTries);
+        state.branches.stop_current();
         state
             .sequences
             .await_try(branch, NextTry { at, number, name }, self.is_throttled);
@@ -129,27 +123,27 @@ impl StepGuard<'_> {
 }
 
 impl AllGuard<'_> {
-    /// Calls `poll`, whose steps then belong to the branch at this position.
+    /// Calls `poll`, whose steps then belong to the branch at this position. Also returns whether the branch has stopped.
     pub(crate) fn in_branch<T>(
         &self,
         position: usize,
         injector: Option<&FaultInjector>,
         poll: impl FnOnce() -> T,
-    ) -> (T, Option<BranchStop>) {
+    ) -> (T, bool) {
         let branch = BranchId(self.number, position);
         {
             let state = &mut *locked(&self.replay.state);
             state.branches.polled = Some(Polled {
                 thread: thread::current().id(),
                 branch,
-                stop: None,
+                has_stopped: false,
             });
             injector.inspect(|injector| injector.set_step(state.sequences.running_step(branch)));
         }
         let result = poll();
         injector.inspect(|injector| injector.set_step(None));
         let polled = locked(&self.replay.state).branches.polled.take();
-        (result, polled.and_then(|polled| polled.stop))
+        (result, polled.is_some_and(|polled| polled.has_stopped))
     }
 
     pub(crate) fn end_branch(&self, position: usize, result: Result<(), Failure>) {

@@ -78,13 +78,10 @@ impl ReplayState {
     }
 
     /// Runs a handler until it returns or a step halts it. A halt overrides the handler's result.
-    pub(crate) async fn run(
-        &self,
-        handler: impl Future<Output = Option<AttemptResult>>,
-    ) -> AttemptResult {
+    pub(crate) async fn run(&self, handler: impl Future<Output = AttemptResult>) -> AttemptResult {
         let result = tokio::select! {
             biased;
-            result = handler => result,
+            result = handler => Some(result),
             () = self.halted.notified() => None,
         };
         self.attempt_result(result)
@@ -114,10 +111,6 @@ impl ReplayState {
 
     pub(crate) fn has_only_checked(&self) -> bool {
         matches!(locked(&self.state).halt, Some(Halt::Checked))
-    }
-
-    pub(crate) fn is_suspending(&self) -> bool {
-        matches!(locked(&self.state).halt, Some(Halt::Suspend { .. }))
     }
 
     /// Decides what to write for an attempt. The `around` wrapper sees a suspension, continuation
@@ -150,7 +143,7 @@ impl ReplayState {
         };
         if let Verdict::Returned(result) = verdict {
             let result = state.name_unfinished_step(result);
-            verdict = Verdict::Returned(result.map_err(|error| state.mark_if_inserted(error)));
+            verdict = Verdict::Returned(result.map_err(|error| state.name_retried_step(error)));
         }
         state.account_for_compensations(verdict)
     }

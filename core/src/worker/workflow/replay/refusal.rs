@@ -12,6 +12,8 @@ pub(crate) const GUARD: &str =
 /// Ends the error of a step that `is_new` has guarded. It can't be another step under a new name, so a
 /// revert may leave it out.
 const INSERTED: &str = " (the step is new)";
+/// Surround the retried step's name at the end of an error that doesn't begin with it.
+const UNFINISHED: (&str, &str) = (" (step ", " is unfinished)");
 /// Ends a refusal, followed by the retried step's name. The refusal replaces the error that named it.
 const RETRIED: &str = ". The last step that failed was ";
 
@@ -21,6 +23,8 @@ const RETRIED: &str = ". The last step that failed was ";
 pub(super) fn retried_step(error: &str, stored: &[Step]) -> Option<String> {
     let quoted = if error.starts_with(JobError::REFUSED_CHANGE) {
         error.rsplit_once(RETRIED)?.1
+    } else if let Some(rest) = error.strip_suffix(UNFINISHED.1) {
+        rest.rsplit_once(UNFINISHED.0)?.1
     } else {
         let rest = error.strip_prefix("step ").filter(|_| !is_blocked(error))?;
         &rest[..=rest.find("\": ")?]
@@ -34,14 +38,30 @@ pub(super) fn retried_step(error: &str, stored: &[Step]) -> Option<String> {
 impl State {
     /// Notes that the handler knows of this name, so it hasn't renamed that step by mistake.
     pub(super) fn acknowledge(&mut self, name: &str) {
-        self.retried_step
+        self.unreplayed
+            .retried
             .take_if(|retried| *retried == format!("{name:?}"));
     }
 
-    pub(super) fn mark_if_inserted(&self, error: Failure) -> Failure {
-        match self.sequences.unfinished().first() {
-            Some(name) if self.is_inserted(name) => error.map_message(|text| text + INSERTED),
-            _ => error,
+    /// Makes sure that the next attempt finds the step to retry in this one's error, even if that was reworded,
+    /// or comes from a panic or the run limit.
+    pub(super) fn name_retried_step(&self, error: Failure) -> Failure {
+        if (self.sequences.unfinished().first()).is_some_and(|name| self.is_inserted(name)) {
+            return error.map_message(|text| text + INSERTED);
+        }
+        let unstored = (self.begun.iter()).filter(|name| !self.names.contains_key(*name));
+        let unstored = unstored.map(|name| format!("{name:?}"));
+        let retried = Vec::from_iter(unstored.chain(self.unreplayed.retried.clone()));
+        let is_named =
+            retried_step(error.message(), &[]).is_some_and(|named| retried.contains(&named));
+        match retried
+            .first()
+            .filter(|_| !is_named && !error.is_permanent())
+        {
+            Some(name) => {
+                error.map_message(|text| [&text, UNFINISHED.0, name, UNFINISHED.1].concat())
+            }
+            None => error,
         }
     }
 }
@@ -55,20 +75,24 @@ impl ReplayState {
         let is_waiting =
             |known: &NameEntry| known.stored.iter().any(|stored| stored.ended_at.is_none());
         let is_open = state.names.get(step.name).is_none_or(is_waiting);
-        // The error names only one of the branches, and they start in any order.
-        if is_open && (step.branch.is_some() || state.is_inserted(step.name)) {
-            state.retried_step = None;
+        if is_open && state.is_inserted(step.name) {
+            state.unreplayed.retried = None;
         }
     }
 
+    /// Notes that the body of a step with external effects is about to run.
+    pub(crate) fn note_body(&self, name: &str) {
+        locked(&self.state).begun.push(name.to_owned());
+    }
+
     /// Refuses a new step if the handler should be retrying a failed one, which a deploy may have renamed.
-    pub(crate) fn check_retried_step(&self, step: &StepGuard<'_>) -> Result<(), StepError> {
-        let Some(retried) = locked(&self.state).retried_step.clone() else {
+    pub(crate) fn check_retried_step(&self, reached: impl Fn() -> String) -> Result<(), StepError> {
+        let Some(retried) = locked(&self.state).unreplayed.retried.clone() else {
             return Ok(());
         };
         let problem = format!(
-            "it reached step {:?} instead of trying step {retried} again, which may have taken effect",
-            step.name
+            "it {} instead of trying step {retried} again, which may have taken effect",
+            reached()
         );
         let remedy = format!("{GUARD}; to fall back after a failure, use `try_step`");
         Err(self.refuse(&problem, &remedy))
@@ -96,7 +120,7 @@ impl ReplayState {
              outside a step; {remedy}",
             JobError::REFUSED_CHANGE
         );
-        if let Some(retried) = &locked(&self.state).retried_step {
+        if let Some(retried) = &locked(&self.state).unreplayed.retried {
             error += &format!("{RETRIED}{retried}");
         }
         self.halt(Halt::Refuse(Failure::retry_after(delay, error)))

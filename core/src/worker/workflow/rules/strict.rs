@@ -24,6 +24,8 @@ pub(crate) struct Unreplayed {
     steps: BTreeMap<i64, String>,
     compensations: BTreeMap<i64, String>,
     waits_and_pivot: BTreeMap<i64, String>,
+    /// The quoted name of a step that failed last and isn't stored, until the handler calls it or asks a guard.
+    pub(crate) retried: Option<String>,
 }
 
 impl Unreplayed {
@@ -47,9 +49,18 @@ impl Unreplayed {
         self.steps.len()
     }
 
-    /// Returns whether anything but compensations is left.
+    /// Returns whether anything but compensations is left, including the retried step.
     pub(crate) fn has_steps(&self) -> bool {
+        self.has_stored_steps() || self.retried.is_some()
+    }
+
+    pub(crate) fn has_stored_steps(&self) -> bool {
         self.skipped_by(Novelty::Other).is_some()
+    }
+
+    pub(crate) fn first_compensation(&self) -> Option<(i64, &str)> {
+        let (number, name) = self.compensations.first_key_value()?;
+        Some((*number, name))
     }
 
     /// Returns the number and name of the first step that unchanged code would have replayed by now.

@@ -11,10 +11,9 @@ use tokio::time::sleep;
 
 use super::WorkflowRunner;
 use crate::engine::Engine;
-use crate::lock::dropped::locks_dropped_by;
 use crate::outlined::outlined;
 use crate::worker::Failure;
-use crate::worker::workflow::replay::{AllGuard, BranchStop, Halt, StepError};
+use crate::worker::workflow::replay::{AllGuard, Halt, StepError};
 use crate::worker::workflow::rules::AllEnding;
 
 /// A branch without its value, which it sends through a channel so that all branches have one type.
@@ -96,18 +95,14 @@ impl<E: Engine> WorkflowRunner<E> {
 
     /// Drops a branch as soon as it can't go on, because it may hold a mutex that a sibling needs.
     async fn run_branch(&self, all: &AllGuard<'_>, position: usize, mut branch: Branch<'_>) {
-        let stop = poll_fn(|context| {
+        poll_fn(|context| {
             match all.in_branch(position, self.injector(), || branch.as_mut().poll(context)) {
                 (Poll::Ready(result), _) => all.end_branch(position, result),
-                (Poll::Pending, None) => return Poll::Pending,
-                (Poll::Pending, stop) => return Poll::Ready(stop),
+                (Poll::Pending, false) => return Poll::Pending,
+                (Poll::Pending, true) => {}
             }
-            Poll::Ready(None)
-        });
-        if stop.await == Some(BranchStop::BetweenTries) {
-            for lock in locks_dropped_by(|| drop(branch)) {
-                self.report_released_lock(&lock);
-            }
-        }
+            Poll::Ready(())
+        })
+        .await;
     }
 }

@@ -100,6 +100,7 @@ impl<E: Engine> WorkflowRunner<E> {
             return self.finish_join(step, saved, timeout, value).await;
         }
 
+        children.options.headers.inherit(&self.claimed.job.headers);
         if self.replay.phase().owes() {
             let queue = children.queue.shared_name().to_string();
             children = children.header(SAGA_CHILD, queue);
@@ -204,6 +205,26 @@ impl<E: Engine> WorkflowRunner<E> {
         self.claimed
             .job
             .is_sagas_child(self.claimed.claim_id().queue)
+    }
+
+    /// Returns whether this is a saga's child that was dead when it got a request. The parent's
+    /// compensations don't wait for such a child, so they would never undo its further steps.
+    pub(super) async fn is_requeued_after_request(&self) -> Result<bool, StepError> {
+        let job = &self.claimed.job;
+        let run_id = job.run_or_own_id();
+        if run_id == job.id || !self.is_sagas_child() || !self.replay.hears_requests() {
+            return Ok(false);
+        }
+        let request = self.with_retries(|| self.store().cancel_requested_at(run_id));
+        Ok((outlined(request).await?).is_some_and(|at| at <= job.created_at))
+    }
+
+    /// Cancels a step like a wait. A branch can't store that, so its workflow ends without a clean-up.
+    pub(super) async fn cancel_step(&self, step: StepGuard<'_>) -> Result<Failure, StepError> {
+        match step.branch {
+            None => self.cancel_wait(step).await,
+            Some(_) => Err(self.end_with(self.replay.record_cancellation(step.name))),
+        }
     }
 
     /// Returns a fan-in that still has live children. A finished child never becomes a member again, so

@@ -112,6 +112,38 @@ pub(crate) trait Runner: Any + Send + Sync {
 }
 
 impl<E: Engine> WorkflowRunner<E> {
+    async fn confirm_claim(&self, name: &str) -> Result<(), StepError> {
+        self.check_can_run(name)?;
+        if self.is_recently_confirmed() {
+            return Ok(());
+        }
+        let _writing = self.lock_writes().await;
+        let store = self.store();
+        let claim = self.claimed.claim_id();
+        let confirm = || async { store.engine_if_open()?.begin_run(&claim).await };
+        let requested = self.tracker.shared.now();
+        let is_claim_valid = if !self.replay.has_begun() {
+            self.with_retries(|| async {
+                store
+                    .with_fault_point(Write::StartWorkflow, pin!(confirm()))
+                    .await
+            })
+            .await?
+        } else if self.is_recently_confirmed() {
+            // A sibling has written while we waited for the lock.
+            return self.check_can_run(name);
+        } else {
+            // Not a fault injection point: this call depends on real time, so the crash
+            // explorer couldn't reproduce it.
+            self.with_retries(confirm).await?
+        };
+        if !is_claim_valid {
+            return Err(self.end_with(CLAIM_LOST.into()));
+        }
+        self.record_write(requested);
+        self.check_can_run(name)
+    }
+
     fn is_recently_confirmed(&self) -> bool {
         let confirmed_at = (self.replay.confirmed_at()).unwrap_or(self.claimed.claimed_at);
         self.replay.has_begun() && self.tracker.shared.now() - confirmed_at <= CONFIRMED_FOR
@@ -131,35 +163,9 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
 
     fn begin<'s>(&'s self, name: &'s str) -> StepFuture<'s, ()> {
         Box::pin(async move {
-            self.check_can_run(name)?;
-            if self.is_recently_confirmed() {
-                return Ok(());
-            }
-            let _writing = self.lock_writes().await;
-            let store = self.store();
-            let claim = self.claimed.claim_id();
-            let confirm = || async { store.engine_if_open()?.begin_run(&claim).await };
-            let requested = self.tracker.shared.now();
-            let is_claim_valid = if !self.replay.has_begun() {
-                self.with_retries(|| async {
-                    store
-                        .with_fault_point(Write::StartWorkflow, pin!(confirm()))
-                        .await
-                })
-                .await?
-            } else if self.is_recently_confirmed() {
-                // A sibling has written while we waited for the lock.
-                return self.check_can_run(name);
-            } else {
-                // Not a fault injection point: this call depends on real time, so the crash
-                // explorer couldn't reproduce it.
-                self.with_retries(confirm).await?
-            };
-            if !is_claim_valid {
-                return Err(self.end_with(CLAIM_LOST.into()));
-            }
-            self.record_write(requested);
-            self.check_can_run(name)
+            self.confirm_claim(name).await?;
+            self.replay.note_body(name);
+            Ok(())
         })
     }
 

@@ -8,6 +8,7 @@ use super::WorkflowRunner;
 use crate::engine::workflow::lacks_runs;
 use crate::engine::{Engine, StepKind};
 use crate::faults::Write;
+use crate::lock::held::enclosing_lock;
 use crate::outlined::outlined;
 use crate::worker::workflow::replay::{Lookup, StepError, StepGuard, failure};
 use crate::worker::workflow::rules::Call;
@@ -29,6 +30,7 @@ impl<E: Engine> WorkflowRunner<E> {
         running: StepGuard<'s>,
     ) -> Result<Lookup<'s>, StepError> {
         self.load_steps().await?;
+        self.replay.note_call(&running);
         if running.branch.is_some() {
             outlined(running.let_siblings_replay()).await?;
         }
@@ -40,19 +42,29 @@ impl<E: Engine> WorkflowRunner<E> {
         if self.checks_branches && step.must_await_check() {
             return Err(StepError::Halted);
         }
+        let is_wait = matches!(
+            step.kind,
+            StepKind::Sleep | StepKind::Signal | StepKind::Join
+        );
+        if is_wait && let Some(lock) = enclosing_lock() {
+            let reason = format!(
+                "a wait would release the lock {lock:?}; wait outside `run_locked`, or use a group to run workflows one at a time"
+            );
+            return Err(failure(step.name, &reason).into());
+        }
         // A step may complete in a single poll. Yield, so that concurrent steps overlap and
         // are rejected consistently on every engine.
         yield_once().await;
         if let Some(injector) = self.store().fault_injector()
-            && matches!(
-                step.kind,
-                StepKind::Sleep | StepKind::Signal | StepKind::Join
-            )
+            && is_wait
             && !step.is_stored()
         {
             outlined(injector.before_write(Write::Wait)).await;
         }
         self.check_not_cancelled(step.name)?;
+        if step.kind == StepKind::Step && self.is_requeued_after_request().await? {
+            return outlined(self.cancel_step(step)).await.map(Lookup::Failed);
+        }
         self.finish_backoff(step).await
     }
 

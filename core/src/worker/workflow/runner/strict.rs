@@ -24,7 +24,6 @@ impl<E: Engine> WorkflowRunner<E> {
             let remedy = "give the new call another name, and guard the old one with `will_replay`";
             return Err(self.replay.refuse(&problem, remedy));
         }
-        self.replay.note_call(step);
         let Some(novelty) = step.novelty() else {
             return Ok(());
         };
@@ -38,8 +37,13 @@ impl<E: Engine> WorkflowRunner<E> {
                 return Ok(());
             }
         }
-        self.check_nothing_skipped(novelty, || format!("reached step {:?}", step.name))?;
-        self.replay.check_retried_step(step)
+        let reached = || format!("reached step {:?}", step.name);
+        self.check_nothing_skipped(novelty, reached)?;
+        // A sibling may yet retry the step. `all` checks that before this one starts.
+        if novelty == Novelty::AheadOfSibling {
+            return Ok(());
+        }
+        self.replay.check_retried_step(reached)
     }
 
     /// Checks an `all` whose branches have only replayed. A branch's `error` may be why a stored step is left over.
@@ -48,10 +52,11 @@ impl<E: Engine> WorkflowRunner<E> {
         error: Option<&Failure>,
         has_stalled: bool,
     ) -> Result<(), StepError> {
+        const REACHED: &str = "reached a new step in `all`";
         let Some(skipped) = self.replay.skipped(Novelty::Other) else {
-            return Ok(());
+            return self.replay.check_retried_step(|| REACHED.to_owned());
         };
-        let mut problem = skipping("reached a new step in `all`", &skipped);
+        let mut problem = skipping(REACHED, &skipped);
         let mut remedy = GUARD;
         if let Some(error) = error {
             let error = truncated(error.message(), MAX_QUOTED_BYTES);

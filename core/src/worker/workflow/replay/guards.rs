@@ -1,0 +1,55 @@
+//! The guards `is_new` and `will_replay`, with which a handler changes its steps in one release.
+
+use super::{ReplayState, State, failure};
+use crate::engine::{StepKind, locked};
+use crate::saga::rules::Phase;
+use crate::worker::Failure;
+
+impl ReplayState {
+    pub(crate) fn is_new(&self, name: &str) -> Result<bool, Failure> {
+        let state = &mut *locked(&self.state);
+        state.acknowledge(name);
+        if let Some(answer) = state.guards.get(name) {
+            return Ok(*answer);
+        }
+        if state.sequences.is_in_all() {
+            // What is left to replay depends on the other branches' timing.
+            let reason = "a branch of `all` can't be the first to ask `is_new`; ask before `all`";
+            return Err(failure(name, &reason));
+        }
+        // Compensations don't count, because a restart keeps those that followed the steps it forgets.
+        let answer = state.names.contains_key(name) || !state.unreplayed.has_stored_steps();
+        state.guards.insert(name.to_owned(), answer);
+        Ok(answer)
+    }
+
+    /// Returns whether `is_new` has returned `true` for this name in this attempt.
+    pub(crate) fn is_inserted(&self, name: &str) -> bool {
+        locked(&self.state).is_inserted(name)
+    }
+
+    pub(crate) fn will_replay(&self, name: &str) -> bool {
+        let state = &mut *locked(&self.state);
+        state.acknowledge(name);
+        let next = state.names.get(name).and_then(|known| known.stored.front());
+        // A handler that asks about a compensation knows of it, so it hasn't renamed it by mistake.
+        if let Some(step) = next.filter(|step| step.kind == StepKind::Compensation) {
+            state.unreplayed.remove(step.number);
+        }
+        next.is_some()
+    }
+}
+
+impl State {
+    pub(super) fn is_inserted(&self, name: &str) -> bool {
+        self.guards.get(name) == Some(&true)
+    }
+
+    /// Returns whether a stored compensation must be replayed before anything new. A handler that doesn't
+    /// know of it may ship in a plain step, and a cancellation would then refund the order.
+    ///
+    /// Steps that a restart has forgotten, or that a deploy has inserted, may rightly come first.
+    pub(super) fn must_replay_compensations(&self) -> bool {
+        self.phase == Phase::Owing && !self.has_gap && !self.guards.values().any(|is_new| *is_new)
+    }
+}
