@@ -41,7 +41,7 @@ pub enum ExtensionGroup {
     /// Jobs, events and steps that are stored through plain SQL or another driver. Also needs
     /// `Workflows`.
     Sql,
-    /// Savepoints.
+    /// Savepoints, and refusing the handles of another database.
     Transactions,
 }
 
@@ -159,6 +159,10 @@ pub enum Extension {
     ///
     /// Without it, `Tx::savepoint` fails.
     Savepoints,
+    /// Stores can tell whether they use the same database.
+    ///
+    /// Without it, a queue of one database silently acts on the database of the transaction or worker that uses it.
+    DatabaseIds,
     /// A new consumer can skip its stream's history. These cases also need
     /// [`Extension::ConsumerState`].
     ///

@@ -7,6 +7,7 @@ mod commands;
 mod effects;
 mod joined;
 mod observer;
+mod other_database;
 mod outcome;
 mod savepoint;
 mod sql;
@@ -25,6 +26,7 @@ use command_parity::*;
 use commands::*;
 use effects::*;
 use joined::*;
+use other_database::*;
 use outcome::*;
 use savepoint::*;
 use sql::*;
@@ -37,6 +39,8 @@ alkstore_macros::cases! {
     #[cover] commit_keeps_everything,
     #[cover] rollback_leaves_nothing,
     #[cover] drop_leaves_nothing,
+    #[cover] #[needs(DatabaseIds)] another_databases_handles_are_refused,
+    a_worker_refuses_two_consumers_with_one_name,
     an_aborted_task_leaves_nothing,
     a_panic_leaves_nothing,
     with_tx_commits_if_its_body_returns_ok,

@@ -95,6 +95,7 @@ pub(crate) trait DynBackend: Send + Sync {
     fn background(&self) -> Option<Background>;
     fn max_transactions(&self) -> Option<usize>;
     fn checks_claim_stamps(&self) -> bool;
+    fn database_id(&self) -> Option<u64>;
     fn leases_are_paused(&self) -> bool;
     fn fatal_error(&self) -> Option<Error>;
     fn reread_interval(&self) -> Duration;
@@ -124,6 +125,10 @@ impl<E: Backend> DynBackend for E {
 
     fn checks_claim_stamps(&self) -> bool {
         Backend::checks_claim_stamps(self)
+    }
+
+    fn database_id(&self) -> Option<u64> {
+        Backend::database_id(self)
     }
 
     fn leases_are_paused(&self) -> bool {
@@ -293,6 +298,10 @@ impl Backend for BoxedEngine {
 
     fn checks_claim_stamps(&self) -> bool {
         DynBackend::checks_claim_stamps(&*self.0)
+    }
+
+    fn database_id(&self) -> Option<u64> {
+        DynBackend::database_id(&*self.0)
     }
 
     fn leases_are_paused(&self) -> bool {

@@ -107,6 +107,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// # }
     /// ```
     pub async fn assert_lock(&mut self, lock: &Lock<E>) -> Result<bool> {
+        self.store.check_same_database("lock", &lock.store)?;
         let name = &lock.name;
         let token = lock.token;
         let check = self.run(async |engine, scope| engine.check_lock(scope, name, token).await);

@@ -54,6 +54,10 @@ impl Backend for Postgres {
         Some(self.inner().pool.background.clone())
     }
 
+    fn database_id(&self) -> Option<u64> {
+        self.inner().settings.database_id
+    }
+
     fn max_transactions(&self) -> Option<usize> {
         Some(self.inner().pool.max_connections)
     }

@@ -29,6 +29,7 @@ pub(crate) struct Inner {
 /// Settings derived on open from the options and the server.
 #[derive(Debug)]
 pub(crate) struct Settings {
+    pub(crate) database_id: Option<u64>,
     pub(crate) reread_interval: Duration,
     pub(crate) operation_timeout: Duration,
     /// How long a `Tx` waits for a lock.

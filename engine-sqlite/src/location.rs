@@ -6,6 +6,7 @@ mod pool;
 mod target;
 mod temp_files;
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -204,6 +205,11 @@ impl Location {
         } else {
             Busy::OtherProcess
         }
+    }
+
+    /// Returns a hash of the absolute path, once the database has been opened.
+    pub(crate) fn id(&self) -> u64 {
+        BuildHasherDefault::<DefaultHasher>::new().hash_one(&self.name)
     }
 
     /// Returns the filename for messages.

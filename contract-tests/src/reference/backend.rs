@@ -208,6 +208,10 @@ impl Backend for Reference {
         Some(1)
     }
 
+    fn database_id(&self) -> Option<u64> {
+        u64::try_from(Arc::as_ptr(&self.database).addr()).ok()
+    }
+
     fn leases_are_paused(&self) -> bool {
         self.database.leases().is_paused()
     }

@@ -20,7 +20,7 @@ const FAILED: &str = "failed";
 ///
 /// Dropping the handle doesn't release the job. It can be claimed again once the lease expires.
 pub struct JobHandle<E> {
-    store: Store<E>,
+    pub(super) store: Store<E>,
     job: Job,
     /// The stored queue name, if `job.queue` has been replaced with an outbox's name.
     backing: Option<String>,

@@ -95,6 +95,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// # }
     /// ```
     pub async fn ack_tx(&mut self, job: &JobHandle<E>) -> Result<bool> {
+        self.store.check_same_database("job", &job.store)?;
         let is_held = only(self.settle(&[job.settlement(Outcome::Done)?]).await?)?;
         Ok(self.commit_only_if(is_held, "`ack_tx` returned `false`: the claim was lost"))
     }

@@ -15,6 +15,7 @@ use crate::engine::Engine;
 use crate::error::Result;
 use crate::outlined::outlined;
 use crate::queue::Queue;
+use crate::store::Store;
 
 /// One of a worker's loops. Each runs on its own task.
 pub(crate) enum Part<E: Engine> {
@@ -36,6 +37,17 @@ impl<E: Engine> Part<E> {
             _ => return None,
         };
         Some((stream.name().to_owned(), consumer.to_owned()))
+    }
+
+    /// Returns the store of the part's queue or stream.
+    pub(crate) fn store(&self) -> Option<&Store<E>> {
+        match self {
+            Self::Queue(part) => Some(part.queue.store()),
+            Self::Consumer(part) => Some(part.stream.store()),
+            Self::Forward(part) => Some(part.stream.store()),
+            Self::Trim(part) => Some(part.stream.store()),
+            Self::Schedules(_) | Self::Sweep(_) => None,
+        }
     }
 
     /// If this is a `by_key` queue, returns its forwarder. The queue must not claim jobs until the

@@ -15,7 +15,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Workflows", &["FanIns", "Runs"]),
     ("Operations", &["Activity"]),
     ("Sql", &["SqlProducers", "Commands"]),
-    ("Transactions", &["Savepoints"]),
+    ("Transactions", &["Savepoints", "DatabaseIds"]),
 ];
 
 /// Returns the members if `name` is a group, and otherwise `name` itself.

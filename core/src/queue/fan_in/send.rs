@@ -56,6 +56,7 @@ impl<E: Engine, T: Serialize + Sync, R: Sent> JobBuilder<'_, E, T, R> {
         tx: &mut Tx<E>,
         (queue, parent): (&str, &Job),
     ) -> Result<i64> {
+        tx.store.check_same_database("queue", self.queue.store())?;
         let now = self.options.clock_in(tx).await?;
         let member_queue = self.queue.shared_name();
         let members = self.prepare(&tx.store, now)?;
@@ -140,6 +141,9 @@ impl<E: Engine, T: Serialize + Sync, F: Serialize + Sync> FanInBuilder<'_, E, T,
         store: &Store<E>,
         mut scope: Scope<'_, E::Conn>,
     ) -> Result<SentFanIn> {
+        for queue in [self.members.queue, self.follow_up.queue] {
+            store.check_same_database("queue", queue.store())?;
+        }
         let engine = store.engine_if_open()?;
         let member_queue = self.members.queue.shared_name();
         if !engine.has_fan_ins() {

@@ -93,6 +93,7 @@ impl<E: Engine> Workflow<E> {
         &self,
         tx: &mut Tx<E, C>,
     ) -> Result<CancelOutcome> {
+        tx.store.check_same_database("queue", self.queue.store())?;
         tx.wakes.add(Topic::queue(&self.queue.name));
         let requested =
             tx.run(async |engine, scope| self.request_cancel_in(engine, scope, true).await);
@@ -138,6 +139,7 @@ impl<E: Engine> Workflow<E> {
         &self,
         tx: &mut Tx<E, C>,
     ) -> Result<bool> {
+        tx.store.check_same_database("queue", self.queue.store())?;
         if !self.queue.engine_if_open()?.has_runs() {
             return Err(lacks_runs());
         }
