@@ -359,6 +359,8 @@ alkstore_macros::cases! {
     #[needs(Runs)] is_new_keeps_its_first_answer_and_is_asked_before_all,
     #[cover] #[needs(Runs)] a_step_that_is_being_retried_cannot_be_renamed_by_mistake,
     #[needs(Runs)] a_rename_is_refused_however_the_step_has_failed,
+    #[needs(Runs)] an_inserted_block_can_be_withdrawn,
+    #[needs(Runs)] a_childs_unfinished_step_is_not_its_parents,
     #[needs(Runs)] a_handler_that_has_lost_its_compensation_starts_nothing,
     #[needs(Runs)] a_guard_or_a_revert_passes_a_step_that_is_being_retried,
     #[needs(Runs)] a_guarded_wait_passes_a_step_that_is_being_retried,

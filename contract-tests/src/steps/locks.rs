@@ -18,7 +18,15 @@ pub(super) async fn a_wait_inside_a_lock_fails<H: Harness>(h: &H) {
         locked.await.map(drop)
     });
     let id = runs.send(1).await;
-    // A lock around the whole worker is none of the workflow's.
+    // A lock around the attempt or the whole worker is none of the workflow's.
+    let store = runs.store.clone();
+    let worker = worker.around(move |_, attempt| {
+        let store = store.clone();
+        async move {
+            let locked = store.run_locked("attempt", MINUTE, async move |_| attempt.await);
+            Ok(locked.await?.unwrap())
+        }
+    });
     let drain = async |_: &_| Ok::<_, alkstore::Error>(runs.drain(&worker, NOW).await);
     let drained = runs.store.run_locked("leader", MINUTE, drain).await;
     assert_failed(&drained.unwrap().unwrap(), &[r#""account""#, "group"]);

@@ -49,12 +49,17 @@ impl<E> Deref for HeldLock<E> {
 }
 
 tokio::task_local! {
-    static ENCLOSING: String;
+    static ENCLOSING: Option<String>;
 }
 
 /// Returns the name of the innermost lock in whose `run_locked` the caller is running.
 pub(crate) fn enclosing_lock() -> Option<String> {
-    ENCLOSING.try_with(String::clone).ok()
+    ENCLOSING.try_with(Clone::clone).ok().flatten()
+}
+
+/// Hides middleware's locks from a handler. They are only meant to cover one attempt.
+pub(crate) fn outside_locks<F: Future>(handler: F) -> impl Future<Output = F::Output> {
+    ENCLOSING.scope(None, handler)
 }
 
 /// # Locks
@@ -68,7 +73,8 @@ impl<E: Engine> Store<E> {
     /// `body` keeps running if the lock is lost. It should watch [`HeldLock::lost`] and protect its
     /// writes with [`Tx::assert_lock`](crate::Tx::assert_lock).
     ///
-    /// A workflow can't hold a lock across a wait: suspending releases the lock and logs an error.
+    /// In a workflow, a lock covers one attempt. A wait inside `body` fails, and a step that is retried
+    /// takes the lock again.
     /// Use a [group](crate::Policy::group_limit()) to run workflows one at a time.
     ///
     /// # Errors
@@ -105,7 +111,9 @@ impl<E: Engine> Store<E> {
         let Some(guard) = self.hold_lock(name, whole_seconds(lease), || true).await? else {
             return Ok(None);
         };
-        let result = ENCLOSING.scope(name.to_owned(), body(&guard.lock)).await;
+        let result = ENCLOSING
+            .scope(Some(name.to_owned()), body(&guard.lock))
+            .await;
         guard.release().await;
         result.map(Some)
     }

@@ -3,6 +3,7 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use alkstore_postgres::PostgresOptions;
+use tracing::subscriber::NoSubscriber;
 
 use super::arguments::Database;
 use super::open::is_postgres;
@@ -61,10 +62,14 @@ fn abbreviate(url: &str) -> String {
     if !is_postgres(url) {
         return url.to_owned();
     }
-    let parsed = PostgresOptions::new()
-        .schema("alkstore")
-        .parse_url(url)
-        .ok();
+    // Opening the store warns about the URL's parameters.
+    let parse = || {
+        PostgresOptions::new()
+            .schema("alkstore")
+            .parse_url(url)
+            .ok()
+    };
+    let parsed = tracing::subscriber::with_default(NoSubscriber::new(), parse);
     let mut hasher = DefaultHasher::new();
     if let Some(it) = &parsed {
         (it.get_host(), it.get_socket(), it.get_port()).hash(&mut hasher);

@@ -1,6 +1,7 @@
 //! Changing a handler in one release.
 
 use alkstore::JobError;
+use alkstore::worker::Outcome;
 
 use super::*;
 
@@ -226,7 +227,7 @@ pub(in crate::steps) async fn a_guarded_wait_passes_a_step_that_is_being_retried
 // Guarantees: DP9
 pub(in crate::steps) async fn a_rename_is_refused_however_the_step_has_failed<H: Harness>(h: &H) {
     let runs = open(h).await;
-    for failure in ["reworded", "dropped", "panic", "branch"] {
+    for failure in ["reworded", "outcome", "dropped", "panic", "branch"] {
         let version = |name: &'static str, is_down: bool| {
             runs.worker(async move |run, _, log| {
                 let hangs = tokio::sync::Notify::new();
@@ -254,7 +255,16 @@ pub(in crate::steps) async fn a_rename_is_refused_however_the_step_has_failed<H:
             })
         };
         runs.send(0).await;
-        until_idle(version("charge", true)).await;
+        let before = version("charge", true).around(move |_, attempt| async move {
+            match attempt.await {
+                Err(error) if failure == "outcome" => Ok(Outcome::Retry {
+                    after: 10 * SECOND,
+                    error: error.into(),
+                }),
+                result => result,
+            }
+        });
+        until_idle(before).await;
         let drained = runs.drain(&version("pay", false), HOUR).await;
         assert_failed(&drained, &[JobError::REFUSED_CHANGE, r#"step "charge""#]);
         assert_eq!(runs.done(&version("charge", false), HOUR).await, 1);
@@ -278,4 +288,52 @@ pub(in crate::steps) async fn a_handler_that_has_lost_its_compensation_starts_no
         assert_eq!(runs.done(&runs.deploy(saga), MINUTE).await, 1);
         assert_eq!(runs.log.all(), ["charge", "ship"]);
     }
+}
+
+/// The workflow is inside the block when its `is_new` becomes `will_replay`.
+// Guarantees: DP8, DP9
+pub(in crate::steps) async fn an_inserted_block_can_be_withdrawn<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let version = |is_withdrawn: bool| {
+        let undo = runs.undo();
+        runs.worker(async move |mut run, _, log| {
+            let has_review = match is_withdrawn {
+                true => run.will_replay("review").await?,
+                false => run.is_new("review").await?,
+            };
+            if has_review {
+                run.sleep("review", HOUR).await?;
+                log.step(&run, "approve").await?;
+            }
+            run.add_compensation("refund", undo.job(&"refund".to_owned()))
+                .await?;
+            log.step(&run, "charge").await?;
+            run.point_of_no_return("ship", async || Ok(())).await
+        })
+    };
+    for before in [
+        timing_out(&runs, "charge", false),
+        runs.deploy(&[Owe("refund"), Fail]),
+    ] {
+        runs.send(0).await;
+        runs.drain(&before, NOW).await;
+        runs.log.take();
+        assert_eq!(runs.done(&version(false), MINUTE).await, 0);
+        assert_eq!(runs.done(&version(true), DAY).await, 1);
+        assert_eq!(runs.log.take(), ["approve", "charge"]);
+    }
+}
+
+// Guarantees: DP9
+pub(in crate::steps) async fn a_childs_unfinished_step_is_not_its_parents<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    runs.send(0).await;
+    let worker = runs.worker(async |run, _, log| {
+        log.step(&run, "read").await?;
+        if run.claims == 1 {
+            fail(r#"the child job died: timed out (step "print" is unfinished)"#)?;
+        }
+        log.step(&run, "record").await.map(drop)
+    });
+    assert_eq!(runs.drain(&worker, HOUR).await.done, 1);
 }

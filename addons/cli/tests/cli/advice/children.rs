@@ -136,7 +136,11 @@ async fn a_bulk_requeue_does_not_charge_for_an_order_that_was_rolled_back(
     service
         .cli(&format!("requeue payments {child} --yes"))
         .await;
-    assert_eq!(service.effects(&shop.worker).await?, ["charge 1"]);
+    assert_eq!(
+        service.effects(&shop.worker).await?,
+        [""; 0],
+        "it can only clean up"
+    );
     Ok(())
 }
 

@@ -42,6 +42,7 @@ async fn a_bulk_purge_does_not_refund_an_order_that_a_reverted_handler_shipped(
     let reverted = service
         .worker()
         .handle(orders.slots(1), async |run, order| {
+            assert!(run.will_replay("refund").await?);
             run.step("ship", async || run.state.record("ship", order))
                 .await
         });
@@ -214,6 +215,7 @@ async fn a_saga_whose_ok_was_refused_is_only_requeued_by_id() -> Result<()> {
         service
             .worker()
             .handle(orders.slots(1), async move |run, order| {
+                assert!(run.will_replay("refund").await?);
                 run.step("ship", async || run.state.record("ship", order))
                     .await?;
                 if has_pivot {

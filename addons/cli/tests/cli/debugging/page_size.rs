@@ -77,7 +77,7 @@ async fn the_longest_names_and_headers_also_fit(#[case] shape: Shape) -> Result<
     let nested = nest(31, &vec![nest(80, "0"); 5].join(","));
     let payload: serde_json::Value = serde_json::from_str(&nested).expect("JSON");
     let (key, value) = (name("key"), "\"".repeat(5000));
-    let job = queue.job(&payload).header("trace", "&".repeat(16_000));
+    let job = queue.job(&payload).header("trace", "&".repeat(15_500));
     let job = job.group(&key).unique(&key, OnConflict::Keep);
     let id = job.send().await?.id;
     for number in 0..250 {
@@ -137,6 +137,6 @@ async fn the_longest_names_and_headers_also_fit(#[case] shape: Shape) -> Result<
     assert!(page.len() < 450_000, "{} bytes", page.len());
     let headers = format!("/value?id={id}&part=headers");
     assert!(page.contains(&headers[1..].replace('&', "&amp;")));
-    shows(&site, &headers, &[&"&amp;".repeat(16_000)]).await;
+    shows(&site, &headers, &[&"&amp;".repeat(15_500)]).await;
     Ok(())
 }

@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 use tracing::Instrument as _;
 
 use crate::engine::{Engine, LONGEST_WAIT};
+use crate::lock::held::outside_locks;
 use crate::worker::failure::catch_panic;
 use crate::worker::handler::AttemptResult;
 use crate::worker::jobs::claimed::ClaimedJob;
@@ -49,7 +50,7 @@ pub(crate) async fn run<E: Engine>(
     let Some(around) = &tracker.shared.around else {
         return supervise(tracker, claimed, pin!(work)).await;
     };
-    let work = Box::pin(work);
+    let work = Box::pin(outside_locks(work));
     let wrapped = async { around(Arc::clone(&claimed.job), work).await };
     supervise(tracker, claimed, pin!(catch_panic(wrapped))).await
 }

@@ -36,6 +36,7 @@ impl ReplayState {
         if let Some(step) = next.filter(|step| step.kind == StepKind::Compensation) {
             state.unreplayed.remove(step.number);
         }
+        state.has_kept_block |= next.is_some_and(|step| step.kind != StepKind::Compensation);
         next.is_some()
     }
 }
@@ -50,6 +51,7 @@ impl State {
     ///
     /// Steps that a restart has forgotten, or that a deploy has inserted, may rightly come first.
     pub(super) fn must_replay_compensations(&self) -> bool {
-        self.phase == Phase::Owing && !self.has_gap && !self.guards.values().any(|is_new| *is_new)
+        let has_inserted = self.has_kept_block || self.guards.values().any(|is_new| *is_new);
+        self.phase == Phase::Owing && !self.has_gap && !has_inserted
     }
 }

@@ -142,8 +142,16 @@ impl ReplayState {
             result => Verdict::Returned(result),
         };
         if let Verdict::Returned(result) = verdict {
-            let result = state.name_unfinished_step(result);
-            verdict = Verdict::Returned(result.map_err(|error| state.name_retried_step(error)));
+            verdict = Verdict::Returned(match state.name_unfinished_step(result) {
+                Err(failure) if !failure.is_permanent() => {
+                    Err(failure.map_message(|error| state.name_retried_step(error)))
+                }
+                Ok(Outcome::Retry { after, error }) => Ok(Outcome::Retry {
+                    after,
+                    error: state.name_retried_step(error),
+                }),
+                result => result,
+            });
         }
         state.account_for_compensations(verdict)
     }

@@ -45,23 +45,24 @@ impl State {
 
     /// Makes sure that the next attempt finds the step to retry in this one's error, even if that was reworded,
     /// or comes from a panic or the run limit.
-    pub(super) fn name_retried_step(&self, error: Failure) -> Failure {
-        if (self.sequences.unfinished().first()).is_some_and(|name| self.is_inserted(name)) {
-            return error.map_message(|text| text + INSERTED);
-        }
-        let unstored = (self.begun.iter()).filter(|name| !self.names.contains_key(*name));
-        let unstored = unstored.map(|name| format!("{name:?}"));
-        let retried = Vec::from_iter(unstored.chain(self.unreplayed.retried.clone()));
-        let is_named =
-            retried_step(error.message(), &[]).is_some_and(|named| retried.contains(&named));
-        match retried
+    pub(super) fn name_retried_step(&self, error: String) -> String {
+        let unfinished = self.sequences.unfinished();
+        if unfinished
             .first()
-            .filter(|_| !is_named && !error.is_permanent())
+            .is_some_and(|name| self.is_inserted(name))
         {
-            Some(name) => {
-                error.map_message(|text| [&text, UNFINISHED.0, name, UNFINISHED.1].concat())
-            }
-            None => error,
+            return error + INSERTED;
+        }
+        let quoted = |name: &String| format!("{name:?}");
+        let unstored = (self.begun.iter()).filter(|name| !self.names.contains_key(*name));
+        let retried = Vec::from_iter(unstored.map(quoted).chain(self.unreplayed.retried.clone()));
+        let is_own = |named: &String| unfinished.iter().any(|name| quoted(name) == *named);
+        match (retried_step(&error, &[]), retried.first()) {
+            (Some(named), _) if retried.contains(&named) => error,
+            (_, Some(name)) => [&error, UNFINISHED.0, name, UNFINISHED.1].concat(),
+            // The error comes from a child, whose step the next attempt mustn't expect.
+            (Some(named), None) if error.ends_with(UNFINISHED.1) && !is_own(&named) => error + ".",
+            _ => error,
         }
     }
 }
@@ -74,8 +75,14 @@ impl ReplayState {
         state.acknowledge(step.name);
         let is_waiting =
             |known: &NameEntry| known.stored.iter().any(|stored| stored.ended_at.is_none());
-        let is_open = state.names.get(step.name).is_none_or(is_waiting);
-        if is_open && state.is_inserted(step.name) {
+        let is_first = match state.names.get(step.name) {
+            // Only an inserted wait can have begun after the failure. But a branch may be its sibling.
+            Some(known) => {
+                is_waiting(known) && (step.branch.is_none() || state.is_inserted(step.name))
+            }
+            None => state.is_inserted(step.name),
+        };
+        if is_first {
             state.unreplayed.retried = None;
         }
     }

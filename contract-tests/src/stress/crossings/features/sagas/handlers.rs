@@ -174,7 +174,7 @@ impl Saga {
             self.call("call", child).await?;
         }
         if self.script.sleeps_under_lock {
-            self.sleep_under_lock().await?;
+            self.sleep_after_lock().await?;
         }
         if generation + 1 < self.script.generations {
             return self.continue_with_next().await;
@@ -249,22 +249,15 @@ impl Saga {
         Ok(())
     }
 
-    /// Suspending inside `run_locked` is a mistake that is logged, but the workflow must go on.
-    async fn sleep_under_lock(&mut self) -> Result<(), Failure> {
+    async fn sleep_after_lock(&mut self) -> Result<(), Failure> {
         let until = if self.sometimes(2) {
             SystemTime::now()
         } else {
             SystemTime::UNIX_EPOCH
         };
-        let run = &mut self.run;
-        let slept = self.store.run_locked(SAGAS, SECOND, async |_| {
-            Ok::<_, alkstore::Error>(run.sleep_until("nap", until).await)
-        });
-        match slept.await {
-            Ok(Some(result)) => result,
-            // Every replay must reach this wait, because it may hold the cancellation.
-            Ok(None) | Err(_) => run.sleep_until("nap", until).await,
-        }
+        let locked = async |_: &_| Ok::<_, alkstore::Error>(());
+        self.store.run_locked(SAGAS, SECOND, locked).await.ok();
+        self.run.sleep_until("nap", until).await
     }
 
     async fn continue_with_next(&mut self) -> Result<(), Failure> {
