@@ -335,6 +335,15 @@ impl Cluster {
                 .is_some_and(|state| state.trim() == "ready")
     }
 
+    /// Returns the server-wide value of a setting, which is empty for an application's own.
+    pub(super) fn setting(&self, name: &str) -> String {
+        let mut postgres = self.command(&[], "postgres");
+        let output = postgres.args(["-C", name, "-D"]).arg(self.data()).output();
+        String::from_utf8_lossy(&output.expect("postgres runs").stdout)
+            .trim()
+            .to_owned()
+    }
+
     fn command(&self, wrapper: &[&str], name: &str) -> Command {
         let mut command = self.binaries.command(wrapper, name);
         command.current_dir(&self.folder);

@@ -40,6 +40,7 @@ mod binaries;
 mod cleanup;
 mod cluster;
 mod database;
+mod overrides;
 mod proxy;
 mod sql;
 
@@ -266,7 +267,7 @@ impl PostgresServer {
     pub fn url(&self, database: &str) -> String {
         match &self.0 {
             Server::Own(cluster) => {
-                let (port, query) = (cluster.port(), overrides());
+                let (port, query) = (cluster.port(), overrides::query(cluster));
                 format!("postgres://postgres@127.0.0.1:{port}/{database}{query}")
             }
             Server::External(url) => with_database(url, database),
@@ -295,7 +296,11 @@ impl PostgresServer {
         if let Server::Own(cluster) = &self.0
             && let Some(folder) = cluster.sockets()
         {
-            let (folder, port, query) = (folder.replace('/', "%2F"), cluster.port(), overrides());
+            let (folder, port, query) = (
+                folder.replace('/', "%2F"),
+                cluster.port(),
+                overrides::query(cluster),
+            );
             format!("postgres://postgres@{folder}:{port}/{database}{query}")
         } else {
             self.url(database)
@@ -396,41 +401,6 @@ pub fn skip(reason: &str) {
     let thread = std::thread::current();
     let test = thread.name().unwrap_or("a test");
     writeln!(std::io::stderr(), "SKIPPED {test}: {reason}").ok();
-}
-
-/// Returns a URL query that overrides the variables that a shell may have set for another server.
-/// Without such variables it is empty, so that callers can append their own.
-fn overrides() -> String {
-    let mut parameters = Vec::new();
-    // `system` demands TLS, whereas any other value is ignored with `sslmode=disable`.
-    let has_system_roots = std::env::var_os("PGSSLROOTCERT").is_some_and(|roots| roots == "system");
-    if has_system_roots {
-        parameters.push("sslrootcert=none");
-    }
-    let is_set = |name| std::env::var_os(name).is_some();
-    if is_set("PGCHANNELBINDING") {
-        parameters.push("channel_binding=disable");
-    }
-    if [
-        "PGSSLMODE",
-        "PGSSLROOTCERT",
-        "PGREQUIRESSL",
-        "PGCHANNELBINDING",
-        "PGSERVICE",
-        "PGSSLCRL",
-        "PGSSLCRLDIR",
-        "PGSSLMINPROTOCOLVERSION",
-    ]
-    .into_iter()
-    .any(is_set)
-    {
-        parameters.push("sslmode=disable");
-    }
-    if is_set("PGHOSTADDR") {
-        parameters.push("hostaddr=127.0.0.1");
-    }
-    let separator = if parameters.is_empty() { "" } else { "?" };
-    format!("{separator}{}", parameters.join("&"))
 }
 
 /// Replaces the database of a URL.

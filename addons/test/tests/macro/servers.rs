@@ -207,6 +207,30 @@ fn the_private_server_ignores_variables_for_other_servers() {
         &[("PGSSLROOTCERT", "system")],
         // The server only listens on 127.0.0.1.
         &[("PGHOSTADDR", "127.0.0.2")],
+        &[
+            ("PGUSER", "shop"),
+            ("PGPASSWORD", "secret"),
+            ("PGDATABASE", "shop"),
+        ],
+        &[
+            ("PGHOST", "/nonexistent"),
+            ("PGPORT", "1"),
+            ("PGAPPNAME", "shop"),
+        ],
+        &[(
+            "PGOPTIONS",
+            "-c search_path=shop --default-transaction-read-only=on",
+        )],
+        &[("PGSSLCERT", "/nonexistent"), ("PGSSLKEY", "/nonexistent")],
+        &[
+            ("PGSSLCERT", "/nonexistent"),
+            ("PGSSLNEGOTIATION", "direct"),
+        ],
+        &[("PGGSSENCMODE", "require"), ("PGSSLCERTMODE", "require")],
+        &[
+            ("PGREQUIREAUTH", "scram-sha-256"),
+            ("PGREQUIREPEER", "shop"),
+        ],
     ] {
         let output = run_privately("ping", |command| command.envs(variables.iter().copied()));
         assert!(output.contains("1 passed"), "{variables:?}: {output}");

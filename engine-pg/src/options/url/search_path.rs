@@ -8,19 +8,20 @@ use sqlx::postgres::PgConnectOptions;
 /// The entries of a search path that Postgres uses anyway.
 const USUAL: [&str; 5] = ["", "$user", "public", "pg_catalog", "pg_temp"];
 
-/// Returns the first unusual schema in the search paths that `options` sends to the server.
+/// Returns the first unusual schema in the search path that `options` sends to the server. Of several, the last counts.
 pub(crate) fn in_options(options: &PgConnectOptions) -> Option<String> {
     // Postgres splits the arguments at whitespace that isn't escaped.
     let arguments = options.get_options()?.replace("\\ ", "");
-    arguments.split_whitespace().find_map(|argument| {
+    let path = arguments.split_whitespace().rev().find_map(|argument| {
         let (name, path) = argument.split_once('=')?;
         let name = name
             .strip_prefix("-c")
             .or(name.strip_prefix("--"))
             .unwrap_or(name);
         let is_path = name.replace('-', "_").eq_ignore_ascii_case("search_path");
-        is_path.then(|| in_path(path)).flatten()
-    })
+        is_path.then_some(path)
+    });
+    in_path(path?)
 }
 
 /// Returns the first unusual schema in a comma-separated list.
