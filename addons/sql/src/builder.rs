@@ -191,6 +191,25 @@ impl<'b> Separated<'b> {
         self
     }
 
+    /// Appends SQL to the current value, without a comma.
+    pub fn push_unseparated(&mut self, sql: impl Display) -> &mut Self {
+        self.builder.push(sql);
+        self
+    }
+
+    /// Appends a parameter to the current value, without a comma.
+    ///
+    /// ```
+    /// let mut insert = alkstore_sql::QueryBuilder::new("INSERT INTO orders (cents) ");
+    /// insert.push_values(["250", "990"], |mut row, cents| {
+    ///     row.push("CAST(").push_bind_unseparated(cents).push_unseparated(" AS BIGINT)");
+    /// });
+    /// ```
+    pub fn push_bind_unseparated<'t>(&mut self, value: impl Parameter<'t>) -> &mut Self {
+        self.builder.push_bind(value);
+        self
+    }
+
     fn next_value(&mut self) -> &mut QueryBuilder {
         if !std::mem::take(&mut self.is_empty) {
             self.builder.push(", ");

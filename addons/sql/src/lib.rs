@@ -68,7 +68,7 @@ pub use driver::{Connection, Dialect, connection};
 pub use error::StoreError;
 pub use executor::Executor;
 #[cfg(feature = "migrate")]
-pub use migrate::migrate;
+pub use migrate::{migrate, migrate_accepting};
 pub use query::{Parameter, Query, QueryAs, Row, query, query_as, query_scalar};
 /// The version of sqlx that the engines use.
 pub use sqlx;

@@ -11,15 +11,18 @@
 use alkstore_sqlite::Sqlite;
 use sqlx::pool::PoolConnection;
 use sqlx::sqlite::SqliteArguments;
-use sqlx::{Connection as _, Error, Executor as _, Result, SqlStr, SqliteConnection};
+use sqlx::{
+    Arguments as _, Connection as _, Error, Executor as _, Result, SqlStr, SqliteConnection,
+};
 
 use self::interrupt::Interrupt;
 use crate::driver::Connection;
 use crate::error::StoreError;
-use crate::sqlite_text::{has_parameter_zero, has_wildcard, is_several, only_reads};
+use crate::sqlite_text::{has_wildcard, is_several, only_reads, parameters};
 use crate::statement::{Call, Reply, Want};
 
 pub(crate) mod interrupt;
+pub(crate) mod values;
 
 /// This pragma checks every attached database for changes, even though the table doesn't exist.
 pub(crate) const RELOAD_SCHEMA: &str = "PRAGMA table_info(__alkstore_no_table)";
@@ -79,11 +82,7 @@ pub(crate) async fn run(
     want: Want,
 ) -> Result<Reply> {
     let text = sql.as_str();
-    check_for_nul(text)?;
-    if has_parameter_zero(text) {
-        let reason = "there is no parameter $0: the first one is $1";
-        return Err(Error::InvalidArgument(reason.to_owned()));
-    }
+    check(text, arguments.len())?;
     let (has_wildcard, is_several) = (has_wildcard(text), is_several(text));
     let query =
         |arguments| sqlx::query_with(sql.clone(), arguments).persistent(is_cached && !has_wildcard);
@@ -132,13 +131,18 @@ async fn reload_schema(connection: &mut SqliteConnection, next_sql: &str) -> Res
     Ok(())
 }
 
-/// SQLite stops parsing at a NUL, and sqlx would try the rest of the text for ever.
-pub(crate) fn check_for_nul(sql: &str) -> Result<()> {
-    if sql.contains('\0') {
-        let reason = "the SQL text contains a NUL character";
-        return Err(Error::InvalidArgument(reason.to_owned()));
-    }
-    Ok(())
+/// Refuses what sqlx would get wrong. It takes a missing value for `NULL`, crashes its thread at `$0`, and
+/// after a NUL tries the rest of the text for ever.
+fn check(sql: &str, values: usize) -> Result<()> {
+    let reason = match parameters(sql).find(|number| !(1..=values).contains(number)) {
+        _ if sql.contains('\0') => "the SQL text contains a NUL character".to_owned(),
+        Some(0) => "there is no parameter $0: the first one is $1".to_owned(),
+        Some(number) => format!(
+            "the statement requires {number} parameters, but got {values}: call `bind` for each"
+        ),
+        None => return Ok(()),
+    };
+    Err(Error::InvalidArgument(reason))
 }
 
 pub(crate) fn is_busy(error: &Error) -> bool {

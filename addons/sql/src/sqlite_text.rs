@@ -33,21 +33,29 @@ pub(crate) fn is_several(sql: &str) -> bool {
     sql.contains(';') && statements(&outer_words(sql)).count() > 1
 }
 
-/// Returns whether there is a parameter that sqlx takes for number 0, which crashes its thread.
-pub(crate) fn has_parameter_zero(sql: &str) -> bool {
-    let is_zero = |token: &str| {
-        let rest = token
-            .strip_prefix("$0")
-            .map(|rest| rest.trim_start_matches('0'));
-        rest.is_some_and(|rest| !rest.starts_with(|c: char| c.is_ascii_digit()))
+/// Returns the number of each parameter, as sqlx counts them.
+pub(crate) fn parameters(sql: &str) -> impl Iterator<Item = usize> {
+    let (mut tokens, mut unnumbered) = (tokens(sql.trim()).peekable(), 0);
+    let number = |digits: &str| {
+        digits
+            .split(|c: char| !c.is_ascii_digit())
+            .next()?
+            .parse()
+            .ok()
     };
-    sql.contains("$0") && tokens(sql).any(is_zero)
-}
-
-#[cfg(feature = "migrate")]
-pub(crate) fn drops_table(sql: &str) -> bool {
-    let is_drop = |pair: &[&str]| is_in(pair[0], &["DROP"]) && is_in(pair[1], &["TABLE"]);
-    outer_words(sql).windows(2).any(is_drop)
+    std::iter::from_fn(move || {
+        loop {
+            let token = tokens.next()?;
+            if token == "?" {
+                let numbered = tokens.peek().and_then(|next| number(next));
+                unnumbered += usize::from(numbered.is_none());
+                return numbered.or(Some(unnumbered));
+            }
+            if let Some(number) = token.strip_prefix('$').and_then(number) {
+                return Some(number);
+            }
+        }
+    })
 }
 
 fn statements<'w>(words: &'w [&'w str]) -> impl Iterator<Item = &'w [&'w str]> {
@@ -75,7 +83,8 @@ fn is_in(word: &str, list: &[&str]) -> bool {
 /// Returns the words and the characters `;*,.` outside brackets, quotes and comments.
 fn outer_words(sql: &str) -> Vec<&str> {
     let mut depth = 0_i64;
-    Vec::from_iter(tokens(sql).filter(|&token| {
+    // sqlx trims the text too, including spaces that SQLite would take for letters.
+    Vec::from_iter(tokens(sql.trim()).filter(|&token| {
         depth += i64::from(token == "(") - i64::from(token == ")");
         depth <= 0 && token.starts_with(|c| ";*,.".contains(c) || starts_word(c))
     }))
@@ -91,16 +100,21 @@ fn is_in_word(c: char) -> bool {
 }
 
 /// Splits the text into words, quotes, comments and single characters.
-fn tokens(sql: &str) -> impl Iterator<Item = &str> {
-    // sqlx trims the text too, including spaces that SQLite would take for letters.
-    let mut rest = sql.trim();
+pub(crate) fn tokens(mut rest: &str) -> impl Iterator<Item = &str> {
     std::iter::from_fn(move || {
         let first = rest.chars().next()?;
         let until = |skip: usize, end: &str| {
             (rest[skip..].find(end)).map_or(rest.len(), |at| skip + at + end.len())
         };
         let length = match first {
-            '\'' | '"' | '`' => until(1, &rest[..1]),
+            '\'' | '"' | '`' => {
+                // A doubled quote stands for itself.
+                let mut length = until(1, &rest[..1]);
+                while rest[length..].starts_with(first) {
+                    length = until(length + 1, &rest[..1]);
+                }
+                length
+            }
             '[' => until(1, "]"),
             '-' if rest.starts_with("--") => until(2, "\n"),
             '/' if rest.starts_with("/*") => until(2, "*/"),

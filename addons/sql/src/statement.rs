@@ -93,9 +93,10 @@ impl Statement {
     /// We don't know the driver yet. Encoding for both now means that a query borrows nothing, as in sqlx.
     pub(crate) fn bind<'t, T: Parameter<'t>>(&mut self, value: T) {
         let produced = <T as Encode<'t, Postgres>>::produces(&value);
-        (self.caching).add_type(&produced.unwrap_or_else(<T as Type<Postgres>>::type_info));
+        let kind = produced.unwrap_or_else(<T as Type<Postgres>>::type_info);
+        self.caching.add_type(&kind);
         if let Ok(all) = &mut self.sqlite
-            && let Err(error) = Arguments::add(all, &value)
+            && let Err(error) = sqlite::values::add(all, &value, &kind)
         {
             self.sqlite = Err(Error::Encode(error));
         }

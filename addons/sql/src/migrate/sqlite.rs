@@ -3,24 +3,28 @@
 //! SQLite's write lock can't keep instances apart, because a file may run outside a transaction. So
 //! we lock an empty file beside the database, which the system releases if the process dies.
 
+mod foreign_keys;
+mod losses;
+mod references;
+
 use std::fs::{File, TryLockError};
 use std::time::Duration;
 
 use alkstore::{Engine, Store};
 use alkstore_sqlite::{__open_beside, Sqlite};
-use sqlx::migrate::{Migrate as _, Migration, Migrator};
+use sqlx::migrate::{Migrate as _, MigrateError};
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, SqliteConnection, query_scalar};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::references::BrokenReferences;
-use super::{
-    Result, Wait, create_table, failed, is_up_to_date, pending, refused, store_error, table,
-};
+use self::losses::Rules;
+use self::references::BrokenReferences;
+use super::plan::{Folder, History, Plan};
+use super::script::{Script, Syntax, Transactions};
+use super::{Result, Wait, store_error};
 use crate::driver::{Connection, connection};
 use crate::sqlite::interrupt::Interrupt;
-use crate::sqlite::{RELOAD_SCHEMA, check_for_nul, is_busy};
-use crate::sqlite_text::drops_table;
+use crate::sqlite::{RELOAD_SCHEMA, is_busy};
 
 const OPEN_TRANSACTION: &str = "an open transaction, which may be the caller's own";
 
@@ -33,10 +37,16 @@ static IN_MEMORY: Mutex<()> = Mutex::const_new(());
 pub(super) async fn migrate<E: Engine>(
     store: &Store<E>,
     engine: &Sqlite,
-    migrator: &Migrator,
+    folder: Folder<'_>,
 ) -> Result<()> {
     let mut pooled = engine.pool().acquire().await?;
-    if is_up_to_date(&mut *pooled, migrator).await? {
+    // This takes no lock, so that the previous release can start during a long migration.
+    let is_up_to_date = match History::read(&mut *pooled, folder.table()).await {
+        // The table may not exist yet. If the cause is another, applying the files will report it.
+        Err(MigrateError::Execute(_)) => false,
+        history => folder.pending(&history?)?.is_empty(),
+    };
+    if is_up_to_date {
         // Another instance may have just applied the files. We give up after a moment, because a newer
         // release's migration can hold the write lock for a long time.
         _ = refresh(&mut pooled).await;
@@ -44,11 +54,10 @@ pub(super) async fn migrate<E: Engine>(
         _ = timeout(REFRESH_TIMEOUT, refresh_connections(store, engine)).await;
         return engine.__until_durable().await.map_err(store_error);
     }
-    // Unlike a new connection, this one has been through the application's hooks.
-    let mut connection = pooled.detach();
-    let result = run(&mut connection, migrator).await;
-    // After an error, this rolls back.
-    _ = connection.close().await;
+    let path = query_scalar::<_, String>("SELECT file FROM pragma_database_list WHERE seq = 0");
+    let path = path.fetch_one(&mut *pooled).await?;
+    drop(pooled);
+    let result = apply_all(engine, folder, &path).await;
     // Even after an error, earlier files may have been applied. The refresh also waits until they are on disk.
     let refreshed = refresh_connections(store, engine).await;
     result.and(refreshed)
@@ -79,78 +88,114 @@ async fn refresh(connection: &mut SqliteConnection) -> sqlx::Result<()> {
     connection.execute(RELOAD_SCHEMA).await.map(drop)
 }
 
-async fn run(connection: &mut SqliteConnection, migrator: &Migrator) -> Result<()> {
-    let _interrupt = Interrupt::on_drop(connection).await?;
-    let path = query_scalar::<_, String>("SELECT file FROM pragma_database_list WHERE seq = 0");
-    let _lock = match path.fetch_one(&mut *connection).await?.as_str() {
+async fn apply_all(engine: &Sqlite, folder: Folder<'_>, path: &str) -> Result<()> {
+    let _lock = match path {
         "" => (None, Some(IN_MEMORY.lock().await)),
         path => (Some(lock(path).await?), None),
     };
-    let has_keys: bool = query_scalar("PRAGMA foreign_keys")
-        .fetch_one(&mut *connection)
-        .await?;
-    begin(connection).await?;
-    create_table(connection, migrator).await?;
-    let files = pending(connection, migrator, table(migrator)).await?;
-    connection.execute("COMMIT").await?;
-    for file in files {
-        apply(connection, file, has_keys).await?;
-        connection.skip(table(migrator), file).await?;
-        connection.execute("COMMIT").await.map_err(failed(file))?;
+    let mut session = Session::open(engine).await?;
+    let history = create_history(&mut session.connection, folder).await;
+    let history = session.end(history).await?;
+    for script in Plan::new(folder, &history, Syntax::Sqlite)?.into_scripts() {
+        // The second try knows that a table which the file drops has children by then.
+        for has_children in [false, true] {
+            let mut session = Session::open(engine).await?;
+            let applied = apply(
+                &mut session.connection,
+                &script,
+                folder.table(),
+                has_children,
+            )
+            .await;
+            if session.end(applied).await? {
+                break;
+            }
+        }
     }
     Ok(())
 }
 
-/// Runs the file, and leaves a transaction open for recording it.
-async fn apply(connection: &mut SqliteConnection, file: &Migration, has_keys: bool) -> Result<()> {
-    check_for_nul(file.sql.as_str()).map_err(failed(file))?;
-    // Dropping a table first deletes its rows, with their cascades. Other files may rely on cascades.
-    let suspends_keys = has_keys && drops_table(file.sql.as_str());
-    // In a transaction, this pragma would do nothing.
-    let pragma = format!("PRAGMA foreign_keys = {}", has_keys && !suspends_keys);
-    connection.execute(AssertSqlSafe(pragma)).await?;
-    if file.no_tx {
-        connection
-            .execute(file.sql.clone())
-            .await
-            .map_err(failed(file))?;
-        return Ok(begin(connection).await?);
+struct Session {
+    connection: SqliteConnection,
+    _interrupt: Interrupt,
+}
+
+impl Session {
+    async fn open(engine: &Sqlite) -> sqlx::Result<Self> {
+        // Unlike a new connection, this one has been through the application's hooks.
+        let mut connection = engine.pool().acquire().await?.detach();
+        let _interrupt = Interrupt::on_drop(&mut connection).await?;
+        // The file may have a `*`, which sqlx would prepare against the schema from before the previous file.
+        refresh(&mut connection).await?;
+        Ok(Self {
+            connection,
+            _interrupt,
+        })
     }
+
+    /// Closes the connection, which rolls back anything uncommitted, and passes `result` on.
+    async fn end<T>(self, result: T) -> T {
+        _ = self.connection.close().await;
+        result
+    }
+}
+
+async fn create_history(connection: &mut SqliteConnection, folder: Folder<'_>) -> Result<History> {
     begin(connection).await?;
-    let mut before = None;
-    if suspends_keys {
-        before = Some(BrokenReferences::find(connection).await?);
+    folder.create_schemas(connection).await?;
+    connection.ensure_migrations_table(folder.table()).await?;
+    connection.execute("COMMIT").await?;
+    History::read(connection, folder.table()).await
+}
+
+/// Runs, records and commits the file. Returns `false` if it must start over without foreign keys.
+async fn apply(
+    connection: &mut SqliteConnection,
+    script: &Script<'_>,
+    table: &str,
+    has_children: bool,
+) -> Result<bool> {
+    let are_keys_off = foreign_keys::suspend_if_needed(connection, script, has_children).await?;
+    if script.transactions != Transactions::Own {
+        begin(connection).await?;
     }
-    connection.execute("SAVEPOINT alkstore_migration").await?;
-    connection
-        .execute(file.sql.clone())
-        .await
-        .map_err(failed(file))?;
-    if connection
-        .execute("RELEASE alkstore_migration")
-        .await
-        .is_err()
-    {
-        // The file has ended our transaction, so we can't undo it. It may have begun another.
+    let is_checked = script.transactions == Transactions::Ours && !script.is_accepted;
+    let (mut rules, mut references) = (None, None);
+    if is_checked {
+        rules = Some(Rules::find(connection, script).await?);
+    }
+    if is_checked && are_keys_off {
+        references = Some(BrokenReferences::find(connection, script).await?);
+    }
+    // Given the whole file, SQLite would copy the rest of it for each statement.
+    for statement in &script.statements {
+        let place = script.place(statement.line);
+        if foreign_keys::would_cascade(connection, statement).await? {
+            return match is_checked {
+                true => Ok(false),
+                false => Err(place.refuse("this would delete the table's children: start the file with `PRAGMA foreign_keys = OFF`")),
+            };
+        }
+        let result = connection.execute(AssertSqlSafe(statement.text)).await;
+        result.map_err(|error| foreign_keys::explain(place, error))?;
+    }
+    if let Some(before) = references {
+        before.check_none_added(connection, script).await?;
+    }
+    if let Some(before) = rules {
+        before.check_none_lost(connection, script).await?;
+    }
+    if script.transactions != Transactions::Ours {
         match begin(connection).await {
+            // An accepted file may have left a transaction open.
             Err(error) if error.to_string().contains("within a transaction") => {}
             result => result?,
         }
-    } else if let Some(before) = before
-        && let Some(broken) = BrokenReferences::find(connection)
-            .await?
-            .added_since(&before)
-    {
-        let reason = format!(
-            "it would break references {broken}, so it was rolled back.\n\
-             - If it rebuilds a table: create the new table, copy all rows, drop the old table, and only then rename. \
-             Never apply a rebuild with sqlx's CLI, which would delete the rows that refer to the table.\n\
-             - If it relies on `ON DELETE`, which is off in a file with `DROP TABLE`: split the file, and put the `DELETE` in the \
-             first part. If the file is already released, its checksum can't change, so apply it with sqlx's CLI"
-        );
-        return Err(refused(file, reason));
     }
-    Ok(())
+    connection.skip(table, script.file).await?;
+    let committed = connection.execute("COMMIT").await;
+    committed.map_err(|error| script.place(None).fail(error))?;
+    Ok(true)
 }
 
 async fn begin(connection: &mut SqliteConnection) -> sqlx::Result<()> {

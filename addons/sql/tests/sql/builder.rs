@@ -6,6 +6,8 @@ use alkstore_test::TestDb;
 use anyhow::Result;
 use sqlx::{AssertSqlSafe, Connection as _, Error};
 
+use crate::support::{create_tables, parents};
+
 /// The table has one row with the value, and one with `NULL`.
 async fn check_lists<'t, E, T>(store: &Store<E>, column: &str, value: T) -> Result<()>
 where
@@ -103,5 +105,18 @@ async fn built_statements_are_not_cached<E: Engine>(db: TestDb<E>) -> Result<()>
         select.push_list(0..length).build().execute(&mut tx).await?;
     }
     assert_eq!(cached_statements(&mut tx)?, before);
+    Ok(())
+}
+
+#[alkstore_test::test(setup = create_tables)]
+async fn a_rows_value_can_be_an_expression<E: Engine>(db: TestDb<E>) -> Result<()> {
+    let mut insert = QueryBuilder::new("INSERT INTO parents");
+    insert.push_values(["1", "2"], |mut row, id| {
+        row.push("CAST(")
+            .push_bind_unseparated(id)
+            .push_unseparated(" AS BIGINT)");
+    });
+    insert.build().execute(db.store()).await?;
+    assert_eq!(parents(db.store()).await?, [1, 2]);
     Ok(())
 }

@@ -1,7 +1,13 @@
 //! The application's migrations. The tests with a pooler are in `engine-pg/tests`.
 
+mod foreign_keys;
+mod history;
 mod postgres;
 mod processes;
+mod refusals;
+mod search;
+mod sessions;
+mod sizes;
 mod sqlite;
 
 use alkstore::testing::Clock;
@@ -63,6 +69,19 @@ async fn apply<E: Engine>(store: &Store<E>, texts: &[&str]) -> Result<(), Migrat
     migrate(store, &files(texts), &files(texts)).await
 }
 
+/// Asserts that applying these files fails with an error that has all of `parts`.
+async fn assert_refused<E: Engine>(store: &Store<E>, texts: &[&str], parts: &[&str]) {
+    let result = timeout(30 * SECOND, apply(store, texts)).await;
+    let Ok(Err(error)) = result else {
+        panic!("{:?} wasn't refused: {result:?}", texts.last());
+    };
+    let error = format!("{:#}", anyhow::Error::from(error));
+    assert!(
+        parts.iter().all(|part| error.contains(part)),
+        "{parts:?}: {error}"
+    );
+}
+
 async fn count<E: Engine>(store: &Store<E>, rows: &str) -> sqlx::Result<i64> {
     let select = AssertSqlSafe(format!("SELECT count(*) FROM {rows}"));
     query_scalar(select).fetch_one(store).await
@@ -84,7 +103,7 @@ async fn instances_that_start_together_apply_each_file_once<E: Engine>(
             "ALTER TYPE mood ADD VALUE 'b'",
             "CREATE TABLE moods (m mood DEFAULT 'b')",
             "-- no-transaction\nCREATE INDEX CONCURRENTLY by_id ON items (id)",
-            "BEGIN; CREATE TABLE own (); COMMIT; SELECT pg_sleep(0.2)",
+            "BEGIN; CREATE TABLE own (); SELECT pg_sleep(0.2); COMMIT",
         ],
     });
     let stores = try_join_all((0..4).map(|_| db.open())).await?;
@@ -121,6 +140,7 @@ async fn a_failed_file_is_rolled_back_and_earlier_ones_stay<E: Engine>(
         "DELETE FROM items;\0 SELECT 1",
         "DELETE FROM items; INSERT INTO items VALUES (9)",
     ] {
+        apply(db.store(), &[TABLES]).await?;
         let failed = apply(db.store(), &[TABLES, failing]).await;
         assert!(
             matches!(failed, Err(MigrateError::ExecuteMigration(_, 2))),

@@ -59,3 +59,36 @@ async fn a_byte_order_mark_is_skipped<E: Engine>(db: TestDb<E>) -> Result<()> {
     assert_eq!(parents(store).await?, [1]);
     Ok(())
 }
+
+#[alkstore_test::test(setup = create_tables)]
+async fn a_forgotten_bind_is_refused<E: Engine>(db: TestDb<E>) -> Result<()> {
+    for sql in [
+        "INSERT INTO parents VALUES ($1), ($2)",
+        "INSERT INTO parents VALUES (?), (?)",
+        "INSERT INTO parents VALUES (?2)",
+    ] {
+        query(sql)
+            .bind(1_i64)
+            .execute(db.store())
+            .await
+            .unwrap_err();
+    }
+    let quoted = query("INSERT INTO parents SELECT $1 WHERE '$2?' <> '' -- $3?");
+    quoted.bind(7_i64).execute(db.store()).await?;
+    assert_eq!(parents(db.store()).await?, [7]);
+    Ok(())
+}
+
+/// SQLite would store it as `NULL`.
+#[alkstore_test::test(engines(sqlite))]
+async fn nan_is_refused_on_sqlite(db: TestDb) -> Result<()> {
+    let select = || query_scalar::<Option<f64>>("SELECT $1");
+    for query in [select().bind(f64::NAN), select().bind(Some(-f32::NAN))] {
+        let error = query.fetch_one(db.store()).await.unwrap_err();
+        assert!(error.to_string().contains("NaN"), "{error}");
+    }
+    for value in [None, Some(f64::INFINITY)] {
+        assert_eq!(select().bind(value).fetch_one(db.store()).await?, value);
+    }
+    Ok(())
+}

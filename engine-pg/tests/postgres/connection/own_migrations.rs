@@ -6,7 +6,10 @@ use alkstore::Store;
 use alkstore_postgres::{Postgres, PostgresOptions};
 use futures::future::try_join_all;
 use sqlx::migrate::{MigrateError, Migration, MigrationType, Migrator};
-use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, SqlSafeStr as _};
+use sqlx::{
+    AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _, SqlSafeStr as _,
+};
+use tokio::time::timeout;
 
 use crate::bouncer::{Bouncer, Neighbours};
 use crate::support::{database, soon};
@@ -64,39 +67,22 @@ async fn behind_a_transaction_pooler_a_refused_or_failed_file_is_not_recorded() 
     let store = open(&bouncer, false).await;
     let error = apply(&store, &[TABLE, INDEX]).await.unwrap_err();
     assert!(error.to_string().contains("transaction pooler"), "{error}");
-    let tables = "SELECT count(*) FROM pg_tables WHERE schemaname = 'public'";
-    assert_eq!(database.sql(tables), "0");
+    assert_eq!(database.sql("SELECT to_regclass('t') IS NULL"), "t");
+    apply(&store, &[TABLE]).await.unwrap();
 
     for (failing, reason) in [
         ("INSERT INTO t VALUES (1); SELECT 1 / 0", "division by zero"),
+        ("SELECT 1; COMMIT; INSERT INTO t VALUES (1)", "`COMMIT`"),
         (
-            "BEGIN; INSERT INTO t VALUES (1); SET work_mem = '7MB'; COMMIT;",
-            "transaction pooler",
+            "SELECT $$it's$$; ROLLBACK /* c */; INSERT INTO t VALUES (1)",
+            "`ROLLBACK`",
         ),
         (
-            "ROLLBACK; INSERT INTO t VALUES (1); COMMIT",
-            "transaction pooler",
+            "INSERT INTO t VALUES (1);\n-- +goose Down\nDROP TABLE t",
+            ".down.sql",
         ),
-        (
-            "SELECT $$it's$$; ROLLBACK; INSERT INTO t VALUES (1); COMMIT",
-            "transaction pooler",
-        ),
-        (
-            "ROLLBACK /* hidden */; INSERT INTO t VALUES (1)",
-            "transaction pooler",
-        ),
-        (
-            "ROLLBACK /* c */; INSERT INTO t VALUES (1); COMMIT;",
-            "transaction pooler",
-        ),
-        (
-            "ROLLBACK -- undo\n; INSERT INTO t VALUES (1); COMMIT;",
-            "transaction pooler",
-        ),
-        (
-            "CLOSE ALL; INSERT INTO t VALUES (1); COMMIT",
-            "transaction pooler",
-        ),
+        ("COPY t FROM stdin;\n1\n\\.", "psql"),
+        ("SELECT 1;\nSELEC 2", "2_file.sql, line 2"),
         (
             "DO $$ BEGIN INSERT INTO t VALUES (1); COMMIT; END $$",
             "invalid transaction termination",
@@ -105,7 +91,7 @@ async fn behind_a_transaction_pooler_a_refused_or_failed_file_is_not_recorded() 
             "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE",
             "before any query",
         ),
-        ("SELECT $$", "unterminated"),
+        ("SELECT $$", "never ends"),
     ] {
         let error = soon(apply(&store, &[TABLE, failing])).await.unwrap_err();
         assert!(error.to_string().contains(reason), "{error}");
@@ -189,9 +175,12 @@ async fn behind_a_transaction_pooler_exactly_the_files_that_end_a_transaction_ar
             plain.execute("ROLLBACK").await.unwrap();
             assert!(ran.is_ok() || has_ended, "{text}: {ran:?}");
 
-            match apply(&store, &[text]).await {
+            // A `COMMIT` is harmless unless there is work on both sides of it.
+            match apply(&store, &[&format!("SELECT 0; {text}\n; SELECT 0")]).await {
                 Ok(()) => _ = database.sql("DELETE FROM _sqlx_migrations"),
-                Err(error) if has_ended && error.to_string().contains("pooler") => continue,
+                Err(error) if has_ended && error.to_string().contains("migrate_accepting") => {
+                    continue;
+                }
                 Err(error) => panic!("{setting}: {text}: {error}"),
             }
             assert!(!has_ended, "{setting}: {text} was accepted");
@@ -212,4 +201,51 @@ async fn a_session_pooler_allows_a_concurrent_index_and_keeps_no_lock() {
     apply(&direct, &[TABLE, INDEX, "DROP INDEX by_n"])
         .await
         .unwrap();
+}
+
+/// With one server connection, every client gets the session that the files have used.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs pgbouncer: apt-get install -y pgbouncer, then run with --ignored"]
+async fn behind_a_transaction_pooler_a_file_leaves_nothing_in_its_session() {
+    const SESSION: &str = "SELECT concat_ws(' ', to_regclass('scratch'), current_setting('search_path'),
+        current_setting('idle_session_timeout'), current_setting('lock_timeout'), session_user,
+        (SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()),
+        (SELECT count(*) FROM pg_prepared_statements WHERE from_sql), (SELECT count(*) FROM pg_cursors))";
+    let database = database();
+    let bouncer = Bouncer::before(&database, "transaction\ndefault_pool_size = 1");
+    let store = open(&bouncer, false).await;
+    let mut other = PgConnection::connect(&bouncer.url).await.unwrap();
+    let mut session = async || other.fetch_one(SESSION).await.unwrap().get::<String, _>(0);
+    let before = session().await;
+    let dirty =
+        "BEGIN; CREATE TEMP TABLE scratch (); PREPARE p AS SELECT 1; SELECT pg_advisory_lock(7);
+        DECLARE c CURSOR WITH HOLD FOR SELECT 1; SELECT set_config('search_path', '', false);
+        SET SESSION AUTHORIZATION pg_monitor; COMMIT";
+    apply(&store, &[dirty, TABLE, dirty]).await.unwrap();
+    assert_eq!(session().await, before);
+    assert_eq!(database.sql("SELECT count(*) FROM public.t"), "0");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs pgbouncer: apt-get install -y pgbouncer, then run with --ignored"]
+async fn behind_a_transaction_pooler_a_frozen_migration_loses_its_locks() {
+    let database = database();
+    let bouncer = Bouncer::before(&database, "transaction");
+    let store = open(&bouncer, false).await;
+    let alter =
+        "SET idle_in_transaction_session_timeout = 0; ALTER TABLE t ADD m int; SELECT pg_sleep(1)";
+    let all = [TABLE, alter];
+    let mut frozen = std::pin::pin!(apply(&store, &all));
+    let sleeping = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND datname = current_database()";
+    while database.sql(sleeping) == "0" {
+        timeout(Duration::from_millis(20), &mut frozen)
+            .await
+            .unwrap_err();
+    }
+    let other = apply(&store, &[TABLE, "INSERT INTO t VALUES (1)"]);
+    timeout(Duration::from_secs(25), other)
+        .await
+        .unwrap()
+        .unwrap();
+    frozen.await.unwrap_err();
 }

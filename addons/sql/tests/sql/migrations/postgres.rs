@@ -81,29 +81,6 @@ async fn only_the_wait_for_a_lock_is_limited(db: TestDb) -> Result<()> {
 }
 
 #[alkstore_test::test(engines(postgres))]
-async fn a_new_search_path_repeats_no_file(db: TestDb) -> Result<()> {
-    let add_item = "INSERT INTO public.items VALUES (1)";
-    let mut all = vec![
-        TABLES,
-        add_item,
-        "CREATE SCHEMA app; SET search_path TO app",
-        add_item,
-    ];
-    apply(db.store(), &all).await?;
-    // The default search path starts with this schema.
-    all.extend(["CREATE SCHEMA AUTHORIZATION CURRENT_USER", add_item]);
-    apply(db.store(), &all).await?;
-    all.push(add_item);
-    apply(db.store(), &all).await?;
-    assert_eq!(count(db.store(), "public.items").await?, 7);
-    assert_eq!(
-        count(db.store(), "pg_tables WHERE tablename = '_sqlx_migrations'").await?,
-        1
-    );
-    Ok(())
-}
-
-#[alkstore_test::test(engines(postgres))]
 async fn a_file_may_choose_its_isolation_level(db: TestDb) -> Result<()> {
     let file = format!("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE; {TABLES}");
     apply(db.store(), &[&file]).await?;

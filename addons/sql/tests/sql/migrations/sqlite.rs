@@ -66,7 +66,7 @@ async fn a_file_that_breaks_references_is_rolled_back() -> Result<()> {
             "migration 3",
             "break references",
             "split the file",
-            "sqlx's CLI",
+            "migrate_accepting",
         ] {
             assert!(error.to_string().contains(part), "{error}");
         }
@@ -125,23 +125,5 @@ async fn plain_sqlx_sees_the_new_schema<E: Engine>(db: TestDb<E>) -> Result<()> 
         assert_eq!(Vec::from_iter(rows.iter().map(sqlx::Row::len)), [applied]);
         timeout(20 * SECOND, tx.commit()).await??;
     }
-    Ok(())
-}
-
-/// Such a file can't be rolled back, so refusing it would only make it run again.
-#[alkstore_test::test(engines(sqlite))]
-async fn a_file_with_its_own_commit_is_recorded_unchecked(db: TestDb) -> Result<()> {
-    let loses_parent = format!(
-        "COMMIT; PRAGMA foreign_keys = OFF; BEGIN; {REBUILD} DELETE FROM orders WHERE id = 2; COMMIT; PRAGMA foreign_keys = ON; BEGIN;"
-    );
-    let all = [
-        TABLES,
-        &loses_parent,
-        "INSERT INTO items VALUES (1); COMMIT",
-    ];
-    for _ in 0..2 {
-        apply(db.store(), &all).await?;
-    }
-    assert_eq!(count(db.store(), "items").await?, 4);
     Ok(())
 }

@@ -19,18 +19,11 @@ pub(super) async fn tea<E: Engine>(store: &Store<E>) -> sqlx::Result<Option<i64>
 }
 
 #[alkstore_test::test(setup = create_stock, locale = "en-US")]
-async fn a_missing_parameter_is_null_on_sqlite<E: Engine>(db: TestDb<E>) -> Result {
+async fn postgres_refuses_an_upsert_with_one_key_twice<E: Engine>(db: TestDb<E>) -> Result {
     let store = db.store();
-    // sqlx stops binding at the first missing value, so here `$1` is null too.
-    let update = query("UPDATE stock SET items = $2 WHERE sku = $1").bind("tea");
-    assert_only_on_sqlite(store, update.execute(store).await, 0, "requires 2");
-    let update = query("UPDATE stock SET sku = $1, items = $2").bind("tea");
-    assert_only_on_sqlite(store, update.execute(store).await, 1, "requires 2");
-    assert_eq!(tea(store).await?, pick(store, None, Some(1)));
-
-    let update = query("UPDATE stock SET items = $2 WHERE sku = $1").bind("tea");
-    update.bind(None::<i64>).execute(store).await?;
-    assert_eq!(tea(store).await?, None);
+    let upsert = query("INSERT INTO stock VALUES ('tea', 2), ('tea', 3) ON CONFLICT (sku) DO UPDATE SET items = excluded.items");
+    assert_only_on_sqlite(store, upsert.execute(store).await, 2, "a second time");
+    assert_eq!(tea(store).await?, pick(store, Some(3), Some(1)));
     Ok(())
 }
 

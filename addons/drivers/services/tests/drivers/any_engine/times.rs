@@ -52,15 +52,18 @@ async fn current_timestamp_has_another_format<E: Engine>(db: TestDb<E>) -> Resul
 }
 
 #[alkstore_test::test(setup = create_visit, locale = "en-US")]
-async fn offsets_are_compared_as_text<E: Engine>(db: TestDb<E>) -> Result {
+async fn a_time_with_an_offset_is_bound_in_utc<E: Engine>(db: TestDb<E>) -> Result {
     let store = db.store();
     set(store, "2027-01-04T03:00:00Z".parse()?).await?;
-    let input = "2027-01-04T04:00:00+02:00";
-    let earlier = DateTime::parse_from_rfc3339(input)?;
-    assert_eq!(is_after(store, earlier).await?, pick(store, false, true));
-
-    let since: DateTime<Utc> = DateTime::parse_from_rfc3339(input)?.to_utc();
-    assert!(is_after(store, since).await?);
+    assert!(is_after(store, DateTime::parse_from_rfc3339("2027-01-04T04:00:00+02:00")?).await?);
+    for fraction in ["", ".5", ".000120", ".123456789"] {
+        let local = DateTime::parse_from_rfc3339(&format!("1969-12-31T20:00:00{fraction}-03:30"))?;
+        let is_equal = query_scalar::<bool>("SELECT $1 = $2 AND $1 = $3").bind(local.to_utc());
+        let is_equal = is_equal.bind(Some(local)).bind(OffsetDateTime::from(SystemTime::from(local)));
+        assert!(is_equal.fetch_one(store).await?, "{local}");
+    }
+    let is_null = query_scalar::<bool>("SELECT $1 IS NULL").bind(None::<OffsetDateTime>);
+    assert!(is_null.fetch_one(store).await?);
     Ok(())
 }
 
@@ -76,23 +79,15 @@ async fn postgres_keeps_only_microseconds<E: Engine>(db: TestDb<E>) -> Result {
 }
 
 #[alkstore_test::test(setup = create_visit, locale = "en-US")]
-async fn the_time_crate_compares_wrongly_even_in_utc<E: Engine>(db: TestDb<E>) -> Result {
+async fn the_time_crates_fractions_compare_correctly<E: Engine>(db: TestDb<E>) -> Result {
     let store = db.store();
     let whole = OffsetDateTime::UNIX_EPOCH;
     let update = query("UPDATE visits SET at = $1").bind(whole + SECOND / 2);
     update.execute(store).await?;
-    // As text, `00:00:00.5Z` is less than `00:00:00Z`.
-    assert_eq!(is_after(store, whole).await?, pick(store, false, true));
-
-    // The stored text also differs from chrono's, until the row is written again.
-    let at: DateTime<Utc> = query_scalar("SELECT at FROM visits")
-        .fetch_one(store)
-        .await?;
-    let is_equal = || query_scalar::<bool>("SELECT at = $1 FROM visits").bind(at);
-    assert_eq!(is_equal().fetch_one(store).await?, pick(store, false, true));
-    set(store, at).await?;
-    assert!(is_equal().fetch_one(store).await?);
-    assert!(is_after(store, DateTime::<Utc>::from(SystemTime::from(whole))).await?);
+    // In its own format, `00:00:00.5Z` would be less than `00:00:00Z`.
+    assert!(is_after(store, whole).await?);
+    let at = query_scalar::<OffsetDateTime>("SELECT at FROM visits");
+    assert_eq!(at.fetch_one(store).await?, whole + SECOND / 2);
     Ok(())
 }
 
