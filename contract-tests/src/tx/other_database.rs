@@ -48,7 +48,18 @@ pub(super) async fn another_databases_handles_are_refused<H: Harness>(h: &H) {
     tx.commit().await.unwrap();
 
     let worker = || store.worker("w", ());
+    let skipped = other
+        .queue("skipped", QueueOpts::default())
+        .unwrap()
+        .typed();
+    let skipping = store
+        .stream("s")
+        .unwrap()
+        .typed::<u8>()
+        .consumer("c")
+        .skip_after(1, &skipped);
     for worker in [
+        worker().handle(skipping, async |_, _| Ok::<_, Failure>(())),
         worker().handle(foreign.slots(1), async |_, _| Ok::<_, Failure>(())),
         worker().handle_tx(events.consumer("c"), async |_, _, _| Ok::<_, Failure>(())),
     ] {

@@ -288,20 +288,35 @@ pub(in crate::steps) async fn a_handler_that_has_lost_its_compensation_starts_no
         assert_eq!(runs.done(&runs.deploy(saga), MINUTE).await, 1);
         assert_eq!(runs.log.all(), ["charge", "ship"]);
     }
+
+    runs.start(&[Do("check"), Owe("refund"), Fail]).await;
+    let has_other_guard = runs.worker(async |run, _, log| {
+        assert!(run.will_replay("check").await?);
+        log.step(&run, "check").await?;
+        log.step(&run, "ship").await.map(drop)
+    });
+    assert_failed(
+        &runs.drain(&has_other_guard, DAY).await,
+        &[r#"stored step "refund""#],
+    );
 }
 
 /// The workflow is inside the block when its `is_new` becomes `will_replay`.
 // Guarantees: DP8, DP9
 pub(in crate::steps) async fn an_inserted_block_can_be_withdrawn<H: Harness>(h: &H) {
     let runs = open(h).await;
-    let version = |is_withdrawn: bool| {
+    let version = |first: &'static str, is_withdrawn: bool| {
         let undo = runs.undo();
         runs.worker(async move |mut run, _, log| {
             let has_review = match is_withdrawn {
-                true => run.will_replay("review").await?,
-                false => run.is_new("review").await?,
+                true => run.will_replay(first).await?,
+                false => run.is_new(first).await?,
             };
             if has_review {
+                if first == "release" {
+                    run.add_compensation(first, undo.job(&first.to_owned()))
+                        .await?;
+                }
                 run.sleep("review", HOUR).await?;
                 log.step(&run, "approve").await?;
             }
@@ -311,15 +326,16 @@ pub(in crate::steps) async fn an_inserted_block_can_be_withdrawn<H: Harness>(h: 
             run.point_of_no_return("ship", async || Ok(())).await
         })
     };
-    for before in [
-        timing_out(&runs, "charge", false),
-        runs.deploy(&[Owe("refund"), Fail]),
+    for (first, before) in [
+        ("review", timing_out(&runs, "charge", false)),
+        ("review", runs.deploy(&[Owe("refund"), Fail])),
+        ("release", runs.deploy(&[Owe("refund"), Fail])),
     ] {
         runs.send(0).await;
         runs.drain(&before, NOW).await;
         runs.log.take();
-        assert_eq!(runs.done(&version(false), MINUTE).await, 0);
-        assert_eq!(runs.done(&version(true), DAY).await, 1);
+        assert_eq!(runs.done(&version(first, false), MINUTE).await, 0);
+        assert_eq!(runs.done(&version(first, true), DAY).await, 1);
         assert_eq!(runs.log.take(), ["approve", "charge"]);
     }
 }

@@ -14,6 +14,8 @@ pub(crate) struct Rules {
     /// The queue that gets a [`SkippedEvent`] after the last attempt. Without it the consumer
     /// stops.
     pub(crate) skip_to: Option<(String, JobSettings)>,
+    /// That queue's [database](crate::engine::Backend::database_id).
+    pub(crate) skip_database: Option<u64>,
     /// Maximum number of events in a commit; `None` is one.
     pub(crate) batch: Option<usize>,
     pub(crate) run_limit: Option<Duration>,

@@ -202,6 +202,7 @@ impl<E: Engine, T, M> Consumer<E, T, M> {
     pub fn skip_after(mut self, attempts: u32, queue: &TypedQueue<E, SkippedEvent>) -> Self {
         self.rules.max_attempts = Some(attempts);
         self.rules.skip_to = Some((queue.shared_name().to_string(), queue.settings));
+        self.rules.skip_database = queue.store().engine().database_id();
         self
     }
 
@@ -213,7 +214,7 @@ impl<E: Engine, T, M> Consumer<E, T, M> {
     /// Attempts that are snoozed or interrupted by shutdown don't count.
     pub fn stop_after(mut self, attempts: u32) -> Self {
         self.rules.max_attempts = Some(attempts);
-        self.rules.skip_to = None;
+        (self.rules.skip_to, self.rules.skip_database) = (None, None);
         self
     }
 

@@ -60,7 +60,7 @@ struct State {
     guards: BTreeMap<String, bool>,
     /// Whether a restart has forgotten steps, which must run again before the compensations that it kept.
     has_gap: bool,
-    /// Whether `will_replay` has found a step or wait, whose block a deploy may once have inserted.
+    /// Whether `will_replay` has found a block that a deploy may once have inserted.
     has_kept_block: bool,
     /// The steps whose bodies have begun in this attempt, and may have taken effect without being stored.
     begun: Vec<String>,

@@ -36,7 +36,12 @@ impl ReplayState {
         if let Some(step) = next.filter(|step| step.kind == StepKind::Compensation) {
             state.unreplayed.remove(step.number);
         }
-        state.has_kept_block |= next.is_some_and(|step| step.kind != StepKind::Compensation);
+        // An inserted block is stored after the compensations that it precedes.
+        let owed = state.unreplayed.first_compensation();
+        state.has_kept_block |= next.zip(owed).is_some_and(|(step, (number, _))| {
+            step.number > number
+                && (step.kind != StepKind::Compensation || super::is_inserted(step))
+        });
         next.is_some()
     }
 }
