@@ -6,6 +6,7 @@ pub(crate) mod deaths;
 mod erasure;
 mod lists;
 mod neighbours;
+mod old_ids;
 mod outages;
 mod pause;
 mod stats;
@@ -18,6 +19,7 @@ use deaths::*;
 use erasure::*;
 use lists::*;
 use neighbours::*;
+use old_ids::*;
 use outages::*;
 use pause::*;
 use stats::*;
@@ -87,6 +89,9 @@ alkstore_macros::cases! {
     #[cover] #[needs(Activity)] activity_keeps_the_latest_workers,
     #[needs(Activity)] old_activity_is_deleted,
     #[cover] #[needs(Activity)] activity_is_not_copied_and_prevents_no_import,
+    #[cover] #[needs(Runs, Policies)] an_id_finds_its_job_after_requeues,
+    #[needs(Runs, CancelInTx)] an_id_cancels_its_job_after_requeues,
+    #[needs(Runs)] an_old_id_purges_and_requeues_nothing,
 }
 
 fn queue<E: Engine>(store: &Store<E>) -> Queue<E> {

@@ -12,6 +12,7 @@ mod expiry;
 mod free_slots;
 mod handle;
 mod held;
+mod large;
 mod lease;
 mod neighbours;
 mod options;
@@ -42,6 +43,7 @@ use expiry::*;
 use free_slots::*;
 use handle::*;
 use held::*;
+use large::*;
 use lease::*;
 use neighbours::*;
 use options::*;
@@ -209,6 +211,11 @@ alkstore_macros::cases! {
     a_transaction_keeps_the_rerun_of_each_key,
     #[needs(SqlProducers, CancelInTx)] a_rerun_keeps_its_own_reservation,
     #[needs(Policies)] a_bulk_requeue_mixes_grouped_and_ungrouped_jobs,
+    #[needs(Policies)] a_batch_that_repeats_keys_acts_like_single_sends,
+    a_large_batch_can_repeat_one_key,
+    an_endless_batch_is_refused,
+    a_worker_with_too_many_queues_is_refused,
+    #[needs(Runs)] a_workflow_with_too_many_signals_takes_no_more,
 }
 
 /// Returns the queue with the default options.

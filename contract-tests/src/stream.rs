@@ -5,6 +5,7 @@ mod buffer;
 mod concurrent;
 mod consumer;
 mod follow;
+mod head;
 mod neighbours;
 mod read;
 mod receiver;
@@ -22,6 +23,7 @@ use buffer::*;
 use concurrent::*;
 use consumer::*;
 use follow::*;
+use head::*;
 use neighbours::*;
 use read::*;
 use receiver::*;
@@ -116,6 +118,8 @@ alkstore_macros::cases! {
     #[cover] #[needs(StagedEvents)] an_open_append_holds_up_nobody,
 
     advancing_a_consumer_moves_no_other,
+    #[cover] following_from_the_head_yields_only_new_events,
+    #[needs(StagedEvents)] the_head_neither_waits_for_nor_skips_an_open_publish,
 }
 
 /// The offsets of each stream are 1, 2, 3 and so on.

@@ -8,6 +8,7 @@ mod causes;
 mod cleanup;
 mod consumer;
 mod crashes;
+mod definitions;
 mod drain;
 mod event_batch;
 mod failing_events;
@@ -28,6 +29,7 @@ mod restart;
 mod retry_after;
 mod retry_for;
 mod rules;
+mod servers;
 mod setup;
 mod shared_slots;
 mod sources;
@@ -62,6 +64,7 @@ use causes::*;
 use cleanup::*;
 use consumer::*;
 use crashes::*;
+use definitions::*;
 use drain::*;
 use event_batch::*;
 use failing_events::*;
@@ -82,6 +85,7 @@ use restart::*;
 use retry_after::*;
 use retry_for::*;
 use rules::*;
+use servers::*;
 use setup::*;
 use shared_slots::*;
 use sources::*;
@@ -321,6 +325,17 @@ alkstore_macros::cases! {
     per_commit_starts_no_job_during_shutdown,
     #[needs(StoppedClock)] per_commit_survives_the_crash_explorer,
     per_commit_is_refused_where_it_cannot_work,
+
+    #[cover] a_declared_queue_outlasts_a_mishap_of_a_day,
+    a_declarations_last_retry_option_wins,
+    declarations_share_the_data_of_named_handles,
+    #[needs(DeathNotices)] death_notices_have_a_declared_queues_defaults,
+    #[cover] #[needs(Runs)] a_job_that_keeps_lapsing_waits_for_its_backoff,
+    #[needs(Runs)] a_failure_or_an_operator_ends_the_wait_after_lapses,
+    #[cover] a_server_and_its_worker_stop_together,
+    a_server_that_fails_lets_the_running_job_finish,
+    a_worker_that_cannot_start_stops_its_server,
+    #[cover] #[needs(StoppedClock)] advancing_the_clock_wakes_a_running_worker,
 
     #[cover] #[needs(Runs)] an_idle_worker_wakes_for_every_job_that_becomes_ready,
     #[needs(Runs)] an_idle_worker_wakes_for_every_expiry,

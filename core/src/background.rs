@@ -139,7 +139,7 @@ impl Background {
             backoff.note(&started, |error| {
                 tracing::warn!(error, "could not start the background thread, retrying");
             });
-            if started.is_ok() || timeout(backoff.pause(), stop.cancelled()).await.is_ok() {
+            if started.is_ok() || timeout(backoff.pause(), stop.wait()).await.is_ok() {
                 return started.ok();
             }
         }

@@ -223,10 +223,8 @@ impl QueueOpts {
         if self.retry_for_s == 0 {
             return Ok(1);
         }
-        // Delays are added to the current time truncated to a whole second, so the first retry can
-        // be up to a second early. Later ones lose no more: they count from at least its due time.
-        let seconds = self.retry_for_s.saturating_add(1);
-        let attempts = backoff::attempts_to_cover(self.backoff_base_s, self.backoff_max_s, seconds);
+        let (base, max) = (self.backoff_base_s, self.backoff_max_s);
+        let attempts = backoff::attempts_to_retry_for(base, max, self.retry_for_s);
         attempts.ok_or_else(|| Error::InvalidArgument {
             argument: "retry_for",
             value: format!("{} s", self.retry_for_s),

@@ -36,6 +36,9 @@ pub(crate) const DEFAULT_LIMIT: usize = 256 << 20;
 /// limits a statement to less than 1 GiB.
 const MAX_BATCH_BYTES: usize = 512 << 20;
 
+/// Each job needs far more memory than its payload, so the limit in bytes isn't enough.
+const MAX_BATCH_LENGTH: usize = 10_000_000;
+
 /// Encodes a payload to exactly the bytes of `serde_json::to_vec`.
 ///
 /// Returns [`Error::Codec`] if that fails, if the value nests deeper than 127 containers, or if it
@@ -80,6 +83,10 @@ impl Encoded {
         payloads: impl ExactSizeIterator<Item = &'p P>,
         limit: usize,
     ) -> Result<Self> {
+        if payloads.len() > MAX_BATCH_LENGTH {
+            let reason = "a batch must have at most ten million jobs or events; split it";
+            return Err(crate::error::refused("payloads", payloads.len(), reason));
+        }
         let max = limit.max(MAX_BATCH_BYTES);
         let expected = payloads.len().min(1 << 16);
         let mut buffer = Buffer::with_capacity(128 * expected);

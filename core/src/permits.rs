@@ -9,6 +9,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, TryAcquireError};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
+use crate::rechecks::Rechecks;
 use crate::runtime::{LONGEST_WAIT, locked};
 
 /// How often a waiter checks for a free permit, in case the notification went to a waiter that is
@@ -51,6 +52,7 @@ pub struct Permits {
 struct Waiters {
     /// When any waiter last tried to take a permit.
     last_polled: Mutex<Option<Instant>>,
+    rechecks: Rechecks,
 }
 
 /// A permit of [`Permits`]. Dropping it returns it.
@@ -130,6 +132,7 @@ impl Permits {
         // Check this before registering as a waiter, or we would queue behind ourselves.
         let mut skip_first_try = self.should_queue();
         let waiters = Arc::clone(&self.waiters);
+        let mut pause = waiters.rechecks.pauses(CHECK_INTERVAL);
         let mut returned = pin!(self.returned.notified());
         loop {
             if skip_first_try {
@@ -149,7 +152,7 @@ impl Permits {
                 yield_now().await;
                 continue;
             }
-            let check_at = (Instant::now() + CHECK_INTERVAL).min(deadline);
+            let check_at = (Instant::now() + pause()).min(deadline);
             // Reuse the `Notified` after a timeout, to keep our place in the queue.
             if timeout_at(check_at, returned.as_mut()).await.is_ok() {
                 returned.set(self.returned.notified());
@@ -181,7 +184,9 @@ impl Permits {
 
 #[cfg(test)]
 mod tests {
-    use futures::future::poll_immediate;
+    use futures::StreamExt as _;
+    use futures::future::{poll_fn, poll_immediate};
+    use futures::stream::FuturesUnordered;
 
     use super::*;
 
@@ -210,6 +215,34 @@ mod tests {
                 .is_none()
         );
         assert!(poll_immediate(first).await.is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn thousands_of_waiters_are_rarely_polled_and_delay_nobody() {
+        let (permits, polls) = (Permits::new(1), std::cell::Cell::new(0));
+        let held = permits.try_acquire().expect("it is free");
+        let mut waiters = FuturesUnordered::from_iter((0..3000).map(|_| async {
+            let mut waiting = pin!(permits.acquire(Duration::MAX));
+            poll_fn(|cx| {
+                polls.set(polls.get() + 1);
+                waiting.as_mut().poll(cx)
+            })
+            .await
+        }));
+        let ten_seconds = Instant::now() + Duration::from_secs(10);
+        assert!(timeout_at(ten_seconds, waiters.next()).await.is_err());
+        assert!(polls.get() < 3000 * 40, "{} polls", polls.get());
+
+        // From here on, nobody polls them.
+        let mut last = pin!(permits.acquire(Duration::MAX));
+        assert!(
+            timeout_at(ten_seconds + STALE_AFTER * 99, &mut last)
+                .await
+                .is_err()
+        );
+        drop(held);
+        let soon = Instant::now() + 2 * CHECK_INTERVAL;
+        assert!(matches!(timeout_at(soon, last).await, Ok(Ok(_))));
     }
 
     #[tokio::test]

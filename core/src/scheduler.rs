@@ -182,7 +182,7 @@ impl<E: Engine> Store<E> {
     /// ```
     pub async fn run_schedules(&self, stop: StopToken) -> Result<()> {
         let overdue = async {
-            stop.cancelled().await;
+            stop.wait().await;
             sleep(SHUTDOWN_TIMEOUT).await;
         };
         let store = self.clone();

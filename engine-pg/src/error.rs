@@ -63,7 +63,7 @@ pub(crate) fn timed_out_in_tx(operation: &str, limit: Duration) -> Error {
 
 /// The error for a timeout while waiting for a free connection.
 pub(crate) fn no_free_connection(operation: &str, limit: Duration) -> Error {
-    Error::transient(format!("{operation} timed out"), NoFreeConnection(limit))
+    Error::not_started(format!("{operation} timed out"), NoFreeConnection(limit))
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -239,6 +239,12 @@ pub(crate) fn is_rejected(error: &Error) -> bool {
 /// from the server proves a rollback: a fatal one can arrive after the commit.
 pub(crate) fn may_have_committed(error: &Error) -> bool {
     server_error_in(error).is_none_or(|server| server.severity() != PgSeverity::Error)
+}
+
+/// Returns whether a statement was never sent, because it got no connection.
+pub(crate) fn got_no_connection(error: &Error) -> bool {
+    std::iter::successors(std::error::Error::source(error), |cause| cause.source())
+        .any(<dyn std::error::Error>::is::<NoFreeConnection>)
 }
 
 /// Returns whether an operation changed nothing because the server's `NOTIFY` queue was full.

@@ -34,6 +34,7 @@ pub(crate) struct Statements {
     save: Statement,
     find: Statement,
     find_in_tx: Statement,
+    head: Statement,
     trim: Statement,
     consumer: consumer::Statements,
 }
@@ -52,6 +53,7 @@ impl Statements {
             save: save(schema),
             find: Statement::reading(finding, saved),
             find_in_tx: Statement::new(finding, find_held),
+            head: head(schema),
             trim: trim(schema),
             consumer: consumer::Statements::new(schema, channel),
         }
@@ -77,6 +79,12 @@ fn newest(schema: &str, column: &str, name: &str) -> String {
              AND name IS NOT DISTINCT FROM {name}
          ORDER BY generation DESC LIMIT 1"
     )
+}
+
+fn head(schema: &str) -> Statement {
+    let (head, has_staged) = (newest(schema, "head", "$1"), may_have_staged(schema, "$1"));
+    let text = format!("SELECT coalesce(({head}), 0) AS head, {has_staged} AS has_staged");
+    Statement::reading("reading a stream's head", text)
 }
 
 fn save(schema: &str) -> Statement {
@@ -155,6 +163,26 @@ impl Streams for Postgres {
 
     async fn publish_staged(&self, stream: &str) -> Result<()> {
         self.move_all(Scope::AutoCommit, stream).await
+    }
+
+    async fn head_without_staged(&self, stream: &str) -> Result<Option<i64>> {
+        let inner = self.inner();
+        let read = async || {
+            let arguments = || Arguments::default().add(stream);
+            let head = |row: &_| Ok((get(row, "head")?, get(row, "has_staged")?));
+            let rows = inner.read(
+                Scope::AutoCommit,
+                &inner.statements.stream.head,
+                arguments,
+                head,
+            );
+            rows.await.map(|mut rows| rows.pop().unwrap_or_default())
+        };
+        if let (head, false) = read().await? {
+            return Ok(Some(head));
+        }
+        while self.move_some(Scope::AutoCommit, stream).await? == Moved::Some {}
+        Ok(Some(read().await?.0))
     }
 
     async fn read_events(

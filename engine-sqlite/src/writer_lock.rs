@@ -19,14 +19,14 @@
 //!
 //! See `docs/decisions/sqlite.md`.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use alkstore::engine::locked;
+use alkstore::engine::{Rechecks, locked};
 use alkstore::{Error, Result};
 use rusqlite::Connection;
 use tokio::time::timeout;
@@ -44,13 +44,16 @@ pub(crate) const STALL_TIMEOUT: Duration = Duration::from_millis(5);
 const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Where a writer joins the queue.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Priority {
+    /// Before all others, so that leases don't expire behind a backlog of other writes.
+    LeaseRenewal,
     /// At the back.
     Normal,
-    /// At the front, so that leases don't expire behind a backlog of other writes.
-    LeaseRenewal,
 }
+
+/// A waiter's priority and id, which order the queue.
+type Place = (Priority, u64);
 
 /// The write connection, or `None` once the database is closed.
 #[derive(Debug, Default)]
@@ -62,6 +65,7 @@ pub(crate) struct Writer {
 pub(crate) struct WriterLock {
     state: Mutex<State>,
     writer: Mutex<Writer>,
+    rechecks: Rechecks,
 }
 
 #[derive(Default)]
@@ -70,7 +74,7 @@ struct State {
     /// The store is closing: only [`WriterLock::close`] can still take the lock.
     closed: bool,
     reservation: Option<Reservation>,
-    waiters: VecDeque<Waiter>,
+    waiters: BTreeMap<Place, Waiter>,
     /// New transactions wait until this time. See [`WriterLock::delay_transactions`].
     transactions_delayed_until: Option<Instant>,
     /// How long all previous holders had the lock.
@@ -108,7 +112,6 @@ enum Phase {
 }
 
 struct Waiter {
-    id: u64,
     waker: Option<Waker>,
     /// Set from when the waiter is woken until its next poll. Other writers skip such a waiter once
     /// its reservation has run out.
@@ -120,13 +123,14 @@ impl WriterLock {
         Self {
             state: Mutex::default(),
             writer: Mutex::new(writer),
+            rechecks: Rechecks::default(),
         }
     }
 
     /// Takes the lock if it is free and doing so only overtakes unpolled waiters.
     pub(crate) fn try_lock(self: &Arc<Self>) -> Option<WriterGuard> {
         let mut state = self.state();
-        let has_active_waiter = state.waiters.iter().any(|waiter| !waiter.unpolled);
+        let has_active_waiter = state.waiters.values().any(|waiter| !waiter.unpolled);
         if has_active_waiter || state.closed || !state.is_free() {
             return None;
         }
@@ -153,7 +157,7 @@ impl WriterLock {
         let wakers: Vec<_> = {
             let mut state = self.state();
             state.closed = true;
-            let waiters = state.waiters.iter_mut();
+            let waiters = state.waiters.values_mut();
             waiters.filter_map(|waiter| waiter.waker.take()).collect()
         };
         wakers.into_iter().for_each(Waker::wake);
@@ -271,10 +275,13 @@ impl State {
         if self.check_holder() {
             return None;
         }
-        let next = self.waiters.iter_mut().find(|waiter| !waiter.unpolled)?;
+        let (&(_, waiter_id), next) = self
+            .waiters
+            .iter_mut()
+            .find(|(_, waiter)| !waiter.unpolled)?;
         next.unpolled = true;
         self.reservation = Some(Reservation {
-            waiter_id: next.id,
+            waiter_id,
             woken_at: Instant::now(),
         });
         next.waker.take()
@@ -284,6 +291,7 @@ impl State {
 /// A place in the queue of waiters. Dropping it leaves the queue and passes on any reservation.
 struct Acquire<'l> {
     lock: &'l Arc<WriterLock>,
+    priority: Priority,
     id: u64,
     /// Set by [`WriterLock::close`], the only waiter that may take a closed lock.
     closing: bool,
@@ -294,29 +302,24 @@ impl<'l> Acquire<'l> {
         let mut state = lock.state();
         state.last_id += 1;
         let id = state.last_id;
-        let position = match priority {
-            Priority::LeaseRenewal => 0,
-            Priority::Normal => state.waiters.len(),
+        let waiter = Waiter {
+            waker: None,
+            unpolled: false,
         };
-        state.waiters.insert(
-            position,
-            Waiter {
-                id,
-                waker: None,
-                unpolled: false,
-            },
-        );
+        state.waiters.insert((priority, id), waiter);
         drop(state);
         Self {
             lock,
+            priority,
             id,
             closing: false,
         }
     }
 
     async fn wait(self) -> Result<WriterGuard> {
+        let mut pause = self.lock.rechecks.pauses(RECHECK_INTERVAL);
         loop {
-            if let Ok(guard) = timeout(RECHECK_INTERVAL, poll_fn(|cx| self.poll(cx))).await {
+            if let Ok(guard) = timeout(pause(), poll_fn(|cx| self.poll(cx))).await {
                 return guard;
             }
         }
@@ -329,11 +332,10 @@ impl<'l> Acquire<'l> {
         }
         let has_reservation = state.is_reserved_for(self.id);
         if state.is_free() || (has_reservation && !state.check_holder()) {
-            state.waiters.retain(|waiter| waiter.id != self.id);
+            state.waiters.remove(&(self.priority, self.id));
             return Poll::Ready(Ok(state.grant(self.lock)));
         }
-        let mut waiters = state.waiters.iter_mut();
-        if let Some(waiter) = waiters.find(|waiter| waiter.id == self.id) {
+        if let Some(waiter) = state.waiters.get_mut(&(self.priority, self.id)) {
             waiter.unpolled = false;
             waiter.waker = Some(cx.waker().clone());
         }
@@ -344,7 +346,7 @@ impl<'l> Acquire<'l> {
 impl Drop for Acquire<'_> {
     fn drop(&mut self) {
         let mut state = self.lock.state();
-        state.waiters.retain(|waiter| waiter.id != self.id);
+        state.waiters.remove(&(self.priority, self.id));
         if state.is_reserved_for(self.id) {
             // We were woken but won't take the lock. Pass the wake on, or the lock would stay idle
             // until another waiter's next recheck.

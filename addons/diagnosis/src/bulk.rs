@@ -81,10 +81,13 @@ impl Request<'_> {
         bulk.recall_skipped_keys(&blocks_key).await?;
 
         for id in self.selection.ids {
-            let found = queue.get_job(*id).await?.filter(|job| match job.state {
-                JobState::Done | JobState::Cancelled => self.opts.is_history,
-                state => state == JobState::Dead && !self.opts.is_history,
-            });
+            let found = queue
+                .get_exact_job(*id)
+                .await?
+                .filter(|job| match job.state {
+                    JobState::Done | JobState::Cancelled => self.opts.is_history,
+                    state => state == JobState::Dead && !self.opts.is_history,
+                });
             if found.is_none() {
                 bulk.totals.skip(*id, SkipReason::NotDead);
             }

@@ -147,7 +147,7 @@ pub async fn why_spared(
             JobState::Pending | JobState::Waiting | JobState::Processing
         )
     };
-    Ok(match queue.get_job(id).await?.filter(is_live) {
+    Ok(match queue.get_exact_job(id).await?.filter(is_live) {
         Some(job) if is_in_doubt(&job) => Some(SPARED),
         Some(job) => job.compensates().map(|_| SPARED_COMPENSATION),
         None => None,

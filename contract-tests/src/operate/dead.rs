@@ -27,7 +27,7 @@ pub(super) async fn a_dead_job_runs_again_as_a_new_one<H: Harness>(h: &H) {
     let id = queue.requeue(dead).await.unwrap().expect("the job is dead");
     assert!(id > dead);
     within(h, wakes.recv()).await.expect("the store is open");
-    assert_eq!(queue.get_job(dead).await.unwrap(), None);
+    assert_eq!(queue.get_exact_job(dead).await.unwrap(), None);
     let job = queue.get_job(id).await.unwrap().expect("it was requeued");
     assert_eq!(job.state, JobState::Pending);
     assert_eq!(

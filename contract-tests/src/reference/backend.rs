@@ -35,6 +35,9 @@ impl Reference {
         let closed = Arc::new(watch::Sender::new(false));
         let hub = WakeHub::new();
         database.hubs.register(&hub, &closed);
+        if let Some(clock) = database.stopped.get() {
+            clock.wake_on_advance(&hub);
+        }
         Self {
             database,
             hub,

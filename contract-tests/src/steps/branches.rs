@@ -92,6 +92,9 @@ pub(super) async fn all_of_starts_its_branches_in_order_and_within_its_limit<H: 
         };
         let refusal = run.all_of(0, branches()).await.unwrap_err();
         assert!(refusal.message().contains("limit"), "{refusal:?}");
+        let too_many = (0..10_050).map(|_| run.step("never", async || Ok(log.add("never"))));
+        let refusal = run.all_of(3, too_many).await.unwrap_err();
+        assert!(refusal.message().contains("10,000"), "{refusal:?}");
         log.add(format!("{:?}", run.all_of(3, branches()).await?));
         Ok(())
     });

@@ -3,6 +3,7 @@
 use std::future::pending;
 
 use alkstore::worker::Failure;
+use alkstore::{HOUR, QueueDef};
 
 use super::*;
 use crate::run::current_thread;
@@ -94,4 +95,66 @@ pub(super) async fn a_crash_uses_one_attempt_of_each_job_in_a_transaction<H: Har
         }
     }
     panic!("no crash used exactly one attempt of each job in a shared transaction");
+}
+
+const FRAGILE: QueueDef<i64> = QueueDef::new("fragile").backoff(HOUR, HOUR);
+
+async fn lapse<H: Harness>(h: &H, queue: &TypedQueue<H::Engine, i64>, times: usize) {
+    for _ in 0..times {
+        assert!(queue.claim_one("crashing").await.unwrap().is_some());
+        h.advance(62);
+    }
+}
+
+/// Runs the ready jobs, and returns how many there were.
+async fn run_ready<E: Engine>(store: &Store<E>) -> u64 {
+    let worker = store.worker("w", ());
+    let worker = worker.handle(store.queue_of(FRAGILE).slots(1), async |_, _| Ok(()));
+    worker.run_until_idle(StopToken::new()).await.unwrap().done
+}
+
+// Guarantees: QD3
+pub(super) async fn a_job_that_keeps_lapsing_waits_for_its_backoff<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let queue = store.queue_of(FRAGILE);
+    put(&queue, [0]).await;
+    lapse(h, &queue, 2).await;
+    assert_eq!(run_ready(&store).await, 1, "two lapses can be bad luck");
+
+    let id = put(&queue, [0]).await[0];
+    lapse(h, &queue, 3).await;
+    for attempts in [3, 4] {
+        assert_eq!(run_ready(&store).await, 0);
+        let waiting = job(&queue, id).await;
+        assert_eq!(
+            (waiting.state, waiting.attempts),
+            (JobState::Pending, attempts)
+        );
+        h.advance(3500);
+        assert!(queue.claim_one("early").await.unwrap().is_none());
+        h.advance(101);
+        if attempts == 3 {
+            lapse(h, &queue, 1).await;
+        }
+    }
+    assert_eq!(run_ready(&store).await, 1, "it waits once for each lapse");
+}
+
+// Guarantees: QD3
+pub(super) async fn a_failure_or_an_operator_ends_the_wait_after_lapses<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let queue = store.queue_of(FRAGILE);
+    put(&queue, [0]).await;
+    lapse(h, &queue, 2).await;
+    let claim = queue.claim_one("w").await.unwrap().unwrap();
+    assert!(claim.retry("busy", Some(0)).await.unwrap());
+    lapse(h, &queue, 2).await;
+    assert_eq!(run_ready(&store).await, 1);
+
+    let id = put(&queue, [0]).await[0];
+    lapse(h, &queue, 3).await;
+    assert_eq!(run_ready(&store).await, 0);
+    h.advance(2);
+    queue.run_now(id).await.unwrap();
+    assert_eq!(run_ready(&store).await, 1);
 }

@@ -278,3 +278,24 @@ pub(super) async fn a_drain_on_a_stopped_clock_loses_no_claim<H: Harness>(h: &H)
     );
     assert_eq!(worker.drain_for(&clock, MILLISECOND).await.unwrap().done, 1);
 }
+
+// Guarantees: QD7
+pub(super) async fn advancing_the_clock_wakes_a_running_worker<H: Harness>(h: &H) {
+    let clock = Clock::stopped();
+    let store = h.open_with_stopped_clock(&clock).await;
+    let queue = jobs(&store);
+    queue.job(&1).delay(HOUR).send().await.unwrap();
+    queue.job(&2).every("later", 2 * HOUR).await.unwrap();
+    let (ran, mut runs) = tokio::sync::mpsc::unbounded_channel();
+    let worker = store.worker("w", ran);
+    let worker = worker.handle(queue.slots(1), async |attempt, n| {
+        Ok(attempt.state.send(n)?)
+    });
+    let running = Running::start(worker);
+    for n in [1, 2] {
+        never(h, runs.recv()).await;
+        clock.advance(HOUR);
+        assert_eq!(within(h, runs.recv()).await, Some(n));
+    }
+    running.stop(h).await;
+}

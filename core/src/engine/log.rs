@@ -38,6 +38,8 @@ pub(crate) enum Report {
     Interrupted,
     /// The previous attempt's lease expired.
     LeaseExpired,
+    /// Several leases in a row have expired, so the job waits for its backoff.
+    KeepsLapsing,
     OutputDropped,
 }
 
@@ -167,6 +169,16 @@ fn write(report: Report, queue: &str, id: i64, attempt: i64, cause: &str, left_o
                 cause,
                 left_out,
                 "a job's output may not have been saved"
+            );
+        }
+        Report::KeepsLapsing => {
+            tracing::error!(
+                queue,
+                id,
+                attempt,
+                cause,
+                left_out,
+                "a job may be crashing its worker"
             );
         }
         Report::LeaseExpired => {

@@ -204,7 +204,8 @@ pub trait Queues: Backend {
     /// The worker then claims, and polls that queue itself for a while.
     ///
     /// With `is_starting`, the worker hasn't claimed yet. Check at once, and complete if the queue
-    /// may have a backlog, so that its first claim doesn't wait for those of the idle queues.
+    /// may have a backlog, or work that is due before your next poll. Otherwise its first claim waits
+    /// for those of all idle queues.
     ///
     /// The future can be dropped at any point.
     fn watch_queue(&self, queue: &str, is_starting: bool) -> Option<BoxFuture<'static, ()>> {

@@ -158,6 +158,19 @@ pub trait Streams: Backend {
         async { Ok(()) }
     }
 
+    /// Returns the highest offset that a committed event has had, or 0. First assign offsets to staged
+    /// events, unless that would wait for a transaction.
+    ///
+    /// **Optional** (concurrent writers). The default returns `None`, and the store then uses
+    /// [`Operate::list_streams`](super::Operate::list_streams).
+    fn head_without_staged(
+        &self,
+        stream: &str,
+    ) -> impl Future<Output = Result<Option<i64>>> + Send {
+        let _ = stream;
+        async { Ok(None) }
+    }
+
     /// Returns up to `limit` events by ascending offset; `limit` is at least 1. In a transaction,
     /// [`After::SavedBy`] locks the consumer's offset as [`Streams::find_offset`] does.
     ///

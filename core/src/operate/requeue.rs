@@ -183,8 +183,8 @@ impl<E: Engine> Queue<E> {
     /// # Ok(()) }
     /// ```
     pub async fn purge(&self, id: i64) -> Result<bool> {
-        let is_target = |job: &Job| job.id == id && job.state == JobState::Dead;
-        let Some(job) = self.get_job(id).await?.filter(is_target) else {
+        let is_target = |job: &Job| job.state == JobState::Dead;
+        let Some(job) = self.get_exact_job(id).await?.filter(is_target) else {
             return Ok(false);
         };
         Ok(!self.delete_dead(&[job]).await?.is_empty())

@@ -18,6 +18,13 @@ pub(crate) fn delay(base: i64, max: Option<i64>, attempts: i64) -> i64 {
     fastrand::i64(possible_delays(base, max, attempts))
 }
 
+/// Returns the attempts that keep a failing job alive for `seconds`, like [`attempts_to_cover`].
+pub(crate) fn attempts_to_retry_for(base: i64, max: Option<i64>, seconds: i64) -> Option<i64> {
+    // Delays are added to the current time truncated to a whole second, so the first retry can
+    // be up to a second early. Later ones lose no more: they count from at least its due time.
+    attempts_to_cover(base, max, seconds.saturating_add(1))
+}
+
 /// Returns the fewest attempts whose retry delays add up to at least `seconds`, even if the jitter
 /// always picks the shortest delay. Returns `None` if no number is enough, because all delays are
 /// zero. Saturates at `i64::MAX`.

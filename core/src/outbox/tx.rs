@@ -7,6 +7,7 @@ use crate::engine::{Engine, Job};
 use crate::error::Result;
 use crate::name;
 use crate::options::{EnqueueOpts, QueueOpts};
+use crate::queue::current;
 use crate::tx::{HasConnection, Tx};
 
 /// # Low-level outbox operations
@@ -68,7 +69,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     pub async fn outbox_get_job_tx(&mut self, outbox: &str, id: i64) -> Result<Option<Job>> {
         name::check_shared(outbox)?;
         let queue = name::outbox_queue(outbox);
-        let job = self.run(async |engine, scope| engine.find_job(scope, &queue, id).await);
+        let job = self.run(async |engine, scope| current::find(engine, scope, &queue, id).await);
         Ok(job.await?.map(|job| of_outbox(job, outbox)))
     }
 }

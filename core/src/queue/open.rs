@@ -9,8 +9,10 @@ use crate::store::Store;
 
 /// # Queues
 impl<E: MaybeEngine> Store<E> {
-    /// Returns a handle to the named queue. Queues don't need to be created, so this doesn't access
-    /// the database.
+    /// Returns a handle to a queue whose name is only known at run time. Otherwise, declare a
+    /// [`QueueDef`](crate::QueueDef), which has better defaults.
+    ///
+    /// Queues don't need to be created, so this doesn't access the database.
     ///
     /// # Errors
     ///

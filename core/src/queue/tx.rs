@@ -136,7 +136,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// ```
     pub async fn get_job_tx(&mut self, queue: &str, id: i64) -> Result<Option<Job>> {
         name::check_shared(queue)?;
-        self.run(async |engine, scope| engine.find_job(scope, queue, id).await)
+        self.run(async |engine, scope| super::current::find(engine, scope, queue, id).await)
             .await
     }
 }

@@ -62,7 +62,7 @@ async fn listen<E: Engine>(store: &Store<E>, stop: &StopToken) -> Result<Option<
     while !stop.is_cancelled() {
         match store.engine_if_open()?.listen(Topic::SCHEDULES).await {
             Err(error) if error.is_transient() => {
-                timeout(failures.pause(&error), stop.cancelled()).await.ok();
+                timeout(failures.pause(&error), stop.wait()).await.ok();
             }
             result => return result.map(Some),
         }
@@ -178,7 +178,7 @@ impl<E: Engine> Runner<'_, E> {
     async fn wait(&mut self, until: Instant) -> Result<Wakeup> {
         tokio::select! {
             biased;
-            () = self.stop.cancelled() => Ok(Wakeup::Stop),
+            () = self.stop.wait() => Ok(Wakeup::Stop),
             wake = self.wakes.recv() => match wake {
                 Some(_) => Ok(Wakeup::Woken),
                 None if self.store.is_closed() => Err(Error::store_closed()),

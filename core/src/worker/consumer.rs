@@ -129,14 +129,14 @@ impl<E: Engine> ConsumerPart<E> {
             };
             let guard = tokio::select! {
                 biased;
-                () = shared.stop.cancelled() => return Ok(()),
+                () = shared.stop.wait() => return Ok(()),
                 guard = catch_engine_panic(election) => guard,
             };
             if shared.idle.is_enabled() && matches!(guard, Ok(None)) {
                 // The lock's holder has the events for now, but may have gone by the next round.
                 round.inspect(|round| shared.idle.answer(*round));
                 tokio::select! {
-                    () = shared.stop.cancelled() => return Ok(()),
+                    () = shared.stop.wait() => return Ok(()),
                     _ = shared.idle.asked() => continue,
                 }
             }
@@ -167,7 +167,7 @@ impl<E: Engine> ConsumerPart<E> {
         let result = tokio::select! {
             result = instance.work() => result,
             () = shared.grace_period_elapsed() => Ok(()),
-            () = lost.cancelled() => Ok(()),
+            () = lost.wait() => Ok(()),
         };
         *watch = instance.watch;
         // If the refund fails, the attempt counts as though the process had crashed.
@@ -279,7 +279,7 @@ impl<'w, E: Engine> Instance<'w, E> {
         loop {
             let event = tokio::select! {
                 biased;
-                () = self.shared.stop.cancelled() => return Ok(false),
+                () = self.shared.stop.wait() => return Ok(false),
                 Some(event) = async { pending.pop_front() } => event,
                 round = self.shared.idle.asked() => {
                     let Some(event) = events.try_recv().await? else {

@@ -72,7 +72,7 @@ impl<E: Engine> Shared<E> {
             let stored = tokio::select! {
                 biased;
                 stored = catch_engine_panic(self.store_death_notices()) => stored,
-                () = self.stop.cancelled() => return Ok(()),
+                () = self.stop.wait() => return Ok(()),
             };
             if stored.as_ref().is_err_and(|error| !error.is_transient()) {
                 return stored;

@@ -76,7 +76,7 @@ impl<E: Engine> Shared<E> {
             for item in items {
                 let result = tokio::select! {
                     result = catch_engine_panic(call(item)) => result,
-                    () = self.stop.cancelled() => return Ok(()),
+                    () = self.stop.wait() => return Ok(()),
                 };
                 if result.is_err() {
                     all_succeeded = false;

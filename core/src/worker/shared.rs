@@ -129,14 +129,12 @@ impl<E: Engine> Shared<E> {
 
     /// Sleeps for `time`, but returns `true` as soon as shutdown begins.
     pub(crate) async fn stops_within(&self, time: Duration) -> bool {
-        timeout(time, self.stop.cancelled()).await.is_ok()
+        timeout(time, self.stop.wait()).await.is_ok()
     }
 
     /// Waits until shutdown has begun and the grace period is over.
     pub(crate) async fn grace_period_elapsed(&self) {
-        self.stop.cancelled().await;
-        timeout(self.limits.grace, self.dropped.cancelled())
-            .await
-            .ok();
+        self.stop.wait().await;
+        timeout(self.limits.grace, self.dropped.wait()).await.ok();
     }
 }

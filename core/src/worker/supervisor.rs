@@ -60,7 +60,7 @@ async fn supervise<E: Engine>(
     tokio::select! {
         biased;
         prepared = prepare => prepared?,
-        () = shared.dropped.cancelled() => shared.stop.cancel(),
+        () = shared.dropped.wait() => shared.stop.cancel(),
     }
     if !shared.stop.is_cancelled() {
         shared.idle.note_success();
@@ -118,7 +118,7 @@ async fn supervise<E: Engine>(
         result
     });
     let dropped = async {
-        shared.dropped.cancelled().await;
+        shared.dropped.wait().await;
         shared.stop.cancel();
         std::future::pending().await
     };

@@ -77,7 +77,7 @@ use super::policy::QueueKind;
 use super::row::claimed_job;
 use super::watermark::{Origin, Scans, Watermarks};
 use crate::Postgres;
-use crate::error::may_have_committed;
+use crate::error::{got_no_connection, may_have_committed};
 use crate::notify::wake_deferred;
 use crate::sql::{Columns, get};
 use crate::statement::{Arguments, Statement, arguments};
@@ -274,7 +274,7 @@ impl<'a> CombinedClaim<'a> {
     /// Returning the error would leave those jobs leased, so it is normally only logged. But if
     /// the failed statement may have claimed jobs too, callers that can recover need to know.
     fn handle_partial_failure(&self, error: alkstore::Error) -> Result<()> {
-        if self.can_recover && may_have_committed(&error) {
+        if self.can_recover && may_have_committed(&error) && !got_no_connection(&error) {
             return Err(error);
         }
         tracing::warn!(error = %format_args!("{error:#}"), "second claim statement failed, returning fewer jobs");

@@ -163,3 +163,20 @@ async fn an_unpolled_commit_delays_others_only_briefly() {
     drop(next);
     assert!(lock.try_lock().is_some());
 }
+
+#[tokio::test(start_paused = true)]
+async fn thousands_of_waiters_are_rarely_polled() {
+    let (lock, polls) = (new_lock(), std::cell::Cell::new(0));
+    let _held = locked(&lock).await;
+    let mut waiters = futures::stream::FuturesUnordered::from_iter((0..3000).map(|_| async {
+        let mut waiting = std::pin::pin!(locked(&lock));
+        poll_fn(|cx| {
+            polls.set(polls.get() + 1);
+            waiting.as_mut().poll(cx)
+        })
+        .await
+    }));
+    let first = futures::StreamExt::next(&mut waiters);
+    assert!(timeout(Duration::from_secs(10), first).await.is_err());
+    assert!(polls.get() < 3000 * 40, "{} polls", polls.get());
+}

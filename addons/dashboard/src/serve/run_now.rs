@@ -48,7 +48,7 @@ pub(super) async fn run_now(
 ) -> Response {
     let run = async {
         let queue = label::queue(&dashboard.store, &form.queue)?;
-        let job = queue.get_job(form.id).await?;
+        let job = queue.get_exact_job(form.id).await?;
         if job.is_some_and(|job| job.died_at.is_none() && job.claims != form.claims) {
             return Ok(None);
         }

@@ -73,7 +73,7 @@ pub(super) async fn read(
             .ok_or("The selection is invalid.")?;
         jobs.push(
             queue
-                .get_job(id)
+                .get_exact_job(id)
                 .await?
                 .filter(|job| token(job) == seen)
                 .ok_or(Stale(id))?,

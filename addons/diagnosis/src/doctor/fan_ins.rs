@@ -19,7 +19,7 @@ pub(super) async fn examine(
     let mut findings = Vec::new();
     for fan_in in fan_ins::oldest_by_queue(store, MAX_FAN_INS, |_| true).await? {
         let queue = label::queue(store, &label::from_stored(&fan_in.queue))?;
-        let Some(job) = queue.get_job(fan_in.job).await? else {
+        let Some(job) = queue.get_exact_job(fan_in.job).await? else {
             continue;
         };
         findings.extend(paused_compensation(&fan_in, &job, queues));

@@ -100,7 +100,7 @@ async fn unexpected_signals(
         while jobs.len() < MAX_NAMED
             && let Some(signal) = unchecked.next()
         {
-            if let Some(job) = queue.get_job(signal.job).await?
+            if let Some(job) = queue.get_exact_job(signal.job).await?
                 && !has_moved_on(store, &job, signal.sent_at).await?
             {
                 first.get_or_insert(signal);

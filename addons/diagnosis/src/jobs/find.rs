@@ -90,11 +90,7 @@ async fn by_key(queue: &Queue<BoxedEngine>, key: &str) -> Result<Option<Job>> {
 
 async fn in_queue(store: &BoxedStore, name: &str, id: i64) -> Result<Option<Job>> {
     let queue = label::queue(store, name)?;
-    let found = if store.engine().has_runs() {
-        queue.workflow(id).get().await?
-    } else {
-        queue.get_job(id).await?
-    };
+    let found = queue.get_job(id).await?;
     Ok(found.map(|job| labelled(job, name.to_owned())))
 }
 

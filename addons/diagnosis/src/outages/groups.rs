@@ -178,7 +178,7 @@ pub async fn find_failed_steps(
     if has_workflows {
         let queue = label::queue(store, label)?;
         for group in &mut dead.groups {
-            let job = queue.get_job(group.job).await?;
+            let job = queue.get_exact_job(group.job).await?;
             if let Some(job) = job.filter(|job| job.run_id.is_some()) {
                 let steps = store.steps(&job).await?;
                 group.step = failed_step_or_call(&job, &steps)

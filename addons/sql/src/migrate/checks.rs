@@ -37,6 +37,9 @@ enum Role {
     Work,
 }
 
+/// Both databases refuse a statement of about 1 GB, and checking a file takes several times its size in memory.
+const MAX_BYTES: usize = 256 << 20;
+
 pub(super) fn check(file: &Migration, syntax: Syntax, is_accepted: bool) -> Result<Script<'_>> {
     let mut script = Script {
         file,
@@ -44,6 +47,11 @@ pub(super) fn check(file: &Migration, syntax: Syntax, is_accepted: bool) -> Resu
         transactions: Transactions::Own,
         is_accepted,
     };
+    if script.text().len() > MAX_BYTES {
+        return Err(script
+            .place(1)
+            .refuse("it is larger than 256 MiB: split it"));
+    }
     script.statements = syntax.statements(script.text());
     check_can_run(&script, syntax)?;
     if !is_accepted {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use alkstore::worker::Worker;
-use alkstore::{MINUTE, QueueOpts, Result, SECOND, StopToken, Store};
+use alkstore::{MINUTE, Policy, QueueDef, QueueOpts, Result, SECOND, StopToken, Store};
 use alkstore_contract_tests::reference::{Database, Reference};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -93,22 +93,21 @@ async fn routine_checks_run_one_at_a_time() -> Result<()> {
     Ok(())
 }
 
-/// One time limit covers both the claim and the `next_ready` that follows it.
 #[tokio::test(start_paused = true)]
-async fn a_routine_check_waits_for_a_limited_time() -> Result<()> {
+async fn late_checks_overlap_but_leave_connections_to_the_application() -> Result<()> {
     let service = Service::new();
     service.send(MANY - 1, Duration::ZERO).await?;
-    let due = service.send(MANY - 2, SECOND).await?;
-    let started = due - MAX_WAIT - 3 * ROUND_TRIP;
-    sleep_until(started).await;
+    let started = Instant::now();
     service.start(MANY)?;
     let wait = service.wait_of(MANY - 1, started).await;
-    assert!(
-        (MAX_WAIT..MAX_WAIT + 2 * ROUND_TRIP).contains(&wait),
-        "{wait:?}"
-    );
-    let late = service.wait_of(MANY - 2, due).await;
-    assert!(late < 2 * ROUND_TRIP, "{late:?}");
+    assert!((MAX_WAIT..3 * MAX_WAIT).contains(&wait), "{wait:?}");
+    // The second poll is each queue's own.
+    for _ in 0..3 {
+        let most_in_flight = service.network.most_in_flight.swap(0, Ordering::SeqCst);
+        assert!((1..=4).contains(&most_in_flight), "{most_in_flight}");
+        service.network.poll.notify_waiters();
+        sleep(3 * MINUTE).await;
+    }
     Ok(())
 }
 
@@ -206,5 +205,44 @@ async fn a_failing_worker_leaves_due_retries_to_a_healthy_one() -> Result<()> {
     sleep(MINUTE).await;
     assert_eq!(failures.load(Ordering::SeqCst), 4);
     assert_eq!(service.starts.lock().unwrap().len(), 1);
+    Ok(())
+}
+
+/// Returns how many jobs each worker starts in two seconds, at a rate of 50 a second. A worker fails
+/// every `n`th of its jobs.
+async fn starts_under_a_rate(workers: &[usize]) -> Result<Vec<usize>> {
+    let store = Store::new(Reference::new(Database::on_tokio_time()));
+    let queue = store.queue_of(QueueDef::<()>::new("calls"));
+    queue.set_policy(Policy::default().rate(50, SECOND)).await?;
+    queue.each(&[(); 110]).send().await?;
+    let mut counts = Vec::new();
+    for &n in workers {
+        let starts = Arc::new(AtomicUsize::new(0));
+        counts.push(Arc::clone(&starts));
+        let worker = store
+            .worker("w", starts)
+            .handle(queue.slots(4), async move |attempt, ()| {
+                match (attempt.state.fetch_add(1, Ordering::SeqCst) + 1) % n {
+                    0 => Err("refused".into()),
+                    _ => Ok(()),
+                }
+            });
+        tokio::spawn(worker.run(StopToken::new()));
+    }
+    sleep(2 * SECOND).await;
+    Ok(Vec::from_iter(
+        counts.iter().map(|starts| starts.load(Ordering::SeqCst)),
+    ))
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_broken_worker_is_slowed_down_under_a_rate() -> Result<()> {
+    let healthy = starts_under_a_rate(&[usize::MAX]).await?[0];
+    for workers in [&[3][..], &[3, 3]] {
+        let starts: usize = starts_under_a_rate(workers).await?.iter().sum();
+        assert!(starts * 10 >= healthy * 9, "{starts} of {healthy}");
+    }
+    let starts = starts_under_a_rate(&[1, usize::MAX]).await?;
+    assert!(starts[0] * 5 < healthy, "{starts:?}");
     Ok(())
 }

@@ -109,7 +109,7 @@ impl<E: Engine> Bulk<'_, E> {
         };
         // Compare the original ids, because requeueing an older job gives it a higher one.
         let is_newer = |job: &Job| job.run_or_own_id() > dead.run_or_own_id();
-        let latest = self.queue.get_job(id).await?;
+        let latest = self.queue.get_exact_job(id).await?;
         Ok(latest.is_some_and(|job| job.state == JobState::Done && is_newer(&job)))
     }
 }

@@ -114,7 +114,7 @@ impl<E: Engine> ForwardPart<E> {
         loop {
             let result = tokio::select! {
                 biased;
-                () = shared.stop.cancelled() => return Ok(false),
+                () = shared.stop.wait() => return Ok(false),
                 result = catch_engine_panic(self.prepare()) => result,
             };
             // Don't log here: `run` also calls `prepare`, and logs the same errors.

@@ -37,7 +37,7 @@ impl<E: Engine> Instance<'_, E> {
         });
         let result = tokio::select! {
             biased;
-            () = shared.stop.cancelled() => return,
+            () = shared.stop.wait() => return,
             result = timeout(WRITE_TIMEOUT, write) => result,
         };
         let error = match result {

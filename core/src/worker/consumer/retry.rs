@@ -80,7 +80,7 @@ impl<E: Engine> Instance<'_, E> {
                 );
                 admission = tokio::select! {
                     biased;
-                    () = shared.stop.cancelled() => return Ok(Handled::Stopped),
+                    () = shared.stop.wait() => return Ok(Handled::Stopped),
                     admission = admitted => admission,
                 };
             }

@@ -55,7 +55,7 @@ pub(crate) async fn retry_registration<E: Engine, F: Future<Output = Result<()>>
         let result = tokio::select! {
             biased;
             result = catch_engine_panic(register()) => result,
-            () = shared.stop.cancelled() => return Ok(()),
+            () = shared.stop.wait() => return Ok(()),
         };
         if !result.as_ref().is_err_and(Error::is_transient) {
             return result;

@@ -31,7 +31,7 @@ pub(crate) async fn run<E: Engine>(
 ) -> Result<()> {
     let result = tokio::select! {
         biased;
-        () = shared.stop.cancelled() => Ok(()),
+        () = shared.stop.wait() => Ok(()),
         result = outlined(until_idle(&shared, &maintenance, &queues, loops)) => result,
     };
     shared.stop.cancel();

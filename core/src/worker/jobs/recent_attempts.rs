@@ -17,8 +17,8 @@ pub(super) struct RecentAttempts {
     /// A moving average. Concurrent slots can overwrite each other's samples, which is harmless.
     mean_us: AtomicU32,
     has_failed: AtomicBool,
-    /// Whether an attempt has failed since the last one that succeeded.
-    is_failing: AtomicBool,
+    /// How many attempts have failed since the last one that succeeded.
+    failures_in_a_row: AtomicU32,
 }
 
 impl RecentAttempts {
@@ -32,16 +32,17 @@ impl RecentAttempts {
 
     pub(super) fn record_failure(&self) {
         self.has_failed.store(true, Relaxed);
-        self.is_failing.store(true, Relaxed);
+        let failures = self.failures_in_a_row().saturating_add(1);
+        self.failures_in_a_row.store(failures, Relaxed);
     }
 
     #[inline]
     pub(super) fn record_success(&self) {
-        self.is_failing.store(false, Relaxed);
+        self.failures_in_a_row.store(0, Relaxed);
     }
 
-    pub(super) fn is_failing(&self) -> bool {
-        self.is_failing.load(Relaxed)
+    pub(super) fn failures_in_a_row(&self) -> u32 {
+        self.failures_in_a_row.load(Relaxed)
     }
 
     /// Returns whether an attempt has failed since the last call.

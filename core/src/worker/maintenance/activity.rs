@@ -55,7 +55,7 @@ async fn record_all<E: Engine>(shared: Arc<Shared<E>>, stop: StopToken) {
         };
         tokio::select! {
             biased;
-            () = stop.cancelled() => {}
+            () = stop.wait() => {}
             () = due => {}
         }
         let queues = std::mem::take(&mut *locked(&unrecorded.queues));

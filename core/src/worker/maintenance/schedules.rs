@@ -71,7 +71,7 @@ async fn becomes_needed<E: Engine>(shared: &Shared<E>) -> Result<bool> {
     while !shared.handled.is_empty() {
         let found = tokio::select! {
             biased;
-            () = shared.stop.cancelled() => break,
+            () = shared.stop.wait() => break,
             found = catch_engine_panic(watch(shared)) => found,
         };
         if let Some(found) = shared.ok_or_back_off(found, &mut backoff, warn).await? {

@@ -11,6 +11,7 @@ use crate::error::Result;
 use crate::options::QueueOpts;
 use crate::queue::Queue;
 use crate::queue::deaths::Death;
+use crate::queue::definition::{DEFAULT_LEASE, DEFAULT_RETRY_TIME};
 use crate::queue::typed::TypedQueue;
 use crate::worker::handler::Handler;
 use crate::worker::{Attempt, Outcome, Worker};
@@ -49,7 +50,7 @@ impl<E: Engine, T> TypedQueue<E, T> {
     pub fn deaths(&self) -> Deaths<E, T> {
         Deaths {
             queue: self.clone(),
-            opts: QueueOpts::default(),
+            opts: (QueueOpts::default().lease(DEFAULT_LEASE)).retry_for(DEFAULT_RETRY_TIME),
             slots: 1,
             run_limit: None,
         }
@@ -67,8 +68,8 @@ pub struct Deaths<E, T> {
 }
 
 impl<E: Engine, T> Deaths<E, T> {
-    /// Sets the notices' queue options. Defaults to [`QueueOpts::default`], not the original
-    /// queue's options. They are stored whenever a worker starts, and apply to later notices.
+    /// Sets the notices' queue options. The defaults are those of a [`QueueDef`](crate::QueueDef), not the
+    /// original queue's options. They are stored whenever a worker starts, and apply to later notices.
     pub fn opts(mut self, opts: QueueOpts) -> Self {
         self.opts = opts;
         self

@@ -30,7 +30,7 @@ pub(crate) use halt::StepError;
 pub(super) use refusal::GUARD;
 
 /// Limits a workflow's steps and waits, because every attempt loads all of them.
-const MAX_STEPS: i64 = 10_000;
+pub(super) const MAX_STEPS: i64 = 10_000;
 /// No new step starts once the workflow's stored values reach this total size.
 const MAX_BYTES: usize = 16 << 20;
 

@@ -16,7 +16,6 @@
 //! - After an error or a slow poll, and while an old snapshot is held, each queue claims on its own.
 
 use std::collections::HashSet;
-use std::future::pending;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -96,10 +95,10 @@ impl Postgres {
         }
         let (engine, queue) = (self.clone(), queue.to_owned());
         Some(Box::pin(async move {
-            if !is_starting {
+            // This stands in for `next_ready`, so it looks as far ahead as the first round.
+            let round = engine.inner().settings.thresholds.max_poll_interval;
+            if !is_starting || engine.stays_idle(&queue, round).await {
                 engine.poll_while_idle(&queue).await;
-            } else if engine.stays_idle(&queue, Duration::ZERO).await {
-                pending().await
             }
         }))
     }

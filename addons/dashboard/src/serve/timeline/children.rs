@@ -33,7 +33,7 @@ impl Children {
         let queue = label::queue(store, &label::from_stored(&join.fan_in.member_queue))?;
         let mut live = Vec::new();
         for child in join.children.iter().filter(|child| child.end.is_none()) {
-            let jobs = Vec::from_iter(queue.get_job(child.id).await?);
+            let jobs = Vec::from_iter(queue.get_exact_job(child.id).await?);
             let listed = Listed::of_all(store, jobs, now).await?.into_iter();
             live.extend(listed.map(|listed| Listed {
                 job: output::preview(listed.job),

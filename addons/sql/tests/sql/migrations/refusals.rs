@@ -133,3 +133,9 @@ async fn an_accepted_or_applied_file_is_not_judged(db: TestDb) -> Result<()> {
     assert_eq!(count(db.store(), "items").await?, 6);
     Ok(())
 }
+
+#[alkstore_test::test]
+async fn a_huge_file_is_refused(db: TestDb) -> Result<()> {
+    assert_nothing_runs(&db, &" ".repeat((256 << 20) + 1), 1, "larger than 256 MiB").await;
+    Ok(())
+}

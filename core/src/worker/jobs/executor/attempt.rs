@@ -71,7 +71,7 @@ async fn supervise<E: Engine>(
     tokio::select! {
         biased;
         result = &mut work => return result,
-        () = async { job.token().cancelled().await } => {}
+        () = async { job.token().wait().await } => {}
         Some(()) = OptionFuture::from(limit.map(RunLimit::reached)) => job.token().cancel(),
         never = warn_if_long(&tracker.shared, &job.job.queue, None), if limit.is_none() => match never {},
     }

@@ -94,7 +94,7 @@ async fn recheck<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) {
         // The background thread may merely lack a connection, so try the application's pool.
         facts = tokio::select! {
             facts = catch_engine_panic(read_facts(tracker.queue.clone(), ids)) => facts.ok(),
-            () = tracker.shared.stop.cancelled() => None,
+            () = tracker.shared.stop.wait() => None,
         };
     }
     let now = tracker.shared.now();

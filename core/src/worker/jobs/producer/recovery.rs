@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::engine::{Engine, Settlement};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::outlined::outlined;
 use crate::worker::catch_engine_panic;
 use crate::worker::jobs::claimed::claim_id;
@@ -37,9 +37,11 @@ pub(super) struct Recovery {
 }
 
 impl Recovery {
-    pub(super) fn claim_failed(&mut self) {
-        self.search_at = Some(Instant::now());
-        self.interval = FIRST_INTERVAL;
+    pub(super) fn claim_failed(&mut self, error: &Error) {
+        if !error.is_not_started() {
+            self.search_at = Some(Instant::now());
+            self.interval = FIRST_INTERVAL;
+        }
     }
 
     pub(super) fn is_due(&self) -> bool {

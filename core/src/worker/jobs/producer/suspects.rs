@@ -8,6 +8,9 @@
 //! a suspect starts without any other suspect in the store. [`crate::store::suspect_lock`] enforces
 //! that, and keeps a long suspect from delaying the others. Suspects that can't get the lock are
 //! released, because a crash would cost them an attempt even if they were only waiting.
+//!
+//! After [`LAPSES_BEFORE_BACKOFF`] lapses in a row, a job waits for its backoff, like one that has failed.
+//! We can't fail it instead: nothing records which of the running jobs crashed the process.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,21 +21,25 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use crate::engine::log::Report;
 use crate::engine::{ClaimProof, Engine, Job, JobError, Scope};
 use crate::error::Result;
+use crate::options::backoff;
 use crate::store::Store;
 use crate::store::suspect_lock::{Suspect, SuspectGuard, TIME_SLICE};
 use crate::worker::catch_engine_panic;
 use crate::worker::jobs::claimed::ClaimedJob;
-use crate::worker::jobs::tracker::{State, Tracker};
+use crate::worker::jobs::tracker::Tracker;
 
 /// By this attempt, two leases in a row may have expired.
 const ISOLATE_FROM_ATTEMPT: i64 = 3;
+
+/// Fewer lapses than this can be bad luck, so the job runs again at once.
+const LAPSES_BEFORE_BACKOFF: usize = 3;
 
 /// How long claiming pauses for the lock, so that the suspects we released keep their place. By
 /// then, the lock's holder has used up its time slice.
 const MAX_CLAIM_PAUSE: Duration = TIME_SLICE;
 
-/// Limits how long refunds can delay the other jobs of a claim.
-const REFUND_TIMEOUT: Duration = Duration::from_secs(2);
+/// Limits how long one suspect's queries can delay the other jobs of a claim.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How many refused jobs of a claim may ask for refunds, which takes a few queries each. One isn't enough,
 /// because the first may have used its refund already.
@@ -65,7 +72,7 @@ impl Suspects {
     ) {
         let store = &tracker.shared.store;
         let lock = &store.handler_limits().suspect_lock;
-        let mut refused = Vec::new();
+        let (mut refused, mut delayed) = (Vec::new(), Vec::new());
         let mut has_admitted = false;
         let mut has_isolated = false;
         self.first_refused = None;
@@ -74,6 +81,13 @@ impl Suspects {
             .filter(|end| end.elapsed() >= STARVED_AFTER);
         for job in jobs.iter().filter(|job| job.job.has_lapsed()) {
             let attempts = job.attempts();
+            if let Some(delay_s) = crash_backoff(store, job).await {
+                let cause = format!("its lease keeps expiring, so it waits for {delay_s} s");
+                (store.attempt_log()).log(Report::KeepsLapsing, &job.job, attempts - 1, &cause);
+                tracker.update(|state| state.reject(job.key(), delay_s));
+                delayed.push(job.key());
+                continue;
+            }
             let suspect = Suspect {
                 queue: Arc::clone(&job.reports.queue),
                 id: job.job.id,
@@ -87,7 +101,7 @@ impl Suspects {
             if guard.is_none() && refused.len() < MAX_REFUND_REQUESTS {
                 let joining = catch_engine_panic(join_long_suspects(store, &suspect));
                 // After an error, the job waits and tries again.
-                guard = timeout(REFUND_TIMEOUT, joining)
+                guard = timeout(QUERY_TIMEOUT, joining)
                     .await
                     .ok()
                     .and_then(|joined| joined.ok()?);
@@ -111,11 +125,11 @@ impl Suspects {
             let until = *self.pause_until.get_or_insert(now + MAX_CLAIM_PAUSE);
             let delay_s = if now < until { 0 } else { RELEASE_DELAY_S };
             tracker.update(|state| refused.iter().for_each(|key| state.reject(*key, delay_s)));
-            // The releases must commit before an admitted suspect can crash the process.
-            if has_admitted {
-                let are_released = |state: &State| refused.iter().all(|key| !state.holds(*key));
-                tracker.wait_until(are_released).await;
-            }
+        }
+        // The releases must commit before an admitted suspect can crash the process.
+        if has_admitted {
+            let released = || refused.iter().chain(&delayed);
+            (tracker.wait_until(|state| released().all(|key| !state.holds(*key)))).await;
         }
         if has_isolated {
             sleep(HEAD_START).await;
@@ -140,6 +154,28 @@ impl Suspects {
             timeout_at(until, lock.available_for(suspect)).await.ok();
         }
     }
+}
+
+/// Returns the seconds that a job must wait, if it keeps lapsing and hasn't waited since the last time.
+async fn crash_backoff<E: Engine>(store: &Store<E>, claimed: &ClaimedJob) -> Option<i64> {
+    let job = &claimed.job;
+    // A completed step and a requeue both start this count over.
+    let failures = claimed.attempts() - 1;
+    if usize::try_from(failures).is_ok_and(|failures| failures < LAPSES_BEFORE_BACKOFF) {
+        return None;
+    }
+    let find = async {
+        let engine = store.engine_if_open()?;
+        (engine.find_job(Scope::AutoCommit, &claimed.reports.queue, job.id)).await
+    };
+    // Without its history, the job runs.
+    let stored = timeout(QUERY_TIMEOUT, catch_engine_panic(find)).await;
+    let errors = stored.ok()?.ok()??.errors;
+    let latest = errors.last_chunk::<LAPSES_BEFORE_BACKOFF>()?;
+    let keeps_lapsing = (latest.iter()).all(|error| error.message == JobError::LEASE_EXPIRED);
+    let has_waited = latest.iter().all(|error| error.at < job.run_at);
+    let delay_s = backoff::delay(job.backoff_base_s, job.backoff_max_s, failures);
+    (keeps_lapsing && !has_waited && delay_s > 0).then_some(delay_s)
 }
 
 /// Lets `suspect` run alongside long suspects, if all of them can be given an attempt to spare.

@@ -37,6 +37,12 @@ const ACK_WINDOW: Duration = Duration::from_millis(50);
 /// worker then gets the retry, and the job doesn't use up its attempts.
 const HEAD_START: Duration = Duration::from_millis(100);
 
+/// If a limited queue's next job is due this soon after its last one, it is waiting for the rate, not for a retry.
+const MAX_RATE_PAUSE: Duration = Duration::from_millis(500);
+
+/// A head start at each opening of a rate wastes most of it. So there, it takes this many failures in a row.
+const FAILURES_OF_A_BROKEN_HOST: u32 = 5;
+
 /// When the engine's poll reports that a queue may have work, the queue polls on its own timer for a random
 /// time of up to this many re-read intervals. The poll always reports queues with a rate limit, so hundreds
 /// of them would otherwise claim at the same moment each time, and delay the claims that find jobs.
@@ -53,6 +59,8 @@ pub(super) struct Wakes<'a, E: Engine> {
     subscription: Subscription<'a>,
     /// When a wake ended the last idle period, for the latency metric.
     pub(super) woken_at: Option<Instant>,
+    /// When a claim last got a job under a limit or a rate.
+    pub(super) limited_claim_at: Option<Instant>,
     /// Whether the last idle period ended because a job was due.
     was_due: bool,
     /// Set until a routine check has finished, or its claim has found a job.
@@ -73,6 +81,7 @@ impl<'a, E: Engine> Wakes<'a, E> {
             tracker,
             subscription: Subscription::Connecting(outlined(subscribe(tracker, topic))),
             woken_at: None,
+            limited_claim_at: None,
             was_due: false,
             routine: None,
             polls_alone_until: Instant::now(),
@@ -152,9 +161,7 @@ impl<'a, E: Engine> Wakes<'a, E> {
             (may_share.then(|| engine.watch_queue(queue.shared_name(), false))).flatten();
         let max_sleep = watch.as_ref().map_or(MAX_SLEEP, |_| LONGEST_WAIT);
         let mut due_at = asked_at + due_in.unwrap_or(max_sleep).min(max_sleep);
-        if self.tracker.recent_attempts.is_failing() {
-            due_at += HEAD_START;
-        }
+        due_at += self.head_start(due_at);
         loop {
             let is_woken = tokio::select! {
                 biased;
@@ -172,9 +179,28 @@ impl<'a, E: Engine> Wakes<'a, E> {
             let must_poll = !is_subscribed || (watch.is_none() && !engine.hears_all_wakes());
             self.was_due = Instant::now() >= due_at || Clocks::now().has_slept_since(clocks);
             if is_woken || must_poll || self.was_due {
+                // Queues that have left the engine's poll make theirs at about the same time.
+                let has_due_job = self.was_due && due_in.is_some_and(|time| time <= max_sleep);
+                if !(is_woken || may_share || has_due_job || self.tracker.read(State::holds_jobs)) {
+                    let known_due_at = asked_at + due_in.unwrap_or(LONGEST_WAIT).min(LONGEST_WAIT);
+                    self.routine = Some(RoutineCheck::after_poll(engine, known_due_at));
+                }
                 return Ok(());
             }
             poll_at = Instant::now() + engine.reread_interval();
+        }
+    }
+
+    fn head_start(&self, due_at: Instant) -> Duration {
+        let awaits_rate = (self.limited_claim_at).is_some_and(|at| due_at < at + MAX_RATE_PAUSE);
+        let needed = if awaits_rate {
+            FAILURES_OF_A_BROKEN_HOST
+        } else {
+            1
+        };
+        match self.tracker.recent_attempts.failures_in_a_row() >= needed {
+            true => HEAD_START,
+            false => Duration::ZERO,
         }
     }
 

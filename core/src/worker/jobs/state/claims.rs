@@ -178,6 +178,10 @@ impl<J: Clone> State<J> {
         self.claim = Claim::Unknown;
     }
 
+    pub(crate) fn claim_not_sent(&mut self) {
+        self.claim = Claim::Idle;
+    }
+
     pub(crate) fn orphans_searched(&mut self) {
         self.claim = Claim::Idle;
     }

@@ -6,6 +6,7 @@ use futures::TryFutureExt as _;
 use tokio::sync::oneshot;
 
 use crate::error::refused;
+use crate::worker::workflow::replay::MAX_STEPS;
 use crate::worker::workflow::{Branch, Steps};
 use crate::worker::{Attempt, Failure};
 
@@ -80,7 +81,8 @@ impl<S> Attempt<S> {
     ///
     /// # Errors
     ///
-    /// Same as for [`Attempt::all`]. Also fails if `limit` is 0.
+    /// Same as for [`Attempt::all`]. Also fails, before any branch starts, if `limit` is 0 or there are
+    /// more than 10,000 branches.
     ///
     /// # Cancel safety
     ///
@@ -198,6 +200,10 @@ impl<'a> sealed::Joiner<'a> {
                 "`all_of` must run at least one branch at a time",
             )
             .into());
+        }
+        if i64::try_from(branches.len()).is_ok_and(|branches| branches > MAX_STEPS) {
+            let reason = "a run has at most 10,000 steps; send child jobs, or use `continue_with`";
+            return Err(refused("branches", branches.len(), reason).into());
         }
         let all = async { steps.runner(NAME)?.all(limit, branches).await };
         steps.unless_halted(NAME, all).await

@@ -26,8 +26,8 @@ impl<E: Engine> WorkflowRunner<E> {
             let permit = tokio::select! {
                 biased;
                 permit = store.handler_limits().transaction_permit() => permit,
-                () = token.cancelled() => None,
-                () = self.tracker.shared.stop.cancelled() => None,
+                () = token.wait() => None,
+                () = self.tracker.shared.stop.wait() => None,
             };
             self.check_can_run(name)?;
             let begun = self.tracker.begin_tx(from_ref(&self.claimed)).await;
