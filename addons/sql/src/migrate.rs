@@ -61,13 +61,14 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 ///
 /// Foreign keys are off for a file that has `PRAGMA foreign_keys = OFF`, or that drops a table which others
 /// refer to. So rebuilding a table keeps its children. **Don't apply such a file with sqlx's CLI,** which
-/// leaves the keys on. The file is rolled back if:
+/// leaves the keys on. A `COMMIT` and `BEGIN` around the pragma are left out. The file is rolled back if:
 ///
 /// - the tables that it changes have more broken references than before;
 /// - it deletes or rekeys rows of another table, whose `ON DELETE` or `ON UPDATE` action then wouldn't run.
-///   That is allowed if the file has the pragma.
+///   That is allowed between the file's own `PRAGMA foreign_keys = OFF` and `ON`.
 ///
-/// A file is also rolled back if it replaces a table, and loses a trigger or unique index that it doesn't name.
+/// A file is also rolled back if it replaces a table or view, and loses a trigger or unique index that it
+/// doesn't name. A `UNIQUE` in the table's own definition isn't checked.
 /// A `-- no-transaction` file can't be rolled back, and is only stopped before it skips an action.
 ///
 /// Other writers must wait for each file, and fail after their busy timeout. **Don't hold a
@@ -129,7 +130,8 @@ pub fn migrate<'a, E: Engine>(
 /// Like [`migrate`], but applies the files with these `versions` even if they would be refused.
 ///
 /// Use this for a file that is already released, and so can't be edited. Such a file may commit part of its
-/// work, and run again after a failure. On SQLite, foreign keys are off if it has any `DROP TABLE`.
+/// work, and run again after a failure. On SQLite, a rebuild in it also skips the `ON DELETE` and `ON UPDATE`
+/// actions of its other statements, unless the file commits around its own `PRAGMA foreign_keys`.
 ///
 /// # Errors
 ///

@@ -3,7 +3,7 @@
 use sqlx::migrate::Migration;
 
 use super::Result;
-use super::script::{Script, Statement, Syntax, Transactions, is, is_comment};
+use super::script::{Script, Statement, Syntax, Transactions, is, is_blank, is_comment};
 
 const NO_TRANSACTION: &str = "-- no-transaction";
 
@@ -61,7 +61,7 @@ pub(super) fn check(file: &Migration, syntax: Syntax, is_accepted: bool) -> Resu
     if file.no_tx || script.text().starts_with(NO_TRANSACTION) {
         check_own_transactions(&script, syntax)?;
     } else {
-        match check_is_one_transaction(&script) {
+        match check_is_one_transaction(&script, syntax) {
             Ok(()) => script.transactions = Transactions::Ours,
             Err(_) if is_accepted => script.transactions = Transactions::Split,
             Err(error) => return Err(error),
@@ -134,11 +134,14 @@ fn check_can_run(script: &Script<'_>, syntax: Syntax) -> Result<()> {
 fn check_tokens(script: &Script<'_>, syntax: Syntax) -> Result<()> {
     let last_line = script.statements.last().map_or(0, |last| last.line);
     let is_deceptive = |c: &char| !c.is_ascii() && c.is_whitespace() || DECEPTIVE.contains(c);
+    let mut is_between_statements = true;
     for (line, token) in syntax.tokens(script.text()) {
         let place = script.place(line);
+        is_between_statements = token == ";" || is_between_statements && is_blank(token);
         if is_comment(token) {
-            let letters = token.chars().filter(|c| c.is_alphabetic());
+            let letters = token.chars().filter(|c| c.is_alphanumeric());
             if line < last_line
+                && is_between_statements
                 && DOWN_MARKERS.contains(&&*String::from_iter(letters).to_lowercase())
             {
                 return Err(place.object(
@@ -163,11 +166,20 @@ fn check_tokens(script: &Script<'_>, syntax: Syntax) -> Result<()> {
 }
 
 /// Fails unless all of the file's work is in one transaction, so that ours can take its place.
-fn check_is_one_transaction(script: &Script<'_>) -> Result<()> {
+fn check_is_one_transaction(script: &Script<'_>, syntax: Syntax) -> Result<()> {
     let (mut has_worked, mut commit) = (false, None);
+    let (mut is_outside, may_join) = (false, syntax == Syntax::Sqlite && !script.is_accepted);
     for statement in &script.statements {
         let place = script.place(statement.line);
-        match (role(statement), commit) {
+        let role = role(statement);
+        is_outside = role == Role::Commit || is_outside && role == Role::Setting;
+        match (role, commit) {
+            // With sqlx, a file has to leave its transaction for this pragma. With us, it needn't.
+            (Role::Setting, Some(_))
+                if may_join && is_outside && statement.is("PRAGMA main? .? foreign_keys") =>
+            {
+                commit = None;
+            }
             (Role::Rollback, _) => {
                 return Err(place.object(
                     "after this `ROLLBACK`, the file would be recorded without its work: remove it",

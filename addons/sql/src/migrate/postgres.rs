@@ -141,10 +141,13 @@ fn locate(script: &Script<'_>, sent: &str, completed: usize, error: sqlx::Error)
 
 /// Returns an invalid index that the text names, even within a `DO` block.
 async fn invalid_index(connection: &mut PgConnection, text: &str) -> sqlx::Result<Option<String>> {
+    /// Postgres cuts longer names.
+    const MAX_NAME_BYTES: usize = 63;
     let invalid = query_as::<_, (String, String, Option<String>)>(SELECT_INVALID_INDEXES);
     let is_named = |name: &str| {
         let mut words = text.split(|c: char| c.is_whitespace() || ".,;()/*-".contains(c));
-        text.contains(&format!("\"{name}\"")) || words.any(|word| word.to_ascii_lowercase() == name)
+        let is_it = |word: &str| word[..word.floor_char_boundary(MAX_NAME_BYTES)] == *name;
+        text.split('"').any(is_it) || words.any(|word| is_it(&word.to_ascii_lowercase()))
     };
     let mut invalid = invalid.fetch_all(connection).await?.into_iter();
     let found =

@@ -65,6 +65,7 @@ impl Syntax {
         let mut statements = Vec::new();
         let mut open: Option<(usize, Statement<'_>)> = None;
         let (mut end, mut depth, mut previous, mut is_in_body) = (0, 0_i64, "", false);
+        let mut is_body_empty = false;
         for (line, token) in self.tokens(text) {
             let start = end;
             end += token.len();
@@ -80,11 +81,12 @@ impl Syntax {
             statement.text = &text[*start..end];
             depth += i64::from(token == "(") - i64::from(token == ")");
             // A body's statements end in semicolons, so its `END` can't be taken for that of a `CASE`.
-            if is(token, "END") && (previous == ";" || is(previous, "ATOMIC")) {
+            if is(token, "END") && (previous == ";" || is_body_empty) {
                 is_in_body = false;
-            } else if depth == 0 && self.begins_body(statement, previous, token) {
-                is_in_body = true;
             }
+            is_body_empty =
+                !is_in_body && depth == 0 && self.begins_body(statement, previous, token);
+            is_in_body |= is_body_empty;
             previous = token;
         }
         statements.extend(open.map(|(_, statement)| statement));
@@ -150,6 +152,6 @@ pub(super) fn is_comment(token: &str) -> bool {
     token.starts_with("--") || token.starts_with("/*")
 }
 
-fn is_blank(token: &str) -> bool {
+pub(super) fn is_blank(token: &str) -> bool {
     is_comment(token) || token.trim_ascii().is_empty() || token == "\x0b" || token == MARK
 }

@@ -4,6 +4,7 @@
 //! we lock an empty file beside the database, which the system releases if the process dies.
 
 mod foreign_keys;
+mod guards;
 mod losses;
 mod references;
 
@@ -17,6 +18,8 @@ use sqlx::{AssertSqlSafe, Connection as _, Executor as _, SqliteConnection, quer
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
+use self::foreign_keys::may_have_caused;
+use self::guards::Guards;
 use self::losses::Rules;
 use self::references::BrokenReferences;
 use super::plan::{Folder, History, Plan};
@@ -97,14 +100,14 @@ async fn apply_all(engine: &Sqlite, folder: Folder<'_>, path: &str) -> Result<()
     let history = create_history(&mut session.connection, folder).await;
     let history = session.end(history).await?;
     for script in Plan::new(folder, &history, Syntax::Sqlite)?.into_scripts() {
-        // The second try knows that a table which the file drops has children by then.
-        for has_children in [false, true] {
+        // The second try knows that the file needs the foreign keys off.
+        for is_second_try in [false, true] {
             let mut session = Session::open(engine).await?;
             let applied = apply(
                 &mut session.connection,
                 &script,
                 folder.table(),
-                has_children,
+                is_second_try,
             )
             .await;
             if session.end(applied).await? {
@@ -153,11 +156,17 @@ async fn apply(
     connection: &mut SqliteConnection,
     script: &Script<'_>,
     table: &str,
-    has_children: bool,
+    is_second_try: bool,
 ) -> Result<bool> {
-    let are_keys_off = foreign_keys::suspend_if_needed(connection, script, has_children).await?;
+    let are_keys_off = foreign_keys::suspend_if_needed(connection, script, is_second_try).await?;
     if script.transactions != Transactions::Own {
         begin(connection).await?;
+    }
+    let can_start_over =
+        script.transactions == Transactions::Ours && !are_keys_off && !is_second_try;
+    let mut guards = None;
+    if are_keys_off && !script.is_accepted {
+        guards = Some(Guards::install(connection, script).await?);
     }
     let is_checked = script.transactions == Transactions::Ours && !script.is_accepted;
     let (mut rules, mut references) = (None, None);
@@ -171,13 +180,20 @@ async fn apply(
     for statement in &script.statements {
         let place = script.place(statement.line);
         if foreign_keys::would_cascade(connection, statement).await? {
-            return match is_checked {
+            return match can_start_over {
                 true => Ok(false),
                 false => Err(place.refuse("this would delete the table's children: start the file with `PRAGMA foreign_keys = OFF`")),
             };
         }
-        let result = connection.execute(AssertSqlSafe(statement.text)).await;
-        result.map_err(|error| foreign_keys::explain(place, error))?;
+        if let Some(guards) = &mut guards {
+            guards.prepare_for(connection, script, statement).await?;
+        }
+        match connection.execute(AssertSqlSafe(statement.text)).await {
+            Err(error) if can_start_over && may_have_caused(script, Some(statement), &error) => {
+                return Ok(false);
+            }
+            result => result.map_err(|error| guards::explain(place, error))?,
+        };
     }
     if let Some(before) = references {
         before.check_none_added(connection, script).await?;
@@ -193,9 +209,11 @@ async fn apply(
         }
     }
     connection.skip(table, script.file).await?;
-    let committed = connection.execute("COMMIT").await;
-    committed.map_err(|error| script.place(None).fail(error))?;
-    Ok(true)
+    match connection.execute("COMMIT").await {
+        Ok(_) => Ok(true),
+        Err(error) if can_start_over && may_have_caused(script, None, &error) => Ok(false),
+        Err(error) => Err(script.place(None).fail(error)),
+    }
 }
 
 async fn begin(connection: &mut SqliteConnection) -> sqlx::Result<()> {

@@ -2,7 +2,7 @@
 //!
 //! We don't know a value's Rust type, so we go by its type on Postgres.
 
-use jiff::Timestamp;
+use jiff::fmt::temporal::Pieces;
 use sqlx::error::BoxDynError;
 use sqlx::postgres::{PgArgumentBuffer, PgTypeInfo};
 use sqlx::sqlite::SqliteArguments;
@@ -58,12 +58,18 @@ fn in_utc(time: &SqliteArguments) -> Result<Option<String>, BoxDynError> {
     else {
         return Ok(None);
     };
-    let time: Timestamp = text.parse()?;
+    // A `Timestamp` can't hold 9999-12-31, which often stands for "never".
+    let pieces = Pieces::parse(text)?;
+    let offset = pieces
+        .to_numeric_offset()
+        .ok_or("a time lacks its offset")?;
+    let local = pieces.date().to_datetime(pieces.time().unwrap_or_default());
+    let time = local.checked_sub(jiff::SignedDuration::from(offset))?;
     let digits = match time.subsec_nanosecond() {
         0 => 0,
         nanos if nanos % 1_000_000 == 0 => 3,
         nanos if nanos % 1000 == 0 => 6,
         _ => 9,
     };
-    Ok(Some(format!("{time:.digits$}").replace('Z', "+00:00")))
+    Ok(Some(format!("{time:.digits$}+00:00")))
 }

@@ -102,7 +102,9 @@ impl Session {
         };
         let (scope, idle) = (self.scope, self.limit_idle_time(script.text().len()));
         let set = format!(
-            "SET {scope} lock_timeout = {lock_timeout}; SET {scope} statement_timeout = 0; {idle}"
+            "SET {scope} lock_timeout = {lock_timeout}; SET {scope} statement_timeout = 0; {idle}
+             SELECT set_config(name, '0', {is_local}) FROM pg_settings WHERE name = 'transaction_timeout';",
+            is_local = self.has_pooler(),
         );
         if self.has_pooler() {
             return self.execute(&set).await;

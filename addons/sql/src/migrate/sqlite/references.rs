@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use sqlx::{Result, SqliteConnection, query_as};
 
 use super::foreign_keys::table_name;
-use crate::migrate::script::{Script, is};
+use crate::migrate::script::{Script, Statement, Syntax, is};
 
 const SELECT_REFERENCES: &str = r#"SELECT DISTINCT lower(name), lower("table")
     FROM sqlite_schema, pragma_foreign_key_list(name, 'main') WHERE type = 'table'"#;
@@ -36,6 +36,8 @@ const COUNT_BROKEN: &str = r#"SELECT lower(parent), count(*) FROM (
 
 #[derive(Default)]
 pub(super) struct BrokenReferences {
+    /// The tables that the file changes, also through triggers.
+    changed: BTreeSet<String>,
     /// By child and parent table.
     counts: BTreeMap<(String, String), i64>,
     /// Tables that SQLite can't check, because they refer to columns that are missing or not unique.
@@ -48,8 +50,22 @@ impl BrokenReferences {
         connection: &mut SqliteConnection,
         script: &Script<'_>,
     ) -> Result<Self> {
+        let mut changed = changed_tables(&script.statements);
+        let triggers = "SELECT lower(tbl_name), sql FROM sqlite_schema WHERE type = 'trigger'";
+        let mut triggers: Vec<(String, String)> =
+            query_as(triggers).fetch_all(&mut *connection).await?;
+        while let Some(fired) = triggers
+            .iter()
+            .position(|(table, _)| changed.contains(table))
+        {
+            let (_, sql) = triggers.swap_remove(fired);
+            changed.extend(changed_tables(&Syntax::Sqlite.statements(&sql)));
+        }
+        Self::count(connection, changed).await
+    }
+
+    async fn count(connection: &mut SqliteConnection, changed: BTreeSet<String>) -> Result<Self> {
         let mut broken = Self::default();
-        let changed = changed_tables(script);
         let references: Vec<(String, String)> = query_as(SELECT_REFERENCES)
             .fetch_all(&mut *connection)
             .await?;
@@ -76,7 +92,7 @@ impl BrokenReferences {
                 Err(error) => return Err(error),
             }
         }
-        Ok(broken)
+        Ok(Self { changed, ..broken })
     }
 
     pub(super) async fn check_none_added(
@@ -84,7 +100,7 @@ impl BrokenReferences {
         connection: &mut SqliteConnection,
         script: &Script<'_>,
     ) -> crate::migrate::Result<()> {
-        match Self::find(connection, script).await?.added_since(&self) {
+        match Self::count(connection, self.changed.clone()).await?.added_since(&self) {
             None => Ok(()),
             Some(broken) => Err(script.place(None).object(format_args!(
                 "it would break references {broken}, so it was rolled back. To rebuild a table, create the new one, copy \
@@ -110,9 +126,9 @@ impl BrokenReferences {
 }
 
 /// May return other names too, which only costs a check.
-fn changed_tables(script: &Script<'_>) -> BTreeSet<String> {
+fn changed_tables(statements: &[Statement<'_>]) -> BTreeSet<String> {
     let mut tables = BTreeSet::new();
-    for statement in &script.statements {
+    for statement in statements {
         let words = Vec::from_iter(statement.words());
         for at in 0..words.len() {
             let ends_with = |keywords: &&[&str]| {

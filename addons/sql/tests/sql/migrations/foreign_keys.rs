@@ -117,7 +117,7 @@ async fn a_rebuild_may_only_lose_what_it_names() -> Result<()> {
         assert_eq!(count(&store, "sqlite_schema WHERE name = 'rule'").await?, 1);
         let recreates = format!("{REBUILD} {create}");
         let names = format!("{drop} {REBUILD} {create}");
-        let renames = format!("{REBUILD} {}", create.replace("rule", "other"));
+        let renames = format!("{drop} {REBUILD} {}", create.replace("rule", "other"));
         let removes = "DROP TABLE items; DROP TABLE notes; DROP TABLE orders";
         apply(
             &store,
@@ -144,5 +144,147 @@ async fn a_rebuild_checks_only_the_tables_concerned() -> Result<()> {
     ];
     apply(&store, &all).await?;
     assert_eq!(count(&store, "items").await?, 3);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_similar_name_or_another_rule_hides_no_loss() -> Result<()> {
+    let trigger = "CREATE TRIGGER rule AFTER UPDATE ON orders BEGIN SELECT 1; END;";
+    let unique = "CREATE TABLE t (id INTEGER PRIMARY KEY, n); CREATE UNIQUE INDEX rule ON t (n)";
+    let view = "CREATE VIEW v AS SELECT 1 AS n;";
+    let on_view = format!("{view} CREATE TRIGGER rule INSTEAD OF INSERT ON v BEGIN SELECT 1; END");
+    for (create, loses) in [
+        (
+            trigger,
+            format!("{REBUILD} CREATE INDEX rules ON orders (cents)"),
+        ),
+        (
+            trigger,
+            format!("{REBUILD} {}", trigger.replace("rule", "other")),
+        ),
+        (
+            unique,
+            "DROP TABLE t; CREATE TABLE t (id BIGINT PRIMARY KEY, n)".to_owned(),
+        ),
+        (&on_view, format!("DROP VIEW v; {view}")),
+    ] {
+        assert_refused(&open().await?, &[TABLES, create, &loses], &["\"rule\""]).await;
+    }
+    for keeps in [
+        "id, n UNIQUE",
+        "id, n TEXT PRIMARY KEY",
+        "id, n, UNIQUE (id, n)",
+    ] {
+        apply(
+            &open().await?,
+            &[unique, &format!("DROP TABLE t; CREATE TABLE t ({keeps})")],
+        )
+        .await?;
+    }
+    Ok(())
+}
+
+const REUSE_ID: &str = "DELETE FROM plans WHERE id = 1; INSERT INTO plans VALUES (1, 'other');";
+
+#[tokio::test]
+async fn only_the_statements_between_the_files_pragmas_may_skip_an_action() -> Result<()> {
+    let (off, on) = ("PRAGMA foreign_keys = OFF;", "PRAGMA foreign_keys = ON;");
+    let rebuild = format!("COMMIT; {off} BEGIN; {REBUILD} COMMIT; {on} BEGIN;");
+    let store = open().await?;
+    for file in [
+        format!("{off} {on} {REUSE_ID}"),
+        format!("{REUSE_ID} {rebuild}"),
+        format!("{REBUILD} INSERT OR REPLACE INTO plans VALUES (1, 'other')"),
+    ] {
+        assert_refused(
+            &store,
+            &[TABLES, PLANS, &file],
+            &["\"plans\"", "split the file"],
+        )
+        .await;
+    }
+    apply(
+        &store,
+        &[TABLES, PLANS, &format!("{ADD_ITEM}; {rebuild} {ADD_ITEM}")],
+    )
+    .await?;
+    assert_eq!(
+        (
+            count(&store, "items").await?,
+            count(&store, "subscriptions").await?
+        ),
+        (5, 3)
+    );
+
+    for accepted in [
+        format!("{REUSE_ID} {rebuild}"),
+        format!(
+            "CREATE TEMP TABLE t (n); {REUSE_ID} DROP TABLE t; DROP TABLE notes; COMMIT; VACUUM; BEGIN"
+        ),
+    ] {
+        let (store, all) = (open().await?, files(&[TABLES, PLANS, &accepted]));
+        alkstore_sql::migrate_accepting(&store, &all, &all, &[3]).await?;
+        assert_eq!(
+            (
+                count(&store, "items").await?,
+                count(&store, "subscriptions").await?
+            ),
+            (3, 1)
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_rebuild_in_an_attached_database_keeps_its_children() -> Result<()> {
+    let file = "ATTACH ':memory:' AS other; CREATE TABLE other.p (id INTEGER PRIMARY KEY);
+        CREATE TABLE other.c (p REFERENCES p ON DELETE CASCADE); INSERT INTO p VALUES (1); INSERT INTO c VALUES (1);
+        DROP TABLE other.p; CREATE TABLE kept AS SELECT * FROM c";
+    let store = open().await?;
+    apply(&store, &[file]).await?;
+    assert_eq!(count(&store, "kept").await?, 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_rebuild_copes_with_old_orphans_and_references_to_itself() -> Result<()> {
+    let chain = "WITH RECURSIVE n(id) AS (SELECT 1 UNION ALL SELECT id + 1 FROM n WHERE id < 1500)
+        INSERT INTO t SELECT id, nullif(id - 1, 0) FROM n";
+    for reference in [
+        "plans",
+        "plans DEFERRABLE INITIALLY DEFERRED",
+        "TABLE ON DELETE RESTRICT",
+        "TABLE ON DELETE CASCADE",
+    ] {
+        let create = |table| {
+            let reference = reference.replace("TABLE", table);
+            format!("CREATE TABLE {table} (id INTEGER PRIMARY KEY, parent REFERENCES {reference});")
+        };
+        let fill = format!(
+            "-- no-transaction\nPRAGMA foreign_keys = OFF; {} {chain}",
+            create("t")
+        );
+        let rebuild = "INSERT INTO new SELECT * FROM t; DROP TABLE t; ALTER TABLE new RENAME TO t;";
+        let (store, rebuild) = (open().await?, format!("{} {rebuild}", create("new")));
+        let breaks = format!("{rebuild} INSERT INTO t VALUES (0, -1)");
+        assert_refused(&store, &[PLANS, &fill, &breaks], &["break references"]).await;
+        apply(&store, &[PLANS, &fill, &rebuild]).await?;
+        assert_eq!(count(&store, "t").await?, 1500, "{reference}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_rebuild_may_not_break_references_through_a_trigger() -> Result<()> {
+    let tables = "CREATE TABLE p (id INTEGER PRIMARY KEY); CREATE TABLE c (p REFERENCES p); CREATE TABLE log (atomic);
+        INSERT INTO p VALUES (1); INSERT INTO c VALUES (1);
+        CREATE TRIGGER clear AFTER INSERT ON log BEGIN SELECT CASE WHEN 1 THEN new.atomic END; DELETE FROM p; END";
+    let file = format!("{REBUILD} INSERT INTO log VALUES (1)");
+    assert_refused(
+        &open().await?,
+        &[TABLES, tables, &file],
+        &["break references"],
+    )
+    .await;
     Ok(())
 }

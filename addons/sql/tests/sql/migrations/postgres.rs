@@ -15,7 +15,12 @@ async fn it_waits_for_sqlxs_lock(db: TestDb) -> Result<()> {
 
 #[alkstore_test::test(engines(postgres))]
 async fn a_file_with_an_invalid_index_is_never_recorded(db: TestDb) -> Result<()> {
-    for (name, shown) in [("One", "one"), ("\"by item\"", "\"by item\"")] {
+    let long = "n".repeat(70);
+    for (name, shown) in [
+        ("One", "one"),
+        ("\"by item\"", "\"by item\""),
+        (&long, &long[..63]),
+    ] {
         let store = db.store();
         let index = format!(
             "-- no-transaction\nCREATE UNIQUE INDEX CONCURRENTLY IF NOT EXISTS {name} ON items(id)"
@@ -105,4 +110,14 @@ async fn another_schemas_invalid_index_blocks_nothing(db: TestDb) -> Result<()> 
         &[other, TABLES, "CREATE INDEX one ON items (id)"],
     )
     .await?)
+}
+
+#[alkstore_test::test(engines(postgres))]
+async fn a_file_has_no_transaction_timeout(db: TestDb) -> Result<()> {
+    let limit = "DO $$ BEGIN IF current_setting('transaction_timeout', true) IS NOT NULL THEN
+        EXECUTE format('ALTER DATABASE %I SET transaction_timeout = 600000', current_database()); END IF; END $$";
+    let seen = "CREATE TABLE seen AS SELECT FROM pg_settings WHERE name = 'transaction_timeout' AND setting <> '0'";
+    apply(db.store(), &[limit, seen]).await?;
+    assert_eq!(count(db.store(), "seen").await?, 0);
+    Ok(())
 }

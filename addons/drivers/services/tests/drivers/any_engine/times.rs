@@ -88,6 +88,8 @@ async fn the_time_crates_fractions_compare_correctly<E: Engine>(db: TestDb<E>) -
     assert!(is_after(store, whole).await?);
     let at = query_scalar::<OffsetDateTime>("SELECT at FROM visits");
     assert_eq!(at.fetch_one(store).await?, whole + SECOND / 2);
+    let last_second_of_9999 = OffsetDateTime::from_unix_timestamp(253_402_300_799)?;
+    assert!(!is_after(store, last_second_of_9999).await?);
     Ok(())
 }
 
