@@ -11,12 +11,14 @@
 //!
 //! ```
 //! use alkstore::testing::{Clock, assert_enqueued};
-//! use alkstore::{DAY, Engine, QueueOpts, Result, Store};
+//! use alkstore::{DAY, Engine, QueueDef, Result, Store};
+//!
+//! const REMINDERS: QueueDef<String> = QueueDef::new("reminders");
 //!
 //! // let clock = Clock::stopped();
 //! // let engine = SqliteOptions::new().clock(&clock).open(":memory:").await?;
 //! async fn a_reminder_is_sent_after_a_day<E: Engine>(store: Store<E>, clock: Clock) -> Result<()> {
-//!     let reminders = store.queue("reminders", QueueOpts::default())?.typed::<String>();
+//!     let reminders = store.queue_of(REMINDERS);
 //!     reminders.job(&"ada".to_owned()).delay(DAY).send().await?;
 //!     assert_enqueued(&reminders, |name| name == "ada").await;
 //!

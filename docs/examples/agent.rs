@@ -15,13 +15,22 @@ mod transcript;
 #[rustfmt::skip]
 mod workflow;
 
+use std::time::Duration;
+
 use alkstore::worker::{Failure, Worker};
-use alkstore::{DAY, MINUTE, Policy, QueueOpts, SECOND, Store, TypedQueue};
+use alkstore::{DAY, MINUTE, Policy, QueueDef, SECOND, Store};
 use alkstore_sqlite::Sqlite;
 
 use chats::Chat;
 use model::Model;
 use tools::Tools;
+
+/// One workflow for each active chat.
+pub const CHATS: QueueDef<Chat> = QueueDef::new("chats").lease(LEASE);
+/// Topics for the slow tool, which runs as a child job.
+pub const REPORTS: QueueDef<String> = QueueDef::new("reports").lease(LEASE);
+/// Short, so that you can watch a killed process's chats resume.
+const LEASE: Duration = SECOND.saturating_mul(3);
 
 /// How many of a tenant's chats can run at once, out of a worker's [`SLOTS`].
 const CHATS_PER_TENANT: i64 = 4;
@@ -32,10 +41,6 @@ const SLOTS: usize = 16;
 pub struct App {
     /// The database. For the dashboard, use `store.clone().boxed()`.
     pub store: Store<Sqlite>,
-    /// One workflow for each active chat.
-    pub chats: TypedQueue<Sqlite, Chat>,
-    /// Topics for the slow tool, which runs as a child job.
-    pub reports: TypedQueue<Sqlite, String>,
     model: Model,
     tools: Tools,
 }
@@ -47,23 +52,16 @@ impl App {
         transcript::create_table(&mut tx).await?;
         tx.commit().await?;
 
-        // The lease is short so that you can watch a killed process's chats resume.
-        let opts = QueueOpts::default().retry_for(DAY).lease(3 * SECOND);
-        let chats = store.queue("chats", opts.clone())?.typed();
-        let reports = store.queue("reports", opts)?.typed();
-
         // A chat that is idle, backing off or waiting for approval doesn't hold up its tenant's others.
         let fair = Policy::default()
             .group_limit(CHATS_PER_TENANT)
             .free_group_on_wait()
             .free_group_on_retry()
             .keep_done(DAY);
-        chats.set_policy(fair).await?;
-        reports.set_policy(fair).await?;
+        store.queue_of(CHATS).set_policy(fair).await?;
+        store.queue_of(REPORTS).set_policy(fair).await?;
         Ok(Self {
             store,
-            chats,
-            reports,
             model,
             tools,
         })
@@ -71,8 +69,8 @@ impl App {
 
     /// Builds the worker. Any number of instances can run it concurrently.
     pub fn worker(&self) -> Worker<Sqlite, Self> {
-        let chats = self.chats.slots(SLOTS);
-        let reports = self.reports.slots(SLOTS);
+        let chats = self.store.queue_of(CHATS).slots(SLOTS);
+        let reports = self.store.queue_of(REPORTS).slots(SLOTS);
         self.store
             .worker("agent", self.clone())
             .handle(chats.run_limit(10 * MINUTE), workflow::mailbox)

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use alkstore::worker::{Attempt, Failure, Received, Worker};
-use alkstore::{Engine, MINUTE, QueueOpts, Store, Tx, TypedQueue, TypedStream};
+use alkstore::{Engine, MINUTE, QueueDef, Store, StreamDef, Tx};
 use alkstore_sql::{QueryBuilder, query, query_scalar};
 use serde::{Deserialize, Serialize};
 use sqlx::migrate::Migrator;
@@ -23,6 +23,10 @@ pub struct Order {
     pub cents: i64,
 }
 
+const PACKING: QueueDef<Order> = QueueDef::new("packing");
+const PLACED: StreamDef<Order> = StreamDef::new("orders");
+const RECEIPTS: QueueDef<Order> = QueueDef::outbox("receipts");
+
 /// Stands in for the client of a mail provider.
 type Mailer = dyn Fn(&Order) -> Result<(), Failure> + Send + Sync;
 
@@ -30,9 +34,6 @@ type Mailer = dyn Fn(&Order) -> Result<(), Failure> + Send + Sync;
 #[derive(Clone)]
 pub struct Service<E: Engine> {
     store: Store<E>,
-    packing: TypedQueue<E, Order>,
-    placed: TypedStream<E, Order>,
-    receipts: TypedQueue<E, Order>,
     mailer: Arc<Mailer>,
 }
 
@@ -41,19 +42,17 @@ impl<E: Engine> Service<E> {
     pub fn new(
         store: &Store<E>,
         mailer: impl Fn(&Order) -> Result<(), Failure> + Send + Sync + 'static,
-    ) -> alkstore::Result<Self> {
-        Ok(Self {
+    ) -> Self {
+        Self {
             store: store.clone(),
-            packing: store.queue("packing", QueueOpts::default())?.typed(),
-            placed: store.stream("orders")?.typed(),
-            receipts: store.outbox("receipts")?.typed(),
             mailer: Arc::new(mailer),
-        })
+        }
     }
 
     /// Commits an order together with its job, event and receipt, and returns its id.
     pub async fn place_order(&self, customer: &str, cents: i64) -> Result<i64, Failure> {
-        let mut tx = self.store.begin_tx().await?;
+        let store = &self.store;
+        let mut tx = store.begin_tx().await?;
         let sql = "INSERT INTO orders (customer, cents) VALUES ($1, $2) RETURNING id";
         let insert = query_scalar(sql).bind(customer).bind(cents);
         let order = Order {
@@ -61,9 +60,17 @@ impl<E: Engine> Service<E> {
             customer: customer.to_owned(),
             cents,
         };
-        self.packing.job(&order).send_tx(&mut tx).await?;
-        self.placed.event(&order).send_tx(&mut tx).await?;
-        self.receipts.job(&order).send_tx(&mut tx).await?;
+        store.queue_of(PACKING).job(&order).send_tx(&mut tx).await?;
+        store
+            .stream_of(PLACED)
+            .event(&order)
+            .send_tx(&mut tx)
+            .await?;
+        store
+            .queue_of(RECEIPTS)
+            .job(&order)
+            .send_tx(&mut tx)
+            .await?;
         tx.commit().await?;
         Ok(order.id)
     }
@@ -99,11 +106,12 @@ impl<E: Engine> Service<E> {
 
     /// Builds the worker.
     pub fn worker(&self) -> Worker<E, Self> {
-        self.store
+        let store = &self.store;
+        store
             .worker("orders", self.clone())
-            .handle_tx(self.packing.slots(4), pack)
-            .handle_tx(self.placed.consumer("totals"), add_to_total)
-            .handle(self.receipts.slots(4), send_receipt)
+            .handle_tx(store.queue_of(PACKING).slots(4), pack)
+            .handle_tx(store.stream_of(PLACED).consumer("totals"), add_to_total)
+            .handle(store.queue_of(RECEIPTS).slots(4), send_receipt)
     }
 }
 

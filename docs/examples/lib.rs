@@ -132,10 +132,5 @@ pub struct TroubleshootingGuide;
 pub struct StuckWorkGuide;
 
 #[cfg(doctest)]
-#[cfg(unix)] // Its service handles SIGTERM.
 #[doc = include_str!("../guide/postgres.md")]
 pub struct PostgresGuide;
-
-#[cfg(doctest)]
-#[doc = include_str!("../guide/production-checklist.md")]
-pub struct ProductionChecklistGuide;

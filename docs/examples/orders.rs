@@ -13,10 +13,28 @@ pub mod partner;
 pub mod shop;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 
-use alkstore::{DAY, Engine, Policy, QueueOpts, SECOND, Store, Tx, TypedQueue, TypedStream};
+use alkstore::{DAY, Engine, Policy, QueueDef, SECOND, Store, StreamDef, Tx};
 use serde::{Deserialize, Serialize};
+
+/// Orders that are paid by card before they are packed.
+pub const CHECKOUTS: QueueDef<Order> = QueueDef::new("checkouts");
+/// Orders to pack.
+pub const PACKING: QueueDef<Order> = QueueDef::new("packing");
+/// Emails to send.
+pub const MAIL: QueueDef<Mail> = QueueDef::new("mail");
+/// Scheduled end-of-day bookkeeping jobs.
+pub const CLOSING: QueueDef<()> = QueueDef::new("closing");
+/// Exports to write.
+pub const EXPORTS: QueueDef<Export> = QueueDef::new("exports");
+/// One job for each order in a bulk import.
+pub const ROWS: QueueDef<Order> = QueueDef::new("rows");
+/// Follow-up jobs, which run once every row of an import has finished.
+pub const IMPORTS: QueueDef<Imported> = QueueDef::new("imports");
+/// Outbox of the orders to bill. They must outlast a long outage of the partner.
+pub const BILLS: QueueDef<Order> = QueueDef::outbox("bills").retry_for(DAY.saturating_mul(3));
+/// Every order, for projections.
+pub const ORDERS: StreamDef<Order> = StreamDef::new("orders");
 
 /// Any error.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -71,68 +89,33 @@ pub struct Imported {
     pub by: String,
 }
 
-/// State that requests and jobs share.
+/// State that requests and jobs share. It is cheap to clone.
+#[derive(Clone)]
 pub struct App<E: Engine> {
     /// The store, whose database also has the shop's tables.
     pub store: Store<E>,
-    /// Orders that are paid by card before they are packed.
-    pub checkouts: TypedQueue<E, Order>,
-    /// Orders to pack.
-    pub packing: TypedQueue<E, Order>,
-    /// Emails to send.
-    pub mail: TypedQueue<E, Mail>,
-    /// Scheduled end-of-day bookkeeping jobs.
-    pub closing: TypedQueue<E, ()>,
-    /// Exports to write.
-    pub exports: TypedQueue<E, Export>,
-    /// One job for each order in a bulk import.
-    pub rows: TypedQueue<E, Order>,
-    /// Follow-up jobs, which run once every row of an import has finished.
-    pub imports: TypedQueue<E, Imported>,
-    /// Every order, for projections.
-    pub orders: TypedStream<E, Order>,
-    /// Outbox of the orders to bill.
-    pub bills: TypedQueue<E, Order>,
-    pub(crate) partner: SocketAddr,
+    /// The address of the billing partner.
+    pub partner: SocketAddr,
 }
 
 impl<E: Engine> App<E> {
     /// Runs migrations, and sets up policies and schedules.
-    pub async fn open(store: Store<E>, partner: SocketAddr) -> Result<Arc<Self>, BoxError> {
+    pub async fn open(store: Store<E>, partner: SocketAddr) -> Result<Self, BoxError> {
         shop::migrate(&store).await?;
-        let app = Self::new(store, partner)?;
+        let app = Self { store, partner };
         app.configure().await?;
         Ok(app)
-    }
-
-    /// Creates the queue and stream handles for an open store.
-    pub fn new(store: Store<E>, partner: SocketAddr) -> alkstore::Result<Arc<Self>> {
-        // Jobs that call the partner or the mail server must outlast an outage there.
-        let for_a_day = QueueOpts::default().retry_for(DAY);
-        let billing_opts = QueueOpts::outbox().retry_for(3 * DAY);
-        Ok(Arc::new(Self {
-            checkouts: store.queue("checkouts", for_a_day.clone())?.typed(),
-            packing: store.queue("packing", QueueOpts::default())?.typed(),
-            mail: store.queue("mail", for_a_day)?.typed(),
-            closing: store.queue("closing", QueueOpts::default())?.typed(),
-            exports: store.queue("exports", QueueOpts::default())?.typed(),
-            rows: store.queue("rows", QueueOpts::default())?.typed(),
-            imports: store.queue("imports", QueueOpts::default())?.typed(),
-            orders: store.stream("orders")?.typed(),
-            bills: store.outbox_with("bills", billing_opts)?.typed(),
-            store,
-            partner,
-        }))
     }
 
     /// Inserts a validated order, together with its packing job, bill and event, in one
     /// transaction.
     async fn place(&self, tx: &mut Tx<E>, order: &mut Order) -> Result<(), BoxError> {
         order.id = shop::insert_order(tx, order).await?;
-        let name = &order.customer;
-        self.packing.job(order).send_tx(tx).await?;
-        self.bills.job(order).group(name).send_tx(tx).await?;
-        self.orders.event(order).key(name).send_tx(tx).await?;
+        let (store, name) = (&self.store, &order.customer);
+        let (bills, orders) = (store.queue_of(BILLS), store.stream_of(ORDERS));
+        store.queue_of(PACKING).job(order).send_tx(tx).await?;
+        bills.job(order).group(name).send_tx(tx).await?;
+        orders.event(order).key(name).send_tx(tx).await?;
         Ok(())
     }
 
@@ -141,13 +124,17 @@ impl<E: Engine> App<E> {
         // The partner allows five requests per second and needs each customer's bills in order.
         let rate_limited = Policy::default().rate(5, SECOND);
         let in_order = rate_limited.group_limit(1).hold_on_dead();
-        self.bills.set_policy(in_order).await?;
+        self.store.queue_of(BILLS).set_policy(in_order).await?;
 
         let keep_results = Policy::default().keep_done(DAY);
-        self.exports.set_policy(keep_results).await?;
+        self.store
+            .queue_of(EXPORTS)
+            .set_policy(keep_results)
+            .await?;
 
-        let closing = self.closing.job(&());
+        let closing = self.store.queue_of(CLOSING);
         closing
+            .job(&())
             .cron("close the day", "0 22 * * *", "Europe/Berlin")
             .await?;
         Ok(())

@@ -8,12 +8,14 @@
 
 #![allow(clippy::print_stdout, reason = "the program shows its result")]
 
-use alkstore::{Drivers, StopToken};
+use alkstore::{Drivers, StopToken, StreamDef};
 use alkstore_postgres::Postgres;
 use alkstore_sql::{query, query_scalar};
 use alkstore_sqlite::Sqlite;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+const ORDERS: StreamDef<u32> = StreamDef::new("orders");
 
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
@@ -29,7 +31,7 @@ async fn main() -> Result<(), BoxError> {
         .await?;
     tx.commit().await?;
 
-    let orders = store.stream("orders")?.typed::<u32>();
+    let orders = store.stream_of(ORDERS);
     let offsets = orders.each(&Vec::from_iter(1..=100)).send().await?;
     let last = offsets.last().copied();
     let stop = StopToken::new();

@@ -6,7 +6,7 @@
 
 #![allow(clippy::print_stdout, reason = "the program shows its result")]
 
-use alkstore::{QueueOpts, StopToken, Store};
+use alkstore::{QueueDef, StopToken, Store};
 use alkstore_sqlite::{Sqlite, sqlx};
 use serde::{Deserialize, Serialize};
 
@@ -15,13 +15,13 @@ struct Welcome {
     name: String,
 }
 
+const MAIL: QueueDef<Welcome> = QueueDef::new("mail");
+
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let file = std::env::args().nth(1).unwrap_or("app.db".to_owned());
     let store = Store::<Sqlite>::open(&file).await?;
-    let mail = store
-        .queue("mail", QueueOpts::default())?
-        .typed::<Welcome>();
+    let mail = store.queue_of(MAIL);
 
     // The user and the job commit together, or neither exists.
     let mut tx = store.begin_tx().await?;

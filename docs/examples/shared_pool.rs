@@ -6,7 +6,7 @@
 
 #![allow(clippy::print_stdout, reason = "the program shows its result")]
 
-use alkstore::{DAY, QueueOpts, StopToken, Store};
+use alkstore::{QueueDef, StopToken, Store};
 use alkstore_postgres::{PostgresOptions, sqlx};
 use serde::{Deserialize, Serialize};
 
@@ -15,15 +15,15 @@ struct Welcome {
     name: String,
 }
 
+const MAIL: QueueDef<Welcome> = QueueDef::new("mail");
+
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let url = std::env::args().nth(1).ok_or("usage: shared-pool URL")?;
     let options = PostgresOptions::new();
     let pool = sqlx::PgPool::connect_with(options.parse_url(&url)?).await?;
     let store = Store::new(options.over_pool(pool.clone()).await?);
-    let mail = store
-        .queue("mail", QueueOpts::default().retry_for(DAY))?
-        .typed::<Welcome>();
+    let mail = store.queue_of(MAIL);
 
     // The application owns this transaction. The store only joins it.
     let mut tx = pool.begin().await?;

@@ -5,8 +5,10 @@
 
 #![allow(clippy::print_stderr, reason = "the program says what it waits for")]
 
-use alkstore::worker::{Attempt, Failure};
-use alkstore::{Headers, QueueOpts, StopToken, Store, TypedQueue};
+use std::time::Duration;
+
+use alkstore::worker::{Attempt, Failure, Outcome};
+use alkstore::{Headers, QueueDef, StopToken, Store};
 use alkstore_sqlite::Sqlite;
 use axum::Router;
 use axum::body::Body;
@@ -22,6 +24,8 @@ use tracing::{Instrument as _, Span, info_span};
 use tracing_opentelemetry::OpenTelemetrySpanExt as _;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
+
+const MAIL: QueueDef<String> = QueueDef::new("mail");
 
 /// Adapts job headers to OpenTelemetry's `Injector` and `Extractor` traits.
 struct Carrier<H>(H);
@@ -59,20 +63,22 @@ fn connect(span: &Span, headers: &Headers, attempt: i64) {
     }
 }
 
-async fn order(State(mail): State<TypedQueue<Sqlite, String>>) -> StatusCode {
+async fn order(State(store): State<Store<Sqlite>>) -> StatusCode {
     let to = "ada".to_owned();
-    match mail.job(&to).send().await {
+    match store.queue_of(MAIL).job(&to).send().await {
         Ok(_) => StatusCode::ACCEPTED,
         Err(_) => StatusCode::SERVICE_UNAVAILABLE,
     }
 }
 
-async fn send(attempt: Attempt<StopToken>, _to: String) -> Result<(), Failure> {
+async fn send(attempt: Attempt<StopToken>, _to: String) -> Result<Outcome, Failure> {
     if attempt.attempts == 1 {
-        return Err("the mail server is busy".into());
+        // Returning an error would wait for the backoff.
+        let (after, error) = (Duration::ZERO, "the mail server is busy".to_owned());
+        return Ok(Outcome::Retry { after, error });
     }
     attempt.state.cancel();
-    Ok(())
+    Ok(Outcome::Done)
 }
 
 #[tokio::main]
@@ -86,11 +92,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let store = Store::<Sqlite>::open(":memory:")
         .await?
         .with_headers(inject);
-    let opts = QueueOpts::default().backoff_base(std::time::Duration::ZERO);
-    let mail = store.queue("mail", opts)?.typed();
     let site = Router::new()
         .route("/orders", post(order))
-        .with_state(mail.clone());
+        .with_state(store.clone());
     let request = Request::post("/orders").body(Body::empty())?;
     let span = info_span!("POST /orders", otel.kind = "server");
     let response = site.oneshot(request).instrument(span).await?;
@@ -98,7 +102,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let stop = StopToken::new();
     let worker = store.worker("mailer", stop.clone()).prepare_span(connect);
-    worker.handle(mail.slots(1), send).run(stop).await?;
+    let worker = worker.handle(store.queue_of(MAIL).slots(1), send);
+    worker.run(stop).await?;
     store.close().await;
     provider.shutdown()?;
     Ok(())

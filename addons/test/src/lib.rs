@@ -1,12 +1,14 @@
 //! Write a test once, and run it on each of alkstore's engines.
 //!
 //! ```no_run
-//! use alkstore::{Engine, HOUR, QueueOpts};
+//! use alkstore::{Engine, HOUR, QueueDef};
 //! use alkstore_test::TestDb;
+//!
+//! const REMINDERS: QueueDef<i64> = QueueDef::new("reminders");
 //!
 //! #[alkstore_test::test]
 //! async fn a_reminder_waits_for_an_hour<E: Engine>(db: TestDb<E>) -> anyhow::Result<()> {
-//!     let reminders = db.store().queue("reminders", QueueOpts::default())?.typed::<i64>();
+//!     let reminders = db.store().queue_of(REMINDERS);
 //!     reminders.job(&7).delay(HOUR).send().await?;
 //!     let worker = db.store().worker("test", ());
 //!     let worker = worker.handle(reminders.slots(1), async |_, _| Ok(()));
@@ -79,17 +81,19 @@ mod test_db;
 /// If the server, the store or `setup` fails, so does the test, even with `#[should_panic]`.
 ///
 /// ```no_run
-/// use alkstore::{Engine, Policy, QueueOpts};
+/// use alkstore::{Engine, Policy, QueueDef};
 /// use alkstore_test::TestDb;
 ///
+/// const MAIL: QueueDef<String> = QueueDef::new("mail");
+///
 /// async fn limit_mail<E: Engine>(db: &TestDb<E>) -> alkstore::Result<()> {
-///     let mail = db.store().queue("mail", QueueOpts::default())?;
+///     let mail = db.store().queue_of(MAIL);
 ///     mail.set_policy(Policy::default().limit(2)).await.map(drop)
 /// }
 ///
 /// #[alkstore_test::test(setup = limit_mail, engines(sqlite))]
 /// async fn instances_share_the_limit<E: Engine>(db: TestDb<E>) -> alkstore::Result<()> {
-///     let mail = db.open().await?.queue("mail", QueueOpts::default())?;
+///     let mail = db.open().await?.queue_of(MAIL);
 ///     assert_eq!(mail.policy().await?.limit, Some(2));
 ///     Ok(())
 /// }

@@ -14,10 +14,12 @@ pub struct Offline; // has no database: use `command()`, or open a store to send
 /// Any [`Engine`], or [`Offline`]. Use this bound for code that only builds commands. You can't implement it directly.
 ///
 /// ```
-/// use alkstore::{QueueOpts, Result, Store, TypedQueue, engine::MaybeEngine};
+/// use alkstore::{QueueDef, Result, Store, engine::MaybeEngine};
 ///
-/// fn mail<E: MaybeEngine>(store: &Store<E>) -> Result<TypedQueue<E, String>> {
-///     Ok(store.queue("mail", QueueOpts::default().max_attempts(10))?.typed())
+/// const RECEIPTS: QueueDef<u64> = QueueDef::new("receipts");
+///
+/// fn receipt<E: MaybeEngine>(store: &Store<E>, order: u64) -> Result<String> {
+///     store.queue_of(RECEIPTS).job(&order).command()
 /// }
 /// ```
 pub trait MaybeEngine: Clone + sealed::Sealed {}

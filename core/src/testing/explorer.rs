@@ -46,18 +46,19 @@ const TIME_LIMIT: Duration = MINUTE;
 ///
 /// ```
 /// use alkstore::testing::{Clock, Explorer, Finding};
-/// use alkstore::{Engine, QueueOpts, Store};
+/// use alkstore::{Engine, QueueDef, Store};
+///
+/// const CHECKOUTS: QueueDef<u64> = QueueDef::new("checkouts");
 ///
 /// // `open` is `async |clock| Store::new(SqliteOptions::new().clock(clock).open(":memory:").await.unwrap())`.
 /// async fn a_card_is_charged_once<E: Engine>(open: impl AsyncFn(&Clock) -> Store<E>) -> Result<(), Finding> {
-///     let checkouts = |store: &Store<E>| store.queue("checkouts", QueueOpts::default()).map(|queue| queue.typed::<u64>());
 ///     let explored = Explorer::new().explore(
 ///         async |clock, effects| {
 ///             let store = open(&clock).await;
-///             checkouts(&store)?.job(&250).send().await?;
+///             store.queue_of(CHECKOUTS).job(&250).send().await?;
 ///             Ok((store, effects))
 ///         },
-///         |store, effects| Ok(store.worker("shop", effects.clone()).handle(checkouts(store)?.slots(8), async |run, _cents| {
+///         |store, effects| Ok(store.worker("shop", effects.clone()).handle(store.queue_of(CHECKOUTS).slots(8), async |run, _cents| {
 ///             run.step("charge", async || Ok(run.state.record("charge", &run.step_key("charge")).await?)).await?;
 ///             Ok(())
 ///         })),

@@ -4,8 +4,8 @@ use alkstore::worker::Failure;
 use alkstore::{OnConflict, SignalName};
 use serde::{Deserialize, Serialize};
 
-use super::App;
 use super::transcript::{self, Role, State};
+use super::{App, CHATS};
 
 /// Wakes an idle chat. The message itself is in the transcript.
 pub(super) const WAKE: SignalName<()> = SignalName::new("wake");
@@ -49,15 +49,15 @@ impl TryFrom<String> for Name {
 impl App {
     /// Adds a message, and starts the chat's workflow if it isn't running.
     pub async fn send_message(&self, chat: &Chat, text: &str) -> Result<(), Failure> {
-        let key = chat.key();
+        let (chats, key) = (self.store.queue_of(CHATS), chat.key());
         let mut tx = self.store.begin_tx().await?;
         transcript::add(&mut tx, chat, Role::User, text, State::Open).await?;
         // If the workflow ends or is stopped before it answers this message, its rerun does so.
-        let job = self.chats.job(chat).group(&chat.tenant.0);
+        let job = chats.job(chat).group(&chat.tenant.0);
         job.unique(&key, OnConflict::RunAgain)
             .send_tx(&mut tx)
             .await?;
-        let workflow = self.chats.workflow_by_key(&key);
+        let workflow = chats.workflow_by_key(&key);
         workflow.signal_tx(&mut tx, WAKE, &()).await?;
         Ok(tx.commit().await?)
     }
@@ -72,7 +72,7 @@ impl App {
         let mut tx = self.store.begin_tx().await?;
         let was_open = transcript::close(&mut tx, chat, Role::Approval, id, state).await?;
         if was_open {
-            let workflow = self.chats.workflow_by_key(&chat.key());
+            let workflow = self.store.queue_of(CHATS).workflow_by_key(&chat.key());
             workflow.signal_tx(&mut tx, ANSWERED, &id).await?;
         }
         tx.commit().await?;
@@ -86,7 +86,7 @@ impl App {
     pub async fn stop(&self, chat: &Chat) -> Result<(), Failure> {
         let mut tx = self.store.begin_tx().await?;
         transcript::stop_all(&mut tx, chat).await?;
-        let workflow = self.chats.workflow_by_key(&chat.key());
+        let workflow = self.store.queue_of(CHATS).workflow_by_key(&chat.key());
         workflow.request_cancel_tx(&mut tx).await?;
         Ok(tx.commit().await?)
     }

@@ -24,9 +24,8 @@ use tracing::level_filters::LevelFilter;
 /// Slow enough to watch.
 const LATENCY: Duration = Duration::from_millis(400);
 const THROTTLE_EVERY: u64 = 7;
-/// How long a shutdown waits for open responses. axum has no limit, so a stalled client would
-/// otherwise keep the worker running.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a shutdown waits for running jobs and open responses, none of which take long here.
+const GRACE: Duration = Duration::from_secs(5);
 
 /// A chat agent with a fake model.
 #[derive(Parser)]
@@ -63,6 +62,7 @@ async fn main() -> Result<(), Failure> {
     let store = Store::open(&temporary.unwrap_or(arguments.database)).await?;
     let model = Model::new(LATENCY, THROTTLE_EVERY);
     let app = App::open(store, model, Tools { latency: LATENCY }).await?;
+    let stop = StopToken::on_signal()?;
     let address = listener.local_addr()?;
     // A real service loads its token from its secrets.
     let token = format!("{:016x}", RandomState::new().hash_one(address));
@@ -76,28 +76,9 @@ async fn main() -> Result<(), Failure> {
     );
     let routes = http::router(app.clone()).nest_service("/dashboard", dashboard);
 
-    // On Ctrl-C, shut down the HTTP server first, then the worker.
-    let stop = StopToken::new();
-    let requests = async {
-        let shutdown = StopToken::new();
-        let signal = shutdown.clone();
-        let server = axum::serve(listener, routes)
-            .with_graceful_shutdown(async move { signal.cancelled().await });
-        let deadline = async {
-            drop(tokio::signal::ctrl_c().await);
-            shutdown.cancel();
-            tokio::time::sleep(RESPONSE_TIMEOUT).await;
-        };
-        tokio::select! {
-            result = server => result?,
-            () = deadline => {}
-        }
-        stop.cancel();
-        Ok::<_, Failure>(())
-    };
-    let jobs = async { Ok(app.worker().run(stop.clone()).await?) };
+    let server = axum::serve(listener, routes).with_graceful_shutdown(stop.cancelled());
     tokio::select! {
-        served = async { tokio::try_join!(requests, jobs) } => { served?; }
+        served = app.worker().grace(GRACE).run_beside(server, stop) => served??,
         Err(error) = demo::send_messages(&app), if arguments.demo => return Err(error),
     }
     app.store.close().await;

@@ -8,11 +8,11 @@ use std::time::Duration;
 use alkstore::worker::{Attempt, Failure, StepRetry};
 use alkstore::{HOUR, MINUTE};
 
-use super::App;
 use super::chats::{ANSWERED, Chat, WAKE};
 use super::model::Reply;
 use super::tools::ToolCall;
 use super::transcript::{self, Line, Role, State};
+use super::{App, REPORTS};
 
 const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 const APPROVAL_TIMEOUT: Duration = Duration::from_mins(2);
@@ -99,7 +99,8 @@ async fn call_tools(
         if call.needs_approval() && !is_approved(run, chat, message, &name, call).await? {
             results.push(format!("{call}: not approved"));
         } else if let ToolCall::Report(topic) = call {
-            let report = app.reports.job(topic).group(&chat.tenant.0);
+            let reports = app.store.queue_of(REPORTS);
+            let report = reports.job(topic).group(&chat.tenant.0);
             results.push(describe(call, run.call(&name, report, HOUR).await?));
         } else {
             direct_calls.push((position, name, call));

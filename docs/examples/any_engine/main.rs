@@ -22,7 +22,7 @@ async fn main() -> Result<(), Failure> {
     let service = Service::new(&store, |order| {
         println!("receipt for order {}", order.id);
         Ok(())
-    })?;
+    });
 
     service.place_order("ada", 250).await?;
     // A service calls `run` instead, which keeps waiting for more work.

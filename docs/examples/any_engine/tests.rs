@@ -25,8 +25,8 @@ async fn instances_can_migrate_at_the_same_time<E: Engine>(db: TestDb<E>) -> Tes
 
 #[alkstore_test::test(setup = create_tables)]
 async fn two_instances_pack_and_count_each_order_once<E: Engine>(db: TestDb<E>) -> TestResult {
-    let one = Service::new(db.store(), |_| Ok(()))?;
-    let two = Service::new(&db.open().await?, |_| Ok(()))?;
+    let one = Service::new(db.store(), |_| Ok(()));
+    let two = Service::new(&db.open().await?, |_| Ok(()));
     let first = one.place_order("ada", 250).await?;
     let second = two.place_order("ada", 150).await?;
 
@@ -43,7 +43,7 @@ async fn two_instances_pack_and_count_each_order_once<E: Engine>(db: TestDb<E>) 
 
 #[alkstore_test::test(setup = create_tables)]
 async fn an_invalid_order_causes_no_work<E: Engine>(db: TestDb<E>) -> TestResult {
-    let service = Service::new(db.store(), |_| Ok(()))?;
+    let service = Service::new(db.store(), |_| Ok(()));
     assert!(service.place_order("ada", -1).await.is_err());
     assert_eq!(service.worker().drain_now().await?.into_result()?.done, 0);
     assert_eq!(service.total("ada").await?, 0);
@@ -52,12 +52,12 @@ async fn an_invalid_order_causes_no_work<E: Engine>(db: TestDb<E>) -> TestResult
 
 #[alkstore_test::test(setup = create_tables)]
 async fn a_receipt_is_sent_after_an_outage<E: Engine>(db: TestDb<E>) -> TestResult {
-    let failing = Service::new(db.store(), |_| Err("the provider is down".into()))?;
+    let failing = Service::new(db.store(), |_| Err("the provider is down".into()));
     let id = failing.place_order("ada", 250).await?;
     assert_eq!(failing.worker().drain_now().await?.retried, 1);
 
     let (sender, receipts) = mpsc::channel();
-    let working = Service::new(db.store(), move |order| Ok(sender.send(order.id)?))?;
+    let working = Service::new(db.store(), move |order| Ok(sender.send(order.id)?));
     working
         .worker()
         .drain_for(db.clock(), HOUR)
@@ -69,7 +69,7 @@ async fn a_receipt_is_sent_after_an_outage<E: Engine>(db: TestDb<E>) -> TestResu
 
 #[alkstore_test::test(setup = create_tables)]
 async fn one_instance_at_a_time_closes_the_books<E: Engine>(db: TestDb<E>) -> TestResult {
-    let service = Service::new(db.store(), |_| Ok(()))?;
+    let service = Service::new(db.store(), |_| Ok(()));
     service.place_order("ada", 250).await?;
     service.worker().drain_now().await?.into_result()?;
     service.place_order("bob", 100).await?;
@@ -93,7 +93,7 @@ async fn one_instance_at_a_time_closes_the_books<E: Engine>(db: TestDb<E>) -> Te
 
 #[alkstore_test::test(setup = create_tables)]
 async fn a_list_selects_only_its_packed_orders<E: Engine>(db: TestDb<E>) -> TestResult {
-    let service = Service::new(db.store(), |_| Ok(()))?;
+    let service = Service::new(db.store(), |_| Ok(()));
     let packed = service.place_order("ada", 250).await?;
     service.place_order("bob", 100).await?;
     service.worker().drain_now().await?.into_result()?;

@@ -1,7 +1,6 @@
 //! The shop's HTTP API.
 
 use std::fmt::Display;
-use std::sync::Arc;
 use std::time::Duration;
 
 use alkstore::{Engine, SignalOutcome, Waited};
@@ -14,10 +13,10 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::checkout::PAID;
-use super::{App, Export, Imported, Order, shop};
+use super::{App, CHECKOUTS, EXPORTS, Export, IMPORTS, Imported, Order, ROWS, shop};
 
 /// Creates the routes of the service.
-pub fn router<E: Engine>(app: Arc<App<E>>) -> Router {
+pub fn router<E: Engine>(app: App<E>) -> Router {
     Router::new()
         .route("/orders", post(create_order::<E>))
         .route("/checkouts", post(start_checkout::<E>))
@@ -33,7 +32,7 @@ pub fn router<E: Engine>(app: Arc<App<E>>) -> Router {
 }
 
 async fn create_order<E: Engine>(
-    State(app): State<Arc<App<E>>>,
+    State(app): State<App<E>>,
     Json(mut order): Json<Order>,
 ) -> Result<Response, InternalError> {
     if !order.is_valid() {
@@ -46,30 +45,31 @@ async fn create_order<E: Engine>(
 }
 
 async fn start_checkout<E: Engine>(
-    State(app): State<Arc<App<E>>>,
+    State(app): State<App<E>>,
     Json(order): Json<Order>,
 ) -> Result<Response, InternalError> {
     if !order.is_valid() {
         return Ok(StatusCode::UNPROCESSABLE_ENTITY.into_response());
     }
-    let id = app.checkouts.job(&order).send().await?;
+    let id = app.store.queue_of(CHECKOUTS).job(&order).send().await?;
     Ok((StatusCode::ACCEPTED, Json(json!({ "checkout": id }))).into_response())
 }
 
 /// Handles the payment webhook. Signals are stored, so it can safely arrive before the checkout
 /// workflow starts waiting, or while the workflow is dead.
 async fn confirm_payment<E: Engine>(
-    State(app): State<Arc<App<E>>>,
+    State(app): State<App<E>>,
     Path(id): Path<i64>,
 ) -> Result<StatusCode, InternalError> {
-    Ok(match app.checkouts.workflow(id).signal(PAID, &()).await? {
+    let checkout = app.store.queue_of(CHECKOUTS).workflow(id);
+    Ok(match checkout.signal(PAID, &()).await? {
         SignalOutcome::NotFound => StatusCode::NOT_FOUND,
         _ => StatusCode::NO_CONTENT,
     })
 }
 
 async fn read_customer<E: Engine>(
-    State(app): State<Arc<App<E>>>,
+    State(app): State<App<E>>,
     Path(name): Path<String>,
 ) -> Result<Response, InternalError> {
     Ok(match shop::customer(&app.store, &name).await? {
@@ -79,10 +79,11 @@ async fn read_customer<E: Engine>(
 }
 
 async fn start_export<E: Engine>(
-    State(app): State<Arc<App<E>>>,
+    State(app): State<App<E>>,
     Path(customer): Path<String>,
 ) -> Result<Response, InternalError> {
-    let id = app.exports.job(&Export { customer }).send().await?;
+    let exports = app.store.queue_of(EXPORTS);
+    let id = exports.job(&Export { customer }).send().await?;
     let location = [("location", format!("/exports/{id}"))];
     Ok((StatusCode::ACCEPTED, location).into_response())
 }
@@ -96,12 +97,12 @@ struct ExportQuery {
 
 /// Returns an export's result, or its progress if unfinished, whichever instance runs the job.
 async fn read_export<E: Engine>(
-    State(app): State<Arc<App<E>>>,
+    State(app): State<App<E>>,
     Path(id): Path<i64>,
     Query(query): Query<ExportQuery>,
 ) -> Result<Response, InternalError> {
     let timeout = Duration::from_secs(query.wait.min(5));
-    Ok(match app.exports.wait(id, timeout).await? {
+    Ok(match app.store.queue_of(EXPORTS).wait(id, timeout).await? {
         Waited::Done(job) => Json(job.output_as::<Vec<Order>>()?).into_response(),
         Waited::Live(job) => {
             let exported = job.progress_as::<usize>()?.unwrap_or(0);
@@ -114,19 +115,20 @@ async fn read_export<E: Engine>(
 
 /// Starts a fan-in: one job per order, and a follow-up job that runs when they have all finished.
 async fn start_import<E: Engine>(
-    State(app): State<Arc<App<E>>>,
+    State(app): State<App<E>>,
     Path(by): Path<String>,
     Json(orders): Json<Vec<Order>>,
 ) -> Result<Response, InternalError> {
     let imported = Imported { by };
-    let import = app.rows.each(&orders).then(app.imports.job(&imported));
+    let (rows, imports) = (app.store.queue_of(ROWS), app.store.queue_of(IMPORTS));
+    let import = rows.each(&orders).then(imports.job(&imported));
     let location = [("location", format!("/imports/{}", import.send().await?.id))];
     Ok((StatusCode::ACCEPTED, location).into_response())
 }
 
 /// Returns an import's progress, or 404 once its follow-up job has completed.
 async fn read_import<E: Engine>(
-    State(app): State<Arc<App<E>>>,
+    State(app): State<App<E>>,
     Path(id): Path<i64>,
 ) -> Result<Response, InternalError> {
     Ok(match app.store.fan_in(id).await? {

@@ -1,37 +1,39 @@
 //! The shop's worker and its handlers.
 
-use std::sync::Arc;
-
 use alkstore::worker::{Attempt, Failure, Outcome, Received, Worker};
 use alkstore::{Death, Engine, MINUTE, SECOND, Tx};
 
 use super::checkout::checkout;
-use super::{App, Export, Imported, Mail, Order, partner, shop};
+use super::{
+    App, BILLS, CHECKOUTS, CLOSING, EXPORTS, Export, IMPORTS, Imported, MAIL, Mail, ORDERS, Order,
+    PACKING, ROWS, partner, shop,
+};
 
 /// Builds the worker. Any number of instances can run it concurrently.
-pub fn worker<E: Engine>(app: &Arc<App<E>>) -> Worker<E, Arc<App<E>>> {
-    let totals = app.orders.consumer("totals").per_commit(50);
-    let checkouts = app.checkouts.slots(8);
-    app.store
-        .worker("orders", Arc::clone(app))
-        .handle_tx(app.packing.slots(4).run_limit(10 * SECOND), pack)
-        .handle_tx(totals.run_limit(10 * SECOND), add_to_totals)
-        .handle_tx(app.rows.slots(4).run_limit(10 * SECOND), import_row)
-        .handle_tx(app.imports.slots(1).run_limit(MINUTE), sum_up)
-        .handle_tx(app.packing.deaths().run_limit(10 * SECOND), refund)
+pub fn worker<E: Engine>(app: &App<E>) -> Worker<E, App<E>> {
+    let store = &app.store;
+    let (quick, slow) = (10 * SECOND, 10 * MINUTE);
+    let totals = store.stream_of(ORDERS).consumer("totals").per_commit(50);
+    let checkouts = store.queue_of(CHECKOUTS).slots(8);
+    store
+        .worker("orders", app.clone())
+        .handle_tx(store.queue_of(PACKING).slots(4).run_limit(quick), pack)
+        .handle_tx(totals.run_limit(quick), add_to_totals)
+        .handle_tx(store.queue_of(ROWS).slots(4).run_limit(quick), import_row)
+        .handle_tx(store.queue_of(IMPORTS).slots(1).run_limit(MINUTE), sum_up)
+        .handle_tx(store.queue_of(PACKING).deaths().run_limit(quick), refund)
         .handle(checkouts.run_limit(MINUTE), checkout)
-        .handle(app.mail.slots(8).run_limit(MINUTE), send_mail)
-        .handle(app.bills.slots(4).run_limit(MINUTE), bill)
-        .handle(app.exports.slots(2).run_limit(10 * MINUTE), export)
-        .handle(app.closing.slots(1).run_limit(10 * MINUTE), close_day)
-        .grace(20 * SECOND)
+        .handle(store.queue_of(MAIL).slots(8).run_limit(MINUTE), send_mail)
+        .handle(store.queue_of(BILLS).slots(4).run_limit(MINUTE), bill)
+        .handle(store.queue_of(EXPORTS).slots(2).run_limit(slow), export)
+        .handle(store.queue_of(CLOSING).slots(1).run_limit(slow), close_day)
 }
 
 /// Packs an order. The transaction also completes the job, so the parcel is recorded and the email
 /// is enqueued exactly once.
 async fn pack<E: Engine>(
     tx: &mut Tx<E>,
-    attempt: Attempt<Arc<App<E>>>,
+    attempt: Attempt<App<E>>,
     order: Order,
 ) -> Result<(), Failure> {
     shop::add_parcel(tx, order.id).await?;
@@ -40,33 +42,33 @@ async fn pack<E: Engine>(
     let to = order.customer;
     let text = "your parcels are on their way".to_owned();
     let mail = Mail { to, text };
-    let job = attempt.state.mail.job(&mail);
-    job.debounce(&mail.to, MINUTE, 10 * MINUTE)
-        .send_tx(tx)
-        .await?;
+    let queue = attempt.state.store.queue_of(MAIL);
+    let job = queue.job(&mail).debounce(&mail.to, MINUTE, 10 * MINUTE);
+    job.send_tx(tx).await?;
     Ok(())
 }
 
 /// Refunds an order whose packing job died, by inserting a credit for the same amount exactly once.
 async fn refund<E: Engine>(
     tx: &mut Tx<E>,
-    notice: Attempt<Arc<App<E>>>,
+    notice: Attempt<App<E>>,
     dead: Death<Order>,
 ) -> Result<(), Failure> {
-    let app = &notice.state;
+    let store = &notice.state.store;
+    let (bills, orders) = (store.queue_of(BILLS), store.stream_of(ORDERS));
     let mut credit = dead.payload;
     credit.cents = -credit.cents;
     credit.id = shop::insert_order(tx, &credit).await?;
     let name = &credit.customer;
-    app.bills.job(&credit).group(name).send_tx(tx).await?;
-    app.orders.event(&credit).key(name).send_tx(tx).await?;
+    bills.job(&credit).group(name).send_tx(tx).await?;
+    orders.event(&credit).key(name).send_tx(tx).await?;
     Ok(())
 }
 
 /// Places one order from a bulk import, and saves its price as the job's output for `sum_up`.
 async fn import_row<E: Engine>(
     tx: &mut Tx<E>,
-    attempt: Attempt<Arc<App<E>>>,
+    attempt: Attempt<App<E>>,
     mut order: Order,
 ) -> Result<Outcome, Failure> {
     if !order.is_valid() {
@@ -81,7 +83,7 @@ async fn import_row<E: Engine>(
 /// Emails a summary once every row of an import has finished, successfully or not.
 async fn sum_up<E: Engine>(
     tx: &mut Tx<E>,
-    attempt: Attempt<Arc<App<E>>>,
+    attempt: Attempt<App<E>>,
     import: Imported,
 ) -> Result<(), Failure> {
     let mut cents = 0_i64;
@@ -103,18 +105,19 @@ async fn sum_up<E: Engine>(
         to: import.by,
         text,
     };
-    attempt.state.mail.job(&mail).send_tx(tx).await?;
+    let queue = attempt.state.store.queue_of(MAIL);
+    queue.job(&mail).send_tx(tx).await?;
     Ok(())
 }
 
 /// Sends an email. Mail servers can be slow, so this handler doesn't hold a transaction.
-async fn send_mail<E: Engine>(_: Attempt<Arc<App<E>>>, mail: Mail) -> Result<(), Failure> {
+async fn send_mail<E: Engine>(_: Attempt<App<E>>, mail: Mail) -> Result<(), Failure> {
     println!("mail to {}: {}", mail.to, mail.text);
     Ok(())
 }
 
 /// Exports a customer's orders, reporting the number read so far as progress.
-async fn export<E: Engine>(attempt: Attempt<Arc<App<E>>>, export: Export) -> Result<(), Failure> {
+async fn export<E: Engine>(attempt: Attempt<App<E>>, export: Export) -> Result<(), Failure> {
     let mut orders = Vec::<Order>::new();
     loop {
         let after = orders.last().map_or(0, |order| order.id);
@@ -132,7 +135,7 @@ async fn export<E: Engine>(attempt: Attempt<Arc<App<E>>>, export: Export) -> Res
 /// order is counted exactly once.
 async fn add_to_totals<E: Engine>(
     tx: &mut Tx<E>,
-    _: Received<Arc<App<E>>>,
+    _: Received<App<E>>,
     order: Order,
 ) -> Result<(), Failure> {
     shop::add_to_totals(tx, &order).await?;
@@ -141,7 +144,7 @@ async fn add_to_totals<E: Engine>(
 
 /// Sends an order to the billing partner. Delivery is at least once, so the partner deduplicates by
 /// order id.
-async fn bill<E: Engine>(message: Attempt<Arc<App<E>>>, order: Order) -> Result<(), Failure> {
+async fn bill<E: Engine>(message: Attempt<App<E>>, order: Order) -> Result<(), Failure> {
     match partner::post(message.state.partner, "/bills", &order).await? {
         200..300 => Ok(()),
         status => Err(format!("the partner answered {status}").into()),
@@ -149,7 +152,7 @@ async fn bill<E: Engine>(message: Attempt<Arc<App<E>>>, order: Order) -> Result<
 }
 
 /// Does the end-of-day bookkeeping, under a lock so that only one instance does it at a time.
-async fn close_day<E: Engine>(attempt: Attempt<Arc<App<E>>>, (): ()) -> Result<Outcome, Failure> {
+async fn close_day<E: Engine>(attempt: Attempt<App<E>>, (): ()) -> Result<Outcome, Failure> {
     let store = &attempt.state.store;
     let closed = store.run_locked("books", 30 * SECOND, async |lock| {
         // Do slow work, such as building a report, before opening the transaction. If this process

@@ -10,7 +10,6 @@
 
 #![allow(clippy::print_stdout, reason = "the program shows its work")]
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use alkstore::{Engine, StopToken, Store};
@@ -21,13 +20,9 @@ use alkstore_sqlite::SqliteOptions;
 use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{PgPool, SqlitePool};
 use tokio::net::TcpListener;
-use tokio::signal::ctrl_c;
-#[cfg(unix)]
-use tokio::signal::unix::{SignalKind, signal};
 
-/// How long a shutdown waits for open responses. axum has no limit, so a stalled client would
-/// otherwise keep the worker running.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a shutdown waits for running jobs and open responses, none of which take long here.
+const GRACE: Duration = Duration::from_secs(5);
 
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
@@ -55,44 +50,16 @@ async fn main() -> Result<(), BoxError> {
 
 /// Serves requests and runs jobs until a signal arrives.
 async fn serve<E: Engine>(store: Store<E>, listener: TcpListener) -> Result<(), BoxError> {
-    #[cfg(unix)]
-    let mut terminate = signal(SignalKind::terminate())?;
-    #[cfg(windows)]
-    let mut terminate = tokio::signal::windows::ctrl_close()?; // The console was closed.
-    let shutdown_signal = async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = ctrl_c() => {}
-        }
-    };
+    let stop = StopToken::on_signal()?;
     let address = listener.local_addr()?;
     let app = App::open(store, address).await?;
-    let routes = http::router(Arc::clone(&app)).merge(Partner::default().router());
+    let routes = http::router(app.clone()).merge(Partner::default().router());
     println!("listening on {address}");
 
-    // Shut down the HTTP server first, then the worker. If either fails, exit so that the process
-    // can be restarted.
-    let stop = StopToken::new();
-    let requests = async {
-        let shutdown = StopToken::new();
-        let signal = shutdown.clone();
-        let server = axum::serve(listener, routes)
-            .with_graceful_shutdown(async move { signal.cancelled().await });
-        let deadline = async {
-            shutdown_signal.await;
-            shutdown.cancel();
-            tokio::time::sleep(RESPONSE_TIMEOUT).await;
-        };
-        tokio::select! {
-            result = server => result?,
-            () = deadline => {}
-        }
-        stop.cancel();
-        Ok::<_, BoxError>(())
-    };
-    let jobs = async { Ok(jobs::worker(&app).run(stop.clone()).await?) };
-    let ((), summary) = tokio::try_join!(requests, jobs)?;
+    // If either fails, the other stops too, so that the process can be restarted.
+    let server = axum::serve(listener, routes).with_graceful_shutdown(stop.cancelled());
+    let worker = jobs::worker(&app).grace(GRACE);
+    worker.run_beside(server, stop).await??;
     app.store.close().await;
-    println!("stopped after {} jobs and events", summary.done);
     Ok(())
 }

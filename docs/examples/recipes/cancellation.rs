@@ -8,12 +8,13 @@ use super::support::*;
 // Recipe
 
 use alkstore::worker::{Attempt, Failure};
-use alkstore::{DAY, QueueOpts};
+use alkstore::{DAY, QueueDef};
+
+const REFUNDS: QueueDef<(u64, String)> = QueueDef::new("refunds").retry_for(DAY.saturating_mul(2));
 
 async fn preorder(mut run: Attempt<App>, order: u64) -> Result<(), Failure> {
     let App { store, api } = run.state.clone();
-    let for_days = QueueOpts::default().retry_for(2 * DAY);
-    let refunds = store.queue("refunds", for_days)?.typed::<(u64, String)>();
+    let refunds = store.queue_of(REFUNDS);
 
     let key = run.step_key("charge");
     run.add_compensation("refund", refunds.job(&(order, key.clone()))).await?;
@@ -26,7 +27,7 @@ async fn preorder(mut run: Attempt<App>, order: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The handler for `refunds`.
+/// The handler for `REFUNDS`.
 async fn refund(attempt: Attempt<App>, (order, key): (u64, String)) -> Result<(), Failure> {
     attempt.state.api.undo(&format!("/charge/{order}"), &key).await
 }
@@ -47,7 +48,7 @@ async fn a_preorder_is_either_refunded_or_shipped() -> Result<(), Finding> {
             },
             |app| worker(app)
                 .handle(workflows(app).slots(1), preorder)
-                .handle(queue(app, "refunds").slots(1), refund)
+                .handle(app.store.queue_of(REFUNDS).slots(1), refund)
                 .handle_tx(user(app).slots(1), user_cancels),
             |api, job| {
                 let counts = api.counts(["/charge/7", "undo /charge/7", "/ship/7"]);

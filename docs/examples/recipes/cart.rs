@@ -8,7 +8,7 @@ use super::support::*;
 // Recipe
 
 use alkstore::worker::{Attempt, Failure};
-use alkstore::{Policy, QueueOpts, Tx, TypedQueue};
+use alkstore::{Policy, QueueDef, Tx, TypedQueue};
 use alkstore_sqlite::{Sqlite, sqlx};
 
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -20,6 +20,8 @@ enum Action {
 
 /// A customer and their action.
 type Change = (String, Action);
+
+const ORDERS: QueueDef<(String, Vec<String>)> = QueueDef::new("orders");
 
 /// Pass this to `carts.set_policy` at startup.
 fn in_order() -> Policy {
@@ -46,8 +48,8 @@ async fn apply(tx: &mut Tx<Sqlite>, attempt: Attempt<App>, (customer, action): C
             let take = sqlx::query_scalar("DELETE FROM cart_items WHERE customer = ? RETURNING item");
             let items: Vec<String> = take.bind(&customer).fetch_all(tx.connection()).await?;
             if !items.is_empty() {
-                let orders = attempt.state.store.queue("orders", QueueOpts::default())?;
-                orders.typed::<(String, Vec<String>)>().job(&(customer, items)).send_tx(tx).await?;
+                let orders = attempt.state.store.queue_of(ORDERS);
+                orders.job(&(customer, items)).send_tx(tx).await?;
             }
         }
     }
@@ -56,7 +58,7 @@ async fn apply(tx: &mut Tx<Sqlite>, attempt: Attempt<App>, (customer, action): C
 
 // Tests
 
-const ORDERS: [&str; 2] = ["/orders?items=jam", "/orders?items=tea"];
+const PATHS: [&str; 2] = ["/orders?items=jam", "/orders?items=tea"];
 
 async fn open_shop(app: &App, actions: Vec<Action>) -> Result<(), Failure> {
     let mut tx = app.store.begin_tx().await?;
@@ -106,9 +108,9 @@ async fn an_action_during_checkout_goes_into_the_next_cart() -> Result<(), Findi
         async |app| open_shop(app, vec![Action::Add("jam".into()), Action::CheckOut]).await,
         |app| worker(app)
             .handle_tx(workflows::<Change>(app).slots(1), apply_while_shopping)
-            .handle(queue(app, "orders").slots(1), place_order),
+            .handle(app.store.queue_of(ORDERS).slots(1), place_order),
         |api, _| {
-            for order in ORDERS {
+            for order in PATHS {
                 let [count] = api.counts([order]);
                 assert!(count == 1 || (count == 0 && api.kept_failing(order)), "{count} times {order}");
             }
@@ -127,7 +129,7 @@ async fn actions_apply_in_order_while_an_order_is_being_placed() -> Result<(), F
         },
         |app| worker(app)
             .handle_tx(workflows::<Change>(app).slots(1), apply)
-            .handle(queue(app, "orders").slots(1), place_order_while_shopping),
-        |api, _| assert_eq!(api.counts(ORDERS), [1, 1]),
+            .handle(app.store.queue_of(ORDERS).slots(1), place_order_while_shopping),
+        |api, _| assert_eq!(api.counts(PATHS), [1, 1]),
     ).await
 }

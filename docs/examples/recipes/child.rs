@@ -8,11 +8,13 @@ use super::support::*;
 // Recipe
 
 use alkstore::worker::{Attempt, Failure};
-use alkstore::{DAY, QueueOpts};
+use alkstore::{DAY, QueueDef};
+
+const SHIPMENTS: QueueDef<u64> = QueueDef::new("shipments");
 
 async fn fulfil(mut run: Attempt<App>, order: u64) -> Result<(), Failure> {
     let App { store, api } = run.state.clone();
-    let shipments = store.queue("shipments", QueueOpts::default().retry_for(DAY))?.typed::<u64>();
+    let shipments = store.queue_of(SHIPMENTS);
 
     match run.call::<String>("ship", shipments.job(&order), 3 * DAY).await? {
         Ok(tracking_number) => Ok(run.output(&tracking_number)?),
@@ -24,7 +26,7 @@ async fn fulfil(mut run: Attempt<App>, order: u64) -> Result<(), Failure> {
     }
 }
 
-/// The handler for `shipments`.
+/// The handler for `SHIPMENTS`.
 async fn ship(run: Attempt<App>, order: u64) -> Result<(), Failure> {
     let path = format!("/labels/{order}");
     let buy_label = async || run.state.api.post(&path, &run.step_key("label")).await;
@@ -49,7 +51,7 @@ async fn the_parent_gets_the_childs_output_or_error() -> Result<(), Finding> {
             },
             |app| worker(app)
                 .handle(workflows(app).slots(1), fulfil)
-                .handle(queue(app, "shipments").slots(1), ship),
+                .handle(app.store.queue_of(SHIPMENTS).slots(1), ship),
             |api, job| {
                 if api.was_unhappy(&job) {
                     let ending = (job.state, api.counts(["/labels/7", "/support/7"]));

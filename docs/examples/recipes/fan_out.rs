@@ -8,7 +8,7 @@ use super::support::*;
 // Recipe
 
 use alkstore::worker::{Attempt, Failure};
-use alkstore::{DAY, HOUR, QueueOpts};
+use alkstore::{DAY, HOUR, QueueDef};
 
 #[derive(serde::Serialize, serde::Deserialize)]
 struct Campaign {
@@ -17,14 +17,15 @@ struct Campaign {
     sent: i64,
 }
 
+// Give up on a customer after an hour or two, so that the next page can start.
+const MAIL: QueueDef<u64> = QueueDef::new("mail").retry_for(HOUR);
+
 async fn send_campaign(
     mut run: Attempt<App>,
     mut campaign: Campaign,
 ) -> Result<(), Failure> {
     let store = run.state.store.clone();
-    let mail = store
-        .queue("mail", QueueOpts::default().retry_for(HOUR))?
-        .typed::<u64>();
+    let mail = store.queue_of(MAIL);
 
     let page = Vec::from_iter(campaign.customers.by_ref().take(campaign.page_size));
     let children = run.join("send", mail.each(&page), DAY).await?;
@@ -55,7 +56,7 @@ async fn each_page_is_sent_once_or_given_up() -> Result<(), Finding> {
             explorer,
             async |app| {
                 if is_paused {
-                    queue::<u64>(app, "mail").pause().await?;
+                    app.store.queue_of(MAIL).pause().await?;
                 }
                 let campaign = Campaign { customers: 0..3, page_size: 2, sent: 0 };
                 workflows(app).job(&campaign).send().await?;
@@ -63,7 +64,7 @@ async fn each_page_is_sent_once_or_given_up() -> Result<(), Finding> {
             },
             |app| worker(app)
                 .handle(workflows(app).slots(1), send_campaign)
-                .handle(queue::<u64>(app, "mail").slots(1), async |job, customer| {
+                .handle(app.store.queue_of(MAIL).slots(1), async |job, customer| {
                     // The key includes the job's id, so a duplicate child would be counted.
                     job.state.api.post(&format!("/mail/{customer}"), &job.step_key("mail")).await?;
                     Ok(())

@@ -9,7 +9,7 @@ use super::{Api, Db, sqlx};
 use std::time::Duration;
 
 use alkstore::worker::{Attempt, Failure};
-use alkstore::{OnConflict, SignalName, Store, Tx, TypedQueue};
+use alkstore::{OnConflict, QueueDef, SignalName, Store, Tx};
 
 // On Postgres, the id is a `BIGSERIAL PRIMARY KEY`.
 pub const TABLE: &str = "
@@ -20,12 +20,12 @@ pub const TABLE: &str = "
     );
     CREATE INDEX messages_by_chat ON messages (chat, id)";
 const WAKE: SignalName<()> = SignalName::new("wake");
+pub const CHATS: QueueDef<String> = QueueDef::new("chats");
 
 #[derive(Clone)]
 pub struct Chats {
     pub store: Store<Db>,
     pub api: Api,
-    pub queue: TypedQueue<Db, String>,
     pub idle_timeout: Duration,
 }
 
@@ -43,21 +43,18 @@ pub async fn send_message(
         .execute(tx.connection())
         .await?;
     // If the workflow ends without seeing this message, its rerun finds it.
-    chats
-        .queue
+    let queue = chats.store.queue_of(CHATS);
+    queue
         .job(&chat.to_owned())
         .unique(chat, OnConflict::RunAgain)
         .send_tx(&mut tx)
         .await?;
-    chats
-        .queue
-        .workflow_by_key(chat)
-        .signal_tx(&mut tx, WAKE, &())
-        .await?;
+    let workflow = queue.workflow_by_key(chat);
+    workflow.signal_tx(&mut tx, WAKE, &()).await?;
     Ok(tx.commit().await?)
 }
 
-/// Register this with `handle(chats.queue.slots(8), mailbox)`.
+/// Register this with `handle(store.queue_of(CHATS).slots(8), mailbox)`.
 pub async fn mailbox(mut run: Attempt<Chats>, chat: String) -> Result<(), Failure> {
     let next: Option<(i64, String)> = run
         .step_tx("read", async |tx: &mut Tx<Db>| {

@@ -7,7 +7,7 @@ use super::support::*;
 // Recipe
 
 use alkstore::worker::{Attempt, Failure};
-use alkstore::{DAY, JobState, QueueOpts};
+use alkstore::{DAY, JobState, QueueDef};
 
 /// Inserts "coupon", removes "survey" and renames "trial".
 async fn onboard(mut run: Attempt<App>, user: u64) -> Result<(), Failure> {
@@ -31,8 +31,8 @@ async fn post(run: &Attempt<App>, name: &str, user: u64) -> Result<(), Failure> 
 
 /// Lists the live and dead workflows whose step names match. For a removed step, pass
 /// `|names| names.contains(&"check")`.
-async fn find_workflows(app: &App, queue: &str, is_old: fn(&[&str]) -> bool) -> Result<Vec<i64>, Failure> {
-    let queue = app.store.queue(queue, QueueOpts::default())?;
+async fn find_workflows<T>(app: &App, queue: QueueDef<T>, is_old: fn(&[&str]) -> bool) -> Result<Vec<i64>, Failure> {
+    let queue = app.store.queue_of(queue);
     let mut ids = Vec::new();
     for state in [JobState::Processing, JobState::Waiting, JobState::Pending, JobState::Dead] {
         let mut after = None;
@@ -52,6 +52,8 @@ async fn find_workflows(app: &App, queue: &str, is_old: fn(&[&str]) -> bool) -> 
 }
 
 // Tests
+
+const SIGNUPS: QueueDef<u64> = QueueDef::new("workflows");
 
 async fn old_code(mut run: Attempt<App>, _: u64) -> Result<(), Failure> {
     run.step("survey", async || run.state.api.get("/survey/7").await).await?;
@@ -103,11 +105,11 @@ async fn workflows_outlast_a_reverted_deploy() -> Result<(), Failure> {
     assert_eq!(state_of(&app, new).await?, JobState::Pending);
     let old = signups.job(&7).send().await?;
     original.drain_now().await?;
-    assert_eq!(find_workflows(&app, "workflows", |names| names.contains(&"survey")).await?, [old]);
-    assert_eq!(find_workflows(&app, "workflows", |names| names.contains(&"coupon")).await?, [new]);
+    assert_eq!(find_workflows(&app, SIGNUPS, |names| names.contains(&"survey")).await?, [old]);
+    assert_eq!(find_workflows(&app, SIGNUPS, |names| names.contains(&"coupon")).await?, [new]);
 
     guarded.drain_for(&clock, 15 * DAY).await?;
     assert_eq!(app.api.counts(["/welcome/7", "/offer/7", "/offer/8", "/survey/8"]), [1, 1, 1, 0]);
-    assert!(find_workflows(&app, "workflows", |_| true).await?.is_empty());
+    assert!(find_workflows(&app, SIGNUPS, |_| true).await?.is_empty());
     Ok(())
 }

@@ -7,7 +7,7 @@ use super::{Api, Db, sqlx};
 // Recipe
 
 use alkstore::worker::{Attempt, Failure, Outcome, Worker};
-use alkstore::{DAY, HOUR, Job, JobState, QueueOpts, SignalName, Store, Tx, TypedQueue};
+use alkstore::{DAY, HOUR, Job, JobState, QueueDef, SignalName, Store, Tx};
 
 pub const TABLE: &str = "
     CREATE TABLE payments (
@@ -19,18 +19,18 @@ pub const TABLE: &str = "
     CREATE INDEX payments_by_order ON payments (order_id)";
 const PAID: SignalName<String> = SignalName::new("paid");
 
+pub const ORDERS: QueueDef<String> = QueueDef::new("orders");
+pub const SETTLEMENTS: QueueDef<String> = QueueDef::new("settlements");
+pub const ROLLBACKS: QueueDef<String> = QueueDef::new("rollbacks");
+pub const REFUNDS: QueueDef<String> = QueueDef::new("refunds");
+
 #[derive(Clone)]
 pub struct Shop {
     pub store: Store<Db>,
     pub api: Api,
-    pub opts: QueueOpts, // Such as `QueueOpts::default().retry_for(3 * DAY)`.
 }
 
 impl Shop {
-    pub fn queue(&self, name: &str) -> alkstore::Result<TypedQueue<Db, String>> {
-        Ok(self.store.queue(name, self.opts.clone())?.typed())
-    }
-
     /// Your endpoint. `order` is the workflow's unique key, and `payment` is
     /// the provider's id.
     pub async fn webhook(
@@ -39,7 +39,7 @@ impl Shop {
         payment: String,
     ) -> Result<(), Failure> {
         let mut tx = self.store.begin_tx().await?;
-        let orders = self.queue("orders")?;
+        let orders = self.store.queue_of(ORDERS);
         let order_id = orders
             .workflow_by_key(order)
             .get_tx(&mut tx)
@@ -56,11 +56,9 @@ impl Shop {
             .execute(tx.connection())
             .await?;
         if inserted.rows_affected() == 1 {
-            self.queue("settlements")?
-                .job(&payment)
-                .delay(HOUR)
-                .send_tx(&mut tx)
-                .await?;
+            let settlements = self.store.queue_of(SETTLEMENTS);
+            let settlement = settlements.job(&payment).delay(HOUR);
+            settlement.send_tx(&mut tx).await?;
             if let Some(id) = order_id {
                 // Ignore the outcome: `settle` refunds the payment unless the
                 // workflow takes it.
@@ -74,20 +72,14 @@ impl Shop {
     }
 
     /// Add your workflow with
-    /// `.handle(shop.queue("orders")?.slots(8), checkout)`.
-    pub fn worker(&self) -> alkstore::Result<Worker<Db, Self>> {
-        Ok(self
-            .store
+    /// `.handle(store.queue_of(ORDERS).slots(8), checkout)`.
+    pub fn worker(&self) -> Worker<Db, Self> {
+        let store = &self.store;
+        store
             .worker("shop", self.clone())
-            .handle_tx(self.queue("settlements")?.slots(4), settle)
-            .handle_tx(self.queue("rollbacks")?.slots(4), roll_back)
-            .handle(self.queue("refunds")?.slots(4), async |attempt, payment| {
-                attempt
-                    .state
-                    .api
-                    .post(&format!("/refund/{payment}"), &payment)
-                    .await
-            }))
+            .handle_tx(store.queue_of(SETTLEMENTS).slots(4), settle)
+            .handle_tx(store.queue_of(ROLLBACKS).slots(4), roll_back)
+            .handle(store.queue_of(REFUNDS).slots(4), refund)
     }
 }
 
@@ -113,8 +105,8 @@ pub async fn checkout(
 pub async fn take_payment(run: &mut Attempt<Shop>) -> Result<(), Failure> {
     // A later workflow can reuse the order's key, but gets its own step keys.
     let key = run.step_key("take");
-    run.add_compensation("refund", run.state.queue("rollbacks")?.job(&key))
-        .await?;
+    let rollbacks = run.state.store.queue_of(ROLLBACKS);
+    run.add_compensation("refund", rollbacks.job(&key)).await?;
     let payment = run
         .receive(PAID, DAY)
         .await?
@@ -164,6 +156,7 @@ async fn settle(
     attempt: Attempt<Shop>,
     payment: String,
 ) -> Result<Outcome, Failure> {
+    let orders = attempt.state.store.queue_of(ORDERS);
     let unpaid_order = sqlx::query_scalar(
         "SELECT order_id FROM payments p
          WHERE id = $1 AND state = 'new' AND NOT EXISTS (
@@ -174,12 +167,7 @@ async fn settle(
         .bind(&payment)
         .fetch_optional(tx.connection())
         .await?
-        && let Some(order) = attempt
-            .state
-            .queue("orders")?
-            .workflow(id)
-            .get_tx(tx)
-            .await?
+        && let Some(order) = orders.workflow(id).get_tx(tx).await?
         && matches!(
             order.state,
             JobState::Pending | JobState::Processing | JobState::Waiting
@@ -215,9 +203,15 @@ async fn send_refund(
         .fetch_optional(tx.connection())
         .await?
     {
-        shop.queue("refunds")?.job(&payment).send_tx(tx).await?;
+        let refunds = shop.store.queue_of(REFUNDS);
+        refunds.job(&payment).send_tx(tx).await?;
     }
     Ok(())
+}
+
+async fn refund(attempt: Attempt<Shop>, payment: String) -> Result<(), Failure> {
+    let path = format!("/refund/{payment}");
+    attempt.state.api.post(&path, &payment).await
 }
 
 // Tests are in `signals/payment_tests.rs`.

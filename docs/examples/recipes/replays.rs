@@ -5,10 +5,12 @@ use std::time::SystemTime;
 
 use alkstore::testing::{Clock, Effects, Explorer, Finding};
 use alkstore::worker::{Attempt, Failure};
-use alkstore::{DAY, JobError, JobState, MINUTE, QueueOpts, Store};
+use alkstore::{DAY, JobError, JobState, MINUTE, QueueDef, Store};
 use alkstore_sqlite::{Sqlite, SqliteOptions};
 
 use super::support::*;
+
+const PAYOUTS: QueueDef<SystemTime> = QueueDef::new("payouts").max_attempts(3);
 
 #[derive(Clone, Copy, PartialEq)]
 enum Mistake {
@@ -35,18 +37,17 @@ async fn pay(run: Attempt<(Store<Sqlite>, Effects)>, sent_at: SystemTime, count:
 }
 
 async fn explore_payouts(explorer: Explorer, count: u8, mistake: Option<Mistake>) -> Result<(), Finding> {
-    let payouts = |store: &Store<Sqlite>| store.queue("payouts", QueueOpts::default()).map(|queue| queue.typed::<SystemTime>());
     explorer.explore(
         async |clock: Clock, effects: Effects| {
             let store = Store::new(SqliteOptions::new().clock(&clock).open(":memory:").await?);
-            payouts(&store)?.job(&store.now().await?).send().await?;
+            store.queue_of(PAYOUTS).job(&store.now().await?).send().await?;
             Ok((store, effects))
         },
         |store, effects| Ok(store.worker("test", (store.clone(), effects.clone()))
-            .handle(payouts(store)?.slots(1), async move |run, sent_at| pay(run, sent_at, count, mistake).await)),
+            .handle(store.queue_of(PAYOUTS).slots(1), async move |run, sent_at| pay(run, sent_at, count, mistake).await)),
         async |store, effects| {
             let is_paid_once = (0..count).all(|seller| effects.count(&format!("seller {seller}")) == 1);
-            let dead = payouts(store)?.jobs(JobState::Dead, None, 1).await?.jobs;
+            let dead = store.queue_of(PAYOUTS).jobs(JobState::Dead, None, 1).await?.jobs;
             if is_paid_once && dead.is_empty() { Ok(()) } else { Err("wrong payouts".into()) }
         },
     ).await.map(drop)

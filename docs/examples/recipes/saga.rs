@@ -8,7 +8,7 @@ use super::support::*;
 // Recipe
 
 use alkstore::worker::{Attempt, Failure, StepRetry};
-use alkstore::{DAY, MINUTE, QueueOpts};
+use alkstore::{DAY, MINUTE, QueueDef};
 
 #[derive(serde::Serialize, serde::Deserialize)]
 struct Booking {
@@ -16,10 +16,12 @@ struct Booking {
     key: String,
 }
 
+const CANCELLATIONS: QueueDef<Booking> =
+    QueueDef::new("cancellations").retry_for(DAY.saturating_mul(2));
+
 async fn book_trip(run: Attempt<App>, trip: u64) -> Result<(), Failure> {
     let App { store, api } = &run.state;
-    let for_days = QueueOpts::default().retry_for(2 * DAY);
-    let cancellations = store.queue("cancellations", for_days)?.typed::<Booking>();
+    let cancellations = store.queue_of(CANCELLATIONS);
     let retry = StepRetry::attempts(3).timeout(MINUTE);
 
     let bookings = ["hotel", "flight", "car"].map(|part| Booking {
@@ -41,7 +43,7 @@ async fn book_trip(run: Attempt<App>, trip: u64) -> Result<(), Failure> {
     run.point_of_no_return("booked", async || Ok(())).await
 }
 
-/// The handler for `cancellations`.
+/// The handler for `CANCELLATIONS`.
 async fn cancel_booking(attempt: Attempt<App>, booking: Booking) -> Result<(), Failure> {
     attempt.state.api.undo(&booking.path, &booking.key).await
 }
@@ -63,7 +65,7 @@ async fn a_trip_is_booked_completely_or_undone() -> Result<(), Finding> {
             },
             |app| worker(app)
                 .handle(workflows(app).slots(1), book_trip)
-                .handle(queue(app, "cancellations").slots(1), cancel_booking),
+                .handle(app.store.queue_of(CANCELLATIONS).slots(1), cancel_booking),
             |api, job| {
                 let parts = ["/hotel/7", "/flight/7", "/car/7"];
                 if api.was_unhappy(&job) {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use alkstore::testing::{Clock, Effects, Explorer, Finding};
 use alkstore::worker::{Failure, Worker};
-use alkstore::{DAY, Engine, Job, JobError, JobState, Queue, QueueOpts, Step, StepKind, Store};
+use alkstore::{DAY, Engine, Job, JobError, JobState, QueueDef, Step, StepKind, Store, TypedQueue};
 use alkstore_sqlite::SqliteOptions;
 use serde_json::Value;
 
@@ -15,9 +15,9 @@ const KILLED: &str = "killed by the test";
 /// a refused job dies, unless it is cancelled first.
 pub(super) async fn assert_none_refused<E: Engine>(
     store: &Store<E>,
-    queue: &str,
+    queue: &'static str,
 ) -> Result<(), Failure> {
-    let queue = store.queue(queue, QueueOpts::default())?;
+    let queue = store.queue_of(QueueDef::<Value>::new(queue));
     for state in [
         JobState::Pending,
         JobState::Dead,
@@ -43,7 +43,7 @@ pub(super) async fn assert_none_refused<E: Engine>(
 /// The explorer's replay trial interrupts the handler after every step, which lets a middleware fail
 /// the attempts until the job is dead. A death handler then restarts it.
 pub(super) async fn restart_from_each_step<E: Engine, W, S: Clone + Send + Sync + 'static>(
-    queue: &str,
+    queue: &'static str,
     set_up: impl AsyncFn(Clock, Effects) -> Result<(Store<E>, W), Failure>,
     worker: impl Fn(&Store<E>, &W) -> Result<Worker<E, S>, Failure>,
 ) -> Result<(), Finding> {
@@ -56,7 +56,7 @@ pub(super) async fn restart_from_each_step<E: Engine, W, S: Clone + Send + Sync 
         |store, (world, restarts)| {
             let operator = Operator {
                 store: store.clone(),
-                queue: store.queue(queue, QueueOpts::default())?,
+                queue: store.queue_of(QueueDef::new(queue)),
                 restarts: Arc::clone(restarts),
             };
             Ok(operator.add_to(worker(store, world)?))
@@ -82,13 +82,13 @@ struct Restarts {
 #[derive(Clone)]
 struct Operator<E: Engine> {
     store: Store<E>,
-    queue: Queue<E>,
+    queue: TypedQueue<E, Value>,
     restarts: Arc<Mutex<Restarts>>,
 }
 
 impl<E: Engine> Operator<E> {
     fn add_to<S: Clone + Send + Sync + 'static>(self, worker: Worker<E, S>) -> Worker<E, S> {
-        let (killer, deaths) = (self.clone(), self.queue.clone().typed::<Value>().deaths());
+        let (killer, deaths) = (self.clone(), self.queue.deaths());
         worker
             .handle(deaths, async move |_, dead| match dead.error.as_str() {
                 KILLED => self.restart(dead.id).await,
@@ -139,16 +139,16 @@ impl<E: Engine> Operator<E> {
 
 #[tokio::test]
 async fn the_check_finds_a_step_whose_name_changes() {
-    let queue = |store: &Store<_>| store.queue("orders", QueueOpts::default());
+    const ORDERS: QueueDef<()> = QueueDef::new("orders").max_attempts(3);
     let checked = restart_from_each_step(
         "orders",
         async |clock, _| {
             let store = Store::new(SqliteOptions::new().clock(&clock).open(":memory:").await?);
-            queue(&store)?.typed().job(&()).send().await?;
+            store.queue_of(ORDERS).job(&()).send().await?;
             Ok((store, ()))
         },
         |store, ()| {
-            let orders = queue(store)?.typed::<()>().slots(1);
+            let orders = store.queue_of(ORDERS).slots(1);
             Ok(store
                 .worker("test", ())
                 .handle(orders, async |mut run, ()| {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use alkstore::testing::{Clock, Effects, Explorer, Finding};
 use alkstore::worker::{Attempt, Failure, Worker};
-use alkstore::{CancelOutcome, DAY, Job, JobState, Policy, QueueOpts, Store, Tx, TypedQueue};
+use alkstore::{CancelOutcome, DAY, Job, JobState, Policy, QueueDef, Store, Tx, TypedQueue};
 use alkstore_sqlite::{Sqlite, SqliteOptions};
 
 use super::strict::{assert_none_refused, restart_from_each_step};
@@ -124,9 +124,9 @@ impl Api {
     }
 }
 
-pub(super) fn queue<T>(app: &App, name: &str) -> TypedQueue<Sqlite, T> {
-    let queue = app.store.queue(name, QueueOpts::default());
-    queue.expect("a valid name").typed()
+/// Returns a queue with few attempts, so that the trials in which a job dies stay quick.
+pub(super) fn queue<T>(app: &App, name: &'static str) -> TypedQueue<Sqlite, T> {
+    app.store.queue_of(QueueDef::new(name).max_attempts(3))
 }
 
 /// Returns the queue of the workflow under test.

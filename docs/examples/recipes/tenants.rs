@@ -2,13 +2,15 @@
 
 use alkstore::testing::Clock;
 use alkstore::worker::{Failure, Outcome, StepRetry};
-use alkstore::{MINUTE, Policy, QueueOpts, Store, TypedQueue};
+use alkstore::{MINUTE, Policy, QueueDef, Store, TypedQueue};
 use alkstore_sqlite::{Sqlite, SqliteOptions};
+
+const CALLS: QueueDef<String> = QueueDef::new("calls");
 
 async fn two_per_group() -> Result<(Store<Sqlite>, TypedQueue<Sqlite, String>), Failure> {
     let options = SqliteOptions::new().clock(&Clock::stopped());
     let store = Store::new(options.open(":memory:").await?);
-    let calls = store.queue("calls", QueueOpts::default())?.typed();
+    let calls = store.queue_of(CALLS);
     calls.set_policy(Policy::default().group_limit(2)).await?;
     Ok((store, calls))
 }

@@ -5,7 +5,7 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::run::{CHANNEL, Service};
+use crate::run::{ACKS, CHANNEL, EVENTS, JOBS, Service};
 use crate::{BoxError, business};
 
 /// Every tenth delivery is ingested twice, as if the sender had missed the response and retried.
@@ -99,12 +99,13 @@ async fn ingest_delivery(service: &Service, delivery: &Delivery) -> Result<bool,
         event: delivery.event.clone(),
         action: delivery.payload["action"].as_str().map(Into::into),
     };
-    let mut tx = service.store.begin_tx().await?;
+    let store = &service.store;
+    let mut tx = store.begin_tx().await?;
     // Insert the application's row last, to show that a failure also undoes the earlier sends.
-    let job = service.jobs.job(&work).send_tx(&mut tx).await?;
-    let event = service.events.event(&work).key(repository);
-    event.send_tx(&mut tx).await?;
-    service.acks.job(&work).send_tx(&mut tx).await?;
+    let job = store.queue_of(JOBS).job(&work).send_tx(&mut tx).await?;
+    let events = store.stream_of(EVENTS);
+    events.event(&work).key(repository).send_tx(&mut tx).await?;
+    store.queue_of(ACKS).job(&work).send_tx(&mut tx).await?;
     tx.notify_tx(CHANNEL, &delivery.delivery).await?;
     let is_new =
         business::insert_delivery(&mut tx, &delivery.delivery, &delivery.event, repository).await?;

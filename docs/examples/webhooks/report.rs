@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use alkstore::{BoxedStore, JobState, QueueOpts};
+use alkstore::{BoxedStore, JobState};
 
 use crate::ingest::Work;
-use crate::run::{Counters, QUEUE, STREAM};
+use crate::run::{Counters, EVENTS, JOBS};
 use crate::{BoxError, business};
 
 /// This process's counters, plus database totals that include other and earlier processes.
@@ -52,7 +52,7 @@ impl Report {
     /// Counts jobs by outcome. Each should be either deleted with a row in `handled`, or dead
     /// without one.
     async fn count_jobs(&mut self, store: &BoxedStore) -> Result<(), BoxError> {
-        let queue = store.queue(QUEUE, QueueOpts::default())?;
+        let queue = store.queue_of(JOBS);
         for (job, is_handled) in business::jobs(store).await? {
             let state = queue.get_job(job).await?.map(|job| job.state);
             match (state, is_handled) {
@@ -68,7 +68,7 @@ impl Report {
     /// Checks for one event per delivery. An extra event would mean that it survived a rollback.
     async fn count_unexpected_events(&mut self, store: &BoxedStore) -> Result<(), BoxError> {
         let mut events = 0;
-        for event in store.stream(STREAM)?.read_since(0, i64::MAX).await? {
+        for event in store.stream_of(EVENTS).read_since(0, i64::MAX).await? {
             event.payload_as::<Work>()?;
             events += 1;
         }

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use alkstore::{BoxedEngine, BoxedStore, QueueOpts, SECOND, StopToken, TypedQueue, TypedStream};
+use alkstore::{BoxedStore, QueueDef, SECOND, StopToken, StreamDef};
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::task::JoinSet;
 
@@ -12,9 +12,14 @@ use crate::ingest::Work;
 use crate::report::Report;
 use crate::{BoxError, ingest, workers};
 
-pub(crate) const QUEUE: &str = "webhooks";
-const ACKS: &str = "acknowledgements";
-pub(crate) const STREAM: &str = "deliveries";
+/// Short, so that a killed process's jobs are recovered soon.
+const LEASE: Duration = SECOND.saturating_mul(2);
+
+/// Three attempts let the jobs that always fail die during the demo.
+pub(crate) const JOBS: QueueDef<Work> = QueueDef::new("webhooks").lease(LEASE).max_attempts(3);
+pub(crate) const ACKS: QueueDef<Work> = QueueDef::outbox("acknowledgements").lease(LEASE);
+pub(crate) const TICKS: QueueDef<()> = QueueDef::new("ticks");
+pub(crate) const EVENTS: StreamDef<Work> = StreamDef::new("deliveries");
 pub(crate) const CHANNEL: &str = "deliveries";
 
 /// Maximum duration of the run. Whatever is not processed by then counts as missing.
@@ -107,9 +112,6 @@ impl Counters {
 #[derive(Clone)]
 pub(crate) struct Service {
     pub(crate) store: BoxedStore,
-    pub(crate) jobs: TypedQueue<BoxedEngine, Work>,
-    pub(crate) events: TypedStream<BoxedEngine, Work>,
-    pub(crate) acks: TypedQueue<BoxedEngine, Work>,
     pub(crate) counters: Counters,
     pub(crate) stop: StopToken,
 }
@@ -119,16 +121,8 @@ pub(crate) async fn run(
     store: &BoxedStore,
     lines: impl Iterator<Item = &str>,
 ) -> Result<Counters, BoxError> {
-    // Keep the demo quick: short leases recover a killed process's jobs soon, and retries have no
-    // backoff.
-    let opts = QueueOpts::default()
-        .lease(2 * SECOND)
-        .backoff_base(Duration::ZERO);
     let service = Service {
         store: store.clone(),
-        jobs: store.queue(QUEUE, opts.clone())?.typed(),
-        events: store.stream(STREAM)?.typed(),
-        acks: store.outbox_with(ACKS, opts)?.typed(),
         counters: Counters::default(),
         stop: StopToken::new(),
     };

@@ -2,25 +2,26 @@
 
 use std::time::Duration;
 
-use alkstore::worker::{Attempt, Failure, Received};
-use alkstore::{BoxedEngine, MINUTE, QueueOpts, SECOND, Tx};
+use alkstore::worker::{Attempt, Failure, Outcome, Received};
+use alkstore::{BoxedEngine, MINUTE, SECOND, Tx};
 
 use crate::ingest::Work;
-use crate::run::Service;
+use crate::run::{ACKS, EVENTS, JOBS, Service, TICKS};
 use crate::{BoxError, business};
 
 /// Simulates a crashed worker, then runs the real one until shutdown.
 pub(crate) async fn work(service: Service) -> Result<(), BoxError> {
     abandon_job(&service).await?;
     let store = &service.store;
-    let ticks = store.queue("ticks", QueueOpts::default())?.typed();
+    let ticks = store.queue_of(TICKS);
     ticks.job(&()).every("tick", SECOND).await?;
+    let events = store.stream_of(EVENTS);
     let worker = store
         .worker("webhooks", service.clone())
-        .handle_tx(service.jobs.slots(4), handle)
+        .handle_tx(store.queue_of(JOBS).slots(4), handle)
         .handle_tx(ticks.slots(1), tick)
-        .handle_tx(service.events.consumer("audit").per_commit(50), audit)
-        .handle(service.acks.slots(4), send)
+        .handle_tx(events.consumer("audit").per_commit(50), audit)
+        .handle(store.queue_of(ACKS).slots(4), send)
         .sweep(MINUTE);
     let summary = worker.run(service.stop).await?;
     service.counters.retried(summary.retried);
@@ -30,7 +31,7 @@ pub(crate) async fn work(service: Service) -> Result<(), BoxError> {
 /// Claims a job and never completes it, as if the process had crashed. The job is retried when its
 /// lease expires.
 async fn abandon_job(service: &Service) -> Result<(), BoxError> {
-    let Service { jobs, counters, .. } = service;
+    let (jobs, counters) = (service.store.queue_of(JOBS), &service.counters);
     let mut wakes = jobs.listen().await?;
     while jobs.claim_one("crashed worker").await?.is_none() && !counters.is_ingested() {
         wakes.recv_timeout(Duration::from_millis(200)).await?;
@@ -43,7 +44,7 @@ async fn handle(
     tx: &mut Tx<BoxedEngine>,
     attempt: Attempt<Service>,
     work: Work,
-) -> Result<(), Failure> {
+) -> Result<Outcome, Failure> {
     if attempt.attempts > 1 && attempt.last_error.is_none() {
         // A retry with no recorded error means that the previous attempt's lease expired.
         attempt.state.counters.reclaimed(1);
@@ -51,13 +52,19 @@ async fn handle(
     let hash = hash(&work.delivery);
     if hash.is_multiple_of(50) {
         // Fail every attempt, so that the job ends up dead.
-        return Err("this delivery always fails".into());
+        return Ok(retry_at_once("this delivery always fails"));
     }
     if hash.is_multiple_of(7) && attempt.attempts == 1 {
-        return Err("the first attempt fails".into());
+        return Ok(retry_at_once("the first attempt fails"));
     }
     business::insert_handled(tx, &work.delivery, attempt.attempts).await?;
-    Ok(())
+    Ok(Outcome::Done)
+}
+
+/// Fails an attempt like an error, but skips the backoff to keep the demo quick.
+fn retry_at_once(error: &str) -> Outcome {
+    let (after, error) = (Duration::ZERO, error.to_owned());
+    Outcome::Retry { after, error }
 }
 
 /// A deterministic hash, so that the same deliveries fail every time.
@@ -95,7 +102,6 @@ pub(crate) async fn compete_for_lock(service: Service, number: u32) -> Result<()
         store,
         counters,
         stop,
-        ..
     } = service;
     let owner = format!("owner {number}");
     while !stop.is_cancelled() {

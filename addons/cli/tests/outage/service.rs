@@ -1,7 +1,7 @@
 //! The shop's handlers, on top of the guide's payment recipe. A payload is the job's name in reports.
 
 use alkstore::worker::{Attempt, Failure, StepRetry, Worker};
-use alkstore::{DAY, HOUR, MINUTE};
+use alkstore::{DAY, HOUR, MINUTE, TypedQueue};
 
 use super::payment::{Shop, TABLE, take_payment};
 use super::{Api, Database, Db};
@@ -18,10 +18,10 @@ fn survives_outages() {
 async fn simulate(database: &Database, seed: u64, api: &Api) -> Result {
     let Scenario { opts, ticks, rng } = Scenario::new(seed);
     let clock = api.world().clock.clone();
+    api.world().opts = opts.clone();
     let shop = Shop {
         store: database.reset(&clock).await?,
         api: api.clone(),
-        opts: opts.clone(),
     };
     let mut simulation = Simulation {
         service: &shop,
@@ -33,6 +33,14 @@ async fn simulate(database: &Database, seed: u64, api: &Api) -> Result {
     let result = simulation.run(ticks).await;
     shop.store.close().await;
     result
+}
+
+impl Shop {
+    /// Returns a queue with the scenario's options. The recipe's own queues keep their defaults.
+    fn queue(&self, name: &str) -> alkstore::Result<TypedQueue<Db, String>> {
+        let opts = self.api.world().opts.clone();
+        Ok(self.store.queue(name, opts)?.typed())
+    }
 }
 
 impl Service for Shop {
@@ -52,7 +60,7 @@ fn worker(shop: &Shop) -> Result<Worker<Db, Shop>> {
             .map(|queue| queue.slots(1).run_limit(MINUTE))
     };
     Ok(shop
-        .worker()?
+        .worker()
         .handle(jobs("orders")?, checkout)
         .handle(jobs("reserve")?, reserve)
         .handle(jobs("invoice")?, invoice)

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use alkstore::JobError;
+use alkstore::QueueOpts;
 use alkstore::testing::Clock;
 use alkstore::worker::Failure;
 
@@ -54,6 +55,8 @@ pub(crate) struct Order {
 #[derive(Default)]
 pub(crate) struct World {
     pub(crate) clock: Clock,
+    /// The options of the jobs that handlers send.
+    pub(crate) opts: QueueOpts,
     pub(crate) release: Release,
     pub(crate) faults: BTreeMap<&'static str, Fault>,
     pub(crate) orders: BTreeMap<String, Order>,

@@ -192,10 +192,11 @@ impl<E: Engine, T, M> Consumer<E, T, M> {
     /// See [`Consumer::stop_after`] for how attempts are counted.
     ///
     /// ```
-    /// # use alkstore::{Engine, QueueOpts, Result, Store, TypedStream};
+    /// # use alkstore::{Engine, QueueDef, Result, Store, TypedStream, worker::SkippedEvent};
+    /// const SKIPPED: QueueDef<SkippedEvent> = QueueDef::new("skipped orders");
+    ///
     /// # fn example<E: Engine>(store: Store<E>, orders: TypedStream<E, u64>) -> Result<()> {
-    /// let skipped = store.queue("skipped orders", QueueOpts::default())?.typed();
-    /// let invoices = orders.consumer("invoices").skip_after(10, &skipped);
+    /// let invoices = orders.consumer("invoices").skip_after(10, &store.queue_of(SKIPPED));
     /// # Ok(()) }
     /// ```
     #[doc(alias = "dead_letter")]

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use alkstore::worker::{Attempt, Failure, Outcome};
-use alkstore::{BoxedStore, HOUR, MINUTE, QueueOpts, SECOND};
+use alkstore::{BoxedStore, HOUR, MINUTE, QueueDef, SECOND};
 use alkstore_test::TestDb;
 
 use super::advance_to;
@@ -49,6 +49,8 @@ fn time_until_open(now: SystemTime) -> Result<Duration, jiff::Error> {
 
 // Tests
 
+const TEXTS: QueueDef<String> = QueueDef::new("texts").max_attempts(2);
+
 #[test]
 fn the_wait_ends_at_the_next_opening() -> Result<(), jiff::Error> {
     for (now, wait) in [
@@ -69,8 +71,7 @@ fn the_wait_ends_at_the_next_opening() -> Result<(), jiff::Error> {
 async fn new_jobs_and_retries_wait_for_monday(db: TestDb) -> Result<(), Failure> {
     advance_to(&db, "2100-01-08T16:59:59+01").await?; // A Friday.
     let store = db.store();
-    let opts = QueueOpts::default().max_attempts(2);
-    let texts = store.queue("texts", opts)?.typed::<String>();
+    let texts = store.queue_of(TEXTS);
     let worker = store
         .worker("test", store.clone())
         .handle(texts.slots(1), remind);

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 
 use alkstore::worker::{Attempt, Failure, Outcome};
-use alkstore::{BoxedStore, MINUTE, QueueOpts, SECOND};
+use alkstore::{BoxedStore, MINUTE, QueueDef, SECOND};
 use alkstore_sql::{query, query_scalar};
 use alkstore_test::TestDb;
 
@@ -71,6 +71,8 @@ async fn cool_down(store: &BoxedStore, time: Duration) -> Result<(), Failure> {
 
 // Tests
 
+const CONTACTS: QueueDef<u64> = QueueDef::new("contacts");
+
 async fn create_table(db: &TestDb) -> Result<(), Failure> {
     query(TABLE).execute(db.store()).await?;
     Ok(())
@@ -87,9 +89,7 @@ async fn a_cooldown_holds_across_instances_and_ends_by_itself(
         .push(Reply::TooManyRequests { retry_after });
     let instance = async || {
         let store = db.open().await?;
-        let contacts = store
-            .queue("contacts", QueueOpts::default())?
-            .typed::<u64>();
+        let contacts = store.queue_of(CONTACTS);
         let app = App {
             store: store.clone(),
             crm: crm.clone(),

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use alkstore::worker::{Failure, Outcome, Worker};
-use alkstore::{BoxedEngine, HOUR, QueueOpts};
+use alkstore::{BoxedEngine, HOUR, QueueDef};
 use alkstore_test::TestDb;
 
 /// Stands in for a client of Sentry or a similar service.
@@ -40,10 +40,12 @@ fn report_errors(
 
 // Tests
 
+const MAIL: QueueDef<String> = QueueDef::new("mail");
+
 #[alkstore_test::test]
 async fn each_failed_attempt_is_reported_once(db: TestDb) -> Result<(), Failure> {
     let (store, tracker) = (db.store(), Tracker::default());
-    let mail = store.queue("mail", QueueOpts::default())?.typed::<String>();
+    let mail = store.queue_of(MAIL);
     let worker = store.worker("test", ()).handle(
         mail.slots(1),
         async |_, error| match error.as_str() {

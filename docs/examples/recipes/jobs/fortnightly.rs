@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use alkstore::worker::{Attempt, Failure};
-use alkstore::{BoxedEngine, CatchUp, DAY, QueueOpts, Result, TypedQueue};
+use alkstore::{BoxedEngine, CatchUp, DAY, QueueDef, Result, TypedQueue};
 use alkstore_test::TestDb;
 
 use super::advance_to;
@@ -46,11 +46,13 @@ async fn report(attempt: Attempt<App>, (): ()) -> Result<(), Failure> {
 
 // Tests
 
+const REPORTS: QueueDef<()> = QueueDef::new("reports");
+
 #[alkstore_test::test]
 async fn reports_stay_two_weeks_apart(db: TestDb) -> Result<(), Failure> {
     advance_to(&db, "2099-12-08T12:00:00+01").await?; // That year has 53 ISO weeks.
     let (store, app) = (db.store(), App::default());
-    let reports = store.queue("reports", QueueOpts::default())?.typed();
+    let reports = store.queue_of(REPORTS);
     let worker = store.worker("test", app.clone());
     let worker = worker.handle(reports.slots(1), report);
     register(&reports).await?;

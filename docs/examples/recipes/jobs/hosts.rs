@@ -1,7 +1,7 @@
 //! Running a job on the host that has its file.
 
 use alkstore::worker::{Attempt, Failure, Worker};
-use alkstore::{BoxedEngine, BoxedStore, DAY, QueueOpts, Result, TypedQueue};
+use alkstore::{BoxedEngine, BoxedStore, DAY, MINUTE, QueueOpts, Result, TypedQueue};
 use alkstore_test::TestDb;
 
 async fn resize(_: Attempt<()>, _path: String) -> Result<(), Failure> {
@@ -14,7 +14,7 @@ fn uploads(
     store: &BoxedStore,
     host: &str,
 ) -> Result<TypedQueue<BoxedEngine, String>> {
-    let opts = QueueOpts::default().retry_for(DAY);
+    let opts = QueueOpts::default().retry_for(DAY).lease(MINUTE);
     Ok(store.queue(&format!("uploads-{host}"), opts)?.typed())
 }
 

@@ -2,7 +2,7 @@
 
 use alkstore::worker::Failure;
 use alkstore::{
-    BoxedEngine, DAY, MINUTE, OnConflict, QueueOpts, Result, TypedQueue,
+    BoxedEngine, DAY, MINUTE, OnConflict, QueueDef, Result, TypedQueue,
 };
 use alkstore_test::TestDb;
 use serde::{Deserialize, Serialize};
@@ -27,14 +27,14 @@ async fn receive(
 
 // Tests
 
+const INBOX: QueueDef<Webhook> = QueueDef::new("inbox");
+
 #[alkstore_test::test]
 async fn duplicates_are_dropped_until_a_week_after_the_job_ends(
     db: TestDb,
 ) -> Result<(), Failure> {
     let store = db.store();
-    let inbox = store
-        .queue("inbox", QueueOpts::default())?
-        .typed::<Webhook>();
+    let inbox = store.queue_of(INBOX);
     let worker =
         store
             .worker("test", ())

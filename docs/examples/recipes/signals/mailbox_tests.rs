@@ -5,37 +5,32 @@ use std::time::Duration;
 
 use alkstore::testing::{Clock, Effects};
 use alkstore::worker::{Attempt, Failure, Worker};
-use alkstore::{DAY, HOUR, JobState, MINUTE, QueueOpts, StopToken, Store};
+use alkstore::{DAY, HOUR, JobState, MINUTE, StopToken, Store};
 use tokio::sync::{mpsc, oneshot};
 use tracing::Level;
 
-use super::mailbox::{Chats, TABLE, mailbox, send_message};
+use super::mailbox::{CHATS, Chats, TABLE, mailbox, send_message};
 use super::{Api, Database, Db, explorer};
 use crate::logs::Logs;
-use crate::recipes::signals::processes::{as_worker, kill_workers_during, short_leases};
+use crate::recipes::signals::processes::{as_worker, kill_workers_during};
 use crate::recipes::strict::{assert_none_refused, restart_from_each_step};
 
 /// Without an idle timeout, workflows end as often as possible, which is when signals are missed.
-fn new_chats(store: Store<Db>, api: Api, opts: QueueOpts) -> Result<Chats, Failure> {
-    Ok(Chats {
-        queue: store.queue("chats", opts)?.typed(),
+fn new_chats(store: Store<Db>, api: Api) -> Chats {
+    Chats {
         store,
         api,
         idle_timeout: Duration::ZERO,
-    })
+    }
 }
 
 async fn open(database: &Database, clock: &Clock, effects: Effects) -> Result<Chats, Failure> {
-    new_chats(
-        database.reset(clock).await?,
-        Api::new(effects),
-        QueueOpts::default(),
-    )
+    Ok(new_chats(database.reset(clock).await?, Api::new(effects)))
 }
 
 fn worker(chats: &Chats) -> Worker<Db, Chats> {
     let worker = chats.store.worker("test", chats.clone());
-    worker.handle(chats.queue.slots(4), mailbox)
+    worker.handle(chats.store.queue_of(CHATS).slots(4), mailbox)
 }
 
 #[tokio::test]
@@ -52,13 +47,7 @@ async fn messages_keep_their_order_despite_any_crash() -> Result<(), Failure> {
             send_message(&chats, "ada", "3").await?;
             Ok((chats.store, chats.api))
         },
-        |store, api| {
-            Ok(worker(&new_chats(
-                store.clone(),
-                api.clone(),
-                QueueOpts::default(),
-            )?))
-        },
+        |store, api| Ok(worker(&new_chats(store.clone(), api.clone()))),
         async |store, api| {
             api.assert_effects(&["/ada/1", "/ada/2", "/ada/3"]);
             assert_none_refused(store, "chats").await
@@ -75,10 +64,7 @@ async fn no_restart_of_a_chat_is_refused() -> Result<(), Failure> {
         send_message(&chats, "ada", "1").await?;
         Ok((chats.store, chats.api))
     };
-    let start = |store: &Store<Db>, api: &Api| {
-        let opts = QueueOpts::default();
-        Ok(worker(&new_chats(store.clone(), api.clone(), opts)?))
-    };
+    let start = |store: &Store<Db>, api: &Api| Ok(worker(&new_chats(store.clone(), api.clone())));
     Ok(restart_from_each_step("chats", set_up, start).await?)
 }
 
@@ -102,8 +88,9 @@ async fn a_dead_workflows_messages_wait_for_a_requeue_or_the_next_message() -> R
             worker(&chats).drain_now().await?;
             chats.api.assert_effects(&expected);
         }
-        let dead = chats.queue.jobs(JobState::Dead, None, 1).await?.jobs;
-        chats.queue.requeue(dead[0].id).await?;
+        let queue = chats.store.queue_of(CHATS);
+        let dead = queue.jobs(JobState::Dead, None, 1).await?.jobs;
+        queue.requeue(dead[0].id).await?;
         assert_eq!(worker(&chats).drain_now().await?.done, 1);
         chats.api.assert_effects(&expected);
         chats.store.close().await;
@@ -134,7 +121,7 @@ async fn a_hundred_messages_arrive_without_warnings_while_workflows_end() -> Res
     let worker = chats.store.worker("test", chats.clone());
     let running = tokio::spawn(
         worker
-            .handle(chats.queue.slots(1), handler)
+            .handle(chats.store.queue_of(CHATS).slots(1), handler)
             .run(stop.clone()),
     );
 
@@ -162,14 +149,14 @@ async fn a_hundred_messages_arrive_without_warnings_while_workflows_end() -> Res
 #[tokio::test]
 async fn killed_workers_handle_every_message_once_and_in_order() -> Result<(), Failure> {
     if let Some((url, api)) = as_worker() {
-        let mut chats = new_chats(Store::open(&url).await?, api, short_leases())?;
+        let mut chats = new_chats(Store::open(&url).await?, api);
         chats.idle_timeout = Duration::from_secs(fastrand::u64(..2));
         worker(&chats).run(StopToken::new()).await?;
         return Ok(());
     }
     let (database, clock) = (Database::with_tables(TABLE).await?, Clock::new());
     let api = Api::new(Effects::default());
-    let chats = new_chats(database.reset(&clock).await?, api, short_leases())?;
+    let chats = new_chats(database.reset(&clock).await?, api);
     let mut sent = BTreeMap::<String, Vec<[String; 2]>>::new();
 
     // Each round has two concurrent senders. Order is only defined between rounds.

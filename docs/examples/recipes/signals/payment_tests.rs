@@ -4,33 +4,40 @@ use std::collections::BTreeSet;
 
 use alkstore::testing::{Clock, Effects};
 use alkstore::worker::{Failure, Worker};
-use alkstore::{DAY, HOUR, JobState, MINUTE, OnConflict, Policy, QueueOpts, StopToken, Store};
+use alkstore::{
+    DAY, HOUR, JobState, MINUTE, OnConflict, Policy, QueueDef, SECOND, StopToken, Store,
+};
 
-use super::payment::{Shop, TABLE, checkout, take_payment};
+use super::payment::{ORDERS, REFUNDS, SETTLEMENTS, Shop, TABLE, checkout, take_payment};
 use super::{Api, Database, Db, explorer, sqlx};
-use crate::recipes::signals::processes::{as_worker, kill_workers_during, short_leases};
+use crate::recipes::signals::processes::{as_worker, kill_workers_during};
 use crate::recipes::strict::{assert_none_refused, restart_from_each_step};
+
+const WEBHOOKS: QueueDef<String> = QueueDef::new("webhooks");
 
 async fn open(database: &Database, clock: &Clock, effects: Effects) -> Result<Shop, Failure> {
     let shop = Shop {
         store: database.reset(clock).await?,
         api: Api::new(effects),
-        opts: QueueOpts::default(),
     };
     let keep = Policy::default().keep_done(1000 * DAY);
-    shop.queue("orders")?.set_policy(keep).await?;
-    shop.queue("refunds")?.set_policy(keep).await?;
+    shop.store.queue_of(ORDERS).set_policy(keep).await?;
+    shop.store.queue_of(REFUNDS).set_policy(keep).await?;
     Ok(shop)
 }
 
-fn worker(shop: &Shop) -> Result<Worker<Db, Shop>, Failure> {
-    Ok(shop
-        .worker()?
-        .handle(shop.queue("orders")?.slots(4), checkout))
+fn worker(shop: &Shop) -> Worker<Db, Shop> {
+    shop.worker()
+        .handle(shop.store.queue_of(ORDERS).slots(4), checkout)
 }
 
+/// Places an order that dies within a minute if it keeps failing.
 async fn place(shop: &Shop, order: &str) -> Result<i64, Failure> {
-    let (orders, payload) = (shop.queue("orders")?, order.to_owned());
+    place_in(ORDERS.max_attempts(3), shop, order).await
+}
+
+async fn place_in(queue: QueueDef<String>, shop: &Shop, order: &str) -> Result<i64, Failure> {
+    let (orders, payload) = (shop.store.queue_of(queue), order.to_owned());
     Ok(orders
         .job(&payload)
         .unique(order, OnConflict::Keep)
@@ -41,7 +48,7 @@ async fn place(shop: &Shop, order: &str) -> Result<i64, Failure> {
 
 /// The provider's idempotency would hide a second job, until it forgets the key.
 async fn assert_one_job_per_refund(shop: &Shop) -> Result<(), Failure> {
-    let queue = shop.queue("refunds")?;
+    let queue = shop.store.queue_of(REFUNDS);
     let mut page = queue.jobs(JobState::Done, None, 500).await?;
     let mut jobs = page.jobs.len();
     while page.next.is_some() {
@@ -71,8 +78,8 @@ async fn explore(
                 ..shop.clone()
             };
             // Like a provider, this job repeats the webhook until it gets a response.
-            let webhooks = shop.queue("webhooks")?.slots(1);
-            Ok(worker(&shop)?.handle(webhooks, async |attempt, payment| {
+            let webhooks = shop.store.queue_of(WEBHOOKS).slots(1);
+            Ok(worker(&shop).handle(webhooks, async |attempt, payment| {
                 attempt.state.webhook("tea", payment).await
             }))
         },
@@ -89,7 +96,8 @@ async fn explore(
 async fn a_paid_order_ships_despite_any_crash() -> Result<(), Failure> {
     let set_up = async |shop: &mut Shop| {
         place(shop, "tea").await?;
-        shop.queue("webhooks")?
+        shop.store
+            .queue_of(WEBHOOKS)
             .job(&"a".to_owned())
             .delay(HOUR)
             .send()
@@ -128,10 +136,10 @@ async fn no_restart_of_an_order_is_refused() -> Result<(), Failure> {
         Ok((shop.store.clone(), shop))
     };
     let start = |store: &Store<Db>, shop: &Shop| {
-        worker(&Shop {
+        Ok(worker(&Shop {
             store: store.clone(),
             ..shop.clone()
-        })
+        }))
     };
     Ok(restart_from_each_step("orders", set_up, start).await?)
 }
@@ -144,18 +152,18 @@ async fn only_payments_that_did_not_ship_are_refunded() -> Result<(), Failure> {
     for payment in ["first", "first", "second"] {
         shop.webhook("tea", payment.into()).await?;
     }
-    worker(&shop)?.drain_for(&clock, DAY).await?;
+    worker(&shop).drain_for(&clock, DAY).await?;
 
     // This order reuses the key, and is dead until its payment has been settled.
     let id = place(&shop, "tea").await?;
     shop.webhook("tea", "third".into()).await?;
-    let orders = shop.queue("orders")?;
+    let orders = shop.store.queue_of(ORDERS);
     let broken = shop
-        .worker()?
+        .worker()
         .handle(orders.slots(1), async |_, _| Err::<(), _>("a bug".into()));
     broken.drain_for(&clock, DAY).await?;
     orders.requeue(id).await?.expect("a dead order");
-    worker(&shop)?.drain_for(&clock, DAY).await?;
+    worker(&shop).drain_for(&clock, DAY).await?;
 
     shop.api
         .assert_effects(&["/ship/tea", "/refund/second", "/refund/third"]);
@@ -167,13 +175,13 @@ async fn only_payments_that_did_not_ship_are_refunded() -> Result<(), Failure> {
 async fn a_signal_without_its_webhook_waits_for_the_replay() -> Result<(), Failure> {
     let (database, clock) = (Database::with_tables(TABLE).await?, Clock::stopped());
     let shop = open(&database, &clock, Effects::default()).await?;
-    let orders = shop.queue("orders")?;
+    let orders = shop.store.queue_of(ORDERS);
     let (tea, jam) = (place(&shop, "tea").await?, place(&shop, "jam").await?);
     // The operator also sends the payment to the wrong order.
     for id in [tea, jam] {
         orders.workflow(id).signal_untyped("paid", "a").await?;
     }
-    worker(&shop)?.drain_for(&clock, HOUR).await?;
+    worker(&shop).drain_for(&clock, HOUR).await?;
     let error = orders
         .workflow(tea)
         .get()
@@ -185,9 +193,9 @@ async fn a_signal_without_its_webhook_waits_for_the_replay() -> Result<(), Failu
     shop.webhook("tea", "a".into()).await?;
     for id in [jam, tea] {
         orders.requeue(id).await?;
-        worker(&shop)?.drain_now().await?;
+        worker(&shop).drain_now().await?;
     }
-    worker(&shop)?.drain_for(&clock, DAY).await?;
+    worker(&shop).drain_for(&clock, DAY).await?;
     shop.api.assert_effects(&["/ship/tea"]);
     Ok(())
 }
@@ -196,23 +204,23 @@ async fn a_signal_without_its_webhook_waits_for_the_replay() -> Result<(), Failu
 async fn paused_orders_keep_their_payments() -> Result<(), Failure> {
     let (database, clock) = (Database::with_tables(TABLE).await?, Clock::stopped());
     let shop = open(&database, &clock, Effects::default()).await?;
-    let orders = shop.queue("orders")?;
+    let orders = shop.store.queue_of(ORDERS);
     // An earlier order with the same key has taken a payment.
     place(&shop, "tea").await?;
     shop.webhook("tea", "a".into()).await?;
-    worker(&shop)?.drain_now().await?;
+    worker(&shop).drain_now().await?;
 
     orders.pause().await?;
     for (order, payment) in [("tea", "b"), ("jam", "c")] {
         place(&shop, order).await?;
         shop.webhook(order, payment.into()).await?;
     }
-    worker(&shop)?.drain_for(&clock, 2 * HOUR).await?;
+    worker(&shop).drain_for(&clock, 2 * HOUR).await?;
     assert_eq!(shop.api.requests(), ["/ship/tea"]);
 
     orders.workflow_by_key("jam").request_cancel().await?;
     orders.resume().await?;
-    worker(&shop)?.drain_for(&clock, DAY).await?;
+    worker(&shop).drain_for(&clock, DAY).await?;
     assert_eq!(shop.api.requests(), ["/ship/tea", "/ship/tea", "/refund/c"]);
     Ok(())
 }
@@ -221,12 +229,12 @@ async fn paused_orders_keep_their_payments() -> Result<(), Failure> {
 async fn a_restart_from_paid_keeps_the_payment() -> Result<(), Failure> {
     let (database, clock) = (Database::with_tables(TABLE).await?, Clock::stopped());
     let shop = open(&database, &clock, Effects::default()).await?;
-    let orders = shop.queue("orders")?;
+    let orders = shop.store.queue_of(ORDERS);
     let id = place(&shop, "tea").await?;
     for payment in ["a", "duplicate"] {
         shop.webhook("tea", payment.into()).await?;
     }
-    let broken = shop.worker()?.handle(orders.slots(1), async |mut run, _| {
+    let broken = shop.worker().handle(orders.slots(1), async |mut run, _| {
         take_payment(&mut run).await?;
         run.sleep("packing", DAY).await?;
         Err::<(), _>("a bug".into())
@@ -243,7 +251,7 @@ async fn a_restart_from_paid_keeps_the_payment() -> Result<(), Failure> {
         .accept_risks()
         .run()
         .await??;
-    worker(&shop)?.drain_for(&clock, DAY).await?;
+    worker(&shop).drain_for(&clock, DAY).await?;
     shop.api.assert_effects(&["/refund/duplicate", "/ship/tea"]);
     Ok(())
 }
@@ -261,31 +269,30 @@ async fn payments_from_before_the_order_column_are_taken_or_refunded() -> Result
         .execute(tx.connection())
         .await?;
     tx.commit().await?;
-    worker(&shop)?.drain_for(&clock, DAY).await?;
+    worker(&shop).drain_for(&clock, DAY).await?;
     shop.api.assert_effects(&["/ship/tea", "/refund/b"]);
     Ok(())
 }
 
 #[tokio::test]
 async fn killed_workers_ship_or_refund_every_payment_once() -> Result<(), Failure> {
-    let opts = short_leases();
     if let Some((url, api)) = as_worker() {
         let store = Store::open(&url).await?;
-        worker(&Shop { store, api, opts })?
-            .run(StopToken::new())
-            .await?;
+        worker(&Shop { store, api }).run(StopToken::new()).await?;
         return Ok(());
     }
     let (database, clock) = (Database::with_tables(TABLE).await?, Clock::new());
-    let shop = Shop {
-        opts,
-        ..open(&database, &clock, Effects::default()).await?
-    };
-    let (orders, settlements) = (shop.queue("orders")?, shop.queue("settlements")?);
+    let shop = open(&database, &clock, Effects::default()).await?;
+    let (orders, settlements) = (
+        shop.store.queue_of(ORDERS),
+        shop.store.queue_of(SETTLEMENTS),
+    );
     let mut placed = Vec::new();
 
     let traffic = async |round: usize| {
-        placed.push((place(&shop, &round.to_string()).await?, BTreeSet::new()));
+        // The short lease lets the surviving worker take over quickly.
+        let id = place_in(ORDERS.lease(SECOND), &shop, &round.to_string()).await?;
+        placed.push((id, BTreeSet::new()));
         for _ in 0..3 {
             let order = round.saturating_sub(fastrand::usize(..3));
             let (id, payments) = &mut placed[order];
@@ -310,7 +317,7 @@ async fn killed_workers_ship_or_refund_every_payment_once() -> Result<(), Failur
     };
     kill_workers_during(module_path!(), &database.url(), &shop.api, traffic).await?;
     for _ in 0..3 {
-        worker(&shop)?.drain_for(&clock, MINUTE).await?;
+        worker(&shop).drain_for(&clock, MINUTE).await?;
         clock.advance(2 * DAY);
     }
 

@@ -7,8 +7,8 @@ use std::env;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use alkstore::MINUTE;
 use alkstore::worker::Failure;
-use alkstore::{DAY, MINUTE, QueueOpts, SECOND};
 
 use super::api::Api;
 
@@ -16,11 +16,6 @@ const URL: &str = "ALKSTORE_RECIPE_WORKER_URL";
 const LOG: &str = "ALKSTORE_RECIPE_WORKER_LOG";
 /// On a slow machine, a test goes on until this many workers have been killed.
 const MIN_KILLS: usize = 5;
-
-/// Lets the surviving worker take over quickly.
-pub(super) fn short_leases() -> QueueOpts {
-    QueueOpts::default().lease(SECOND).retry_for(DAY)
-}
 
 /// Returns the database's URL and the provider if this process is a worker.
 pub(super) fn as_worker() -> Option<(String, Api)> {

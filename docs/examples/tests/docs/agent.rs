@@ -11,7 +11,7 @@ use alkstore::worker::Failure;
 use alkstore::{HOUR, JobState, MINUTE, SECOND, Store};
 use alkstore_examples::agent::model::{Model, RETRY_AFTER};
 use alkstore_examples::agent::tools::Tools;
-use alkstore_examples::agent::{App, http};
+use alkstore_examples::agent::{App, CHATS, REPORTS, http};
 use alkstore_sqlite::SqliteOptions;
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
@@ -131,7 +131,13 @@ async fn messages_are_answered_in_order() -> Result {
     assert_eq!(agent.model.requests(), 4);
 
     // The idle workflow has ended, so this message starts another.
-    let done = agent.app.chats.jobs(JobState::Done, None, 9).await?.jobs;
+    let done = agent
+        .app
+        .store
+        .queue_of(CHATS)
+        .jobs(JobState::Done, None, 9)
+        .await?
+        .jobs;
     assert!(!done.is_empty());
     agent.say("bye").await?;
     assert_eq!(agent.run_now().await?[8..], ["Agent Done: You said: bye"]);
@@ -230,7 +236,7 @@ async fn stop_drops_only_the_messages_before_it() -> Result {
             agent.stop().await?;
             if !is_worker_behind {
                 agent.run_now().await?;
-                let workflow = agent.app.chats.workflow_by_key("acme/1");
+                let workflow = agent.app.store.queue_of(CHATS).workflow_by_key("acme/1");
                 assert!(workflow.get().await?.is_none(), "{situation}");
             }
             agent.say("next").await?;
@@ -241,7 +247,12 @@ async fn stop_drops_only_the_messages_before_it() -> Result {
             assert_eq!(agent.run_now().await?, expected, "{situation}");
             assert_eq!(agent.run_for(HOUR).await?, expected, "{situation}");
             assert_eq!(agent.model.requests(), requests + 1, "{situation}");
-            let reports = agent.app.reports.jobs(JobState::Done, None, 1).await?;
+            let reports = agent
+                .app
+                .store
+                .queue_of(REPORTS)
+                .jobs(JobState::Done, None, 1)
+                .await?;
             assert!(reports.jobs.is_empty(), "{situation}");
         }
     }
@@ -269,12 +280,12 @@ async fn a_message_survives_a_stop_between_two_continuations() -> Result {
     agent.say("first").await?;
     let pause = async {
         agent.wait_for_model_call().await;
-        Ok(agent.app.chats.pause().await?)
+        Ok(agent.app.store.queue_of(CHATS).pause().await?)
     };
     tokio::try_join!(agent.run_now(), pause)?;
     agent.stop().await?;
     agent.say("next").await?;
-    agent.app.chats.resume().await?;
+    agent.app.store.queue_of(CHATS).resume().await?;
     assert_eq!(agent.run_now().await?[3..], ["Agent Done: You said: next"]);
     Ok(())
 }

@@ -1,14 +1,13 @@
 //! The checkout of the orders service, under a crash at each of its points.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use alkstore::testing::{Clock, Effects, Explorer, Finding};
 use alkstore::worker::Failure;
 use alkstore::{JobState, Store};
 use alkstore_examples::orders::checkout::{Charge, checkout};
-use alkstore_examples::orders::{App, Mail, http, shop};
+use alkstore_examples::orders::{App, CHECKOUTS, MAIL, Mail, PACKING, http, shop};
 use alkstore_sqlite::{Sqlite, SqliteOptions};
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
@@ -32,13 +31,9 @@ async fn start_partner(effects: Effects) -> std::io::Result<SocketAddr> {
     address
 }
 
-async fn post(
-    app: &Arc<App<Sqlite>>,
-    path: &str,
-    body: &'static str,
-) -> Result<StatusCode, Failure> {
+async fn post(app: &App<Sqlite>, path: &str, body: &'static str) -> Result<StatusCode, Failure> {
     let request = Request::post(path).header("content-type", "application/json");
-    let response = http::router(Arc::clone(app)).oneshot(request.body(Body::from(body))?);
+    let response = http::router(app.clone()).oneshot(request.body(Body::from(body))?);
     Ok(response.await?.status())
 }
 
@@ -67,21 +62,22 @@ async fn explore(explorer: Explorer, is_paid: bool) -> Result<Vec<String>, Findi
                 StatusCode::NO_CONTENT
             );
         }
-        Ok((app.store.clone(), (app, partner, effects)))
+        Ok((app.store.clone(), (app, effects)))
     };
-    type World = (Arc<App<Sqlite>>, SocketAddr, Effects);
-    let worker = |store: &Store<Sqlite>, (_, partner, _): &World| {
-        let app = App::new(store.clone(), *partner)?;
-        Ok(store
-            .worker("test", Arc::clone(&app))
-            .handle(app.checkouts.slots(8), checkout))
+    type World = (App<Sqlite>, Effects);
+    let worker = |store: &Store<Sqlite>, (app, _): &World| {
+        let (store, partner) = (store.clone(), app.partner);
+        let checkouts = store.queue_of(CHECKOUTS).slots(8);
+        let worker = store.clone().worker("test", App { store, partner });
+        Ok(worker.handle(checkouts, checkout))
     };
-    let check = async |_: &Store<Sqlite>, (app, _, effects): &World| {
+    let check = async |_: &Store<Sqlite>, (app, effects): &World| {
         assert_eq!(effects.count("charge"), 1);
         assert_eq!(shop::orders(&app.store, "ada", 0).await?.len(), 1);
-        let parcels = app.packing.jobs(JobState::Pending, None, 9).await?.jobs;
+        let (packing, mail) = (app.store.queue_of(PACKING), app.store.queue_of(MAIL));
+        let parcels = packing.jobs(JobState::Pending, None, 9).await?.jobs;
         assert_eq!(parcels.len(), usize::from(is_paid));
-        let mails = app.mail.jobs(JobState::Pending, None, 9).await?.jobs;
+        let mails = mail.jobs(JobState::Pending, None, 9).await?.jobs;
         assert_eq!(mails.len(), 1);
         assert_eq!(
             mails[0].payload_as::<Mail>()?.text.contains("like"),

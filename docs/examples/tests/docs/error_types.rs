@@ -1,7 +1,7 @@
 //! The guide's wrappers for handlers that have their own error type.
 
 use alkstore::testing::Clock;
-use alkstore::{DAY, JobState, Policy, QueueOpts, Store};
+use alkstore::{DAY, JobState, Policy, QueueDef, Store};
 use alkstore_sqlite::SqliteOptions;
 
 // Example
@@ -51,8 +51,7 @@ async fn permanent_failures_and_cancellations_survive() -> Result<(), Failure> {
     // The clock stands still, so a job that is retried stays pending.
     let clock = Clock::stopped();
     let store = Store::new(SqliteOptions::new().clock(&clock).open(":memory:").await?);
-    let a = store.queue("box", QueueOpts::default())?.typed::<String>();
-    let b = store.queue("anyhow", QueueOpts::default())?.typed::<String>();
+    let [a, b] = ["box", "anyhow"].map(|name| store.queue_of(QueueDef::<String>::new(name)));
     let worker = register(store.worker("test", ()), &b)
         .handle(a.slots(8), async |run, port| Ok(with_box(run, port).await?));
 
@@ -114,7 +113,7 @@ fn thiserror_and_anyhow_keep_a_failures_effect() {
 mod with_thiserror {
     include!("error_types/with_thiserror.rs");
 
-    use alkstore::QueueOpts;
+    use alkstore::QueueDef;
     use alkstore_test::TestDb;
 
     #[test]
@@ -122,10 +121,12 @@ mod with_thiserror {
         assert!(include_str!("../../../guide/workers.md").contains(include_str!("error_types/with_thiserror.rs")));
     }
 
+    const PAYMENTS: QueueDef<i64> = QueueDef::new("payments");
+
     #[alkstore_test::test]
     async fn the_error_names_the_missing_table(db: TestDb) -> Result<(), Failure> {
         let store = db.store();
-        let payments = store.queue("payments", QueueOpts::default())?.typed::<i64>();
+        let payments = store.queue_of(PAYMENTS);
         let plain = store.worker("plain", ())
             .handle_tx(payments.slots(1), async |tx, attempt, n| Ok(record(tx, attempt, n).await?));
         for worker in [plain, register(store.worker("converted", ()), &payments)] {

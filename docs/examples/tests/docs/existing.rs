@@ -15,21 +15,22 @@ use std::sync::{Arc, Mutex};
 
 use alkstore::testing::{assert_enqueued, refute_enqueued};
 use alkstore::worker::Failure;
-use alkstore::{HOUR, MINUTE, SECOND, StopToken, Store, TypedQueue};
-use alkstore_postgres::{Postgres, PostgresOptions};
+use alkstore::{HOUR, MINUTE, QueueDef, SECOND, StopToken, Store};
+use alkstore_postgres::PostgresOptions;
 use alkstore_test::TestDb;
 use alkstore_test_postgres::{Database, Mode, PostgresServer, Proxy, ServerOptions};
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use sqlx::migrate::Migrator;
 use sqlx::{Connection, PgConnection};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use application::{Task, enqueue, run_jobs, serve, worker};
 
 const PAGE: &str = include_str!("../../../guide/existing-application.md");
-/// What the page says that `retry_for(DAY)` allows.
+/// What the page says that a `QueueDef` allows by default.
 const ATTEMPTS_IN_A_DAY: i64 = 58;
 
 #[derive(Clone, Default)]
@@ -57,7 +58,7 @@ impl App {
 struct Welcome(String);
 
 impl Task for Welcome {
-    const NAME: &'static str = "welcome";
+    const QUEUE: QueueDef<Self> = QueueDef::new("welcome");
     const PRIORITY: i64 = 1;
 
     async fn run(&self, app: App) -> Result<()> {
@@ -69,7 +70,7 @@ impl Task for Welcome {
 struct Reindex(String);
 
 impl Task for Reindex {
-    const NAME: &'static str = "reindex";
+    const QUEUE: QueueDef<Self> = QueueDef::new("reindex");
 
     fn unique_key(&self) -> Option<String> {
         Some(self.0.clone())
@@ -83,10 +84,6 @@ impl Task for Reindex {
 fn blocks(page: &'static str, language: &str) -> Vec<&'static str> {
     let blocks = page.split("```");
     Vec::from_iter(blocks.filter_map(|block| block.strip_prefix(language)))
-}
-
-fn welcomes(store: &Store<Postgres>) -> Result<TypedQueue<Postgres, Welcome>> {
-    Ok(store.queue(Welcome::NAME, Welcome::options())?.typed())
 }
 
 async fn until(condition: impl AsyncFn() -> bool) {
@@ -121,9 +118,9 @@ async fn tasks_commit_with_the_callers_transaction() -> Result<()> {
     }
 
     let (store, app) = (Store::open(&database.url()).await?, App::default());
-    let job = assert_enqueued(&welcomes(&store)?, |_| true).await;
+    let job = assert_enqueued(&store.queue_of(Welcome::QUEUE), |_| true).await;
     assert_eq!(job.max_attempts, ATTEMPTS_IN_A_DAY);
-    assert_eq!(worker(&store, app.clone())?.drain_now().await?.done, 3);
+    assert_eq!(worker(&store, app.clone()).drain_now().await?.done, 3);
     assert_eq!(app.started(), ["ada", "ada", "home"]);
     store.close().await;
     Ok(())
@@ -148,9 +145,9 @@ async fn pending_rows_move_together_or_not_at_all() -> Result<()> {
     database.sql(move_rows);
 
     let (store, app) = (Store::open(&database.url()).await?, App::default());
-    worker(&store, app.clone())?.drain_now().await?;
+    worker(&store, app.clone()).drain_now().await?;
     assert_eq!(app.started(), ["ada", "home"]);
-    let delayed = assert_enqueued(&welcomes(&store)?, |task| task.0 == "bob").await;
+    let delayed = assert_enqueued(&store.queue_of(Welcome::QUEUE), |task| task.0 == "bob").await;
     assert!(delayed.run_time() > store.now().await? + HOUR);
     assert_eq!(delayed.max_attempts, ATTEMPTS_IN_A_DAY);
     store.close().await;
@@ -173,11 +170,14 @@ async fn the_service_starts_during_an_outage_and_finishes_its_job_on_shutdown() 
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
     let routes = axum::Router::new();
-    let jobs = async |stop| run_jobs(&url, app.clone(), stop).await;
-    let service = serve(listener, routes, jobs, shutdown.clone());
+    let service = serve(listener, routes, &url, app.clone(), shutdown.clone());
     let operator = async {
         let _gate = app.gate.lock().await;
         until(async || proxy.served() >= 2).await;
+        let mut client = TcpStream::connect(address).await?;
+        client.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
+        // The server already answers.
+        timeout(MINUTE, client.read_to_end(&mut Vec::new())).await??;
         proxy.set(Mode::Pass);
         until(async || app.started() == ["ada"]).await;
         shutdown.cancel();
@@ -210,7 +210,7 @@ async fn copies_of_a_template_are_independent() -> Result<()> {
     template::create_template(&options).await?;
     for name in ["first", "second"] {
         let store = template::test_store(&options, name).await?;
-        let queue = welcomes(&store)?;
+        let queue = store.queue_of(Welcome::QUEUE);
         refute_enqueued(&queue, |_| true).await;
         queue.job(&Welcome("ada".into())).send().await?;
         store.close().await;

@@ -1,11 +1,11 @@
 //! Runs the first program of several guide pages on both engines.
 //!
 //! On its page, each program opens SQLite. The copy in `first_programs` only differs in that `main`
-//! takes the store as an argument.
+//! takes the store as an argument, and leaves the test process's signals alone.
 
 #![allow(clippy::print_stdout, reason = "the programs show their results")]
 
-/// Applies that one change to a page's first code block.
+/// Applies those changes to a page's first code block.
 fn with_store_as_argument(page: &str) -> String {
     let block = page.split("```").nth(1).expect("a code block");
     // The first line names the language.
@@ -14,6 +14,7 @@ fn with_store_as_argument(page: &str) -> String {
         .filter(|line| *line != "use alkstore_sqlite::Sqlite;\n")
         .filter(|line| !line.starts_with("    let store = Store::<Sqlite>::open("))
         .collect();
+    let program = program.replace("StopToken::on_signal()?", "StopToken::new()");
     program.replace(
         "#[tokio::main]\nasync fn main()",
         "async fn main<E: alkstore::Engine>(store: Store<E>)",

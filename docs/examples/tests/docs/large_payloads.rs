@@ -1,13 +1,16 @@
 //! Runs the guide's SQL that switches payloads to lz4.
 
 use alkstore::worker::Failure;
-use alkstore::{DAY, Policy, QueueOpts, Store};
+use alkstore::{DAY, Policy, QueueDef, Store, StreamDef};
 use alkstore_postgres::Postgres;
 use alkstore_test_postgres::{PostgresServer, skip};
 use sqlx::{Connection as _, Executor as _, PgConnection};
 
 const PAGE: &str = include_str!("../../../guide/limits.md");
 const CHECK_SUPPORT: &str = "SET default_toast_compression = lz4";
+
+const IMPORTS: QueueDef<String> = QueueDef::new("imports");
+const CHANGES: StreamDef<String> = StreamDef::new("changes");
 
 #[tokio::test]
 async fn large_values_use_lz4_after_the_switch() -> Result<(), Failure> {
@@ -32,9 +35,7 @@ async fn large_values_use_lz4_after_the_switch() -> Result<(), Failure> {
     let document = String::from_iter((0..5000).map(|line| format!("order line {line}, ")));
 
     let store = Store::<Postgres>::open(&database.url()).await?;
-    let imports = store
-        .queue("imports", QueueOpts::default())?
-        .typed::<String>();
+    let imports = store.queue_of(IMPORTS);
     imports.set_policy(Policy::default().keep_done(DAY)).await?;
     let old = imports.job(&document).send().await?;
 
@@ -49,7 +50,7 @@ async fn large_values_use_lz4_after_the_switch() -> Result<(), Failure> {
     let new = imports.job(&document).send().await?;
     assert_eq!(compression("jobs", "payload"), "lz4 pglz");
 
-    let changes = store.stream("changes")?.typed::<String>();
+    let changes = store.stream_of(CHANGES);
     changes.event(&document).send().await?;
     let mut tx = store.begin_tx().await?;
     changes.event(&document).send_tx(&mut tx).await?;
@@ -58,7 +59,7 @@ async fn large_values_use_lz4_after_the_switch() -> Result<(), Failure> {
     let staged: String = staged.fetch_one(tx.connection()).await?;
     assert_eq!(staged, "lz4");
     tx.commit().await?;
-    let events = store.stream("changes")?.read_since(0, 10).await?;
+    let events = store.stream_of(CHANGES).read_since(0, 10).await?;
     assert_eq!(compression("events", "payload"), "lz4 lz4");
     for event in events {
         assert_eq!(event.payload_as::<String>()?, document);

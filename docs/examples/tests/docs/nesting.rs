@@ -3,6 +3,10 @@
 //! To spawn a future, the compiler proves that everything it awaits is `Send`, and gives up at the `recursion_limit`.
 //! This file only compiles if our futures leave applications enough of the default limit.
 
+use alkstore::QueueDef;
+
+const JOBS: QueueDef<()> = QueueDef::new("jobs");
+
 /// Defines async functions that each await the next.
 macro_rules! chain {
     ($last:ident) => {};
@@ -21,7 +25,7 @@ macro_rules! application {
 
         async fn innermost(url: &str) -> alkstore::Result<bool> {
             let store = alkstore::Store::<$engine>::open(url).await?;
-            let queue = store.queue("jobs", alkstore::QueueOpts::default())?.typed::<()>();
+            let queue = store.queue_of(JOBS);
             let first = queue.job(&()).send().await?;
             queue.workflow(first).request_cancel().await?;
             let mut tx = store.begin_tx().await?;

@@ -3,7 +3,6 @@
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
-use std::sync::Arc;
 use std::time::Duration;
 
 use alkstore::testing::{
@@ -12,7 +11,7 @@ use alkstore::testing::{
 use alkstore::{Engine, HOUR, JobState};
 use alkstore_examples::orders::partner::{self, Partner};
 use alkstore_examples::orders::shop::{self, Customer};
-use alkstore_examples::orders::{App, Order, http, jobs};
+use alkstore_examples::orders::{App, BILLS, EXPORTS, MAIL, ORDERS, Order, PACKING, http, jobs};
 use alkstore_sql::query_scalar;
 use alkstore_test::TestDb;
 use axum::body::{Body, to_bytes};
@@ -59,15 +58,19 @@ async fn orders_are_processed<E: Engine>(db: TestDb<E>) {
     assert_eq!(send(&order(150)).await, StatusCode::CREATED);
     assert_eq!(send(&order(-1)).await, StatusCode::UNPROCESSABLE_ENTITY);
 
-    let job = assert_enqueued(&app.packing, |order| order.cents == 250).await;
+    let (packing, bills) = (app.store.queue_of(PACKING), app.store.queue_of(BILLS));
+    let job = assert_enqueued(&packing, |order| order.cents == 250).await;
     assert_eq!(job.attempts, 0);
-    assert_published(&app.orders, |order: &Order| order.cents == 150).await;
-    refute_enqueued(&app.packing, |order| order.cents < 0).await;
+    assert_published(&app.store.stream_of(ORDERS), |order: &Order| {
+        order.cents == 150
+    })
+    .await;
+    refute_enqueued(&packing, |order| order.cents < 0).await;
 
-    let second = assert_enqueued(&app.bills, |order| order.cents == 150).await;
+    let second = assert_enqueued(&bills, |order| order.cents == 150).await;
     assert_eq!(second.state, JobState::Waiting);
     let mut tx = app.store.begin_tx().await.expect("a transaction");
-    assert_enqueued_tx(&mut tx, &app.bills, |order| order.cents == 150).await;
+    assert_enqueued_tx(&mut tx, &bills, |order| order.cents == 150).await;
     tx.commit().await.expect("a commit");
 
     let worker = jobs::worker(&app);
@@ -84,7 +87,7 @@ async fn orders_are_processed<E: Engine>(db: TestDb<E>) {
             cents: 400
         })
     );
-    assert_enqueued(&app.mail, |mail| mail.to == "ada").await;
+    assert_enqueued(&app.store.queue_of(MAIL), |mail| mail.to == "ada").await;
 
     let summary = worker.drain_for(clock, HOUR).await.expect("the jobs run");
     assert_eq!(
@@ -103,7 +106,7 @@ async fn orders_are_processed<E: Engine>(db: TestDb<E>) {
 }
 
 /// One row is not valid. The order of another is never packed, and is refunded.
-async fn orders_are_imported<E: Engine>(app: &Arc<App<E>>, clock: &Clock) {
+async fn orders_are_imported<E: Engine>(app: &App<E>, clock: &Clock) {
     let rows = [30, -1, 40].map(|cents| Order {
         customer: "bob".to_owned(),
         ..order(cents)
@@ -112,7 +115,7 @@ async fn orders_are_imported<E: Engine>(app: &Arc<App<E>>, clock: &Clock) {
         Request::post("/customers/eve/imports").header("content-type", "application/json");
     let request = request.body(Body::from(serde_json::to_string(&rows).expect("JSON")));
     let send = async |request| {
-        http::router(Arc::clone(app))
+        http::router(app.clone())
             .oneshot(request)
             .await
             .expect("the router cannot fail")
@@ -124,17 +127,17 @@ async fn orders_are_imported<E: Engine>(app: &Arc<App<E>>, clock: &Clock) {
     let progress: serde_json::Value = serde_json::from_slice(&progress).expect("JSON");
     assert_eq!(progress, serde_json::json!({ "rows": 3, "ended": 0 }));
 
-    for queue in [&*app.mail, &*app.packing] {
+    let (mail, packing) = (app.store.queue_of(MAIL), app.store.queue_of(PACKING));
+    for queue in [&*mail, &*packing] {
         queue.pause().await.expect("a pause");
     }
     let worker = jobs::worker(app);
     worker.drain_now().await.expect("the jobs run");
     let summary = "imported 70 cents, skipped rows [2]";
-    assert_enqueued(&app.mail, |mail| mail.to == "eve" && mail.text == summary).await;
+    assert_enqueued(&mail, |mail| mail.to == "eve" && mail.text == summary).await;
 
-    app.packing.resume().await.expect("no pause");
-    let first = app
-        .packing
+    packing.resume().await.expect("no pause");
+    let first = packing
         .claim_one("test")
         .await
         .expect("a claim")
@@ -151,13 +154,13 @@ async fn orders_are_imported<E: Engine>(app: &Arc<App<E>>, clock: &Clock) {
     );
 }
 
-async fn orders_are_exported<E: Engine>(app: &Arc<App<E>>, clock: &Clock) {
+async fn orders_are_exported<E: Engine>(app: &App<E>, clock: &Clock) {
     let send = async |method: &str, path: &str| {
         let request = Request::builder()
             .method(method)
             .uri(path)
             .body(Body::empty());
-        let response = http::router(Arc::clone(app))
+        let response = http::router(app.clone())
             .oneshot(request.expect("a request"))
             .await;
         let (head, body) = response.expect("the router cannot fail").into_parts();
@@ -180,7 +183,7 @@ async fn orders_are_exported<E: Engine>(app: &Arc<App<E>>, clock: &Clock) {
         Vec::from_iter(orders.iter().map(|order| order.cents)),
         [250, 150]
     );
-    refute_enqueued(&app.exports, |_| true).await;
+    refute_enqueued(&app.store.queue_of(EXPORTS), |_| true).await;
 
     clock.advance(25 * HOUR);
     assert_eq!(send("GET", path).await.0.status, StatusCode::NOT_FOUND);
@@ -188,7 +191,7 @@ async fn orders_are_exported<E: Engine>(app: &Arc<App<E>>, clock: &Clock) {
 
 #[alkstore_test::test]
 async fn a_stopped_service_loses_no_order(db: TestDb) {
-    const ORDERS: i64 = 20;
+    const COUNT: i64 = 20;
     let mut service = Command::new(env!("CARGO_BIN_EXE_orders"))
         .arg(db.url())
         .arg("127.0.0.1:0")
@@ -203,7 +206,7 @@ async fn a_stopped_service_loses_no_order(db: TestDb) {
         .strip_prefix("listening on ")
         .expect("its address");
     let address: SocketAddr = address.parse().expect("its address");
-    for _ in 0..ORDERS {
+    for _ in 0..COUNT {
         let status = partner::post(address, "/orders", &order(100)).await;
         assert_eq!(status.expect("a response"), 201);
     }
@@ -231,11 +234,11 @@ async fn a_stopped_service_loses_no_order(db: TestDb) {
     assert_eq!(
         totals,
         Some(Customer {
-            orders: ORDERS,
-            cents: 100 * ORDERS
+            orders: COUNT,
+            cents: 100 * COUNT
         })
     );
     let packed_once = query_scalar("SELECT count(*) FROM orders WHERE parcels = 1");
     let packed_once: i64 = packed_once.fetch_one(db.store()).await.expect("a count");
-    assert_eq!(packed_once, ORDERS);
+    assert_eq!(packed_once, COUNT);
 }

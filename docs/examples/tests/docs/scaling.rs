@@ -4,7 +4,7 @@
 #[allow(clippy::print_stdout, reason = "stands in for the handler's work")]
 mod shards;
 
-use alkstore::{MINUTE, QueueOpts, SECOND, StopToken, Store};
+use alkstore::{MINUTE, SECOND, StopToken, Store};
 use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions, Stop};
 use alkstore_postgres::Postgres;
 use tokio::time::{sleep, timeout};
@@ -15,8 +15,7 @@ const DATABASE: &str = "postgres";
 async fn assert_runs_a_job(server: &PostgresServer) {
     let store = Store::<Postgres>::open(&server.url(DATABASE)).await;
     let store = store.expect("a store");
-    let receipts = store.queue("receipts", QueueOpts::default());
-    let receipts = receipts.expect("a queue").typed::<u64>();
+    let receipts = store.queue_of(shards::RECEIPTS);
     let id = receipts.job(&1).send().await.expect("a job");
     let completed = async {
         while receipts.get_job(id).await.expect("a lookup").is_some() {

@@ -1,14 +1,16 @@
 //! Checks the guide's advice on finding and changing a job, and on running SQL through a `BoxedStore`.
 
-use alkstore::{DAY, EnqueueOutcome, JobState, OnConflict, Policy, QueueOpts};
+use alkstore::{DAY, EnqueueOutcome, JobState, OnConflict, Policy, QueueDef};
 use alkstore_test::TestDb;
 
 type TestResult = Result<(), Box<dyn std::error::Error>>;
 
+const MAIL: QueueDef<u32> = QueueDef::new("mail");
+
 #[alkstore_test::test]
 async fn a_job_can_be_found_and_changed(db: TestDb) -> TestResult {
     let store = db.store();
-    let mail = store.queue("mail", QueueOpts::default())?.typed::<u32>();
+    let mail = store.queue_of(MAIL);
     mail.set_policy(Policy::default().keep_done(DAY)).await?;
     let worker = store
         .worker("test", ())

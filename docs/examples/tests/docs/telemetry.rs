@@ -4,12 +4,15 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use alkstore::{QueueOpts, StopToken, Store};
+use alkstore::{QueueDef, StopToken, Store, StreamDef};
 use alkstore_sqlite::Sqlite;
 
 use crate::logs::Logs;
 
 const PAGE: &str = include_str!("../../../telemetry.md");
+
+const MAIL: QueueDef<String> = QueueDef::new("mail");
+const ORDERS: StreamDef<u64> = StreamDef::new("orders");
 
 /// Returns the cells of the rows of a section's table, without its headings.
 fn rows(section: &str) -> Vec<Vec<&'static str>> {
@@ -35,15 +38,10 @@ fn words(cell: &str) -> BTreeSet<String> {
 async fn the_page_lists_the_spans_with_their_fields() {
     let log = Logs::matching(|metadata| metadata.target().starts_with("alkstore"));
     let store = Store::<Sqlite>::open(":memory:").await.expect("it opens");
-    let mail = store
-        .queue("mail", QueueOpts::default())
-        .expect("a queue")
-        .typed::<String>();
+    let mail = store.queue_of(MAIL);
     mail.job(&"ada".to_owned()).send().await.expect("enqueued");
     store
-        .stream("orders")
-        .expect("a stream")
-        .typed()
+        .stream_of(ORDERS)
         .event(&1)
         .send()
         .await

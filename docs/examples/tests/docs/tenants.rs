@@ -4,7 +4,7 @@
 mod app;
 
 use alkstore::worker::{Failure, Worker};
-use alkstore::{DAY, Engine, Headers, QueueOpts, Result, StopToken, Store, Tx, TypedQueue};
+use alkstore::{DAY, Engine, Headers, QueueDef, Result, StopToken, Store, Tx};
 use alkstore_postgres::Postgres;
 use alkstore_test::TestDb;
 
@@ -38,14 +38,11 @@ fn the_rust_blocks_are_copied_from_this_file() {
     );
 }
 
-type Fees = TypedQueue<Postgres, i64>;
+const FEES: QueueDef<i64> = QueueDef::new("fees");
 
-async fn send_fee(fees: &Fees, tenant: &str, cents: i64) -> Result<i64> {
+async fn send_fee(store: &Store<Postgres>, tenant: &str, cents: i64) -> Result<i64> {
+    let fees = store.queue_of(FEES);
     fees.job(&cents).header("tenant", tenant).send().await
-}
-
-fn fees(store: &Store<Postgres>) -> Result<Fees> {
-    Ok(store.queue("fees", QueueOpts::default())?.typed())
 }
 
 fn for_tenant<E: Engine>(store: &Store<E>, tenant: String) -> Store<E> {
@@ -63,7 +60,7 @@ async fn only_the_tenants_clone_adds_the_header<E: Engine>(db: TestDb<E>) -> Res
         (db.store(), None),
         (&traced, Some("acme")),
     ] {
-        let queue = store.queue("fees", QueueOpts::default())?.typed();
+        let queue = store.queue_of(FEES);
         let id = queue.job(&5).send().await?;
         let job = queue.get_job(id).await?.expect("the job");
         assert_eq!(job.headers.get("tenant"), expected);
@@ -87,8 +84,8 @@ async fn add_fee(tx: &mut Tx<Postgres>, cents: i64) -> Result<(), Failure> {
     Ok(())
 }
 
-fn biller(store: &Store<Postgres>, fees: &Fees) -> Worker<Postgres, ()> {
-    let source = fees.slots(1).per_commit(10);
+fn biller(store: &Store<Postgres>) -> Worker<Postgres, ()> {
+    let source = store.queue_of(FEES).slots(1).per_commit(10);
     let worker = store.worker("biller", ());
     worker.handle_tx(source, async |tx, attempt, cents| {
         set_tenant(tx, &attempt.headers).await?;
@@ -97,7 +94,8 @@ fn biller(store: &Store<Postgres>, fees: &Fees) -> Worker<Postgres, ()> {
 }
 
 /// Leaves the setting alone if the job has no tenant.
-fn careless_biller(store: &Store<Postgres>, fees: &Fees) -> Worker<Postgres, ()> {
+fn careless_biller(store: &Store<Postgres>) -> Worker<Postgres, ()> {
+    let fees = store.queue_of(FEES);
     let worker = store.worker("biller", ());
     worker.handle_tx(fees.slots(1).per_commit(10), async |tx, attempt, cents| {
         if attempt.headers.get("tenant").is_some() {
@@ -110,19 +108,19 @@ fn careless_biller(store: &Store<Postgres>, fees: &Fees) -> Worker<Postgres, ()>
 /// Runs fees of 1 for acme, 2 for globex and 50 without a tenant.
 /// Returns the total of acme's and globex's fees that weren't meant for them.
 async fn wrong_fees(
-    worker: fn(&Store<Postgres>, &Fees) -> Worker<Postgres, ()>,
+    worker: fn(&Store<Postgres>) -> Worker<Postgres, ()>,
 ) -> Result<[i64; 2], Failure> {
     let app = App::new();
     app.migrate(sql_block("CREATE POLICY"));
     app.sql("INSERT INTO invoices VALUES ('acme', 0), ('globex', 0)");
     let store = app.open().await?;
-    let fees = fees(&store)?;
+    let fees = store.queue_of(FEES);
     for _ in 0..10 {
-        send_fee(&fees, "acme", 1).await?;
-        send_fee(&fees, "globex", 2).await?;
+        send_fee(&store, "acme", 1).await?;
+        send_fee(&store, "globex", 2).await?;
         fees.job(&50).send().await?;
     }
-    let summary = worker(&store, &fees).run_until_idle(StopToken::new());
+    let summary = worker(&store).run_until_idle(StopToken::new());
     assert_eq!(summary.await?.done, 30);
     store.close().await;
     let cents = |tenant| {
@@ -154,7 +152,7 @@ async fn set_schema(tx: &mut Tx<Postgres>, headers: &Headers) -> Result<(), Fail
 async fn one_store_serves_a_schema_for_each_tenant() -> Result<()> {
     let app = App::new();
     let store = app.open().await?;
-    let fees = fees(&store)?;
+    let fees = store.queue_of(FEES);
     // The last name would be a list of two schemas if it weren't quoted.
     let mut tenants = Vec::from_iter((0..20).map(|number| number.to_string()));
     tenants.push("0, Ltd".to_owned());
@@ -164,9 +162,9 @@ async fn one_store_serves_a_schema_for_each_tenant() -> Result<()> {
         app.migrate(&format!(
             "{create} INSERT INTO {schema}.invoices VALUES (0)"
         ));
-        send_fee(&fees, tenant, cents).await?;
+        send_fee(&store, tenant, cents).await?;
     }
-    send_fee(&fees, "unknown", 500).await?;
+    send_fee(&store, "unknown", 500).await?;
     fees.job(&500).send().await?;
 
     let worker = store.worker("biller", ());
@@ -198,7 +196,8 @@ async fn one_store_serves_a_schema_for_each_tenant() -> Result<()> {
     Ok(())
 }
 
-async fn place_order(store: &Store<Postgres>, fees: &Fees, tenant: &str) -> Result<(), Failure> {
+async fn place_order(store: &Store<Postgres>, tenant: &str) -> Result<(), Failure> {
+    let fees = store.queue_of(FEES);
     let mut tx = store.begin_tx().await?;
     // Send first, because the tenant's role can't write to alkstore's tables.
     let fee = fees.job(&5).header("tenant", tenant);
@@ -224,9 +223,9 @@ async fn a_job_commits_with_a_write_under_the_tenants_role() -> Result<(), Failu
     let (_, grants) = grants.split_once('\n').expect("several statements");
     app.sql(&grants.replace("tenant_acme", &role));
     let store = app.open().await?;
-    let fees = fees(&store)?;
+    let fees = store.queue_of(FEES);
 
-    place_order(&store, &fees, &app.tenant).await?;
+    place_order(&store, &app.tenant).await?;
     assert_eq!(app.sql("SELECT placed_by FROM orders"), role);
     assert_eq!(app.sql("SELECT count(*) FROM alkstore.jobs"), "1");
 
@@ -243,15 +242,17 @@ async fn a_job_commits_with_a_write_under_the_tenants_role() -> Result<(), Failu
     Ok(())
 }
 
-type Ticks<E> = TypedQueue<E, String>;
+const TICKS: QueueDef<String> = QueueDef::new("ticks");
 
-async fn charge_daily<E: Engine>(ticks: &Ticks<E>, tenant: String, zone: &str) -> Result<()> {
+async fn charge_daily<E: Engine>(store: &Store<E>, tenant: String, zone: &str) -> Result<()> {
+    let ticks = store.queue_of(TICKS);
     let name = format!("daily fee:{tenant}");
     ticks.job(&tenant).cron(&name, "0 6 * * *", zone).await?;
     Ok(())
 }
 
-fn relay<E: Engine>(store: &Store<E>, ticks: &Ticks<E>, fees: TypedQueue<E, i64>) -> Worker<E, ()> {
+fn relay<E: Engine>(store: &Store<E>) -> Worker<E, ()> {
+    let (ticks, fees) = (store.queue_of(TICKS), store.queue_of(FEES));
     let worker = store.worker("relay", ());
     worker.handle_tx(ticks.slots(1), async move |tx, _, tenant| {
         let fee = fees.job(&5).header("tenant", &tenant).group(&tenant);
@@ -264,11 +265,11 @@ fn relay<E: Engine>(store: &Store<E>, ticks: &Ticks<E>, fees: TypedQueue<E, i64>
 async fn each_tenants_schedule_sends_a_job_with_its_header<E: Engine>(db: TestDb<E>) -> Result<()> {
     let store = db.store();
     let other = for_tenant(store, "other".to_owned());
-    let ticks = other.queue("ticks", QueueOpts::default())?.typed();
-    let fees = store.queue("fees", QueueOpts::default())?.typed();
+    let ticks = other.queue_of(TICKS);
+    let fees = store.queue_of(FEES);
     // Neither zone has daylight saving, so any 24 hours contain one tick of each schedule.
-    charge_daily(&ticks, "acme".to_owned(), "UTC").await?;
-    charge_daily(&ticks, "globex".to_owned(), "Asia/Tokyo").await?;
+    charge_daily(&other, "acme".to_owned(), "UTC").await?;
+    charge_daily(&other, "globex".to_owned(), "Asia/Tokyo").await?;
 
     // Even this store's header doesn't reach a schedule's jobs.
     let id = other.run_schedule("daily fee:acme").await?.expect("a job");
@@ -283,12 +284,11 @@ async fn each_tenants_schedule_sends_a_job_with_its_header<E: Engine>(db: TestDb
     ticks.cancel(id).await?;
 
     let (seen, tenants) = std::sync::mpsc::channel();
-    let worker =
-        relay(store, &ticks, fees.clone()).handle(fees.slots(1), async move |attempt, _| {
-            let tenant = attempt.headers.get("tenant").expect("a header");
-            assert_eq!(attempt.group.as_deref(), Some(tenant));
-            Ok(seen.send(tenant.to_owned())?)
-        });
+    let worker = relay(store).handle(fees.slots(1), async move |attempt, _| {
+        let tenant = attempt.headers.get("tenant").expect("a header");
+        assert_eq!(attempt.group.as_deref(), Some(tenant));
+        Ok(seen.send(tenant.to_owned())?)
+    });
     assert_eq!(worker.drain_for(db.clock(), DAY).await?.failures, vec![]);
     let mut tenants = Vec::from_iter(tenants.try_iter());
     tenants.sort();

@@ -5,8 +5,10 @@ mod migrated;
 
 use alkstore::testing::assert_enqueued;
 use alkstore::worker::{Attempt, Failure};
-use alkstore::{Engine, HOUR, MINUTE, QueueOpts};
+use alkstore::{Engine, HOUR, MINUTE, QueueDef};
 use alkstore_test::TestDb;
+
+const REMINDERS: QueueDef<String> = QueueDef::new("reminders");
 
 async fn remind(attempt: Attempt<()>, _name: String) -> Result<(), Failure> {
     if attempt.attempts == 1 {
@@ -19,7 +21,7 @@ async fn remind(attempt: Attempt<()>, _name: String) -> Result<(), Failure> {
 #[alkstore_test::test]
 async fn a_reminder_is_retried<E: Engine>(db: TestDb<E>) -> Result<(), Failure> {
     let (store, clock) = (db.store(), db.clock());
-    let reminders = store.queue("reminders", QueueOpts::default())?.typed();
+    let reminders = store.queue_of(REMINDERS);
     reminders.job(&"ada".to_owned()).delay(HOUR).send().await?;
     assert_enqueued(&reminders, |name| name == "ada").await;
 

@@ -8,7 +8,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 
-use alkstore::{JobState, MINUTE, Queue, QueueOpts, Store};
+use alkstore::{JobState, MINUTE, Queue, QueueDef, Store};
 use alkstore_sqlite::Sqlite;
 use tempfile::TempDir;
 
@@ -205,8 +205,8 @@ async fn each_command_prints_what_the_page_shows() -> Result {
     page.run("first", "cargo run -q -- ada@example.com")?;
     let path = page.folder.path().join("shop.db").display().to_string();
     let store = Store::<Sqlite>::open(&path).await?;
-    let queue = |name| store.queue(name, QueueOpts::default());
-    let (greetings, packing, mail) = (queue("greetings")?, queue("packing")?, queue("mail")?);
+    let queue = |name| store.queue_of(QueueDef::<()>::new(name));
+    let (greetings, packing, mail) = (queue("greetings"), queue("packing"), queue("mail"));
     page.lists(&greetings, JobState::Pending).await?;
     page.run("first", "cargo run -q -- work")?;
     page.lists(&greetings, JobState::Pending).await?;

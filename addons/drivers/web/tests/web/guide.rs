@@ -4,7 +4,7 @@ use alkstore::{QueueOpts, Result, Store};
 use alkstore_postgres::Postgres;
 
 /// Build `server` with `.disable_signals().shutdown_timeout(5).run()`, and pass
-/// `run_jobs(url, app, shutdown)` as `jobs`.
+/// `run_jobs(url, app, stop)` as `jobs`.
 pub(super) async fn serve(
     server: actix_web::dev::Server,
     jobs: impl Future<Output = Result<()>>,

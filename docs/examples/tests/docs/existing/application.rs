@@ -4,27 +4,23 @@ use super::{App, Reindex, Welcome};
 
 use std::sync::LazyLock;
 
-use alkstore::{DAY, OnConflict, QueueOpts, Store, engine::Offline};
+use alkstore::{OnConflict, QueueDef, Store, engine::Offline};
 use serde::{Serialize, de::DeserializeOwned};
 
 static JOBS: LazyLock<Store<Offline>> = LazyLock::new(Store::offline);
 
 pub(super) trait Task: Serialize + DeserializeOwned + Send + Sync + 'static {
-    const NAME: &'static str;
+    const QUEUE: QueueDef<Self>;
     const PRIORITY: i64 = 0;
 
     fn run(&self, app: App) -> impl Future<Output = anyhow::Result<()>> + Send;
-
-    fn options() -> QueueOpts {
-        QueueOpts::default().retry_for(DAY)
-    }
 
     fn unique_key(&self) -> Option<String> {
         None
     }
 
     fn command(&self) -> alkstore::Result<String> {
-        let queue = JOBS.queue(Self::NAME, Self::options())?.typed::<Self>();
+        let queue = JOBS.queue_of(Self::QUEUE);
         match self.unique_key() {
             Some(key) => {
                 queue.job(self).unique(&key, OnConflict::RunAgain).command()
@@ -56,71 +52,69 @@ fn register<T: Task>(
     worker: AppWorker,
     store: &Store<Postgres>,
     shared: &SharedSlots,
-) -> Result<AppWorker> {
-    let queue = store.queue(T::NAME, T::options())?.typed::<T>();
-    let source = queue
+) -> AppWorker {
+    let source = store
+        .queue_of(T::QUEUE)
         .slots(SLOTS)
         .within(&shared.priority(T::PRIORITY))
         .run_limit(10 * MINUTE);
-    Ok(worker.handle(source, |attempt, task: T| async move {
+    worker.handle(source, |attempt, task: T| async move {
         task.run(attempt.state.clone())
             .await
             .map_err(Failure::with_causes)
-    }))
+    })
 }
 
-pub(super) fn worker(store: &Store<Postgres>, app: App) -> Result<AppWorker> {
+pub(super) fn worker(store: &Store<Postgres>, app: App) -> AppWorker {
     let shared = SharedSlots::new(SLOTS);
     let worker = store.worker("app", app);
-    let worker = register::<Welcome>(worker, store, &shared)?;
+    let worker = register::<Welcome>(worker, store, &shared);
     register::<Reindex>(worker, store, &shared)
 }
 
-pub(super) async fn run_jobs(url: &str, app: App, stop: StopToken) -> Result<()> {
+/// Returns `None` if the shutdown comes first.
+async fn open(url: &str, stop: &StopToken) -> Result<Option<Store<Postgres>>> {
     // A running worker reconnects by itself, but `open` fails while the
     // database is down.
-    let store = loop {
+    loop {
         let options = PostgresOptions::new().migrate(Migrate::Check);
         let opened = tokio::select! {
             opened = options.open(url) => opened,
-            () = stop.cancelled() => return Ok(()),
+            () = stop.cancelled() => return Ok(None),
         };
         match opened {
             Err(error) if error.is_transient() => {
                 tracing::warn!("waiting for the database: {error:#}");
             }
-            opened => break Store::new(opened?),
+            opened => return Ok(Some(Store::new(opened?))),
         }
         tokio::time::sleep(SECOND).await;
-    };
-    let result = worker(&store, app)?.run(stop).await;
-    store.close().await;
-    result.map(drop)
+    }
+}
+
+pub(super) async fn run_jobs(url: &str, app: App, stop: StopToken) -> Result<()> {
+    if let Some(store) = open(url, &stop).await? {
+        worker(&store, app).run(stop).await?;
+        store.close().await;
+    }
+    Ok(())
 }
 
 pub(super) async fn serve(
     listener: tokio::net::TcpListener,
     routes: axum::Router,
-    jobs: impl AsyncFnOnce(StopToken) -> Result<()>,
-    shutdown: StopToken,
+    url: &str,
+    app: App,
+    stop: StopToken,
 ) -> anyhow::Result<()> {
-    let stop_jobs = StopToken::new();
-    let requests = async {
-        let signal = shutdown.clone();
-        let server = axum::serve(listener, routes)
-            .with_graceful_shutdown(async move { signal.cancelled().await });
-        let deadline = async {
-            shutdown.cancelled().await;
-            tokio::time::sleep(5 * SECOND).await;
-        };
-        tokio::select! {
-            result = server => result?,
-            () = deadline => tracing::warn!("shutting down with open responses"),
-        }
-        stop_jobs.cancel();
-        anyhow::Ok(())
-    };
-    let jobs = async { Ok(jobs(stop_jobs.clone()).await?) };
-    tokio::try_join!(requests, jobs)?;
+    let server = axum::serve(listener, routes);
+    let server = server.with_graceful_shutdown(stop.cancelled());
+    // Spawn the server, so that it answers while we wait for the database.
+    let server = tokio::spawn(server.into_future());
+    if let Some(store) = open(url, &stop).await? {
+        let server = async { server.await? };
+        worker(&store, app).run_beside(server, stop).await??;
+        store.close().await;
+    }
     Ok(())
 }

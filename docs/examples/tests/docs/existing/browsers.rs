@@ -1,19 +1,33 @@
-use alkstore::{Engine, Result, StopToken, Stream, StreamEvent};
+use alkstore::{Engine, Result, StopToken, Store, StreamDef, StreamEvent};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::{Router, http::HeaderMap, routing::get};
-use futures::StreamExt;
+use futures::{Stream, StreamExt, TryFutureExt, stream};
 
-pub(super) fn routes<E: Engine>(payments: Stream<E>, shutdown: StopToken) -> Router {
+pub(super) const PAYMENTS: StreamDef<i64> = StreamDef::new("payments");
+
+pub(super) fn routes<E: Engine>(store: Store<E>, stop: StopToken) -> Router {
     let live_payments = async move |headers: HeaderMap| {
         let last_id = headers.get("last-event-id");
         let offset = last_id.and_then(|id| id.to_str().ok()?.parse().ok());
-        let messages = payments
-            .follow(offset.unwrap_or(0))
-            .map(|event| message(&event?))
-            .take_until(async move { shutdown.cancelled().await });
-        Sse::new(messages).keep_alive(KeepAlive::default())
+        let messages = messages(store, offset).try_flatten_stream();
+        Sse::new(messages.take_until(stop.cancelled()))
+            .keep_alive(KeepAlive::default())
     };
     Router::new().route("/payments", get(live_payments))
+}
+
+async fn messages<E: Engine>(
+    store: Store<E>,
+    offset: Option<i64>,
+) -> Result<impl Stream<Item = Result<Event>>> {
+    let payments = store.stream_of(PAYMENTS);
+    let start = match offset {
+        Some(offset) => offset,
+        None => payments.head().await?,
+    };
+    // A message without data only sets the id that the browser sends back.
+    let first = stream::iter([Ok(Event::default().id(start.to_string()))]);
+    Ok(first.chain(payments.follow(start).map(|event| message(&event?))))
 }
 
 fn message(event: &StreamEvent) -> Result<Event> {

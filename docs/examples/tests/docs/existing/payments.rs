@@ -1,6 +1,8 @@
-use alkstore::{Engine, StopToken, Store, worker::Failure};
+use alkstore::{Engine, StopToken, Store, StreamDef, worker::Failure};
 use alkstore_sql::{query, query_scalar};
 use alkstore_sqlite::Sqlite;
+
+const PAYMENTS: StreamDef<i64> = StreamDef::new("payments");
 
 #[tokio::main]
 pub(super) async fn main() -> Result<(), Failure> {
@@ -17,7 +19,7 @@ pub(super) async fn keep_books<E: Engine>(store: &Store<E>) -> Result<Vec<i64>, 
     query("CREATE TABLE totals (account TEXT PRIMARY KEY, cents BIGINT)")
         .execute(store)
         .await?;
-    let payments = store.stream("payments")?.typed::<i64>();
+    let payments = store.stream_of(PAYMENTS);
 
     // Each payment and its event commit together, or neither does.
     for (account, cents) in [("ada", 250), ("bob", 100), ("ada", 50)] {

@@ -6,7 +6,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use alkstore::worker::Failure;
-use alkstore::{Drivers, JobState, MINUTE, QueueOpts, SECOND, StopToken};
+use alkstore::{Drivers, JobState, MINUTE, QueueDef, SECOND, StopToken};
 use alkstore_postgres::Postgres;
 use alkstore_sqlite::Sqlite;
 use alkstore_test::TestDb;
@@ -14,12 +14,15 @@ use anyhow::{Result, ensure};
 use axum::{body::Body, routing::get};
 use futures::stream;
 use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
 
-use super::{application::serve, browsers};
+use super::browsers::{self, PAYMENTS};
 
-/// How long the guide and the examples wait for open responses.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+const SLOW: QueueDef<()> = QueueDef::new("slow");
+
+/// The grace period of the examples.
+const GRACE: Duration = Duration::from_secs(5);
+/// The grace period of [`service`], all of which its job uses up.
+const SHORT_GRACE: Duration = Duration::from_secs(2);
 /// Allows a slow machine ten seconds to stop the worker and exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The end of a chunked response that wasn't cut off.
@@ -32,18 +35,13 @@ const LAST_CHUNK: &str = "\r\n0\r\n\r\n";
 async fn service() -> Result<()> {
     let drivers = Drivers::new().with::<Sqlite>().with::<Postgres>();
     let store = drivers.open(&std::env::var("SERVICE_URL")?).await?;
-    let shutdown = StopToken::new();
-    let (mut sigterm, token) = (signal(SignalKind::terminate())?, shutdown.clone());
-    tokio::spawn(async move {
-        sigterm.recv().await;
-        token.cancel();
-    });
+    let stop = StopToken::on_signal()?;
 
     let endless = async || Body::from_stream(stream::pending::<std::io::Result<String>>());
-    let routes = browsers::routes(store.stream("payments")?, shutdown.clone());
+    let routes = browsers::routes(store.clone(), stop.clone());
     let routes = routes.route("/endless", get(endless));
     let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let queue = store.queue("slow", QueueOpts::default())?.typed::<()>();
+    let queue = store.queue_of(SLOW);
     queue.job(&()).send().await?;
     let worker = store.worker("app", listener.local_addr()?);
     let worker = worker.handle(queue.slots(1), async |attempt, ()| {
@@ -51,13 +49,11 @@ async fn service() -> Result<()> {
         println!("listening on {}", attempt.state);
         std::future::pending::<Result<(), Failure>>().await
     });
-    let worker = worker.grace(Duration::ZERO).abort_after(Duration::ZERO);
-    let jobs = async |stop| {
-        let result = worker.run(stop).await;
-        store.close().await;
-        result.map(drop)
-    };
-    serve(listener, routes, jobs, shutdown).await
+    let worker = worker.grace(SHORT_GRACE).abort_after(Duration::ZERO);
+    let server = axum::serve(listener, routes).with_graceful_shutdown(stop.cancelled());
+    worker.run_beside(server, stop).await??;
+    store.close().await;
+    Ok(())
 }
 
 /// A child process, which is killed when this is dropped.
@@ -139,7 +135,7 @@ fn read_through(source: &mut impl Read, end: &str) -> Result<String> {
 }
 
 async fn assert_job_was_released(db: &TestDb) -> Result<()> {
-    let queue = db.store().queue("slow", QueueOpts::default())?;
+    let queue = db.store().queue_of(SLOW);
     let jobs = queue.jobs(JobState::Pending, None, 10).await?.jobs;
     assert_eq!(Vec::from_iter(jobs.iter().map(|job| job.attempts)), [0]);
     Ok(())
@@ -147,13 +143,14 @@ async fn assert_job_was_released(db: &TestDb) -> Result<()> {
 
 #[alkstore_test::test]
 async fn server_sent_events_resume_after_the_last_id_and_end_on_shutdown(db: TestDb) -> Result<()> {
-    let payments = db.store().stream("payments")?.typed::<i64>();
+    let payments = db.store().stream_of(PAYMENTS);
     payments.each(&[250, 100]).send().await?;
     let server = Server::of_the_guide(&db)?;
     let mut new_tab = server.request("GET /payments", "")?;
-    read_through(&mut new_tab, "id: 1\ndata: 250\n")?;
+    // A new tab gets the head as its id, and none of the earlier events.
+    assert!(!read_through(&mut new_tab, "id: 2\n\n")?.contains("data:"));
     let mut old_tab = server.request("GET /payments", "last-event-id: 1\r\n")?;
-    assert!(!read_through(&mut old_tab, "id: 2\ndata: 100\n")?.contains("id: 1"));
+    assert!(!read_through(&mut old_tab, "id: 2\ndata: 100\n")?.contains("data: 250"));
     payments.event(&50).send().await?;
     for tab in [&mut new_tab, &mut old_tab] {
         read_through(tab, "id: 3\ndata: 50\n")?;
@@ -171,7 +168,7 @@ async fn an_endless_response_delays_shutdown_only_for_the_stated_time(db: TestDb
     let server = Server::of_the_guide(&db)?;
     let mut client = server.request("GET /endless", "")?;
     read_through(&mut client, "200 OK")?;
-    assert!(server.stop("TERM")? >= RESPONSE_TIMEOUT);
+    assert!(server.stop("TERM")? >= SHORT_GRACE);
     assert_job_was_released(&db).await
 }
 
@@ -180,7 +177,7 @@ async fn the_orders_example_stops_despite_a_stalled_request(db: TestDb) -> Resul
     let mut command = Command::new(env!("CARGO_BIN_EXE_orders"));
     let server = Server::start(command.args([db.url(), "127.0.0.1:0"]))?;
     let _client = server.stall_upload("/orders")?;
-    assert!(server.stop("TERM")? >= RESPONSE_TIMEOUT);
+    assert!(server.stop("TERM")? >= GRACE);
     Ok(())
 }
 
@@ -190,6 +187,6 @@ fn the_agent_example_stops_despite_a_stalled_request() -> Result<()> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_agent"));
     let server = Server::start(command.args(["--port", "0"]).current_dir(&folder))?;
     let _client = server.stall_upload("/chats/acme/1/messages")?;
-    assert!(server.stop("INT")? >= RESPONSE_TIMEOUT);
+    assert!(server.stop("INT")? >= GRACE);
     Ok(())
 }

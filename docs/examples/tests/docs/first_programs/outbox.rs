@@ -1,5 +1,5 @@
 use alkstore::worker::{Attempt, Failure};
-use alkstore::{DAY, QueueOpts, SECOND, StopToken, Store};
+use alkstore::{DAY, QueueDef, SECOND, StopToken, Store};
 use alkstore_sql::query;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -12,13 +12,15 @@ struct Bill {
     cents: i64,
 }
 
+const BILLS: QueueDef<Bill> =
+    QueueDef::outbox("bills").retry_for(DAY.saturating_mul(3));
+
 async fn main<E: alkstore::Engine>(store: Store<E>) -> Result<(), Box<dyn std::error::Error>> {
     let billing = start_billing_service().await?;
     query("CREATE TABLE orders (id BIGINT PRIMARY KEY, cents BIGINT)")
         .execute(&store)
         .await?;
-    let opts = QueueOpts::outbox().retry_for(3 * DAY);
-    let bills = store.outbox_with("bills", opts)?.typed::<Bill>();
+    let bills = store.queue_of(BILLS);
 
     // The order and its message commit together, or neither does.
     let (order, cents) = (1, 250);

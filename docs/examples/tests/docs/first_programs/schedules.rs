@@ -1,5 +1,8 @@
-use alkstore::{HOUR, MINUTE, QueueOpts, StopToken, Store};
+use alkstore::{MINUTE, QueueDef, StopToken, Store};
 use alkstore_sql::query;
+
+const CLEANUPS: QueueDef<()> = QueueDef::new("cleanups");
+const REPORTS: QueueDef<()> = QueueDef::new("reports");
 
 async fn main<E: alkstore::Engine>(store: Store<E>) -> Result<(), Box<dyn std::error::Error>> {
     for table in [
@@ -10,11 +13,10 @@ async fn main<E: alkstore::Engine>(store: Store<E>) -> Result<(), Box<dyn std::e
         query(table).execute(&store).await?;
     }
 
-    let cleanups = store.queue("cleanups", QueueOpts::default())?.typed::<()>();
+    let cleanups = store.queue_of(CLEANUPS);
     cleanups.job(&()).every("cleanup", 10 * MINUTE).await?;
 
-    let opts = QueueOpts::default().retry_for(HOUR);
-    let reports = store.queue("reports", opts)?.typed::<()>();
+    let reports = store.queue_of(REPORTS);
     reports
         .job(&())
         .cron("report", "30 8 * * mon-fri", "Europe/Berlin")

@@ -1,5 +1,7 @@
-use alkstore::{QueueOpts, Result, SECOND, StopToken, Store};
+use alkstore::{QueueDef, Result, SECOND, StopToken, Store};
 use alkstore_postgres::Postgres;
+
+pub(super) const RECEIPTS: QueueDef<u64> = QueueDef::new("receipts");
 
 pub(super) async fn run_shards(urls: &[String], stop: &StopToken) {
     let shards = urls.iter().enumerate().map(|(shard, url)| async move {
@@ -14,7 +16,7 @@ pub(super) async fn run_shards(urls: &[String], stop: &StopToken) {
 
 async fn run_shard(url: &str, stop: &StopToken) -> Result<()> {
     let store = Store::<Postgres>::open(url).await?;
-    let receipts = store.queue("receipts", QueueOpts::default())?.typed::<u64>();
+    let receipts = store.queue_of(RECEIPTS);
     let worker = store.worker("mailer", ()).handle(receipts.slots(8), async |_attempt, order| {
         println!("sending the receipt for order {order}");
         Ok(())

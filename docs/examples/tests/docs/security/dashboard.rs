@@ -1,13 +1,15 @@
 //! One dashboard for viewers, and one for operators.
 
 use alkstore::worker::Failure;
-use alkstore::{BoxedEngine, BoxedStore, QueueOpts};
+use alkstore::{BoxedEngine, BoxedStore, QueueDef};
 use alkstore_dashboard::serve::{PageOpts, router};
 use alkstore_test::TestDb;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode, header};
 use tower::ServiceExt as _;
+
+const MAIL: QueueDef<String> = QueueDef::new("mail");
 
 fn dashboards(store: BoxedStore, viewer_token: &str, operator_token: &str) -> Router {
     let viewers = PageOpts::default().token(viewer_token).hide_data(true);
@@ -38,7 +40,7 @@ pub(super) async fn request(
 
 #[alkstore_test::test]
 async fn only_operators_see_data_and_make_changes(db: TestDb<BoxedEngine>) -> Result<(), Failure> {
-    let mail = db.store().queue("mail", QueueOpts::default())?.typed();
+    let mail = db.store().queue_of(MAIL);
     let id = mail.job(&"ada@example.com".to_owned()).send().await?;
     let app = dashboards(db.store().clone(), "viewer", "operator");
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use alkstore::worker::{Attempt, Failure};
-use alkstore::{DAY, Engine, HOUR, JobState, Policy, QueueOpts, SignalName, TypedQueue};
+use alkstore::{DAY, Engine, HOUR, JobState, Policy, QueueDef, SignalName, StreamDef, TypedQueue};
 use alkstore_test::TestDb;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -18,10 +18,16 @@ struct Welcome {
     address: Sealed<String>,
 }
 
+const MAIL: QueueDef<Welcome> = QueueDef::new("mail");
+const CHARGES: QueueDef<Sealed<u64>> = QueueDef::new("charges");
+const ORDERS: QueueDef<()> = QueueDef::new("orders");
+const REFUNDS: QueueDef<Sealed<String>> = QueueDef::new("refunds");
+const BY_ID: QueueDef<u64> = QueueDef::new("by-id");
+
 #[alkstore_test::test]
 async fn one_field_can_be_encrypted<E: Engine>(db: TestDb<E>) -> Result<(), Failure> {
     set_test_keys();
-    let mail = db.store().queue("mail", QueueOpts::default())?.typed();
+    let mail = db.store().queue_of(MAIL);
 
     let address = Sealed("ada@example.com".to_owned());
     let id = mail.job(&Welcome { user: 7, address }).send().await?;
@@ -76,9 +82,9 @@ async fn find_markers<E: Engine, T: Text>(
     db: &TestDb<E>,
 ) -> Result<[BTreeSet<&'static str>; 2], Failure> {
     let store = db.store();
-    let parents = store.queue("parents", QueueOpts::default())?.typed::<T>();
-    let children = store.queue("children", QueueOpts::default())?.typed::<T>();
-    let events = store.stream("events")?.typed::<T>();
+    let parents = store.queue_of(QueueDef::<T>::new("parents"));
+    let children = store.queue_of(QueueDef::<T>::new("children"));
+    let events = store.stream_of(StreamDef::<T>::new("events"));
     for queue in [&parents, &children] {
         queue.set_policy(Policy::default().keep_done(DAY)).await?;
     }
@@ -157,7 +163,7 @@ async fn the_search_finds_every_plain_value<E: Engine>(db: TestDb<E>) -> Result<
 #[alkstore_test::test]
 async fn step_keys_are_the_same_on_replay<E: Engine>(db: TestDb<E>) -> Result<(), Failure> {
     set_test_keys();
-    let queue = db.store().queue("orders", QueueOpts::default())?.typed();
+    let queue = db.store().queue_of(CHARGES);
     queue.job(&Sealed(7)).send().await?;
     let worker = db.store().worker("test", ());
     let worker = worker.handle(queue.slots(1), async |mut run, _| {
@@ -214,10 +220,9 @@ async fn run_saga<E: Engine>(
 ) -> Result<(Vec<String>, Vec<String>), Failure> {
     set_test_keys();
     let store = db.store();
-    let orders = store.queue("orders", QueueOpts::default())?.typed::<()>();
-    let refunds = store.queue("refunds", QueueOpts::default())?;
-    let refunds = refunds.typed::<Sealed<String>>();
-    let by_id = store.queue("by-id", QueueOpts::default())?.typed::<u64>();
+    let orders = store.queue_of(ORDERS);
+    let refunds = store.queue_of(REFUNDS);
+    let by_id = store.queue_of(BY_ID);
     let (sender, effects) = std::sync::mpsc::channel();
     let note = move |effect: &str| Ok::<_, Failure>(sender.send(effect.to_owned())?);
     let (note_refund, note_id) = (note.clone(), note.clone());
@@ -251,7 +256,7 @@ async fn an_encrypted_compensation_stops_a_saga<E: Engine>(db: TestDb<E>) -> Res
     let (effects, errors) = run_saga(&db, Refund::Encrypted, true).await?;
     assert_eq!(effects, ["charge"]);
     assert!(errors[0].contains("its payload differs"), "{errors:?}");
-    let orders = db.store().queue("orders", QueueOpts::default())?;
+    let orders = db.store().queue_of(ORDERS);
     assert_eq!(orders.jobs(JobState::Pending, None, 2).await?.jobs.len(), 1);
     Ok(())
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use alkstore::worker::{Attempt, Failure, Outcome, StepRetry, Worker};
-use alkstore::{DAY, Engine, HOUR, JobState, MINUTE, QueueOpts};
+use alkstore::worker::{Attempt, Failure, Outcome, SkippedEvent, StepRetry, Worker};
+use alkstore::{DAY, Engine, HOUR, JobState, MINUTE, QueueDef, StreamDef};
 use alkstore_test::TestDb;
 
 use super::search::stored;
@@ -25,6 +25,14 @@ fn with_filter<E: Engine>(worker: Worker<E, ()>) -> Worker<E, ()> {
     })
 }
 
+const MAIL: QueueDef<bool> = QueueDef::new("mail");
+const CASES: QueueDef<usize> = QueueDef::new("cases");
+const REFUNDS: QueueDef<()> = QueueDef::new("refunds");
+const SKIPPED: QueueDef<SkippedEvent> = QueueDef::new("skipped");
+const REMINDERS: QueueDef<u64> = QueueDef::new("reminders").max_attempts(3);
+const EVENTS: StreamDef<usize> = StreamDef::new("events");
+const NUMBERS: QueueDef<u8> = QueueDef::new("numbers").max_attempts(1);
+
 const ADDRESS: &str = "ada@example.com";
 const BOUNCE: &str = "550 no mailbox ada@example.com";
 
@@ -34,9 +42,7 @@ async fn send_mail() -> Result<(), Failure> {
 
 #[alkstore_test::test]
 async fn a_handlers_errors_are_filtered<E: Engine>(db: TestDb<E>) -> Result<(), Failure> {
-    let opts = QueueOpts::default().max_attempts(1);
-    let mail = db.store().queue("mail", opts)?;
-    let numbers = mail.clone().typed::<u8>();
+    let numbers = db.store().queue_of(NUMBERS);
     let worker = with_filter(db.store().worker("test", ()));
     let worker = worker.handle(numbers.slots(1), async |run, case| {
         let error = BOUNCE.to_owned();
@@ -55,7 +61,7 @@ async fn a_handlers_errors_are_filtered<E: Engine>(db: TestDb<E>) -> Result<(), 
         numbers.job(&case).send().await?;
     }
     assert!(worker.drain_now().await.is_err(), "one handler panics");
-    let dead = mail.jobs(JobState::Dead, None, 5).await?.jobs;
+    let dead = numbers.jobs(JobState::Dead, None, 5).await?.jobs;
     assert_eq!(dead.len(), 5);
     for job in dead {
         let error = job.last_error.unwrap_or_default();
@@ -64,7 +70,8 @@ async fn a_handlers_errors_are_filtered<E: Engine>(db: TestDb<E>) -> Result<(), 
     assert_eq!(stored(&db, &[ADDRESS]).await?, BTreeSet::new());
 
     // serde's error quotes a payload of the wrong type.
-    mail.typed().job(&ADDRESS.to_owned()).send().await?;
+    let texts = db.store().queue_of(QueueDef::new(NUMBERS.name()));
+    texts.job(&ADDRESS.to_owned()).send().await?;
     let error = &worker.drain_now().await?.failures[0].error;
     assert!(error.contains("invalid type: string [email]"), "{error}");
     Ok(())
@@ -72,7 +79,7 @@ async fn a_handlers_errors_are_filtered<E: Engine>(db: TestDb<E>) -> Result<(), 
 
 #[alkstore_test::test]
 async fn the_filter_keeps_permanence_and_delays<E: Engine>(db: TestDb<E>) -> Result<(), Failure> {
-    let mail = db.store().queue("mail", QueueOpts::default())?.typed();
+    let mail = db.store().queue_of(MAIL);
     let worker = with_filter(db.store().worker("test", ()));
     let worker = worker.handle(mail.slots(1), async |_, is_permanent| {
         if is_permanent {
@@ -102,11 +109,11 @@ async fn fail_past_the_middleware<E: Engine>(
     let store = db.store();
     let fail =
         move |case: usize| Err::<(), _>(Failure::permanent(UNFILTERED[case]).map_message(filter));
-    let cases = store.queue("cases", QueueOpts::default())?.typed::<usize>();
-    let refunds = store.queue("refunds", QueueOpts::default())?.typed::<()>();
-    let events = store.stream("events")?.typed::<usize>();
+    let cases = store.queue_of(CASES);
+    let refunds = store.queue_of(REFUNDS);
+    let events = store.stream_of(EVENTS);
     // A drain only stores a consumer's error if the event is skipped.
-    let skipped = store.queue("skipped", QueueOpts::default())?.typed();
+    let skipped = store.queue_of(SKIPPED);
     let reader = events.consumer("reader").skip_after(1, &skipped);
     let worker = with_filter(store.worker("test", ()))
         .handle(reader, async move |_, case| fail(case))
@@ -152,7 +159,7 @@ async fn remind(run: Attempt<()>, _user: u64) -> Result<(), Failure> {
 
 #[alkstore_test::test]
 async fn a_step_filters_its_own_error<E: Engine>(db: TestDb<E>) -> Result<(), Failure> {
-    let reminders = db.store().queue("reminders", QueueOpts::default())?.typed();
+    let reminders = db.store().queue_of(REMINDERS);
     let worker = db.store().worker("test", ());
     let worker = worker.handle(reminders.slots(1), remind);
     reminders.job(&7).send().await?;

@@ -1,7 +1,7 @@
 //! The page's SQL for a read-only role, and for row-level security.
 
 use alkstore::worker::Failure;
-use alkstore::{JobState, QueueOpts, Store};
+use alkstore::{JobState, QueueDef, Store, StreamDef};
 use alkstore_dashboard::serve::{PageOpts, router};
 use alkstore_postgres::Postgres;
 use alkstore_test_postgres::PostgresServer;
@@ -10,14 +10,17 @@ use axum::http::StatusCode;
 use super::dashboard::request;
 use super::sql_block;
 
+const MAIL: QueueDef<String> = QueueDef::new("mail");
+const ORDERS: StreamDef<u64> = StreamDef::new("orders");
+
 #[tokio::test]
 async fn the_read_only_role_reads_everything_and_changes_nothing() -> Result<(), Failure> {
     let server = PostgresServer::shared();
     let database = server.create_database();
     let owner = Store::<Postgres>::open(&database.url()).await?;
-    let owners_mail = owner.queue("mail", QueueOpts::default())?.typed();
+    let owners_mail = owner.queue_of(MAIL);
     let id = owners_mail.job(&"ada".to_owned()).send().await?;
-    owner.stream("orders")?.typed().event(&7).send().await?;
+    owner.stream_of(ORDERS).event(&7).send().await?;
 
     // Roles belong to the whole server, which other tests and test runs share.
     let role = format!("viewer_of_{}", database.name());
@@ -26,7 +29,7 @@ async fn the_read_only_role_reads_everything_and_changes_nothing() -> Result<(),
     let url = server.url_of_role(&role, "change-me", database.name());
     let store = Store::<Postgres>::open(&url).await?;
     assert_eq!(store.stats().await?.queues.len(), 1);
-    let mail = store.queue("mail", QueueOpts::default())?.typed();
+    let mail = store.queue_of(MAIL);
     let jobs = mail.jobs(JobState::Pending, None, 2).await?.jobs;
     assert_eq!(jobs[0].payload, b"\"ada\"");
 
@@ -74,8 +77,8 @@ async fn row_level_security_is_refused_until_it_is_disabled() -> Result<(), Fail
     let server = PostgresServer::shared();
     let database = server.create_database();
     let owner = Store::<Postgres>::open(&database.url()).await?;
-    let mail = owner.queue("mail", QueueOpts::default())?.typed();
-    mail.job(&()).send().await?;
+    let mail = owner.queue_of(MAIL);
+    mail.job(&"ada".to_owned()).send().await?;
     owner.close().await;
     let role = format!("app_of_{}", database.name());
     database.sql(&format!(
@@ -91,9 +94,9 @@ async fn row_level_security_is_refused_until_it_is_disabled() -> Result<(), Fail
 
     database.sql(sql_block("DISABLE ROW LEVEL SECURITY"));
     let store = Store::<Postgres>::open(&url).await?;
-    let mail = store.queue("mail", QueueOpts::default())?.typed();
+    let mail = store.queue_of(MAIL);
     let worker = store.worker("test", ());
-    let worker = worker.handle(mail.slots(1), async |_, ()| Ok(()));
+    let worker = worker.handle(mail.slots(1), async |_, _| Ok(()));
     assert_eq!(worker.drain_now().await?.done, 1);
 
     store.close().await;

@@ -3,13 +3,16 @@
 use std::time::Duration;
 
 use alkstore::worker::Failure;
-use alkstore::{QueueOpts, StopToken, Store, Tx};
+use alkstore::{QueueDef, StopToken, Store, Tx};
 use alkstore_postgres::Postgres;
 use alkstore_test_postgres::{Database, PostgresServer, ServerOptions};
 use serde_json::{Value, json};
 
 use super::search::contains;
 use super::sql_block;
+
+const MAIL: QueueDef<String> = QueueDef::new("mail");
+const PHONES: QueueDef<Value> = QueueDef::new("phones");
 
 /// With the collector, the server writes its log to a file that SQL can read.
 fn with_log_file() -> ServerOptions {
@@ -48,7 +51,7 @@ async fn the_setting_keeps_payloads_out_of_logged_statements() -> Result<(), Fai
     let database = server.create_database();
     let send = async |payload: &str| {
         let store = Store::<Postgres>::open(&database.url()).await?;
-        let mail = store.queue("mail", QueueOpts::default())?.typed();
+        let mail = store.queue_of(MAIL);
         mail.job(&payload.to_owned()).send().await?;
         store.close().await;
         Ok::<_, Failure>(())
@@ -76,9 +79,7 @@ async fn a_cancelled_step_does_not_log_its_result() -> Result<(), Failure> {
     };
     let database = server.create_database();
     let store = Store::<Postgres>::open(&database.url()).await?;
-    let phones = store
-        .queue("phones", QueueOpts::default())?
-        .typed::<Value>();
+    let phones = store.queue_of(PHONES);
     for phone in [
         json!(15_550_101),
         json!("15550102"),

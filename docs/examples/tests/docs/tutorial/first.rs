@@ -1,12 +1,13 @@
 use alkstore::worker::{Attempt, Failure};
-use alkstore::{QueueOpts, StopToken, Store};
+use alkstore::{QueueDef, StopToken, Store};
 use alkstore_sqlite::Sqlite;
+
+const GREETINGS: QueueDef<String> = QueueDef::new("greetings");
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let store = Store::<Sqlite>::open("shop.db").await?;
-    let greetings = store.queue("greetings", QueueOpts::default())?;
-    let greetings = greetings.typed::<String>();
+    let greetings = store.queue_of(GREETINGS);
 
     match std::env::args().nth(1).ok_or("missing argument")?.as_str() {
         "work" => {

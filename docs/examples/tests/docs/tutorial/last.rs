@@ -1,5 +1,5 @@
 use alkstore::worker::{Attempt, Failure};
-use alkstore::{DAY, QueueOpts, SECOND, StopToken, Store, Tx, TypedQueue};
+use alkstore::{DAY, QueueDef, SECOND, StopToken, Store, Tx};
 use alkstore_sqlite::{Sqlite, sqlx};
 use serde::{Deserialize, Serialize};
 
@@ -14,12 +14,9 @@ struct Order {
     email: String,
 }
 
-#[derive(Clone)]
-struct Shop {
-    store: Store<Sqlite>,
-    packing: TypedQueue<Sqlite, Order>,
-    mail: TypedQueue<Sqlite, Order>,
-}
+const PACKING: QueueDef<Order> =
+    QueueDef::new("packing").lease(SECOND.saturating_mul(5));
+const MAIL: QueueDef<Order> = QueueDef::new("mail");
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
@@ -32,61 +29,49 @@ async fn main() -> Result<(), Error> {
     sqlx::query(SCHEMA).execute(tx.connection()).await?;
     tx.commit().await?;
 
-    let packing_opts = QueueOpts::default().lease(5 * SECOND);
-    let mail_opts = QueueOpts::default().retry_for(DAY);
-    let shop = Shop {
-        store: store.clone(),
-        packing: store.queue("packing", packing_opts)?.typed(),
-        mail: store.queue("mail", mail_opts)?.typed(),
-    };
     match std::env::args().nth(1).ok_or("missing argument")?.as_str() {
-        "work" => work(&shop).await?,
-        "list" => list_orders(&shop).await?,
-        email => place_order(&shop, email.to_owned()).await?,
+        "work" => work(&store).await?,
+        "list" => list_orders(&store).await?,
+        email => place_order(&store, email.to_owned()).await?,
     }
     store.close().await;
     Ok(())
 }
 
 /// The order and its job commit together, or neither does.
-async fn place_order(shop: &Shop, email: String) -> Result<(), Error> {
-    let mut tx = shop.store.begin_tx().await?;
+async fn place_order(store: &Store<Sqlite>, email: String) -> Result<(), Error> {
+    let mut tx = store.begin_tx().await?;
     let id = sqlx::query_scalar("INSERT INTO orders VALUES (NULL, 0) RETURNING id")
         .fetch_one(tx.connection())
         .await?;
     let order = Order { id, email };
-    shop.packing.job(&order).send_tx(&mut tx).await?;
+    store.queue_of(PACKING).job(&order).send_tx(&mut tx).await?;
     tx.commit().await?;
     println!("placed order {id}");
     Ok(())
 }
 
 /// Runs jobs until you press Ctrl-C.
-async fn work(shop: &Shop) -> Result<(), Error> {
-    let worker = shop
-        .store
-        .worker("shop", shop.clone())
-        .handle_tx(shop.packing.slots(4), pack)
-        .handle(shop.mail.slots(8), send_mail);
-    let stop = StopToken::new();
-    let running = tokio::spawn(worker.run(stop.clone()));
-    tokio::signal::ctrl_c().await?;
-    stop.cancel();
-    running.await??;
+async fn work(store: &Store<Sqlite>) -> Result<(), Error> {
+    let worker = store
+        .worker("shop", store.clone())
+        .handle_tx(store.queue_of(PACKING).slots(4), pack)
+        .handle(store.queue_of(MAIL).slots(8), send_mail);
+    worker.run(StopToken::on_signal()?).await?;
     Ok(())
 }
 
 /// The worker completes the job in `tx`, and commits if this returns `Ok`.
 async fn pack(
     tx: &mut Tx<Sqlite>,
-    attempt: Attempt<Shop>,
+    attempt: Attempt<Store<Sqlite>>,
     order: Order,
 ) -> Result<(), Failure> {
     sqlx::query("UPDATE orders SET parcels = parcels + 1 WHERE id = $1")
         .bind(order.id)
         .execute(tx.connection())
         .await?;
-    attempt.state.mail.job(&order).send_tx(tx).await?;
+    attempt.state.queue_of(MAIL).job(&order).send_tx(tx).await?;
     println!("packing order {}, attempt {}", order.id, attempt.attempts);
     if std::env::var("JAM").is_ok() {
         println!("the printer is jammed in process {}", std::process::id());
@@ -95,7 +80,7 @@ async fn pack(
     Ok(())
 }
 
-async fn send_mail(_attempt: Attempt<Shop>, order: Order) -> Result<(), Failure> {
+async fn send_mail(_: Attempt<Store<Sqlite>>, order: Order) -> Result<(), Failure> {
     let Order { id, email } = order;
     if !email.contains('@') {
         let error = format!("invalid email address: {email}");
@@ -105,9 +90,9 @@ async fn send_mail(_attempt: Attempt<Shop>, order: Order) -> Result<(), Failure>
     Ok(())
 }
 
-async fn list_orders(shop: &Shop) -> Result<(), Error> {
+async fn list_orders(store: &Store<Sqlite>) -> Result<(), Error> {
     // `begin_tx` would wait for the write lock. Only the SQLite engine has `pool`.
-    let pool = shop.store.engine().pool();
+    let pool = store.engine().pool();
     let select = sqlx::query_as("SELECT id, parcels FROM orders ORDER BY id");
     let orders: Vec<(i64, i64)> = select.fetch_all(pool).await?;
     for (id, parcels) in orders {
