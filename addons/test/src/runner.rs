@@ -22,6 +22,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const FULL_SERVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Each attempt costs the server a process, so don't retry more often.
 const FULL_SERVER_PAUSE: Duration = Duration::from_millis(100);
+const LONGEST_FULL_SERVER_PAUSE: Duration = Duration::from_secs(4);
 
 /// Why a test's body never ran.
 #[derive(Debug)]
@@ -144,6 +145,7 @@ async fn open_engine<T: TestEngine>(
         text.contains("the server has no free connection") || text.contains("out of shared memory")
     };
     let deadline = Instant::now() + FULL_SERVER_TIMEOUT;
+    let mut pause = FULL_SERVER_PAUSE;
     loop {
         match T::open(database, url, clock).await {
             Err(error) if is_full(&error) => {
@@ -156,7 +158,9 @@ async fn open_engine<T: TestEngine>(
             }
             result => return result,
         }
-        sleep(FULL_SERVER_PAUSE).await;
+        // Tests that retry in step keep filling the lock table before any of them has its schema.
+        sleep(FULL_SERVER_PAUSE + pause.mul_f64(fastrand::f64())).await;
+        pause = LONGEST_FULL_SERVER_PAUSE.min(2 * pause);
     }
 }
 
