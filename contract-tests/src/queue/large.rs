@@ -51,6 +51,7 @@ pub(super) async fn a_batch_that_repeats_keys_acts_like_single_sends<H: Harness>
 }
 
 /// In quadratic time, this exceeds the engines' timeouts.
+// Guarantees: Q18
 pub(super) async fn a_large_batch_can_repeat_one_key<H: Harness>(h: &H) {
     let queue = h.open().await.queue_of(QueueDef::<i64>::new("work"));
     let numbers = Vec::from_iter(1..=50_000);

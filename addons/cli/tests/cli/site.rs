@@ -153,7 +153,11 @@ async fn changes_need_the_option_and_the_page_itself() {
         post(&writes, "/requeue", &own, "queue=mail&id=6").await,
         StatusCode::SEE_OTHER
     );
-    assert_eq!(mail.get_job(6).await.expect("it answers"), None);
+    let requeued = mail.get_job(6).await.expect("it answers");
+    assert_eq!(
+        requeued.map(|job| job.state),
+        Some(alkstore::JobState::Pending)
+    );
     assert_eq!(
         post(&writes, "/purge", &own, "queue=mail&error=mailbox").await,
         StatusCode::SEE_OTHER

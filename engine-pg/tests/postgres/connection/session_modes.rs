@@ -116,13 +116,14 @@ async fn alternating_with_statements_adds_no_round_trips() {
     let relay = Relay::to(server.address());
     let store = Store::new(options(2).open(&relay.url(&database)).await.unwrap());
     let work = queue(&store, "work");
+    let id = work.enqueue(&1, <_>::default()).await.unwrap();
     // Pinging an idle connection adds a round trip, so this returns the smallest count.
     let alternate = async || {
         let mut least = u64::MAX;
         for _ in 0..MANY {
             let before = relay.round_trips();
             store.begin_tx().await.unwrap().commit().await.unwrap();
-            work.get_job(1).await.unwrap();
+            work.get_job(id).await.unwrap();
             least = least.min(relay.round_trips() - before);
         }
         least
@@ -133,7 +134,7 @@ async fn alternating_with_statements_adds_no_round_trips() {
     // With a second session, the transactions get their own and stop switching its settings.
     eventually(async || {
         let tx = store.begin_tx().await.unwrap();
-        work.get_job(1).await.unwrap();
+        work.get_job(id).await.unwrap();
         tx.commit().await.unwrap();
         assert_eq!(alternate().await, 3, "with two sessions");
         database.sql("SELECT count(*) FROM pg_stat_activity WHERE query LIKE '%RESET ALL; '") == "1"

@@ -71,7 +71,9 @@ async fn an_operation_takes_one_round_trip() {
     one_round_trip!("fail", next().fail(Some("never")));
     // A cancel that deletes nothing also reads the job, in case it is a saga.
     assert!(one_round_trip!("cancel", work.cancel(next().id)));
-    one_round_trip!("get_job", work.get_job(0));
+    // So does a lookup that finds nothing, in case the job was requeued.
+    let id = next().id;
+    assert!(one_round_trip!("get_job", work.get_job(id)).is_some());
     one_round_trip!("publish", stream.publish(&1));
     one_round_trip!(
         "publish_batch",
@@ -189,8 +191,10 @@ async fn common_reads_run_one_statement_on_the_applications_pool() {
         let _connection = pool.acquire().await.unwrap();
         relay.take_traffic().statements
     };
+    let work = queue(&store, "work");
+    let id = work.enqueue(&1, EnqueueOpts::default()).await.unwrap();
     statements().await;
-    queue(&store, "work").get_job(1).await.unwrap();
+    work.get_job(id).await.unwrap().unwrap();
     assert_eq!(statements().await, 1, "get_job");
     stream.read_since(0, 10).await.unwrap();
     assert_eq!(statements().await, 1, "read_since");
