@@ -136,6 +136,12 @@ async fn an_accepted_or_applied_file_is_not_judged(db: TestDb) -> Result<()> {
 
 #[alkstore_test::test]
 async fn a_huge_file_is_refused(db: TestDb) -> Result<()> {
-    assert_nothing_runs(&db, &" ".repeat((256 << 20) + 1), 1, "larger than 256 MiB").await;
+    // Replace only the text, because its checksum would take a minute without optimizations.
+    let mut folder = files(&[TABLES, ""]);
+    folder.migrations.to_mut()[1].sql = AssertSqlSafe(" ".repeat((256 << 20) + 1)).into_sql_str();
+    let error = migrate(db.store(), &folder, &folder).await.unwrap_err();
+    let error = format!("{:#}", anyhow::Error::from(error));
+    assert!(error.contains("larger than 256 MiB"), "{error}");
+    count(db.store(), "items").await.unwrap_err();
     Ok(())
 }
