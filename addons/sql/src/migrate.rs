@@ -53,7 +53,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// - a `ROLLBACK`, or a `COMMIT` in the middle of its work. One `BEGIN` and `COMMIT` around it all are fine;
 /// - a statement that can't run in its transaction, such as `VACUUM`, or that needs `psql`;
 /// - a non-breaking space, a typographic quote, or a comment that would hide the rest of the file;
-/// - having been applied under another number.
+/// - having been applied under another number, or being larger than 256 MiB.
 ///
 /// If a released file is refused on a new database, use [`migrate_accepting`].
 ///
@@ -64,11 +64,11 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// leaves the keys on. A `COMMIT` and `BEGIN` around the pragma are left out. The file is rolled back if:
 ///
 /// - the tables that it changes have more broken references than before;
-/// - it deletes or rekeys rows of another table, whose `ON DELETE` or `ON UPDATE` action then wouldn't run.
+/// - it deletes, replaces or rekeys a row that has children, whose foreign key then wouldn't apply.
 ///   That is allowed between the file's own `PRAGMA foreign_keys = OFF` and `ON`.
 ///
 /// A file is also rolled back if it replaces a table or view, and loses a trigger or unique index that it
-/// doesn't name. A `UNIQUE` in the table's own definition isn't checked.
+/// doesn't drop by name. A `UNIQUE` in the table's own definition isn't checked.
 /// A `-- no-transaction` file can't be rolled back, and is only stopped before it skips an action.
 ///
 /// Other writers must wait for each file, and fail after their busy timeout. **Don't hold a

@@ -9,13 +9,14 @@ const NO_TRANSACTION: &str = "-- no-transaction";
 
 /// The letters of the comments with which other tools begin the part that undoes a migration: goose,
 /// sql-migrate, dbmate, tern, MyBatis, Play and several for Node.js.
-const DOWN_MARKERS: [&str; 9] = [
+const DOWN_MARKERS: [&str; 10] = [
     "goosedown",
     "migratedown",
     "migratedownnotransaction",
     "migratedowntransactionfalse",
     "createabovedropbelow",
     "undo",
+    "rollback",
     "down",
     "downs",
     "downmigration",
@@ -134,13 +135,19 @@ fn check_can_run(script: &Script<'_>, syntax: Syntax) -> Result<()> {
 fn check_tokens(script: &Script<'_>, syntax: Syntax) -> Result<()> {
     let last_line = script.statements.last().map_or(0, |last| last.line);
     let is_deceptive = |c: &char| !c.is_ascii() && c.is_whitespace() || DECEPTIVE.contains(c);
-    let mut is_between_statements = true;
+    let (mut is_between_statements, mut last_end) = (true, 0);
     for (line, token) in syntax.tokens(script.text()) {
         let place = script.place(line);
         is_between_statements = token == ";" || is_between_statements && is_blank(token);
+        if token == ";" {
+            last_end = line;
+        }
         if is_comment(token) {
-            let letters = token.chars().filter(|c| c.is_alphanumeric());
-            if line < last_line
+            // `-- 2. Down` is a heading, but `-- 0 = down` isn't.
+            let letters = token
+                .chars()
+                .filter(|c| c.is_alphabetic() || *c == '=' && !token.contains("=="));
+            if (last_end + 1..last_line).contains(&line)
                 && is_between_statements
                 && DOWN_MARKERS.contains(&&*String::from_iter(letters).to_lowercase())
             {

@@ -158,16 +158,14 @@ async fn apply(
     table: &str,
     is_second_try: bool,
 ) -> Result<bool> {
+    let expects_keys = foreign_keys::are_on(connection).await?;
     let are_keys_off = foreign_keys::suspend_if_needed(connection, script, is_second_try).await?;
     if script.transactions != Transactions::Own {
         begin(connection).await?;
     }
     let can_start_over =
         script.transactions == Transactions::Ours && !are_keys_off && !is_second_try;
-    let mut guards = None;
-    if are_keys_off && !script.is_accepted {
-        guards = Some(Guards::install(connection, script).await?);
-    }
+    let mut guards = (!script.is_accepted).then(|| Guards::new(expects_keys));
     let is_checked = script.transactions == Transactions::Ours && !script.is_accepted;
     let (mut rules, mut references) = (None, None);
     if is_checked {
@@ -180,13 +178,16 @@ async fn apply(
     for statement in &script.statements {
         let place = script.place(statement.line);
         if foreign_keys::would_cascade(connection, statement).await? {
-            return match can_start_over {
-                true => Ok(false),
-                false => Err(place.refuse("this would delete the table's children: start the file with `PRAGMA foreign_keys = OFF`")),
-            };
+            if can_start_over {
+                return Ok(false);
+            }
+            // A refusal would repeat an accepted file's committed work at each start.
+            if !script.is_accepted {
+                return Err(place.object("this would delete the table's children: start the file with `PRAGMA foreign_keys = OFF`"));
+            }
         }
         if let Some(guards) = &mut guards {
-            guards.prepare_for(connection, script, statement).await?;
+            guards.prepare_for(connection, statement).await?;
         }
         match connection.execute(AssertSqlSafe(statement.text)).await {
             Err(error) if can_start_over && may_have_caused(script, Some(statement), &error) => {

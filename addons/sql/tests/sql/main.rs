@@ -2,6 +2,7 @@
 //! has sqlx's features for them.
 
 #![allow(
+    clippy::panic,
     clippy::unwrap_used,
     reason = "a test fails with a panic, in its helpers too"
 )]

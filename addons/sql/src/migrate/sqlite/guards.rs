@@ -1,102 +1,122 @@
-//! Stopping a statement that relies on an `ON DELETE` or `ON UPDATE` action while foreign keys are off.
+//! Stopping a statement that takes a row from its children while foreign keys are off.
 //!
-//! Temporary triggers do that, except where the file itself has turned the keys off.
+//! The check for broken references comes too late for that, because the file may have given the key to
+//! another row. So temporary triggers watch the statements that the file expects to run with the keys on.
 
 use sqlx::migrate::MigrateError;
 use sqlx::{AssertSqlSafe, Executor as _, SqliteConnection, query_as};
 
-use super::foreign_keys::{dropped_tables, sets_keys, table_name};
-use crate::migrate::Result;
+use super::foreign_keys::{are_on, sets_keys};
 use crate::migrate::error::Place;
-use crate::migrate::script::{Script, Statement};
+use crate::migrate::script::{Statement, is};
 
-/// Selects each parent that has an action, and the event and condition of a trigger for the changes that need it.
-const SELECT_ACTIONS: &str = r#"WITH key AS (
-        SELECT parent.name, on_delete, on_update,
-            coalesce("to", (SELECT name FROM pragma_table_info(parent.name) WHERE pk = seq + 1)) AS referenced
-        FROM sqlite_schema AS child, pragma_foreign_key_list(child.name, 'main')
-            JOIN sqlite_schema AS parent ON parent.name = "table" COLLATE NOCASE
-        WHERE child.type = 'table' AND parent.type = 'table'
+/// Selects the parent, event and condition of each trigger. A replacement deletes rows without firing triggers,
+/// so we watch inserts if the statement (`$1`) or the table asks for one.
+const SELECT_GUARDS: &str = r#"WITH tables AS MATERIALIZED (
+        SELECT schema, name, format('"%w"."%w"', schema, name) AS quoted FROM pragma_table_list WHERE type = 'table'
+    ), part AS (
+        SELECT parent.schema, parent.name, parent.quoted AS parent, child.quoted AS child, id, on_delete, "from",
+            (SELECT name FROM pragma_table_info(parent.name, parent.schema)
+                WHERE coalesce(name = "to" COLLATE NOCASE, pk = seq + 1)) AS referenced
+        FROM tables AS child, pragma_foreign_key_list(child.name, child.schema)
+            JOIN tables AS parent ON parent.schema = child.schema AND parent.name = "table" COLLATE NOCASE
+    ), key AS (
+        SELECT name, parent, child, on_delete,
+            format('EXISTS (SELECT 1 FROM %s AS child WHERE (%%s) = (%s))', replace(child, '%', '%%'),
+                replace(group_concat(format('child."%w"', "from")), '%', '%%')) AS has_children,
+            group_concat(format('parent."%w"', referenced)) AS stored,
+            group_concat(format('old."%w"', referenced)) AS before,
+            group_concat(format('new."%w"', referenced)) AS after
+        FROM part GROUP BY child, id HAVING count(referenced) = count(*) AND (parent <> child OR on_delete <> 'NO ACTION')
     )
-    SELECT lower(name), 'DELETE', 'true' FROM key WHERE on_delete NOT IN ('NO ACTION', 'RESTRICT')
-    UNION SELECT lower(name), 'UPDATE', format('old."%w" IS NOT new."%w"', referenced, referenced) FROM key
-    WHERE on_update NOT IN ('NO ACTION', 'RESTRICT') AND referenced IN (SELECT name FROM pragma_table_info(key.name))"#;
+    SELECT name, parent, 'DELETE', format(has_children, before) FROM key
+    UNION SELECT name, parent, 'UPDATE', format('(%s) IS NOT (%s) AND %s', before, after, format(has_children, before)) FROM key
+    UNION SELECT name, parent, 'INSERT',
+        format('EXISTS (SELECT 1 FROM %s AS parent WHERE (%s) = (%s)) AND %s', parent, stored, after, format(has_children, after))
+    FROM key WHERE on_delete <> 'NO ACTION'
+        AND ($1 OR name IN (SELECT name FROM sqlite_schema WHERE sql LIKE '%CONFLICT REPLACE%'))"#;
 
 /// Ends the message of our triggers, after the table's name.
-const SKIPS_ACTION: &str = " has rows that this statement deletes or rekeys";
+const HAS_CHILDREN: &str =
+    " has rows with children that this statement deletes, replaces or rekeys";
 
-/// The table, event and condition of each trigger that exists now.
-#[derive(Default)]
-pub(super) struct Guards(Vec<(String, String, String)>);
+pub(super) struct Guards {
+    expects_keys: bool,
+    /// Whether the current triggers are for replacements, if they are for any kind of change.
+    replaces: Option<bool>,
+    triggers: usize,
+}
 
 impl Guards {
-    pub(super) async fn install(
-        connection: &mut SqliteConnection,
-        script: &Script<'_>,
-    ) -> Result<Self> {
-        let dropped = dropped_tables(script);
-        let mut actions: Vec<(String, String, String)> =
-            query_as(SELECT_ACTIONS).fetch_all(&mut *connection).await?;
-        actions.retain(|(parent, ..)| !dropped.contains(parent));
-        for (number, (parent, event, condition)) in actions.iter().enumerate() {
-            let table = format!("\"{}\"", parent.replace('"', "\"\""));
-            let message = format!("{table}{SKIPS_ACTION}").replace('\'', "''");
-            let create = format!(
-                "CREATE TEMP TRIGGER __alkstore_action_{number} BEFORE {event} ON main.{table} WHEN {condition}
-                 BEGIN SELECT RAISE(ABORT, '{message}'); END"
-            );
-            connection.execute(AssertSqlSafe(create)).await?;
+    pub(super) fn new(expects_keys: bool) -> Self {
+        Self {
+            expects_keys,
+            replaces: None,
+            triggers: 0,
         }
-        Ok(Self(actions))
     }
 
-    /// Call this before each statement.
+    /// Call this before each statement. The triggers only exist between changes of the schema, which they would obstruct.
     pub(super) async fn prepare_for(
         &mut self,
         connection: &mut SqliteConnection,
-        script: &Script<'_>,
         statement: &Statement<'_>,
-    ) -> Result<()> {
-        if let Some(are_on) = sets_keys(statement) {
-            for number in 0..std::mem::take(&mut self.0).len() {
-                let drop = format!("DROP TRIGGER IF EXISTS temp.__alkstore_action_{number}");
-                connection.execute(AssertSqlSafe(drop)).await?;
-            }
-            if are_on {
-                *self = Self::install(connection, script).await?;
-            }
+    ) -> sqlx::Result<()> {
+        self.expects_keys = sets_keys(statement).unwrap_or(self.expects_keys);
+        let is_guarded = self.expects_keys && statement.is("INSERT|UPDATE|DELETE|REPLACE|WITH");
+        let replaces = is_guarded.then(|| replaces_rows(statement));
+        if replaces == self.replaces {
+            return Ok(());
         }
-        // A replacement deletes rows without firing triggers.
-        let replaced = statement
-            .after("INSERT|UPDATE? OR? REPLACE INTO?")
-            .and_then(table_name);
-        match replaced.filter(|table| {
-            self.0
-                .iter()
-                .any(|(parent, event, _)| parent == table && event == "DELETE")
-        }) {
-            Some(table) => Err(refusal(
-                script.place(statement.line),
-                &format!("{table:?} has rows that this statement may replace"),
-            )),
-            None => Ok(()),
+        self.replaces = replaces;
+        for number in 0..std::mem::take(&mut self.triggers) {
+            let drop = format!("DROP TRIGGER temp.__alkstore_guard_{number}");
+            connection.execute(AssertSqlSafe(drop)).await?;
+        }
+        match replaces {
+            Some(replaces) if !are_on(connection).await? => {
+                self.install(connection, replaces).await
+            }
+            _ => Ok(()),
         }
     }
+
+    async fn install(
+        &mut self,
+        connection: &mut SqliteConnection,
+        replaces: bool,
+    ) -> sqlx::Result<()> {
+        let guards = query_as::<_, (String, String, String, String)>(SELECT_GUARDS).bind(replaces);
+        for (name, table, event, condition) in guards.fetch_all(&mut *connection).await? {
+            let message = format!("{name:?}{HAS_CHILDREN}").replace('\'', "''");
+            let create = format!(
+                "CREATE TEMP TRIGGER __alkstore_guard_{} BEFORE {event} ON {table} WHEN {condition}
+                 BEGIN SELECT RAISE(ABORT, '{message}'); END",
+                self.triggers
+            );
+            connection.execute(AssertSqlSafe(create)).await?;
+            self.triggers += 1;
+        }
+        Ok(())
+    }
+}
+
+/// Tells the keyword `REPLACE` from the function.
+fn replaces_rows(statement: &Statement<'_>) -> bool {
+    let mut pairs = statement.words().zip(statement.words().skip(1));
+    pairs.any(|(word, next)| is(word, "REPLACE") && next != "(")
 }
 
 /// Converts a statement's error, which may come from one of our triggers.
 pub(super) fn explain(place: Place<'_>, error: sqlx::Error) -> MigrateError {
     match error
         .as_database_error()
-        .filter(|error| error.message().ends_with(SKIPS_ACTION))
+        .filter(|error| error.message().ends_with(HAS_CHILDREN))
     {
-        Some(error) => refusal(place, error.message()),
+        Some(error) => place.object(format_args!(
+            "{}, but foreign keys are off for the sake of another statement: split the file",
+            error.message()
+        )),
         None => place.fail(error),
     }
-}
-
-fn refusal(place: Place<'_>, change: &str) -> MigrateError {
-    place.object(format_args!(
-        "{change}, but its `ON DELETE` and `ON UPDATE` actions are off for the sake of another statement: split the file"
-    ))
 }

@@ -4,19 +4,31 @@
 
 use sqlx::{SqliteConnection, query_as};
 
-use super::foreign_keys::{table_name, unquoted};
+use super::foreign_keys::table_name;
 use crate::migrate::Result;
 use crate::migrate::script::{Script, Statement};
 
-/// Selects a [`Rule`] for each table, view, trigger and unique index.
-const SELECT_RULES: &str = r#"SELECT lower(tbl_name), iif(type = 'trigger', type, 'owner'), name, NULL FROM sqlite_schema
-    WHERE type <> 'index'
-    UNION ALL SELECT lower(owner.name), iif(origin = 'c', 'unique index', origin), rule.name,
-        (SELECT group_concat(lower(name)) FROM pragma_index_info(rule.name))
+/// Selects a [`Rule`] for each table, view, trigger and unique index, and for each column.
+const SELECT_RULES: &str = r#"SELECT lower(tbl_name), iif(type = 'trigger', type, 'owner'), lower(name), '', ''
+    FROM sqlite_schema WHERE type <> 'index'
+    UNION ALL SELECT lower(owner.name), 'column', lower(part.name), '', ''
+    FROM sqlite_schema AS owner, pragma_table_xinfo(owner.name, 'main') AS part WHERE owner.type = 'table' AND rootpage > 0
+    UNION ALL SELECT lower(owner.name), iif(origin = 'c', 'unique index', 'constraint'), lower(rule.name),
+        iif(partial OR EXISTS (SELECT 1 FROM pragma_index_info(rule.name, 'main') WHERE name IS NULL),
+            (SELECT replace(lower(substr(sql, instr(sql, '('))), ' ', '') FROM sqlite_schema WHERE type = 'index' AND name = rule.name),
+            (SELECT group_concat(lower(name || ' ' || coll)) FROM (SELECT * FROM pragma_index_xinfo(rule.name, 'main') WHERE key ORDER BY name))),
+        (SELECT coalesce(group_concat(lower(name), char(10)), '') FROM pragma_index_info(rule.name, 'main'))
     FROM sqlite_schema AS owner, pragma_index_list(owner.name, 'main') AS rule WHERE type = 'table' AND "unique""#;
 
-/// The table or view, the kind, the name and an index's columns.
-type Rule = (String, String, String, Option<String>);
+struct Rule {
+    table: String,
+    kind: String,
+    name: String,
+    /// Is the same for two indexes that forbid the same rows.
+    definition: String,
+    /// One per line.
+    columns: String,
+}
 
 /// It is empty if the file drops no table or view.
 pub(super) struct Rules(Vec<Rule>);
@@ -33,23 +45,37 @@ impl Rules {
         {
             return Ok(Self(Vec::new()));
         }
-        Ok(Self(query_as(SELECT_RULES).fetch_all(connection).await?))
+        let rule = |(table, kind, name, definition, columns)| Rule {
+            table,
+            kind,
+            name,
+            definition,
+            columns,
+        };
+        let rows = query_as(SELECT_RULES).fetch_all(connection).await?;
+        Ok(Self(rows.into_iter().map(rule).collect()))
     }
 
-    fn count(&self, table: &str, kinds: &[&str]) -> usize {
-        let matches = |rule: &&Rule| rule.0 == table && kinds.contains(&&*rule.1);
-        self.0.iter().filter(matches).count()
+    fn has(&self, table: &str, kind: &str, name: &str) -> bool {
+        (self.0.iter()).any(|rule| rule.table == table && rule.kind == kind && rule.name == name)
     }
 
-    /// Returns whether the table has a unique index on the same columns, or as many as `before`, not counting its key.
-    fn has_replaced(&self, (table, _, _, columns): &Rule, before: &Self) -> bool {
-        let count = |rules: &Self| rules.count(table, &["unique index", "u"]);
-        count(self) >= count(before)
-            || columns.is_some()
-                && self
-                    .0
-                    .iter()
-                    .any(|rule| rule.0 == *table && rule.3 == *columns)
+    /// Returns whether an earlier rule is missing, although what it was about is still there.
+    fn lacks(&self, earlier: &Rule) -> bool {
+        let Rule {
+            table,
+            kind,
+            name,
+            definition,
+            columns,
+        } = earlier;
+        let is_equivalent = |rule: &Rule| rule.table == *table && rule.definition == *definition;
+        (kind == "trigger" || kind == "unique index" && !self.0.iter().any(is_equivalent))
+            && !self.has(table, kind, name)
+            && self.has(table, "owner", table)
+            && columns
+                .lines()
+                .all(|column| self.has(table, "column", column))
     }
 
     pub(super) async fn check_none_lost(
@@ -58,16 +84,16 @@ impl Rules {
         script: &Script<'_>,
     ) -> Result<()> {
         let after = Self::find(connection, script).await?;
-        let is_named = |name: &str| {
-            let mut words = script.statements.iter().flat_map(Statement::words);
-            words.any(|word| unquoted(word).eq_ignore_ascii_case(name))
-        };
-        for rule @ (table, kind, name, _) in &self.0 {
-            if (kind == "trigger" || kind == "unique index" && !after.has_replaced(rule, &self))
-                && !after.0.iter().any(|rule| rule.2 == *name)
-                && after.count(table, &["owner"]) > 0
-                && !is_named(name)
-            {
+        let names = script
+            .statements
+            .iter()
+            .filter_map(|statement| table_name(statement.after("DROP TRIGGER|INDEX IF? EXISTS?")?));
+        let names = Vec::from_iter(names);
+        for rule @ Rule {
+            table, kind, name, ..
+        } in &self.0
+        {
+            if after.lacks(rule) && !names.contains(name) {
                 let drop =
                     (script.statements.iter()).find(|it| dropped(it).as_ref() == Some(table));
                 return Err(script.place(drop.map(|drop| drop.line)).object(format_args!(

@@ -14,12 +14,14 @@ const SELECT_REFERENCES: &str = r#"SELECT DISTINCT lower(name), lower("table")
     FROM sqlite_schema, pragma_foreign_key_list(name, 'main') WHERE type = 'table'"#;
 
 /// The words before the name of a table that a statement changes.
-const BEFORE_TABLE: [&[&str]; 9] = [
+const BEFORE_TABLE: [&[&str]; 11] = [
     &["TABLE"],
     &["EXISTS"],
     &["RENAME", "TO"],
     &["INTO"],
     &["UPDATE"],
+    &["OR", "ABORT"],
+    &["OR", "FAIL"],
     &["OR", "IGNORE"],
     &["OR", "REPLACE"],
     &["OR", "ROLLBACK"],

@@ -166,15 +166,18 @@ async fn a_similar_name_or_another_rule_hides_no_loss() -> Result<()> {
             unique,
             "DROP TABLE t; CREATE TABLE t (id BIGINT PRIMARY KEY, n)".to_owned(),
         ),
+        (unique, "DROP TABLE t; CREATE TABLE t (id, n, m UNIQUE)".to_owned()),
+        (unique, "DROP TABLE t; CREATE TABLE t (id, n); CREATE UNIQUE INDEX part ON t (n) WHERE id > 9".to_owned()),
+        (unique, "CREATE TABLE new (id, n); CREATE UNIQUE INDEX IF NOT EXISTS rule ON new (n); DROP TABLE t; ALTER TABLE new RENAME TO t".to_owned()),
+        (
+            "CREATE TABLE t (n UNIQUE); CREATE UNIQUE INDEX rule ON t (n COLLATE NOCASE)",
+            "DROP TABLE t; CREATE TABLE t (n UNIQUE, rule)".to_owned(),
+        ),
         (&on_view, format!("DROP VIEW v; {view}")),
     ] {
         assert_refused(&open().await?, &[TABLES, create, &loses], &["\"rule\""]).await;
     }
-    for keeps in [
-        "id, n UNIQUE",
-        "id, n TEXT PRIMARY KEY",
-        "id, n, UNIQUE (id, n)",
-    ] {
+    for keeps in ["id, n UNIQUE", "id, n TEXT PRIMARY KEY", "id"] {
         apply(
             &open().await?,
             &[unique, &format!("DROP TABLE t; CREATE TABLE t ({keeps})")],
@@ -283,8 +286,72 @@ async fn a_rebuild_may_not_break_references_through_a_trigger() -> Result<()> {
     assert_refused(
         &open().await?,
         &[TABLES, tables, &file],
-        &["break references"],
+        &["\"p\"", "split the file"],
     )
     .await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn no_row_loses_its_children_while_the_keys_are_off() -> Result<()> {
+    for action in ["NO ACTION", "RESTRICT", "SET NULL"] {
+        let plans = PLANS.replace("DELETE CASCADE", &format!("DELETE {action}"));
+        for earlier in [&*plans, "SELECT 1"] {
+            let created = if earlier == plans { "" } else { &plans };
+            let file = format!("{created} {REBUILD} {REUSE_ID}");
+            assert_refused(
+                &open().await?,
+                &[TABLES, earlier, &file],
+                &["split the file"],
+            )
+            .await;
+        }
+    }
+    let store = open().await?;
+    for change in [
+        "DELETE FROM orders",
+        "WITH new AS (SELECT 1, 'other') INSERT OR REPLACE INTO plans SELECT * FROM new",
+    ] {
+        let file = format!("{REBUILD} {change}");
+        assert_refused(&store, &[TABLES, PLANS, &file], &["split the file"]).await;
+    }
+    let childless = format!(
+        "REPLACE INTO plans VALUES (9, 'new'); DELETE FROM subscriptions WHERE plan = 1; {REUSE_ID} {REBUILD}"
+    );
+    apply(&store, &[TABLES, PLANS, &childless]).await?;
+    assert_eq!(count(&store, "plans").await?, 3);
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_unrelated_drop_excuses_no_violation() -> Result<()> {
+    for start in ["", "-- no-transaction\nATTACH ':memory:' AS other;"] {
+        let file = format!("{start} UPDATE OR ABORT subscriptions SET plan = 9; DROP TABLE notes");
+        assert_refused(&open().await?, &[TABLES, PLANS, &file], &["FOREIGN KEY"]).await;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_accepted_file_is_not_refused_halfway() -> Result<()> {
+    for (rest, items) in [
+        (
+            format!("{REBUILD} COMMIT; PRAGMA foreign_keys = OFF; BEGIN; SELECT 1"),
+            3,
+        ),
+        (
+            "ALTER TABLE orders RENAME TO gone; DROP TABLE gone".to_owned(),
+            3,
+        ),
+        (
+            "COMMIT; PRAGMA foreign_keys = ON; BEGIN; DROP TABLE orders".to_owned(),
+            0,
+        ),
+    ] {
+        let file = format!("INSERT INTO plans (name) VALUES ('once'); COMMIT; BEGIN; {rest}");
+        let (store, all) = (open().await?, files(&[TABLES, PLANS, &file]));
+        alkstore_sql::migrate_accepting(&store, &all, &all, &[3]).await?;
+        assert_eq!(count(&store, "items").await?, items, "{rest}");
+    }
     Ok(())
 }

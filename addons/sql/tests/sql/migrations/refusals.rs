@@ -18,6 +18,8 @@ async fn another_tools_down_part_is_refused(db: TestDb) -> Result<()> {
         "---- create above / drop below ----",
         "-- //@UNDO",
         "-- Down Migration",
+        "-- 2. Down",
+        "-- ==== Rollback ====",
         "/* !Downs */",
     ] {
         let file = format!("CREATE TABLE t (n INT);\r\n{marker}\r\nDROP TABLE t;");

@@ -17,7 +17,6 @@ async fn check_growth(db: &TestDb, size: usize, make: impl Fn(usize) -> Vec<Stri
         apply(db.store(), &Vec::from_iter(all.iter().map(String::as_str))).await?;
         times.push(started.elapsed());
     }
-    println!("{size}: {times:?}");
     let added = i64::try_from(size + size / 10)?;
     assert_eq!(count(db.store(), "items").await?, 3 + added);
     assert!(dials::is_small() || times[1] < times[0] * 15, "{times:?}");

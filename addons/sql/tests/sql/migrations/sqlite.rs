@@ -62,12 +62,12 @@ async fn a_file_that_breaks_references_is_rolled_back() -> Result<()> {
         apply(&store, &[TABLES, before]).await?;
         let items = count(&store, "items").await?;
         let error = apply(&store, &[TABLES, before, file]).await.unwrap_err();
-        for part in [
-            "migration 3",
-            "break references",
-            "split the file",
-            "migrate_accepting",
-        ] {
+        let fault = if file == relies_on_cascade {
+            "has rows with children"
+        } else {
+            "break references"
+        };
+        for part in ["migration 3", fault, "split the file", "migrate_accepting"] {
             assert!(error.to_string().contains(part), "{error}");
         }
         assert_eq!(count(&store, "items JOIN orders USING (id)").await?, items);
