@@ -178,10 +178,9 @@ impl Streams for Postgres {
             );
             rows.await.map(|mut rows| rows.pop().unwrap_or_default())
         };
-        if let (head, false) = read().await? {
-            return Ok(Some(head));
-        }
-        while self.move_some(Scope::AutoCommit, stream).await? == Moved::Some {}
+        // The first head may be from before another session's move, which `has_staged` already sees.
+        let (_, has_staged) = read().await?;
+        while has_staged && self.move_some(Scope::AutoCommit, stream).await? == Moved::Some {}
         Ok(Some(read().await?.0))
     }
 

@@ -149,7 +149,12 @@ pub trait Workflows: Backend {
     ///
     /// A worker calls this before it acks workflows, so it must be cheap, and should use the same
     /// connections as an ack.
-    fn count_signals(&self, run_ids: &[i64]) -> impl Future<Output = Result<Vec<u64>>> + Send {
+    fn count_signals(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        run_ids: &[i64],
+    ) -> impl Future<Output = Result<Vec<u64>>> + Send {
+        let _ = scope;
         async { Ok(vec![0; run_ids.len()]) }
     }
 

@@ -45,7 +45,12 @@ impl<E: Engine> Store<E> {
             return Ok(OnClaim::Run);
         }
         // A signal may stand for a payment, which the handler's clean-up must see.
-        let signals = only(engine.count_signals(&[run_id]).await?.into())?;
+        let signals = only(
+            engine
+                .count_signals(Scope::AutoCommit, &[run_id])
+                .await?
+                .into(),
+        )?;
         Ok(if signals == 0 {
             OnClaim::Cancel
         } else {

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-use crate::engine::{Engine, locked};
+use crate::engine::{Engine, Scope, locked};
 use crate::error::{Result, refused};
 
 const MAX_SIGNALS: u64 = 100_000;
@@ -17,11 +17,20 @@ const SENDS_PER_COUNT: u32 = 1000;
 pub(crate) struct SignalLimit(Mutex<BTreeSet<i64>>);
 
 impl SignalLimit {
-    pub(crate) async fn check(&self, engine: &impl Engine, run_id: i64) -> Result<()> {
+    pub(crate) async fn check<E: Engine>(
+        &self,
+        engine: &E,
+        scope: Scope<'_, E::Conn>,
+        run_id: i64,
+    ) -> Result<()> {
         if fastrand::u32(..SENDS_PER_COUNT) != 0 && !locked(&self.0).contains(&run_id) {
             return Ok(());
         }
-        let signals = engine.count_signals(&[run_id]).await?.pop().unwrap_or(0);
+        let signals = engine
+            .count_signals(scope, &[run_id])
+            .await?
+            .pop()
+            .unwrap_or(0);
         if signals < MAX_SIGNALS {
             locked(&self.0).remove(&run_id);
             return Ok(());

@@ -135,3 +135,17 @@ async fn a_call_that_an_open_transaction_blocks_names_it() {
     assert_named(store.notify("c", &1).await.err());
     assert_named(store.begin_tx().await.err());
 }
+
+/// About one send in a thousand counts the workflow's signals, which a second connection couldn't do.
+#[tokio::test]
+async fn a_transaction_can_send_many_signals() {
+    fastrand::seed(1);
+    let store = Store::<Sqlite>::open(":memory:").await.unwrap();
+    let queue = store.queue_of(alkstore::QueueDef::<()>::new("work"));
+    let workflow = queue.workflow(queue.job(&()).send().await.unwrap());
+    let mut tx = store.begin_tx().await.unwrap();
+    for _ in 0..5000 {
+        let sent = workflow.signal_untyped_tx(&mut tx, "tick", &()).await;
+        assert_eq!(sent.unwrap(), alkstore::SignalOutcome::Live);
+    }
+}

@@ -47,8 +47,12 @@ impl Workflows for Reference {
         self.write(scope, |work| work.send_signal(signal)).await
     }
 
-    async fn count_signals(&self, run_ids: &[i64]) -> Result<Vec<u64>> {
-        self.read(Scope::AutoCommit, |work| {
+    async fn count_signals(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        run_ids: &[i64],
+    ) -> Result<Vec<u64>> {
+        self.read(scope, |work| {
             let count =
                 |&id: &i64| work.state.signals.range((id, 0)..=(id, i64::MAX)).count() as u64;
             run_ids.iter().map(count).collect()

@@ -50,7 +50,12 @@ impl<E: Engine> Workflow<E> {
             return Ok(CancelOutcome::NotFound);
         };
         // If the job is cancelled at once, no worker will report its signals.
-        let signals = only(engine.count_signals(&[run_id]).await?.into())?;
+        let signals = only(
+            engine
+                .count_signals(Scope::AutoCommit, &[run_id])
+                .await?
+                .into(),
+        )?;
         // If the children got the request in a later commit, a failover could lose only the workflow's own. It would
         // then go on without them. The crash explorer loses no commits, and expects the same writes on every engine.
         let can_lose_commits =

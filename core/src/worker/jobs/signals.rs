@@ -21,7 +21,13 @@ pub(super) async fn count_unconsumed<E: Engine>(shared: &Shared<E>, jobs: &[Arc<
         return;
     }
     let ids = Vec::from_iter(workflows.iter().map(|claimed| claimed.job.run_or_own_id()));
-    let count = async { shared.store.engine_if_open()?.count_signals(&ids).await };
+    let count = async {
+        shared
+            .store
+            .engine_if_open()?
+            .count_signals(Scope::AutoCommit, &ids)
+            .await
+    };
     // A missing report is no reason to hold back the ack.
     let counts = catch_engine_panic(count).await.unwrap_or_default();
     for (job, count) in zip(workflows, counts) {

@@ -34,8 +34,8 @@ impl Workflows for Postgres {
         self.store_signal(scope, signal).await
     }
 
-    async fn count_signals(&self, run_ids: &[i64]) -> Result<Vec<u64>> {
-        self.read_signal_counts(run_ids).await
+    async fn count_signals(&self, scope: Scope<'_>, run_ids: &[i64]) -> Result<Vec<u64>> {
+        self.read_signal_counts(scope, run_ids).await
     }
 
     async fn list_steps(&self, page: RunPage) -> Result<Vec<Step>> {

@@ -262,11 +262,15 @@ impl Postgres {
         Ok(!rows.is_empty())
     }
 
-    pub(in crate::queue) async fn read_signal_counts(&self, run_ids: &[i64]) -> Result<Vec<u64>> {
+    pub(in crate::queue) async fn read_signal_counts(
+        &self,
+        scope: Scope<'_>,
+        run_ids: &[i64],
+    ) -> Result<Vec<u64>> {
         let statement = &self.control().count_signals;
         let read = |row: &PgRow| count(row, "signals");
         self.inner()
-            .read(Scope::AutoCommit, statement, || arguments![run_ids], read)
+            .read(scope, statement, || arguments![run_ids], read)
             .await
     }
 }

@@ -93,9 +93,11 @@ impl Workflows for Sqlite {
             .await
     }
 
-    async fn count_signals(&self, run_ids: &[i64]) -> Result<Vec<u64>> {
+    async fn count_signals(&self, scope: Scope<'_>, run_ids: &[i64]) -> Result<Vec<u64>> {
         let count = async |conn: &mut Executor<'_>, _| workflow::count_signals(conn, run_ids).await;
-        self.database().read("reading signals", count).await
+        self.database()
+            .read_in(scope, "reading signals", count)
+            .await
     }
 
     async fn list_steps(&self, page: RunPage) -> Result<Vec<Step>> {

@@ -437,7 +437,10 @@ impl Service<'_> {
             workflow.signal(SignalName::new("go"), &1).await?,
             SignalOutcome::Dead
         );
-        self.store.engine().count_signals(&[id]).await?;
+        self.store
+            .engine()
+            .count_signals(alkstore::engine::Scope::AutoCommit, &[id])
+            .await?;
         self.record("signal a dead workflow");
         fair.requeue(id).await?.expect("a dead workflow");
         worker.drain_now().await?;
