@@ -19,7 +19,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use alkstore::{BoxedEngine, BoxedStore, MINUTE, QueueOpts, SECOND, StopToken, Store, TypedQueue};
+use alkstore::{
+    BoxedEngine, BoxedStore, MINUTE, Policy, QueueOpts, SECOND, StopToken, Store, TypedQueue,
+};
 use alkstore_benches::Arguments;
 use alkstore_benches::table::{print_header, print_row};
 use alkstore_postgres::PostgresOptions;
@@ -44,6 +46,7 @@ struct Service {
     options: PostgresOptions,
     /// Whether an unmeasured store sends all jobs to one queue. Otherwise the instances take turns, and vary the queue.
     has_outside_sender: bool,
+    has_rates: bool,
 }
 
 struct Instance {
@@ -163,6 +166,11 @@ async fn measure(
     let database = server.create_database();
     // Migrating isn't part of a usual start.
     let outside = Store::new(PostgresOptions::new().open(&database.url()).await?).boxed();
+    for number in (0..service.queues).filter(|_| service.has_rates) {
+        queue(&outside, number)?
+            .set_policy(Policy::default().rate(50, SECOND))
+            .await?;
+    }
     if !service.has_outside_sender {
         outside.close().await;
     }
@@ -270,6 +278,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
             queues: 20,
             options,
             has_outside_sender: false,
+            has_rates: false,
         };
         measure(&server, name, service, warm_up, duration).await?;
     }
@@ -278,12 +287,17 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
         "quiet: one instance, with jobs from another store",
         duration / 2,
     );
-    for (name, queues) in [("1 queue", 1), ("20 queues", 20)] {
+    for (name, queues, has_rates) in [
+        ("1 queue", 1, false),
+        ("20 queues", 20, false),
+        ("20 queues with rates", 20, true),
+    ] {
         let service = Service {
             instances: 1,
             queues,
             options: PostgresOptions::new(),
             has_outside_sender: true,
+            has_rates,
         };
         measure(&server, name, service, warm_up, duration / 2).await?;
     }

@@ -122,7 +122,7 @@ impl<E: Engine> ConsumerPart<E> {
                     .hold_lock(&name, LEASE_S, is_responsive)
                     .await?;
                 // When the active instance stops after a deletion, a standby must not start over.
-                if guard.is_none() && !watch.has_progress() {
+                if guard.is_none() && watch.standby_must_read() {
                     watch.note(self.stream.get_offset(consumer).await?);
                 }
                 Ok(guard)

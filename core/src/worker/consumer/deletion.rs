@@ -13,17 +13,29 @@ use crate::worker::summary::End;
 
 /// Number of consumers to list at a time.
 const PAGE: usize = 100;
+/// A stream can stay empty for good, so a standby soon reads the offset less often.
+const ELECTIONS_PER_READ: u64 = 8;
 
 /// What one run of a worker knows about a consumer's saved offset.
 #[derive(Clone, Copy, Default)]
 pub(super) struct DeletionWatch {
     has_progress: bool,
+    lost_elections: u64,
 }
 
 impl DeletionWatch {
     /// Returns whether the saved offset has ever been above 0.
     pub(super) fn has_progress(self) -> bool {
         self.has_progress
+    }
+
+    /// Returns whether a standby should read the offset after losing an election. It stops once that
+    /// has been above 0.
+    pub(super) fn standby_must_read(&mut self) -> bool {
+        self.lost_elections += 1;
+        let elections = self.lost_elections;
+        !self.has_progress
+            && (elections < ELECTIONS_PER_READ || elections.is_multiple_of(ELECTIONS_PER_READ))
     }
 
     pub(super) fn note(&mut self, saved_offset: i64) {

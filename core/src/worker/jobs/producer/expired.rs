@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::routine::RoutineCheck;
 use super::suspend::Clocks;
 use super::wakes::{MAX_SLEEP, Wakes};
 use crate::engine::Engine;
@@ -57,8 +58,19 @@ pub(super) async fn clear_while_busy<E: Engine>(tracker: &Tracker<E>) {
 /// Clears one batch, then waits until there may be another.
 async fn clear_and_wait<E: Engine>(tracker: &Tracker<E>, wakes: &mut Wakes<'_, E>) -> Result<()> {
     let engine = tracker.queue.engine_if_open()?;
+    // Idle queues that wait for their first claim count as busy too, and there can be thousands.
+    let mut permit = None;
+    if !tracker.read(State::holds_jobs) {
+        let mut check = RoutineCheck::after_poll(engine, Instant::now() + HOUR);
+        tokio::select! {
+            biased;
+            () = tracker.wait_until(|state| !is_busy(state) || state.holds_jobs()) => return Ok(()),
+            granted = check.permit(&tracker.shared.store) => permit = granted,
+        }
+    }
     let (started_at, clocks) = (Instant::now(), Clocks::now());
     let next = catch_engine_panic(engine.clear_expired(tracker.queue.shared_name())).await?;
+    drop(permit);
     if next == Some(Duration::ZERO) {
         yield_now().await;
         return Ok(());
