@@ -232,7 +232,7 @@ impl PostgresOptions {
     /// polls every two minutes.
     ///
     /// A store polls all its idle queues with one statement. A queue is polled separately if it has
-    /// a rate limit, has grouped jobs or jobs with an expiry, or is paused with jobs waiting. While an
+    /// grouped jobs or jobs with an expiry, or is paused with jobs waiting. While an
     /// old snapshot is held, all queues are polled separately.
     #[doc(alias = "poll_interval")]
     pub fn reread_interval(mut self, interval: Duration) -> Self {

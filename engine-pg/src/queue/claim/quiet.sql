@@ -27,9 +27,9 @@ BEGIN
         {validate_starts};
         {inspect_from_watermarks} INTO policy, ready;
     END IF;
-    -- Rates have timers of their own. On a read-only server, the regular claim's error makes the engine
-    -- reconnect.
-    IF ready = '{}' AND policy IS DISTINCT FROM 'rated' AND current_setting('transaction_read_only') = 'off' THEN
+    -- Rates have timers of their own, which a poll needn't set. On a read-only server, the regular claim's
+    -- error makes the engine reconnect.
+    IF ready = '{}' AND (policy IS DISTINCT FROM 'rated' OR max_jobs = 0) AND current_setting('transaction_read_only') = 'off' THEN
         RETURN;
     END IF;
 

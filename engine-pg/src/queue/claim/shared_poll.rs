@@ -12,7 +12,7 @@
 //! # Invariants
 //!
 //! - The statement starts after every queue that it answers has joined, so none misses an earlier commit.
-//! - A queue only counts as idle if it is empty, and has no rate, group check or expiring job.
+//! - A queue only counts as idle if it is empty, and has no group check or expiring job.
 //! - After an error or a slow poll, and while an old snapshot is held, each queue claims on its own.
 
 use std::collections::HashSet;
