@@ -68,7 +68,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 ///   That is allowed between the file's own `PRAGMA foreign_keys = OFF` and `ON`.
 ///
 /// A file is also rolled back if it replaces a table or view, and loses a trigger or unique index that it
-/// doesn't drop by name. A `UNIQUE` in the table's own definition isn't checked.
+/// doesn't drop by name. The table's own definition isn't checked, such as a `UNIQUE` in it.
 /// A `-- no-transaction` file can't be rolled back, and is only stopped before it skips an action.
 ///
 /// Other writers must wait for each file, and fail after their busy timeout. **Don't hold a

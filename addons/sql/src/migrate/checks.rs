@@ -9,14 +9,13 @@ const NO_TRANSACTION: &str = "-- no-transaction";
 
 /// The letters of the comments with which other tools begin the part that undoes a migration: goose,
 /// sql-migrate, dbmate, tern, MyBatis, Play and several for Node.js.
-const DOWN_MARKERS: [&str; 10] = [
+const DOWN_MARKERS: [&str; 9] = [
     "goosedown",
     "migratedown",
     "migratedownnotransaction",
     "migratedowntransactionfalse",
     "createabovedropbelow",
     "undo",
-    "rollback",
     "down",
     "downs",
     "downmigration",
@@ -143,13 +142,15 @@ fn check_tokens(script: &Script<'_>, syntax: Syntax) -> Result<()> {
             last_end = line;
         }
         if is_comment(token) {
-            // `-- 2. Down` is a heading, but `-- 0 = down` isn't.
-            let letters = token
-                .chars()
-                .filter(|c| c.is_alphabetic() || *c == '=' && !token.contains("=="));
-            if (last_end + 1..last_line).contains(&line)
+            let letters =
+                String::from_iter(token.chars().filter(|c| c.is_alphabetic())).to_lowercase();
+            // `-- 0 = down`, or `-- down` after a statement, explains a value.
+            let explains = letters == "down"
+                && (line == last_end || token.contains('=') && token.contains(char::is_numeric));
+            if line < last_line
+                && !explains
                 && is_between_statements
-                && DOWN_MARKERS.contains(&&*String::from_iter(letters).to_lowercase())
+                && DOWN_MARKERS.contains(&&*letters)
             {
                 return Err(place.object(
                     "the statements below this comment would undo the migration: move them to a `.down.sql` file",

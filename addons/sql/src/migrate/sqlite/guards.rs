@@ -11,7 +11,7 @@ use crate::migrate::error::Place;
 use crate::migrate::script::{Statement, is};
 
 /// Selects the parent, event and condition of each trigger. A replacement deletes rows without firing triggers,
-/// so we watch inserts if the statement (`$1`) or the table asks for one.
+/// so we watch new rows if the statement (`$1`) or the table asks for one. With a second key, any of them may collide.
 const SELECT_GUARDS: &str = r#"WITH tables AS MATERIALIZED (
         SELECT schema, name, format('"%w"."%w"', schema, name) AS quoted FROM pragma_table_list WHERE type = 'table'
     ), part AS (
@@ -21,24 +21,30 @@ const SELECT_GUARDS: &str = r#"WITH tables AS MATERIALIZED (
         FROM tables AS child, pragma_foreign_key_list(child.name, child.schema)
             JOIN tables AS parent ON parent.schema = child.schema AND parent.name = "table" COLLATE NOCASE
     ), key AS (
-        SELECT name, parent, child, on_delete,
+        SELECT name, parent, child,
+            on_delete <> 'NO ACTION' AND ($1 OR name IN (SELECT name FROM sqlite_schema WHERE sql LIKE '%CONFLICT REPLACE%')) AS replaces,
+            EXISTS (SELECT 1 FROM pragma_index_list(part.name, part.schema) WHERE "unique" AND origin <> 'pk') AS has_other_key,
             format('EXISTS (SELECT 1 FROM %s AS child WHERE (%%s) = (%s))', replace(child, '%', '%%'),
                 replace(group_concat(format('child."%w"', "from")), '%', '%%')) AS has_children,
             group_concat(format('parent."%w"', referenced)) AS stored,
             group_concat(format('old."%w"', referenced)) AS before,
             group_concat(format('new."%w"', referenced)) AS after
-        FROM part GROUP BY child, id HAVING count(referenced) = count(*) AND (parent <> child OR on_delete <> 'NO ACTION')
+        FROM part GROUP BY child, id HAVING count(referenced) = count(*)
+    ), replacement AS (
+        SELECT *, format('EXISTS (SELECT 1 FROM %s AS parent WHERE (%s) = (%s)) AND %s', parent, stored, after, format(has_children, after)) AS hits,
+            format('(%s) IS NOT (%s)', before, after) AS rekeys
+        FROM key
     )
     SELECT name, parent, 'DELETE', format(has_children, before) FROM key
-    UNION SELECT name, parent, 'UPDATE', format('(%s) IS NOT (%s) AND %s', before, after, format(has_children, before)) FROM key
-    UNION SELECT name, parent, 'INSERT',
-        format('EXISTS (SELECT 1 FROM %s AS parent WHERE (%s) = (%s)) AND %s', parent, stored, after, format(has_children, after))
-    FROM key WHERE on_delete <> 'NO ACTION'
-        AND ($1 OR name IN (SELECT name FROM sqlite_schema WHERE sql LIKE '%CONFLICT REPLACE%'))"#;
+    UNION SELECT name, parent, 'UPDATE', rekeys || ' AND ' || format(has_children, before) FROM replacement
+    UNION SELECT name, parent, event, CASE
+        WHEN has_other_key THEN format('EXISTS (SELECT 1 FROM %s) AND EXISTS (SELECT 1 FROM %s)', parent, child)
+        WHEN event = 'UPDATE' THEN rekeys || ' AND ' || hits ELSE hits END
+    FROM replacement, (SELECT 'INSERT' AS event UNION SELECT 'UPDATE') WHERE replaces"#;
 
 /// Ends the message of our triggers, after the table's name.
 const HAS_CHILDREN: &str =
-    " has rows with children that this statement deletes, replaces or rekeys";
+    " has rows with children that this statement may delete, replace or rekey";
 
 pub(super) struct Guards {
     expects_keys: bool,

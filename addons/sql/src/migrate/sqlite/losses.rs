@@ -15,7 +15,7 @@ const SELECT_RULES: &str = r#"SELECT lower(tbl_name), iif(type = 'trigger', type
     FROM sqlite_schema AS owner, pragma_table_xinfo(owner.name, 'main') AS part WHERE owner.type = 'table' AND rootpage > 0
     UNION ALL SELECT lower(owner.name), iif(origin = 'c', 'unique index', 'constraint'), lower(rule.name),
         iif(partial OR EXISTS (SELECT 1 FROM pragma_index_info(rule.name, 'main') WHERE name IS NULL),
-            (SELECT replace(lower(substr(sql, instr(sql, '('))), ' ', '') FROM sqlite_schema WHERE type = 'index' AND name = rule.name),
+            (SELECT replace(replace(lower(substr(sql, instr(sql, '('))), ' ', ''), char(10), '') FROM sqlite_schema WHERE type = 'index' AND name = rule.name),
             (SELECT group_concat(lower(name || ' ' || coll)) FROM (SELECT * FROM pragma_index_xinfo(rule.name, 'main') WHERE key ORDER BY name))),
         (SELECT coalesce(group_concat(lower(name), char(10)), '') FROM pragma_index_info(rule.name, 'main'))
     FROM sqlite_schema AS owner, pragma_index_list(owner.name, 'main') AS rule WHERE type = 'table' AND "unique""#;
@@ -61,7 +61,7 @@ impl Rules {
     }
 
     /// Returns whether an earlier rule is missing, although what it was about is still there.
-    fn lacks(&self, earlier: &Rule) -> bool {
+    fn lacks(&self, earlier: &Rule, before: &Self) -> bool {
         let Rule {
             table,
             kind,
@@ -70,12 +70,19 @@ impl Rules {
             columns,
         } = earlier;
         let is_equivalent = |rule: &Rule| rule.table == *table && rule.definition == *definition;
+        // A column that is gone may only have been renamed.
+        let is_new_column = |rule: &Rule| {
+            rule.table == *table
+                && rule.kind == "column"
+                && !before.has(table, "column", &rule.name)
+        };
         (kind == "trigger" || kind == "unique index" && !self.0.iter().any(is_equivalent))
             && !self.has(table, kind, name)
             && self.has(table, "owner", table)
-            && columns
+            && (columns
                 .lines()
                 .all(|column| self.has(table, "column", column))
+                || self.0.iter().any(is_new_column))
     }
 
     pub(super) async fn check_none_lost(
@@ -93,7 +100,7 @@ impl Rules {
             table, kind, name, ..
         } in &self.0
         {
-            if after.lacks(rule) && !names.contains(name) {
+            if after.lacks(rule, &self) && !names.contains(name) {
                 let drop =
                     (script.statements.iter()).find(|it| dropped(it).as_ref() == Some(table));
                 return Err(script.place(drop.map(|drop| drop.line)).object(format_args!(

@@ -173,6 +173,7 @@ async fn a_similar_name_or_another_rule_hides_no_loss() -> Result<()> {
             "CREATE TABLE t (n UNIQUE); CREATE UNIQUE INDEX rule ON t (n COLLATE NOCASE)",
             "DROP TABLE t; CREATE TABLE t (n UNIQUE, rule)".to_owned(),
         ),
+        (unique, "DROP TABLE t; CREATE TABLE t (id, renamed)".to_owned()),
         (&on_view, format!("DROP VIEW v; {view}")),
     ] {
         assert_refused(&open().await?, &[TABLES, create, &loses], &["\"rule\""]).await;
@@ -310,6 +311,10 @@ async fn no_row_loses_its_children_while_the_keys_are_off() -> Result<()> {
     let store = open().await?;
     for change in [
         "DELETE FROM orders",
+        "INSERT INTO plans VALUES (3, 'c'); UPDATE OR REPLACE plans SET id = 2 WHERE id = 3",
+        "CREATE UNIQUE INDEX i ON plans (name); REPLACE INTO plans VALUES (5, 'b'), (2, 'other')",
+        "CREATE TABLE t (id PRIMARY KEY, up REFERENCES t); INSERT INTO t VALUES (1, NULL), (2, 1);
+            DELETE FROM t WHERE id = 1; INSERT INTO t VALUES (1, NULL)",
         "WITH new AS (SELECT 1, 'other') INSERT OR REPLACE INTO plans SELECT * FROM new",
     ] {
         let file = format!("{REBUILD} {change}");

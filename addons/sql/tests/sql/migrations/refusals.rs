@@ -19,13 +19,13 @@ async fn another_tools_down_part_is_refused(db: TestDb) -> Result<()> {
         "-- //@UNDO",
         "-- Down Migration",
         "-- 2. Down",
-        "-- ==== Rollback ====",
+        "-- = Down =",
         "/* !Downs */",
     ] {
         let file = format!("CREATE TABLE t (n INT);\r\n{marker}\r\nDROP TABLE t;");
         assert_nothing_runs(&db, &file, 2, ".down.sql").await;
     }
-    let harmless = "-- +goose Up\nCREATE TABLE t (s TEXT DEFAULT '-- +goose Down' -- down\n); -- 0 = down
+    let harmless = "-- Rollback:\n--   DROP TABLE t;\n-- +goose Up\nCREATE TABLE t (s TEXT DEFAULT '-- +goose Down' -- down\n); -- 0 = down
         -- Down below, nothing is dropped.\nINSERT INTO t DEFAULT VALUES;\n-- +goose Down\n-- DROP TABLE t;";
     apply(db.store(), &[harmless]).await?;
     assert_eq!(count(db.store(), "t").await?, 1);
