@@ -39,6 +39,7 @@ alkstore_macros::cases! {
 
     #[cover] pending_jobs_are_listed_once_in_pages_of_any_size,
     claimed_and_dead_jobs_are_listed_by_state,
+    dead_jobs_can_be_listed_from_the_newest,
     #[needs(Policies)] done_jobs_are_listed_once_in_pages,
     the_end_of_a_page_belongs_to_its_state,
     #[cover] streams_and_consumers_are_listed_in_pages,

@@ -192,6 +192,22 @@ impl Operate for Postgres {
         self.read_list(list, page).await
     }
 
+    async fn list_newest_dead(
+        &self,
+        queue: &str,
+        before: i64,
+        limit: i64,
+        bytes: i64,
+    ) -> Result<Vec<Job>> {
+        let page = Page {
+            queue,
+            after: [0, 0, before],
+            limit,
+            bytes,
+        };
+        self.read_newest_dead(page).await
+    }
+
     async fn take_dead(&self, scope: Scope<'_>, queue: &str, ids: &[i64]) -> Result<Vec<Job>> {
         self.delete_dead(scope, queue, ids).await
     }

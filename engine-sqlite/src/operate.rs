@@ -18,7 +18,7 @@ use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
 use crate::queue::lease::SHORTEN;
 use crate::queue::list::count::{count_jobs, list_queues};
-use crate::queue::list::{list_statements, page};
+use crate::queue::list::{NEWEST_DEAD, list_statements, page};
 use crate::queue::policy::MAY_START;
 use crate::queue::{history, take_dead};
 use crate::read::LISTING;
@@ -93,6 +93,28 @@ impl Operate for Sqlite {
     ) -> Result<Vec<Job>> {
         let list = async |conn: &mut Executor<'_>, now| {
             page(conn, now, list_statements(list), queue, after, limit, bytes).await
+        };
+        self.database().read(LISTING, list).await
+    }
+
+    async fn list_newest_dead(
+        &self,
+        queue: &str,
+        before: i64,
+        limit: i64,
+        bytes: i64,
+    ) -> Result<Vec<Job>> {
+        let list = async |conn: &mut Executor<'_>, now| {
+            page(
+                conn,
+                now,
+                &[NEWEST_DEAD],
+                queue,
+                [0, 0, before],
+                limit,
+                bytes,
+            )
+            .await
         };
         self.database().read(LISTING, list).await
     }

@@ -35,6 +35,7 @@ async fn main() -> ExitCode {
     tracing_subscriber::registry()
         .with(
             fmt::layer()
+                .with_ansi(false)
                 .with_target(false)
                 .with_writer(|| RewordedStderr)
                 .without_time()
@@ -42,6 +43,7 @@ async fn main() -> ExitCode {
         )
         .with(
             fmt::layer()
+                .with_ansi(false)
                 .with_target(false)
                 .with_writer(stderr)
                 .with_filter(audit),

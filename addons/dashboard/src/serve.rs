@@ -7,6 +7,7 @@ mod bulk;
 mod confirmation;
 mod credentials;
 mod error_groups;
+mod events;
 mod find;
 mod findings;
 mod guard;
@@ -100,7 +101,7 @@ impl PageOpts {
         self
     }
 
-    /// Hides job payloads, step and signal values, outputs, progress, errors, keys, groups and
+    /// Hides the payloads of jobs and events, step and signal values, outputs, progress, errors, keys, groups and
     /// headers.
     ///
     /// This also disables filtering and searching by anything but an id, which could reveal the
@@ -159,6 +160,8 @@ struct Dashboard {
     opts: PageOpts,
     history: Mutex<History>,
     checks: Mutex<Checks>,
+    /// Held from checking that a signal's form is current until the signal is sent.
+    signalling: tokio::sync::Mutex<()>,
 }
 
 /// Creates an axum router that serves the dashboard, and Prometheus metrics at `/metrics`.
@@ -192,6 +195,7 @@ pub fn router(store: BoxedStore, opts: PageOpts) -> Router {
         opts,
         history: Mutex::default(),
         checks: Mutex::default(),
+        signalling: tokio::sync::Mutex::default(),
     });
     history::record(&dashboard);
     Router::new()
@@ -203,6 +207,7 @@ pub fn router(store: BoxedStore, opts: PageOpts) -> Router {
         .route("/selection", get(selection::preview))
         .route("/find", get(find::show))
         .route("/streams", get(streams::show))
+        .route("/stream", get(events::show))
         .route("/schedules", get(schedules::list).post(schedules::change))
         .route("/locks", get(locks::show))
         .route(metrics::PATH, get(metrics::show))

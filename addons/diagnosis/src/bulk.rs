@@ -5,20 +5,24 @@
 
 mod plan;
 mod report;
+mod texts;
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 
 pub use alkstore::__tools::{Action, BulkOpts, SkipReason};
 use alkstore::__tools::{Bulk, Choice, Handled};
-use alkstore::{BoxedEngine, BoxedStore, Job, JobState};
+use alkstore::{BoxedEngine, BoxedStore, Job, JobError, JobState, Queue};
 
 pub use self::plan::Plan;
 pub use self::report::{Report, describe, verbs};
+pub use self::texts::ErrorTexts;
+use crate::jobs::find::labelled;
 use crate::outages::{
     Failing, GroupId, cause_of_death, failed_step_or_call, replayed_failure, suspected_failure,
 };
 use crate::output::{preview, store_now};
+use crate::search::Search;
 use crate::{Result, label, repair, sagas};
 
 /// Which jobs to change. The default selects all.
@@ -31,10 +35,12 @@ pub struct Selection<'a> {
     pub group: Option<&'a str>,
     /// Text that the error must contain.
     pub error: Option<&'a str>,
+    /// Like `error`, but as lenient as the dashboard's lists.
+    pub search: Option<&'a Search>,
     pub error_group: Option<GroupId>,
     /// The highest job id at the time of a preview.
     pub last_id: Option<i64>,
-    /// Only jobs that died at or before this Unix time are selected.
+    /// Only jobs that had died by this Unix time are selected. For a cancel, those that had the error by then.
     pub dead_by: Option<i64>,
     /// If set, matching jobs are only changed if they are in this plan.
     pub planned: Option<&'a Plan>,
@@ -44,13 +50,26 @@ impl Selection<'_> {
     fn matches(self, job: &Job, error: &str) -> bool {
         self.group
             .is_none_or(|group| job.group.as_deref() == Some(group))
-            && self.error.is_none_or(|text| error.contains(text))
+            && self.matches_text(error)
             && self.error_group.is_none_or(|group| match job.state {
                 JobState::Dead => GroupId::of(&cause_of_death(job)) == group,
                 _ => GroupId::of(error) == group,
             })
             && self.dead_by.is_none_or(|at| job.died_at <= Some(at))
             && self.last_id.is_none_or(|id| job.id <= id)
+    }
+
+    fn matches_text(self, error: &str) -> bool {
+        self.error.is_none_or(|text| error.contains(text))
+            && self.search.is_none_or(|search| search.is_in(error))
+    }
+
+    /// Returns `false` if a live job has only got a matching error since the preview.
+    fn had_error(self, job: &Job) -> bool {
+        let is_early = |error: &&JobError| self.dead_by.is_none_or(|at| error.at <= at);
+        let earlier = job.errors.iter().rfind(is_early);
+        job.errors.iter().all(|error| is_early(&error))
+            || self.matches_text(earlier.map_or("", |error| &error.message))
     }
 }
 
@@ -108,6 +127,9 @@ impl Request<'_> {
                 }
             }
             report.next = bulk.next();
+            if self.opts.is_dry_run && self.opts.resume.is_some() && report.next.is_none() {
+                self.reread(&queue, &mut report).await?;
+            }
         }
         report.needs_pause = self.opts.is_dry_run && self.opts.needs_pause(&queue).await?;
         let revives = matches!(self.opts.action, Action::Requeue | Action::Restart);
@@ -121,6 +143,27 @@ impl Request<'_> {
         Ok(report)
     }
 
+    /// Restores the examples and errors that earlier calls of a dry run have found.
+    async fn reread(&self, queue: &Queue<BoxedEngine>, report: &mut Report) -> Result<()> {
+        report.examples.clear();
+        for id in report.plan.iter().take(self.max_examples()) {
+            let job = queue.get_exact_job(*id).await?;
+            report
+                .examples
+                .extend(job.map(|job| preview(labelled(job, self.label.to_owned()))));
+        }
+        for error in report
+            .errors
+            .0
+            .iter_mut()
+            .filter(|error| error.text.is_none())
+        {
+            let job = queue.get_exact_job(error.job).await?;
+            error.text = self.errors(job.as_slice()).await?.pop().flatten();
+        }
+        Ok(())
+    }
+
     async fn apply(
         &self,
         bulk: &mut Bulk<'_, BoxedEngine>,
@@ -131,18 +174,22 @@ impl Request<'_> {
         // Read before the change, after which a worker may finish the job and delete its steps.
         let mut replaying = Vec::new();
         for (job, error) in page.iter().zip(self.errors(&page).await?) {
-            if !error.is_some_and(|error| self.selection.matches(job, &error)) {
+            let Some(error) = error.filter(|error| self.selection.matches(job, error)) else {
                 continue;
-            }
+            };
             let has_stored_failure = self.has_stored_failure(job).await?;
             if self.opts.action != Action::Restart {
                 replaying.extend(has_stored_failure.then_some(job.id));
             } else if job.state != JobState::Dead && !has_stored_failure {
                 continue;
             }
-            choices.insert(job.id, self.choose(job));
+            choices.insert(job.id, (self.choose(job), error));
         }
-        let mut choose = |job: &Job| choices.get(&job.id).copied().unwrap_or(Choice::Ignore);
+        let mut choose = |job: &Job| {
+            choices
+                .get(&job.id)
+                .map_or(Choice::Ignore, |(choice, _)| *choice)
+        };
         for handled in bulk.apply(page, &mut choose).await? {
             let Handled {
                 mut job,
@@ -157,8 +204,13 @@ impl Request<'_> {
             report.replays_failure = report
                 .replays_failure
                 .saturating_add(replaying.contains(&job.id).into());
-            if self.opts.is_dry_run && report.plan.len() < Plan::MAX_JOBS {
-                report.plan.push(job.id);
+            if self.opts.is_dry_run {
+                report
+                    .plan
+                    .extend((report.plan.len() < Plan::MAX_JOBS).then_some(job.id));
+                report.highest_id = report.highest_id.max(job.id);
+                let error = choices.get(&job.id).map_or("", |(_, error)| error);
+                report.errors.add(job.id, error);
             }
             if let Some(new_id) = new_id.filter(|_| !self.selection.ids.is_empty()) {
                 report.new_ids.insert(job.id, new_id);
@@ -183,10 +235,14 @@ impl Request<'_> {
     async fn errors(&self, jobs: &[Job]) -> Result<Vec<Option<String>>> {
         Ok(match self.opts.action {
             // A deletion must not select a job by an error that it no longer has.
-            Action::Cancel | Action::Purge => jobs
-                .iter()
-                .map(|job| Some(job.last_error.clone().unwrap_or_default()))
-                .collect(),
+            Action::Cancel | Action::Purge => {
+                let is_previewed =
+                    |job| self.opts.action == Action::Purge || self.selection.had_error(job);
+                let errors = jobs.iter().map(|job| {
+                    is_previewed(job).then(|| job.last_error.clone().unwrap_or_default())
+                });
+                errors.collect()
+            }
             Action::Requeue | Action::Restart => {
                 jobs.iter().map(|job| Some(cause_of_death(job))).collect()
             }

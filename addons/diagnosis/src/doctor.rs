@@ -13,6 +13,7 @@ use alkstore::{BoxedStore, Job, Stats};
 use serde::Serialize;
 
 pub use self::command::Command;
+pub use self::streams::OLD_EVENT_S;
 use crate::output::{duration, store_now, truncate};
 use crate::privacy::Privacy;
 use crate::{Result, label};
@@ -84,6 +85,17 @@ impl Remedy {
             link: Some((
                 "Preview the restart",
                 format!("repair?queue={name}&action=restart"),
+            )),
+        }
+    }
+
+    fn event(advice: &'static str, stream: &str, offset: i64) -> Self {
+        let name = String::from_iter(form_urlencoded::byte_serialize(stream.as_bytes()));
+        Self {
+            advice,
+            link: Some((
+                "Show the events",
+                format!("stream?name={name}&from={offset}"),
             )),
         }
     }

@@ -13,7 +13,7 @@ const MAX_JOBS: usize = 1000;
 const PAGE_BYTES: usize = 1 << 20;
 
 /// Explanation for a job that is not found.
-pub const NOT_FOUND_HINT: &str = "completed jobs are deleted unless the queue's policy keeps them, and a requeued job is found \
+pub const NOT_FOUND_HINT: &str = "it may have been cancelled or purged, completed jobs are deleted unless the queue's policy keeps them, and a requeued job is found \
      only by its first and latest ids";
 
 /// One of a queue's job lists.

@@ -5,10 +5,10 @@ use serde_json::value::RawValue;
 
 use crate::Result;
 
-/// Parses a payload from a command line or a form.
-pub fn parse(text: &str) -> Result<Box<RawValue>> {
+/// Parses a payload from a command line or a form. `example` shows how to type a string there.
+pub fn parse(text: &str, example: &str) -> Result<Box<RawValue>> {
     let invalid =
-        |error| format!("the payload is not JSON: {error}; strings need quotes, as in '\"ada\"'");
+        |error| format!("the payload is not JSON: {error}; strings need quotes, as in {example}");
     let payload = serde_json::from_str(text).map_err(|error| error.to_string());
     Ok(payload.and_then(validate).map_err(invalid)?)
 }

@@ -154,21 +154,6 @@ pub async fn why_spared(
     })
 }
 
-/// Says what a cancellation request does to a saga. Returns `None` for other jobs.
-pub fn request_effect(job: &Job, steps: &[Step]) -> Option<&'static str> {
-    if is_rolled_back(job) {
-        Some("has no effect, because the workflow was rolled back")
-    } else if pivot(steps).is_some() {
-        Some("is ignored, because the point of no return has begun")
-    } else if !owes(job) {
-        None
-    } else if job.state == JobState::Dead {
-        Some("rolls the workflow back after a requeue, which runs its compensations")
-    } else {
-        Some("rolls the workflow back, which runs its compensations")
-    }
-}
-
 /// The sagas and compensations among some jobs.
 #[derive(Default, Clone, Copy, Serialize, Deserialize)]
 pub struct Counts {

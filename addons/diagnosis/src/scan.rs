@@ -76,6 +76,7 @@ pub async fn read(store: &BoxedStore, label: &str, from: Cursor, limit: usize) -
         List::Jobs(list) => {
             (engine.list_jobs_within(&queue, list, from.after, rows, bytes)).await?
         }
+        List::NewestDead => (engine.list_newest_dead(&queue, !from.after[2], rows, bytes)).await?,
         List::Policy(list) => {
             (engine.list_policy_jobs(&queue, list, from.after, rows, bytes)).await?
         }

@@ -8,6 +8,7 @@ use serde::de::IgnoredAny;
 use crate::outages::{Tries, is_polling};
 use crate::output::{time, truncate};
 use crate::privacy::Privacy;
+use crate::requests::Effect;
 use crate::sagas::{self, Compensation};
 use crate::workflows::Workflow;
 
@@ -132,9 +133,13 @@ pub fn of_steps(
             step: None,
             name: "cancellation".to_owned(),
             kind: "request",
-            state: sagas::request_effect(job, &workflow.steps)
-                .unwrap_or("pending until a wait receives it")
-                .to_owned(),
+            state: match Effect::on_saga(job, &workflow.steps) {
+                // This request may be the reason.
+                Some(Effect::TooLate) => "the workflow has been rolled back",
+                Some(effect) => effect.text(),
+                None => "pending until a wait receives it",
+            }
+            .to_owned(),
             value: String::new(),
             index: None,
         }

@@ -8,6 +8,7 @@ mod dead;
 mod queue;
 mod stored_failure;
 mod waits;
+mod wrong_signal;
 
 use alkstore::{BoxedStore, Job, JobState};
 use serde::Serialize;
@@ -68,6 +69,8 @@ pub enum Action {
     },
     /// Restart from the step with this number.
     Restart(i64),
+    /// Restart from the wait with this number, without the signal that it has consumed.
+    DiscardSignal(i64),
     /// Send the signal with this name.
     Signal(String),
     Resume,

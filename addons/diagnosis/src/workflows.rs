@@ -9,9 +9,6 @@ use serde::Serialize;
 use crate::output::time;
 use crate::{Result, children, label, outages, sagas};
 
-pub const SIGNAL_NOT_SENT: &str =
-    "no matching unfinished job in this queue; the signal was not sent";
-
 /// A job's workflow state. Empty for ordinary jobs.
 #[derive(Default, Serialize)]
 pub struct Workflow {
@@ -50,6 +47,18 @@ impl Workflow {
         job.run_id.is_some_and(|id| id != job.id)
             && self.steps.is_empty()
             && self.signals.is_empty()
+    }
+
+    /// Changes whenever the workflow runs or gets a signal.
+    pub fn version(&self, job: &Job) -> String {
+        let last_step = self.steps.last().map_or(0, |step| step.number);
+        let last_signal = self.signals.last().map_or(0, |signal| signal.number);
+        format!(
+            "{}.{}.{last_step}.{}.{last_signal}",
+            job.id,
+            job.claims,
+            self.signals.len()
+        )
     }
 
     /// Returns whether to offer a restart from the step with this number.

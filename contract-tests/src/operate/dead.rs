@@ -279,3 +279,21 @@ pub(super) async fn a_bulk_requeue_keeps_the_order_of_jobs_with_and_without_keys
         .map(|claim| claim.job().payload_as::<i64>().unwrap());
     assert_eq!(Vec::from_iter(numbers), [1, 2, 3, 4, 5, 6, 7]);
 }
+
+// Guarantees: A2
+pub(super) async fn dead_jobs_can_be_listed_from_the_newest<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let mut ids = Vec::new();
+    for name in ["work", "wor", "work", "works", "work", "work", "work"] {
+        let queue = store.queue(name, QueueOpts::default()).unwrap();
+        let id = kill(&queue, "pay", EnqueueOpts::default(), "broken").await;
+        ids.extend((name == "work").then_some(id));
+    }
+    let mut before = i64::MAX;
+    for expected in [&[ids[4], ids[3]][..], &[ids[2], ids[1]], &[ids[0]], &[]] {
+        let page = store.engine().list_newest_dead("work", before, 2, 1 << 20);
+        let page = Vec::from_iter(page.await.unwrap().iter().map(|job| job.id));
+        assert_eq!(page, expected);
+        before = page.last().copied().unwrap_or(before);
+    }
+}

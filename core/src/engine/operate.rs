@@ -73,6 +73,33 @@ pub trait Operate: Backend {
         self.list_jobs(queue, list, after, limit)
     }
 
+    /// Returns up to `limit` dead jobs with ids below `before`, from the highest id down. `bytes` is as for
+    /// [`Operate::list_jobs_within`].
+    ///
+    /// **Optional** (a quick dashboard). The default reads all earlier dead jobs, and ignores `bytes`.
+    fn list_newest_dead(
+        &self,
+        queue: &str,
+        before: i64,
+        limit: i64,
+        bytes: i64,
+    ) -> impl Future<Output = Result<Vec<Job>>> + Send {
+        let _ = bytes;
+        async move {
+            let (mut newest, mut after) = (Vec::new(), JobList::START);
+            loop {
+                let mut page = self.list_jobs(queue, JobList::Dead, after, limit).await?;
+                page.retain(|job| job.id < before);
+                let Some(last) = page.last() else {
+                    return Ok(newest);
+                };
+                after = JobList::Dead.position(last);
+                newest.splice(..0, page.into_iter().rev());
+                newest.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
+            }
+        }
+    }
+
     /// Deletes and returns the dead jobs among `ids`.
     ///
     /// **Required.**

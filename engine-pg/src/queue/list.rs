@@ -39,6 +39,7 @@ pub(super) struct Lists {
     opened: Statement,
     waiting: Statement,
     dead: Statement,
+    newest_dead: Statement,
     done: Statement,
     cancelled: Statement,
     /// These two list the jobs of all queues, for exports.
@@ -109,6 +110,7 @@ impl Lists {
         let dead = format!("SELECT {DEAD} FROM {schema}.dead_jobs WHERE");
         // This avoids `=` for the same reason as `parked`.
         let dead_in_queue = format!("{dead} (queue, id) > ($2, $5) AND queue <= $2");
+        let newest_dead = format!("{dead} (queue, id) < ($2, $5) AND queue >= $2");
         let kept = format!(
             "SELECT {DONE} FROM {schema}.done_jobs WHERE (kept_until, id) < (~$4, ~$5) AND kept_until > {NOW}"
         );
@@ -141,6 +143,7 @@ impl Lists {
             opened: page(&opened, "id", SIZE),
             waiting: page(&[waiting], "claim_expires_at, id", SIZE),
             dead: page(&[dead_in_queue], "queue, id", SIZE),
+            newest_dead: page(&[newest_dead], "queue DESC, id DESC", SIZE),
             done: page(&[done], "kept_until DESC, id DESC", &done_size),
             cancelled: page(&[cancelled], "kept_until DESC, id DESC", SIZE),
             all_live: page(&[all(LIVE, "jobs")], "id", SIZE),
@@ -220,6 +223,11 @@ impl Postgres {
             JobList::Dead => &lists.dead,
         };
         self.read_job_page(list, page, job).await
+    }
+
+    pub(crate) async fn read_newest_dead(&self, page: Page<'_>) -> Result<Vec<Job>> {
+        self.read_job_page(&self.sql().lists.newest_dead, page, job)
+            .await
     }
 
     pub(crate) async fn read_policy_list(

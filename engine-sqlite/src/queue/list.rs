@@ -79,6 +79,9 @@ const PROCESSING: &[&str] = live_jobs!(
 const DEAD_JOBS: &str = formatcp!(
     "SELECT {DEAD_COLUMNS} FROM __alkstore_dead_jobs WHERE queue = ?1 AND id > ?4 ORDER BY id LIMIT ?6"
 );
+pub(crate) const NEWEST_DEAD: &str = formatcp!(
+    "SELECT {DEAD_COLUMNS} FROM __alkstore_dead_jobs WHERE queue = ?1 AND id < ?4 ORDER BY id DESC LIMIT ?6"
+);
 const PARKED: &str =
     formatcp!("SELECT {LIVE_COLUMNS} FROM {NOT_PENDING_JOBS} AND id > ?4 AND claim_expires_at");
 

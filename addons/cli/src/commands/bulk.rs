@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use super::SUCCESS;
 use super::job_table::JobTable;
 use super::shell::quote;
-use super::terminal::{Output, warning_lines};
+use super::terminal::{Output, table, warning_lines};
 use crate::Result;
 
 /// `run-now --retrying` and `restart --failed`.
@@ -121,9 +121,14 @@ pub(super) async fn preview(
     };
     let queue = label::queue(request.store, request.label)?;
     let examples = JobTable::of_examples(request.store, &queue, &report.examples).await?;
+    let errors = report.error_counts().into_iter();
+    let errors = Vec::from_iter(errors.map(|(text, count)| [count.to_string(), text]));
+    let errors =
+        (!errors.is_empty()).then(|| format!("\n\n{}", table(["jobs", "error"], &[0], errors, "")));
     Ok(format!(
-        "{}\n\nthis would {} {jobs}: add --yes to do it{}",
+        "{}{}\n\nthis would {} {jobs}: add --yes to do it{}",
         examples.show(state),
+        errors.unwrap_or_default(),
         verbs(action).0.to_lowercase(),
         warning_lines(&remarks(request, report, output))
     ))

@@ -74,7 +74,7 @@ fn array_note(item: &str) -> String {
 /// Parses the payload argument, or reads payloads from stdin if it is absent or `-`.
 fn payloads(argument: Option<&str>) -> Result<Vec<Box<RawValue>>> {
     if let Some(text) = argument.filter(|text| *text != "-") {
-        return Ok(vec![payload::parse(text)?]);
+        return Ok(vec![payload::parse(text, super::shell::JSON_STRING)?]);
     }
     let mut input = Vec::new();
     export::as_utf8(std::io::stdin())

@@ -30,9 +30,14 @@ pub(crate) async fn schedule(
     action: Option<Action>,
     output: &Output,
 ) -> Result<u8> {
-    if let Some(action) = action
-        && let Outcome::Triggered(id) = action.apply(store, name).await?
-    {
+    let outcome = match action {
+        Some(action) => Some(action.apply(store, name).await?),
+        None => None,
+    };
+    if let Some(Outcome::CatchesUp(missed)) = outcome {
+        output.note(missed);
+    }
+    if let Some(Outcome::Triggered(id)) = outcome {
         let text = if skips_while_live(store, name).await? {
             format!("job {id} is queued or running")
         } else {

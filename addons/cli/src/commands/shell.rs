@@ -9,6 +9,9 @@ use super::arguments::Database;
 use super::open::is_postgres;
 use super::terminal::escape;
 
+/// How to pass a JSON string as an argument.
+pub(super) const JSON_STRING: &str = r#"'"ada"'"#;
+
 /// Writes commands for the store that this command line has opened.
 #[derive(Debug)]
 pub(crate) struct Shell {

@@ -1,7 +1,7 @@
 //! The `signal` command.
 
 use alkstore::{BoxedStore, SignalOutcome};
-use alkstore_diagnosis::workflows::SIGNAL_NOT_SENT;
+use alkstore_diagnosis::requests::{SIGNAL_NOT_SENT, SIGNAL_SENT, SIGNAL_STORED};
 use alkstore_diagnosis::{label, payload};
 use serde_json::json;
 
@@ -12,14 +12,11 @@ use crate::Result;
 
 pub(crate) async fn signal(store: &BoxedStore, new: &NewSignal, output: &Output) -> Result<u8> {
     let queue = label::queue(store, &new.queue)?;
-    let value = payload::parse(&new.value)?;
+    let value = payload::parse(&new.value, super::shell::JSON_STRING)?;
     let workflow = new.workflow.in_queue(&queue);
     let (is_dead, text) = match workflow.signal_untyped(&new.name, &value).await? {
-        SignalOutcome::Live => (false, "sent the signal"),
-        SignalOutcome::Dead => (
-            true,
-            "stored the signal; the workflow is dead, so requeue or restart it next",
-        ),
+        SignalOutcome::Live => (false, SIGNAL_SENT),
+        SignalOutcome::Dead => (true, SIGNAL_STORED),
         _ => {
             eprintln!("alkstore: {SIGNAL_NOT_SENT}");
             return Ok(NOT_FOUND);

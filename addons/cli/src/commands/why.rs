@@ -93,8 +93,13 @@ fn command(shell: &Shell, job: &Job, action: &Action, yes: &str) -> String {
         Action::Requeue(dead) => shell.command("requeue", &[queue, &dead.to_string()], yes),
         Action::Purge => shell.command("purge", &[queue, &id.to_string()], yes),
         Action::Cancel { queue, id } => shell.command("cancel", &[queue, &id.to_string()], yes),
-        Action::Restart(step) => {
-            let flags = format!(" --id {id} --from-number {step} --dead-job {id}{yes}");
+        Action::Restart(step) | Action::DiscardSignal(step) => {
+            let discard = if matches!(action, Action::Restart(_)) {
+                ""
+            } else {
+                " --discard-signals"
+            };
+            let flags = format!(" --id {id} --from-number {step} --dead-job {id}{discard}{yes}");
             shell.command("restart", &[queue], &flags)
         }
         // A value of the wrong type would fail the workflow. The placeholder isn't valid JSON, so

@@ -310,6 +310,12 @@ async fn changes_and_wrong_tokens_are_logged_without_job_data() {
             "change=pause",
             "name=digest&change=pause",
         ),
+        ("/schedules?name=digest", "change=run", "status=303 count=1"),
+        (
+            "/repair?queue=mail&action=requeue",
+            "",
+            "status=200 count=2",
+        ),
         ("/pause", "queue=a%0AWARN", "a%0AWARN"),
         ("/signal", r#"{"value":"private=="}"#, "status=422"),
         ("/signal", r#"{"url":"/a?b=1&name=private"}"#, "status=422"),

@@ -320,7 +320,7 @@ async fn three_of_300_checkouts_are_found_and_repaired_by_clicks() -> alkstore::
     browser.fill("limit", "5000").await;
     browser.find("//button[@disabled]").await;
     browser.click("//button[text()='Preview']").await;
-    browser.confirm("Cancel at least").await;
+    browser.confirm("Cancel 5000 jobs").await;
     // Commands can fail while the page navigates by itself, so watch the database instead.
     let finished = async {
         while spam

@@ -125,15 +125,13 @@ async fn a_large_cancel_takes_several_requests_and_spares_newer_jobs() -> Result
         store,
         PageOpts::default().behind_own_login().allow_changes(true),
     );
-    let page = shows(&site, "/cancel-jobs?queue=outbox:hooks", &["at least"]).await;
-    let newer = queue.enqueue(&1, EnqueueOpts::default()).await?;
-    let further = values(&page, "href=\"cancel-jobs").concat();
     let page = shows(
         &site,
-        &format!("/cancel-jobs{further}"),
+        "/cancel-jobs?queue=outbox:hooks",
         &["Cancel 5001 jobs"],
     )
     .await;
+    let newer = queue.enqueue(&1, EnqueueOpts::default()).await?;
     let (requests, url) = confirm(&site, page).await;
     assert!(requests > 1 && url.ends_with("count=5001"), "{url}");
     let left = queue.jobs(JobState::Pending, None, 9).await?.jobs;

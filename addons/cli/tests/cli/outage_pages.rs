@@ -219,15 +219,15 @@ async fn an_action_returns_to_its_tab_search_and_position() -> Result<()> {
         .iter()
         .find(|link| link.contains("after="))
         .expect("a link");
-    let page = shows(&site, &format!("/{second}"), &["Select job 55"]).await;
+    let page = shows(&site, &format!("/{second}"), &["Select job 5\""]).await;
     let back = values(&page, "name=\"back\" value=\"").remove(0);
-    for (path, id) in [("/requeue", "55"), ("/purge", "56")] {
+    for (path, id) in [("/requeue", "5"), ("/purge", "6")] {
         let fields = [("queue", "mail"), ("id", id), ("back", back.as_str())];
         let url = location(&submit(&site, path, &fields).await);
         assert!(url.starts_with(&format!("/{second}&done=")), "{url}");
-        let page = shows(&site, &url, &[" 1 job.", "Select job 57"]).await;
+        let page = shows(&site, &url, &[" 1 job.", "Select job 7\""]).await;
         assert!(
-            !page.contains("Delete all") && !page.contains("Select job 1\""),
+            !page.contains("Delete all") && !page.contains("Select job 60\""),
             "{page}"
         );
     }
@@ -291,7 +291,7 @@ async fn a_large_repair_continues_until_all_jobs_are_done() {
     );
     shows(&site, "/queue?name=mail&state=dead", &["> 1000+<"]).await;
     let path = "/repair?queue=mail&action=requeue";
-    shows(&site, path, &["at least", "Count further"]).await;
+    shows(&site, path, &["<strong>1101 jobs<"]).await;
     let (requests, page) = repair(&site, path).await;
     assert!(requests > 1);
     assert!(page.contains("Finished. Requeued 1101 jobs."), "{page}");

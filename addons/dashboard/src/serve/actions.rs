@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 
 use super::page::{Page, RequestContext};
-use super::{bulk, list_query, search};
+use super::{audit, bulk, list_query, search};
 use crate::Result;
 
 /// Maximum number of jobs that one request changes. The queue's page then offers to continue.
@@ -100,13 +100,16 @@ async fn change(
                     return Page::error(StatusCode::CONFLICT, base, reason).into_response();
                 }
             };
-            let count = count.to_string();
-            let mut confirmation = vec![("done", done), ("count", count.as_str())];
+            let shown = count.to_string();
+            let mut confirmation = vec![("done", done), ("count", shown.as_str())];
             confirmation.extend(detail.as_ref().map(|(name, value)| (*name, value.as_str())));
             confirmation.extend(skipped.as_deref().map(|skipped| ("skipped", skipped)));
             let tab = format!("queue?state={state}");
             let back = change.back.as_deref().unwrap_or(&tab);
-            list_query::redirect(&base, &change.queue, back, &confirmation)
+            audit::counted(
+                count,
+                list_query::redirect(&base, &change.queue, back, &confirmation),
+            )
         }
         Err(error) => {
             let error = format!("{error:#}");

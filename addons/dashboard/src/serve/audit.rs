@@ -1,11 +1,11 @@
 //! The audit log: one event for each change, login and wrong token. It has no job data.
 
 use alkstore_diagnosis::output::truncate;
+use axum::Extension;
 use axum::body::{Body, Bytes};
 use axum::extract::{FromRequest as _, OriginalUri, Request};
-use axum::http::header;
 use axum::middleware::Next;
-use axum::response::{IntoResponse as _, Response};
+use axum::response::{IntoResponse, Response};
 
 const TARGET: &str = "alkstore_dashboard::audit";
 
@@ -58,7 +58,7 @@ pub(super) async fn change(request: Request, next: Next) -> Response {
     if matches!(entry.status, Some(400 | 404 | 405 | 415 | 422)) {
         entry.fields.clear();
     }
-    entry.count = count(&response);
+    entry.count = response.extensions().get().map(|Changed(count)| *count);
     response
 }
 
@@ -76,11 +76,12 @@ fn fields(query: &[u8], form: &[u8]) -> String {
     truncate(&fields.finish(), MAX_FIELDS_CHARS)
 }
 
-/// Reads how much was changed from the redirect, which carries that number for the confirmation.
-fn count(response: &Response) -> Option<u64> {
-    let location = response.headers().get(header::LOCATION)?.to_str().ok()?;
-    let mut fields = form_urlencoded::parse(location.split_once('?')?.1.as_bytes());
-    fields.find(|(name, _)| name == "count")?.1.parse().ok()
+#[derive(Clone, Copy)]
+struct Changed(u64);
+
+/// Tells the log how much this request has changed.
+pub(super) fn counted(count: u64, response: impl IntoResponse) -> Response {
+    (Extension(Changed(count)), response).into_response()
 }
 
 /// Logs when it is dropped, because a change can take effect even if the client disconnects first.

@@ -3,7 +3,7 @@
 mod query;
 
 use alkstore::__tools::Totals;
-use alkstore_diagnosis::bulk::{Action, Report, describe, verbs};
+use alkstore_diagnosis::bulk::{Action, ErrorTexts, Report, describe, verbs};
 use alkstore_diagnosis::outages::GroupId;
 use alkstore_diagnosis::scan::{Counts, Listed, Sample};
 use alkstore_diagnosis::{label, output};
@@ -16,7 +16,8 @@ use super::error_groups::REQUEUE_REPLAYS;
 use super::job_table::JobTable;
 use super::list_query::{self, ListQuery, Tab};
 use super::page::{Page, Params, RequestContext, failed, job_link};
-use super::{Dashboard, search, tabs};
+use super::widgets::text_up_to;
+use super::{Dashboard, audit, search, tabs};
 use crate::Result;
 
 pub(super) fn title(action: Action) -> &'static str {
@@ -96,22 +97,29 @@ async fn respond(
         return search::rejection(base).into_response();
     }
     let is_dry_run = method != Method::POST;
-    let report = match query.advance(&dashboard.store, action, is_dry_run).await {
+    let mut report = match query.advance(&dashboard.store, action, is_dry_run).await {
         Ok(report) => report,
         Err(error) => return failed(base, &error),
     };
+    if dashboard.opts.privacy.hides() {
+        report.errors = ErrorTexts::default();
+    }
+    let earlier = query.earlier().map_or(0, |earlier| earlier.totals.changed);
+    let changed = report.totals.changed.saturating_sub(earlier);
     let view = View {
         dashboard: &dashboard,
         query: &query,
         action,
         report: &report,
     };
-    let content = if is_dry_run {
+    let content = if is_dry_run && report.next.is_some() {
+        Ok(view.counting())
+    } else if is_dry_run {
         view.preview().await
     } else if report.next.is_some() {
         Ok(view.progress())
     } else if query.selected().is_some() || action == Action::Cancel && report.missed == 0 {
-        return view.redirect(&base);
+        return audit::counted(changed, view.redirect(&base));
     } else {
         view.result().await
     };
@@ -120,8 +128,8 @@ async fn respond(
         _ => format!("{}: {}", title(action), query.queue),
     };
     match content {
-        Ok(content) => Page::new(title, base, content).into_response(),
-        Err(error) => failed(base, &error),
+        Ok(content) => audit::counted(changed, Page::new(title, base, content)),
+        Err(error) => audit::counted(changed, failed(base, &error)),
     }
 }
 
@@ -153,33 +161,25 @@ impl View<'_> {
             .unwrap_or(0)
             .saturating_sub(report.matched());
         let (verb, _) = verbs(action);
-        let at_least = if report.next.is_some() {
-            "at least "
-        } else {
-            ""
-        };
-        let jobs = format!("{at_least}{}", output::jobs(report.totals.changed));
+        let (jobs, errors) = (output::jobs(report.totals.changed), report.error_counts());
         let question = match action {
             Action::Cancel => Some(format!("Cancel and permanently delete {jobs}?")),
             _ => deletes.then(|| format!("Permanently delete {jobs}?")),
         };
         Ok(html! {
             (query.form(action, dashboard.opts.privacy))
-            p role="status" {
-                "This would " (verb.to_lowercase()) " " strong { (jobs) } ". Nothing has been changed yet."
-                @if report.next.is_some() {
-                    " Counting stopped early, but the action applies to every matching job. "
-                    @if deletes { "The uncounted jobs may include workflows, and deleting a workflow runs any compensations that it owes. " }
-                    a href=(query.link(action, Some(report))) { "Count further" }
-                }
-            }
+            p role="status" { "This would " (verb.to_lowercase()) " " strong { (jobs) } ". This is only a preview." }
+            @if !errors.is_empty() { div.card.flush { table.texts {
+                thead { tr { th scope="col" { "Their errors" } th.number scope="col" { "Jobs" } } }
+                tbody { @for (text, count) in &errors { tr { th scope="row" { (text_up_to(text, usize::MAX)) } td.number { (count) } } } }
+            } } }
             (skipped(&report.totals))
             @if unaffected > 0 { p { "The action doesn't apply to " (unaffected) " of the selected jobs, which are left alone." } }
             @if !deletes || query.selected().is_none() { p { (effect(action)) } }
             @for warning in report.warnings(action) { p.notice.bad { (warning) } }
             @if is_paused && !deletes { p.notice.bad { "The queue is paused, so these jobs won't run until you resume it." } }
             (self.stored_failures())
-            @if dashboard.opts.allow_changes && (report.totals.changed > 0 || report.next.is_some()) {
+            @if dashboard.opts.allow_changes && report.totals.changed > 0 {
                 form #previewed.actions method="post" action=(query.link(action, None)) {
                     button.danger[deletes].primary[!deletes && report.replays_failure == 0] data-confirm=[question] { (verb) " " (jobs) }
                     (self.back("Back to the queue"))
@@ -189,6 +189,19 @@ impl View<'_> {
             }
             @if !examples.is_empty() { h2 { @if report.examples.len() as u64 == report.totals.changed { "These jobs" } @else { "Examples" } } (examples.show(dashboard, None, now)) }
         })
+    }
+
+    /// `page.js` follows the link until the count is whole.
+    fn counting(self) -> Markup {
+        let totals = &self.report.totals;
+        html! {
+            p.notice role="status" { "Counting: " (totals.changed) " of the " (output::jobs(totals.examined)) " examined so far match." }
+            p.actions {
+                progress aria-label="Counting" {}
+                a #count href=(self.query.link(self.action, Some(self.report))) { "Count further" }
+                (self.back("Stop"))
+            }
+        }
     }
 
     fn progress(self) -> Markup {
@@ -218,6 +231,7 @@ impl View<'_> {
         let counts = Counts::of_queue(&dashboard.store, &query.queue, &sample).await?;
         Ok(html! {
             p.notice role="status" { "Finished. " (past_tense(action)) " " (output::jobs(report.totals.changed)) "." }
+            (shortfall(report.totals.changed, query.counted))
             (skipped(&report.totals))
             @if report.missed > 0 { p { a href=(query.link(action, None)) { "Preview the remaining jobs" } } }
             (self.stored_failures())
@@ -259,7 +273,13 @@ impl View<'_> {
         };
         let totals = &self.report.totals;
         let (count, skipped) = (totals.changed.to_string(), encode_skipped(totals));
+        let counted = self
+            .query
+            .counted
+            .filter(|counted| *counted > totals.changed);
+        let counted = counted.map(|counted| counted.to_string());
         let mut confirmation = vec![("done", done), ("count", &count)];
+        confirmation.extend(counted.as_deref().map(|counted| ("counted", counted)));
         confirmation.extend(skipped.as_deref().map(|skipped| ("skipped", skipped)));
         list_query::redirect(base, &self.query.queue, &self.query.back, &confirmation)
     }
@@ -277,6 +297,13 @@ impl View<'_> {
         };
         html! { a href=(target) { (text) } }
     }
+}
+
+/// Says so if an operation has changed fewer jobs than its preview has counted.
+pub(super) fn shortfall(changed: u64, counted: Option<u64>) -> Markup {
+    html! { @if let Some(counted) = counted.filter(|counted| *counted > changed) {
+        p { "The preview counted " (counted) ". The others had changed or gone by then, or were skipped." }
+    } }
 }
 
 /// Returns the `skipped` parameter for a redirect to the queue's page, if any job was skipped.

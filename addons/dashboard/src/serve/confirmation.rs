@@ -14,6 +14,8 @@ pub(super) struct Confirmation {
     /// The action that was applied to `count` jobs.
     done: Option<String>,
     count: Option<u64>,
+    /// How many jobs the preview had counted, if that is more.
+    counted: Option<u64>,
     /// The id of the job that a single requeue has just created.
     new: Option<i64>,
     /// The filter of a POST to `/requeue` or `/purge` without an id, which may be empty. Other actions have none.
@@ -46,6 +48,7 @@ impl Confirmation {
                 @if let Some(id) = self.new { span { " It is now " a href=(job_link(id)) { "job " (id) } "." } }
                 @if unfinished.is_some() { span { " Dead jobs that remain: " (dead) "." } }
             }
+            (bulk::shortfall(count, self.counted))
             @if let Some(totals) = &totals { (bulk::skipped(totals)) }
             @if let Some((error, (action, label))) = unfinished.zip(repeat) { p.actions {
                 "One request handles at most " (MAX_JOBS) " jobs."

@@ -65,7 +65,12 @@ pub(super) async fn show(
                 format!("No job has exactly the {what} \"{wanted}\". Note that {NOT_FOUND_HINT}.");
             error_page(StatusCode::NOT_FOUND, base, &message)
         }
-        ([job], [], _) => redirect(details_link(job)),
+        // A number may also be a group that the samples have missed.
+        ([job], [], unfinished)
+            if unfinished.is_empty() || job.unique_key.as_deref() == Some(wanted) =>
+        {
+            redirect(details_link(job))
+        }
         ([], [(queue, group)], []) => redirect(group_link(queue, group)),
         ([], [], _) => (
             StatusCode::NOT_FOUND,

@@ -11,7 +11,8 @@ use maud::html;
 use serde::Deserialize;
 
 use super::credentials::Credentials;
-use super::page::{HOME, Page, Params, RequestContext, base, link};
+use super::page::{HOME, Page, Params, RequestContext, as_page, base, error_page, link};
+use super::widgets::sentence;
 use super::{Dashboard, audit, credentials, metrics};
 
 /// Security headers. They stop the dashboard from loading external resources or being framed.
@@ -36,7 +37,8 @@ pub(super) async fn check(
     request: Request,
     next: Next,
 ) -> Response {
-    let mut response = match rejection(&dashboard, &request) {
+    let base = base(request.uri(), request.extensions(), request.headers());
+    let response = match rejection(&dashboard, &request) {
         Some(rejection) => rejection,
         None if request.method() == Method::POST && request.uri().path() != "/login" => {
             let response = audit::change(request, next).await;
@@ -47,6 +49,7 @@ pub(super) async fn check(
         }
         None => next.run(request).await,
     };
+    let mut response = as_page(response, base);
     for (name, value) in SECURITY_HEADERS {
         response
             .headers_mut()
@@ -59,11 +62,19 @@ fn rejection(dashboard: &Dashboard, request: &Request) -> Option<Response> {
     let headers = request.headers();
     let path = request.uri().path();
     let is_write = request.method() != Method::GET && request.method() != Method::HEAD;
+    let base = base(request.uri(), request.extensions(), headers);
+    let accepted = headers
+        .get(header::ACCEPT)
+        .and_then(|kinds| kinds.to_str().ok());
+    let is_browser = accepted.is_some_and(|kinds| kinds.contains("text/html"));
     let forbid = |reason: &'static str| {
         if is_write {
             audit::refusal(audit::path(request), reason);
         }
-        Some((StatusCode::FORBIDDEN, reason).into_response())
+        Some(match is_browser {
+            true => error_page(StatusCode::FORBIDDEN, base.clone(), &sentence(reason)),
+            false => (StatusCode::FORBIDDEN, reason).into_response(),
+        })
     };
     if dashboard.opts.credentials.is_none() && !dashboard.opts.is_behind_own_login {
         return forbid(
@@ -86,11 +97,16 @@ fn rejection(dashboard: &Dashboard, request: &Request) -> Option<Response> {
         } else if is_write {
             audit::refusal(audit::path(request), "not logged in");
         }
-        return if is_write || path == metrics::PATH {
+        return if is_write && is_browser {
+            Some(login_page(
+                base,
+                None,
+                Some("You are logged out, so nothing was changed."),
+            ))
+        } else if is_write || path == metrics::PATH {
             let scheme = [(header::WWW_AUTHENTICATE, "Bearer")];
             Some((StatusCode::UNAUTHORIZED, scheme, "the token is missing").into_response())
         } else {
-            let base = base(request.uri(), request.extensions(), headers);
             let requested = request.uri().path_and_query();
             let next = requested.and_then(|page| page.as_str().strip_prefix('/'));
             let login = match next.filter(|next| is_own_page(next)) {
@@ -155,15 +171,21 @@ pub(super) async fn login_form(
         let code = query.code.as_deref().filter(|_| method == Method::GET);
         return login_by_link(credentials, code, base, uri.path(), &headers);
     }
+    login_page(base, query.next.as_deref(), None)
+}
+
+fn login_page(base: String, next: Option<&str>, refusal: Option<&str>) -> Response {
     let form = html! {
+        @if let Some(refusal) = refusal { p.notice.bad role="alert" { (refusal) } }
         form.login method="post" action="login" {
             label for="token" { "Token" }
             input #token type="password" name="token" autocomplete="current-password" required autofocus;
-            @if let Some(next) = query.next { input type="hidden" name="next" value=(next); }
+            @if let Some(next) = next { input type="hidden" name="next" value=(next); }
             button type="submit" { "Show" }
         }
     };
-    Page::new("Token", base, form).into_response()
+    let status = refusal.map_or(StatusCode::OK, |_| StatusCode::UNAUTHORIZED);
+    (status, Page::new("Token", base, form)).into_response()
 }
 
 /// Exchanges the link's code for the cookie. The redirect takes the code out of the address bar.
@@ -209,7 +231,7 @@ pub(super) async fn login(
     Form(login): Form<Login>,
 ) -> Response {
     let next = login.next.as_deref().filter(|next| is_own_page(next));
-    let to_page = Redirect::to(&(base + next.unwrap_or(HOME)));
+    let to_page = Redirect::to(&format!("{base}{}", next.unwrap_or(HOME)));
     match &dashboard.opts.credentials {
         None => to_page.into_response(),
         Some(credentials) if credentials.is_token(login.token.as_bytes()) => {
@@ -222,7 +244,7 @@ pub(super) async fn login(
         }
         Some(_) => {
             audit::wrong_token(uri.path());
-            (StatusCode::UNAUTHORIZED, "the token is wrong").into_response()
+            login_page(base, next, Some("The token is wrong. Please try again."))
         }
     }
 }

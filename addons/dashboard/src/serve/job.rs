@@ -6,6 +6,7 @@ mod explanation;
 use alkstore::{BoxedStore, FanIn, Job, JobState};
 use alkstore_diagnosis::children::Excerpt;
 use alkstore_diagnosis::output::{store_now, time, truncate};
+use alkstore_diagnosis::requests::Effect;
 use alkstore_diagnosis::sagas::{self, Saga};
 use alkstore_diagnosis::scan::Listed;
 use alkstore_diagnosis::why::Question;
@@ -48,6 +49,8 @@ pub(super) struct JobQuery {
     output: Option<String>,
     /// The action that was just applied, for the confirmation message.
     done: Option<String>,
+    /// What a cancellation request has just done.
+    effect: Option<Effect>,
     /// Present in our own links. See [`job_link`].
     seen: Option<String>,
     /// The last step to show, counted from 1.
@@ -71,18 +74,12 @@ pub(super) async fn show(
 fn missing(query: &JobQuery, base: String) -> Page {
     let title = format!("Job {}", query.id);
     // A signal or cancellation often ends the workflow before the browser gets here.
-    if query.done.is_some() {
+    if query.seen.is_some() || query.done.is_some() {
+        let message = workflow::message(query.done.as_deref(), query.effect, None);
         return Page::new(
             title,
             base,
-            html! { (workflow::message(query.done.as_deref())) p { "The job has finished." } },
-        );
-    }
-    if query.seen.is_some() {
-        return Page::new(
-            title,
-            base,
-            html! { p.notice { "This job is no longer stored: " (jobs::NOT_FOUND_HINT) "." } },
+            html! { (message) p.notice { "This job is no longer stored: " (jobs::NOT_FOUND_HINT) "." } },
         );
     }
     let message = format!("There is no job {}: {}.", query.id, jobs::NOT_FOUND_HINT);
@@ -132,7 +129,7 @@ async fn page(dashboard: &Dashboard, query: &JobQuery, job: Job, base: String) -
             @if let Some(parent) = parent { span { "Parent: " (parent) } }
             @if let Some(undoes) = undoes { span { "Undoes: " (undoes) } }
         }
-        (workflow::message(query.done.as_deref()))
+        (workflow::message(query.done.as_deref(), query.effect, Some(job)))
         @if query.done.is_some() { p { "Reload this page to see what happens next." } }
         (explanation::show(job, &answer, dashboard.opts.allow_changes))
         @if sagas::is_in_doubt(job) {

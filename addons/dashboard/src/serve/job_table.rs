@@ -115,7 +115,7 @@ impl JobTable {
         let Some(list) = list.filter(|_| columns.checkboxes) else {
             return table;
         };
-        html! { form #selection action="selection" {
+        html! { form #selection action="selection" autocomplete="off" {
             (hidden_field("queue", &list.name))
             (list.back_field())
             (table)

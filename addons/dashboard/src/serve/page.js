@@ -1,11 +1,12 @@
 // Shows the latest state every few seconds, except while somebody reads or writes in it.
 const interval = 5000;
 
+const isEdited = (root) =>
+  [...root.querySelectorAll("input")].some((field) => (field.type === "checkbox" ? field.checked !== field.defaultChecked : field.value !== field.defaultValue)) ||
+  [...root.querySelectorAll("select")].some((list) => list.selectedIndex !== Math.max(0, [...list.options].findIndex((option) => option.defaultSelected)));
+
 const isInUse = (live) =>
-  (live.contains(document.activeElement) && !document.activeElement.matches("summary")) ||
-  !getSelection().isCollapsed ||
-  [...live.querySelectorAll("input")].some((field) => (field.type === "checkbox" ? field.checked : field.value !== field.defaultValue)) ||
-  [...live.querySelectorAll("option[selected]")].some((option) => !option.selected);
+  (live.contains(document.activeElement) && !document.activeElement.matches("summary, [type=checkbox]")) || !getSelection().isCollapsed || isEdited(live);
 
 async function refresh() {
   const live = document.querySelector(".live");
@@ -15,17 +16,25 @@ async function refresh() {
   if (next && !isInUse(live)) replace(live, next);
 }
 
+function showIfHeld() {
+  const live = document.querySelector(".live");
+  document.getElementById("held").hidden = !live || !isInUse(live);
+}
+for (const kind of ["input", "change", "focusin", "focusout", "selectionchange"]) document.addEventListener(kind, () => setTimeout(showIfHeld));
+
 async function load(url, selector) {
   const answer = await fetch(url, { signal: AbortSignal.timeout(4 * interval) });
   return new DOMParser().parseFromString(await answer.text(), "text/html").querySelector(selector);
 }
 
-// Keeps tables scrolled and sections open.
+// Keeps tables scrolled, sections open and a checkbox in focus.
 function replace(live, next) {
   const positions = [...live.querySelectorAll(".scroll")].map((box) => ({ left: box.scrollLeft, top: box.scrollTop }));
   for (const open of live.querySelectorAll("details[id][open]")) next.querySelector(`#${open.id}`)?.setAttribute("open", "");
+  const focused = live.contains(document.activeElement) && document.activeElement.ariaLabel;
   live.replaceWith(next);
   showSelection();
+  [...next.querySelectorAll("[type=checkbox]")].find((box) => box.ariaLabel === focused)?.focus({ preventScroll: true });
   next.querySelectorAll(".scroll").forEach((box, index) => box.scrollTo(positions[index]));
 }
 
@@ -76,15 +85,44 @@ document.addEventListener("change", ({ target }) => {
   if (target.id === "all") target.form.querySelectorAll("[name=job]").forEach((box) => (box.checked = target.checked));
   showSelection();
 });
-addEventListener("pageshow", showSelection);
 
 // After a filter is edited, the button would still apply the previous one.
-document.addEventListener("input", (event) => {
-  const button = document.querySelector("#previewed button");
-  if (!button || !event.target.closest(".filter")) return;
-  button.disabled = true;
-  button.textContent = "Preview again to continue";
+function showIfPreviewed() {
+  const [button, filter] = ["#previewed button", ".filter"].map((selector) => document.querySelector(selector));
+  if (!button || !filter) return;
+  button.dataset.label ??= button.textContent;
+  button.disabled = isEdited(filter);
+  button.textContent = button.disabled ? "Preview again to continue" : button.dataset.label;
+}
+document.addEventListener("input", showIfPreviewed);
+
+// The back button can restore fields that no longer belong to the page's content.
+addEventListener("pageshow", (event) => {
+  if (event.persisted) document.querySelectorAll(".filter, #selection").forEach((form) => form.reset());
+  showSelection();
+  showIfPreviewed();
 });
+
+// A confirmation is only true for the moment, so reloading or going back must not repeat it.
+const address = new URL(location);
+if (address.searchParams.has("done") || address.pathname.endsWith("/schedules")) {
+  if (address.pathname.endsWith("/job")) address.searchParams.set("seen", "");
+  for (const name of ["done", "count", "counted", "new", "skipped", "error", "effect", "job", "live", "all_ticks"]) address.searchParams.delete(name);
+  history.replaceState(null, "", address);
+}
+
+const back = document.getElementById("back");
+if (back && history.length > 1) Object.assign(back, { hidden: false, onclick: () => history.back() });
+
+// A large preview takes many requests. The address stays the same, so that reloading counts afresh.
+(async () => {
+  for (let link; (link = document.getElementById("count")); ) {
+    link.hidden = true;
+    const next = await load(link.href, "main").catch(() => null);
+    if (!next) return (link.hidden = false);
+    document.querySelector("main").replaceWith(next);
+  }
+})();
 
 // A bulk action takes many requests. Going back to its page must not resume it.
 const batch = document.getElementById("continue");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::{FromRequestParts, OriginalUri, Query};
 use axum::http::request::Parts;
-use axum::http::{Extensions, HeaderMap, StatusCode, Uri};
+use axum::http::{Extensions, HeaderMap, StatusCode, Uri, header};
 use axum::response::{Html, IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
 use serde::de::DeserializeOwned;
@@ -98,10 +98,11 @@ impl Page {
     pub(super) fn error(status: StatusCode, base: String, message: &str) -> Self {
         let content = html! {
             p.notice role="alert" { (message) }
+            p.actions { button #back hidden { "Go back" } a href=(HOME) { "All queues" } }
         };
         let title = match status {
             StatusCode::NOT_FOUND => "Not found",
-            StatusCode::CONFLICT => "Nothing was changed",
+            StatusCode::CONFLICT => "Not possible now",
             _ => "Error",
         };
         Self {
@@ -142,6 +143,7 @@ impl IntoResponse for Page {
                     }
                     main #content tabindex="-1" {
                         p #stale.notice.bad role="alert" hidden { "The last refresh failed, so this page is out of date." }
+                        p #held.note hidden { "This page doesn't refresh while you select or edit something." }
                         div.title { h1 { (self.title) } (self.badge) }
                         (self.content)
                     }
@@ -188,6 +190,10 @@ pub(super) fn base(uri: &Uri, extensions: &Extensions, headers: &HeaderMap) -> S
     }
     match original.rsplit('/').next() {
         Some(folder) if uri.path() == "/" && !folder.is_empty() => format!("./{folder}/"),
+        // Only an unknown path can be in a subfolder.
+        _ if uri.path().matches('/').count() > 1 => {
+            "../".repeat(uri.path().matches('/').count() - 1)
+        }
         _ => "./".to_owned(),
     }
 }
@@ -241,6 +247,20 @@ pub(super) fn failed(base: String, error: &BoxError) -> Response {
 
 pub(super) fn error_page(status: StatusCode, base: String, message: &str) -> Response {
     Page::error(status, base, message).into_response()
+}
+
+/// Turns one of axum's bare or empty error responses into a page.
+pub(super) fn as_page(response: Response, base: String) -> Response {
+    let kind = response.headers().get(header::CONTENT_TYPE);
+    let message = match response.status().as_u16() {
+        _ if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/html")) => return response,
+        404 => "The dashboard has no such page.",
+        405 => "This address belongs to a form. Use that form's button instead.",
+        400 | 415 | 422 => "This form is incomplete or damaged. Reload its page and try again.",
+        413 => "This form is too large.",
+        _ => return response,
+    };
+    error_page(response.status(), base, message)
 }
 
 /// Links to a job that we have seen. If it finishes before the click, its page says so instead of answering 404.

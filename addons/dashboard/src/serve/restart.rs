@@ -8,6 +8,7 @@ use axum::response::{IntoResponse as _, Response};
 use maud::html;
 use serde::Deserialize;
 
+use super::audit;
 use super::page::{Page, Params, RequestContext, error_page, failed, job_link};
 use super::widgets::text;
 use super::workflow::to_job;
@@ -84,7 +85,7 @@ pub(super) async fn preview(
             input type="hidden" name="id" value=(form.id);
             input type="hidden" name="step" value=(form.step);
             @if plan.steps().iter().any(repair::has_consumed_signal) { label {
-                input type="checkbox" name="discard_signals" value="true";
+                input type="checkbox" name="discard_signals" value="true" checked[form.discard_signals];
                 " Discard the signals that these steps consumed, and wait for new ones. Choose this if a signal's value caused the failure."
             } }
             @if !unconsumed.is_empty() {
@@ -121,11 +122,14 @@ pub(super) async fn restart(
             }
             plan = plan.discard_unconsumed_signals();
         }
-        let plan = repair::confirm_risks(plan, form.accept_risks)?;
-        Ok(plan.run().await??)
+        let first_id = plan.job().run_id.unwrap_or(form.id);
+        repair::confirm_risks(plan, form.accept_risks)?
+            .run()
+            .await??;
+        Ok(first_id)
     };
     match restart.await {
-        Ok(new) => to_job(&base, &form.queue, new, "restarted"),
+        Ok(id) => audit::counted(1, to_job(&base, &form.queue, id, &[("done", "restarted")])),
         Err(error) => refused(base, &error),
     }
 }
@@ -134,7 +138,7 @@ fn refused(base: String, error: &BoxError) -> Response {
     let (status, advice) = match error.downcast_ref() {
         Some(RestartError::NotDead) => (
             StatusCode::CONFLICT,
-            "Someone may have requeued it, so reload its page.",
+            "It may have been restarted, requeued or deleted, so reload its page.",
         ),
         Some(RestartError::UnknownStep) => (StatusCode::BAD_REQUEST, ""),
         Some(error) => (
@@ -146,6 +150,6 @@ fn refused(base: String, error: &BoxError) -> Response {
     error_page(
         status,
         base,
-        format!("Nothing was changed: {error}. {advice}").trim_end(),
+        format!("This restart isn't possible: {error}. {advice}").trim_end(),
     )
 }

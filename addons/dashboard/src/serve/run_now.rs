@@ -10,10 +10,9 @@ use axum::response::Response;
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::Dashboard;
-use super::list_query;
 use super::page::{RequestContext, error_page, failed};
 use super::workflow::to_job;
+use super::{Dashboard, audit, list_query};
 
 #[derive(Deserialize)]
 pub(super) struct RunNowForm {
@@ -65,11 +64,11 @@ pub(super) async fn run_now(
     let message = repair::run_now_message(outcome);
     let confirm = |done: &str| match &form.back {
         Some(back) => list_query::redirect(&base, &form.queue, back, &[("done", done)]),
-        None => to_job(&base, &form.queue, form.id, done),
+        None => to_job(&base, &form.queue, form.id, &[("done", done)]),
     };
     match outcome {
-        RunNowOutcome::Ready => confirm("due"),
-        RunNowOutcome::NotDelayed => confirm("already-due"),
+        RunNowOutcome::Ready => audit::counted(1, confirm("due")),
+        RunNowOutcome::NotDelayed => audit::counted(0, confirm("already-due")),
         RunNowOutcome::NotFound => error_page(StatusCode::NOT_FOUND, base, message),
         _ => error_page(StatusCode::CONFLICT, base, message),
     }

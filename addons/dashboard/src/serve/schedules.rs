@@ -3,7 +3,9 @@
 use alkstore::ScheduleInfo;
 use alkstore_diagnosis::label;
 use alkstore_diagnosis::output::{duration, store_now, time};
-use alkstore_diagnosis::schedules::{Action, Outcome, skips_while_live, spec};
+use alkstore_diagnosis::schedules::{
+    ALL_TICKS, Action, LATEST_TICK, Outcome, missed_ticks, skips_while_live, spec,
+};
 use axum::Form;
 use axum::extract::Query;
 use axum::http::StatusCode;
@@ -11,6 +13,7 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
 use serde::Deserialize;
 
+use super::audit;
 use super::page::{Page, RequestContext, link, or_error};
 use super::widgets::cut_list;
 
@@ -23,6 +26,8 @@ pub(super) struct Notice {
     job: Option<i64>,
     /// Id of a job that was just enqueued, or was live already.
     live: Option<i64>,
+    /// Whether a schedule that was just resumed fires all its missed ticks, or only the latest.
+    all_ticks: Option<bool>,
 }
 
 pub(super) async fn list(
@@ -34,6 +39,7 @@ pub(super) async fn list(
     let content = html! {
         @if let Some(job) = notice.job { p.notice role="status" { "Enqueued job " (job) "." } }
         @if let Some(job) = notice.live { p.notice role="status" { "Job " (job) " is queued or running." } }
+        @if let Some(all) = notice.all_ticks { p.notice role="status" { (if all { ALL_TICKS } else { LATEST_TICK }) } }
         div.live {
             @if schedules.len() > PAGE_SIZE { (cut_list("schedules", "schedules")) }
             @if schedules.is_empty() {
@@ -78,7 +84,7 @@ fn row(schedule: &ScheduleInfo, allow_changes: bool, now: i64) -> Markup {
                 // Pass the name in the URL, because browsers normalize line breaks in form fields.
                 td { form method="post" action=(link("schedules", &[("name", &schedule.name)])) {
                     @for (action, label) in [toggle, ("run", "Run now")] {
-                        button name="change" value=(action) aria-label={ (label) ": " (schedule.name) } { (label) }
+                        button name="change" value=(action) data-confirm=[missed_ticks(schedule, now).filter(|_| action == "resume")] aria-label={ (label) ": " (schedule.name) } { (label) }
                     }
                 } }
             }
@@ -101,14 +107,19 @@ pub(super) async fn change(
     Query(query): Query<ScheduleQuery>,
     Form(form): Form<Change>,
 ) -> Response {
+    let confirm =
+        |notice: &str| audit::counted(1, Redirect::to(&format!("{base}schedules{notice}")));
     let (status, error) = match form.change.apply(&dashboard.store, &query.name).await {
-        Ok(Outcome::Updated) => return Redirect::to(&format!("{base}schedules")).into_response(),
+        Ok(Outcome::Updated) => return confirm(""),
+        Ok(Outcome::CatchesUp(missed)) => {
+            return confirm(&format!("?all_ticks={}", missed == ALL_TICKS));
+        }
         Ok(Outcome::Triggered(job)) => {
             let notice = match skips_while_live(&dashboard.store, &query.name).await {
                 Ok(false) => format!("?job={job}"),
                 _ => format!("?live={job}"),
             };
-            return Redirect::to(&format!("{base}schedules{notice}")).into_response();
+            return confirm(&notice);
         }
         Ok(Outcome::NotFound) => (
             StatusCode::NOT_FOUND,

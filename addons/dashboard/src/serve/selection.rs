@@ -24,7 +24,7 @@ impl std::fmt::Display for Stale {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
-            "Job {} has run, finished or changed since you selected it. Go back, reload the list and select the jobs again.",
+            "Job {} has changed or gone since you selected it, so this selection no longer applies. Go back, reload the list and select the jobs again.",
             self.0
         )
     }

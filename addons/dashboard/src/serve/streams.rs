@@ -1,14 +1,17 @@
 //! The streams page, which also lists consumers.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 
 use alkstore::engine::{Schedules as _, Scope};
 use alkstore::{ConsumerFailure, StreamEvent, StreamStats};
+use alkstore_diagnosis::doctor::OLD_EVENT_S;
 use alkstore_diagnosis::output::{duration, truncate};
 use alkstore_diagnosis::privacy::Privacy;
 use maud::{Markup, html};
 
 use super::Dashboard;
+use super::events::events_link;
 use super::page::{Page, RequestContext, or_error};
 use super::widgets::cut_list;
 
@@ -20,14 +23,14 @@ const MAX_PREVIEW_CHARS: usize = 200;
 pub(super) async fn show(RequestContext { dashboard, base }: RequestContext) -> Page {
     let stats = or_error!(base, dashboard.stats().await);
     let streams = stats.streams;
-    let failures = or_error!(base, describe_failures(&dashboard, &streams).await);
+    let troubles = or_error!(base, find_troubles(&dashboard, &streams).await);
     let content = html! { div.live {
         @if stats.truncated.contains(&"streams") { (cut_list("streams", "stats --all")) }
         @if stats.truncated.contains(&"consumers") { (cut_list("consumers", "consumers")) }
         @if streams.is_empty() { p.empty { "No events have been published." } }
         @for stream in &streams {
             section {
-                h2 { (stream.name) }
+                h2 { a href=(events_link(&stream.name, None)) { bdi { (stream.name) } } }
                 p { "Last offset " (stream.head)
                     @match stream.first { Some(first) => { ", first " (first) } None => ", all trimmed" } }
                 @if !stream.consumers.is_empty() {
@@ -39,7 +42,10 @@ pub(super) async fn show(RequestContext { dashboard, base }: RequestContext) -> 
                             th.number scope="col" { "Attempts" }
                         } }
                         tbody { @for consumer in &stream.consumers { tr {
-                            th scope="row" { (consumer.name) }
+                            th scope="row" {
+                                a href=(events_link(&stream.name, Some(consumer.offset.saturating_add(1)))) { bdi { (consumer.name) } }
+                                @if let Some(trouble) = troubles.get(&(&*stream.name, &*consumer.name)) { " " span.badge.retrying { (trouble.badge) } }
+                            }
                             td.number { (consumer.offset) }
                             td.number.warn[consumer.lag > 1000] { (consumer.lag) }
                             @let attempts = consumer.attempts_so_far();
@@ -47,8 +53,8 @@ pub(super) async fn show(RequestContext { dashboard, base }: RequestContext) -> 
                         } } }
                     } }
                 }
-                @if let Some(failures) = failures.get(stream.name.as_str()) {
-                    @for failure in failures { (failure) }
+                @for consumer in &stream.consumers {
+                    @if let Some(trouble) = troubles.get(&(&*stream.name, &*consumer.name)) { (trouble.details) }
                 }
             }
         }
@@ -56,37 +62,52 @@ pub(super) async fn show(RequestContext { dashboard, base }: RequestContext) -> 
     Page::new("Streams", base, content)
 }
 
-/// Describes the failing consumers, by the name of their stream.
-async fn describe_failures(
+struct Trouble {
+    badge: &'static str,
+    details: Markup,
+}
+
+/// Describes the failing and stuck consumers, by their stream and name.
+async fn find_troubles<'s>(
     dashboard: &Dashboard,
-    streams: &[StreamStats],
-) -> alkstore::Result<HashMap<String, Vec<Markup>>> {
-    let store = &dashboard.store;
-    let privacy = dashboard.opts.privacy;
+    streams: &'s [StreamStats],
+) -> alkstore::Result<HashMap<(&'s str, &'s str), Trouble>> {
+    let (store, privacy) = (&dashboard.store, dashboard.opts.privacy);
     let now = store.engine().read_clock(Scope::AutoCommit).await?;
-    let mut previews_left = if privacy.hides() { 0 } else { MAX_PREVIEWS };
-    let mut described: HashMap<String, Vec<Markup>> = HashMap::new();
-    for stats in streams {
-        for consumer in &stats.consumers {
-            let Some(failure) = &consumer.failure else {
-                continue;
-            };
-            let mut event = None;
-            if previews_left > 0 {
-                previews_left -= 1;
-                let stream = store.stream(&stats.name)?;
-                let next = stream.read_since(consumer.offset, 1).await?.pop();
-                // The failing event may have been trimmed.
-                event = next.filter(|next| next.offset == failure.event);
-            }
-            let markup = describe(&consumer.name, failure, event.as_ref(), now, privacy);
-            described
-                .entry(stats.name.clone())
-                .or_default()
-                .push(markup);
+    let consumers = streams
+        .iter()
+        .flat_map(|stream| stream.consumers.iter().map(move |one| (&*stream.name, one)));
+    let mut behind = Vec::from_iter(consumers);
+    behind.retain(|(_, one)| one.failure.is_some() || one.lag > 0);
+    behind.sort_by_key(|(_, one)| (one.failure.is_none(), Reverse(one.lag)));
+    let mut troubles = HashMap::new();
+    for (position, (stream, consumer)) in behind.into_iter().enumerate() {
+        let mut next = None;
+        if position < MAX_PREVIEWS {
+            next = store
+                .stream(stream)?
+                .read_since(consumer.offset, 1)
+                .await?
+                .pop();
         }
+        let whole = |offset| html! { p { a href=(events_link(stream, Some(offset))) { "Show event " (offset) } } };
+        let (badge, details) = match (&consumer.failure, next) {
+            (Some(failure), next) => {
+                // The failing event may have been trimmed.
+                let event = next.filter(|next| next.offset == failure.event && !privacy.hides());
+                let failure_text = describe(&consumer.name, failure, event.as_ref(), now, privacy);
+                ("failing", html! { (failure_text) (whole(failure.event)) })
+            }
+            (None, Some(next)) if now.saturating_sub(next.created_at) >= OLD_EVENT_S => {
+                let age = duration(now.saturating_sub(next.created_at));
+                let text = html! { p.warn.text { (consumer.name) " hasn't finished event " (next.offset) ", which is " (age) " old" } };
+                ("stuck", html! { (text) (whole(next.offset)) })
+            }
+            _ => continue,
+        };
+        troubles.insert((stream, &*consumer.name), Trouble { badge, details });
     }
-    Ok(described)
+    Ok(troubles)
 }
 
 fn describe(

@@ -33,11 +33,16 @@ const MAX_SHOWN_BYTES: usize = 512 << 10;
 
 /// Shows a whole value, or the start of a huge one.
 pub(super) fn whole(id: Option<&str>, value: &[u8]) -> Markup {
+    whole_by("job ID", id, value)
+}
+
+/// Like [`whole`], but names the CLI's command that prints all of it.
+pub(super) fn whole_by(command: &str, id: Option<&str>, value: &[u8]) -> Markup {
     let size = |bytes: usize| fact("_bytes", i64::try_from(bytes).unwrap_or(i64::MAX));
     html! {
         @if value.len() > MAX_SHOWN_BYTES { p.notice {
             "This is the first " (size(MAX_SHOWN_BYTES)) " of " (size(value.len())) ". To get all of it, run "
-            code { "alkstore job ID --json" } " or " code { "alkstore export" } "."
+            code { "alkstore " (command) " --json" } " or " code { "alkstore export" } "."
         } }
         pre id=[id] tabindex="0" { (pretty(&value[..value.len().min(MAX_SHOWN_BYTES)])) }
     }

@@ -40,3 +40,9 @@ pub(super) fn group_field(name: &str, group: &str) -> Markup {
 pub(super) fn cut_list(what: &str, command: &str) -> Markup {
     html! { p.notice { "This list is cut: there are more " (what) ". See " code { "alkstore " (command) } "." } }
 }
+
+/// Turns one of the CLI's messages into a sentence.
+pub(super) fn sentence(message: &str) -> String {
+    let (first, rest) = message.split_at_checked(1).unwrap_or(("", message));
+    format!("{}{rest}.", first.to_uppercase())
+}

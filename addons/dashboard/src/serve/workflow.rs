@@ -1,19 +1,24 @@
 //! The workflow actions on a job's page: sending a signal and requesting cancellation.
 
 use alkstore::engine::Workflows as _;
-use alkstore::{CancelOutcome, Job, JobState, RunNowOutcome, SignalOutcome};
+use alkstore::{Job, JobState, RunNowOutcome, SignalOutcome};
+use alkstore_diagnosis::requests::{self, Effect};
 use alkstore_diagnosis::workflows::Workflow;
-use alkstore_diagnosis::{label, payload, repair, sagas, workflows};
+use alkstore_diagnosis::{jobs, label, payload, repair, sagas};
 use axum::Form;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::Dashboard;
 use super::page::{RequestContext, error_page, failed, link};
+use super::widgets::sentence;
+use super::{Dashboard, audit};
 
 const CONFIRM_SIGNAL: &str = "Send this signal? It can't be taken back, and a value of the wrong type will make the workflow fail.";
+
+const STALE_SIGNAL: &str = "The workflow has run or got a signal since you loaded its page, so the signal was not sent. \
+    Reload the page to see whether it is still needed.";
 
 #[derive(Deserialize)]
 pub(super) struct SignalForm {
@@ -21,6 +26,8 @@ pub(super) struct SignalForm {
     id: i64,
     name: String,
     value: String,
+    /// The workflow's version on the page. Scripts leave it out.
+    seen: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -48,6 +55,7 @@ pub(super) fn signal_form(dashboard: &Dashboard, job: &Job, workflow: &Workflow)
     html! { @if let Some(address) = address(job, workflow).filter(|_| can_signal) {
         form method="post" action="signal" {
             (address)
+            input type="hidden" name="seen" value=(workflow.version(job));
             label { "Signal " input name="name" value=[workflow.awaited_signal(job)] required; }
             // There is no default, because a value of the wrong type would fail the workflow.
             label { "JSON value " input name="value" required; }
@@ -60,8 +68,8 @@ pub(super) fn request_cancel_form(dashboard: &Dashboard, job: &Job, workflow: &W
     let can_request = dashboard.store.engine().has_runs()
         && workflow.cancel_requested_at.is_none()
         && !sagas::is_in_doubt(job);
-    let question = match sagas::request_effect(job, &workflow.steps) {
-        Some(effect) => format!("Request cancellation? This {effect}."),
+    let question = match Effect::on_saga(job, &workflow.steps) {
+        Some(effect) => format!("Request cancellation? {}", sentence(effect.text())),
         None => "Ask this workflow to clean up and stop?".to_owned(),
     };
     html! { @if let Some(address) = address(job, workflow).filter(|_| can_request) {
@@ -73,19 +81,15 @@ pub(super) fn request_cancel_form(dashboard: &Dashboard, job: &Job, workflow: &W
 }
 
 /// Confirms the action that has redirected to the job's page.
-pub(super) fn message(done: Option<&str>) -> Markup {
-    let text = match done {
-        Some("signalled") => "Sent the signal.",
-        Some("stored") => "Stored the signal. The workflow is dead, so requeue or restart it next.",
-        Some("restarted") => "Restarted the workflow.",
-        Some("due") => repair::run_now_message(RunNowOutcome::Ready),
-        Some("already-due") => repair::run_now_message(RunNowOutcome::NotDelayed),
-        Some("requested") => {
-            "Requested cancellation. It takes effect at the workflow's current or next wait."
-        }
-        Some("deferred") => {
-            "Requested cancellation. The workflow will see it if it reaches a wait after a requeue."
-        }
+pub(super) fn message(done: Option<&str>, effect: Option<Effect>, job: Option<&Job>) -> Markup {
+    let is_dead = job.is_some_and(|job| job.state == JobState::Dead);
+    let text = match (done, effect) {
+        (Some("stored"), _) if is_dead => sentence(requests::SIGNAL_STORED),
+        (Some("signalled" | "stored"), _) => sentence(requests::SIGNAL_SENT),
+        (Some("restarted"), _) => "Restarted the workflow.".to_owned(),
+        (Some("due"), _) => repair::run_now_message(RunNowOutcome::Ready).to_owned(),
+        (Some("already-due"), _) => repair::run_now_message(RunNowOutcome::NotDelayed).to_owned(),
+        (Some("requested"), Some(effect)) => format!("Requested cancellation: {}.", effect.text()),
         _ => return html! {},
     };
     html! { p.notice role="status" { (text) } }
@@ -95,7 +99,7 @@ pub(super) async fn signal(
     RequestContext { dashboard, base }: RequestContext,
     Form(form): Form<SignalForm>,
 ) -> Response {
-    let value = match payload::parse(&form.value) {
+    let value = match payload::parse(&form.value, r#""ada""#) {
         Ok(value) => value,
         Err(error) => {
             return error_page(
@@ -106,14 +110,27 @@ pub(super) async fn signal(
         }
     };
     let send = async {
-        let queue = label::queue(&dashboard.store, &form.queue)?;
-        let workflow = queue.workflow(form.id);
-        Ok(workflow.signal_untyped(&form.name, &value).await?)
+        let store = &dashboard.store;
+        let _turn = dashboard.signalling.lock().await;
+        if let Some(seen) = &form.seen
+            && let Some(job) = jobs::find::by_id(store, Some(&form.queue), form.id).await?
+            && Workflow::of(store, &job).await?.version(&job) != *seen
+        {
+            return Ok(None);
+        }
+        let workflow = label::queue(store, &form.queue)?.workflow(form.id);
+        Ok(Some(workflow.signal_untyped(&form.name, &value).await?))
     };
+    let confirm = |done| audit::counted(1, to_job(&base, &form.queue, form.id, &[("done", done)]));
     match send.await {
-        Ok(SignalOutcome::Live) => to_job(&base, &form.queue, form.id, "signalled"),
-        Ok(SignalOutcome::Dead) => to_job(&base, &form.queue, form.id, "stored"),
-        Ok(_) => error_page(StatusCode::NOT_FOUND, base, workflows::SIGNAL_NOT_SENT),
+        Ok(Some(SignalOutcome::Live)) => confirm("signalled"),
+        Ok(Some(SignalOutcome::Dead)) => confirm("stored"),
+        Ok(Some(_)) => error_page(
+            StatusCode::NOT_FOUND,
+            base,
+            &sentence(requests::SIGNAL_NOT_SENT),
+        ),
+        Ok(None) => error_page(StatusCode::CONFLICT, base, STALE_SIGNAL),
         Err(error) => failed(base, &error),
     }
 }
@@ -124,32 +141,39 @@ pub(super) async fn request_cancel(
 ) -> Response {
     let request = async {
         let queue = label::queue(&dashboard.store, &form.queue)?;
-        Ok(queue.workflow(form.id).request_cancel().await?)
+        Effect::request(&dashboard.store, &queue.workflow(form.id)).await
     };
     match request.await {
-        Ok(CancelOutcome::NotFound) => error_page(
+        Ok(None) => error_page(
             StatusCode::NOT_FOUND,
             base,
-            "The workflow has already finished.",
+            &sentence(requests::NOTHING_TO_CANCEL),
         ),
-        Ok(CancelOutcome::Cancelled) => {
+        Ok(Some((_, Effect::Cancelled))) => {
             let query = [
                 ("name", &*form.queue),
                 ("done", "cancelled"),
                 ("count", "1"),
             ];
-            Redirect::to(&(base + &link("queue", &query))).into_response()
+            audit::counted(1, Redirect::to(&(base + &link("queue", &query))))
         }
-        Ok(CancelOutcome::Dead) => to_job(&base, &form.queue, form.id, "deferred"),
-        Ok(_) => to_job(&base, &form.queue, form.id, "requested"),
+        Ok(Some((_, effect))) => {
+            let effect = serde_json::json!(effect);
+            let done = [
+                ("done", "requested"),
+                ("effect", effect.as_str().unwrap_or_default()),
+            ];
+            audit::counted(1, to_job(&base, &form.queue, form.id, &done))
+        }
         Err(error) => failed(base, &error),
     }
 }
 
-pub(super) fn to_job(base: &str, queue: &str, id: i64, done: &str) -> Response {
+pub(super) fn to_job(base: &str, queue: &str, id: i64, confirmation: &[(&str, &str)]) -> Response {
+    let id = id.to_string();
     let page = link(
         "job",
-        &[("id", &id.to_string()), ("queue", queue), ("done", done)],
+        &[&[("id", &*id), ("queue", queue)], confirmation].concat(),
     );
     Redirect::to(&format!("{base}{page}")).into_response()
 }

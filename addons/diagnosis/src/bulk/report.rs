@@ -6,6 +6,7 @@ use alkstore::__tools::{Action, SkipReason, Totals};
 use alkstore::{CancelCursor, Job};
 use serde::{Deserialize, Serialize};
 
+use super::ErrorTexts;
 use crate::{repair, sagas};
 
 const PAUSE_FIRST: &str = "Pause the queue first. Until then this cancel is refused, because it would also delete the \
@@ -26,6 +27,11 @@ pub struct Report {
     /// The ids of the jobs that a dry run would change, up to the maximum size of a [`Plan`](super::Plan).
     #[serde(default)]
     pub plan: Vec<i64>,
+    /// The errors of the jobs that a dry run would change, and the highest of their ids.
+    #[serde(default)]
+    pub errors: ErrorTexts,
+    #[serde(default)]
+    pub highest_id: i64,
     /// Whether sagas in doubt are deleted too, which only a purge by id does.
     #[serde(skip)]
     pub deletes_in_doubt: bool,
@@ -42,6 +48,9 @@ pub struct Report {
     /// When the last of the selected jobs died.
     #[serde(skip)]
     pub latest_death: Option<i64>,
+    /// When the last of them failed.
+    #[serde(skip)]
+    pub latest_error: Option<i64>,
     /// Previews of the first changed jobs.
     #[serde(skip)]
     pub examples: Vec<Job>,
@@ -58,6 +67,17 @@ impl Report {
         self.workflows = self.workflows.saturating_add(job.run_id.is_some().into());
         self.sagas.add(job);
         self.latest_death = self.latest_death.max(job.died_at);
+        self.latest_error = self
+            .latest_error
+            .max(job.errors.last().map(|error| error.at));
+    }
+
+    /// Returns a dry run's errors with their counts, unless its examples show every job.
+    pub fn error_counts(&self) -> Vec<(String, u64)> {
+        match self.totals.changed {
+            total if total > self.examples.len() as u64 => self.errors.rows(total),
+            _ => Vec::new(),
+        }
     }
 
     /// Returns how many jobs were changed or skipped.

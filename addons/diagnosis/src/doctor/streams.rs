@@ -3,7 +3,7 @@
 use alkstore::engine::{Schedules as _, Scope};
 use alkstore::{BoxedStore, Stats, StreamStats};
 
-use super::{Command, Finding};
+use super::{Command, Finding, Remedy};
 use crate::Result;
 use crate::output::{duration, truncate};
 use crate::privacy::Privacy;
@@ -11,7 +11,7 @@ use crate::privacy::Privacy;
 /// A failing event is reported after this many seconds, so that a few quick retries go unreported.
 const FAILING_S: i64 = 30;
 /// A consumer is reported as stuck once its oldest unread event is this many seconds old.
-const OLD_EVENT_S: i64 = 300;
+pub const OLD_EVENT_S: i64 = 300;
 /// A consumer this many events behind is reported even if the events are recent.
 const HIGH_LAG: i64 = 10_000;
 
@@ -56,6 +56,11 @@ pub(super) async fn examine(
                 finding,
                 advice,
                 command: Some(command),
+                remedy: Some(Remedy::event(
+                    advice,
+                    &stats.name,
+                    consumer.offset.saturating_add(1),
+                )),
                 is_urgent: true,
                 ..Finding::default()
             });

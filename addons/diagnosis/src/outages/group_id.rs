@@ -1,28 +1,26 @@
 //! Deciding which errors have the same cause.
 //!
 //! Errors often name an order or a request, so comparing whole texts would give each job its own
-//! group. We ignore punctuation, email addresses and words with digits, except for status codes.
+//! group. We ignore punctuation, email addresses and words with digits, except for codes and hosts.
+//! In doubt, errors stay apart, because a button can delete a whole group.
 
 use std::fmt;
 use std::str::FromStr;
 
 use alkstore::JobError;
-use serde::{Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::failing::split_step;
 use crate::BoxError;
 
 /// A short number after one of these words is a code.
-const BEFORE_CODE: &str = "code errno error http sqlstate status status_code";
+const BEFORE_CODE: &str = "code errno error exit http signal sqlstate status status_code";
 /// The length of an SQLSTATE, the longest of the usual codes.
 const MAX_CODE_LEN: usize = 5;
 
-/// A number from 400 to 599 may be an HTTP status or an id. The words around it decide.
-const BEFORE_ID: &str = "account attempt customer id invoice item job line order row try user";
-const BEFORE_STATUS: &str =
-    "1.0 1.1 2 answered got received replied responded response returned said says with";
-const AFTER_STATUS: &str =
-    "bad conflict forbidden gateway internal not service too unauthorized unavailable";
+/// A number from 400 to 599 is taken for an HTTP status, unless it directly follows one of these words.
+const BEFORE_ID: &str =
+    "account attempt charge customer id invoice item job line order payment row try user";
 
 /// Identifies errors that differ only in ids, order numbers, try numbers and the like.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -34,8 +32,13 @@ impl GroupId {
         let start = String::from_iter(error.chars().take(JobError::MAX_CHARS)).to_lowercase();
         let (step, error) = split_step(&start);
         let pattern = pattern(step.unwrap_or_default()) + &pattern(error);
+        Self::of_exact(&pattern)
+    }
+
+    /// Identifies only this text.
+    pub(crate) fn of_exact(text: &str) -> Self {
         // FNV-1a, because ids appear in URLs and must be the same in every process.
-        Self(pattern.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        Self(text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
         }))
     }
@@ -46,15 +49,23 @@ fn pattern(text: &str) -> String {
     let mut pattern = String::new();
     let mut before = "";
     for clause in text.split([':', ',', '(', '[']) {
+        // Many scripts have no spaces, so each of their letters is a word.
+        let is_letter = |c: char| !c.is_ascii() && c.is_alphabetic();
         let words = clause.split(|c: char| !c.is_alphanumeric() && !"-_.@".contains(c));
-        let words = words.map(|word| word.trim_matches('.'));
-        let words = Vec::from_iter(words.filter(|word| !word.is_empty()));
-        for (index, &word) in words.iter().enumerate() {
-            let after = words.get(index + 1).copied().unwrap_or_default();
-            let varies = is_id(word) && !is_code(word, before, after, index == 0);
-            pattern.push_str(if varies { "#" } else { word });
-            pattern.push(' ');
-            before = word;
+        let words = words.flat_map(|word| word.split_inclusive(is_letter));
+        let mut starts_clause = true;
+        for piece in words {
+            let word = piece.trim_end_matches(is_letter);
+            let letter = &piece[word.len()..];
+            let word = word.trim_matches('.');
+            if !word.is_empty() {
+                let varies =
+                    is_id(word) && !is_code(word, before, starts_clause) && !is_host(word, before);
+                pattern.push_str(if varies { "#" } else { word });
+                pattern.push(' ');
+                (before, starts_clause) = (word, false);
+            }
+            pattern.push_str(letter);
         }
     }
     pattern
@@ -65,17 +76,19 @@ fn is_id(word: &str) -> bool {
     const MIN_HEX_LEN: usize = 5;
     let is_hex =
         |part: &str| part.len() >= MIN_HEX_LEN && part.bytes().all(|byte| byte.is_ascii_hexdigit());
-    word.contains(|c: char| c.is_ascii_digit() || c == '@') || word.split(['_', '-']).any(is_hex)
+    word.contains(|c: char| c.is_numeric() || c == '@') || word.split(['_', '-']).any(is_hex)
 }
 
-fn is_code(word: &str, before: &str, after: &str, starts_clause: bool) -> bool {
-    let is_in = |list: &str, word: &str| list.split(' ').any(|known| known == word);
-    if is_in(BEFORE_CODE, before) {
+fn is_code(word: &str, before: &str, starts_clause: bool) -> bool {
+    let is_in = |list: &str| list.split(' ').any(|known| known == before);
+    if is_in(BEFORE_CODE) {
         return word.len() <= MAX_CODE_LEN;
     }
-    matches!(word.parse::<u16>(), Ok(400..600))
-        && !is_in(BEFORE_ID, before)
-        && (starts_clause || is_in(BEFORE_STATUS, before) || is_in(AFTER_STATUS, after))
+    matches!(word.parse::<u16>(), Ok(400..600)) && (starts_clause || !is_in(BEFORE_ID))
+}
+
+fn is_host(word: &str, before: &str) -> bool {
+    !word.contains('@') && (before == "host" || word.matches('.').count() >= 2)
 }
 
 impl fmt::Display for GroupId {
@@ -101,6 +114,14 @@ impl Serialize for GroupId {
     }
 }
 
+impl<'de> Deserialize<'de> for GroupId {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?
+            .parse()
+            .map_err(de::Error::custom)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -112,7 +133,8 @@ mod tests {
             "order N not found",
             "charge N failed: 503 Service Unavailable",
             "step \"charge\", try N: request abcd-Nf-beef timed out after N.5s",
-            "unknown customer: N",
+            "unknown customer N",
+            "注文1000Nの在庫がありません",
         ] {
             let of = |number: u32| GroupId::of(&template.replace('N', &number.to_string()));
             assert!((0..700).all(|number| of(number) == of(0)), "{template}");
@@ -132,6 +154,7 @@ mod tests {
         for template in [
             "#",
             "HTTP #",
+            "Stripe API #",
             "HTTP/1.1 #",
             "the provider returned #.",
             "step \"order\": # for order 7",

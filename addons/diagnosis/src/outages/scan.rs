@@ -136,7 +136,7 @@ pub(crate) async fn overdue_retries(
     Ok((found, is_complete))
 }
 
-/// Passes a queue's dead jobs to `visit`. Returns whether it saw them all.
+/// Passes a queue's dead jobs to `visit`, or the newest of them. Returns whether it saw them all.
 pub(super) async fn visit_dead(
     store: &BoxedStore,
     label: &str,
@@ -146,7 +146,7 @@ pub(super) async fn visit_dead(
     let mut next = Some(Cursor::start(List::DEAD));
     while let Some(from) = next {
         let chunk = read(store, label, from, CHUNK_JOBS).await?;
-        chunk.jobs.into_iter().for_each(&mut visit);
+        chunk.jobs.into_iter().rev().for_each(&mut visit);
         next = chunk.next;
         if matches!(depth, Depth::Quick) {
             break;

@@ -100,6 +100,12 @@ impl Counts {
             };
         }
         counts.refine(sample);
+        // Engines don't count expired jobs.
+        let sampled = Self::of_jobs(&sample.jobs, sample.unfinished.contains(&List::EXPIRING));
+        counts[Status::Expired] = sampled[Status::Expired];
+        if sample.is_complete() && !counts[Status::Ready].is_more {
+            counts[Status::Ready] = sampled[Status::Ready];
+        }
         Ok(counts)
     }
 

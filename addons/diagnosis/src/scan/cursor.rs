@@ -12,6 +12,7 @@ use crate::BoxError;
 pub enum List {
     Jobs(JobList),
     Policy(PolicyList),
+    NewestDead,
 }
 
 impl List {
@@ -23,7 +24,7 @@ impl List {
     /// Also holds the jobs that have given up their place in a group during a delay.
     pub const WAITING: Self = Self::Policy(PolicyList::Waiting);
     pub const PROCESSING: Self = Self::Jobs(JobList::Processing);
-    pub const DEAD: Self = Self::Jobs(JobList::Dead);
+    pub const DEAD: Self = Self::NewestDead;
     pub const DONE: Self = Self::Policy(PolicyList::Done);
     pub const CANCELLED: Self = Self::Policy(PolicyList::Cancelled);
 
@@ -63,6 +64,7 @@ impl Cursor {
         let after = match self.list {
             List::Jobs(list) => list.position(job),
             List::Policy(list) => list.position(job),
+            List::NewestDead => [0, 0, !job.id],
         };
         Self { after, ..self }
     }

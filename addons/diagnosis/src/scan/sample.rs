@@ -23,7 +23,7 @@ pub struct Sample {
 #[derive(Clone, Copy)]
 struct Range {
     from: Cursor,
-    /// Whether it ends at the first job that isn't due.
+    /// Whether it ends at the first job that isn't due, or that hasn't expired in a list by expiry.
     is_due_only: bool,
 }
 
@@ -41,12 +41,12 @@ impl Sample {
         let others = [List::READY, List::OPENED, List::PROCESSING, List::DEAD];
         let mut ranges = not_due(now);
         ranges.extend(others.map(|list| Range::from(Cursor::start(list))));
-        // The delayed list starts with the jobs that are already due. They get their own share, so
-        // that they can't use up that of the later ones.
-        ranges.push(Range {
-            from: Cursor::start(List::DELAYED),
+        // These lists start with the jobs that are already due or have expired. Those get their own share,
+        // so that they can't use up that of the later ones.
+        ranges.extend([List::DELAYED, List::EXPIRING].map(|list| Range {
+            from: Cursor::start(list),
             is_due_only: true,
-        });
+        }));
         Self::read(store, label, ranges, budget, now).await
     }
 
@@ -81,8 +81,15 @@ impl Sample {
                 }
                 let mut chunk = read(store, label, range.from, share).await?;
                 bytes += chunk.jobs.iter().map(Job::page_bytes).sum::<usize>();
-                if let Some(end) =
-                    (chunk.jobs.iter()).position(|job| range.is_due_only && job.run_at > now)
+                let is_ahead = |job: &Job| match range.from.list {
+                    List::EXPIRING => job.expires_at > Some(now),
+                    _ => job.run_at > now,
+                };
+                if let Some(end) = chunk
+                    .jobs
+                    .iter()
+                    .position(is_ahead)
+                    .filter(|_| range.is_due_only)
                 {
                     chunk.jobs.truncate(end);
                     chunk.next = None;

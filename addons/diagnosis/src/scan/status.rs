@@ -18,6 +18,8 @@ pub enum Status {
     /// It sleeps, polls, or waits for a signal or its children.
     Suspended,
     Delayed,
+    /// It is past its expiry, but no worker has marked it as dead yet.
+    Expired,
     Dead,
     Done,
     Cancelled,
@@ -25,7 +27,7 @@ pub enum Status {
 
 impl Status {
     /// In the order in which they are shown.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Ready,
         Self::Processing,
         Self::Lapsed,
@@ -33,6 +35,7 @@ impl Status {
         Self::Retrying,
         Self::Suspended,
         Self::Delayed,
+        Self::Expired,
         Self::Dead,
         Self::Done,
         Self::Cancelled,
@@ -46,6 +49,7 @@ impl Status {
             JobState::Processing if job.claim_expires_at.is_some_and(|at| at < now) => Self::Lapsed,
             JobState::Processing => Self::Processing,
             JobState::Waiting if job.run_at <= now => Self::Waiting,
+            JobState::Pending if job.expires_at.is_some_and(|at| at <= now) => Self::Expired,
             _ if job.run_at <= now => Self::Ready,
             _ if is_failing => Self::Retrying,
             _ if has_wait => Self::Suspended,
@@ -62,6 +66,7 @@ impl Status {
             Self::Retrying => "retrying",
             Self::Suspended => "suspended",
             Self::Delayed => "delayed",
+            Self::Expired => "expired",
             Self::Dead => "dead",
             Self::Done => "done",
             Self::Cancelled => "cancelled",
@@ -84,6 +89,7 @@ impl Status {
             Self::Processing | Self::Lapsed => &[List::PROCESSING],
             Self::Waiting => &[List::WAITING],
             Self::Retrying | Self::Suspended | Self::Delayed => List::NOT_DUE,
+            Self::Expired => &[List::OPENED, List::EXPIRING],
             Self::Dead => &[List::DEAD],
             Self::Done => &[List::DONE],
             Self::Cancelled => &[List::CANCELLED],

@@ -98,6 +98,9 @@ fn abandoned_child(question: &Question<'_>, parent: i64) -> Cause {
 }
 
 async fn failure(question: &Question<'_>) -> Result<Cause> {
+    if let Some(cause) = super::wrong_signal::explain(question).await? {
+        return Ok(cause);
+    }
     let job = question.job;
     let age = question.since(job.died_at.unwrap_or(question.now));
     let error = last_error(question);

@@ -24,7 +24,7 @@ pub(super) async fn explain(question: &Question<'_>) -> Result<Option<Cause>> {
         ..
     } = *question;
     let Some(step) = outages::replayed_failure(job, &workflow.steps) else {
-        return Ok(None);
+        return super::wrong_signal::explain(question).await;
     };
     let text = format!(
         "The step {} failed {} ago, and that failure is stored. The workflow's retries only replay it, without trying \

@@ -118,6 +118,7 @@ impl Service<'_> {
         ] {
             q.jobs(state, None, 1).await?;
         }
+        engine.list_newest_dead("q", i64::MAX, 1, 1).await?;
         q.get_job(id).await?;
         engine.ended_jobs("q", &[id]).await?;
         self.record("list jobs");

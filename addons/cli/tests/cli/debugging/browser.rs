@@ -288,7 +288,7 @@ impl Visit<'_> {
         );
         self.follow("//a[.='Requeue all…']").await;
         self.browser
-            .status("This would requeue 4 jobs. Nothing has been changed yet.")
+            .status("This would requeue 4 jobs. This is only a preview.")
             .await;
     }
 
@@ -304,7 +304,7 @@ impl Visit<'_> {
         self.browser.status("Deleted 1 job.").await;
         self.browser.find("//a[@aria-current][.='Dead 1']").await;
         let left = self.service.carts.jobs(JobState::Dead, None, 9).await?.jobs;
-        assert_eq!(left[0].payload, b"\"b\"");
+        assert_eq!(left[0].payload, b"\"a\"");
         Ok(())
     }
 

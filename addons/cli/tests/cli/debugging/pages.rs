@@ -29,7 +29,7 @@ async fn select(site: &axum::Router, queue: &str, action: &str, tokens: &[String
     );
     let request = axum::http::Request::get(url).body(axum::body::Body::empty());
     let preview = location(&send(site, request.expect("a request")).await);
-    let page = shows(site, &preview, &["Nothing has been changed yet"]).await;
+    let page = shows(site, &preview, &["This is only a preview"]).await;
     format!("/{}", values(&page, "method=\"post\" action=\"").concat())
 }
 

@@ -228,7 +228,7 @@ async fn jobs_beyond_a_limit_are_not_reported_as_key_conflicts() -> Result<()> {
     let mail = Mail { queue, site };
     let button = mail.preview("requeue&limit=2").await;
     mail.press(&button, "Requeued 2 jobs.").await;
-    mail.press(&button, "Requeued 0 jobs.</p><h2>").await;
+    mail.press(&button, "or were skipped.</p><h2>").await;
     Ok(())
 }
 

@@ -9,6 +9,7 @@ use alkstore::{BoxedStore, CancelCursor, JobState};
 use alkstore_diagnosis::bulk::{Action, BulkOpts, Plan, Report, Request, Selection};
 use alkstore_diagnosis::outages::GroupId;
 use alkstore_diagnosis::privacy::Privacy;
+use alkstore_diagnosis::search::Search;
 use jiff::Timestamp;
 use maud::{Markup, html};
 use serde::Deserialize;
@@ -21,8 +22,10 @@ use crate::serve::widgets::{group_field, hidden_field};
 /// About 1,000 jobs per request, as for the other scans that a page makes. A cancel needs no
 /// query per job, and examines 5,000.
 const MAX_PAGES: u64 = 10;
+/// Counting takes much less time than changing.
+const MAX_PREVIEW_PAGES: u64 = 50;
 /// A request starts no further page after this time, to stay within the timeouts of proxies.
-const MAX_TIME: Duration = Duration::from_secs(3);
+const MAX_TIME: Duration = Duration::from_secs(2);
 
 const STATES: [JobState; 3] = [JobState::Waiting, JobState::Pending, JobState::Processing];
 const REPAIRS: [(Action, &str); 4] = [
@@ -59,12 +62,15 @@ pub(in crate::serve) struct BulkQuery {
     /// The highest job id at the time of the preview.
     #[serde(deserialize_with = "empty_as_none")]
     last_id: Option<i64>,
-    /// Only jobs that died at or before this Unix time are selected.
+    /// Only jobs that had died, or had the error, by this Unix time are selected.
     #[serde(deserialize_with = "empty_as_none")]
     dead_by: Option<i64>,
     /// The jobs to cancel, delete or requeue, if the preview has counted them all and they fit in a URL.
     #[serde(deserialize_with = "empty_as_none")]
     planned: Option<Plan>,
+    /// How many jobs the preview has counted. A cancel, deletion or requeue changes no more.
+    #[serde(deserialize_with = "empty_as_none")]
+    pub(super) counted: Option<u64>,
     #[serde(deserialize_with = "empty_as_none")]
     after: Option<CancelCursor>,
     /// The [`Report`] of the earlier requests, as JSON.
@@ -109,14 +115,18 @@ impl BulkQuery {
         is_dry_run: bool,
     ) -> Result<Report> {
         if is_dry_run {
-            self.planned = None;
+            (self.planned, self.counted) = (None, None);
             let report = match self.last_id {
                 None => self.start_preview(store, action).await?,
                 Some(_) => self.run(store, action, true).await?,
             };
             // Run-now and restart need no plan, because retrying a failure is safe for any matching job.
-            if !matches!(action, Action::RunNow | Action::Restart) {
-                self.planned = Plan::of(&report);
+            if report.next.is_none() && !matches!(action, Action::RunNow | Action::Restart) {
+                (self.planned, self.counted) = (Plan::of(&report), Some(report.totals.changed));
+                // Confirming twice must not reach the jobs beyond a limit.
+                if self.planned.is_none() && self.limit.is_some() {
+                    self.last_id = Some(report.highest_id);
+                }
             }
             return Ok(report);
         }
@@ -148,7 +158,13 @@ impl BulkQuery {
 
         self.dead_by = Some(now.as_second());
         let report = self.run(store, action, true).await?;
-        if report.latest_death < self.dead_by {
+        let has_error_filter = action == Action::Cancel && !self.error.is_empty();
+        let latest = if has_error_filter {
+            report.latest_error
+        } else {
+            report.latest_death
+        };
+        if latest < self.dead_by {
             self.dead_by = Some(now.as_second() - 1);
             return Ok(report);
         }
@@ -159,26 +175,27 @@ impl BulkQuery {
     async fn run(&self, store: &BoxedStore, action: Action, is_dry_run: bool) -> Result<Report> {
         let opts = BulkOpts {
             is_dry_run,
+            max_pages: if is_dry_run {
+                MAX_PREVIEW_PAGES
+            } else {
+                MAX_PAGES
+            },
             ..self.opts(action)?
         };
         let jobs = match self.selected() {
             Some(_) => selection::read(store, &self.queue, &self.jobs, action).await?,
             None => Vec::new(),
         };
+        let search = Search::new(&self.error);
         let request = Request {
             store,
             label: &self.queue,
             opts,
             selection: Selection {
                 jobs: &jobs,
+                search: Some(&search),
                 ..self.selection(action)?
             },
-        };
-        let earlier = match &self.tally {
-            Some(json) => serde_json::from_str(json).map_err(
-                |_| "The totals in this URL are invalid. Start again from the queue's page.",
-            )?,
-            None => Report::default(),
         };
         let started = Instant::now();
         let on_page = |_| {
@@ -188,7 +205,15 @@ impl BulkQuery {
                 ControlFlow::Continue(())
             }
         };
-        request.run_from(earlier, &on_page).await
+        request.run_from(self.earlier()?, &on_page).await
+    }
+
+    /// Returns what the earlier requests of this operation have done.
+    pub(super) fn earlier(&self) -> Result<Report> {
+        const INVALID: &str =
+            "The totals in this URL are invalid. Start again from the queue's page.";
+        let report = self.tally.as_deref().map(serde_json::from_str).transpose();
+        Ok(report.map_err(|_| INVALID)?.unwrap_or_default())
     }
 
     fn opts(&self, action: Action) -> Result<BulkOpts> {
@@ -212,8 +237,12 @@ impl BulkQuery {
             return Err("Only waiting, pending and processing jobs can be cancelled.".into());
         }
         Ok(BulkOpts {
-            limit: self.limit.unwrap_or(u64::MAX),
-            max_pages: MAX_PAGES,
+            // A plan is exact already, and with it we can also report the skipped jobs after the last change.
+            limit: (self
+                .counted
+                .filter(|_| self.planned.is_none())
+                .or(self.limit))
+            .unwrap_or(u64::MAX),
             state,
             retry_for: self.retry_for.map(Duration::from_secs),
             resume: self.after,
@@ -223,7 +252,6 @@ impl BulkQuery {
 
     fn selection(&self, action: Action) -> Result<Selection<'_>> {
         let mut selection = Selection {
-            error: Some(&self.error),
             group: self.job_group(),
             last_id: self.last_id,
             dead_by: self.dead_by,
@@ -263,15 +291,15 @@ impl BulkQuery {
             ("last_id", or_empty(self.last_id.filter(|_| is_same_action))),
             (
                 "dead_by",
-                or_empty(
-                    self.dead_by
-                        .filter(|_| is_same_action && action != Action::Cancel),
-                ),
+                or_empty(self.dead_by.filter(|_| {
+                    is_same_action && (action != Action::Cancel || !self.error.is_empty())
+                })),
             ),
             (
                 "planned",
                 or_empty(self.planned.as_ref().filter(|_| is_same_action)),
             ),
+            ("counted", or_empty(self.counted.filter(|_| is_same_action))),
             ("after", or_empty(report.and_then(|report| report.next))),
             (
                 "tally",
@@ -309,7 +337,7 @@ impl BulkQuery {
                 label { "Keep retrying for (seconds) " input type="number" min="1" name="retry_for" value=[self.retry_for] placeholder="as before"; }
             }
         };
-        html! { @if !fields.0.is_empty() { form.filter action=(route(action)) {
+        html! { @if !fields.0.is_empty() { form.filter action=(route(action)) autocomplete="off" {
             input type="hidden" name="queue" value=(self.queue);
             @if action != Action::Cancel { input type="hidden" name="action" value=(self.action); }
             (hidden_field("jobs", &self.jobs))

@@ -45,6 +45,9 @@ fn pointer(job: &Job, action: &Action, allows_changes: bool) -> Markup {
         Action::Restart(step) => html! {
             a href=(restart::preview_link(job, *step)) { "Restart from the failed step…" }
         },
+        Action::DiscardSignal(step) => html! {
+            a href={ (restart::preview_link(job, *step)) "&discard_signals=true" } { "Restart from that wait…" }
+        },
         Action::Resume => html! {
             "The button is on " a href=(link("queue", &[("name", &job.queue)])) { "the queue's page" } "."
         },

@@ -18,7 +18,7 @@ const AGES: [(u64, &str); 6] = [
 
 pub(super) fn form(query: &ListQuery, privacy: Privacy, has_groups: bool) -> Markup {
     let has_waits = query.tab == Tab::SUSPENDED;
-    html! { @if has_waits || !privacy.hides() { form.filter action="queue" role="search" aria-label="This queue" {
+    html! { @if has_waits || !privacy.hides() { form.filter action="queue" autocomplete="off" role="search" aria-label="This queue" {
         (query.fixed_fields())
         @if !privacy.hides() {
             input type="search" name="search" value=(query.search()) aria-label="Id, key or text" placeholder="Id, key or text";

@@ -7,6 +7,7 @@ use std::time::Duration;
 use alkstore::{BoxedStore, Job, JobCursor};
 use alkstore_diagnosis::outages::GroupId;
 use alkstore_diagnosis::scan::{self, Cursor, List, Listed, Status};
+use alkstore_diagnosis::search::Search;
 use alkstore_diagnosis::{jobs, label, output};
 
 use crate::Result;
@@ -33,7 +34,7 @@ pub(super) struct Listing {
 struct Filter<'q> {
     query: &'q ListQuery,
     cause: Option<GroupId>,
-    lowercase: String,
+    search: Option<Search>,
 }
 
 impl Listing {
@@ -41,7 +42,7 @@ impl Listing {
         let filter = Filter {
             query,
             cause: query.cause()?,
-            lowercase: query.search().to_lowercase(),
+            search: (!query.search().is_empty()).then(|| Search::new(query.search())),
         };
         let mut listing = Self::default();
         if query.tab == Tab::SUSPENDED {
@@ -200,12 +201,15 @@ impl Filter<'_> {
                     .error()
                     .is_some_and(|error| GroupId::of(&error) == cause)
             })
-            && (self.lowercase.is_empty() || self.is_in_text(listed))
+            && self
+                .search
+                .as_ref()
+                .is_none_or(|search| Self::has_text(listed, search))
     }
 
-    fn is_in_text(&self, Listed { job, failing, .. }: &Listed) -> bool {
-        let has = |text: &str| text.to_lowercase().contains(&self.lowercase);
-        has(&String::from_utf8_lossy(&job.payload))
+    fn has_text(Listed { job, failing, .. }: &Listed, search: &Search) -> bool {
+        let has = |text: &str| search.is_in(text);
+        search.is_in_json(&job.payload)
             || [&job.last_error, &job.unique_key, &job.group]
                 .into_iter()
                 .flatten()

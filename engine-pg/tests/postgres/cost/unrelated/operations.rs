@@ -448,6 +448,7 @@ impl Client {
         for state in [Waiting, Pending, Processing, Dead, Done, Cancelled] {
             quiet.jobs(state, None, 10).await?;
         }
+        engine.list_newest_dead("quiet", i64::MAX, 10, 1000).await?;
         engine.read_jobs(Scope::AutoCommit, "quiet", 0, 10).await?;
         engine.list_queues(1).await?;
         engine.count_jobs(&["quiet"], 100).await?;
