@@ -219,6 +219,7 @@ pub fn router(store: BoxedStore, opts: PageOpts) -> Router {
         .route("/restart", get(restart::preview).post(restart::restart))
         .route("/cancel-jobs", get(bulk::cancel).post(bulk::cancel))
         .route("/repair", get(bulk::repair).post(bulk::repair))
+        .route(&format!("/{}", bulk::COUNT), post(bulk::count))
         .route("/purge", post(actions::purge))
         .route("/pause", post(actions::pause))
         .route("/resume", post(actions::resume))

@@ -12,7 +12,7 @@ use std::ops::ControlFlow;
 
 pub use alkstore::__tools::{Action, BulkOpts, SkipReason};
 use alkstore::__tools::{Bulk, Choice, Handled};
-use alkstore::{BoxedEngine, BoxedStore, Job, JobError, JobState, Queue};
+use alkstore::{BoxedEngine, BoxedStore, Job, JobState, Queue};
 
 pub use self::plan::Plan;
 pub use self::report::{Report, describe, verbs};
@@ -40,7 +40,7 @@ pub struct Selection<'a> {
     pub error_group: Option<GroupId>,
     /// The highest job id at the time of a preview.
     pub last_id: Option<i64>,
-    /// Only jobs that had died by this Unix time are selected. For a cancel, those that had the error by then.
+    /// Only jobs that died at or before this Unix time are selected.
     pub dead_by: Option<i64>,
     /// If set, matching jobs are only changed if they are in this plan.
     pub planned: Option<&'a Plan>,
@@ -62,14 +62,6 @@ impl Selection<'_> {
     fn matches_text(self, error: &str) -> bool {
         self.error.is_none_or(|text| error.contains(text))
             && self.search.is_none_or(|search| search.is_in(error))
-    }
-
-    /// Returns `false` if a live job has only got a matching error since the preview.
-    fn had_error(self, job: &Job) -> bool {
-        let is_early = |error: &&JobError| self.dead_by.is_none_or(|at| error.at <= at);
-        let earlier = job.errors.iter().rfind(is_early);
-        job.errors.iter().all(|error| is_early(&error))
-            || self.matches_text(earlier.map_or("", |error| &error.message))
     }
 }
 
@@ -143,23 +135,14 @@ impl Request<'_> {
         Ok(report)
     }
 
-    /// Restores the examples and errors that earlier calls of a dry run have found.
+    /// Restores the examples that earlier calls of a dry run have found.
     async fn reread(&self, queue: &Queue<BoxedEngine>, report: &mut Report) -> Result<()> {
         report.examples.clear();
-        for id in report.plan.iter().take(self.max_examples()) {
+        for id in report.plan.ids().iter().take(self.max_examples()) {
             let job = queue.get_exact_job(*id).await?;
             report
                 .examples
                 .extend(job.map(|job| preview(labelled(job, self.label.to_owned()))));
-        }
-        for error in report
-            .errors
-            .0
-            .iter_mut()
-            .filter(|error| error.text.is_none())
-        {
-            let job = queue.get_exact_job(error.job).await?;
-            error.text = self.errors(job.as_slice()).await?.pop().flatten();
         }
         Ok(())
     }
@@ -205,12 +188,9 @@ impl Request<'_> {
                 .replays_failure
                 .saturating_add(replaying.contains(&job.id).into());
             if self.opts.is_dry_run {
-                report
-                    .plan
-                    .extend((report.plan.len() < Plan::MAX_JOBS).then_some(job.id));
-                report.highest_id = report.highest_id.max(job.id);
+                report.plan.push(job.id);
                 let error = choices.get(&job.id).map_or("", |(_, error)| error);
-                report.errors.add(job.id, error);
+                report.errors.add(error);
             }
             if let Some(new_id) = new_id.filter(|_| !self.selection.ids.is_empty()) {
                 report.new_ids.insert(job.id, new_id);
@@ -235,14 +215,10 @@ impl Request<'_> {
     async fn errors(&self, jobs: &[Job]) -> Result<Vec<Option<String>>> {
         Ok(match self.opts.action {
             // A deletion must not select a job by an error that it no longer has.
-            Action::Cancel | Action::Purge => {
-                let is_previewed =
-                    |job| self.opts.action == Action::Purge || self.selection.had_error(job);
-                let errors = jobs.iter().map(|job| {
-                    is_previewed(job).then(|| job.last_error.clone().unwrap_or_default())
-                });
-                errors.collect()
-            }
+            Action::Cancel | Action::Purge => jobs
+                .iter()
+                .map(|job| Some(job.last_error.clone().unwrap_or_default()))
+                .collect(),
             Action::Requeue | Action::Restart => {
                 jobs.iter().map(|job| Some(cause_of_death(job))).collect()
             }

@@ -13,6 +13,9 @@ pub const DEATH_HANDLER: &str = "This queue has a death handler, which may alrea
 pub const RESTART_WARNING: &str = "Nothing is undone first. Steps keep their step keys, so a service that checks the key can \
      ignore the repeat, but database writes happen again.";
 
+/// Part of the error of a workflow that can't decode a step's value or a signal.
+pub(crate) const WRONG_VALUE: &str = "its value or signal does not decode";
+
 pub async fn has_death_handler(store: &BoxedStore, label: &str) -> alkstore::Result<bool> {
     let stored = label::to_stored(label);
     let notices = store.engine().list_death_notices().await?;

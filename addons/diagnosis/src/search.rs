@@ -2,26 +2,29 @@
 
 use serde_json::Value;
 
-/// Ignores case and whitespace, which a page adds to JSON.
+/// Ignores case.
 pub struct Search(String);
 
 impl Search {
     pub fn new(text: &str) -> Self {
-        Self(folded(text))
+        Self(text.trim().to_lowercase())
     }
 
     pub fn is_in(&self, text: &str) -> bool {
-        self.0.is_empty() || folded(text).contains(&self.0)
+        self.0.is_empty() || text.to_lowercase().contains(&self.0)
     }
 
-    /// Also looks behind escapes, as Python writes them for every letter that isn't ASCII.
+    /// Also ignores whitespace, which a page adds, and looks behind escapes, which Python writes for every letter
+    /// that isn't ASCII.
     pub fn is_in_json(&self, json: &[u8]) -> bool {
+        let wanted = compact(&self.0);
+        let has = |text: &str| compact(text).contains(&wanted);
         let decoded = || serde_json::from_slice::<Value>(json).map(|value| value.to_string());
-        self.is_in(&String::from_utf8_lossy(json))
-            || json.contains(&b'\\') && decoded().is_ok_and(|text| self.is_in(&text))
+        has(&String::from_utf8_lossy(json))
+            || json.contains(&b'\\') && decoded().is_ok_and(|text| has(&text))
     }
 }
 
-fn folded(text: &str) -> String {
+fn compact(text: &str) -> String {
     text.to_lowercase().split_whitespace().collect()
 }

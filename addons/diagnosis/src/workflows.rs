@@ -7,7 +7,7 @@ use alkstore::{BoxedStore, Job, JobState, Signal, Step, StepKind};
 use serde::Serialize;
 
 use crate::output::time;
-use crate::{Result, children, label, outages, sagas};
+use crate::{Result, children, label, outages, repair, sagas};
 
 /// A job's workflow state. Empty for ordinary jobs.
 #[derive(Default, Serialize)]
@@ -49,16 +49,15 @@ impl Workflow {
             && self.signals.is_empty()
     }
 
-    /// Changes whenever the workflow runs or gets a signal.
+    /// Changes whenever the workflow gets or consumes a signal, or is requeued.
     pub fn version(&self, job: &Job) -> String {
-        let last_step = self.steps.last().map_or(0, |step| step.number);
-        let last_signal = self.signals.last().map_or(0, |signal| signal.number);
-        format!(
-            "{}.{}.{last_step}.{}.{last_signal}",
-            job.id,
-            job.claims,
-            self.signals.len()
-        )
+        let consumed = self
+            .steps
+            .iter()
+            .rfind(|step| repair::has_consumed_signal(step));
+        let consumed = consumed.map_or(0, |step| step.number);
+        let last = self.signals.last().map_or(0, |signal| signal.number);
+        format!("{}.{consumed}.{}.{last}", job.id, self.signals.len())
     }
 
     /// Returns whether to offer a restart from the step with this number.

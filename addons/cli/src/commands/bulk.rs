@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use alkstore::__tools::SkipReason;
 use alkstore::{BoxedStore, JobState};
-use alkstore_diagnosis::bulk::{Action, BulkOpts, Plan, Report, Request, Selection, verbs};
+use alkstore_diagnosis::bulk::{Action, BulkOpts, Report, Request, Selection, verbs};
 use alkstore_diagnosis::{label, output};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Map, Value, json};
@@ -14,6 +14,8 @@ use super::job_table::JobTable;
 use super::shell::quote;
 use super::terminal::{Output, table, warning_lines};
 use crate::Result;
+
+const MAX_PRINTED_IDS: usize = 200;
 
 /// `run-now --retrying` and `restart --failed`.
 pub(crate) async fn repair(
@@ -180,9 +182,10 @@ pub(super) fn limit_remark(request: &Request<'_>, report: &Report) -> Option<Str
         return None;
     }
     let risk = "If jobs arrive or change state before you add --yes, the limit can select others.";
-    let Some(mut ids) = Plan::of(report).map(Plan::into_ids) else {
+    let mut ids = report.plan.ids().to_vec();
+    if ids.len() > MAX_PRINTED_IDS {
         return Some(risk.to_owned());
-    };
+    }
     if opts.is_history {
         ids.sort_unstable();
     }

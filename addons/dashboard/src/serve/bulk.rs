@@ -7,6 +7,7 @@ use alkstore_diagnosis::bulk::{Action, ErrorTexts, Report, describe, verbs};
 use alkstore_diagnosis::outages::GroupId;
 use alkstore_diagnosis::scan::{Counts, Listed, Sample};
 use alkstore_diagnosis::{label, output};
+use axum::body::Bytes;
 use axum::http::Method;
 use axum::response::{IntoResponse as _, Response};
 use maud::{Markup, html};
@@ -19,6 +20,9 @@ use super::page::{Page, Params, RequestContext, failed, job_link};
 use super::widgets::text_up_to;
 use super::{Dashboard, audit, search, tabs};
 use crate::Result;
+
+/// The route that continues a preview. It takes a POST, but changes nothing.
+pub(super) const COUNT: &str = "count";
 
 pub(super) fn title(action: Action) -> &'static str {
     match action {
@@ -69,34 +73,56 @@ pub(super) async fn cancel(
     visit: RequestContext,
     method: Method,
     Params(query): Params<BulkQuery>,
+    form: Bytes,
 ) -> Response {
-    respond(visit, &method, query, Action::Cancel).await
+    respond(
+        visit,
+        method != Method::POST,
+        query,
+        &form,
+        Some(Action::Cancel),
+    )
+    .await
 }
 
 pub(super) async fn repair(
     visit: RequestContext,
     method: Method,
     Params(query): Params<BulkQuery>,
+    form: Bytes,
 ) -> Response {
-    match query.repair() {
-        Some(action) => respond(visit, &method, query, action).await,
-        None => failed(
-            visit.base,
-            &"The action must be run-now, requeue, restart or purge.".into(),
-        ),
-    }
+    let action = query.repair();
+    respond(visit, method != Method::POST, query, &form, action).await
+}
+
+pub(super) async fn count(
+    visit: RequestContext,
+    Params(query): Params<BulkQuery>,
+    form: Bytes,
+) -> Response {
+    let action = query.action();
+    respond(visit, true, query, &form, action).await
 }
 
 async fn respond(
     RequestContext { dashboard, base }: RequestContext,
-    method: &Method,
+    is_dry_run: bool,
     mut query: BulkQuery,
-    action: Action,
+    form: &[u8],
+    action: Option<Action>,
 ) -> Response {
+    let Some(action) = action else {
+        return failed(
+            base,
+            &"The action must be run-now, requeue, restart or purge.".into(),
+        );
+    };
     if dashboard.opts.privacy.hides() && query.filters_by_data() {
         return search::rejection(base).into_response();
     }
-    let is_dry_run = method != Method::POST;
+    if let Err(error) = query.read_form(form) {
+        return failed(base, &error);
+    }
     let mut report = match query.advance(&dashboard.store, action, is_dry_run).await {
         Ok(report) => report,
         Err(error) => return failed(base, &error),
@@ -181,6 +207,7 @@ impl View<'_> {
             (self.stored_failures())
             @if dashboard.opts.allow_changes && report.totals.changed > 0 {
                 form #previewed.actions method="post" action=(query.link(action, None)) {
+                    (query.plan_field())
                     button.danger[deletes].primary[!deletes && report.replays_failure == 0] data-confirm=[question] { (verb) " " (jobs) }
                     (self.back("Back to the queue"))
                 }
@@ -191,14 +218,15 @@ impl View<'_> {
         })
     }
 
-    /// `page.js` follows the link until the count is whole.
+    /// `page.js` submits the form until the count is whole.
     fn counting(self) -> Markup {
         let totals = &self.report.totals;
         html! {
             p.notice role="status" { "Counting: " (totals.changed) " of the " (output::jobs(totals.examined)) " examined so far match." }
-            p.actions {
+            form #count.actions method="post" action=(self.query.count_link(self.action, self.report)) {
+                input type="hidden" name="tally" value=(query::tally(self.report));
                 progress aria-label="Counting" {}
-                a #count href=(self.query.link(self.action, Some(self.report))) { "Count further" }
+                button { "Count further" }
                 (self.back("Stop"))
             }
         }
@@ -207,10 +235,11 @@ impl View<'_> {
     fn progress(self) -> Markup {
         let totals = &self.report.totals;
         html! {
-            p.notice role="status" { (past_tense(self.action)) " " (output::jobs(totals.changed)) " so far, of " (totals.examined) " examined." }
+            p.notice role="status" data-reload=(self.back_link()) { (past_tense(self.action)) " " (output::jobs(totals.changed)) " so far, of " (totals.examined) " examined." }
             (skipped(totals))
             p { "Keep this page open until it has finished." }
             form #continue.actions method="post" action=(self.query.link(self.action, Some(self.report))) {
+                (self.query.plan_field())
                 progress aria-label="Working" {}
                 button { "Continue" }
                 (self.back("Stop"))
@@ -230,8 +259,8 @@ impl View<'_> {
         let sample = Sample::of_queue(&dashboard.store, &query.queue, Sample::JOBS, now).await?;
         let counts = Counts::of_queue(&dashboard.store, &query.queue, &sample).await?;
         Ok(html! {
-            p.notice role="status" { "Finished. " (past_tense(action)) " " (output::jobs(report.totals.changed)) "." }
-            (shortfall(report.totals.changed, query.counted))
+            p.notice role="status" data-reload=(self.back_link()) { "Finished. " (past_tense(action)) " " (output::jobs(report.totals.changed)) "." }
+            (shortfall(report.totals.changed, query.counted()))
             (skipped(&report.totals))
             @if report.missed > 0 { p { a href=(query.link(action, None)) { "Preview the remaining jobs" } } }
             (self.stored_failures())
@@ -275,7 +304,7 @@ impl View<'_> {
         let (count, skipped) = (totals.changed.to_string(), encode_skipped(totals));
         let counted = self
             .query
-            .counted
+            .counted()
             .filter(|counted| *counted > totals.changed);
         let counted = counted.map(|counted| counted.to_string());
         let mut confirmation = vec![("done", done), ("count", &count)];
@@ -284,18 +313,21 @@ impl View<'_> {
         list_query::redirect(base, &self.query.queue, &self.query.back, &confirmation)
     }
 
-    /// Links to the list that the jobs were selected from, or else to the tab that has the action's jobs.
     fn back(self, text: &str) -> Markup {
+        html! { a href=(self.back_link()) { (text) } }
+    }
+
+    /// Links to the list that the jobs were selected from, or else to the tab that has the action's jobs.
+    fn back_link(self) -> String {
         let BulkQuery { queue, back, .. } = self.query;
-        let target = match self.action {
+        match self.action {
             _ if !back.is_empty() => list_query::back_link(queue, back, &[]),
             Action::Cancel => ListQuery::of(queue).link(Tab::All),
             Action::RunNow => ListQuery::of(queue).link(Tab::RETRYING),
             Action::Requeue | Action::Restart | Action::Purge => {
                 ListQuery::of(queue).link(Tab::DEAD)
             }
-        };
-        html! { a href=(target) { (text) } }
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use super::credentials::Credentials;
 use super::page::{HOME, Page, Params, RequestContext, as_page, base, error_page, link};
 use super::widgets::sentence;
-use super::{Dashboard, audit, credentials, metrics};
+use super::{Dashboard, audit, bulk, credentials, metrics};
 
 /// Security headers. They stop the dashboard from loading external resources or being framed.
 const SECURITY_HEADERS: [(header::HeaderName, &str); 5] = [
@@ -40,7 +40,10 @@ pub(super) async fn check(
     let base = base(request.uri(), request.extensions(), request.headers());
     let response = match rejection(&dashboard, &request) {
         Some(rejection) => rejection,
-        None if request.method() == Method::POST && request.uri().path() != "/login" => {
+        None if request.method() == Method::POST
+            && is_write(&request)
+            && request.uri().path() != "/login" =>
+        {
             let response = audit::change(request, next).await;
             // The change may have fixed or caused a problem.
             dashboard.checks().invalidate();
@@ -58,10 +61,15 @@ pub(super) async fn check(
     response
 }
 
+fn is_write(request: &Request) -> bool {
+    !matches!(*request.method(), Method::GET | Method::HEAD)
+        && request.uri().path().strip_prefix('/') != Some(bulk::COUNT)
+}
+
 fn rejection(dashboard: &Dashboard, request: &Request) -> Option<Response> {
     let headers = request.headers();
     let path = request.uri().path();
-    let is_write = request.method() != Method::GET && request.method() != Method::HEAD;
+    let is_write = is_write(request);
     let base = base(request.uri(), request.extensions(), headers);
     let accepted = headers
         .get(header::ACCEPT)

@@ -22,8 +22,8 @@ function showIfHeld() {
 }
 for (const kind of ["input", "change", "focusin", "focusout", "selectionchange"]) document.addEventListener(kind, () => setTimeout(showIfHeld));
 
-async function load(url, selector) {
-  const answer = await fetch(url, { signal: AbortSignal.timeout(4 * interval) });
+async function load(url, selector, request) {
+  const answer = await fetch(url, { ...request, signal: AbortSignal.timeout(4 * interval) });
   return new DOMParser().parseFromString(await answer.text(), "text/html").querySelector(selector);
 }
 
@@ -116,13 +116,24 @@ if (back && history.length > 1) Object.assign(back, { hidden: false, onclick: ()
 
 // A large preview takes many requests. The address stays the same, so that reloading counts afresh.
 (async () => {
-  for (let link; (link = document.getElementById("count")); ) {
-    link.hidden = true;
-    const next = await load(link.href, "main").catch(() => null);
-    if (!next) return (link.hidden = false);
-    document.querySelector("main").replaceWith(next);
+  const form = document.getElementById("count");
+  while (form?.isConnected) {
+    form.querySelector("button").hidden = true;
+    const request = { method: "post", body: new URLSearchParams(new FormData(form)) };
+    const next = await load(form.getAttribute("action"), "main", request).catch(() => null);
+    if (!next) return (form.querySelector("button").hidden = false);
+    const nextForm = next.querySelector("#count");
+    if (!nextForm) return document.querySelector("main").replaceWith(next);
+    // Replacing the whole form would lose a click on its link.
+    form.setAttribute("action", nextForm.getAttribute("action"));
+    form.tally.value = nextForm.tally.value;
+    document.querySelector("[role=status]").replaceWith(next.querySelector("[role=status]"));
   }
 })();
+
+// Reloading the answer to a POST would repeat a part of it, and report only that part.
+const reload = document.querySelector("[data-reload]");
+if (reload) history.replaceState(null, "", reload.dataset.reload);
 
 // A bulk action takes many requests. Going back to its page must not resume it.
 const batch = document.getElementById("continue");

@@ -143,7 +143,7 @@ impl IntoResponse for Page {
                     }
                     main #content tabindex="-1" {
                         p #stale.notice.bad role="alert" hidden { "The last refresh failed, so this page is out of date." }
-                        p #held.note hidden { "This page doesn't refresh while you select or edit something." }
+                        p #held.note hidden { "Not refreshing while you select or edit" }
                         div.title { h1 { (self.title) } (self.badge) }
                         (self.content)
                     }

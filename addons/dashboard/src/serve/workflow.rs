@@ -17,7 +17,7 @@ use super::{Dashboard, audit};
 
 const CONFIRM_SIGNAL: &str = "Send this signal? It can't be taken back, and a value of the wrong type will make the workflow fail.";
 
-const STALE_SIGNAL: &str = "The workflow has run or got a signal since you loaded its page, so the signal was not sent. \
+const STALE_SIGNAL: &str = "The workflow has got a signal or been requeued since you loaded its page, so the signal was not sent. \
     Reload the page to see whether it is still needed.";
 
 #[derive(Deserialize)]

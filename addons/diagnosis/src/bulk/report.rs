@@ -6,7 +6,7 @@ use alkstore::__tools::{Action, SkipReason, Totals};
 use alkstore::{CancelCursor, Job};
 use serde::{Deserialize, Serialize};
 
-use super::ErrorTexts;
+use super::{ErrorTexts, Plan};
 use crate::{repair, sagas};
 
 const PAUSE_FIRST: &str = "Pause the queue first. Until then this cancel is refused, because it would also delete the \
@@ -24,14 +24,15 @@ pub struct Report {
     pub sagas: sagas::Counts,
     /// Changed workflows that will only replay a stored failure.
     pub replays_failure: u64,
-    /// The ids of the jobs that a dry run would change, up to the maximum size of a [`Plan`](super::Plan).
+    /// Selected jobs that failed to decode a step's value or a signal.
     #[serde(default)]
-    pub plan: Vec<i64>,
-    /// The errors of the jobs that a dry run would change, and the highest of their ids.
+    pub wrong_values: u64,
+    /// The jobs that a dry run would change.
+    #[serde(default)]
+    pub plan: Plan,
+    /// Their errors.
     #[serde(default)]
     pub errors: ErrorTexts,
-    #[serde(default)]
-    pub highest_id: i64,
     /// Whether sagas in doubt are deleted too, which only a purge by id does.
     #[serde(skip)]
     pub deletes_in_doubt: bool,
@@ -48,9 +49,6 @@ pub struct Report {
     /// When the last of the selected jobs died.
     #[serde(skip)]
     pub latest_death: Option<i64>,
-    /// When the last of them failed.
-    #[serde(skip)]
-    pub latest_error: Option<i64>,
     /// Previews of the first changed jobs.
     #[serde(skip)]
     pub examples: Vec<Job>,
@@ -67,9 +65,11 @@ impl Report {
         self.workflows = self.workflows.saturating_add(job.run_id.is_some().into());
         self.sagas.add(job);
         self.latest_death = self.latest_death.max(job.died_at);
-        self.latest_error = self
-            .latest_error
-            .max(job.errors.last().map(|error| error.at));
+        let is_wrong = job
+            .last_error
+            .as_ref()
+            .is_some_and(|error| error.contains(repair::WRONG_VALUE));
+        self.wrong_values = self.wrong_values.saturating_add(is_wrong.into());
     }
 
     /// Returns a dry run's errors with their counts, unless its examples show every job.
@@ -106,6 +106,12 @@ impl Report {
             }
             Action::Requeue => warnings.extend(self.sagas.requeue_warning()),
             Action::RunNow | Action::Restart => {}
+        }
+        if action == Action::Requeue && self.wrong_values > 0 {
+            warnings.push(format!(
+                "Workflows that got a value of the wrong type: {}. Unless their handler has changed, they will fail again. {ASK_WHY}",
+                self.wrong_values
+            ));
         }
         let others = self.workflows.saturating_sub(self.sagas.owing);
         if action == Action::Cancel && others > 0 {

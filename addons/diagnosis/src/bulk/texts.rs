@@ -1,70 +1,102 @@
 //! Counting the errors that a preview covers.
 
+use std::cmp::Reverse;
+
 use serde::{Deserialize, Serialize};
 
 use crate::outages::GroupId;
 use crate::output::truncate;
 
-/// How many texts are counted exactly. As many again are counted with those like them, so that errors which
-/// each name an order can't crowd out another kind.
-const MAX_TEXTS: usize = 8;
+/// How many texts are counted exactly. Later ones are counted with those like them, so that errors which each
+/// name an order can't crowd out another kind.
+const MAX_EXACT: usize = 8;
+const MAX_COUNTED: usize = 64;
+const MAX_SHOWN: usize = 16;
 const MAX_CHARS: usize = 300;
 
 #[derive(Default, Serialize, Deserialize)]
-pub struct ErrorTexts(pub(super) Vec<ErrorText>);
+pub struct ErrorTexts(Vec<ErrorText>);
 
-/// A URL has no room for the text, so a later request reads it from `job` again.
 #[derive(Serialize, Deserialize)]
-pub(super) struct ErrorText {
-    id: GroupId,
+struct ErrorText {
+    text: String,
+    exact: GroupId,
+    /// Only set if similar errors count too.
+    similar: Option<GroupId>,
+    has_others: bool,
     count: u64,
-    pub(super) job: i64,
-    #[serde(skip)]
-    pub(super) text: Option<String>,
 }
 
 impl ErrorTexts {
-    pub(super) fn add(&mut self, job: i64, error: &str) {
-        let position = |texts: &[ErrorText], id| texts.iter().position(|text| text.id == id);
-        let (exact, similar) = self.0.split_at(self.0.len().min(MAX_TEXTS));
-        let mut id = GroupId::of_exact(error);
-        let mut found = position(exact, id);
-        if found.is_none() && exact.len() == MAX_TEXTS {
-            id = GroupId::of(error);
-            found = position(similar, id).map(|at| MAX_TEXTS + at);
+    pub(super) fn add(&mut self, error: &str) {
+        let exact = GroupId::of_exact(error);
+        let found = self.0.iter().position(|one| one.exact == exact);
+        let similar = (found.is_none() && self.0.len() >= MAX_EXACT).then(|| GroupId::of(error));
+        let find_similar =
+            || similar.and_then(|id| self.0.iter().position(|one| one.similar == Some(id)));
+        if let Some(at) = found.or_else(find_similar) {
+            self.0[at].count = self.0[at].count.saturating_add(1);
+            self.0[at].has_others |= found.is_none();
+            return;
         }
-        match found {
-            Some(at) => self.0[at].count = self.0[at].count.saturating_add(1),
-            None if self.0.len() < 2 * MAX_TEXTS => {
-                let text = Some(error.to_owned());
-                self.0.push(ErrorText {
-                    id,
-                    count: 1,
-                    job,
-                    text,
-                });
-            }
-            None => {}
+        if self.0.len() >= MAX_COUNTED {
+            // Make room, because this may be the first of thousands.
+            let Some(single) = self.0.iter().position(|one| one.count == 1) else {
+                return;
+            };
+            self.0.remove(single);
         }
+        let text = truncate(error, MAX_CHARS);
+        self.0.push(ErrorText {
+            text,
+            exact,
+            similar,
+            has_others: false,
+            count: 1,
+        });
     }
 
     /// Returns texts and counts that add up to `total`, or nothing if no job has an error.
     pub(super) fn rows(&self, total: u64) -> Vec<(String, u64)> {
-        let (mut rows, mut others) = (Vec::new(), total);
-        for (at, ErrorText { count, text, .. }) in self.0.iter().enumerate() {
-            let Some(text) = text else { continue };
-            let text = if text.is_empty() { "(no error)" } else { text };
-            let similar = if at >= MAX_TEXTS && *count > 1 {
-                " (and similar)"
-            } else {
-                ""
-            };
-            rows.push((truncate(text, MAX_CHARS) + similar, *count));
-            others = others.saturating_sub(*count);
+        if self.0.iter().all(|one| one.text.is_empty()) {
+            return Vec::new();
         }
-        rows.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+        let mut rows = Vec::from_iter(self.0.iter().map(|one| {
+            let text = if one.text.is_empty() {
+                "(no error)"
+            } else {
+                &one.text
+            };
+            let similar = if one.has_others { " (and similar)" } else { "" };
+            (format!("{text}{similar}"), one.count)
+        }));
+        rows.sort_by_key(|(_, count)| Reverse(*count));
+        rows.truncate(MAX_SHOWN);
+        let others = rows
+            .iter()
+            .fold(total, |left, (_, count)| left.saturating_sub(*count));
         rows.extend((others > 0).then(|| ("(other errors)".to_owned(), others)));
-        let has_errors = self.0.iter().any(|one| one.text.as_deref() != Some(""));
-        if has_errors { rows } else { Vec::new() }
+        rows
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rare_errors_hide_no_common_one() {
+        let mut texts = ErrorTexts::default();
+        for length in 1..100 {
+            texts.add(&"x".repeat(length));
+        }
+        for number in 0..50 {
+            texts.add("HTTP 402");
+            texts.add(&format!("order {number} not found"));
+        }
+        let rows = texts.rows(199);
+        assert_eq!(rows[0], ("HTTP 402".to_owned(), 50));
+        assert_eq!(rows[1], ("order 0 not found (and similar)".to_owned(), 50));
+        assert_eq!(rows.iter().map(|(_, count)| count).sum::<u64>(), 199);
     }
 }

@@ -20,7 +20,7 @@ const MAX_CODE_LEN: usize = 5;
 
 /// A number from 400 to 599 is taken for an HTTP status, unless it directly follows one of these words.
 const BEFORE_ID: &str =
-    "account attempt charge customer id invoice item job line order payment row try user";
+    "account after attempt customer id invoice item job line order row try user";
 
 /// Identifies errors that differ only in ids, order numbers, try numbers and the like.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -87,8 +87,15 @@ fn is_code(word: &str, before: &str, starts_clause: bool) -> bool {
     matches!(word.parse::<u16>(), Ok(400..600)) && (starts_clause || !is_in(BEFORE_ID))
 }
 
+/// Also takes a word such as `db1` or `ec2` for the name of a host or service.
 fn is_host(word: &str, before: &str) -> bool {
-    !word.contains('@') && (before == "host" || word.matches('.').count() >= 2)
+    let letters = word.trim_end_matches(|c: char| c.is_ascii_digit());
+    let is_name = (1..=2).contains(&(word.len() - letters.len()))
+        && letters.bytes().all(|byte| byte.is_ascii_lowercase())
+        && (1..=8).contains(&letters.len())
+        && !is_id(letters);
+    let is_address = word.matches('.').count() >= 2 && before != "client";
+    !word.contains('@') && (before == "host" || is_name || is_address)
 }
 
 impl fmt::Display for GroupId {
@@ -131,7 +138,7 @@ mod tests {
         for template in [
             "HTTP 503 for order-N",
             "order N not found",
-            "charge N failed: 503 Service Unavailable",
+            "order N failed: 503 Service Unavailable",
             "step \"charge\", try N: request abcd-Nf-beef timed out after N.5s",
             "unknown customer N",
             "注文1000Nの在庫がありません",
@@ -155,6 +162,7 @@ mod tests {
             "#",
             "HTTP #",
             "Stripe API #",
+            "Stripe charge #",
             "HTTP/1.1 #",
             "the provider returned #.",
             "step \"order\": # for order 7",
@@ -166,6 +174,7 @@ mod tests {
             assert_ne!(of("503"), of("402"), "{template}");
         }
         assert_ne!(GroupId::of("os error 111"), GroupId::of("os error 104"));
+        assert_ne!(GroupId::of("db1:5432"), GroupId::of("db2:5432"));
         assert_ne!(GroupId::of("declined"), GroupId::of("timed out"));
     }
 

@@ -17,12 +17,8 @@ pub(super) async fn explain(question: &Question<'_>) -> Result<Option<Cause>> {
         .steps
         .iter()
         .filter(|step| repair::has_consumed_signal(step));
-    let step = received.rfind(|step| {
-        error.contains(&format!(
-            "step {:?}: its value or signal does not decode",
-            step.name
-        ))
-    });
+    let step = received
+        .rfind(|step| error.contains(&format!("step {:?}: {}", step.name, repair::WRONG_VALUE)));
     let Some(step) = step else { return Ok(None) };
     let text = format!(
         "The workflow has received the signal {} with a value of the wrong type, and gets that value again whenever it runs. Last error: {}.",

@@ -40,7 +40,7 @@ async fn only_the_selected_error_is_changed(
         0,
         "20 Stripe API 503 for order 1 5 Stripe",
     );
-    assert_has(&operator.post(&button(&preview), &[]).await, &[" 25 jobs."]);
+    assert_has(&operator.confirm(&preview).await, &[" 25 jobs."]);
     assert_eq!(operator.count(JobState::Dead).await?, 15);
     Ok(())
 }
@@ -79,19 +79,15 @@ async fn the_button_appears_once_the_count_is_whole(
         .open_page("repair?queue=mail&action=purge&error=declined")
         .await;
     assert_has(&preview, &[">Delete 250 jobs<", "Examples", "Declined"]);
+    assert_has(&operator.confirm(&preview).await, &["Deleted 250 jobs."]);
     assert_has(
-        &operator.post(&button(&preview), &[]).await,
-        &["Deleted 250 jobs."],
-    );
-    assert_has(
-        &operator.post(&button(&preview), &[]).await,
+        &operator.confirm(&preview).await,
         &["Deleted 0 jobs.", "preview counted 250"],
     );
     assert_eq!(operator.count(JobState::Dead).await?, earlier);
     Ok(())
 }
 
-/// These previews count too many jobs to name them in a URL.
 #[rstest]
 #[tokio::test]
 async fn a_large_preview_is_not_exceeded(
@@ -103,7 +99,7 @@ async fn a_large_preview_is_not_exceeded(
         .open_page("repair?queue=mail&action=purge&limit=210")
         .await;
     for _ in 0..2 {
-        operator.post(&button(&preview), &[]).await;
+        operator.confirm(&preview).await;
         assert_eq!(operator.count(JobState::Dead).await?, 290);
     }
 
@@ -122,10 +118,33 @@ async fn a_large_preview_is_not_exceeded(
     for job in jobs {
         job.retry("timeout", Some(60)).await?;
     }
+    assert_has(&operator.confirm(&preview).await, &["Cancelled 210 jobs."]);
+    assert!(mail.get_job(first).await?.is_some());
+    Ok(())
+}
+
+/// The ids are too scattered for a URL, and the list isn't in their order.
+#[rstest]
+#[tokio::test]
+async fn confirming_a_large_cancel_twice_deletes_no_further_jobs(
+    #[values(Target::sqlite(), Target::postgres())] target: Target,
+) -> Result<()> {
+    let operator = Operator::open(&target).await?;
+    let mail = operator.store.queue("mail", QueueOpts::default())?.typed();
+    let mut ids = mail.each(&[0; 1000]).delay(MINUTE).send().await?;
+    ids.extend(mail.each(&[0; 3000]).send().await?);
+    let gaps = ids[1000..].iter().step_by(3).map(|id| mail.cancel(*id));
+    futures::future::try_join_all(gaps).await?;
+    let preview = operator
+        .open_page("cancel-jobs?queue=mail&limit=2000")
+        .await;
     assert_has(
         &operator.post(&button(&preview), &[]).await,
-        &["Cancelled 210 jobs."],
+        &["Preview the jobs before"],
     );
-    assert!(mail.get_job(first).await?.is_some());
+    for expected in ["Cancelled 2000 jobs.", "The preview counted 2000."] {
+        assert_has(&operator.confirm(&preview).await, &[expected]);
+        assert_eq!(operator.count(JobState::Pending).await?, 1000);
+    }
     Ok(())
 }

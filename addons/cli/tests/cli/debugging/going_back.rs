@@ -77,6 +77,10 @@ async fn a_page_that_is_revisited_shows_what_its_buttons_do() -> Result<()> {
     browser
         .find("//table[@class='texts']//tr[th='bounced'][td='2']")
         .await;
+    browser.confirm("Delete 5205 jobs").await;
+    browser.final_status("Finished. Deleted 5205 jobs").await;
+    browser.post("/refresh", &json!({})).await;
+    browser.find("//p[starts-with(., 'No dead jobs')]").await;
     browser.close().await;
     Ok(())
 }

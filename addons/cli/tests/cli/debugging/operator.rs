@@ -4,6 +4,7 @@ use alkstore::{BoxedStore, HOUR, JobState, QueueOpts, Result};
 use axum::Router;
 use axum::body::to_bytes;
 use axum::http::StatusCode;
+use axum::response::Response;
 use futures::future::try_join_all;
 
 use super::service::Service;
@@ -62,11 +63,26 @@ impl Operator {
     /// Loads a page, and lets a preview finish counting.
     pub(super) async fn open_page(&self, path: &str) -> String {
         let (_, mut page) = self.get(path).await;
-        while let Some(next) = values(&page, "id=\"count\" href=\"").pop() {
-            assert!(!page.contains("method=\"post\""), "{page}");
-            page = self.get(&next).await.1;
+        while page.contains("id=\"count\"") {
+            assert!(!page.contains("id=\"previewed\""), "{page}");
+            let tally = field(&page, "tally");
+            page = body(
+                submit(
+                    &self.site,
+                    &format!("/ops/{}", button(&page)),
+                    &[("tally", &tally)],
+                )
+                .await,
+            )
+            .await;
         }
         page
+    }
+
+    pub(super) async fn confirm(&self, preview: &str) -> String {
+        let plan = field(preview, "plan");
+        let fields = Vec::from_iter((!plan.is_empty()).then_some(("plan", &*plan)));
+        self.post(&button(preview), &fields).await
     }
 
     /// Submits a form, and returns the page on which a browser would end up.
@@ -79,16 +95,23 @@ impl Operator {
                     .open_page(&target.to_str().expect("a URL")["./".len()..])
                     .await;
             }
-            let body = to_bytes(response.into_body(), usize::MAX)
-                .await
-                .expect("a page");
-            let page = String::from_utf8_lossy(&body).into_owned();
+            let page = body(response).await;
             if !page.contains("id=\"continue\"") {
                 return page;
             }
             path = button(&page);
         }
     }
+}
+
+async fn body(response: Response) -> String {
+    let body = to_bytes(response.into_body(), usize::MAX).await;
+    String::from_utf8_lossy(&body.expect("a page")).into_owned()
+}
+
+fn field(page: &str, name: &str) -> String {
+    let value = values(page, &format!("name=\"{name}\" value=\"")).concat();
+    value.replace("&quot;", "\"")
 }
 
 /// Returns the URL that a preview's button posts to.

@@ -244,7 +244,7 @@ async fn a_damaged_link_is_refused_with_its_reason() -> Result<()> {
     }
     for (option, reason) in [
         ("tally=x", "Start again from the queue"),
-        ("planned=1.x", "invalid parameter"),
+        ("plan=1.x", "invalid parameter"),
         ("state=pending", "“state”"),
         ("retry_for=9", "“retry_for”"),
     ] {

@@ -1,5 +1,5 @@
 //! One request's share of a bulk operation. The selection, the position and the totals travel in the
-//! URL, so the server keeps no state between requests.
+//! URL, or in the form if they are large, so the server keeps no state between requests.
 
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
@@ -14,6 +14,7 @@ use jiff::Timestamp;
 use maud::{Markup, html};
 use serde::Deserialize;
 
+use super::COUNT;
 use crate::Result;
 use crate::serve::page::link;
 use crate::serve::selection;
@@ -26,6 +27,9 @@ const MAX_PAGES: u64 = 10;
 const MAX_PREVIEW_PAGES: u64 = 50;
 /// A request starts no further page after this time, to stay within the timeouts of proxies.
 const MAX_TIME: Duration = Duration::from_secs(2);
+
+/// Proxies commonly allow a URL of 8 KB.
+const MAX_URL_PLAN_BYTES: usize = 2000;
 
 const STATES: [JobState; 3] = [JobState::Waiting, JobState::Pending, JobState::Processing];
 const REPAIRS: [(Action, &str); 4] = [
@@ -62,15 +66,14 @@ pub(in crate::serve) struct BulkQuery {
     /// The highest job id at the time of the preview.
     #[serde(deserialize_with = "empty_as_none")]
     last_id: Option<i64>,
-    /// Only jobs that had died, or had the error, by this Unix time are selected.
+    /// Only jobs that died at or before this Unix time are selected.
     #[serde(deserialize_with = "empty_as_none")]
     dead_by: Option<i64>,
-    /// The jobs to cancel, delete or requeue, if the preview has counted them all and they fit in a URL.
+    /// The jobs to cancel, delete or requeue.
     #[serde(deserialize_with = "empty_as_none")]
-    planned: Option<Plan>,
-    /// How many jobs the preview has counted. A cancel, deletion or requeue changes no more.
-    #[serde(deserialize_with = "empty_as_none")]
-    pub(super) counted: Option<u64>,
+    plan: Option<Plan>,
+    /// Whether the form has the plan, because it is too long for a URL.
+    has_long_plan: bool,
     #[serde(deserialize_with = "empty_as_none")]
     after: Option<CancelCursor>,
     /// The [`Report`] of the earlier requests, as JSON.
@@ -85,6 +88,12 @@ impl BulkQuery {
             group: or_empty(cause),
             ..Self::default()
         }
+    }
+
+    /// A query without an action is for a cancel.
+    pub(super) fn action(&self) -> Option<Action> {
+        self.repair()
+            .or(self.action.is_empty().then_some(Action::Cancel))
     }
 
     pub(super) fn repair(&self) -> Option<Action> {
@@ -115,22 +124,21 @@ impl BulkQuery {
         is_dry_run: bool,
     ) -> Result<Report> {
         if is_dry_run {
-            (self.planned, self.counted) = (None, None);
+            self.plan = None;
             let report = match self.last_id {
                 None => self.start_preview(store, action).await?,
                 Some(_) => self.run(store, action, true).await?,
             };
             // Run-now and restart need no plan, because retrying a failure is safe for any matching job.
+            report.plan.check_size()?;
             if report.next.is_none() && !matches!(action, Action::RunNow | Action::Restart) {
-                (self.planned, self.counted) = (Plan::of(&report), Some(report.totals.changed));
-                // Confirming twice must not reach the jobs beyond a limit.
-                if self.planned.is_none() && self.limit.is_some() {
-                    self.last_id = Some(report.highest_id);
-                }
+                self.has_long_plan = report.plan.text().len() > MAX_URL_PLAN_BYTES;
+                self.plan = Some(report.plan.clone());
             }
             return Ok(report);
         }
         let lacks_preview = match action {
+            _ if self.has_long_plan => self.plan.is_none(),
             Action::Cancel => self.last_id.is_none(),
             Action::Purge => self.last_id.is_none() || self.dead_by.is_none(),
             // Scripts may post these directly.
@@ -158,13 +166,7 @@ impl BulkQuery {
 
         self.dead_by = Some(now.as_second());
         let report = self.run(store, action, true).await?;
-        let has_error_filter = action == Action::Cancel && !self.error.is_empty();
-        let latest = if has_error_filter {
-            report.latest_error
-        } else {
-            report.latest_death
-        };
-        if latest < self.dead_by {
+        if report.latest_death < self.dead_by {
             self.dead_by = Some(now.as_second() - 1);
             return Ok(report);
         }
@@ -237,12 +239,7 @@ impl BulkQuery {
             return Err("Only waiting, pending and processing jobs can be cancelled.".into());
         }
         Ok(BulkOpts {
-            // A plan is exact already, and with it we can also report the skipped jobs after the last change.
-            limit: (self
-                .counted
-                .filter(|_| self.planned.is_none())
-                .or(self.limit))
-            .unwrap_or(u64::MAX),
+            limit: self.limit.unwrap_or(u64::MAX),
             state,
             retry_for: self.retry_for.map(Duration::from_secs),
             resume: self.after,
@@ -255,7 +252,7 @@ impl BulkQuery {
             group: self.job_group(),
             last_id: self.last_id,
             dead_by: self.dead_by,
-            planned: self.planned.as_ref(),
+            planned: self.plan.as_ref(),
             ..Selection::default()
         };
         match action {
@@ -266,14 +263,53 @@ impl BulkQuery {
         Ok(selection)
     }
 
+    /// Takes the parts that are too long for a URL from a form.
+    pub(super) fn read_form(&mut self, form: &[u8]) -> Result<()> {
+        for (name, value) in form_urlencoded::parse(form) {
+            match &*name {
+                "plan" => self.plan = Some(value.parse()?),
+                "tally" => self.tally = Some(value.into_owned()),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn plan_field(&self) -> Markup {
+        let plan = self.plan.as_ref().filter(|_| self.has_long_plan);
+        hidden_field("plan", &or_empty(plan.map(Plan::text)))
+    }
+
+    /// Returns how many jobs the preview has counted.
+    pub(super) fn counted(&self) -> Option<u64> {
+        self.plan.as_ref().map(|plan| plan.ids().len() as u64)
+    }
+
     /// Links to the start of an operation on this selection, or to its continuation after `report`.
     pub(super) fn link(&self, action: Action, report: Option<&Report>) -> String {
+        let (after, tally) = report.map(|report| (report.next, tally(report))).unzip();
+        self.link_to(route(action), action, after.flatten(), tally)
+    }
+
+    /// Links to the continuation of a preview, whose form has the [`tally`].
+    pub(super) fn count_link(&self, action: Action, report: &Report) -> String {
+        self.link_to(COUNT, action, report.next, None)
+    }
+
+    fn link_to(
+        &self,
+        route: &str,
+        action: Action,
+        after: Option<CancelCursor>,
+        tally: Option<String>,
+    ) -> String {
         let name = REPAIRS
             .iter()
             .find(|(repair, _)| *repair == action)
             .map(|(_, name)| name);
         // Another action needs a preview of its own.
         let is_same_action = or_empty(name) == self.action;
+        let plan = self.plan.as_ref().filter(|_| is_same_action);
         let query = [
             ("queue", self.queue.clone()),
             ("action", or_empty(name)),
@@ -291,24 +327,25 @@ impl BulkQuery {
             ("last_id", or_empty(self.last_id.filter(|_| is_same_action))),
             (
                 "dead_by",
-                or_empty(self.dead_by.filter(|_| {
-                    is_same_action && (action != Action::Cancel || !self.error.is_empty())
-                })),
+                or_empty(
+                    self.dead_by
+                        .filter(|_| is_same_action && action != Action::Cancel),
+                ),
             ),
             (
-                "planned",
-                or_empty(self.planned.as_ref().filter(|_| is_same_action)),
+                "plan",
+                or_empty(plan.filter(|_| !self.has_long_plan).map(Plan::text)),
             ),
-            ("counted", or_empty(self.counted.filter(|_| is_same_action))),
-            ("after", or_empty(report.and_then(|report| report.next))),
             (
-                "tally",
-                or_empty(report.and_then(|report| serde_json::to_string(report).ok())),
+                "has_long_plan",
+                or_empty(plan.and(self.has_long_plan.then_some(true))),
             ),
+            ("after", or_empty(after)),
+            ("tally", or_empty(tally)),
         ];
         let given = query.iter().filter(|(_, value)| !value.is_empty());
         link(
-            route(action),
+            route,
             &Vec::from_iter(given.map(|(name, value)| (*name, value.as_str()))),
         )
     }
@@ -346,6 +383,10 @@ impl BulkQuery {
             button { "Preview" }
         } } }
     }
+}
+
+pub(super) fn tally(report: &Report) -> String {
+    serde_json::to_string(report).unwrap_or_default()
 }
 
 fn route(action: Action) -> &'static str {
