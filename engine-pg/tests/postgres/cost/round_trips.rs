@@ -64,7 +64,7 @@ async fn an_operation_takes_one_round_trip() {
     one_round_trip!("ack_batch", work.ack_batch(&jobs));
     let job = one_round_trip!("claim_one", work.claim_one("w")).unwrap();
     one_round_trip!("heartbeat", job.heartbeat(60));
-    let mut jobs = work.claim_batch("w", 20).await.unwrap().into_iter();
+    let mut jobs = work.claim_batch("w", 21).await.unwrap().into_iter();
     let mut next = || jobs.next().unwrap();
     one_round_trip!("ack", next().ack());
     one_round_trip!("retry", next().retry("later", Some(60)));

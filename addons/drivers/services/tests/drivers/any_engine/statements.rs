@@ -21,7 +21,9 @@ pub(super) async fn tea<E: Engine>(store: &Store<E>) -> sqlx::Result<Option<i64>
 #[alkstore_test::test(setup = create_stock, locale = "en-US")]
 async fn postgres_refuses_an_upsert_with_one_key_twice<E: Engine>(db: TestDb<E>) -> Result {
     let store = db.store();
-    let upsert = query("INSERT INTO stock VALUES ('tea', 2), ('tea', 3) ON CONFLICT (sku) DO UPDATE SET items = excluded.items");
+    let upsert = query(
+        "INSERT INTO stock VALUES ('tea', 2), ('tea', 3) ON CONFLICT (sku) DO UPDATE SET items = excluded.items",
+    );
     assert_only_on_sqlite(store, upsert.execute(store).await, 2, "a second time");
     assert_eq!(tea(store).await?, pick(store, Some(3), Some(1)));
     Ok(())

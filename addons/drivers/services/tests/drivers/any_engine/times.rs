@@ -55,11 +55,19 @@ async fn current_timestamp_has_another_format<E: Engine>(db: TestDb<E>) -> Resul
 async fn a_time_with_an_offset_is_bound_in_utc<E: Engine>(db: TestDb<E>) -> Result {
     let store = db.store();
     set(store, "2027-01-04T03:00:00Z".parse()?).await?;
-    assert!(is_after(store, DateTime::parse_from_rfc3339("2027-01-04T04:00:00+02:00")?).await?);
+    assert!(
+        is_after(
+            store,
+            DateTime::parse_from_rfc3339("2027-01-04T04:00:00+02:00")?
+        )
+        .await?
+    );
     for fraction in ["", ".5", ".000120", ".123456789"] {
         let local = DateTime::parse_from_rfc3339(&format!("1969-12-31T20:00:00{fraction}-03:30"))?;
         let is_equal = query_scalar::<bool>("SELECT $1 = $2 AND $1 = $3").bind(local.to_utc());
-        let is_equal = is_equal.bind(Some(local)).bind(OffsetDateTime::from(SystemTime::from(local)));
+        let is_equal = is_equal
+            .bind(Some(local))
+            .bind(OffsetDateTime::from(SystemTime::from(local)));
         assert!(is_equal.fetch_one(store).await?, "{local}");
     }
     let is_null = query_scalar::<bool>("SELECT $1 IS NULL").bind(None::<OffsetDateTime>);
