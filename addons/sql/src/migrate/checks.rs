@@ -146,11 +146,18 @@ fn check_tokens(script: &Script<'_>, syntax: Syntax) -> Result<()> {
                 String::from_iter(token.chars().filter(|c| c.is_alphabetic())).to_lowercase();
             // `-- 0 = down`, or `-- down` after a statement, explains a value.
             let explains = letters == "down"
-                && (line == last_end || token.contains('=') && token.contains(char::is_numeric));
-            if line < last_line
-                && !explains
-                && is_between_statements
-                && DOWN_MARKERS.contains(&&*letters)
+                && (line == last_end
+                    || token.matches('=').count() == 1 && token.contains(char::is_numeric));
+            // This word also heads instructions that are commented out.
+            let undoes =
+                |next: &Statement<'_>| next.line == line + 1 && next.is("DROP|ALTER|DELETE");
+            let is_rollback =
+                letters == "rollback" && last_end > 0 && script.statements.iter().any(undoes);
+            if is_rollback
+                || line < last_line
+                    && !explains
+                    && is_between_statements
+                    && DOWN_MARKERS.contains(&&*letters)
             {
                 return Err(place.object(
                     "the statements below this comment would undo the migration: move them to a `.down.sql` file",

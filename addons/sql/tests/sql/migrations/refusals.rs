@@ -20,6 +20,8 @@ async fn another_tools_down_part_is_refused(db: TestDb) -> Result<()> {
         "-- Down Migration",
         "-- 2. Down",
         "-- = Down =",
+        "-- ===== 002 DOWN =====",
+        "-- Rollback",
         "/* !Downs */",
     ] {
         let file = format!("CREATE TABLE t (n INT);\r\n{marker}\r\nDROP TABLE t;");
