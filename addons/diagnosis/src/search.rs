@@ -7,7 +7,7 @@ pub struct Search(String);
 
 impl Search {
     pub fn new(text: &str) -> Self {
-        Self(text.trim().to_lowercase())
+        Self(text.to_lowercase())
     }
 
     pub fn is_in(&self, text: &str) -> bool {

@@ -235,7 +235,7 @@ impl View<'_> {
     fn progress(self) -> Markup {
         let totals = &self.report.totals;
         html! {
-            p.notice role="status" data-reload=(self.back_link()) { (past_tense(self.action)) " " (output::jobs(totals.changed)) " so far, of " (totals.examined) " examined." }
+            p.notice role="status" data-reload={ (self.back_link()) "&done=left" } { (past_tense(self.action)) " " (output::jobs(totals.changed)) " so far, of " (totals.examined) " examined." }
             (skipped(totals))
             p { "Keep this page open until it has finished." }
             form #continue.actions method="post" action=(self.query.link(self.action, Some(self.report))) {

@@ -9,6 +9,8 @@ use super::actions::MAX_JOBS;
 use super::bulk;
 use super::page::{job_link, link};
 
+const LEFT: &str = "A bulk change only runs while its page is open. If it hadn't finished, preview the remaining jobs.";
+
 #[derive(Deserialize)]
 pub(super) struct Confirmation {
     /// The action that was applied to `count` jobs.
@@ -34,6 +36,7 @@ impl Confirmation {
             Some("cancelled") => ("Cancelled", None),
             Some("restarted") => ("Restarted", None),
             Some("retried") => ("Ended the backoff of", None),
+            Some("left") => return html! { p.notice role="status" { (LEFT) } },
             Some("due") => return notice(RunNowOutcome::Ready),
             Some("already-due") => return notice(RunNowOutcome::NotDelayed),
             _ => return html! {},

@@ -153,7 +153,7 @@ fn is_same_origin(headers: &HeaderMap) -> bool {
 /// folder. A relative URL whose path has only letters and hyphens stays in that folder, wherever it is mounted.
 fn is_own_page(next: &str) -> bool {
     let (name, query) = next.split_once('?').unwrap_or((next, ""));
-    !matches!(name, "" | "login")
+    !matches!(name, "" | "login" | bulk::COUNT)
         && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'-'))
         && query.bytes().all(|byte| byte.is_ascii_graphic())
 }

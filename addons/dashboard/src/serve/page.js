@@ -133,7 +133,10 @@ if (back && history.length > 1) Object.assign(back, { hidden: false, onclick: ()
 
 // Reloading the answer to a POST would repeat a part of it, and report only that part.
 const reload = document.querySelector("[data-reload]");
-if (reload) history.replaceState(null, "", reload.dataset.reload);
+if (reload) {
+  history.replaceState(null, "", reload.dataset.reload);
+  addEventListener("pageshow", (event) => event.persisted && location.reload());
+}
 
 // A bulk action takes many requests. Going back to its page must not resume it.
 const batch = document.getElementById("continue");

@@ -41,10 +41,8 @@ impl ErrorTexts {
         }
         if self.0.len() >= MAX_COUNTED {
             // Make room, because this may be the first of thousands.
-            let Some(single) = self.0.iter().position(|one| one.count == 1) else {
-                return;
-            };
-            self.0.remove(single);
+            let rarest = (0..self.0.len()).min_by_key(|at| self.0[*at].count);
+            self.0.remove(rarest.unwrap_or(0));
         }
         let text = truncate(error, MAX_CHARS);
         self.0.push(ErrorText {
@@ -87,16 +85,18 @@ mod tests {
     #[test]
     fn rare_errors_hide_no_common_one() {
         let mut texts = ErrorTexts::default();
-        for length in 1..100 {
-            texts.add(&"x".repeat(length));
+        for length in 2..200 {
+            texts.add(&"x".repeat(length / 2));
+        }
+        for _ in 0..50 {
+            texts.add("HTTP 402");
         }
         for number in 0..50 {
-            texts.add("HTTP 402");
             texts.add(&format!("order {number} not found"));
         }
-        let rows = texts.rows(199);
+        let rows = texts.rows(298);
         assert_eq!(rows[0], ("HTTP 402".to_owned(), 50));
         assert_eq!(rows[1], ("order 0 not found (and similar)".to_owned(), 50));
-        assert_eq!(rows.iter().map(|(_, count)| count).sum::<u64>(), 199);
+        assert_eq!(rows.iter().map(|(_, count)| count).sum::<u64>(), 298);
     }
 }

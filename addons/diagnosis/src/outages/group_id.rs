@@ -93,7 +93,8 @@ fn is_host(word: &str, before: &str) -> bool {
     let is_name = (1..=2).contains(&(word.len() - letters.len()))
         && letters.bytes().all(|byte| byte.is_ascii_lowercase())
         && (1..=8).contains(&letters.len())
-        && !is_id(letters);
+        && !is_id(letters)
+        && !BEFORE_ID.split(' ').any(|id| id == letters);
     let is_address = word.matches('.').count() >= 2 && before != "client";
     !word.contains('@') && (before == "host" || is_name || is_address)
 }
@@ -141,6 +142,7 @@ mod tests {
             "order N failed: 503 Service Unavailable",
             "step \"charge\", try N: request abcd-Nf-beef timed out after N.5s",
             "unknown customer N",
+            "no mailbox for userN",
             "注文1000Nの在庫がありません",
         ] {
             let of = |number: u32| GroupId::of(&template.replace('N', &number.to_string()));

@@ -81,6 +81,10 @@ async fn a_page_that_is_revisited_shows_what_its_buttons_do() -> Result<()> {
     browser.final_status("Finished. Deleted 5205 jobs").await;
     browser.post("/refresh", &json!({})).await;
     browser.find("//p[starts-with(., 'No dead jobs')]").await;
+    back(&browser).await;
+    browser
+        .find("//h1[not(following::*[@id='continue'])]")
+        .await;
     browser.close().await;
     Ok(())
 }
