@@ -148,11 +148,7 @@ fn check_tokens(script: &Script<'_>, syntax: Syntax) -> Result<()> {
             let explains = letters == "down"
                 && (line == last_end
                     || token.matches('=').count() == 1 && token.contains(char::is_numeric));
-            // This word also heads instructions that are commented out.
-            let undoes =
-                |next: &Statement<'_>| next.line == line + 1 && next.is("DROP|ALTER|DELETE");
-            let is_rollback =
-                letters == "rollback" && last_end > 0 && script.statements.iter().any(undoes);
+            let is_rollback = letters == "rollback" && last_end > 0 && heads_an_undo(script, line);
             if is_rollback
                 || line < last_line
                     && !explains
@@ -178,6 +174,16 @@ fn check_tokens(script: &Script<'_>, syntax: Syntax) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Tells a comment above statements that undo something from one above such statements in comments.
+fn heads_an_undo(script: &Script<'_>, line: usize) -> bool {
+    let next = script.statements.iter().find(|next| next.line > line);
+    next.is_some_and(|next| {
+        let mut comments = script.text().lines().take(next.line - 1).skip(line - 1);
+        next.is("DROP|ALTER|DELETE|TRUNCATE|UPDATE|BEGIN")
+            && !comments.any(|text| text.contains(';'))
+    })
 }
 
 /// Fails unless all of the file's work is in one transaction, so that ours can take its place.

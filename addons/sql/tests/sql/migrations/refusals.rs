@@ -21,14 +21,14 @@ async fn another_tools_down_part_is_refused(db: TestDb) -> Result<()> {
         "-- 2. Down",
         "-- = Down =",
         "-- ===== 002 DOWN =====",
-        "-- Rollback",
+        "-- Rollback\n-- ========\n",
         "/* !Downs */",
     ] {
         let file = format!("CREATE TABLE t (n INT);\r\n{marker}\r\nDROP TABLE t;");
         assert_nothing_runs(&db, &file, 2, ".down.sql").await;
     }
     let harmless = "-- Rollback:\n--   DROP TABLE t;\n-- +goose Up\nCREATE TABLE t (s TEXT DEFAULT '-- +goose Down' -- down\n); -- 0 = down
-        -- Down below, nothing is dropped.\nINSERT INTO t DEFAULT VALUES;\n-- +goose Down\n-- DROP TABLE t;";
+        -- Down below, nothing is dropped.\nINSERT INTO t DEFAULT VALUES;\n-- Rollback:\n--   DELETE FROM t;\nUPDATE t SET s = s;\n-- +goose Down\n-- DROP TABLE t;";
     apply(db.store(), &[harmless]).await?;
     assert_eq!(count(db.store(), "t").await?, 1);
     Ok(())
