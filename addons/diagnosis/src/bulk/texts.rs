@@ -25,6 +25,8 @@ struct ErrorText {
     similar: Option<GroupId>,
     has_others: bool,
     count: u64,
+    /// Also includes the weight of the entry that this one has replaced, or newcomers would only replace each other.
+    weight: u64,
 }
 
 impl ErrorTexts {
@@ -36,13 +38,15 @@ impl ErrorTexts {
             || similar.and_then(|id| self.0.iter().position(|one| one.similar == Some(id)));
         if let Some(at) = found.or_else(find_similar) {
             self.0[at].count = self.0[at].count.saturating_add(1);
+            self.0[at].weight = self.0[at].weight.saturating_add(1);
             self.0[at].has_others |= found.is_none();
             return;
         }
+        let mut weight = 1;
         if self.0.len() >= MAX_COUNTED {
             // Make room, because this may be the first of thousands.
-            let rarest = (0..self.0.len()).min_by_key(|at| self.0[*at].count);
-            self.0.remove(rarest.unwrap_or(0));
+            let rarest = (0..self.0.len()).min_by_key(|at| self.0[*at].weight);
+            weight = self.0.remove(rarest.unwrap_or(0)).weight.saturating_add(1);
         }
         let text = truncate(error, MAX_CHARS);
         self.0.push(ErrorText {
@@ -51,6 +55,7 @@ impl ErrorTexts {
             similar,
             has_others: false,
             count: 1,
+            weight,
         });
     }
 
@@ -88,10 +93,8 @@ mod tests {
         for length in 2..200 {
             texts.add(&"x".repeat(length / 2));
         }
-        for _ in 0..50 {
-            texts.add("HTTP 402");
-        }
         for number in 0..50 {
+            texts.add("HTTP 402");
             texts.add(&format!("order {number} not found"));
         }
         let rows = texts.rows(298);
