@@ -28,11 +28,14 @@ fn assert_is_failed_flush(error: &Error) {
 }
 
 async fn assert_refuses_all_calls(disk: &Disk, store: &Store<Sqlite>) {
-    let before = number(&disk.path(), JOBS);
+    // Other queues can still grow, because the log's repair may recover the commit whose flush failed.
+    const REFUSED_JOBS: &str = "SELECT count(*) FROM __alkstore_jobs WHERE queue = 'refused'";
+    let refused = queue(store, "refused");
+    let in_tx = store.with_tx(async |tx| refused.job(&0).send_tx(tx).await);
     let plain = store.queue("q", QueueOpts::default()).expect("a queue");
     for result in [
-        queue(store, "q").job(&0).send().await.map(drop),
-        order(store).await.map(drop),
+        refused.job(&0).send().await.map(drop),
+        in_tx.await.map(drop),
         plain.claim_one("w").await.map(drop),
         plain.get_job(1).await.map(drop),
         store.try_lock("l", "me", 60).await.map(drop),
@@ -43,7 +46,7 @@ async fn assert_refuses_all_calls(disk: &Disk, store: &Store<Sqlite>) {
     }
     let read = alkstore_sql::query_scalar::<i64>(NEWEST_ORDER);
     read.fetch_one(store).await.expect_err("it is refused");
-    assert_eq!(number(&disk.path(), JOBS), before);
+    assert_eq!(number(&disk.path(), REFUSED_JOBS), 0);
 }
 
 #[tokio::test]
