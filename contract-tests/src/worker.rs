@@ -240,6 +240,7 @@ alkstore_macros::cases! {
     the_job_of_a_skipped_event_has_its_headers,
     #[needs(ConsumerState)] a_consumer_is_listed_from_its_start,
     #[cover] #[needs(Rewind)] a_consumer_that_is_deleted_while_it_runs_stops,
+    #[needs(Rewind)] a_standby_stops_when_a_new_consumer_is_deleted,
     #[cover] #[needs(Rewind)] a_running_consumer_follows_a_rewind,
     a_consumer_that_stops_at_an_event_is_counted,
     a_skipped_event_has_the_queue_options_of_its_consumer,

@@ -195,6 +195,33 @@ pub(super) async fn a_consumer_that_is_deleted_while_it_runs_stops<H: Harness>(h
     }
 }
 
+/// The standby has long been idle when the consumer makes its first progress.
+// Guarantees: K25
+pub(super) async fn a_standby_stops_when_a_new_consumer_is_deleted<H: Harness>(h: &H) {
+    let (store, seen) = (h.open().await, Seen::default());
+    let stream = store.stream("stream").unwrap();
+    let workers = ["a", "b"].map(|name| {
+        let worker = store.worker(name, Arc::clone(&seen));
+        let worker = worker.handle(billing(&store), async |event, n| {
+            event.state.lock().unwrap().push(n);
+            Ok(Done)
+        });
+        tokio::spawn(worker.run(StopToken::new()))
+    });
+    tokio::time::sleep(Duration::from_secs(7)).await;
+    processed(h, &store, stream.publish(&1).await.unwrap()).await;
+    // A standby looks about once a second.
+    tokio::time::sleep(Duration::from_secs(4)).await;
+
+    assert!(stream.delete_consumer("billing").await.unwrap());
+    stream.publish(&9).await.unwrap();
+    for worker in workers {
+        assert_eq!(within(h, worker).await.unwrap().unwrap().stopped, 1);
+    }
+    let seen = seen.lock().unwrap();
+    assert_eq!(seen.iter().filter(|n| **n == 1).count(), 1);
+}
+
 /// The summary counts a consumer that gives up. Its next start has all attempts again.
 // Guarantees: K9
 pub(super) async fn a_consumer_that_stops_at_an_event_is_counted<H: Harness>(h: &H) {

@@ -40,6 +40,7 @@ use crate::backoff::Backoff;
 use crate::engine::{Engine, EventId, StreamEvent};
 use crate::error::{Error, Result};
 use crate::name;
+use crate::outlined::outlined;
 use crate::stop::StopToken;
 use crate::stream::Stream;
 use crate::wake::WakeReceiver;
@@ -47,7 +48,7 @@ use crate::worker::shared::Loop;
 use batch::Pending;
 use chunk::Chunk;
 use count::AttemptCount;
-use deletion::DeletionWatch;
+use deletion::{DeletionWatch, Standby};
 use retry::Handled;
 
 pub(crate) use chunk::{LastSave, Process, for_batches, for_events};
@@ -110,6 +111,7 @@ impl<E: Engine> ConsumerPart<E> {
         let stream = self.stream.name();
         let consumer = &*self.consumer;
         let name = name::consumer_lock(stream, consumer);
+        let mut standby = Standby::default();
         let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         let warn =
             |error: &str| tracing::warn!(error, stream, consumer, "locking a consumer failed");
@@ -121,9 +123,8 @@ impl<E: Engine> ConsumerPart<E> {
                     .store
                     .hold_lock(&name, LEASE_S, is_responsive)
                     .await?;
-                // When the active instance stops after a deletion, a standby must not start over.
-                if guard.is_none() && watch.standby_must_read() {
-                    watch.note(self.stream.get_offset(consumer).await?);
+                if guard.is_none() {
+                    outlined(standby.look(&mut watch, &self.stream, consumer)).await?;
                 }
                 Ok(guard)
             };

@@ -8,34 +8,23 @@ use crate::engine::Engine;
 use crate::error::Result;
 use crate::outlined::outlined;
 use crate::stream::Stream;
+use crate::wake::WakeReceiver;
 use crate::worker::Shared;
 use crate::worker::summary::End;
 
 /// Number of consumers to list at a time.
 const PAGE: usize = 100;
-/// A stream can stay empty for good, so a standby soon reads the offset less often.
-const ELECTIONS_PER_READ: u64 = 8;
 
 /// What one run of a worker knows about a consumer's saved offset.
 #[derive(Clone, Copy, Default)]
 pub(super) struct DeletionWatch {
     has_progress: bool,
-    lost_elections: u64,
 }
 
 impl DeletionWatch {
     /// Returns whether the saved offset has ever been above 0.
     pub(super) fn has_progress(self) -> bool {
         self.has_progress
-    }
-
-    /// Returns whether a standby should read the offset after losing an election. It stops once that
-    /// has been above 0.
-    pub(super) fn standby_must_read(&mut self) -> bool {
-        self.lost_elections += 1;
-        let elections = self.lost_elections;
-        !self.has_progress
-            && (elections < ELECTIONS_PER_READ || elections.is_multiple_of(ELECTIONS_PER_READ))
     }
 
     pub(super) fn note(&mut self, saved_offset: i64) {
@@ -62,6 +51,45 @@ impl DeletionWatch {
         );
         shared.counters.add(End::Stopped, 1);
         Ok(true)
+    }
+}
+
+/// Looks for a consumer's first progress while another instance is active. When that one stops after a
+/// deletion, the standby must not start over.
+#[derive(Default)]
+pub(super) struct Standby {
+    /// A stream can stay empty for good, so until it has events, only a wake causes a read.
+    wakes: Option<WakeReceiver>,
+    has_events: bool,
+}
+
+impl Standby {
+    /// Call this after each lost election.
+    pub(super) async fn look<E: Engine>(
+        &mut self,
+        watch: &mut DeletionWatch,
+        stream: &Stream<E>,
+        consumer: &str,
+    ) -> Result<()> {
+        // If a read fails, the receiver is dropped, so that the next call reads again.
+        let mut wakes = self.wakes.take();
+        if watch.has_progress {
+            return Ok(());
+        }
+        if !self.has_events {
+            match wakes.as_mut().map(WakeReceiver::try_recv).transpose()? {
+                None => wakes = Some(stream.listen().await?),
+                Some(None) => {
+                    self.wakes = wakes;
+                    return Ok(());
+                }
+                Some(Some(_)) => {}
+            }
+            self.has_events = !stream.read_since(0, 1).await?.is_empty();
+        }
+        watch.note(stream.get_offset(consumer).await?);
+        self.wakes = wakes.filter(|_| !self.has_events);
+        Ok(())
     }
 }
 
