@@ -68,9 +68,12 @@ async fn only_the_tenants_clone_adds_the_header<E: Engine>(db: TestDb<E>) -> Res
     Ok(())
 }
 
-async fn set_tenant(tx: &mut Tx<Postgres>, headers: &Headers) -> sqlx::Result<()> {
+async fn set_tenant(tx: &mut Tx<Postgres>, headers: &Headers) -> Result<(), Failure> {
+    let Some(tenant) = headers.get("tenant") else {
+        return Err(Failure::permanent("the job has no tenant"));
+    };
     sqlx::query("SELECT set_config('app.tenant', $1, true)")
-        .bind(headers.get("tenant").unwrap_or(""))
+        .bind(tenant)
         .execute(tx.connection())
         .await?;
     Ok(())
@@ -109,6 +112,7 @@ fn careless_biller(store: &Store<Postgres>) -> Worker<Postgres, ()> {
 /// Returns the total of acme's and globex's fees that weren't meant for them.
 async fn wrong_fees(
     worker: fn(&Store<Postgres>) -> Worker<Postgres, ()>,
+    dead: u64,
 ) -> Result<[i64; 2], Failure> {
     let app = App::new();
     app.migrate(sql_block("CREATE POLICY"));
@@ -120,8 +124,8 @@ async fn wrong_fees(
         send_fee(&store, "globex", 2).await?;
         fees.job(&50).send().await?;
     }
-    let summary = worker(&store).run_until_idle(StopToken::new());
-    assert_eq!(summary.await?.done, 30);
+    let summary = worker(&store).run_until_idle(StopToken::new()).await?;
+    assert_eq!((summary.done, summary.dead), (30 - dead, dead));
     store.close().await;
     let cents = |tenant| {
         let select = format!("SELECT cents FROM invoices WHERE tenant = '{tenant}'");
@@ -132,8 +136,8 @@ async fn wrong_fees(
 
 #[tokio::test]
 async fn a_job_without_a_tenant_sees_no_rows_with_per_commit() -> Result<(), Failure> {
-    assert_eq!(wrong_fees(biller).await?, [0, 0]);
-    assert_eq!(wrong_fees(careless_biller).await?, [0, 0]);
+    assert_eq!(wrong_fees(biller, 10).await?, [0, 0]);
+    assert_eq!(wrong_fees(careless_biller, 0).await?, [0, 0]);
     Ok(())
 }
 
