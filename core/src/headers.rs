@@ -22,6 +22,8 @@ pub(crate) const COMPENSATES: &str = "alkstore-compensates";
 /// Header that marks a child whose parent owed compensations. Its value is the child's queue, so that it has no
 /// effect on a death notice or another job that copies it.
 pub(crate) const SAGA_CHILD: &str = "alkstore-saga-child";
+/// Header that marks the child of a `call`. Its value is the child's queue, as for [`SAGA_CHILD`].
+pub(crate) const CALLED: &str = "alkstore-called";
 /// Marks a requeued workflow as safe to restart in bulk. Holds its id. See `operate/restart/retry.rs`.
 pub(crate) const STANDALONE: &str = "alkstore-standalone";
 

@@ -60,6 +60,7 @@ impl Effect {
         let outcome = workflow.request_cancel().await?;
         let otherwise = match outcome {
             CancelOutcome::NotFound => return Ok(None),
+            CancelOutcome::TooLate => return Ok(Some((outcome, Self::Ignored))),
             CancelOutcome::Cancelled => Self::Cancelled,
             CancelOutcome::Dead => Self::AfterRequeue,
             _ => Self::AtWait,

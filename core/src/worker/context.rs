@@ -83,6 +83,9 @@ impl<S> Attempt<S> {
     /// policies. If the handler passes on one of the first two, the job fails
     /// [permanently](super::Failure::permanent), because a retry would only repeat its work.
     ///
+    /// Inside a [step](Attempt::step), this returns [`Error::InvalidArgument`](crate::Error::InvalidArgument) and
+    /// fails the workflow permanently, because a replay would skip the call. Return the value from the step instead.
+    ///
     /// ```
     /// # use alkstore::worker::{Attempt, Done, Failure};
     /// async fn add(attempt: Attempt<()>, (a, b): (i64, i64)) -> Result<Done, Failure> {
@@ -91,6 +94,7 @@ impl<S> Attempt<S> {
     /// }
     /// ```
     pub fn output<T: Serialize + ?Sized>(&self, value: &T) -> Result<()> {
+        self.steps.check_can_set_output()?;
         self.reports.set_output(value)
     }
 

@@ -46,6 +46,7 @@ pub(crate) async fn request_cancel(
     let outcome = match outcome {
         CancelOutcome::Cancelled => "cancelled",
         CancelOutcome::Dead => "dead",
+        CancelOutcome::TooLate => "too_late",
         _ => "requested",
     };
     output.print(&json!({ "outcome": outcome }), || effect.text().to_owned())?;

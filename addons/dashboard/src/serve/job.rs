@@ -30,7 +30,8 @@ use crate::Result;
 const MAX_OPEN_BYTES: usize = 1000;
 
 /// The library's own headers, whose meaning the page shows in words.
-const INTERNAL_HEADERS: [&str; 5] = [
+const INTERNAL_HEADERS: [&str; 6] = [
+    "alkstore-called",
     "alkstore-saga",
     "alkstore-saga-child",
     "alkstore-compensates",

@@ -185,6 +185,12 @@ pub fn describe(reason: SkipReason) -> (&'static str, Option<&'static str>) {
                 "Such a child could take effect after the compensations. Delete it, unless it has clean-up to do.",
             ),
         ),
+        SkipReason::CalledChild => (
+            "the workflow that called it gets its failure",
+            Some(
+                "That workflow may have done the work in another way. Delete such a job, or requeue it by its id.",
+            ),
+        ),
         SkipReason::Compensation => ("a compensation, which can only be cancelled by id", None),
         SkipReason::DeadCompensation => (
             "a compensation, which can only be deleted by id",

@@ -160,3 +160,38 @@ pub(in crate::steps) async fn a_bulk_cancel_names_the_jobs_that_it_spares<H: Har
         assert!(!queue.purge(spared.0).await.unwrap(), "the job is live");
     }
 }
+
+// Guarantees: SG16
+pub(in crate::steps) async fn a_bulk_requeue_spares_a_child_whose_caller_fell_back<H: Harness>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    let children = runs.children();
+    let shop = |is_down: bool| {
+        let (log, called) = (runs.log.clone(), children.clone());
+        let worker = runs.worker(async move |mut run, _, log| {
+            let paid: Result<(), _> = run.call("card", called.job(&0), DAY).await?;
+            if paid.is_err() {
+                log.step(&run, "invoice").await?;
+            }
+            run.join("mails", called.each(&[1]), DAY).await?;
+            Ok(())
+        });
+        worker.handle(children.slots(1), async move |_, kind| {
+            if is_down {
+                fail("503").map_err(Failure::permanent)?;
+            }
+            log.add(["card", "mail"][kind as usize]);
+            Ok::<_, Failure>(())
+        })
+    };
+    runs.send(0).await;
+    assert_eq!(runs.drain(&shop(true), NOW).await.dead, 2);
+    let card = children.jobs(JobState::Dead, None, 9).await.unwrap().jobs[0].id;
+
+    let requeued = children.requeue_where(|_| true, 9).await.unwrap();
+    runs.drain(&shop(false), NOW).await;
+    assert_eq!(runs.log.all(), ["invoice", "mail"]);
+    assert_outcome(&requeued, 1, &[(card, SpareReason::CalledChild)]);
+    assert!(children.requeue(card).await.unwrap().is_some());
+}

@@ -40,6 +40,12 @@ pub(in crate::steps) async fn a_cancel_endpoint_can_tell_that_the_pivot_has_begu
         for workflow in [by_key(), runs.queue.workflow(id)] {
             assert_eq!(runs.is_too_late(workflow).await, expected, "case {index}");
         }
+        let mut tx = runs.store.begin_tx().await.unwrap();
+        let in_tx = by_key().request_cancel_tx(&mut tx).await.unwrap();
+        tx.rollback().await.unwrap();
+        for outcome in [in_tx, runs.cancel(id).await] {
+            assert_eq!(outcome == CancelOutcome::TooLate, expected, "case {index}");
+        }
     }
 }
 

@@ -44,12 +44,15 @@ pub enum CancelOutcome {
     /// The job hadn't started and had no signals, so it was cancelled immediately.
     Cancelled,
     /// The request is stored. That doesn't promise a cancellation: a workflow completes normally if it has no
-    /// wait left, or is [past its point of no return](crate::Workflow::is_past_point_of_no_return_tx).
+    /// wait left, or [begins its point of no return](crate::Workflow::is_past_point_of_no_return_tx) just then.
     Requested,
     /// The workflow is dead or expired. The request is stored, and takes effect after a requeue.
     Dead,
     /// There is no such live or dead workflow. Nothing was stored.
     NotFound,
+    /// The workflow's [point of no return](crate::worker::Attempt::point_of_no_return) has begun, so it ignores the
+    /// request, unless it starts over with `continue_with`. Engines never return this.
+    TooLate,
 }
 
 /// How [`Workflows::end_run`](crate::engine::Workflows::end_run) ends a claim.

@@ -8,6 +8,7 @@ use serde::Serialize;
 use super::{Action, Bulk, SkipReason};
 use crate::engine::{Engine, Job, JobState, RunFilter, Scope};
 use crate::error::Result;
+use crate::headers::CALLED;
 use crate::name::RESERVED_PREFIX;
 use crate::operate::dead_saga::DeadSaga;
 use crate::saga::rules::{Deletion, OnDeletion};
@@ -46,6 +47,9 @@ pub enum SpareReason {
     /// A newer job with the same unique key has succeeded, so this one could repeat its work. Requeues spare it.
     /// That is only known while the queue [keeps](crate::Policy::keep_done) the newer job.
     Superseded,
+    /// A workflow has [called](crate::worker::Attempt::call) the job and gets its failure, so it may have done the
+    /// work in another way. Requeues spare it.
+    CalledChild,
 }
 
 impl SpareReason {
@@ -59,6 +63,7 @@ impl SpareReason {
             SkipReason::Compensation | SkipReason::DeadCompensation => Self::Compensation,
             SkipReason::KeyIsTaken => Self::KeyIsTaken,
             SkipReason::Superseded => Self::Superseded,
+            SkipReason::CalledChild => Self::CalledChild,
             SkipReason::Busy
             | SkipReason::NotDelayed
             | SkipReason::NotDead
@@ -89,9 +94,14 @@ impl<E: Engine> Bulk<'_, E> {
                 Some(DeadSaga::RolledBack) => Some(SkipReason::RolledBack),
                 // A restart has a stricter rule, `Restart::only_retries`.
                 _ if self.opts.action == Action::Restart => None,
+                _ if self.was_called(job) => Some(SkipReason::CalledChild),
                 _ => (self.is_superseded(job).await?).then_some(SkipReason::Superseded),
             },
         })
+    }
+
+    fn was_called(&self, job: &Job) -> bool {
+        job.headers.get(CALLED) == Some(self.queue.shared_name())
     }
 
     /// A dead job frees its key, so the application may have sent the same work again.

@@ -28,6 +28,8 @@ pub enum SkipReason {
     RefusedSuccess,
     /// It is a saga's child with a cancellation request.
     CancelledChild,
+    /// A workflow has called it, and gets its failure.
+    CalledChild,
     /// It is a live compensation.
     Compensation,
     /// It is a compensation that has failed.

@@ -5,12 +5,14 @@ use std::pin::pin;
 use super::{Address, Workflow};
 use crate::engine::workflow::lacks_runs;
 use crate::engine::{
-    CancelOutcome, CancelTarget, Engine, RunAddress, RunIds, Scope, StepKind, Topic, only,
+    CancelOutcome, CancelTarget, Engine, RunAddress, RunIds, Scope, Step, StepKind, Topic, only,
 };
 use crate::error::Result;
 use crate::faults::Write;
 use crate::outlined::outlined;
-use crate::saga::children::{DeadChildren, Reached, awaited_joins, forward_request};
+use crate::saga::children::{
+    DeadChildren, Reached, awaited_joins, awaited_joins_in, forward_request,
+};
 use crate::saga::rules::Phase;
 use crate::tx::{HasConnection, Tx};
 use crate::{name, telemetry};
@@ -21,8 +23,8 @@ impl<E: Engine> Workflow<E> {
     ///
     /// A workflow that owes [compensations](crate::worker::Attempt::add_compensation) is rolled back at
     /// its next claim, wait, compensation or point of no return, and the request ends its backoff. Once that
-    /// point has begun, requests are ignored, but still answered with [`CancelOutcome::Requested`]. To tell a
-    /// customer that it is too late, use [`Workflow::is_past_point_of_no_return_tx`].
+    /// point has begun, the answer is [`CancelOutcome::TooLate`]. To rule out that it begins during the call, use
+    /// [`Workflow::is_past_point_of_no_return_tx`].
     ///
     /// In any other workflow, the current or next wait (a sleep, signal wait, join or call) fails with an
     /// error for which [`is_cancelled`](crate::worker::Failure::is_cancelled) is true. At most one wait
@@ -155,16 +157,24 @@ impl<E: Engine> Workflow<E> {
             engine
                 .lock_run(scope.reborrow(), &self.queue.name, run_id)
                 .await?;
-            let job = self
-                .queue
-                .workflow(run_id)
-                .get_in(engine, scope.reborrow())
-                .await?;
-            let outline = engine.outline_run(scope, run_id).await?;
-            let has_pivot = outline.iter().any(|step| step.kind == StepKind::Pivot);
-            Ok(has_pivot && job.is_some_and(|job| job.phase() != Phase::RolledBack))
+            let outline = engine.outline_run(scope.reborrow(), run_id).await?;
+            self.is_past_pivot(engine, scope, run_id, &outline).await
         })
         .await
+    }
+
+    async fn is_past_pivot(
+        &self,
+        engine: &E,
+        scope: Scope<'_, E::Conn>,
+        run_id: i64,
+        outline: &[Step],
+    ) -> Result<bool> {
+        if outline.iter().all(|step| step.kind != StepKind::Pivot) {
+            return Ok(false);
+        }
+        let job = self.queue.workflow(run_id).get_in(engine, scope).await?;
+        Ok(job.is_some_and(|job| job.phase() != Phase::RolledBack))
     }
 
     async fn request_cancel_in(
@@ -186,10 +196,8 @@ impl<E: Engine> Workflow<E> {
                 .await?
             {
                 CancelOutcome::NotFound => tried = Some(id),
-                outcome @ (CancelOutcome::Requested | CancelOutcome::Dead) if forwards => {
-                    let is_dead = outcome == CancelOutcome::Dead;
-                    let reached = outlined(self.forward_request(engine, scope, id, is_dead));
-                    return Ok((outcome, reached.await?));
+                outcome @ (CancelOutcome::Requested | CancelOutcome::Dead) => {
+                    return outlined(self.follow_up(engine, scope, id, outcome, forwards)).await;
                 }
                 outcome => return Ok((outcome, Reached::default())),
             }
@@ -197,19 +205,30 @@ impl<E: Engine> Workflow<E> {
         Ok((CancelOutcome::NotFound, Reached::default()))
     }
 
-    /// Passes a request on without waiting for the workflow, which may be paused, dead or behind a backlog.
-    async fn forward_request(
+    /// Finds out whether a stored request is too late. If not, passes it on without waiting for the workflow, which
+    /// may be paused, dead or behind a backlog.
+    async fn follow_up(
         &self,
         engine: &E,
         mut scope: Scope<'_, E::Conn>,
         id: i64,
-        is_dead: bool,
-    ) -> Result<Reached> {
+        outcome: CancelOutcome,
+        forwards: bool,
+    ) -> Result<(CancelOutcome, Reached)> {
         let found = engine.locate_run(scope.reborrow(), &self.queue.name, RunAddress::Id(id));
         let Some(RunIds { run_id, .. }) = found.await? else {
-            return Ok(Reached::default());
+            return Ok((outcome, Reached::default()));
         };
-        let joins = awaited_joins(engine, scope.reborrow(), run_id, is_dead).await?;
-        forward_request(engine, scope, &joins, DeadChildren::LeaveUnlocked).await
+        let outline = engine.outline_run(scope.reborrow(), run_id).await?;
+        let is_too_late = self.is_past_pivot(engine, scope.reborrow(), run_id, &outline);
+        if is_too_late.await? {
+            return Ok((CancelOutcome::TooLate, Reached::default()));
+        }
+        if !forwards {
+            return Ok((outcome, Reached::default()));
+        }
+        let joins = awaited_joins_in(outline, outcome == CancelOutcome::Dead);
+        let reached = forward_request(engine, scope, &joins, DeadChildren::LeaveUnlocked);
+        Ok((outcome, reached.await?))
     }
 }

@@ -194,6 +194,12 @@ impl ReplayState {
         state.sequences.check_handler_is_free(None)
     }
 
+    /// Returns whether the caller's branch, or else the handler, has a step in progress.
+    pub(super) fn is_in_step(&self) -> bool {
+        let state = &mut *locked(&self.state);
+        state.sequences.is_running(state.branches.current())
+    }
+
     /// Returns the first stored step that unchanged code would have replayed by now.
     pub(super) fn skipped(&self, novelty: Novelty) -> Option<String> {
         let state = locked(&self.state);

@@ -10,7 +10,7 @@ use crate::engine::{
     EndedMember, Engine, FanIn, MemberEnd, NewStep, SavedStep, Scope, StepKind, Topic,
 };
 use crate::error::{Error, Result};
-use crate::headers::SAGA_CHILD;
+use crate::headers::{CALLED, SAGA_CHILD};
 use crate::outlined::outlined;
 use crate::queue::builder::JobBuilder;
 use crate::queue::request::Sent;
@@ -101,8 +101,11 @@ impl<E: Engine> WorkflowRunner<E> {
         }
 
         children.options.headers.inherit(&self.claimed.job.headers);
+        let queue = children.queue.shared_name().to_string();
+        if matches!(value, JoinValue::Output) {
+            children = children.header(CALLED, &queue);
+        }
         if self.replay.phase().owes() {
-            let queue = children.queue.shared_name().to_string();
             children = children.header(SAGA_CHILD, queue);
         } else if self.is_sagas_child() && !self.replay.is_cleaning_up() {
             return Err(failure(step.name, &UNCOVERED_CHILDREN).into());

@@ -1,0 +1,62 @@
+//! Setting a workflow's output.
+
+use super::*;
+
+/// A replay skips the step, so the workflow would succeed without its output.
+// Guarantees: WC15
+pub(in crate::steps) async fn an_output_inside_a_step_fails_the_workflow_at_once<H: Harness>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    let undo = runs.undo();
+    let worker = runs.with_undo(runs.worker(async move |run, kind, log| {
+        let body = async || {
+            log.add("effect");
+            Ok(run.output(&7)?)
+        };
+        match kind {
+            0 => run.step("step", body).await,
+            1 => (run.try_step("step", StepRetry::attempts(3), body).await).map(drop),
+            2 => (run.all_of(2, [run.step("step", body)]).await).map(drop),
+            _ => {
+                let refund = "refund".to_owned();
+                run.add_compensation("refund", undo.job(&refund)).await?;
+                run.point_of_no_return("ship", body).await
+            }
+        }
+    }));
+    for kind in 0..4 {
+        runs.send(kind).await;
+        let drained = runs.drain(&worker, HOUR).await;
+        assert_eq!(drained.dead, 1, "case {kind}");
+        assert!(errors(&drained)[0].contains("`output` was called inside a step"));
+        assert_eq!(runs.log.take(), ["effect"], "case {kind}");
+    }
+}
+
+// Guarantees: WC15
+pub(in crate::steps) async fn a_branch_sets_the_output_while_a_sibling_is_in_a_step<H: Harness>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    runs.set_policy(Policy::default().keep_done(DAY)).await;
+    let worker = runs.worker(async |run, _, _| {
+        let (has_begun, has_output) = (Notify::new(), Notify::new());
+        let slow = run.step("slow", async || {
+            has_begun.notify_one();
+            has_output.notified().await;
+            Ok(())
+        });
+        let quick = async {
+            has_begun.notified().await;
+            run.output(&7)?;
+            has_output.notify_one();
+            Ok(())
+        };
+        run.all((slow, quick)).await.map(drop)
+    });
+    let id = runs.send(0).await;
+    assert_eq!(runs.drain(&worker, NOW).await.done, 1);
+    let job = runs.queue.get_job(id).await.unwrap().unwrap();
+    assert_eq!(job.output_as::<i64>().unwrap(), Some(7));
+}
