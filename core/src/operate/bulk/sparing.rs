@@ -94,7 +94,10 @@ impl<E: Engine> Bulk<'_, E> {
                 Some(DeadSaga::RolledBack) => Some(SkipReason::RolledBack),
                 // A restart has a stricter rule, `Restart::only_retries`.
                 _ if self.opts.action == Action::Restart => None,
-                _ if self.was_called(job) => Some(SkipReason::CalledChild),
+                // With a request, the requeue only rolls the child back.
+                saga if saga != Some(DeadSaga::Requested) && self.was_called(job) => {
+                    Some(SkipReason::CalledChild)
+                }
                 _ => (self.is_superseded(job).await?).then_some(SkipReason::Superseded),
             },
         })
