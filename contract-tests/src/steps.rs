@@ -246,6 +246,8 @@ alkstore_macros::cases! {
     #[needs(Runs)] a_bulk_requeue_spares_a_child_whose_caller_fell_back,
     #[needs(Runs)] a_bulk_cancel_names_the_jobs_that_it_spares,
     #[cover] #[needs(Runs)] an_output_inside_a_step_fails_the_workflow_at_once,
+    #[needs(Runs)] a_request_during_the_last_step_is_never_accepted,
+    #[needs(Runs)] a_step_that_has_died_cannot_be_renamed_by_mistake,
     #[needs(Runs)] a_branch_sets_the_output_while_a_sibling_is_in_a_step,
     #[needs(Runs)] compensations_wait_for_running_children,
     #[needs(Runs)] compensations_wait_for_the_lease_of_a_deleted_child,

@@ -214,7 +214,7 @@ pub trait Workflows: Backend {
         async { Err(lacks_runs()) }
     }
 
-    /// Records the original ids and error histories of requeued jobs.
+    /// Records the original ids, error histories and last errors of requeued jobs.
     ///
     /// The default does nothing.
     ///

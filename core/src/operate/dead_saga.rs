@@ -2,10 +2,11 @@
 
 use crate::engine::{Engine, Job, Scope, StepKind};
 use crate::error::Result;
+use crate::headers::CALLED;
 use crate::queue::Queue;
 use crate::saga::rules::Phase;
 
-/// A dead job's part in a saga.
+/// A dead job's part in a saga, or in a `call`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeadSaga {
     /// A requeue carries on with it.
@@ -23,6 +24,11 @@ pub enum DeadSaga {
     RolledBack,
     /// A child with a request. After a requeue, it could take effect after its parent's compensations.
     CancelledChild,
+    /// The child of a `call`. Its parent gets the failure, and may have done the work in another way.
+    CalledChild {
+        /// Whether the child owes compensations of its own.
+        owes: bool,
+    },
 }
 
 impl DeadSaga {
@@ -44,7 +50,14 @@ impl DeadSaga {
         if is_child && !job.phase().may_requeue_child(has_request) {
             return Ok(Some(Self::CancelledChild));
         }
-        Ok(Self::with_request(job, has_request))
+        let was_called = job.headers.get(CALLED) == Some(queue.shared_name());
+        Ok(match Self::with_request(job, has_request) {
+            None if was_called => Some(Self::CalledChild { owes: false }),
+            Some(Self::Owing | Self::InDoubt) if was_called => {
+                Some(Self::CalledChild { owes: true })
+            }
+            saga => saga,
+        })
     }
 
     fn with_request(job: &Job, has_request: bool) -> Option<Self> {

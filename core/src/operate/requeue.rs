@@ -16,6 +16,7 @@ use crate::options::whole_seconds;
 use crate::queue::Queue;
 use crate::saga::rollback::errors_after_requeue;
 use crate::tx::Tx;
+use crate::worker::names_unfinished_step;
 
 /// The result of a bulk requeue or purge.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -368,7 +369,7 @@ impl<E: Engine> Queue<E> {
         }
         // This must match the order in which `new` was filled.
         let origins = [follow_up_origins, plain_origins, unique_origins].concat();
-        carry_over(&mut tx, &origins, &new).await?;
+        carry_over(&mut tx, &origins, &new, restart.is_some()).await?;
         // If someone else has requeued the workflow first, its steps are in use.
         if let Some(Restarting { steps, .. }) = restart.filter(|_| !new.is_empty()) {
             tx.run(async |engine, scope| engine.forget_steps(scope, steps).await)
@@ -430,7 +431,12 @@ pub async fn key_holder<E: Engine>(queue: &Queue<E>, dead: &Job) -> Result<Optio
 }
 
 /// Gives each new job the original id, workflow and error history of the dead job that it replaces.
-async fn carry_over<E: Engine>(tx: &mut Tx<E>, dead: &[&Job], new: &[i64]) -> Result<()> {
+async fn carry_over<E: Engine>(
+    tx: &mut Tx<E>,
+    dead: &[&Job],
+    new: &[i64],
+    is_restart: bool,
+) -> Result<()> {
     let mut requeued = Vec::new();
     let errors = Vec::from_iter(dead.iter().map(|dead| errors_after_requeue(dead)));
     for ((dead, &job), errors) in dead.iter().zip(new).zip(&errors) {
@@ -440,11 +446,15 @@ async fn carry_over<E: Engine>(tx: &mut Tx<E>, dead: &[&Job], new: &[i64]) -> Re
             tx.run(async |engine, scope| engine.requeue_run(scope, run_id, job).await)
                 .await?;
         }
+        // A restart goes back before the failed step, and a permanent failure leaves no doubt about its effect.
+        let retries_step = !is_plain && !is_restart && dead.attempts >= dead.max_attempts;
+        let last_error = dead.last_error.as_deref();
         requeued.push(RequeuedJob {
             run_id,
             job,
             is_plain,
             errors,
+            last_error: last_error.filter(|error| retries_step && names_unfinished_step(error)),
         });
     }
     tx.run(async |engine, scope| engine.record_requeues(scope, &requeued).await)

@@ -44,17 +44,12 @@ pub(crate) async fn awaited_joins<E: Engine>(
     run_id: i64,
     is_dead: bool,
 ) -> Result<Vec<i64>> {
-    let outline = engine.outline_run(scope, run_id).await?;
-    Ok(awaited_joins_in(outline, is_dead))
-}
-
-/// Like [`awaited_joins`], for an outline that has been read.
-pub(crate) fn awaited_joins_in(mut outline: Vec<Step>, is_dead: bool) -> Vec<i64> {
+    let mut outline = engine.outline_run(scope, run_id).await?;
     if !hears_requests(&outline) {
         outline.clear();
     }
     outline.retain(|step| is_dead || step.ended_at.is_none());
-    unsettled_joins(&outline).collect()
+    Ok(unsettled_joins(&outline).collect())
 }
 
 /// Whether to keep dead children from being requeued until the commit. Otherwise one could start

@@ -83,8 +83,8 @@ impl<S> Attempt<S> {
     /// policies. If the handler passes on one of the first two, the job fails
     /// [permanently](super::Failure::permanent), because a retry would only repeat its work.
     ///
-    /// Inside a [step](Attempt::step), this returns [`Error::InvalidArgument`](crate::Error::InvalidArgument) and
-    /// fails the workflow permanently, because a replay would skip the call. Return the value from the step instead.
+    /// Don't call this inside a [step](Attempt::step), because a replay would skip it. The workflow then fails
+    /// permanently when the step's body ends, without saving the step. Return the value from the step instead.
     ///
     /// ```
     /// # use alkstore::worker::{Attempt, Done, Failure};
@@ -94,7 +94,7 @@ impl<S> Attempt<S> {
     /// }
     /// ```
     pub fn output<T: Serialize + ?Sized>(&self, value: &T) -> Result<()> {
-        self.steps.check_can_set_output()?;
+        super::workflow::note_output();
         self.reports.set_output(value)
     }
 

@@ -31,11 +31,9 @@ use serde::de::DeserializeOwned;
 
 use super::Failure;
 use crate::engine::Engine;
-use crate::error::Error;
 use crate::payload::{self, OTHER_TYPE};
 use crate::queue::workflow::history::VALUE_LIMIT;
-use replay::Halt;
-pub(crate) use replay::{Lookup, StepError, failure, in_step};
+pub(crate) use replay::{Lookup, StepError, failure, in_step, names_unfinished_step, note_output};
 pub use retry::StepRetry;
 pub(crate) use rules::Call;
 pub(crate) use runner::Runner;
@@ -45,8 +43,6 @@ pub use runner::children::CallError;
 pub(crate) use runner::children::JoinValue;
 
 const ENDED: &str = "the attempt has ended";
-const OUTPUT_IN_STEP: &str = "`output` was called inside a step, which a replay skips; \
-    return the value from the step, and call `output` afterwards";
 
 /// An attempt's link to its workflow. It is weak, because a handler can keep an `Attempt` forever.
 #[derive(Debug, Clone, Default)]
@@ -60,22 +56,6 @@ impl Steps {
     /// Returns the job's current attempt number, while the attempt is running.
     pub(crate) fn attempts(&self) -> Option<i64> {
         Some(self.0.as_ref()?.upgrade()?.attempts())
-    }
-
-    /// Ends the workflow if a step's body sets its output, which would be lost on replay.
-    pub(crate) fn check_can_set_output(&self) -> crate::Result<()> {
-        let runner = self.0.as_ref().and_then(Weak::upgrade);
-        let Some(runner) = runner.filter(|runner| runner.replay().is_in_step()) else {
-            return Ok(());
-        };
-        // The error alone would make the step repeat its effect, or make the handler fall back on another.
-        let failure = Failure::permanent(OUTPUT_IN_STEP);
-        runner.replay().halt(Halt::End(Err(failure)));
-        Err(Error::InvalidArgument {
-            argument: "output",
-            value: "any".to_owned(),
-            reason: OUTPUT_IN_STEP.into(),
-        })
     }
 
     pub(crate) fn runner(&self, name: &str) -> Result<Arc<dyn Runner>, Failure> {

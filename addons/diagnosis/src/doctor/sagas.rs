@@ -48,7 +48,18 @@ const REFUSED: Kind = Kind {
              then requeue the workflow, unless it is a child whose parent has moved on",
 };
 
-const KINDS: [Kind; 9] = [
+const CALLED: Kind = Kind {
+    leaves_debt: false,
+    matches: |_, saga| saga == Some(DeadSaga::CalledChild { owes: false }),
+    singular: "dead child of a `call`",
+    plural: "dead children of `call`",
+    advice: "a parent workflow moves on when its child dies, and never sees the result of a requeue: delete the child with \
+             `alkstore purge QUEUE ID`, unless you still need its side effects",
+    remedy: "a parent workflow moves on when its child dies, and never sees the result of a requeue: delete the child, \
+             unless you still need its side effects",
+};
+
+const KINDS: [Kind; 11] = [
     Kind {
         leaves_debt: true,
         matches: |job, _| sagas::is_in_doubt(job),
@@ -84,6 +95,14 @@ const KINDS: [Kind; 9] = [
         plural: "dead children of parents that were rolled back or are being cancelled",
         advice: "it could take effect after the compensations: delete it by id with `alkstore purge QUEUE ID`, unless it has clean-up to do",
         remedy: "it could take effect after the compensations: delete it, unless it has clean-up to do",
+    },
+    CALLED,
+    Kind {
+        leaves_debt: true,
+        matches: |_, saga| saga == Some(DeadSaga::CalledChild { owes: true }),
+        singular: "dead child of a `call` still owes compensations",
+        plural: "dead children of `call` still owe compensations",
+        ..CALLED
     },
     REFUSED,
     Kind {

@@ -20,13 +20,14 @@ pub(super) async fn explain(question: &Question<'_>) -> Result<Cause> {
     let saga = DeadSaga::read(&queue, job).await?;
     let mut cause = match saga.and_then(|saga| unusual_saga(question, saga)) {
         Some(cause) => cause,
-        None => match fan_ins::former_parent(store, job)
-            .await?
-            .filter(|_| saga.is_none())
-        {
-            Some(parent) => abandoned_child(question, parent),
-            None => failure(question).await?,
-        },
+        None => {
+            let parent = fan_ins::former_parent(store, job).await?;
+            match saga {
+                Some(DeadSaga::CalledChild { .. }) => abandoned_child(question, parent),
+                None if parent.is_some() => abandoned_child(question, parent),
+                _ => failure(question).await?,
+            }
+        }
     };
     if cause.action == Some(Action::Requeue(job.id)) && job.unique_key.is_some() {
         if let Some(holder) = key_holder(&queue, job).await? {
@@ -65,6 +66,11 @@ fn unusual_saga(question: &Question<'_>, saga: DeadSaga) -> Option<Cause> {
             "Check that step. If it had no effect, delete this job to run its compensations. Otherwise requeue it.",
             None,
         ),
+        DeadSaga::CalledChild { .. } if sagas::is_in_doubt(job) => (
+            "Its parent gets this failure and moves on, and its own point of no return may have taken effect.",
+            "Check that step. If it had no effect, delete this job to run its compensations. Otherwise requeue it.",
+            None,
+        ),
         DeadSaga::Requested => (
             "It owes compensations, and has a cancellation request.",
             "Requeue it, which rolls it back without calling its handler.",
@@ -80,21 +86,28 @@ fn unusual_saga(question: &Question<'_>, saga: DeadSaga) -> Option<Cause> {
             },
             (!has_request).then_some(Action::Requeue(job.id)),
         ),
-        DeadSaga::Owing | DeadSaga::InDoubt | DeadSaga::RolledBack => return None,
+        DeadSaga::Owing
+        | DeadSaga::InDoubt
+        | DeadSaga::RolledBack
+        | DeadSaga::CalledChild { .. } => return None,
     };
     let age = question.since(job.died_at.unwrap_or(question.now));
     let text = format!("The job died {age} ago. {fact}{}", last_error(question));
     Some(Cause::new(Reason::Dead, text).advise(advice, action))
 }
 
-fn abandoned_child(question: &Question<'_>, parent: i64) -> Cause {
+fn abandoned_child(question: &Question<'_>, parent: Option<i64>) -> Cause {
     let text = format!(
         "The job died {} ago.{} Its parent gets this failure and moves on, so it would never see the result of a requeue.",
         question.since(question.job.died_at.unwrap_or(question.now)),
         last_error(question)
     );
     let advice = "Delete it. Only requeue it if you still need its side effects.";
-    (Cause::new(Reason::Dead, text).naming("Parent", &[parent])).advise(advice, Some(Action::Purge))
+    let cause = Cause::new(Reason::Dead, text).advise(advice, Some(Action::Purge));
+    match parent {
+        Some(parent) => cause.naming("Parent", &[parent]),
+        None => cause,
+    }
 }
 
 async fn failure(question: &Question<'_>) -> Result<Cause> {

@@ -353,3 +353,19 @@ pub(in crate::steps) async fn a_childs_unfinished_step_is_not_its_parents<H: Har
     });
     assert_eq!(runs.drain(&worker, HOUR).await.done, 1);
 }
+
+// Guarantees: DP9
+pub(in crate::steps) async fn a_step_that_has_died_cannot_be_renamed_by_mistake<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let id = runs.send(0).await;
+    let outage = runs
+        .drain(&timing_out(&runs, "charge", false), 3 * DAY)
+        .await;
+    assert_eq!(outage.dead, 1);
+    runs.requeue(id).await;
+
+    let renamed = runs.play(&[Do("pay")], NOW).await;
+    assert_failed(&renamed, &[JobError::REFUSED_CHANGE, r#"step "charge""#]);
+    assert_eq!(runs.done(&runs.deploy(&[Do("charge")]), HOUR).await, 1);
+    assert!(runs.log.all().iter().all(|step| step == "charge"));
+}

@@ -26,11 +26,17 @@ pub(in crate::steps) async fn an_output_inside_a_step_fails_the_workflow_at_once
         }
     }));
     for kind in 0..4 {
-        runs.send(kind).await;
-        let drained = runs.drain(&worker, HOUR).await;
-        assert_eq!(drained.dead, 1, "case {kind}");
-        assert!(errors(&drained)[0].contains("`output` was called inside a step"));
-        assert_eq!(runs.log.take(), ["effect"], "case {kind}");
+        let id = runs.send(kind).await;
+        // A requeue mustn't find the step saved, and succeed without the output.
+        for is_requeued in [false, true] {
+            if is_requeued {
+                runs.requeue(id).await;
+            }
+            let drained = runs.drain(&worker, HOUR).await;
+            assert_eq!(drained.dead, 1, "case {kind}");
+            assert!(errors(&drained)[0].contains("`output` was called inside a step"));
+            assert_eq!(runs.log.take(), ["effect"], "case {kind}");
+        }
     }
 }
 
@@ -40,7 +46,7 @@ pub(in crate::steps) async fn a_branch_sets_the_output_while_a_sibling_is_in_a_s
 ) {
     let runs = open(h).await;
     runs.set_policy(Policy::default().keep_done(DAY)).await;
-    let worker = runs.worker(async |run, _, _| {
+    let worker = runs.worker(async |run, kind, _| {
         let (has_begun, has_output) = (Notify::new(), Notify::new());
         let slow = run.step("slow", async || {
             has_begun.notify_one();
@@ -53,10 +59,15 @@ pub(in crate::steps) async fn a_branch_sets_the_output_while_a_sibling_is_in_a_s
             has_output.notify_one();
             Ok(())
         };
-        run.all((slow, quick)).await.map(drop)
+        match kind {
+            0 => run.all((slow, quick)).await.map(drop),
+            _ => futures::try_join!(slow, quick).map(drop),
+        }
     });
-    let id = runs.send(0).await;
-    assert_eq!(runs.drain(&worker, NOW).await.done, 1);
-    let job = runs.queue.get_job(id).await.unwrap().unwrap();
-    assert_eq!(job.output_as::<i64>().unwrap(), Some(7));
+    for kind in 0..2 {
+        let id = runs.send(kind).await;
+        assert_eq!(runs.drain(&worker, NOW).await.done, 1);
+        let job = runs.queue.get_job(id).await.unwrap().unwrap();
+        assert_eq!(job.output_as::<i64>().unwrap(), Some(7));
+    }
 }

@@ -100,3 +100,33 @@ pub(in crate::steps) async fn no_pivot_begins_between_the_check_and_the_request<
         assert_eq!(drained.cancelled, 1);
     }
 }
+
+/// The pivot is the last step, so the workflow often ends during the call.
+// Guarantees: SG15
+pub(in crate::steps) async fn a_request_during_the_last_step_is_never_accepted<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let has_begun = Arc::new(Notify::new());
+    let worker = runs.worker({
+        let has_begun = has_begun.clone();
+        async move |run, millis, _| {
+            let ship = async || {
+                has_begun.notify_one();
+                tokio::time::sleep(Duration::from_millis(millis as u64)).await;
+                Ok(())
+            };
+            run.point_of_no_return("ship", ship).await
+        }
+    });
+    for round in 0..20 {
+        let id = runs.send(round % 5).await;
+        let request = async {
+            has_begun.notified().await;
+            runs.cancel(id).await
+        };
+        let (_, outcome) = futures::join!(runs.drain(&worker, NOW), request);
+        assert!(
+            matches!(outcome, CancelOutcome::TooLate | CancelOutcome::NotFound),
+            "{outcome:?}"
+        );
+    }
+}

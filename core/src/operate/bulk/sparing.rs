@@ -8,7 +8,6 @@ use serde::Serialize;
 use super::{Action, Bulk, SkipReason};
 use crate::engine::{Engine, Job, JobState, RunFilter, Scope};
 use crate::error::Result;
-use crate::headers::CALLED;
 use crate::name::RESERVED_PREFIX;
 use crate::operate::dead_saga::DeadSaga;
 use crate::saga::rules::{Deletion, OnDeletion};
@@ -94,17 +93,10 @@ impl<E: Engine> Bulk<'_, E> {
                 Some(DeadSaga::RolledBack) => Some(SkipReason::RolledBack),
                 // A restart has a stricter rule, `Restart::only_retries`.
                 _ if self.opts.action == Action::Restart => None,
-                // With a request, the requeue only rolls the child back.
-                saga if saga != Some(DeadSaga::Requested) && self.was_called(job) => {
-                    Some(SkipReason::CalledChild)
-                }
+                Some(DeadSaga::CalledChild { .. }) => Some(SkipReason::CalledChild),
                 _ => (self.is_superseded(job).await?).then_some(SkipReason::Superseded),
             },
         })
-    }
-
-    fn was_called(&self, job: &Job) -> bool {
-        job.headers.get(CALLED) == Some(self.queue.shared_name())
     }
 
     /// A dead job frees its key, so the application may have sent the same work again.

@@ -5,14 +5,12 @@ use std::pin::pin;
 use super::{Address, Workflow};
 use crate::engine::workflow::lacks_runs;
 use crate::engine::{
-    CancelOutcome, CancelTarget, Engine, RunAddress, RunIds, Scope, Step, StepKind, Topic, only,
+    CancelOutcome, CancelTarget, Engine, RunAddress, RunIds, Scope, StepKind, Topic, only,
 };
 use crate::error::Result;
 use crate::faults::Write;
 use crate::outlined::outlined;
-use crate::saga::children::{
-    DeadChildren, Reached, awaited_joins, awaited_joins_in, forward_request,
-};
+use crate::saga::children::{DeadChildren, Reached, awaited_joins, forward_request};
 use crate::saga::rules::Phase;
 use crate::tx::{HasConnection, Tx};
 use crate::{name, telemetry};
@@ -157,8 +155,7 @@ impl<E: Engine> Workflow<E> {
             engine
                 .lock_run(scope.reborrow(), &self.queue.name, run_id)
                 .await?;
-            let outline = engine.outline_run(scope.reborrow(), run_id).await?;
-            self.is_past_pivot(engine, scope, run_id, &outline).await
+            self.is_past_pivot(engine, scope, run_id).await
         })
         .await
     }
@@ -166,10 +163,10 @@ impl<E: Engine> Workflow<E> {
     async fn is_past_pivot(
         &self,
         engine: &E,
-        scope: Scope<'_, E::Conn>,
+        mut scope: Scope<'_, E::Conn>,
         run_id: i64,
-        outline: &[Step],
     ) -> Result<bool> {
+        let outline = engine.outline_run(scope.reborrow(), run_id).await?;
         if outline.iter().all(|step| step.kind != StepKind::Pivot) {
             return Ok(false);
         }
@@ -191,44 +188,36 @@ impl<E: Engine> Workflow<E> {
         }
         let mut tried = None;
         while let Some(id) = self.next_target(engine, scope.reborrow(), tried).await? {
+            let found = engine.locate_run(scope.reborrow(), queue, RunAddress::Id(id));
+            let run_id = found.await?.map_or(id, |ids| ids.run_id);
+            // Look first, because the pivot is often the last step, so the workflow may be gone after the request.
+            let is_too_late =
+                outlined(self.is_past_pivot(engine, scope.reborrow(), run_id)).await?;
             match engine
                 .request_cancel(scope.reborrow(), CancelTarget::Run { queue, id })
                 .await?
             {
                 CancelOutcome::NotFound => tried = Some(id),
-                outcome @ (CancelOutcome::Requested | CancelOutcome::Dead) => {
-                    return outlined(self.follow_up(engine, scope, id, outcome, forwards)).await;
+                _ if is_too_late => return Ok((CancelOutcome::TooLate, Reached::default())),
+                outcome @ (CancelOutcome::Requested | CancelOutcome::Dead) if forwards => {
+                    let is_dead = outcome == CancelOutcome::Dead;
+                    let reached = outlined(forward_to_children(engine, scope, run_id, is_dead));
+                    return Ok((outcome, reached.await?));
                 }
                 outcome => return Ok((outcome, Reached::default())),
             }
         }
         Ok((CancelOutcome::NotFound, Reached::default()))
     }
+}
 
-    /// Finds out whether a stored request is too late. If not, passes it on without waiting for the workflow, which
-    /// may be paused, dead or behind a backlog.
-    async fn follow_up(
-        &self,
-        engine: &E,
-        mut scope: Scope<'_, E::Conn>,
-        id: i64,
-        outcome: CancelOutcome,
-        forwards: bool,
-    ) -> Result<(CancelOutcome, Reached)> {
-        let found = engine.locate_run(scope.reborrow(), &self.queue.name, RunAddress::Id(id));
-        let Some(RunIds { run_id, .. }) = found.await? else {
-            return Ok((outcome, Reached::default()));
-        };
-        let outline = engine.outline_run(scope.reborrow(), run_id).await?;
-        let is_too_late = self.is_past_pivot(engine, scope.reborrow(), run_id, &outline);
-        if is_too_late.await? {
-            return Ok((CancelOutcome::TooLate, Reached::default()));
-        }
-        if !forwards {
-            return Ok((outcome, Reached::default()));
-        }
-        let joins = awaited_joins_in(outline, outcome == CancelOutcome::Dead);
-        let reached = forward_request(engine, scope, &joins, DeadChildren::LeaveUnlocked);
-        Ok((outcome, reached.await?))
-    }
+/// Passes a request on without waiting for the workflow, which may be paused, dead or behind a backlog.
+async fn forward_to_children<E: Engine>(
+    engine: &E,
+    mut scope: Scope<'_, E::Conn>,
+    run_id: i64,
+    is_dead: bool,
+) -> Result<Reached> {
+    let joins = awaited_joins(engine, scope.reborrow(), run_id, is_dead).await?;
+    forward_request(engine, scope, &joins, DeadChildren::LeaveUnlocked).await
 }

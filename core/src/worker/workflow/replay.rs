@@ -4,6 +4,7 @@ mod branches;
 mod cancellation;
 mod guards;
 mod halt;
+mod output;
 mod refusal;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -27,7 +28,9 @@ use crate::worker::Failure;
 pub(super) use branches::AllGuard;
 pub(super) use halt::Halt;
 pub(crate) use halt::StepError;
+pub(crate) use output::note_output;
 pub(super) use refusal::GUARD;
+pub(crate) use refusal::names_unfinished_step;
 
 /// Limits a workflow's steps and waits, because every attempt loads all of them.
 pub(super) const MAX_STEPS: i64 = 10_000;
@@ -192,12 +195,6 @@ impl ReplayState {
         let state = &mut *locked(&self.state);
         state.check_can_succeed()?;
         state.sequences.check_handler_is_free(None)
-    }
-
-    /// Returns whether the caller's branch, or else the handler, has a step in progress.
-    pub(super) fn is_in_step(&self) -> bool {
-        let state = &mut *locked(&self.state);
-        state.sequences.is_running(state.branches.current())
     }
 
     /// Returns the first stored step that unchanged code would have replayed by now.

@@ -229,10 +229,6 @@ impl Sequences {
         }
     }
 
-    pub(super) fn is_running(&mut self, branch: Option<BranchId>) -> bool {
-        (self.sequence(branch)).is_some_and(|sequence| sequence.is_running)
-    }
-
     pub(super) fn running_step(&mut self, branch: BranchId) -> Option<&str> {
         let sequence = self.sequence(Some(branch))?;
         let step = sequence.unfinished.first().filter(|_| sequence.is_running);

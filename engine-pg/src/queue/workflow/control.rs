@@ -124,7 +124,7 @@ fn record_requeues(schema: &str) -> Statement {
             ON CONFLICT (id) DO UPDATE SET job = excluded.job, plain_job = excluded.job RETURNING id, job
         )
         UPDATE {schema}.jobs SET run_id = coalesce(((SELECT jsonb_object_agg(job, id) FROM recorded) -> id::text)::bigint, run_id),
-            errors = (SELECT $4::text::jsonb) -> id::text
+            errors = (SELECT $4::text::jsonb) -> id::text, last_error = ($5::text[])[array_position($2, id)]
         WHERE id = ANY ($2)"
     );
     Statement::new("enqueueing", text).replanned()
@@ -189,6 +189,7 @@ impl Postgres {
                 .add_column(jobs, |ids| ids.job)
                 .add_column(jobs, |ids| ids.is_plain)
                 .add(&*histories)
+                .add_column(jobs, |ids| ids.last_error)
         };
         self.inner().run(scope, record, arguments).await.map(drop)
     }

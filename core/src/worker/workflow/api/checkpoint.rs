@@ -125,12 +125,12 @@ impl<S> Attempt<S> {
                 .map_err(|error| failure(name, &error))?;
             runner.begin(name).await?;
             let is_unstorable = Arc::new(AtomicBool::new(false));
-            let mut result = body(Checkpoint {
+            let checkpoint = Checkpoint {
                 address,
                 is_unstorable: Arc::clone(&is_unstorable),
                 value: PhantomData,
-            })
-            .await;
+            };
+            let mut result = runner.replay().body(body(checkpoint)).await?;
             if is_unstorable.load(Ordering::Relaxed) {
                 result = result.map_err(Failure::permanent);
             }

@@ -129,7 +129,12 @@ impl<S> Attempt<S> {
             };
             runner.begin_pivot(&mut running).await?;
             // Encode at once, so that a value that isn't `Send` is never held across an `await`.
-            let value = match body().await.map(|value| encode(name, &value)) {
+            let value = match runner
+                .replay()
+                .body(body())
+                .await?
+                .map(|value| encode(name, &value))
+            {
                 Ok(encoded) => encoded?,
                 Err(failure) => return Err(runner.fail_pivot(running, failure)),
             };

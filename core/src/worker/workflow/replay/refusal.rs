@@ -35,6 +35,11 @@ pub(super) fn retried_step(error: &str, stored: &[Step]) -> Option<String> {
     (is_whole && !error.ends_with(INSERTED) && !is_stored()).then(|| quoted.to_owned())
 }
 
+/// Returns whether the next attempt would look for a step in this error.
+pub(crate) fn names_unfinished_step(error: &str) -> bool {
+    retried_step(error, &[]).is_some()
+}
+
 impl State {
     /// Notes that the handler knows of this name, so it hasn't renamed that step by mistake.
     pub(super) fn acknowledge(&mut self, name: &str) {
