@@ -43,6 +43,7 @@ async fn a_bulk_purge_does_not_refund_an_order_that_a_reverted_handler_shipped(
         .worker()
         .handle(orders.slots(1), async |run, order| {
             assert!(run.will_replay("refund").await?);
+            assert!(!run.will_replay("charge").await?);
             run.step("ship", async || run.state.record("ship", order))
                 .await
         });
@@ -216,6 +217,7 @@ async fn a_saga_whose_ok_was_refused_is_only_requeued_by_id() -> Result<()> {
             .worker()
             .handle(orders.slots(1), async move |run, order| {
                 assert!(run.will_replay("refund").await?);
+            assert!(!run.will_replay("charge").await?);
                 run.step("ship", async || run.state.record("ship", order))
                     .await?;
                 if has_pivot {
