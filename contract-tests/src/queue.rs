@@ -212,6 +212,8 @@ alkstore_macros::cases! {
     #[needs(SqlProducers, CancelInTx)] a_rerun_keeps_its_own_reservation,
     #[needs(Policies)] a_bulk_requeue_mixes_grouped_and_ungrouped_jobs,
     #[needs(Policies)] a_batch_that_repeats_keys_acts_like_single_sends,
+    #[cover] a_batch_of_distinct_keys_acts_like_single_sends,
+    overlapping_batches_store_one_job_for_each_key,
     a_large_batch_can_repeat_one_key,
     an_endless_batch_is_refused,
     a_worker_with_too_many_queues_is_refused,

@@ -6,10 +6,12 @@
 //!
 //! A grouped job is inserted parked, together with a check that tells the next claim to examine its
 //! group. Unique jobs go through the SQL function `put_keyed`, because it can see the latest
-//! commits after waiting for a lock, and a plain statement can't.
+//! commits after waiting for a lock, and a plain statement can't. Only a large batch's new keys don't.
 //!
 //! In every statement, `$1` is the clock offset, `$2` the wakes and `$3` the payloads. The values
 //! from [`Width::add`] follow.
+
+use std::collections::HashSet;
 
 use alkstore::engine::{Enqueue, KeyedEnqueue, NewFanIn, OnConflict, Results, RunAt, Topic};
 use alkstore::{EnqueueOutcome, Enqueued, Result};
@@ -30,6 +32,9 @@ const ENQUEUEING: &str = "enqueueing";
 
 /// How many ids one `nextval` reserves. Must match the job id sequence's increment.
 pub(crate) const IDS_PER_BLOCK: usize = 1000;
+
+/// Beyond this many keys, the SQL function `lock_key` relies on row locks, as [`keyed_in_bulk`] does for new keys.
+const MAX_KEY_LOCKS: usize = 32;
 
 /// Durations up to this size, about 34,000 years, can be added without checking for overflow.
 const MAX_UNCHECKED_S: i64 = 1 << 40;
@@ -62,6 +67,7 @@ pub(super) struct Inserts {
     pub(super) uniform: [Statement; 2],
     any: [Statement; 3],
     pub(super) keyed: Statement,
+    pub(super) keyed_in_bulk: Statement,
     pub(super) fan_in: Statement,
 }
 
@@ -82,6 +88,7 @@ impl Inserts {
             any: [Common, Rare, Grouped]
                 .map(|width| any(schema, channel, width).with_any_planner()),
             keyed: keyed(schema, channel).with_any_planner(),
+            keyed_in_bulk: keyed_in_bulk(schema, channel),
             fan_in: fan_in(schema, channel),
         }
     }
@@ -188,10 +195,25 @@ impl Postgres {
         };
         let topics = jobs.iter().map(|job| Topic::queue(job.queue));
         let wakes = OperationWakes::new(inner, &scope, topics).if_any("wakes");
-        let insert = [&self.sql().inserts.keyed];
+        let inserts = &self.sql().inserts;
+        let insert = [if !in_tx && suits_bulk(keyed) {
+            &inserts.keyed_in_bulk
+        } else {
+            &inserts.keyed
+        }];
         let rows = wakes.run(scope, &insert, arguments).await?;
         rows.iter().map(enqueued).collect()
     }
+}
+
+/// Returns whether [`keyed_in_bulk`] can insert these jobs.
+fn suits_bulk(keyed: &[KeyedEnqueue<'_>]) -> bool {
+    let mut keys = HashSet::new();
+    keyed.len() > MAX_KEY_LOCKS
+        && keyed.iter().all(|one| {
+            let is_plain = one.job.group.is_none() && !one.gives_way;
+            is_plain && one.job.queue == keyed[0].job.queue && keys.insert(one.key)
+        })
 }
 
 /// Returns the `policy` argument of `put_keyed`, which `schema/functions/unique_jobs.sql` explains.
@@ -391,12 +413,23 @@ fn fan_in(schema: &str, channel: &str) -> Statement {
     Statement::new(ENQUEUEING, text)
 }
 
+/// Calls the SQL function for a row of [`given`].
+fn put_keyed(schema: &str) -> String {
+    let in_tx = placeholders(KEYED_PARAMETERS, "in_tx");
+    format!(
+        "{schema}.put_keyed(ROW(
+                priority, run_at, max_attempts, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
+                dead_letter_retention_s, queue, key, headers, payload, group_key, place
+            ), policy, unique_for_s, {in_tx}, true, longest_s)"
+    )
+}
+
 /// Inserts unique jobs by calling `put_keyed` for each.
 fn keyed(schema: &str, channel: &str) -> Statement {
     let parameter = |name| placeholders(KEYED_PARAMETERS, name);
     let columns = format!("{}, {KEY_OPTIONS}", Width::Grouped.copied());
     let given = given(KEYED_PARAMETERS, &columns);
-    let in_tx = parameter("in_tx");
+    let put = put_keyed(schema);
     let lock_timeout = set_lock_timeout(parameter_number(KEYED_PARAMETERS, "lock_timeout"));
     let changed = "EXISTS (SELECT FROM inserted WHERE (result).wakes)";
     let notify = notify_if(channel, changed, &parameter("wakes"));
@@ -408,12 +441,28 @@ fn keyed(schema: &str, channel: &str) -> Statement {
             SELECT * FROM {given} WHERE {lock_timeout}
             ORDER BY CASE WHEN group_key IS NOT NULL THEN ordinal END, queue COLLATE \"C\", key COLLATE \"C\", ordinal
         ), inserted AS MATERIALIZED (
-            SELECT ordinal, {schema}.put_keyed(ROW(
-                priority, run_at, max_attempts, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
-                dead_letter_retention_s, queue, key, headers, payload, group_key, place
-            ), policy, unique_for_s, {in_tx}, true, longest_s) AS result FROM sorted
+            SELECT ordinal, {put} AS result FROM sorted
         )
         SELECT (result).id, (result).outcome, (result).wakes, {notify} FROM inserted ORDER BY ordinal"
+    );
+    Statement::waiting(ENQUEUEING, text)
+}
+
+/// Like [`keyed`], but inserts the jobs with new keys together.
+fn keyed_in_bulk(schema: &str, channel: &str) -> Statement {
+    let copied = Width::Grouped.copied();
+    let changed = "EXISTS (SELECT FROM results WHERE wakes)";
+    let text = template!(
+        "insert/keyed_in_bulk.sql",
+        schema = schema,
+        given = given(KEYED_PARAMETERS, &format!("{copied}, {KEY_OPTIONS}")),
+        lock_timeout = set_lock_timeout(parameter_number(KEYED_PARAMETERS, "lock_timeout")),
+        times = TIMES,
+        copied = copied,
+        put_keyed = put_keyed(schema),
+        notify = notify_if(channel, changed, &placeholders(KEYED_PARAMETERS, "wakes")),
+        count_late = count_late(schema, "is_late"),
+        is_late = IS_LATE,
     );
     Statement::waiting(ENQUEUEING, text)
 }
