@@ -48,6 +48,8 @@ pub(crate) struct Settings {
     pub(crate) idle_limit: Duration,
     /// SQL to append to `BEGIN`, which makes the server enforce `idle_limit`.
     pub(crate) limit_idle_time: String,
+    /// SQL to append to `BEGIN`, which gives the store's own transactions the engine's planner settings.
+    pub(crate) local_planner: String,
     /// SQL that prepares the [`last_writes`](crate::tx::last_writes) statements. `None` with an
     /// application's pool or a transaction pooler.
     pub(crate) prepare_last_writes: Option<String>,

@@ -59,7 +59,7 @@ impl Statements {
             reset: reset(schema),
             advance: advance(schema).replanned(),
             outlook: Statement::reading(reading, outlook(schema)),
-            lock: row::lock(schema).replanned(),
+            lock: row::lock(schema),
             lock_cron: row::lock_cron(schema),
             put: row::put(schema, channel),
         }

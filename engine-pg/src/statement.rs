@@ -76,9 +76,9 @@ impl Statement {
 
     /// Plans the statement on every call inside a transaction, at the cost of a round trip.
     ///
-    /// Transactions use the application's planner settings, under which a plan cached for an empty
+    /// The application's transactions use its planner settings, under which a plan cached for an empty
     /// table could later scan all of it. Frequent statements avoid the cost by calling a SQL
-    /// function with its own settings instead.
+    /// function with its own settings instead. The store's own transactions have the engine's settings.
     pub(crate) fn replanned(self) -> Self {
         Self {
             is_replanned: true,

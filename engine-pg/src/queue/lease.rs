@@ -64,10 +64,7 @@ impl Leases {
             refund: refund(schema).allow_reserved(),
             shorten: shorten(schema, channel),
             progress: progress(schema).outliving_pool(),
-            settle: settle(schema, channel)
-                .allow_reserved()
-                .outliving_pool()
-                .replanned(),
+            settle: settle(schema, channel).allow_reserved().outliving_pool(),
             locked: locked(schema).allow_reserved().outliving_pool(),
             overdue_plain: overdue(schema, channel, QueueKind::Plain).allow_reserved(),
             overdue_gated: overdue(schema, channel, QueueKind::Gated).allow_reserved(),

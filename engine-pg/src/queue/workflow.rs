@@ -109,7 +109,7 @@ impl Workflows {
             suspend: Statement::new("suspending a workflow", suspend).allow_reserved().outliving_pool(),
             signal: Statement::waiting("sending a signal", signal),
             signal_live_or_dead: Statement::waiting("sending a signal", signal_live_or_dead),
-            requeue: Statement::new("enqueueing", requeue).replanned(),
+            requeue: Statement::new("enqueueing", requeue),
             steps: page("reading steps", "steps", &step_columns),
             signals: page("reading signals", "signals", "*"),
             control: control::Control::new(schema, channel),

@@ -112,6 +112,7 @@ pub(super) async fn begin(
     if !runs_user_code {
         // Unlike the lease, this needs no other instance.
         text += &settings.limit_idle_time;
+        text += &settings.local_planner;
     }
 
     // Our own connections keep their depth, so they must be ready for any later transaction.

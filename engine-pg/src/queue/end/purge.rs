@@ -194,7 +194,7 @@ fn take_dead(schema: &str) -> Statement {
          SELECT {DEAD}, {is_plain_requeue},
              (SELECT run_id FROM {schema}.signals WHERE run_id = taken.id LIMIT 1) AS signalled FROM taken ORDER BY id"
     );
-    Statement::new("deleting dead jobs", text).replanned()
+    Statement::new("deleting dead jobs", text)
 }
 
 /// Moves job `$3` in queue `$2` to `dead_jobs` if it has expired and isn't locked.

@@ -127,7 +127,7 @@ fn record_requeues(schema: &str) -> Statement {
             errors = (SELECT $4::text::jsonb) -> id::text, last_error = ($5::text[])[array_position($2, id)]
         WHERE id = ANY ($2)"
     );
-    Statement::new("enqueueing", text).replanned()
+    Statement::new("enqueueing", text)
 }
 
 /// The bulk form of the SQL function `cancel_unstarted`, for the members of fan-in `$2`. Unlike that
