@@ -127,7 +127,7 @@ pub mod stress;
 mod support;
 
 #[doc(hidden)]
-pub mod dials;
+pub use alkstore::dials;
 #[doc(hidden)]
 pub mod logs;
 

@@ -39,10 +39,7 @@ impl Schema {
 
     /// Returns a hash of the name, which must stay the same across releases.
     pub(crate) fn hash(&self) -> u64 {
-        // FNV-1a, because the standard library's hash can change between Rust versions.
-        self.name.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-            (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-        })
+        alkstore::engine::stable_hash(&self.name)
     }
 
     /// Returns the key of the schema's advisory lock.
@@ -75,7 +72,7 @@ mod tests {
     #[test]
     fn schemas_have_different_hashes() {
         let hash = |name| Schema::new(name).expect("the name is valid").hash();
-        assert_eq!(hash("alkstore"), hash("alkstore"));
+        assert_eq!(hash("alkstore"), 0x91f7_c614_93b8_c34a);
         assert_ne!(hash("alkstore"), hash("alkstorf"));
     }
 }

@@ -57,12 +57,17 @@ impl Migration {
 /// `found` is the last applied [`Migration::version`], and `newest` is the latest available one.
 #[must_use]
 pub fn not_migrated(found: i64, newest: i64) -> Error {
+    if found == 0 {
+        return Error::database(
+            "found no store to read",
+            "check the URL and the schema, or create a store with `alkstore migrate` or `Migrate::Apply`",
+        );
+    }
     Error::database(
-        "the schema is not up to date, and `Migrate::Check` does not apply migrations",
+        "the schema is not up to date",
         format!(
-            "the database is migrated up to version {found}, but this release needs version \
-             {newest}: run the SQL from `migrations()`, or open the database once with \
-             `Migrate::Apply`"
+            "the database is migrated up to version {found}, but this release needs version {newest}: \
+             run `alkstore migrate` on the same database and schema, or open it once with `Migrate::Apply`"
         ),
     )
 }

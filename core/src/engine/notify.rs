@@ -4,7 +4,7 @@ use std::future::Future;
 
 use alkstore_macros::facade;
 
-use crate::engine::backend::{Backend, Scope};
+use crate::engine::{Backend, Scope};
 use crate::error::Result;
 use crate::wake::{Topic, WakeReceiver};
 

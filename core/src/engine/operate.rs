@@ -9,9 +9,9 @@ use alkstore_macros::facade;
 
 use crate::engine::Stamp;
 use crate::engine::activity::{ActivityRow, AttemptCounts};
-use crate::engine::backend::{Backend, Scope};
 use crate::engine::deaths::{DeathNotices, lacks_death_notices};
 use crate::engine::job::Job;
+use crate::engine::{Backend, Scope};
 use crate::error::{Error, Result};
 pub use values::*;
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 use alkstore_macros::facade;
 use futures::future::BoxFuture;
 
-use crate::engine::backend::{Backend, Results, Scope};
 use crate::engine::job::Job;
 use crate::engine::unique::{Enqueued, KeyedEnqueue};
+use crate::engine::{Backend, Results, Scope};
 use crate::error::{Error, Result};
 pub use values::*;
 

@@ -7,7 +7,7 @@ use alkstore_macros::facade;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::engine::backend::{Backend, Results, Scope};
+use crate::engine::{Backend, Results, Scope};
 use crate::engine::{EventId, Stamp};
 use crate::error::{Error, Result};
 use crate::headers::Headers;

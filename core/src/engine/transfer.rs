@@ -5,10 +5,10 @@ use std::future::Future;
 use alkstore_macros::facade;
 use serde::{Deserialize, Serialize};
 
-use crate::engine::backend::{Backend, Scope};
 use crate::engine::job::Job;
 use crate::engine::operate::{ConsumerInfo, LockInfo, ScheduleInfo, StreamInfo};
 use crate::engine::stream::StreamEvent;
+use crate::engine::{Backend, Scope};
 use crate::error::Result;
 
 /// The highest job id and lock token ever issued. Exported so that the destination never reuses

@@ -8,8 +8,8 @@ use alkstore::{EnqueueOpts, QueueOpts, Store};
 use alkstore_sqlite::{Sqlite, SqliteOptions, Synchronous};
 use rusqlite::Connection;
 
-use crate::dials;
 use crate::support::{DATABASE, child, database, open, size};
+use alkstore::dials;
 
 const LIMIT: u64 = 64_000_000;
 /// Environment variable with the way in which a child writes.

@@ -12,13 +12,6 @@
 )]
 
 mod commits;
-#[allow(
-    dead_code,
-    unreachable_pub,
-    reason = "the contract suite exports all of it"
-)]
-#[path = "../../../contract-tests/src/dials.rs"]
-mod dials;
 mod library;
 mod log;
 #[allow(

@@ -76,10 +76,7 @@ const HEADER: &str =
 fn assert_pinned(migrations: &[Migration], pins: &[u64]) {
     assert!(migrations.len() >= pins.len(), "a migration is gone");
     for (Migration { version, sql, .. }, pin) in migrations.iter().zip(pins) {
-        // FNV-1a
-        let hash = sql.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-            (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-        });
+        let hash = alkstore::engine::stable_hash(sql);
         assert!(
             hash == *pin,
             "the released migration {version} has changed to {hash:#018x}: see \

@@ -37,10 +37,7 @@ impl GroupId {
 
     /// Identifies only this text.
     pub(crate) fn of_exact(text: &str) -> Self {
-        // FNV-1a, because ids appear in URLs and must be the same in every process.
-        Self(text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-            (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-        }))
+        Self(alkstore::engine::stable_hash(text))
     }
 }
 

@@ -3,7 +3,8 @@
 //! A size is `small` (the default), `large`, or a number in the test's own unit, such as rounds or
 //! seconds. Every function panics on an invalid value.
 //!
-//! Core's unit tests, SQLite's `disk` tests and `.ci/worker-state` include this file by path, so it may only use std.
+//! `.ci/worker-state` copies this file, so it may only use std.
+#![allow(clippy::panic, reason = "only tests call these functions")]
 
 use std::env::{self, VarError};
 use std::ops::Range;
