@@ -20,11 +20,6 @@ const REFRESHING: &str = "refreshing the connect options";
 /// An error returned by the application's refresh callback.
 pub(crate) type RefreshError = Box<dyn std::error::Error + Send + Sync>;
 
-/// An error from the engine's own callback. Unlike the application's errors, it may be permanent.
-#[derive(Debug, thiserror::Error)]
-#[error(transparent)]
-pub(crate) struct LoginFailed(pub(crate) Error);
-
 pub(crate) type Refreshed = BoxFuture<'static, Result<PgConnectOptions, RefreshError>>;
 type RefreshFn = dyn Fn(PgConnectOptions) -> Refreshed + Send + Sync;
 
@@ -79,10 +74,7 @@ impl ConnectTarget {
         };
         match timeout(limit, (refresh.0)(PgConnectOptions::clone(options))).await {
             Ok(Ok(fresh)) => Ok(uncached(&fresh)),
-            Ok(Err(error)) => match error.downcast::<LoginFailed>() {
-                Ok(failure) => Err(failure.0),
-                Err(error) => Err(Error::transient(REFRESHING, error)),
-            },
+            Ok(Err(error)) => Err(Error::transient(REFRESHING, error)),
             Err(_) => Err(error::timed_out(REFRESHING, limit)),
         }
     }

@@ -290,7 +290,9 @@ fn hint(error: &sqlx::Error) -> Option<&'static str> {
             "the role lacks privileges: see the alkstore-postgres documentation for what to grant"
         }
         READ_ONLY_TRANSACTION => "the server or the transaction is read-only",
-        "42P01" | "3F000" => "the schema no longer exists: open the store again to create it",
+        "42P01" | "3F000" => {
+            "the schema no longer exists: open the store again or run `alkstore migrate` to create it"
+        }
         "54000" | "54001" => "a server limit was exceeded",
         "53100" => "the server's disk is full",
         TOO_MANY_CONNECTIONS => "the server has no free connection: raise max_connections",

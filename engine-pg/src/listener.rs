@@ -28,8 +28,8 @@ use crate::pool::CLOSE_TIMEOUT;
 use crate::wake::{REMINDER_INTERVAL, notify_channel};
 
 const LISTENING: &str = "listening";
-const ON_STANDBY: &str = "a standby refuses LISTEN: set a `listener_url` that leads to the \
-    primary, or poll with `listen(false)`";
+const ON_STANDBY: &str = "a standby refuses LISTEN: connect to the primary; a service can \
+    also set a `listener_url` that leads there, or poll with `listen(false)`";
 
 /// Settings and state shared with the listening task.
 #[derive(Debug, Clone)]

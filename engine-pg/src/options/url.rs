@@ -1,6 +1,6 @@
 //! Parsing of database URLs.
 
-pub(super) mod ambiguous;
+mod ambiguous;
 mod parameters;
 pub(super) mod search_path;
 pub(super) mod tls;
@@ -26,8 +26,6 @@ pub(crate) struct ParsedUrl {
     pub(crate) options: PgConnectOptions,
     /// See [`PostgresOptions::session_pooler`](crate::PostgresOptions::session_pooler).
     pub(crate) session_pooler: Option<bool>,
-    /// Whether connection errors could show the password; see [`ambiguous`].
-    pub(crate) is_ambiguous: bool,
     tls: tls::Causes,
     /// A schema other than `public` that the URL or `PGOPTIONS` names.
     pub(crate) schema: Option<String>,
@@ -36,11 +34,7 @@ pub(crate) struct ParsedUrl {
 impl ParsedUrl {
     /// Prepares the error of a failed connection for the caller.
     pub(crate) fn explain(&self, failure: ConnectError) -> Error {
-        if self.is_ambiguous {
-            ambiguous::redact(&failure.error)
-        } else {
-            self.tls.explain(failure)
-        }
+        self.tls.explain(failure)
     }
 }
 
@@ -65,11 +59,13 @@ pub(crate) fn parse_unnamed(url: &str) -> Result<ParsedUrl> {
         return Err(refused(format!("expected a URL such as `{EXAMPLE}`")));
     }
     let parsed = Url::parse(url);
-    let is_ambiguous = parsed.as_ref().is_ok_and(ambiguous::is_ambiguous);
+    if parsed.as_ref().is_ok_and(ambiguous::is_ambiguous) {
+        return Err(refused(ambiguous::ADVICE.to_owned()));
+    }
     let after_path = url.split_once(['?', '#']).unwrap_or_default().1;
     let invalid = |reason: String| {
         // The reason may quote part of the password.
-        if is_ambiguous || after_path.contains('@') {
+        if after_path.contains('@') {
             refused(ambiguous::ADVICE.to_owned())
         } else {
             refused(reason)
@@ -83,7 +79,7 @@ pub(crate) fn parse_unnamed(url: &str) -> Result<ParsedUrl> {
         Err(_) if is_host_list(address(url)) => return Err(invalid(ONE_HOST.to_owned())),
         Err(error) => return Err(malformed(&error)),
     };
-    let parameters = Parameters::of(&parsed, is_ambiguous).map_err(invalid)?;
+    let parameters = Parameters::of(&parsed).map_err(invalid)?;
     let host = parameters
         .get("hostaddr")
         .or(parameters.get("host"))
@@ -113,13 +109,12 @@ pub(crate) fn parse_unnamed(url: &str) -> Result<ParsedUrl> {
     let schema = parameters.schema;
     let schema = schema.or_else(|| search_path::in_options(&options));
     // The name may be part of the password.
-    let is_secret = is_ambiguous || after_path.contains('@');
+    let is_secret = after_path.contains('@');
     Ok(ParsedUrl {
         tls,
         schema: schema.map(|name| if is_secret { "…".to_owned() } else { name }),
         options,
         session_pooler,
-        is_ambiguous,
     })
 }
 
@@ -159,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_that_parses_as_a_host_or_database_is_ambiguous() {
+    fn a_password_that_parses_as_a_host_or_database_is_refused() {
         for url in [
             "postgres://app:a@secret/b@host/db",
             "postgres://app:a@secret#b@host/db",
@@ -167,7 +162,11 @@ mod tests {
             "postgres://host;password=secret",
             "postgres:host=db password=secret",
         ] {
-            assert!(parse(url).expect("the URL is valid").is_ambiguous, "{url}");
+            let shown = parse(url).expect_err("it is ambiguous").to_string();
+            assert!(
+                shown.contains("percent-encode") && !shown.contains("secret"),
+                "{shown}"
+            );
         }
     }
 

@@ -252,7 +252,7 @@ impl Schema {
             "the schema has relations that alkstore did not create",
             format!(
                 "{}.{relation} exists and was left unchanged: choose another schema with \
-                 `PostgresOptions::schema`",
+                 `PostgresOptions::schema` or the CLI's `--schema`",
                 self.quoted()
             ),
         )

@@ -67,7 +67,7 @@ impl Parameters {
 
     /// Parses the parameters. Rejects likely typos, because a misspelt `sslmode` could disable
     /// encryption.
-    pub(super) fn of(url: &Url, is_ambiguous: bool) -> Result<Self, String> {
+    pub(super) fn of(url: &Url) -> Result<Self, String> {
         // An unescaped `?` turns the rest of a password into the query, which must not be logged.
         let may_be_secret =
             url.password().is_none() && url.query().is_some_and(|query| query.contains('@'));
@@ -100,11 +100,7 @@ impl Parameters {
                 let meant = similar(name);
                 let may_end_login = name.contains('@');
                 // The name may be part of a password, as in `password=a&b` or `password:a`.
-                if is_ambiguous
-                    || follows_password
-                    || value.is_empty()
-                    || name.contains([':', ' ', '='])
-                {
+                if follows_password || value.is_empty() || name.contains([':', ' ', '=']) {
                     name = "…";
                 }
                 let unknown = format!("it has the unknown parameter {name:?}");
@@ -151,8 +147,10 @@ impl Parameters {
             let advice = match name.as_str() {
                 name if is_driver_parameter(name) || ENGINE.contains(&name) => continue,
                 name if PROTECTION.contains(&name) => continue,
-                "connect_timeout" | "pool_timeout" => "set `PostgresOptions::acquire_timeout`",
-                "connection_limit" => "set `PostgresOptions::pool`",
+                "connect_timeout" | "pool_timeout" => {
+                    "a service can set `PostgresOptions::acquire_timeout`"
+                }
+                "connection_limit" => "a service can set `PostgresOptions::pool`",
                 _ => "remove it unless another client needs it",
             };
             tracing::warn!(parameter = name, advice, "a URL parameter has no effect");
@@ -201,27 +199,12 @@ fn known() -> impl Iterator<Item = &'static str> {
 /// Returns the parameter that `name` is probably a misspelling of.
 fn similar(name: &str) -> Option<&'static str> {
     let name = name.split('[').next()?.to_ascii_lowercase();
-    let nearest = known().min_by_key(|known| distance(&name, known))?;
-    if distance(&name, nearest) <= 2 {
+    let nearest = known().min_by_key(|known| strsim::levenshtein(&name, known))?;
+    if strsim::levenshtein(&name, nearest) <= 2 {
         return Some(nearest);
     }
     let is_about_tls = ["ssl", "tls", "encrypt"]
         .iter()
         .any(|word| name.contains(word));
     is_about_tls.then_some("sslmode")
-}
-
-/// Returns the Levenshtein distance in bytes.
-fn distance(from: &str, to: &str) -> usize {
-    let mut row: Vec<_> = (0..=to.len()).collect();
-    for old in from.bytes() {
-        let mut diagonal = row[0];
-        row[0] += 1;
-        for (at, new) in to.bytes().enumerate() {
-            let replaced = diagonal + usize::from(old != new);
-            diagonal = row[at + 1];
-            row[at + 1] = replaced.min(diagonal + 1).min(row[at] + 1);
-        }
-    }
-    row[to.len()]
 }

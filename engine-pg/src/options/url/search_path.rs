@@ -41,6 +41,6 @@ pub(crate) fn refusal(schema: &str) -> String {
     format!(
         "it names the schema {schema:?}, which doesn't apply to alkstore's tables. To use the \
          default store, which all URLs of this database share, call `.schema(\"alkstore\")` on \
-         `PostgresOptions`. Any other name selects a separate store, which starts empty"
+         `PostgresOptions`, or pass `--schema alkstore` to the CLI. Any other name selects a separate store, which starts empty"
     )
 }
