@@ -1,6 +1,5 @@
 //! Where a database is, and how to open connections to it.
 
-mod access;
 mod diagnosis;
 mod pool;
 mod target;

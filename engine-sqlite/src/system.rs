@@ -55,29 +55,19 @@ impl PathHandle {
         let is_linked = |_| false;
         self.0.metadata().is_ok_and(is_linked)
     }
-
-    /// Returns the id of the mount through which the file was opened.
-    #[cfg(target_os = "linux")]
-    fn mount_id(&self) -> Option<u64> {
-        use std::os::fd::AsRawFd as _;
-        let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", self.0.as_raw_fd())).ok()?;
-        let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:"))?;
-        id.trim().parse().ok()
-    }
-
-    #[cfg(not(target_os = "linux"))]
-    fn mount_id(&self) -> Option<u64> {
-        None
-    }
 }
 
-/// Returns whether a file is on another mount than its folder, if that is known.
-///
-/// Device numbers can't tell: a bind mount may keep the number, and on an overlay it can differ
-/// without a mount. The mount table can't easily either, because it also lists hidden mounts.
-pub(crate) fn is_mount_point(file: &Path) -> Option<bool> {
-    let mount_id = |path: &Path| PathHandle::open(path)?.mount_id();
-    Some(file.is_file() && mount_id(file)? != mount_id(file.parent()?)?)
+/// Returns whether a file is mounted by itself. Only Linux 5.8 and later can tell.
+#[cfg(target_os = "linux")]
+pub(crate) fn is_mount_point(file: &Path) -> bool {
+    use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+    let found = statx(CWD, file, AtFlags::empty(), StatxFlags::empty());
+    file.is_file() && found.is_ok_and(|it| it.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn is_mount_point(_: &Path) -> bool {
+    false
 }
 
 /// Returns whether the process or the system has run out of file descriptors.
@@ -86,28 +76,4 @@ pub(crate) fn has_no_file_handles() -> bool {
     const EMFILE: i32 = 24;
     let is_exhausted = |error: io::Error| matches!(error.raw_os_error(), Some(ENFILE | EMFILE));
     cfg!(unix) && fs::File::open("/").is_err_and(is_exhausted)
-}
-
-/// Fails unless this process can write `path`. Unlike a look at the mode, this also considers ACLs,
-/// capabilities and read-only mounts.
-#[cfg(any(target_os = "linux", target_os = "macos"))]
-#[allow(unsafe_code, reason = "std can only test access by opening the file")]
-pub(crate) fn check_access(path: &Path) -> io::Result<()> {
-    use std::os::unix::ffi::OsStrExt as _;
-    let path = std::ffi::CString::new(path.as_os_str().as_bytes())?;
-    // SAFETY: `path` is a C string that outlives the call.
-    match unsafe { libc::faccessat(libc::AT_FDCWD, path.as_ptr(), libc::W_OK, libc::AT_EACCESS) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
-}
-
-/// Fails if `path` is marked as read-only. Windows ignores that attribute on a folder.
-#[cfg(not(any(target_os = "linux", target_os = "macos")))]
-pub(crate) fn check_access(path: &Path) -> io::Result<()> {
-    let metadata = fs::metadata(path)?;
-    if metadata.permissions().readonly() && (metadata.is_file() || cfg!(unix)) {
-        return Err(io::ErrorKind::PermissionDenied.into());
-    }
-    Ok(())
 }

@@ -2,6 +2,7 @@
 
 use alkstore::testing::Clock;
 use alkstore_sqlite::{Sqlite, SqliteOptions, Synchronous};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use tempfile::TempDir;
 
 use crate::engine::{BoxError, TestEngine};
@@ -29,9 +30,7 @@ impl TestEngine for Sqlite {
 
 /// Unlike a path, a URL also suits code that chooses its driver by the scheme.
 fn sqlite_url(path: &str) -> String {
-    let path = path
-        .replace('%', "%25")
-        .replace('?', "%3F")
-        .replace('#', "%23");
+    const RESERVED: &AsciiSet = &CONTROLS.add(b'%').add(b'?').add(b'#');
+    let path = utf8_percent_encode(path, RESERVED);
     format!("sqlite://{path}")
 }

@@ -5,9 +5,23 @@ use std::path::{Path, PathBuf};
 use sqlx::sqlite::SqliteConnectOptions;
 
 use super::Location;
-use super::access::{follow_links, write_problems};
 use crate::error::{SqlError, SqlResult};
 use crate::system::{FileSystem, Sharing, has_no_file_handles, is_mount_point};
+
+/// Linux's limit for a chain of symlinks. It also ends a loop.
+const MAX_LINKS: usize = 40;
+
+/// Returns the file that SQLite opens for `path`. Unlike `canonicalize`, this works before that file exists.
+fn follow_links(mut path: PathBuf) -> PathBuf {
+    for _ in 0..MAX_LINKS {
+        let Ok(target) = std::fs::read_link(&path) else {
+            break;
+        };
+        path.pop();
+        path.push(target);
+    }
+    path
+}
 
 impl Location {
     /// Adds the reason why SQLite cannot open or write the database, if it can be found.
@@ -39,7 +53,10 @@ impl Location {
         } else if !self.create && is_missing(&file) {
             Some("the file does not exist: use the mode `rwc` to create it".to_owned())
         } else {
-            write_problems(&file)
+            Some(format!(
+                "check that this user can write the database's files, and also their folder {folder:?}, \
+                 where SQLite creates the write-ahead log"
+            ))
         }
     }
 
@@ -68,7 +85,7 @@ impl Location {
         let Some(file) = self.file() else {
             return Ok(());
         };
-        if is_mount_point(&file) == Some(true) {
+        if is_mount_point(&file) {
             return Err(SqlError::new(
                 "the file is a mount point, so its write-ahead log would be outside the mount, and \
                  commits would be lost with the container: mount its folder instead. If an old \

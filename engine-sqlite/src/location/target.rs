@@ -74,16 +74,18 @@ impl Location {
     fn from_url(target: &str, rest: &str) -> Result<Self> {
         let example = "write a URL such as sqlite://app.db?mode=rwc, or sqlite::memory:";
         let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let pairs = || form_urlencoded::parse(query.as_bytes());
         // sqlx refuses parameters that it doesn't know.
-        let is_ours = |pair: &&str| pair.starts_with("single_host=");
-        let for_driver = Vec::from_iter(query.split('&').filter(|pair| !is_ours(pair))).join("&");
+        let for_driver = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs(pairs().filter(|(key, _)| key != "single_host"))
+            .finish();
         let options = SqliteConnectOptions::from_str(&format!("sqlite{path}?{for_driver}"))
             .map_err(|error| invalid(target, format!("{error}; {example}")))?;
         let mut is_single_host = false;
         let mut mode = None;
-        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-            match pair.split_once('=').unwrap_or((pair, "")) {
-                ("mode", value) => mode = Some(value),
+        for (key, value) in pairs() {
+            match (&*key, &*value) {
+                ("mode", value) => mode = Some(value.to_owned()),
                 ("single_host", value @ ("true" | "false")) => is_single_host = value == "true",
                 ("vfs", _) | ("cache", "private") | ("immutable", "false" | "0") => {}
                 (key, value) => {
@@ -108,8 +110,8 @@ impl Location {
         }
         Ok(Self {
             vfs,
-            create: matches!(mode, None | Some("rwc")),
-            read_only: mode == Some("ro"),
+            create: matches!(mode.as_deref(), None | Some("rwc")),
+            read_only: mode.as_deref() == Some("ro"),
             is_single_host,
             ..Self::from_file(file, target)?
         })
@@ -136,8 +138,8 @@ impl Location {
         let mut create = mode == "rwc";
         if !memdb && display_name.starts_with("file:") {
             let query = display_name.split_once('?').map_or("", |(_, query)| query);
-            for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-                match pair.split_once('=').unwrap_or((pair, "")) {
+            for (key, value) in form_urlencoded::parse(query.as_bytes()) {
+                match (&*key, &*value) {
                     ("mode", mode) => create |= mode == "rwc",
                     ("vfs", name) => vfs = Some(name.to_owned()),
                     _ => {
@@ -189,71 +191,24 @@ fn without_slash_before_drive(name: &str) -> &str {
     name.strip_prefix('/').filter(has_drive).unwrap_or(name)
 }
 
-/// Refuses a connection string that was passed as a path, to keep its password out of messages and
-/// file names. A path that only resembles one, such as `12:30@site.db`, is accepted if its directory
-/// exists. An existing file is always accepted.
+/// Keeps a connection string that was passed as a path out of messages and file names. So a new file with `@`, `=`
+/// or `:` in a relative path must be in a folder that the path names, and that exists.
 fn refuse_login(text: &str, parsed: Result<Location>) -> Result<Location> {
+    let path = text.split('?').next().unwrap_or_default();
+    let is_absolute = Path::new(path).is_absolute() && !path.starts_with("//");
     let is_usable = |location: &Location| {
-        let has_directory = location.name.parent().is_some_and(Path::exists);
+        let has_folder = path.contains(std::path::is_separator)
+            && location.name.parent().is_some_and(Path::exists);
         let may_not_be_on_disk = location.memory || location.vfs.is_some();
-        may_not_be_on_disk
-            || location.name.exists()
-            || (has_directory && !is_connection_string(text))
+        may_not_be_on_disk || location.name.exists() || has_folder
     };
-    if !may_have_password(text) || parsed.as_ref().is_ok_and(is_usable) {
+    if is_absolute || !path.contains(['@', '=', ':']) || parsed.as_ref().is_ok_and(is_usable) {
         return parsed;
     }
-    let reason = "it looks like a connection string with a password: use a URL such as \
+    let reason = "it may be a connection string: use a URL such as \
                   postgres://role:password@host:port/database for Postgres, or put `./` \
-                  before a SQLite path";
+                  before a SQLite file's name, and check that its folder exists";
     Err(invalid("…", reason))
-}
-
-/// Returns whether `text` clearly has the syntax of a connection string, rather than a file name.
-fn is_connection_string(text: &str) -> bool {
-    let text = text
-        .to_ascii_lowercase()
-        .replace(['"', '\''], "")
-        .replace(" =", "=");
-    let before_slash = text.split('/').next().unwrap_or_default();
-    let sets_password = |field: &str| field.starts_with("password=") || field.starts_with("pwd=");
-    let fields = Vec::from_iter(text.split([' ', ';']).filter(|field| field.contains('=')));
-    // The first field may have a prefix, as in `DATABASE_URL=password=…`.
-    let has_password = fields.iter().copied().any(sets_password) || text.contains("=password=");
-    let is_keyword_list = before_slash.contains('=') && fields.len() > 1 && has_password;
-    let is_json = before_slash.contains('{') && text.contains("password:");
-
-    // Shorter numbers are more likely part of a time or a MAC address.
-    let is_port = |text: &str| text.len() >= 4 && text.parse::<u16>().is_ok();
-    let ends_with_ipv4 = |text: &str| {
-        let last = text.rsplit([' ', '=']).next().unwrap_or_default();
-        last.parse::<std::net::Ipv4Addr>().is_ok()
-    };
-    let has_address = match Vec::from_iter(before_slash.split(':'))[..] {
-        // `role:password@host:port`
-        [_, .., host, port] if host.contains('@') && is_port(port) => true,
-        // A line of `.pgpass`.
-        [host, port, _, _, _, ..] => port == "5432" || (ends_with_ipv4(host) && is_port(port)),
-        _ => false,
-    };
-    let has_extension = text.contains(".db") || text.contains(".sqlite");
-    is_keyword_list || is_json || (has_address && !has_extension)
-}
-
-/// Returns whether an error that quotes `text` could show a password.
-fn may_have_password(text: &str) -> bool {
-    let path = text.split('?').next().unwrap_or_default();
-    let has_drive = path
-        .get(1..3)
-        .is_some_and(|text| [":\\", ":/"].contains(&text));
-    let is_explicit = has_drive || (path.starts_with(['/', '\\', '.']) && !path.starts_with("//"));
-    let compact = path.to_ascii_lowercase().replace([' ', '"', '\''], "");
-    let has_keyword = ["password=", "password:", "pwd="]
-        .iter()
-        .any(|key| compact.contains(key));
-    let has_url_login = path.contains(':') && text.contains('@');
-    let is_pgpass_line = path.matches(':').count() >= 4;
-    (has_keyword || has_url_login || is_pgpass_line) && !is_explicit
 }
 
 /// Returns the `mode` and `vfs` options, which sqlx only exposes through a URL.

@@ -42,11 +42,22 @@ impl Sharing {
 
 impl FileSystem {
     /// Describes the file system of the file at an absolute path.
-    #[cfg(not(any(windows, target_os = "macos")))]
+    #[cfg(target_os = "linux")]
     pub(crate) fn of(path: &Path) -> Self {
-        let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+        let magic = rustix::fs::statfs(path).map(|info| i128::from(info.f_type) & 0xffff_ffff);
+        #[cfg(test)]
+        let magic = tests::stand_in(path).map_or(magic, Ok);
+        let shared = SHARED.iter().find(|(known, _)| magic == Ok(*known));
         Self {
-            sharing: Sharing::of(network_file_system(&mounts, path)),
+            sharing: Sharing::of(shared.map(|(_, kind)| *kind)),
+            ..Self::default()
+        }
+    }
+
+    #[cfg(not(any(windows, target_os = "macos", target_os = "linux")))]
+    pub(crate) fn of(_: &Path) -> Self {
+        Self {
+            sharing: Sharing::of(None),
             ..Self::default()
         }
     }
@@ -77,18 +88,10 @@ impl FileSystem {
 
     /// Describes the file system of the file at an absolute path.
     #[cfg(target_os = "macos")]
-    #[allow(unsafe_code, reason = "std has no `statfs`")]
     pub(crate) fn of(path: &Path) -> Self {
-        use std::os::unix::ffi::OsStrExt as _;
-        let Ok(path) = std::ffi::CString::new(path.as_os_str().as_bytes()) else {
+        let Ok(info) = rustix::fs::statfs(path) else {
             return Self::default();
         };
-        // SAFETY: the struct consists of integers, for which zero is valid.
-        let mut info: libc::statfs = unsafe { std::mem::zeroed() };
-        // SAFETY: `path` is a C string, and both it and `info` outlive the call.
-        if unsafe { libc::statfs(path.as_ptr(), &raw mut info) } != 0 {
-            return Self::default();
-        }
         let name = info.f_fstypename.map(i8::cast_unsigned);
         let name = std::ffi::CStr::from_bytes_until_nul(&name).unwrap_or_default();
         let is_local = info.f_flags & libc::MNT_LOCAL.cast_unsigned() != 0;
@@ -108,80 +111,82 @@ impl FileSystem {
     }
 }
 
-/// Returns the file system type if `path` is on a network or FUSE mount. `mounts` is the content of
-/// Linux's `/proc/self/mountinfo`.
-#[cfg(any(test, not(any(windows, target_os = "macos"))))]
-fn network_file_system<'m>(mounts: &'m str, path: &Path) -> Option<&'m str> {
-    const NETWORK: [&str; 20] = [
-        "nfs",
-        "nfs4",
-        "cifs",
-        "smb3",
-        "smbfs",
-        "9p",
-        "virtiofs",
-        "afs",
-        "ceph",
-        "lustre",
-        "gpfs",
-        "beegfs",
-        "panfs",
-        "pvfs2",
-        "wekafs",
-        "gfs2",
-        "ocfs2",
-        "glusterfs",
-        "ncpfs",
-        "fuse",
-    ];
-    let mount = |line: &'m str| {
-        let (before, after) = line.split_once(" - ")?;
-        let point = before.split(' ').nth(4)?;
-        let kind = after.split(' ').next()?;
-        // A space in a name is written as an octal number.
-        let point = point.replace("\\040", " ");
-        path.starts_with(&point).then_some((point.len(), kind))
-    };
-    // The last mount on a mount point hides earlier ones, and `max_by_key` returns the last tie.
-    let (_, kind) = mounts
-        .lines()
-        .filter_map(mount)
-        .max_by_key(|(len, _)| *len)?;
-    (NETWORK.contains(&kind) || kind.starts_with("fuse.")).then_some(kind)
-}
+/// The types that Linux's `statfs` reports for file systems that other hosts can reach. virtiofs reports FUSE's.
+#[cfg(target_os = "linux")]
+const SHARED: [(i128, &str); 18] = [
+    (0x6969, "nfs"),
+    (0xff53_4d42, "cifs"),
+    (0xfe53_4d42, "smb3"),
+    (0x517b, "smbfs"),
+    (0x0102_1997, "9p"),
+    (0x6573_5546, "fuse"),
+    (0x5346_414f, "afs"),
+    (0x6b41_4653, "afs"),
+    (0x00c3_6400, "ceph"),
+    (0x0bd0_0bd0, "lustre"),
+    (0x4750_4653, "gpfs"),
+    (0x1983_0326, "beegfs"),
+    (0xaad7_aaea, "panfs"),
+    (0x2003_0528, "pvfs2"),
+    (0x1803_1977, "wekafs"),
+    (0x0116_1970, "gfs2"),
+    (0x7461_636f, "ocfs2"),
+    (0x564c, "ncpfs"),
+];
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const MOUNTS: &str = "\
-22 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw
-30 22 0:40 / /srv rw,relatime - nfs4 server:/srv rw,vers=4.2
-31 30 8:2 / /srv/local rw - xfs /dev/sdb1 rw
-32 22 0:41 / /mnt/my\\040share rw shared:2 master:1 - fuse.sshfs host:/ rw
-33 22 8:3 / /usb rw - fuseblk /dev/sdc1 rw
-34 22 8:4 / /over rw - ext4 /dev/sdd1 rw
-35 34 0:42 / /over rw - cifs //host/share rw
-36 22 0:43 / /gpfs rw - gpfs scale rw
-37 22 0:44 / /scratch rw - beegfs beegfs_nodev rw
-";
+    /// Tests can't mount a share, so a file in the folder says what its type is.
+    #[cfg(target_os = "linux")]
+    pub(super) fn stand_in(folder: &Path) -> Option<i128> {
+        std::fs::read_to_string(folder.join("type"))
+            .ok()?
+            .parse()
+            .ok()
+    }
 
-    #[test]
-    fn the_innermost_mount_determines_the_file_system() {
-        for (path, kind) in [
-            ("/var/app.db", None),
-            ("/srv/app.db", Some("nfs4")),
-            ("/srvother/app.db", None),
-            ("/srv/local/app.db", None),
-            ("/mnt/my share/app.db", Some("fuse.sshfs")),
-            ("/usb/app.db", None),
-            ("/over/app.db", Some("cifs")),
-            ("/gpfs/app.db", Some("gpfs")),
-            ("/scratch/app.db", Some("beegfs")),
-        ] {
-            assert_eq!(network_file_system(MOUNTS, Path::new(path)), kind, "{path}");
+    #[cfg(target_os = "linux")]
+    #[rstest::rstest]
+    #[case::nfs(libc::NFS_SUPER_MAGIC, true)]
+    #[case::smb(libc::SMB_SUPER_MAGIC, true)]
+    #[case::fuse(libc::FUSE_SUPER_MAGIC, false)]
+    #[case::ext4(libc::EXT4_SUPER_MAGIC, false)]
+    #[tokio::test]
+    async fn a_network_file_system_is_refused_unless_one_host_uses_it(
+        #[case] magic: impl std::fmt::Display,
+        #[case] is_network: bool,
+    ) {
+        let [share, local] = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
+        std::fs::write(share.path().join("type"), magic.to_string()).expect("a file");
+        let (database, link) = (share.path().join("app.db"), local.path().join("link.db"));
+        std::os::unix::fs::symlink(&database, &link).expect("a link");
+        let options = crate::SqliteOptions::new;
+        for path in [&database, &link] {
+            let url = format!("sqlite:{}?mode=rwc", path.display());
+            let pool = sqlx::SqlitePool::connect_lazy(&url).expect("a pool");
+            for opened in [options().open(&url).await, options().over_pool(pool).await] {
+                let error = opened.err().map(|error| format!("{error:#}"));
+                assert_eq!(
+                    error.as_ref().map(|text| text.contains("single_host")),
+                    is_network.then_some(true),
+                    "{error:?}"
+                );
+            }
         }
-        assert_eq!(network_file_system("nonsense", Path::new("/app.db")), None);
+        assert_eq!(database.exists(), !is_network);
+
+        let url = format!("sqlite:{}?mode=rwc", database.display());
+        options()
+            .single_host(true)
+            .open(&url)
+            .await
+            .expect("it opens");
+        options()
+            .open(&(url + "&single_host=true"))
+            .await
+            .expect("it opens");
     }
 
     #[test]

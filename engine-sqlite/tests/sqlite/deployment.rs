@@ -1,4 +1,4 @@
-//! Mistakes in a deployment: files that the service can't write, a mounted file, and network file systems.
+//! Mistakes in a deployment: files that the service can't write, and a mounted file.
 //!
 //! Each scenario runs in a child process, because it changes the user or the mounts.
 
@@ -112,9 +112,9 @@ async fn existing_database(parent: &Path, name: &str) -> (PathBuf, PathBuf) {
 struct Unexplained(Vec<String>);
 
 impl Unexplained {
-    /// Opens `database` in each way, and expects errors that quote `culprit` after `problem`.
-    async fn check(&mut self, database: &Path, problem: &str, culprit: &Path) {
-        let expected = format!("{problem} {culprit:?}");
+    /// Opens `database` in each way, and expects errors that quote `folder`.
+    async fn check(&mut self, database: &Path, folder: &Path) {
+        let expected = format!("{folder:?}");
         let uri = format!("file:{}?mode=rwc", database.display()).replace(' ', "%20");
         for opened in [
             open(database).await,
@@ -140,7 +140,7 @@ impl Unexplained {
 }
 
 #[test]
-fn the_error_names_what_this_user_cannot_write() {
+fn the_error_names_the_folder_that_this_user_must_be_able_to_write() {
     let files = Files::new();
     chmod(files.folder.path(), 0o777);
     let program = Command::new(std::env::current_exe().expect("this program"));
@@ -157,8 +157,6 @@ fn leave_root() -> bool {
 #[tokio::test]
 #[ignore = "started by another test, in a process of its own"]
 async fn open_without_permissions() {
-    const FILE: &str = "this user cannot write the file";
-    const PARENT: &str = "this user cannot write the folder";
     let Some(root) = std::env::var_os(FOLDER).map(PathBuf::from) else {
         return;
     };
@@ -169,17 +167,17 @@ async fn open_without_permissions() {
 
     let new = new_folder(&root, "new database");
     chmod(&new, 0o555);
-    errors.check(&new.join("app.db"), PARENT, &new).await;
+    errors.check(&new.join("app.db"), &new).await;
 
     let (existing, database) = existing_database(&root, "existing").await;
     chmod(&existing, 0o555);
-    errors.check(&database, PARENT, &existing).await;
+    errors.check(&database, &existing).await;
 
     // SQLite creates its files next to the link's target.
     for (name, folder) in [("link.db", &existing), ("dangling.db", &new)] {
         let target = folder.strip_prefix(&root).expect("a child").join("app.db");
         symlink(target, root.join(name)).expect("a link");
-        errors.check(&root.join(name), PARENT, folder).await;
+        errors.check(&root.join(name), folder).await;
     }
 
     let before_wal = new_folder(&root, "rollback journal");
@@ -190,7 +188,7 @@ async fn open_without_permissions() {
         .expect("a table");
     drop(connection);
     chmod(&before_wal, 0o555);
-    errors.check(&database, PARENT, &before_wal).await;
+    errors.check(&database, &before_wal).await;
 
     for mode in [0o444, 0o000] {
         for suffix in ["", "-wal", "-shm"] {
@@ -201,15 +199,14 @@ async fn open_without_permissions() {
                 fs::write(&file, [0; 64]).expect("a file");
             }
             chmod(&file, mode);
-            errors.check(&database, FILE, &file).await;
+            errors.check(&database, &folder).await;
         }
     }
 
     let private = new_folder(&root, "private");
     let (_, database) = existing_database(&private, "data").await;
     chmod(&private, 0o000);
-    let problem = "this user cannot enter the folder";
-    errors.check(&database, problem, &private).await;
+    errors.check(&database, &private.join("data")).await;
     let check = SqliteOptions::new().migrate(Migrate::Check);
     let opened = check.open(&format!("{}/app.db", private.display())).await;
     let hidden = chain(&opened.expect_err("it does not open"));
@@ -223,14 +220,13 @@ async fn open_without_permissions() {
 }
 
 #[test]
-fn the_error_names_a_read_only_file_system() {
+fn the_error_names_the_folder_on_a_read_only_file_system() {
     run_in_mount_namespace("open_on_read_only_mounts");
 }
 
 #[tokio::test]
 #[ignore = "started by another test, in a process of its own"]
 async fn open_on_read_only_mounts() {
-    const PARENT: &str = "a read-only file system holds the folder";
     let Some(root) = std::env::var_os(FOLDER).map(PathBuf::from) else {
         return;
     };
@@ -238,8 +234,8 @@ async fn open_on_read_only_mounts() {
 
     let (folder, database) = existing_database(&root, "folder").await;
     bind_read_only(&folder);
-    errors.check(&database, PARENT, &folder).await;
-    errors.check(&folder.join("new.db"), PARENT, &folder).await;
+    errors.check(&database, &folder).await;
+    errors.check(&folder.join("new.db"), &folder).await;
     errors.assert_none();
 }
 
@@ -314,48 +310,4 @@ async fn open_on_mounts() {
     }
     let database = merged.join("app.db");
     assert_eq!(mount_refusals(&database).await, [false; 2], "an overlay");
-}
-
-#[test]
-fn a_network_file_system_is_refused_unless_one_host_uses_it() {
-    run_in_mount_namespace("open_on_shared_file_systems");
-}
-
-#[tokio::test]
-#[ignore = "started by another test, in a process of its own"]
-async fn open_on_shared_file_systems() {
-    let Some(root) = std::env::var_os(FOLDER).map(PathBuf::from) else {
-        return;
-    };
-    // In this process's own mount namespace, a file stands in for the kernel's table of mounts.
-    assert!(mount(&["-t", "tmpfs"], "tmpfs", Path::new("/proc")));
-    let table = new_folder(Path::new("/proc"), "self").join("mountinfo");
-    for (kind, is_network) in [
-        ("nfs4", true),
-        ("cifs", true),
-        ("virtiofs", false),
-        ("9p", false),
-        ("fuse.sshfs", false),
-    ] {
-        let folder = new_folder(&root, kind);
-        let line = format!("30 22 0:40 / {} rw - {kind} source rw", folder.display());
-        fs::write(&table, line).expect("a table");
-        let (link, database) = (root.join(format!("{kind}.db")), folder.join("app.db"));
-        symlink(&database, &link).expect("a link");
-        for path in [&database, &link] {
-            assert_eq!(
-                refusals(path, "single_host").await,
-                [is_network; 2],
-                "{path:?}"
-            );
-        }
-
-        let logs = Logs::warnings();
-        let url = format!("sqlite:{}?single_host=true&mode=rwc", database.display());
-        Store::<Sqlite>::open(&url).await.expect(kind).close().await;
-        let declared = SqliteOptions::new().single_host(true);
-        let engine = declared.open(database.to_str().expect("text")).await;
-        Store::new(engine.expect(kind)).close().await;
-        assert_eq!(logs.count("file system"), 0);
-    }
 }
