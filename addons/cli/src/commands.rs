@@ -36,7 +36,6 @@ mod stats;
 mod streams;
 mod terminal;
 mod why;
-mod wording;
 mod wrong_name;
 
 use std::process::ExitCode;
@@ -50,7 +49,6 @@ use crate::Result;
 use arguments::{Arguments, Command};
 use shell::Shell;
 use terminal::Output;
-pub use wording::reword;
 
 const SUCCESS: u8 = 0;
 /// Exit status when `doctor` finds a problem.
@@ -65,7 +63,7 @@ pub async fn run() -> ExitCode {
         Ok(status) => status.into(),
         Err(error) if terminal::is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
-            let message = terminal::escape_message(&reword(&format!("{error:#}")));
+            let message = terminal::escape_message(&format!("{error:#}"));
             eprintln!("alkstore: {message}");
             ExitCode::FAILURE
         }
@@ -75,17 +73,8 @@ pub async fn run() -> ExitCode {
 /// Replaces a usage error that quotes what may be a connection string. Changing only the quoted
 /// value wouldn't do, because clap's tips and the parsers' errors can repeat it.
 fn without_passwords(error: clap::Error) -> clap::Error {
-    // A `.pgpass` line has four colons. A mistyped time has at most three, so it keeps its usual error.
-    let may_have_login = |text: &str| {
-        ["@", "=", "://", "password"]
-            .iter()
-            .any(|part| text.contains(part))
-            || text.matches(':').count() > 3
-    };
     let redacted = error.context().find_map(|(_, value)| match value {
-        ContextValue::String(text) if may_have_login(text) => {
-            Some(without_login(text)).filter(|redacted| redacted != text)
-        }
+        ContextValue::String(text) => Some(without_login(text)).filter(|redacted| redacted != text),
         _ => None,
     });
     let Some(redacted) = redacted else {

@@ -30,8 +30,6 @@
 mod commands;
 
 pub use alkstore_dashboard::serve;
-#[doc(hidden)]
-pub use commands::reword as __reword;
 pub use commands::run;
 #[doc(hidden)]
 pub use commands::run_on as __run_on;

@@ -1,6 +1,6 @@
 //! Entry point for the `alkstore` CLI.
 
-use std::io::{self, Write, stderr};
+use std::io::stderr;
 use std::process::ExitCode;
 
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -9,21 +9,6 @@ use tracing_subscriber::prelude::*;
 
 /// The target of the dashboard's audit events.
 const AUDIT: &str = "alkstore_dashboard::audit";
-
-/// Prints the library's warnings in the CLI's terms. The subscriber writes each warning in one call.
-struct RewordedStderr;
-
-impl Write for RewordedStderr {
-    fn write(&mut self, warning: &[u8]) -> io::Result<usize> {
-        let reworded = alkstore_cli::__reword(&String::from_utf8_lossy(warning));
-        stderr().write_all(reworded.as_bytes())?;
-        Ok(warning.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        stderr().flush()
-    }
-}
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -37,7 +22,7 @@ async fn main() -> ExitCode {
             fmt::layer()
                 .with_ansi(false)
                 .with_target(false)
-                .with_writer(|| RewordedStderr)
+                .with_writer(stderr)
                 .without_time()
                 .with_filter(warnings),
         )

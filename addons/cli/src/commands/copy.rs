@@ -11,7 +11,7 @@ use serde_json::json;
 use tokio::sync::oneshot;
 
 use super::arguments::{Copy, Database};
-use super::terminal::{Output, without_secrets};
+use super::terminal::Output;
 use super::{SUCCESS, open};
 use crate::{BoxError, Result};
 
@@ -41,7 +41,7 @@ pub(crate) async fn copy(database: &Database, copy: &Copy, output: &Output) -> R
         progress.set_message(format!("{jobs} jobs, {events} events, {others} others"));
         progress.tick();
     };
-    let mut copying = from.copy_to(&to, &without_secrets(&copy.from)).await?;
+    let mut copying = from.copy_to(&to, &open::address(&copy.from)).await?;
     let mut paused = if copy.follow {
         eprintln!("copying events: type `{SWITCH}` to pause the queues and copy the rest");
         let confirmed = StopToken::new();
@@ -102,14 +102,14 @@ pub(crate) async fn copy(database: &Database, copy: &Copy, output: &Output) -> R
         if copy.follow && !(paused.is_empty() && paused_in_target.is_empty()) {
             lines.push(format!(
                 "the queues of {} stay paused: start the service on the new database",
-                without_secrets(&copy.from)
+                open::address(&copy.from)
             ));
         }
         if !paused_in_target.is_empty() {
             lines.push(format!(
                 "these queues were already paused, and stay paused in {} until you run \
                  `alkstore resume`:",
-                without_secrets(&copy.to)
+                open::address(&copy.to)
             ));
             lines.extend(paused_in_target.iter().map(|queue| format!("  {queue}")));
         }

@@ -1,11 +1,9 @@
 //! The `export` and `import` commands.
 
 mod ascii;
-mod flush;
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::hash::{BuildHasher as _, RandomState};
+use std::fs::File;
 use std::io::{self, Read, Write, stdin, stdout};
 use std::path::Path;
 
@@ -41,31 +39,26 @@ async fn write(store: &BoxedStore, output: impl Write) -> Result<()> {
 /// pass for a backup, or block the next try.
 async fn write_file(store: &BoxedStore, path: &Path) -> Result<()> {
     let cannot_create = |error: io::Error| format!("cannot create {}: {error}", path.display());
-    let check_absent = || match path.symlink_metadata() {
-        Ok(_) => Err(cannot_create(io::Error::other("the file exists"))),
-        Err(_) => Ok(()),
-    };
-    check_absent()?;
-    // The name is random, so that a partial file left by a killed export doesn't block this one.
-    let random = RandomState::new().hash_one(path);
-    let partial = path.with_file_name(format!("export-{random:016x}.partial"));
-    let file = create_private(&partial).map_err(cannot_create)?;
+    if path.symlink_metadata().is_ok() {
+        return Err(cannot_create(io::Error::other("the file exists")).into());
+    }
+    let folder = path.with_file_name(".");
+    // Only its owner can read it.
+    let partial = tempfile::Builder::new()
+        .prefix("export-")
+        .suffix(".partial")
+        .tempfile_in(&folder)
+        .map_err(cannot_create)?;
     let written = async {
-        write(store, &file).await?;
+        write(store, partial.as_file()).await?;
         // Some file systems only report a full disk when the file is flushed.
-        flush::file(&file)?;
-        drop(file);
-        // Unlike a rename, a link never replaces a file. Some file systems have no links.
-        if fs::hard_link(&partial, path).is_err() {
-            check_absent()?;
-            fs::rename(&partial, path)?;
-        }
+        partial.as_file().sync_all()?;
+        partial.persist_noclobber(path).map_err(io::Error::from)?;
         Ok::<_, BoxError>(())
     };
     let written = written.await;
-    fs::remove_file(&partial).ok();
     written.map_err(|error| format!("exporting to {} failed: {error:#}", path.display()))?;
-    flush::folder_of(path).map_err(|error| {
+    flush_folder(&folder).map_err(|error| {
         format!(
             "{} is complete, but may not survive a power failure: {error}",
             path.display()
@@ -74,12 +67,16 @@ async fn write_file(store: &BoxedStore, path: &Path) -> Result<()> {
     })
 }
 
-/// Creates a file that must not exist yet. On Unix, only its owner can read it.
-fn create_private(path: &Path) -> io::Result<File> {
-    let mut options = File::options();
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    options.write(true).create_new(true).open(path)
+/// Makes a new file's name survive a power failure.
+fn flush_folder(folder: &Path) -> io::Result<()> {
+    if !cfg!(unix) {
+        return Ok(());
+    }
+    match File::open(folder) {
+        // We may be allowed to write to the folder, but not to read it. Then we can't flush it.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        folder => folder?.sync_all(),
+    }
 }
 
 /// As elsewhere in the CLI, `-` stands for standard input or output.

@@ -2,8 +2,10 @@
 
 use alkstore::engine::{scheme, without_login};
 use alkstore::{BoxedStore, Drivers, Migrate, Store};
+use alkstore_postgres::sqlx::postgres::PgConnectOptions;
 use alkstore_postgres::{Postgres, PostgresOptions};
 use alkstore_sqlite::{__file_of, Sqlite, SqliteOptions};
+use tracing::subscriber::NoSubscriber;
 
 use super::arguments::Database;
 use crate::Result;
@@ -63,27 +65,31 @@ fn check_file(url: &str) -> Result<()> {
     if parsed.as_ref().is_some_and(|file| file.exists()) {
         return Ok(());
     }
-    let path = url.strip_prefix("sqlite:").unwrap_or(url);
-    let path = path.strip_prefix("//").unwrap_or(path);
-    let file = path.split('?').next().unwrap_or(path);
+    let Some(file) = parsed else {
+        return Err("a new database in memory would be empty: pass an existing file".into());
+    };
+    let folder = std::env::current_dir().unwrap_or_default();
+    let typed = file.strip_prefix(folder).unwrap_or(&file);
     // This may be a mistyped connection string.
-    let shown = without_login(path);
-    Err(match parsed {
-        None => "a new database in memory would be empty: pass an existing file".into(),
-        Some(parsed) if shown == file && parsed.ends_with(file) => format!("there is no database at {file}").into(),
-        Some(parsed) if shown == file && !may_be_login(&parsed) => format!("there is no database at {}", parsed.display()).into(),
-        Some(_) if shown == file => "there is no database at that path".into(),
-        Some(_) => format!(
-            "there is no database at {shown}: pass an existing file, or a URL such as postgres://role:password@host:port/database"
-        )
-        .into(),
-    })
+    let shown = without_login(&typed.to_string_lossy());
+    Err(format!(
+        "there is no database at {shown}: pass an existing file, or a URL such as postgres://role:password@host:port/database"
+    )
+    .into())
 }
 
-/// Returns whether a decoded path may be a connection string or a line of `.pgpass`, which percent
-/// escapes hid from `without_login`. The working directory is ignored, because the user didn't type it.
-fn may_be_login(path: &std::path::Path) -> bool {
-    let folder = std::env::current_dir().unwrap_or_default();
-    let typed = path.strip_prefix(folder).unwrap_or(path).to_string_lossy();
-    typed.contains(['@', '=']) || typed.matches(':').count() >= 4
+/// Parses a Postgres URL without repeating the warnings about its parameters.
+pub(crate) fn parse_postgres(url: &str) -> Option<PgConnectOptions> {
+    let parse = || PostgresOptions::new().schema("alkstore").parse_url(url);
+    tracing::subscriber::with_default(NoSubscriber::new(), parse).ok()
+}
+
+/// Names a database that has been opened, without its login or parameters.
+pub(crate) fn address(url: &str) -> String {
+    if let Some(it) = parse_postgres(url) {
+        let database = it.get_database().unwrap_or(it.get_username());
+        return format!("postgres://{}:{}/{database}", it.get_host(), it.get_port());
+    }
+    let file = __file_of(url).ok().flatten();
+    file.map_or(":memory:".to_owned(), |file| file.display().to_string())
 }

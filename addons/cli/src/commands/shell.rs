@@ -2,11 +2,8 @@
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use alkstore_postgres::PostgresOptions;
-use tracing::subscriber::NoSubscriber;
-
 use super::arguments::Database;
-use super::open::is_postgres;
+use super::open::{is_postgres, parse_postgres};
 use super::terminal::escape;
 
 /// How to pass a JSON string as an argument.
@@ -37,12 +34,11 @@ impl Shell {
     pub(super) fn command(&self, name: &str, arguments: &[&str], flags: &str) -> String {
         let start = &self.start;
         let words = String::from_iter(arguments.iter().map(|word| format!(" {}", quote(word))));
-        let command = if arguments.iter().any(|word| word.starts_with('-')) {
+        if arguments.iter().any(|word| word.starts_with('-')) {
             format!("{start} {name}{flags} --{words}")
         } else {
             format!("{start} {name}{words}{flags}")
-        };
-        name_shell(command)
+        }
     }
 }
 
@@ -65,16 +61,8 @@ fn abbreviate(url: &str) -> String {
     if !is_postgres(url) {
         return url.to_owned();
     }
-    // Opening the store warns about the URL's parameters.
-    let parse = || {
-        PostgresOptions::new()
-            .schema("alkstore")
-            .parse_url(url)
-            .ok()
-    };
-    let parsed = tracing::subscriber::with_default(NoSubscriber::new(), parse);
     let mut hasher = DefaultHasher::new();
-    if let Some(it) = &parsed {
+    if let Some(it) = parse_postgres(url) {
         (it.get_host(), it.get_socket(), it.get_port()).hash(&mut hasher);
         (it.get_username(), it.get_database(), it.get_options()).hash(&mut hasher);
     }
@@ -95,78 +83,31 @@ fn from_environment() -> Option<String> {
     std::env::var("ALKSTORE_URL").ok()
 }
 
-/// Quotes a word for this system's shells, without printing characters that could control the
-/// terminal.
+/// Stands for a word that can't be quoted safely.
+const PLACEHOLDER: &str = "REPLACE_THIS";
+
+/// Quotes a word for this system's shells, unless it has characters that could control the terminal.
 pub(super) fn quote(word: &str) -> String {
-    if has_windows_shell() {
+    let quoted = if escape(word) != word {
+        None
+    } else if cfg!(windows) {
         quote_for_windows(word)
     } else {
-        quote_for_posix(word)
+        shlex::try_quote(word).ok().map(String::from)
+    };
+    quoted.unwrap_or_else(|| PLACEHOLDER.to_owned())
+}
+
+/// Uses double quotes, if cmd.exe, PowerShell and Git Bash all take the word literally. cmd.exe ignores single quotes.
+fn quote_for_windows(word: &str) -> Option<String> {
+    // PowerShell may split a bare word that starts with a dash, and ends a string at a typographic quote.
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_.:/".contains(letter);
+    if !word.is_empty() && !word.starts_with('-') && word.chars().all(is_plain) {
+        return Some(word.to_owned());
     }
-}
-
-/// Says which shell a text is for, if its quoted words only work in one.
-pub(super) fn name_shell(text: String) -> String {
-    if has_windows_shell() {
-        name_windows_shell(text)
-    } else {
-        text
-    }
-}
-
-/// Git Bash and MSYS2 set this variable. They would run the text between two of PowerShell's backticks.
-fn has_windows_shell() -> bool {
-    cfg!(windows) && std::env::var_os("MSYSTEM").is_none()
-}
-
-fn is_plain(word: &str) -> bool {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:/".contains(&byte);
-    !word.is_empty() && word.bytes().all(is_plain)
-}
-
-/// Uses double quotes, the only kind that cmd.exe and PowerShell share. A character that either shell
-/// would interpret gets a PowerShell escape. Single quotes would be easier to read, but cmd.exe
-/// would run whatever follows an `&` inside them.
-fn quote_for_windows(word: &str) -> String {
-    // PowerShell may split a bare word that starts with a dash.
-    if is_plain(word) && !word.starts_with('-') {
-        return word.to_owned();
-    }
-    let quoted = word.char_indices().map(|(index, character)| {
-        let text = character.to_string();
-        let escapes_the_quote = character == '\\' && index + 1 == word.len();
-        // PowerShell also ends a string at a typographic quote.
-        let is_special = "\"%!\u{201c}\u{201d}\u{201e}".contains(character);
-        if "$`".contains(character) {
-            format!("`{character}")
-        } else if is_special || escapes_the_quote || escape(&text) != text {
-            format!("`u{{{:x}}}", u32::from(character))
-        } else {
-            text
-        }
-    });
-    format!("\"{}\"", String::from_iter(quoted))
-}
-
-/// Marks a command that has PowerShell escapes. cmd.exe passes the comment on as arguments, so the
-/// command fails there instead of acting on the wrong name. The comment names 7.3, because
-/// earlier versions drop the quotes inside an argument.
-fn name_windows_shell(mut command: String) -> String {
-    if command.contains('`') {
-        command += " # in PowerShell 7.3 or later";
-    }
-    command
-}
-
-fn quote_for_posix(word: &str) -> String {
-    if is_plain(word) {
-        word.to_owned()
-    } else if escape(word) == word {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    } else {
-        let octal = String::from_iter(word.bytes().map(|byte| format!("\\{byte:03o}")));
-        format!("$'{octal}'")
-    }
+    let is_special = |letter| "\"$%!`\u{201c}\u{201d}\u{201e}".contains(letter);
+    let is_literal = !(word.contains(is_special) || word.contains(r"\\") || word.ends_with('\\'));
+    is_literal.then(|| format!("\"{word}\""))
 }
 
 #[cfg(test)]
@@ -191,20 +132,16 @@ mod tests {
     }
 
     #[test]
-    fn windows_gets_double_quotes_and_the_shell_is_named_if_it_matters() {
-        let command = |word| name_windows_shell(quote_for_windows(word));
-        assert_eq!(command("outbox:mail"), "outbox:mail");
+    fn windows_gets_double_quotes_if_all_its_shells_agree() {
+        assert_eq!(
+            quote_for_windows("outbox:mail").as_deref(),
+            Some("outbox:mail")
+        );
         for word in ["mail@eu", "it's a&b", r"a\b", "日本", "-a.b"] {
-            assert_eq!(command(word), format!("\"{word}\""));
+            assert_eq!(quote_for_windows(word), Some(format!("\"{word}\"")));
         }
-        for (word, escaped) in [
-            ("$a`", "`$a``"),
-            ("%a!", "`u{25}a`u{21}"),
-            ("\"a\u{201d}", "`u{22}a`u{201d}"),
-            ("\u{1b}\\", "`u{1b}`u{5c}"),
-        ] {
-            let expected = format!("\"{escaped}\" # in PowerShell 7.3 or later");
-            assert_eq!(command(word), expected);
+        for word in ["$a", "a`", "%a%", "!a!", "\"a", "a\u{201d}", r"a\", r"\\a"] {
+            assert_eq!(quote_for_windows(word), None, "{word}");
         }
     }
 
@@ -213,8 +150,8 @@ mod tests {
     fn arguments_stay_text_in_a_shell() {
         let start = "alkstore".to_owned();
         assert_eq!(
-            Shell { start }.command("signal", &["-q", "it's $x", "a\u{1b}"], " --id 7"),
-            r"alkstore signal --id 7 -- -q 'it'\''s $x' $'\141\033'"
+            Shell { start }.command("signal", &["-q", "a $x", "a\u{1b}"], " --id 7"),
+            "alkstore signal --id 7 -- -q 'a $x' REPLACE_THIS"
         );
     }
 }

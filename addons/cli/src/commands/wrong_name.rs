@@ -7,7 +7,7 @@ use alkstore::engine::{Operate as _, Policies as _};
 use alkstore_diagnosis::label;
 
 use super::arguments::Command;
-use super::shell::{name_shell, quote};
+use super::shell::quote;
 use crate::Result;
 
 /// Returns a warning if the command's queue has no jobs, and an outbox has the same name. `pause` and `resume` also
@@ -33,11 +33,11 @@ pub(super) async fn check(store: &BoxedStore, command: &Command) -> Result<Optio
         || has_jobs(store, &outbox).await?
         || !had_worker(&queue) && has_settings(store, &outbox).await?;
     if is_outbox {
-        return Ok(Some(name_shell(format!(
+        return Ok(Some(format!(
             "warning: the queue {} has no jobs, but an outbox has the same name: did you mean {}?",
             quote(name),
             quote(&label::from_stored(&outbox))
-        ))));
+        )));
     }
     let is_switch = matches!(command, Command::Pause { .. } | Command::Resume { .. });
     Ok((is_switch && !had_worker(&queue)).then(|| {

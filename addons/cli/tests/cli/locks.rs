@@ -88,9 +88,9 @@ async fn names_and_owners_stay_text_in_terminals_and_shells() -> Result<()> {
     let owner = "\u{1b}[2J\n    alkstore purge mail --all --yes";
     for name in [
         "-Bob's $(exit 1); *",
-        "a\u{1b}[2J\nb\u{202e}",
         "--yes",
         "é \\ \"!",
+        "a\u{1b}[2J\nb\u{202e}",
     ] {
         assert!(store.try_lock(name, owner, 3600).await?.is_some());
         let output =
@@ -100,6 +100,10 @@ async fn names_and_owners_stay_text_in_terminals_and_shells() -> Result<()> {
         let lines = preview.lines().map(str::trim);
         let commands = Vec::from_iter(lines.filter(|line| line.starts_with("alkstore ")));
         assert_eq!(commands.len(), 1, "{preview:?}");
+        if name.contains('\u{1b}') {
+            assert!(commands[0].contains("REPLACE_THIS"), "{preview:?}");
+            continue;
+        }
 
         let script = format!("alkstore() {{ \"$0\" \"$@\"; }}; {}", commands[0]);
         let output = std::process::Command::new("bash")

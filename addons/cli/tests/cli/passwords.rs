@@ -208,7 +208,7 @@ fn the_cli_never_shows_a_postgres_password() {
 }
 
 #[tokio::test]
-async fn ambiguous_postgres_urls_open_or_fail_without_the_password() {
+async fn an_ambiguous_postgres_url_is_refused_until_it_is_encoded() {
     let target = Target::postgres();
     let server: PgConnectOptions = target.url().parse().expect("the server's URL");
     let (role, database) = (
@@ -218,54 +218,38 @@ async fn ambiguous_postgres_urls_open_or_fail_without_the_password() {
     let address = format!("{}:{}", server.get_host(), server.get_port());
     for url in [
         format!("postgres://{role}:pwd=x@{address}/{database}"),
-        format!("postgres://{role}:x@{address}/a@b?dbname={database}"),
-        format!("postgres://{role}:x@{address}/{database}?contact=a@b"),
+        format!("postgres://{role}:x@{address}/a%40b?dbname={database}"),
+        format!("postgres://{role}:x@{address}/{database}?contact=a%40b"),
         format!("postgres://{role}:x@{address}/{database}?sslpassword=pwd=x"),
     ] {
         let output = crate::support::run(&url, &["migrate"], "");
         assert!(output.status.success(), "{url}: {output:?}");
     }
 
-    let missing = format!("postgres://{role}:x@{address}/{SECRET}@b");
-    let error = PostgresOptions::new().open(&missing).await.unwrap_err();
-    assert!(
-        !error.is_transient() && error.to_string().contains("3D000"),
-        "{error}"
-    );
-
-    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-    let url = format!(
-        "postgres://{}/{SECRET}@b",
-        silent.local_addr().expect("an address")
-    );
-    let impatient = PostgresOptions::new().acquire_timeout(std::time::Duration::from_millis(50));
-    let timed_out = impatient.open(&url).await.unwrap_err();
-    assert!(timed_out.is_transient(), "{timed_out}");
-
-    let options = PostgresOptions::new().listener_url(&missing);
-    let store = alkstore::Store::new(options.open(&target.url()).await.expect("the store opens"));
-    let listening = store.listen("news").await.map(drop).unwrap_err();
-    assert!(!listening.is_transient(), "{listening}");
-    let output = format!("{error:?} {timed_out:?} {listening:?} {store:?}");
-    assert!(!output.contains(SECRET), "{output}");
+    let ambiguous = format!("postgres://{role}:x@{address}/{SECRET}@b");
+    let listening = PostgresOptions::new().listener_url(&ambiguous);
+    for refused in [
+        PostgresOptions::new().open(&ambiguous).await,
+        listening.open(&target.url()).await,
+    ] {
+        let error = shown(refused);
+        assert!(
+            error.contains("percent-encode") && !error.contains(SECRET),
+            "{error}"
+        );
+    }
 }
 
 #[cfg(unix)]
 #[test]
-fn file_names_that_resemble_connection_strings_open() {
+fn a_new_file_that_resembles_a_connection_string_needs_a_folder() {
     let folder = tempfile::tempdir().expect("a folder");
-    for target in [
-        "sqlite:aa:bb:cc:dd:ee:ff.db",
-        "00:11:22:33:44:55",
-        "2001:4860:0:1::8888",
-        "a:b@c.db",
-        "backup@12:30",
-        "has_password=true.db",
-        "pwd=1.db",
-        "t_1:2024:eu:orders:v1",
-    ] {
-        let output = run_in(folder.path(), target, "migrate");
-        let file = folder.path().join(target.trim_start_matches("sqlite:"));
-        assert!(file.exists(), "{target}: {output}");
+    for name in ["00:11:22:33:44:55", "a:b@c.db", "backup@12", "pwd=1.db"] {
+        let refused = run_in(folder.path(), name, "migrate");
+        let file = folder.path().join(name);
+        assert!(refused.contains("`./`") && !file.exists(), "{refused}");
+        run_in(folder.path(), &format!("./{name}"), "migrate");
+        let existing = run_in(folder.path(), name, "queues");
+        assert!(file.exists() && !existing.contains("`./`"), "{existing}");
     }
 }

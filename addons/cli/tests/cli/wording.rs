@@ -1,4 +1,4 @@
-//! The CLI's errors and warnings recommend its own commands and flags, not the library's API.
+//! The CLI's errors and warnings recommend its own commands and flags.
 
 use alkstore_sqlite::SqliteOptions;
 use alkstore_sqlite::sqlx::{self, Connection as _, SqliteConnection};
@@ -24,9 +24,7 @@ async fn outdated_sqlite() -> Target {
 async fn an_outdated_schema_needs_the_migrate_command(#[case] target: Target) {
     let copy = format!("copy {} :memory:", target.url());
     for line in ["export", "queues", "migrate --dry-run", &copy] {
-        let error = check(&target, line, 1, "`alkstore migrate`");
-        assert!(!error.contains("Migrate::"), "{error}");
-        assert!(!error.contains("migrations()"), "{error}");
+        check(&target, line, 1, "`alkstore migrate`");
     }
     target.run(&["migrate"]);
     target.run(&["export"]);
@@ -40,7 +38,7 @@ fn a_database_without_a_store_suggests_a_wrong_url() {
         1,
         "found no store",
     );
-    assert!(!error.contains("last migrated"), "{error}");
+    assert!(!error.contains("version"), "{error}");
 }
 
 #[test]
@@ -50,7 +48,7 @@ fn a_postgres_schema_is_chosen_with_a_flag() {
         unreachable!();
     };
     database.sql("CREATE SCHEMA shop; CREATE TABLE shop.jobs ()");
-    check(&target, "migrate --schema shop", 1, "with `--schema`");
+    check(&target, "migrate --schema shop", 1, "`--schema`");
 
     let url = target.url();
     let separator = if url.contains('?') { '&' } else { '?' };
@@ -58,5 +56,4 @@ fn a_postgres_schema_is_chosen_with_a_flag() {
     let warnings =
         String::from_utf8(run(&url, &["migrate", "--schema=alkstore"], "").stderr).expect("UTF-8");
     assert_eq!(warnings.matches("has no effect").count(), 3, "{warnings}");
-    assert!(!warnings.contains("PostgresOptions"), "{warnings}");
 }

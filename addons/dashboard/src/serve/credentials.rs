@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::http::{HeaderMap, HeaderValue, header};
+use cookie::Cookie;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 use subtle::ConstantTimeEq as _;
@@ -73,8 +74,9 @@ impl Credentials {
     /// Either credential suffices, because a proxy may add a bearer token of its own.
     pub(super) fn admit(&self, headers: &HeaderMap) -> bool {
         tokens(headers).any(|given| self.is_token(given))
-            || cookies(headers).any(|(name, value)| {
-                name == self.cookie_name.as_bytes() && self.matches(value, &self.cookie_value)
+            || cookies(headers).any(|cookie| {
+                cookie.name() == self.cookie_name
+                    && self.matches(cookie.value().as_bytes(), &self.cookie_value)
             })
     }
 
@@ -106,13 +108,9 @@ pub(super) fn tokens(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
 }
 
 /// HTTP/2 may send a header for each cookie, and other applications' cookies needn't be ASCII.
-fn cookies(headers: &HeaderMap) -> impl Iterator<Item = (&[u8], &[u8])> {
+fn cookies(headers: &HeaderMap) -> impl Iterator<Item = Cookie<'_>> {
     let lines = headers.get_all(header::COOKIE).into_iter();
-    let pairs = lines.flat_map(|line| line.as_bytes().split(|&byte| byte == b';'));
-    pairs.filter_map(|pair| {
-        let mut parts = pair.trim_ascii().splitn(2, |&byte| byte == b'=');
-        parts.next().zip(parts.next())
-    })
+    lines.flat_map(|line| Cookie::split_parse(String::from_utf8_lossy(line.as_bytes())).flatten())
 }
 
 fn is_https(headers: &HeaderMap) -> bool {

@@ -217,7 +217,7 @@ async fn a_saga_whose_ok_was_refused_is_only_requeued_by_id() -> Result<()> {
             .worker()
             .handle(orders.slots(1), async move |run, order| {
                 assert!(run.will_replay("refund").await?);
-            assert!(!run.will_replay("charge").await?);
+                assert!(!run.will_replay("charge").await?);
                 run.step("ship", async || run.state.record("ship", order))
                     .await?;
                 if has_pivot {
