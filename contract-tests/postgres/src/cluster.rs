@@ -10,6 +10,8 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+
 use super::binaries::{Binaries, FOLDER_VARIABLE};
 use super::cleanup::Cleanup;
 use super::{ServerOptions, Stop};
@@ -222,26 +224,14 @@ impl Cluster {
         let Some(mut child) = server.take() else {
             return;
         };
-        let signal = match how {
-            Stop::Fast => "INT",
-            Stop::Immediate => "QUIT",
-            Stop::Kill => "KILL",
+        let process = Pid::from_child(&child);
+        let killed = match how {
+            Stop::Fast => kill_process(process, Signal::INT),
+            Stop::Immediate => kill_process(process, Signal::QUIT),
+            // The child processes of a killed server would run on for a while and keep its shared memory.
+            Stop::Kill => kill_process_group(process, Signal::KILL),
         };
-        // The child processes of a killed server would run on for a while and keep its shared
-        // memory.
-        let whole = format!("-{}", child.id());
-        let target = if how == Stop::Kill {
-            whole
-        } else {
-            child.id().to_string()
-        };
-        let killed = Command::new("kill")
-            .args(["-s", signal, "--", &target])
-            .status();
-        assert!(
-            killed.is_ok_and(|status| status.success()),
-            "the server cannot be signalled"
-        );
+        killed.expect("the server can be signalled");
         let deadline = Instant::now() + TIMEOUT;
         while child.try_wait().is_ok_and(|ended| ended.is_none()) {
             assert!(
@@ -377,16 +367,11 @@ impl Drop for Cluster {
 }
 
 fn temporary_folder() -> PathBuf {
-    let mut number = fastrand::Rng::new();
-    // Short, because the path of a Unix socket is limited to about 100 bytes.
-    let name = format!("alkpg-{}-{:x}", std::process::id(), number.u32(..));
-    let folder = std::env::temp_dir().join(name);
-    // The server runs in this folder, where a relative `TMPDIR` would mean another one.
-    let folder = std::path::absolute(&folder).unwrap_or(folder);
-    if let Err(error) = fs::create_dir(&folder) {
-        panic!("can't create {}: {error}; check TMPDIR", folder.display());
+    // Short, because the path of a Unix socket is limited to about 100 bytes. The path is absolute.
+    match tempfile::TempDir::with_prefix("alkpg-") {
+        Ok(folder) => folder.keep(),
+        Err(error) => panic!("can't create a folder: {error}; check TMPDIR"),
     }
-    folder
 }
 
 /// Returns an unprivileged user if this process runs as root, which the server refuses.
@@ -395,19 +380,12 @@ fn unprivileged(folder: &Path) -> Option<User> {
     if owner.uid() != 0 {
         return None;
     }
-    let id = |which: &str, name: &str| {
-        let said = Command::new("id")
-            .args([which, name])
-            .stderr(Stdio::null())
-            .output()
-            .ok()?;
-        String::from_utf8_lossy(&said.stdout).trim().parse().ok()
-    };
     let user = ["postgres", "nobody"].into_iter().find_map(|name| {
+        let found = uzers::get_user_by_name(name)?;
         Some(User {
             name,
-            uid: id("-u", name)?,
-            gid: id("-g", name)?,
+            uid: found.uid(),
+            gid: found.primary_group_id(),
         })
     });
     let user = user.expect("there is an unprivileged user to run the server as");

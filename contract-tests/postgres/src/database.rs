@@ -1,6 +1,5 @@
 //! Databases of tests.
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::io::Write as _;
 
 use super::{PostgresServer, Server, SqlError};
@@ -28,9 +27,9 @@ impl<'s> Database<'s> {
     }
 
     fn from_template(server: &'s PostgresServer, template: &str, options: &str) -> Self {
-        // Processes in several containers may share an external server, and have the same process
-        // id. Unlike `fastrand`, this can't be made repeatable by a test's seed.
-        let name = format!("alkstore_test_{:016x}", RandomState::new().hash_one(()));
+        // Processes in several containers may share an external server, and have the same process id.
+        let random = getrandom::u64().expect("the system has random numbers");
+        let name = format!("alkstore_test_{random:016x}");
         let strategy = match &server.0 {
             Server::Own(cluster) if options.is_empty() => cluster.copy_strategy(),
             _ => "",

@@ -55,8 +55,7 @@ pub(crate) fn check_format(input: &str) -> Result<(), String> {
 
 /// Returns the lines that aren't empty, each with its index.
 fn non_empty<'a>(lines: impl Iterator<Item = &'a str>) -> impl Iterator<Item = (usize, &'a str)> {
-    // Concatenated files can have a byte order mark at the start of any line.
-    let lines = lines.map(|line| line.trim_start_matches('\u{feff}').trim());
+    let lines = lines.map(str::trim);
     lines.enumerate().filter(|(_, line)| !line.is_empty())
 }
 

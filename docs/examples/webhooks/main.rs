@@ -62,7 +62,10 @@ async fn webhooks() -> Result<bool, BoxError> {
         None => SAMPLE.to_owned(),
     };
     ingest::check_format(&input).map_err(|reason| format!("cannot use the file: {reason}"))?;
-    println!("database: {}", without_password(&arguments.store));
+    println!(
+        "database: {}",
+        alkstore::engine::without_login(&arguments.store)
+    );
     let store = open(&arguments.store).await?;
     business::create_tables(&store).await?;
     let counters = run::run(&store, input.lines()).await?;
@@ -72,14 +75,13 @@ async fn webhooks() -> Result<bool, BoxError> {
     Ok(report.is_complete())
 }
 
-/// Reads a UTF-8 or UTF-16 file, normalizing line endings and removing any byte order mark.
+/// Reads a UTF-8 or UTF-16 file, removing any byte order mark.
 fn read(file: &Path) -> std::io::Result<String> {
     let decoded = encoding_rs_io::DecodeReaderBytesBuilder::new()
         .utf8_passthru(true)
         .strip_bom(true)
         .build(std::fs::File::open(file)?);
-    let text = std::io::read_to_string(decoded)?;
-    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
+    std::io::read_to_string(decoded)
 }
 
 /// Opens the database with the engine for its URL.
@@ -97,12 +99,4 @@ struct Arguments {
     /// URL or path of the database.
     #[arg(long, value_name = "URL", default_value = "webhooks.db")]
     store: String,
-}
-
-/// Returns a URL without its credentials.
-fn without_password(url: &str) -> String {
-    match (url.split_once("://"), url.rsplit_once('@')) {
-        (Some((scheme, _)), Some((_, host))) => format!("{scheme}://…@{host}"),
-        _ => url.to_owned(),
-    }
 }

@@ -1,16 +1,15 @@
 //! Bar charts: a panel for each case, with a bar for each peer.
 
-use crate::svg::{Anchor, Svg};
+use plotters::coord::Shift;
+use plotters::prelude::*;
 
-const WIDTH: f64 = 820.0;
-const COLUMN: f64 = WIDTH / 2.0;
-const MARGIN: f64 = 16.0;
-/// Width of the names before the bars.
-const NAME_WIDTH: f64 = 110.0;
-/// Width of the value behind the longest bar.
-const VALUE_WIDTH: f64 = 80.0;
-const ROW_HEIGHT: f64 = 18.0;
-const BAR_HEIGHT: f64 = 12.0;
+const WIDTH: u32 = 820;
+const ROW_HEIGHT: u32 = 20;
+/// Room for a panel's caption and margins.
+const HEAD_HEIGHT: u32 = 60;
+const FONT: (&str, u32) = ("sans-serif", 14);
+
+type Drawn = Result<(), DrawingAreaErrorKind<std::io::Error>>;
 
 /// The chart of one case.
 #[derive(Debug)]
@@ -33,53 +32,49 @@ pub(crate) struct Bar {
 
 /// Draws the panels in two columns.
 pub(crate) fn draw(title: &str, panels: &[Panel]) -> String {
-    let mut svg = Svg::new(WIDTH, title);
-    svg.text((MARGIN, 24.0), Anchor::Start, "head", title);
-    let mut top = 40.0;
-    for pair in panels.chunks(2) {
-        let mut bottom = top;
-        for (left, panel) in [0.0, COLUMN].into_iter().zip(pair) {
-            bottom = panel.draw(&mut svg, left + MARGIN, top).max(bottom);
-        }
-        top = bottom + ROW_HEIGHT;
-    }
-    svg.finish(top)
+    let most = panels
+        .iter()
+        .map(|panel| panel.bars.len())
+        .max()
+        .unwrap_or(0);
+    let rows = panels.len().div_ceil(2);
+    let height = rows as u32 * (HEAD_HEIGHT + most as u32 * ROW_HEIGHT) + ROW_HEIGHT;
+    let mut svg = String::new();
+    let mut draw = || -> Drawn {
+        let page = SVGBackend::with_string(&mut svg, (WIDTH, height)).into_drawing_area();
+        page.fill(&WHITE)?;
+        let areas = page.titled(title, FONT)?.split_evenly((rows, 2));
+        (panels.iter().zip(&areas)).try_for_each(|(panel, area)| panel.draw(area, most))?;
+        page.present()
+    };
+    draw().expect("a string takes any picture");
+    svg
 }
 
 impl Panel {
-    /// Draws the panel and returns its lower edge.
-    fn draw(&self, svg: &mut Svg, left: f64, top: f64) -> f64 {
-        svg.text((left, top + 12.0), Anchor::Start, "head", &self.title);
-        svg.text((left, top + 27.0), Anchor::Start, "dim", self.unit);
+    /// Leaves room for `rows` bars, so that they are equally thick in all panels.
+    fn draw(&self, area: &DrawingArea<SVGBackend<'_>, Shift>, rows: usize) -> Drawn {
         let ends = self.bars.iter().map(|bar| bar.value);
         let longest = ends.fold(f64::MIN_POSITIVE, f64::max);
-        let scale = (COLUMN - MARGIN - NAME_WIDTH - VALUE_WIDTH) / longest;
-        let (start, mut y) = (left + NAME_WIDTH, top + 34.0);
-        for bar in &self.bars {
-            let class = match bar.name {
-                "ours" => "ours",
-                "raw" => "raw",
-                _ => "peer",
+        // The names stand before zero, and the values behind the bars.
+        let (left, right) = (-0.55 * longest, 1.35 * longest);
+        let mut chart = ChartBuilder::on(&area.titled(&self.title, FONT)?)
+            .caption(self.unit, FONT)
+            .margin(6)
+            .build_cartesian_2d(left..right, rows as f64..0.0)?;
+        for (top, bar) in (0..).map(f64::from).zip(&self.bars) {
+            let colour = match bar.name {
+                "ours" => RGBColor(9, 105, 218).filled(),
+                "raw" => BLACK.into(),
+                _ => RGBColor(175, 184, 193).filled(),
             };
-            let base = y + BAR_HEIGHT - 2.0;
-            svg.text(
-                (start - 6.0, base),
-                Anchor::End,
-                text_class(bar.name),
-                display_name(bar.name),
-            );
-            let length = (bar.value * scale).max(1.0);
-            svg.rectangle((start, y), (length, BAR_HEIGHT), class);
-            let text_start = start + length + 6.0;
-            svg.text(
-                (text_start, base),
-                Anchor::Start,
-                text_class(bar.name),
-                &bar.text,
-            );
-            y += ROW_HEIGHT;
+            chart.draw_series([Rectangle::new([(0.0, top), (bar.value, top + 0.7)], colour)])?;
+            chart.draw_series([
+                Text::new(display_name(bar.name), (left, top), FONT),
+                Text::new(&*bar.text, (bar.value + 0.03 * longest, top), FONT),
+            ])?;
         }
-        y
+        Ok(())
     }
 }
 
@@ -93,7 +88,21 @@ fn display_name(peer: &'static str) -> &'static str {
     }
 }
 
-/// Returns the style of a peer's text.
-fn text_class(peer: &str) -> &'static str {
-    if peer == "ours" { "head" } else { "dim" }
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_bar_has_its_name_and_value() {
+        let bars = [("ours", 90.0), ("raw", 100.0), ("published", 7.0)].map(|(name, value)| Bar {
+            name,
+            value,
+            text: format!("<{value}"),
+        });
+        let (title, unit, bars) = ("send".to_owned(), "per second", bars.into());
+        let svg = draw("SQLite", &[Panel { title, unit, bars }]);
+        for text in ["this library", "limit", "&lt;90", "&lt;7", "per second"] {
+            assert!(svg.contains(text), "{text}: {svg}");
+        }
+    }
 }

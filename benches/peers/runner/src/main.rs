@@ -21,7 +21,6 @@ mod page;
 mod peers;
 mod plots;
 mod results;
-mod svg;
 mod table;
 mod targets;
 mod transactions;
