@@ -40,7 +40,7 @@ jobs:
           # The public API and rolling deploy checks read the last release from the history.
           fetch-depth: 0
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - name: Install Rust
