@@ -23,6 +23,11 @@ impl<E: Engine> Store<E> {
     /// command, which is its only parameter.
     ///
     /// This equals the engine crate's `APPLY` constant, unless Postgres uses a custom schema.
+    /// The statement returns neither a job's id nor whether it was a duplicate, so give the job a
+    /// unique key if you need to find it.
+    ///
+    /// Prepare the statement once per connection. On SQLite, preparing it takes far longer than running
+    /// it, so use rusqlite's `prepare_cached`. With tokio-postgres, `query_typed` also saves the round trip.
     ///
     /// # Errors
     ///

@@ -16,6 +16,18 @@ const MAX_PARAMETERS: usize = 32_766;
 /// Built statements aren't cached, because each length of a list would take another entry. On
 /// Postgres, that costs one more round trip.
 ///
+/// # Very long lists
+///
+/// You can split a long `IN` list into several statements, but not a `NOT IN` list, nor a query that
+/// sorts or counts. For those, bind the list as the text of one JSON array, and choose the subquery
+/// with [`Dialect::of`](crate::Dialect::of):
+///
+/// - On SQLite, `SELECT value FROM json_each($1)`.
+/// - On Postgres, `SELECT value::bigint FROM json_array_elements_text($1::json)`. For a list of
+///   text, leave out `::bigint`.
+///
+/// This doesn't work for UUIDs, which SQLite stores as bytes.
+///
 /// # Errors
 ///
 /// Running the statement fails with [`sqlx::Error::InvalidArgument`] on both databases if:

@@ -41,6 +41,7 @@ use crate::statement::{Call, Reply, Statement, Want};
 /// connection was lost during the commit. A failed begin or commit is a [`StoreError`], and so is
 /// any call on a closed store. What can't run in a transaction, such as `VACUUM`, fails. Don't
 /// change a session's settings with `SET` or `PRAGMA`, because the store shares these connections.
+/// `SET LOCAL` in a transaction is safe.
 ///
 /// **On SQLite, a write on `&store` waits for any open transaction, including your own,** and fails
 /// after the busy timeout. In a `handle_tx` handler, write through its `tx`.

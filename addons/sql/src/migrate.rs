@@ -45,6 +45,9 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// A file whose first line is `-- no-transaction` manages its own transactions. It may run again after a
 /// failure or a crash, so make that safe.
 ///
+/// Files run in the order of their numbers, and `.down.sql` files are ignored. The two databases' folders
+/// needn't have the same files.
+///
 /// # Refused files
 ///
 /// Before any file runs, each pending one is checked for:
@@ -75,17 +78,57 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// [`Tx`](alkstore::Tx) during the call,** or it waits for ever. Instances coordinate through an
 /// empty file, whose name is the database's followed by `-migrations`.
 ///
+/// ## Rebuilding a SQLite table
+///
+/// SQLite's `ALTER TABLE` can't make every change. To change a column's type, for example, replace the table:
+///
+/// ```sql
+/// CREATE TABLE new_orders (id INTEGER PRIMARY KEY AUTOINCREMENT, cents BIGINT);
+/// -- Keep the id counter, or the ids of deleted rows could be used again.
+/// INSERT INTO sqlite_sequence
+///     SELECT 'new_orders', seq FROM sqlite_sequence WHERE name = 'orders';
+/// INSERT INTO new_orders (id, cents) SELECT id, cents FROM orders;
+/// DROP TABLE orders;
+/// ALTER TABLE new_orders RENAME TO orders;
+/// -- The old table's indexes and triggers are gone, so create them again here.
+/// ```
+///
+/// Keep this order, and don't rename the old table. If views or other tables' triggers use it, drop them
+/// first, and create them again at the end. `ON DELETE CASCADE` does nothing in this file, so delete rows
+/// in an earlier one.
+///
+/// With sqlx's CLI or `Migrator::run`, `DROP TABLE` would delete every row that refers to the table with
+/// `ON DELETE CASCADE`. If you must use them, start the file with the line `-- no-transaction`. Then put
+/// `PRAGMA foreign_keys = OFF; BEGIN;` before the statements, and `COMMIT; PRAGMA foreign_keys = ON;` after them.
+///
 /// # Postgres
 ///
-/// A file waits for a table's lock as long as a `Tx` would, unless it sets `lock_timeout` or starts
-/// with `-- no-transaction`. No statement timeout applies, not even the role's. If the process freezes, the
-/// server ends its session as it does the store's own.
+/// A blocked `ALTER TABLE` blocks every other query on its table, so a file only waits for a lock as long
+/// as a `Tx` would, about 30 seconds by default. To allow longer, start it with
+/// `SET LOCAL lock_timeout = '1min';`. A `-- no-transaction` file waits indefinitely. No statement timeout
+/// applies, not even the role's. If the process freezes, the server ends its session as it does the store's own.
 ///
 /// The history is the table `_sqlx_migrations` in the first schema of the search path. If it is missing there,
 /// but is later on the path or in `public`, choose one with [`Migrator::dangerous_set_table_name`].
 ///
 /// Behind a transaction pooler, files run at `READ COMMITTED`, and can't choose another level or manage their own
 /// transactions. There, and with `over_pool`, `ALTER DATABASE … SET` may not reach the next file's session.
+///
+/// ## Indexes and enums on Postgres
+///
+/// To build an index without blocking writes, put the statement alone in a file:
+///
+/// ```sql
+/// -- no-transaction
+/// CREATE INDEX CONCURRENTLY IF NOT EXISTS orders_by_cents ON orders (cents);
+/// ```
+///
+/// It needs `IF NOT EXISTS`, because a crash can make the file run twice. If a failed build leaves an invalid
+/// index, the error gives you the `DROP INDEX` to run. sqlx's CLI would record the file as applied instead.
+/// A transaction pooler can't run such a file, so apply it with a store that connects directly.
+///
+/// A new enum value can't be used in the transaction that adds it, so put `ALTER TYPE … ADD VALUE` in an
+/// earlier file.
 ///
 /// # Differences from sqlx's runner
 ///
@@ -107,6 +150,8 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// If you drop the future or the process dies, the current file is either applied and recorded, or
 /// rolled back, unless it manages its own transactions. On Postgres, a file may keep its locks until
 /// its current statement has ended.
+///
+/// # Examples
 ///
 /// ```no_run
 /// # async fn example(store: alkstore::BoxedStore) -> anyhow::Result<()> {

@@ -15,6 +15,10 @@
 //! ```
 //!
 //! To enqueue in a transaction that SeaORM began, use [`alkstore::JobBuilder::command`] instead.
+//!
+//! On SQLite, if one of SeaORM's own transactions reads before it writes, start it with
+//! `begin_with_options`, and set `sqlite_transaction_mode` to `Immediate`. Otherwise it fails with
+//! `database is locked` whenever a worker writes in between.
 
 #![cfg(any(feature = "postgres", feature = "sqlite"))]
 
@@ -48,14 +52,15 @@ const NESTED_TIMEOUT: Duration = Duration::from_secs(5);
 /// It borrows the `Tx` until it is dropped. Creating one doesn't access the database.
 ///
 /// The store may be boxed. On an engine other than Postgres and SQLite, or without this crate's
-/// feature for the engine, each query fails.
+/// feature for the engine, each query fails. SeaORM's `stream` isn't supported.
 ///
 /// # Nested transactions
 ///
 /// [`begin`](TransactionTrait::begin) creates a savepoint and returns another `Orm`. Dropping that
 /// without a commit rolls back to the savepoint. While it is open, calls on the outer `Orm` wait,
 /// because the rollback would silently undo their writes too. They fail after five seconds. A
-/// savepoint can't have its own isolation level or access mode.
+/// savepoint can't have its own isolation level or access mode. To call `commit` on one, import
+/// `sea_orm::TransactionSession`.
 ///
 /// Only the `Tx` can end the outermost transaction. On the `Orm` from [`Orm::new`], `commit` and
 /// `rollback` return an error, and `rollback` also [poisons](Tx::poison) the `Tx`.

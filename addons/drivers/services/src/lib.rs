@@ -1,4 +1,4 @@
-//! The same small billing service, written for each driver. `docs/guide/drivers.md` quotes them.
+//! The same small billing service, written for each driver. `docs/guide/drivers.md` links to them.
 //!
 //! Each one expects an empty database. It rolls back an order of 999 cents, commits one of 250, and
 //! bills it. The handler's first attempt fails after its write, yet the order is billed only once.

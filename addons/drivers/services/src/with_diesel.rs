@@ -1,4 +1,7 @@
 //! A billing service with Diesel.
+//!
+//! Diesel blocks, so the handler uses `spawn_blocking`. On SQLite, set a busy timeout on each new
+//! connection, and use `immediate_transaction` if you read before you write.
 
 diesel::table! {
     orders {

@@ -1,4 +1,9 @@
 //! A billing service with sqlx 0.8.
+//!
+//! `join_tx` and `over_pool` don't accept this version's types, so it uses commands and `step_sql`.
+//!
+//! If sqlx 0.8 runs your migrations, use 0.8.6 or connect with `disable_statement_logging()`. In a debug
+//! build, 0.8.1 can take over a minute to format alkstore's schema script for its log of slow statements.
 
 use alkstore::worker::{Attempt, Failure};
 use alkstore::{StopToken, Store};

@@ -2,14 +2,9 @@
 //! sqlx's optional features.
 
 const PAGE: &str = include_str!("../../../../../docs/guide/drivers.md");
-const SOURCES: [&str; 7] = [
-    include_str!("../../src/with_diesel.rs"),
-    include_str!("../../src/with_rusqlite.rs"),
+const SOURCES: [&str; 2] = [
     include_str!("../../src/with_sea_orm.rs"),
     include_str!("../../src/with_tokio_postgres.rs"),
-    include_str!("../../../variants/src/with_diesel_async.rs"),
-    include_str!("../../../variants/src/with_sea_orm.rs"),
-    include_str!("../../../variants/src/with_sqlx.rs"),
 ];
 
 #[test]
@@ -22,18 +17,9 @@ fn the_examples_for_both_databases_are_copied_from_their_tests() {
     let page = include_str!("../../../../../docs/guide/any-engine.md");
     let sources = [
         include_str!("any_engine/races.rs"),
-        include_str!("any_engine/rows.rs"),
-        include_str!("any_engine/times.rs"),
-        include_str!("lists.rs"),
         include_str!("migrations.rs"),
     ];
     assert!(check_copies(page, "rust,ignore", &sources.concat()) >= sources.len());
-
-    let files = [
-        include_str!("../../migrations/sqlite/4_optional_price.sql"),
-        include_str!("../../migrations/postgres/5_price_index.sql"),
-    ];
-    assert_eq!(check_copies(page, "sql", &files.concat()), files.len());
 }
 
 /// Asserts that `sources` contains each block whose tag starts with `tag`, and returns their number.

@@ -1,4 +1,4 @@
-//! `QueryBuilder` with the types that need sqlx's optional features, and the guide's examples of it.
+//! `QueryBuilder` with the types that need sqlx's optional features, and its documented recipes.
 
 use alkstore::{Engine, Store};
 use alkstore_sql::{Dialect, Parameter, QueryBuilder, query, query_scalar};

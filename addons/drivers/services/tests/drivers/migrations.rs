@@ -1,4 +1,5 @@
-//! Migrations that `sqlx::migrate!` embeds. The guide shows `migrate`, the rebuild and the index.
+//! Migrations that `sqlx::migrate!` embeds. The guide shows `migrate`, and its API docs the
+//! rebuild and the index.
 
 use alkstore_sql::{Connection, Dialect, connection, query, query_scalar};
 use alkstore_test::TestDb;

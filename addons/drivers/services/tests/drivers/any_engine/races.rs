@@ -1,4 +1,4 @@
-//! Handlers that run concurrently on Postgres, and one at a time on SQLite. The guide shows them.
+//! Handlers that run concurrently on Postgres, and one at a time on SQLite. The guide shows the fixes.
 
 use alkstore::worker::{Attempt, Failure, Worker};
 use alkstore::{Engine, MINUTE, QueueOpts, SECOND, Store, Tx, TypedQueue};

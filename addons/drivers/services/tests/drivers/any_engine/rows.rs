@@ -1,4 +1,4 @@
-//! Derived rows. The guide shows `Status`, `Order` and `save`.
+//! Derived rows. The comments in `Order` give a column type that works on both databases.
 
 use alkstore_test::TestDb;
 
