@@ -41,8 +41,10 @@ impl<E: Engine> Store<E> {
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store};
-    /// # async fn example<E: Engine>(store: Store<E>) -> Result<()> {
-    /// if let Some(lock) = store.try_lock("nightly-report", "host-1", 30).await? {
+    /// # async fn example<E: Engine>(store: Store<E>, task_id: u64) -> Result<()> {
+    /// // A host's name isn't enough, because two tasks with the same owner would both get the lock.
+    /// let owner = format!("host-1/{}/{task_id}", std::process::id());
+    /// if let Some(lock) = store.try_lock("nightly-report", &owner, 30).await? {
     ///     // Only one owner is here at a time.
     ///     lock.release().await?;
     /// }

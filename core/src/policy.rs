@@ -19,6 +19,25 @@ impl<E: Engine> Queue<E> {
     /// The queue behind a [`by_key` consumer](crate::TypedStream::by_key) always keeps
     /// `hold_on_dead` and a group limit of 1.
     ///
+    /// Changing the rules for groups scans all of the queue's grouped jobs once.
+    ///
+    /// # Limits and rates
+    ///
+    /// - Above ten jobs per second, a rate's spacing is approximate, and throughput can be slightly below
+    ///   the limit. Use the period that you need enforced: `rate(6000, MINUTE)` may start slightly more than
+    ///   100 jobs in one second, while `rate(100, SECOND)` won't.
+    /// - A running job that is cancelled or expires stops counting towards `limit` and `group_limit`, even
+    ///   if its handler is still running. Use `handle_tx` to keep that handler's late writes from committing.
+    ///
+    /// # Groups
+    ///
+    /// - `group_limit` doesn't apply to jobs without a group.
+    /// - To give one tenant a higher limit, spread its jobs over several groups.
+    /// - To hold back a whole tenant while a provider throttles it, leave out `free_group_on_retry`, and
+    ///   return `Failure::retry_after` or a snooze. The throttled jobs then fill the group.
+    /// - With `free_group_on_wait` and `resume_priority`, workflows that resume often enough to fill the
+    ///   group keep its new jobs waiting.
+    ///
     /// # Errors
     ///
     /// - [`Error::InvalidArgument`] if a number is less than 1, a burst is set without a rate, an option for groups is

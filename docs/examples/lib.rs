@@ -134,3 +134,11 @@ pub struct StuckWorkGuide;
 #[cfg(doctest)]
 #[doc = include_str!("../guide/postgres.md")]
 pub struct PostgresGuide;
+
+#[cfg(doctest)]
+#[doc = include_str!("../reference/schedules.md")]
+pub struct SchedulesReference;
+
+#[cfg(doctest)]
+#[doc = include_str!("../reference/streams.md")]
+pub struct StreamsReference;

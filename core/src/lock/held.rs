@@ -73,6 +73,12 @@ impl<E: Engine> Store<E> {
     /// `body` keeps running if the lock is lost. It should watch [`HeldLock::lost`] and protect its
     /// writes with [`Tx::assert_lock`](crate::Tx::assert_lock).
     ///
+    /// To wait for the lock, call this in a loop until a deadline. Don't put a timeout around that loop,
+    /// because it would also interrupt `body`. Waiters aren't served in order, and there is no shared mode.
+    ///
+    /// Don't call this inside a transaction on SQLite. It would wait for that transaction, and fail after the
+    /// busy timeout.
+    ///
     /// In a workflow, a lock covers one attempt. A wait inside `body` fails, and a step that is retried
     /// takes the lock again.
     /// Use a [group](crate::Policy::group_limit()) to run workflows one at a time.
@@ -81,6 +87,9 @@ impl<E: Engine> Store<E> {
     ///
     /// Same as [`Store::try_lock`], plus any error from `body`. A failed release isn't an error. It
     /// is logged, and retried in the background until the lease ends or the store is closed or dropped.
+    ///
+    /// If the connection fails while the lock is being taken, the database may still have granted it. The
+    /// lock then stays taken until its lease ends, so keep leases short.
     ///
     /// # Cancel safety
     ///

@@ -22,7 +22,8 @@ pub enum Outcome {
     Done,
     /// The job runs again after this time. The attempt does not count.
     Snooze(Duration),
-    /// The attempt has failed. The job runs again after this time.
+    /// The attempt has failed. The job runs again after this time, instead of the usual backoff, so its
+    /// attempts can run out before `retry_for` has elapsed.
     Retry {
         /// Time until the next attempt.
         after: Duration,
@@ -30,6 +31,9 @@ pub enum Outcome {
         error: String,
     },
     /// The job has failed permanently, and is marked as dead without further retries.
+    ///
+    /// Prefer [`Failure::permanent`], which works with `?` and inside steps. The two differ for a whole
+    /// batch: this outcome kills all its jobs, whereas after a failure, each job is rerun alone.
     ///
     /// An event can't be marked as dead, so a stream consumer counts this as one ordinary failed
     /// attempt. To skip the event's remaining attempts, return [`Failure::permanent`] instead.

@@ -37,6 +37,10 @@ const MAX_STALL: Duration = Duration::from_secs(1);
 /// Use a separate `SharedSlots` for each database. A source keeps its slots while its claim waits for the database,
 /// so one locked or unreachable database would stop the other databases' jobs too.
 ///
+/// Don't [`wait`](crate::Queue::wait) for a job that shares your slots, because the waiting handlers can fill them
+/// all. Use [`call`](super::Attempt::call), which frees the slot. Likewise, don't give a workflow's source a higher
+/// priority than those of its child jobs or compensations, or a backlog of workflows would starve them.
+///
 /// `SharedSlots::new(1)` is not a lock, because it only limits this process. Across processes, use
 /// a concurrency limit or a distributed lock.
 ///

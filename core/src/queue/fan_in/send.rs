@@ -31,6 +31,13 @@ impl<'a, E: Engine, T> JobBuilder<'a, E, T, Vec<i64>> {
     ///   the fan-in is sent.
     /// - If the follow-up expires or is cancelled, the members keep running. Use
     ///   [`Store::cancel_fan_in`] to cancel them too.
+    /// - The follow-up may share the members' queue. It joins its group only after they finish.
+    /// - All members are sent in one call, so they must fit in memory. A member can start another
+    ///   fan-in, but the first doesn't wait for it.
+    /// - If a member expires, or its worker crashes on the last attempt, the fan-in keeps waiting
+    ///   until a worker on the members' queue detects that.
+    /// - A member finds the fan-in's id in [`Job::member_of`]. To stop at the first
+    ///   bad member, pass that to [`Tx::cancel_members_tx`] and return `Ok`.
     ///
     /// ```
     /// # use alkstore::{Engine, HOUR, Result, Tx, TypedQueue};

@@ -33,15 +33,22 @@ impl<E: Engine, T> TypedQueue<E, T> {
     /// `T`, the notice fails too. Use a handle typed as [`serde_json::Value`] to accept other
     /// types.
     ///
+    /// A notice has no unique key or group. An outbox's notices go to a second outbox. Don't give your own
+    /// queues or outboxes a name that ends in `:deaths`.
+    ///
+    /// If a running job expires, its notice may be handled before the job's handler has stopped. A job that
+    /// expires while a crashed worker holds it may go unnoticed until the lease expires too. While the queue
+    /// is paused or has no handler, the worker with this source finds expired jobs in its next sweep.
+    ///
     /// [`Worker::run`] fails if this queue is itself a notice queue, its name is longer than 248
     /// bytes, or the database can't store notices.
     ///
     /// ```
     /// # use alkstore::{Engine, Store, TypedQueue};
-    /// # fn example<E: Engine>(store: Store<E>, charges: TypedQueue<E, u64>, releases: TypedQueue<E, u64>) {
+    /// # fn example<E: Engine>(store: Store<E>, charges: TypedQueue<E, u64>, alerts: TypedQueue<E, u64>) {
     /// let worker = store.worker("shop", ()).handle_tx(charges.deaths(), async move |tx, _, dead| {
     ///     println!("job {} has died: {}", dead.id, dead.error);
-    ///     releases.job(&dead.payload).send_tx(tx).await?;
+    ///     alerts.job(&dead.payload).send_tx(tx).await?;
     ///     Ok(())
     /// });
     /// # }
@@ -94,6 +101,38 @@ impl<E: Engine, T> Deaths<E, T> {
     ///
     /// Returns [`Error::InvalidArgument`](crate::Error::InvalidArgument) if the options are invalid
     /// or the queue can't have notices.
+    ///
+    /// # Sending missed notices
+    ///
+    /// Jobs that died before notices were enabled have none. You can send them while the dead jobs are kept:
+    ///
+    /// 1. Start the worker, and check that `alkstore deaths` lists the queue. Note the time.
+    /// 2. Requeue any dead notices, and wait until the notice queue has no unfinished jobs.
+    /// 3. List the jobs that died up to the time you noted. alkstore doesn't record which of them had a
+    ///    notice, so compare them with your own data. That is easiest if the handler stores `dead.id`.
+    /// 4. Load each remaining job with `get_job`, and call `send_notice` once for it. Get `notices` from a
+    ///    source with the same [`opts`](Deaths::opts) as your worker's.
+    ///
+    /// ```
+    /// # use alkstore::{Death, Engine, Job, JobState, Result, TypedQueue};
+    /// #
+    /// async fn send_notice<E: Engine>(
+    ///     notices: &TypedQueue<E, Death<u64>>,
+    ///     dead: Job,
+    /// ) -> Result<i64> {
+    ///     assert_eq!(dead.state, JobState::Dead);
+    ///     let mut death =
+    ///         Death::new(dead.payload_as()?, dead.last_error.unwrap_or_default());
+    ///     (death.id, death.attempts) = (dead.id, dead.attempts);
+    ///     let notice = dead
+    ///         .headers
+    ///         .iter()
+    ///         .fold(notices.job(&death), |job, (name, value)| {
+    ///             job.header(name, value)
+    ///         });
+    ///     notice.send().await
+    /// }
+    /// ```
     pub fn notices(&self) -> Result<TypedQueue<E, Death<T>>> {
         let settings = self.opts.settings()?;
         crate::queue::deaths::check(&DeathNotices::new(self.queue.shared_name(), settings))?;

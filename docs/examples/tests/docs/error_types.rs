@@ -1,4 +1,4 @@
-//! The guide's wrappers for handlers that have their own error type.
+//! Handlers that have their own error type. The guide's page on workers links here.
 
 use alkstore::testing::Clock;
 use alkstore::{DAY, JobState, Policy, QueueDef, Store};
@@ -37,13 +37,6 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 async fn with_box(mut run: Attempt<()>, port: String) -> Result<(), BoxError> {
     port.parse::<u16>().map_err(Failure::permanent)?;
     Ok(run.sleep("cool down", HOUR).await?)
-}
-
-#[test]
-fn the_page_shows_the_tested_code() {
-    let (_, rest) = include_str!("error_types.rs").split_once("// Example").expect("a start marker");
-    let (example, _) = rest.split_once("// Tests").expect("an end marker");
-    assert!(include_str!("../../../guide/workers.md").contains(example.trim()));
 }
 
 #[tokio::test]
@@ -115,11 +108,6 @@ mod with_thiserror {
 
     use alkstore::QueueDef;
     use alkstore_test::TestDb;
-
-    #[test]
-    fn the_page_shows_the_tested_code() {
-        assert!(include_str!("../../../guide/workers.md").contains(include_str!("error_types/with_thiserror.rs")));
-    }
 
     const PAYMENTS: QueueDef<i64> = QueueDef::new("payments");
 

@@ -214,7 +214,7 @@ async fn lost_death_notices_are_enabled_again(app: &App<'_>) {
     running.stop().await;
 }
 
-/// The recipe in `docs/guide/deaths.md`.
+/// The recipe in the documentation of `Deaths::notices`.
 async fn a_missed_death_notice_can_be_sent(app: &App<'_>) {
     let charges = app.queue(QueueOpts::default());
     let worker = || {
