@@ -50,6 +50,10 @@ impl<E: Engine> Store<E> {
 
     /// Subscribes to `channel`. The receiver is woken by notifications committed after this call.
     ///
+    /// Behind a Postgres transaction pooler, `LISTEN` doesn't work, so the receiver is woken at every poll
+    /// unless you set a `listener_url`. On SQLite, each channel with a receiver costs an index lookup
+    /// whenever another connection commits, so drop the receivers that you no longer need.
+    ///
     /// # Errors
     ///
     /// - [`Error::InvalidName`](crate::Error::InvalidName) or

@@ -29,6 +29,27 @@
 //!     Ok(())
 //! }
 //! ```
+//!
+//! Start times round up to whole seconds, but rate limits don't. A drain fires the schedules of the
+//! worker's queues, but only sweeps if you have called the worker's `sweep`.
+//!
+//! # Opening a store for a test
+//!
+//! The `alkstore-test` crate does this for you, on each engine. To do it yourself, pass a clock to the
+//! engine's options, as above.
+//!
+//! An in-memory SQLite database locks differently from a file: an open transaction blocks all reads
+//! outside it. In a `handle_tx` handler, `queue.get_job` therefore times out, so use `tx.get_job_tx` or a
+//! file in a temporary folder.
+//!
+//! If your service has its own pool, create that on a temporary file, and open the engine with
+//! `SqliteOptions::new().clock(&clock).over_pool(pool)`. To share an in-memory database instead, give the
+//! pool the filename `file:/shop?vfs=memdb`, with a different name in each test.
+//!
+//! To reset a SQLite database, you can empty or drop all tables while the store is closed. Reopening
+//! restores alkstore's internal state, and job ids restart at 1. If you drop the tables, drop alkstore's
+//! views too. Otherwise, until the store reopens, SQLite refuses to drop or rename any column, with
+//! `error in trigger`.
 
 mod assertions;
 mod contexts;

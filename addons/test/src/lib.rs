@@ -40,6 +40,33 @@
 //! **Set one of the variables in CI,** so that a missing server fails the tests instead.
 //! It must be set when the tests are built, and again when they run.
 //!
+//! If the tests stay ignored after you install Postgres, run `cargo clean -p alkstore-test`.
+//!
+//! ## The private server
+//!
+//! The binaries are found in `PATH`, and where Linux packages, Homebrew, Postgres.app, MacPorts and EDB's
+//! installer put them. The server's URLs override `PGSSLMODE` and `PGHOSTADDR`, but `PGOPTIONS` still applies.
+//! If you run the tests as root, the server runs as the user `postgres` or `nobody`, who must be able to enter
+//! `TMPDIR` and the folder of the binaries.
+//!
+//! ## A server given by URL
+//!
+//! The role must be able to connect to the database `postgres`. Tests never run in the database that the URL
+//! names. Each creates one called `alkstore_test_…`, which stays behind if you kill the run.
+//!
+//! If other tests have used up the server's connections or lock table, creating a database, opening a store
+//! and dropping the database each wait for up to 30 seconds. If that isn't enough, lower `--test-threads`.
+//!
+//! ## Without the macro
+//!
+//! The crate `alkstore-test-postgres` provides the private server, on Unix only. Add it as a dev-dependency
+//! from the same Git commit as alkstore. Give each test its own database with
+//! `PostgresServer::shared().create_database()`, and keep that value until the test ends. Open the engine with
+//! `PostgresOptions::new().clock(&clock).open(&database.url())`. These tests fail if Postgres isn't installed.
+//!
+//! `database.duplicate()` copies a database that you have migrated. For a locale, call
+//! `create_database_with("LOCALE_PROVIDER icu ICU_LOCALE 'en-US'")`.
+//!
 //! # Cargo features
 //!
 //! All are on by default.
@@ -66,7 +93,8 @@ mod test_db;
 /// | `async fn NAME(db: TestDb<BoxedEngine>)` | `NAME::sqlite_boxed` and `postgres_boxed` |
 ///
 /// It can return a `Result`, and have `#[ignore]` or `#[should_panic]`. As with `#[tokio::test]`,
-/// it runs on a single-threaded runtime.
+/// it runs on a single-threaded runtime. The macro turns the function into a module, so its name must
+/// differ from your other modules' names.
 ///
 /// # Options
 ///
@@ -74,7 +102,9 @@ mod test_db;
 ///   reference to it, and returns nothing or a `Result`.
 /// - `locale = "en-US"` makes the engine `postgres` sort and case-convert text by that ICU locale.
 ///   Otherwise a private server uses the locale `C`, and a server given by URL its own default.
-///   The test fails unless the server is Postgres 15 or later, built with ICU.
+///   The test fails unless the server is Postgres 15 or later, built with ICU. If production uses libc's
+///   `en_US.UTF-8`, spaces and punctuation can still sort differently there. The option doesn't affect
+///   SQLite or your own [`TestEngine`].
 /// - `engines(sqlite, postgres)` lists the engines. It can also name a type that implements
 ///   [`TestEngine`]. The tests for `my::InMemory` are `in_memory` and `in_memory_boxed`.
 ///

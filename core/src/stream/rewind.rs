@@ -18,6 +18,11 @@ impl<E: Engine> Stream<E> {
     /// receiver from [`Stream::subscribe`] first: it keeps its position, so its next save would
     /// undo the rewind.
     ///
+    /// A worker that is waiting to retry an event follows the rewind after that delay.
+    ///
+    /// To rebuild a table from a stream that has never been trimmed, you can also empty the table and use
+    /// a new consumer name. Then [delete](Stream::delete_consumer) the old consumer.
+    ///
     /// # Errors
     ///
     /// - [`Error::InvalidName`](crate::Error::InvalidName) if the consumer name is invalid.

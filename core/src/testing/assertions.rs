@@ -23,6 +23,9 @@ const SHOWN: usize = 20;
 ///
 /// Jobs waiting in a group count as live. Dead and done jobs don't.
 ///
+/// This doesn't detect duplicates. To count jobs, list them with [`Queue::jobs`](crate::Queue::jobs).
+/// A saga's compensations are only enqueued by its rollback, so before that, check the job's `saga_state`.
+///
 /// # Panics
 ///
 /// Panics if the database can't be read or no job matches. In the latter case, the message shows

@@ -19,6 +19,8 @@ const NAME: &str = "test";
 /// It represents the first attempt at job 1 in the queue `test`. Pass the handler a clone if you
 /// want to inspect the [output](output_of) or [progress](progress_of) afterwards.
 ///
+/// A `handle_tx` handler also needs a transaction from [`Store::begin_tx`](crate::Store::begin_tx).
+///
 /// Steps, waits and compensations need a database, so they return an error. Test a workflow with
 /// [`Worker::drain_for`](crate::worker::Worker::drain_for) instead.
 ///

@@ -36,6 +36,8 @@ impl Effects {
     /// Records a call to a system that deduplicates by idempotency key. Returns `false` if the call
     /// was ignored because `key` had already been used with this `name`.
     ///
+    /// Use a single name for all calls if your provider's keys are account-wide.
+    ///
     /// # Errors
     ///
     /// Returns a transient [`Error::Database`] when the explorer simulates a lost response. The

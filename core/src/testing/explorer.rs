@@ -44,6 +44,33 @@ const TIME_LIMIT: Duration = MINUTE;
 /// The replays also expose steps that depend on hash order or on [`Store::now`], if you check each item's
 /// effect and that no job is dead. The system's clock isn't simulated.
 ///
+/// # Writing a scenario
+///
+/// - Be deterministic. Points are identified by job id and step name.
+/// - Keep the scenario small, because each trial opens a new database. Trials are logged at `debug` level.
+/// - Use any engine with a stopped clock. In-memory SQLite is fastest, but won't reveal Postgres-specific
+///   behaviour.
+/// - Simulate outside events in the setup or a handler. For example, a delayed job can send a webhook's
+///   signal.
+/// - A crash costs one lease period and one attempt, so short timeouts elapse and single-attempt jobs die.
+/// - To expose a dependence on hash order, use ten or more items, because a small set can repeat its order
+///   by chance. A [refused](crate::worker::Attempt::is_new) workflow is a finding.
+///
+/// Each `step_sql` also gets a trial in which the database refuses its checkpoint. This catches writes that
+/// you committed separately before the checkpoint, but not writes after it. Propagate the refusal with `?`,
+/// not as a permanent failure, so that the job is retried.
+///
+/// # Faults that aren't simulated
+///
+/// Nothing freezes inside a transaction, and a workflow's branches aren't reordered. The explorer can't crash
+/// exactly at a claim, a lock, a notification, or a write through your own pool or a joined transaction. The
+/// closest trial is "death before" at the next point.
+///
+/// It also can't find problems caused by providers forgetting keys, databases losing commits, or spawned
+/// tasks, which outlive the simulated crash.
+///
+/// # Examples
+///
 /// ```
 /// use alkstore::testing::{Clock, Explorer, Finding};
 /// use alkstore::{Engine, QueueDef, Store};
@@ -147,7 +174,10 @@ impl Explorer {
     /// - **after the suspension**, each time they suspend, which includes the delay between tries.
     ///
     /// Your check must accept every legitimate outcome of these trials, including cancelled and dead
-    /// jobs.
+    /// jobs. A dead saga may still owe its compensations.
+    ///
+    /// These trials contain no crash. To crash the rollback and the compensations, write a second
+    /// scenario that rolls back by itself, for example because a mock refuses to ship.
     ///
     /// ```
     /// let explorer = alkstore::testing::Explorer::new().with_unhappy_paths();

@@ -1,4 +1,7 @@
 //! A shopping cart whose actions are jobs in an ordered group.
+//!
+//! At checkout, the handler empties the cart and enqueues the order in one transaction. An action that
+//! arrives meanwhile waits in the group, and goes into the next cart.
 
 use alkstore::DAY;
 use alkstore::testing::Finding;

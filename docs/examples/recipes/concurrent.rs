@@ -1,4 +1,10 @@
 //! Concurrent calls: a bounded map that collects each result, and a race.
+//!
+//! If each call goes to a separate host, pass `insurers.len().max(1)` as the limit, since 0 is an error.
+//! With a limit of 8, eight hosts that answer `Retry-After: 3600` would keep the others waiting for an hour.
+//!
+//! `get_rate` takes the first answer by racing its calls inside one step. The slower call is dropped, but
+//! may have taken effect.
 
 use alkstore::JobState;
 use alkstore::testing::Finding;

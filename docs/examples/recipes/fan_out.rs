@@ -1,4 +1,6 @@
 //! A large fan-out, one page at a time.
+//!
+//! If you read each page from a database, do that in a step and keep the cursor in the payload.
 
 use alkstore::JobState;
 use alkstore::testing::Finding;

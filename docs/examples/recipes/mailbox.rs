@@ -1,4 +1,9 @@
 //! A mailbox that starts its workflow on demand. `Db` is either engine.
+//!
+//! Two messages keep their order if the first committed before the second was sent.
+//!
+//! If the workflow dies, its messages stay in the table until a rerun, a requeue or the chat's next message.
+//! A message that always fails blocks its chat. To skip such messages, use `try_step` for "reply".
 
 #![allow(unreachable_pub, reason = "the recipe is written for a crate of its own")]
 

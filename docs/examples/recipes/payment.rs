@@ -1,4 +1,17 @@
 //! Payments that arrive by webhook. `Db` is either engine.
+//!
+//! A workflow can end without receiving a signal, so each payment is kept in a table. Each `UPDATE` checks
+//! the payment's state, so a refunded payment can't be taken or refunded again.
+//!
+//! Send each order with `.unique(order, OnConflict::Keep)` before the customer can pay.
+//!
+//! `settle` checks each payment hourly until it is taken. It refunds the payment if the order has ended, is
+//! dead or has taken another. An order that runs out of attempts keeps a taken payment until you requeue or
+//! purge it.
+//!
+//! If a webhook is lost, replay it, even if the order has ended. Until then, the payment can be neither taken
+//! nor refunded. Sending only the signal makes the step "take" fail. If the order has died of that, requeue it
+//! within an hour of the replay. To find lost webhooks, compare the table with the provider's records.
 
 #![allow(unreachable_pub, reason = "the recipe is written for a crate of its own")]
 

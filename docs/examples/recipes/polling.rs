@@ -1,4 +1,6 @@
 //! Polling another service.
+//!
+//! A branch's tries can't be `cancellable`, so `await_exports` polls a list of exports in rounds.
 
 use alkstore::JobState;
 use alkstore::testing::Finding;

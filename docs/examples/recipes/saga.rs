@@ -1,4 +1,6 @@
 //! A saga that makes its bookings concurrently, and undoes them if one fails.
+//!
+//! The rollback cancels the failed booking too, because a try that timed out may have succeeded.
 
 use alkstore::testing::Finding;
 use alkstore::{JobState, SagaState};

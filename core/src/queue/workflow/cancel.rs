@@ -31,8 +31,12 @@ impl<E: Engine> Workflow<E> {
     /// fails per continuation, so a repeated request can't interrupt the clean-up. Steps are never
     /// interrupted, so a workflow with no wait left completes normally.
     ///
+    /// Propagate the errors of clean-up steps, so that they are retried. If you ignore one, the worker only
+    /// logs a warning.
+    ///
     /// The children that the workflow is waiting for get the request at once, and its other children when
-    /// the workflow sees it. If the workflow is dead, they all get it at once.
+    /// the workflow sees it. If the workflow is dead, they all get it at once. Only a rollback waits for
+    /// them to stop.
     ///
     /// A job that has no signals, and hasn't started any step or wait, is cancelled instead of being
     /// claimed again. If it is unclaimed and live, that happens immediately. On Postgres, a lock or an

@@ -21,7 +21,8 @@ pub(crate) struct Rules {
     pub(crate) run_limit: Option<Duration>,
 }
 
-/// An event that a consumer has skipped, as the payload of a job. The job has the event's headers.
+/// An event that a consumer has skipped, as the payload of a job. The job has the event's headers,
+/// and the worker's store adds any of its own that are missing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SkippedEvent {

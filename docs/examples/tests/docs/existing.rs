@@ -232,22 +232,15 @@ fn the_first_stream_program_passes_its_own_assertion() -> Result<(), Failure> {
 #[test]
 fn the_streams_page_shows_the_tested_code() {
     let shown = blocks(include_str!("../../../guide/streams.md"), "rust\n");
-    for source in [
-        include_str!("existing/payments.rs"),
-        include_str!("existing/browsers.rs"),
-    ] {
-        let code = source.replace("pub(super) ", "");
-        assert!(shown.contains(&code.as_str()), "{code}");
-    }
+    let code = include_str!("existing/payments.rs").replace("pub(super) ", "");
+    assert!(shown.contains(&code.as_str()), "{code}");
 }
 
 #[test]
 fn the_pages_show_the_tested_code() {
     let sources = concat!(
         include_str!("existing/application.rs"),
-        include_str!("existing/template.rs"),
         include_str!("testing.rs"),
-        include_str!("testing/migrated.rs"),
         include_str!("../../../../addons/drivers/web/tests/web/guide.rs"),
     )
     .replace("pub(super) ", "");

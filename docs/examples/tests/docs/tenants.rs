@@ -141,6 +141,11 @@ async fn a_job_without_a_tenant_sees_no_rows_with_per_commit() -> Result<(), Fai
     Ok(())
 }
 
+/// Works like `SET LOCAL search_path`, but binds the name as text. `quote_ident` keeps a name with a comma
+/// or capital letters intact. `public` isn't on this path, so refer to shared tables as in `public.plans`.
+///
+/// Postgres truncates schema and role names to 63 bytes, so two long names could select the same schema.
+/// Build them from a short id.
 async fn set_schema(tx: &mut Tx<Postgres>, headers: &Headers) -> Result<(), Failure> {
     let Some(tenant) = headers.get("tenant") else {
         return Err(Failure::permanent("the job has no tenant"));
@@ -255,6 +260,7 @@ async fn charge_daily<E: Engine>(store: &Store<E>, tenant: String, zone: &str) -
     Ok(())
 }
 
+/// Sends the fee in the transaction that completes the scheduled job, so each tick sends one fee.
 fn relay<E: Engine>(store: &Store<E>) -> Worker<E, ()> {
     let (ticks, fees) = (store.queue_of(TICKS), store.queue_of(FEES));
     let worker = store.worker("relay", ());

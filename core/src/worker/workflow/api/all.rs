@@ -20,7 +20,8 @@ impl<S> Attempt<S> {
     ///
     /// Each future is a *branch*, which calls [`step`](Attempt::step), [`try_step`](Attempt::try_step) and
     /// [`step_tx`](Attempt::step_tx) one after another. Branches share the handler's task, slot and run limit. Their
-    /// steps are stored like any others, so a deploy can move a step into or out of `all`.
+    /// steps are stored like any others. But a workflow may have stored a later branch's step and not an earlier one's,
+    /// and is then [refused](Attempt::is_new) if a deploy moves those steps out of `all`.
     ///
     /// **A failure stops only its own branch.** If that branch's `try_step` has a try left, the branch is dropped,
     /// and the workflow is suspended once the others have ended. At a shutdown or a rollback, no further step starts,

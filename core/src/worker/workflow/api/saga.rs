@@ -29,7 +29,13 @@ impl<S> Attempt<S> {
     /// retries, and a dead one doesn't hold up the next.
     ///
     /// The effect may never have happened, and the job must then do nothing. Identify the effect by its
-    /// [`step_key`](Attempt::step_key).
+    /// [`step_key`](Attempt::step_key), not by the workflow's unique key, which may belong to a new workflow
+    /// by then. Step keys only repeat if the database loses commits, as in a restore.
+    ///
+    /// If a webhook reports the effect, such as a payment, it may have happened before the workflow
+    /// starts. In that case, begin the handler with this call.
+    ///
+    /// To skip an enqueued compensation, [request the cancellation](crate::Workflow::request_cancel) of its job.
     ///
     /// This is a step, so `name` must be distinct, and replays don't store the job again. If a
     /// cancellation request rolls the workflow back at this call, `job` runs too.

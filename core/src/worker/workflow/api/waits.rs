@@ -23,6 +23,8 @@ impl<S> Attempt<S> {
     /// number of seconds. It occupies no slot and uses no attempt: the worker drops the handler and
     /// replays it after the deadline, when this call returns.
     ///
+    /// A suspended workflow can still expire. Resuming obeys queue pauses and counts towards rate limits.
+    ///
     /// # Errors
     ///
     /// Same as for [`Attempt::step`]. Like every wait, it can also be
@@ -101,7 +103,7 @@ impl<S> Attempt<S> {
     }
 
     /// Like [`Attempt::receive`], but times out at a point in time on the database's clock, so that several
-    /// waits can share one deadline.
+    /// waits can share one deadline. Compute it in a step, from [`Store::now`](crate::Store::now).
     ///
     /// If the workflow runs late, it still receives the signals that were sent after the deadline.
     /// To exclude those, put the sender's time in the signal, and stop at the first late one.
@@ -188,6 +190,12 @@ impl<S> Attempt<S> {
     /// and outputs for as long as the workflow is kept. Children keep running after the timeout,
     /// and after the workflow finishes, unless you call
     /// [`Store::cancel_members`](crate::Store::cancel_members).
+    ///
+    /// That method takes the fan-in's id, which is in the returned counts and in each child's `member_of`.
+    /// If later steps depend on the children's outputs, read them inside a step.
+    ///
+    /// There is no API for dependency graphs (DAGs). Use one `join` or [`all`](Attempt::all) per stage,
+    /// which waits for the whole stage. If an independent branch has to wait, make it a child workflow.
     ///
     /// # Errors
     ///

@@ -1,3 +1,15 @@
+//! Pushes a stream to browsers as server-sent events. Each event's id is its offset, which a browser's
+//! `EventSource` sends back when it reconnects, to any of your instances.
+//!
+//! Pass the token that stops your server. A graceful shutdown waits for open responses, so one open tab
+//! would otherwise hold it up. The browser then reconnects, as it also does after a database error.
+//!
+//! A new browser starts at `head()`, and gets that offset as its first id. Otherwise a browser that
+//! reconnected before its first event would start at a later head, and skip the events in between.
+//! If your page already shows some events, start from the offset at which you rendered it.
+//!
+//! Filter by `event.key`, so that users only see their own events.
+
 use alkstore::{Engine, Result, StopToken, Store, StreamDef, StreamEvent};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::{Router, http::HeaderMap, routing::get};

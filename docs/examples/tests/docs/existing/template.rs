@@ -1,3 +1,8 @@
+//! Creating alkstore's schema can take longer than a test, so each test copies a template database.
+//! Drop and recreate the template when your migrations change.
+//!
+//! With sqlx 0.8, write `&copy` for `AssertSqlSafe(copy)`.
+
 use alkstore::Store;
 use alkstore_postgres::Postgres;
 use sqlx::{AssertSqlSafe, ConnectOptions, postgres::PgConnectOptions};
