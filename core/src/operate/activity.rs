@@ -87,7 +87,9 @@ impl<E: Engine> Store<E> {
     ///
     /// The counts are approximate, so don't use them for accounting. They lag by about ten seconds
     /// and omit attempts that a worker failed to [record](crate::worker::Worker::record_activity).
-    /// With more than 1000 busy queues, the oldest minutes are omitted, and the store logs a warning once.
+    /// They also miss a killed worker's last seconds, deaths from lease or job expiry, and work outside
+    /// `Worker::run`. With more than 1000 busy queues, the oldest minutes are omitted, and the store
+    /// logs a warning once. The same happens to workers' entries beyond 60,000.
     ///
     /// Activity is not exported or copied. The result is empty if the engine doesn't store it.
     ///

@@ -59,6 +59,8 @@ impl<E: Engine> Queue<E> {
     /// Workers keep claiming meanwhile, and a job that keeps changing state can be missed.
     /// [Pause](Queue::pause) the queue first to prevent that.
     ///
+    /// To cancel only jobs that never started, check `job.claims == 0 && job.run_id.is_none()`.
+    ///
     /// ```
     /// # use alkstore::{Engine, Job, Queue, Result};
     /// # async fn example<E: Engine>(mail: Queue<E>) -> Result<()> {

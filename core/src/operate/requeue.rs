@@ -89,7 +89,9 @@ impl<E: Engine> Queue<E> {
     ///
     /// - a job whose unique key is taken, and that key's later jobs;
     /// - a saga that was rolled back, or whose handler returned `Ok` without a point of no return;
-    /// - a saga's child that could take effect after its parent's compensations.
+    /// - a saga's child that could take effect after its parent's compensations;
+    /// - the child of a `call`, whose parent may have done the work in another way;
+    /// - a unique job, if a newer one with its key has succeeded and is still kept.
     ///
     /// # Errors
     ///
@@ -190,7 +192,7 @@ impl<E: Engine> Queue<E> {
         Ok(!self.delete_dead(&[job]).await?.is_empty())
     }
 
-    /// Deletes up to `limit` dead jobs that match `filter`.
+    /// Deletes up to `limit` dead jobs that match `filter`, lowest ids first.
     ///
     /// A workflow that owes [compensations](crate::worker::Attempt::add_compensation) is rolled back. These jobs are
     /// [spared](BulkOutcome::spared), and only [`Queue::purge`] deletes them:

@@ -1,4 +1,4 @@
-//! The dashboard in a browser, behind a real nginx with the guide's configuration.
+//! The dashboard in a browser, behind a real nginx with the reference's configuration.
 
 use std::net::{TcpListener, TcpStream};
 use std::process::Command;
@@ -7,9 +7,9 @@ use std::time::Duration;
 use crate::browser::{Process, TEST_HOST, launch, start};
 use crate::support::Target;
 
-const GUIDE: &str = include_str!("../../../../docs/guide/security.md");
+const PAGE: &str = include_str!("../../../../docs/reference/cli.md");
 
-/// Starts a dashboard, and returns the guide's `location` block for it.
+/// Starts a dashboard, and returns the reference's `location` block for it.
 fn serve(target: &Target, name: &str) -> (Process, String) {
     let mut serve = Command::new(env!("CARGO_BIN_EXE_alkstore"));
     serve.args(["serve", "--allow-changes", "--listen=127.0.0.1:0"]);
@@ -20,12 +20,12 @@ fn serve(target: &Target, name: &str) -> (Process, String) {
         &format!("token of {name}"),
     ]);
     let (process, address) = start(&mut serve, "http://").expect("the dashboard starts");
-    let block = GUIDE
+    let block = PAGE
         .split("```nginx")
         .nth(1)
         .and_then(|rest| rest.split("```").next());
     let block = block
-        .expect("the guide's lines")
+        .expect("the reference's lines")
         .replace("/ops/", &format!("/{name}/"));
     (process, block.replace("http://127.0.0.1:8080", &address))
 }

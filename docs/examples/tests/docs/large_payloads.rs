@@ -1,4 +1,4 @@
-//! Runs the guide's SQL that switches payloads to lz4.
+//! Runs the reference's SQL that switches payloads to lz4.
 
 use alkstore::worker::Failure;
 use alkstore::{DAY, Policy, QueueDef, Store, StreamDef};
@@ -6,7 +6,7 @@ use alkstore_postgres::Postgres;
 use alkstore_test_postgres::{PostgresServer, skip};
 use sqlx::{Connection as _, Executor as _, PgConnection};
 
-const PAGE: &str = include_str!("../../../guide/limits.md");
+const PAGE: &str = include_str!("../../../reference/limits.md");
 const CHECK_SUPPORT: &str = "SET default_toast_compression = lz4";
 
 const IMPORTS: QueueDef<String> = QueueDef::new("imports");

@@ -12,18 +12,20 @@ mod server_log;
 
 const PAGE: &str = include_str!("../../../guide/security.md");
 
-/// Returns the page's code blocks in one language.
-fn blocks(language: &str) -> Vec<&'static str> {
-    let blocks = PAGE.split("```").filter_map(|block| block.split_once('\n'));
+/// Returns a page's code blocks in one language.
+fn blocks(page: &'static str, language: &str) -> Vec<&'static str> {
+    let blocks = page.split("```").filter_map(|block| block.split_once('\n'));
     let blocks = blocks.filter(|(tag, _)| *tag == language);
     blocks.map(|(_, code)| code).collect()
 }
 
-/// Returns the page's SQL block that contains `text`.
+/// Returns the SQL block that contains `text`, from the page or the Postgres reference.
 #[cfg(unix)]
 fn sql_block(text: &str) -> &'static str {
-    let block = blocks("sql").into_iter().find(|sql| sql.contains(text));
-    block.expect("the page has the SQL")
+    let pages = [PAGE, include_str!("../../../reference/postgres.md")];
+    let mut found = pages.into_iter().flat_map(|page| blocks(page, "sql"));
+    let block = found.find(|sql| sql.contains(text));
+    block.expect("a page has the SQL")
 }
 
 #[test]
@@ -39,10 +41,9 @@ fn the_pages_rust_blocks_are_copies_of_tested_code() {
         include_str!("security/dashboard.rs"),
         include_str!("security/encryption.rs"),
         include_str!("security/errors.rs"),
-        include_str!("security/sealed.rs"),
     ];
     let sources = unformatted(&sources.concat());
-    let blocks = blocks("rust,ignore");
+    let blocks = blocks(PAGE, "rust,ignore");
     assert_eq!(blocks.len(), PAGE.matches("```rust").count());
     assert!(!blocks.is_empty());
     for code in blocks {

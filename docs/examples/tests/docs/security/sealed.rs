@@ -1,4 +1,43 @@
 //! The recipe for encrypted payloads, with tests that need no database.
+//!
+//! Add `ring`, `base64` and `serde_json` to your dependencies, and copy everything above `test_key`.
+//! Load the keys from your secret manager, and call `KEYS.set` in every process that sends or handles
+//! these jobs. Each secret must be 32 random bytes, such as those from `openssl rand 32`.
+//!
+//! `Sealed` can wrap a field or a whole payload, as well as events, step results, signals, progress
+//! and outputs. Keep its fixed error messages: a decoding error is stored with the job, and serde's
+//! own message would put the plaintext back in the database.
+//!
+//! # Rotating keys
+//!
+//! Old and new processes overlap during a deploy, so replace key 1 with key 2 in three deploys:
+//!
+//! 1. Add the new key, so that `KEYS` is 1, 2.
+//! 2. Once every process has it, encrypt with it: 2, 1.
+//! 3. Once no stored value uses the old key, remove that key.
+//!
+//! Stored values aren't encrypted again, so keep an old key for as long as you keep its jobs and
+//! events. That includes dead jobs, suspended workflows and any backup that you might restore.
+//! Schedules store a payload too, so register them again after the second deploy.
+//!
+//! If a worker lacks a job's key, the attempt fails with `cannot decrypt`. Restore the key, and requeue
+//! the job if it has died. A consumer's event fails too, so `skip_after` eventually skips it.
+//!
+//! Random nonces can collide, so rotate a key well before it has encrypted four billion values.
+//!
+//! # Sagas
+//!
+//! The nonce differs each time, and a worker refuses a saga whose compensation differs from the stored
+//! one. So pass the compensation an id instead of a `Sealed` value, or only call `add_compensation`
+//! if `will_replay` returns `false` for its name.
+//!
+//! # What `Sealed` doesn't do
+//!
+//! - It doesn't read unencrypted values. Jobs that were sent before you wrapped a field fail with
+//!   `cannot decrypt`, so send the new type to a new queue. Jobs from SQL or `alkstore enqueue` must
+//!   be encrypted by their sender.
+//! - It doesn't hide a value's length, or bind the value to its job. Someone who can write to the
+//!   tables can't alter a value, but can copy it into another job.
 
 use std::sync::OnceLock;
 
