@@ -14,6 +14,8 @@ from pathlib import Path
 
 DOCS = Path(__file__).resolve().parent
 ROOT = DOCS.parent
+# `.ci/book --api` puts the API docs at this place in the book.
+API = DOCS / "api"
 # Code is matched so that anything in it that looks like a link is skipped.
 CODE_OR_LINK = re.compile(r"```.*?```|`[^`]*`|\]\((?!\w+://)(?P<path>[^)#]+)", re.DOTALL)
 IMAGES = {".png", ".svg"}
@@ -56,6 +58,8 @@ def rewrite_links(source, page):
 
     def rewrite(match):
         if not match["path"]:
+            return match[0]
+        if API in (source.parent / match["path"]).resolve().parents:
             return match[0]
         target = (source.parent / match["path"]).resolve(strict=True)
         if target.suffix not in IMAGES:

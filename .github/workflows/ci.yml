@@ -29,7 +29,7 @@ jobs:
           - name: quick
             stages: format repository old-lock
           - name: checks
-            stages: interleavings checks
+            stages: interleavings checks book
           - name: drivers
             stages: drivers
           - name: tests

@@ -1,7 +1,7 @@
 //! Checks the links of the documentation.
 //!
 //! `docs/book.py` adds every linked file to the book, so a relative link that works in the
-//! repository works there too. `.ci/book` checks the resulting HTML.
+//! repository works there too. `.ci/book` checks the resulting HTML, and the links to the API docs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -43,7 +43,7 @@ fn links(page: &Path) -> Vec<(String, String)> {
         .split("](")
         .skip(1)
         .filter_map(|rest| rest.split(')').next())
-        .filter(|link| !link.contains("://"))
+        .filter(|link| !link.contains("://") && !link.starts_with("../api/"))
         .map(|link| link.split_once('#').unwrap_or((link, "")))
         .map(|(path, anchor)| (path.to_owned(), anchor.to_owned()))
         .collect()
