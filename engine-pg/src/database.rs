@@ -117,8 +117,8 @@ impl Inner {
         crate::clock::argument(&self.settings.clock)
     }
 
-    /// Starts an argument list with the clock offset as `$1`.
+    /// Starts an argument list with `$clock_offset`.
     pub(crate) fn arguments(&self) -> Arguments {
-        Arguments::default().add(self.clock_offset())
+        Arguments::default().add("clock_offset", self.clock_offset())
     }
 }

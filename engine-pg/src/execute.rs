@@ -344,7 +344,8 @@ impl Inner {
         if statement.waits {
             // Passing 0 keeps the transaction's current lock timeout.
             let millis = |limit: Duration| i64::try_from(limit.as_millis()).unwrap_or(i64::MAX);
-            arguments = arguments.add(lock_timeout.map_or(0, |limit| millis(limit).max(1)));
+            let millis = lock_timeout.map_or(0, |limit| millis(limit).max(1));
+            arguments = arguments.add("lock_timeout", millis);
         }
         // `lock_timeout` is `None` only in the caller's transaction. sqlx caches prepared
         // statements by their text, so a leading space bypasses the cached one.
@@ -357,7 +358,7 @@ impl Inner {
             Arc::clone(&statement.text)
         };
         let text = AssertSqlSafe(crate::clock::text(&self.settings.clock, text));
-        let rows = sqlx::query_with(text, arguments.0.map_err(sqlx::Error::Encode)?)
+        let rows = sqlx::query_with(text, arguments.finish(&statement.parameters)?)
             .persistent(self.settings.sessions.keep_statements() && !is_replanned)
             .fetch_all(&mut *connection)
             .await;

@@ -12,7 +12,7 @@ use crate::queue::watermark::WatermarkCache;
 use crate::queue::{ClaimHistory, KnownQueues, SharedPoll};
 use crate::schema::{backfill, reserve};
 use crate::schema_name::{DEFAULT_NAME, Schema};
-use crate::statement::Statement;
+use crate::statement::{Statement, number_parameters};
 use crate::thresholds::Thresholds;
 use crate::tx::sharing::DeferrableTriggers;
 use crate::{lock, notify, old_snapshot, operate, queue, scheduler, stream, transfer};
@@ -77,11 +77,27 @@ impl Statements {
             apply: if schema.name == DEFAULT_NAME {
                 crate::APPLY.to_owned()
             } else {
-                format!("SELECT {quoted}.apply($1)")
+                number_parameters("command", &format!("SELECT {quoted}.apply($command)"))
             },
             old_snapshot: old_snapshot::statement(),
             renewal: reserve::Renewal::new(quoted),
             backfill: backfill::Statements::new(quoted),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Building the statements also checks that each declares the parameters in its SQL.
+    #[test]
+    fn a_schema_name_is_not_taken_for_a_parameter() {
+        let schema = Schema::new("a$queue{x}'\"--").expect("the name is valid");
+        let statements = Statements::new(&schema);
+        assert_eq!(statements.apply, r#"SELECT "a$queue{x}'""--".apply($1)"#);
+        let put = &statements.schedule.put.text;
+        assert!(put.contains(r#"INSERT INTO "a$queue{x}'""--".schedules"#));
+        assert!(put.contains("SELECT $3, $4, "), "{put}");
     }
 }

@@ -25,7 +25,7 @@ use sqlx::{Column as _, Row as _};
 use crate::Postgres;
 use crate::error::NOTIFY_QUEUE_FULL;
 use crate::schema_name::Schema;
-use crate::statement::{Arguments, Scope, Statement};
+use crate::statement::{Scope, Statement, arguments};
 use crate::wake::{DEFERRABLE, NO_SENDER, encode, notify_channel};
 
 pub(crate) use operation::OperationWakes;
@@ -44,11 +44,11 @@ pub(crate) struct Statements {
 impl Statements {
     pub(crate) fn new(channel: &str) -> Self {
         let notify = format!(
-            "SELECT CASE WHEN {HAS_ROOM} AND CASE WHEN $3 THEN {WAITS_FOR_QUEUE} ELSE true END
-                THEN nullif(pg_notify($1, $2)::text, '') ELSE {TRANSACTION} END AS unsent"
+            "SELECT CASE WHEN {HAS_ROOM} AND CASE WHEN $auto_commit THEN {WAITS_FOR_QUEUE} ELSE true END
+                THEN nullif(pg_notify($channel, $payload)::text, '') ELSE {TRANSACTION} END AS unsent"
         );
         Self {
-            notify: Statement::new(NOTIFYING, notify),
+            notify: Statement::new(NOTIFYING, "channel, payload, auto_commit", notify),
             send_pending: sender::statement(channel).outliving_pool(),
         }
     }
@@ -137,12 +137,7 @@ impl Notify for Postgres {
             ),
             None => (inner.listener.channel(), wake.as_str()),
         };
-        let arguments = || {
-            Arguments::default()
-                .add(channel)
-                .add(payload)
-                .add(auto_commit)
-        };
+        let arguments = || arguments![channel, payload, auto_commit];
         match unsent(&inner.run(scope, &statements.notify, arguments).await?) {
             Some(_) if auto_commit => return Err(queue_full()),
             // The notification queue is full. Let the transaction commit, and send a wake later.

@@ -39,7 +39,7 @@ pub(crate) struct OldSnapshot {
 
 pub(crate) fn statement() -> Statement {
     let text = format!("SELECT {AGE} AS age FROM {HOLDERS}");
-    Statement::reading("looking for old snapshots", text)
+    Statement::reading("looking for old snapshots", "", text)
 }
 
 impl Inner {

@@ -21,7 +21,7 @@ use crate::notify::{OperationWakes, notify_all};
 use crate::queue::Page;
 use crate::scheduler::row;
 use crate::sql::get;
-use crate::statement::{Arguments, Scope, Statement, reborrow};
+use crate::statement::{Arguments, Scope, Statement, arguments, reborrow};
 
 #[derive(Debug)]
 pub(crate) struct Statements {
@@ -45,43 +45,43 @@ pub(crate) struct Statements {
 
 impl Statements {
     pub(crate) fn new(schema: &str, name: &str, channel: &str) -> Self {
-        let list = |text| Statement::reading("listing entries", text);
-        let page = "WHERE name > $1 ORDER BY name LIMIT $2";
-        let notify = notify_all(channel, "$2::text[]");
+        let list = |parameters, text| Statement::reading("listing entries", parameters, text);
+        let page = "WHERE name > $after ORDER BY name LIMIT $limit";
+        let notify = notify_all(channel, "$wakes::text[]");
         let resume = format!(
             "WITH resumed AS (
-                 DELETE FROM {schema}.paused_queues WHERE queue = $1 RETURNING queue
+                 DELETE FROM {schema}.paused_queues WHERE queue = $queue RETURNING queue
              )
              SELECT {notify} FROM resumed"
         );
         let pause = format!(
-            "INSERT INTO {schema}.paused_queues VALUES ($1) ON CONFLICT DO NOTHING RETURNING queue"
+            "INSERT INTO {schema}.paused_queues VALUES ($queue) ON CONFLICT DO NOTHING RETURNING queue"
         );
         let delete_consumer = format!(
-            "WITH failure AS (DELETE FROM {schema}.consumer_failures WHERE stream = $1 AND consumer = $2)
-             DELETE FROM {schema}.offsets WHERE stream = $1 AND consumer = $2
+            "WITH failure AS (DELETE FROM {schema}.consumer_failures WHERE stream = $stream AND consumer = $consumer)
+             DELETE FROM {schema}.offsets WHERE stream = $stream AND consumer = $consumer
              RETURNING \"offset\" > 0 OR registered AS existed"
         );
         Self {
             activity: activity::Statements::new(schema),
             deaths: deaths::Statements::new(schema),
             // Must use the pool: a worker pings to wait for a free connection before a limited claim.
-            ping: Statement::reading("checking the database", "SELECT 1".to_owned()).with_any_planner(),
+            ping: Statement::reading("checking the database", "", "SELECT 1".to_owned()).with_any_planner(),
             facts: facts::Statements::new(schema, name),
             large_indexes: bloat::large_indexes(name),
             churning_tables: vacuum::churning_tables(name),
             is_stopped: Statement::reading(
-                "reading a queue's settings",
+                "reading a queue's settings", "queue, has_passed_limit",
                 format!(
-                    "SELECT FROM {schema}.paused_queues WHERE queue = $1
-                    UNION ALL SELECT FROM {schema}.policies WHERE queue = $1 AND coalesce(claim_limit, interval_us) IS NOT NULL AND NOT $2"
+                    "SELECT FROM {schema}.paused_queues WHERE queue = $queue
+                    UNION ALL SELECT FROM {schema}.policies WHERE queue = $queue AND coalesce(claim_limit, interval_us) IS NOT NULL AND NOT $has_passed_limit"
                 ),
             )
             .replanned(),
-            pause: Statement::new("pausing a queue", pause),
-            resume: Statement::new("resuming a queue", resume),
-            streams: list(streams(schema)),
-            consumers: list(format!(
+            pause: Statement::new("pausing a queue", "queue", pause),
+            resume: Statement::new("resuming a queue", "queue, wakes", resume),
+            streams: list("after, limit", streams(schema)),
+            consumers: list("stream, consumer, limit", format!(
                 "SELECT stream, consumer, \"offset\", by_key,
                      CASE attempts_after WHEN \"offset\" THEN attempts ELSE 0 END AS attempts,
                      event, failed_attempts, since, error
@@ -90,15 +90,15 @@ impl Statements {
                      WHERE stream = saved.stream AND consumer = saved.consumer AND after_offset = saved.\"offset\"
                      LIMIT 1
                  ) AS failure ON true
-                 WHERE (stream, consumer) > ($1, $2) AND (\"offset\" > 0 OR registered)
-                 ORDER BY stream, consumer LIMIT $3"
+                 WHERE (stream, consumer) > ($stream, $consumer) AND (\"offset\" > 0 OR registered)
+                 ORDER BY stream, consumer LIMIT $limit"
             )),
-            delete_consumer: Statement::new("deleting a consumer", delete_consumer),
-            locks: list(format!(
+            delete_consumer: Statement::new("deleting a consumer", "stream, consumer", delete_consumer),
+            locks: list("after, limit", format!(
                 "SELECT name, owner, token, expires_at FROM {schema}.locks
-                 WHERE expires_at IS NOT NULL AND name > $1 ORDER BY name LIMIT $2"
+                 WHERE expires_at IS NOT NULL AND name > $after ORDER BY name LIMIT $limit"
             )),
-            schedules: list(format!(
+            schedules: list("after, limit", format!(
                 "SELECT {} FROM {schema}.schedules {page}",
                 row::COLUMNS
             )),
@@ -106,7 +106,7 @@ impl Statements {
     }
 }
 
-/// Lists up to `$2` streams whose names sort after `$1`. Staged events are counted as published
+/// Lists up to `$limit` streams whose names sort after `$after`. Staged events are counted as published
 /// without being moved, so this works for read-only roles too.
 fn streams(schema: &str) -> String {
     let next = |after: &str| {
@@ -114,7 +114,7 @@ fn streams(schema: &str) -> String {
             "(SELECT stream FROM {schema}.staged_events WHERE stream > {after} ORDER BY stream LIMIT 1)"
         )
     };
-    let first = next("$1");
+    let first = next("$after");
     let next = next("name");
     format!(
         "WITH RECURSIVE staging (name) AS (
@@ -122,9 +122,9 @@ fn streams(schema: &str) -> String {
          ),
          page AS (
              SELECT name, id AS known, coalesce(head, 0) AS head, coalesce(staged_after, 0) AS start
-             FROM (SELECT * FROM {schema}.streams WHERE name > $1 ORDER BY name LIMIT $2) AS published
-             FULL JOIN (SELECT name FROM staging WHERE name IS NOT NULL LIMIT $2) AS staged USING (name)
-             ORDER BY name LIMIT $2
+             FROM (SELECT * FROM {schema}.streams WHERE name > $after ORDER BY name LIMIT $limit) AS published
+             FULL JOIN (SELECT name FROM staging WHERE name IS NOT NULL LIMIT $limit) AS staged USING (name)
+             ORDER BY name LIMIT $limit
          )
          SELECT name, head + staged AS head, coalesce(
              (SELECT \"offset\" FROM {schema}.events WHERE stream = known ORDER BY \"offset\" LIMIT 1),
@@ -216,12 +216,12 @@ impl Operate for Postgres {
         let inner = self.inner();
         let statements = &inner.statements.operate;
         if paused {
-            let arguments = || Arguments::default().add(queue);
+            let arguments = || arguments![queue];
             let pause = inner.returns_row(Scope::AutoCommit, &statements.pause, arguments);
             return pause.await;
         }
         let wakes = OperationWakes::new(inner, &Scope::AutoCommit, [Topic::queue(queue)]);
-        let arguments = |wakes: &[String]| Arguments::default().add(queue).add(wakes);
+        let arguments = |wakes: &[String]| arguments![queue, wakes];
         let resume = [&statements.resume];
         let resumed = wakes.run(Scope::AutoCommit, &resume, arguments);
         Ok(!resumed.await?.is_empty())
@@ -254,7 +254,7 @@ impl Operate for Postgres {
         has_passed_limit: bool,
     ) -> Result<bool> {
         let inner = self.inner();
-        let arguments = || Arguments::default().add(queue).add(has_passed_limit);
+        let arguments = || arguments![queue, has_passed_limit];
         let is_stopped = inner
             .returns_row(
                 reborrow(&mut scope),
@@ -294,7 +294,7 @@ impl Operate for Postgres {
     ) -> Result<Vec<ConsumerInfo>> {
         let inner = self.inner();
         let consumers = &inner.statements.operate.consumers;
-        let arguments = || Arguments::default().add(stream).add(consumer).add(limit);
+        let arguments = || arguments![stream, consumer, limit];
         let rows = inner.run(Scope::AutoCommit, consumers, arguments).await?;
         let read = |row| {
             let mut saved = ConsumerInfo::default();
@@ -319,7 +319,7 @@ impl Operate for Postgres {
     async fn delete_consumer(&self, stream: &str, consumer: &str) -> Result<bool> {
         let inner = self.inner();
         let statements = &inner.statements.operate;
-        let arguments = || Arguments::default().add(stream).add(consumer);
+        let arguments = || arguments![stream, consumer];
         let delete = &statements.delete_consumer;
         let rows = inner.run(Scope::AutoCommit, delete, arguments).await?;
         // Reading an offset in a transaction leaves a placeholder row, which doesn't count as an
@@ -382,7 +382,7 @@ impl Postgres {
         limit: i64,
         read: impl Fn(&PgRow) -> Result<T> + Send,
     ) -> Result<Vec<T>> {
-        let arguments = || Arguments::default().add(after).add(limit);
+        let arguments = || arguments![after, limit];
         let rows = self.inner().run(Scope::AutoCommit, statement, arguments);
         rows.await?.iter().map(read).collect()
     }

@@ -14,15 +14,14 @@ use alkstore::engine::{
     Advance, NewSchedule, Results, ScheduleInfo, ScheduleOutlook, ScheduleSnapshot, Schedules,
     Topic,
 };
-use const_format::formatcp;
 use sqlx::postgres::PgRow;
 
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_all};
 use crate::queue::row::add_settings;
 use crate::sql::{
-    CLOCK, NOW, READ_NOW, SAME_NOW, SUBSEC_US, add_duration, changed, get, parameter_number,
-    placeholders, replacing, saturating_add, set_lock_timeout,
+    CLOCK, NOW, READ_NOW, SAME_NOW, SUBSEC_US, add_duration, changed, get, parameters, replacing,
+    saturating_add, set_lock_timeout,
 };
 use crate::statement::{Arguments, Scope, Statement, arguments, reborrow};
 use row::{COLUMNS, FIRED, LIMIT_IDLE_TIME};
@@ -43,9 +42,9 @@ pub(crate) struct Statements {
 
 impl Statements {
     pub(crate) fn new(schema: &str, channel: &str) -> Self {
-        let lock_timeout = set_lock_timeout(2);
+        let lock_timeout = set_lock_timeout();
         let delete = format!(
-            "DELETE FROM {schema}.schedules WHERE name = $1 AND {lock_timeout} RETURNING name"
+            "DELETE FROM {schema}.schedules WHERE name = $name AND {lock_timeout} RETURNING name"
         );
         let reading = "reading the schedules";
         // Applications' transactions also run this, with a limit of 0, to read the clock.
@@ -53,12 +52,12 @@ impl Statements {
         let lock_due = snapshot(schema, LIMIT_IDLE_TIME, "FOR UPDATE SKIP LOCKED");
         Self {
             upsert: upsert(schema, channel),
-            delete: Statement::waiting("deleting a schedule", delete),
-            read: Statement::reading(reading, snapshot(schema, "true", "")),
-            read_in_tx: Statement::new(reading, lock_due).replanned(),
+            delete: Statement::waiting("deleting a schedule", "name", delete),
+            read: Statement::reading(reading, "clock_offset, limit", snapshot(schema, "true", "")),
+            read_in_tx: Statement::new(reading, "clock_offset, limit", lock_due).replanned(),
             reset: reset(schema),
             advance: advance(schema).replanned(),
-            outlook: Statement::reading(reading, outlook(schema)),
+            outlook: Statement::reading(reading, "clock_offset", outlook(schema)),
             lock: row::lock(schema),
             lock_cron: row::lock_cron(schema),
             put: row::put(schema, channel),
@@ -66,23 +65,17 @@ impl Statements {
     }
 }
 
-/// The parameters of [`upsert`], in the order in which `upsert_schedule` binds them.
-const UPSERT_PARAMETERS: &str =
-    formatcp!("clock_offset, name, interval_s, spec, wakes, {FIRED}, lock_timeout");
-
 /// Inserts or replaces an interval schedule. Keeps the next tick if the spec is unchanged and the
 /// tick is at most one interval away.
 fn upsert(schema: &str, channel: &str) -> Statement {
-    let parameter = |names| placeholders(UPSERT_PARAMETERS, names);
-    let [name, interval_s, spec, wakes] = ["name", "interval_s", "spec", "wakes"].map(parameter);
-    let next_at = saturating_add(SAME_NOW, &interval_s);
-    let notify = notify_all(channel, &format!("{wakes}::text[]"));
-    let lock_timeout = set_lock_timeout(parameter_number(UPSERT_PARAMETERS, "lock_timeout"));
-    let values = parameter(FIRED);
+    let next_at = saturating_add(SAME_NOW, "$interval_s");
+    let notify = notify_all(channel, "$wakes::text[]");
+    let lock_timeout = set_lock_timeout();
+    let values = parameters(FIRED);
     let replace = replacing(FIRED);
     // The next tick may be at most one interval away. Read the clock for this cap after locking the
     // row, because the leader may have advanced the schedule since the statement began.
-    let one_away = add_duration("now", &interval_s);
+    let one_away = add_duration("now", "$interval_s");
     let cap = format!("(SELECT {one_away} FROM (SELECT {CLOCK} AS now) AS after_lock)");
     let kept = format!(
         "CASE WHEN known.spec = excluded.spec
@@ -92,7 +85,7 @@ fn upsert(schema: &str, channel: &str) -> Statement {
         "WITH {READ_NOW},
          stored AS (
              INSERT INTO {schema}.schedules AS known (name, interval_s, spec, next_at, {FIRED})
-             SELECT {name}, {interval_s}, {spec}, {next_at}, {values} WHERE {lock_timeout}
+             SELECT $name, $interval_s, $spec, {next_at}, {values} WHERE {lock_timeout}
              ON CONFLICT (name) DO UPDATE SET
                  spec = excluded.spec,
                  interval_s = CASE WHEN known.is_paused THEN known.interval_s ELSE excluded.interval_s END,
@@ -105,7 +98,8 @@ fn upsert(schema: &str, channel: &str) -> Statement {
          )
          SELECT next_at, {notify} FROM stored"
     );
-    Statement::waiting("storing a schedule", text)
+    let parameters = format!("clock_offset, name, interval_s, spec, wakes, {FIRED}");
+    Statement::waiting("storing a schedule", &parameters, text)
 }
 
 /// Selects the earliest tick of an unpaused interval schedule. Cron and paused schedules sort last,
@@ -117,7 +111,7 @@ fn first_interval_tick(schema: &str) -> String {
     )
 }
 
-/// Reads the server's time, the earliest tick and up to `$2` due interval schedules. If none is
+/// Reads the server's time, the earliest tick and up to `$limit` due interval schedules. If none is
 /// due, it still returns one row with the times.
 fn snapshot(schema: &str, condition: &str, lock: &str) -> String {
     let first_at = first_interval_tick(schema);
@@ -127,7 +121,7 @@ fn snapshot(schema: &str, condition: &str, lock: &str) -> String {
              SELECT {COLUMNS} FROM {schema}.schedules
              WHERE next_at <= (SELECT now FROM clock) AND {condition}
              ORDER BY next_at, name
-             LIMIT $2
+             LIMIT $limit
              {lock}
          )
          SELECT now, subsec_us, due.*,
@@ -167,17 +161,21 @@ fn reset(schema: &str) -> Statement {
          UPDATE {schema}.schedules SET next_at = distant.next_at
          FROM distant WHERE schedules.name = distant.name"
     );
-    Statement::new("resetting schedules after a clock change", text)
+    Statement::new(
+        "resetting schedules after a clock change",
+        "clock_offset",
+        text,
+    )
 }
 
-/// Advances each schedule in `$1` to its tick in `$3`, provided that its stored tick still matches
-/// `$2`. This keeps a tick from firing twice. Returns the 1-based positions of those advanced.
+/// Advances each schedule in `$names` to its tick in `$to`, provided that its stored tick still matches
+/// `$from`. This keeps a tick from firing twice. Returns the 1-based positions of those advanced.
 fn advance(schema: &str) -> Statement {
-    let lock_timeout = set_lock_timeout(4);
+    let lock_timeout = set_lock_timeout();
     let text = format!(
         "WITH held AS MATERIALIZED (
              SELECT schedules.name, given.next_at, ordinal
-             FROM unnest($1::text[], $2::bigint[], $3::bigint[])
+             FROM unnest($names::text[], $from::bigint[], $to::bigint[])
                  WITH ORDINALITY AS given (name, from_at, next_at, ordinal)
              JOIN {schema}.schedules ON schedules.name = given.name
                  AND schedules.next_at = given.from_at
@@ -193,7 +191,7 @@ fn advance(schema: &str) -> Statement {
          )
          SELECT ordinal FROM first"
     );
-    Statement::waiting("advancing schedules", text)
+    Statement::waiting("advancing schedules", "names, from, to", text)
 }
 
 impl Schedules for Postgres {
@@ -202,8 +200,10 @@ impl Schedules for Postgres {
         let upsert = &inner.statements.schedule.upsert;
         let wakes = OperationWakes::new(inner, &Scope::AutoCommit, [Topic::SCHEDULES]);
         let arguments = |wakes: &[String]| {
-            let arguments = arguments![inner.arguments(); schedule.name, schedule.interval_s, schedule.spec, wakes,
-                schedule.queue, schedule.payload, schedule.priority, schedule.expires];
+            let arguments = arguments![inner.arguments();
+                name = schedule.name, interval_s = schedule.interval_s, spec = schedule.spec,
+                wakes, queue = schedule.queue, payload = schedule.payload,
+                priority = schedule.priority, expires = schedule.expires];
             add_settings(arguments, schedule.settings)
         };
         let rows = wakes.run(Scope::AutoCommit, &[upsert], arguments).await?;
@@ -221,7 +221,7 @@ impl Schedules for Postgres {
     async fn delete_schedule(&self, name: &str) -> Result<bool> {
         let inner = self.inner();
         let delete = &inner.statements.schedule.delete;
-        let arguments = || Arguments::default().add(name);
+        let arguments = || arguments![name];
         inner
             .returns_row(Scope::AutoCommit, delete, arguments)
             .await
@@ -268,7 +268,7 @@ impl Schedules for Postgres {
     async fn lock_schedule(&self, scope: Scope<'_>, name: &str) -> Result<Option<ScheduleInfo>> {
         let inner = self.inner();
         let lock = &inner.statements.schedule.lock;
-        let arguments = || Arguments::default().add(name);
+        let arguments = || arguments![name];
         let rows = inner.run(scope, lock, arguments).await?;
         rows.first().map(row::read).transpose()
     }
@@ -285,10 +285,11 @@ impl Schedules for Postgres {
         let mut left = limit;
         for (lock, shift) in &inner.statements.schedule.lock_cron {
             let arguments = || {
-                Arguments::default()
-                    .add(due_by.saturating_add(*shift))
-                    .add(planned_after.saturating_sub(*shift))
-                    .add(left)
+                arguments![
+                    due_by = due_by.saturating_add(*shift),
+                    planned_after = planned_after.saturating_sub(*shift),
+                    limit = left
+                ]
             };
             let rows = inner.run(reborrow(&mut scope), lock, arguments).await?;
             left -= i64::try_from(rows.len()).unwrap_or(left);
@@ -329,9 +330,9 @@ impl Schedules for Postgres {
         let inner = self.inner();
         let advance = &inner.statements.schedule.advance;
         let arguments = || {
-            let arguments = Arguments::default().add_column(steps, |step| step.name);
-            let arguments = arguments.add_column(steps, |step| step.from);
-            arguments.add_column(steps, |step| step.to)
+            let arguments = Arguments::default().add_column("names", steps, |step| step.name);
+            let arguments = arguments.add_column("from", steps, |step| step.from);
+            arguments.add_column("to", steps, |step| step.to)
         };
         let rows = inner.run(scope, advance, arguments).await?;
         changed(&rows, steps.len())
@@ -351,7 +352,7 @@ impl Postgres {
             Scope::AutoCommit => &statements.read,
             Scope::InTx(_) => &statements.read_in_tx,
         };
-        let arguments = || inner.arguments().add(limit);
+        let arguments = || arguments![inner.arguments(); limit];
         let rows = inner.run(scope, statement, arguments).await?;
         let mut snapshot = ScheduleSnapshot::default();
         let mut due = Vec::new();

@@ -26,16 +26,17 @@ pub(crate) const MIN: &str = "(-9223372036854775808)::bigint";
 /// Caps the clock offset, so that statements can add it to the time without checking for overflow.
 pub(crate) const MAX_CLOCK_OFFSET: i64 = i64::MAX - (1 << 40);
 
-/// The server's time in unix seconds at the start of the statement, plus the clock offset `$1`.
+/// The server's time in unix seconds at the start of the statement, plus `$clock_offset`.
 pub(crate) const NOW: &str = "(floor(date_part('epoch', statement_timestamp()))::bigint \
-     + $1::bigint)";
+     + $clock_offset::bigint)";
 
 /// Like [`NOW`], but read when the expression is evaluated. Use this after waiting for a lock.
 pub(crate) const CLOCK: &str = "(floor(date_part('epoch', clock_timestamp()))::bigint \
-     + $1::bigint)";
+     + $clock_offset::bigint)";
 
 /// Like [`CLOCK`], with fractional seconds.
-pub(crate) const EXACT_CLOCK: &str = "extract(epoch FROM clock_timestamp()) + $1::bigint";
+pub(crate) const EXACT_CLOCK: &str =
+    "extract(epoch FROM clock_timestamp()) + $clock_offset::bigint";
 
 /// The fraction of a second that [`NOW`] drops, in microseconds.
 pub(crate) const SUBSEC_US: &str =
@@ -72,51 +73,31 @@ pub(crate) fn add_duration(time: &str, duration: &str) -> String {
 }
 
 /// An always-true SQL condition that sets the transaction's `lock_timeout` without an extra round
-/// trip. `argument` is the number of the parameter that holds the timeout in milliseconds. A
-/// timeout of 0 keeps the current setting.
+/// trip, for [`Statement::waiting`](crate::statement::Statement::waiting). `$lock_timeout` is in
+/// milliseconds, and 0 keeps the current setting.
 ///
 /// It must be evaluated before any row is locked, so put it in the `WHERE` clause that selects the
 /// rows to lock or insert.
-pub(crate) fn set_lock_timeout(argument: usize) -> String {
-    format!("(SELECT {}) IS NOT NULL", lock_timeout_setter(argument))
+pub(crate) fn set_lock_timeout() -> &'static str {
+    formatcp!("(SELECT {LOCK_TIMEOUT_SETTER}) IS NOT NULL")
 }
 
 /// Like [`set_lock_timeout`], but evaluated for each row. That is cheaper if there is only one.
-pub(crate) fn set_lock_timeout_per_row(argument: usize) -> String {
-    format!("{} IS NOT NULL", lock_timeout_setter(argument))
+pub(crate) fn set_lock_timeout_per_row() -> &'static str {
+    formatcp!("{LOCK_TIMEOUT_SETTER} IS NOT NULL")
 }
 
-fn lock_timeout_setter(argument: usize) -> String {
-    format!(
-        "CASE WHEN ${argument}::bigint > 0 \
-         THEN set_config('lock_timeout', ${argument}::bigint::text, true) ELSE '' END"
-    )
-}
+const LOCK_TIMEOUT_SETTER: &str = "CASE WHEN $lock_timeout::bigint > 0 \
+     THEN set_config('lock_timeout', $lock_timeout::bigint::text, true) ELSE '' END";
 
 /// Splits a comma-separated list of columns.
 pub(crate) fn names(columns: &str) -> impl Iterator<Item = &str> {
     columns.split(',').map(str::trim)
 }
 
-/// Returns one placeholder per column, numbered from `first`.
-pub(crate) fn parameters(first: usize, columns: &str) -> String {
-    let parameters = (first..).zip(names(columns)).map(|(n, _)| format!("${n}"));
-    Vec::from_iter(parameters).join(", ")
-}
-
-/// Returns the number of the parameter `name`. `list` names all of a statement's parameters, in the
-/// order in which they are bound.
-pub(crate) fn parameter_number(list: &str, name: &str) -> usize {
-    let index = names(list).position(|known| known == name);
-    debug_assert!(index.is_some(), "no parameter {name}");
-    // Postgres rejects `$0`.
-    index.map_or(0, |index| index + 1)
-}
-
-/// Returns the placeholders of the comma-separated `wanted` parameters. See [`parameter_number`].
-pub(crate) fn placeholders(list: &str, wanted: &str) -> String {
-    let placeholders = names(wanted).map(|name| format!("${}", parameter_number(list, name)));
-    Vec::from_iter(placeholders).join(", ")
+/// Returns `$column` for each column.
+pub(crate) fn parameters(columns: &str) -> String {
+    Vec::from_iter(names(columns).map(|name| format!("${name}"))).join(", ")
 }
 
 /// Returns `column = excluded.column` for each column, for use in an upsert.

@@ -30,13 +30,13 @@ pub(crate) fn claim_count(schema: &str, job: &str, claims: &str) -> String {
     )
 }
 
-/// Like [`claim_count`] for job `$3` and claim `$4`. Also gives -1 if the worker must check the job's children again.
+/// Like [`claim_count`] for job `$id` and claim `$claims`. Also gives -1 if the worker must check the job's children again.
 /// `applies` is an SQL condition that selects the writes which depend on that check.
 pub(crate) fn claim_count_after_children(schema: &str, applies: &str) -> String {
-    let own_count = own_count(schema, "$4");
+    let own_count = own_count(schema, "$claims");
     format!(
-        "CASE WHEN {own_count} < {SMALL_COUNT} THEN {own_count} WHEN $4 < 0 AND {applies} AND {schema}.may_misjudge_children($3) THEN -1
-            ELSE {schema}.find_claim_count($3, $4) END"
+        "CASE WHEN {own_count} < {SMALL_COUNT} THEN {own_count} WHEN $claims < 0 AND {applies} AND {schema}.may_misjudge_children($id) THEN -1
+            ELSE {schema}.find_claim_count($id, $claims) END"
     )
 }
 
@@ -57,9 +57,9 @@ pub(crate) fn claim_counts(schema: &str, jobs: &str, claims: &str) -> String {
     )
 }
 
-/// A condition that is false if this event of stream `$1` was lost. A stamp of 0 isn't checked.
+/// A condition that is false if this event of `$stream` was lost. A stamp of 0 isn't checked.
 pub(crate) fn event_survives(schema: &str, offset: &str, stamp: &str) -> String {
     format!(
-        "({stamp} IN (0, {schema}.server_stamp()) OR {schema}.event_survives($1, {offset}, {stamp}))"
+        "({stamp} IN (0, {schema}.server_stamp()) OR {schema}.event_survives($stream, {offset}, {stamp}))"
     )
 }

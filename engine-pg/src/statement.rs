@@ -1,12 +1,23 @@
 //! SQL statements, their execution flags and their arguments.
+//!
+//! Postgres binds parameters by position, so two swapped `bigint`s would compile and run. Our SQL
+//! therefore names them, as in `$queue`. A statement declares the names once, in the order in which
+//! they are bound, and they become numbers when it is built. Debug builds check the names in the SQL
+//! and in each call's [`Arguments`] against that declaration.
+
+mod ad_hoc;
+mod binding;
+mod parameters;
 
 use std::fmt;
 use std::sync::Arc;
 
-use sqlx::encode::Encode;
-use sqlx::error::BoxDynError;
-use sqlx::postgres::PgArguments;
-use sqlx::{PgConnection, Type};
+use sqlx::PgConnection;
+
+pub(crate) use ad_hoc::Sql;
+pub(crate) use binding::{Arguments, arguments};
+use parameters::Declared;
+pub(crate) use parameters::number_parameters;
 
 /// Ends every statement, so that the SQL function `fires_triggers` can tell our writes from
 /// those of a replication tool. It must stay the same across releases.
@@ -23,10 +34,11 @@ pub(crate) fn reborrow<'c>(scope: &'c mut Scope<'_>) -> Scope<'c> {
     }
 }
 
-/// A statement's SQL, with the schema name filled in, and flags for how to execute it.
+/// A statement's SQL, with the schema name filled in and its parameters numbered, and flags for how to execute it.
 #[derive(Clone)]
 pub(crate) struct Statement {
     pub(crate) text: Arc<str>,
+    pub(crate) parameters: Declared,
     /// Name of the operation for error messages, such as `claiming`.
     pub(crate) operation: &'static str,
     pub(crate) reads_only: bool,
@@ -39,10 +51,13 @@ pub(crate) struct Statement {
 }
 
 impl Statement {
-    /// Creates a write statement that doesn't set its own lock timeout.
-    pub(crate) fn new(operation: &'static str, text: String) -> Self {
+    /// Creates a write statement that doesn't set its own lock timeout. `parameters` is a
+    /// comma-separated list of names.
+    pub(crate) fn new(operation: &'static str, parameters: &str, text: String) -> Self {
+        let text = number_parameters(parameters, &text);
         Self {
             text: format!("{text} {TAG}").into(),
+            parameters: Declared::new(parameters),
             operation,
             reads_only: false,
             waits: false,
@@ -96,19 +111,19 @@ impl Statement {
     }
 
     /// Creates a statement that only reads. It is retried after a lost connection.
-    pub(crate) fn reading(operation: &'static str, text: String) -> Self {
+    pub(crate) fn reading(operation: &'static str, parameters: &str, text: String) -> Self {
         Self {
             reads_only: true,
-            ..Self::new(operation, text)
+            ..Self::new(operation, parameters, text)
         }
     }
 
-    /// Creates a statement that may wait for a row lock. Its last parameter must be the lock
-    /// timeout, which is bound automatically.
-    pub(crate) fn waiting(operation: &'static str, text: String) -> Self {
+    /// Creates a statement that may wait for a row lock. Its SQL must use `$lock_timeout`, which is
+    /// declared and bound automatically.
+    pub(crate) fn waiting(operation: &'static str, parameters: &str, text: String) -> Self {
         Self {
             waits: true,
-            ..Self::new(operation, text)
+            ..Self::new(operation, &format!("{parameters}, lock_timeout"), text)
         }
     }
 }
@@ -116,46 +131,5 @@ impl Statement {
 impl fmt::Debug for Statement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.operation)
-    }
-}
-
-/// Builds [`Arguments`] from a list of values. `arguments![existing; a, b]` appends to `existing`.
-macro_rules! arguments {
-    ($before:expr; $($value:expr),* $(,)?) => { $before$(.add($value))* };
-    ($($value:expr),* $(,)?) => { $crate::statement::Arguments::default()$(.add($value))* };
-}
-pub(crate) use arguments;
-
-/// The arguments of a statement, in order.
-pub(crate) struct Arguments(pub(crate) Result<PgArguments, BoxDynError>);
-
-impl Default for Arguments {
-    fn default() -> Self {
-        Self(Ok(PgArguments::default()))
-    }
-}
-
-impl Arguments {
-    #[must_use]
-    pub(crate) fn add<'t, T>(mut self, value: T) -> Self
-    where
-        T: Encode<'t, sqlx::Postgres> + Type<sqlx::Postgres>,
-    {
-        use sqlx::Arguments as _;
-        if let Ok(arguments) = &mut self.0
-            && let Err(error) = arguments.add(value)
-        {
-            self.0 = Err(error);
-        }
-        self
-    }
-
-    /// Adds an array with one value for each item.
-    #[must_use]
-    pub(crate) fn add_column<'t, I, T>(self, items: &'t [I], value: impl Fn(&'t I) -> T) -> Self
-    where
-        Vec<T>: Encode<'t, sqlx::Postgres> + Type<sqlx::Postgres>,
-    {
-        self.add(items.iter().map(value).collect::<Vec<_>>())
     }
 }

@@ -20,7 +20,7 @@ use crate::Postgres;
 use crate::queue::MAX_BYTES_PER_CHUNK;
 use crate::sql::{count, get, set_lock_timeout};
 use crate::stamp::event_survives;
-use crate::statement::{Arguments, Scope, Statement, arguments};
+use crate::statement::{Scope, Statement, arguments};
 use publish::Publishes;
 use read::{Range, Reads};
 use staged::{Moved, Staging, may_have_staged};
@@ -41,18 +41,19 @@ pub(crate) struct Statements {
 
 impl Statements {
     pub(crate) fn new(schema: &str, channel: &str) -> Self {
-        let saved =
-            format!("SELECT \"offset\" FROM {schema}.offsets WHERE stream = $1 AND consumer = $2");
+        let saved = format!(
+            "SELECT \"offset\" FROM {schema}.offsets WHERE stream = $stream AND consumer = $consumer"
+        );
         let finding = "reading an offset";
-        let find_held = format!("SELECT {schema}.hold_offset($1, $2) AS \"offset\"");
+        let find_held = format!("SELECT {schema}.hold_offset($stream, $consumer) AS \"offset\"");
         Self {
             publishes: Publishes::unless_staged(schema, channel),
             publishes_after_move: Publishes::after_move(schema, channel),
             staging: Staging::new(schema, channel),
             reads: Reads::new(schema, &saved),
             save: save(schema),
-            find: Statement::reading(finding, saved),
-            find_in_tx: Statement::new(finding, find_held),
+            find: Statement::reading(finding, "stream, consumer", saved),
+            find_in_tx: Statement::new(finding, "stream, consumer", find_held),
             head: head(schema),
             trim: trim(schema),
             consumer: consumer::Statements::new(schema, channel),
@@ -82,44 +83,51 @@ fn newest(schema: &str, column: &str, name: &str) -> String {
 }
 
 fn head(schema: &str) -> Statement {
-    let (head, has_staged) = (newest(schema, "head", "$1"), may_have_staged(schema, "$1"));
+    let (head, has_staged) = (
+        newest(schema, "head", "$stream"),
+        may_have_staged(schema, "$stream"),
+    );
     let text = format!("SELECT coalesce(({head}), 0) AS head, {has_staged} AS has_staged");
-    Statement::reading("reading a stream's head", text)
+    Statement::reading("reading a stream's head", "stream", text)
 }
 
 fn save(schema: &str) -> Statement {
-    let survives = event_survives(schema, "$4", "$5");
-    let lock_timeout = set_lock_timeout(6);
+    let survives = event_survives(schema, "$last_offset", "$last_stamp");
+    let lock_timeout = set_lock_timeout();
     let text = format!(
         "INSERT INTO {schema}.offsets AS saved (stream, consumer, \"offset\")
-         SELECT $1::text, $2::text, $3::bigint WHERE {lock_timeout} AND {survives}
+         SELECT $stream::text, $consumer::text, $to::bigint WHERE {lock_timeout} AND {survives}
          ON CONFLICT (stream, consumer) DO UPDATE SET \"offset\" = excluded.\"offset\"
          WHERE saved.\"offset\" < excluded.\"offset\"
          RETURNING true"
     );
-    Statement::waiting("saving an offset", text)
+    Statement::waiting(
+        "saving an offset",
+        "stream, consumer, to, last_offset, last_stamp",
+        text,
+    )
 }
 
-/// Deletes one chunk of events from stream `$1`, with offsets above `$2` and at most `$3`. Returns the count, the
+/// Deletes one chunk of events from `$stream`, with offsets above `$after` and at most `$up_to`. Returns the count, the
 /// last offset and whether more may remain. Consumers' errors can quote an event, so they are deleted with it.
 ///
-/// If `$4` is true and the range reaches staged events, it deletes nothing and returns no row, so
+/// If `$guarded` is true and the range reaches staged events, it deletes nothing and returns no row, so
 /// that the caller can move them first.
 fn trim(schema: &str) -> Statement {
-    let id = newest(schema, "id", "$1");
-    let head = newest(schema, "head", "$1");
-    let staged = may_have_staged(schema, "$1");
+    let id = newest(schema, "id", "$stream");
+    let head = newest(schema, "head", "$stream");
+    let staged = may_have_staged(schema, "$stream");
     let events = format!(
         "{schema}.events WHERE stream = ({id})
-             AND \"offset\" > $2"
+             AND \"offset\" > $after"
     );
     let text = format!(
         "WITH guard AS MATERIALIZED (
-             SELECT NOT ($4 AND $3 > coalesce(({head}), 0) AND {staged}) AS passes
+             SELECT NOT ($guarded AND $up_to > coalesce(({head}), 0) AND {staged}) AS passes
          ),
          sized AS MATERIALIZED (
              SELECT \"offset\", pg_column_size(payload)::bigint AS size FROM {events}
-                 AND \"offset\" <= $3 AND (SELECT passes FROM guard)
+                 AND \"offset\" <= $up_to AND (SELECT passes FROM guard)
              ORDER BY \"offset\" LIMIT {MAX_PER_STEP}
          ),
          summed AS (
@@ -137,14 +145,14 @@ fn trim(schema: &str) -> Statement {
          ),
          failures AS (
              DELETE FROM {schema}.consumer_failures WHERE ctid = ANY (ARRAY(
-                 SELECT ctid FROM {schema}.consumer_failures WHERE stream = $1 AND event <= (SELECT last FROM step) FOR UPDATE SKIP LOCKED
+                 SELECT ctid FROM {schema}.consumer_failures WHERE stream = $stream AND event <= (SELECT last FROM step) FOR UPDATE SKIP LOCKED
              ))
          )
          SELECT (SELECT count(*) FROM trimmed) AS trimmed, last,
              rows = {MAX_PER_STEP} OR rows < (SELECT count(*) FROM sized) AS more
          FROM step WHERE (SELECT passes FROM guard)"
     );
-    Statement::new("trimming a stream", text)
+    Statement::new("trimming a stream", "stream, after, up_to, guarded", text)
 }
 
 impl Streams for Postgres {
@@ -168,7 +176,7 @@ impl Streams for Postgres {
     async fn head_without_staged(&self, stream: &str) -> Result<Option<i64>> {
         let inner = self.inner();
         let read = async || {
-            let arguments = || Arguments::default().add(stream);
+            let arguments = || arguments![stream];
             let head = |row: &_| Ok((get(row, "head")?, get(row, "has_staged")?));
             let rows = inner.read(
                 Scope::AutoCommit,
@@ -262,8 +270,21 @@ impl Streams for Postgres {
             Some(_) => &statements.consumer.advance,
         };
         let arguments = || match from {
-            None => arguments![stream, consumer, to, last.offset, last.stamp],
-            Some(from) => arguments![stream, consumer, from, to, last.offset, last.stamp],
+            None => arguments![
+                stream,
+                consumer,
+                to,
+                last_offset = last.offset,
+                last_stamp = last.stamp
+            ],
+            Some(from) => arguments![
+                stream,
+                consumer,
+                from,
+                to,
+                last_offset = last.offset,
+                last_stamp = last.stamp
+            ],
         };
         inner.returns_row(scope, statement, arguments).await
     }
@@ -275,7 +296,7 @@ impl Streams for Postgres {
             Scope::AutoCommit => &statements.find,
             Scope::InTx(_) => &statements.find_in_tx,
         };
-        let arguments = || Arguments::default().add(stream).add(consumer);
+        let arguments = || arguments![stream, consumer];
         let rows = inner.run(scope, statement, arguments).await?;
         rows.first().map_or(Ok(0), |row| get(row, "offset"))
     }
@@ -305,7 +326,7 @@ impl Streams for Postgres {
     ) -> Result<bool> {
         let inner = self.inner();
         let statements = &inner.statements.stream.consumer;
-        let arguments = || Arguments::default().add(stream).add(consumer).add(offset);
+        let arguments = || arguments![stream, consumer, offset];
         inner
             .returns_row(scope, &statements.rewind, arguments)
             .await
@@ -314,7 +335,7 @@ impl Streams for Postgres {
     async fn register_consumer(&self, stream: &str, consumer: &str) -> Result<()> {
         let inner = self.inner();
         let statements = &inner.statements.stream.consumer;
-        let arguments = || Arguments::default().add(stream).add(consumer);
+        let arguments = || arguments![stream, consumer];
         let registered = inner.run(Scope::AutoCommit, &statements.register, arguments);
         registered.await.map(drop)
     }
@@ -323,7 +344,7 @@ impl Streams for Postgres {
         self.move_unless_locked(stream).await?;
         let inner = self.inner();
         let statements = &inner.statements.stream.consumer;
-        let arguments = || Arguments::default().add(stream).add(consumer);
+        let arguments = || arguments![stream, consumer];
         let registered = inner.run(Scope::AutoCommit, &statements.register_at_end, arguments);
         registered.await.map(drop)
     }
@@ -331,7 +352,7 @@ impl Streams for Postgres {
     async fn register_consumer_by_key(&self, stream: &str, consumer: &str) -> Result<()> {
         let inner = self.inner();
         let statements = &inner.statements.stream.consumer;
-        let arguments = || inner.arguments().add(stream).add(consumer);
+        let arguments = || arguments![inner.arguments(); stream, consumer];
         let register = &statements.register_by_key;
         self.run_waking(Scope::AutoCommit, register, &[consumer], arguments)
             .await
@@ -346,7 +367,7 @@ impl Streams for Postgres {
     ) -> Result<Option<i64>> {
         let inner = self.inner();
         let statements = &inner.statements.stream.consumer;
-        let arguments = || Arguments::default().add(stream).add(consumer);
+        let arguments = || arguments![stream, consumer];
         let rows = inner
             .run(scope, &statements.find_attempts, arguments)
             .await?;
@@ -362,7 +383,7 @@ impl Streams for Postgres {
     ) -> Result<()> {
         let inner = self.inner();
         let statements = &inner.statements.stream.consumer;
-        let arguments = || Arguments::default().add(stream).add(consumer).add(attempts);
+        let arguments = || arguments![stream, consumer, attempts];
         let saved = inner.run(scope, &statements.save_attempts, arguments);
         saved.await.map(drop)
     }
@@ -385,9 +406,12 @@ impl Streams for Postgres {
     async fn trim_events(&self, stream: &str, after: i64, up_to: i64) -> Result<TrimStep> {
         let inner = self.inner();
         let trim = &inner.statements.stream.trim;
-        let arguments = || Arguments::default().add(stream).add(after).add(up_to);
-        let step =
-            |guarded: bool| inner.run(Scope::AutoCommit, trim, move || arguments().add(guarded));
+        let arguments = || arguments![stream, after, up_to];
+        let step = |guarded: bool| {
+            inner.run(Scope::AutoCommit, trim, move || {
+                arguments().add("guarded", guarded)
+            })
+        };
         // The first chunk returns no row if staged events must get their offsets first.
         let mut rows = step(after == 0).await?;
         if rows.is_empty() {

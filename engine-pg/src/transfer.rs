@@ -13,7 +13,7 @@ use crate::Postgres;
 use crate::queue::row::job;
 use crate::scheduler::row;
 use crate::sql::get;
-use crate::statement::{Arguments, Scope, Statement, reborrow};
+use crate::statement::{Arguments, Scope, Statement, arguments, reborrow};
 
 pub(crate) use statements::Statements;
 
@@ -44,7 +44,7 @@ impl Transfer for Postgres {
     async fn export_keys(&self, queue: &str, key: &str, limit: i64) -> Result<Vec<KeyInfo>> {
         let inner = self.inner();
         let keys = &inner.statements.transfer.keys;
-        let arguments = || Arguments::default().add(queue).add(key).add(limit);
+        let arguments = || arguments![queue, key, limit];
         let rows = inner.run(Scope::AutoCommit, keys, arguments).await?;
         rows.iter().map(key_info).collect()
     }
@@ -52,7 +52,7 @@ impl Transfer for Postgres {
     async fn clear(&self, paused: &str) -> Result<()> {
         let inner = self.inner();
         let clear = &inner.statements.transfer.clear;
-        let arguments = || Arguments::default().add(paused);
+        let arguments = || arguments![paused];
         let cleared = inner.run(Scope::AutoCommit, clear, arguments);
         cleared.await.map(drop)
     }
@@ -135,7 +135,7 @@ impl Postgres {
                     .await
             }
             [Record::StepKeySalt { salt }] => {
-                let arguments = || Arguments::default().add(*salt);
+                let arguments = || arguments![salt = *salt];
                 let set = self
                     .inner()
                     .run(reborrow(scope), &statements.set_salt, arguments);
@@ -299,7 +299,7 @@ impl Postgres {
         self.import_entries(scope, set, &ids, &[]).await
     }
 
-    /// Runs an import statement with `entries` as JSON in `$1` and `payloads` in `$2`.
+    /// Runs an import statement with `entries` as JSON.
     async fn import_entries(
         &self,
         scope: &mut Scope<'_>,
@@ -309,7 +309,7 @@ impl Postgres {
     ) -> Result<()> {
         let entries = serde_json::to_string(entries)
             .map_err(|error| Error::database("a record cannot be written as JSON", error))?;
-        let arguments = || Arguments::default().add(&*entries).add(payloads);
+        let arguments = || arguments![entries = &*entries, payloads];
         let written = self.inner().run(reborrow(scope), statement, arguments);
         written.await.map(drop)
     }

@@ -33,6 +33,7 @@ use tokio::time::{Instant, timeout};
 use crate::database::{Inner, Settings};
 use crate::error::{self, failed, is_lost};
 use crate::pool::{CANCEL_AFTER, Checkout, Purpose, Route};
+use crate::statement::arguments;
 use boundaries::Begun;
 use last_writes::LastWrites;
 
@@ -408,7 +409,7 @@ impl Open {
         before: String,
     ) -> sqlx::Result<()> {
         if let Some(value) = writes.value.as_deref() {
-            let send = sqlx::query(last_writes::SEND_VALUE).bind(value);
+            let send = last_writes::SEND_VALUE.query(arguments![value])?;
             send.execute(self.checkout.connection()).await?;
         }
         let has_last_writes = !writes.sql.is_empty();

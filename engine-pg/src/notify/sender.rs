@@ -190,7 +190,7 @@ pub(crate) fn wake_deferred(inner: &Arc<Inner>, topic: Topic<'_>) {
     inner.schedule([(wake, COMMITTED)], end.unwrap_or_else(Instant::now));
 }
 
-/// Sends each wake in `$1` whose transaction in `$2` has committed, and returns the ids of the
+/// Sends each wake in `$wakes` whose transaction in `$transactions` has committed, and returns the ids of the
 /// transactions that are still open.
 pub(super) fn statement(channel: &str) -> Statement {
     // Check the snapshot first. It shows whether other sessions can see the commit yet, and
@@ -200,13 +200,13 @@ pub(super) fn statement(channel: &str) -> Statement {
             SELECT wake, id, CASE WHEN id = {COMMITTED} THEN 'committed'
                 WHEN pg_visible_in_snapshot(id::text::xid8, (SELECT pg_current_snapshot()))
                 THEN pg_xact_status(id::text::xid8) ELSE 'open' END AS status
-            FROM unnest($1::text[], $2::bigint[]) AS given (wake, id)
+            FROM unnest($wakes::text[], $transactions::bigint[]) AS given (wake, id)
         )
         SELECT ARRAY(SELECT id FROM given WHERE status = 'open') AS open,
             CASE WHEN {HAS_ROOM} AND {WAITS_FOR_QUEUE}
             THEN (SELECT count(pg_notify('{channel}', wake)) FROM given WHERE status = 'committed') END AS sent"
     );
-    Statement::new(NOTIFYING, text)
+    Statement::new(NOTIFYING, "wakes, transactions", text)
 }
 
 impl Inner {
@@ -312,8 +312,8 @@ impl Inner {
     async fn notify_committed(self: &Arc<Self>, wakes: &[(String, i64)]) -> Result<Vec<i64>> {
         let arguments = || {
             Arguments::default()
-                .add_column(wakes, |(wake, _)| wake.as_str())
-                .add_column(wakes, |(_, id)| *id)
+                .add_column("wakes", wakes, |(wake, _)| wake.as_str())
+                .add_column("transactions", wakes, |(_, id)| *id)
         };
         let rows = self
             .run(

@@ -5,7 +5,7 @@ use alkstore::engine::{ActivityRow, AttemptCounts};
 
 use crate::Postgres;
 use crate::sql::{NOW, get, set_lock_timeout};
-use crate::statement::{Scope, Statement};
+use crate::statement::{Scope, Statement, arguments};
 
 const RECORDING: &str = "recording activity";
 
@@ -21,31 +21,35 @@ impl Statements {
     pub(super) fn new(schema: &str) -> Self {
         let list = format!(
             "(SELECT queue, NULL::text AS worker, {NOW} - minute_at AS age_s, done, retried, dead
-                 FROM {schema}.queue_activity ORDER BY minute_at DESC LIMIT $2)
+                 FROM {schema}.queue_activity ORDER BY minute_at DESC LIMIT $limit)
              UNION ALL (SELECT queue, worker, {NOW} - recorded_at, done, retried, dead
-                 FROM {schema}.worker_activity ORDER BY recorded_at DESC LIMIT $2)"
+                 FROM {schema}.worker_activity ORDER BY recorded_at DESC LIMIT $limit)"
         );
         let active_workers = format!(
-            "SELECT worker FROM {schema}.worker_activity WHERE queue = $2 AND recorded_at + $3 >= {NOW}"
+            "SELECT worker FROM {schema}.worker_activity WHERE queue = $queue AND recorded_at + $max_age_s >= {NOW}"
         );
         Self {
-            active_workers: Statement::reading("listing workers", active_workers),
+            active_workers: Statement::reading(
+                "listing workers",
+                "clock_offset, queue, max_age_s",
+                active_workers,
+            ),
             add: add(schema),
             trim: trim(schema),
-            list: Statement::reading("listing entries", list),
+            list: Statement::reading("listing entries", "clock_offset, limit", list),
         }
     }
 }
 
-/// Adds worker `$2`'s attempts to the counters. Rows are locked in queue name order, so that
+/// Adds worker `$worker`'s attempts to the counters. Rows are locked in queue name order, so that
 /// workers can't deadlock.
 fn add(schema: &str) -> Statement {
-    let lock_timeout = set_lock_timeout(7);
+    let lock_timeout = set_lock_timeout();
     let sums = "done = stored.done + excluded.done, retried = stored.retried + excluded.retried,
          dead = stored.dead + excluded.dead";
     let text = format!(
         "WITH added AS (
-             SELECT * FROM unnest($3::text[], $4::bigint[], $5::bigint[], $6::bigint[])
+             SELECT * FROM unnest($queues::text[], $done::bigint[], $retried::bigint[], $dead::bigint[])
                  AS added (queue, done, retried, dead)
              WHERE {lock_timeout}
          ),
@@ -55,13 +59,17 @@ fn add(schema: &str) -> Statement {
              ON CONFLICT (minute_at, queue) DO UPDATE SET {sums}
          )
          INSERT INTO {schema}.worker_activity AS stored (recorded_at, worker, queue, done, retried, dead)
-         SELECT {NOW}, $2::text, * FROM added ORDER BY queue
+         SELECT {NOW}, $worker::text, * FROM added ORDER BY queue
          ON CONFLICT (queue, worker) DO UPDATE SET recorded_at = excluded.recorded_at, {sums}"
     );
-    Statement::waiting(RECORDING, text)
+    Statement::waiting(
+        RECORDING,
+        "clock_offset, worker, queues, done, retried, dead",
+        text,
+    )
 }
 
-/// Deletes old rows, and workers beyond the per-queue limit for the queues in `$3`. It skips locked
+/// Deletes old rows, and workers beyond the per-queue limit for the queues in `$queues`. It skips locked
 /// rows and commits separately, so it can't deadlock with [`add`].
 fn trim(schema: &str) -> Statement {
     let max_skew_s = ActivityRow::MAX_AHEAD_S;
@@ -84,14 +92,18 @@ fn trim(schema: &str) -> Statement {
     };
     let unwanted = format!(
         "{old_workers}
-             UNION SELECT surplus.ctid FROM unnest($3::text[]) AS name CROSS JOIN LATERAL (
+             UNION SELECT surplus.ctid FROM unnest($queues::text[]) AS name CROSS JOIN LATERAL (
                  SELECT ctid FROM {schema}.worker_activity WHERE queue = name
-                 ORDER BY worker <> $2, recorded_at DESC, worker OFFSET {max_workers}
+                 ORDER BY worker <> $worker, recorded_at DESC, worker OFFSET {max_workers}
              ) AS surplus"
     );
     let minutes = delete("queue_activity", &old_minutes);
     let workers = delete("worker_activity", &unwanted);
-    Statement::new(RECORDING, format!("WITH minutes AS ({minutes}) {workers}"))
+    Statement::new(
+        RECORDING,
+        "clock_offset, worker, queues",
+        format!("WITH minutes AS ({minutes}) {workers}"),
+    )
 }
 
 impl Postgres {
@@ -103,16 +115,13 @@ impl Postgres {
         let inner = self.inner();
         let statements = &inner.statements.operate.activity;
         let names = || {
-            inner
-                .arguments()
-                .add(worker)
-                .add_column(queues, |(queue, _)| *queue)
+            arguments![inner.arguments(); worker].add_column("queues", queues, |(queue, _)| *queue)
         };
         let counts = || {
             names()
-                .add_column(queues, |(_, counts)| counts.done)
-                .add_column(queues, |(_, counts)| counts.retried)
-                .add_column(queues, |(_, counts)| counts.dead)
+                .add_column("done", queues, |(_, counts)| counts.done)
+                .add_column("retried", queues, |(_, counts)| counts.retried)
+                .add_column("dead", queues, |(_, counts)| counts.dead)
         };
         inner
             .run(Scope::AutoCommit, &statements.add, counts)
@@ -130,7 +139,7 @@ impl Postgres {
     ) -> Result<Vec<String>> {
         let inner = self.inner();
         let statement = &inner.statements.operate.activity.active_workers;
-        let arguments = || inner.arguments().add(queue).add(max_age_s);
+        let arguments = || arguments![inner.arguments(); queue, max_age_s];
         let rows = inner.run(Scope::AutoCommit, statement, arguments).await?;
         rows.iter().map(|row| get(row, "worker")).collect()
     }
@@ -138,7 +147,7 @@ impl Postgres {
     pub(super) async fn read_activity(&self, limit: i64) -> Result<Vec<ActivityRow>> {
         let inner = self.inner();
         let statements = &inner.statements.operate.activity;
-        let arguments = || inner.arguments().add(limit);
+        let arguments = || arguments![inner.arguments(); limit];
         let rows = inner
             .run(Scope::AutoCommit, &statements.list, arguments)
             .await?;

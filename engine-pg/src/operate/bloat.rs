@@ -71,7 +71,7 @@ pub(super) fn large_indexes(name: &str) -> Statement {
              AND has_table_privilege(indrelid, 'SELECT') AND NOT row_security_active(indrelid)
          ORDER BY bytes DESC, name"
     );
-    Statement::reading(OPERATION, text)
+    Statement::reading(OPERATION, "", text)
 }
 
 /// A row of [`large_indexes`]. The strings are SQL, quoted by the server.
@@ -96,7 +96,7 @@ impl LargeIndex {
         })
     }
 
-    /// Returns a row if the index is bloated, given its size `$1` and the table's size `$2`.
+    /// Returns a row if the index is bloated, given its size `$bytes` and the table's size `$table_bytes`.
     fn bloat_check(&self) -> Statement {
         let Self {
             table_name,
@@ -104,15 +104,15 @@ impl LargeIndex {
             predicate,
             ..
         } = self;
-        let fraction = format!("({SAMPLE_BYTES}::float8 / greatest($2, {SAMPLE_BYTES}))");
+        let fraction = format!("({SAMPLE_BYTES}::float8 / greatest($table_bytes, {SAMPLE_BYTES}))");
         // The fixed seed gives an unchanged table the same result each time.
         let text = format!(
             "SELECT FROM {table_name} TABLESAMPLE SYSTEM (100 * {fraction}) REPEATABLE (0)
              WHERE {predicate}
              HAVING coalesce(sum(pg_column_size(ROW({columns})) - {EXCESS_HEADER_BYTES}), 0)
-                 / {fraction} * {MIN_RATIO} < $1"
+                 / {fraction} * {MIN_RATIO} < $bytes"
         );
-        Statement::reading(OPERATION, text)
+        Statement::reading(OPERATION, "bytes, table_bytes", text)
     }
 }
 
@@ -133,7 +133,7 @@ impl Postgres {
         let mut bloated = Vec::new();
         for index in large {
             let check = index.bloat_check();
-            let sizes = || arguments![index.bytes, index.table_bytes];
+            let sizes = || arguments![bytes = index.bytes, table_bytes = index.table_bytes];
             if inner.returns_row(Scope::AutoCommit, &check, sizes).await? {
                 let mut found = BloatedIndex::default();
                 found.rebuild_sql = format!("REINDEX INDEX CONCURRENTLY {};", index.name);

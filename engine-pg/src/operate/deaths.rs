@@ -22,18 +22,23 @@ impl Statements {
     pub(super) fn new(schema: &str) -> Self {
         let table = format!("{schema}.death_notices");
         let replace = replacing(SETTINGS);
-        let values = parameters(2, SETTINGS);
+        let values = parameters(SETTINGS);
         let put = format!(
-            "INSERT INTO {table} (queue, {SETTINGS}) VALUES ($1, {values}) ON CONFLICT (queue) DO UPDATE SET {replace}"
+            "INSERT INTO {table} (queue, {SETTINGS}) VALUES ($queue, {values}) ON CONFLICT (queue) DO UPDATE SET {replace}"
         );
-        let delete = format!("DELETE FROM {table} WHERE queue = $1 RETURNING queue");
+        let delete = format!("DELETE FROM {table} WHERE queue = $queue RETURNING queue");
         let list = format!("SELECT queue, {SETTINGS} FROM {table} ORDER BY queue");
         Self {
-            put: Statement::new("enabling dead job notices", put),
-            delete: Statement::new("disabling dead job notices", delete),
-            list: Statement::reading("listing dead job notices", list),
+            put: Statement::new(
+                "enabling dead job notices",
+                &format!("queue, {SETTINGS}"),
+                put,
+            ),
+            delete: Statement::new("disabling dead job notices", "queue", delete),
+            list: Statement::reading("listing dead job notices", "", list),
             stamp: Statement::reading(
                 "identifying the server",
+                "",
                 format!("SELECT {schema}.server_stamp() AS stamp"),
             ),
         }
@@ -48,7 +53,7 @@ impl Postgres {
     ) -> Result<()> {
         let inner = self.inner();
         let put = &inner.statements.operate.deaths.put;
-        let arguments = || add_settings(arguments![&*notices.queue], notices.settings);
+        let arguments = || add_settings(arguments![queue = &*notices.queue], notices.settings);
         inner.run(scope, put, arguments).await.map(drop)
     }
 

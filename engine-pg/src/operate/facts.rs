@@ -40,7 +40,7 @@ pub(super) struct Statements {
 
 impl Statements {
     pub(super) fn new(schema: &str, name: &str) -> Self {
-        let read = |text| Statement::reading("reading database statistics", text);
+        let read = |text| Statement::reading("reading database statistics", "", text);
         let tables = format!("pg_stat_all_tables WHERE schemaname = {}", literal(name));
         Self {
             general: read(format!(

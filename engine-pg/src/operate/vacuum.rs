@@ -103,7 +103,7 @@ pub(super) fn churning_tables(name: &str) -> Statement {
         limit = effective("vacuum_cost_limit"),
         delay = effective("vacuum_cost_delay"),
     );
-    Statement::reading("checking autovacuum", text)
+    Statement::reading("checking autovacuum", "", text)
 }
 
 /// A row of [`churning_tables`].

@@ -154,7 +154,7 @@ pub(super) struct ScanStatements {
 impl Claims {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
         Self {
-            from_start: ScanStatements::new(schema, |_, _| Origin::Beginning),
+            from_start: ScanStatements::new(schema, Origin::Beginning),
             from_watermarks: ScanStatements::new(schema, Origin::Arguments),
             gated: statements::gated(schema).with_any_planner(),
             hand_over: hand_over::statement(schema, channel),
@@ -171,17 +171,14 @@ impl Claims {
 }
 
 impl ScanStatements {
-    /// `origin` receives the two parameters that follow a statement's own.
-    fn new(schema: &str, origin: fn(&'static str, &'static str) -> Origin) -> Self {
-        let claim_scans = Scans::new(schema, origin("$7", "$8"));
-        let next_ready_scans = Scans::new(schema, origin("$3", "$4"));
+    fn new(schema: &str, origin: Origin) -> Self {
+        let scans = Scans::new(schema, origin);
         Self {
-            quiet: quiet::statement(claim_scans),
-            fast_path: fast_path(claim_scans),
-            general: general(claim_scans),
-            next_ready: next_ready::next_ready(next_ready_scans, QueueKind::Plain).allow_reserved(),
-            next_ready_gated: next_ready::next_ready(next_ready_scans, QueueKind::Gated)
-                .allow_reserved(),
+            quiet: quiet::statement(scans),
+            fast_path: fast_path(scans),
+            general: general(scans),
+            next_ready: next_ready::next_ready(scans, QueueKind::Plain).allow_reserved(),
+            next_ready_gated: next_ready::next_ready(scans, QueueKind::Gated).allow_reserved(),
         }
     }
 }
@@ -281,11 +278,13 @@ impl<'a> CombinedClaim<'a> {
         Ok(())
     }
 
-    /// Binds `$2` to `$6`, including only the first `workers` requests.
+    /// Binds what follows the clock offset in [`statements::PARAMETERS`], for only the first `workers` requests.
     fn add_to(&self, arguments: Arguments, workers: usize) -> Arguments {
         let totals = &self.totals[..workers];
         let workers = &self.workers[..workers];
-        arguments![arguments; self.queue, workers, totals, self.max_bytes, self.free_slots]
+        arguments![arguments;
+            queue = self.queue, workers, totals, max_bytes = self.max_bytes,
+            free_slots = self.free_slots]
     }
 }
 
@@ -444,7 +443,8 @@ impl Postgres {
         let claims = wanted.add_to(self.inner().arguments(), wanted.workers.len());
         let no_watermarks = Watermarks::default();
         let watermarks = watermarks.unwrap_or(&no_watermarks);
-        (watermarks.add_to(claims.add(handled as i32))).add(self.saw_old_snapshot(wanted.queue))
+        (watermarks.add_to(claims.add("handled", handled as i32)))
+            .add("saw_old_snapshot", self.saw_old_snapshot(wanted.queue))
     }
 
     /// Tries the fast path, then the general query if necessary.

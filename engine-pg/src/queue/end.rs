@@ -39,7 +39,7 @@ pub(super) use purge::purge_done;
 /// How the jobs finish. The fields are SQL expressions evaluated for each job.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum End<'s> {
-    /// Done. `$5` holds an output for each [`given`](super::lease::given) claim, and `ended` gains
+    /// Done. `$outputs` holds an output for each [`given`](super::lease::given) claim, and `ended` gains
     /// an `ordinal` column.
     Done,
     /// Dead. The job is only written to `dead_jobs` if `is_stored` is true. `errors` is its
@@ -89,7 +89,7 @@ fn ended(schema: &str, which: &str, how: End<'_>) -> String {
     let mark =
         format!("CASE WHEN run_id <> id THEN {schema}.mark_settled(id, run_id) END AS is_marked");
     let outcome_columns = match how {
-        End::Done => format!("$5[{ORDINAL}] AS output, {ORDINAL} AS ordinal, {mark}"),
+        End::Done => format!("$outputs[{ORDINAL}] AS output, {ORDINAL} AS ordinal, {mark}"),
         End::DoneOrDead { .. } => format!("NULL::bytea AS output, {mark}"),
         End::Cancelled | End::Dead { .. } => format!(
             "CASE WHEN member_of IS NOT NULL AND worker_id IS NOT NULL THEN {schema}.encode_lease(claim_expires_at) END AS output"
@@ -158,7 +158,7 @@ pub(super) fn keep_cancelled(schema: &str, now: &str) -> String {
     )
 }
 
-/// Selects and locks up to `limit` expired jobs in queue `$2`, earliest expiry first. `more` is
+/// Selects and locks up to `limit` expired jobs in `$queue`, earliest expiry first. `more` is
 /// appended to the `WHERE` clause.
 pub(super) fn expired(schema: &str, columns: &str, more: &str, limit: i64) -> String {
     format!(
@@ -182,32 +182,30 @@ pub(super) fn expire(schema: &str, ids: &str, is_stored: &str) -> String {
     )
 }
 
-/// Acks the `jobs` in queue `$3` with claim count `$4`, which only needed deleting when they were
+/// Acks the `jobs` in `$queue` with claim count `$claims`, which only needed deleting when they were
 /// claimed. It still looks for a policy, since one may have been set since.
 fn delete_plain(schema: &str, jobs: &str, now: &str, lock_timeout: &str) -> String {
-    let count = claim_count(schema, "id", "$4");
+    let count = claim_count(schema, "id", "$claims");
     let holds = lease_is_valid(now);
     format!(
-        "DELETE FROM {schema}.jobs WHERE {jobs} AND {lock_timeout} AND queue = $3 AND attempts + released = {count} AND {holds}
-        RETURNING id, CASE WHEN group_key IS NOT NULL OR (SELECT true FROM {schema}.policies WHERE policies.queue = $3)
+        "DELETE FROM {schema}.jobs WHERE {jobs} AND {lock_timeout} AND queue = $queue AND attempts + released = {count} AND {holds}
+        RETURNING id, CASE WHEN group_key IS NOT NULL OR (SELECT true FROM {schema}.policies WHERE policies.queue = $queue)
             THEN {schema}.end_gated({NOW}, jobs, true) END"
     )
 }
 
-/// Finishes job `$2` in queue `$3` by calling `end_job`, with `how` as its remaining arguments.
-/// `wakes` and `timeout` are the parameter numbers of the wakes and the lock timeout.
+/// Finishes job `$id` in `$queue` by calling `end_job`, with `how` as its remaining arguments.
 fn end_one(
     operation: &'static str,
     schema: &str,
     channel: &str,
+    parameters: &str,
     how: &str,
-    wakes: usize,
-    timeout: usize,
 ) -> Statement {
-    let waking = waking(channel, "wakes", wakes);
-    let lock_timeout = set_lock_timeout(timeout);
+    let waking = waking(channel, "wakes");
+    let lock_timeout = set_lock_timeout();
     let text = format!(
-        "SELECT {waking} FROM {schema}.end_job(CASE WHEN {lock_timeout} THEN {NOW} END, $3, $2, {how}) WHERE has_ended"
+        "SELECT {waking} FROM {schema}.end_job(CASE WHEN {lock_timeout} THEN {NOW} END, $queue, $id, {how}) WHERE has_ended"
     );
-    Statement::waiting(operation, text)
+    Statement::waiting(operation, parameters, text)
 }

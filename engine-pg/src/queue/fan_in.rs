@@ -26,9 +26,9 @@ impl FanIns {
                 (SELECT true FROM {schema}.jobs WHERE id = fan_ins.job),
                 (SELECT true FROM {schema}.dead_jobs WHERE id = fan_ins.job), {has_member})"
         );
-        // `$1` is a fan-in's id or its follow-up's. With `OR`, only a bitmap scan could use the indexes.
+        // `$id` is a fan-in's id or its follow-up's. With `OR`, only a bitmap scan could use the indexes.
         let is_given =
-            format!("id = coalesce((SELECT id FROM {schema}.fan_ins WHERE job = $1), $1)");
+            format!("id = coalesce((SELECT id FROM {schema}.fan_ins WHERE job = $id), $id)");
         let counts = ["done", "dead", "expired", "cancelled"]
             .map(|how| format!("count(*) FILTER (WHERE how = '{how}') AS {how}"));
         let count = |which: &str| {
@@ -39,15 +39,19 @@ impl FanIns {
             )
         };
         let members = format!(
-            "SELECT * FROM {schema}.ended_members WHERE fan_in = (SELECT id FROM {kept} AND {is_given}) AND job > $2
-            ORDER BY job LIMIT $3"
+            "SELECT * FROM {schema}.ended_members WHERE fan_in = (SELECT id FROM {kept} AND {is_given}) AND job > $after
+            ORDER BY job LIMIT $limit"
         );
         let size = "coalesce(octet_length(output), octet_length(payload), 0) + coalesce(octet_length(error), 0)";
         let members = within_bytes(&members, "job", size, &EXPORT_PAGE_BYTES.to_string());
         Self {
-            find: Statement::reading(READING, count(&is_given)).replanned(),
-            list: Statement::reading(READING, count("id > $1 ORDER BY id LIMIT $2")),
-            members: Statement::reading(READING, members).replanned(),
+            find: Statement::reading(READING, "id", count(&is_given)).replanned(),
+            list: Statement::reading(
+                READING,
+                "after, limit",
+                count("id > $after ORDER BY id LIMIT $limit"),
+            ),
+            members: Statement::reading(READING, "id, after, limit", members).replanned(),
         }
     }
 }

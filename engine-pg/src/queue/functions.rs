@@ -12,6 +12,7 @@ use super::workflow::{control, saga, suspensions};
 use super::{end, errors, policy, row};
 use crate::old_snapshot::{AGE, HOLDERS};
 use crate::sql::replacing;
+use crate::statement::number_parameters;
 
 /// True if this transaction can defer unique job changes as notes. Applying them at commit requires
 /// seeing the latest rows and having triggers enabled.
@@ -135,7 +136,13 @@ pub(crate) fn expand_placeholders(sql: &str) -> String {
         ("{is_ready_now}", candidates::is_ready_at("now")),
         ("{is_ready}", candidates::is_ready()),
     ];
-    parts
-        .iter()
-        .fold(sql.to_owned(), |sql, (name, part)| sql.replace(name, part))
+    parts.iter().fold(sql.to_owned(), |sql, (name, part)| {
+        sql.replace(name, &in_function(part))
+    })
+}
+
+/// Numbers a fragment's parameters for a function's body. A function that uses `$clock_offset` must
+/// take it first, and one that uses `$queue` must take that second.
+pub(super) fn in_function(fragment: &str) -> String {
+    number_parameters("clock_offset, queue", fragment)
 }

@@ -7,9 +7,6 @@
 //! A grouped job is inserted parked, together with a check that tells the next claim to examine its
 //! group. Unique jobs go through the SQL function `put_keyed`, because it can see the latest
 //! commits after waiting for a lock, and a plain statement can't. Only a large batch's new keys don't.
-//!
-//! In every statement, `$1` is the clock offset, `$2` the wakes and `$3` the payloads. The values
-//! from [`Width::add`] follow.
 
 use std::collections::HashSet;
 
@@ -22,9 +19,7 @@ use super::row::{Binding, JOINS_AT, NEVER, WAITING, Width};
 use super::watermark::count_late;
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_all, notify_if, notify_one};
-use crate::sql::{
-    NOW, get, parameter_number, parameters, placeholders, saturating_add, set_lock_timeout,
-};
+use crate::sql::{NOW, get, parameters, saturating_add, set_lock_timeout};
 use crate::statement::{Scope, Statement, arguments};
 use crate::template::template;
 
@@ -45,18 +40,16 @@ const TIMES: &str = "run_at, created_at, expires_at";
 /// Matches new jobs that may sort before a watermark.
 const IS_LATE: &str = "run_at < created_at OR expires_at <= created_at";
 
-/// The parameters that every insert starts with.
-const FIRST_PARAMETERS: &str = "clock_offset, wakes, payload, is_relative, run_at, expires";
-/// The parameters of an insert with all of a job's options.
-const JOB_PARAMETERS: &str = formatcp!("{FIRST_PARAMETERS}, {}", Width::Grouped.copied());
+/// The parameters that every insert has before its copied columns. See [`Width::add`].
+const TIME_OPTIONS: &str = "is_relative, run_at, expires";
 
-/// The parameters of [`fan_in`], in the order in which [`Postgres::insert_fan_in`] binds them.
-pub(super) const FAN_IN_PARAMETERS: &str =
-    formatcp!("{JOB_PARAMETERS}, member_queue, requeued, run_id");
+/// The parameters of an insert that takes one array per option, with all of a job's options.
+const JOB_PARAMETERS: &str = formatcp!(
+    "clock_offset, wakes, payload, {TIME_OPTIONS}, {}",
+    Width::Grouped.copied()
+);
 
-/// The parameters of [`keyed`], in the order in which [`Postgres::insert_keyed`] binds them.
-pub(super) const KEYED_PARAMETERS: &str =
-    formatcp!("{JOB_PARAMETERS}, {KEY_OPTIONS}, in_tx, lock_timeout");
+const KEYED_PARAMETERS: &str = formatcp!("{JOB_PARAMETERS}, {KEY_OPTIONS}, in_tx");
 const KEY_OPTIONS: &str = "key, unique_for_s, policy, longest_s";
 
 /// The insert statements. The arrays are indexed by [`Width`].
@@ -119,19 +112,21 @@ impl Postgres {
             (Binding::Scalars, _) => &inserts.uniform[width as usize],
             (Binding::Arrays, _) => &inserts.any[width as usize],
         };
-        let arguments = |wakes: &[String]| {
-            let wake = wakes.first().map_or("", String::as_str);
-            let first = match (binding, jobs) {
-                (Binding::Scalars, [job]) => arguments![offset, wake, job.payload],
-                (Binding::Scalars, _) => {
-                    arguments![offset, wake].add_column(jobs, |job| job.payload)
-                }
-                (Binding::Arrays, _) => {
-                    arguments![offset, wakes].add_column(jobs, |job| job.payload)
-                }
+        let arguments =
+            |wakes: &[String]| {
+                let wake = wakes.first().map_or("", String::as_str);
+                let first =
+                    match (binding, jobs) {
+                        (Binding::Scalars, [job]) => {
+                            arguments![clock_offset = offset, wake, payload = job.payload]
+                        }
+                        (Binding::Scalars, _) => arguments![clock_offset = offset, wake]
+                            .add_column("payloads", jobs, |job| job.payload),
+                        (Binding::Arrays, _) => arguments![clock_offset = offset, wakes]
+                            .add_column("payload", jobs, |job| job.payload),
+                    };
+                width.add(first, jobs, binding)
             };
-            width.add(first, jobs, binding)
-        };
         let (topics, ids_per_row) = match binding {
             Binding::Scalars => (&jobs[..1], IDS_PER_BLOCK),
             Binding::Arrays => (jobs, 1),
@@ -155,11 +150,10 @@ impl Postgres {
         let inner = self.inner();
         let jobs = [&[new.follow_up], new.members].concat();
         let arguments = |wakes: &[String]| {
-            let first = inner
-                .arguments()
-                .add(wakes)
-                .add_column(&jobs, |job| job.payload);
-            arguments![Width::Grouped.add(first, &jobs, Binding::Arrays); new.member_queue, new.requeued, new.run_id]
+            let first = arguments![inner.arguments(); wakes]
+                .add_column("payload", &jobs, |job| job.payload);
+            let all = Width::Grouped.add(first, &jobs, Binding::Arrays);
+            arguments![all; member_queue = new.member_queue, requeued = new.requeued, run_id = new.run_id]
         };
         let topics = [new.follow_up.queue, new.member_queue].map(Topic::queue);
         let wakes = OperationWakes::new(inner, &scope, topics);
@@ -180,18 +174,18 @@ impl Postgres {
         let in_tx = matches!(scope, Scope::InTx(_));
         let jobs: Results<_> = keyed.iter().map(|keyed| keyed.job).collect();
         let arguments = |wakes: &[String]| {
-            let first = inner.arguments().add(wakes);
+            let first = arguments![inner.arguments(); wakes];
             Width::Grouped
                 .add(
-                    first.add_column(&jobs, |job| job.payload),
+                    first.add_column("payload", &jobs, |job| job.payload),
                     &jobs,
                     Binding::Arrays,
                 )
-                .add_column(keyed, |job| job.key)
-                .add_column(keyed, |job| job.unique_for_s)
-                .add_column(keyed, |job| conflict_policy(job, in_tx))
-                .add_column(keyed, |job| job.longest_s)
-                .add(in_tx)
+                .add_column("key", keyed, |job| job.key)
+                .add_column("unique_for_s", keyed, |job| job.unique_for_s)
+                .add_column("policy", keyed, |job| conflict_policy(job, in_tx))
+                .add_column("longest_s", keyed, |job| job.longest_s)
+                .add("in_tx", in_tx)
         };
         let topics = jobs.iter().map(|job| Topic::queue(job.queue));
         let wakes = OperationWakes::new(inner, &scope, topics).if_any("wakes");
@@ -249,51 +243,55 @@ fn enqueued(row: &PgRow) -> Result<Enqueued> {
     Ok(Enqueued::new(get(row, "id")?, outcome))
 }
 
+fn one_job_parameters(copied: &str) -> String {
+    format!("clock_offset, wake, payload, {TIME_OPTIONS}, {copied}")
+}
+
 /// Values for [`TIMES`], when all jobs share them.
 fn shared_times(now: &str) -> String {
-    format!("CASE WHEN $4 THEN {now} + $5 ELSE $5 END, {now}, {now} + $6")
+    format!("CASE WHEN $is_relative THEN {now} + $run_at ELSE $run_at END, {now}, {now} + $expires")
 }
 
 /// Values for [`TIMES`] and the `copied` columns, when all jobs share them.
 fn shared_values(now: &str, copied: &str) -> String {
-    format!("{}, {}", shared_times(now), parameters(7, copied))
+    format!("{}, {}", shared_times(now), parameters(copied))
 }
 
-/// Inserts one job without a delay or an expiry, which is the most frequent enqueue. It ignores `$4`
-/// to `$6`. Postgres compiles every expression for each execution, so this costs 4% less than [`one`].
+/// Inserts one job without a delay or an expiry, which is the most frequent enqueue. It ignores the
+/// [`TIME_OPTIONS`]. Postgres compiles every expression for each execution, so this costs 4% less than [`one`].
 fn immediate(schema: &str, channel: &str, copied: &str) -> Statement {
-    let values = parameters(7, copied);
-    let notify = notify_one(channel, "$2");
+    let values = parameters(copied);
+    let notify = notify_one(channel, "$wake");
     let late = count_late(schema, "false");
     let text = format!(
-        "INSERT INTO {schema}.jobs (payload, run_at, created_at, {copied}) VALUES ($3, {NOW}, {NOW}, {values})
+        "INSERT INTO {schema}.jobs (payload, run_at, created_at, {copied}) VALUES ($payload, {NOW}, {NOW}, {values})
          RETURNING id, {notify}, {late}"
     );
-    Statement::new(ENQUEUEING, text)
+    Statement::new(ENQUEUEING, &one_job_parameters(copied), text)
 }
 
 /// Inserts one job.
 fn one(schema: &str, channel: &str, copied: &str) -> Statement {
     let values = shared_values(NOW, copied);
-    let notify = notify_one(channel, "$2");
+    let notify = notify_one(channel, "$wake");
     let late = count_late(schema, IS_LATE);
     let text = format!(
-        "INSERT INTO {schema}.jobs (payload, {TIMES}, {copied}) VALUES ($3, {values}) RETURNING id, {notify}, {late}"
+        "INSERT INTO {schema}.jobs (payload, {TIMES}, {copied}) VALUES ($payload, {values}) RETURNING id, {notify}, {late}"
     );
-    Statement::new(ENQUEUEING, text)
+    Statement::new(ENQUEUEING, &one_job_parameters(copied), text)
 }
 
 /// Like [`one`], but parks the job in its group and inserts a check.
 fn one_grouped(schema: &str, channel: &str) -> Statement {
     let copied = Width::Grouped.copied();
-    let values = parameters(7, copied);
+    let values = parameters(copied);
     let times = shared_times(NOW);
-    let notify = notify_one(channel, "$2");
+    let notify = notify_one(channel, "$wake");
     let late = count_late(schema, IS_LATE);
     let text = format!(
         "WITH inserted AS (
             INSERT INTO {schema}.jobs (payload, {TIMES}, {copied}, claim_expires_at, joins_at)
-            SELECT $3, {TIMES}, {values}, {WAITING}, {JOINS_AT} FROM (SELECT {times} OFFSET 0) AS times ({TIMES})
+            SELECT $payload, {TIMES}, {values}, {WAITING}, {JOINS_AT} FROM (SELECT {times} OFFSET 0) AS times ({TIMES})
             RETURNING id, queue, group_key, place, joins_at, {TIMES}
         ), checks AS (
             INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
@@ -301,10 +299,10 @@ fn one_grouped(schema: &str, channel: &str) -> Statement {
         )
         SELECT id, {notify}, {late} FROM inserted"
     );
-    Statement::new(ENQUEUEING, text)
+    Statement::new(ENQUEUEING, &one_job_parameters(copied), text)
 }
 
-/// Inserts jobs that differ only in their payloads `$3`. Returns the first id of each block of
+/// Inserts jobs that differ only in their `$payloads`. Returns the first id of each block of
 /// [`IDS_PER_BLOCK`] jobs.
 ///
 /// One id is drawn for each block, and all other values are sent once. `unnest` in the select list
@@ -312,34 +310,35 @@ fn one_grouped(schema: &str, channel: &str) -> Statement {
 fn uniform(schema: &str, channel: &str, copied: &str) -> Statement {
     // The subquery makes the server compute the time once instead of for every row.
     let values = shared_values(&format!("(SELECT {NOW})"), copied);
-    let notify = notify_one(channel, "$2");
-    let late = format!("$5 < CASE WHEN $4 THEN 0 ELSE {NOW} END OR $6 <= 0");
+    let notify = notify_one(channel, "$wake");
+    let late = format!("$run_at < CASE WHEN $is_relative THEN 0 ELSE {NOW} END OR $expires <= 0");
     let late = count_late(schema, &late);
     let text = format!(
         "WITH heads AS MATERIALIZED (
              SELECT {schema}.next_job_id() AS id
-             FROM generate_series(0, (cardinality($3) - 1) / {IDS_PER_BLOCK})
+             FROM generate_series(0, (cardinality($payloads) - 1) / {IDS_PER_BLOCK})
          ),
          inserted AS (
              INSERT INTO {schema}.jobs (id, payload, {TIMES}, {copied}) OVERRIDING SYSTEM VALUE
              SELECT (ARRAY(SELECT id FROM heads))[1 + nth / {IDS_PER_BLOCK}] + nth % {IDS_PER_BLOCK},
                  payload, {values}
              FROM (
-                 SELECT unnest($3::bytea[]) AS payload,
-                     generate_series(0, cardinality($3) - 1) AS nth
+                 SELECT unnest($payloads::bytea[]) AS payload,
+                     generate_series(0, cardinality($payloads) - 1) AS nth
              ) AS given
          )
          SELECT id, {notify}, {late} FROM heads"
     );
-    Statement::new(ENQUEUEING, text)
+    let parameters = format!("clock_offset, wake, payloads, {TIME_OPTIONS}, {copied}");
+    Statement::new(ENQUEUEING, &parameters, text)
 }
 
 /// A subquery that unpacks the array arguments into one row per job, adding [`TIMES`] and the job's
-/// one-based `ordinal`. `list` names the statement's parameters.
-fn given(list: &str, columns: &str) -> String {
+/// one-based `ordinal`.
+fn given(columns: &str) -> String {
     let run_at = saturating_add("now", "run_at");
-    let sent = format!("payload, is_relative, run_at, expires, {columns}");
-    let arrays = placeholders(list, &sent);
+    let sent = format!("payload, {TIME_OPTIONS}, {columns}");
+    let arrays = parameters(&sent);
     let expires_at = saturating_add("now", "expires");
     format!(
         "(SELECT payload, CASE WHEN is_relative THEN {run_at} ELSE run_at END AS run_at, now AS created_at,
@@ -363,8 +362,8 @@ fn checks(schema: &str, has_joined: &str) -> String {
 /// Inserts jobs with differing options. Parks grouped jobs as the SQL function `insert_run` does.
 fn any(schema: &str, channel: &str, width: Width) -> Statement {
     let copied = width.copied();
-    let given = given(&format!("{FIRST_PARAMETERS}, {copied}"), copied);
-    let notify = notify_all(channel, "$2");
+    let given = given(copied);
+    let notify = notify_all(channel, "$wakes");
     let late = count_late(schema, IS_LATE);
     let (parking, parked, checks) = match width {
         Width::Common | Width::Rare => Default::default(),
@@ -385,54 +384,48 @@ fn any(schema: &str, channel: &str, width: Width) -> Statement {
         ){checks}
         SELECT id, {notify}, {late} FROM inserted ORDER BY id"
     );
-    Statement::new(ENQUEUEING, text)
+    let parameters = format!("clock_offset, wakes, payload, {TIME_OPTIONS}, {copied}");
+    Statement::new(ENQUEUEING, &parameters, text)
 }
 
 /// Inserts a fan-in. The first job is the follow-up and the rest are its members.
 fn fan_in(schema: &str, channel: &str) -> Statement {
     let copied = Width::Grouped.copied();
-    let parameter = |name| placeholders(FAN_IN_PARAMETERS, name);
     let text = template!(
         "insert/fan_in.sql",
         schema = schema,
-        payloads = parameter("payload"),
-        queues = parameter("queue"),
-        member_queue = parameter("member_queue"),
-        requeued = parameter("requeued"),
-        run_id = parameter("run_id"),
-        given = given(FAN_IN_PARAMETERS, copied),
+        given = given(copied),
         times = TIMES,
         copied = copied,
         waiting = WAITING,
         never = NEVER,
         joins_at = JOINS_AT,
         checks_cte = checks(schema, &format!("joins_at < {NEVER}")),
-        notify = notify_all(channel, &parameter("wakes")),
+        notify = notify_all(channel, "$wakes"),
         count_late = count_late(schema, IS_LATE),
     );
-    Statement::new(ENQUEUEING, text)
+    let parameters = format!("{JOB_PARAMETERS}, member_queue, requeued, run_id");
+    Statement::new(ENQUEUEING, &parameters, text)
 }
 
 /// Calls the SQL function for a row of [`given`].
 fn put_keyed(schema: &str) -> String {
-    let in_tx = placeholders(KEYED_PARAMETERS, "in_tx");
     format!(
         "{schema}.put_keyed(ROW(
                 priority, run_at, max_attempts, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
                 dead_letter_retention_s, queue, key, headers, payload, group_key, place
-            ), policy, unique_for_s, {in_tx}, true, longest_s)"
+            ), policy, unique_for_s, $in_tx, true, longest_s)"
     )
 }
 
 /// Inserts unique jobs by calling `put_keyed` for each.
 fn keyed(schema: &str, channel: &str) -> Statement {
-    let parameter = |name| placeholders(KEYED_PARAMETERS, name);
     let columns = format!("{}, {KEY_OPTIONS}", Width::Grouped.copied());
-    let given = given(KEYED_PARAMETERS, &columns);
+    let given = given(&columns);
     let put = put_keyed(schema);
-    let lock_timeout = set_lock_timeout(parameter_number(KEYED_PARAMETERS, "lock_timeout"));
+    let lock_timeout = set_lock_timeout();
     let changed = "EXISTS (SELECT FROM inserted WHERE (result).wakes)";
-    let notify = notify_if(channel, changed, &parameter("wakes"));
+    let notify = notify_if(channel, changed, "$wakes");
     // Lock keys in sorted order so that batches can't deadlock. Grouped jobs are the exception,
     // because their ids must follow the caller's order. If two such batches deadlock, one hits the
     // lock timeout and is retried.
@@ -445,7 +438,7 @@ fn keyed(schema: &str, channel: &str) -> Statement {
         )
         SELECT (result).id, (result).outcome, (result).wakes, {notify} FROM inserted ORDER BY ordinal"
     );
-    Statement::waiting(ENQUEUEING, text)
+    Statement::waiting(ENQUEUEING, KEYED_PARAMETERS, text)
 }
 
 /// Like [`keyed`], but inserts the jobs with new keys together.
@@ -455,14 +448,14 @@ fn keyed_in_bulk(schema: &str, channel: &str) -> Statement {
     let text = template!(
         "insert/keyed_in_bulk.sql",
         schema = schema,
-        given = given(KEYED_PARAMETERS, &format!("{copied}, {KEY_OPTIONS}")),
-        lock_timeout = set_lock_timeout(parameter_number(KEYED_PARAMETERS, "lock_timeout")),
+        given = given(&format!("{copied}, {KEY_OPTIONS}")),
+        lock_timeout = set_lock_timeout(),
         times = TIMES,
         copied = copied,
         put_keyed = put_keyed(schema),
-        notify = notify_if(channel, changed, &placeholders(KEYED_PARAMETERS, "wakes")),
+        notify = notify_if(channel, changed, "$wakes"),
         count_late = count_late(schema, "is_late"),
         is_late = IS_LATE,
     );
-    Statement::waiting(ENQUEUEING, text)
+    Statement::waiting(ENQUEUEING, KEYED_PARAMETERS, text)
 }

@@ -83,8 +83,7 @@ impl Postgres {
         match claims {
             [] => Ok(Results::new()),
             [one] => {
-                let arguments =
-                    || arguments![inner.arguments(); one.id, one.queue, one.claims, extend];
+                let arguments = || arguments![inner.arguments(); id = one.id, queue = one.queue, claims = one.claims, extend];
                 Ok([inner
                     .returns_row(AutoCommit, &leases.extend, arguments)
                     .await?]
@@ -104,7 +103,8 @@ impl Postgres {
     ) -> Result<Results<Option<bool>>> {
         let inner = self.inner();
         let extend_all = &self.sql().leases.extend_all;
-        let arguments = || add_claims(inner.arguments(), claims, |claim| claim).add(extend);
+        let arguments =
+            || add_claims(inner.arguments(), claims, |claim| claim).add("extend", extend);
         let extended = inner.read(AutoCommit, extend_all, arguments, |row| {
             get(row, "extended")
         });
@@ -119,14 +119,16 @@ impl Postgres {
         let find = &self.sql().leases.find_count;
         let rows = self
             .inner()
-            .run(scope, find, || arguments![claim.id, claim.claims])
+            .run(scope, find, || {
+                arguments![id = claim.id, claims = claim.claims]
+            })
             .await?;
         rows.first().map_or(Ok(None), |row| get(row, "count"))
     }
 
     pub(super) async fn refund(&self, claim: &ClaimId<'_>) -> Result<bool> {
         let inner = self.inner();
-        let arguments = || arguments![inner.arguments(); claim.id, claim.queue, claim.claims];
+        let arguments = || arguments![inner.arguments(); id = claim.id, queue = claim.queue, claims = claim.claims];
         inner
             .returns_row(AutoCommit, &self.sql().leases.refund, arguments)
             .await
@@ -154,7 +156,7 @@ impl Postgres {
         }
         let inner = self.inner();
         let locked = &self.sql().leases.locked;
-        let arguments = || Arguments::default().add_column(ends, |end| end.claim.id);
+        let arguments = || Arguments::default().add_column("ids", ends, |end| end.claim.id);
         let is_locked = changed(&inner.run(AutoCommit, locked, arguments).await?, ends.len())?;
         let unlocked = Vec::from_iter(
             zip(ends, &is_locked)
@@ -173,7 +175,7 @@ impl Postgres {
 
     pub(crate) async fn shorten(&self, queue: &str) -> Result<()> {
         let shorten = &self.sql().leases.shorten;
-        let arguments = || self.inner().arguments().add(queue);
+        let arguments = || arguments![self.inner().arguments(); queue];
         self.run_waking(AutoCommit, shorten, &[queue], arguments)
             .await
             .map(drop)
@@ -183,8 +185,11 @@ impl Postgres {
         let inner = self.inner();
         let progress = &self.sql().leases.progress;
         let arguments = || {
-            add_claims(inner.arguments(), reports, |report| &report.claim)
-                .add_column(reports, |report| report.value)
+            add_claims(inner.arguments(), reports, |report| &report.claim).add_column(
+                "values",
+                reports,
+                |report| report.value,
+            )
         };
         let rows = inner.run(AutoCommit, progress, arguments).await?;
         changed(&rows, reports.len())
@@ -200,11 +205,11 @@ impl Postgres {
         }
         let arguments = || {
             add_claims(self.inner().arguments(), ends, |end| &end.claim)
-                .add_column(ends, |end| match end.outcome {
+                .add_column("delays", ends, |end| match end.outcome {
                     Outcome::Retry { delay, .. } | Outcome::Release { delay } => Some(delay),
                     Outcome::Done | Outcome::Dead { .. } => None,
                 })
-                .add_column(ends, |end| match end.outcome {
+                .add_column("errors", ends, |end| match end.outcome {
                     Outcome::Retry { error, .. } | Outcome::Dead { error } => Some(error),
                     Outcome::Done | Outcome::Release { .. } => None,
                 })
@@ -228,7 +233,7 @@ impl Postgres {
             QueueKind::Plain => &self.sql().leases.overdue_plain,
             QueueKind::Gated => &self.sql().leases.overdue_gated,
         };
-        let arguments = || self.inner().arguments().add(queue);
+        let arguments = || arguments![self.inner().arguments(); queue];
         let died = self
             .run_waking(AutoCommit, overdue, &[queue], arguments)
             .await?;
@@ -248,13 +253,13 @@ pub(super) fn add_claims<'t, I>(
     claim: impl Fn(&'t I) -> &'t ClaimId<'t>,
 ) -> Arguments {
     arguments
-        .add_column(items, |item| claim(item).id)
-        .add_column(items, |item| claim(item).queue)
-        .add_column(items, |item| claim(item).claims)
+        .add_column("ids", items, |item| claim(item).id)
+        .add_column("queues", items, |item| claim(item).queue)
+        .add_column("claim_counts", items, |item| claim(item).claims)
 }
 
 /// Unpacks the arrays from [`add_claims`] into one row per claim.
-const CLAIMS: &str = "unnest($2, $3, $4) WITH ORDINALITY AS given (job, of_queue, claims, ordinal)";
+const CLAIMS: &str = "unnest($ids, $queues, $claim_counts) WITH ORDINALITY AS given (job, of_queue, claims, ordinal)";
 
 /// The CTEs that [`held`] and [`ORDINAL`] require. Claims are looked up in a `jsonb` map, because
 /// the planner might run a join by comparing every job with every claim.
@@ -275,18 +280,18 @@ pub(super) const ORDINAL: &str =
 /// Matches jobs whose current claim is among the arguments and whose lease hasn't expired.
 pub(super) fn held() -> String {
     format!(
-        "id = ANY ($2) AND {ORDINAL} IS NOT NULL AND {}",
+        "id = ANY ($ids) AND {ORDINAL} IS NOT NULL AND {}",
         lease_is_valid(SAME_NOW)
     )
 }
 
-/// Sets one lease to expire in `$5` seconds. The clock is read after waiting for the row lock.
+/// Sets one lease to expire in `$extend` seconds. The clock is read after waiting for the row lock.
 fn extend(schema: &str) -> Statement {
     let holds = lease_is_valid("clock.now");
-    let deadline = saturating_add("clock.now", "$5");
-    let lock_timeout = set_lock_timeout(6);
-    let count = claim_count(schema, "$2", "$4");
-    let claim = format!("id = $2 AND queue = $3 AND attempts + released = {count}");
+    let deadline = saturating_add("clock.now", "$extend");
+    let lock_timeout = set_lock_timeout();
+    let count = claim_count(schema, "$id", "$claims");
+    let claim = format!("id = $id AND queue = $queue AND attempts + released = {count}");
     let text = format!(
         "WITH held AS MATERIALIZED (
              SELECT id FROM {schema}.jobs WHERE {claim} AND {lock_timeout} FOR NO KEY UPDATE
@@ -296,10 +301,10 @@ fn extend(schema: &str) -> Statement {
          FROM clock WHERE {claim} AND {holds}
          RETURNING id"
     );
-    Statement::waiting(EXTENDING, text)
+    Statement::waiting(EXTENDING, "clock_offset, id, queue, claims, extend", text)
 }
 
-/// Sets the given claims' leases to expire in `$5` seconds. For each claim, returns true if it was
+/// Sets the given claims' leases to expire in `$extend` seconds. For each claim, returns true if it was
 /// extended, false if it was lost, and null if it is valid but the job is locked.
 ///
 /// Waiting for a locked job could let the other leases in the batch expire, so it is left for the
@@ -308,7 +313,7 @@ fn extend_all(schema: &str) -> Statement {
     let count = claim_count(schema, "job", "claims");
     let held = held();
     let holds = lease_is_valid(SAME_NOW);
-    let deadline = saturating_add(SAME_NOW, "$5");
+    let deadline = saturating_add(SAME_NOW, "$extend");
     let given = given(schema);
     let text = format!(
         "WITH {given}, extended AS (
@@ -320,40 +325,48 @@ fn extend_all(schema: &str) -> Statement {
             AND nullif((SELECT jsonb_object_agg(id, 0) FROM extended) ? job::text IS TRUE, false) AS extended
         FROM {CLAIMS} ORDER BY ordinal"
     );
-    Statement::new(EXTENDING, text)
+    Statement::new(
+        EXTENDING,
+        "clock_offset, ids, queues, claim_counts, extend",
+        text,
+    )
 }
 
 /// Refunds the attempt of one claim, which stays valid because its claim count is unchanged.
 fn refund(schema: &str) -> Statement {
-    let count = claim_count(schema, "$2", "$4");
+    let count = claim_count(schema, "$id", "$claims");
     let holds = lease_is_valid(SAME_NOW);
     let text = format!(
         "WITH {READ_NOW} UPDATE {schema}.jobs SET attempts = attempts - 1, released = released + 1
-        WHERE id = $2 AND queue = $3 AND attempts + released = {count} AND {holds} RETURNING id"
+        WHERE id = $id AND queue = $queue AND attempts + released = {count} AND {holds} RETURNING id"
     );
-    Statement::new("refunding an attempt", text)
+    Statement::new(
+        "refunding an attempt",
+        "clock_offset, id, queue, claims",
+        text,
+    )
 }
 
 fn find_count(schema: &str) -> Statement {
-    let count = claim_count(schema, "$1", "$2");
+    let count = claim_count(schema, "$id", "$claims");
     let text = format!("SELECT nullif({count}, -1) AS count");
-    Statement::reading("checking a claim", text).with_any_planner()
+    Statement::reading("checking a claim", "id, claims", text).with_any_planner()
 }
 
-/// Returns the positions in `$1` of the jobs that another transaction has locked.
+/// Returns the positions in `$ids` of the jobs that another transaction has locked.
 fn locked(schema: &str) -> Statement {
     let job = format!("SELECT true FROM {schema}.jobs WHERE id = job");
     let text = format!(
-        "SELECT ordinal FROM unnest($1::bigint[]) WITH ORDINALITY AS given (job, ordinal)
+        "SELECT ordinal FROM unnest($ids::bigint[]) WITH ORDINALITY AS given (job, ordinal)
         WHERE ({job} FOR UPDATE SKIP LOCKED) IS NULL AND ({job})"
     );
-    Statement::new(SETTLING, text)
+    Statement::new(SETTLING, "ids", text)
 }
 
-/// Repairs leases in queue `$2` after the clock moves backwards. A lease that starts in the future
-/// and hasn't been extended is restarted from now. Sends the wakes `$3` if any changed.
+/// Repairs leases in `$queue` after the clock moves backwards. A lease that starts in the future
+/// and hasn't been extended is restarted from now. Sends `$wakes` if any changed.
 fn shorten(schema: &str, channel: &str) -> Statement {
-    let waking = waking(channel, "true", 3);
+    let waking = waking(channel, "true");
     let text = format!(
         "WITH clock AS MATERIALIZED (SELECT {CLOCK} AS now), shortened AS (
             UPDATE {schema}.jobs SET claim_expires_at = {SAME_NOW} + visibility_timeout_s WHERE id = ANY (ARRAY(
@@ -364,7 +377,7 @@ fn shorten(schema: &str, channel: &str) -> Statement {
         )
         SELECT {waking} FROM shortened LIMIT 1"
     );
-    Statement::new("sweeping", text)
+    Statement::new("sweeping", "clock_offset, queue, wakes", text)
 }
 
 /// Stores progress, skipping locked jobs. Returns the positions of the skipped claims.
@@ -373,15 +386,19 @@ fn progress(schema: &str) -> Statement {
     let given = given(schema);
     let text = format!(
         "WITH {given}, saved AS (
-            UPDATE {schema}.jobs SET progress = $5[{ORDINAL}]
+            UPDATE {schema}.jobs SET progress = $values[{ORDINAL}]
             WHERE id = ANY (ARRAY(SELECT id FROM {schema}.jobs WHERE {held} FOR NO KEY UPDATE SKIP LOCKED)) RETURNING id
         )
         SELECT {ORDINAL} AS ordinal FROM {schema}.jobs WHERE {held} AND id NOT IN (SELECT id FROM saved)"
     );
-    Statement::new("saving progress", text)
+    Statement::new(
+        "saving progress",
+        "clock_offset, ids, queues, claim_counts, values",
+        text,
+    )
 }
 
-/// Settles claims. Each outcome is encoded as a delay in `$5` and an error in `$6`:
+/// Settles claims. Each outcome is encoded as a delay in `$delays` and an error in `$errors`:
 ///
 /// | | error | no error |
 /// |---|---|---|
@@ -391,9 +408,9 @@ fn progress(schema: &str) -> Statement {
 /// Returns the positions of the settled claims. A duplicate claim only counts the first time.
 fn settle(schema: &str, channel: &str) -> Statement {
     let held = held();
-    let lock_timeout = set_lock_timeout(8);
-    let delay = &format!("$5[{ORDINAL}]");
-    let error = &format!("$6[{ORDINAL}]");
+    let lock_timeout = set_lock_timeout();
+    let delay = &format!("$delays[{ORDINAL}]");
+    let error = &format!("$errors[{ORDINAL}]");
     let which = "WHERE id = ANY (ARRAY(SELECT id FROM settled WHERE NOT stays_live))";
     let end = end(schema, which, End::DoneOrDead { error });
     let errors = errors::append("error", SAME_NOW);
@@ -402,7 +419,6 @@ fn settle(schema: &str, channel: &str) -> Statement {
     let waking = waking(
         channel,
         &format!("EXISTS (SELECT FROM settled WHERE stays_live) OR {WAKES}"),
-        7,
     );
     // Rows are locked in id order so that two batches can't deadlock.
     //
@@ -440,10 +456,14 @@ fn settle(schema: &str, channel: &str) -> Statement {
         )
         SELECT ordinal, {waking} FROM settled"
     );
-    Statement::waiting(SETTLING, text)
+    Statement::waiting(
+        SETTLING,
+        "clock_offset, ids, queues, claim_counts, delays, errors, wakes",
+        text,
+    )
 }
 
-/// Cleans up expired leases in queue `$2`, oldest first, and returns the jobs that died.
+/// Cleans up expired leases in `$queue`, oldest first, and returns the jobs that died.
 ///
 /// It also moves expired jobs to `dead_jobs` if there are only a few, or if the queue is gated,
 /// where they could block other jobs. Locked jobs are skipped, since another operation is changing
@@ -474,7 +494,7 @@ fn overdue(schema: &str, channel: &str, kind: QueueKind) -> Statement {
             is_stored,
         },
     );
-    let waking = waking(channel, WAKES, 3);
+    let waking = waking(channel, WAKES);
     let text = format!(
         "WITH {READ_NOW}, lapsed AS MATERIALIZED (
             SELECT id, {JOB_EXPIRED_AT} {SAME_NOW} OR attempts >= max_attempts AS dies
@@ -492,5 +512,5 @@ fn overdue(schema: &str, channel: &str, kind: QueueKind) -> Statement {
         ), resumed AS ({resumed})
         SELECT {waking}, id, attempts, error FROM ended"
     );
-    Statement::new("sweeping", text)
+    Statement::new("sweeping", "clock_offset, queue, wakes", text)
 }

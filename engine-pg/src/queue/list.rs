@@ -1,8 +1,7 @@
 //! Finding, listing and counting jobs.
 //!
-//! Lists use keyset pagination over an index. In each list statement, `$1` is the clock offset,
-//! `$2` the queue, and `$3` to `$5` the exclusive cursor. A page is limited to `$6` jobs and `$7`
-//! bytes.
+//! Lists use keyset pagination over an index. In each list statement, `($first, $second, $id)` is the
+//! exclusive cursor, and a page is limited to `$limit` jobs and `$bytes` bytes.
 
 mod count;
 mod unblocked;
@@ -53,10 +52,10 @@ impl Lists {
         // Ordering a range favours the primary key over another index that merely contains `id`.
         let find = |[live, dead, done]: [String; 3]| {
             format!(
-                "SELECT {DONE} FROM (SELECT * FROM {done} WHERE id BETWEEN $2 AND $2 ORDER BY id LIMIT 1) AS by_id
-                WHERE queue = $3 AND kept_until > {NOW}
-                UNION ALL SELECT {LIVE}, NULL, NULL, NULL, NULL FROM {live} WHERE id = $2 AND queue = $3
-                UNION ALL SELECT {DEAD}, NULL, NULL, NULL, NULL FROM {dead} WHERE id = $2 AND queue = $3"
+                "SELECT {DONE} FROM (SELECT * FROM {done} WHERE id BETWEEN $id AND $id ORDER BY id LIMIT 1) AS by_id
+                WHERE queue = $queue AND kept_until > {NOW}
+                UNION ALL SELECT {LIVE}, NULL, NULL, NULL, NULL FROM {live} WHERE id = $id AND queue = $queue
+                UNION ALL SELECT {DEAD}, NULL, NULL, NULL, NULL FROM {dead} WHERE id = $id AND queue = $queue"
             )
         };
         let found = find(
@@ -65,77 +64,92 @@ impl Lists {
         // Mention the tables so that changing their columns invalidates the cached plan.
         let find_by_function = format!(
             "WITH found AS MATERIALIZED (
-                SELECT * FROM {schema}.find_job($2)
+                SELECT * FROM {schema}.find_job($id)
                 WHERE NOT EXISTS (SELECT FROM {schema}.jobs, {schema}.dead_jobs, {schema}.done_jobs WHERE false)
             ) {found}"
         );
         let find =
             find(["jobs", "dead_jobs", "done_jobs"].map(|table| format!("{schema}.{table}")));
         let ended = format!(
-            "SELECT job FROM unnest($3::bigint[]) AS job
-            WHERE (SELECT queue = $2 AND coalesce(expires_at > {NOW}, true) FROM {schema}.jobs WHERE id = job) IS NOT TRUE"
+            "SELECT job FROM unnest($ids::bigint[]) AS job
+            WHERE (SELECT queue = $queue AND coalesce(expires_at > {NOW}, true) FROM {schema}.jobs WHERE id = job) IS NOT TRUE"
         );
-        let key = format!("SELECT {schema}.find_key($1, $2) AS job");
+        let key = format!("SELECT {schema}.find_key($queue, $key) AS job");
         let live = format!("SELECT {LIVE} FROM {schema}.jobs WHERE {IN_QUEUE}");
         let ready = [
-            format!("{live} AND {READY} AND priority = ~$3 AND (run_at, id) > ($4, $5)"),
-            format!("{live} AND {READY} AND priority < ~$3"),
+            format!("{live} AND {READY} AND priority = ~$first AND (run_at, id) > ($second, $id)"),
+            format!("{live} AND {READY} AND priority < ~$first"),
         ];
-        let delayed = format!("{live} AND {DELAYED} AND (run_at, priority, id) > ($3, $4, $5)");
+        let delayed =
+            format!("{live} AND {DELAYED} AND (run_at, priority, id) > ($first, $second, $id)");
         let expiring = format!(
-            "{live} AND {PENDING} AND expires_at IS NOT NULL AND (expires_at, id) > ($4, $5)"
+            "{live} AND {PENDING} AND expires_at IS NOT NULL AND (expires_at, id) > ($second, $id)"
         );
-        let by_deadline = |jobs| format!("{live} AND {jobs} AND (claim_expires_at, id) > ($4, $5)");
+        let by_deadline =
+            |jobs| format!("{live} AND {jobs} AND (claim_expires_at, id) > ($second, $id)");
         // The scan starts at the row comparison, so that must skip the parked jobs too.
         let after_parked = format!(
-            "greatest($4, {WAITING} + 1), CASE WHEN $4 > {WAITING} THEN $5 ELSE -{MAX} END"
+            "greatest($second, {WAITING} + 1), CASE WHEN $second > {WAITING} THEN $id ELSE -{MAX} END"
         );
         let processing = [
             by_deadline(CLAIMED),
             format!("{live} AND {CLAIMED_FOREVER} AND (claim_expires_at, id) > ({after_parked})"),
         ];
         // With `=` instead of `<=`, the planner could scan the primary key to get this order.
-        let parked = by_deadline("claim_expires_at <= $4");
+        let parked = by_deadline("claim_expires_at <= $second");
         let follow_ups = format!(
             "SELECT id FROM ({}) AS due WHERE is_pending",
-            unblocked::follow_ups(schema, "$2")
+            unblocked::follow_ups(schema, "$queue")
         );
         let waiting = format!("{parked} AND id NOT IN ({follow_ups})");
         let opened = [
-            format!("SELECT * FROM ({parked} ORDER BY claim_expires_at, id LIMIT $6) AS opened"),
             format!(
-                "SELECT {LIVE} FROM {schema}.jobs WHERE id = ANY (ARRAY({follow_ups} AND id > $5))"
+                "SELECT * FROM ({parked} ORDER BY claim_expires_at, id LIMIT $limit) AS opened"
+            ),
+            format!(
+                "SELECT {LIVE} FROM {schema}.jobs WHERE id = ANY (ARRAY({follow_ups} AND id > $id))"
             ),
         ];
         let dead = format!("SELECT {DEAD} FROM {schema}.dead_jobs WHERE");
         // This avoids `=` for the same reason as `parked`.
-        let dead_in_queue = format!("{dead} (queue, id) > ($2, $5) AND queue <= $2");
-        let newest_dead = format!("{dead} (queue, id) < ($2, $5) AND queue >= $2");
+        let dead_in_queue = format!("{dead} (queue, id) > ($queue, $id) AND queue <= $queue");
+        let newest_dead = format!("{dead} (queue, id) < ($queue, $id) AND queue >= $queue");
         let kept = format!(
-            "SELECT {DONE} FROM {schema}.done_jobs WHERE (kept_until, id) < (~$4, ~$5) AND kept_until > {NOW}"
+            "SELECT {DONE} FROM {schema}.done_jobs WHERE (kept_until, id) < (~$second, ~$id) AND kept_until > {NOW}"
         );
-        let done = format!("{kept} AND queue = $2 AND is_cancelled IS NOT TRUE");
+        let done = format!("{kept} AND queue = $queue AND is_cancelled IS NOT TRUE");
         let cancelled = format!(
-            "{kept} AND {SAME_QUEUE_HASH} AND queue IS NOT DISTINCT FROM $2 AND is_cancelled"
+            "{kept} AND {SAME_QUEUE_HASH} AND queue IS NOT DISTINCT FROM $queue AND is_cancelled"
         );
         let done_size = format!("{SIZE} + coalesce(octet_length(output), 0)");
         let is_plain_requeue = is_plain_requeue(schema);
         let all = |columns, table| {
-            format!("SELECT {columns}, {is_plain_requeue} FROM {schema}.{table} WHERE id > $5")
+            format!("SELECT {columns}, {is_plain_requeue} FROM {schema}.{table} WHERE id > $id")
         };
         Self {
-            find: Statement::reading("reading a job", find),
-            find_by_function: Statement::reading("reading a job", find_by_function)
-                .with_any_planner(),
-            due_follow_up: Statement::reading("reading a job", unblocked::follow_up(schema))
-                .replanned(),
+            find: Statement::reading("reading a job", "clock_offset, id, queue", find),
+            find_by_function: Statement::reading(
+                "reading a job",
+                "clock_offset, id, queue",
+                find_by_function,
+            )
+            .with_any_planner(),
+            due_follow_up: Statement::reading(
+                "reading a job",
+                "clock_offset, id",
+                unblocked::follow_up(schema),
+            )
+            .replanned(),
             apply_replacements: Statement::new(
                 "reading jobs",
+                "",
                 format!("SELECT FROM {schema}.apply_notes(true)"),
             ),
-            find_unique: Statement::reading("reading a unique key", key).with_any_planner(),
-            live: Statement::reading("reading jobs", live_by_id(schema)).replanned(),
-            ended: Statement::reading("reading jobs", ended),
+            find_unique: Statement::reading("reading a unique key", "queue, key", key)
+                .with_any_planner(),
+            live: Statement::reading("reading jobs", "after, queue, limit", live_by_id(schema))
+                .replanned(),
+            ended: Statement::reading("reading jobs", "clock_offset, queue, ids", ended),
             ready: page(&ready, "priority DESC, run_at, id", SIZE),
             delayed: page(&[delayed], "run_at, priority, id", SIZE),
             expiring: page(&[expiring], "expires_at, id", SIZE),
@@ -153,26 +167,30 @@ impl Lists {
     }
 }
 
-/// Selects up to `$3` live jobs of queue `$2` with ids above `$1`. Only the primary key has that
+/// Selects up to `$limit` live jobs of `$queue` with ids above `$after`. Only the primary key has that
 /// order, but it covers all queues, so we sort the ids from the queue's other indexes.
 fn live_by_id(schema: &str) -> String {
     let ids = [READY, DELAYED, "expires_at IS NOT NULL", NOT_PENDING].map(|jobs| {
-        format!("SELECT id + 0 FROM {schema}.jobs WHERE {IN_QUEUE} AND {jobs} AND id + 0 > $1")
+        format!("SELECT id + 0 FROM {schema}.jobs WHERE {IN_QUEUE} AND {jobs} AND id + 0 > $after")
     });
     format!(
-        "SELECT {LIVE} FROM {schema}.jobs WHERE id = ANY (ARRAY({} ORDER BY 1 LIMIT $3)) ORDER BY id",
+        "SELECT {LIVE} FROM {schema}.jobs WHERE id = ANY (ARRAY({} ORDER BY 1 LIMIT $limit)) ORDER BY id",
         ids.join(" UNION ")
     )
 }
 
 /// Selects one page of jobs from the union of the index `ranges`.
 fn page(ranges: &[String], order: &str, size: &str) -> Statement {
-    let first = |jobs: &String| format!("({jobs} ORDER BY {order} LIMIT $6)");
+    let first = |jobs: &String| format!("({jobs} ORDER BY {order} LIMIT $limit)");
     let jobs = match ranges {
         [jobs] => first(jobs),
         _ => first(&Vec::from_iter(ranges.iter().map(first)).join(" UNION ALL ")),
     };
-    Statement::reading("listing jobs", within_bytes(&jobs, order, size, "$7"))
+    Statement::reading(
+        "listing jobs",
+        "clock_offset, queue, first, second, id, limit, bytes",
+        within_bytes(&jobs, order, size, "$bytes"),
+    )
 }
 
 /// A request for one page of a list.
@@ -198,8 +216,13 @@ impl Postgres {
         } else {
             &lists.find
         };
-        let by_id = || inner.arguments().add(id);
-        let found = inner.read(reborrow(&mut scope), find, || by_id().add(queue), any_job);
+        let by_id = || arguments![inner.arguments(); id];
+        let found = inner.read(
+            reborrow(&mut scope),
+            find,
+            || by_id().add("queue", queue),
+            any_job,
+        );
         let mut found = found.await?.into_iter().next();
         if let Some(job) = &mut found
             && job.state == JobState::Waiting

@@ -36,33 +36,36 @@ pub(super) struct Policies {
 
 impl Policies {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
-        let waking = waking(channel, "true", 20);
-        let lock_timeout = set_lock_timeout(21);
+        let waking = waking(channel, "true");
+        let lock_timeout = set_lock_timeout();
         let set = format!(
-            "SELECT {schema}.set_workflow_policy($2, $17, $18), {schema}.set_retry_policy($2, $19),
-                {schema}.set_queue_policy({NOW}, ROW($2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, 0)),
-                {schema}.set_group_rate({NOW}, ROW($2, $13, $14, $15, $16)), {waking}
+            "SELECT {schema}.set_workflow_policy($queue, $resume_priority, $free_group_on_wait), {schema}.set_retry_policy($queue, $free_group_on_retry),
+                {schema}.set_queue_policy({NOW}, ROW($queue, $keep_done_s, $limit, $rate, $period_ms, $burst, $group_limit, $hold_on_dead, $interval_us, $credit_us, $tolerance_us, 0)),
+                {schema}.set_group_rate({NOW}, ROW($queue, $group_rate, $group_period_ms, $group_interval_us, $group_tolerance_us)), {waking}
             WHERE {lock_timeout}"
         );
+        let parameters = "clock_offset, queue, keep_done_s, limit, rate, period_ms, burst, group_limit, hold_on_dead,
+            interval_us, credit_us, tolerance_us, group_rate, group_period_ms, group_interval_us, group_tolerance_us,
+            resume_priority, free_group_on_wait, free_group_on_retry, wakes";
         Self {
-            set: Statement::waiting("setting a policy", set),
+            set: Statement::waiting("setting a policy", parameters, set),
             shift_rate: Statement::new(
-                "adjusting a rate limit",
+                "adjusting a rate limit", "queue, by_us",
                 format!(
                     "WITH groups AS (
-                        UPDATE {schema}.rated_groups SET next_claim_us = next_claim_us - $2, charged_until_us = charged_until_us - $2
-                        WHERE queue = $1
+                        UPDATE {schema}.rated_groups SET next_claim_us = next_claim_us - $by_us, charged_until_us = charged_until_us - $by_us
+                        WHERE queue = $queue
                     ),
                     marked AS (
-                        UPDATE {schema}.bookmarks SET next_claim_us = next_claim_us - $2, rated_from = rated_from - $2
-                        WHERE queue = $1 AND group_key = {NO_GROUP}
+                        UPDATE {schema}.bookmarks SET next_claim_us = next_claim_us - $by_us, rated_from = rated_from - $by_us
+                        WHERE queue = $queue AND group_key = {NO_GROUP}
                     )
-                    UPDATE {schema}.policies SET next_claim_us = next_claim_us - $2 WHERE queue = $1"
+                    UPDATE {schema}.policies SET next_claim_us = next_claim_us - $by_us WHERE queue = $queue"
                 ),
             ),
             read: Statement::reading(
-                "reading a policy",
-                policy_of(schema, "$1"),
+                "reading a policy", "queue",
+                policy_of(schema, "$queue"),
             ),
         }
     }
@@ -80,29 +83,32 @@ pub(super) fn policy_of(schema: &str, queue: &str) -> String {
     )
 }
 
-/// A condition that is true if the queue `$2` is paused.
+/// A condition that is true if `$queue` is paused.
 pub(super) fn is_paused(schema: &str) -> String {
-    format!("EXISTS (SELECT FROM {schema}.paused_queues WHERE queue = $2)")
+    format!("EXISTS (SELECT FROM {schema}.paused_queues WHERE queue = $queue)")
 }
 
-/// True if queue `$2` has opened jobs, or checks for groups, fan-ins or workflows.
+/// True if `$queue` has opened jobs, or checks for groups, fan-ins or workflows.
 pub(super) fn has_groups(scans: Scans<'_>) -> String {
     let checks = match scans.origin {
-        Origin::Beginning => format!("SELECT FROM {}.group_checks WHERE queue = $2", scans.schema),
+        Origin::Beginning => format!(
+            "SELECT FROM {}.group_checks WHERE queue = $queue",
+            scans.schema
+        ),
         _ => scans.checks("", SAME_QUEUE_HASH, "NULL", "1"),
     };
     let opened = scans.first(JobIndex::Opened, "", "true", "1");
     format!("EXISTS ({checks}) OR EXISTS ({opened})")
 }
 
-/// Selects queue `$2`'s bookmark, which tracks its limit and rates while an old snapshot is held.
+/// Selects `$queue`'s bookmark, which tracks its limit and rates while an old snapshot is held.
 pub(super) fn bookmark(schema: &str) -> String {
     format!(
-        "SELECT * FROM {schema}.bookmarks WHERE queue = $2 AND group_key = {NO_GROUP} ORDER BY number DESC LIMIT 1"
+        "SELECT * FROM {schema}.bookmarks WHERE queue = $queue AND group_key = {NO_GROUP} ORDER BY number DESC LIMIT 1"
     )
 }
 
-/// An array of the claimed job ids in queue `$2`. If the bookmark's list `known` isn't null, only
+/// An array of the claimed job ids in `$queue`. If the bookmark's list `known` isn't null, only
 /// those ids are examined.
 ///
 /// An expired lease counts until it is cleaned up, because a heartbeat may be about to commit.
@@ -206,12 +212,21 @@ impl Postgres {
         let rate = policy.group_rate;
         let groups = Pace::of_groups(&policy);
         let arguments = || {
-            arguments![inner.arguments(); queue, policy.keep_done_s, policy.limit, policy.rate.map(|rate| rate.claims),
-                policy.rate.map(|rate| rate.period_ms), policy.burst, policy.group_limit, policy.hold_on_dead,
-                pace.or(groups).map(|pace| pace.interval_us), pace.map(|pace| pace.credit_us), pace.map(|pace| pace.tolerance_us),
-                rate.map(|rate| rate.claims), rate.map(|rate| rate.period_ms),
-                groups.map(|pace| pace.interval_us), groups.map(|pace| pace.tolerance_us),
-                policy.resume_priority, policy.free_group_on_wait, policy.free_group_on_retry]
+            arguments![inner.arguments();
+                queue, keep_done_s = policy.keep_done_s, limit = policy.limit,
+                rate = policy.rate.map(|rate| rate.claims),
+                period_ms = policy.rate.map(|rate| rate.period_ms), burst = policy.burst,
+                group_limit = policy.group_limit, hold_on_dead = policy.hold_on_dead,
+                interval_us = pace.or(groups).map(|pace| pace.interval_us),
+                credit_us = pace.map(|pace| pace.credit_us),
+                tolerance_us = pace.map(|pace| pace.tolerance_us),
+                group_rate = rate.map(|rate| rate.claims),
+                group_period_ms = rate.map(|rate| rate.period_ms),
+                group_interval_us = groups.map(|pace| pace.interval_us),
+                group_tolerance_us = groups.map(|pace| pace.tolerance_us),
+                resume_priority = policy.resume_priority,
+                free_group_on_wait = policy.free_group_on_wait,
+                free_group_on_retry = policy.free_group_on_retry]
         };
         let set = &self.sql().policies.set;
         self.run_waking(scope, set, &[queue], arguments).await?;

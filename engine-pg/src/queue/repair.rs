@@ -27,65 +27,73 @@ pub(super) struct Repairs {
 
 impl Repairs {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
-        let waking = waking(channel, "outcome = 'ready'", 4);
-        let run_now =
-            format!("SELECT outcome, {waking} FROM {schema}.run_job_now({NOW}, $2, $3) AS outcome");
-        let forget_steps = format!("SELECT FROM {schema}.forget_steps({NOW}, $2, $3, $4, $5)");
-        let live_members =
-            format!("SELECT id FROM {schema}.jobs WHERE member_of = $1 ORDER BY id + 0 LIMIT $2");
-        let queue_of = format!("SELECT {schema}.find_queue_of({NOW}, $2) AS queue");
+        let waking = waking(channel, "outcome = 'ready'");
+        let run_now = format!(
+            "SELECT outcome, {waking} FROM {schema}.run_job_now({NOW}, $queue, $id) AS outcome"
+        );
+        let forget_steps = format!(
+            "SELECT FROM {schema}.forget_steps({NOW}, $queue, $run_id, $from, $returns_signals)"
+        );
+        let live_members = format!(
+            "SELECT id FROM {schema}.jobs WHERE member_of = $fan_in ORDER BY id + 0 LIMIT $limit"
+        );
+        let queue_of = format!("SELECT {schema}.find_queue_of({NOW}, $id) AS queue");
         Self {
-            run_now: Statement::new("running a job now", run_now),
+            run_now: Statement::new("running a job now", "clock_offset, queue, id, wakes", run_now),
             run_unchanged_now: run_unchanged_now(schema, channel),
             cancel_unchanged: cancel_unchanged(schema, channel),
-            forget_steps: Statement::new("restarting a workflow", forget_steps),
+            forget_steps: Statement::new("restarting a workflow", "clock_offset, queue, run_id, from, returns_signals", forget_steps),
             discard_signals: Statement::new(
-                "restarting a workflow",
-                format!("DELETE FROM {schema}.signals WHERE run_id = $1 AND number = ANY ($2)"),
+                "restarting a workflow", "run_id, discarded_signals",
+                format!("DELETE FROM {schema}.signals WHERE run_id = $run_id AND number = ANY ($discarded_signals)"),
             )
             .replanned(),
-            live_members: Statement::reading("listing jobs", live_members),
-            queue_of: Statement::reading("finding a job", queue_of),
+            live_members: Statement::reading("listing jobs", "fan_in, limit", live_members),
+            queue_of: Statement::reading("finding a job", "clock_offset, id", queue_of),
         }
     }
 }
 
-/// Ends the delays of the jobs `$3` in queue `$2` that still have the claim counts `$4`.
+/// Ends the delays of the jobs `$ids` in `$queue` that still have the claim counts `$claim_counts`.
 fn run_unchanged_now(schema: &str, channel: &str) -> Statement {
-    let waking = waking(channel, "outcome = 'ready'", 5);
+    let waking = waking(channel, "outcome = 'ready'");
     let text = format!(
         "WITH locked AS MATERIALIZED (
-            SELECT id FROM unnest($3::bigint[], $4::bigint[]) AS listed (job, claims) CROSS JOIN LATERAL (
+            SELECT id FROM unnest($ids::bigint[], $claim_counts::bigint[]) AS listed (job, claims) CROSS JOIN LATERAL (
                 SELECT id FROM {schema}.jobs
-                WHERE id = job AND queue IS NOT DISTINCT FROM $2 AND attempts + released = claims
+                WHERE id = job AND queue IS NOT DISTINCT FROM $queue AND attempts + released = claims
                 FOR NO KEY UPDATE SKIP LOCKED
             ) AS unchanged
         )
-        SELECT id, {waking} FROM locked, {schema}.run_job_now({NOW}, $2, id) AS outcome WHERE outcome = 'ready'"
+        SELECT id, {waking} FROM locked, {schema}.run_job_now({NOW}, $queue, id) AS outcome WHERE outcome = 'ready'"
     );
-    Statement::new("running jobs now", text)
+    Statement::new(
+        "running jobs now",
+        "clock_offset, queue, ids, claim_counts, wakes",
+        text,
+    )
 }
 
-/// Cancels the jobs `$3` in queue `$2` that still have the claim counts `$4`. Unique jobs must also
-/// still have the payloads `$5` and groups `$6`.
+/// Cancels the jobs `$ids` in `$queue` that still have the claim counts `$claim_counts`. Unique jobs must also
+/// still have `$payloads` and `$groups`.
 ///
 /// Finishing a unique job writes its key's row, so we lock that row too and skip the job if we can't.
 fn cancel_unchanged(schema: &str, channel: &str) -> Statement {
     let key =
-        format!("SELECT true FROM {schema}.unique_keys WHERE queue = $2 AND key = unique_key");
+        format!("SELECT true FROM {schema}.unique_keys WHERE queue = $queue AND key = unique_key");
     let end = end(
         schema,
         "WHERE id = ANY (ARRAY(SELECT id FROM chosen))",
         End::Cancelled,
     );
-    let waking = waking(channel, WAKES, 7);
+    let waking = waking(channel, WAKES);
     let text = format!(
         "WITH {READ_NOW}, locked AS MATERIALIZED (
             SELECT id, unique_key
-            FROM unnest($3::bigint[], $4::bigint[], $5::bytea[], $6::text[]) AS listed (job, claims, listed_payload, listed_group)
+            FROM unnest($ids::bigint[], $claim_counts::bigint[], $payloads::bytea[], $groups::text[]) AS listed (job, claims, listed_payload, listed_group)
             CROSS JOIN LATERAL (
                 SELECT id, unique_key FROM {schema}.jobs
-                WHERE id = job AND queue IS NOT DISTINCT FROM $2 AND attempts + released = claims AND {OWES_NOTHING}
+                WHERE id = job AND queue IS NOT DISTINCT FROM $queue AND attempts + released = claims AND {OWES_NOTHING}
                     AND (unique_key IS NULL OR payload = listed_payload AND group_key IS NOT DISTINCT FROM listed_group)
                 FOR UPDATE SKIP LOCKED
             ) AS unchanged
@@ -94,7 +102,11 @@ fn cancel_unchanged(schema: &str, channel: &str) -> Statement {
         ), {end}
         SELECT id, {waking} FROM ended"
     );
-    Statement::new("cancelling jobs", text)
+    Statement::new(
+        "cancelling jobs",
+        "clock_offset, queue, ids, claim_counts, payloads, groups, wakes",
+        text,
+    )
 }
 
 impl Postgres {
@@ -117,8 +129,8 @@ impl Postgres {
         let run_now = &self.sql().repairs.run_unchanged_now;
         let arguments = || {
             arguments![self.inner().arguments(); queue]
-                .add_column(jobs, |job| job.id)
-                .add_column(jobs, |job| job.claims)
+                .add_column("ids", jobs, |job| job.id)
+                .add_column("claim_counts", jobs, |job| job.claims)
         };
         let rows = self
             .run_waking(AutoCommit, run_now, &[queue], arguments)
@@ -130,10 +142,12 @@ impl Postgres {
         let cancel = &self.sql().repairs.cancel_unchanged;
         let arguments = || {
             arguments![self.inner().arguments(); queue]
-                .add_column(jobs, |job| job.id)
-                .add_column(jobs, |job| job.claims)
-                .add_column(jobs, |job| job.unique_key.as_ref().map(|_| &*job.payload))
-                .add_column(jobs, |job| job.group.as_deref())
+                .add_column("ids", jobs, |job| job.id)
+                .add_column("claim_counts", jobs, |job| job.claims)
+                .add_column("payloads", jobs, |job| {
+                    job.unique_key.as_ref().map(|_| &*job.payload)
+                })
+                .add_column("groups", jobs, |job| job.group.as_deref())
         };
         let rows = self
             .run_waking(AutoCommit, cancel, &[queue], arguments)
@@ -149,11 +163,20 @@ impl Postgres {
         let inner = self.inner();
         if !steps.discarded_signals.is_empty() {
             let discard = &self.sql().repairs.discard_signals;
-            let arguments = || arguments![steps.run_id, steps.discarded_signals];
+            let arguments = || {
+                arguments![
+                    run_id = steps.run_id,
+                    discarded_signals = steps.discarded_signals
+                ]
+            };
             inner.run(reborrow(&mut scope), discard, arguments).await?;
         }
         let forget = &self.sql().repairs.forget_steps;
-        let arguments = || arguments![inner.arguments(); steps.queue, steps.run_id, steps.from, steps.returns_signals];
+        let arguments = || {
+            arguments![inner.arguments();
+            queue = steps.queue, run_id = steps.run_id, from = steps.from,
+            returns_signals = steps.returns_signals]
+        };
         inner.run(scope, forget, arguments).await.map(drop)
     }
 
@@ -170,7 +193,7 @@ impl Postgres {
         let inner = self.inner();
         let find = &self.sql().repairs.queue_of;
         let rows = inner
-            .run(AutoCommit, find, || inner.arguments().add(id))
+            .run(AutoCommit, find, || arguments![inner.arguments(); id])
             .await?;
         rows.first().map_or(Ok(None), |row| get(row, "queue"))
     }

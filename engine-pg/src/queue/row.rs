@@ -140,17 +140,17 @@ pub(super) const JOB_EXPIRED_AT: &str = "expires_at IS NOT NULL AND expires_at <
 /// The assignments that make a claimed job pending.
 pub(super) const TO_PENDING: &str = "worker_id = NULL, claim_expires_at = NULL";
 
-/// Matches jobs whose queue name has the same hash as `$2`. Most indexes start with this hash,
+/// Matches jobs whose queue name has the same hash as `$queue`. Most indexes start with this hash,
 /// which is cheaper to compare and copy than the name.
 ///
 /// Hashes can collide, so [`IN_QUEUE`] compares the name too. Avoid that when reading only the
 /// first row: the planner treats the two conditions as independent, expects almost no rows, and may
 /// sort the whole queue.
 pub(super) const SAME_QUEUE_HASH: &str =
-    "hashtextextended(queue, 0) = hashtextextended($2::text COLLATE \"C\", 0)";
+    "hashtextextended(queue, 0) = hashtextextended($queue::text COLLATE \"C\", 0)";
 
-/// A condition on jobs of the queue `$2`.
-pub(super) const IN_QUEUE: &str = formatcp!("{SAME_QUEUE_HASH} AND queue = $2");
+/// A condition on jobs of `$queue`.
+pub(super) const IN_QUEUE: &str = formatcp!("{SAME_QUEUE_HASH} AND queue = $queue");
 
 /// Matches claimed jobs whose lease is still valid at `now`.
 ///
@@ -212,21 +212,23 @@ impl Width {
         binding: Binding,
     ) -> Arguments {
         macro_rules! add {
-            ($job:ident => $($value:expr),*) => {$(
+            ($job:ident => $($name:ident = $value:expr),*) => {$(
                 all = match (binding, jobs) {
-                    (Binding::Scalars, [$job, ..]) => all.add($value),
-                    _ => all.add_column(jobs, |$job| $value),
+                    (Binding::Scalars, [$job, ..]) => all.add(stringify!($name), $value),
+                    _ => all.add_column(stringify!($name), jobs, |$job| $value),
                 };
             )*};
         }
-        add!(job => !matches!(job.run_at, RunAt::At(_)), job.run_at.resolve(0), job.expires);
-        add!(job => job.queue, job.priority, job.settings.visibility_timeout_s, job.settings.max_attempts);
-        add!(job => job.settings.backoff_base_s, job.settings.dead_letter_retention_s);
+        add!(job => is_relative = !matches!(job.run_at, RunAt::At(_)), run_at = job.run_at.resolve(0));
+        add!(job => expires = job.expires, queue = job.queue, priority = job.priority);
+        add!(job => visibility_timeout_s = job.settings.visibility_timeout_s);
+        add!(job => max_attempts = job.settings.max_attempts, backoff_base_s = job.settings.backoff_base_s);
+        add!(job => dead_letter_retention_s = job.settings.dead_letter_retention_s);
         if self >= Self::Rare {
-            add!(job => job.settings.backoff_max_s, job.headers);
+            add!(job => backoff_max_s = job.settings.backoff_max_s, headers = job.headers);
         }
         if self >= Self::Grouped {
-            add!(job => job.group, job.requeued_to);
+            add!(job => group_key = job.group, place = job.requeued_to);
         }
         all
     }
@@ -234,8 +236,11 @@ impl Width {
 
 /// Adds the values of [`SETTINGS`].
 pub(crate) fn add_settings(before: Arguments, settings: JobSettings) -> Arguments {
-    arguments![before; settings.visibility_timeout_s, settings.max_attempts, settings.backoff_base_s,
-        settings.dead_letter_retention_s, settings.backoff_max_s]
+    arguments![before;
+        visibility_timeout_s = settings.visibility_timeout_s,
+        max_attempts = settings.max_attempts, backoff_base_s = settings.backoff_base_s,
+        dead_letter_retention_s = settings.dead_letter_retention_s,
+        backoff_max_s = settings.backoff_max_s]
 }
 
 /// Reads the columns [`SETTINGS`].

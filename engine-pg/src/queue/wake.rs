@@ -9,9 +9,9 @@ use crate::notify::{OperationWakes, notify_if};
 use crate::statement::{Arguments, Scope, Statement};
 
 /// Output columns for [`Postgres::run_waking`] that report `condition` and send a `NOTIFY` if it is
-/// true. `wakes` is the number of the parameter that holds the notification payloads.
-pub(crate) fn waking(channel: &str, condition: &str, wakes: usize) -> String {
-    let notify = notify_if(channel, condition, &format!("${wakes}::text[]"));
+/// true. The statement must declare `wakes` last.
+pub(crate) fn waking(channel: &str, condition: &str) -> String {
+    let notify = notify_if(channel, condition, "$wakes::text[]");
     format!("{condition} AS wakes, {notify}")
 }
 
@@ -32,7 +32,7 @@ impl Postgres {
     ) -> Result<Vec<PgRow>> {
         let topics = queues.iter().map(|queue| Topic::queue(queue));
         let wakes = OperationWakes::new(self.inner(), &scope, topics).if_any("wakes");
-        let arguments = |wakes: &[String]| arguments().add(wakes);
+        let arguments = |wakes: &[String]| arguments().add("wakes", wakes);
         wakes.run(scope, &[statement], arguments).await
     }
 }

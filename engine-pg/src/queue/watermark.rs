@@ -40,7 +40,7 @@ use alkstore::{Error, Job, Result};
 use tokio::runtime::Handle;
 
 use crate::Postgres;
-use crate::statement::Scope;
+use crate::statement::{Scope, arguments};
 use crate::thresholds::Thresholds;
 use survey::Survey;
 use tracker::{StartedSurvey, Tracker};
@@ -198,7 +198,7 @@ impl Postgres {
     async fn survey(&self, queue: &str, from: &Watermarks) -> Result<Survey> {
         let inner = self.inner();
         let survey = &inner.statements.queue.survey;
-        let arguments = || from.add_to(inner.arguments().add(queue));
+        let arguments = || from.add_to(arguments![inner.arguments(); queue]);
         let rows = inner.run(Scope::AutoCommit, survey, arguments).await?;
         let row = rows.first().ok_or_else(|| {
             Error::transient("reading positions of live jobs", "the server sent no row")

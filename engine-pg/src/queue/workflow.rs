@@ -21,6 +21,9 @@ use crate::sql::{NOW, SAME_NOW, changed, get, set_lock_timeout_per_row, within_b
 use crate::stamp::{claim_count, is_own_claim};
 use crate::statement::{Arguments, Scope, Statement, arguments};
 
+const STEP_PARAMETERS: &str =
+    "clock_offset, queue, id, claims, number, name, kind, value, timeout_s, fan_in, changes_job";
+
 #[derive(Debug)]
 pub(super) struct Workflows {
     begin: Statement,
@@ -41,75 +44,69 @@ pub(super) struct Workflows {
 
 impl Workflows {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
-        let count = claim_count(schema, "$3", "$4");
+        let count = claim_count(schema, "$id", "$claims");
         let page = |operation, table, columns: &str| {
             let rows = format!(
-                "SELECT {columns} FROM {schema}.{table} WHERE (run_id, number) > ($1, $2) AND run_id <= $3 ORDER BY run_id, number LIMIT $4"
+                "SELECT {columns} FROM {schema}.{table} WHERE (run_id, number) > ($after_run_id, $after_number) AND run_id <= $last_run_id ORDER BY run_id, number LIMIT $limit"
             );
             let bytes = EXPORT_PAGE_BYTES.to_string();
             Statement::reading(
                 operation,
+                "after_run_id, after_number, last_run_id, limit",
                 within_bytes(&rows, "run_id, number", "octet_length(value)", &bytes),
             )
         };
         // A signal waits if an open transaction has cancelled its job.
-        let now = |timeout| {
-            format!(
-                "CASE WHEN {} THEN {NOW} END",
-                set_lock_timeout_per_row(timeout)
-            )
-        };
+        let now = format!("CASE WHEN {} THEN {NOW} END", set_lock_timeout_per_row());
         let signal_live_or_dead = format!(
-            "SELECT {} FROM {schema}.signal_live_or_dead({}, $2, $3, $4, $5, $6) AS done WHERE done",
-            waking(channel, "true", 7),
-            now(8)
+            "SELECT {} FROM {schema}.signal_live_or_dead({now}, $queue, $id, $name, $value, $in_tx) AS done WHERE done",
+            waking(channel, "true")
         );
-        let waking = waking(channel, "true", 6);
+        let waking = waking(channel, "true");
         let suspend = format!(
-            "SELECT {waking} FROM {schema}.suspend_run({NOW}, $2, $3, {count}, $5) AS done WHERE done"
+            "SELECT {waking} FROM {schema}.suspend_run({NOW}, $queue, $id, {count}, $number) AS done WHERE done"
         );
         let signal = format!(
-            "SELECT {waking} FROM {schema}.send_signal({}, $2, $3, $4, $5) AS done WHERE done",
-            now(7)
+            "SELECT {waking} FROM {schema}.send_signal({now}, $queue, $id, $name, $value) AS done WHERE done"
         );
         let requeue = format!(
             "WITH address AS (
-                INSERT INTO {schema}.requeued_runs VALUES ($1, $2) ON CONFLICT (id) DO UPDATE SET job = excluded.job
+                INSERT INTO {schema}.requeued_runs VALUES ($run_id, $job) ON CONFLICT (id) DO UPDATE SET job = excluded.job
             ), waits AS (
-                UPDATE {schema}.steps SET suspended_by = NULL WHERE run_id = $1 AND suspended_by IS NOT NULL
+                UPDATE {schema}.steps SET suspended_by = NULL WHERE run_id = $run_id AND suspended_by IS NOT NULL
             )
-            UPDATE {schema}.jobs SET run_id = $1, has_begun = true WHERE id = $2"
+            UPDATE {schema}.jobs SET run_id = $run_id, has_begun = true WHERE id = $job"
         );
         let step_columns = format!("*, {} AS suspended_at", suspensions::suspended_at(schema));
         // Calling `record_failed_try` in an argument guarantees that it runs first.
         let save_failed_try = format!(
-            "SELECT * FROM {schema}.save_step({NOW}, $2, $3,
-                CASE WHEN {schema}.record_failed_try({NOW}, $2, $3, {count}, $5, $8, $12) THEN {count} END, $5, $6, $7, $8, $9, $10, $11)"
+            "SELECT * FROM {schema}.save_step({NOW}, $queue, $id,
+                CASE WHEN {schema}.record_failed_try({NOW}, $queue, $id, {count}, $number, $value, $error) THEN {count} END, $number, $name, $kind, $value, $timeout_s, $fan_in, $changes_job)"
         );
         let save_join_result = format!(
-            "SELECT * FROM {schema}.save_step({NOW}, $2, $3, {count}, $5, $6, $7, CASE WHEN $4 >= 0 OR {} THEN $8 END, $9, $10, $11)",
-            is_own_claim(schema, "$4")
+            "SELECT * FROM {schema}.save_step({NOW}, $queue, $id, {count}, $number, $name, $kind, CASE WHEN $claims >= 0 OR {} THEN $value END, $timeout_s, $fan_in, $changes_job)",
+            is_own_claim(schema, "$claims")
         );
         Self {
             begin: Statement::new(
-                "starting a workflow",
+                "starting a workflow", "clock_offset, queue, id, claims",
                 format!(
-                    "SELECT true FROM {schema}.hold_run({NOW}, $2, $3, {count}) AS id WHERE id IS NOT NULL"
+                    "SELECT true FROM {schema}.hold_run({NOW}, $queue, $id, {count}) AS id WHERE id IS NOT NULL"
                 ),
             ),
             save: Statement::new(
-                "saving a step",
+                "saving a step", STEP_PARAMETERS,
                 format!(
-                    "SELECT * FROM {schema}.save_step({NOW}, $2, $3, {count}, $5, $6, $7, $8, $9, $10, $11)"
+                    "SELECT * FROM {schema}.save_step({NOW}, $queue, $id, {count}, $number, $name, $kind, $value, $timeout_s, $fan_in, $changes_job)"
                 ),
             ).outliving_pool(),
-            save_failed_try: Statement::new("saving a step", save_failed_try).outliving_pool(),
-            save_join_result: Statement::new("saving a step", save_join_result).outliving_pool(),
+            save_failed_try: Statement::new("saving a step", &format!("{STEP_PARAMETERS}, error"), save_failed_try).outliving_pool(),
+            save_join_result: Statement::new("saving a step", STEP_PARAMETERS, save_join_result).outliving_pool(),
             save_all: save_all(schema).outliving_pool(),
-            suspend: Statement::new("suspending a workflow", suspend).allow_reserved().outliving_pool(),
-            signal: Statement::waiting("sending a signal", signal),
-            signal_live_or_dead: Statement::waiting("sending a signal", signal_live_or_dead),
-            requeue: Statement::new("enqueueing", requeue),
+            suspend: Statement::new("suspending a workflow", "clock_offset, queue, id, claims, number, wakes", suspend).allow_reserved().outliving_pool(),
+            signal: Statement::waiting("sending a signal", "clock_offset, queue, id, name, value, wakes", signal),
+            signal_live_or_dead: Statement::waiting("sending a signal", "clock_offset, queue, id, name, value, in_tx, wakes", signal_live_or_dead),
+            requeue: Statement::new("enqueueing", "run_id, job", requeue),
             steps: page("reading steps", "steps", &step_columns),
             signals: page("reading signals", "signals", "*"),
             control: control::Control::new(schema, channel),
@@ -119,7 +116,7 @@ impl Workflows {
     }
 }
 
-/// Saves a batch of steps with numbers `$5`, names `$6` and values `$7`, and returns the positions
+/// Saves a batch of steps with `$numbers`, `$names` and `$values`, and returns the positions
 /// of those saved. Jobs that are locked or halfway through their lease are skipped, and must go
 /// through `save_step` individually.
 fn save_all(schema: &str) -> Statement {
@@ -132,17 +129,21 @@ fn save_all(schema: &str) -> Statement {
             WHERE {held} AND has_begun AND {is_fresh} FOR NO KEY UPDATE SKIP LOCKED
         ), saved AS (
             INSERT INTO {schema}.steps (run_id, number, ended_at, name, kind, value)
-            SELECT run_id, ($5::bigint[])[ordinal], {SAME_NOW}, ($6::text[])[ordinal], 'step', ($7::bytea[])[ordinal] FROM free
+            SELECT run_id, ($numbers::bigint[])[ordinal], {SAME_NOW}, ($names::text[])[ordinal], 'step', ($values::bytea[])[ordinal] FROM free
             ON CONFLICT DO NOTHING
         )
         SELECT ordinal FROM free"
     );
-    Statement::new("saving a step", text)
+    Statement::new(
+        "saving a step",
+        "clock_offset, ids, queues, claim_counts, numbers, names, values",
+        text,
+    )
 }
 
 impl Postgres {
     fn claim_arguments(&self, claim: &ClaimId<'_>) -> Arguments {
-        arguments![self.inner().arguments(); claim.queue, claim.id, claim.claims]
+        arguments![self.inner().arguments(); queue = claim.queue, id = claim.id, claims = claim.claims]
     }
 
     pub(super) async fn begin_workflow(&self, claim: &ClaimId<'_>) -> Result<bool> {
@@ -170,14 +171,16 @@ impl Postgres {
             None => &self.sql().workflows.save,
         };
         let arguments = || {
-            let common = arguments![self.claim_arguments(&step.claim); step.number, step.name, step.kind.name(), step.value];
+            let common = arguments![self.claim_arguments(&step.claim);
+                number = step.number, name = step.name, kind = step.kind.name(),
+                value = step.value];
             if is_of_saga {
-                return common.add(step.headers);
+                return common.add("headers", step.headers);
             }
-            let common = arguments![common; step.timeout_s, step.fan_in, step.changes_job];
+            let common = arguments![common; timeout_s = step.timeout_s, fan_in = step.fan_in, changes_job = step.changes_job];
             match step.error {
-                Some(error) => common.add(error),
-                None => common,
+                Some(error) if !may_be_lost => common.add("error", error),
+                _ => common,
             }
         };
         let read = |row: &PgRow| {
@@ -198,9 +201,9 @@ impl Postgres {
         let save = &self.sql().workflows.save_all;
         let arguments = || {
             add_claims(inner.arguments(), steps, |step| &step.claim)
-                .add_column(steps, |step| step.number)
-                .add_column(steps, |step| step.name)
-                .add_column(steps, |step| step.value)
+                .add_column("numbers", steps, |step| step.number)
+                .add_column("names", steps, |step| step.name)
+                .add_column("values", steps, |step| step.value)
         };
         let rows = inner.run(Scope::AutoCommit, save, arguments).await?;
         changed(&rows, steps.len())
@@ -208,7 +211,7 @@ impl Postgres {
 
     pub(super) async fn suspend(&self, claim: &ClaimId<'_>, number: i64) -> Result<bool> {
         let suspend = &self.sql().workflows.suspend;
-        let arguments = || self.claim_arguments(claim).add(number);
+        let arguments = || self.claim_arguments(claim).add("number", number);
         let rows = self
             .run_waking(Scope::AutoCommit, suspend, &[claim.queue], arguments)
             .await?;
@@ -226,12 +229,15 @@ impl Postgres {
             .features
             .known_queues
             .note(signal.queue, QueueKind::Gated);
-        let arguments = || arguments![self.inner().arguments(); signal.queue, signal.id, signal.name, signal.value];
+        let arguments = || {
+            arguments![self.inner().arguments();
+            queue = signal.queue, id = signal.id, name = signal.name, value = signal.value]
+        };
         let workflows = &self.sql().workflows;
         let queues = &[signal.queue];
         let rows = if signal.reaches_dead {
             let in_tx = matches!(scope, Scope::InTx(_));
-            let arguments = || arguments().add(in_tx);
+            let arguments = || arguments().add("in_tx", in_tx);
             self.run_waking(scope, &workflows.signal_live_or_dead, queues, arguments)
                 .await?
         } else {
@@ -301,5 +307,10 @@ fn step(row: &PgRow) -> Result<Step> {
 }
 
 fn page_arguments(page: RunPage) -> Arguments {
-    arguments![page.after.0, page.after.1, page.last_run_id, page.limit]
+    arguments![
+        after_run_id = page.after.0,
+        after_number = page.after.1,
+        last_run_id = page.last_run_id,
+        limit = page.limit
+    ]
 }

@@ -13,7 +13,7 @@ use sqlx::postgres::PgRow;
 
 use crate::notify::notify_all;
 use crate::queue::row::{SETTINGS, add_settings, settings};
-use crate::sql::{MAX, MIN, get, parameter_number, placeholders, replacing, set_lock_timeout};
+use crate::sql::{MAX, MIN, get, parameters, replacing, set_lock_timeout};
 use crate::statement::{Arguments, Statement, arguments};
 
 /// The columns that describe the job to enqueue on each tick.
@@ -55,22 +55,22 @@ pub(super) const LIMIT_IDLE_TIME: &str = "(SELECT CASE
      WHEN current_setting('idle_in_transaction_session_timeout')::interval BETWEEN '1ms' AND '15s' THEN true
      ELSE set_config('idle_in_transaction_session_timeout', '15s', true) IS NOT NULL END)";
 
-/// Locks the schedule `$1`.
+/// Locks the schedule `$name`.
 pub(super) fn lock(schema: &str) -> Statement {
-    let lock_timeout = set_lock_timeout(2);
+    let lock_timeout = set_lock_timeout();
     let text = format!(
         "SELECT {COLUMNS} FROM {schema}.schedules
-         WHERE name = $1 AND {lock_timeout} AND {LIMIT_IDLE_TIME} FOR UPDATE"
+         WHERE name = $name AND {lock_timeout} AND {LIMIT_IDLE_TIME} FOR UPDATE"
     );
-    Statement::waiting("locking a schedule", text)
+    Statement::waiting("locking a schedule", "name", text)
 }
 
-/// Locks up to `$3` cron schedules that are due by `$1` or whose next tick was computed after `$2`.
+/// Locks up to `$limit` cron schedules that are due by `$due_by` or whose next tick was computed after `$planned_after`.
 ///
 /// There is one statement for unshifted rows and one for shifted rows. Each is paired with the
 /// shift that the caller must apply to the time arguments.
 pub(super) fn lock_cron(schema: &str) -> [(Statement, i64); 2] {
-    let lock_timeout = set_lock_timeout(4);
+    let lock_timeout = set_lock_timeout();
     let active = format!(
         "SELECT {COLUMNS} FROM {schema}.schedules
          WHERE {IS_ACTIVE_CRON} AND {lock_timeout} AND {LIMIT_IDLE_TIME}"
@@ -81,40 +81,40 @@ pub(super) fn lock_cron(schema: &str) -> [(Statement, i64); 2] {
         // using the index on `masked_next_at`.
         let text = format!(
             "WITH due AS (
-                 {active} AND {rows} AND masked_next_at BETWEEN (SELECT {MIN}) AND (SELECT $1)
-                 ORDER BY masked_next_at, name LIMIT $3 FOR UPDATE SKIP LOCKED
+                 {active} AND {rows} AND masked_next_at BETWEEN (SELECT {MIN}) AND (SELECT $due_by)
+                 ORDER BY masked_next_at, name LIMIT $limit FOR UPDATE SKIP LOCKED
              ), planned_ahead AS (
-                 {active} AND {planned} AND planned_at > (SELECT $2) AND planned_at <= (SELECT {MAX})
-                     AND coalesce({rows} AND masked_next_at > $1, false)
-                 ORDER BY planned_at DESC LIMIT $3 FOR UPDATE SKIP LOCKED
+                 {active} AND {planned} AND planned_at > (SELECT $planned_after) AND planned_at <= (SELECT {MAX})
+                     AND coalesce({rows} AND masked_next_at > $due_by, false)
+                 ORDER BY planned_at DESC LIMIT $limit FOR UPDATE SKIP LOCKED
              )
              SELECT * FROM due UNION ALL SELECT * FROM planned_ahead
-             ORDER BY masked_next_at, name LIMIT $3"
+             ORDER BY masked_next_at, name LIMIT $limit"
         );
-        let lock = Statement::waiting("locking cron schedules", text);
+        let lock = Statement::waiting("locking cron schedules", "due_by, planned_after, limit", text);
         (lock.replanned(), shift)
     })
 }
 
-/// The parameters of [`put`], in the order in which [`arguments()`] binds them.
-pub(super) const PUT_PARAMETERS: &str = formatcp!("replace, wakes, {COLUMNS}, lock_timeout");
-
-/// Stores a schedule from [`arguments()`]. Returns no row if it exists and `replace` is false.
+/// Stores a schedule from [`arguments()`]. Returns no row if it exists and `$replace` is false.
 pub(crate) fn put(schema: &str, channel: &str) -> Statement {
-    let parameter = |names| placeholders(PUT_PARAMETERS, names);
-    let [should_replace, wakes, values] = ["replace", "wakes", COLUMNS].map(parameter);
+    let values = parameters(COLUMNS);
     let replace = replacing(COLUMNS);
-    let lock_timeout = set_lock_timeout(parameter_number(PUT_PARAMETERS, "lock_timeout"));
-    let notify = notify_all(channel, &format!("{wakes}::text[]"));
+    let lock_timeout = set_lock_timeout();
+    let notify = notify_all(channel, "$wakes::text[]");
     let text = format!(
         "WITH stored AS (
              INSERT INTO {schema}.schedules ({COLUMNS}) SELECT {values} WHERE {lock_timeout}
-             ON CONFLICT (name) DO UPDATE SET {replace} WHERE {should_replace}
+             ON CONFLICT (name) DO UPDATE SET {replace} WHERE $replace
              RETURNING name
          )
          SELECT name, {notify} FROM stored"
     );
-    Statement::waiting("storing a schedule", text)
+    Statement::waiting(
+        "storing a schedule",
+        &format!("replace, wakes, {COLUMNS}"),
+        text,
+    )
 }
 
 pub(crate) fn arguments(schedule: &ScheduleInfo, replace: bool, wakes: &[String]) -> Arguments {
@@ -122,22 +122,25 @@ pub(crate) fn arguments(schedule: &ScheduleInfo, replace: bool, wakes: &[String]
     let is_masked = schedule.is_extended();
     let visible = |value| if is_masked { i64::MAX } else { value };
     let arguments = arguments![replace, wakes]
-        .add(&*schedule.name)
-        .add(&*schedule.spec)
-        .add(visible(schedule.interval_s))
-        .add(visible(schedule.next_at))
-        .add(is_masked.then_some(schedule.interval_s))
-        .add(is_masked.then_some(schedule.next_at))
-        .add(schedule.fired_at)
-        .add(schedule.zone.as_deref())
-        .add(schedule.catch_up.map(CatchUp::name))
-        .add(schedule.planned_at)
-        .add(schedule.is_paused)
-        .add(schedule.skips_while_live)
-        .add(&*schedule.queue)
-        .add(&*schedule.payload)
-        .add(schedule.priority)
-        .add(schedule.expires);
+        .add("name", &*schedule.name)
+        .add("spec", &*schedule.spec)
+        .add("interval_s", visible(schedule.interval_s))
+        .add("next_at", visible(schedule.next_at))
+        .add(
+            "masked_interval_s",
+            is_masked.then_some(schedule.interval_s),
+        )
+        .add("masked_next_at", is_masked.then_some(schedule.next_at))
+        .add("fired_at", schedule.fired_at)
+        .add("zone", schedule.zone.as_deref())
+        .add("catch_up", schedule.catch_up.map(CatchUp::name))
+        .add("planned_at", schedule.planned_at)
+        .add("is_paused", schedule.is_paused)
+        .add("skips_while_live", schedule.skips_while_live)
+        .add("queue", &*schedule.queue)
+        .add("payload", &*schedule.payload)
+        .add("priority", schedule.priority)
+        .add("expires", schedule.expires);
     add_settings(arguments, settings)
 }
 

@@ -41,8 +41,8 @@ impl Statements {
             FROM {schema}.suspension_backfill"
         );
         Self {
-            batch: Statement::new(MIGRATING, batch),
-            progress: Statement::reading(MIGRATING, progress),
+            batch: Statement::new(MIGRATING, "", batch),
+            progress: Statement::reading(MIGRATING, "", progress),
         }
     }
 }

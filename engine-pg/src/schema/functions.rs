@@ -29,6 +29,7 @@ use crate::notify::HAS_ROOM;
 use crate::queue::watermark::TOOK_LONG;
 use crate::sql::{last_value, literal};
 use crate::stamp::{self, claim_count};
+use crate::statement::{Sql, arguments};
 use crate::wake::{NO_SENDER, encode};
 use crate::{queue, statement, stream};
 
@@ -169,11 +170,16 @@ impl Schema {
         // The application may have overloads with the same names, so any matching body is enough.
         let text = "SELECT (
                 SELECT bool_or(prosrc = body) FROM pg_proc
-                WHERE pronamespace = (SELECT oid FROM pg_namespace WHERE nspname = $3) AND proname = name::name
-                    AND (strpos(prosrc, $4) > 0 OR strpos(body, $4) = 0)
-            ) FROM unnest($1, $2) WITH ORDINALITY AS given (name, body, ordinal) ORDER BY ordinal";
-        let query = sqlx::query_scalar(text).bind(&names).bind(bodies);
-        let query = query.bind(&self.name).bind(format!(" {}.", self.quoted()));
+                WHERE pronamespace = (SELECT oid FROM pg_namespace WHERE nspname = $schema) AND proname = name::name
+                    AND (strpos(prosrc, $prefix) > 0 OR strpos(body, $prefix) = 0)
+            ) FROM unnest($names, $bodies) WITH ORDINALITY AS given (name, body, ordinal) ORDER BY ordinal";
+        let prefix = format!(" {}.", self.quoted());
+        let query = Sql::new("names, bodies, schema, prefix", text).query_scalar(arguments![
+            names,
+            bodies,
+            schema = &self.name,
+            prefix
+        ])?;
         let are_same: Vec<Option<bool>> = query.persistent(false).fetch_all(connection).await?;
         let mut functions = Functions::default();
         for (function, is_same) in definitions().zip(are_same) {

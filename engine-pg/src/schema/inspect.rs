@@ -12,6 +12,7 @@ use super::functions::Functions;
 use super::migrate::MIGRATING;
 use super::migrations::NEWEST;
 use crate::error::failed;
+use crate::statement::{Sql, arguments};
 
 /// Oldest supported server.
 const OLDEST_SERVER: u32 = 140_000;
@@ -167,9 +168,9 @@ impl Schema {
     /// Returns whether `count_late_job` exists, which shows that [`LATE_JOBS`] is our sequence.
     async fn counts_late_jobs(&self, connection: &mut PgConnection) -> sqlx::Result<bool> {
         let text = "SELECT EXISTS (SELECT FROM pg_proc JOIN pg_namespace ON pg_namespace.oid = pronamespace
-             WHERE nspname = $1 AND proname = 'count_late_job')";
-        let exists = sqlx::query_scalar(text).persistent(false).bind(&self.name);
-        exists.fetch_one(connection).await
+             WHERE nspname = $schema AND proname = 'count_late_job')";
+        let exists = Sql::new("schema", text).query_scalar(arguments![schema = &self.name])?;
+        exists.persistent(false).fetch_one(connection).await
     }
 
     /// Reads the version and the revision from their row.
@@ -195,10 +196,10 @@ impl Schema {
                  WHERE proname = 'latest_migration' AND pronargs = 0 AND pronamespace = relnamespace
              )) FROM pg_attrdef JOIN pg_class ON pg_class.oid = adrelid
              JOIN pg_attribute ON attrelid = adrelid AND attnum = adnum
-             WHERE adrelid = $1::regclass AND attname = 'revision'";
+             WHERE adrelid = $table::regclass AND attname = 'revision'";
         let table = format!("{}.{VERSION_TABLE}", self.quoted());
-        let revision = sqlx::query_scalar(text).persistent(false).bind(table);
-        revision.fetch_optional(connection).await
+        let revision = Sql::new("table", text).query_scalar(arguments![table])?;
+        revision.persistent(false).fetch_optional(connection).await
     }
 
     /// Lists the schema's relations that have one of the names we use.
@@ -214,9 +215,9 @@ impl Schema {
              JOIN pg_namespace ON pg_namespace.oid = relnamespace
              LEFT JOIN pg_description ON objoid = pg_class.oid AND objsubid = 0
                  AND classoid = 'pg_catalog.pg_class'::regclass
-             WHERE nspname = $1 AND relname = ANY ($2)
+             WHERE nspname = $schema AND relname = ANY ($names)
                  -- The application may have an index of such a name on a table of its own.
-                 AND (relname <> ALL ($3) OR EXISTS (
+                 AND (relname <> ALL ($old_indexes) OR EXISTS (
                      SELECT FROM pg_index JOIN pg_class AS jobs ON jobs.oid = indrelid
                      WHERE indexrelid = pg_class.oid AND jobs.relname = 'jobs'
                          AND jobs.relnamespace = pg_class.relnamespace
@@ -230,12 +231,13 @@ impl Schema {
             &SEQUENCES,
         ]
         .concat();
-        let rows = sqlx::query(text)
-            .persistent(false)
-            .bind(&self.name)
-            .bind(names)
-            .bind(OLD_PENDING_INDEXES)
-            .fetch_all(connection);
+        let arguments = arguments![
+            schema = &self.name,
+            names,
+            old_indexes = OLD_PENDING_INDEXES
+        ];
+        let query = Sql::new("schema, names, old_indexes", text).query(arguments)?;
+        let rows = query.persistent(false).fetch_all(connection);
         let relation = |row: &PgRow| {
             Ok(Relation {
                 name: row.try_get("name")?,

@@ -28,6 +28,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::migrate::MIGRATING;
 use super::{NEWEST, Schema};
 use crate::error::{failed, was_blocked};
+use crate::statement::{Sql, arguments};
 
 /// The first try's lock timeout, which is also what the printed migrations use.
 const FIRST_WAIT: Duration = Duration::from_secs(1);
@@ -40,7 +41,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// waits for without blocking clients, and predicate locks, which block nothing.
 const HOLDERS: &str = "SELECT DISTINCT virtualtransaction, pid FROM pg_locks JOIN pg_class ON pg_class.oid = relation
     WHERE database = (SELECT oid FROM pg_database WHERE datname = current_database())
-        AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = $1) AND relkind = 'r' AND relname::text = ANY ($2)
+        AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = $schema) AND relkind = 'r' AND relname::text = ANY ($tables)
         AND granted AND mode NOT IN ('ShareUpdateExclusiveLock', 'SIReadLock') AND pid IS DISTINCT FROM pg_backend_pid()";
 
 const ALLOW_MORE_TIME: &str =
@@ -173,11 +174,11 @@ impl Schema {
         connection: &mut PgConnection,
         tables: &[String],
     ) -> Result<Vec<Holder>> {
-        let query = sqlx::query_as::<_, Holder>(HOLDERS)
-            .bind(&self.name)
-            .bind(tables);
-        let holders = query.persistent(false).fetch_all(connection).await;
-        holders.map_err(|error| failed(MIGRATING, error))
+        let fail = |error| failed(MIGRATING, error);
+        let query =
+            Sql::new("schema, tables", HOLDERS).query_as(arguments![schema = &self.name, tables]);
+        let query = query.map_err(fail)?.persistent(false);
+        query.fetch_all(connection).await.map_err(fail)
     }
 }
 

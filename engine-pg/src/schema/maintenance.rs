@@ -4,11 +4,12 @@
 //! for. So we look before each wait, and keep the answer for the error message.
 
 use alkstore::Result;
-use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
+use sqlx::{Executor as _, PgConnection};
 
 use super::migrate::MIGRATING;
 use super::{Schema, table_names};
 use crate::error::failed;
+use crate::statement::{Sql, arguments};
 
 impl Schema {
     /// Describes the other sessions that hold a vacuum's lock or an index build's on one of our tables, as in "pid 7 was
@@ -30,7 +31,7 @@ impl Schema {
                 SELECT pid, string_agg(DISTINCT relname::text, ', ') AS tables
                 FROM pg_locks JOIN pg_class ON relation IN (pg_class.oid, reltoastrelid)
                 WHERE database = (SELECT oid FROM pg_database WHERE datname = current_database())
-                    AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = $1) AND relname IN ({})
+                    AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = $schema) AND relname IN ({})
                     AND granted AND mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock', 'SIReadLock')
                     AND pid IS DISTINCT FROM pg_backend_pid()
                 GROUP BY pid
@@ -47,7 +48,7 @@ impl Schema {
             connection
                 .execute("SELECT pg_stat_clear_snapshot()")
                 .await?;
-            let query = sqlx::query_scalar(AssertSqlSafe(text)).bind(&self.name);
+            let query = Sql::new("schema", &text).query_scalar(arguments![schema = &self.name])?;
             query.persistent(false).fetch_one(&mut *connection).await
         };
         // Some hosts revoke these views, which must not prevent a migration.

@@ -16,6 +16,7 @@ use super::migrations::{self, NEWEST, early_repairs};
 use super::{Schema, TimeLimit, reserve};
 use crate::error::failed;
 use crate::sql::BEGIN;
+use crate::statement::{Sql, arguments};
 
 /// Lock timeout for adding the primary key of the version table. The next open tries again.
 const KEY_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '500ms'";
@@ -143,9 +144,9 @@ impl Schema {
         // Look now, because the lock's holder may be waiting for a vacuum.
         deadline.note_maintenance(self.describe_maintenance(connection).await?);
         // Unlike session locks, transaction locks work through a pooler.
-        let lock = sqlx::query("SELECT pg_advisory_xact_lock($1)")
-            .persistent(false)
-            .bind(self.lock_key());
+        let lock = Sql::new("key", "SELECT pg_advisory_xact_lock($key)");
+        let lock = lock.query(arguments![key = self.lock_key()]);
+        let lock = lock.map_err(fail)?.persistent(false);
         lock.execute(&mut *connection).await.map_err(fail)?;
         self.inspect(connection).await
     }

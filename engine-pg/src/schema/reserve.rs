@@ -48,7 +48,7 @@ pub(crate) struct Renewal {
 impl Renewal {
     pub(crate) fn new(schema: &str) -> Self {
         Self {
-            statement: Statement::new(RESERVING, format!("SELECT FROM {schema}.reserve_ids()")),
+            statement: Statement::new(RESERVING, "", format!("SELECT FROM {schema}.reserve_ids()")),
             renewed_at: AtomicI64::new(0),
         }
     }

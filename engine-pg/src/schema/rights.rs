@@ -10,6 +10,7 @@ use sqlx::PgConnection;
 
 use super::Schema;
 use super::functions::{FUNCTIONS, names};
+use crate::statement::{Sql, arguments};
 
 /// Generates `REVOKE` statements for functions that still have the default grant.
 ///
@@ -18,10 +19,10 @@ use super::functions::{FUNCTIONS, names};
 const REVOCATIONS: &str = "SELECT coalesce(string_agg(format('REVOKE ALL ON FUNCTION %I.%I(%s) FROM PUBLIC;',
         nspname, proname, pg_get_function_identity_arguments(pg_proc.oid)), ''), '')
     FROM pg_proc JOIN pg_namespace ON pg_namespace.oid = pronamespace
-    WHERE nspname = $1 AND proname = ANY ($2::name[]) AND prosecdef AND pg_has_role(proowner, 'USAGE')
+    WHERE nspname = $schema AND proname = ANY ($names::name[]) AND prosecdef AND pg_has_role(proowner, 'USAGE')
         AND (proacl IS NULL OR proacl[1]::text LIKE '=%')
         -- The application may have functions of the same names.
-        AND 'search_path=pg_catalog, pg_temp' = ANY (proconfig) AND (strpos(prosrc, $3) > 0
+        AND 'search_path=pg_catalog, pg_temp' = ANY (proconfig) AND (strpos(prosrc, $prefix) > 0
             -- The functions that only a migrated schema has still name the old schema after a rename.
             OR proname = 'former_enqueue' AND pronargs = 17
             OR prorettype = 'trigger'::regtype AND prosrc ~ '[.](latest_migration|group_checks)')";
@@ -29,8 +30,12 @@ const REVOCATIONS: &str = "SELECT coalesce(string_agg(format('REVOKE ALL ON FUNC
 impl Schema {
     /// Returns SQL that revokes the default `PUBLIC` grant from our private functions.
     pub(super) async fn revocations(&self, connection: &mut PgConnection) -> sqlx::Result<String> {
-        let query = sqlx::query_scalar(REVOCATIONS).bind(&self.name);
-        let query = query.bind(&*PRIVATE).bind(format!("{}.", self.quoted()));
+        let prefix = format!("{}.", self.quoted());
+        let query = Sql::new("schema, names, prefix", REVOCATIONS).query_scalar(arguments![
+            schema = &self.name,
+            names = &*PRIVATE,
+            prefix
+        ])?;
         query.persistent(false).fetch_one(connection).await
     }
 }

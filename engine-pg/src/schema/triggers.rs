@@ -11,6 +11,7 @@ use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Row as _};
 use super::Schema;
 use super::migrate::{MIGRATING, begin, end};
 use crate::error::failed;
+use crate::statement::{Sql, arguments};
 
 /// Selects a [`TriggerRepair`] for each table whose triggers aren't enabled as in `triggers.sql`.
 const REPAIRS: &str = "SELECT format('%I.%I', nspname, relname) AS table_name,
@@ -29,7 +30,7 @@ const REPAIRS: &str = "SELECT format('%I.%I', nspname, relname) AS table_name,
             SELECT 'A' FROM pg_depend JOIN pg_proc ON refclassid = 'pg_proc'::regclass AND refobjid = pg_proc.oid
             WHERE classid = 'pg_trigger'::regclass AND objid = pg_trigger.oid AND proname = 'fires_triggers' LIMIT 1
         ) END AS wanted) AS mode
-    WHERE nspname = $1 AND tgenabled::text NOT IN ('A', wanted) AND current_setting('transaction_read_only') = 'off'
+    WHERE nspname = $schema AND tgenabled::text NOT IN ('A', wanted) AND current_setting('transaction_read_only') = 'off'
     GROUP BY nspname, relname ORDER BY is_required DESC, relname";
 
 /// The change that one table's triggers need.
@@ -81,9 +82,10 @@ impl Schema {
                 is_required: row.try_get("is_required")?,
             })
         };
-        let query = sqlx::query(REPAIRS).persistent(false).bind(&self.name);
-        let repairs = query.try_map(repair).fetch_all(connection).await;
-        repairs.map_err(|error| failed(MIGRATING, error))
+        let fail = |error| failed(MIGRATING, error);
+        let query = Sql::new("schema", REPAIRS).query(arguments![schema = &self.name]);
+        let query = query.map_err(fail)?.persistent(false).try_map(repair);
+        query.fetch_all(connection).await.map_err(fail)
     }
 
     /// Repairs the triggers if possible. Fails only if this session's writes would skip one.

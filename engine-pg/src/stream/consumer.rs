@@ -1,5 +1,4 @@
-//! Statements for workers' stream consumers. Unless noted otherwise, `$1` is the stream and `$2` is
-//! the consumer.
+//! Statements for workers' stream consumers.
 
 use super::newest;
 use crate::queue::waking;
@@ -8,6 +7,7 @@ use crate::stamp::event_survives;
 use crate::statement::Statement;
 
 const SAVING: &str = "saving an offset";
+const ADVANCE_PARAMETERS: &str = "stream, consumer, from, to, last_offset, last_stamp";
 
 #[derive(Debug)]
 pub(super) struct Statements {
@@ -24,7 +24,7 @@ pub(super) struct Statements {
 
 impl Statements {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
-        let attempts = format!("SELECT {schema}.find_attempts($1, $2) AS attempts");
+        let attempts = format!("SELECT {schema}.find_attempts($stream, $consumer) AS attempts");
         Self {
             advance: advance(schema).with_any_planner(),
             advance_first: advance_first(schema).with_any_planner(),
@@ -32,59 +32,59 @@ impl Statements {
             register: register(schema),
             register_at_end: register_at_end(schema),
             register_by_key: register_by_key(schema, channel),
-            find_attempts: Statement::reading("reading attempts", attempts).with_any_planner(),
+            find_attempts: Statement::reading("reading attempts", "stream, consumer", attempts)
+                .with_any_planner(),
             save_attempts: save_attempts(schema).outliving_pool(),
             record_failure: record_failure(schema),
         }
     }
 }
 
-/// Sets the offset to `$4` if it is still `$3`, unless the event with offset `$5` and stamp `$6` was lost.
+/// Sets the offset to `$to` if it is still `$from`, unless the event with offset `$last_offset` and stamp `$last_stamp` was lost.
 fn advance(schema: &str) -> Statement {
-    let survives = event_survives(schema, "$5", "$6");
+    let survives = event_survives(schema, "$last_offset", "$last_stamp");
     let text = update(
         schema,
-        &format!("= $3 AND {survives}"),
-        "\"offset\" = $4",
-        7,
+        &format!("= $from AND {survives}"),
+        "\"offset\" = $to",
     );
-    Statement::waiting(SAVING, text)
+    Statement::waiting(SAVING, ADVANCE_PARAMETERS, text)
 }
 
 /// Advances from offset 0, at which the consumer may have no row.
 fn advance_first(schema: &str) -> Statement {
-    let survives = event_survives(schema, "$5", "$6");
-    let lock_timeout = set_lock_timeout(7);
+    let survives = event_survives(schema, "$last_offset", "$last_stamp");
+    let lock_timeout = set_lock_timeout();
     let text = format!(
         "INSERT INTO {schema}.offsets AS saved (stream, consumer, \"offset\")
-         SELECT $1::text, $2::text, $4::bigint WHERE {lock_timeout} AND {survives}
-         ON CONFLICT (stream, consumer) DO UPDATE SET \"offset\" = $4 WHERE saved.\"offset\" = $3
+         SELECT $stream::text, $consumer::text, $to::bigint WHERE {lock_timeout} AND {survives}
+         ON CONFLICT (stream, consumer) DO UPDATE SET \"offset\" = $to WHERE saved.\"offset\" = $from
          RETURNING true"
     );
-    Statement::waiting(SAVING, text)
+    Statement::waiting(SAVING, ADVANCE_PARAMETERS, text)
 }
 
-/// Moves the offset back to `$3`. Also registers the consumer, which would otherwise disappear from
+/// Moves the offset back to `$offset`. Also registers the consumer, which would otherwise disappear from
 /// listings at offset 0, and deletes its failure, which would otherwise reappear during the replay.
 fn rewind(schema: &str) -> Statement {
     let rewind = update(
         schema,
-        "> $3",
-        "\"offset\" = $3, registered = true, attempts = 0",
-        4,
+        "> $offset",
+        "\"offset\" = $offset, registered = true, attempts = 0",
     );
-    let text =
-        format!("WITH rewound AS ({rewind}) SELECT {schema}.forget_failure($1, $2) FROM rewound");
-    Statement::waiting("rewinding a consumer", text)
+    let text = format!(
+        "WITH rewound AS ({rewind}) SELECT {schema}.forget_failure($stream, $consumer) FROM rewound"
+    );
+    Statement::waiting("rewinding a consumer", "stream, consumer, offset", text)
 }
 
 /// Locks a consumer's row and updates it if its offset satisfies `comparison`. This is an upsert
 /// because `ON CONFLICT` always uses the index, whereas an `UPDATE` might be planned as a scan.
-fn update(schema: &str, comparison: &str, changes: &str, timeout_parameter: usize) -> String {
-    let lock_timeout = set_lock_timeout(timeout_parameter);
+fn update(schema: &str, comparison: &str, changes: &str) -> String {
+    let lock_timeout = set_lock_timeout();
     format!(
         "INSERT INTO {schema}.offsets (stream, consumer, \"offset\")
-         SELECT $1::text, $2::text, 0 WHERE CASE WHEN {lock_timeout} THEN {schema}.hold_offset($1, $2) {comparison} END
+         SELECT $stream::text, $consumer::text, 0 WHERE CASE WHEN {lock_timeout} THEN {schema}.hold_offset($stream, $consumer) {comparison} END
          ON CONFLICT (stream, consumer) DO UPDATE SET {changes}
          RETURNING true"
     )
@@ -92,15 +92,15 @@ fn update(schema: &str, comparison: &str, changes: &str, timeout_parameter: usiz
 
 /// Registers a consumer. If it is already registered, this doesn't wait for its row lock.
 fn register(schema: &str) -> Statement {
-    let lock_timeout = set_lock_timeout(3);
+    let lock_timeout = set_lock_timeout();
     let text = format!(
         "INSERT INTO {schema}.offsets (stream, consumer, \"offset\", registered)
-         SELECT $1::text, $2::text, 0, true WHERE {lock_timeout} AND NOT EXISTS (
-             SELECT FROM {schema}.offsets WHERE stream = $1 AND consumer = $2 AND registered
+         SELECT $stream::text, $consumer::text, 0, true WHERE {lock_timeout} AND NOT EXISTS (
+             SELECT FROM {schema}.offsets WHERE stream = $stream AND consumer = $consumer AND registered
          )
          ON CONFLICT (stream, consumer) DO UPDATE SET registered = true"
     );
-    Statement::waiting("registering a consumer", text)
+    Statement::waiting("registering a consumer", "stream, consumer", text)
 }
 
 /// Registers a new consumer at the stream's last offset.
@@ -108,59 +108,67 @@ fn register(schema: &str) -> Statement {
 /// An unregistered row at offset 0 was only created to be locked, so its consumer is still new. The
 /// check is repeated on the locked row, because another instance may have just registered it.
 fn register_at_end(schema: &str) -> Statement {
-    let lock_timeout = set_lock_timeout(3);
-    let head = newest(schema, "head", "$1");
+    let lock_timeout = set_lock_timeout();
+    let head = newest(schema, "head", "$stream");
     let text = format!(
         "INSERT INTO {schema}.offsets AS saved (stream, consumer, \"offset\", registered)
-         SELECT $1::text, $2::text, coalesce(({head}), 0), true WHERE {lock_timeout} AND NOT EXISTS (
+         SELECT $stream::text, $consumer::text, coalesce(({head}), 0), true WHERE {lock_timeout} AND NOT EXISTS (
              SELECT FROM {schema}.offsets
-             WHERE stream = $1 AND consumer = $2 AND (registered OR \"offset\" > 0)
+             WHERE stream = $stream AND consumer = $consumer AND (registered OR \"offset\" > 0)
          )
          ON CONFLICT (stream, consumer) DO UPDATE SET \"offset\" = excluded.\"offset\", registered = true
          WHERE NOT saved.registered AND saved.\"offset\" = 0"
     );
-    Statement::waiting("registering a consumer", text)
+    Statement::waiting("registering a consumer", "stream, consumer", text)
 }
 
-/// Registers `$3` as a `by_key` consumer of stream `$2`, and wakes its queue if anything changed.
+/// Registers `$consumer` as a `by_key` consumer of `$stream`, and wakes its queue if anything changed.
 fn register_by_key(schema: &str, channel: &str) -> Statement {
-    let waking = waking(channel, "has_changed", 4);
-    let lock_timeout = set_lock_timeout(5);
+    let waking = waking(channel, "has_changed");
+    let lock_timeout = set_lock_timeout();
     let text = format!(
-        "WITH registered AS MATERIALIZED (SELECT {schema}.register_by_key({NOW}, $2, $3) AS has_changed WHERE {lock_timeout})
+        "WITH registered AS MATERIALIZED (SELECT {schema}.register_by_key({NOW}, $stream, $consumer) AS has_changed WHERE {lock_timeout})
          SELECT {waking} FROM registered"
     );
-    Statement::waiting("registering a consumer", text)
+    Statement::waiting(
+        "registering a consumer",
+        "clock_offset, stream, consumer, wakes",
+        text,
+    )
 }
 
 fn save_attempts(schema: &str) -> Statement {
-    let lock_timeout = set_lock_timeout(4);
+    let lock_timeout = set_lock_timeout();
     let text = format!(
         "INSERT INTO {schema}.offsets AS saved
              (stream, consumer, \"offset\", registered, attempts, attempts_after)
-         SELECT $1::text, $2::text, 0, true, $3::bigint, 0 WHERE {lock_timeout}
+         SELECT $stream::text, $consumer::text, 0, true, $attempts::bigint, 0 WHERE {lock_timeout}
          ON CONFLICT (stream, consumer) DO UPDATE
-         SET registered = true, attempts = $3, attempts_after = saved.\"offset\""
+         SET registered = true, attempts = $attempts, attempts_after = saved.\"offset\""
     );
-    Statement::waiting("saving attempts", text)
+    Statement::waiting("saving attempts", "stream, consumer, attempts", text)
 }
 
-/// Counts a failure of event `$5` with error `$6`, if consumer `$3` of stream `$2` is at offset `$4`.
+/// Counts a failure of `$event` with `$error`, if `$consumer` of `$stream` is at offset `$after`.
 ///
 /// `FOR KEY SHARE` doesn't conflict with the lock of another instance's handler. It does conflict
 /// with a concurrent deletion of the consumer, after which we must not leave a row behind.
 fn record_failure(schema: &str) -> Statement {
-    let lock_timeout = set_lock_timeout(7);
+    let lock_timeout = set_lock_timeout();
     let text = format!(
         "INSERT INTO {schema}.consumer_failures AS known
              (stream, consumer, after_offset, event, attempts, since, error)
-         SELECT stream, consumer, \"offset\", $5::bigint, 1, {NOW}, $6::text FROM {schema}.offsets
-         WHERE stream = $2 AND consumer = $3 AND \"offset\" = $4 AND {lock_timeout}
+         SELECT stream, consumer, \"offset\", $event::bigint, 1, {NOW}, $error::text FROM {schema}.offsets
+         WHERE stream = $stream AND consumer = $consumer AND \"offset\" = $after AND {lock_timeout}
          FOR KEY SHARE SKIP LOCKED
          ON CONFLICT (stream, consumer) DO UPDATE
          SET after_offset = excluded.after_offset, event = excluded.event, error = excluded.error,
              attempts = CASE known.event WHEN excluded.event THEN known.attempts + 1 ELSE 1 END,
              since = CASE known.event WHEN excluded.event THEN known.since ELSE excluded.since END"
     );
-    Statement::waiting("storing a consumer's error", text)
+    Statement::waiting(
+        "storing a consumer's error",
+        "clock_offset, stream, consumer, after, event, error",
+        text,
+    )
 }

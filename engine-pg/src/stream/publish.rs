@@ -18,7 +18,7 @@ use alkstore::engine::{NewEvent, Results, Topic};
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_all, notify_one};
 use crate::sql::{CLOCK, get, set_lock_timeout};
-use crate::statement::{Scope, Statement, reborrow};
+use crate::statement::{Scope, Statement, arguments, reborrow};
 use crate::stream::staged::may_have_staged;
 
 const PUBLISHING: &str = "publishing";
@@ -28,7 +28,7 @@ const PUBLISHING: &str = "publishing";
 pub(super) struct Publishes {
     /// Faster variants for events without headers.
     pub(super) plain: Variants,
-    /// Variants that take the headers as `$6`.
+    /// Variants that take the headers as `$headers`.
     with_headers: Variants,
 }
 
@@ -77,7 +77,7 @@ impl Variants {
         };
         let call = |by_newest| publish_by_function(schema, channel, headers, guarded, by_newest);
         let staged = may_have_staged(schema, "wanted");
-        let any = format!("EXISTS (SELECT FROM unnest($2::text[]) AS wanted WHERE {staged})");
+        let any = format!("EXISTS (SELECT FROM unnest($streams::text[]) AS wanted WHERE {staged})");
         Self {
             known: publish_to_existing(schema, channel, headers, guarded),
             known_by_function: call(false),
@@ -86,16 +86,20 @@ impl Variants {
                 schema,
                 channel,
                 headers,
-                &unless(may_have_staged(schema, "$2")),
+                &unless(may_have_staged(schema, "$stream")),
             ),
             any: publish(schema, channel, headers, &unless(any)),
         }
     }
 }
 
-/// Sets the lock timeout from the last parameter, whose number depends on `headers`.
-fn lock_timeout(headers: bool) -> String {
-    set_lock_timeout(if headers { 7 } else { 6 })
+/// Declares a statement's `own` parameters, followed by the headers if it takes them.
+fn with_headers(own: &str, headers: bool) -> String {
+    if headers {
+        format!("{own}, headers")
+    } else {
+        own.to_owned()
+    }
 }
 
 /// Computes the `generation` column, which increases every 256 events. See [`super::newest`].
@@ -114,16 +118,16 @@ pub(super) fn take_offsets(schema: &str, wanted: &str, events: &str, guarded: &s
     )
 }
 
-/// Publishes events with keys `$3` and payloads `$4` to stream `$2`, and returns the last offset. If
+/// Publishes events with `$keys` and `$payloads` to `$stream`, and returns the last offset. If
 /// the stream doesn't exist, it returns no row and the caller tries [`publish_to_new`].
 fn publish_to_existing(schema: &str, channel: &str, headers: bool, guarded: bool) -> Statement {
     let take = take_offsets(
         schema,
-        "$2",
-        "cardinality($4::bytea[])",
+        "$stream",
+        "cardinality($payloads::bytea[])",
         &guarded.to_string(),
     );
-    let head = format!("{take} AND {} RETURNING id, head", lock_timeout(headers));
+    let head = format!("{take} AND {} RETURNING id, head", set_lock_timeout());
     insert_events(schema, channel, &head, headers)
 }
 
@@ -136,21 +140,22 @@ fn publish_by_function(
     by_newest: bool,
 ) -> Statement {
     let events = format!(
-        "CASE WHEN {} THEN cardinality($4::bytea[]) END",
-        lock_timeout(headers)
+        "CASE WHEN {} THEN cardinality($payloads::bytea[]) END",
+        set_lock_timeout()
     );
-    let head = format!("SELECT * FROM {schema}.take_offsets($2, {events}, {guarded}, {by_newest})");
+    let head =
+        format!("SELECT * FROM {schema}.take_offsets($stream, {events}, {guarded}, {by_newest})");
     insert_events(schema, channel, &head, headers)
 }
 
 /// Like [`publish_to_existing`], but creates the stream if necessary. This uses up a stream id even
 /// if the stream exists.
 fn publish_to_new(schema: &str, channel: &str, headers: bool, guard: &str) -> Statement {
-    let lock_timeout = lock_timeout(headers);
+    let lock_timeout = set_lock_timeout();
     let generation = generation("known.head + excluded.head");
     let head = format!(
         "INSERT INTO {schema}.streams AS known (name, head)
-         SELECT $2::text, cardinality($4) WHERE {lock_timeout} AND {guard}
+         SELECT $stream::text, cardinality($payloads) WHERE {lock_timeout} AND {guard}
          ON CONFLICT (name) DO UPDATE
          SET head = known.head + excluded.head, generation = {generation}
          RETURNING id, head"
@@ -159,9 +164,9 @@ fn publish_to_new(schema: &str, channel: &str, headers: bool, guard: &str) -> St
 }
 
 fn insert_events(schema: &str, channel: &str, head: &str, headers: bool) -> Statement {
-    let notify = notify_one(channel, "$5");
+    let notify = notify_one(channel, "$wake");
     let (column, values) = if headers {
-        (", headers", ", unnest($6::text[]) AS headers")
+        (", headers", ", unnest($headers::text[]) AS headers")
     } else {
         ("", "")
     };
@@ -174,24 +179,25 @@ fn insert_events(schema: &str, channel: &str, head: &str, headers: bool) -> Stat
              SELECT (SELECT id FROM locked), (SELECT head FROM locked) - remaining, key, payload,
                  {schema}.server_stamp(), (SELECT now FROM clock){column}
              FROM (
-                 SELECT unnest($3::text[]) AS key, unnest($4::bytea[]) AS payload,
-                     generate_series(cardinality($4) - 1, 0, -1) AS remaining{values}
+                 SELECT unnest($keys::text[]) AS key, unnest($payloads::bytea[]) AS payload,
+                     generate_series(cardinality($payloads) - 1, 0, -1) AS remaining{values}
              ) AS given
              WHERE EXISTS (SELECT FROM locked)
          )
          SELECT head, {notify} FROM locked"
     );
-    Statement::waiting(PUBLISHING, text)
+    let parameters = with_headers("clock_offset, stream, keys, payloads, wake", headers);
+    Statement::waiting(PUBLISHING, &parameters, text)
 }
 
-/// Publishes events with keys `$3` and payloads `$4` to the streams in `$2`, and returns their
+/// Publishes events with `$keys` and `$payloads` to the streams in `$streams`, and returns their
 /// offsets. Streams are locked in name order, so that two batches can't deadlock.
 fn publish(schema: &str, channel: &str, headers: bool, guard: &str) -> Statement {
-    let notify = notify_all(channel, "$5::text[]");
-    let lock_timeout = lock_timeout(headers);
+    let notify = notify_all(channel, "$wakes::text[]");
+    let lock_timeout = set_lock_timeout();
     let generation = generation("known.head + excluded.head");
     let (column, values) = if headers {
-        (", headers", ", $6::text[]")
+        (", headers", ", $headers::text[]")
     } else {
         ("", "")
     };
@@ -199,7 +205,7 @@ fn publish(schema: &str, channel: &str, headers: bool, guard: &str) -> Statement
         "WITH given AS MATERIALIZED (
              SELECT *, row_number() OVER (PARTITION BY stream ORDER BY ordinal) AS nth,
                  count(*) OVER (PARTITION BY stream) AS size
-             FROM unnest($2::text[], $3::text[], $4::bytea[]{values})
+             FROM unnest($streams::text[], $keys::text[], $payloads::bytea[]{values})
                  WITH ORDINALITY AS given (stream, key, payload{column}, ordinal)
          ),
          heads AS (
@@ -227,7 +233,8 @@ fn publish(schema: &str, channel: &str, headers: bool, guard: &str) -> Statement
          )
          SELECT \"offset\", {notify} FROM numbered ORDER BY ordinal"
     );
-    Statement::waiting(PUBLISHING, text)
+    let parameters = with_headers("clock_offset, streams, keys, payloads, wakes", headers);
+    Statement::waiting(PUBLISHING, &parameters, text)
 }
 
 impl Postgres {
@@ -274,19 +281,21 @@ impl Postgres {
         };
         let arguments = |wakes: &[String]| {
             let arguments = if one_stream {
-                inner.arguments().add(*stream)
+                arguments![inner.arguments(); stream = *stream]
             } else {
-                inner.arguments().add_column(events, |event| event.stream)
+                inner
+                    .arguments()
+                    .add_column("streams", events, |event| event.stream)
             };
-            let arguments = arguments.add_column(events, |event| event.key);
-            let arguments = arguments.add_column(events, |event| event.payload);
+            let arguments = arguments.add_column("keys", events, |event| event.key);
+            let arguments = arguments.add_column("payloads", events, |event| event.payload);
             let arguments = if one_stream {
-                arguments.add(wakes.first().map_or("", String::as_str))
+                arguments.add("wake", wakes.first().map_or("", String::as_str))
             } else {
-                arguments.add(wakes)
+                arguments.add("wakes", wakes)
             };
             if has_headers {
-                arguments.add_column(events, |event| event.headers)
+                arguments.add_column("headers", events, |event| event.headers)
             } else {
                 arguments
             }

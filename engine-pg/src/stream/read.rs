@@ -11,7 +11,7 @@ use super::staged::{Moved, stale_snapshot};
 use crate::Postgres;
 use crate::sql::{Columns, within_bytes};
 use crate::stamp::event_survives;
-use crate::statement::{Arguments, Scope, Statement, reborrow};
+use crate::statement::{Arguments, Scope, Statement, arguments, reborrow};
 
 const READING: &str = "reading a stream";
 
@@ -20,7 +20,7 @@ const STAGED: i64 = 0;
 /// The offset of a sentinel row that says that the event before a page was lost.
 const LOST: i64 = -1;
 
-/// The statements that read up to `$3` events of the stream `$1`.
+/// The statements that read up to `$limit` events of `$stream`.
 #[derive(Debug)]
 pub(super) struct Reads {
     pub(super) plain: Variants,
@@ -39,21 +39,29 @@ pub(super) struct Variants {
 impl Reads {
     /// Creates the statements. `saved` selects the offset of a consumer.
     pub(super) fn new(schema: &str, saved: &str) -> Self {
-        let call =
-            |offset: &str| format!("SELECT * FROM {schema}.read_stamped_events($1, {offset}, $3)");
-        let plain = |offset: &str| select(schema, "$1", offset, "$3");
-        let reading = |events| Statement::reading(READING, events);
+        let call = |offset: &str| {
+            format!("SELECT * FROM {schema}.read_stamped_events($stream, {offset}, $limit)")
+        };
+        let plain = |offset: &str| select(schema, "$stream", offset, "$limit");
+        let after_offset = "stream, offset, limit";
+        let paged = &format!("{after_offset}, bytes, stamp");
+        let after_saved = "stream, consumer, limit";
+        let reading = |parameters, events| Statement::reading(READING, parameters, events);
         Self {
             plain: Variants {
-                after_offset: reading(plain("$2")),
-                page: reading(page(schema, &plain("$2"))),
+                after_offset: reading(after_offset, plain("$offset")),
+                page: reading(paged, page(schema, &plain("$offset"))),
             },
             by_function: Variants {
-                after_offset: reading(call("$2")).with_any_planner(),
-                page: reading(page(schema, &call("$2"))).with_any_planner(),
+                after_offset: reading(after_offset, call("$offset")).with_any_planner(),
+                page: reading(paged, page(schema, &call("$offset"))).with_any_planner(),
             },
-            after_saved: reading(plain(&format!("coalesce(({saved}), 0)"))),
-            after_held: Statement::new(READING, call(&format!("{schema}.hold_offset($1, $2)"))),
+            after_saved: reading(after_saved, plain(&format!("coalesce(({saved}), 0)"))),
+            after_held: Statement::new(
+                READING,
+                after_saved,
+                call(&format!("{schema}.hold_offset($stream, $consumer)")),
+            ),
         }
     }
 }
@@ -75,17 +83,17 @@ pub(super) fn select(schema: &str, wanted: &str, after: &str, max_rows: &str) ->
     )
 }
 
-/// Limits `events` to a page of `$4` bytes. Headers aren't counted, because their stored form is
+/// Limits `events` to a page of `$bytes` bytes. Headers aren't counted, because their stored form is
 /// larger than the size the reader computes, and the page would end earlier than it expects.
 ///
-/// `$5` is the stamp of the event before the page.
+/// `$stamp` is the stamp of the event before the page.
 fn page(schema: &str, events: &str) -> String {
-    let survives = event_survives(schema, "$2", "$5");
+    let survives = event_survives(schema, "$offset", "$stamp");
     let events = &format!(
         "{events} UNION ALL SELECT {LOST}::bigint, NULL, '', 0::bigint, NULL, NULL WHERE NOT {survives}"
     );
     let size = "octet_length(payload) + coalesce(octet_length(key), 0)";
-    within_bytes(events, "\"offset\"", size, "$4")
+    within_bytes(events, "\"offset\"", size, "$bytes")
 }
 
 /// The part of a read that remains to be fetched.
@@ -114,14 +122,17 @@ impl Range<'_> {
     }
 
     fn arguments(&self, stream: &str) -> Arguments {
-        let arguments = Arguments::default().add(stream);
+        let arguments = arguments![stream];
         let arguments = match self.after {
-            After::Offset(offset) => arguments.add(offset),
-            After::SavedBy(consumer) => arguments.add(consumer),
+            After::Offset(offset) => arguments.add("offset", offset),
+            After::SavedBy(consumer) => arguments.add("consumer", consumer),
         };
         match self.bytes {
-            Some(bytes) => arguments.add(self.limit).add(bytes).add(self.stamp),
-            None => arguments.add(self.limit),
+            Some(bytes) => arguments
+                .add("limit", self.limit)
+                .add("bytes", bytes)
+                .add("stamp", self.stamp),
+            None => arguments.add("limit", self.limit),
         }
     }
 }

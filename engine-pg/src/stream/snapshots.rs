@@ -5,39 +5,29 @@ use super::publish::Publishes;
 use super::read::Reads;
 use crate::notify::internal_channel;
 use crate::schema_name::Schema;
-use crate::sql_snapshot::{CLOCK_OFFSET, LOCK_TIMEOUT, Parameter, WAKE, check, parameter};
+use crate::sql_snapshot::{Example, check};
 
-const STREAM: Parameter = parameter("stream", "text", "'orders'");
+const EXAMPLES: &[Example] = &[
+    ("stream", "text", "'orders'"),
+    ("keys", "text[]", "'{customer-1,NULL}'"),
+    ("payloads", "bytea[]", "'{1,2}'"),
+    ("offset", "bigint", "0"),
+    ("stamp", "bigint", "0"),
+    ("limit", "bigint", "100"),
+    ("bytes", "bigint", "1000000"),
+];
 
 #[test]
 fn publish_statements_match_their_snapshots() {
     let channel = internal_channel(&Schema::new("alkstore").unwrap());
     let publishes = Publishes::unless_staged("alkstore", &channel).plain;
-    let mut parameters = [
-        CLOCK_OFFSET,
-        STREAM,
-        parameter("keys", "text[]", "'{customer-1,NULL}'"),
-        parameter("payloads", "bytea[]", "'{1,2}'"),
-        WAKE,
-        LOCK_TIMEOUT,
-    ];
-    check("stream", "publish_to_new", &publishes.new, &parameters);
-    parameters[1] = parameter("stream, which must already exist", "text", "'orders'");
-    check("stream", "publish", &publishes.known, &parameters);
+    check("stream", "publish_to_new", &publishes.new, EXAMPLES);
+    check("stream", "publish", &publishes.known, EXAMPLES);
 }
 
 #[test]
 fn read_statements_match_their_snapshots() {
     let reads = Reads::new("alkstore", "").plain;
-    let mut parameters = vec![
-        STREAM,
-        parameter("offset before the first event", "bigint", "0"),
-        parameter("maximum number of events", "bigint", "100"),
-    ];
-    check("stream", "read", &reads.after_offset, &parameters);
-    parameters.extend([
-        parameter("byte budget", "bigint", "1000000"),
-        parameter("stamp of the event at that offset, or 0", "bigint", "0"),
-    ]);
-    check("stream", "read_page", &reads.page, &parameters);
+    check("stream", "read", &reads.after_offset, EXAMPLES);
+    check("stream", "read_page", &reads.page, EXAMPLES);
 }

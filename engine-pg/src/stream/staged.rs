@@ -24,7 +24,7 @@ use crate::Postgres;
 use crate::notify::{OperationWakes, notify_one};
 use crate::queue::MAX_BYTES_PER_CHUNK;
 use crate::sql::{NOW, get, literal, set_lock_timeout};
-use crate::statement::{Arguments, Scope, Statement, reborrow};
+use crate::statement::{Scope, Statement, arguments, reborrow};
 
 pub(super) use in_tx::stale_snapshot;
 
@@ -79,28 +79,39 @@ pub(super) struct Staging {
 
 impl Staging {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
-        let notify = notify_one(channel, "$6");
+        let notify = notify_one(channel, "$wake");
         let insert = format!(
             "INSERT INTO {schema}.staged_events (created_at, stream, key, headers, payload)
-             VALUES ({NOW}, $2, $3, $4, $5)
+             VALUES ({NOW}, $stream, $key, $headers, $payload)
              RETURNING {notify}"
         );
         let may_write = may_write(schema);
-        let has_staged = may_have_staged(schema, "$1");
+        let has_staged = may_have_staged(schema, "$stream");
         Self {
-            insert: Statement::new(APPENDING, insert),
+            insert: Statement::new(
+                APPENDING,
+                "clock_offset, stream, key, headers, payload, wake",
+                insert,
+            ),
             move_waiting: Statement::waiting(
                 MOVING,
-                move_sql(schema, true, MAX_PER_STEP, &set_lock_timeout(2)),
+                "stream",
+                move_sql(schema, true, MAX_PER_STEP, set_lock_timeout()),
             ),
-            try_move: Statement::new(MOVING, move_sql(schema, false, MAX_PER_STEP, &may_write)),
+            try_move: Statement::new(
+                MOVING,
+                "stream",
+                move_sql(schema, false, MAX_PER_STEP, &may_write),
+            ),
             try_move_outside_tx: Statement::new(
                 MOVING,
+                "stream",
                 move_sql(schema, false, LARGE_BACKLOG, &may_write),
             )
             .allow_reserved(),
             try_move_unread: Statement::new(
                 MOVING,
+                "stream",
                 move_sql(schema, false, LARGE_BACKLOG, &has_staged),
             ),
             in_tx: in_tx::Statements::new(schema),
@@ -125,10 +136,10 @@ impl Staging {
     }
 }
 
-/// Moves one chunk of stream `$1`'s staged events, if `condition` holds.
+/// Moves one chunk of `$stream`'s staged events, if `condition` holds.
 fn move_sql(schema: &str, waits: bool, rows: i64, condition: &str) -> String {
     format!(
-        "SELECT {schema}.move_staged($1, {waits}, {rows}, {MAX_BYTES_PER_CHUNK}) AS more WHERE {condition}"
+        "SELECT {schema}.move_staged($stream, {waits}, {rows}, {MAX_BYTES_PER_CHUNK}) AS more WHERE {condition}"
     )
 }
 
@@ -169,9 +180,11 @@ impl Postgres {
         let staging = self.staging();
         let wakes = OperationWakes::new(inner, &scope, [Topic::stream(event.stream)]);
         let arguments = |wakes: &[String]| {
-            let arguments = inner.arguments().add(event.stream).add(event.key);
-            let arguments = arguments.add(event.headers).add(event.payload);
-            arguments.add(wakes.first().map_or("", String::as_str))
+            let arguments = arguments![inner.arguments(); stream = event.stream, key = event.key];
+            let arguments = arguments
+                .add("headers", event.headers)
+                .add("payload", event.payload);
+            arguments.add("wake", wakes.first().map_or("", String::as_str))
         };
         wakes.run(scope, &[&staging.insert], arguments).await?;
         if staging.count_append(event.stream) {
@@ -271,7 +284,7 @@ impl Postgres {
         statement: &Statement,
         stream: &str,
     ) -> Result<Vec<PgRow>> {
-        let arguments = || Arguments::default().add(stream);
+        let arguments = || arguments![stream];
         outlined(self.inner().run(scope, statement, arguments)).await
     }
 

@@ -10,7 +10,9 @@ use crate::queue::row::{
 use crate::queue::suspensions;
 use crate::queue::watermark::late_jobs;
 use crate::sql::{last_value, literal, names, replacing, saturating_add, within_bytes};
-use crate::statement::Statement;
+use crate::statement::{Statement, TAG};
+
+const IMPORTING: &str = "importing entries";
 
 /// The JSON fields of a job or a unique job's rerun, excluding the settings.
 const JOB: &str = "id bigint, queue text, priority bigint, run_at bigint, claims bigint, attempts bigint,
@@ -64,13 +66,16 @@ struct Table<'t> {
     values: &'t str,
     /// An entry's JSON fields and their SQL types.
     fields: &'t str,
-    /// Whether each entry has a payload in `$2`.
+    /// Whether each entry has a payload in `$payloads`.
     payloads: bool,
 }
 
 impl Table<'_> {
-    /// Builds the upsert for this table.
     fn import(&self, schema: &str) -> Statement {
+        importing(self.upsert(schema))
+    }
+
+    fn upsert(&self, schema: &str) -> String {
         let Self {
             name,
             key,
@@ -84,32 +89,31 @@ impl Table<'_> {
             "" => "NOTHING".to_owned(),
             others => format!("UPDATE SET {}", replacing(others)),
         };
-        let text = format!(
+        format!(
             "INSERT INTO {schema}.{name} ({columns}) OVERRIDING SYSTEM VALUE
              SELECT {values} FROM {entries}
              ON CONFLICT ({key}) DO {replace}"
-        );
-        importing(text)
+        )
     }
 }
 
-/// The entries `$1` as rows, with the column `payload` from `$2`.
+/// The `$entries` as rows, with the column `payload` from `$payloads`.
 fn entries(fields: &str, payloads: bool) -> String {
     let names = fields
         .split(',')
         .filter_map(|field| field.split_whitespace().next());
     let names: Vec<_> = names.collect();
     let names = names.join(", ");
-    let rows = format!("json_to_recordset($1::json) AS ({fields})");
+    let rows = format!("json_to_recordset($entries::json) AS ({fields})");
     if payloads {
-        format!("ROWS FROM ({rows}, unnest($2::bytea[])) AS given ({names}, payload)")
+        format!("ROWS FROM ({rows}, unnest($payloads::bytea[])) AS given ({names}, payload)")
     } else {
         format!("ROWS FROM ({rows}) AS given ({names})")
     }
 }
 
 fn importing(text: String) -> Statement {
-    Statement::new("importing entries", text)
+    Statement::new(IMPORTING, "entries, payloads", text)
 }
 
 impl Statements {
@@ -239,15 +243,15 @@ impl Statements {
             salt: salt(schema),
             note_no_salt: note_no_salt(schema),
             set_salt: set_salt(schema),
-            jobs: count_late(schema, &jobs.import(schema)),
-            dead_jobs: without_notices(&dead_jobs.import(schema)),
+            jobs: count_late(schema, &jobs.upsert(schema)),
+            dead_jobs: without_notices(&dead_jobs.upsert(schema)),
             done_jobs: done_jobs.import(schema),
-            fan_ins: with_checks(schema, &fan_ins.import(schema), "id", "fan_in"),
+            fan_ins: with_checks(schema, &fan_ins.upsert(schema), "id", "fan_in"),
             ended_members: ended_members.import(schema),
             requeued_runs: requeued_runs.import(schema),
             steps: steps.import(schema),
             suspensions: importing(suspensions::import(schema, &entries(wait, false))).replanned(),
-            signals: with_checks(schema, &signals.import(schema), "run_id", "run_id"),
+            signals: with_checks(schema, &signals.upsert(schema), "run_id", "run_id"),
             unique_keys: unique_keys.import(schema),
             next_runs: next_runs.import(schema),
             events: events(schema),
@@ -263,11 +267,10 @@ impl Statements {
 /// Extends a job import to bump the late-job counter and add checks for waiting groups. Imported
 /// jobs keep their ids and times, so they may lie behind the watermarks where claims start
 /// scanning.
-fn count_late(schema: &str, import: &Statement) -> Statement {
-    let text = &import.text;
+fn count_late(schema: &str, upsert: &str) -> Statement {
     let sequence = late_jobs(schema);
     importing(format!(
-        "WITH imported AS ({text} RETURNING queue, group_key, joins_at, created_at), checks AS (
+        "WITH imported AS ({upsert} {TAG} RETURNING queue, group_key, joins_at, created_at), checks AS (
             INSERT INTO {schema}.group_checks SELECT queue, group_key, joins_at, min(created_at) FROM imported
             WHERE joins_at IS NOT NULL GROUP BY 1, 2, 3 ORDER BY 4
         )
@@ -279,10 +282,9 @@ fn count_late(schema: &str, import: &Statement) -> Statement {
 /// imported fan-in may already be complete, and an imported signal may resume its workflow.
 ///
 /// The imported column `id` is copied to the column `checked` in `group_checks`.
-fn with_checks(schema: &str, import: &Statement, id: &str, checked: &str) -> Statement {
-    let text = &import.text;
+fn with_checks(schema: &str, upsert: &str, id: &str, checked: &str) -> Statement {
     importing(format!(
-        "WITH imported AS ({text} RETURNING queue, {id})
+        "WITH imported AS ({upsert} {TAG} RETURNING queue, {id})
         INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, {checked})
         SELECT DISTINCT queue, {NO_GROUP}, {NEW_CHECK}, {NEVER}, {id} FROM imported"
     ))
@@ -290,10 +292,9 @@ fn with_checks(schema: &str, import: &Statement, id: &str, checked: &str) -> Sta
 
 /// Suppresses death notices for imported dead jobs. Setting the flag in `RETURNING` is early
 /// enough, because the trigger runs after the statement.
-fn without_notices(import: &Statement) -> Statement {
-    let text = &import.text;
+fn without_notices(upsert: &str) -> Statement {
     importing(format!(
-        "{text} RETURNING set_config('alkstore.imports', 'yes', true)"
+        "{upsert} {TAG} RETURNING set_config('alkstore.imports', 'yes', true)"
     ))
 }
 
@@ -306,7 +307,7 @@ fn last_ids(schema: &str) -> Statement {
     let text = format!(
         "SELECT coalesce({job} + {IDS_PER_BLOCK} - 1, 0) AS job, coalesce({token}, 0) AS lock_token"
     );
-    Statement::reading("reading the last ids", text)
+    Statement::reading("reading the last ids", "", text)
 }
 
 /// Advances the job id and lock token sequences past the given values.
@@ -344,7 +345,7 @@ fn salt(schema: &str) -> Statement {
              (SELECT true FROM {schema}.steps LIMIT 1) IS NOT NULL AS has_steps
          FROM (SELECT min(version) AS lowest, max(version) AS highest FROM {schema}.schema_version) AS versions"
     );
-    Statement::reading("reading the step key salt", text)
+    Statement::reading("reading the step key salt", "", text)
 }
 
 /// Records that an emptied database has no salt, so that its next steps don't suggest a lost one.
@@ -353,31 +354,32 @@ fn note_no_salt(schema: &str) -> Statement {
         "INSERT INTO {schema}.step_key_salt (salt) SELECT NULL
          WHERE NOT EXISTS (SELECT FROM {schema}.step_key_salt) ON CONFLICT DO NOTHING"
     );
-    Statement::new("recording that there is no step key salt", text)
+    Statement::new("recording that there is no step key salt", "", text)
 }
 
 /// Stores the salt, and raises the schema version. There can be several version rows.
 fn set_salt(schema: &str) -> Statement {
-    importing(format!(
+    let text = format!(
         "WITH older AS (DELETE FROM {schema}.schema_version WHERE version < {SALT_VERSION} RETURNING revision),
          raised AS (
              INSERT INTO {schema}.schema_version (version, revision)
              SELECT {SALT_VERSION}, max(revision) FROM older HAVING count(*) > 0 ON CONFLICT DO NOTHING
          ),
          replaced AS (DELETE FROM {schema}.step_key_salt)
-         INSERT INTO {schema}.step_key_salt (salt) VALUES ($1)"
-    ))
+         INSERT INTO {schema}.step_key_salt (salt) VALUES ($salt)"
+    );
+    Statement::new(IMPORTING, "salt", text)
 }
 
 fn keys(schema: &str) -> Statement {
     let text = format!(
         "SELECT key, job, unique_for_s, free_at, runs_again, {LIVE}
          FROM {schema}.unique_keys LEFT JOIN {schema}.next_runs USING (queue, key), (SELECT {NOT_IN_NEXT_RUN}) AS others
-         WHERE (queue, key) > ($1, $2) ORDER BY queue, key LIMIT $3"
+         WHERE (queue, key) > ($queue, $key) ORDER BY queue, key LIMIT $limit"
     );
     let bytes = EXPORT_PAGE_BYTES.to_string();
     let text = within_bytes(&text, "queue, key", "octet_length(payload)", &bytes);
-    Statement::reading("reading unique keys", text)
+    Statement::reading("reading unique keys", "queue, key, limit", text)
 }
 
 fn clear(schema: &str) -> Statement {
@@ -410,10 +412,10 @@ fn clear(schema: &str) -> Statement {
     let text = format!(
         "WITH {}, salt AS (UPDATE {schema}.step_key_salt SET salt = NULL),
          no_salt AS (INSERT INTO {schema}.step_key_salt (salt) SELECT NULL WHERE NOT EXISTS (SELECT FROM {schema}.step_key_salt))
-         DELETE FROM {schema}.paused_queues WHERE queue <> $1",
+         DELETE FROM {schema}.paused_queues WHERE queue <> $paused",
         deletes.join(", ")
     );
-    Statement::new("deleting all entries", text)
+    Statement::new("deleting all entries", "paused", text)
 }
 
 /// Creates streams or raises their last offsets. `heads` is a query for names and offsets.

@@ -7,6 +7,9 @@
 //! the message, and plain SQL has no `RAISE`. So each statement forces an error by casting [`LOST`]
 //! to a boolean, which [`is_claim_lost`] then recognizes.
 
+use std::fmt::{Display, Write as _};
+use std::sync::LazyLock;
+
 use alkstore::StepKind;
 use alkstore::engine::{ClaimId, NewStep};
 use alkstore::testing::Clock;
@@ -15,6 +18,7 @@ use super::role;
 use crate::mark::retake;
 use crate::sql::{NOW, literal};
 use crate::stamp::claim_count;
+use crate::statement::{Sql, number_parameters};
 
 const LOST: &str = "lost the claim of job ";
 
@@ -22,46 +26,99 @@ const LOST: &str = "lost the claim of job ";
 /// privileges before running it.
 const RESTORE_ROLE: &str = "EXECUTE alkstore_role";
 
+/// A write that sessions prepare.
+struct Prepared {
+    name: &'static str,
+    /// The name and type of each parameter, in order. The two keys of the session's lease mark follow.
+    parameters: &'static [(&'static str, &'static str)],
+}
+
+const ACK: Prepared = Prepared {
+    name: "alkstore_ack",
+    parameters: &[
+        ("clock_offset", "bigint"),
+        ("id", "bigint"),
+        ("queue", "text"),
+        ("claims", "bigint"),
+    ],
+};
+
+const STEP: Prepared = Prepared {
+    name: "alkstore_step",
+    parameters: &[
+        ("clock_offset", "bigint"),
+        ("id", "bigint"),
+        ("queue", "text"),
+        ("claims", "bigint"),
+        ("number", "bigint"),
+        ("name", "text"),
+        ("value", "bytea"),
+        ("changes_job", "boolean"),
+    ],
+};
+
+impl Prepared {
+    /// Prepares a statement that evaluates `write`, which must be true unless job `$id` has lost its
+    /// claim, and then resumes the handler's role. `CASE` guarantees that order. It also takes the
+    /// session's lease mark again.
+    fn prepare(&self, write: &str) -> String {
+        let write_or_fail =
+            format!("CASE WHEN {write} THEN 'true' ELSE '{LOST}' || $id END::boolean");
+        let text = format!(
+            "SELECT WHERE CASE WHEN {} THEN NULL WHEN {write_or_fail} THEN {} END IS NOT NULL",
+            retake("$first_key, $second_key"),
+            role::RESUME
+        );
+        let mark = [("first_key", "int"), ("second_key", "int")];
+        let (names, types): (Vec<_>, Vec<_>) = self.parameters.iter().copied().chain(mark).unzip();
+        let text = number_parameters(&names.join(", "), &text);
+        format!("PREPARE {} ({}) AS {text}", self.name, types.join(", "))
+    }
+
+    /// Executes the statement. The arguments and `mark` are SQL.
+    fn execute(&self, arguments: &[(&str, &dyn Display)], mark: &str) -> String {
+        debug_assert_eq!(
+            Vec::from_iter(arguments.iter().map(|(name, _)| *name)),
+            Vec::from_iter(self.parameters.iter().map(|(name, _)| *name)),
+            "the bound names differ from the declared ones"
+        );
+        let mut sql = format!("{RESTORE_ROLE}; EXECUTE {} (", self.name);
+        for (_, value) in arguments {
+            write!(sql, "{value}, ").ok();
+        }
+        sql + mark + "); "
+    }
+}
+
 /// Returns SQL that prepares the statements in a session.
 pub(crate) fn prepare(schema: &str, store_role: &str, clock: &Clock) -> String {
     let restore_role = role::restore(store_role);
-    let count = claim_count(schema, "$2", "$4");
-    let ack = statement(
-        "$5, $6",
-        &format!("{schema}.ack_handled({NOW}, $3, $2, {count})"),
-    );
-    let step = statement(
-        "$9, $10",
-        &format!(
-            "({schema}.save_step({NOW}, $3, $2, {count}, $5, $6, 'step', $7, NULL, NULL, $8)).state IS DISTINCT FROM 'lost'"
-        ),
-    );
+    let count = claim_count(schema, "$id", "$claims");
+    let ack = ACK.prepare(&format!(
+        "{schema}.ack_handled({NOW}, $queue, $id, {count})"
+    ));
+    let step = STEP.prepare(&format!(
+        "({schema}.save_step({NOW}, $queue, $id, {count}, $number, $name, 'step', $value, NULL, NULL, $changes_job)).state IS DISTINCT FROM 'lost'"
+    ));
     // Even preparing the writes requires access to the schema.
     let prepare = format!(
         "PREPARE alkstore_role AS {restore_role}{RESTORE_ROLE};
-        PREPARE alkstore_ack (bigint, bigint, text, bigint, int, int) AS {ack};
-        PREPARE alkstore_step (bigint, bigint, text, bigint, bigint, text, bytea, boolean, int, int) AS {step}; "
+        {ack};
+        {step}; "
     );
     crate::clock::text(clock, prepare.into()).to_string()
 }
 
-/// Returns a statement that evaluates `write`, which must be true unless job `$2` has lost its
-/// claim, and then resumes the handler's role. `CASE` guarantees that order. It also takes the session's
-/// lease mark again, whose keys are the parameters `mark`.
-fn statement(mark: &str, write: &str) -> String {
-    let write_or_fail = format!("CASE WHEN {write} THEN 'true' ELSE '{LOST}' || $2 END::boolean");
-    format!(
-        "SELECT WHERE CASE WHEN {} THEN NULL WHEN {write_or_fail} THEN {} END IS NOT NULL",
-        retake(mark),
-        role::RESUME
-    )
-}
-
 /// Returns a write that acks a job, or raises an error if the claim was lost.
 pub(super) fn ack(clock_offset: i64, mark: &str, claim: &ClaimId<'_>) -> LastWrites {
-    let sql = format!(
-        "{RESTORE_ROLE}; EXECUTE alkstore_ack ({}, {mark}); ",
-        claim_arguments(clock_offset, claim)
+    let sql = ACK.execute(
+        &[
+            ("clock_offset", &clock_offset),
+            ("id", &claim.id),
+            ("queue", &literal(claim.queue)),
+            ("claims", &claim.claims),
+        ],
+        mark,
     );
     LastWrites { sql, value: None }
 }
@@ -76,8 +133,10 @@ pub(super) struct LastWrites {
 
 /// Passes a bind parameter to the commit's message through a setting. Unlike saving the step
 /// directly, this works under any [`role`].
-pub(super) const SEND_VALUE: &str =
-    "SELECT set_config('alkstore.step_value', encode($1, 'hex'), true) IS NULL";
+pub(super) static SEND_VALUE: LazyLock<Sql> = LazyLock::new(|| {
+    let text = "SELECT set_config('alkstore.step_value', encode($value, 'hex'), true) IS NULL";
+    Sql::new("value", text)
+});
 
 /// Returns a write that saves an ordinary step, or raises an error if the claim was lost.
 ///
@@ -93,11 +152,18 @@ pub(super) fn step(clock_offset: i64, mark: &str, step: &NewStep<'_>) -> Option<
             Some(bytes.to_vec()),
         )
     };
-    let claim = claim_arguments(clock_offset, &step.claim);
-    let name = literal(step.name);
-    let sql = format!(
-        "{RESTORE_ROLE}; EXECUTE alkstore_step ({claim}, {}, {name}, {argument}, {}, {mark}); ",
-        step.number, step.changes_job
+    let sql = STEP.execute(
+        &[
+            ("clock_offset", &clock_offset),
+            ("id", &step.claim.id),
+            ("queue", &literal(step.claim.queue)),
+            ("claims", &step.claim.claims),
+            ("number", &step.number),
+            ("name", &literal(step.name)),
+            ("value", &argument),
+            ("changes_job", &step.changes_job),
+        ],
+        mark,
     );
     Some(LastWrites { sql, value })
 }
@@ -108,11 +174,4 @@ pub(super) fn is_claim_lost(error: &sqlx::Error) -> bool {
     error.is_some_and(|error| {
         error.code().as_deref() == Some("22P02") && error.message().contains(LOST)
     })
-}
-
-fn claim_arguments(clock_offset: i64, claim: &ClaimId<'_>) -> String {
-    let id = claim.id;
-    let queue = literal(claim.queue);
-    let claims = claim.claims;
-    format!("{clock_offset}, {id}, {queue}, {claims}")
 }

@@ -39,7 +39,7 @@ pub(super) fn pending(schema: &str, condition: &str) -> String {
     format!("{schema}.jobs WHERE {SAME_QUEUE_HASH} AND {condition}")
 }
 
-/// A table and `WHERE` clause for immediately ready jobs without an expiry. It matches queue `$2`
+/// A table and `WHERE` clause for immediately ready jobs without an expiry. It matches `$queue`
 /// and any other queue with the same hash.
 pub(in crate::queue) fn ready(schema: &str) -> String {
     pending(schema, READY)
@@ -133,7 +133,7 @@ pub(in crate::queue) fn candidates(scans: Scans<'_>, wanted: &str) -> String {
     };
     let top = |name: &str, jobs: &str, condition: &str| {
         format!(
-            "SELECT {key} FROM {jobs} AND queue = $2 AND priority = {name}.priority
+            "SELECT {key} FROM {jobs} AND queue = $queue AND priority = {name}.priority
                  AND {condition} ORDER BY run_at, id LIMIT {limit}"
         )
     };
@@ -180,7 +180,7 @@ pub(in crate::queue) fn candidates(scans: Scans<'_>, wanted: &str) -> String {
              UNION ALL
              SELECT {key} FROM first_delayed WHERE (SELECT count(*) FROM first_delayed) >= {limit}
              UNION ALL
-             (SELECT {key} FROM {delayed} AND queue = $2 AND {is_due}
+             (SELECT {key} FROM {delayed} AND queue = $queue AND {is_due}
                   AND (SELECT count(*) FROM due) > {MAX_SCANNED}
                   AND (SELECT count(*) FROM first_delayed) < {limit}
               ORDER BY priority DESC, run_at, id LIMIT {limit})
@@ -188,7 +188,7 @@ pub(in crate::queue) fn candidates(scans: Scans<'_>, wanted: &str) -> String {
          candidates AS MATERIALIZED (
              SELECT * FROM from_ready
              UNION ALL SELECT * FROM from_delayed
-             UNION ALL SELECT * FROM {schema}.expiring_candidates({NOW}, $2, {limit}) WHERE {has_unexpired}
+             UNION ALL SELECT * FROM {schema}.expiring_candidates({NOW}, $queue, {limit}) WHERE {has_unexpired}
              ORDER BY priority DESC, run_at, id
          )"
     )

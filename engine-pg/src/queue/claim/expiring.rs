@@ -12,7 +12,7 @@
 //! We try them with each of the [`BUDGETS`]. If they all give up, we sort all unexpired ready jobs.
 //!
 //! The SQL uses the function's variables: `now`, `most` (the number of jobs to look for), `budget`
-//! and `best`. As in the claim statements, `$2` is the queue.
+//! and `best`. `$queue` stands for its second parameter.
 
 use super::candidates::{delayed_unexpired, due_expiring, is_ready_at, pending};
 use crate::queue::row::{
@@ -86,7 +86,7 @@ fn first_complete(searches: &[Search], claimable: &str) -> String {
         IF best.is_complete THEN
             RETURN QUERY SELECT * FROM unnest(best.priorities, best.run_ats, best.ids);
         ELSE
-            RETURN QUERY SELECT {KEY} FROM {claimable} AND queue = $2 {CLAIM_ORDER} LIMIT most;
+            RETURN QUERY SELECT {KEY} FROM {claimable} AND queue = $queue {CLAIM_ORDER} LIMIT most;
         END IF"
     )
 }
@@ -108,7 +108,7 @@ fn ready_in_order(schema: &str, is_ready: &str) -> Search {
     Search {
         ctes: format!(
             "scanned AS MATERIALIZED (
-                SELECT {KEY}, queue = $2 AND expires_at > now AND {is_ready} AS is_hit
+                SELECT {KEY}, queue = $queue AND expires_at > now AND {is_ready} AS is_hit
                 FROM {jobs} {CLAIM_ORDER} LIMIT most + budget
             ),
             hits AS (SELECT {KEY} FROM scanned WHERE is_hit LIMIT most)"
@@ -132,7 +132,7 @@ fn delayed_in_order(schema: &str) -> Search {
         visited AS MATERIALIZED (SELECT * FROM heads LIMIT {MAX_VISITS} + 1),
         scanned AS MATERIALIZED (
             SELECT top.* FROM visited CROSS JOIN LATERAL (
-                SELECT {KEY}, queue = $2 AND expires_at > now AS is_hit FROM {jobs}
+                SELECT {KEY}, queue = $queue AND expires_at > now AS is_hit FROM {jobs}
                     AND priority = visited.priority AND (run_at, id) >= (visited.run_at, visited.id) AND {IS_DUE}
                 ORDER BY run_at, id LIMIT most + budget
             ) AS top WHERE visited.run_at <= now LIMIT most + budget
@@ -175,7 +175,7 @@ fn by_lifetime(jobs: &str, is_ready: &str) -> Search {
         visited AS MATERIALIZED (SELECT * FROM pairs LIMIT {MAX_VISITS} + 1),
         hits AS (
             SELECT top.* FROM visited CROSS JOIN LATERAL (
-                SELECT {KEY} FROM {jobs} AND queue = $2
+                SELECT {KEY} FROM {jobs} AND queue = $queue
                     AND priority = visited.priority AND {LIFETIME} = visited.lifetime
                     AND run_at >= CASE WHEN {expired} < {EARLIEST} THEN {MIN} ELSE {expired} END
                     AND {is_ready} AND expires_at > now

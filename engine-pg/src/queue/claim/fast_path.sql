@@ -5,19 +5,19 @@
 --
 -- One statement can serve several workers. The parameters are:
 --
--- $1      A test clock's offset. {now} is the server's time in seconds plus this.
--- $2      The queue.
--- $3, $4  The workers, and the running totals of their limits: limits of 2 and 3 give [2, 5].
---         {wanted} is the last total.
--- $5      A budget for payload bytes, or null.
--- $6      How many jobs can start at once, or null. Further jobs are prefetched, unless on their last attempt.
--- $7, $8  The watermarks. The variant without watermarks omits these parameters.
+-- $clock_offset      A test clock's offset. {now} is the server's time in seconds plus this.
+-- $queue             The queue.
+-- $workers, $totals  The workers, and the running totals of their limits: limits of 2 and 3 give [2, 5].
+--                    {wanted} is the last total.
+-- $max_bytes         A budget for payload bytes, or null.
+-- $free_slots        How many jobs can start at once, or null. Further jobs are prefetched, unless on their last attempt.
+-- $starts, $levels   The watermarks. The variant without watermarks omits these parameters.
 --
 -- A *watermark* is a position in an index before which all entries belong to deleted or updated rows.
 -- With watermarks, {from_deadline}, {from_expiry} and similar conditions start a scan there. Without,
 -- they are empty. They don't change a result, unless the server's clock moves backwards.
 --
--- {same_queue_hash} matches queue $2 by its hash, with which the indexes start. `statements.rs` fills
+-- {same_queue_hash} matches $queue by its hash, with which the indexes start. `statements.rs` fills
 -- in the names in braces, and `../snapshots/claim_fast_path.sql` is the result.
 --
 -- Before changing which jobs can be claimed, see the checklist in `../claim.rs`.
@@ -25,7 +25,7 @@ WITH {watermark_ctes}
 -- The queue's policy, if it has one. A policy with a limit, a rate or a group limit *gates* the queue,
 -- so that only `claim_bounded` may claim from it.
 policy AS MATERIALIZED (
-    SELECT {gates} AS gates FROM {schema}.policies WHERE queue = $2
+    SELECT {gates} AS gates FROM {schema}.policies WHERE queue = $queue
 ),
 -- `step` is null unless the queue is paused or gated. {has_groups} also gates it. That is true if the queue has
 -- jobs that their groups have admitted, or rows in `group_checks` that ask to re-examine a group, fan-in or workflow.
@@ -58,7 +58,7 @@ top AS MATERIALIZED ({first_immediately_ready}),
 picked AS MATERIALIZED (
     SELECT ARRAY(
         SELECT id FROM {schema}.jobs
-        WHERE {same_queue_hash} AND {is_immediately_ready} AND queue = $2
+        WHERE {same_queue_hash} AND {is_immediately_ready} AND queue = $queue
             AND priority = (SELECT priority FROM top)
             -- Starting at `top` avoids reading the dead index entries before it a second time.
             AND (run_at, id) >= ((SELECT run_at FROM top), (SELECT id FROM top))
@@ -80,8 +80,8 @@ claimed AS (
         -- With totals of [2, 5], `width_bucket` sends positions 0 and 1 to the first worker, and 2 to 4 to
         -- the second.
         worker_id = CASE
-            WHEN cardinality($4) = 1 THEN ($3::text[])[1]
-            ELSE ($3::text[])[1 + width_bucket(array_position((SELECT ids FROM picked), id) - 1, $4)]
+            WHEN cardinality($totals) = 1 THEN ($workers::text[])[1]
+            ELSE ($workers::text[])[1 + width_bucket(array_position((SELECT ids FROM picked), id) - 1, $totals)]
         END,
         claimed_at = (SELECT {now}),
         -- Now plus the job's `visibility_timeout_s`.
@@ -90,8 +90,8 @@ claimed AS (
         -- `fit_claim` keeps a prefix of the ids. It ends with the job that uses up the byte budget, or
         -- before a job that would be on its last attempt without a free slot. The rest stay pending.
         SELECT CASE
-            WHEN $5::bigint IS NULL AND $6::bigint IS NULL THEN ids
-            ELSE {schema}.fit_claim(ids, $5, $6)
+            WHEN $max_bytes::bigint IS NULL AND $free_slots::bigint IS NULL THEN ids
+            ELSE {schema}.fit_claim(ids, $max_bytes, $free_slots)
         END FROM picked
     )::bigint[])
     RETURNING {claim_columns}

@@ -15,7 +15,7 @@ WITH RECURSIVE
 picked AS MATERIALIZED (
     SELECT locked.* FROM candidates CROSS JOIN LATERAL (
         SELECT id, priority, run_at FROM {schema}.jobs
-        WHERE id = candidates.id AND queue = $2 AND {is_pending}
+        WHERE id = candidates.id AND queue = $queue AND {is_pending}
             AND {is_ready} AND (expires_at IS NULL OR expires_at > {now})
         FOR NO KEY UPDATE SKIP LOCKED
     ) AS locked
@@ -34,13 +34,13 @@ claimed AS (
     UPDATE {schema}.jobs SET
         attempts = attempts + 1,
         stamp = {schema}.server_stamp(),
-        worker_id = ($3::text[])[1 + width_bucket(ordinal - 1, $4)],
+        worker_id = ($workers::text[])[1 + width_bucket(ordinal - 1, $totals)],
         claimed_at = (SELECT {now}),
         claim_expires_at = {lease_deadline}
     FROM unnest((
         SELECT CASE
-            WHEN $5::bigint IS NULL AND $6::bigint IS NULL THEN ids
-            ELSE {schema}.fit_claim(ids, $5, $6)
+            WHEN $max_bytes::bigint IS NULL AND $free_slots::bigint IS NULL THEN ids
+            ELSE {schema}.fit_claim(ids, $max_bytes, $free_slots)
         END FROM ordered
     )) WITH ORDINALITY AS pick (picked_id, ordinal)
     -- The second condition forces the primary key. With only the first, a plan that was made for an

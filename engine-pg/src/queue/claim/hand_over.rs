@@ -13,7 +13,7 @@ use alkstore::engine::{BoundedClaim, HandedOver, Scope, Settlement};
 use sqlx::postgres::PgRow;
 
 use super::history::Served;
-use super::statements::{CLAIMING, claim_bounded};
+use super::statements::{CLAIMING, GATED_PARAMETERS, claim_bounded};
 use super::{ClaimStatus, CombinedClaim, gated_job};
 use crate::Postgres;
 use crate::error::may_have_committed;
@@ -24,24 +24,24 @@ use crate::sql::{NOW, get};
 use crate::stamp::claim_counts;
 use crate::statement::Statement;
 
-/// Takes the arguments of the gated claim, then the acks' ids and claim counts, the purge quota and
-/// the wakes. Returns at least one row.
+/// Acks the jobs `$ids`, and then runs the gated claim. Returns at least one row.
 pub(super) fn statement(schema: &str, channel: &str) -> Statement {
     // Reading `acks` in an argument makes it run first.
-    let claim = claim_bounded(schema, "(SELECT $2::text FROM acks)");
-    let counts = claim_counts(schema, "$11", "$12");
+    let claim = claim_bounded(schema, "(SELECT $queue::text FROM acks)");
+    let counts = claim_counts(schema, "$ids", "$claim_counts");
     let has_freed_more = "cardinality(acked) > (SELECT count(id) FROM claimed)";
     // If we crash, an idle process must notice when the new lease ends.
     let has_shorter_lease =
         "(first_deadline > (SELECT min(claim_expires_at) FROM claimed)) IS TRUE";
     let wakes = format!("(has_effects OR {has_freed_more} OR {has_shorter_lease})");
-    let waking = waking(channel, &wakes, 14);
+    let waking = waking(channel, &wakes);
     let text = format!(
-        "WITH acks AS MATERIALIZED (SELECT * FROM {schema}.ack_before_claim({NOW}, $2, $11, {counts}, $13)),
+        "WITH acks AS MATERIALIZED (SELECT * FROM {schema}.ack_before_claim({NOW}, $queue, $ids, {counts}, $purge_quota)),
             claimed AS MATERIALIZED ({claim})
         SELECT {CLAIM_COLUMNS}, has_policy, is_limited, acked, {waking} FROM acks LEFT JOIN claimed ON true"
     );
-    Statement::new(CLAIMING, text).allow_reserved()
+    let parameters = format!("{GATED_PARAMETERS}, ids, claim_counts, purge_quota, wakes");
+    Statement::new(CLAIMING, &parameters, text).allow_reserved()
 }
 
 impl Postgres {
@@ -58,9 +58,9 @@ impl Postgres {
         // If expired leases must be cleaned up first, we claim nothing. The wake brings a regular claim.
         let arguments = || {
             self.gated_arguments(&wanted, watermarks.as_deref(), ClaimStatus::Plain)
-                .add_column(acks, |ack| ack.claim.id)
-                .add_column(acks, |ack| ack.claim.claims)
-                .add(purge_quota)
+                .add_column("ids", acks, |ack| ack.claim.id)
+                .add_column("claim_counts", acks, |ack| ack.claim.claims)
+                .add("purge_quota", purge_quota)
         };
         let started = Instant::now();
         let (statement, queues) = (&self.sql().claims.hand_over, [queue]);

@@ -14,12 +14,12 @@ use crate::queue::policy::{QueueKind, bookmark, claims, has_groups, is_paused};
 use crate::queue::row::{IMMEDIATELY, NOT_PENDING, SAME_QUEUE_HASH};
 use crate::queue::watermark::{JobIndex, Origin, Scans, Start};
 use crate::sql::{EXACT_CLOCK, NOW, get};
-use crate::statement::{Scope, Statement};
+use crate::statement::{Scope, Statement, arguments};
 
 /// Polling interval in seconds while another transaction may have a ready job locked.
 const LOCKED_POLL_S: &str = "0.05";
 
-/// Selects the seconds until a delayed job in queue `$2` is due or a lease expires. The result is
+/// Selects the seconds until a delayed job in `$queue` is due or a lease expires. The result is
 /// null if the queue is paused or there is nothing to wait for.
 ///
 /// Locked jobs need polling, because claims skip them and a rollback sends no wake. The caller has
@@ -103,7 +103,11 @@ pub(super) fn next_ready(scans: Scans<'_>, kind: QueueKind) -> Statement {
          )::float8 AS seconds
          FROM clock WHERE NOT {is_paused}"
     );
-    Statement::reading("reading the time of the next job", text)
+    Statement::reading(
+        "reading the time of the next job",
+        &scans.parameters("clock_offset, queue"),
+        text,
+    )
 }
 
 /// Returns SQL for a gated queue's additional wake-up times, and for the minimum wait in seconds
@@ -133,7 +137,7 @@ fn gated(scans: Scans<'_>, expiring: &str) -> (String, String) {
             ) FROM (
                 SELECT claim_limit, rate, interval_us, coalesce(bookmark.next_claim_us, policies.next_claim_us) AS next_claim_us,
                     CASE WHEN policy_xmin = policies.xmin THEN bookmark.jobs END AS known
-                FROM {schema}.policies LEFT JOIN ({bookmark}) AS bookmark ON true WHERE policies.queue = $2 OFFSET 0
+                FROM {schema}.policies LEFT JOIN ({bookmark}) AS bookmark ON true WHERE policies.queue = $queue OFFSET 0
             ) AS policy
         ), CASE WHEN locked THEN {LOCKED_POLL_S} ELSE 0 END)"
     );
@@ -152,8 +156,8 @@ impl Postgres {
             &statements.next_ready
         };
         let arguments = || match &watermarks {
-            Some(watermarks) => watermarks.add_to(inner.arguments().add(queue)),
-            None => inner.arguments().add(queue),
+            Some(watermarks) => watermarks.add_to(arguments![inner.arguments(); queue]),
+            None => arguments![inner.arguments(); queue],
         };
         let rows = inner.run(Scope::AutoCommit, next_ready, arguments).await?;
         let seconds = rows.first().map_or(Ok(None), |row| get(row, "seconds"))?;

@@ -19,6 +19,7 @@ use alkstore::{Job, Result};
 use super::statements::{CLAIMING, GATES};
 use super::{CombinedClaim, candidates, claimed_jobs};
 use crate::Postgres;
+use crate::queue::functions::in_function;
 use crate::queue::policy::{has_groups, is_paused};
 use crate::queue::row::{CLAIM_COLUMNS, LEASE_EXPIRED_AT, SAME_QUEUE_HASH};
 use crate::queue::watermark::{JobIndex, Origin, Scans, Start, Watermarks};
@@ -45,7 +46,7 @@ pub(crate) fn function() -> String {
     let schema = "{schema}";
     let inspect = |origin| inspect(Scans::new(schema, origin));
     let lease_deadline = add_duration("now", "visibility_timeout_s");
-    include_str!("quiet.sql")
+    let function = include_str!("quiet.sql")
         .replace("{inspect_from_start}", &inspect(Origin::Beginning))
         .replace("{inspect_from_watermarks}", &inspect(Origin::Variables))
         .replace("{validate_starts}", &Scans::validation())
@@ -54,7 +55,8 @@ pub(crate) fn function() -> String {
         .replace("{lease_deadline}", &lease_deadline)
         // The shared fragments compute these two values. The function has them in variables.
         .replace(NOW, "now")
-        .replace(SAME_QUEUE_HASH, "hashtextextended(queue, 0) = queue_hash")
+        .replace(SAME_QUEUE_HASH, "hashtextextended(queue, 0) = queue_hash");
+    in_function(&function)
 }
 
 /// Selects the kind of policy and the ready jobs, or no row if the queue has other work.
@@ -90,12 +92,13 @@ pub(super) fn statement(scans: Scans<'_>) -> Statement {
     let schema = scans.schema;
     let watermarks = match scans.origin {
         Origin::Beginning => "NULL, NULL",
-        _ => "$7, $8",
+        _ => "$starts, $levels",
     };
     let text = format!(
-        "SELECT {CLAIM_COLUMNS} FROM {schema}.claim_quiet({NOW}, $2, $3, $4, $5, $6, {watermarks})"
+        "SELECT {CLAIM_COLUMNS} FROM {schema}.claim_quiet({NOW}, $queue, $worker, $max_jobs, $max_job_bytes, $has_policy, {watermarks})"
     );
-    Statement::new(CLAIMING, text).allow_reserved()
+    let parameters = "clock_offset, queue, worker, max_jobs, max_job_bytes, has_policy";
+    Statement::new(CLAIMING, &scans.parameters(parameters), text).allow_reserved()
 }
 
 impl Postgres {
@@ -115,7 +118,8 @@ impl Postgres {
         let max_job_bytes = wanted.max_bytes.unwrap_or(i64::MAX) / max_jobs.max(1);
         let arguments = || {
             let arguments = arguments![inner.arguments();
-                wanted.queue, wanted.workers[0], max_jobs, max_job_bytes, has_policy];
+                queue = wanted.queue, worker = wanted.workers[0], max_jobs, max_job_bytes,
+                has_policy];
             match watermarks {
                 Some(watermarks) => watermarks.add_to(arguments),
                 None => arguments,

@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::statements::CLAIMING;
 use crate::Postgres;
 use crate::sql::{NOW, get};
-use crate::statement::Statement;
+use crate::statement::{Statement, arguments};
 
 /// Claims this soon after the timer were probably prompted by it. Other claims usually follow a
 /// local enqueue, and would only be delayed by a poll.
@@ -69,13 +69,13 @@ struct Waiter {
     is_idle: oneshot::Sender<()>,
 }
 
-/// Selects those of the queues `$2` that are quiet and empty, and will stay so for `$3` seconds.
+/// Selects those of `$queues` that are quiet and empty, and will stay so for `$seconds`.
 pub(super) fn statement(schema: &str) -> Statement {
     let text = format!(
-        "SELECT name FROM unnest($2::text[]) AS name
-        WHERE NOT EXISTS (SELECT FROM {schema}.claim_quiet({NOW} + $3, name, NULL, 0, 0, false, NULL, NULL))"
+        "SELECT name FROM unnest($queues::text[]) AS name
+        WHERE NOT EXISTS (SELECT FROM {schema}.claim_quiet({NOW} + $seconds, name, NULL, 0, 0, false, NULL, NULL))"
     );
-    Statement::new(CLAIMING, text).allow_reserved()
+    Statement::new(CLAIMING, "clock_offset, queues, seconds", text).allow_reserved()
 }
 
 impl Postgres {
@@ -178,7 +178,7 @@ impl Postgres {
         let queues = Vec::from_iter(waiters.iter().map(|waiter| waiter.queue.as_str()));
         let statement = &self.sql().claims.shared_poll;
         let seconds = i64::try_from(lookahead.as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
-        let arguments = || inner.arguments().add(&queues).add(seconds);
+        let arguments = || arguments![inner.arguments(); queues = &queues, seconds];
         let started = Instant::now();
         let idle = inner.read(Scope::AutoCommit, statement, arguments, |row| {
             get(row, "name")

@@ -32,6 +32,7 @@
 //!   then have no row for its status, and need another statement.
 
 use alkstore::engine::{MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM};
+use const_format::formatcp;
 
 use super::ClaimStatus;
 use super::candidates::{self, SPARE_CANDIDATES};
@@ -47,11 +48,18 @@ use crate::template::template;
 
 pub(super) const CLAIMING: &str = "claiming";
 
+/// The parameters that the regular claims start with. `fast_path.sql` explains them.
+pub(super) const PARAMETERS: &str = "clock_offset, queue, workers, totals, max_bytes, free_slots";
+
+/// The parameters that [`claim_bounded`] uses.
+pub(super) const GATED_PARAMETERS: &str =
+    formatcp!("{PARAMETERS}, handled, starts, levels, saw_old_snapshot");
+
 /// Matches policies that gate their queue, so that only `claim_bounded` may claim from it.
 pub(super) const GATES: &str = "coalesce(claim_limit, interval_us, group_limit) IS NOT NULL";
 
-/// The last element of `$4`: the number of wanted jobs.
-const WANTED: &str = "($4::bigint[])[cardinality($4)]";
+/// The last element of `$totals`: the number of wanted jobs.
+const WANTED: &str = "($totals::bigint[])[cardinality($totals)]";
 
 fn lease_deadline() -> String {
     add_duration(&format!("(SELECT {NOW})"), "visibility_timeout_s")
@@ -89,7 +97,7 @@ pub(super) fn fast_path(scans: Scans<'_>) -> Statement {
         status_overdue = ClaimStatus::Overdue as i32,
         status_gated = ClaimStatus::Gated as i32,
     );
-    Statement::new(CLAIMING, text).allow_reserved()
+    Statement::new(CLAIMING, &scans.parameters(PARAMETERS), text).allow_reserved()
 }
 
 /// Claims from all pending indexes. If it finds too few jobs, it also moves expired jobs to `dead_jobs`.
@@ -98,7 +106,8 @@ pub(super) fn general(scans: Scans<'_>) -> Statement {
     let from_expiry = scans.start_bound("expires_at", Start::Expiry);
     let if_too_few = format!("{from_expiry} AND (SELECT count(*) FROM picked) < {WANTED}");
     let expired = expired(schema, "id", &if_too_few, MAX_EXPIRED_PER_CLAIM);
-    let is_gated = format!("EXISTS (SELECT FROM {schema}.policies WHERE queue = $2 AND {GATES})");
+    let is_gated =
+        format!("EXISTS (SELECT FROM {schema}.policies WHERE queue = $queue AND {GATES})");
     let text = template!(
         "general.sql",
         schema = schema,
@@ -116,30 +125,30 @@ pub(super) fn general(scans: Scans<'_>) -> Statement {
         claim_columns = CLAIM_COLUMNS,
         wakes = WAKES,
     );
-    Statement::new(CLAIMING, text).allow_reserved()
+    Statement::new(CLAIMING, &scans.parameters(PARAMETERS), text).allow_reserved()
 }
 
 /// Claims from a gated queue by calling `claim_bounded`.
 pub(super) fn gated(schema: &str) -> Statement {
-    let claim = claim_bounded(schema, "$2");
+    let claim = claim_bounded(schema, "$queue");
     let text =
         format!("SELECT {CLAIM_COLUMNS}, step, has_policy, is_limited FROM ({claim}) AS claimed");
-    Statement::new(CLAIMING, text).allow_reserved()
+    Statement::new(CLAIMING, GATED_PARAMETERS, text).allow_reserved()
 }
 
-/// Calls the SQL function with the arguments of [`gated`], except that `queue` replaces `$2`.
+/// Calls the SQL function with the arguments of [`gated`], except that `queue` replaces `$queue`.
 pub(super) fn claim_bounded(schema: &str, queue: &str) -> String {
     // `fit_jobs` reads `free_slots` from a transaction-local setting, because `claim_bounded` has no
     // such parameter. Setting it inside an argument guarantees that this happens
     // before the call. `claim_bounded` skips `fit_jobs` if `max_bytes` is NULL.
     let max_bytes = format!(
-        "CASE WHEN $6::bigint IS NULL THEN $5::bigint
-            WHEN set_config('alkstore.free_slots', $6::text, true) IS NOT NULL
-            THEN coalesce($5, {}) END",
+        "CASE WHEN $free_slots::bigint IS NULL THEN $max_bytes::bigint
+            WHEN set_config('alkstore.free_slots', $free_slots::text, true) IS NOT NULL
+            THEN coalesce($max_bytes, {}) END",
         i64::MAX
     );
     format!(
         "SELECT (job).*, step, has_policy, is_limited
-            FROM {schema}.claim_bounded($1, {queue}, $3, $4, {max_bytes}, $7, $8, $9, $10)"
+            FROM {schema}.claim_bounded($clock_offset, {queue}, $workers, $totals, {max_bytes}, $handled, $starts, $levels, $saw_old_snapshot)"
     )
 }

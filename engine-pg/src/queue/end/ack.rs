@@ -85,8 +85,12 @@ impl Postgres {
     ) -> Result<Results<bool>> {
         let inner = self.inner();
         let ClaimId { queue, claims, .. } = acks[0].claim;
-        let arguments =
-            || arguments![inner.arguments().add_column(acks, |ack| ack.claim.id); queue, claims];
+        let arguments = || {
+            let ids = inner
+                .arguments()
+                .add_column("ids", acks, |ack| ack.claim.id);
+            arguments![ids; queue, claims]
+        };
         let acked = inner.read(scope, statement, arguments, |row| {
             Columns::new(row).get("id")
         });
@@ -103,8 +107,7 @@ impl Postgres {
         let inner = self.inner();
         let ClaimId { queue, id, claims } = ack.claim;
         let backs_off = IfLocked::of(ack) == IfLocked::BackOff;
-        let arguments =
-            || arguments![inner.arguments(); id, queue, claims, ack.output, purge_quota, backs_off];
+        let arguments = || arguments![inner.arguments(); id, queue, claims, output = ack.output, purge_quota, backs_off];
         let queues: &[&str] = if is_plain(ack) { &[] } else { &[queue] };
         let rows = self.run_waking(scope, &self.sql().acks.one_in_tx, queues, arguments);
         Ok(!rows.await?.is_empty())
@@ -140,8 +143,8 @@ impl Postgres {
         let arguments = || {
             let claims = add_claims(inner.arguments(), acks, |ack| &ack.claim);
             claims
-                .add_column(&acks[..outputs], |ack| ack.output)
-                .add(purge_quota)
+                .add_column("outputs", &acks[..outputs], |ack| ack.output)
+                .add("purge_quota", purge_quota)
         };
         let woken = acks.iter().filter(|ack| !is_plain(ack));
         let queues: Results<_> = woken.map(|ack| ack.claim.queue).collect();

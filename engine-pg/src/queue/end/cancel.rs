@@ -26,28 +26,27 @@ impl Cancels {
     }
 }
 
-/// Cancels job `$2` in queue `$3`. If `$4` is true, it takes the unique key's advisory lock first.
+/// Cancels job `$id` in `$queue`. If `$locks_key_first` is true, it takes the unique key's advisory lock first.
 fn one(schema: &str, channel: &str) -> Statement {
     end_one(
         CANCELLING,
         schema,
         channel,
-        "'cancelled', takes_turn => $4",
-        5,
-        6,
+        "clock_offset, id, queue, locks_key_first, wakes",
+        "'cancelled', takes_turn => $locks_key_first",
     )
 }
 
-/// Cancels the members of fan-in `$2`, locking them in id order so that two cancels can't deadlock.
+/// Cancels the members of fan-in `$fan_in`, locking them in id order so that two cancels can't deadlock.
 fn members(schema: &str, channel: &str) -> Statement {
     let which = format!(
-        "WHERE id = ANY (ARRAY(SELECT id FROM {schema}.jobs WHERE member_of = $2 AND {OWES_NOTHING} AND {} ORDER BY id + 0 FOR UPDATE))",
-        set_lock_timeout(4)
+        "WHERE id = ANY (ARRAY(SELECT id FROM {schema}.jobs WHERE member_of = $fan_in AND {OWES_NOTHING} AND {} ORDER BY id + 0 FOR UPDATE))",
+        set_lock_timeout()
     );
     let end = end(schema, &which, End::Cancelled);
-    let waking = waking(channel, WAKES, 3);
+    let waking = waking(channel, WAKES);
     let text = format!("WITH {READ_NOW}, {end} SELECT id, {waking} FROM ended");
-    Statement::waiting(CANCELLING, text).replanned()
+    Statement::waiting(CANCELLING, "clock_offset, fan_in, wakes", text).replanned()
 }
 
 impl Postgres {
@@ -71,7 +70,7 @@ impl Postgres {
     ) -> Result<Vec<i64>> {
         let cancel = &self.sql().cancels.members;
         let queues = [&*fan_in.member_queue];
-        let arguments = || self.inner().arguments().add(fan_in.id);
+        let arguments = || arguments![self.inner().arguments(); fan_in = fan_in.id];
         let rows = self.run_waking(scope, cancel, &queues, arguments).await?;
         rows.iter().map(|row| get(row, "id")).collect()
     }

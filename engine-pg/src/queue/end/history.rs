@@ -20,13 +20,13 @@ impl History {
         // Ordering a range keeps each lookup on the primary key. A trigger deletes the job's steps and signals.
         let delete = format!(
             "DELETE FROM {schema}.done_jobs WHERE ctid = ANY (ARRAY(
-                SELECT (SELECT ctid FROM {schema}.done_jobs WHERE id BETWEEN job AND job ORDER BY id LIMIT 1) FROM unnest($2::bigint[]) AS job
-            )) AND queue IS NOT DISTINCT FROM $1 RETURNING id"
+                SELECT (SELECT ctid FROM {schema}.done_jobs WHERE id BETWEEN job AND job ORDER BY id LIMIT 1) FROM unnest($ids::bigint[]) AS job
+            )) AND queue IS NOT DISTINCT FROM $queue RETURNING id"
         );
         // If an enqueue is taking the key, we wait for it, and then find the key live. For
         // `IMMEDIATELY`, see `dead_keys.sql`.
         let delete_key = format!(
-            "DELETE FROM {schema}.unique_keys WHERE queue = $1 AND key = $2 AND (free_at > {IMMEDIATELY}) IS TRUE RETURNING true"
+            "DELETE FROM {schema}.unique_keys WHERE queue = $queue AND key = $key AND (free_at > {IMMEDIATELY}) IS TRUE RETURNING true"
         );
         let unswept = format!(
             "WITH {READ_NOW} ({}) UNION ({})",
@@ -34,14 +34,14 @@ impl History {
             overdue(&format!("{schema}.unique_keys"), "free_at")
         );
         Self {
-            delete: Statement::new("deleting history", delete),
-            delete_key: Statement::new("freeing a key", delete_key),
-            unswept: Statement::reading("listing queues", unswept),
+            delete: Statement::new("deleting history", "queue, ids", delete),
+            delete_key: Statement::new("freeing a key", "queue, key", delete_key),
+            unswept: Statement::reading("listing queues", "clock_offset, min_age_s", unswept),
         }
     }
 }
 
-/// Selects a table's queues that have a row which was due `$2` seconds ago, with one index lookup for each queue.
+/// Selects a table's queues that have a row which was due `$min_age_s` seconds ago, with one index lookup for each queue.
 fn overdue(table: &str, due_at: &str) -> String {
     let first = |after| {
         format!(
@@ -50,7 +50,7 @@ fn overdue(table: &str, due_at: &str) -> String {
     };
     format!(
         "WITH RECURSIVE oldest AS (({}) UNION ALL SELECT next.* FROM oldest CROSS JOIN LATERAL ({}) AS next)
-        SELECT queue FROM oldest WHERE at <= {SAME_NOW} - $2",
+        SELECT queue FROM oldest WHERE at <= {SAME_NOW} - $min_age_s",
         first("''"),
         first("oldest.queue")
     )
@@ -80,7 +80,7 @@ impl Postgres {
 
     pub(crate) async fn read_unswept(&self, min_age_s: i64) -> Result<Vec<String>> {
         let (list, read) = (&self.sql().history.unswept, |row: &PgRow| get(row, "queue"));
-        let arguments = || self.inner().arguments().add(min_age_s);
+        let arguments = || arguments![self.inner().arguments(); min_age_s];
         self.inner()
             .read(Scope::AutoCommit, list, arguments, read)
             .await

@@ -47,28 +47,34 @@ impl Leftovers {
         // If a claim has the lock, it does this work.
         let name = format!("(parse_ident({}))[1]", literal(schema));
         let try_lock = &format!(
-            "pg_try_advisory_xact_lock(hashtextextended({name} || ' queue ' || $2::text, 0))"
+            "pg_try_advisory_xact_lock(hashtextextended({name} || ' queue ' || $queue::text, 0))"
         );
         let measure = format!(
             "SELECT count(run_id) AS workflows, count(fan_in) AS fan_ins, coalesce(sum((
                 SELECT max(job) - min(job) FROM {schema}.ended_members WHERE fan_in = group_checks.fan_in
-            )), 0)::bigint AS result_span FROM {schema}.group_checks WHERE queue = $1 AND group_key = {NO_GROUP}"
+            )), 0)::bigint AS result_span FROM {schema}.group_checks WHERE queue = $queue AND group_key = {NO_GROUP}"
         );
         let follow_checks = format!(
-            "SELECT CASE WHEN {try_lock} THEN {schema}.follow_fan_ins({NOW}, $2, repeat('0', 32)::uuid, false) END, {}",
-            waking(channel, "true", 3)
+            "SELECT CASE WHEN {try_lock} THEN {schema}.follow_fan_ins({NOW}, $queue, repeat('0', 32)::uuid, false) END, {}",
+            waking(channel, "true")
         );
-        let forget = |limit| Statement::new("sweeping", forget_groups(schema, try_lock, limit));
+        let forget = |limit| {
+            Statement::new(
+                "sweeping",
+                "clock_offset, queue",
+                forget_groups(schema, try_lock, limit),
+            )
+        };
         Self {
             forget_groups: forget(None),
             forget_first_groups: forget(Some(FIRST_ROWS)),
-            measure: Statement::reading("sweeping", measure),
-            follow_checks: Statement::new("sweeping", follow_checks),
+            measure: Statement::reading("sweeping", "queue", measure),
+            follow_checks: Statement::new("sweeping", "clock_offset, queue, wakes", follow_checks),
         }
     }
 }
 
-/// Deletes rows that name a group of queue `$2` without jobs, and returns a row if there may be
+/// Deletes rows that name a group of `$queue` without jobs, and returns a row if there may be
 /// more. With a `limit`, it only examines that many rows of each table.
 ///
 /// A job that our snapshot misses has its own check, which we miss too. The search comes before the
@@ -79,7 +85,7 @@ fn forget_groups(schema: &str, try_lock: &str, limit: Option<i64>) -> String {
         let rows =
             format!("{schema}.{table} AS leftover WHERE {condition} AND group_key <> {NO_GROUP}");
         let is_empty = format!(
-            "(SELECT true FROM {schema}.jobs WHERE queue = $2 AND group_key = leftover.group_key LIMIT 1) IS NULL"
+            "(SELECT true FROM {schema}.jobs WHERE queue = $queue AND group_key = leftover.group_key LIMIT 1) IS NULL"
         );
         match limit {
             None => format!(
@@ -90,7 +96,7 @@ fn forget_groups(schema: &str, try_lock: &str, limit: Option<i64>) -> String {
             ),
         }
     };
-    let of_queue = format!("{SAME_QUEUE_HASH} AND queue IS NOT DISTINCT FROM $2");
+    let of_queue = format!("{SAME_QUEUE_HASH} AND queue IS NOT DISTINCT FROM $queue");
     // A job inserts an immediate check when it leaves its group. That leads us to the group's future checks.
     // Reading `fan_in` rules out an index-only scan of the whole primary key.
     let left = find(
@@ -101,10 +107,10 @@ fn forget_groups(schema: &str, try_lock: &str, limit: Option<i64>) -> String {
     );
     let checks = format!(
         "SELECT found.ctid FROM (SELECT DISTINCT group_key AS name FROM ({left}) AS checked) AS names CROSS JOIN LATERAL (
-            SELECT ctid FROM {schema}.group_checks WHERE queue = $2 AND group_key = name OFFSET 0
+            SELECT ctid FROM {schema}.group_checks WHERE queue = $queue AND group_key = name OFFSET 0
         ) AS found"
     );
-    let bookmarks = find("bookmarks", "ctid", "queue = $2", "group_key");
+    let bookmarks = find("bookmarks", "ctid", "queue = $queue", "group_key");
     let timers = find(
         "rated_groups",
         "ctid",
@@ -132,7 +138,7 @@ impl Postgres {
     /// because a step can insert checks, and processing those would always look like progress.
     pub(super) async fn clear_leftovers(&self, queue: &str) -> Result<()> {
         let (inner, statements) = (self.inner(), &self.sql().leftovers);
-        let arguments = || inner.arguments().add(queue);
+        let arguments = || arguments![inner.arguments(); queue];
         let mut backlog = self.measure_checks(queue).await?;
         // Start with a full pass, because one new or blocked check can hide the progress of a partial one.
         let mut calls = 1 + (backlog.workflows + backlog.fan_ins) / CHECKS_PER_CALL;

@@ -45,7 +45,7 @@ impl Purges {
     }
 }
 
-/// One bounded step of a sweep of queue `$2`. The statement:
+/// One bounded step of a sweep of `$queue`. The statement:
 ///
 /// - Moves expired jobs to `dead_jobs`.
 /// - Deletes dead and done jobs past their retention, except those that [`is_disposable`] leaves out.
@@ -69,7 +69,7 @@ fn sweep(schema: &str, channel: &str) -> Statement {
     );
     let [first, first_past, first_done] = ["expired", "past", "done"].map(within_chunk);
     let has_notices =
-        format!("EXISTS (SELECT FROM {schema}.death_notices WHERE death_notices.queue = $2)");
+        format!("EXISTS (SELECT FROM {schema}.death_notices WHERE death_notices.queue = $queue)");
     let is_disposable = is_disposable(schema);
     let is_stored = format!(
         "dead_letter_retention_s IS DISTINCT FROM 0 OR fan_in IS NOT NULL OR NOT {is_disposable} OR {has_notices}"
@@ -77,13 +77,13 @@ fn sweep(schema: &str, channel: &str) -> Statement {
     let end = expire(schema, &first, &is_stored);
     let wakes = format!("{WAKES} OR EXISTS (SELECT FROM purged WHERE group_key IS NOT NULL)");
     let wakes = format!("{wakes} OR EXISTS (SELECT FROM stranded)");
-    let waking = waking(channel, &wakes, 3);
+    let waking = waking(channel, &wakes);
     // Purged rows are identified by `ctid`, which leaves the planner no wrong index to choose.
     let text = format!(
         "WITH {READ_NOW}, expired AS MATERIALIZED ({expired}), {end},
          past AS MATERIALIZED (
              SELECT ctid AS id, purge_at AS at, {size} FROM {schema}.dead_jobs
-             WHERE queue = $2 AND purge_at IS NOT NULL AND purge_at <= {SAME_NOW} AND {is_disposable}
+             WHERE queue = $queue AND purge_at IS NOT NULL AND purge_at <= {SAME_NOW} AND {is_disposable}
                  AND CASE WHEN num_nonnulls(unique_key, run_id) = 2 THEN {schema}.lock_key(queue, unique_key, false) END IS NOT FALSE
              ORDER BY purge_at, dead_jobs.id LIMIT {MAX_PER_STEP} - (SELECT count(*) FROM expired)
              FOR UPDATE SKIP LOCKED
@@ -93,14 +93,14 @@ fn sweep(schema: &str, channel: &str) -> Statement {
              DELETE FROM {schema}.dead_jobs WHERE ctid = ANY (ARRAY(SELECT id FROM first_past)) RETURNING group_key
         ), done AS MATERIALIZED (
             SELECT ctid AS id, kept_until AS at, coalesce(pg_column_size(output), 0) + {size} FROM {schema}.done_jobs
-            WHERE queue = $2 AND kept_until <= {SAME_NOW} ORDER BY kept_until, done_jobs.id
+            WHERE queue = $queue AND kept_until <= {SAME_NOW} ORDER BY kept_until, done_jobs.id
             LIMIT {MAX_PER_STEP} - (SELECT count(*) FROM expired) - (SELECT count(*) FROM past) FOR UPDATE SKIP LOCKED
         ), purged_done AS (
             DELETE FROM {schema}.done_jobs WHERE ctid = ANY (ARRAY({first_done})) RETURNING id
         ),
          free_keys AS MATERIALIZED (
              SELECT ctid, {schema}.remembers_key(job) AS stays FROM {schema}.unique_keys
-             WHERE {SAME_QUEUE_HASH} AND queue IS NOT DISTINCT FROM $2 AND num_nonnulls(free_at) = 1
+             WHERE {SAME_QUEUE_HASH} AND queue IS NOT DISTINCT FROM $queue AND num_nonnulls(free_at) = 1
                  AND coalesce(free_at, 0) > {IMMEDIATELY} AND coalesce(free_at, 0) <= {SAME_NOW}
              ORDER BY coalesce(free_at, 0) LIMIT {MAX_PER_STEP}
              FOR UPDATE SKIP LOCKED
@@ -119,7 +119,7 @@ fn sweep(schema: &str, channel: &str) -> Statement {
              ) AS waiting
              WHERE fan_in IS NOT NULL AND {AWAITS_MEMBERS}
                  AND (SELECT true FROM {schema}.jobs WHERE member_of = waiting.fan_in ORDER BY id + 0 DESC LIMIT 1) IS NULL
-                 AND NOT EXISTS (SELECT FROM {schema}.group_checks WHERE queue = $2 AND group_key = {NO_GROUP})
+                 AND NOT EXISTS (SELECT FROM {schema}.group_checks WHERE queue = $queue AND group_key = {NO_GROUP})
              RETURNING fan_in
          )
          SELECT {waking}, (SELECT count(*) FROM ended) AS expired,
@@ -132,15 +132,15 @@ fn sweep(schema: &str, channel: &str) -> Statement {
                  OR (SELECT count(*) FROM free_keys) = {MAX_PER_STEP} OR EXISTS (SELECT FROM done)
                  OR EXISTS (SELECT FROM ended WHERE dead_letter_retention_s = 0 AND ({is_stored})) AS more"
     );
-    Statement::new("sweeping", text)
+    Statement::new("sweeping", "clock_offset, queue, wakes", text)
 }
 
-/// Matches the jobs of queue `$2` that retention may delete: all but sagas that owe, compensations and
+/// Matches the jobs of `$queue` that retention may delete: all but sagas that owe, compensations and
 /// jobs that hold their group. Never null.
 fn is_disposable(schema: &str) -> String {
     format!(
-        "({OWES_NOTHING} AND ({HAS_COMPENSATES_HEADER} AND $2 NOT LIKE '%:deaths') IS NOT TRUE
-            AND (group_key IS NULL OR NOT EXISTS (SELECT FROM {schema}.policies WHERE policies.queue = $2 AND hold_on_dead)))"
+        "({OWES_NOTHING} AND ({HAS_COMPENSATES_HEADER} AND $queue NOT LIKE '%:deaths') IS NOT TRUE
+            AND (group_key IS NULL OR NOT EXISTS (SELECT FROM {schema}.policies WHERE policies.queue = $queue AND hold_on_dead)))"
     )
 }
 
@@ -166,20 +166,20 @@ pub(in crate::queue) fn purge_done(schema: &str, queue: &str, now: &str, limit: 
     )
 }
 
-/// Deletes and returns the dead jobs `$2` in queue `$1`, freeing any unique keys they still
-/// reserve. If `$3` is true, it takes the keys' advisory locks first.
+/// Deletes and returns the dead jobs `$ids` in `$queue`, freeing any unique keys they still
+/// reserve. If `$locks_keys_first` is true, it takes the keys' advisory locks first.
 ///
 /// `signalled` gives the workflow id of a job that has signals. The job's own `run_id` may still be
 /// null if no claim has processed the signal's check yet.
 fn take_dead(schema: &str) -> Statement {
     // Only the primary keys may match, or a plan made for small tables reads the whole queue's rows.
-    let given = "id = ANY ($2) AND queue IS NOT DISTINCT FROM $1";
+    let given = "id = ANY ($ids) AND queue IS NOT DISTINCT FROM $queue";
     let is_plain_requeue = is_plain_requeue(schema);
     let text = format!(
         "WITH turns AS MATERIALIZED (
-             SELECT count({schema}.lock_key($1, unique_key, true)) FROM (
+             SELECT count({schema}.lock_key($queue, unique_key, true)) FROM (
                  SELECT unique_key FROM {schema}.dead_jobs
-                 WHERE $3 AND {given} AND unique_key IS NOT NULL ORDER BY 1
+                 WHERE $locks_keys_first AND {given} AND unique_key IS NOT NULL ORDER BY 1
              ) AS keys
          ), taken AS (
              DELETE FROM {schema}.dead_jobs WHERE {given} AND (SELECT count FROM turns) >= 0 RETURNING *
@@ -187,22 +187,23 @@ fn take_dead(schema: &str) -> Statement {
          freed AS (
              DELETE FROM {schema}.unique_keys WHERE ctid = ANY (ARRAY(
                  SELECT found.ctid FROM taken CROSS JOIN LATERAL (
-                     SELECT ctid, job, free_at FROM {schema}.unique_keys WHERE queue = $1 AND key = taken.unique_key OFFSET 0
+                     SELECT ctid, job, free_at FROM {schema}.unique_keys WHERE queue = $queue AND key = taken.unique_key OFFSET 0
                  ) AS found WHERE job = taken.id AND free_at IS NOT NULL
              ))
          )
          SELECT {DEAD}, {is_plain_requeue},
              (SELECT run_id FROM {schema}.signals WHERE run_id = taken.id LIMIT 1) AS signalled FROM taken ORDER BY id"
     );
-    Statement::new("deleting dead jobs", text)
+    Statement::new("deleting dead jobs", "queue, ids, locks_keys_first", text)
 }
 
-/// Moves job `$3` in queue `$2` to `dead_jobs` if it has expired and isn't locked.
+/// Moves job `$id` in `$queue` to `dead_jobs` if it has expired and isn't locked.
 fn expire_one(schema: &str, channel: &str) -> Statement {
-    let end = expire(schema, &expired(schema, "id", "AND id = $3", 1), "true");
-    let waking = waking(channel, WAKES, 4);
+    let end = expire(schema, &expired(schema, "id", "AND id = $id", 1), "true");
+    let waking = waking(channel, WAKES);
     Statement::new(
         "marking an expired job as dead",
+        "clock_offset, queue, id, wakes",
         format!("WITH {READ_NOW}, {end} SELECT attempts, {waking} FROM ended"),
     )
 }
@@ -227,7 +228,7 @@ pub(in crate::queue) fn next_expiry(expiring: &str) -> String {
     )
 }
 
-/// Selects the seconds until [`next_expiry`] in queue `$2`, unless the queue is paused.
+/// Selects the seconds until [`next_expiry`] in `$queue`, unless the queue is paused.
 fn until_expiry(schema: &str) -> Statement {
     let is_paused = is_paused(schema);
     let next = next_expiry(&format!(
@@ -236,10 +237,15 @@ fn until_expiry(schema: &str) -> Statement {
     let text = format!(
         "SELECT least(greatest(at - {NOW}, 0), {MAX})::bigint AS seconds FROM ({next}) AS next WHERE NOT {is_paused}"
     );
-    Statement::reading("reading the time of the next expiry", text).allow_reserved()
+    Statement::reading(
+        "reading the time of the next expiry",
+        "clock_offset, queue",
+        text,
+    )
+    .allow_reserved()
 }
 
-/// Moves a bounded number of expired jobs of queue `$2` to `dead_jobs`, except leased ones.
+/// Moves a bounded number of expired jobs of `$queue` to `dead_jobs`, except leased ones.
 fn expire_batch(schema: &str, channel: &str) -> Statement {
     let expired = expired(
         schema,
@@ -248,15 +254,20 @@ fn expire_batch(schema: &str, channel: &str) -> Statement {
         MAX_EXPIRED_PER_CLAIM,
     );
     let end = expire(schema, &expired, "true");
-    let waking = waking(channel, WAKES, 3);
+    let waking = waking(channel, WAKES);
     let text = format!("WITH {READ_NOW}, {end} SELECT id, attempts, {waking} FROM ended");
-    Statement::new("marking expired jobs as dead", text).allow_reserved()
+    Statement::new(
+        "marking expired jobs as dead",
+        "clock_offset, queue, wakes",
+        text,
+    )
+    .allow_reserved()
 }
 
 impl Postgres {
     pub(crate) async fn expire_batch(&self, queue: &str) -> Result<Option<Duration>> {
         let purges = &self.sql().purges;
-        let arguments = || self.inner().arguments().add(queue);
+        let arguments = || arguments![self.inner().arguments(); queue];
         let seconds = |row: &PgRow| count(row, "seconds").map(Duration::from_secs);
         let read = self
             .inner()
@@ -280,7 +291,7 @@ impl Postgres {
     }
 
     pub(crate) async fn expire(&self, queue: &str, id: i64) -> Result<()> {
-        let arguments = || self.inner().arguments().add(queue).add(id);
+        let arguments = || arguments![self.inner().arguments(); queue, id];
         let expire = &self.sql().purges.expire_one;
         for row in self
             .run_waking(Scope::AutoCommit, expire, &[queue], arguments)
@@ -294,7 +305,7 @@ impl Postgres {
 
     pub(crate) async fn sweep(&self, queue: &str) -> Result<SweepStep> {
         let sweep = &self.sql().purges.sweep;
-        let arguments = || self.inner().arguments().add(queue);
+        let arguments = || arguments![self.inner().arguments(); queue];
         let rows = self
             .run_waking(Scope::AutoCommit, sweep, &[queue], arguments)
             .await?;

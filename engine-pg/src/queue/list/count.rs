@@ -32,39 +32,39 @@ impl Counts {
     pub(super) fn new(schema: &str) -> Self {
         let held = format!(
             "SELECT *, (
-                SELECT count(*) FROM {schema}.jobs WHERE queue = $2 AND group_key = held.group_key AND joins_at IS NOT NULL
+                SELECT count(*) FROM {schema}.jobs WHERE queue = $queue AND group_key = held.group_key AND joins_at IS NOT NULL
             ) AS waiting FROM (
                 SELECT group_key, min(id) AS id FROM {schema}.dead_jobs
-                WHERE {SAME_QUEUE_HASH} AND queue IS NOT DISTINCT FROM $2 AND group_key IS NOT NULL
-                    AND (SELECT hold_on_dead FROM {schema}.policies WHERE queue = $2)
-                GROUP BY group_key ORDER BY group_key LIMIT $1
+                WHERE {SAME_QUEUE_HASH} AND queue IS NOT DISTINCT FROM $queue AND group_key IS NOT NULL
+                    AND (SELECT hold_on_dead FROM {schema}.policies WHERE queue = $queue)
+                GROUP BY group_key ORDER BY group_key LIMIT $limit
             ) AS held ORDER BY group_key"
         );
         Self {
             jobs: count(schema),
             policy_jobs: count_policy_jobs(schema),
             queues: queues(schema),
-            held: Statement::reading("listing groups", held),
+            held: Statement::reading("listing groups", "limit, queue", held),
         }
     }
 }
 
 /// Counts `rows`, less the `moved` rows among them that are reported under another state.
 ///
-/// The result is capped at `$3`. The scan reads `moved` extra rows so that it can reach that cap.
+/// The result is capped at `$limit`. The scan reads `moved` extra rows so that it can reach that cap.
 fn count_without(rows: &str, moved: &str) -> String {
-    let limit = add_duration("$3", moved);
+    let limit = add_duration("$limit", moved);
     format!("(SELECT count(*) FROM (SELECT FROM {rows} LIMIT {limit}) AS kind) - {moved}")
 }
 
-/// Counts the jobs in each of the queues `$2`, stopping at `$3` per category.
+/// Counts the jobs in each of `$queues`, stopping at `$limit` per category.
 ///
 /// Queues whose hashes collide are counted together. Comparing names too would make the planner
 /// read all the jobs.
 fn count(schema: &str) -> Statement {
     let same_hash = "hashtextextended(queue, 0) = hash";
     let up_to =
-        |from: String| format!("(SELECT count(*) FROM (SELECT FROM {from} LIMIT $3) AS kind)");
+        |from: String| format!("(SELECT count(*) FROM (SELECT FROM {from} LIMIT $limit) AS kind)");
     let jobs =
         |condition: String| up_to(format!("{schema}.jobs WHERE {same_hash} AND {condition}"));
     let ready = jobs(READY.into());
@@ -89,7 +89,7 @@ fn count(schema: &str) -> Statement {
     let text = format!(
         "SELECT {ready} + {due} + expiring.ready + resumed.jobs AS ready,
              greatest({delayed} + expiring.delayed, 0) AS delayed,
-             least({processing} + {endless}, $3) AS processing, {lapsed} AS lapsed, {dead} AS dead,
+             least({processing} + {endless}, $limit) AS processing, {lapsed} AS lapsed, {dead} AS dead,
              now, least(now, expiring.oldest, resumed.oldest, (
                  SELECT run_at FROM {schema}.jobs
                  WHERE {same_hash} AND {DELAYED} AND run_at <= now
@@ -103,7 +103,7 @@ fn count(schema: &str) -> Statement {
                  SELECT min(run_at) FROM (SELECT run_at FROM tops LIMIT {MAX_PRIORITIES}) AS first
              )) AS oldest,
              (SELECT true FROM {schema}.paused_queues WHERE queue = given.queue) IS NOT NULL AS is_paused
-         FROM unnest($2::text[]) WITH ORDINALITY AS given (queue, ordinal)
+         FROM unnest($queues::text[]) WITH ORDINALITY AS given (queue, ordinal)
          CROSS JOIN LATERAL (
              SELECT hashtextextended(given.queue COLLATE \"C\", 0) AS hash, {NOW} AS now
          ) AS clock
@@ -113,22 +113,22 @@ fn count(schema: &str) -> Statement {
                  min(run_at) FILTER (WHERE run_at <= now) AS oldest
              FROM (
                  SELECT run_at, created_at, claim_expires_at FROM {schema}.jobs
-                 WHERE {same_hash} AND expires_at IS NOT NULL AND expires_at > now LIMIT $3
+                 WHERE {same_hash} AND expires_at IS NOT NULL AND expires_at > now LIMIT $limit
              ) AS first WHERE {PENDING}
          ) AS expiring
          CROSS JOIN LATERAL (
-             SELECT count(*) FILTER (WHERE run_at > now) AS jobs, min(ready_at) AS oldest FROM ({resumed}) AS workflows WHERE $3 > 0
+             SELECT count(*) FILTER (WHERE run_at > now) AS jobs, min(ready_at) AS oldest FROM ({resumed}) AS workflows WHERE $limit > 0
          ) AS resumed
          ORDER BY ordinal"
     );
-    Statement::reading("counting jobs", text)
+    Statement::reading("counting jobs", "clock_offset, queues, limit", text)
 }
 
-/// Selects the policies of the queues `$2`, and counts each kind of job up to `$3`.
+/// Selects the policies of `$queues`, and counts each kind of job up to `$limit`.
 fn count_policy_jobs(schema: &str) -> Statement {
     let same_hash = "hashtextextended(queue, 0) = hashtextextended(name COLLATE \"C\", 0)";
     let up_to = |from: String| {
-        format!("(SELECT count(*) FROM (SELECT FROM {schema}.{from} LIMIT $3) AS kind)")
+        format!("(SELECT count(*) FROM (SELECT FROM {schema}.{from} LIMIT $limit) AS kind)")
     };
     let parked = format!("jobs WHERE {same_hash} AND claim_expires_at =");
     let opened = up_to(format!("{parked} {OPENED}"));
@@ -145,25 +145,25 @@ fn count_policy_jobs(schema: &str) -> Statement {
         "given.name",
         &format!("claim_expires_at = {WAITING}"),
     );
-    let suspended = suspensions::count(schema, "given.name", "$3");
+    let suspended = suspensions::count(schema, "given.name", "$limit");
     let policy = policy_of(schema, "name");
     let text = format!(
-        "SELECT policies.*, least({opened} + due.jobs, $3) AS opened, {waiting} AS waiting,
+        "SELECT policies.*, least({opened} + due.jobs, $limit) AS opened, {waiting} AS waiting,
             {done} AS done, {cancelled} AS cancelled, {suspended} AS suspended, {NOW} AS now,
             least(due.ready_at, CASE WHEN group_limit IS NOT NULL THEN (SELECT min(ready_at) FROM ({rejoining}) AS workflows) END) AS ready_at,
             (SELECT opened_at FROM {schema}.jobs WHERE queue = name AND {IN_ROUND_ROBIN}
             ORDER BY priority DESC, turn LIMIT 1),
             (SELECT since FROM {schema}.group_checks WHERE {same_hash} AND due_at <= {NOW} AND group_key <> {NO_GROUP} ORDER BY due_at, id LIMIT 1)
-        FROM unnest($2::text[]) WITH ORDINALITY AS given (name, ordinal) LEFT JOIN LATERAL ({policy}) AS policies ON true
+        FROM unnest($queues::text[]) WITH ORDINALITY AS given (name, ordinal) LEFT JOIN LATERAL ({policy}) AS policies ON true
         CROSS JOIN LATERAL (
             SELECT count(*) FILTER (WHERE is_pending) AS jobs, min(ready_at) AS ready_at FROM ({follow_ups}) AS follow_ups
         ) AS due
         ORDER BY ordinal"
     );
-    Statement::reading("counting jobs", text)
+    Statement::reading("counting jobs", "clock_offset, queues, limit", text)
 }
 
-/// Lists up to `$1` queues that have jobs or a policy, or are paused. The recursive CTEs skip
+/// Lists up to `$limit` queues that have jobs or a policy, or are paused. The recursive CTEs skip
 /// through each index from one queue's hash or name to the next, instead of reading every job.
 fn queues(schema: &str) -> Statement {
     let hash = "hashtextextended(queue, 0)";
@@ -205,17 +205,17 @@ fn queues(schema: &str) -> Statement {
             SELECT (SELECT queue FROM {schema}.done_jobs WHERE queue > done.queue ORDER BY queue LIMIT 1) FROM done WHERE queue IS NOT NULL
         )
          SELECT queue FROM (
-             (SELECT queue FROM ready LIMIT $1)
-             UNION (SELECT queue FROM delayed LIMIT $1)
-             UNION (SELECT queue FROM expiring LIMIT $1)
-             UNION (SELECT queue FROM claimed LIMIT $1)
-             UNION (SELECT queue FROM done WHERE queue IS NOT NULL LIMIT $1)
-            UNION (SELECT queue FROM {schema}.policies LIMIT $1)
-            UNION (SELECT queue FROM dead LIMIT $1)
-             UNION (SELECT queue FROM {schema}.paused_queues LIMIT $1)
-         ) AS names LIMIT $1"
+             (SELECT queue FROM ready LIMIT $limit)
+             UNION (SELECT queue FROM delayed LIMIT $limit)
+             UNION (SELECT queue FROM expiring LIMIT $limit)
+             UNION (SELECT queue FROM claimed LIMIT $limit)
+             UNION (SELECT queue FROM done WHERE queue IS NOT NULL LIMIT $limit)
+            UNION (SELECT queue FROM {schema}.policies LIMIT $limit)
+            UNION (SELECT queue FROM dead LIMIT $limit)
+             UNION (SELECT queue FROM {schema}.paused_queues LIMIT $limit)
+         ) AS names LIMIT $limit"
     );
-    Statement::reading("listing queues", text)
+    Statement::reading("listing queues", "limit", text)
 }
 
 impl Postgres {

@@ -37,11 +37,11 @@ fn job(schema: &str, id: &str) -> String {
     format!("(SELECT * FROM {schema}.jobs WHERE id = {id} OFFSET 0) AS job")
 }
 
-/// Returns a row if job `$2` is a due follow-up.
+/// Returns a row if job `$id` is a due follow-up.
 pub(super) fn follow_up(schema: &str) -> String {
     format!(
         "SELECT FROM {} WHERE {}",
-        job(schema, "$2"),
+        job(schema, "$id"),
         is_due_follow_up(schema)
     )
 }

@@ -33,9 +33,9 @@ fn check_id(number: &str) -> String {
 pub(in crate::queue) enum Origin {
     /// No watermarks. Scans start at the first index entry.
     Beginning,
-    /// From these two parameters, such as `$7` and `$8`, bound by [`Watermarks`](super::Watermarks). The
+    /// From `$starts` and `$levels`, bound by [`Watermarks`](super::Watermarks). The
     /// statement must begin with [`Scans::subqueries`].
-    Arguments(&'static str, &'static str),
+    Arguments,
     /// From a function's `starts`, `levels` and `first_check` variables. The function must run
     /// [`Scans::validation`] first.
     Variables,
@@ -59,7 +59,7 @@ pub(in crate::queue) enum JobIndex {
     Opened,
 }
 
-/// Builds index scans for queue `$2`.
+/// Builds index scans for `$queue`.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::queue) struct Scans<'s> {
     pub(in crate::queue) schema: &'s str,
@@ -69,6 +69,14 @@ pub(in crate::queue) struct Scans<'s> {
 impl<'s> Scans<'s> {
     pub(in crate::queue) fn new(schema: &'s str, origin: Origin) -> Self {
         Self { schema, origin }
+    }
+
+    /// Declares a statement's `own` parameters, followed by the watermarks if it takes them.
+    pub(in crate::queue) fn parameters(self, own: &str) -> String {
+        match self.origin {
+            Origin::Arguments => format!("{own}, starts, levels"),
+            Origin::Beginning | Origin::Variables => own.to_owned(),
+        }
     }
 
     /// A condition that the watermarks are still valid: there has been no late job or server
@@ -83,13 +91,13 @@ impl<'s> Scans<'s> {
     /// The `valid` and `levels` CTEs, for the start of a `WITH`. If the watermarks are invalid,
     /// `valid` is empty and reading from it gives null.
     pub(in crate::queue) fn subqueries(self) -> String {
-        let Origin::Arguments(starts, levels) = self.origin else {
+        if self.origin != Origin::Arguments {
             return String::new();
-        };
+        }
         let server = format!("{}.server_stamp()", self.schema);
-        let are_valid = Self::are_valid(starts, &late_jobs(self.schema), &server);
+        let are_valid = Self::are_valid("$starts", &late_jobs(self.schema), &server);
         format!(
-            "valid AS MATERIALIZED (SELECT {starts}::bigint[] AS starts, {levels}::bigint[] AS levels WHERE {are_valid}),
+            "valid AS MATERIALIZED (SELECT $starts::bigint[] AS starts, $levels::bigint[] AS levels WHERE {are_valid}),
             levels AS MATERIALIZED ({}),",
             Self::levels_of("(SELECT levels FROM valid)")
         )
@@ -126,7 +134,7 @@ impl<'s> Scans<'s> {
         let value = match self.origin {
             Origin::Variables if is_check => return "first_check".to_owned(),
             Origin::Variables => format!("starts[{at}]"),
-            Origin::Arguments(..) => format!("(SELECT starts[{at}] FROM valid)"),
+            Origin::Arguments => format!("(SELECT starts[{at}] FROM valid)"),
             Origin::Beginning => "NULL".to_owned(),
         };
         if is_check {
@@ -159,7 +167,10 @@ impl<'s> Scans<'s> {
                 "levels.run_at, levels.id",
             ),
             JobIndex::Opened => (
-                format!("{}.jobs WHERE queue = $2 AND {IN_ROUND_ROBIN}", self.schema),
+                format!(
+                    "{}.jobs WHERE queue = $queue AND {IN_ROUND_ROBIN}",
+                    self.schema
+                ),
                 "turn",
                 "levels.turn",
             ),
@@ -168,7 +179,7 @@ impl<'s> Scans<'s> {
         let order = format!("ORDER BY priority DESC, {key} LIMIT {limit}");
         let levels = match self.origin {
             Origin::Beginning => return format!("{jobs} {order}"),
-            Origin::Arguments(..) => "levels".to_owned(),
+            Origin::Arguments => "levels".to_owned(),
             Origin::Variables => format!("({}) AS levels", Self::levels_of("levels")),
         };
         // A lateral join keeps the order of the levels.
@@ -212,11 +223,12 @@ mod tests {
     use crate::queue::watermark::statements::survey;
     use crate::sql::last_value;
     use crate::sql_snapshot::single_line;
+    use crate::statement::number_parameters;
 
     /// If the survey missed a row that claims look for, a watermark could move past that row.
     #[test]
     fn the_survey_scans_the_same_rows_as_claims() {
-        let scans = Scans::new("alkstore", Origin::Arguments("$3", "$4"));
+        let scans = Scans::new("alkstore", Origin::Arguments);
         let ready =
             |condition| scans.first(JobIndex::Ready, "priority, run_at, id", condition, "1");
         let opened = |condition| scans.first(JobIndex::Opened, "priority, turn", condition, "1");
@@ -224,6 +236,7 @@ mod tests {
         let from_expiry = scans.start_bound("expires_at", Start::Expiry);
         let is_numbered = format!("{SAME_QUEUE_HASH} AND id <= {}", check_id(MAX));
         let survey = single_line(&survey(scans.schema).text);
+        let parameters = scans.parameters("clock_offset, queue");
         for fragment in [
             scans.subqueries(),
             format!(
@@ -240,7 +253,7 @@ mod tests {
             format!("{JOB_EXPIRED_AT} {NOW} {from_expiry}"),
             scans.checks("id", &is_numbered, "first_due", "1"),
         ] {
-            let fragment = single_line(&fragment);
+            let fragment = single_line(&number_parameters(&parameters, &fragment));
             assert!(survey.contains(&fragment), "survey.sql lacks: {fragment}");
         }
     }

@@ -28,8 +28,8 @@ pub(in crate::queue) fn count_late(schema: &str, condition: &str) -> String {
     format!("CASE WHEN {TOOK_LONG} OR {condition} THEN nextval({sequence}) END AS late")
 }
 
-/// Reads a new mark, the open writing transactions, and queue `$2`'s first live position in each
-/// index. `$3` and `$4` are the current watermarks.
+/// Reads a new mark, the open writing transactions, and `$queue`'s first live position in each
+/// index. `$starts` and `$levels` are the current watermarks.
 pub(in crate::queue) fn survey(schema: &str) -> Statement {
     let relation = |name: &str| literal(&format!("{schema}.{name}"));
     let text = template!(
@@ -53,5 +53,9 @@ pub(in crate::queue) fn survey(schema: &str) -> Statement {
         oldest_age = AGE,
         snapshot_holders = HOLDERS,
     );
-    Statement::reading("reading positions of live jobs", text)
+    Statement::reading(
+        "reading positions of live jobs",
+        "clock_offset, queue, starts, levels",
+        text,
+    )
 }

@@ -8,7 +8,7 @@ use alkstore::Result;
 use sqlx::postgres::PgRow;
 
 use crate::sql::get;
-use crate::statement::Arguments;
+use crate::statement::{Arguments, arguments};
 use crate::thresholds::Thresholds;
 
 /// A job's `(run_at, id)`, which is the claim order within a priority.
@@ -149,6 +149,6 @@ impl Watermarks {
     }
 
     pub(in crate::queue) fn add_to(&self, arguments: Arguments) -> Arguments {
-        arguments.add(&self.limits[..]).add(&self.levels[..])
+        arguments![arguments; starts = &self.limits[..], levels = &self.levels[..]]
     }
 }

@@ -1,15 +1,15 @@
--- $1 is the clock offset and $2 the queue. $3 and $4 are the current watermarks (`Watermarks` in
+-- $starts and $levels are the current watermarks (`Watermarks` in
 -- `survey.rs`), where every scan below starts. `statements.rs` fills in the names in braces.
 WITH RECURSIVE
 -- The watermarks, or no row after a late job, a server restart or a backward step of the clock.
 -- Without a row, the scans start at the beginning of each index.
 valid AS MATERIALIZED (
-    SELECT $3::bigint[] AS starts, $4::bigint[] AS levels
+    SELECT $starts::bigint[] AS starts, $levels::bigint[] AS levels
     WHERE coalesce(
-        $3::bigint[] <> '{}'
-            AND $3[1] = coalesce(pg_sequence_last_value({late_jobs}::regclass), 0)
-            AND $3[2] IN ({schema}.server_stamp())
-            AND $3[3] <= {now},
+        $starts::bigint[] <> '{}'
+            AND $starts[1] = coalesce(pg_sequence_last_value({late_jobs}::regclass), 0)
+            AND $starts[2] IN ({schema}.server_stamp())
+            AND $starts[3] <= {now},
         false
     )
 ),
@@ -56,12 +56,12 @@ first_heads AS MATERIALIZED (SELECT * FROM heads LIMIT {max_levels} + 1),
 turns AS (
     (SELECT first.* FROM levels CROSS JOIN LATERAL (
         (SELECT priority, turn FROM {schema}.jobs
-         WHERE queue = $2 AND turn IS NOT NULL AND true
+         WHERE queue = $queue AND turn IS NOT NULL AND true
              AND priority >= levels.lowest AND priority <= levels.highest
          ORDER BY priority DESC, turn LIMIT 1)
         UNION ALL
         (SELECT priority, turn FROM {schema}.jobs
-         WHERE queue = $2 AND turn IS NOT NULL AND true
+         WHERE queue = $queue AND turn IS NOT NULL AND true
              AND priority = levels.priority AND (turn) >= (levels.turn)
          ORDER BY turn LIMIT 1)
     ) AS first LIMIT 1)
@@ -69,12 +69,12 @@ turns AS (
     SELECT below.* FROM turns CROSS JOIN LATERAL (
         SELECT first.* FROM levels CROSS JOIN LATERAL (
             (SELECT priority, turn FROM {schema}.jobs
-             WHERE queue = $2 AND turn IS NOT NULL AND priority < turns.priority
+             WHERE queue = $queue AND turn IS NOT NULL AND priority < turns.priority
                  AND priority >= levels.lowest AND priority <= levels.highest
              ORDER BY priority DESC, turn LIMIT 1)
             UNION ALL
             (SELECT priority, turn FROM {schema}.jobs
-             WHERE queue = $2 AND turn IS NOT NULL AND priority < turns.priority
+             WHERE queue = $queue AND turn IS NOT NULL AND priority < turns.priority
                  AND priority = levels.priority AND (turn) >= (levels.turn)
              ORDER BY turn LIMIT 1)
         ) AS first LIMIT 1
@@ -84,7 +84,7 @@ first_turns AS MATERIALIZED (SELECT * FROM turns LIMIT {max_levels} + 1)
 SELECT
     -- The new mark. It is backdated, because an insert that has just started may not hold its table
     -- lock yet.
-    floor(date_part('epoch', statement_timestamp() - interval '40 ms'))::bigint + $1 AS time,
+    floor(date_part('epoch', statement_timestamp() - interval '40 ms'))::bigint + $clock_offset AS time,
     coalesce({last_job_id} + {ids_per_block}, {min}) AS id,
     coalesce({last_late_job}, 0) AS late,
     {schema}.server_stamp() AS server,

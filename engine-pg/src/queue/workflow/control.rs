@@ -33,60 +33,69 @@ pub(super) struct Control {
 
 impl Control {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
-        let count = claim_count(schema, "$3", "$4");
-        let waking = |parameter| waking(channel, "true", parameter);
-        let find = |call: &str, condition: &str| {
+        let count = claim_count(schema, "$id", "$claims");
+        let waking = waking(channel, "true");
+        let find = |parameters, call: &str, condition: &str| {
             let text = format!("SELECT workflow_id, job_id FROM {schema}.{call} WHERE {condition}");
-            Statement::reading("finding a workflow", text)
+            Statement::reading("finding a workflow", parameters, text)
         };
         let latest_done = latest_kept(schema, "AND is_cancelled IS NOT TRUE");
-        let end_claim = |text| {
-            Statement::new(SETTLING, text)
+        let end_claim = |parameters, text| {
+            Statement::new(SETTLING, parameters, text)
                 .allow_reserved()
                 .outliving_pool()
         };
         let end_cancelled = format!(
-            "SELECT {} FROM {schema}.cancel_claim({NOW}, $2, $3, {count}) AS done WHERE done",
-            waking(5)
+            "SELECT {waking} FROM {schema}.cancel_claim({NOW}, $queue, $id, {count}) AS done WHERE done"
         );
         let count = claim_count_after_children(schema, "true");
         let continue_run = format!(
-            "SELECT {schema}.continue_run({NOW}, workflow_id, $3, $5, $6) IS NULL, {}
-            FROM {schema}.hold_run({NOW}, $2, $3, {count}) AS workflow_id WHERE workflow_id IS NOT NULL",
-            waking(7)
+            "SELECT {schema}.continue_run({NOW}, workflow_id, $id, $payload, $headers) IS NULL, {waking}
+            FROM {schema}.hold_run({NOW}, $queue, $id, {count}) AS workflow_id WHERE workflow_id IS NOT NULL"
         );
         let request_cancel = format!(
-            "SELECT outcome, {} FROM {schema}.request_cancel({NOW}, $2, $3, $4) AS outcome WHERE outcome IS NOT NULL",
-            waking(5)
+            "SELECT outcome, {waking} FROM {schema}.request_cancel({NOW}, $queue, $id, $in_tx) AS outcome WHERE outcome IS NOT NULL"
         );
         let request_cancel_of_members = format!(
-            "SELECT count({schema}.store_cancel_request({NOW}, queue, coalesce(run_id, id))), {}
-            FROM {schema}.jobs WHERE member_of = $2",
-            waking(3)
+            "SELECT count({schema}.store_cancel_request({NOW}, queue, coalesce(run_id, id))), {waking}
+            FROM {schema}.jobs WHERE member_of = $fan_in"
         );
         let count_signals = format!(
             "SELECT (SELECT count(*) FROM {schema}.signals WHERE run_id = id AND number > 0) AS signals
-            FROM unnest($1::bigint[]) WITH ORDINALITY AS given (id, ordinal) ORDER BY ordinal"
+            FROM unnest($run_ids::bigint[]) WITH ORDINALITY AS given (id, ordinal) ORDER BY ordinal"
         );
         Self {
             find_by_id: find(
-                &format!("find_run({NOW}, $2, $3)"),
+                "clock_offset, queue, id",
+                &format!("find_run({NOW}, $queue, $id)"),
                 "workflow_id IS NOT NULL",
             )
             .with_any_planner(),
             find_by_key: find(
-                "find_run_by_key($2, $3)",
+                "clock_offset, queue, key",
+                "find_run_by_key($queue, $key)",
                 &format!("job_id > coalesce(({latest_done}), 0)"),
             )
             .replanned(),
             record_requeues: record_requeues(schema),
-            request_cancel: Statement::new(REQUESTING, request_cancel),
+            request_cancel: Statement::new(
+                REQUESTING,
+                "clock_offset, queue, id, in_tx, wakes",
+                request_cancel,
+            ),
             cancel_unstarted_members: cancel_unstarted_members(schema),
-            request_cancel_of_members: Statement::new(REQUESTING, request_cancel_of_members)
-                .replanned(),
-            end_cancelled: end_claim(end_cancelled),
-            continue_run: end_claim(continue_run),
-            count_signals: Statement::reading("counting signals", count_signals)
+            request_cancel_of_members: Statement::new(
+                REQUESTING,
+                "clock_offset, fan_in, wakes",
+                request_cancel_of_members,
+            )
+            .replanned(),
+            end_cancelled: end_claim("clock_offset, queue, id, claims, wakes", end_cancelled),
+            continue_run: end_claim(
+                "clock_offset, queue, id, claims, payload, headers, wakes",
+                continue_run,
+            ),
+            count_signals: Statement::reading("counting signals", "run_ids", count_signals)
                 .allow_reserved()
                 .outliving_pool(),
         }
@@ -113,36 +122,45 @@ pub(in crate::queue) fn has_no_signals(schema: &str) -> String {
     )
 }
 
-/// Gives the jobs `$2` the workflow ids `$1`, where `$3` says that they are plain. `$4` maps job ids
+/// Gives the jobs `$ids` the workflow ids `$run_ids`, where `$are_plain` says that they are plain. `$histories` maps job ids
 /// to error histories. The `jsonb` maps avoid a join, which the planner might run by comparing every
 /// job with every id.
 fn record_requeues(schema: &str) -> Statement {
     let text = format!(
         "WITH recorded AS (
             INSERT INTO {schema}.requeued_runs (id, job, plain_job)
-            SELECT id, job, job FROM unnest($1::bigint[], $2::bigint[], $3::boolean[]) AS given (id, job, is_plain) WHERE is_plain
+            SELECT id, job, job FROM unnest($run_ids::bigint[], $ids::bigint[], $are_plain::boolean[]) AS given (id, job, is_plain) WHERE is_plain
             ON CONFLICT (id) DO UPDATE SET job = excluded.job, plain_job = excluded.job RETURNING id, job
         )
         UPDATE {schema}.jobs SET run_id = coalesce(((SELECT jsonb_object_agg(job, id) FROM recorded) -> id::text)::bigint, run_id),
-            errors = (SELECT $4::text::jsonb) -> id::text, last_error = ($5::text[])[array_position($2, id)]
-        WHERE id = ANY ($2)"
+            errors = (SELECT $histories::text::jsonb) -> id::text, last_error = ($last_errors::text[])[array_position($ids, id)]
+        WHERE id = ANY ($ids)"
     );
-    Statement::new("enqueueing", text)
+    Statement::new(
+        "enqueueing",
+        "run_ids, ids, are_plain, histories, last_errors",
+        text,
+    )
 }
 
-/// The bulk form of the SQL function `cancel_unstarted`, for the members of fan-in `$2`. Unlike that
+/// The bulk form of the SQL function `cancel_unstarted`, for the members of fan-in `$fan_in`. Unlike that
 /// function, it keeps the lock on a member that it can't cancel because of a claim or an unseen signal.
 fn cancel_unstarted_members(schema: &str) -> Statement {
     let which = format!(
         "WHERE id = ANY ((SELECT {schema}.close_unsignalled(ARRAY(
-            SELECT id FROM {schema}.jobs WHERE member_of = $2 AND {REPLACEABLE} AND (expires_at <= {SAME_NOW}) IS NOT TRUE
+            SELECT id FROM {schema}.jobs WHERE member_of = $fan_in AND {REPLACEABLE} AND (expires_at <= {SAME_NOW}) IS NOT TRUE
                 AND {} FOR UPDATE SKIP LOCKED
         ), NULL))::bigint[])",
         has_no_signals(schema)
     );
     let end = end(schema, &which, End::Cancelled);
     let keep = keep_cancelled(schema, SAME_NOW);
-    Statement::new(REQUESTING, format!("WITH {READ_NOW}, {end} {keep}")).replanned()
+    Statement::new(
+        REQUESTING,
+        "clock_offset, fan_in",
+        format!("WITH {READ_NOW}, {end} {keep}"),
+    )
+    .replanned()
 }
 
 impl Postgres {
@@ -185,11 +203,11 @@ impl Postgres {
         let histories = errors::encode_by_job(jobs);
         let arguments = || {
             Arguments::default()
-                .add_column(jobs, |ids| ids.run_id)
-                .add_column(jobs, |ids| ids.job)
-                .add_column(jobs, |ids| ids.is_plain)
-                .add(&*histories)
-                .add_column(jobs, |ids| ids.last_error)
+                .add_column("run_ids", jobs, |ids| ids.run_id)
+                .add_column("ids", jobs, |ids| ids.job)
+                .add_column("are_plain", jobs, |ids| ids.is_plain)
+                .add("histories", &*histories)
+                .add_column("last_errors", jobs, |ids| ids.last_error)
         };
         self.inner().run(scope, record, arguments).await.map(drop)
     }
@@ -221,7 +239,7 @@ impl Postgres {
                 Ok(outcome)
             }
             CancelTarget::Members { queue, fan_in } => {
-                let arguments = || inner.arguments().add(fan_in);
+                let arguments = || arguments![inner.arguments(); fan_in];
                 inner
                     .run(
                         reborrow(&mut scope),

@@ -55,57 +55,75 @@ pub(super) struct Sagas {
 
 impl Sagas {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
-        let count = claim_count_after_children(schema, "$7::text = 'pivot' AND $8::bytea IS NULL");
+        let count =
+            claim_count_after_children(schema, "$kind::text = 'pivot' AND $value::bytea IS NULL");
         let save = format!(
             "SELECT state, NULL::bytea AS result, {MAX} AS until
-            FROM {schema}.save_saga_step({NOW}, $2, $3, {count}, $5, $6, $7, $8, $9) AS state"
+            FROM {schema}.save_saga_step({NOW}, $queue, $id, {count}, $number, $name, $kind, $value, $headers) AS state"
         );
         let outline = format!(
             "SELECT *, NULL::bigint AS suspended_at FROM {schema}.steps
-            WHERE run_id = $1 AND kind IN ('join', 'compensation', 'pivot', 'cancelled') ORDER BY number"
+            WHERE run_id = $run_id AND kind IN ('join', 'compensation', 'pivot', 'cancelled') ORDER BY number"
         );
         let begun_members = format!(
-            "SELECT id FROM {schema}.jobs WHERE member_of = $1 AND has_begun ORDER BY id + 0"
+            "SELECT id FROM {schema}.jobs WHERE member_of = $fan_in AND has_begun ORDER BY id + 0"
         );
         let cut_off_members = format!(
             "SELECT job AS id FROM {schema}.ended_members
-            WHERE fan_in = $2 AND CASE WHEN how <> 'done' THEN convert_from(output, 'UTF8')::bigint END >= {NOW}"
+            WHERE fan_in = $fan_in AND CASE WHEN how <> 'done' THEN convert_from(output, 'UTF8')::bigint END >= {NOW}"
         );
-        let requested = format!("SELECT $1::bigint AS id WHERE {schema}.lock_if_requested($1)");
-        let last_with_key = format!("SELECT id FROM {schema}.last_with_key($1, $2, $3) AS id");
+        let requested =
+            format!("SELECT $run_id::bigint AS id WHERE {schema}.lock_if_requested($run_id)");
+        let last_with_key =
+            format!("SELECT id FROM {schema}.last_with_key($queue, $ids, $in_tx) AS id");
         let roll_back = format!(
-            "SELECT {} FROM {schema}.roll_back_run({NOW}, $2, $3, $4, $5, $6, $7)",
-            waking(channel, "true", 8)
+            "SELECT {} FROM {schema}.roll_back_run({NOW}, $job, $headers, $compensations, $joins, $requeued_children, $cancels)",
+            waking(channel, "true")
         );
         let drop_rerun = format!(
-            "SELECT FROM {schema}.drop_rerun(CASE WHEN {} THEN $1 END, $2)",
-            set_lock_timeout(3)
+            "SELECT FROM {schema}.drop_rerun(CASE WHEN {} THEN $queue END, $key)",
+            set_lock_timeout()
         );
         Self {
-            save: Statement::new("saving a step", save).outliving_pool(),
-            outline: Statement::reading("reading steps", outline).replanned(),
-            begun_members: Statement::reading(FINDING, begun_members).replanned(),
-            cut_off_members: Statement::reading(FINDING, cut_off_members).replanned(),
-            requested: Statement::new(FINDING, requested),
-            last_with_key: Statement::new(FINDING, last_with_key),
-            latest_kept: Statement::reading(FINDING, latest_kept(schema, "")),
+            save: Statement::new(
+                "saving a step",
+                "clock_offset, queue, id, claims, number, name, kind, value, headers",
+                save,
+            )
+            .outliving_pool(),
+            outline: Statement::reading("reading steps", "run_id", outline).replanned(),
+            begun_members: Statement::reading(FINDING, "fan_in", begun_members).replanned(),
+            cut_off_members: Statement::reading(FINDING, "clock_offset, fan_in", cut_off_members)
+                .replanned(),
+            requested: Statement::new(FINDING, "run_id", requested),
+            last_with_key: Statement::new(FINDING, "queue, ids, in_tx", last_with_key),
+            latest_kept: Statement::reading(
+                FINDING,
+                "clock_offset, queue, key",
+                latest_kept(schema, ""),
+            ),
             lock: Statement::new(
                 ROLLING_BACK,
-                format!("SELECT FROM {schema}.lock_run($1, $2)"),
+                "queue, id",
+                format!("SELECT FROM {schema}.lock_run($queue, $id)"),
             ),
-            roll_back: Statement::new(ROLLING_BACK, roll_back),
-            drop_rerun: Statement::waiting("requesting a cancellation", drop_rerun),
+            roll_back: Statement::new(
+                ROLLING_BACK,
+                "clock_offset, job, headers, compensations, joins, requeued_children, cancels, wakes",
+                roll_back,
+            ),
+            drop_rerun: Statement::waiting("requesting a cancellation", "queue, key", drop_rerun),
         }
     }
 }
 
-/// Selects the highest id among the kept jobs of queue `$2` that have key `$3` and match `more`.
+/// Selects the highest id among the kept jobs of `$queue` that have `$key` and match `more`.
 pub(super) fn latest_kept(schema: &str, more: &str) -> String {
     format!(
         "SELECT id FROM {schema}.done_jobs
         WHERE hashtextextended(unique_key, hashtextextended(queue, 0))
-                = hashtextextended($3::text COLLATE \"C\", hashtextextended($2::text COLLATE \"C\", 0))
-            AND num_nonnulls(unique_key) = 1 AND (queue = $2 AND unique_key = $3 AND kept_until > {NOW}) IS TRUE {more}
+                = hashtextextended($key::text COLLATE \"C\", hashtextextended($queue::text COLLATE \"C\", 0))
+            AND num_nonnulls(unique_key) = 1 AND (queue = $queue AND unique_key = $key AND kept_until > {NOW}) IS TRUE {more}
         ORDER BY id + 0 DESC LIMIT 1"
     )
 }
@@ -142,7 +160,7 @@ impl Postgres {
         let in_tx = !matches!(scope, Scope::AutoCommit);
         let arguments = || match filter {
             RunFilter::BegunMembers { fan_in } => arguments![fan_in],
-            RunFilter::CutOffMembers { fan_in } => inner.arguments().add(fan_in),
+            RunFilter::CutOffMembers { fan_in } => arguments![inner.arguments(); fan_in],
             RunFilter::Requested { run_id } => arguments![run_id],
             RunFilter::LastWithKey { queue, ids } => arguments![queue, ids, in_tx],
             RunFilter::LatestKept { queue, key } => arguments![inner.arguments(); queue, key],
@@ -171,8 +189,10 @@ impl Postgres {
         rollback: &Rollback<'_>,
     ) -> Result<()> {
         let arguments = || {
-            arguments![self.inner().arguments(); rollback.job, rollback.headers, rollback.compensations,
-                rollback.joins, rollback.requeued_children, rollback.cancels]
+            arguments![self.inner().arguments();
+                job = rollback.job, headers = rollback.headers,
+                compensations = rollback.compensations, joins = rollback.joins,
+                requeued_children = rollback.requeued_children, cancels = rollback.cancels]
         };
         let roll_back = &self.sagas().roll_back;
         self.run_waking(scope, roll_back, &[rollback.queue], arguments)

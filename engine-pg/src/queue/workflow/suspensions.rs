@@ -41,13 +41,13 @@ pub(super) struct Suspensions {
 impl Suspensions {
     pub(super) fn new(schema: &str) -> Self {
         let waits = format!(
-            "SELECT wait.* FROM (SELECT DISTINCT unnest($1::bigint[]) AS id) AS given CROSS JOIN LATERAL ({}) AS wait",
+            "SELECT wait.* FROM (SELECT DISTINCT unnest($run_ids::bigint[]) AS id) AS given CROSS JOIN LATERAL ({}) AS wait",
             current_wait(schema, "given.id")
         );
         Self {
             by_time: page(schema, BY_TIME),
-            by_name: page(schema, &format!("{BY_NAME} AND name = $8")),
-            waits: Statement::reading("reading steps", waits),
+            by_name: page(schema, &format!("{BY_NAME} AND name = $name")),
+            waits: Statement::reading("reading steps", "run_ids", waits),
             unexpected_signals: unexpected_signals(schema),
         }
     }
@@ -81,34 +81,38 @@ pub(super) fn suspended_at(schema: &str) -> String {
     )
 }
 
-/// Selects workflows in queue `$2` after the cursor `($3, $4)`, with the optional minimum age `$5`.
-/// The page is limited to `$6` jobs and `$7` bytes.
+/// Selects workflows in `$queue` after the cursor `($after_time, $after_id)`, with the optional minimum age `$min_age_s`.
+/// The page is limited to `$limit` jobs and `$bytes` bytes.
 fn page(schema: &str, condition: &str) -> Statement {
     let order = "suspended_at, workflow_id";
     let jobs = format!(
         "SELECT live.*, {order} FROM (
             SELECT run_id AS workflow_id, job, claims, suspended_at FROM {schema}.suspensions
-            WHERE queue = $2 AND {condition} AND (suspended_at, run_id) > ($3, $4) AND suspended_at <= coalesce({NOW} - $5, {MAX})
+            WHERE queue = $queue AND {condition} AND (suspended_at, run_id) > ($after_time, $after_id) AND suspended_at <= coalesce({NOW} - $min_age_s, {MAX})
         ) AS suspension CROSS JOIN LATERAL (
             SELECT {LIVE} FROM {schema}.jobs WHERE id = job AND attempts + released = claims OFFSET 0
-        ) AS live ORDER BY {order} LIMIT $6"
+        ) AS live ORDER BY {order} LIMIT $limit"
     );
-    Statement::reading("listing jobs", within_bytes(&jobs, order, SIZE, "$7"))
+    Statement::reading(
+        "listing jobs",
+        "clock_offset, queue, after_time, after_id, min_age_s, limit, bytes, name",
+        within_bytes(&jobs, order, SIZE, "$bytes"),
+    )
 }
 
-/// Selects up to `$3` unexpected signals that are at least `$2` seconds old.
+/// Selects up to `$limit` unexpected signals that are at least `$min_age_s` seconds old.
 fn unexpected_signals(schema: &str) -> Statement {
     let wait = current_wait(schema, "held.run_id");
     let text = format!(
         "SELECT wait.queue, wait.job, held.name, held.sent_at, wait.name AS awaited FROM (
             SELECT DISTINCT ON (run_id) run_id, name, sent_at FROM {schema}.signals
-            WHERE number > 0 AND sent_at <= {NOW} - $2 ORDER BY run_id, number
+            WHERE number > 0 AND sent_at <= {NOW} - $min_age_s ORDER BY run_id, number
         ) AS held CROSS JOIN LATERAL ({wait}) AS wait
         WHERE wait.kind = 'signal'
             AND (SELECT true FROM {schema}.signals WHERE run_id = held.run_id AND number > 0 AND name = wait.name LIMIT 1) IS NULL
-        ORDER BY held.run_id LIMIT $3"
+        ORDER BY held.run_id LIMIT $limit"
     );
-    Statement::reading("reading signals", text)
+    Statement::reading("reading signals", "clock_offset, min_age_s, limit", text)
 }
 
 /// Counts a queue's suspended workflows up to `limit`. Subtracting the few rows whose jobs are
@@ -173,8 +177,9 @@ impl Postgres {
         };
         let (after_time, after_id) = page.after;
         let arguments = || {
-            arguments![inner.arguments(); page.queue, after_time, after_id, page.min_age_s,
-                page.limit, page.bytes, page.name]
+            arguments![inner.arguments();
+                queue = page.queue, after_time, after_id, min_age_s = page.min_age_s,
+                limit = page.limit, bytes = page.bytes, name = page.name]
         };
         let read = |row: &PgRow| Ok((job(row)?, get(row, "suspended_at")?));
         inner.read(AutoCommit, list, arguments, read).await

@@ -2,7 +2,7 @@
 -- To see the plan, put EXPLAIN (ANALYZE, BUFFERS) before EXECUTE.
 --
 -- $1: replace
--- $2: notification payloads
+-- $2: wakes
 -- $3: name
 -- $4: spec
 -- $5: interval_s
@@ -24,7 +24,7 @@
 -- $21: backoff_base_s
 -- $22: dead_letter_retention_s
 -- $23: backoff_max_s
--- $24: lock timeout in milliseconds
+-- $24: lock_timeout
 PREPARE put_schedule (boolean, text[], text, text, bigint, bigint, bigint, bigint, bigint, text, text, bigint, boolean, boolean, text, bytea, bigint, bigint, bigint, bigint, bigint, bigint, bigint, bigint) AS
 WITH stored AS (
     INSERT INTO alkstore.schedules (

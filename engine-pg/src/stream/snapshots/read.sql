@@ -2,8 +2,8 @@
 -- To see the plan, put EXPLAIN (ANALYZE, BUFFERS) before EXECUTE.
 --
 -- $1: stream
--- $2: offset before the first event
--- $3: maximum number of events
+-- $2: offset
+-- $3: limit
 PREPARE read (text, bigint, bigint) AS
 WITH known AS MATERIALIZED (
     SELECT id, staged_after

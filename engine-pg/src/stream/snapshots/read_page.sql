@@ -2,10 +2,10 @@
 -- To see the plan, put EXPLAIN (ANALYZE, BUFFERS) before EXECUTE.
 --
 -- $1: stream
--- $2: offset before the first event
--- $3: maximum number of events
--- $4: byte budget
--- $5: stamp of the event at that offset, or 0
+-- $2: offset
+-- $3: limit
+-- $4: bytes
+-- $5: stamp
 PREPARE read_page (text, bigint, bigint, bigint, bigint) AS
 SELECT *
 FROM (

@@ -23,7 +23,7 @@ use super::{LARGE_BACKLOG, MOVING, Moved, has_more};
 use crate::Postgres;
 use crate::execute::single_attempt;
 use crate::sql::get;
-use crate::statement::{Arguments, Scope, Statement, reborrow};
+use crate::statement::{Scope, Statement, arguments, reborrow};
 
 /// How long a transaction waits for a statement on another connection.
 const OUTSIDE_TX_TIMEOUT: Duration = Duration::from_secs(1);
@@ -31,7 +31,7 @@ const OUTSIDE_TX_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Statements {
     view: Statement,
-    /// Returns a row if any staged event is invisible to snapshot `$2`.
+    /// Returns a row if any staged event is invisible to `$snapshot`.
     find_unseen: Statement,
     /// Held during [`Postgres::move_detached`].
     detached_move: Arc<tokio::sync::Mutex<()>>,
@@ -41,20 +41,21 @@ impl Statements {
     pub(super) fn new(schema: &str) -> Self {
         let own = "pg_current_xact_id_if_assigned()";
         let view = format!(
-            "SELECT {own} IS NOT NULL AND EXISTS (SELECT FROM {schema}.staged_writers($1, {own}, 1)) AS has_own,
+            "SELECT {own} IS NOT NULL AND EXISTS (SELECT FROM {schema}.staged_writers($stream, {own}, 1)) AS has_own,
                  (SELECT count(*) = {LARGE_BACKLOG} AND count(*) FILTER (WHERE writer = {own}) < {LARGE_BACKLOG} / 2
-                     FROM {schema}.staged_writers($1, NULL, {LARGE_BACKLOG}) AS writer) AS has_many,
+                     FROM {schema}.staged_writers($stream, NULL, {LARGE_BACKLOG}) AS writer) AS has_many,
                  CASE WHEN current_setting('transaction_isolation') IN ('repeatable read', 'serializable')
                      THEN pg_current_snapshot()::text END AS snapshot"
         );
         let find_unseen = format!(
-            "SELECT FROM {schema}.staged_writers($1, NULL, NULL) AS writer
-             WHERE NOT pg_visible_in_snapshot(writer, $2::text::pg_snapshot) LIMIT 1"
+            "SELECT FROM {schema}.staged_writers($stream, NULL, NULL) AS writer
+             WHERE NOT pg_visible_in_snapshot(writer, $snapshot::text::pg_snapshot) LIMIT 1"
         );
         Self {
             detached_move: Arc::default(),
-            view: Statement::reading(MOVING, view),
-            find_unseen: Statement::reading(MOVING, find_unseen).allow_reserved(),
+            view: Statement::reading(MOVING, "stream", view),
+            find_unseen: Statement::reading(MOVING, "stream, snapshot", find_unseen)
+                .allow_reserved(),
         }
     }
 }
@@ -115,7 +116,7 @@ impl Postgres {
     async fn prepare_own_offsets(&self, view: &View, stream: &str) -> Result<()> {
         let mut is_stale = false;
         if let Some(snapshot) = &view.snapshot {
-            let arguments = || Arguments::default().add(stream).add(snapshot);
+            let arguments = || arguments![stream, snapshot];
             let unseen = self.inner().run(
                 Scope::AutoCommit,
                 &self.staging().in_tx.find_unseen,
