@@ -37,7 +37,7 @@ use crate::sql::get;
 use crate::statement::{Arguments, Scope, Statement, arguments, reborrow};
 pub(crate) use claim::quiet::function as quiet_claim_function;
 pub(crate) use claim::{ClaimHistory, SharedPoll};
-pub(crate) use functions::expand_placeholders;
+pub(crate) use functions::placeholders;
 pub(crate) use insert::IDS_PER_BLOCK;
 pub(crate) use list::Page;
 pub(crate) use policy::KnownQueues;

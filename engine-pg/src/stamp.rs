@@ -12,12 +12,14 @@ const STEP_MASK: i64 = (1 << Stamp::STEP_BITS) - 1;
 /// Larger counts are looked up in the job's row. This leaves 32 bits in which another server's stamp can differ.
 const SMALL_COUNT: i64 = 1 << 16;
 
-/// Fills in the layout's placeholders in `schema/functions/stamps.sql`.
-pub(crate) fn expand_placeholders(sql: &str) -> String {
-    sql.replace("{stamp_bits}", &Stamp::BITS.to_string())
-        .replace("{highest_stamp_bit}", &(Stamp::BITS - 1).to_string())
-        .replace("{stamp_mask}", &STAMP_MASK.to_string())
-        .replace("{step_mask}", &STEP_MASK.to_string())
+/// Returns the values of the layout's placeholders in `schema/functions/stamps.sql`.
+pub(crate) fn placeholders() -> Vec<(&'static str, String)> {
+    vec![
+        ("stamp_bits", Stamp::BITS.to_string()),
+        ("highest_stamp_bit", (Stamp::BITS - 1).to_string()),
+        ("stamp_mask", STAMP_MASK.to_string()),
+        ("step_mask", STEP_MASK.to_string()),
+    ]
 }
 
 /// Converts a `ClaimId`'s `claims` to a value for comparing with `attempts + released`. A lost claim gives -1.

@@ -61,12 +61,11 @@ impl Statements {
     }
 }
 
-/// Fills in the placeholders in `schema/functions/` for SQL shared with this module.
-pub(crate) fn expand_placeholders(sql: &str) -> String {
+/// Returns the values of the placeholders in `schema/functions/` for SQL shared with this module.
+pub(crate) fn placeholders() -> Vec<(&'static str, String)> {
     let read = read::select("{schema}", "wanted", "after", "max_rows");
     let take = publish::take_offsets("{schema}", "wanted", "events", "guarded");
-    sql.replace("{read_events}", &read)
-        .replace("{take_offsets}", &take)
+    vec![("read_events", read), ("take_offsets", take)]
 }
 
 /// Selects a column from a stream's row.

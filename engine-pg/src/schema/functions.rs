@@ -7,8 +7,8 @@
 //! `docs/decisions/compatibility.md`. Parameters keep their released names, which
 //! `CREATE OR REPLACE` can't change.
 //!
-//! Names in braces are placeholders, filled in by `queue/functions.rs`, `stream.rs`, [`FUNCTIONS`]
-//! and [`Schema::text`].
+//! Names in braces are placeholders, filled in by `queue/functions.rs`, `stamp.rs`, `stream.rs`,
+//! [`FUNCTIONS`] and [`Schema::text`].
 //!
 //! # Verification
 //!
@@ -30,6 +30,7 @@ use crate::queue::watermark::TOOK_LONG;
 use crate::sql::{last_value, literal};
 use crate::stamp::{self, claim_count};
 use crate::statement::{Sql, arguments};
+use crate::template::fill;
 use crate::wake::{NO_SENDER, encode};
 use crate::{queue, statement, stream};
 
@@ -73,27 +74,29 @@ const CREATE: &str = "CREATE OR REPLACE FUNCTION {schema}.";
 /// placeholders for [`Schema::text`].
 pub(super) static FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
     let wake = |topic| literal(&encode(NO_SENDER, topic));
-    let functions = queue::expand_placeholders(&FILES.join("\n"));
-    let functions = stamp::expand_placeholders(&functions);
-    let functions = stream::expand_placeholders(&functions)
-        .replace("{reserved_ids}", &RESERVED_IDS.to_string())
-        .replace(
-            "{last_server}",
-            "{inner_quote}{schema}.last_server_seq{inner_quote}",
-        )
-        .replace("{last_job_id}", &last_value("{job_ids}"))
-        .replace("{revision}", &NEWEST.to_string())
-        .replace("{claim_count}", &claim_count("{schema}", "job", "claims"))
-        .replace(
-            "{claim_count_of_row}",
-            &claim_count("{schema}", "id", "claims"),
-        )
-        .replace("{statement_tag}", statement::TAG)
-        .replace("{took_long}", TOOK_LONG)
-        .replace("{has_room}", HAS_ROOM)
-        .replace("{queue_wake}", &wake(Topic::queue("")))
-        .replace("{stream_wake}", &wake(Topic::stream("")));
-    functions
+    let mut values = vec![
+        ("reserved_ids", RESERVED_IDS.to_string()),
+        (
+            "last_server",
+            "{inner_quote}{schema}.last_server_seq{inner_quote}".into(),
+        ),
+        ("last_job_id", last_value("{job_ids}")),
+        ("revision", NEWEST.to_string()),
+        ("claim_count", claim_count("{schema}", "job", "claims")),
+        (
+            "claim_count_of_row",
+            claim_count("{schema}", "id", "claims"),
+        ),
+        ("statement_tag", statement::TAG.into()),
+        ("took_long", TOOK_LONG.into()),
+        ("has_room", HAS_ROOM.into()),
+        ("queue_wake", wake(Topic::queue(""))),
+        ("stream_wake", wake(Topic::stream(""))),
+    ];
+    values.extend(queue::placeholders());
+    values.extend(stamp::placeholders());
+    values.extend(stream::placeholders());
+    fill(&FILES.join("\n"), &values)
         + &queue::quiet_claim_function()
         + "\n"
         + TRIGGERS
@@ -134,21 +137,17 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
     definitions().map(|function| function.name)
 }
 
-/// Replaces each `{function name}` line in an unreleased migration with that function's definition,
+/// Replaces each `{function name}` in an unreleased migration with that function's definition,
 /// and `{autovacuum}` and `{triggers}` with those files.
 pub(super) fn with_definitions(migration: &str) -> String {
-    let expand = |line: &str| {
-        let (name, rest) = line.strip_prefix("{function ")?.split_once('}')?;
+    let functions = migration.split("{function ").skip(1).filter_map(|rest| {
+        let (name, _) = rest.split_once('}')?;
         let function = definitions().find(|function| function.name == name)?;
-        Some(function.statement() + rest)
-    };
-    let migration = migration
-        .replace("{autovacuum}", AUTOVACUUM)
-        .replace("{triggers}", TRIGGERS);
-    let lines = migration.split_inclusive('\n');
-    lines
-        .map(|line| expand(line).unwrap_or_else(|| line.to_owned()))
-        .collect()
+        Some((format!("function {name}"), function.statement()))
+    });
+    let files = [("autovacuum", AUTOVACUUM), ("triggers", TRIGGERS)];
+    let files = files.map(|(name, sql)| (name.to_owned(), sql.to_owned()));
+    fill(migration, &Vec::from_iter(functions.chain(files)))
 }
 
 /// How the installed functions differ from this release's.

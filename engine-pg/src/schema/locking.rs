@@ -29,6 +29,7 @@ use super::migrate::MIGRATING;
 use super::{NEWEST, Schema};
 use crate::error::{failed, was_blocked};
 use crate::statement::{Sql, arguments};
+use crate::template::fill;
 
 /// The first try's lock timeout, which is also what the printed migrations use.
 const FIRST_WAIT: Duration = Duration::from_secs(1);
@@ -185,7 +186,8 @@ impl Schema {
 /// Returns a statement that takes the exclusive locks that `sql` needs. `sql` may combine several
 /// migrations, each of which only locks the tables it needs.
 pub(super) fn lock_tables(sql: &str) -> String {
-    include_str!("lock_tables.sql").replace("{tables}", &altered_tables(sql).join(" "))
+    let tables = altered_tables(sql).join(" ");
+    fill(include_str!("lock_tables.sql"), &[("tables", tables)])
 }
 
 /// Returns the tables that `sql` alters in a way that blocks clients.

@@ -17,6 +17,7 @@ use super::functions::{AUTOVACUUM, FUNCTIONS, with_definitions};
 use crate::notify::internal_channel;
 use crate::queue::watermark::late_jobs;
 use crate::sql::literal;
+use crate::template::fill;
 
 /// The migrations, numbered from 1. They are SQL with placeholders for [`Schema::text`] and, until
 /// they are released, for [`with_definitions`].
@@ -75,7 +76,7 @@ pub(crate) const NEWEST: i64 = MIGRATIONS.len() as i64;
 
 /// Returns the SQL that creates the newest schema from nothing.
 pub(super) fn install() -> String {
-    let tables = include_str!("tables.sql").replace("{revision}", &NEWEST.to_string());
+    let tables = fill(include_str!("tables.sql"), &[("revision", NEWEST)]);
     let record_server =
         "SELECT setval(format('%I.last_server_seq', {name}), -{schema}.hash_server());";
     [&tables, AUTOVACUUM, FUNCTIONS.as_str(), record_server, ""].join("\n")
@@ -156,30 +157,20 @@ impl Schema {
     /// their values must never change.
     pub(super) fn text(&self, sql: &str) -> String {
         let schema = self.quoted();
-        let value = |placeholder: &str| {
-            Some(match placeholder {
-                "schema" => schema.clone(),
-                "name" => literal(&self.name),
-                "late_jobs" => late_jobs(&schema),
-                "job_ids" => literal(&format!("{schema}.jobs_id_seq")),
-                "private_function" => literal(&format!("{schema}.require_staged_events()")),
-                "channel" => literal(&internal_channel(self)),
-                "quote" => format!("$alkstore_{:x}$", self.hash()),
-                "inner_quote" => format!("$repair_{:x}$", self.hash()),
-                _ => return None,
-            })
-        };
-        // A single pass, so that braces in the schema's name are never taken for a placeholder.
-        let mut parts = sql.split('{');
-        let mut text = parts.next().unwrap_or_default().to_owned();
-        for part in parts {
-            let placeholder = part.split_once('}');
-            match placeholder.and_then(|(name, rest)| Some((value(name)?, rest))) {
-                Some((value, rest)) => text.extend([&*value, rest]),
-                None => text.extend(["{", part]),
-            }
-        }
-        text
+        let values = [
+            ("name", literal(&self.name)),
+            ("late_jobs", late_jobs(&schema)),
+            ("job_ids", literal(&format!("{schema}.jobs_id_seq"))),
+            (
+                "private_function",
+                literal(&format!("{schema}.require_staged_events()")),
+            ),
+            ("channel", literal(&internal_channel(self))),
+            ("quote", format!("$alkstore_{:x}$", self.hash())),
+            ("inner_quote", format!("$repair_{:x}$", self.hash())),
+            ("schema", schema),
+        ];
+        fill(sql, &values)
     }
 }
 

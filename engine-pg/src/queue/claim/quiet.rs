@@ -25,6 +25,7 @@ use crate::queue::row::{CLAIM_COLUMNS, LEASE_EXPIRED_AT, SAME_QUEUE_HASH};
 use crate::queue::watermark::{JobIndex, Origin, Scans, Start, Watermarks};
 use crate::sql::{NOW, add_duration, get};
 use crate::statement::{Statement, arguments};
+use crate::template::fill;
 
 /// With more jobs than this, the regular claim's setup cost is small per job.
 const MAX_JOBS: i64 = 32;
@@ -45,15 +46,19 @@ pub(super) struct QuietClaim {
 pub(crate) fn function() -> String {
     let schema = "{schema}";
     let inspect = |origin| inspect(Scans::new(schema, origin));
-    let lease_deadline = add_duration("now", "visibility_timeout_s");
-    let function = include_str!("quiet.sql")
-        .replace("{inspect_from_start}", &inspect(Origin::Beginning))
-        .replace("{inspect_from_watermarks}", &inspect(Origin::Variables))
-        .replace("{validate_starts}", &Scans::validation())
-        .replace("{is_paused}", &is_paused(schema))
-        .replace("{is_ready}", &candidates::is_ready())
-        .replace("{lease_deadline}", &lease_deadline)
-        // The shared fragments compute these two values. The function has them in variables.
+    let parts = [
+        ("inspect_from_start", inspect(Origin::Beginning)),
+        ("inspect_from_watermarks", inspect(Origin::Variables)),
+        ("validate_starts", Scans::validation()),
+        ("is_paused", is_paused(schema)),
+        ("is_ready", candidates::is_ready()),
+        (
+            "lease_deadline",
+            add_duration("now", "visibility_timeout_s"),
+        ),
+    ];
+    // The shared fragments compute these two values. The function has them in variables.
+    let function = fill(include_str!("quiet.sql"), &parts)
         .replace(NOW, "now")
         .replace(SAME_QUEUE_HASH, "hashtextextended(queue, 0) = queue_hash");
     in_function(&function)
