@@ -11,8 +11,10 @@ use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
 use super::batches::batches;
 use super::functions::FUNCTIONS;
 use super::inspect::{MARK, SchemaState, VERSION_TABLE, check_encoding, check_server};
+use super::install::install;
 use super::locking::{Deadline, altered_tables, lock_tables};
-use super::migrations::{self, NEWEST, early_repairs};
+use super::migrations::{self, NEWEST};
+use super::patches::{early_repairs, keep_prebuilt_indexes};
 use super::{Schema, TimeLimit, reserve};
 use crate::error::failed;
 use crate::sql::BEGIN;
@@ -162,12 +164,12 @@ impl Schema {
         // Functions that outlived their tables may be from any release, and only the migrations
         // remove the obsolete ones.
         if found.revision == 0 && !found.has_leftovers {
-            self.apply(connection, &migrations::install()).await?;
+            self.apply(connection, &install()).await?;
             return Ok(String::new());
         }
         let mut sql = String::from_iter(found.is_early.then(early_repairs));
         sql.extend(migrations::after(found.revision));
-        sql = migrations::keep_prebuilt_indexes(sql);
+        sql = keep_prebuilt_indexes(sql);
         if found.has_leftovers {
             sql = sql
                 .replace("CREATE FUNCTION {", "CREATE OR REPLACE FUNCTION {")
@@ -202,7 +204,7 @@ impl Schema {
         let missing = (found.revision..revision).zip(migrations::after(found.revision));
         let mut sql = String::from_iter(found.is_early.then(early_repairs));
         sql.extend(missing.map(|(_, sql)| sql));
-        let sql = migrations::keep_prebuilt_indexes(sql);
+        let sql = keep_prebuilt_indexes(sql);
         self.apply_with_retries(connection, &sql, deadline).await
     }
 

@@ -1,4 +1,4 @@
-//! The SQL that installs a new schema, and the migrations that upgrade an existing one.
+//! The migrations that upgrade an existing schema.
 //!
 //! A released migration's output never changes, because migration tools verify checksums. Only
 //! an unreleased one may therefore refer to the current functions and triggers. Before a release,
@@ -13,15 +13,11 @@ use std::ops::RangeInclusive;
 use alkstore::Migration;
 
 use super::Schema;
-use super::functions::{AUTOVACUUM, FUNCTIONS, with_definitions};
-use crate::notify::internal_channel;
-use crate::queue::watermark::late_jobs;
-use crate::sql::literal;
-use crate::template::fill;
+use super::functions::with_definitions;
 
 /// The migrations, numbered from 1. They are SQL with placeholders for [`Schema::text`] and, until
 /// they are released, for [`with_definitions`].
-const MIGRATIONS: &[&str] = &[
+pub(super) const MIGRATIONS: &[&str] = &[
     include_str!("../../migrations/01_tables.sql"),
     include_str!("../../migrations/02_unique_jobs.sql"),
     include_str!("../../migrations/03_paused_queues.sql"),
@@ -74,14 +70,6 @@ pub(super) fn intermediate_commits(start: i64) -> impl Iterator<Item = i64> {
 #[allow(clippy::cast_possible_wrap, reason = "the list is short")]
 pub(crate) const NEWEST: i64 = MIGRATIONS.len() as i64;
 
-/// Returns the SQL that creates the newest schema from nothing.
-pub(super) fn install() -> String {
-    let tables = fill(include_str!("tables.sql"), &[("revision", NEWEST)]);
-    let record_server =
-        "SELECT setval(format('%I.last_server_seq', {name}), -{schema}.hash_server());";
-    [&tables, AUTOVACUUM, FUNCTIONS.as_str(), record_server, ""].join("\n")
-}
-
 /// Returns the migrations that a schema at `revision` lacks.
 pub(super) fn after(revision: i64) -> impl Iterator<Item = String> {
     let applied = usize::try_from(revision).unwrap_or(0);
@@ -92,56 +80,7 @@ pub(super) fn after(revision: i64) -> impl Iterator<Item = String> {
         .map(with_definitions)
 }
 
-/// Makes migration 26 keep the indexes that an operator has built concurrently, as the upgrade guide
-/// describes. The SQL is patched here because a released migration's file never changes.
-pub(super) fn keep_prebuilt_indexes(mut sql: String) -> String {
-    // Each definition is what `pg_get_indexdef` prints after `USING`.
-    for (index, table, definition) in [
-        (
-            "done_jobs_keys",
-            "done_jobs",
-            "btree (hashtextextended(unique_key, hashtextextended(queue, (0)::bigint)), ((id + 0))) \
-             WHERE (num_nonnulls(unique_key) = 1)",
-        ),
-        (
-            "ended_members_dead",
-            "ended_members",
-            "btree (((job + 0))) WHERE (how = ANY (ARRAY[''dead''::text, ''expired''::text]))",
-        ),
-    ] {
-        let start = sql.find(&format!("CREATE INDEX {index} ON"));
-        let Some((create, _)) = start.and_then(|start| sql[start..].split_once(';')) else {
-            continue;
-        };
-        // `IF NOT EXISTS` would also keep a mistyped index, or the invalid one that a failed build leaves.
-        let unless_built = format!(
-            "DO {{quote}}
-            DECLARE
-                is_usable boolean := (
-                    SELECT indisvalid AND NOT indisunique AND split_part(pg_get_indexdef(indexrelid), ' USING ', -1) = '{definition}'
-                    FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid
-                    WHERE relname = '{index}' AND indrelid = format('%I.{table}', {{name}})::regclass
-                );
-            BEGIN
-                IF NOT is_usable THEN
-                    DROP INDEX {{schema}}.{index};
-                END IF;
-                IF is_usable IS NOT TRUE THEN
-                    {create};
-                END IF;
-            END
-            {{quote}}"
-        );
-        sql = sql.replace(create, &unless_built);
-    }
-    sql
-}
-
 impl Schema {
-    pub(crate) fn install_sql(&self) -> String {
-        self.text(&install())
-    }
-
     pub(crate) fn migrations(&self) -> Vec<Migration> {
         let migration = |(number, sql): (_, String)| {
             if ADDITIVE.contains(&number) {
@@ -152,32 +91,6 @@ impl Schema {
         };
         (1..).zip(after(0)).map(migration).collect()
     }
-
-    /// Fills in the placeholders that depend on the schema's name. Released migrations use them, so
-    /// their values must never change.
-    pub(super) fn text(&self, sql: &str) -> String {
-        let schema = self.quoted();
-        let values = [
-            ("name", literal(&self.name)),
-            ("late_jobs", late_jobs(&schema)),
-            ("job_ids", literal(&format!("{schema}.jobs_id_seq"))),
-            (
-                "private_function",
-                literal(&format!("{schema}.require_staged_events()")),
-            ),
-            ("channel", literal(&internal_channel(self))),
-            ("quote", format!("$alkstore_{:x}$", self.hash())),
-            ("inner_quote", format!("$repair_{:x}$", self.hash())),
-            ("schema", schema),
-        ];
-        fill(sql, &values)
-    }
-}
-
-/// Returns the block of migration 5 that upgrades the earliest schemas' indexes and lock tokens.
-pub(super) fn early_repairs() -> &'static str {
-    let mut blocks = MIGRATIONS[4].split_inclusive("{quote};");
-    blocks.nth(1).unwrap_or_default()
 }
 
 #[cfg(test)]
