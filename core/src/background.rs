@@ -9,10 +9,7 @@
 //! aborts a task, so every task must finish on its own.
 //!
 //! Ordinary calls stay on the caller's task, because switching threads costs more than a small
-//! write. Running all batches here cut the throughput of 16 enqueuing tasks by 42% on SQLite and
-//! 13% on Postgres, where they would also need this runtime's own connections. Moving SQLite's
-//! `BEGIN` here cut the throughput of empty transactions by 38%. These are medians of eleven
-//! criterion runs on two cores, with memory-backed files.
+//! write.
 //!
 //! # Limits
 //!

@@ -13,23 +13,8 @@
 //! | `general` | `overdue_plain` has run, or `fast_path` may have left ready jobs. |
 //! | `gated` | `fast_path` or `general` found the queue gated, or `general` found all its candidates locked. |
 //!
-//! # Why there is a fast path
-//!
-//! For 100 jobs, it cuts the server's time from 1.2 ms to 1.05 ms (`log_min_duration_statement = 0`,
-//! `benches/peers/ours` with `claim_batch_ack --n 10000`). The rest goes into locking and rewriting
-//! rows and index entries. We rejected:
-//!
-//! - Making it a function, like `claim_quiet`. That cost a fifth more for one job, and over half
-//!   more for an empty queue.
-//! - Dropping the expiry checks, or updating by `ctid`. Neither made a measurable difference, and
-//!   `ctid` would miss a job updated between the statement's snapshot and its lock.
-//! - Returning five columns instead of 31, or dropping six partial indexes. The best of seven rounds
-//!   gained 14% and 6% of the server's time for claiming and acking 100 jobs, and either would give
-//!   up features. Disabling the triggers gained nothing.
-//! - Packing the 14 columns that are usually null into one, which saves 3% of the server's
-//!   instructions for a claim and its ack.
-//! - Returning rows straight from the `UPDATE`, which saves 9%. But a claim that takes nothing would
-//!   then have no row for its status, and need another statement.
+//! The fast path exists because most queues have no delayed or expiring jobs, and skipping those
+//! searches saves server time on every claim.
 
 use alkstore::engine::{MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM};
 use const_format::formatcp;

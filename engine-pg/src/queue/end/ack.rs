@@ -1,9 +1,7 @@
 //! Acking jobs.
 //!
 //! Most jobs only need deleting, and a statement that handles every case takes over twice as long.
-//! [`AckStatement::choose`] therefore picks the cheapest statement that suits a batch. For 100 jobs,
-//! the fast path cuts the server's time from 0.39 ms to 0.17 ms, measured as in
-//! `claim/statements.rs`.
+//! [`AckStatement::choose`] therefore picks the cheapest statement that suits a batch.
 //!
 //! Three other paths also ack jobs. `tx/last_writes.rs` sends a handler's single plain ack with its `COMMIT`,
 //! `claim/hand_over.rs` sends acks with a claim, and `lease.rs` settles batches that mix acks with other outcomes.
