@@ -38,8 +38,17 @@ const EARLIEST: i64 = -(1 << 61);
 const LIFETIME: &str = "(min(max(expires_at, -2305843009213693952), 2305843009213693952) \
     - min(max(run_at, -2305843009213693952), 2305843009213693952))";
 
-/// Returns whether a job from the ready index can be claimed. A future `run_at` only counts if a
-/// retry set it. Otherwise it just means that the clock was ahead when the job was enqueued.
+/// SQL for whether a job can be claimed at `$now`. A future `run_at` only counts if a delay or a retry
+/// set it. Otherwise it just means that the clock was ahead when the job was enqueued.
+///
+/// The ready indexes have no delayed jobs. For other indexes, `$is_undelayed` must rule them out.
+macro_rules! is_ready_at {
+    ($now:literal $(, $is_undelayed:literal)?) => {
+        concat!("(run_at <= ", $now, " OR ", $($is_undelayed, " AND ",)? "last_error IS NULL)")
+    };
+}
+
+/// Applies `is_ready_at!` to a job that has been read from the ready index.
 pub(crate) fn is_ready(job: &Job, now: i64) -> bool {
     job.run_at <= now || job.last_error.is_none()
 }
@@ -60,9 +69,10 @@ pub(crate) const DUE_EXPIRING: &str = formatcp!(
 /// Selects jobs with a future expiry, and whether each is claimable.
 pub(crate) const UNEXPIRED: &str = formatcp!(
     "SELECT priority, run_at, id, {PENDING}
-         AND (run_at <= ?2 OR run_at <= created_at AND last_error IS NULL)
+         AND {}
      FROM __alkstore_jobs INDEXED BY __alkstore_jobs_expiring WHERE queue = ?1 AND expires_at > ?2
-     ORDER BY expires_at LIMIT ?3"
+     ORDER BY expires_at LIMIT ?3",
+    is_ready_at!("?2", "run_at <= created_at")
 );
 
 /// Statements that read jobs one priority after the other.
@@ -74,7 +84,7 @@ pub(crate) struct ByPriority {
 }
 
 macro_rules! by_priority {
-    ($index:ident, $ready:literal) => {
+    ($index:ident, $ready:expr) => {
         ByPriority {
             next: concatcp! {
                 "SELECT priority FROM ", $index,
@@ -87,9 +97,7 @@ macro_rules! by_priority {
         }
     };
 }
-// This condition must match `is_ready`.
-pub(crate) const READY_BY_PRIORITY: ByPriority =
-    by_priority!(READY_JOBS, "(run_at <= ?3 OR last_error IS NULL)");
+pub(crate) const READY_BY_PRIORITY: ByPriority = by_priority!(READY_JOBS, is_ready_at!("?3"));
 pub(crate) const DELAYED_BY_PRIORITY: ByPriority = by_priority!(DELAYED_JOBS, "run_at <= ?3");
 
 const ORDERED_READY: &str = formatcp!("{ORDERED_EXPIRING_JOBS} AND (run_at > created_at) = 0");
@@ -97,7 +105,7 @@ const ORDERED_DELAYED: &str = formatcp!("{ORDERED_EXPIRING_JOBS} AND (run_at > c
 // These two step over expired jobs one by one, so they are only used while there are few.
 pub(crate) const READY_EXPIRING_BY_PRIORITY: ByPriority = by_priority!(
     ORDERED_READY,
-    "(run_at <= ?3 OR last_error IS NULL) AND expires_at > ?3"
+    concat!(is_ready_at!("?3"), " AND expires_at > ?3")
 );
 pub(crate) const DELAYED_EXPIRING_BY_PRIORITY: ByPriority =
     by_priority!(ORDERED_DELAYED, "run_at <= ?3 AND expires_at > ?3");
@@ -114,7 +122,7 @@ pub(crate) struct ByLifetime {
 }
 
 macro_rules! by_lifetime {
-    ($index:ident, $ready:literal) => {
+    ($index:ident, $ready:expr) => {
         ByLifetime {
             first: concatcp! {
                 "SELECT priority, ", LIFETIME, " FROM ", $index,
@@ -133,7 +141,7 @@ macro_rules! by_lifetime {
     };
 }
 pub(crate) const READY_BY_LIFETIME: ByLifetime =
-    by_lifetime!(READY_EXPIRING_JOBS, "(run_at <= ?5 OR last_error IS NULL)");
+    by_lifetime!(READY_EXPIRING_JOBS, is_ready_at!("?5"));
 pub(crate) const DELAYED_BY_LIFETIME: ByLifetime =
     by_lifetime!(DELAYED_EXPIRING_JOBS, "run_at <= ?5");
 
