@@ -4,25 +4,15 @@
 //! review the difference before you commit it.
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
-use std::ops::Range;
 use std::path::Path;
+
+use sqlformat::{Dialect, FormatOptions, Indent, QueryParams};
 
 use crate::pool::PLANNER;
 use crate::statement::Statement;
 
-const LINE_WIDTH: usize = 100;
-
-const CLAUSES: &[&str] = &[
-    "SELECT ",
-    "FROM ",
-    "WHERE ",
-    "SET ",
-    "UNION ",
-    "ORDER BY ",
-    "LIMIT ",
-    "RETURNING ",
-    "CROSS JOIN ",
-];
+/// Longer groups and lists are broken up. This leaves room for their indentation.
+const MAX_INLINE: usize = 80;
 
 /// A parameter's name, its SQL type and an example value.
 pub(crate) type Example = (&'static str, &'static str, &'static str);
@@ -68,7 +58,7 @@ fn script(name: &str, statement: &Statement, examples: &[Example]) -> String {
         values.push(*value);
     }
     let (types, values) = (types.join(", "), values.join(", "));
-    let sql = format_sql(&single_line(&statement.text), 0);
+    let sql = format_sql(&statement.text);
     script += &format!("PREPARE {name} ({types}) AS\n{sql};\n\nBEGIN;\n");
     for (setting, value) in PLANNER {
         script += &format!("SET LOCAL {setting} = {value};\n");
@@ -76,84 +66,23 @@ fn script(name: &str, statement: &Statement, examples: &[Example]) -> String {
     script + &format!("EXECUTE {name} ({values});\nROLLBACK;\nDEALLOCATE {name};\n")
 }
 
+fn format_sql(sql: &str) -> String {
+    let options = FormatOptions {
+        dialect: Dialect::PostgreSql,
+        indent: Indent::Spaces(4),
+        max_inline_block: MAX_INLINE,
+        max_inline_arguments: Some(MAX_INLINE),
+        max_inline_top_level: Some(MAX_INLINE),
+        ..FormatOptions::default()
+    };
+    // sqlformat takes the XOR operator for the start of a comment, and would format nothing after it.
+    let sql = single_line(sql).replace(" # ", " ^ ");
+    sqlformat::format(&sql, &QueryParams::None, &options).replace(" ^ ", " # ")
+}
+
 /// Removes comment lines and the fragments' own layout.
 pub(crate) fn single_line(sql: &str) -> String {
     let code = sql.lines().filter(|line| !line.trim().starts_with("--"));
     let words = Vec::from_iter(code.flat_map(str::split_whitespace));
     words.join(" ").replace("( ", "(").replace(" )", ")")
-}
-
-/// Breaks a long line at its loosest-binding separators, or else inside its longest group.
-fn format_sql(sql: &str, depth: usize) -> String {
-    let indent = "    ".repeat(depth);
-    let fits = |text: &str| indent.len() + text.len() <= LINE_WIDTH;
-    if fits(sql) {
-        return indent + sql;
-    }
-    let before = |keywords: &[&str]| {
-        split(sql, |_, rest| {
-            keywords.iter().any(|keyword| rest.starts_with(keyword))
-        })
-    };
-    let is_cte_list = sql.starts_with("WITH ");
-    let list_items = split(sql, |line, rest| {
-        // Short items, such as column names, share a line.
-        let next_item = rest.split(',').next().unwrap_or(rest);
-        let is_complex = line.contains('(') || next_item.contains('(');
-        line.ends_with(',') && (is_complex || !fits(&format!("    {line} {next_item},")))
-    });
-    let choices = [
-        (before(CLAUSES), depth),
-        (list_items, if is_cte_list { depth } else { depth + 1 }),
-        (before(&["WHEN ", "ELSE "]), depth),
-        (before(&["THEN "]), depth + 1),
-        (before(&["OR "]), depth + 1),
-        (before(&["AND "]), depth + 1),
-    ];
-    if let Some((parts, rest_depth)) = choices.iter().find(|(parts, _)| parts.len() > 1) {
-        let mut lines = vec![format_sql(parts[0], depth)];
-        lines.extend(parts[1..].iter().map(|part| format_sql(part, *rest_depth)));
-        return lines.join("\n");
-    }
-    match groups(sql).into_iter().max_by_key(Range::len) {
-        Some(inside) => {
-            let head = &sql[..inside.start];
-            let tail = &sql[inside.end..];
-            let body = format_sql(sql[inside].trim(), depth + 1);
-            format!("{indent}{head}\n{body}\n{indent}{tail}")
-        }
-        None => indent + sql,
-    }
-}
-
-/// Splits at each space outside a group for which `should_break(line so far, rest)` is true.
-fn split(sql: &str, should_break: impl Fn(&str, &str) -> bool) -> Vec<&str> {
-    let nested = groups(sql);
-    let mut parts = Vec::new();
-    let mut start = 0;
-    for (space, _) in sql.match_indices(' ') {
-        let is_nested = nested.iter().any(|inside| inside.contains(&space));
-        if !is_nested && should_break(&sql[start..space], &sql[space + 1..]) {
-            parts.push(&sql[start..space]);
-            start = space + 1;
-        }
-    }
-    parts.push(&sql[start..]);
-    parts
-}
-
-/// Returns the range inside each pair of parentheses and each `CASE` expression.
-fn groups(sql: &str) -> Vec<Range<usize>> {
-    let mut open = Vec::new();
-    let mut ranges = Vec::new();
-    for (position, character) in sql.char_indices() {
-        match character {
-            '(' => open.push(position + 1),
-            'C' if sql[position..].starts_with("CASE ") => open.push(position + "CASE".len()),
-            'E' if sql[position..].starts_with("END") => ranges.push(open.pop().unwrap()..position),
-            ')' => ranges.push(open.pop().unwrap()..position),
-            _ => {}
-        }
-    }
-    ranges
 }

@@ -7,31 +7,33 @@
 -- $4: claims
 -- $5: lock_timeout
 PREPARE ack_batch (bigint, bigint[], text, bigint, bigint) AS
-DELETE
-FROM alkstore.jobs
-WHERE id = ANY ($2::bigint[])
+DELETE FROM alkstore.jobs
+WHERE
+    id = ANY ($2::bigint[])
     AND (
         SELECT CASE
-            WHEN $5::bigint > 0 THEN set_config('lock_timeout', $5::bigint::text, true) ELSE ''
+            WHEN $5::bigint > 0 THEN set_config('lock_timeout', $5::bigint::text, true)
+            ELSE ''
         END
     ) IS NOT NULL
     AND queue = $3
     AND attempts + released = CASE
-        WHEN (($4 & 562949953421311) # alkstore.server_stamp()) < 65536
-            THEN (($4 & 562949953421311) # alkstore.server_stamp())
+        WHEN (($4 & 562949953421311) # alkstore.server_stamp()) < 65536 THEN (($4 & 562949953421311) # alkstore.server_stamp())
         ELSE alkstore.find_claim_count(id, $4)
     END
-    AND coalesce(claim_expires_at, (-9223372036854775808)::bigint) >= (
-        SELECT (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
-    )
+    AND coalesce(claim_expires_at, (-9223372036854775808)::bigint) >= (SELECT (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint))
     AND worker_id IS NOT NULL
-RETURNING id,
+RETURNING
+    id,
     CASE
-        WHEN group_key IS NOT NULL OR (SELECT true FROM alkstore.policies WHERE policies.queue = $3)
-            THEN alkstore.end_gated(
-                (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint), jobs, true
-            )
-    END /* alkstore */;
+        WHEN group_key IS NOT NULL
+        OR (SELECT true FROM alkstore.policies WHERE policies.queue = $3) THEN alkstore.end_gated(
+            (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint),
+            jobs,
+            true
+        )
+    END
+    /* alkstore */;
 
 BEGIN;
 SET LOCAL plan_cache_mode = force_generic_plan;

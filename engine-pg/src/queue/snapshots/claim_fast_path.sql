@@ -8,7 +8,8 @@
 -- $5: max_bytes
 -- $6: free_slots
 PREPARE claim_fast_path (bigint, text, text[], bigint[], bigint, bigint) AS
-WITH policy AS MATERIALIZED (
+WITH
+policy AS MATERIALIZED (
     SELECT coalesce(claim_limit, interval_us, group_limit) IS NOT NULL AS gates
     FROM alkstore.policies
     WHERE queue = $2
@@ -17,97 +18,95 @@ stopped AS MATERIALIZED (
     SELECT CASE
         WHEN EXISTS (SELECT FROM alkstore.paused_queues WHERE queue = $2) THEN 0
         WHEN (SELECT gates FROM policy)
-            OR EXISTS (SELECT FROM alkstore.group_checks WHERE queue = $2)
-            OR EXISTS (
-                SELECT
-                FROM alkstore.jobs
-                WHERE queue = $2 AND turn IS NOT NULL AND true
-                ORDER BY priority DESC, turn
-                LIMIT 1
-            )
-            THEN 3
+        OR EXISTS (SELECT FROM alkstore.group_checks WHERE queue = $2)
+        OR EXISTS (
+            SELECT
+            FROM alkstore.jobs
+            WHERE queue = $2
+                AND turn IS NOT NULL AND true
+            ORDER BY priority DESC, turn
+            LIMIT 1
+        ) THEN 3
     END AS step
 ),
 overdue AS MATERIALIZED (
     SELECT
-    WHERE EXISTS (
-        SELECT
-        FROM alkstore.jobs
-        WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
-            AND claim_expires_at IS NOT NULL
-            AND claim_expires_at < (
-                floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint
-            )
-    )
+    WHERE
+        EXISTS (
+            SELECT
+            FROM alkstore.jobs
+            WHERE
+                hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
+                AND claim_expires_at IS NOT NULL
+                AND claim_expires_at < (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
+        )
         OR EXISTS (
             SELECT
             FROM alkstore.jobs
-            WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
+            WHERE
+                hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
                 AND expires_at IS NOT NULL
-                AND expires_at <= (
-                    floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint
-                )
+                AND expires_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
         )
-            AND NOT EXISTS (
-                SELECT
-                FROM alkstore.jobs
-                WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
-                    AND expires_at IS NOT NULL
-                    AND expires_at <= (
-                        floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint
-                    ) OFFSET 16
-                LIMIT 1
-            )
+        AND NOT EXISTS (
+            SELECT
+            FROM alkstore.jobs
+            WHERE
+                hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
+                AND expires_at IS NOT NULL
+                AND expires_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) OFFSET 16
+            LIMIT 1
+        )
 ),
 others AS MATERIALIZED (
     SELECT
-    WHERE EXISTS (
-        SELECT
-        FROM alkstore.jobs
-        WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
-            AND claim_expires_at IS NULL
-            AND expires_at IS NULL
-            AND (run_at > created_at OR int8gt(run_at, created_at))
-            AND run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
-    )
+    WHERE
+        EXISTS (
+            SELECT
+            FROM alkstore.jobs
+            WHERE
+                hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
+                AND claim_expires_at IS NULL
+                AND expires_at IS NULL
+                AND (run_at > created_at OR int8gt(run_at, created_at))
+                AND run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
+        )
         OR EXISTS (
             SELECT
             FROM alkstore.jobs
-            WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
+            WHERE
+                hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
                 AND expires_at IS NOT NULL
-                AND expires_at > (
-                    floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint
-                )
+                AND expires_at > (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
         )
-            AND (
-                (
-                    SELECT true
-                    FROM alkstore.jobs
-                    WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
-                        AND claim_expires_at IS NULL
-                        AND num_nonnulls(expires_at) = 1
-                        AND (run_at > created_at)::int = 0
-                    ORDER BY priority DESC, run_at, id
-                    LIMIT 1
-                ) IS NOT NULL
-                    OR EXISTS (
-                        SELECT
-                        FROM alkstore.jobs
-                        WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
-                            AND claim_expires_at IS NULL
-                            AND CASE WHEN expires_at IS NOT NULL THEN run_at > created_at END
-                            AND run_at <= (
-                                floor(
-                                    date_part('epoch', statement_timestamp())
-                                )::bigint + $1::bigint
-                            )
-                    )
+        AND (
+            (
+                SELECT true
+                FROM alkstore.jobs
+                WHERE
+                    hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
+                    AND claim_expires_at IS NULL
+                    AND num_nonnulls(expires_at) = 1
+                    AND (run_at > created_at)::int = 0
+                ORDER BY priority DESC, run_at, id
+                LIMIT 1
+            ) IS NOT NULL
+            OR EXISTS (
+                SELECT
+                FROM alkstore.jobs
+                WHERE
+                    hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
+                    AND claim_expires_at IS NULL
+                    AND CASE WHEN expires_at IS NOT NULL THEN run_at > created_at END
+                    AND run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
             )
+        )
 ),
 top AS MATERIALIZED (
     SELECT priority, run_at, id
     FROM alkstore.jobs
-    WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
+    WHERE
+        hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
         AND claim_expires_at IS NULL
         AND expires_at IS NULL
         AND run_at <= created_at
@@ -116,137 +115,154 @@ top AS MATERIALIZED (
     LIMIT 1
 ),
 picked AS MATERIALIZED (
-    SELECT ARRAY(
-        SELECT id
-        FROM alkstore.jobs
-        WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
-            AND claim_expires_at IS NULL
-            AND expires_at IS NULL
-            AND run_at <= created_at
-            AND queue = $2
-            AND priority = (SELECT priority FROM top)
-            AND (run_at, id) >= ((SELECT run_at FROM top), (SELECT id FROM top))
-            AND (
-                run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
-                    OR run_at <= created_at AND last_error IS NULL
-            )
-            AND NOT EXISTS (SELECT FROM overdue)
-            AND NOT EXISTS (SELECT FROM others)
-            AND (SELECT step FROM stopped) IS NULL
-        ORDER BY run_at, id
-        LIMIT ($4::bigint[])[cardinality($4)] FOR NO KEY UPDATE SKIP LOCKED
-    ) AS ids
+    SELECT
+        ARRAY(
+            SELECT id
+            FROM alkstore.jobs
+            WHERE
+                hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
+                AND claim_expires_at IS NULL
+                AND expires_at IS NULL
+                AND run_at <= created_at
+                AND queue = $2
+                AND priority = (SELECT priority FROM top)
+                AND (run_at, id) >= ((SELECT run_at FROM top), (SELECT id FROM top))
+                AND (
+                    run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
+                    OR run_at <= created_at
+                    AND last_error IS NULL
+                )
+                AND NOT EXISTS (SELECT FROM overdue)
+                AND NOT EXISTS (SELECT FROM others)
+                AND (SELECT step FROM stopped) IS NULL
+            ORDER BY run_at, id
+            LIMIT ($4::bigint[])[cardinality($4)]
+            FOR NO KEY UPDATE SKIP LOCKED
+        ) AS ids
 ),
 claimed AS (
-    UPDATE alkstore.jobs
-    SET attempts = attempts + 1,
+    UPDATE alkstore.jobs SET
+        attempts = attempts + 1,
         stamp = alkstore.server_stamp(),
         worker_id = CASE
             WHEN cardinality($4) = 1 THEN ($3::text[])[1]
-            ELSE ($3::text[])[1 + width_bucket(
-                array_position((SELECT ids FROM picked), id) - 1, $4
-            )]
+            ELSE ($3::text[])[1 + width_bucket(array_position((SELECT ids FROM picked), id) - 1, $4)]
         END,
-        claimed_at = (
-            SELECT (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
-        ),
+        claimed_at = (SELECT (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)),
         claim_expires_at = (
             (SELECT (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)) + least(
                 visibility_timeout_s,
-                    9223372036854775807 - greatest(
-                        (
-                            SELECT (
-                                floor(
-                                    date_part('epoch', statement_timestamp())
-                                )::bigint + $1::bigint
-                            )
-                        ),
-                            0
-                    )
+                9223372036854775807 - greatest(
+                    (SELECT (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)),
+                    0
+                )
             )
         )
-    WHERE id = ANY (
-        (
-            SELECT CASE
-                WHEN $5::bigint IS NULL AND $6::bigint IS NULL THEN ids
-                ELSE alkstore.fit_claim(ids, $5, $6)
-            END
-            FROM picked
-        )::bigint[]
-    )
-    RETURNING id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id,
-        claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
-        dead_letter_retention_s, headers, unique_key, group_key, place, run_id, last_error,
-        claim_expires_at, NULL::bigint AS died_at, progress, joined_at, member_of, fan_in,
-        has_begun, stamp
+    WHERE
+        id = ANY (
+            (
+                SELECT CASE
+                    WHEN $5::bigint IS NULL
+                    AND $6::bigint IS NULL THEN ids
+                    ELSE alkstore.fit_claim(ids, $5, $6)
+                END
+                FROM picked
+            )::bigint[]
+        )
+    RETURNING
+        id,
+        queue,
+        payload,
+        priority,
+        run_at,
+        attempts,
+        released,
+        max_attempts,
+        worker_id,
+        claimed_at,
+        created_at,
+        expires_at,
+        visibility_timeout_s,
+        backoff_base_s,
+        backoff_max_s,
+        dead_letter_retention_s,
+        headers,
+        unique_key,
+        group_key,
+        place,
+        run_id,
+        last_error,
+        claim_expires_at,
+        NULL::bigint AS died_at,
+        progress,
+        joined_at,
+        member_of,
+        fan_in,
+        has_begun,
+        stamp
 ),
 remaining AS MATERIALIZED (
-    SELECT CASE
-        WHEN step IS NOT NULL THEN step
-        WHEN EXISTS (SELECT FROM overdue) THEN 2
-        WHEN EXISTS (SELECT FROM others) THEN 1
-        WHEN CASE
-            WHEN (SELECT id FROM top) <> coalesce((SELECT ids FROM picked)[1], 0)
-                THEN alkstore.mark_skipped(
+    SELECT
+        CASE
+            WHEN step IS NOT NULL THEN step
+            WHEN EXISTS (SELECT FROM overdue) THEN 2
+            WHEN EXISTS (SELECT FROM others) THEN 1
+            WHEN CASE
+                WHEN (SELECT id FROM top) <> coalesce((SELECT ids FROM picked)[1], 0) THEN alkstore.mark_skipped(
                     (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint),
-                        ARRAY(
-                            SELECT id
-                            FROM alkstore.jobs
-                            WHERE hashtextextended(queue, 0) = hashtextextended(
-                                $2::text COLLATE "C", 0
-                            )
-                                AND claim_expires_at IS NULL
-                                AND expires_at IS NULL
-                                AND run_at <= created_at
-                                AND priority = (SELECT priority FROM top)
-                                AND (run_at, id) >= ((SELECT run_at FROM top), (SELECT id FROM top))
-                            ORDER BY run_at, id
-                            LIMIT least(($4::bigint[])[cardinality($4)], 1000000) + 64
-                        ),
-                        (SELECT ids FROM picked),
-                        ($4::bigint[])[cardinality($4)]
-                )
-            ELSE false
-        END
-            OR (SELECT count(*) FROM claimed) < ($4::bigint[])[cardinality($4)]
-                AND (
-                    EXISTS (
-                        SELECT priority
+                    ARRAY(
+                        SELECT id
                         FROM alkstore.jobs
-                        WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
+                        WHERE
+                            hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
                             AND claim_expires_at IS NULL
                             AND expires_at IS NULL
                             AND run_at <= created_at
-                            AND priority < (SELECT priority FROM top)
-                        ORDER BY priority DESC, run_at, id
-                        LIMIT 1
-                    )
-                        OR EXISTS (
-                            SELECT
-                            FROM alkstore.jobs
-                            WHERE hashtextextended(queue, 0) = hashtextextended(
-                                $2::text COLLATE "C", 0
-                            )
-                                AND expires_at IS NOT NULL
-                                AND expires_at <= (
-                                    floor(
-                                        date_part('epoch', statement_timestamp())
-                                    )::bigint + $1::bigint
-                                )
-                        )
+                            AND priority = (SELECT priority FROM top)
+                            AND (run_at, id) >= ((SELECT run_at FROM top), (SELECT id FROM top))
+                        ORDER BY run_at, id
+                        LIMIT least(($4::bigint[])[cardinality($4)], 1000000) + 64
+                    ),
+                    (SELECT ids FROM picked),
+                    ($4::bigint[])[cardinality($4)]
                 )
-            THEN CASE
+                ELSE false
+            END
+            OR (SELECT count(*) FROM claimed) < ($4::bigint[])[cardinality($4)]
+            AND (
+                EXISTS (
+                    SELECT priority
+                    FROM alkstore.jobs
+                    WHERE
+                        hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
+                        AND claim_expires_at IS NULL
+                        AND expires_at IS NULL
+                        AND run_at <= created_at
+                        AND priority < (SELECT priority FROM top)
+                    ORDER BY priority DESC, run_at, id
+                    LIMIT 1
+                )
+                OR EXISTS (
+                    SELECT
+                    FROM alkstore.jobs
+                    WHERE
+                        hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
+                        AND expires_at IS NOT NULL
+                        AND expires_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
+                )
+            ) THEN CASE
                 WHEN (SELECT count(*) FROM claimed) < (SELECT cardinality(ids) FROM picked) THEN 0
                 ELSE 1
             END
-        ELSE 0
-    END AS step,
+            ELSE 0
+        END AS step,
         EXISTS (SELECT FROM policy) AS has_policy
     FROM stopped
 )
 SELECT claimed.*, step, has_policy
 FROM remaining LEFT JOIN claimed ON true
-WHERE claimed.id IS NOT NULL OR step <> 0 OR has_policy /* alkstore */;
+WHERE claimed.id IS NOT NULL OR step <> 0 OR has_policy
+/* alkstore */;
 
 BEGIN;
 SET LOCAL plan_cache_mode = force_generic_plan;

@@ -12,23 +12,59 @@
 -- $9: levels
 -- $10: saw_old_snapshot
 PREPARE claim_gated (bigint, text, text[], bigint[], bigint, bigint, int, bigint[], bigint[], boolean) AS
-SELECT id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id,
-    claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
-    dead_letter_retention_s, headers, unique_key, group_key, place, run_id, last_error,
-    claim_expires_at, NULL::bigint AS died_at, progress, joined_at, member_of, fan_in, has_begun,
-    stamp, step, has_policy, is_limited
+SELECT
+    id,
+    queue,
+    payload,
+    priority,
+    run_at,
+    attempts,
+    released,
+    max_attempts,
+    worker_id,
+    claimed_at,
+    created_at,
+    expires_at,
+    visibility_timeout_s,
+    backoff_base_s,
+    backoff_max_s,
+    dead_letter_retention_s,
+    headers,
+    unique_key,
+    group_key,
+    place,
+    run_id,
+    last_error,
+    claim_expires_at,
+    NULL::bigint AS died_at,
+    progress,
+    joined_at,
+    member_of,
+    fan_in,
+    has_begun,
+    stamp,
+    step,
+    has_policy,
+    is_limited
 FROM (
     SELECT (job).*, step, has_policy, is_limited
-    FROM alkstore.claim_bounded(
-        $1, $2, $3, $4,
+    FROM
+        alkstore.claim_bounded(
+            $1,
+            $2,
+            $3,
+            $4,
             CASE
                 WHEN $6::bigint IS NULL THEN $5::bigint
-                WHEN set_config('alkstore.free_slots', $6::text, true) IS NOT NULL
-                    THEN coalesce($5, 9223372036854775807)
+                WHEN set_config('alkstore.free_slots', $6::text, true) IS NOT NULL THEN coalesce($5, 9223372036854775807)
             END,
-            $7, $8, $9, $10
-    )
-) AS claimed /* alkstore */;
+            $7,
+            $8,
+            $9,
+            $10
+        )
+) AS claimed
+    /* alkstore */;
 
 BEGIN;
 SET LOCAL plan_cache_mode = force_generic_plan;

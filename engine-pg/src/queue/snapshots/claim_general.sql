@@ -8,14 +8,16 @@
 -- $5: max_bytes
 -- $6: free_slots
 PREPARE claim_general (bigint, text, text[], bigint[], bigint, bigint) AS
-WITH RECURSIVE clock AS MATERIALIZED (
+WITH
+RECURSIVE clock AS MATERIALIZED (
     SELECT (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) AS now
 ),
 ready_priorities AS (
     (
         SELECT priority, run_at, id
         FROM alkstore.jobs
-        WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
+        WHERE
+            hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
             AND claim_expires_at IS NULL
             AND expires_at IS NULL
             AND run_at <= created_at
@@ -25,45 +27,51 @@ ready_priorities AS (
     )
     UNION ALL
     SELECT below.*
-    FROM ready_priorities
-    CROSS JOIN LATERAL (
-        SELECT priority, run_at, id
-        FROM alkstore.jobs
-        WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
-            AND claim_expires_at IS NULL
-            AND expires_at IS NULL
-            AND run_at <= created_at
-            AND priority < ready_priorities.priority
-        ORDER BY priority DESC, run_at, id
-        LIMIT 1
-    ) AS below
+    FROM
+        ready_priorities
+        CROSS JOIN LATERAL (
+            SELECT priority, run_at, id
+            FROM alkstore.jobs
+            WHERE
+                hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
+                AND claim_expires_at IS NULL
+                AND expires_at IS NULL
+                AND run_at <= created_at
+                AND priority < ready_priorities.priority
+            ORDER BY priority DESC, run_at, id
+            LIMIT 1
+        ) AS below
 ),
 from_ready AS MATERIALIZED (
     SELECT top.*
-    FROM ready_priorities
-    CROSS JOIN LATERAL (
-        SELECT priority, run_at, id
-        FROM alkstore.jobs
-        WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
-            AND claim_expires_at IS NULL
-            AND expires_at IS NULL
-            AND run_at <= created_at
-            AND queue = $2
-            AND priority = ready_priorities.priority
-            AND (
-                run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
-                    OR run_at <= created_at AND last_error IS NULL
-            )
-            AND (run_at, id) >= (ready_priorities.run_at, ready_priorities.id)
-        ORDER BY run_at, id
-        LIMIT least(($4::bigint[])[cardinality($4)], 1000000) + 64
-    ) AS top
+    FROM
+        ready_priorities
+        CROSS JOIN LATERAL (
+            SELECT priority, run_at, id
+            FROM alkstore.jobs
+            WHERE
+                hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
+                AND claim_expires_at IS NULL
+                AND expires_at IS NULL
+                AND run_at <= created_at
+                AND queue = $2
+                AND priority = ready_priorities.priority
+                AND (
+                    run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
+                    OR run_at <= created_at
+                    AND last_error IS NULL
+                )
+                AND (run_at, id) >= (ready_priorities.run_at, ready_priorities.id)
+            ORDER BY run_at, id
+            LIMIT least(($4::bigint[])[cardinality($4)], 1000000) + 64
+        ) AS top
     LIMIT least(($4::bigint[])[cardinality($4)], 1000000) + 64
 ),
 due AS MATERIALIZED (
     SELECT priority, run_at, id
     FROM alkstore.jobs
-    WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
+    WHERE
+        hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
         AND claim_expires_at IS NULL
         AND expires_at IS NULL
         AND (run_at > created_at OR int8gt(run_at, created_at))
@@ -75,7 +83,8 @@ delayed_priorities AS (
     (
         SELECT priority
         FROM alkstore.jobs
-        WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
+        WHERE
+            hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
             AND claim_expires_at IS NULL
             AND expires_at IS NULL
             AND (run_at > created_at OR int8lt(created_at, run_at))
@@ -85,35 +94,39 @@ delayed_priorities AS (
     )
     UNION ALL
     SELECT below.*
-    FROM delayed_priorities
-    CROSS JOIN LATERAL (
-        SELECT priority
-        FROM alkstore.jobs
-        WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
-            AND claim_expires_at IS NULL
-            AND expires_at IS NULL
-            AND (run_at > created_at OR int8lt(created_at, run_at))
-            AND priority < delayed_priorities.priority
-        ORDER BY priority DESC, run_at, id
-        LIMIT 1
-    ) AS below
+    FROM
+        delayed_priorities
+        CROSS JOIN LATERAL (
+            SELECT priority
+            FROM alkstore.jobs
+            WHERE
+                hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
+                AND claim_expires_at IS NULL
+                AND expires_at IS NULL
+                AND (run_at > created_at OR int8lt(created_at, run_at))
+                AND priority < delayed_priorities.priority
+            ORDER BY priority DESC, run_at, id
+            LIMIT 1
+        ) AS below
 ),
 first_delayed AS MATERIALIZED (
     SELECT top.*
-    FROM (SELECT priority FROM delayed_priorities LIMIT 256) AS delayed_priorities
-    CROSS JOIN LATERAL (
-        SELECT priority, run_at, id
-        FROM alkstore.jobs
-        WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
-            AND claim_expires_at IS NULL
-            AND expires_at IS NULL
-            AND (run_at > created_at OR int8lt(created_at, run_at))
-            AND queue = $2
-            AND priority = delayed_priorities.priority
-            AND run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
-        ORDER BY run_at, id
-        LIMIT least(($4::bigint[])[cardinality($4)], 1000000) + 64
-    ) AS top
+    FROM
+        (SELECT priority FROM delayed_priorities LIMIT 256) AS delayed_priorities
+        CROSS JOIN LATERAL (
+            SELECT priority, run_at, id
+            FROM alkstore.jobs
+            WHERE
+                hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
+                AND claim_expires_at IS NULL
+                AND expires_at IS NULL
+                AND (run_at > created_at OR int8lt(created_at, run_at))
+                AND queue = $2
+                AND priority = delayed_priorities.priority
+                AND run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
+            ORDER BY run_at, id
+            LIMIT least(($4::bigint[])[cardinality($4)], 1000000) + 64
+        ) AS top
     LIMIT least(($4::bigint[])[cardinality($4)], 1000000) + 64
 ),
 from_delayed AS MATERIALIZED (
@@ -123,22 +136,21 @@ from_delayed AS MATERIALIZED (
     UNION ALL
     SELECT priority, run_at, id
     FROM first_delayed
-    WHERE (SELECT count(*) FROM first_delayed) >= least(
-        ($4::bigint[])[cardinality($4)], 1000000
-    ) + 64
-    UNION ALL (
+    WHERE
+        (SELECT count(*) FROM first_delayed) >= least(($4::bigint[])[cardinality($4)], 1000000) + 64
+    UNION ALL
+    (
         SELECT priority, run_at, id
         FROM alkstore.jobs
-        WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
+        WHERE
+            hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
             AND claim_expires_at IS NULL
             AND expires_at IS NULL
             AND (run_at > created_at OR int8gt(run_at, created_at))
             AND queue = $2
             AND run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
             AND (SELECT count(*) FROM due) > 256
-            AND (SELECT count(*) FROM first_delayed) < least(
-                ($4::bigint[])[cardinality($4)], 1000000
-            ) + 64
+            AND (SELECT count(*) FROM first_delayed) < least(($4::bigint[])[cardinality($4)], 1000000) + 64
         ORDER BY priority DESC, run_at, id
         LIMIT least(($4::bigint[])[cardinality($4)], 1000000) + 64
     )
@@ -151,90 +163,124 @@ candidates AS MATERIALIZED (
     FROM from_delayed
     UNION ALL
     SELECT *
-    FROM alkstore.expiring_candidates(
-        (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint),
+    FROM
+        alkstore.expiring_candidates(
+            (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint),
             $2,
             least(($4::bigint[])[cardinality($4)], 1000000) + 64
-    )
-    WHERE EXISTS (
-        SELECT
-        FROM alkstore.jobs
-        WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
-            AND expires_at IS NOT NULL
-            AND expires_at > (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
-    )
+        )
+    WHERE
+        EXISTS (
+            SELECT
+            FROM alkstore.jobs
+            WHERE
+                hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
+                AND expires_at IS NOT NULL
+                AND expires_at > (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
+        )
     ORDER BY priority DESC, run_at, id
 ),
 picked AS MATERIALIZED (
     SELECT locked.*
-    FROM candidates
-    CROSS JOIN LATERAL (
-        SELECT id, priority, run_at
-        FROM alkstore.jobs
-        WHERE id = candidates.id
-            AND queue = $2
-            AND claim_expires_at IS NULL
-            AND (
-                run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
-                    OR run_at <= created_at AND last_error IS NULL
-            )
-            AND (
-                expires_at IS NULL
-                    OR expires_at > (
-                        floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint
-                    )
-            ) FOR NO KEY UPDATE SKIP LOCKED
-    ) AS locked
-    WHERE NOT (
-        EXISTS (SELECT FROM alkstore.paused_queues WHERE queue = $2)
+    FROM
+        candidates
+        CROSS JOIN LATERAL (
+            SELECT id, priority, run_at
+            FROM alkstore.jobs
+            WHERE
+                id = candidates.id
+                AND queue = $2
+                AND claim_expires_at IS NULL
+                AND (
+                    run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
+                    OR run_at <= created_at
+                    AND last_error IS NULL
+                )
+                AND (
+                    expires_at IS NULL
+                    OR expires_at > (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
+                )
+            FOR NO KEY UPDATE SKIP LOCKED
+        ) AS locked
+    WHERE
+        NOT (
+            EXISTS (SELECT FROM alkstore.paused_queues WHERE queue = $2)
             OR EXISTS (
                 SELECT
                 FROM alkstore.policies
-                WHERE queue = $2 AND coalesce(claim_limit, interval_us, group_limit) IS NOT NULL
+                WHERE queue = $2
+                    AND coalesce(claim_limit, interval_us, group_limit) IS NOT NULL
             )
-    )
+        )
     LIMIT ($4::bigint[])[cardinality($4)]
 ),
 ended AS (
-    DELETE
-    FROM alkstore.jobs
-    WHERE id = ANY (
-        ARRAY(
-            SELECT id
-            FROM alkstore.jobs
-            WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
-                AND queue = $2
-                AND expires_at IS NOT NULL
-                AND expires_at <= (SELECT now FROM clock)
-                AND (SELECT count(*) FROM picked) < ($4::bigint[])[cardinality($4)]
-            ORDER BY expires_at, id
-            LIMIT 200 FOR UPDATE SKIP LOCKED
+    DELETE FROM alkstore.jobs
+    WHERE
+        id = ANY (
+            ARRAY(
+                SELECT id
+                FROM alkstore.jobs
+                WHERE
+                    hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
+                    AND queue = $2
+                    AND expires_at IS NOT NULL
+                    AND expires_at <= (SELECT now FROM clock)
+                    AND (SELECT count(*) FROM picked) < ($4::bigint[])[cardinality($4)]
+                ORDER BY expires_at, id
+                LIMIT 200
+                FOR UPDATE SKIP LOCKED
+            )
         )
-    )
-    RETURNING id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id,
-        claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
-        dead_letter_retention_s, headers, unique_key, group_key, place, run_id, errors, last_error,
-        progress, member_of, fan_in,
+    RETURNING
+        id,
+        queue,
+        payload,
+        priority,
+        run_at,
+        attempts,
+        released,
+        max_attempts,
+        worker_id,
+        claimed_at,
+        created_at,
+        expires_at,
+        visibility_timeout_s,
+        backoff_base_s,
+        backoff_max_s,
+        dead_letter_retention_s,
+        headers,
+        unique_key,
+        group_key,
+        place,
+        run_id,
+        errors,
+        last_error,
+        progress,
+        member_of,
+        fan_in,
         CASE
-            WHEN member_of IS NOT NULL AND worker_id IS NOT NULL
-                THEN alkstore.encode_lease(claim_expires_at)
+            WHEN member_of IS NOT NULL
+            AND worker_id IS NOT NULL THEN alkstore.encode_lease(claim_expires_at)
         END AS output,
         'expired'::text AS error,
         greatest(
             CASE
-                WHEN unique_key IS NOT NULL
-                    THEN alkstore.end_key((SELECT now FROM clock), queue, unique_key, id)
+                WHEN unique_key IS NOT NULL THEN alkstore.end_key((SELECT now FROM clock), queue, unique_key, id)
             END,
-                group_key IS NOT NULL
-                    OR (SELECT true FROM alkstore.policies WHERE policies.queue = jobs.queue)
+            group_key IS NOT NULL
+            OR (SELECT true FROM alkstore.policies WHERE policies.queue = jobs.queue)
         ) AS wakes
 ),
 checks AS (
     INSERT INTO alkstore.group_checks (queue, group_key, due_at, since, fan_in, first_place)
-    SELECT queue, group_key,
+    SELECT
+        queue,
+        group_key,
         (-9223372036854775808)::bigint,
         (SELECT now FROM clock),
-        NULL, 9223372036854775807
+        NULL,
+        9223372036854775807
     FROM ended
     WHERE group_key IS NOT NULL
     UNION ALL
@@ -243,152 +289,222 @@ checks AS (
     WHERE fan_in IS NOT NULL
     UNION ALL
     SELECT queue, group_key, due_at, since, fan_in, NULL
-    FROM alkstore.check_members(
-        (SELECT now FROM clock),
+    FROM
+        alkstore.check_members(
+            (SELECT now FROM clock),
             (SELECT array_agg(DISTINCT member_of) FROM ended WHERE member_of IS NOT NULL)
-    )
+        )
 ),
 stored_members AS (
     INSERT INTO alkstore.ended_members
     SELECT member_of, id, how, error, output, CASE WHEN how <> 'done' THEN payload END
     FROM (
-        SELECT *,
+        SELECT
+            *,
             CASE
                 WHEN error IS NULL THEN 'done'
-                WHEN error = 'expired' AND expires_at <= (SELECT now FROM clock) THEN 'expired'
+                WHEN error = 'expired'
+                AND expires_at <= (SELECT now FROM clock) THEN 'expired'
                 ELSE 'dead'
             END AS how
         FROM ended
         WHERE CASE
-            WHEN member_of IS NOT NULL
-                THEN coalesce(
-                    (SELECT true FROM alkstore.fan_ins WHERE fan_ins.id = member_of),
-                        alkstore.has_fan_in(member_of)
-                )
+            WHEN member_of IS NOT NULL THEN coalesce(
+                (SELECT true FROM alkstore.fan_ins WHERE fan_ins.id = member_of),
+                alkstore.has_fan_in(member_of)
+            )
         END
     ) AS members
-) ,
+),
 stored_dead AS (
-    INSERT INTO alkstore.dead_jobs (
-        id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id,
-            claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
-            dead_letter_retention_s, headers, unique_key, group_key, place, run_id, errors,
-            last_error, progress, fan_in, died_at, purge_at
-    )
-    SELECT id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id,
-        claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
-        dead_letter_retention_s, headers, unique_key, group_key, place, run_id, errors, error,
-        progress, fan_in,
+    INSERT INTO
+        alkstore.dead_jobs (
+            id,
+            queue,
+            payload,
+            priority,
+            run_at,
+            attempts,
+            released,
+            max_attempts,
+            worker_id,
+            claimed_at,
+            created_at,
+            expires_at,
+            visibility_timeout_s,
+            backoff_base_s,
+            backoff_max_s,
+            dead_letter_retention_s,
+            headers,
+            unique_key,
+            group_key,
+            place,
+            run_id,
+            errors,
+            last_error,
+            progress,
+            fan_in,
+            died_at,
+            purge_at
+        )
+    SELECT
+        id,
+        queue,
+        payload,
+        priority,
+        run_at,
+        attempts,
+        released,
+        max_attempts,
+        worker_id,
+        claimed_at,
+        created_at,
+        expires_at,
+        visibility_timeout_s,
+        backoff_base_s,
+        backoff_max_s,
+        dead_letter_retention_s,
+        headers,
+        unique_key,
+        group_key,
+        place,
+        run_id,
+        errors,
+        error,
+        progress,
+        fan_in,
         (SELECT now FROM clock),
         CASE
             WHEN dead_letter_retention_s > 0
-                AND (SELECT now FROM clock) > 9223372036854775807 - dead_letter_retention_s
-                THEN 9223372036854775807
+            AND (SELECT now FROM clock) > 9223372036854775807 - dead_letter_retention_s THEN 9223372036854775807
             WHEN dead_letter_retention_s < 0
-                AND (
-                    SELECT now FROM clock
-                ) < (-9223372036854775808)::bigint - dead_letter_retention_s
-                THEN (-9223372036854775808)::bigint
+            AND (SELECT now FROM clock) < (-9223372036854775808)::bigint - dead_letter_retention_s THEN (-9223372036854775808)::bigint
             ELSE (SELECT now FROM clock) + dead_letter_retention_s
         END
     FROM ended
     WHERE true
-) ,
-ordered AS MATERIALIZED (
-    SELECT ARRAY(SELECT id FROM picked ORDER BY priority DESC, run_at, id) AS ids
 ),
+ordered AS MATERIALIZED (SELECT ARRAY(SELECT id FROM picked ORDER BY priority DESC, run_at, id) AS ids),
 claimed AS (
-    UPDATE alkstore.jobs
-    SET attempts = attempts + 1,
+    UPDATE alkstore.jobs SET
+        attempts = attempts + 1,
         stamp = alkstore.server_stamp(),
         worker_id = ($3::text[])[1 + width_bucket(ordinal - 1, $4)],
-        claimed_at = (
-            SELECT (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
-        ),
+        claimed_at = (SELECT (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)),
         claim_expires_at = (
             (SELECT (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)) + least(
                 visibility_timeout_s,
-                    9223372036854775807 - greatest(
-                        (
-                            SELECT (
-                                floor(
-                                    date_part('epoch', statement_timestamp())
-                                )::bigint + $1::bigint
-                            )
-                        ),
-                            0
-                    )
+                9223372036854775807 - greatest(
+                    (SELECT (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)),
+                    0
+                )
             )
         )
-    FROM unnest(
-        (
-            SELECT CASE
-                WHEN $5::bigint IS NULL AND $6::bigint IS NULL THEN ids
-                ELSE alkstore.fit_claim(ids, $5, $6)
-            END
-            FROM ordered
+    FROM
+        unnest(
+            (
+                SELECT CASE
+                    WHEN $5::bigint IS NULL
+                    AND $6::bigint IS NULL THEN ids
+                    ELSE alkstore.fit_claim(ids, $5, $6)
+                END
+                FROM ordered
+            )
         )
-    ) WITH ORDINALITY AS pick (picked_id, ordinal)
+    WITH ORDINALITY AS pick (picked_id, ordinal)
     WHERE id = picked_id AND id = ANY (ARRAY(SELECT id FROM picked))
-    RETURNING id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id,
-        claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
-        dead_letter_retention_s, headers, unique_key, group_key, place, run_id, last_error,
-        claim_expires_at, NULL::bigint AS died_at, progress, joined_at, member_of, fan_in,
-        has_begun, stamp
+    RETURNING
+        id,
+        queue,
+        payload,
+        priority,
+        run_at,
+        attempts,
+        released,
+        max_attempts,
+        worker_id,
+        claimed_at,
+        created_at,
+        expires_at,
+        visibility_timeout_s,
+        backoff_base_s,
+        backoff_max_s,
+        dead_letter_retention_s,
+        headers,
+        unique_key,
+        group_key,
+        place,
+        run_id,
+        last_error,
+        claim_expires_at,
+        NULL::bigint AS died_at,
+        progress,
+        joined_at,
+        member_of,
+        fan_in,
+        has_begun,
+        stamp
 )
-SELECT *, NULL::bigint[] AS dead, NULL::bigint[] AS dead_attempts, false AS wakes,
+SELECT
+    *,
+    NULL::bigint[] AS dead,
+    NULL::bigint[] AS dead_attempts,
+    false AS wakes,
     false AS needs_gate
 FROM claimed
 UNION ALL
 SELECT claimed.*, died.*
 FROM (
-    SELECT ARRAY(SELECT id FROM ended ORDER BY id) AS ids,
+    SELECT
+        ARRAY(SELECT id FROM ended ORDER BY id) AS ids,
         ARRAY(SELECT attempts FROM ended ORDER BY id) AS attempts,
         EXISTS (SELECT FROM ended WHERE wakes) AS wakes,
         EXISTS (
             SELECT
             FROM alkstore.policies
-            WHERE queue = $2 AND coalesce(claim_limit, interval_us, group_limit) IS NOT NULL
+            WHERE queue = $2
+                AND coalesce(claim_limit, interval_us, group_limit) IS NOT NULL
         )
-            OR CASE
-                WHEN (
+        OR CASE
+            WHEN (
+                SELECT id
+                FROM candidates
+                WHERE
+                    NOT (
+                        EXISTS (SELECT FROM alkstore.paused_queues WHERE queue = $2)
+                        OR EXISTS (
+                            SELECT
+                            FROM alkstore.policies
+                            WHERE queue = $2
+                                AND coalesce(claim_limit, interval_us, group_limit) IS NOT NULL
+                        )
+                    )
+                LIMIT 1
+            ) <> coalesce((ARRAY(SELECT id FROM picked))[1], 0) THEN alkstore.mark_skipped(
+                (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint),
+                ARRAY(
                     SELECT id
                     FROM candidates
-                    WHERE NOT (
-                        EXISTS (SELECT FROM alkstore.paused_queues WHERE queue = $2)
+                    WHERE
+                        NOT (
+                            EXISTS (SELECT FROM alkstore.paused_queues WHERE queue = $2)
                             OR EXISTS (
                                 SELECT
                                 FROM alkstore.policies
                                 WHERE queue = $2
                                     AND coalesce(claim_limit, interval_us, group_limit) IS NOT NULL
                             )
-                    )
-                    LIMIT 1
-                ) <> coalesce((ARRAY(SELECT id FROM picked))[1], 0)
-                    THEN alkstore.mark_skipped(
-                        (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint),
-                            ARRAY(
-                                SELECT id
-                                FROM candidates
-                                WHERE NOT (
-                                    EXISTS (SELECT FROM alkstore.paused_queues WHERE queue = $2)
-                                        OR EXISTS (
-                                            SELECT
-                                            FROM alkstore.policies
-                                            WHERE queue = $2
-                                                AND coalesce(
-                                                    claim_limit, interval_us, group_limit
-                                                ) IS NOT NULL
-                                        )
-                                )
-                            ),
-                            (ARRAY(SELECT id FROM picked)),
-                            ($4::bigint[])[cardinality($4)]
-                    )
-                ELSE false
-            END AS needs_gate OFFSET 0
-) AS died LEFT JOIN claimed ON false
-WHERE died.wakes OR died.needs_gate OR died.ids <> '{}' /* alkstore */;
+                        )
+                ),
+                (ARRAY(SELECT id FROM picked)),
+                ($4::bigint[])[cardinality($4)]
+            )
+            ELSE false
+        END AS needs_gate OFFSET 0
+) AS died
+    LEFT JOIN claimed ON false
+WHERE died.wakes OR died.needs_gate OR died.ids <> '{}'
+/* alkstore */;
 
 BEGIN;
 SET LOCAL plan_cache_mode = force_generic_plan;

@@ -8,15 +8,49 @@
 -- $5: max_job_bytes
 -- $6: has_policy
 PREPARE claim_quiet (bigint, text, text, bigint, bigint, boolean) AS
-SELECT id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id,
-    claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
-    dead_letter_retention_s, headers, unique_key, group_key, place, run_id, last_error,
-    claim_expires_at, NULL::bigint AS died_at, progress, joined_at, member_of, fan_in, has_begun,
+SELECT
+    id,
+    queue,
+    payload,
+    priority,
+    run_at,
+    attempts,
+    released,
+    max_attempts,
+    worker_id,
+    claimed_at,
+    created_at,
+    expires_at,
+    visibility_timeout_s,
+    backoff_base_s,
+    backoff_max_s,
+    dead_letter_retention_s,
+    headers,
+    unique_key,
+    group_key,
+    place,
+    run_id,
+    last_error,
+    claim_expires_at,
+    NULL::bigint AS died_at,
+    progress,
+    joined_at,
+    member_of,
+    fan_in,
+    has_begun,
     stamp
-FROM alkstore.claim_quiet(
-    (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint),
-        $2, $3, $4, $5, $6, NULL, NULL
-) /* alkstore */;
+FROM
+    alkstore.claim_quiet(
+        (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint),
+        $2,
+        $3,
+        $4,
+        $5,
+        $6,
+        NULL,
+        NULL
+    )
+    /* alkstore */;
 
 BEGIN;
 SET LOCAL plan_cache_mode = force_generic_plan;

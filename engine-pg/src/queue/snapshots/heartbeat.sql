@@ -8,42 +8,49 @@
 -- $5: extend
 -- $6: lock_timeout
 PREPARE heartbeat (bigint, bigint, text, bigint, bigint, bigint) AS
-WITH held AS MATERIALIZED (
+WITH
+held AS MATERIALIZED (
     SELECT id
     FROM alkstore.jobs
-    WHERE id = $2
+    WHERE
+        id = $2
         AND queue = $3
         AND attempts + released = CASE
-            WHEN (($4 & 562949953421311) # alkstore.server_stamp()) < 65536
-                THEN (($4 & 562949953421311) # alkstore.server_stamp())
+            WHEN (($4 & 562949953421311) # alkstore.server_stamp()) < 65536 THEN (($4 & 562949953421311) # alkstore.server_stamp())
             ELSE alkstore.find_claim_count($2, $4)
         END
         AND (
             SELECT CASE
-                WHEN $6::bigint > 0 THEN set_config('lock_timeout', $6::bigint::text, true) ELSE ''
+                WHEN $6::bigint > 0 THEN set_config('lock_timeout', $6::bigint::text, true)
+                ELSE ''
             END
-        ) IS NOT NULL FOR NO KEY UPDATE
+        ) IS NOT NULL
+    FOR NO KEY UPDATE
 ),
 clock AS MATERIALIZED (
-    SELECT (floor(date_part('epoch', clock_timestamp()))::bigint + $1::bigint) AS now FROM held
-) UPDATE alkstore.jobs
-SET claim_expires_at = CASE
-    WHEN $5 > 0 AND clock.now > 9223372036854775807 - $5 THEN 9223372036854775807
-    WHEN $5 < 0 AND clock.now < (-9223372036854775808)::bigint - $5
-        THEN (-9223372036854775808)::bigint
-    ELSE clock.now + $5
-END
+    SELECT (floor(date_part('epoch', clock_timestamp()))::bigint + $1::bigint) AS now
+    FROM held
+)
+UPDATE alkstore.jobs SET
+    claim_expires_at = CASE
+        WHEN $5 > 0
+        AND clock.now > 9223372036854775807 - $5 THEN 9223372036854775807
+        WHEN $5 < 0
+        AND clock.now < (-9223372036854775808)::bigint - $5 THEN (-9223372036854775808)::bigint
+        ELSE clock.now + $5
+    END
 FROM clock
-WHERE id = $2
+WHERE
+    id = $2
     AND queue = $3
     AND attempts + released = CASE
-        WHEN (($4 & 562949953421311) # alkstore.server_stamp()) < 65536
-            THEN (($4 & 562949953421311) # alkstore.server_stamp())
+        WHEN (($4 & 562949953421311) # alkstore.server_stamp()) < 65536 THEN (($4 & 562949953421311) # alkstore.server_stamp())
         ELSE alkstore.find_claim_count($2, $4)
     END
     AND coalesce(claim_expires_at, (-9223372036854775808)::bigint) >= clock.now
     AND worker_id IS NOT NULL
-RETURNING id /* alkstore */;
+RETURNING id
+/* alkstore */;
 
 BEGIN;
 SET LOCAL plan_cache_mode = force_generic_plan;

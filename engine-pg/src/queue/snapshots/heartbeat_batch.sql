@@ -7,54 +7,57 @@
 -- $4: claim_counts
 -- $5: extend
 PREPARE heartbeat_batch (bigint, bigint[], text[], bigint[], bigint) AS
-WITH clock AS MATERIALIZED (
+WITH
+clock AS MATERIALIZED (
     SELECT (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) AS now
 ),
 given AS MATERIALIZED (
-    SELECT jsonb_object_agg(
-        concat_ws(
-            ' ', job,
+    SELECT
+        jsonb_object_agg(
+            concat_ws(
+                ' ',
+                job,
                 CASE
-                    WHEN ((claims & 562949953421311) # alkstore.server_stamp()) < 65536
-                        THEN ((claims & 562949953421311) # alkstore.server_stamp())
+                    WHEN ((claims & 562949953421311) # alkstore.server_stamp()) < 65536 THEN ((claims & 562949953421311) # alkstore.server_stamp())
                     ELSE alkstore.find_claim_count(job, claims)
                 END,
                 of_queue
-        ),
+            ),
             ordinal
-        ORDER BY ordinal DESC
-    ) AS ordinals
-    FROM unnest($2, $3, $4) WITH ORDINALITY AS given (job, of_queue, claims, ordinal)
+            ORDER BY ordinal DESC
+        ) AS ordinals
+    FROM unnest($2, $3, $4)
+    WITH ORDINALITY AS given (job, of_queue, claims, ordinal)
 ),
 extended AS (
-    UPDATE alkstore.jobs
-    SET claim_expires_at = CASE
-        WHEN $5 > 0 AND (SELECT now FROM clock) > 9223372036854775807 - $5 THEN 9223372036854775807
-        WHEN $5 < 0 AND (SELECT now FROM clock) < (-9223372036854775808)::bigint - $5
-            THEN (-9223372036854775808)::bigint
-        ELSE (SELECT now FROM clock) + $5
-    END
-    WHERE id = ANY (
-        ARRAY(
-            SELECT id
-            FROM alkstore.jobs
-            WHERE id = ANY ($2)
-                AND (
-                    (SELECT ordinals FROM given) -> concat_ws(' ', id, attempts + released, queue)
-                )::bigint IS NOT NULL
-                AND coalesce(
-                    claim_expires_at, (-9223372036854775808)::bigint
-                ) >= (SELECT now FROM clock)
-                AND worker_id IS NOT NULL FOR NO KEY UPDATE SKIP LOCKED
+    UPDATE alkstore.jobs SET
+        claim_expires_at = CASE
+            WHEN $5 > 0
+            AND (SELECT now FROM clock) > 9223372036854775807 - $5 THEN 9223372036854775807
+            WHEN $5 < 0
+            AND (SELECT now FROM clock) < (-9223372036854775808)::bigint - $5 THEN (-9223372036854775808)::bigint
+            ELSE (SELECT now FROM clock) + $5
+        END
+    WHERE
+        id = ANY (
+            ARRAY(
+                SELECT id
+                FROM alkstore.jobs
+                WHERE
+                    id = ANY ($2)
+                    AND ((SELECT ordinals FROM given) -> concat_ws(' ', id, attempts + released, queue))::bigint IS NOT NULL
+                    AND coalesce(claim_expires_at, (-9223372036854775808)::bigint) >= (SELECT now FROM clock)
+                    AND worker_id IS NOT NULL
+                FOR NO KEY UPDATE SKIP LOCKED
+            )
         )
-    )
     RETURNING id
 )
 SELECT (
-    SELECT queue = of_queue
+    SELECT
+        queue = of_queue
         AND attempts + released = CASE
-            WHEN ((claims & 562949953421311) # alkstore.server_stamp()) < 65536
-                THEN ((claims & 562949953421311) # alkstore.server_stamp())
+            WHEN ((claims & 562949953421311) # alkstore.server_stamp()) < 65536 THEN ((claims & 562949953421311) # alkstore.server_stamp())
             ELSE alkstore.find_claim_count(job, claims)
         END
         AND coalesce(claim_expires_at, (-9223372036854775808)::bigint) >= (SELECT now FROM clock)
@@ -62,11 +65,11 @@ SELECT (
     FROM alkstore.jobs
     WHERE id = job
 ) IS TRUE
-    AND nullif(
-        (SELECT jsonb_object_agg(id, 0) FROM extended) ? job::text IS TRUE, false
-    ) AS extended
-FROM unnest($2, $3, $4) WITH ORDINALITY AS given (job, of_queue, claims, ordinal)
-ORDER BY ordinal /* alkstore */;
+    AND nullif((SELECT jsonb_object_agg(id, 0) FROM extended) ? job::text IS TRUE, false) AS extended
+FROM unnest($2, $3, $4)
+WITH ORDINALITY AS given (job, of_queue, claims, ordinal)
+ORDER BY ordinal
+/* alkstore */;
 
 BEGIN;
 SET LOCAL plan_cache_mode = force_generic_plan;

@@ -21,71 +21,132 @@
 -- $18: requeued
 -- $19: run_id
 PREPARE insert_fan_in (bigint, text[], bytea[], boolean[], bigint[], bigint[], text[], bigint[], bigint[], bigint[], bigint[], bigint[], bigint[], text[], text[], bigint[], text, bigint, bigint) AS
-WITH head AS MATERIALIZED (
+WITH
+head AS MATERIALIZED (
     SELECT job, coalesce($18::bigint, job) AS id
     FROM (SELECT alkstore.next_job_id() AS job) AS drawn
 ),
 started AS (
     INSERT INTO alkstore.fan_ins (id, job, members, queue, member_queue, run_id)
     SELECT id, job, cardinality($3) - 1, ($7::text[])[1], $17::text, $19::bigint
-    FROM head ON CONFLICT (id) DO UPDATE
-    SET job = excluded.job
+    FROM head
+    ON CONFLICT (id) DO UPDATE SET
+        job = excluded.job
 ),
 inserted AS (
-    INSERT INTO alkstore.jobs (
-        id, payload, run_at, created_at, expires_at, queue, priority, visibility_timeout_s,
-            max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s, headers,
-            group_key, place, claim_expires_at, joins_at, member_of, fan_in
-    ) OVERRIDING SYSTEM VALUE
-    SELECT CASE WHEN ordinal = 1 THEN (SELECT job FROM head) ELSE alkstore.next_job_id() END,
-        payload, run_at, created_at, expires_at, queue, priority, visibility_timeout_s,
-        max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s, headers, group_key,
+    INSERT INTO
+        alkstore.jobs (
+            id,
+            payload,
+            run_at,
+            created_at,
+            expires_at,
+            queue,
+            priority,
+            visibility_timeout_s,
+            max_attempts,
+            backoff_base_s,
+            dead_letter_retention_s,
+            backoff_max_s,
+            headers,
+            group_key,
+            place,
+            claim_expires_at,
+            joins_at,
+            member_of,
+            fan_in
+        ) OVERRIDING SYSTEM VALUE
+    SELECT
+        CASE
+            WHEN ordinal = 1 THEN (SELECT job FROM head)
+            ELSE alkstore.next_job_id()
+        END,
+        payload,
+        run_at,
+        created_at,
+        expires_at,
+        queue,
+        priority,
+        visibility_timeout_s,
+        max_attempts,
+        backoff_base_s,
+        dead_letter_retention_s,
+        backoff_max_s,
+        headers,
+        group_key,
         place,
         CASE
             WHEN group_key IS NOT NULL
-                OR ordinal = 1 AND (cardinality($3) > 1 OR $18::bigint IS NOT NULL)
-                THEN 9223372036854775806
+            OR ordinal = 1
+            AND (cardinality($3) > 1 OR $18::bigint IS NOT NULL) THEN 9223372036854775806
         END,
         CASE
             WHEN group_key IS NULL THEN NULL
-            WHEN ordinal = 1 AND (cardinality($3) > 1 OR $18::bigint IS NOT NULL)
-                THEN 9223372036854775807
-            ELSE CASE WHEN run_at > created_at THEN run_at ELSE (-9223372036854775808)::bigint END
+            WHEN ordinal = 1
+            AND (cardinality($3) > 1 OR $18::bigint IS NOT NULL) THEN 9223372036854775807
+            ELSE CASE
+                WHEN run_at > created_at THEN run_at
+                ELSE (-9223372036854775808)::bigint
+            END
         END,
         CASE WHEN ordinal > 1 THEN (SELECT id FROM head) END,
         CASE WHEN ordinal = 1 THEN (SELECT id FROM head) END
     FROM (
-        SELECT payload,
+        SELECT
+            payload,
             CASE
-                WHEN is_relative
-                    THEN CASE
-                        WHEN run_at > 0 AND now > 9223372036854775807 - run_at
-                            THEN 9223372036854775807
-                        WHEN run_at < 0 AND now < (-9223372036854775808)::bigint - run_at
-                            THEN (-9223372036854775808)::bigint
-                        ELSE now + run_at
-                    END
+                WHEN is_relative THEN CASE
+                    WHEN run_at > 0
+                    AND now > 9223372036854775807 - run_at THEN 9223372036854775807
+                    WHEN run_at < 0
+                    AND now < (-9223372036854775808)::bigint - run_at THEN (-9223372036854775808)::bigint
+                    ELSE now + run_at
+                END
                 ELSE run_at
             END AS run_at,
             now AS created_at,
             CASE
-                WHEN expires > 0 AND now > 9223372036854775807 - expires THEN 9223372036854775807
-                WHEN expires < 0 AND now < (-9223372036854775808)::bigint - expires
-                    THEN (-9223372036854775808)::bigint
+                WHEN expires > 0
+                AND now > 9223372036854775807 - expires THEN 9223372036854775807
+                WHEN expires < 0
+                AND now < (-9223372036854775808)::bigint - expires THEN (-9223372036854775808)::bigint
                 ELSE now + expires
             END AS expires_at,
-            queue, priority, visibility_timeout_s, max_attempts, backoff_base_s,
-            dead_letter_retention_s, backoff_max_s, headers, group_key, place, ordinal
-        FROM (
-            SELECT (
-                floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint
-            ) AS now OFFSET 0
-        ) AS clock,
-            unnest($3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16) WITH ORDINALITY AS sent (
-                payload, is_relative, run_at, expires, queue, priority, visibility_timeout_s,
-                    max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s, headers,
-                    group_key, place, ordinal
-            )
+            queue,
+            priority,
+            visibility_timeout_s,
+            max_attempts,
+            backoff_base_s,
+            dead_letter_retention_s,
+            backoff_max_s,
+            headers,
+            group_key,
+            place,
+            ordinal
+        FROM
+            (
+                SELECT
+                    (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) AS now OFFSET 0
+            ) AS clock,
+            unnest($3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16)
+        WITH
+        ORDINALITY AS sent (
+            payload,
+            is_relative,
+            run_at,
+            expires,
+            queue,
+            priority,
+            visibility_timeout_s,
+            max_attempts,
+            backoff_base_s,
+            dead_letter_retention_s,
+            backoff_max_s,
+            headers,
+            group_key,
+            place,
+            ordinal
+        )
     ) AS given
     WHERE (SELECT job FROM head) > 0 AND (ordinal > 1 OR $19::bigint IS NULL)
     ORDER BY ordinal
@@ -93,40 +154,40 @@ inserted AS (
 ),
 checks AS (
     INSERT INTO alkstore.group_checks (queue, group_key, due_at, since, first_place)
-    SELECT queue, group_key, joins_at, greatest(run_at, created_at), min(coalesce(place, id))
+    SELECT
+        queue,
+        group_key,
+        joins_at,
+        greatest(run_at, created_at),
+        min(coalesce(place, id))
     FROM inserted
-    WHERE joins_at < 9223372036854775807 GROUP BY 1, 2, 3, 4
+    WHERE joins_at < 9223372036854775807
+    GROUP BY 1, 2, 3, 4
     ORDER BY 5
 )
-SELECT id,
+SELECT
+    id,
     (
         SELECT CASE
             WHEN cardinality(wakes) = 0 THEN NULL
             WHEN CASE
                 left(wakes[1], 8)
-                WHEN 'ffffffff'
-                    THEN pg_try_advisory_xact_lock(
-                        hashtextextended('__alkstore_91f7c61493b8c34a', 0)
-                    )
+                WHEN 'ffffffff' THEN pg_try_advisory_xact_lock(hashtextextended('__alkstore_91f7c61493b8c34a', 0))
                 WHEN '00000000' THEN true
                 ELSE set_config('lock_timeout', '5s', true) IS NOT NULL
             END
-                AND pg_notification_queue_usage() < 0.9
-                THEN (
-                    SELECT nullif(max(pg_notify('__alkstore_91f7c61493b8c34a', wake)::text), '')
-                    FROM unnest(wakes) AS wake
-                )
+            AND pg_notification_queue_usage() < 0.9 THEN (
+                SELECT nullif(max(pg_notify('__alkstore_91f7c61493b8c34a', wake)::text), '')
+                FROM unnest(wakes) AS wake
+            )
             ELSE pg_current_xact_id()::text
         END
         FROM (SELECT $2 AS wakes OFFSET 0) AS given
     ) AS unsent,
     CASE
-        WHEN floor(
-            date_part('epoch', clock_timestamp() - interval '20 ms')
-        ) > floor(date_part('epoch', statement_timestamp()))
-            OR run_at < created_at
-            OR expires_at <= created_at
-            THEN nextval('alkstore.late_jobs_seq')
+        WHEN floor(date_part('epoch', clock_timestamp() - interval '20 ms')) > floor(date_part('epoch', statement_timestamp()))
+        OR run_at < created_at
+        OR expires_at <= created_at THEN nextval('alkstore.late_jobs_seq')
     END AS late
 FROM (
     SELECT id, run_at, created_at, expires_at
@@ -136,7 +197,8 @@ FROM (
     FROM head
     WHERE $19::bigint IS NOT NULL
 ) AS drawn
-ORDER BY id /* alkstore */;
+ORDER BY id
+/* alkstore */;
 
 BEGIN;
 SET LOCAL plan_cache_mode = force_generic_plan;

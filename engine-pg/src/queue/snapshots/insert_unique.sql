@@ -24,63 +24,136 @@
 -- $21: in_tx
 -- $22: lock_timeout
 PREPARE insert_unique (bigint, text[], bytea[], boolean[], bigint[], bigint[], text[], bigint[], bigint[], bigint[], bigint[], bigint[], bigint[], text[], text[], bigint[], text[], bigint[], text[], bigint[], boolean, bigint) AS
-WITH sorted AS MATERIALIZED (
+WITH
+sorted AS MATERIALIZED (
     SELECT *
     FROM (
-        SELECT payload,
+        SELECT
+            payload,
             CASE
-                WHEN is_relative
-                    THEN CASE
-                        WHEN run_at > 0 AND now > 9223372036854775807 - run_at
-                            THEN 9223372036854775807
-                        WHEN run_at < 0 AND now < (-9223372036854775808)::bigint - run_at
-                            THEN (-9223372036854775808)::bigint
-                        ELSE now + run_at
-                    END
+                WHEN is_relative THEN CASE
+                    WHEN run_at > 0
+                    AND now > 9223372036854775807 - run_at THEN 9223372036854775807
+                    WHEN run_at < 0
+                    AND now < (-9223372036854775808)::bigint - run_at THEN (-9223372036854775808)::bigint
+                    ELSE now + run_at
+                END
                 ELSE run_at
             END AS run_at,
             now AS created_at,
             CASE
-                WHEN expires > 0 AND now > 9223372036854775807 - expires THEN 9223372036854775807
-                WHEN expires < 0 AND now < (-9223372036854775808)::bigint - expires
-                    THEN (-9223372036854775808)::bigint
+                WHEN expires > 0
+                AND now > 9223372036854775807 - expires THEN 9223372036854775807
+                WHEN expires < 0
+                AND now < (-9223372036854775808)::bigint - expires THEN (-9223372036854775808)::bigint
                 ELSE now + expires
             END AS expires_at,
-            queue, priority, visibility_timeout_s, max_attempts, backoff_base_s,
-            dead_letter_retention_s, backoff_max_s, headers, group_key, place, key, unique_for_s,
-            policy, longest_s, ordinal
-        FROM (
-            SELECT (
-                floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint
-            ) AS now OFFSET 0
-        ) AS clock,
-            unnest($3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19, $20) WITH ORDINALITY AS sent (
-                payload, is_relative, run_at, expires, queue, priority, visibility_timeout_s,
-                    max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s, headers,
-                    group_key, place, key, unique_for_s, policy, longest_s, ordinal
+            queue,
+            priority,
+            visibility_timeout_s,
+            max_attempts,
+            backoff_base_s,
+            dead_letter_retention_s,
+            backoff_max_s,
+            headers,
+            group_key,
+            place,
+            key,
+            unique_for_s,
+            policy,
+            longest_s,
+            ordinal
+        FROM
+            (
+                SELECT
+                    (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) AS now OFFSET 0
+            ) AS clock,
+            unnest(
+                $3,
+                $4,
+                $5,
+                $6,
+                $7,
+                $8,
+                $9,
+                $10,
+                $11,
+                $12,
+                $13,
+                $14,
+                $15,
+                $16,
+                $17,
+                $18,
+                $19,
+                $20
             )
+        WITH
+        ORDINALITY AS sent (
+            payload,
+            is_relative,
+            run_at,
+            expires,
+            queue,
+            priority,
+            visibility_timeout_s,
+            max_attempts,
+            backoff_base_s,
+            dead_letter_retention_s,
+            backoff_max_s,
+            headers,
+            group_key,
+            place,
+            key,
+            unique_for_s,
+            policy,
+            longest_s,
+            ordinal
+        )
     ) AS given
     WHERE (
         SELECT CASE
-            WHEN $22::bigint > 0 THEN set_config('lock_timeout', $22::bigint::text, true) ELSE ''
+            WHEN $22::bigint > 0 THEN set_config('lock_timeout', $22::bigint::text, true)
+            ELSE ''
         END
     ) IS NOT NULL
-    ORDER BY CASE WHEN group_key IS NOT NULL THEN ordinal END, queue COLLATE "C",
-        key COLLATE "C", ordinal
+    ORDER BY
+        CASE WHEN group_key IS NOT NULL THEN ordinal END,
+        queue COLLATE "C",
+        key COLLATE "C",
+        ordinal
 ),
 inserted AS MATERIALIZED (
-    SELECT ordinal,
+    SELECT
+        ordinal,
         alkstore.put_keyed(
-            ROW(
-                priority, run_at, max_attempts, created_at, expires_at, visibility_timeout_s,
-                    backoff_base_s, backoff_max_s, dead_letter_retention_s, queue, key, headers,
-                    payload, group_key, place
+            ROW (
+                priority,
+                run_at,
+                max_attempts,
+                created_at,
+                expires_at,
+                visibility_timeout_s,
+                backoff_base_s,
+                backoff_max_s,
+                dead_letter_retention_s,
+                queue,
+                key,
+                headers,
+                payload,
+                group_key,
+                place
             ),
-                policy, unique_for_s, $21, true, longest_s
+            policy,
+            unique_for_s,
+            $21,
+            true,
+            longest_s
         ) AS result
     FROM sorted
 )
-SELECT (result).id,
+SELECT
+    (result).id,
     (result).outcome,
     (result).wakes,
     (
@@ -88,28 +161,26 @@ SELECT (result).id,
             WHEN cardinality(wakes) = 0 THEN NULL
             WHEN CASE
                 left(wakes[1], 8)
-                WHEN 'ffffffff'
-                    THEN pg_try_advisory_xact_lock(
-                        hashtextextended('__alkstore_91f7c61493b8c34a', 0)
-                    )
+                WHEN 'ffffffff' THEN pg_try_advisory_xact_lock(hashtextextended('__alkstore_91f7c61493b8c34a', 0))
                 WHEN '00000000' THEN true
                 ELSE set_config('lock_timeout', '5s', true) IS NOT NULL
             END
-                AND pg_notification_queue_usage() < 0.9
-                THEN (
-                    SELECT nullif(max(pg_notify('__alkstore_91f7c61493b8c34a', wake)::text), '')
-                    FROM unnest(wakes) AS wake
-                )
+            AND pg_notification_queue_usage() < 0.9 THEN (
+                SELECT nullif(max(pg_notify('__alkstore_91f7c61493b8c34a', wake)::text), '')
+                FROM unnest(wakes) AS wake
+            )
             ELSE pg_current_xact_id()::text
         END
         FROM (
             SELECT CASE
-                WHEN EXISTS (SELECT FROM inserted WHERE (result).wakes) THEN $2 ELSE '{}'
+                WHEN EXISTS (SELECT FROM inserted WHERE (result).wakes) THEN $2
+                ELSE '{}'
             END AS wakes OFFSET 0
         ) AS given
     ) AS unsent
 FROM inserted
-ORDER BY ordinal /* alkstore */;
+ORDER BY ordinal
+/* alkstore */;
 
 BEGIN;
 SET LOCAL plan_cache_mode = force_generic_plan;

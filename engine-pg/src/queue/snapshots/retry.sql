@@ -10,85 +10,108 @@
 -- $7: wakes
 -- $8: lock_timeout
 PREPARE retry (bigint, bigint[], text[], bigint[], bigint[], text[], text[], bigint) AS
-WITH clock AS MATERIALIZED (
+WITH
+clock AS MATERIALIZED (
     SELECT (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) AS now
 ),
 given AS MATERIALIZED (
-    SELECT jsonb_object_agg(
-        concat_ws(
-            ' ', job,
+    SELECT
+        jsonb_object_agg(
+            concat_ws(
+                ' ',
+                job,
                 CASE
-                    WHEN ((claims & 562949953421311) # alkstore.server_stamp()) < 65536
-                        THEN ((claims & 562949953421311) # alkstore.server_stamp())
+                    WHEN ((claims & 562949953421311) # alkstore.server_stamp()) < 65536 THEN ((claims & 562949953421311) # alkstore.server_stamp())
                     ELSE alkstore.find_claim_count(job, claims)
                 END,
                 of_queue
-        ),
+            ),
             ordinal
-        ORDER BY ordinal DESC
-    ) AS ordinals
-    FROM unnest($2, $3, $4) WITH ORDINALITY AS given (job, of_queue, claims, ordinal)
+            ORDER BY ordinal DESC
+        ) AS ordinals
+    FROM unnest($2, $3, $4)
+    WITH ORDINALITY AS given (job, of_queue, claims, ordinal)
 ),
 settled AS MATERIALIZED (
-    SELECT id,
-        (
-            (SELECT ordinals FROM given) -> concat_ws(' ', id, attempts + released, queue)
-        )::bigint AS ordinal,
-        $5[(
-            (SELECT ordinals FROM given) -> concat_ws(' ', id, attempts + released, queue)
-        )::bigint] IS NOT NULL AS stays_live
+    SELECT
+        id,
+        ((SELECT ordinals FROM given) -> concat_ws(' ', id, attempts + released, queue))::bigint AS ordinal,
+        $5[
+            ((SELECT ordinals FROM given) -> concat_ws(' ', id, attempts + released, queue))::bigint
+        ] IS NOT NULL AS stays_live
     FROM alkstore.jobs
-    WHERE id = ANY ($2)
-        AND (
-            (SELECT ordinals FROM given) -> concat_ws(' ', id, attempts + released, queue)
-        )::bigint IS NOT NULL
+    WHERE
+        id = ANY ($2)
+        AND ((SELECT ordinals FROM given) -> concat_ws(' ', id, attempts + released, queue))::bigint IS NOT NULL
         AND coalesce(claim_expires_at, (-9223372036854775808)::bigint) >= (SELECT now FROM clock)
         AND worker_id IS NOT NULL
         AND (
             SELECT CASE
-                WHEN $8::bigint > 0 THEN set_config('lock_timeout', $8::bigint::text, true) ELSE ''
+                WHEN $8::bigint > 0 THEN set_config('lock_timeout', $8::bigint::text, true)
+                ELSE ''
             END
         ) IS NOT NULL
-    ORDER BY id FOR UPDATE
+    ORDER BY id
+    FOR UPDATE
 ),
 ended AS (
-    DELETE
-    FROM alkstore.jobs
+    DELETE FROM alkstore.jobs
     WHERE id = ANY (ARRAY(SELECT id FROM settled WHERE NOT stays_live))
-    RETURNING id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id,
-        claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
-        dead_letter_retention_s, headers, unique_key, group_key, place, run_id, errors, last_error,
-        progress, member_of, fan_in, NULL::bytea AS output,
+    RETURNING
+        id,
+        queue,
+        payload,
+        priority,
+        run_at,
+        attempts,
+        released,
+        max_attempts,
+        worker_id,
+        claimed_at,
+        created_at,
+        expires_at,
+        visibility_timeout_s,
+        backoff_base_s,
+        backoff_max_s,
+        dead_letter_retention_s,
+        headers,
+        unique_key,
+        group_key,
+        place,
+        run_id,
+        errors,
+        last_error,
+        progress,
+        member_of,
+        fan_in,
+        NULL::bytea AS output,
         CASE WHEN run_id <> id THEN alkstore.mark_settled(id, run_id) END AS is_marked,
-        $6[(
-            (SELECT ordinals FROM given) -> concat_ws(' ', id, attempts + released, queue)
-        )::bigint]::text AS error,
+        $6[
+            ((SELECT ordinals FROM given) -> concat_ws(' ', id, attempts + released, queue))::bigint
+        ]::text AS error,
         greatest(
             CASE
-                WHEN unique_key IS NOT NULL
-                    THEN CASE
-                        WHEN has_begun
-                            AND $6[(
-                                (SELECT ordinals FROM given) -> concat_ws(
-                                    ' ', id, attempts + released, queue
-                                )
-                            )::bigint] IS NOT NULL
-                            THEN alkstore.end_dead_key(
-                                (SELECT now FROM clock), queue, unique_key, id, run_id
-                            )
-                        ELSE alkstore.end_key((SELECT now FROM clock), queue, unique_key, id)
-                    END
+                WHEN unique_key IS NOT NULL THEN CASE
+                    WHEN has_begun
+                    AND $6[
+                        ((SELECT ordinals FROM given) -> concat_ws(' ', id, attempts + released, queue))::bigint
+                    ] IS NOT NULL THEN alkstore.end_dead_key((SELECT now FROM clock), queue, unique_key, id, run_id)
+                    ELSE alkstore.end_key((SELECT now FROM clock), queue, unique_key, id)
+                END
             END,
-                group_key IS NOT NULL
-                    OR (SELECT true FROM alkstore.policies WHERE policies.queue = jobs.queue)
+            group_key IS NOT NULL
+            OR (SELECT true FROM alkstore.policies WHERE policies.queue = jobs.queue)
         ) AS wakes
 ),
 checks AS (
     INSERT INTO alkstore.group_checks (queue, group_key, due_at, since, fan_in, first_place)
-    SELECT queue, group_key,
+    SELECT
+        queue,
+        group_key,
         (-9223372036854775808)::bigint,
         (SELECT now FROM clock),
-        NULL, 9223372036854775807
+        NULL,
+        9223372036854775807
     FROM ended
     WHERE group_key IS NOT NULL
     UNION ALL
@@ -97,166 +120,272 @@ checks AS (
     WHERE fan_in IS NOT NULL
     UNION ALL
     SELECT queue, group_key, due_at, since, fan_in, NULL
-    FROM alkstore.check_members(
-        (SELECT now FROM clock),
+    FROM
+        alkstore.check_members(
+            (SELECT now FROM clock),
             (SELECT array_agg(DISTINCT member_of) FROM ended WHERE member_of IS NOT NULL)
-    )
+        )
 ),
 stored_members AS (
     INSERT INTO alkstore.ended_members
     SELECT member_of, id, how, error, output, CASE WHEN how <> 'done' THEN payload END
     FROM (
-        SELECT *,
+        SELECT
+            *,
             CASE
                 WHEN error IS NULL THEN 'done'
-                WHEN error = 'expired' AND expires_at <= (SELECT now FROM clock) THEN 'expired'
+                WHEN error = 'expired'
+                AND expires_at <= (SELECT now FROM clock) THEN 'expired'
                 ELSE 'dead'
             END AS how
         FROM ended
         WHERE CASE
-            WHEN member_of IS NOT NULL
-                THEN coalesce(
-                    (SELECT true FROM alkstore.fan_ins WHERE fan_ins.id = member_of),
-                        alkstore.has_fan_in(member_of)
-                )
+            WHEN member_of IS NOT NULL THEN coalesce(
+                (SELECT true FROM alkstore.fan_ins WHERE fan_ins.id = member_of),
+                alkstore.has_fan_in(member_of)
+            )
         END
     ) AS members
-) ,
+),
 stored_done AS (
-    INSERT INTO alkstore.done_jobs (
-        id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id,
-            claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
-            dead_letter_retention_s, headers, unique_key, group_key, place, run_id, errors,
-            last_error, output, done_at, kept_until
-    )
-    SELECT id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id,
-        claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
-        dead_letter_retention_s, headers, unique_key, group_key, place, run_id, errors, last_error,
+    INSERT INTO
+        alkstore.done_jobs (
+            id,
+            queue,
+            payload,
+            priority,
+            run_at,
+            attempts,
+            released,
+            max_attempts,
+            worker_id,
+            claimed_at,
+            created_at,
+            expires_at,
+            visibility_timeout_s,
+            backoff_base_s,
+            backoff_max_s,
+            dead_letter_retention_s,
+            headers,
+            unique_key,
+            group_key,
+            place,
+            run_id,
+            errors,
+            last_error,
+            output,
+            done_at,
+            kept_until
+        )
+    SELECT
+        id,
+        queue,
+        payload,
+        priority,
+        run_at,
+        attempts,
+        released,
+        max_attempts,
+        worker_id,
+        claimed_at,
+        created_at,
+        expires_at,
+        visibility_timeout_s,
+        backoff_base_s,
+        backoff_max_s,
+        dead_letter_retention_s,
+        headers,
+        unique_key,
+        group_key,
+        place,
+        run_id,
+        errors,
+        last_error,
         output,
         (SELECT now FROM clock),
         (
-            (SELECT now FROM clock) + least(
-                keep_done_s, 9223372036854775807 - greatest((SELECT now FROM clock), 0)
-            )
+            (SELECT now FROM clock) + least(keep_done_s, 9223372036854775807 - greatest((SELECT now FROM clock), 0))
         )
     FROM (
-        SELECT *, (SELECT keep_done_s FROM alkstore.policies WHERE policies.queue = ended.queue)
+        SELECT
+            *,
+            (SELECT keep_done_s FROM alkstore.policies WHERE policies.queue = ended.queue)
         FROM ended
-        WHERE wakes AND error IS NULL OFFSET 0
+        WHERE wakes
+            AND error IS NULL OFFSET 0
     ) AS done
     WHERE keep_done_s IS NOT NULL
-) ,
+),
 stored_dead AS (
-    INSERT INTO alkstore.dead_jobs (
-        id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id,
-            claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
-            dead_letter_retention_s, headers, unique_key, group_key, place, run_id, errors,
-            last_error, progress, fan_in, died_at, purge_at
-    )
-    SELECT id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id,
-        claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
-        dead_letter_retention_s, headers, unique_key, group_key, place, run_id,
-        CASE WHEN jsonb_typeof(errors) IS DISTINCT FROM 'array' THEN '[]' WHEN jsonb_array_length(errors) < 5 THEN errors ELSE errors - 1 END || jsonb_build_object(
-            'attempt', attempts, 'at',
-                (SELECT now FROM clock),
-                'worker', worker_id, 'message',
-                CASE
-                    WHEN getdatabaseencoding() = 'UTF8' THEN left(error, 500)
-                    ELSE regexp_replace(
-                        left(error || ' ', 2004), E'[^\\x80-\\xbf][\\x80-\\xbf]*$', ''
-                    )
-                END
+    INSERT INTO
+        alkstore.dead_jobs (
+            id,
+            queue,
+            payload,
+            priority,
+            run_at,
+            attempts,
+            released,
+            max_attempts,
+            worker_id,
+            claimed_at,
+            created_at,
+            expires_at,
+            visibility_timeout_s,
+            backoff_base_s,
+            backoff_max_s,
+            dead_letter_retention_s,
+            headers,
+            unique_key,
+            group_key,
+            place,
+            run_id,
+            errors,
+            last_error,
+            progress,
+            fan_in,
+            died_at,
+            purge_at
+        )
+    SELECT
+        id,
+        queue,
+        payload,
+        priority,
+        run_at,
+        attempts,
+        released,
+        max_attempts,
+        worker_id,
+        claimed_at,
+        created_at,
+        expires_at,
+        visibility_timeout_s,
+        backoff_base_s,
+        backoff_max_s,
+        dead_letter_retention_s,
+        headers,
+        unique_key,
+        group_key,
+        place,
+        run_id,
+        CASE
+            WHEN jsonb_typeof(errors) IS DISTINCT FROM 'array' THEN '[]'
+            WHEN jsonb_array_length(errors) < 5 THEN errors
+            ELSE errors - 1
+        END || jsonb_build_object(
+            'attempt',
+            attempts,
+            'at',
+            (SELECT now FROM clock),
+            'worker',
+            worker_id,
+            'message',
+            CASE
+                WHEN getdatabaseencoding() = 'UTF8' THEN left(error, 500)
+                ELSE regexp_replace(left(error || ' ', 2004), E'[^\\x80-\\xbf][\\x80-\\xbf]*$', '')
+            END
         ),
-        error, progress, fan_in,
+        error,
+        progress,
+        fan_in,
         (SELECT now FROM clock),
         CASE
             WHEN dead_letter_retention_s > 0
-                AND (SELECT now FROM clock) > 9223372036854775807 - dead_letter_retention_s
-                THEN 9223372036854775807
+            AND (SELECT now FROM clock) > 9223372036854775807 - dead_letter_retention_s THEN 9223372036854775807
             WHEN dead_letter_retention_s < 0
-                AND (
-                    SELECT now FROM clock
-                ) < (-9223372036854775808)::bigint - dead_letter_retention_s
-                THEN (-9223372036854775808)::bigint
+            AND (SELECT now FROM clock) < (-9223372036854775808)::bigint - dead_letter_retention_s THEN (-9223372036854775808)::bigint
             ELSE (SELECT now FROM clock) + dead_letter_retention_s
         END
     FROM ended
     WHERE error IS NOT NULL
-) ,
+),
 freed AS (
-    UPDATE alkstore.jobs
-    SET worker_id = NULL,
-        (last_error, attempts, released, run_at, created_at, claimed_at, errors, claim_expires_at, joins_at) = (
-            SELECT coalesce(error, last_error),
+    UPDATE alkstore.jobs SET
+        worker_id = NULL,
+        (
+            last_error,
+            attempts,
+            released,
+            run_at,
+            created_at,
+            claimed_at,
+            errors,
+            claim_expires_at,
+            joins_at
+        ) = (
+            SELECT
+                coalesce(error, last_error),
                 attempts - (error IS NULL)::int,
                 released + (error IS NULL)::int,
                 CASE
-                    WHEN error IS NULL AND delay = 0 THEN run_at
+                    WHEN error IS NULL
+                    AND delay = 0 THEN run_at
                     ELSE CASE
-                        WHEN delay > 0 AND (SELECT now FROM clock) > 9223372036854775807 - delay
-                            THEN 9223372036854775807
+                        WHEN delay > 0
+                        AND (SELECT now FROM clock) > 9223372036854775807 - delay THEN 9223372036854775807
                         WHEN delay < 0
-                            AND (SELECT now FROM clock) < (-9223372036854775808)::bigint - delay
-                            THEN (-9223372036854775808)::bigint
+                        AND (SELECT now FROM clock) < (-9223372036854775808)::bigint - delay THEN (-9223372036854775808)::bigint
                         ELSE (SELECT now FROM clock) + delay
                     END
                 END,
                 CASE
-                    WHEN error IS NULL AND delay > 0 OR parks
-                        THEN least(created_at, (SELECT now FROM clock))
+                    WHEN error IS NULL
+                    AND delay > 0
+                    OR parks THEN least(created_at, (SELECT now FROM clock))
                     ELSE created_at
                 END,
                 claimed_at + (
                     (
                         error IS NULL
-                            AND delay > 0
-                            AND attempts > 1
-                            AND errors -> -1 -> 'at' = to_jsonb(claimed_at)
+                        AND delay > 0
+                        AND attempts > 1
+                        AND errors -> -1 -> 'at' = to_jsonb(claimed_at)
                     ) IS TRUE
                 )::int,
                 CASE
                     WHEN error IS NULL THEN errors
-                    ELSE CASE WHEN jsonb_typeof(errors) IS DISTINCT FROM 'array' THEN '[]' WHEN jsonb_array_length(errors) < 5 THEN errors ELSE errors - 1 END || jsonb_build_object(
-                        'attempt', attempts, 'at',
-                            (SELECT now FROM clock),
-                            'worker', worker_id, 'message',
-                            CASE
-                                WHEN getdatabaseencoding() = 'UTF8' THEN left(error, 500)
-                                ELSE regexp_replace(
-                                    left(error || ' ', 2004), E'[^\\x80-\\xbf][\\x80-\\xbf]*$', ''
-                                )
-                            END
+                    ELSE CASE
+                        WHEN jsonb_typeof(errors) IS DISTINCT FROM 'array' THEN '[]'
+                        WHEN jsonb_array_length(errors) < 5 THEN errors
+                        ELSE errors - 1
+                    END || jsonb_build_object(
+                        'attempt',
+                        attempts,
+                        'at',
+                        (SELECT now FROM clock),
+                        'worker',
+                        worker_id,
+                        'message',
+                        CASE
+                            WHEN getdatabaseencoding() = 'UTF8' THEN left(error, 500)
+                            ELSE regexp_replace(left(error || ' ', 2004), E'[^\\x80-\\xbf][\\x80-\\xbf]*$', '')
+                        END
                     )
                 END,
                 CASE WHEN parks THEN 9223372036854775806 END,
                 CASE
-                    WHEN parks
-                        THEN CASE
-                            WHEN delay > 0 AND (SELECT now FROM clock) > 9223372036854775807 - delay
-                                THEN 9223372036854775807
-                            WHEN delay < 0
-                                AND (SELECT now FROM clock) < (-9223372036854775808)::bigint - delay
-                                THEN (-9223372036854775808)::bigint
-                            ELSE (SELECT now FROM clock) + delay
-                        END
+                    WHEN parks THEN CASE
+                        WHEN delay > 0
+                        AND (SELECT now FROM clock) > 9223372036854775807 - delay THEN 9223372036854775807
+                        WHEN delay < 0
+                        AND (SELECT now FROM clock) < (-9223372036854775808)::bigint - delay THEN (-9223372036854775808)::bigint
+                        ELSE (SELECT now FROM clock) + delay
+                    END
                 END
             FROM (
-                SELECT $5[(
-                    (SELECT ordinals FROM given) -> concat_ws(' ', id, attempts + released, queue)
-                )::bigint] AS delay,
-                    $6[(
-                        (SELECT ordinals FROM given) -> concat_ws(
-                            ' ', id, attempts + released, queue
-                        )
-                    )::bigint] AS error,
+                SELECT
+                    $5[
+                        ((SELECT ordinals FROM given) -> concat_ws(' ', id, attempts + released, queue))::bigint
+                    ] AS delay,
+                    $6[
+                        ((SELECT ordinals FROM given) -> concat_ws(' ', id, attempts + released, queue))::bigint
+                    ] AS error,
                     CASE
                         WHEN group_key IS NOT NULL
-                            AND $5[(
-                                (SELECT ordinals FROM given) -> concat_ws(
-                                    ' ', id, attempts + released, queue
-                                )
-                            )::bigint] > 0
-                            THEN alkstore.frees_group_on_retry(queue)
+                        AND $5[
+                            ((SELECT ordinals FROM given) -> concat_ws(' ', id, attempts + released, queue))::bigint
+                        ] > 0 THEN alkstore.frees_group_on_retry(queue)
                     END AS parks OFFSET 0
             ) AS outcome
         )
@@ -264,51 +393,49 @@ freed AS (
     RETURNING run_id, queue, group_key, joins_at
 ),
 resumed AS (
-    DELETE
-    FROM alkstore.suspensions
+    DELETE FROM alkstore.suspensions
     WHERE run_id = ANY (ARRAY(SELECT run_id FROM freed WHERE run_id IS NOT NULL))
 ),
 freed_groups AS (
     INSERT INTO alkstore.group_checks (queue, group_key, due_at, since, first_place)
-    SELECT queue, group_key,
+    SELECT
+        queue,
+        group_key,
         (-9223372036854775808)::bigint,
         (SELECT now FROM clock),
         9223372036854775807
     FROM freed
     WHERE joins_at IS NOT NULL
 )
-SELECT ordinal,
+SELECT
+    ordinal,
     EXISTS (SELECT FROM settled WHERE stays_live)
-        OR EXISTS (SELECT FROM ended WHERE wakes) AS wakes,
+    OR EXISTS (SELECT FROM ended WHERE wakes) AS wakes,
     (
         SELECT CASE
             WHEN cardinality(wakes) = 0 THEN NULL
             WHEN CASE
                 left(wakes[1], 8)
-                WHEN 'ffffffff'
-                    THEN pg_try_advisory_xact_lock(
-                        hashtextextended('__alkstore_91f7c61493b8c34a', 0)
-                    )
+                WHEN 'ffffffff' THEN pg_try_advisory_xact_lock(hashtextextended('__alkstore_91f7c61493b8c34a', 0))
                 WHEN '00000000' THEN true
                 ELSE set_config('lock_timeout', '5s', true) IS NOT NULL
             END
-                AND pg_notification_queue_usage() < 0.9
-                THEN (
-                    SELECT nullif(max(pg_notify('__alkstore_91f7c61493b8c34a', wake)::text), '')
-                    FROM unnest(wakes) AS wake
-                )
+            AND pg_notification_queue_usage() < 0.9 THEN (
+                SELECT nullif(max(pg_notify('__alkstore_91f7c61493b8c34a', wake)::text), '')
+                FROM unnest(wakes) AS wake
+            )
             ELSE pg_current_xact_id()::text
         END
         FROM (
             SELECT CASE
                 WHEN EXISTS (SELECT FROM settled WHERE stays_live)
-                    OR EXISTS (SELECT FROM ended WHERE wakes)
-                    THEN $7::text[]
+                OR EXISTS (SELECT FROM ended WHERE wakes) THEN $7::text[]
                 ELSE '{}'
             END AS wakes OFFSET 0
         ) AS given
     ) AS unsent
-FROM settled /* alkstore */;
+FROM settled
+/* alkstore */;
 
 BEGIN;
 SET LOCAL plan_cache_mode = force_generic_plan;

@@ -14,56 +14,68 @@
 -- $11: backoff_base_s
 -- $12: dead_letter_retention_s
 PREPARE send_batch (bigint, text, bytea[], boolean, bigint, bigint, text, bigint, bigint, bigint, bigint, bigint) AS
-WITH heads AS MATERIALIZED (
-    SELECT alkstore.next_job_id() AS id FROM generate_series(0, (cardinality($3) - 1) / 1000)
+WITH
+heads AS MATERIALIZED (
+    SELECT alkstore.next_job_id() AS id
+    FROM generate_series(0, (cardinality($3) - 1) / 1000)
 ),
 inserted AS (
-    INSERT INTO alkstore.jobs (
-        id, payload, run_at, created_at, expires_at, queue, priority, visibility_timeout_s,
-            max_attempts, backoff_base_s, dead_letter_retention_s
-    ) OVERRIDING SYSTEM VALUE
-    SELECT (ARRAY(SELECT id FROM heads))[1 + nth / 1000] + nth % 1000,
+    INSERT INTO
+        alkstore.jobs (
+            id,
+            payload,
+            run_at,
+            created_at,
+            expires_at,
+            queue,
+            priority,
+            visibility_timeout_s,
+            max_attempts,
+            backoff_base_s,
+            dead_letter_retention_s
+        ) OVERRIDING SYSTEM VALUE
+    SELECT
+        (ARRAY(SELECT id FROM heads))[1 + nth / 1000] + nth % 1000,
         payload,
         CASE
-            WHEN $4
-                THEN (
-                    SELECT (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
-                ) + $5
+            WHEN $4 THEN (SELECT (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)) + $5
             ELSE $5
         END,
         (SELECT (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)),
         (SELECT (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)) + $6,
-        $7, $8, $9, $10, $11, $12
+        $7,
+        $8,
+        $9,
+        $10,
+        $11,
+        $12
     FROM (
         SELECT unnest($3::bytea[]) AS payload, generate_series(0, cardinality($3) - 1) AS nth
     ) AS given
 )
-SELECT id,
+SELECT
+    id,
     CASE
         WHEN $2::text = '' THEN NULL
         WHEN CASE
             left($2, 8)
-            WHEN 'ffffffff'
-                THEN pg_try_advisory_xact_lock(hashtextextended('__alkstore_91f7c61493b8c34a', 0))
+            WHEN 'ffffffff' THEN pg_try_advisory_xact_lock(hashtextextended('__alkstore_91f7c61493b8c34a', 0))
             WHEN '00000000' THEN true
             ELSE set_config('lock_timeout', '5s', true) IS NOT NULL
         END
-            AND pg_notification_queue_usage() < 0.9
-            THEN nullif(pg_notify('__alkstore_91f7c61493b8c34a', $2)::text, '')
+        AND pg_notification_queue_usage() < 0.9 THEN nullif(pg_notify('__alkstore_91f7c61493b8c34a', $2)::text, '')
         ELSE pg_current_xact_id()::text
     END AS unsent,
     CASE
-        WHEN floor(
-            date_part('epoch', clock_timestamp() - interval '20 ms')
-        ) > floor(date_part('epoch', statement_timestamp()))
-            OR $5 < CASE
-                WHEN $4 THEN 0
-                ELSE (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
-            END
-            OR $6 <= 0
-            THEN nextval('alkstore.late_jobs_seq')
+        WHEN floor(date_part('epoch', clock_timestamp() - interval '20 ms')) > floor(date_part('epoch', statement_timestamp()))
+        OR $5 < CASE
+            WHEN $4 THEN 0
+            ELSE (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
+        END
+        OR $6 <= 0 THEN nextval('alkstore.late_jobs_seq')
     END AS late
-FROM heads /* alkstore */;
+FROM heads
+/* alkstore */;
 
 BEGIN;
 SET LOCAL plan_cache_mode = force_generic_plan;

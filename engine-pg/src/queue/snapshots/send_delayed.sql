@@ -14,39 +14,53 @@
 -- $11: backoff_base_s
 -- $12: dead_letter_retention_s
 PREPARE send_delayed (bigint, text, bytea, boolean, bigint, bigint, text, bigint, bigint, bigint, bigint, bigint) AS
-INSERT INTO alkstore.jobs (payload, run_at, created_at, expires_at, queue, priority, visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s) VALUES (
+INSERT INTO
+    alkstore.jobs (
+        payload,
+        run_at,
+        created_at,
+        expires_at,
+        queue,
+        priority,
+        visibility_timeout_s,
+        max_attempts,
+        backoff_base_s,
+        dead_letter_retention_s
+    )
+VALUES (
     $3,
-        CASE
-            WHEN $4
-                THEN (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) + $5
-            ELSE $5
-        END,
-        (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint),
-        (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) + $6,
-        $7, $8, $9, $10, $11, $12
+    CASE
+        WHEN $4 THEN (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) + $5
+        ELSE $5
+    END,
+    (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint),
+    (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) + $6,
+    $7,
+    $8,
+    $9,
+    $10,
+    $11,
+    $12
 )
-RETURNING id,
+RETURNING
+    id,
     CASE
         WHEN $2::text = '' THEN NULL
         WHEN CASE
             left($2, 8)
-            WHEN 'ffffffff'
-                THEN pg_try_advisory_xact_lock(hashtextextended('__alkstore_91f7c61493b8c34a', 0))
+            WHEN 'ffffffff' THEN pg_try_advisory_xact_lock(hashtextextended('__alkstore_91f7c61493b8c34a', 0))
             WHEN '00000000' THEN true
             ELSE set_config('lock_timeout', '5s', true) IS NOT NULL
         END
-            AND pg_notification_queue_usage() < 0.9
-            THEN nullif(pg_notify('__alkstore_91f7c61493b8c34a', $2)::text, '')
+        AND pg_notification_queue_usage() < 0.9 THEN nullif(pg_notify('__alkstore_91f7c61493b8c34a', $2)::text, '')
         ELSE pg_current_xact_id()::text
     END AS unsent,
     CASE
-        WHEN floor(
-            date_part('epoch', clock_timestamp() - interval '20 ms')
-        ) > floor(date_part('epoch', statement_timestamp()))
-            OR run_at < created_at
-            OR expires_at <= created_at
-            THEN nextval('alkstore.late_jobs_seq')
-    END AS late /* alkstore */;
+        WHEN floor(date_part('epoch', clock_timestamp() - interval '20 ms')) > floor(date_part('epoch', statement_timestamp()))
+        OR run_at < created_at
+        OR expires_at <= created_at THEN nextval('alkstore.late_jobs_seq')
+    END AS late
+    /* alkstore */;
 
 BEGIN;
 SET LOCAL plan_cache_mode = force_generic_plan;

@@ -26,56 +26,106 @@
 -- $23: backoff_max_s
 -- $24: lock_timeout
 PREPARE put_schedule (boolean, text[], text, text, bigint, bigint, bigint, bigint, bigint, text, text, bigint, boolean, boolean, text, bytea, bigint, bigint, bigint, bigint, bigint, bigint, bigint, bigint) AS
-WITH stored AS (
-    INSERT INTO alkstore.schedules (
-        name, spec, interval_s, next_at, masked_interval_s, masked_next_at, fired_at, zone,
-            catch_up, planned_at, is_paused, skips_while_live, queue, payload, priority, expires,
-            visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s,
+WITH
+stored AS (
+    INSERT INTO
+        alkstore.schedules (
+            name,
+            spec,
+            interval_s,
+            next_at,
+            masked_interval_s,
+            masked_next_at,
+            fired_at,
+            zone,
+            catch_up,
+            planned_at,
+            is_paused,
+            skips_while_live,
+            queue,
+            payload,
+            priority,
+            expires,
+            visibility_timeout_s,
+            max_attempts,
+            backoff_base_s,
+            dead_letter_retention_s,
             backoff_max_s
-    )
-    SELECT $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19, $20,
-        $21, $22, $23
+        )
+    SELECT
+        $3,
+        $4,
+        $5,
+        $6,
+        $7,
+        $8,
+        $9,
+        $10,
+        $11,
+        $12,
+        $13,
+        $14,
+        $15,
+        $16,
+        $17,
+        $18,
+        $19,
+        $20,
+        $21,
+        $22,
+        $23
     WHERE (
         SELECT CASE
-            WHEN $24::bigint > 0 THEN set_config('lock_timeout', $24::bigint::text, true) ELSE ''
+            WHEN $24::bigint > 0 THEN set_config('lock_timeout', $24::bigint::text, true)
+            ELSE ''
         END
-    ) IS NOT NULL ON CONFLICT (name) DO UPDATE
-    SET name = excluded.name, spec = excluded.spec, interval_s = excluded.interval_s,
-        next_at = excluded.next_at, masked_interval_s = excluded.masked_interval_s,
-        masked_next_at = excluded.masked_next_at, fired_at = excluded.fired_at,
-        zone = excluded.zone, catch_up = excluded.catch_up, planned_at = excluded.planned_at,
-        is_paused = excluded.is_paused, skips_while_live = excluded.skips_while_live,
-        queue = excluded.queue, payload = excluded.payload, priority = excluded.priority,
-        expires = excluded.expires, visibility_timeout_s = excluded.visibility_timeout_s,
-        max_attempts = excluded.max_attempts, backoff_base_s = excluded.backoff_base_s,
+    ) IS NOT NULL
+    ON CONFLICT (name) DO UPDATE SET
+        name = excluded.name,
+        spec = excluded.spec,
+        interval_s = excluded.interval_s,
+        next_at = excluded.next_at,
+        masked_interval_s = excluded.masked_interval_s,
+        masked_next_at = excluded.masked_next_at,
+        fired_at = excluded.fired_at,
+        zone = excluded.zone,
+        catch_up = excluded.catch_up,
+        planned_at = excluded.planned_at,
+        is_paused = excluded.is_paused,
+        skips_while_live = excluded.skips_while_live,
+        queue = excluded.queue,
+        payload = excluded.payload,
+        priority = excluded.priority,
+        expires = excluded.expires,
+        visibility_timeout_s = excluded.visibility_timeout_s,
+        max_attempts = excluded.max_attempts,
+        backoff_base_s = excluded.backoff_base_s,
         dead_letter_retention_s = excluded.dead_letter_retention_s,
         backoff_max_s = excluded.backoff_max_s
     WHERE $1
     RETURNING name
 )
-SELECT name,
+SELECT
+    name,
     (
         SELECT CASE
             WHEN cardinality(wakes) = 0 THEN NULL
             WHEN CASE
                 left(wakes[1], 8)
-                WHEN 'ffffffff'
-                    THEN pg_try_advisory_xact_lock(
-                        hashtextextended('__alkstore_91f7c61493b8c34a', 0)
-                    )
+                WHEN 'ffffffff' THEN pg_try_advisory_xact_lock(hashtextextended('__alkstore_91f7c61493b8c34a', 0))
                 WHEN '00000000' THEN true
                 ELSE set_config('lock_timeout', '5s', true) IS NOT NULL
             END
-                AND pg_notification_queue_usage() < 0.9
-                THEN (
-                    SELECT nullif(max(pg_notify('__alkstore_91f7c61493b8c34a', wake)::text), '')
-                    FROM unnest(wakes) AS wake
-                )
+            AND pg_notification_queue_usage() < 0.9 THEN (
+                SELECT nullif(max(pg_notify('__alkstore_91f7c61493b8c34a', wake)::text), '')
+                FROM unnest(wakes) AS wake
+            )
             ELSE pg_current_xact_id()::text
         END
         FROM (SELECT $2::text[] AS wakes OFFSET 0) AS given
     ) AS unsent
-FROM stored /* alkstore */;
+FROM stored
+/* alkstore */;
 
 BEGIN;
 SET LOCAL plan_cache_mode = force_generic_plan;

@@ -17,103 +17,124 @@
 -- $14: backoff_max_s
 -- $15: lock_timeout
 PREPARE upsert_schedule (bigint, text, bigint, text, text[], text, bytea, bigint, bigint, bigint, bigint, bigint, bigint, bigint, bigint) AS
-WITH clock AS MATERIALIZED (
+WITH
+clock AS MATERIALIZED (
     SELECT (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) AS now
 ),
 stored AS (
-    INSERT INTO alkstore.schedules AS known (
-        name, interval_s, spec, next_at, queue, payload, priority, expires,
-            visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s,
+    INSERT INTO
+        alkstore.schedules AS known (
+            name,
+            interval_s,
+            spec,
+            next_at,
+            queue,
+            payload,
+            priority,
+            expires,
+            visibility_timeout_s,
+            max_attempts,
+            backoff_base_s,
+            dead_letter_retention_s,
             backoff_max_s
-    )
-    SELECT $2, $3, $4,
+        )
+    SELECT
+        $2,
+        $3,
+        $4,
         CASE
-            WHEN $3 > 0 AND (SELECT now FROM clock) > 9223372036854775807 - $3
-                THEN 9223372036854775807
-            WHEN $3 < 0 AND (SELECT now FROM clock) < (-9223372036854775808)::bigint - $3
-                THEN (-9223372036854775808)::bigint
+            WHEN $3 > 0
+            AND (SELECT now FROM clock) > 9223372036854775807 - $3 THEN 9223372036854775807
+            WHEN $3 < 0
+            AND (SELECT now FROM clock) < (-9223372036854775808)::bigint - $3 THEN (-9223372036854775808)::bigint
             ELSE (SELECT now FROM clock) + $3
         END,
-        $6, $7, $8, $9, $10, $11, $12, $13, $14
+        $6,
+        $7,
+        $8,
+        $9,
+        $10,
+        $11,
+        $12,
+        $13,
+        $14
     WHERE (
         SELECT CASE
-            WHEN $15::bigint > 0 THEN set_config('lock_timeout', $15::bigint::text, true) ELSE ''
+            WHEN $15::bigint > 0 THEN set_config('lock_timeout', $15::bigint::text, true)
+            ELSE ''
         END
-    ) IS NOT NULL ON CONFLICT (name) DO UPDATE
-    SET spec = excluded.spec,
+    ) IS NOT NULL
+    ON CONFLICT (name) DO UPDATE SET
+        spec = excluded.spec,
         interval_s = CASE WHEN known.is_paused THEN known.interval_s ELSE excluded.interval_s END,
-        masked_interval_s = CASE WHEN known.is_paused THEN excluded.interval_s END, zone = NULL,
-        catch_up = NULL, planned_at = NULL, skips_while_live = false, queue = excluded.queue,
-        payload = excluded.payload, priority = excluded.priority, expires = excluded.expires,
-        visibility_timeout_s = excluded.visibility_timeout_s, max_attempts = excluded.max_attempts,
+        masked_interval_s = CASE WHEN known.is_paused THEN excluded.interval_s END,
+        zone = NULL,
+        catch_up = NULL,
+        planned_at = NULL,
+        skips_while_live = false,
+        queue = excluded.queue,
+        payload = excluded.payload,
+        priority = excluded.priority,
+        expires = excluded.expires,
+        visibility_timeout_s = excluded.visibility_timeout_s,
+        max_attempts = excluded.max_attempts,
         backoff_base_s = excluded.backoff_base_s,
         dead_letter_retention_s = excluded.dead_letter_retention_s,
         backoff_max_s = excluded.backoff_max_s,
         next_at = CASE
             WHEN known.is_paused THEN known.next_at
             ELSE CASE
-                WHEN known.spec = excluded.spec
-                    THEN least(
-                        known.next_at, known.masked_next_at,
-                            (
-                                SELECT (now + least($3, 9223372036854775807 - greatest(now, 0)))
-                                FROM (
-                                    SELECT (
-                                        floor(
-                                            date_part('epoch', clock_timestamp())
-                                        )::bigint + $1::bigint
-                                    ) AS now
-                                ) AS after_lock
-                            )
+                WHEN known.spec = excluded.spec THEN least(
+                    known.next_at,
+                    known.masked_next_at,
+                    (
+                        SELECT (now + least($3, 9223372036854775807 - greatest(now, 0)))
+                        FROM (
+                            SELECT (floor(date_part('epoch', clock_timestamp()))::bigint + $1::bigint) AS now
+                        ) AS after_lock
                     )
+                )
                 ELSE excluded.next_at
             END
         END,
         masked_next_at = CASE
-            WHEN known.is_paused
-                THEN CASE
-                    WHEN known.spec = excluded.spec
-                        THEN least(
-                            known.next_at, known.masked_next_at,
-                                (
-                                    SELECT (now + least($3, 9223372036854775807 - greatest(now, 0)))
-                                    FROM (
-                                        SELECT (
-                                            floor(
-                                                date_part('epoch', clock_timestamp())
-                                            )::bigint + $1::bigint
-                                        ) AS now
-                                    ) AS after_lock
-                                )
-                        )
-                    ELSE excluded.next_at
-                END
+            WHEN known.is_paused THEN CASE
+                WHEN known.spec = excluded.spec THEN least(
+                    known.next_at,
+                    known.masked_next_at,
+                    (
+                        SELECT (now + least($3, 9223372036854775807 - greatest(now, 0)))
+                        FROM (
+                            SELECT (floor(date_part('epoch', clock_timestamp()))::bigint + $1::bigint) AS now
+                        ) AS after_lock
+                    )
+                )
+                ELSE excluded.next_at
+            END
         END
     RETURNING coalesce(masked_next_at, next_at) AS next_at
 )
-SELECT next_at,
+SELECT
+    next_at,
     (
         SELECT CASE
             WHEN cardinality(wakes) = 0 THEN NULL
             WHEN CASE
                 left(wakes[1], 8)
-                WHEN 'ffffffff'
-                    THEN pg_try_advisory_xact_lock(
-                        hashtextextended('__alkstore_91f7c61493b8c34a', 0)
-                    )
+                WHEN 'ffffffff' THEN pg_try_advisory_xact_lock(hashtextextended('__alkstore_91f7c61493b8c34a', 0))
                 WHEN '00000000' THEN true
                 ELSE set_config('lock_timeout', '5s', true) IS NOT NULL
             END
-                AND pg_notification_queue_usage() < 0.9
-                THEN (
-                    SELECT nullif(max(pg_notify('__alkstore_91f7c61493b8c34a', wake)::text), '')
-                    FROM unnest(wakes) AS wake
-                )
+            AND pg_notification_queue_usage() < 0.9 THEN (
+                SELECT nullif(max(pg_notify('__alkstore_91f7c61493b8c34a', wake)::text), '')
+                FROM unnest(wakes) AS wake
+            )
             ELSE pg_current_xact_id()::text
         END
         FROM (SELECT $5::text[] AS wakes OFFSET 0) AS given
     ) AS unsent
-FROM stored /* alkstore */;
+FROM stored
+/* alkstore */;
 
 BEGIN;
 SET LOCAL plan_cache_mode = force_generic_plan;

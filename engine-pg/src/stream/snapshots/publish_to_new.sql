@@ -8,50 +8,58 @@
 -- $5: wake
 -- $6: lock_timeout
 PREPARE publish_to_new (bigint, text, text[], bytea[], text, bigint) AS
-WITH locked AS MATERIALIZED (
+WITH
+locked AS MATERIALIZED (
     INSERT INTO alkstore.streams AS known (name, head)
     SELECT $2::text, cardinality($4)
     WHERE (
         SELECT CASE
-            WHEN $6::bigint > 0 THEN set_config('lock_timeout', $6::bigint::text, true) ELSE ''
+            WHEN $6::bigint > 0 THEN set_config('lock_timeout', $6::bigint::text, true)
+            ELSE ''
         END
     ) IS NOT NULL
-        AND NOT alkstore.may_have_staged($2) ON CONFLICT (name) DO UPDATE
-    SET head = known.head + excluded.head, generation = (known.head + excluded.head) >> 8
+        AND NOT alkstore.may_have_staged($2)
+    ON CONFLICT (name) DO UPDATE SET
+        head = known.head + excluded.head,
+        generation = (known.head + excluded.head) >> 8
     RETURNING id, head
 ),
 clock AS MATERIALIZED (
-    SELECT (floor(date_part('epoch', clock_timestamp()))::bigint + $1::bigint) AS now FROM locked
+    SELECT (floor(date_part('epoch', clock_timestamp()))::bigint + $1::bigint) AS now
+    FROM locked
 ),
 appended AS (
     INSERT INTO alkstore.events (stream, "offset", key, payload, stamp, created_at)
-    SELECT (SELECT id FROM locked),
+    SELECT
+        (SELECT id FROM locked),
         (SELECT head FROM locked) - remaining,
-        key, payload,
+        key,
+        payload,
         alkstore.server_stamp(),
         (SELECT now FROM clock)
     FROM (
-        SELECT unnest($3::text[]) AS key,
+        SELECT
+            unnest($3::text[]) AS key,
             unnest($4::bytea[]) AS payload,
             generate_series(cardinality($4) - 1, 0, -1) AS remaining
     ) AS given
     WHERE EXISTS (SELECT FROM locked)
 )
-SELECT head,
+SELECT
+    head,
     CASE
         WHEN $5::text = '' THEN NULL
         WHEN CASE
             left($5, 8)
-            WHEN 'ffffffff'
-                THEN pg_try_advisory_xact_lock(hashtextextended('__alkstore_91f7c61493b8c34a', 0))
+            WHEN 'ffffffff' THEN pg_try_advisory_xact_lock(hashtextextended('__alkstore_91f7c61493b8c34a', 0))
             WHEN '00000000' THEN true
             ELSE set_config('lock_timeout', '5s', true) IS NOT NULL
         END
-            AND pg_notification_queue_usage() < 0.9
-            THEN nullif(pg_notify('__alkstore_91f7c61493b8c34a', $5)::text, '')
+        AND pg_notification_queue_usage() < 0.9 THEN nullif(pg_notify('__alkstore_91f7c61493b8c34a', $5)::text, '')
         ELSE pg_current_xact_id()::text
     END AS unsent
-FROM locked /* alkstore */;
+FROM locked
+/* alkstore */;
 
 BEGIN;
 SET LOCAL plan_cache_mode = force_generic_plan;

@@ -5,21 +5,31 @@
 -- $2: offset
 -- $3: limit
 PREPARE read (text, bigint, bigint) AS
-WITH known AS MATERIALIZED (
+WITH
+known AS MATERIALIZED (
     SELECT id, staged_after
     FROM alkstore.streams
-    WHERE hashtextextended(name, 0) = hashtextextended($1 COLLATE "C", 0) AND name IS NOT DISTINCT
-    FROM $1
+    WHERE
+        hashtextextended(name, 0) = hashtextextended($1 COLLATE "C", 0)
+        AND name IS NOT DISTINCT FROM $1
     ORDER BY generation DESC
     LIMIT 1
-) (SELECT "offset", key, payload, created_at, headers, stamp FROM alkstore.events WHERE stream = (SELECT id FROM known) AND "offset" > $2 ORDER BY "offset" LIMIT $3)
-UNION ALL (
+) (
+    SELECT "offset", key, payload, created_at, headers, stamp
+    FROM alkstore.events
+    WHERE stream = (SELECT id FROM known) AND "offset" > $2
+    ORDER BY "offset"
+    LIMIT $3
+)
+UNION ALL
+(
     SELECT 0::bigint, NULL, '', 0::bigint, NULL, NULL
     FROM alkstore.staged_events
     WHERE stream = $1 AND id > coalesce((SELECT staged_after FROM known), 0)
     ORDER BY id
     LIMIT 1
-) /* alkstore */;
+)
+/* alkstore */;
 
 BEGIN;
 SET LOCAL plan_cache_mode = force_generic_plan;

@@ -9,27 +9,36 @@
 PREPARE read_page (text, bigint, bigint, bigint, bigint) AS
 SELECT *
 FROM (
-    SELECT *,
+    SELECT
+        *,
         coalesce(
-            sum(octet_length(payload) + coalesce(octet_length(key), 0)) OVER (
-                ORDER BY "offset" ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING
-            ),
-                0
+            sum(octet_length(payload) + coalesce(octet_length(key), 0)) OVER (ORDER BY "offset" ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING),
+            0
         ) AS before
     FROM (
-        WITH known AS MATERIALIZED (
+        WITH
+        known AS MATERIALIZED (
             SELECT id, staged_after
             FROM alkstore.streams
-            WHERE hashtextextended(name, 0) = hashtextextended($1 COLLATE "C", 0)
-                AND name IS NOT DISTINCT
-            FROM $1
+            WHERE
+                hashtextextended(name, 0) = hashtextextended($1 COLLATE "C", 0)
+                AND name IS NOT DISTINCT FROM $1
             ORDER BY generation DESC
             LIMIT 1
-        ) (SELECT "offset", key, payload, created_at, headers, stamp FROM alkstore.events WHERE stream = (SELECT id FROM known) AND "offset" > $2 ORDER BY "offset" LIMIT $3)
-        UNION ALL (
+        ) (
+            SELECT "offset", key, payload, created_at, headers, stamp
+            FROM alkstore.events
+            WHERE stream = (SELECT id FROM known)
+                AND "offset" > $2
+            ORDER BY "offset"
+            LIMIT $3
+        )
+        UNION ALL
+        (
             SELECT 0::bigint, NULL, '', 0::bigint, NULL, NULL
             FROM alkstore.staged_events
-            WHERE stream = $1 AND id > coalesce((SELECT staged_after FROM known), 0)
+            WHERE stream = $1
+                AND id > coalesce((SELECT staged_after FROM known), 0)
             ORDER BY id
             LIMIT 1
         )
@@ -39,7 +48,8 @@ FROM (
     ) AS next
 ) AS next
 WHERE before < $4
-ORDER BY "offset" /* alkstore */;
+ORDER BY "offset"
+/* alkstore */;
 
 BEGIN;
 SET LOCAL plan_cache_mode = force_generic_plan;
