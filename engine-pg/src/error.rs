@@ -230,6 +230,10 @@ pub(crate) fn found_read_only(error: &Error) -> bool {
     server_error_in(error).is_some_and(|server| server.code() == READ_ONLY_TRANSACTION)
 }
 
+pub(crate) fn divided_by_zero(error: &Error) -> bool {
+    server_error_in(error).is_some_and(|server| server.code() == "22012")
+}
+
 /// Returns whether the server reported a permanent error other than a missing privilege.
 pub(crate) fn is_rejected(error: &Error) -> bool {
     !error.is_transient() && server_error_in(error).is_some() && !lacks_privilege(error)

@@ -6,22 +6,24 @@
 //!
 //! A grouped job is inserted parked, together with a check that tells the next claim to examine its
 //! group. Unique jobs go through the SQL function `put_keyed`, because it can see the latest
-//! commits after waiting for a lock, and a plain statement can't. Only a large batch's new keys don't.
+//! commits after waiting for a lock, and a plain statement can't. Only a large batch of new keys doesn't.
 
 use std::collections::HashSet;
 
-use alkstore::engine::{Enqueue, KeyedEnqueue, NewFanIn, OnConflict, Results, RunAt, Topic};
+use alkstore::engine::{
+    Enqueue, KeyedEnqueue, NewFanIn, OnConflict, Results, RunAt, Topic, outlined,
+};
 use alkstore::{EnqueueOutcome, Enqueued, Result};
 use const_format::formatcp;
 use sqlx::postgres::PgRow;
 
 use super::row::{Binding, JOINS_AT, NEVER, WAITING, Width};
 use super::watermark::count_late;
-use crate::Postgres;
 use crate::notify::{OperationWakes, notify_all, notify_if, notify_one};
 use crate::sql::{NOW, get, parameters, saturating_add, set_lock_timeout};
 use crate::statement::{Scope, Statement, arguments};
 use crate::template::template;
+use crate::{Postgres, error};
 
 const ENQUEUEING: &str = "enqueueing";
 
@@ -187,26 +189,31 @@ impl Postgres {
                 .add_column("longest_s", keyed, |job| job.longest_s)
                 .add("in_tx", in_tx)
         };
-        let topics = jobs.iter().map(|job| Topic::queue(job.queue));
-        let wakes = OperationWakes::new(inner, &scope, topics).if_any("wakes");
+        let wakes = |scope: &Scope<'_>| {
+            let topics = jobs.iter().map(|job| Topic::queue(job.queue));
+            OperationWakes::new(inner, scope, topics).if_any("wakes")
+        };
         let inserts = &self.sql().inserts;
-        let insert = [if !in_tx && suits_bulk(keyed) {
-            &inserts.keyed_in_bulk
-        } else {
-            &inserts.keyed
-        }];
-        let rows = wakes.run(scope, &insert, arguments).await?;
+        if !in_tx && suits_bulk(keyed) {
+            let both = [&inserts.keyed_in_bulk, &inserts.keyed];
+            match outlined(wakes(&scope).run(Scope::AutoCommit, &both, &arguments)).await {
+                Err(error) if error::divided_by_zero(&error) => {}
+                rows => return rows?.iter().map(enqueued).collect(),
+            }
+        }
+        let insert = [&inserts.keyed];
+        let rows = wakes(&scope).run(scope, &insert, &arguments).await?;
         rows.iter().map(enqueued).collect()
     }
 }
 
-/// Returns whether [`keyed_in_bulk`] can insert these jobs.
+/// Returns whether [`keyed_in_bulk`] can insert these jobs, if their keys are new.
 fn suits_bulk(keyed: &[KeyedEnqueue<'_>]) -> bool {
     let mut keys = HashSet::new();
     keyed.len() > MAX_KEY_LOCKS
         && keyed.iter().all(|one| {
             let is_plain = one.job.group.is_none() && !one.gives_way;
-            is_plain && one.job.queue == keyed[0].job.queue && keys.insert(one.key)
+            is_plain && keys.insert((one.job.queue, one.key))
         })
 }
 
@@ -441,10 +448,9 @@ fn keyed(schema: &str, channel: &str) -> Statement {
     Statement::waiting(ENQUEUEING, KEYED_PARAMETERS, text)
 }
 
-/// Like [`keyed`], but inserts the jobs with new keys together.
+/// Like [`keyed`], for a batch whose keys are all new.
 fn keyed_in_bulk(schema: &str, channel: &str) -> Statement {
     let copied = Width::Grouped.copied();
-    let changed = "EXISTS (SELECT FROM results WHERE wakes)";
     let text = template!(
         "insert/keyed_in_bulk.sql",
         schema = schema,
@@ -452,10 +458,8 @@ fn keyed_in_bulk(schema: &str, channel: &str) -> Statement {
         lock_timeout = set_lock_timeout(),
         times = TIMES,
         copied = copied,
-        put_keyed = put_keyed(schema),
-        notify = notify_if(channel, changed, "$wakes"),
-        count_late = count_late(schema, "is_late"),
-        is_late = IS_LATE,
+        notify = notify_all(channel, "$wakes"),
+        count_late = count_late(schema, IS_LATE),
     );
     Statement::waiting(ENQUEUEING, KEYED_PARAMETERS, text)
 }

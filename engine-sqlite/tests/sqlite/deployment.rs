@@ -12,7 +12,6 @@ use alkstore::{Error, Migrate, Result, Store};
 use alkstore_sqlite::{Sqlite, SqliteOptions};
 use sqlx::sqlite::{SqliteConnectOptions, SqlitePoolOptions};
 
-use crate::logs::Logs;
 use crate::support::{Files, chain};
 
 /// The environment variable that names the child process's folder.

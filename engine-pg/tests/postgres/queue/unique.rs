@@ -413,3 +413,32 @@ async fn one_call_acks_many_jobs_with_keys() {
     let claims = work.claim_batch("w", i64::MAX).await.unwrap();
     assert_eq!(work.ack_batch(&claims).await.unwrap(), KEYS);
 }
+
+/// The transaction takes its keys in order, so a batch that waits for the first mustn't hold the second.
+#[rstest::rstest]
+#[tokio::test]
+async fn a_waiting_batch_holds_no_later_key(#[values(false, true)] is_first_key_new: bool) {
+    let database = database();
+    let store = open(&database).await;
+    let work = queue(&store, "work").typed::<String>();
+    let keys = Vec::from_iter((100..200).map(|n| n.to_string()));
+    let send = |n: usize| work.job(&keys[n]).unique(&keys[n], Replace);
+    if !is_first_key_new {
+        send(0).send().await.unwrap();
+    }
+    let mut tx = store.begin_tx().await.unwrap();
+    send(0).send_tx(&mut tx).await.unwrap();
+    let application = async {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        assert_eq!(send(99).send_tx(&mut tx).await.unwrap().outcome, New);
+        tx.commit().await.unwrap();
+    };
+    let batch = work.each(&keys).unique_by(String::as_str, Replace).send();
+    let (results, ()) = tokio::join!(batch, application);
+    let new = results
+        .unwrap()
+        .into_iter()
+        .filter(|one| one.outcome == New);
+    assert_eq!(new.count(), 98);
+    assert_eq!(work.claim_batch("w", 999).await.unwrap().len(), 100);
+}
