@@ -94,7 +94,7 @@ impl<S> Attempt<S> {
     /// }
     /// ```
     pub fn output<T: Serialize + ?Sized>(&self, value: &T) -> Result<()> {
-        super::workflow::note_output();
+        self.steps.note_output();
         self.reports.set_output(value)
     }
 

@@ -33,7 +33,7 @@ use super::Failure;
 use crate::engine::Engine;
 use crate::payload::{self, OTHER_TYPE};
 use crate::queue::workflow::history::VALUE_LIMIT;
-pub(crate) use replay::{Lookup, StepError, failure, in_step, names_unfinished_step, note_output};
+pub(crate) use replay::{Lookup, StepError, failure, in_step, names_unfinished_step};
 pub use retry::StepRetry;
 pub(crate) use rules::Call;
 pub(crate) use runner::Runner;
@@ -56,6 +56,12 @@ impl Steps {
     /// Returns the job's current attempt number, while the attempt is running.
     pub(crate) fn attempts(&self) -> Option<i64> {
         Some(self.0.as_ref()?.upgrade()?.attempts())
+    }
+
+    pub(crate) fn note_output(&self) {
+        if let Some(runner) = self.0.as_ref().and_then(Weak::upgrade) {
+            runner.replay().note_output();
+        }
     }
 
     pub(crate) fn runner(&self, name: &str) -> Result<Arc<dyn Runner>, Failure> {

@@ -66,10 +66,10 @@ const KINDS: [Kind; 11] = [
         singular: "dead workflow is in doubt",
         plural: "dead workflows are in doubt",
         advice: "its point of no return may have taken effect: retry that step with `alkstore \
-                 requeue QUEUE ID`, unless a parent workflow has been rolled back meanwhile; if you are sure \
+                 requeue QUEUE ID`, unless a parent workflow has been rolled back or has moved on; if you are sure \
                  that the step had no effect, `alkstore purge QUEUE ID` runs the compensations",
         remedy: "its point of no return may have taken effect: requeue it to retry that step, unless \
-                 a parent workflow has been rolled back meanwhile; if you are sure that the step had \
+                 a parent workflow has been rolled back or has moved on; if you are sure that the step had \
                  no effect, delete it to run the compensations",
     },
     Kind {

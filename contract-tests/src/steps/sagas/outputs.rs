@@ -10,14 +10,20 @@ pub(in crate::steps) async fn an_output_inside_a_step_fails_the_workflow_at_once
     let runs = open(h).await;
     let undo = runs.undo();
     let worker = runs.with_undo(runs.worker(async move |run, kind, log| {
-        let body = async || {
+        let set = || {
             log.add("effect");
-            Ok(run.output(&7)?)
+            Ok::<_, Failure>(run.output(&7)?)
         };
+        let body = async || set();
         match kind {
             0 => run.step("step", body).await,
             1 => (run.try_step("step", StepRetry::attempts(3), body).await).map(drop),
             2 => (run.all_of(2, [run.step("step", body)]).await).map(drop),
+            3 => run.step("step", || std::future::ready(set())).await,
+            4 => {
+                let on_thread = || std::thread::scope(|scope| scope.spawn(set).join().unwrap());
+                run.step("step", async || on_thread()).await
+            }
             _ => {
                 let refund = "refund".to_owned();
                 run.add_compensation("refund", undo.job(&refund)).await?;
@@ -25,7 +31,7 @@ pub(in crate::steps) async fn an_output_inside_a_step_fails_the_workflow_at_once
             }
         }
     }));
-    for kind in 0..4 {
+    for kind in 0..6 {
         let id = runs.send(kind).await;
         // A requeue mustn't find the step saved, and succeed without the output.
         for is_requeued in [false, true] {

@@ -28,7 +28,6 @@ use crate::worker::Failure;
 pub(super) use branches::AllGuard;
 pub(super) use halt::Halt;
 pub(crate) use halt::StepError;
-pub(crate) use output::note_output;
 pub(super) use refusal::GUARD;
 pub(crate) use refusal::names_unfinished_step;
 
@@ -58,6 +57,7 @@ struct State {
     names: BTreeMap<String, NameEntry>,
     sequences: Sequences,
     branches: branches::Branches,
+    other_tasks: output::OtherTasks,
     unreplayed: Unreplayed,
     /// The first answer of `is_new` for each name. It would otherwise change as steps are replayed.
     guards: BTreeMap<String, bool>,

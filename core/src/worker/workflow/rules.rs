@@ -280,6 +280,10 @@ impl Sequences {
         self.all.as_ref().is_some_and(|all| all.running_steps > 0)
     }
 
+    pub(super) fn has_running_step(&self) -> bool {
+        self.handler.is_running || self.has_running_branch()
+    }
+
     /// Ends a branch whose step has failed, but has a try left.
     pub(super) fn await_try(&mut self, id: BranchId, next: NextTry, is_throttled: bool) {
         let Some(all) = self.all_of(id) else { return };

@@ -130,7 +130,7 @@ impl<S> Attempt<S> {
                 is_unstorable: Arc::clone(&is_unstorable),
                 value: PhantomData,
             };
-            let mut result = runner.replay().body(body(checkpoint)).await?;
+            let mut result = runner.replay().body(|| body(checkpoint)).await?;
             if is_unstorable.load(Ordering::Relaxed) {
                 result = result.map_err(Failure::permanent);
             }

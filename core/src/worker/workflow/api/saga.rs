@@ -137,7 +137,7 @@ impl<S> Attempt<S> {
             // Encode at once, so that a value that isn't `Send` is never held across an `await`.
             let value = match runner
                 .replay()
-                .body(body())
+                .body(|| body())
                 .await?
                 .map(|value| encode(name, &value))
             {

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use pin_project::pin_project;
+use tokio::task;
 
 use super::{Halt, ReplayState, StepError};
 use crate::engine::locked;
@@ -18,8 +19,12 @@ thread_local! {
     static HAS_SET_OUTPUT: Cell<bool> = const { Cell::new(false) };
 }
 
-pub(crate) fn note_output() {
-    HAS_SET_OUTPUT.set(true);
+/// Notices an output from another task or thread, such as one that a step has passed to `spawn_blocking`.
+#[derive(Debug, Default)]
+pub(super) struct OtherTasks {
+    /// The task that began the latest step.
+    own: Option<task::Id>,
+    have_set_output: bool,
 }
 
 /// A step's body, which halts the attempt at its end if it has set the output.
@@ -34,12 +39,23 @@ pub(crate) struct Body<'s, F> {
 }
 
 impl ReplayState {
-    pub(crate) fn body<F>(&self, future: F) -> Body<'_, F> {
+    pub(crate) fn body<F>(&self, start: impl FnOnce() -> F) -> Body<'_, F> {
+        locked(&self.state).other_tasks.own = task::try_id();
+        // A closure that isn't `async` does some of its work here.
+        HAS_SET_OUTPUT.set(false);
+        let future = start();
         Body {
             future,
             replay: self,
-            has_set_output: false,
+            has_set_output: HAS_SET_OUTPUT.get(),
         }
+    }
+
+    pub(crate) fn note_output(&self) {
+        HAS_SET_OUTPUT.set(true);
+        let state = &mut *locked(&self.state);
+        state.other_tasks.have_set_output |=
+            state.sequences.has_running_step() && task::try_id() != state.other_tasks.own;
     }
 }
 
@@ -52,11 +68,13 @@ impl<F: Future> Future for Body<'_, F> {
         let polled = this.future.poll(context);
         *this.has_set_output |= HAS_SET_OUTPUT.get();
         let result = ready!(polled);
-        if !*this.has_set_output {
+        let mut state = locked(&this.replay.state);
+        if !(*this.has_set_output || state.other_tasks.have_set_output) {
             return Poll::Ready(Ok(result));
         }
         // If a sibling's shutdown won, the job would be released, and repeat this step.
-        (locked(&this.replay.state).halt).take_if(|halt| matches!(halt, Halt::Shutdown));
+        state.halt.take_if(|halt| matches!(halt, Halt::Shutdown));
+        drop(state);
         let failure = Failure::permanent(OUTPUT_IN_STEP);
         Poll::Ready(Err(this.replay.halt(Halt::End(Err(failure)))))
     }
