@@ -84,12 +84,40 @@ pub(crate) fn parse_postgres(url: &str) -> Option<PgConnectOptions> {
     tracing::subscriber::with_default(NoSubscriber::new(), parse).ok()
 }
 
-/// Names a database that has been opened, without its login or parameters.
+/// Names a database that has been opened, without its password. A copy only resumes from a source with the same name.
 pub(crate) fn address(url: &str) -> String {
     if let Some(it) = parse_postgres(url) {
-        let database = it.get_database().unwrap_or(it.get_username());
-        return format!("postgres://{}:{}/{database}", it.get_host(), it.get_port());
+        // Behind some poolers, the role selects the database.
+        let (role, port) = (it.get_username(), it.get_port());
+        let host =
+            (it.get_socket()).map_or(it.get_host().into(), |folder| folder.to_string_lossy());
+        let database = it.get_database().unwrap_or(role);
+        return format!("postgres://{role}@{host}:{port}/{database}");
     }
     let file = __file_of(url).ok().flatten();
     file.map_or(":memory:".to_owned(), |file| file.display().to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_tells_databases_apart_and_has_no_password() {
+        let names = [
+            "postgres://app:secret@db/shop",
+            "postgres://app:secret@db/staging",
+            "postgres://app:secret@db:6432/shop",
+            "postgres://app.staging:secret@db/shop",
+            "postgres://app:secret@%2Frun%2Fa/shop",
+            "postgres://app:secret@%2Frun%2Fb/shop",
+            "postgres:///shop?host=/run/c&user=app&password=secret",
+        ]
+        .map(address);
+        assert_eq!(
+            std::collections::HashSet::from(names.clone()).len(),
+            names.len()
+        );
+        assert!(!names.concat().contains("secret"), "{names:?}");
+    }
 }
