@@ -43,7 +43,7 @@ use std::process::ExitCode;
 use alkstore::BoxedStore;
 use alkstore::engine::without_login;
 use clap::Parser as _;
-use clap::error::ContextValue;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use crate::Result;
 use arguments::{Arguments, Command};
@@ -81,9 +81,18 @@ fn without_passwords(error: clap::Error) -> clap::Error {
         return error;
     };
     let kind = error.kind();
+    let (what, advice) = match (kind, error.get(ContextKind::InvalidArg)) {
+        // For other kinds, this is the user's text.
+        (ErrorKind::ValueValidation | ErrorKind::InvalidValue, Some(argument)) => {
+            (format!("invalid value for '{argument}'"), "For its format")
+        }
+        _ => (
+            kind.to_string(),
+            "Pass the database with '--url'. For more information",
+        ),
+    };
     let message = format!(
-        "{kind}: '{redacted}' (shortened, because it may contain a password)\n\n\
-         Pass the database with '--url'. For more information, try '--help'.\n"
+        "{what}: '{redacted}' (shortened, because it may contain a password)\n\n{advice}, try '--help'.\n"
     );
     clap::Error::raw(kind, message)
 }

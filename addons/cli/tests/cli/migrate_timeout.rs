@@ -20,7 +20,7 @@ async fn the_timeout_limits_the_wait_for_a_postgres_reader() {
     let mut reader = hold(&target, "SELECT FROM alkstore.jobs").await;
     let began = Instant::now();
     let error = check(&target, "migrate --timeout 2s", 1, "timed out");
-    assert!(!error.contains("operation_timeout"), "{error}");
+    assert!(error.contains("`alkstore migrate --timeout`"), "{error}");
     // The default would take at least 26 seconds.
     assert!(began.elapsed() < Duration::from_secs(25));
     reader.execute("COMMIT").await.expect("the commit");

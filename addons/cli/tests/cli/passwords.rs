@@ -29,6 +29,7 @@ const SPELLINGS: &[&str] = &[
     // The role and the password's leading digits parse as the server's address.
     "postgres://HOST:PORT/PASS@HOST:PORT/DB",
     "postgres://USER:x@HOST:PORT/DB?PASS=x@HOST:PORT/DB",
+    "postgres:PASS@HOST/DB?host=HOST&port=PORT",
     "postgres:USER:PASS@HOST/DB?host=HOST&port=PORT",
     "postgres:/USER:PASS@HOST/DB?host=HOST&port=PORT",
     "postgres//USER:PASS@HOST:PORT/DB",
@@ -252,4 +253,11 @@ fn a_new_file_that_resembles_a_connection_string_needs_a_folder() {
         let existing = run_in(folder.path(), name, "queues");
         assert!(file.exists() && !existing.contains("`./`"), "{existing}");
     }
+}
+
+#[test]
+fn a_hidden_value_still_names_its_flag() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let output = run_in(folder.path(), "app.db", "enqueue mail 1 --delay 10:30pm");
+    assert!(output.contains("invalid value for '--delay"), "{output}");
 }

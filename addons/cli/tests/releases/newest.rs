@@ -41,7 +41,10 @@ fn the_version_table_has_the_pinned_revisions() {
     let guide = read("docs/guide/upgrading.md");
     let start = format!("| {version} | `{commit}` | ");
     let row = guide.lines().find_map(|line| line.strip_prefix(&start));
-    let cells = row.expect("the release's row").split(" | ");
+    let cells = row
+        .expect("the release's row")
+        .trim_end_matches(" |")
+        .split(" | ");
     for (cell, pins) in cells.zip([SQLITE, POSTGRES]) {
         let pinned = format!("revision {}", pins.len());
         assert!(cell.ends_with(&pinned), "{cell}, but {pinned} is pinned");

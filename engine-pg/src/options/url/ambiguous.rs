@@ -31,7 +31,7 @@ pub(super) fn is_ambiguous(url: &Url) -> bool {
         || (url.query().unwrap_or_default().split('&'))
             .filter_map(|pair| pair.split_once('='))
             .any(|(name, value)| !is_driver_parameter(name) && value.contains('@'));
-    // The first `:` ends the scheme, and a password would start at the second.
+    // A password starts at the `:` after the scheme's, or at that one if the "scheme" is the role `postgres`.
     let before_at = url.as_str().rsplit_once('@').unwrap_or_default().0;
-    has_at_after_host && before_at.matches(':').count() > 1
+    has_at_after_host && (before_at.matches(':').count() > 1 || !url.has_authority())
 }

@@ -1,16 +1,21 @@
 //! Escaping stored text, so that it can't send commands to the terminal or pass for other text.
 
+/// Quotes, the backslash, and the joiners that emoji and scripts such as Persian need.
+const KEPT: &str = "\"'\\\u{200c}\u{200d}";
+
 /// Escapes a value, which then fits on one line.
 pub(crate) fn escape(text: &str) -> String {
-    escape_except(text, &['"', '\'', '\\'])
+    escape_except(text, |letter| KEPT.contains(letter))
 }
 
 /// Escapes a whole message, keeping its line breaks and tabs. Escaping twice changes nothing.
 pub(crate) fn escape_message(text: &str) -> String {
-    escape_except(text, &['"', '\'', '\\', '\n', '\t'])
+    escape_except(text, |letter| {
+        KEPT.contains(letter) || "\n\t".contains(letter)
+    })
 }
 
-fn escape_except(text: &str, kept: &[char]) -> String {
+fn escape_except(text: &str, kept: impl Fn(char) -> bool + Copy) -> String {
     let mut shown = String::with_capacity(text.len());
     for part in text.split_inclusive(kept) {
         let escaped = part.trim_end_matches(kept);
@@ -43,7 +48,8 @@ mod tests {
     fn quotes_emoji_and_ordinary_scripts_are_kept() {
         for text in [
             "café, שלום, 注文, e\u{301}, हिन्दी",
-            "❤\u{fe0f} 🇳🇴",
+            "❤\u{fe0f} 🇳🇴 👩\u{200d}💻",
+            "می\u{200c}خواهم",
             r#""it's" C:\a"#,
         ] {
             assert_eq!(escape(text), text);
