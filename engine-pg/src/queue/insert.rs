@@ -431,7 +431,8 @@ fn keyed(schema: &str, channel: &str) -> Statement {
     let given = given(&columns);
     let put = put_keyed(schema);
     let lock_timeout = set_lock_timeout();
-    let changed = "EXISTS (SELECT FROM inserted WHERE (result).wakes)";
+    // `EXISTS` would stop at the first job, and the wake would then raise the lock timeout for the others.
+    let changed = "(SELECT bool_or((result).wakes) FROM inserted)";
     let notify = notify_if(channel, changed, "$wakes");
     // Lock keys in sorted order so that batches can't deadlock. Grouped jobs are the exception,
     // because their ids must follow the caller's order. If two such batches deadlock, one hits the

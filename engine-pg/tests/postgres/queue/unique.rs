@@ -442,3 +442,23 @@ async fn a_waiting_batch_holds_no_later_key(#[values(false, true)] is_first_key_
     assert_eq!(new.count(), 98);
     assert_eq!(work.claim_batch("w", 999).await.unwrap().len(), 100);
 }
+
+#[tokio::test]
+async fn a_waiting_batch_gives_up_its_earlier_keys() {
+    let database = database();
+    let store = open(&database).await;
+    let work = queue(&store, "work").typed::<String>();
+    let keys = ["a", "b"].map(String::from);
+    let send = |n: usize| work.job(&keys[n]).unique(&keys[n], Replace);
+    let mut tx = store.begin_tx().await.unwrap();
+    send(1).send_tx(&mut tx).await.unwrap();
+    // If the batch kept the first key for a second, Postgres would find a deadlock.
+    let application = async {
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+        assert_eq!(send(0).send_tx(&mut tx).await.unwrap().outcome, New);
+        tx.commit().await.unwrap();
+    };
+    let batch = work.each(&keys).unique_by(String::as_str, Replace).send();
+    let (results, ()) = tokio::join!(batch, application);
+    assert!(results.unwrap().iter().all(|one| one.outcome != New));
+}
