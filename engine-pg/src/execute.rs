@@ -358,10 +358,13 @@ impl Inner {
             Arc::clone(&statement.text)
         };
         let text = AssertSqlSafe(crate::clock::text(&self.settings.clock, text));
-        let rows = sqlx::query_with(text, arguments.finish(&statement.parameters)?)
-            .persistent(self.settings.sessions.keep_statements() && !is_replanned)
-            .fetch_all(&mut *connection)
-            .await;
+        let rows = sqlx::query_with(
+            text,
+            arguments.finish(&statement.parameters, &statement.text)?,
+        )
+        .persistent(self.settings.sessions.keep_statements() && !is_replanned)
+        .fetch_all(&mut *connection)
+        .await;
         if rows.as_ref().is_err_and(error::is_stale) {
             // After a schema change, a stale statement keeps failing until it is prepared again.
             let cleared = connection.clear_cached_statements();

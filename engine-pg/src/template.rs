@@ -10,6 +10,15 @@ macro_rules! template {
 }
 pub(crate) use template;
 
+/// Returns the parameters that a template declares in its first line, with `shared` in place of `{shared}`.
+pub(crate) fn parameters(template: &str, shared: &str) -> String {
+    let first = template.lines().next().unwrap_or_default();
+    fill(
+        first.trim_start_matches("-- Parameters:"),
+        &[("shared", &shared)],
+    )
+}
+
 /// Replaces each `{name}` that has a value, and leaves other braces for SQL or a later call.
 ///
 /// Inserted values aren't scanned again, because a schema's name may contain braces.

@@ -26,7 +26,7 @@ impl Sql {
         &self,
         arguments: Arguments,
     ) -> sqlx::Result<Query<'static, Postgres, PgArguments>> {
-        let values = arguments.finish(&self.parameters)?;
+        let values = arguments.finish(&self.parameters, &self.text)?;
         Ok(sqlx::query_with(self.safe_text(), values))
     }
 
@@ -37,7 +37,7 @@ impl Sql {
     where
         T: for<'r> FromRow<'r, PgRow>,
     {
-        let values = arguments.finish(&self.parameters)?;
+        let values = arguments.finish(&self.parameters, &self.text)?;
         Ok(sqlx::query_as_with(self.safe_text(), values))
     }
 
@@ -48,7 +48,7 @@ impl Sql {
     where
         (T,): for<'r> FromRow<'r, PgRow>,
     {
-        let values = arguments.finish(&self.parameters)?;
+        let values = arguments.finish(&self.parameters, &self.text)?;
         Ok(sqlx::query_scalar_with(self.safe_text(), values))
     }
 

@@ -70,12 +70,12 @@ impl Arguments {
     }
 
     /// Returns the encoded values. A debug build panics unless they are the declared ones.
-    pub(crate) fn finish(self, _declared: &Declared) -> sqlx::Result<PgArguments> {
+    pub(crate) fn finish(self, _declared: &Declared, _sql: &str) -> sqlx::Result<PgArguments> {
         #[cfg(debug_assertions)]
         assert_eq!(
             self.names,
             Vec::from_iter(_declared.names()),
-            "the bound names differ from the declared ones"
+            "the bound names differ from the declared ones in: {_sql}"
         );
         self.values.map_err(sqlx::Error::Encode)
     }
@@ -96,6 +96,6 @@ mod tests {
     fn bound_names_must_be_the_declared_ones(#[case] declared: &str) {
         let id = 1_i64;
         let arguments = arguments![id, claims = 2_i64];
-        assert!(arguments.finish(&Declared::new(declared)).is_ok());
+        assert!(arguments.finish(&Declared::new(declared), "").is_ok());
     }
 }

@@ -1,9 +1,11 @@
+-- Parameters: {shared}
+--
 -- The fast path of a claim: leases the immediately ready jobs of the queue's highest priority. A job
 -- is *immediately ready* if it is pending, has no expiry, and hasn't been delayed by its enqueue, a backoff
 -- or a snooze. If another kind of job could come first, nothing is claimed, and `step` tells the caller
 -- what to run next.
 --
--- One statement can serve several workers. The parameters are:
+-- One statement can serve several workers. The parameters that all claims share are:
 --
 -- $clock_offset      A test clock's offset. {now} is the server's time in seconds plus this.
 -- $queue             The queue.

@@ -1,3 +1,5 @@
+-- Parameters: {shared}
+--
 -- The general claim: leases ready jobs of any priority, with or without a delay or an expiry. It runs
 -- when `fast_path.sql` may have left some or hasn't served every worker, and has the same parameters.
 -- Read that file first.

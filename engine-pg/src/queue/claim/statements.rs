@@ -29,7 +29,7 @@ use crate::queue::row::{
 use crate::queue::watermark::{JobIndex, Scans, Start};
 use crate::sql::{NOW, READ_NOW, add_duration};
 use crate::statement::Statement;
-use crate::template::template;
+use crate::template::{parameters, template};
 
 pub(super) const CLAIMING: &str = "claiming";
 
@@ -82,7 +82,8 @@ pub(super) fn fast_path(scans: Scans<'_>) -> Statement {
         status_overdue = ClaimStatus::Overdue as i32,
         status_gated = ClaimStatus::Gated as i32,
     );
-    Statement::new(CLAIMING, &scans.parameters(PARAMETERS), text).allow_reserved()
+    let parameters = parameters(include_str!("fast_path.sql"), &scans.parameters(PARAMETERS));
+    Statement::new(CLAIMING, &parameters, text).allow_reserved()
 }
 
 /// Claims from all pending indexes. If it finds too few jobs, it also moves expired jobs to `dead_jobs`.
@@ -110,7 +111,8 @@ pub(super) fn general(scans: Scans<'_>) -> Statement {
         claim_columns = CLAIM_COLUMNS,
         wakes = WAKES,
     );
-    Statement::new(CLAIMING, &scans.parameters(PARAMETERS), text).allow_reserved()
+    let parameters = parameters(include_str!("general.sql"), &scans.parameters(PARAMETERS));
+    Statement::new(CLAIMING, &parameters, text).allow_reserved()
 }
 
 /// Claims from a gated queue by calling `claim_bounded`.
