@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::bulk::{Action, Bulk, BulkOpts, Spared};
+use super::retried_step::retried_step;
 use crate::engine::{
     Engine, Enqueue, EnqueueOutcome, ForgetSteps, Job, JobState, KeyedEnqueue, NewFanIn,
     OnConflict, RequeuedJob, RunAt, RunFilter, Scope, Topic,
@@ -16,7 +17,6 @@ use crate::options::whole_seconds;
 use crate::queue::Queue;
 use crate::saga::rollback::errors_after_requeue;
 use crate::tx::Tx;
-use crate::worker::names_unfinished_step;
 
 /// The result of a bulk requeue or purge.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -456,7 +456,8 @@ async fn carry_over<E: Engine>(
             job,
             is_plain,
             errors,
-            last_error: last_error.filter(|error| retries_step && names_unfinished_step(error)),
+            last_error: last_error
+                .filter(|error| retries_step && retried_step(error, &[]).is_some()),
         });
     }
     tx.run(async |engine, scope| engine.record_requeues(scope, &requeued).await)

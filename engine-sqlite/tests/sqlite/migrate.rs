@@ -128,7 +128,7 @@ async fn a_tool_can_run_the_migrations_for_a_store_that_only_checks() {
     std::fs::File::create(files.path("app.db")).expect("an empty file");
     let error = options().open(&files.database()).await;
     let error = format!("{:#}", error.expect_err("the schema is missing"));
-    assert!(error.contains("version 0"), "{error}");
+    assert!(error.contains("found no store"), "{error}");
     let pool = files.pool().await;
     for migration in SqliteOptions::migrations() {
         let mut tx = pool.begin().await.expect("a transaction");

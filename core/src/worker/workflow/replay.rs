@@ -21,6 +21,7 @@ use super::rules::{Call, REPEATED_NAME, Sequences};
 use crate::engine::{BranchId, Step, StepKind, locked};
 use crate::faults::FaultInjector;
 use crate::name;
+use crate::operate::retried_step::retried_step;
 use crate::saga::children::unsettled_joins;
 use crate::saga::compensation::Compensation;
 use crate::saga::rules::{Phase, StoredPivot};
@@ -29,7 +30,6 @@ pub(super) use branches::AllGuard;
 pub(super) use halt::Halt;
 pub(crate) use halt::StepError;
 pub(super) use refusal::GUARD;
-pub(crate) use refusal::names_unfinished_step;
 
 /// Limits a workflow's steps and waits, because every attempt loads all of them.
 pub(super) const MAX_STEPS: i64 = 10_000;
@@ -231,8 +231,7 @@ impl ReplayState {
         let pivot = steps.iter().find(|step| step.kind == StepKind::Pivot);
         state.pivot = pivot.map(|step| step.name.clone());
         state.phase = Phase::of(state.phase.state(), pivot.is_some());
-        state.unreplayed.retried =
-            last_error.and_then(|error| refusal::retried_step(error, &steps));
+        state.unreplayed.retried = last_error.and_then(|error| retried_step(error, &steps));
         for mut step in steps {
             state.has_gap |= step.number != state.last_number + 1;
             state.last_number = step.number;

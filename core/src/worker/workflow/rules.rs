@@ -26,19 +26,12 @@ mod tests;
 use std::time::Duration;
 
 use crate::engine::{BranchId, StepKind};
+use crate::operate::retried_step::{ANOTHER_IS_RUNNING, NOT_FINISHED};
 use crate::worker::Failure;
 use order::BranchPositions;
 use strict::{Novelty, Unreplayed};
 
 pub(super) const REPEATED_NAME: &str = "the name is repeated; in a loop, add the item's id to it";
-const UNFINISHED: &str = "has failed or was dropped";
-const ANOTHER_IS_RUNNING: &str = "another step is running; steps run one after the other, unless they are \
-    branches of `all` in the handler's own task";
-
-/// Returns whether an error says that a step couldn't start because of another.
-pub(super) fn is_blocked(error: &str) -> bool {
-    error.contains(UNFINISHED) || error.contains(ANOTHER_IS_RUNNING)
-}
 
 /// The method that starts a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -399,7 +392,7 @@ impl Sequence {
     fn cannot_skip(&self, what: &str) -> String {
         let cause = (self.cause.as_ref()).map_or(String::new(), |cause| format!(" ({cause})"));
         format!(
-            "{what} {UNFINISHED}{cause}, and would run again after a restart; to go on without it, use `try_step`"
+            "{what} {NOT_FINISHED}{cause}, and would run again after a restart; to go on without it, use `try_step`"
         )
     }
 

@@ -16,7 +16,7 @@ async fn a_tool_can_run_the_migrations_for_a_store_that_only_checks() {
     };
     let error = options().open(&database.url()).await;
     let error = format!("{:#}", error.expect_err("the schema is missing"));
-    assert!(error.contains("version 0"), "{error}");
+    assert!(error.contains("found no store"), "{error}");
     for migration in options().migrations().unwrap() {
         database.sql(&format!("BEGIN; {} COMMIT", migration.sql));
     }

@@ -3,42 +3,12 @@
 use std::time::Duration;
 
 use super::{Halt, NameEntry, ReplayState, State, StepError, StepGuard};
-use crate::engine::{JobError, Step, locked};
+use crate::engine::{JobError, locked};
+use crate::operate::retried_step::{INSERTED, RETRIED, UNFINISHED, retried_step};
 use crate::worker::Failure;
-use crate::worker::workflow::rules::is_blocked;
 
 pub(crate) const GUARD: &str =
     "guard a new step with `is_new`, and a removed or renamed one with `will_replay`";
-/// Ends the error of a step that `is_new` has guarded. It can't be another step under a new name, so a
-/// revert may leave it out.
-const INSERTED: &str = " (the step is new)";
-/// Surround the retried step's name at the end of an error that doesn't begin with it.
-const UNFINISHED: (&str, &str) = (" (step ", " is unfinished)");
-/// Ends a refusal, followed by the retried step's name. The refusal replaces the error that named it.
-const RETRIED: &str = ". The last step that failed was ";
-
-/// Returns the quoted name of the step that a job's last error blames, unless it is stored.
-///
-/// A plain step's failure isn't stored, but the step may have taken effect. Only the error remembers it.
-pub(super) fn retried_step(error: &str, stored: &[Step]) -> Option<String> {
-    let quoted = if error.starts_with(JobError::REFUSED_CHANGE) {
-        error.rsplit_once(RETRIED)?.1
-    } else if let Some(rest) = error.strip_suffix(UNFINISHED.1) {
-        rest.rsplit_once(UNFINISHED.0)?.1
-    } else {
-        let rest = error.strip_prefix("step ").filter(|_| !is_blocked(error))?;
-        &rest[..=rest.find("\": ")?]
-    };
-    // A quote that ends in a backslash was cut off within the name.
-    let is_whole = quoted.starts_with('"') && !quoted.ends_with("\\\"");
-    let is_stored = || (stored.iter()).any(|step| format!("{:?}", step.name) == quoted);
-    (is_whole && !error.ends_with(INSERTED) && !is_stored()).then(|| quoted.to_owned())
-}
-
-/// Returns whether the next attempt would look for a step in this error.
-pub(crate) fn names_unfinished_step(error: &str) -> bool {
-    retried_step(error, &[]).is_some()
-}
 
 impl State {
     /// Notes that the handler knows of this name, so it hasn't renamed that step by mistake.
