@@ -206,8 +206,8 @@ fn refuse_login(text: &str, parsed: Result<Location>) -> Result<Location> {
         return parsed;
     }
     let reason = "it may be a connection string: use a URL such as \
-                  postgres://role:password@host:port/database for Postgres, or put `./` \
-                  before a SQLite file's name, and check that its folder exists";
+                  postgres://role:password@host:port/database or sqlite://app.db. If it is \
+                  a file's name, put `./` before it, and check that its folder exists";
     Err(invalid("…", reason))
 }
 

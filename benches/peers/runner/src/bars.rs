@@ -70,8 +70,8 @@ impl Panel {
             };
             chart.draw_series([Rectangle::new([(0.0, top), (bar.value, top + 0.7)], colour)])?;
             chart.draw_series([
-                Text::new(display_name(bar.name), (left, top), FONT),
-                Text::new(&*bar.text, (bar.value + 0.03 * longest, top), FONT),
+                Text::new(display_name(bar.name).to_owned(), (left, top), FONT),
+                Text::new(bar.text.clone(), (bar.value + 0.03 * longest, top), FONT),
             ])?;
         }
         Ok(())

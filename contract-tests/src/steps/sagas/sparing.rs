@@ -181,7 +181,7 @@ pub(in crate::steps) async fn a_bulk_requeue_spares_a_child_whose_caller_fell_ba
             if is_down {
                 fail("503").map_err(Failure::permanent)?;
             }
-            log.add(["card", "mail"][kind as usize]);
+            log.add(if kind == 0 { "card" } else { "mail" });
             Ok::<_, Failure>(())
         })
     };

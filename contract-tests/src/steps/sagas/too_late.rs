@@ -111,7 +111,7 @@ pub(in crate::steps) async fn a_request_during_the_last_step_is_never_accepted<H
         async move |run, millis, _| {
             let ship = async || {
                 has_begun.notify_one();
-                tokio::time::sleep(Duration::from_millis(millis as u64)).await;
+                tokio::time::sleep(Duration::from_millis(millis.unsigned_abs())).await;
                 Ok(())
             };
             run.point_of_no_return("ship", ship).await
