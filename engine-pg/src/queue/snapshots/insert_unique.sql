@@ -172,10 +172,8 @@ SELECT
             ELSE pg_current_xact_id()::text
         END
         FROM (
-            SELECT CASE
-                WHEN EXISTS (SELECT FROM inserted WHERE (result).wakes) THEN $2
-                ELSE '{}'
-            END AS wakes OFFSET 0
+            SELECT
+                CASE WHEN (SELECT bool_or((result).wakes) FROM inserted) THEN $2 ELSE '{}' END AS wakes OFFSET 0
         ) AS given
     ) AS unsent
 FROM inserted
