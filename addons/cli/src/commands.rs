@@ -83,9 +83,10 @@ fn without_passwords(error: clap::Error) -> clap::Error {
     let kind = error.kind();
     let (what, advice) = match (kind, error.get(ContextKind::InvalidArg)) {
         // For other kinds, this is the user's text.
-        (ErrorKind::ValueValidation | ErrorKind::InvalidValue, Some(argument)) => {
-            (format!("invalid value for '{argument}'"), "For its format")
-        }
+        (
+            ErrorKind::ValueValidation | ErrorKind::InvalidValue | ErrorKind::TooManyValues,
+            Some(argument),
+        ) => (format!("invalid value for '{argument}'"), "For its format"),
         _ => (
             kind.to_string(),
             "Pass the database with '--url'. For more information",

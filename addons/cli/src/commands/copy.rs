@@ -41,7 +41,9 @@ pub(crate) async fn copy(database: &Database, copy: &Copy, output: &Output) -> R
         progress.set_message(format!("{jobs} jobs, {events} events, {others} others"));
         progress.tick();
     };
-    let mut copying = from.copy_to(&to, &open::address(&copy.from)).await?;
+    let mut copying = from
+        .copy_to(&to, &open::address(&copy.from, database.schema.as_deref()))
+        .await?;
     let mut paused = if copy.follow {
         eprintln!("copying events: type `{SWITCH}` to pause the queues and copy the rest");
         let confirmed = StopToken::new();
@@ -102,14 +104,14 @@ pub(crate) async fn copy(database: &Database, copy: &Copy, output: &Output) -> R
         if copy.follow && !(paused.is_empty() && paused_in_target.is_empty()) {
             lines.push(format!(
                 "the queues of {} stay paused: start the service on the new database",
-                open::address(&copy.from)
+                open::address(&copy.from, database.schema.as_deref())
             ));
         }
         if !paused_in_target.is_empty() {
             lines.push(format!(
                 "these queues were already paused, and stay paused in {} until you run \
                  `alkstore resume`:",
-                open::address(&copy.to)
+                open::address(&copy.to, database.schema.as_deref())
             ));
             lines.extend(paused_in_target.iter().map(|queue| format!("  {queue}")));
         }

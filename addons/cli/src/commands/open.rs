@@ -85,14 +85,15 @@ pub(crate) fn parse_postgres(url: &str) -> Option<PgConnectOptions> {
 }
 
 /// Names a database that has been opened, without its password. A copy only resumes from a source with the same name.
-pub(crate) fn address(url: &str) -> String {
+pub(crate) fn address(url: &str, schema: Option<&str>) -> String {
     if let Some(it) = parse_postgres(url) {
         // Behind some poolers, the role selects the database.
         let (role, port) = (it.get_username(), it.get_port());
         let host =
             (it.get_socket()).map_or(it.get_host().into(), |folder| folder.to_string_lossy());
         let database = it.get_database().unwrap_or(role);
-        return format!("postgres://{role}@{host}:{port}/{database}");
+        let schema = schema.unwrap_or("alkstore");
+        return format!("postgres://{role}@{host}:{port}/{database} (schema {schema})");
     }
     let file = __file_of(url).ok().flatten();
     file.map_or(":memory:".to_owned(), |file| file.display().to_string())
@@ -113,7 +114,8 @@ mod tests {
             "postgres://app:secret@%2Frun%2Fb/shop",
             "postgres:///shop?host=/run/c&user=app&password=secret",
         ]
-        .map(address);
+        .map(|url| address(url, None));
+        assert_ne!(address("postgres://app@db/shop", Some("other")), names[0]);
         assert_eq!(
             std::collections::HashSet::from(names.clone()).len(),
             names.len()
