@@ -102,6 +102,17 @@ async fn settle<E: Engine>(
     end: End,
 ) -> Result<()> {
     let engine = tracker.shared.store.engine_if_open()?;
+    // A release stores no error, so the workflows that were cut off within a step are written first.
+    let is_cut_off =
+        |job: &&Arc<ClaimedJob>| end == End::Released && locked(&job.cut_off).is_some();
+    for job in &Vec::from_iter(jobs.iter().filter(is_cut_off).cloned()) {
+        if let Some(error) = &job.refund_if_cut_off(engine).await {
+            jobs.retain(|other| !Arc::ptr_eq(other, job));
+            let retry = [job.settlement(Outcome::Retry { delay: 0, error })];
+            let written = engine.settle_claims(Scope::AutoCommit, &retry).await;
+            tracker.report(job, end, written.and_then(only).as_ref().copied());
+        }
+    }
     let outcome = match end {
         End::Done => Outcome::Done,
         _ => Outcome::Release { delay: 0 },

@@ -18,6 +18,11 @@ impl State {
             .take_if(|retried| *retried == format!("{name:?}"));
     }
 
+    /// Returns the steps that may have taken effect in this attempt, but aren't stored.
+    fn unstored(&self) -> impl Iterator<Item = &String> {
+        (self.begun.iter()).filter(|name| !self.names.contains_key(*name))
+    }
+
     /// Makes sure that the next attempt finds the step to retry in this one's error, even if that was reworded,
     /// or comes from a panic or the run limit.
     pub(super) fn name_retried_step(&self, error: String) -> String {
@@ -29,8 +34,11 @@ impl State {
             return error + INSERTED;
         }
         let quoted = |name: &String| format!("{name:?}");
-        let unstored = (self.begun.iter()).filter(|name| !self.names.contains_key(*name));
-        let retried = Vec::from_iter(unstored.map(quoted).chain(self.unreplayed.retried.clone()));
+        let retried = Vec::from_iter(
+            self.unstored()
+                .map(quoted)
+                .chain(self.unreplayed.retried.clone()),
+        );
         let is_own = |named: &String| unfinished.iter().any(|name| quoted(name) == *named);
         match (retried_step(&error, &[]), retried.first()) {
             (Some(named), _) if retried.contains(&named) => error,
@@ -65,6 +73,13 @@ impl ReplayState {
     /// Notes that the body of a step with external effects is about to run.
     pub(crate) fn note_body(&self, name: &str) {
         locked(&self.state).begun.push(name.to_owned());
+    }
+
+    /// Returns the error that names such a step, for an attempt that is released instead of failing.
+    pub(crate) fn cut_off_error(&self) -> Option<String> {
+        let state = locked(&self.state);
+        state.unstored().next()?;
+        Some(state.name_retried_step("the attempt was interrupted".to_owned()))
     }
 
     /// Refuses a new step if the handler should be retrying a failed one, which a deploy may have renamed.
