@@ -111,10 +111,11 @@ pub(super) async fn serve(
     let server = server.with_graceful_shutdown(stop.cancelled());
     // Spawn the server, so that it answers while we wait for the database.
     let server = tokio::spawn(server.into_future());
-    if let Some(store) = open(url, &stop).await? {
-        let server = async { server.await? };
-        worker(&store, app).run_beside(server, stop).await??;
-        store.close().await;
-    }
+    let Some(store) = open(url, &stop).await? else {
+        return Ok(server.await??);
+    };
+    let server = async { server.await? };
+    worker(&store, app).run_beside(server, stop).await??;
+    store.close().await;
     Ok(())
 }

@@ -91,7 +91,7 @@ async fn send_mail(_: Attempt<Store<Sqlite>>, order: Order) -> Result<(), Failur
 }
 
 async fn list_orders(store: &Store<Sqlite>) -> Result<(), Error> {
-    // `begin_tx` would wait for the write lock. Only the SQLite engine has `pool`.
+    // Read through the pool (SQLite only), because `begin_tx` would wait for the write lock.
     let pool = store.engine().pool();
     let select = sqlx::query_as("SELECT id, parcels FROM orders ORDER BY id");
     let orders: Vec<(i64, i64)> = select.fetch_all(pool).await?;
