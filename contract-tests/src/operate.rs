@@ -64,6 +64,8 @@ alkstore_macros::cases! {
     a_requeue_with_retries_extends_a_shorter_expiry,
     #[cover] repeated_bulk_requeues_deliver_a_keys_jobs_in_order,
     #[needs(Policies, Runs)] a_bulk_requeue_spares_a_job_whose_successor_is_done,
+    #[needs(Runs)] a_bulk_requeue_spares_a_job_whose_key_was_used_again,
+    #[needs(DeathNotices)] a_bulk_requeue_spares_a_job_that_a_death_handler_has_seen,
     #[needs(Policies, Runs, ScheduleRules)] a_later_tick_does_not_stand_in_for_a_dead_one,
 
     #[cover] statistics_count_the_jobs_of_each_state,

@@ -248,6 +248,8 @@ alkstore_macros::cases! {
     #[cover] #[needs(Runs)] an_output_inside_a_step_fails_the_workflow_at_once,
     #[needs(Runs)] a_request_during_the_last_step_is_never_accepted,
     #[needs(Runs)] a_step_that_has_died_cannot_be_renamed_by_mistake,
+    #[needs(Runs)] a_step_that_has_expired_cannot_be_renamed_by_mistake,
+    #[needs(Runs)] a_step_that_a_shutdown_cut_off_cannot_be_renamed_by_mistake,
     #[needs(Runs)] a_branch_sets_the_output_while_a_sibling_is_in_a_step,
     #[needs(Runs)] compensations_wait_for_running_children,
     #[needs(Runs)] compensations_wait_for_the_lease_of_a_deleted_child,

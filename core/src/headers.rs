@@ -22,7 +22,7 @@ pub(crate) const COMPENSATES: &str = "alkstore-compensates";
 /// Header that marks a child whose parent owed compensations. Its value is the child's queue, so that it has no
 /// effect on a death notice or another job that copies it.
 pub(crate) const SAGA_CHILD: &str = "alkstore-saga-child";
-/// Header that marks the child of a `call`. Its value is the child's queue, as for [`SAGA_CHILD`].
+/// Header that marks the child of a `call` or `join`. Its value is the child's queue, as for [`SAGA_CHILD`].
 pub(crate) const CALLED: &str = "alkstore-called";
 /// Marks a requeued workflow as safe to restart in bulk. Holds its id. See `operate/restart/retry.rs`.
 pub(crate) const STANDALONE: &str = "alkstore-standalone";
@@ -158,11 +158,13 @@ impl Headers {
     /// Returns a copy without one of a workflow's own headers, or `None` if it has no valid one.
     fn without_workflow_header(&self) -> Option<Self> {
         let continuation = self.continuation().map(|_| CONTINUATION);
-        let is_short = |name: &&str| {
-            self.get(name)
-                .is_some_and(|value| value.len() <= MAX_SAGA_BYTES)
-        };
-        let name = continuation.or_else(|| [SAGA, STANDALONE].into_iter().find(is_short))?;
+        let short = |(name, max_bytes)| (self.get(name)?.len() <= max_bytes).then_some(name);
+        let limits = [
+            (SAGA, MAX_SAGA_BYTES),
+            (STANDALONE, MAX_SAGA_BYTES),
+            (CALLED, crate::name::MAX_NAME_BYTES),
+        ];
+        let name = continuation.or_else(|| limits.into_iter().find_map(short))?;
         Some(self.without(&[name]))
     }
 
@@ -177,7 +179,7 @@ impl Headers {
     ///
     /// [`Error::InvalidArgument`] if the JSON is larger than 16 KiB. The offset and key added by
     /// [`TypedStream::by_key`](crate::TypedStream::by_key) don't count towards the limit, and neither
-    /// does a workflow's continuation count or saga state.
+    /// does a workflow's continuation count, its saga state or the mark of its child.
     ///
     /// ```
     /// let headers: alkstore::Headers = [("tenant", "acme")].into_iter().collect();

@@ -87,11 +87,15 @@ END
 
 {function end_cancelled}
 
+{function end_dead_key}
+
 {function insert_run}
 
 {function join_group}
 
 {function leave_notice}
+
+{function remembers_key}
 
 {function roll_back_run}
 

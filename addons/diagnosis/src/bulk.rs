@@ -23,7 +23,7 @@ use crate::outages::{
 };
 use crate::output::{preview, store_now};
 use crate::search::Search;
-use crate::{Result, label, repair, sagas};
+use crate::{Result, label, sagas};
 
 /// Which jobs to change. The default selects all.
 #[derive(Clone, Copy, Default)]
@@ -86,7 +86,11 @@ impl Request<'_> {
         on_page: &(dyn Fn(u64) -> ControlFlow<()> + Sync),
     ) -> Result<Report> {
         let queue = label::queue(self.store, self.label)?;
-        let mut bulk = Bulk::start(&queue, self.opts).await?;
+        let opts = BulkOpts {
+            accepts_risks: self.opts.accepts_risks || !self.selection.ids.is_empty(),
+            ..self.opts
+        };
+        let mut bulk = Bulk::start(&queue, opts).await?;
         bulk.totals = std::mem::take(&mut report.totals);
         let blocks_key = |job: &Job| self.selection.matches(job, &cause_of_death(job));
         bulk.recall_skipped_keys(&blocks_key).await?;
@@ -124,9 +128,7 @@ impl Request<'_> {
             }
         }
         report.needs_pause = self.opts.is_dry_run && self.opts.needs_pause(&queue).await?;
-        let revives = matches!(self.opts.action, Action::Requeue | Action::Restart);
-        report.has_death_handler =
-            revives && repair::has_death_handler(self.store, self.label).await?;
+        report.has_death_handler = bulk.has_death_handler();
         report.deletes_in_doubt =
             self.opts.action == Action::Purge && !self.selection.ids.is_empty();
         report.is_history = self.opts.is_history;

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use alkstore::worker::Failure;
-use alkstore::{DAY, Error, HOUR, Job, MINUTE, OnConflict};
+use alkstore::{DAY, Error, HOUR, Job, MINUTE, OnConflict, SpareReason};
 
 use super::*;
 use crate::Harness;
@@ -132,10 +132,11 @@ pub(super) async fn repeated_bulk_requeues_deliver_a_keys_jobs_in_order<H: Harne
         }
         job.unique_key.is_some()
     };
-    let _ = queue.requeue_where(is_price, u64::MAX).await.unwrap();
+    let requeue = || queue.requeue_accepting_risks(is_price, u64::MAX, None);
+    let _ = requeue().await.unwrap();
     assert_eq!(*delivered.lock().unwrap(), [1], "the key was freed midway");
     for _ in 0..2 {
-        let _ = queue.requeue_where(is_price, u64::MAX).await.unwrap();
+        let _ = requeue().await.unwrap();
         deliver().await;
     }
     assert_eq!(*delivered.lock().unwrap(), [1, 2, 3]);
@@ -166,7 +167,8 @@ pub(super) async fn a_bulk_requeue_spares_a_job_whose_successor_is_done<H: Harne
     }
     // Neither an earlier success nor an earlier job's requeue stands in for a dead job.
     for _ in 0..2 {
-        let requeued = queue.requeue_where(|_| true, u64::MAX).await.unwrap();
+        let requeued = queue.requeue_accepting_risks(|_| true, u64::MAX, None);
+        let requeued = requeued.await.unwrap();
         assert_eq!(requeued.changed, 1);
         let spared = requeued.spared.last().unwrap();
         let reason = serde_json::to_value(spared.reason).unwrap();
@@ -175,6 +177,66 @@ pub(super) async fn a_bulk_requeue_spares_a_job_whose_successor_is_done<H: Harne
         assert!(claim.ack().await.unwrap());
     }
     assert!(queue.requeue(ids[3]).await.unwrap().is_some());
+}
+
+/// The queue keeps no history, so nothing shows what became of the second job with the key `again`.
+// Guarantees: RP18
+pub(super) async fn a_bulk_requeue_spares_a_job_whose_key_was_used_again<H: Harness>(h: &H) {
+    let queue = queue(&h.open().await).typed::<i64>();
+    let mut ids = Vec::new();
+    for (key, succeeds) in [
+        ("once", false),
+        ("again", false),
+        ("again", true),
+        ("again", false),
+    ] {
+        let job = queue.job(&1).unique(key, OnConflict::Keep);
+        ids.push(job.send().await.unwrap().id);
+        let claim = queue.claim_one("w").await.unwrap().unwrap();
+        let ended = match succeeds {
+            true => claim.ack().await,
+            false => claim.fail(None).await,
+        };
+        assert!(ended.unwrap());
+    }
+    let expiring = queue.job(&1).unique("expired", OnConflict::Keep);
+    expiring.expires(MINUTE).send().await.unwrap();
+    h.advance(120);
+    queue.sweep_expired().await.unwrap();
+
+    let requeued = queue.requeue_where(|_| true, u64::MAX).await.unwrap();
+    let spared = Vec::from_iter(requeued.spared.iter().map(|job| (job.id, job.reason)));
+    // The key's last job mustn't overtake the first one while that waits for a decision.
+    assert_eq!(
+        spared,
+        [
+            (ids[1], SpareReason::KeyWasReused),
+            (ids[3], SpareReason::KeyIsTaken)
+        ]
+    );
+    assert_eq!(requeued.changed, 2);
+    let accepted = queue.requeue_accepting_risks(|_| true, u64::MAX, None);
+    assert_eq!(accepted.await.unwrap().changed, 1);
+}
+
+// Guarantees: SG16
+pub(super) async fn a_bulk_requeue_spares_a_job_that_a_death_handler_has_seen<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let queue = queue(&store).typed::<i64>();
+    let id = queue.job(&1).send().await.unwrap();
+    let worker = (store.worker("w", ()))
+        .handle(queue.slots(1), async |_, _| {
+            Err::<(), _>(Failure::permanent("503"))
+        })
+        .handle(queue.deaths(), async |_, _| Ok::<_, Failure>(()));
+    let drained = Box::pin(worker.drain_now()).await.unwrap();
+    assert_eq!((drained.dead, drained.done), (1, 1));
+
+    let refused = queue.requeue_where(|_| true, u64::MAX).await.unwrap();
+    let spared = Vec::from_iter(refused.spared.iter().map(|job| (job.id, job.reason)));
+    assert_eq!(spared, [(id, SpareReason::DeathHandler)]);
+    let accepted = queue.requeue_accepting_risks(|_| true, u64::MAX, None);
+    assert_eq!(accepted.await.unwrap().changed, 1);
 }
 
 /// A schedule's ticks share a unique key, but each is different work.

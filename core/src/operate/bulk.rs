@@ -88,6 +88,8 @@ pub struct BulkOpts {
     pub is_history: bool,
     /// For a requeue, how long the new jobs keep retrying.
     pub retry_for: Option<Duration>,
+    /// For a requeue or restart, whether to include the jobs that others may have moved on without.
+    pub accepts_risks: bool,
     /// Where an earlier call has stopped.
     pub resume: Option<CancelCursor>,
 }
@@ -104,6 +106,7 @@ impl BulkOpts {
             state: None,
             is_history: false,
             retry_for: None,
+            accepts_risks: false,
             resume: None,
         }
     }
@@ -234,6 +237,8 @@ pub struct Bulk<'q, E> {
     cursor: CancelCursor,
     pages: u64,
     is_finished: bool,
+    /// Only known for requeues and restarts.
+    has_death_handler: bool,
     /// The jobs that this call has spared. A cancel keeps only those of its latest pass.
     spared: BTreeMap<i64, SpareReason>,
     /// The unique keys whose further jobs must stay dead, so that they don't overtake an earlier one.
@@ -262,8 +267,12 @@ impl<'q, E: Engine> Bulk<'q, E> {
             changed: cursor.changed,
             ..Totals::default()
         };
+        let has_death_handler = matches!(opts.action, Action::Requeue | Action::Restart)
+            && (engine.list_death_notices().await?.iter())
+                .any(|notices| *notices.queue == **queue.shared_name());
         Ok(Self {
             totals,
+            has_death_handler,
             queue,
             opts,
             cursor,
@@ -279,6 +288,12 @@ impl<'q, E: Engine> Bulk<'q, E> {
     #[must_use]
     pub fn next(&self) -> Option<CancelCursor> {
         (!self.is_finished).then_some(self.cursor)
+    }
+
+    /// Returns whether this requeues or restarts the jobs of a queue with a death handler.
+    #[must_use]
+    pub fn has_death_handler(&self) -> bool {
+        self.has_death_handler
     }
 
     /// Returns how many of the chosen jobs couldn't be changed. A cancel counts only its latest pass.
@@ -398,6 +413,9 @@ impl<'q, E: Engine> Bulk<'q, E> {
                     let is_missed = self.opts.action == Action::Cancel
                         && (choice, reason) == (Choice::Change, SkipReason::InDoubt);
                     self.count_skip(job.id, reason, is_missed);
+                    if reason == SkipReason::KeyWasReused {
+                        self.blocked_keys.extend(job.unique_key.clone());
+                    }
                     handled.push(Handled {
                         job,
                         outcome: Err(reason),
@@ -440,11 +458,10 @@ impl<'q, E: Engine> Bulk<'q, E> {
         &mut self,
         is_selected: &(dyn Fn(&Job) -> bool + Sync),
     ) -> Result<()> {
-        let first = self
-            .totals
-            .skipped
-            .get(&SkipReason::KeyIsTaken)
-            .and_then(|skipped| skipped.first_ids.first());
+        let first = [SkipReason::KeyIsTaken, SkipReason::KeyWasReused]
+            .iter()
+            .filter_map(|reason| self.totals.skipped.get(reason)?.first_ids.first())
+            .min();
         let (Action::Requeue, Some(first), Some(end)) =
             (self.opts.action, first, self.cursor.after)
         else {

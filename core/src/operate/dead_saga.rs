@@ -6,7 +6,7 @@ use crate::headers::CALLED;
 use crate::queue::Queue;
 use crate::saga::rules::Phase;
 
-/// A dead job's part in a saga, or in a `call`.
+/// A dead job's part in a saga, a `call` or a `join`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeadSaga {
     /// A requeue carries on with it.
@@ -24,7 +24,7 @@ pub enum DeadSaga {
     RolledBack,
     /// A child with a request. After a requeue, it could take effect after its parent's compensations.
     CancelledChild,
-    /// The child of a `call`. Its parent gets the failure, and may have done the work in another way.
+    /// A workflow's child. Its parent gets the failure, and may have done the work in another way.
     CalledChild {
         /// Whether the child owes compensations of its own.
         owes: bool,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::bulk::{Action, Bulk, BulkOpts, Spared};
 use super::retried_step::retried_step;
 use crate::engine::{
-    Engine, Enqueue, EnqueueOutcome, ForgetSteps, Job, JobState, KeyedEnqueue, NewFanIn,
+    EXPIRED, Engine, Enqueue, EnqueueOutcome, ForgetSteps, Job, JobState, KeyedEnqueue, NewFanIn,
     OnConflict, RequeuedJob, RunAt, RunFilter, Scope, Topic,
 };
 use crate::error::Result;
@@ -91,8 +91,8 @@ impl<E: Engine> Queue<E> {
     /// - a job whose unique key is taken, and that key's later jobs;
     /// - a saga that was rolled back, or whose handler returned `Ok` without a point of no return;
     /// - a saga's child that could take effect after its parent's compensations;
-    /// - the child of a `call`, whose parent may have done the work in another way;
-    /// - a unique job, if a newer one with its key has succeeded and is still kept.
+    /// - a unique job, if a newer one with its key has succeeded and is still kept;
+    /// - a job that others may have moved on without: see [`Queue::requeue_accepting_risks`].
     ///
     /// # Errors
     ///
@@ -159,6 +159,46 @@ impl<E: Engine> Queue<E> {
         let opts = BulkOpts {
             limit,
             retry_for: Some(time),
+            ..BulkOpts::new(Action::Requeue)
+        };
+        self.change_matching(opts, filter).await
+    }
+
+    /// Like [`Queue::requeue_where`], or [`Queue::requeue_with_retries`] if `retry_for` is given, but also requeues
+    /// the jobs that others may have moved on without:
+    ///
+    /// - a workflow's [child](crate::SpareReason::CalledChild), whose parent gets the failure;
+    /// - a unique job [whose key was used again](crate::SpareReason::KeyWasReused);
+    /// - the jobs of a queue with a [death handler](crate::SpareReason::DeathHandler).
+    ///
+    /// Check first that nobody has done their work in another way, or made up for it.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Queue::requeue_with_retries`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Same as [`Queue::requeue_where`].
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Queue, Result};
+    /// # async fn example<E: Engine>(mail: Queue<E>) -> Result<()> {
+    /// // This queue's death handler only sends an alert.
+    /// let requeued = mail.requeue_accepting_risks(|_| true, 10_000, None).await?;
+    /// println!("requeued {}, spared {:?}", requeued.changed, requeued.spared);
+    /// # Ok(()) }
+    /// ```
+    pub async fn requeue_accepting_risks(
+        &self,
+        filter: impl Fn(&Job) -> bool + Send,
+        limit: u64,
+        retry_for: Option<Duration>,
+    ) -> Result<BulkOutcome> {
+        let opts = BulkOpts {
+            limit,
+            retry_for,
+            accepts_risks: true,
             ..BulkOpts::new(Action::Requeue)
         };
         self.change_matching(opts, filter).await
@@ -290,7 +330,11 @@ impl<E: Engine> Queue<E> {
         &self,
         ids: &[i64],
         keys: UniqueKeys,
-        RequeueOpts { retry_for, restart }: RequeueOpts<'_>,
+        RequeueOpts {
+            retry_for,
+            needs_unused_key,
+            restart,
+        }: RequeueOpts<'_>,
     ) -> Result<Requeued> {
         let queue = self.shared_name();
         let mut tx = self.store().begin_store_tx().await?;
@@ -303,7 +347,6 @@ impl<E: Engine> Queue<E> {
         let dead = tx.run(async |engine, scope| engine.take_dead(scope, queue, ids).await);
         let mut dead = dead.await?;
         dead.sort_unstable_by_key(|job| job.id);
-        let needs_unused_key = restart.is_some_and(|restart| restart.needs_unused_key);
         if needs_unused_key && last_with_key.len() < dead.len() {
             tx.rollback().await?;
             return Ok(Requeued::KeyIsTaken { is_grouped: false });
@@ -387,6 +430,8 @@ impl<E: Engine> Queue<E> {
 #[derive(Clone, Copy, Default)]
 pub(super) struct RequeueOpts<'a> {
     pub(super) retry_for: Option<Duration>,
+    /// Whether the caller relies on no other job having had the key.
+    pub(super) needs_unused_key: bool,
     pub(super) restart: Option<Restarting<'a>>,
 }
 
@@ -396,8 +441,6 @@ pub(super) struct Restarting<'a> {
     pub(super) steps: ForgetSteps<'a>,
     /// Whether one of those steps shows that the job was never a member.
     pub(super) is_standalone: bool,
-    /// Whether the plan relies on no other job having had the key.
-    pub(super) needs_unused_key: bool,
 }
 
 pub(super) enum Requeued {
@@ -448,20 +491,35 @@ async fn carry_over<E: Engine>(
             tx.run(async |engine, scope| engine.requeue_run(scope, run_id, job).await)
                 .await?;
         }
-        // A restart goes back before the failed step, and a permanent failure leaves no doubt about its effect.
-        let retries_step = !is_plain && !is_restart && dead.attempts >= dead.max_attempts;
-        let last_error = dead.last_error.as_deref();
         requeued.push(RequeuedJob {
             run_id,
             job,
             is_plain,
             errors,
-            last_error: last_error
-                .filter(|error| retries_step && retried_step(error, &[]).is_some()),
+            // A restart goes back before the failed step.
+            last_error: error_of_retried_step(dead).filter(|_| !is_plain && !is_restart),
         });
     }
     tx.run(async |engine, scope| engine.record_requeues(scope, &requeued).await)
         .await
+}
+
+/// Returns the error that names the step which a dead workflow would have tried again.
+fn error_of_retried_step(dead: &Job) -> Option<&str> {
+    let error = match dead.last_error.as_deref()? {
+        // An error from before the last claim may be about a step that a restart has forgotten since.
+        EXPIRED => {
+            &(dead
+                .errors
+                .last()
+                .filter(|last| Some(last.at) >= dead.claimed_at))?
+            .message
+        }
+        error if dead.attempts >= dead.max_attempts => error,
+        // A permanent failure leaves no doubt about its effect.
+        _ => return None,
+    };
+    retried_step(error, &[]).map(|_| error)
 }
 
 /// Builds the replacement for a dead job. Its expiry period, if any, starts over.

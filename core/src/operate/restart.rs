@@ -296,11 +296,11 @@ impl<E: Engine> Restart<E> {
         let restart = Restarting {
             steps: forget,
             is_standalone: (self.steps.iter()).any(|step| retry::is_standalone(&self.job, step)),
-            needs_unused_key: self.only_retries && self.job.unique_key.is_some(),
         };
         let ids = [self.job.id];
         let opts = RequeueOpts {
             retry_for: None,
+            needs_unused_key: self.only_retries && self.job.unique_key.is_some(),
             restart: Some(restart),
         };
         Ok(match self.queue.requeue_dead(&ids, opts).await? {

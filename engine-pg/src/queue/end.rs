@@ -99,10 +99,16 @@ fn ended(schema: &str, which: &str, how: End<'_>) -> String {
         End::Cancelled => ("cancelled", "GROUP BY queue, group_key"),
         _ => ("done", ""),
     };
+    let keeps_key = match how {
+        End::DoneOrDead { .. } => Some(format!("{error} IS NOT NULL")),
+        // A job without retention may not be stored, and then nothing would delete its key's row.
+        End::Dead { .. } => Some("dead_letter_retention_s IS DISTINCT FROM 0".to_owned()),
+        End::Done | End::Cancelled => None,
+    };
     let mut end_key = format!("{schema}.end_key({SAME_NOW}, queue, unique_key, id)");
-    if matches!(how, End::DoneOrDead { .. }) {
+    if let Some(keeps_key) = keeps_key {
         end_key = format!(
-            "CASE WHEN has_begun AND {error} IS NOT NULL THEN {schema}.end_dead_key({SAME_NOW}, queue, unique_key, id, run_id)
+            "CASE WHEN {keeps_key} THEN {schema}.end_dead_key({SAME_NOW}, queue, unique_key, id, run_id)
                     ELSE {end_key} END"
         );
     }

@@ -160,17 +160,14 @@ pub(super) const EXPIRE_ONE: &str = to_dead!(
     "'{EXPIRED}'",
     "id = ?1 AND expires_at <= ?2 AND queue = ?3 RETURNING id, attempts, last_error"
 );
-pub(super) const EXPIRE: Overdue = Overdue {
+pub(super) const ALL_EXPIRED: Overdue = Overdue {
     sizes: "SELECT length(payload) FROM __alkstore_jobs WHERE queue = ?1 AND expires_at <= ?2 ORDER BY expires_at LIMIT ?3",
     remove: to_dead!(
         "?2",
         "'{EXPIRED}'",
-        "id IN (SELECT id FROM __alkstore_jobs WHERE queue = ?1 AND expires_at <= ?2 ORDER BY expires_at LIMIT ?3)"
+        "id IN (SELECT id FROM __alkstore_jobs WHERE queue = ?1 AND expires_at <= ?2 ORDER BY expires_at LIMIT ?3)
+         RETURNING id, attempts, last_error"
     ),
-};
-pub(super) const ALL_EXPIRED: Overdue = Overdue {
-    sizes: EXPIRE.sizes,
-    remove: formatcp!("{} RETURNING id, attempts, last_error", EXPIRE.remove),
 };
 const FIRST_UNLEASED: &str = formatcp!(
     "__alkstore_jobs WHERE queue = ?1 AND expires_at <= ?2 AND {NOT_LEASED} ORDER BY expires_at LIMIT ?3"
@@ -227,9 +224,14 @@ pub(super) async fn finish(
 ) -> SqlResult<u64> {
     let has_effects =
         !matches!(selection, Selection::Failed(settlement, _) if !settlement.has_effects);
-    let failed = match selection {
-        Selection::Failed(settlement, _) => Some(settlement.claim.id),
-        _ => None,
+    let is_logged = !matches!(selection, Selection::Swept(_));
+    let mut dead = Vec::new();
+    let mut note_deaths = |died: Vec<(i64, i64, String)>| {
+        if is_logged {
+            log_deaths(queue, &died);
+        }
+        dead.extend(died.iter().map(|(id, ..)| *id));
+        died.len() as u64
     };
     let dies = !matches!(
         selection,
@@ -283,38 +285,22 @@ pub(super) async fn finish(
                 error,
                 message
             ];
+            dead.push(claim.id);
             conn.execute(FAIL, &fail).await?.changes
         }
-        Selection::Expired(id) => log_and_count(
-            queue,
-            &conn
-                .rows(EXPIRE_ONE, &values![id, now, queue], tuple!(0, 1, 2))
-                .await?,
-        ),
-        Selection::Overdue(expired, budget) => {
-            let mut died = Vec::new();
-            while let Some(Chunk { rows, is_last }) =
-                expired.next_chunk(conn, queue, now, budget).await?
-            {
-                died.extend(
-                    conn.rows(expired.remove, &values![queue, now, rows], tuple!(0, 1, 2))
-                        .await?,
-                );
-                if is_last {
-                    break;
-                }
-            }
-            log_and_count(queue, &died)
+        Selection::Expired(id) => {
+            let values = values![id, now, queue];
+            note_deaths(conn.rows(EXPIRE_ONE, &values, tuple!(0, 1, 2)).await?)
         }
-        Selection::Swept(budget) => EXPIRE.run(conn, queue, now, budget).await?,
+        Selection::Overdue(expired, budget) => {
+            note_deaths(expire(conn, expired, queue, now, budget).await?)
+        }
+        Selection::Swept(budget) => {
+            note_deaths(expire(conn, &ALL_EXPIRED, queue, now, budget).await?)
+        }
         Selection::LeaseExpired => {
             let values = values![queue, now, time.leases];
-            log_and_count(
-                queue,
-                &conn
-                    .rows(FAIL_EXPIRED_LEASES, &values, tuple!(0, 1, 2))
-                    .await?,
-            )
+            note_deaths((conn.rows(FAIL_EXPIRED_LEASES, &values, tuple!(0, 1, 2))).await?)
         }
     };
     if finished > 0 && dies {
@@ -323,17 +309,30 @@ pub(super) async fn finish(
     }
     if finished > 0 && has_effects {
         apply_effects(conn, now, queue, wakes).await?;
-        if let Some(id) = failed {
-            dead_keys::remember(conn, id).await?;
+        if dies {
+            dead_keys::remember(conn, &dead).await?;
         }
     }
     Ok(finished)
 }
 
-/// Logs the dead jobs and returns how many there are.
-fn log_and_count(queue: &str, died: &[(i64, i64, String)]) -> u64 {
-    log_deaths(queue, died);
-    died.len() as u64
+/// Marks expired jobs as dead, within the budget. Returns each one's id, attempts and error.
+async fn expire(
+    conn: &mut Executor<'_>,
+    expired: &Overdue,
+    queue: &str,
+    now: i64,
+    budget: &mut Budget,
+) -> SqlResult<Vec<(i64, i64, String)>> {
+    let mut died = Vec::new();
+    while let Some(Chunk { rows, is_last }) = expired.next_chunk(conn, queue, now, budget).await? {
+        let values = values![queue, now, rows];
+        died.extend(conn.rows(expired.remove, &values, tuple!(0, 1, 2)).await?);
+        if is_last {
+            break;
+        }
+    }
+    Ok(died)
 }
 
 /// Acks jobs with the same queue and claim count, and appends to `results` whether each took

@@ -14,7 +14,7 @@ use super::end::dead_keys::FREE_KEYS;
 use super::end::effects::{CLEAR_FINISHED_KEYS, FREE_KEY, PENDING_EFFECTS, RESERVE_KEY};
 use super::end::purge::{PURGE, PURGE_CANCELLED};
 use super::end::{
-    ACK, ACK_MANY, ALL_EXPIRED, CANCEL_CLAIMED, CANCEL_UNSTARTED, CANCEL_UNSTARTED_MEMBERS, EXPIRE,
+    ACK, ACK_MANY, ALL_EXPIRED, CANCEL_CLAIMED, CANCEL_UNSTARTED, CANCEL_UNSTARTED_MEMBERS,
     EXPIRE_ONE, FAIL, FAIL_EXPIRED_LEASES, UNLEASED_EXPIRED,
 };
 use super::insert::keyed::{DELETE_RERUN, ENQUEUE_RERUN, HOLDER, REPLACE};
@@ -83,9 +83,12 @@ fn no_statement_of_a_claim_scans_or_sorts() {
         ("delayed expiring", DELAYED_BY_LIFETIME.jobs, DELAYED_INDEX),
         ("unexpired", UNEXPIRED, "__alkstore_jobs_expiring"),
         ("job", JOB, "INTEGER PRIMARY KEY"),
-        ("expired sizes", EXPIRE.sizes, "__alkstore_jobs_expiring"),
+        (
+            "expired sizes",
+            ALL_EXPIRED.sizes,
+            "__alkstore_jobs_expiring",
+        ),
         ("purge sizes", PURGE.sizes, "__alkstore_dead_jobs_purging"),
-        ("expired", EXPIRE.remove, "__alkstore_jobs_expiring"),
         ("all expired", ALL_EXPIRED.remove, EXPIRY_INDEX),
         ("unleased sizes", UNLEASED_EXPIRED.sizes, EXPIRY_INDEX),
         ("unleased", UNLEASED_EXPIRED.remove, EXPIRY_INDEX),
@@ -227,8 +230,8 @@ fn steps(connection: &mut Connection, now: i64, found: Option<i64>) -> i32 {
         DELAYED_EXPIRING_BY_PRIORITY.jobs,
         JOB,
         &CLAIM[CHUNKS.len() - 1],
-        EXPIRE.remove,
-        EXPIRE.sizes,
+        ALL_EXPIRED.remove,
+        ALL_EXPIRED.sizes,
     ];
     let count = |connection: &Connection, what| {
         let statements = all

@@ -1,4 +1,4 @@
-//! The rows that remember whether a dead workflow's key has been used again.
+//! The rows that remember whether a dead job's key has been used again.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::support::Files;
 #[case::reserved(HOUR)]
 #[case::unreserved(Duration::ZERO)]
 #[tokio::test]
-async fn only_the_key_of_a_workflow_with_a_failed_step_is_kept(
+async fn the_key_of_a_dead_job_is_kept_until_the_job_is_deleted(
     #[case] unique_for: Duration,
 ) -> Result<(), Failure> {
     let (files, clock) = (Files::new(), Clock::stopped());
@@ -45,7 +45,11 @@ async fn only_the_key_of_a_workflow_with_a_failed_step_is_kept(
     assert_eq!(worker.drain_for(&clock, HOUR).await?.dead, 2);
     clock.advance(DAY);
     work.sweep_expired().await?;
-    let keys = sqlx::query_scalar::<_, String>("SELECT key FROM __alkstore_unique_keys");
-    assert_eq!(keys.fetch_all(&files.pool().await).await?, ["failed step"]);
+    let pool = files.pool().await;
+    let keys =
+        || sqlx::query_scalar::<_, String>("SELECT key FROM __alkstore_unique_keys ORDER BY key");
+    assert_eq!(keys().fetch_all(&pool).await?, ["dead", "failed step"]);
+    assert_eq!(work.purge_dead(|_| true, 9).await?.changed, 2);
+    assert_eq!(keys().fetch_all(&pool).await?, [""; 0]);
     Ok(())
 }

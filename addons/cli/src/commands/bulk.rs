@@ -21,15 +21,11 @@ const MAX_PRINTED_IDS: usize = 200;
 pub(crate) async fn repair(
     store: &BoxedStore,
     label: &str,
-    action: Action,
+    opts: BulkOpts,
     error: Option<&str>,
-    yes: bool,
     output: &Output,
 ) -> Result<u8> {
-    let opts = BulkOpts {
-        is_dry_run: !yes,
-        ..BulkOpts::new(action)
-    };
+    let (action, yes) = (opts.action, !opts.is_dry_run);
     let request = Request {
         store,
         label,
@@ -149,6 +145,16 @@ pub(super) fn remarks(request: &Request<'_>, report: &Report, output: &Output) -
         };
         lines.push(format!("{} skipped: {text} ({names}{others})", jobs.count));
         lines.extend(advice.map(|advice| format!("    {advice}")));
+    }
+    if report.risky() > 0 {
+        lines.push(format!(
+            "If it is safe to run {} anyway, add --accept-risks.",
+            if report.risky() == 1 {
+                "that job"
+            } else {
+                "those jobs"
+            }
+        ));
     }
     if report.is_history && request.opts.limit > 0 && report.matched() == 0 {
         lines.push(format!("No history matches in {}. Check the name and the filters. History that is past its retention needs `alkstore sweep`.", request.label));

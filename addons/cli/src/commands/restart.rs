@@ -1,7 +1,7 @@
 //! The `restart` command.
 
 use alkstore::{BoxedEngine, BoxedStore, RestartError, StepRef};
-use alkstore_diagnosis::bulk::Action;
+use alkstore_diagnosis::bulk::{Action, BulkOpts};
 use alkstore_diagnosis::output::time;
 use alkstore_diagnosis::privacy::Privacy;
 use alkstore_diagnosis::{label, repair, timeline};
@@ -15,15 +15,12 @@ use crate::Result;
 pub(crate) async fn restart(store: &BoxedStore, request: &Restart, output: &Output) -> Result<u8> {
     if request.failed {
         let error = request.error.as_deref();
-        return bulk::repair(
-            store,
-            &request.queue,
-            Action::Restart,
-            error,
-            request.yes,
-            output,
-        )
-        .await;
+        let opts = BulkOpts {
+            is_dry_run: !request.yes,
+            accepts_risks: request.accept_risks,
+            ..BulkOpts::new(Action::Restart)
+        };
+        return bulk::repair(store, &request.queue, opts, error, output).await;
     }
     let workflow = request
         .address()

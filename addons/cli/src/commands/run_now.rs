@@ -1,7 +1,7 @@
 //! The `run-now` command.
 
 use alkstore::{BoxedStore, RunNowOutcome};
-use alkstore_diagnosis::bulk::Action;
+use alkstore_diagnosis::bulk::{Action, BulkOpts};
 use alkstore_diagnosis::{label, repair};
 use serde_json::json;
 
@@ -13,15 +13,11 @@ use crate::Result;
 pub(crate) async fn run_now(store: &BoxedStore, request: &RunNow, output: &Output) -> Result<u8> {
     if request.retrying {
         let error = request.error.as_deref();
-        return bulk::repair(
-            store,
-            &request.queue,
-            Action::RunNow,
-            error,
-            request.yes,
-            output,
-        )
-        .await;
+        let opts = BulkOpts {
+            is_dry_run: !request.yes,
+            ..BulkOpts::new(Action::RunNow)
+        };
+        return bulk::repair(store, &request.queue, opts, error, output).await;
     }
     let queue = label::queue(store, &request.queue)?;
     let outcome = match request.address().in_queue(&queue).get().await? {

@@ -242,7 +242,6 @@ fn bulk_flags_do_not_mix_with_those_for_one_job() {
         "run-now mail --retrying --error=",
         "restart mail --from charge",
         "restart mail --failed --id 7",
-        "restart mail --failed --accept-risks",
         "restart mail --id 7 --from charge --error 503",
     ] {
         check(&target, line, 2, "error:");

@@ -244,7 +244,8 @@ async fn a_bulk_requeue_skips_a_job_whose_key_is_taken() -> Result {
         assert!(job.fail(Some("refused")).await?);
     }
     let progress = finish(bulk(&store, Action::Requeue, false)).await?;
-    assert_eq!(progress.changed, 1);
+    assert_eq!(progress.changed, 0);
+    assert_eq!(progress.skipped[&SkipReason::KeyWasReused].count, 1);
     assert_eq!(progress.skipped[&SkipReason::KeyIsTaken].count, 1);
     Ok(())
 }

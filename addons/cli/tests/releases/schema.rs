@@ -95,7 +95,7 @@ fn released_migrations_are_unchanged() -> Result<()> {
 
 /// What a migrated Postgres schema keeps, but a new one lacks. 0.1.9 refuses a schema without these functions, and
 /// dropping the triggers or the index would block sends. The triggers are those that call the first three functions.
-const LEFT_BY_MIGRATIONS: [&str; 13] = [
+const LEFT_BY_MIGRATIONS: [&str; 14] = [
     "EXECUTE FUNCTION alkstore.require_staged_events",
     "alkstore.raise_version(",
     "alkstore.raise_for_groups(",
@@ -108,6 +108,7 @@ const LEFT_BY_MIGRATIONS: [&str; 13] = [
     "alkstore.read_events(",
     "alkstore.insert_unique(",
     "alkstore.end_unique(",
+    "alkstore.has_failed_step(",
     "unique_keys_ended",
 ];
 

@@ -200,6 +200,7 @@ impl View<'_> {
                 tbody { @for (text, count) in &errors { tr { th scope="row" { (text_up_to(text, usize::MAX)) } td.number { (count) } } } }
             } } }
             (skipped(&report.totals))
+            @if report.risky() > 0 { p { a href=(query.risky_link(action)) { "Accept the risk, and preview with " (output::jobs(report.risky())) " more" } } }
             @if unaffected > 0 { p { "The action doesn't apply to " (unaffected) " of the selected jobs, which are left alone." } }
             @if !deletes || query.selected().is_none() { p { (effect(action)) } }
             @for warning in report.warnings(action) { p.notice.bad { (warning) } }

@@ -86,6 +86,12 @@ impl Report {
         skipped.fold(self.totals.changed, u64::saturating_add)
     }
 
+    /// Returns how many more jobs would be selected if their risks were accepted.
+    pub fn risky(&self) -> u64 {
+        let risky = (self.totals.skipped.iter()).filter(|(reason, _)| reason.is_risk());
+        risky.fold(0, |sum, (_, jobs)| sum.saturating_add(jobs.count))
+    }
+
     /// Like [`describe`], but also fits a purge of history.
     pub fn describe(&self, reason: SkipReason) -> (&'static str, Option<&'static str>) {
         match reason {
@@ -125,10 +131,10 @@ impl Report {
                  and its children keep running. To let it clean up, request cancellation instead."
             ));
         }
-        warnings.extend(
-            self.has_death_handler
-                .then(|| repair::DEATH_HANDLER.to_owned()),
-        );
+        // If the jobs were spared, their reason has said so.
+        if self.has_death_handler && !self.totals.skipped.contains_key(&SkipReason::DeathHandler) {
+            warnings.push(repair::DEATH_HANDLER.to_owned());
+        }
         warnings
     }
 }
@@ -187,8 +193,16 @@ pub fn describe(reason: SkipReason) -> (&'static str, Option<&'static str>) {
         ),
         SkipReason::CalledChild => (
             "the workflow that called it gets its failure",
+            Some("That workflow may have done the work in another way."),
+        ),
+        SkipReason::KeyWasReused => (
+            "another job may have had its unique key since",
+            Some("That job may have done the same work."),
+        ),
+        SkipReason::DeathHandler => (
+            "the queue has a death handler",
             Some(
-                "That workflow may have done the work in another way. Delete such a job, or requeue it by its id.",
+                "That handler may already have acted on such a job, for example with a refund. Running the job again doesn't undo that.",
             ),
         ),
         SkipReason::Compensation => ("a compensation, which can only be cancelled by id", None),

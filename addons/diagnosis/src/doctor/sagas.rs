@@ -51,8 +51,8 @@ const REFUSED: Kind = Kind {
 const CALLED: Kind = Kind {
     leaves_debt: false,
     matches: |_, saga| saga == Some(DeadSaga::CalledChild { owes: false }),
-    singular: "dead child of a `call`",
-    plural: "dead children of `call`",
+    singular: "dead child of a workflow",
+    plural: "dead children of workflows",
     advice: "a parent workflow moves on when its child dies, and never sees the result of a requeue: delete the child with \
              `alkstore purge QUEUE ID`, unless you still need its side effects",
     remedy: "a parent workflow moves on when its child dies, and never sees the result of a requeue: delete the child, \
@@ -100,8 +100,8 @@ const KINDS: [Kind; 11] = [
     Kind {
         leaves_debt: true,
         matches: |_, saga| saga == Some(DeadSaga::CalledChild { owes: true }),
-        singular: "dead child of a `call` still owes compensations",
-        plural: "dead children of `call` still owe compensations",
+        singular: "dead child of a workflow still owes compensations",
+        plural: "dead children of workflows still owe compensations",
         ..CALLED
     },
     REFUSED,

@@ -369,3 +369,55 @@ pub(in crate::steps) async fn a_step_that_has_died_cannot_be_renamed_by_mistake<
     assert_eq!(runs.done(&runs.deploy(&[Do("charge")]), HOUR).await, 1);
     assert!(runs.log.all().iter().all(|step| step == "charge"));
 }
+
+// Guarantees: DP9
+pub(in crate::steps) async fn a_step_that_has_expired_cannot_be_renamed_by_mistake<H: Harness>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    let id = runs.queue.job(&0).expires(MINUTE).send().await.unwrap();
+    runs.drain(&timing_out(&runs, "charge", false), NOW).await;
+    runs.clock.advance(HOUR);
+    assert_eq!(runs.queue.sweep_expired().await.unwrap().expired, 1);
+    runs.requeue(id).await;
+
+    let renamed = runs.play(&[Do("pay")], NOW).await;
+    assert_failed(&renamed, &[JobError::REFUSED_CHANGE, r#"step "charge""#]);
+    assert_eq!(runs.log.all(), ["charge"]);
+}
+
+/// The step either gives up when it is told to stop, or is dropped. Neither uses an attempt.
+// Guarantees: DP9
+pub(in crate::steps) async fn a_step_that_a_shutdown_cut_off_cannot_be_renamed_by_mistake<
+    H: Harness,
+>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    for gives_up in [true, false] {
+        let id = runs.send(0).await;
+        let stop = alkstore::StopToken::new();
+        let shutdown = stop.clone();
+        let worker = runs.worker(async move |run, _, log| {
+            let charge = async || {
+                log.add("charge");
+                shutdown.cancel();
+                run.cancel.cancelled().await;
+                if !gives_up {
+                    std::future::pending::<()>().await;
+                }
+                fail("interrupted")
+            };
+            run.step("charge", charge).await
+        });
+        let worker = worker.grace(NOW).abort_after(SECOND / 4);
+        let summary = crate::support::within(h, Box::pin(worker.run(stop))).await;
+        assert_eq!(summary.unwrap().released, 1);
+        assert_eq!(runs.queue.get_job(id).await.unwrap().unwrap().attempts, 0);
+
+        let renamed = runs.play(&[Do("pay")], NOW).await;
+        assert_failed(&renamed, &[JobError::REFUSED_CHANGE, r#"step "charge""#]);
+        assert_eq!(runs.done(&runs.deploy(&[Do("charge")]), HOUR).await, 1);
+        assert_eq!(runs.log.take(), ["charge", "charge"]);
+    }
+}

@@ -187,11 +187,18 @@ pub(in crate::steps) async fn a_bulk_requeue_spares_a_child_whose_caller_fell_ba
     };
     runs.send(0).await;
     assert_eq!(runs.drain(&shop(true), NOW).await.dead, 2);
-    let card = children.jobs(JobState::Dead, None, 9).await.unwrap().jobs[0].id;
+    let dead = children.jobs(JobState::Dead, None, 9).await.unwrap().jobs;
+    let (card, mail) = (dead[0].id, dead[1].id);
 
-    let requeued = children.requeue_where(|_| true, 9).await.unwrap();
+    let refused = children.requeue_where(|_| true, 9).await.unwrap();
+    assert_outcome(
+        &refused,
+        0,
+        &[card, mail].map(|id| (id, SpareReason::CalledChild)),
+    );
+    let accepted = children.requeue_accepting_risks(|job| job.id == mail, 9, None);
+    assert_outcome(&accepted.await.unwrap(), 1, &[]);
     runs.drain(&shop(false), NOW).await;
     assert_eq!(runs.log.all(), ["invoice", "mail"]);
-    assert_outcome(&requeued, 1, &[(card, SpareReason::CalledChild)]);
     assert!(children.requeue(card).await.unwrap().is_some());
 }

@@ -23,8 +23,8 @@ pub enum RunFilter<'a> {
     /// The dead jobs in `ids` that were the last to have their unique key. In a transaction, no other
     /// job may take those keys until the commit.
     ///
-    /// An engine only has to know this for a workflow that failed and has a [failed](crate::StepKind::Failed)
-    /// step. Jobs that it leaves out aren't [restarted in bulk](crate::Restart::only_retries).
+    /// An engine may leave out a job whose lease or expiry ended it. Jobs that it leaves out aren't
+    /// [restarted](crate::Restart::only_retries) or [requeued](crate::SpareReason::KeyWasReused) in bulk.
     LastWithKey {
         /// The jobs' queue.
         queue: &'a str,

@@ -2,6 +2,7 @@
 //!
 //! A filter such as "all dead jobs" doesn't express a wish to refund an order that may have shipped, or to charge
 //! for one that was refunded. So the library, the CLI and the dashboard only change such a job by its id.
+//! Where a whole outage's jobs can have the same [risk](SkipReason::is_risk), the operator can accept it for all of them.
 
 use serde::Serialize;
 
@@ -10,6 +11,7 @@ use crate::engine::{Engine, Job, JobState, RunFilter, Scope};
 use crate::error::Result;
 use crate::name::RESERVED_PREFIX;
 use crate::operate::dead_saga::DeadSaga;
+use crate::operate::requeue::{key_holder, needed_key};
 use crate::saga::rules::{Deletion, OnDeletion};
 
 /// A job that matched a bulk call's filter, but was left alone.
@@ -46,9 +48,16 @@ pub enum SpareReason {
     /// A newer job with the same unique key has succeeded, so this one could repeat its work. Requeues spare it.
     /// That is only known while the queue [keeps](crate::Policy::keep_done) the newer job.
     Superseded,
-    /// A workflow has [called](crate::worker::Attempt::call) the job and gets its failure, so it may have done the
-    /// work in another way. Requeues spare it.
+    /// A workflow has [called](crate::worker::Attempt::call) or [joined](crate::worker::Attempt::join) the job and
+    /// gets its failure, so it may have done the work in another way. Requeues spare it, unless they
+    /// [accept the risk](crate::Queue::requeue_accepting_risks).
     CalledChild,
+    /// Another job has had the same unique key since, and may have done the work. This also applies if the database
+    /// has no record of that, as for a job that died before version 0.2. Requeues spare it, unless they accept the risk.
+    KeyWasReused,
+    /// The queue has a [death handler](crate::Queue::deaths), which may have acted on the job's death, for example
+    /// with a refund. Requeues and restarts spare it, unless they accept the risk.
+    DeathHandler,
 }
 
 impl SpareReason {
@@ -63,6 +72,8 @@ impl SpareReason {
             SkipReason::KeyIsTaken => Self::KeyIsTaken,
             SkipReason::Superseded => Self::Superseded,
             SkipReason::CalledChild => Self::CalledChild,
+            SkipReason::KeyWasReused => Self::KeyWasReused,
+            SkipReason::DeathHandler => Self::DeathHandler,
             SkipReason::Busy
             | SkipReason::NotDelayed
             | SkipReason::NotDead
@@ -91,19 +102,49 @@ impl<E: Engine> Bulk<'_, E> {
                 Some(DeadSaga::CancelledChild) => Some(SkipReason::CancelledChild),
                 Some(DeadSaga::RefusedSuccess { .. }) => Some(SkipReason::RefusedSuccess),
                 Some(DeadSaga::RolledBack) => Some(SkipReason::RolledBack),
-                // A restart has a stricter rule, `Restart::only_retries`.
-                _ if self.opts.action == Action::Restart => None,
+                // A restart has a stricter rule for children and keys, `Restart::only_retries`.
+                _ if self.opts.action == Action::Restart => self.risk_of_death(job),
+                _ if self.is_superseded(job).await? => Some(SkipReason::Superseded),
+                _ if self.opts.accepts_risks => None,
+                // The requeue only rolls it back.
+                Some(DeadSaga::Requested) => None,
                 Some(DeadSaga::CalledChild { .. }) => Some(SkipReason::CalledChild),
-                _ => (self.is_superseded(job).await?).then_some(SkipReason::Superseded),
+                _ if self.has_reused_key(job).await? => Some(SkipReason::KeyWasReused),
+                _ => self.risk_of_death(job),
             },
         })
+    }
+
+    fn risk_of_death(&self, job: &Job) -> Option<SkipReason> {
+        // A compensation's effect is owed, whatever the handler has done.
+        let is_handled = job.state == JobState::Dead && job.compensates().is_none();
+        (self.has_death_handler && is_handled && !self.opts.accepts_risks)
+            .then_some(SkipReason::DeathHandler)
+    }
+
+    /// Returns whether the job may only be requeued if it was the last one with its key.
+    pub(super) async fn needs_unused_key(&self, dead: &Job) -> Result<bool> {
+        let key = needed_key(self.queue, dead).await?;
+        Ok(!self.opts.accepts_risks
+            && key.is_some_and(names_one_piece_of_work)
+            && DeadSaga::read(self.queue, dead).await? != Some(DeadSaga::Requested))
+    }
+
+    /// Returns `false` while a live job has the key, because that is reported as [`SkipReason::KeyIsTaken`].
+    async fn has_reused_key(&self, dead: &Job) -> Result<bool> {
+        if !self.needs_unused_key(dead).await? {
+            return Ok(false);
+        }
+        let (queue, ids) = (self.queue.shared_name(), &[dead.id]);
+        let engine = self.queue.engine_if_open()?;
+        let last = engine.find_runs(Scope::AutoCommit, RunFilter::LastWithKey { queue, ids });
+        Ok(last.await?.is_empty() && key_holder(self.queue, dead).await?.is_none())
     }
 
     /// A dead job frees its key, so the application may have sent the same work again.
     async fn is_superseded(&self, dead: &Job) -> Result<bool> {
         let engine = self.queue.engine_if_open()?;
-        // A schedule's ticks share a reserved key, but each is different work.
-        let key = (dead.unique_key.as_deref()).filter(|key| !key.starts_with(RESERVED_PREFIX));
+        let key = (dead.unique_key.as_deref()).filter(|key| names_one_piece_of_work(key));
         let Some(key) = key.filter(|_| engine.has_runs()) else {
             return Ok(false);
         };
@@ -117,4 +158,9 @@ impl<E: Engine> Bulk<'_, E> {
         let latest = self.queue.get_exact_job(id).await?;
         Ok(latest.is_some_and(|job| job.state == JobState::Done && is_newer(&job)))
     }
+}
+
+/// A schedule's ticks share a reserved key, but each is different work.
+fn names_one_piece_of_work(key: &str) -> bool {
+    !key.starts_with(RESERVED_PREFIX)
 }

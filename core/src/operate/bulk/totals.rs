@@ -28,8 +28,12 @@ pub enum SkipReason {
     RefusedSuccess,
     /// It is a saga's child with a cancellation request.
     CancelledChild,
-    /// A workflow has called it, and gets its failure.
+    /// A workflow has called or joined it, and gets its failure.
     CalledChild,
+    /// Another job may have had its key since it died.
+    KeyWasReused,
+    /// Its queue has a death handler.
+    DeathHandler,
     /// It is a live compensation.
     Compensation,
     /// It is a compensation that has failed.
@@ -40,6 +44,17 @@ pub enum SkipReason {
     NeedsReview,
     /// Its restart was refused.
     Refused,
+}
+
+impl SkipReason {
+    /// Returns whether [`BulkOpts::accepts_risks`](super::BulkOpts::accepts_risks) would include the job.
+    #[must_use]
+    pub fn is_risk(self) -> bool {
+        matches!(
+            self,
+            Self::CalledChild | Self::KeyWasReused | Self::DeathHandler
+        )
+    }
 }
 
 /// The jobs that were skipped for one reason.

@@ -49,7 +49,7 @@ impl Purges {
 ///
 /// - Moves expired jobs to `dead_jobs`.
 /// - Deletes dead and done jobs past their retention, except those that [`is_disposable`] leaves out.
-///   It also spares a workflow whose key is being enqueued, because a rollback would bring back the key's row.
+///   It also spares a job whose key is being enqueued, because a rollback would bring back the key's row.
 /// - Deletes unique keys whose reservation has run out, except as in `schema/functions/dead_keys.sql`.
 /// - Looks among the oldest waiting jobs for follow-ups with no live members, and inserts their
 ///   checks. There is none if the last member was deleted with plain SQL.
@@ -84,13 +84,20 @@ fn sweep(schema: &str, channel: &str) -> Statement {
          past AS MATERIALIZED (
              SELECT ctid AS id, purge_at AS at, {size} FROM {schema}.dead_jobs
              WHERE queue = $queue AND purge_at IS NOT NULL AND purge_at <= {SAME_NOW} AND {is_disposable}
-                 AND CASE WHEN num_nonnulls(unique_key, run_id) = 2 THEN {schema}.lock_key(queue, unique_key, false) END IS NOT FALSE
+                 AND CASE WHEN unique_key IS NOT NULL THEN {schema}.lock_key(queue, unique_key, false) END IS NOT FALSE
              ORDER BY purge_at, dead_jobs.id LIMIT {MAX_PER_STEP} - (SELECT count(*) FROM expired)
              FOR UPDATE SKIP LOCKED
          ),
          first_past AS MATERIALIZED ({first_past}),
          purged AS (
-             DELETE FROM {schema}.dead_jobs WHERE ctid = ANY (ARRAY(SELECT id FROM first_past)) RETURNING group_key
+             DELETE FROM {schema}.dead_jobs WHERE ctid = ANY (ARRAY(SELECT id FROM first_past)) RETURNING id, unique_key, group_key
+        ), forgotten AS (
+            DELETE FROM {schema}.unique_keys WHERE ctid = ANY (ARRAY(
+                SELECT found.ctid FROM purged CROSS JOIN LATERAL (
+                    SELECT ctid, job, free_at FROM {schema}.unique_keys WHERE queue = $queue AND key = purged.unique_key
+                    OFFSET 0 FOR UPDATE SKIP LOCKED
+                ) AS found WHERE job = purged.id AND free_at = {IMMEDIATELY}
+            ))
         ), done AS MATERIALIZED (
             SELECT ctid AS id, kept_until AS at, coalesce(pg_column_size(output), 0) + {size} FROM {schema}.done_jobs
             WHERE queue = $queue AND kept_until <= {SAME_NOW} ORDER BY kept_until, done_jobs.id
@@ -99,7 +106,7 @@ fn sweep(schema: &str, channel: &str) -> Statement {
             DELETE FROM {schema}.done_jobs WHERE ctid = ANY (ARRAY({first_done})) RETURNING id
         ),
          free_keys AS MATERIALIZED (
-             SELECT ctid, {schema}.remembers_key(job) AS stays FROM {schema}.unique_keys
+             SELECT ctid, {schema}.remembers_key(job) AND job NOT IN (SELECT id FROM purged) AS stays FROM {schema}.unique_keys
              WHERE {SAME_QUEUE_HASH} AND queue IS NOT DISTINCT FROM $queue AND num_nonnulls(free_at) = 1
                  AND coalesce(free_at, 0) > {IMMEDIATELY} AND coalesce(free_at, 0) <= {SAME_NOW}
              ORDER BY coalesce(free_at, 0) LIMIT {MAX_PER_STEP}

@@ -266,7 +266,10 @@ ended AS (
         'expired'::text AS error,
         greatest(
             CASE
-                WHEN unique_key IS NOT NULL THEN alkstore.end_key((SELECT now FROM clock), queue, unique_key, id)
+                WHEN unique_key IS NOT NULL THEN CASE
+                    WHEN dead_letter_retention_s IS DISTINCT FROM 0 THEN alkstore.end_dead_key((SELECT now FROM clock), queue, unique_key, id, run_id)
+                    ELSE alkstore.end_key((SELECT now FROM clock), queue, unique_key, id)
+                END
             END,
             group_key IS NOT NULL
             OR (SELECT true FROM alkstore.policies WHERE policies.queue = jobs.queue)

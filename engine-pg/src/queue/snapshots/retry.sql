@@ -92,8 +92,7 @@ ended AS (
         greatest(
             CASE
                 WHEN unique_key IS NOT NULL THEN CASE
-                    WHEN has_begun
-                    AND $6[
+                    WHEN $6[
                         ((SELECT ordinals FROM given) -> concat_ws(' ', id, attempts + released, queue))::bigint
                     ] IS NOT NULL THEN alkstore.end_dead_key((SELECT now FROM clock), queue, unique_key, id, run_id)
                     ELSE alkstore.end_key((SELECT now FROM clock), queue, unique_key, id)

@@ -1,25 +1,16 @@
--- Knowing whether a dead workflow's key has been used again, at no cost to the job that uses it.
+-- Knowing whether a dead job's key has been used again, at no cost to the job that uses it.
 --
--- A workflow that dies with a failed step keeps its row in `unique_keys`, as an already expired
--- reservation. The next job with that key takes the row, as it would any such reservation.
--- Sweeps leave the row alone, and it is deleted with the dead job.
+-- A job that dies keeps its row in `unique_keys`, as an already expired reservation. The next job with that key
+-- takes the row, as it would any such reservation. Sweeps leave the row alone, and it is deleted with the dead job.
 
-CREATE OR REPLACE FUNCTION {schema}.has_failed_step(workflow_id bigint) RETURNS boolean LANGUAGE plpgsql STRICT {generic_planner} AS {quote}
-BEGIN
-    RETURN EXISTS (SELECT FROM {schema}.steps WHERE run_id = workflow_id AND kind = 'failed');
-END
-{quote};
-
--- Like `end_key`, for a workflow that dies.
+-- Like `end_key`, for a job that dies.
 CREATE OR REPLACE FUNCTION {schema}.end_dead_key(now bigint, of_queue text, of_key text, of_job bigint, workflow_id bigint)
 RETURNS boolean LANGUAGE plpgsql AS {quote}
 DECLARE
     has_rerun boolean := {schema}.end_key(now, of_queue, of_key, of_job);
 BEGIN
-    IF {schema}.has_failed_step(workflow_id) THEN
-        INSERT INTO {schema}.unique_keys (queue, key, job, unique_for_s, free_at) VALUES (of_queue, of_key, of_job, 0, {immediately})
-        ON CONFLICT DO NOTHING;
-    END IF;
+    INSERT INTO {schema}.unique_keys (queue, key, job, unique_for_s, free_at) VALUES (of_queue, of_key, of_job, 0, {immediately})
+    ON CONFLICT DO NOTHING;
     RETURN has_rerun;
 END
 {quote};
@@ -28,7 +19,7 @@ END
 CREATE OR REPLACE FUNCTION {schema}.remembers_key(of_job bigint) RETURNS boolean
 LANGUAGE plpgsql {generic_planner} SET enable_sort = off AS {quote}
 BEGIN
-    RETURN {schema}.has_failed_step((SELECT run_id FROM {schema}.dead_jobs WHERE id BETWEEN of_job AND of_job ORDER BY id LIMIT 1)) IS TRUE;
+    RETURN (SELECT id FROM {schema}.dead_jobs WHERE id BETWEEN of_job AND of_job ORDER BY id LIMIT 1) IS NOT NULL;
 END
 {quote};
 
@@ -54,5 +45,5 @@ BEGIN
 END
 {quote};
 
-GRANT EXECUTE ON FUNCTION {schema}.has_failed_step(bigint), {schema}.end_dead_key(bigint, text, text, bigint, bigint),
+GRANT EXECUTE ON FUNCTION {schema}.end_dead_key(bigint, text, text, bigint, bigint),
     {schema}.remembers_key(bigint), {schema}.last_with_key(text, bigint[], boolean) TO PUBLIC;

@@ -313,6 +313,8 @@ async fn no_interleaving_makes_two_live_jobs_of_a_key() {
     }
     work.sweep_expired().await.unwrap();
     clock.fetch_add(1000, Ordering::SeqCst);
+    // A dead job keeps its key's row until its retention ends.
+    database.sql("UPDATE alkstore.dead_jobs SET purge_at = 0");
     work.sweep_expired().await.unwrap();
     let left =
         "SELECT (SELECT count(*) FROM alkstore.jobs) + (SELECT count(*) FROM alkstore.next_runs)

@@ -1,8 +1,8 @@
-//! Knowing whether a dead workflow's key has been used again, at no cost to the job that uses it.
+//! Knowing whether a dead job's key has been used again, at no cost to the job that uses it.
 //!
-//! A workflow that dies with a failed step keeps its row in `__alkstore_unique_keys`, as an already
-//! expired reservation. The next job with that key takes the row, as it would any such reservation.
-//! Sweeps leave the row alone, and a trigger deletes it with the dead job.
+//! A job that dies keeps its row in `__alkstore_unique_keys`, as an already expired reservation. The next
+//! job with that key takes the row, as it would any such reservation. Sweeps leave the row alone, and a
+//! trigger deletes it with the dead job.
 
 use const_format::formatcp;
 
@@ -12,13 +12,11 @@ use crate::error::SqlResult;
 use crate::executor::{Executor, values};
 use crate::queue::row::IMMEDIATELY;
 
-const HAS_FAILED_STEP: &str =
-    "EXISTS (SELECT 1 FROM __alkstore_steps WHERE run_id = dead.run_id AND kind = 'failed')";
 /// The key's row still exists if it is reserved, or if a rerun has taken it.
 const REMEMBER: &str = formatcp!(
     "INSERT OR IGNORE INTO __alkstore_unique_keys (queue, key, job, unique_for_s, free_at)
-    SELECT queue, unique_key, id, 0, {IMMEDIATELY} FROM __alkstore_dead_jobs AS dead
-    WHERE id = ?1 AND unique_key IS NOT NULL AND {HAS_FAILED_STEP}"
+    SELECT queue, unique_key, id, 0, {IMMEDIATELY} FROM __alkstore_dead_jobs
+    WHERE id IN (SELECT value FROM json_each(?1)) AND unique_key IS NOT NULL"
 );
 const IS_LAST_WITH_KEY: &str = "SELECT id FROM __alkstore_dead_jobs AS dead WHERE id = ?1 AND +queue = ?2
     AND id = (SELECT job FROM __alkstore_unique_keys WHERE queue = dead.queue AND key = dead.unique_key)";
@@ -34,12 +32,13 @@ pub(crate) const FREE_KEYS: Overdue = Overdue {
 };
 const REMEMBER_OVERDUE: &str = formatcp!(
     "UPDATE __alkstore_unique_keys SET free_at = {IMMEDIATELY} WHERE (queue, key) IN (SELECT queue, key {FIRST_OVERDUE})
-        AND EXISTS (SELECT 1 FROM __alkstore_dead_jobs AS dead WHERE id = job AND {HAS_FAILED_STEP})"
+        AND EXISTS (SELECT 1 FROM __alkstore_dead_jobs WHERE id = job)"
 );
 
-/// Call this after the dead job's key has been freed.
-pub(super) async fn remember(conn: &mut Executor<'_>, id: i64) -> SqlResult<()> {
-    conn.execute(REMEMBER, &values![id]).await.map(drop)
+/// Call this after the dead jobs' keys have been freed.
+pub(super) async fn remember(conn: &mut Executor<'_>, ids: &[i64]) -> SqlResult<()> {
+    let ids = serde_json::Value::from(ids).to_string();
+    (conn.execute(REMEMBER, &values![ids.as_str()]).await).map(drop)
 }
 
 pub(in crate::queue) async fn last_with_key(

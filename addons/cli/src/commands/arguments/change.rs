@@ -44,6 +44,9 @@ pub(crate) struct Requeue {
     /// Give the jobs enough attempts to keep retrying for this long, such as `6h` or `1d`
     #[arg(long, value_name = "TIME", value_parser = super::parse_duration)]
     pub(crate) retry_for: Option<Duration>,
+    /// Include workflows' children, jobs whose unique key was used again, and jobs that a death handler has seen
+    #[arg(long)]
+    pub(crate) accept_risks: bool,
 }
 
 /// Arguments for `purge`.

@@ -81,7 +81,7 @@ pub(crate) struct Restart {
     #[arg(long)]
     key: Option<String>,
     /// Try the failed step again in every dead or retrying workflow, skipping any that need a review
-    #[arg(long, group = "step", conflicts_with_all = ["id", "key", "dead_job", "accept_risks"])]
+    #[arg(long, group = "step", conflicts_with_all = ["id", "key", "dead_job"])]
     #[arg(conflicts_with_all = ["discard_signals", "discard_unconsumed_signals"])]
     pub(crate) failed: bool,
     /// With --failed: select only the workflows whose last error contains this text
@@ -100,7 +100,7 @@ pub(crate) struct Restart {
     /// Drop the signals that no wait has consumed yet, such as duplicates of a wrong one
     #[arg(long)]
     pub(crate) discard_unconsumed_signals: bool,
-    /// Confirm that you have checked the preview's warnings
+    /// Confirm that you have checked the preview's warnings; with --failed, include jobs that a death handler has seen
     #[arg(long)]
     pub(crate) accept_risks: bool,
     /// Refuse unless the dead job still has this id, which the preview prints

@@ -9,7 +9,7 @@ use super::service::{Jobs, Service, TOOLS, one_attempt};
 use crate::support::{Target, check};
 
 const KEY_IS_TAKEN: &str = "another job has the same unique key";
-const REQUEUE: &str = "/repair?queue=prices&action=requeue";
+const REQUEUE: &str = "/repair?queue=prices&action=requeue&accept_risks=true";
 
 /// Lets versions 1 to 3 of a price die in an outage, which then ends.
 async fn dead_versions(service: &Service, prices: &Jobs) -> Result<Vec<i64>> {
@@ -34,17 +34,36 @@ async fn repeating_a_requeue_as_advised_delivers_the_versions_in_order(
     let service = Service::open(target).await?;
     let prices = service.queue("prices", one_attempt())?;
     let worker = service.sender(&prices);
+    let ids = dead_versions(&service, &prices).await?;
     for tool in TOOLS {
-        let ids = dead_versions(&service, &prices).await?;
-        for version in 1..=2 {
-            let report = service.requeue_all(tool, "prices").await;
-            assert_skips(&report, &ids[version..], KEY_IS_TAKEN);
-            assert_says(&report, "run this again");
-            assert_eq!(service.effects(&worker).await?, [format!("send {version}")]);
-        }
-        assert_omits(&service.requeue_all(tool, "prices").await, "skipped:");
-        assert_eq!(service.effects(&worker).await?, ["send 3"], "{tool:?}");
+        let refused = service.requeue_all(tool, "prices").await;
+        assert_skips(
+            &refused,
+            &ids[..2],
+            "another job may have had its unique key since",
+        );
+        assert_eq!(service.effects(&worker).await?, [""; 0], "{tool:?}");
     }
+    assert_says(
+        &service.cli("requeue prices --all").await,
+        "add --accept-risks",
+    );
+    let requeue = || {
+        check(
+            &service.target,
+            "requeue prices --all --accept-risks --yes",
+            0,
+            "",
+        )
+    };
+    for version in 1..=2 {
+        let report = requeue();
+        assert_skips(&report, &ids[version..], KEY_IS_TAKEN);
+        assert_says(&report, "run this again");
+        assert_eq!(service.effects(&worker).await?, [format!("send {version}")]);
+    }
+    assert_omits(&requeue(), "skipped:");
+    assert_eq!(service.effects(&worker).await?, ["send 3"]);
     Ok(())
 }
 
@@ -61,7 +80,7 @@ async fn taken_keys_are_reported_in_previews_on_stderr_and_in_json(
     let ids = dead_versions(&service, &prices).await?;
     let assert_previews_skip = async |ids: &[i64]| {
         assert_skips(
-            &service.cli("requeue prices --all").await,
+            &service.cli("requeue prices --all --accept-risks").await,
             ids,
             KEY_IS_TAKEN,
         );
@@ -70,7 +89,7 @@ async fn taken_keys_are_reported_in_previews_on_stderr_and_in_json(
     // The key is free now, but version 1 will take it.
     assert_previews_skip(&ids[1..]).await;
 
-    let requeue = "requeue prices --all --yes";
+    let requeue = "requeue prices --all --accept-risks --yes";
     let [stdout, stderr] = service.stdout_and_stderr(requeue);
     assert_eq!(stdout.trim(), "requeued 1 job");
     assert_skips(&stderr, &ids[1..], KEY_IS_TAKEN);

@@ -172,7 +172,10 @@ async fn a_requeue_takes_one_job_per_key_as_previewed(#[case] target: Target) ->
     service.clock.advance(HOUR);
     let [site, _] = dashboards(&service.store);
     let mail = Mail { queue, site };
-    let page = shows(&mail.site, REQUEUE, &["<strong>151 jobs<", "1 skipped"]).await;
+    let link = "accept_risks=true";
+    shows(&mail.site, REQUEUE, &["<strong>150 jobs<", link]).await;
+    let accepted = format!("{REQUEUE}&{link}");
+    let page = shows(&mail.site, &accepted, &["<strong>151 jobs<", "1 skipped"]).await;
     let finish_jobs = async {
         loop {
             let jobs = mail.queue.claim_batch("w", 100).await?;

@@ -214,7 +214,7 @@ impl App {
             let key = Some(key(&task(kind)));
             assert_eq!(
                 self.orders
-                    .requeue_where(|job| job.unique_key == key, 1)
+                    .requeue_accepting_risks(|job| job.unique_key == key, 1, None)
                     .await?
                     .changed,
                 1

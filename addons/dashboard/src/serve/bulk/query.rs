@@ -41,7 +41,7 @@ const REPAIRS: [(Action, &str); 4] = [
 
 /// An empty field matches every job.
 // A misspelled filter must not select the whole queue.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(in crate::serve) struct BulkQuery {
     pub(super) queue: String,
@@ -63,6 +63,8 @@ pub(in crate::serve) struct BulkQuery {
     /// In seconds.
     #[serde(deserialize_with = "empty_as_none")]
     retry_for: Option<u64>,
+    /// Whether to include the jobs that others may have moved on without.
+    accept_risks: bool,
     /// The highest job id at the time of the preview.
     #[serde(deserialize_with = "empty_as_none")]
     last_id: Option<i64>,
@@ -242,6 +244,7 @@ impl BulkQuery {
             limit: self.limit.unwrap_or(u64::MAX),
             state,
             retry_for: self.retry_for.map(Duration::from_secs),
+            accepts_risks: self.accept_risks,
             resume: self.after,
             ..BulkOpts::new(action)
         })
@@ -291,6 +294,17 @@ impl BulkQuery {
         self.link_to(route(action), action, after.flatten(), tally)
     }
 
+    /// Links to a new preview that includes the jobs which this one has spared because of a risk.
+    pub(super) fn risky_link(&self, action: Action) -> String {
+        let query = Self {
+            accept_risks: true,
+            plan: None,
+            has_long_plan: false,
+            ..self.clone()
+        };
+        query.link(action, None)
+    }
+
     /// Links to the continuation of a preview, whose form has the [`tally`].
     pub(super) fn count_link(&self, action: Action, report: &Report) -> String {
         self.link_to(COUNT, action, report.next, None)
@@ -323,6 +337,10 @@ impl BulkQuery {
             (
                 "retry_for",
                 or_empty(self.retry_for.filter(|_| action == Action::Requeue)),
+            ),
+            (
+                "accept_risks",
+                or_empty((self.accept_risks && is_same_action).then_some(true)),
             ),
             ("last_id", or_empty(self.last_id.filter(|_| is_same_action))),
             (

@@ -102,9 +102,7 @@ impl<E: Engine> WorkflowRunner<E> {
 
         children.options.headers.inherit(&self.claimed.job.headers);
         let queue = children.queue.shared_name().to_string();
-        if matches!(value, JoinValue::Output) {
-            children = children.header(CALLED, &queue);
-        }
+        children = children.header(CALLED, &queue);
         if self.replay.phase().owes() {
             children = children.header(SAGA_CHILD, queue);
         } else if self.is_sagas_child() && !self.replay.is_cleaning_up() {
