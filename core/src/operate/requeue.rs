@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::bulk::{Action, Bulk, BulkOpts, Spared};
-use super::retried_step::retried_step;
+use super::retried_step::retried_steps;
 use crate::engine::{
-    EXPIRED, Engine, Enqueue, EnqueueOutcome, ForgetSteps, Job, JobState, KeyedEnqueue, NewFanIn,
-    OnConflict, RequeuedJob, RunAt, RunFilter, Scope, Topic,
+    EXPIRED, Engine, Enqueue, EnqueueOutcome, ForgetSteps, Job, JobError, JobState, KeyedEnqueue,
+    MAX_ATTEMPTS_EXCEEDED, NewFanIn, OnConflict, RequeuedJob, RunAt, RunFilter, Scope, Topic,
 };
 use crate::error::Result;
 use crate::options::whole_seconds;
@@ -506,20 +506,20 @@ async fn carry_over<E: Engine>(
 
 /// Returns the error that names the step which a dead workflow would have tried again.
 fn error_of_retried_step(dead: &Job) -> Option<&str> {
+    let is_handlers = |error: &&str| {
+        ![EXPIRED, JobError::LEASE_EXPIRED].contains(error)
+            && !error.starts_with(JobError::REFUSED_CHANGE)
+    };
     let error = match dead.last_error.as_deref()? {
-        // An error from before the last claim may be about a step that a restart has forgotten since.
-        EXPIRED => {
-            &(dead
-                .errors
-                .last()
-                .filter(|last| Some(last.at) >= dead.claimed_at))?
-            .message
+        // These have replaced the handler's error. A refusal only repeats its step, and may be cut off before that.
+        EXPIRED | MAX_ATTEMPTS_EXCEEDED => {
+            (dead.errors.iter().map(|error| &*error.message)).rfind(is_handlers)?
         }
         error if dead.attempts >= dead.max_attempts => error,
         // A permanent failure leaves no doubt about its effect.
         _ => return None,
     };
-    retried_step(error, &[]).map(|_| error)
+    (!retried_steps(error, &[]).is_empty()).then_some(error)
 }
 
 /// Builds the replacement for a dead job. Its expiry period, if any, starts over.

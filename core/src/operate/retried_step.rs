@@ -1,4 +1,4 @@
-//! Reading from a job's error which step its next attempt must retry. The worker writes these texts.
+//! Reading from a job's error which steps its next attempt must retry. The worker writes these texts.
 
 use crate::engine::{JobError, Step};
 
@@ -7,13 +7,31 @@ use crate::engine::{JobError, Step};
 pub(crate) const INSERTED: &str = " (the step is new)";
 /// Surround the retried step's name at the end of an error that doesn't begin with it.
 pub(crate) const UNFINISHED: (&str, &str) = (" (step ", " is unfinished)");
+/// Surround each further step, if several branches of `all` are unfinished. These come last.
+pub(crate) const UNFINISHED_TOO: (&str, &str) = (" (step ", " is unfinished too)");
 /// Ends a refusal, followed by the retried step's name. The refusal replaces the error that named it.
 pub(crate) const RETRIED: &str = ". The last step that failed was ";
 
-/// Returns the quoted name of the step that a job's last error blames, unless it is stored.
+/// Returns the quoted names of the steps that a job's last error blames, except those that are stored.
 ///
 /// A plain step's failure isn't stored, but the step may have taken effect. Only the error remembers it.
-pub(crate) fn retried_step(error: &str, stored: &[Step]) -> Option<String> {
+pub(crate) fn retried_steps(mut error: &str, stored: &[Step]) -> Vec<String> {
+    let mut names = Vec::new();
+    while let Some((rest, quoted)) =
+        (error.strip_suffix(UNFINISHED_TOO.1)).and_then(|rest| rest.rsplit_once(UNFINISHED_TOO.0))
+    {
+        names.push(quoted);
+        error = rest;
+    }
+    names.extend(first_retried_step(error));
+    // A quote that ends in a backslash was cut off within the name.
+    let is_whole = |quoted: &str| quoted.starts_with('"') && !quoted.ends_with("\\\"");
+    let is_stored = |quoted: &str| (stored.iter()).any(|step| format!("{:?}", step.name) == quoted);
+    names.retain(|quoted| is_whole(quoted) && !is_stored(quoted));
+    names.into_iter().rev().map(str::to_owned).collect()
+}
+
+fn first_retried_step(error: &str) -> Option<&str> {
     let quoted = if error.starts_with(JobError::REFUSED_CHANGE) {
         error.rsplit_once(RETRIED)?.1
     } else if let Some(rest) = error.strip_suffix(UNFINISHED.1) {
@@ -22,10 +40,7 @@ pub(crate) fn retried_step(error: &str, stored: &[Step]) -> Option<String> {
         let rest = error.strip_prefix("step ").filter(|_| !is_blocked(error))?;
         &rest[..=rest.find("\": ")?]
     };
-    // A quote that ends in a backslash was cut off within the name.
-    let is_whole = quoted.starts_with('"') && !quoted.ends_with("\\\"");
-    let is_stored = || (stored.iter()).any(|step| format!("{:?}", step.name) == quoted);
-    (is_whole && !error.ends_with(INSERTED) && !is_stored()).then(|| quoted.to_owned())
+    (!error.ends_with(INSERTED)).then_some(quoted)
 }
 
 // The errors of a step that another one kept from starting.

@@ -147,14 +147,7 @@ pub(super) fn remarks(request: &Request<'_>, report: &Report, output: &Output) -
         lines.extend(advice.map(|advice| format!("    {advice}")));
     }
     if report.risky() > 0 {
-        lines.push(format!(
-            "If it is safe to run {} anyway, add --accept-risks.",
-            if report.risky() == 1 {
-                "that job"
-            } else {
-                "those jobs"
-            }
-        ));
+        lines.push("If it is safe to run such jobs anyway, add --accept-risks.".to_owned());
     }
     if report.is_history && request.opts.limit > 0 && report.matched() == 0 {
         lines.push(format!("No history matches in {}. Check the name and the filters. History that is past its retention needs `alkstore sweep`.", request.label));

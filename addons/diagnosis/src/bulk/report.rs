@@ -162,7 +162,7 @@ pub fn describe(reason: SkipReason) -> (&'static str, Option<&'static str>) {
         SkipReason::KeyIsTaken => (
             "another job has the same unique key",
             Some(
-                "A key's jobs are retried one at a time, oldest first. If these are still needed, run this again once the live job with that key has finished.",
+                "A key's jobs are retried one at a time, oldest first. If these are still needed, run this again once the other job with that key has finished or been deleted.",
             ),
         ),
         SkipReason::Superseded => (

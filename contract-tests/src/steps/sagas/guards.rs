@@ -375,8 +375,18 @@ pub(in crate::steps) async fn a_step_that_has_expired_cannot_be_renamed_by_mista
     h: &H,
 ) {
     let runs = open(h).await;
-    let id = runs.queue.job(&0).expires(MINUTE).send().await.unwrap();
-    runs.drain(&timing_out(&runs, "charge", false), NOW).await;
+    let id = runs.queue.job(&0).expires(HOUR).send().await.unwrap();
+    // The error history only keeps the start of this error.
+    let worker = runs.worker(async |run, _, log| {
+        let body = async || {
+            log.add("charge");
+            fail("timed out")
+        };
+        let charged = run.step("charge", body).await;
+        charged.map_err(|_| "failed ".repeat(100).into())
+    });
+    runs.drain(&worker, NOW).await;
+    runs.play(&[Do("pay")], 5 * MINUTE).await;
     runs.clock.advance(HOUR);
     assert_eq!(runs.queue.sweep_expired().await.unwrap().expired, 1);
     runs.requeue(id).await;
@@ -384,6 +394,36 @@ pub(in crate::steps) async fn a_step_that_has_expired_cannot_be_renamed_by_mista
     let renamed = runs.play(&[Do("pay")], NOW).await;
     assert_failed(&renamed, &[JobError::REFUSED_CHANGE, r#"step "charge""#]);
     assert_eq!(runs.log.all(), ["charge"]);
+}
+
+// Guarantees: DP9
+pub(in crate::steps) async fn no_unfinished_branch_can_be_renamed_by_mistake<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let version = |names: [&'static str; 3], is_down: bool| {
+        runs.worker(async move |run, _, log| {
+            let begun = tokio::sync::Barrier::new(names.len());
+            let (log, begun) = (&log, &begun);
+            let steps = names.map(|name| {
+                run.step(name, async move || {
+                    log.add(name);
+                    begun.wait().await;
+                    if is_down { fail("timed out") } else { Ok(()) }
+                })
+            });
+            run.all_of(3, steps).await.map(drop)
+        })
+    };
+    runs.send(0).await;
+    runs.drain(&version(["a", "b", "c"], true), NOW).await;
+    runs.log.take();
+    for renamed in [["a", "b", "x"], ["a", "x", "c"], ["x", "b", "c"]] {
+        let drained = runs.drain(&version(renamed, false), HOUR).await;
+        assert_failed(&drained, &[JobError::REFUSED_CHANGE]);
+    }
+    assert_eq!(runs.done(&version(["a", "b", "c"], false), HOUR).await, 1);
+    let mut ran = runs.log.all();
+    ran.sort();
+    assert_eq!(ran, ["a", "b", "c"]);
 }
 
 /// The step either gives up when it is told to stop, or is dropped. Neither uses an attempt.

@@ -21,7 +21,7 @@ use super::rules::{Call, REPEATED_NAME, Sequences};
 use crate::engine::{BranchId, Step, StepKind, locked};
 use crate::faults::FaultInjector;
 use crate::name;
-use crate::operate::retried_step::retried_step;
+use crate::operate::retried_step::retried_steps;
 use crate::saga::children::unsettled_joins;
 use crate::saga::compensation::Compensation;
 use crate::saga::rules::{Phase, StoredPivot};
@@ -67,6 +67,8 @@ struct State {
     has_kept_block: bool,
     /// The steps whose bodies have begun in this attempt, and may have taken effect without being stored.
     begun: Vec<String>,
+    /// The quoted names of such steps from earlier attempts.
+    retried_at_start: Vec<String>,
     /// When the latest stored wait began.
     suspended_at: Option<i64>,
     /// Whether the first unfinished step has handed out a checkpoint, which may commit at any time.
@@ -231,7 +233,8 @@ impl ReplayState {
         let pivot = steps.iter().find(|step| step.kind == StepKind::Pivot);
         state.pivot = pivot.map(|step| step.name.clone());
         state.phase = Phase::of(state.phase.state(), pivot.is_some());
-        state.unreplayed.retried = last_error.and_then(|error| retried_step(error, &steps));
+        state.unreplayed.retried = retried_steps(last_error.unwrap_or_default(), &steps);
+        state.retried_at_start = state.unreplayed.retried.clone();
         for mut step in steps {
             state.has_gap |= step.number != state.last_number + 1;
             state.last_number = step.number;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::time::{Instant, timeout_at};
+use futures::{FutureExt as _, StreamExt as _};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::engine::{Engine, Outcome, Scope, locked, only};
 use crate::error::{Error, Result};
@@ -19,6 +20,11 @@ use crate::worker::summary::End;
 
 /// How long the last step of shutdown waits for the database. After that, the leases just expire.
 pub(crate) const FINAL_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How much of that time may go to refunds, which take a statement each.
+const REFUND_TIMEOUT: Duration = Duration::from_secs(2);
+/// Enough for SQLite's commits to share flushes.
+const CONCURRENT_REFUNDS: usize = 64;
 
 /// Releases the jobs that the state has decided not to start, whatever the reason. Never returns.
 pub(super) async fn release_unstarted<E: Engine>(tracker: &Tracker<E>) {
@@ -70,6 +76,9 @@ async fn settle_by<E: Engine>(
     if jobs.is_empty() {
         return;
     }
+    if end == End::Released {
+        refund_cut_off(tracker, &jobs).await;
+    }
     let write = async {
         match catch_engine_panic(settle(tracker, &mut jobs, end)).await {
             // A pooled connection may have died unnoticed, so a second try often works.
@@ -94,6 +103,42 @@ async fn settle_by<E: Engine>(
     }
 }
 
+/// Prepares the workflows that were cut off within a step, which are written as retries to store their errors.
+///
+/// Those that get no refund in time use an attempt. If it would be their last, they are released without an error.
+async fn refund_cut_off<E: Engine>(tracker: &Tracker<E>, jobs: &[Arc<ClaimedJob>]) {
+    let mut refunds = Vec::new();
+    for job in jobs {
+        let mut cut_off = locked(&job.cut_off);
+        let Some(error) = cut_off.clone() else {
+            continue;
+        };
+        cut_off.take_if(|_| job.is_last_attempt());
+        refunds.push((job, error));
+    }
+    let engine = tracker.shared.store.engine();
+    let refund_all = futures::stream::iter(refunds).for_each_concurrent(
+        CONCURRENT_REFUNDS,
+        |(job, error)| async move {
+            if matches!(
+                catch_engine_panic(engine.refund_attempt(&job.claim_id())).await,
+                Ok(true)
+            ) {
+                *locked(&job.cut_off) = Some(error);
+            }
+        },
+    );
+    timeout(REFUND_TIMEOUT, refund_all.boxed()).await.ok();
+}
+
+fn outcome(end: End, cut_off: Option<&str>) -> Outcome<'_> {
+    match (end, cut_off) {
+        (End::Done, _) => Outcome::Done,
+        (_, Some(error)) => Outcome::Retry { delay: 0, error },
+        (_, None) => Outcome::Release { delay: 0 },
+    }
+}
+
 /// Writes the unlocked jobs together, then waits for each locked one. Jobs are removed from
 /// `jobs` as they are reported.
 async fn settle<E: Engine>(
@@ -102,22 +147,10 @@ async fn settle<E: Engine>(
     end: End,
 ) -> Result<()> {
     let engine = tracker.shared.store.engine_if_open()?;
-    // A release stores no error, so the workflows that were cut off within a step are written first.
-    let is_cut_off =
-        |job: &&Arc<ClaimedJob>| end == End::Released && locked(&job.cut_off).is_some();
-    for job in &Vec::from_iter(jobs.iter().filter(is_cut_off).cloned()) {
-        if let Some(error) = &job.refund_if_cut_off(engine).await {
-            jobs.retain(|other| !Arc::ptr_eq(other, job));
-            let retry = [job.settlement(Outcome::Retry { delay: 0, error })];
-            let written = engine.settle_claims(Scope::AutoCommit, &retry).await;
-            tracker.report(job, end, written.and_then(only).as_ref().copied());
-        }
-    }
-    let outcome = match end {
-        End::Done => Outcome::Done,
-        _ => Outcome::Release { delay: 0 },
-    };
-    let settlements = Vec::from_iter(jobs.iter().map(|job| job.settlement(outcome)));
+    let errors = Vec::from_iter(jobs.iter().map(|job| locked(&job.cut_off).clone()));
+    let settlements =
+        zip(&*jobs, &errors).map(|(job, error)| job.settlement(outcome(end, error.as_deref())));
+    let settlements = Vec::from_iter(settlements);
     let results = engine.try_settle_claims(&settlements).await?;
     for (job, written) in zip(std::mem::take(jobs), results) {
         match written {
@@ -126,7 +159,8 @@ async fn settle<E: Engine>(
         }
     }
     while let Some(job) = jobs.last() {
-        let settlement = [job.settlement(outcome)];
+        let error = locked(&job.cut_off).clone();
+        let settlement = [job.settlement(outcome(end, error.as_deref()))];
         let written = only(engine.settle_claims(Scope::AutoCommit, &settlement).await?)?;
         tracker.report(job, end, Ok(written));
         jobs.pop();

@@ -4,18 +4,27 @@ use std::time::Duration;
 
 use super::{Halt, NameEntry, ReplayState, State, StepError, StepGuard};
 use crate::engine::{JobError, locked};
-use crate::operate::retried_step::{INSERTED, RETRIED, UNFINISHED, retried_step};
+use crate::operate::retried_step::{INSERTED, RETRIED, UNFINISHED, UNFINISHED_TOO, retried_steps};
 use crate::worker::Failure;
 
 pub(crate) const GUARD: &str =
     "guard a new step with `is_new`, and a removed or renamed one with `will_replay`";
 
+/// How many unfinished steps an error names. More than that come from a loop, which renames all of them or none.
+const MAX_NAMED: usize = 8;
+
+/// Appends the further steps that the next attempt must retry.
+fn name_further<'n>(error: String, names: impl IntoIterator<Item = &'n String>) -> String {
+    let names = names.into_iter().take(MAX_NAMED - 1);
+    names.fold(error, |error, name| {
+        error + UNFINISHED_TOO.0 + name + UNFINISHED_TOO.1
+    })
+}
+
 impl State {
     /// Notes that the handler knows of this name, so it hasn't renamed that step by mistake.
     pub(super) fn acknowledge(&mut self, name: &str) {
-        self.unreplayed
-            .retried
-            .take_if(|retried| *retried == format!("{name:?}"));
+        (self.unreplayed.retried).retain(|retried| *retried != format!("{name:?}"));
     }
 
     /// Returns the steps that may have taken effect in this attempt, but aren't stored.
@@ -27,25 +36,32 @@ impl State {
     /// or comes from a panic or the run limit.
     pub(super) fn name_retried_step(&self, error: String) -> String {
         let unfinished = self.sequences.unfinished();
+        let quoted = |name: &String| format!("{name:?}");
+        let unstored = self.unstored().filter(|name| !self.is_inserted(name));
+        let mut retried = Vec::from_iter(unstored.map(quoted));
         if unfinished
             .first()
             .is_some_and(|name| self.is_inserted(name))
         {
-            return error + INSERTED;
+            return name_further(error + INSERTED, &retried);
         }
-        let quoted = |name: &String| format!("{name:?}");
-        let retried = Vec::from_iter(
-            self.unstored()
-                .map(quoted)
-                .chain(self.unreplayed.retried.clone()),
-        );
-        let is_own = |named: &String| unfinished.iter().any(|name| quoted(name) == *named);
-        match (retried_step(&error, &[]), retried.first()) {
-            (Some(named), _) if retried.contains(&named) => error,
-            (_, Some(name)) => [&error, UNFINISHED.0, name, UNFINISHED.1].concat(),
-            // The error comes from a child, whose step the next attempt mustn't expect.
-            (Some(named), None) if error.ends_with(UNFINISHED.1) && !is_own(&named) => error + ".",
-            _ => error,
+        retried.extend(self.unreplayed.retried.iter().cloned());
+        let named = retried_steps(&error, &[]);
+        let Some((first, others)) = retried.split_first() else {
+            // The error may come from a child, whose steps the next attempt mustn't expect.
+            let is_own = |named: &String| unfinished.iter().any(|name| quoted(name) == *named);
+            let has_suffix = error.ends_with(UNFINISHED.1) || error.ends_with(UNFINISHED_TOO.1);
+            let is_foreign = has_suffix && !named.iter().all(is_own);
+            return if is_foreign { error + "." } else { error };
+        };
+        if !named.is_empty() && named.iter().all(|name| retried.contains(name)) {
+            return name_further(error, retried.iter().filter(|name| !named.contains(name)));
+        }
+        let error = name_further([&error, UNFINISHED.0, first, UNFINISHED.1].concat(), others);
+        // A workflow that expires only has its error history, which keeps the start of each error.
+        match error.chars().nth(JobError::MAX_CHARS) {
+            Some(_) => format!("step {first}: {error}"),
+            None => error,
         }
     }
 }
@@ -66,7 +82,7 @@ impl ReplayState {
             None => state.is_inserted(step.name),
         };
         if is_first {
-            state.unreplayed.retried = None;
+            state.unreplayed.retried.clear();
         }
     }
 
@@ -84,7 +100,7 @@ impl ReplayState {
 
     /// Refuses a new step if the handler should be retrying a failed one, which a deploy may have renamed.
     pub(crate) fn check_retried_step(&self, reached: impl Fn() -> String) -> Result<(), StepError> {
-        let Some(retried) = locked(&self.state).unreplayed.retried.clone() else {
+        let Some(retried) = locked(&self.state).unreplayed.retried.first().cloned() else {
             return Ok(());
         };
         let problem = format!(
@@ -117,8 +133,16 @@ impl ReplayState {
              outside a step; {remedy}",
             JobError::REFUSED_CHANGE
         );
-        if let Some(retried) = &locked(&self.state).unreplayed.retried {
-            error += &format!("{RETRIED}{retried}");
+        let retried = {
+            let state = locked(&self.state);
+            // The handler may have reached some of these steps, but they haven't run.
+            match state.has_progressed {
+                false => state.retried_at_start.clone(),
+                true => state.unreplayed.retried.clone(),
+            }
+        };
+        if let Some((first, others)) = retried.split_first() {
+            error = name_further(error + RETRIED + first, others);
         }
         self.halt(Halt::Refuse(Failure::retry_after(delay, error)))
     }

@@ -24,8 +24,8 @@ pub(crate) struct Unreplayed {
     steps: BTreeMap<i64, String>,
     compensations: BTreeMap<i64, String>,
     waits_and_pivot: BTreeMap<i64, String>,
-    /// The quoted name of a step that failed last and isn't stored, until the handler calls it or asks a guard.
-    pub(crate) retried: Option<String>,
+    /// The quoted names of the steps that failed last and aren't stored, until the handler calls each or asks a guard.
+    pub(crate) retried: Vec<String>,
 }
 
 impl Unreplayed {
@@ -51,7 +51,7 @@ impl Unreplayed {
 
     /// Returns whether anything but compensations is left, including the retried step.
     pub(crate) fn has_steps(&self) -> bool {
-        self.has_stored_steps() || self.retried.is_some()
+        self.has_stored_steps() || !self.retried.is_empty()
     }
 
     pub(crate) fn has_stored_steps(&self) -> bool {
