@@ -249,6 +249,7 @@ alkstore_macros::cases! {
     #[needs(Runs)] a_request_during_the_last_step_is_never_accepted,
     #[needs(Runs)] a_step_that_has_died_cannot_be_renamed_by_mistake,
     #[needs(Runs)] a_step_that_has_expired_cannot_be_renamed_by_mistake,
+    #[needs(Runs)] an_expiry_does_not_bring_back_an_error_from_before_a_restart,
     #[needs(Runs)] no_unfinished_branch_can_be_renamed_by_mistake,
     #[needs(Runs)] a_step_that_a_shutdown_cut_off_cannot_be_renamed_by_mistake,
     #[needs(Runs)] a_branch_sets_the_output_while_a_sibling_is_in_a_step,

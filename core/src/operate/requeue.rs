@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::bulk::{Action, Bulk, BulkOpts, Spared};
-use super::retried_step::retried_steps;
+use super::retried_step::{error_of_retried_step, mark_restart};
 use crate::engine::{
-    EXPIRED, Engine, Enqueue, EnqueueOutcome, ForgetSteps, Job, JobError, JobState, KeyedEnqueue,
-    MAX_ATTEMPTS_EXCEEDED, NewFanIn, OnConflict, RequeuedJob, RunAt, RunFilter, Scope, Topic,
+    Engine, Enqueue, EnqueueOutcome, ForgetSteps, Job, JobState, KeyedEnqueue, NewFanIn,
+    OnConflict, RequeuedJob, RunAt, RunFilter, Scope, Topic,
 };
 use crate::error::Result;
 use crate::options::whole_seconds;
@@ -483,7 +483,13 @@ async fn carry_over<E: Engine>(
     is_restart: bool,
 ) -> Result<()> {
     let mut requeued = Vec::new();
-    let errors = Vec::from_iter(dead.iter().map(|dead| errors_after_requeue(dead)));
+    let errors = Vec::from_iter(dead.iter().map(|dead| {
+        let mut errors = errors_after_requeue(dead);
+        if is_restart {
+            mark_restart(dead, errors.to_mut());
+        }
+        errors
+    }));
     for ((dead, &job), errors) in dead.iter().zip(new).zip(&errors) {
         let run_id = dead.run_or_own_id();
         let is_plain = dead.run_id.is_none() || dead.is_plain_requeue;
@@ -502,24 +508,6 @@ async fn carry_over<E: Engine>(
     }
     tx.run(async |engine, scope| engine.record_requeues(scope, &requeued).await)
         .await
-}
-
-/// Returns the error that names the step which a dead workflow would have tried again.
-fn error_of_retried_step(dead: &Job) -> Option<&str> {
-    let is_handlers = |error: &&str| {
-        ![EXPIRED, JobError::LEASE_EXPIRED].contains(error)
-            && !error.starts_with(JobError::REFUSED_CHANGE)
-    };
-    let error = match dead.last_error.as_deref()? {
-        // These have replaced the handler's error. A refusal only repeats its step, and may be cut off before that.
-        EXPIRED | MAX_ATTEMPTS_EXCEEDED => {
-            (dead.errors.iter().map(|error| &*error.message)).rfind(is_handlers)?
-        }
-        error if dead.attempts >= dead.max_attempts => error,
-        // A permanent failure leaves no doubt about its effect.
-        _ => return None,
-    };
-    (!retried_steps(error, &[]).is_empty()).then_some(error)
 }
 
 /// Builds the replacement for a dead job. Its expiry period, if any, starts over.

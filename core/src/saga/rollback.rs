@@ -57,15 +57,13 @@ pub(crate) fn errors_after_requeue(dead: &Job) -> Cow<'_, [JobError]> {
         return Cow::Borrowed(&dead.errors);
     };
     let mut errors = dead.errors.clone();
-    if errors.len() >= JobError::MAX_ENTRIES {
-        errors.remove(1);
-    }
-    errors.push(JobError {
+    let cut_off = JobError {
         attempt: dead.attempts,
         at,
         worker: dead.worker_id.clone(),
         message: EXPIRED.to_owned(),
-    });
+    };
+    cut_off.append_to(&mut errors);
     Cow::Owned(errors)
 }
 

@@ -397,6 +397,33 @@ pub(in crate::steps) async fn a_step_that_has_expired_cannot_be_renamed_by_mista
 }
 
 // Guarantees: DP9
+pub(in crate::steps) async fn an_expiry_does_not_bring_back_an_error_from_before_a_restart<
+    H: Harness,
+>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    let version = |is_down: bool| {
+        runs.worker(async move |run, _, log| {
+            log.step(&run, "quote").await?;
+            let charge = async || match is_down {
+                true => fail("declined").map_err(Failure::permanent),
+                false => Ok(()),
+            };
+            run.step("charge", charge).await
+        })
+    };
+    let id = runs.queue.job(&0).expires(HOUR).send().await.unwrap();
+    runs.drain(&version(true), NOW).await;
+    let restart = runs.queue.workflow(id).plan_restart("quote").await;
+    restart.unwrap().unwrap().run().await.unwrap().unwrap();
+    runs.clock.advance(2 * HOUR);
+    assert_eq!(runs.queue.sweep_expired().await.unwrap().expired, 1);
+    runs.requeue(id).await;
+    assert_eq!(runs.done(&version(false), NOW).await, 1);
+}
+
+// Guarantees: DP9
 pub(in crate::steps) async fn no_unfinished_branch_can_be_renamed_by_mistake<H: Harness>(h: &H) {
     let runs = open(h).await;
     let version = |names: [&'static str; 3], is_down: bool| {

@@ -35,6 +35,14 @@ impl JobError {
     pub const REFUSED_SUCCESS: &str = "so it can only succeed after `point_of_no_return`";
     /// The start of the message for a handler that doesn't match its workflow's stored steps.
     pub const REFUSED_CHANGE: &str = "the handler doesn't match the stored steps";
+
+    /// Adds this to a history, which keeps its first entry if it is full.
+    pub(crate) fn append_to(self, errors: &mut Vec<Self>) {
+        if errors.len() >= Self::MAX_ENTRIES {
+            errors.remove(1);
+        }
+        errors.push(self);
+    }
 }
 
 /// The result of [`Queue::run_now`](crate::Queue::run_now). Only `Ready` means that the job changed.

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use super::{Halt, NameEntry, ReplayState, State, StepError, StepGuard};
 use crate::engine::{JobError, locked};
-use crate::operate::retried_step::{INSERTED, RETRIED, UNFINISHED, UNFINISHED_TOO, retried_steps};
+use crate::operate::retried_step::{
+    INSERTED, RETRIED, SUMMARY, UNFINISHED, UNFINISHED_TOO, fit_for_history, retried_steps,
+    with_summary,
+};
 use crate::worker::Failure;
 
 pub(crate) const GUARD: &str =
@@ -35,6 +38,10 @@ impl State {
     /// Makes sure that the next attempt finds the step to retry in this one's error, even if that was reworded,
     /// or comes from a panic or the run limit.
     pub(super) fn name_retried_step(&self, error: String) -> String {
+        fit_for_history(self.with_retried_steps(error))
+    }
+
+    fn with_retried_steps(&self, error: String) -> String {
         let unfinished = self.sequences.unfinished();
         let quoted = |name: &String| format!("{name:?}");
         let unstored = self.unstored().filter(|name| !self.is_inserted(name));
@@ -50,19 +57,23 @@ impl State {
         let Some((first, others)) = retried.split_first() else {
             // The error may come from a child, whose steps the next attempt mustn't expect.
             let is_own = |named: &String| unfinished.iter().any(|name| quoted(name) == *named);
-            let has_suffix = error.ends_with(UNFINISHED.1) || error.ends_with(UNFINISHED_TOO.1);
-            let is_foreign = has_suffix && !named.iter().all(is_own);
-            return if is_foreign { error + "." } else { error };
+            let is_marked = error.ends_with(UNFINISHED.1)
+                || error.ends_with(UNFINISHED_TOO.1)
+                || error.starts_with(SUMMARY.0);
+            let is_foreign = is_marked && !named.iter().all(is_own);
+            return if is_foreign {
+                with_summary(&error, &[])
+            } else {
+                error
+            };
         };
         if !named.is_empty() && named.iter().all(|name| retried.contains(name)) {
             return name_further(error, retried.iter().filter(|name| !named.contains(name)));
         }
-        let error = name_further([&error, UNFINISHED.0, first, UNFINISHED.1].concat(), others);
-        // A workflow that expires only has its error history, which keeps the start of each error.
-        match error.chars().nth(JobError::MAX_CHARS) {
-            Some(_) => format!("step {first}: {error}"),
-            None => error,
+        if error.starts_with(SUMMARY.0) {
+            return with_summary(&error, &retried[..retried.len().min(MAX_NAMED)]);
         }
+        name_further([&error, UNFINISHED.0, first, UNFINISHED.1].concat(), others)
     }
 }
 
