@@ -20,8 +20,12 @@ pub(crate) const RETRIED: &str = ". The last step that failed was ";
 pub(crate) fn retried_steps(mut error: &str, stored: &[Step]) -> Vec<String> {
     let mut names = Vec::new();
     if let Some(list) = error.strip_prefix(SUMMARY.0) {
-        let end = list.find("\"] ").filter(|_| list.starts_with('"'));
-        let list = end.map_or("", |end| &list[..=end]);
+        // The history may have cut the list off before its end.
+        let list = match list.find("\"] ") {
+            _ if !list.starts_with('"') => "",
+            Some(end) => &list[..=end],
+            None => list,
+        };
         names.extend((list.split_inclusive("\", ")).map(|name| name.trim_end_matches(", ")));
     } else {
         while let Some((rest, quoted)) = (error.strip_suffix(UNFINISHED_TOO.1))
@@ -84,9 +88,7 @@ fn error_before_expiry(dead: &Job) -> Option<&str> {
         ![EXPIRED, JobError::LEASE_EXPIRED].contains(&&*error.message)
             && !error.message.starts_with(JobError::REFUSED_CHANGE)
     })?;
-    // Restarting a live workflow leaves no entry, but its attempts start over.
-    let has_started_over = last.at > dead.created_at && last.attempt > dead.attempts;
-    (!has_started_over).then_some(&last.message)
+    Some(&last.message)
 }
 
 /// Keeps [`error_before_expiry`] from finding an error whose step the restarted workflow has yet to reach.
@@ -140,5 +142,11 @@ mod tests {
         let kept = String::from_iter(error.chars().take(JobError::MAX_CHARS));
         assert_eq!(retried_steps(&error, &[]), quoted);
         assert_eq!(retried_steps(&kept, &[]), quoted);
+    }
+
+    #[test]
+    fn a_list_that_is_cut_off_blames_its_whole_names() {
+        let error = r#"[unfinished steps: "a", "b", "c"#;
+        assert_eq!(retried_steps(error, &[]), [r#""a""#, r#""b""#]);
     }
 }
