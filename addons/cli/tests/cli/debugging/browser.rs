@@ -287,6 +287,8 @@ impl Visit<'_> {
             ["Pause the queue"]
         );
         self.follow("//a[.='Requeue all…']").await;
+        // These jobs are a join's children.
+        self.follow("//a[starts-with(., 'Accept the risk')]").await;
         self.browser
             .status("This would requeue 4 jobs. This is only a preview.")
             .await;
