@@ -4,7 +4,8 @@
 -- Finishes one job, where `how` is `done`, `cancelled` or `expired`. Returns whether the job was removed and
 -- whether to wake its queue. An ack passes the claim count in `claims`, and also deletes up to `purges` done jobs
 -- past their retention. A cancel skips a saga with outstanding compensations. The function must leave the same
--- rows as `end` in queue/end.rs, which tests/postgres/queue/end_job.rs checks.
+-- rows as `end` in queue/end.rs, which tests/postgres/queue/end_job.rs checks. But it doesn't remember an expired
+-- job's key (see `dead_keys.sql`), because its caller takes that key.
 --
 -- A handler's ack sets `gives_way`, which polls a locked job for 500 ms and then fails. If it
 -- waited for the lock instead, Postgres could detect a deadlock and abort the application's

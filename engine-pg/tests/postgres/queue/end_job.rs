@@ -177,6 +177,12 @@ async fn the_statements_and_the_function_leave_the_same_rows(
         end_by_function(&by_function, job, ending, now);
     }
 
+    // Only an enqueue calls `end_job` for an expired job. It takes the key next, so nothing needs to remember it.
+    let forget = format!(
+        "DELETE FROM alkstore.unique_keys WHERE free_at = {}",
+        i64::MIN
+    );
+    by_statement.sql(&forget);
     let (left, right) = (rows(&by_statement), rows(&by_function));
     assert!(left.iter().any(|row| row.starts_with("ended_members ")));
     let only_in = |these: &[String], those: &[String]| {

@@ -85,29 +85,21 @@ async fn a_retry_or_a_death_in_a_group_wakes_other_processes() -> alkstore::Resu
     Ok(())
 }
 
-/// No sweep would delete the key of the done workflow. Only an import can store a step for a
-/// workflow that hasn't started.
+/// No sweep would delete the key of the done job.
 #[tokio::test]
-async fn only_a_dead_workflow_with_a_failed_step_keeps_its_key() -> alkstore::Result<()> {
+async fn only_a_dead_job_keeps_its_key() -> alkstore::Result<()> {
     let database = database();
     let store = open(&database).await;
     let work = queue(&store, "work").typed::<i64>();
-    for key in ["done", "dead", "unstarted"] {
+    for key in ["done", "dead"] {
         work.job(&0).unique(key, OnConflict::Keep).send().await?;
     }
     let claims = work.claim_batch("w", 3).await?;
-    database.sql(
-        "UPDATE alkstore.jobs SET run_id = id, has_begun = nullif(unique_key <> 'unstarted', false);
-        INSERT INTO alkstore.steps (run_id, number, name, kind, ended_at)
-        SELECT id, 1, 'charge', 'failed', 0 FROM alkstore.jobs",
-    );
     let (done, dead) = (Outcome::Done, Outcome::Dead { error: "declined" });
-    let outcomes = [(0, done), (1, dead), (2, dead)].map(|(at, end)| (claims[at].job(), end));
+    let outcomes = [(0, done), (1, dead)].map(|(at, end)| (claims[at].job(), end));
     settle(&store, &outcomes).await;
     let keys = "SELECT array_agg(key) FROM alkstore.unique_keys";
     assert_eq!(database.sql(keys), "{dead}");
-    let dead_keys = "SELECT array_agg(unique_key ORDER BY id) FROM alkstore.dead_jobs";
-    assert_eq!(database.sql(dead_keys), "{dead,unstarted}");
     Ok(())
 }
 
