@@ -91,7 +91,7 @@ async fn send_mail(_: Attempt<Store<Sqlite>>, order: Order) -> Result<(), Failur
 }
 
 async fn list_orders(store: &Store<Sqlite>) -> Result<(), Error> {
-    // Read through the pool (SQLite only), because `begin_tx` would wait for the write lock.
+    // Read through SQLite's pool, because `begin_tx` waits for the write lock.
     let pool = store.engine().pool();
     let select = sqlx::query_as("SELECT id, parcels FROM orders ORDER BY id");
     let orders: Vec<(i64, i64)> = select.fetch_all(pool).await?;
