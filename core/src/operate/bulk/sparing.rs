@@ -55,7 +55,7 @@ pub enum SpareReason {
     /// Another job has had the same unique key since, and may have done the work. This also applies if the database
     /// has no record of that, as for a job that died before version 0.2. Requeues spare it, unless they accept the risk.
     KeyWasReused,
-    /// The queue has a [death handler](crate::Queue::deaths), which may have acted on the job's death, for example
+    /// The queue has a [death handler](crate::worker::Deaths), which may have acted on the job's death, for example
     /// with a refund. Requeues and restarts spare it, unless they accept the risk.
     DeathHandler,
 }
