@@ -12,7 +12,6 @@ pub(crate) mod jobs;
 mod lists;
 pub(crate) mod requeue;
 pub(crate) mod restart;
-pub(crate) mod retried_step;
 pub(crate) mod stats;
 pub(crate) mod waits;
 

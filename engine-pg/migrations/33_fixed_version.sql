@@ -89,6 +89,8 @@ END
 
 {function end_dead_key}
 
+{function forget_steps}
+
 {function insert_run}
 
 {function join_group}

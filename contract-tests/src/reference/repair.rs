@@ -120,9 +120,9 @@ impl Work<'_> {
         for number in forget.discarded_signals {
             self.state.signals.remove(&(run_id, *number));
         }
-        let forgotten = self
-            .steps_of(run_id)
-            .filter(|step| step.number >= forget.from && step.kind != StepKind::Compensation);
+        let forgotten = self.steps_of(run_id).filter(|step| {
+            (step.number >= forget.from || step.number == 0) && step.kind != StepKind::Compensation
+        });
         let mut signals = Vec::new();
         for step in Vec::from_iter(forgotten.cloned()) {
             self.state.steps.remove(&(run_id, step.number));

@@ -38,7 +38,6 @@ impl Work<'_> {
     pub(super) fn record_requeue(&mut self, requeued: &RequeuedJob<'_>) {
         let job = self.state.jobs.get_mut(&requeued.job).expect("it is new");
         job.errors = requeued.errors.to_vec();
-        job.last_error = requeued.last_error.map(str::to_owned);
         if !requeued.is_plain {
             return;
         }

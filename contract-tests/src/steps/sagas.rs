@@ -17,6 +17,7 @@ mod sparing;
 mod strict;
 mod timing;
 mod too_late;
+mod unfinished;
 
 use alkstore::SagaState::{self, InDoubt, Owing, RolledBack};
 
@@ -37,6 +38,7 @@ pub(super) use sparing::*;
 pub(super) use strict::*;
 pub(super) use timing::*;
 pub(super) use too_late::*;
+pub(super) use unfinished::*;
 
 /// Steps log their name when their body runs, and compensations log theirs when they run.
 #[derive(Clone, Copy)]

@@ -32,6 +32,8 @@ pub use values::*;
 /// - Delete a workflow's steps, signals and joined fan-ins when its job is no longer live, dead
 ///   or kept as done.
 /// - A workflow can have several unfinished [retries](StepKind::Retry) at once.
+/// - Step 0 is a retry in which the store names the steps that have begun, but aren't stored. The job never
+///   suspends there.
 /// - A job can be both a fan-in's member and another's follow-up.
 ///
 /// A job *owes* if its [state](Job::saga_state) is `Owing` or `InDoubt`. The engine never deletes
@@ -214,7 +216,7 @@ pub trait Workflows: Backend {
         async { Err(lacks_runs()) }
     }
 
-    /// Records the original ids, error histories and last errors of requeued jobs.
+    /// Records the original ids and error histories of requeued jobs.
     ///
     /// The default does nothing.
     ///
@@ -394,7 +396,7 @@ pub trait Workflows: Backend {
         async { Err(lacks_runs()) }
     }
 
-    /// Deletes a workflow's last steps, except its compensations, and gives up their fan-ins.
+    /// Deletes step 0 and a workflow's last steps, except its compensations, and gives up their fan-ins.
     ///
     /// The store calls this in a transaction: after [`Workflows::requeue_run`] for a dead job, or
     /// after [`Workflows::lock_run`] for a live job that is neither claimed nor suspended.

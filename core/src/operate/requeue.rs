@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::bulk::{Action, Bulk, BulkOpts, Spared};
-use super::retried_step::{error_of_retried_step, mark_restart};
 use crate::engine::{
     Engine, Enqueue, EnqueueOutcome, ForgetSteps, Job, JobState, KeyedEnqueue, NewFanIn,
     OnConflict, RequeuedJob, RunAt, RunFilter, Scope, Topic,
@@ -414,7 +413,7 @@ impl<E: Engine> Queue<E> {
         }
         // This must match the order in which `new` was filled.
         let origins = [follow_up_origins, plain_origins, unique_origins].concat();
-        carry_over(&mut tx, &origins, &new, restart.is_some()).await?;
+        carry_over(&mut tx, &origins, &new).await?;
         // If someone else has requeued the workflow first, its steps are in use.
         if let Some(Restarting { steps, .. }) = restart.filter(|_| !new.is_empty()) {
             tx.run(async |engine, scope| engine.forget_steps(scope, steps).await)
@@ -476,20 +475,9 @@ pub async fn key_holder<E: Engine>(queue: &Queue<E>, dead: &Job) -> Result<Optio
 }
 
 /// Gives each new job the original id, workflow and error history of the dead job that it replaces.
-async fn carry_over<E: Engine>(
-    tx: &mut Tx<E>,
-    dead: &[&Job],
-    new: &[i64],
-    is_restart: bool,
-) -> Result<()> {
+async fn carry_over<E: Engine>(tx: &mut Tx<E>, dead: &[&Job], new: &[i64]) -> Result<()> {
     let mut requeued = Vec::new();
-    let errors = Vec::from_iter(dead.iter().map(|dead| {
-        let mut errors = errors_after_requeue(dead);
-        if is_restart {
-            mark_restart(dead, errors.to_mut());
-        }
-        errors
-    }));
+    let errors = Vec::from_iter(dead.iter().map(|dead| errors_after_requeue(dead)));
     for ((dead, &job), errors) in dead.iter().zip(new).zip(&errors) {
         let run_id = dead.run_or_own_id();
         let is_plain = dead.run_id.is_none() || dead.is_plain_requeue;
@@ -502,8 +490,6 @@ async fn carry_over<E: Engine>(
             job,
             is_plain,
             errors,
-            // A restart goes back before the failed step.
-            last_error: error_of_retried_step(dead).filter(|_| !is_plain && !is_restart),
         });
     }
     tx.run(async |engine, scope| engine.record_requeues(scope, &requeued).await)

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use crate::engine::{Engine, Job, JobState, Record, StepKind};
+use crate::queue::workflow::unfinished::UnfinishedSteps;
 use crate::saga::rules::SagaState;
 use crate::store::Store;
 use crate::worker::FailedAttempt;
@@ -107,6 +108,7 @@ fn describe(record: &Record, live_runs: &[i64]) -> Option<String> {
         }
         // A pivot doesn't wait for anything, so a longer trial wouldn't help.
         Record::Step(step) if step.kind == StepKind::Pivot => return None,
+        Record::Step(step) if step.number == UnfinishedSteps::NUMBER => return None,
         Record::Step(wait) if wait.ended_at.is_none() && live_runs.contains(&wait.run_id) => {
             format!(
                 "workflow {} is still waiting at the {} {:?}, see `lasting`",

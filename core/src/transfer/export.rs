@@ -199,7 +199,13 @@ impl<E: Engine> Export<E> {
                     Some(after) => Cursor::Steps(RunPage { after, ..*page }),
                     None => Cursor::Signals(RunPage::FIRST),
                 };
-                (records(steps, Record::Step), next)
+                let mut records = Vec::new();
+                for step in steps {
+                    if !self.store.is_spent_list(&step).await? {
+                        records.push(Record::Step(step));
+                    }
+                }
+                (records, next)
             }
             Cursor::Signals(page) => {
                 let signals = engine.list_signals(*page).await?;

@@ -12,6 +12,7 @@ use crate::engine::workflow::LACKS_RUNS;
 use crate::engine::{Engine, JobError, JobState, MemberEnd, Record, Scope, Step, StepKind, locked};
 use crate::error::{Error, Result};
 use crate::name;
+use crate::queue::workflow::unfinished::UnfinishedSteps;
 use crate::runtime::yield_between_chunks;
 use crate::saga::compensation::Compensation;
 use crate::store::Store;
@@ -312,7 +313,7 @@ fn is_consistent(step: &Step) -> bool {
         StepKind::Join => step.deadline.is_some() && step.fan_in.is_some(),
         StepKind::Cancelled => step.deadline.is_some() && has_value && has_ended,
     };
-    step.number >= 1 && fits_kind
+    (step.number >= 1 || UnfinishedSteps::of(step).is_some()) && fits_kind
 }
 
 fn salt_in(record: &Record) -> Option<i64> {

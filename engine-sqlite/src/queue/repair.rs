@@ -42,8 +42,7 @@ const IS_UNCHANGED: &str = formatcp!(
     AND (unique_key IS NULL OR payload = ?4 AND group_key IS ?5) AND {OWES_NOTHING}"
 );
 
-const FORGOTTEN: &str =
-    "FROM __alkstore_steps WHERE run_id = ?1 AND number >= ?2 AND kind <> 'compensation'";
+const FORGOTTEN: &str = "FROM __alkstore_steps WHERE run_id = ?1 AND (number >= ?2 OR number = 0) AND kind <> 'compensation'";
 const DISCARD_SIGNAL: &str = "DELETE FROM __alkstore_signals WHERE run_id = ?1 AND number = ?2";
 const CONSUMED: &str =
     formatcp!("{FORGOTTEN} AND kind = 'signal' AND value IS NOT NULL AND ended_at IS NOT NULL");

@@ -109,8 +109,7 @@ const RECORD_REQUEUE: &str = "INSERT OR REPLACE INTO __alkstore_requeued_runs VA
 /// workflow id, the job id and the encoded history.
 const RECORD_REQUEUES: [&str; 2] = [
     "INSERT OR REPLACE INTO __alkstore_requeued_runs SELECT json_extract(value, '$[0]'), json_extract(value, '$[1]') FROM json_each(?1)",
-    "UPDATE __alkstore_jobs AS job SET run_id = json_extract(value, '$[0]'), errors = json_extract(value, '$[2]'),
-        last_error = json_extract(value, '$[3]')
+    "UPDATE __alkstore_jobs AS job SET run_id = json_extract(value, '$[0]'), errors = json_extract(value, '$[2]')
     FROM json_each(?1) WHERE job.id = json_extract(value, '$[1]')",
 ];
 /// Links workflow `?1` to live job `?2`. It isn't marked as begun if it is a plain requeue (`?3`),
@@ -390,12 +389,7 @@ pub(super) async fn record_requeues(
 ) -> SqlResult<()> {
     // Workflows that have begun are already linked, and linking them again changes nothing.
     let row = |new: &RequeuedJob<'_>| {
-        serde_json::json!([
-            new.run_id,
-            new.job,
-            errors::encode(new.errors),
-            new.last_error
-        ])
+        serde_json::json!([new.run_id, new.job, errors::encode(new.errors)])
     };
     let rows = serde_json::Value::from_iter(jobs.iter().map(row)).to_string();
     for statement in RECORD_REQUEUES {

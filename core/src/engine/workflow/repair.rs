@@ -124,7 +124,4 @@ pub struct RequeuedJob<'a> {
     pub is_plain: bool,
     /// The dead job's error history.
     pub errors: &'a [JobError],
-    /// The new job's `last_error`. It names a workflow's step that may have taken effect, so that a deploy can't
-    /// rename that step unnoticed.
-    pub last_error: Option<&'a str>,
 }

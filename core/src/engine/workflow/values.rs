@@ -113,7 +113,8 @@ pub(crate) struct BranchId(pub(crate) usize, pub(crate) usize);
 pub struct Step {
     /// The [workflow's id](Job::run_id).
     pub run_id: i64,
-    /// Position in the workflow, starting at 1.
+    /// Position in the workflow, starting at 1. Only engines and exports also see a
+    /// [step 0](crate::engine::Workflows).
     pub number: i64,
     /// The step's name.
     pub name: String,
@@ -324,9 +325,8 @@ impl RunPage {
         limit: 1000,
     };
 
-    /// Returns the first page of a job's workflow.
-    pub(crate) fn of(job: &Job) -> Self {
-        let run_id = job.run_or_own_id();
+    /// Returns the first page of a workflow.
+    pub(crate) fn of(run_id: i64) -> Self {
         Self {
             after: (run_id, 0),
             last_run_id: run_id,

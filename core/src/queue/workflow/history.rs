@@ -36,21 +36,16 @@ impl<E: Engine> Store<E> {
     /// # Ok(()) }
     /// ```
     pub async fn steps(&self, job: &Job) -> Result<Vec<Step>> {
-        Ok(self.read_steps(job).await?.0)
+        Ok(self.read_steps_after(job.run_or_own_id(), 0).await?.0)
     }
 
-    /// Reads all steps. The flag is `true` if that took one query, so they are from one snapshot.
-    pub(crate) async fn read_steps(&self, job: &Job) -> Result<(Vec<Step>, bool)> {
-        self.read_steps_after(job, 0).await
-    }
-
-    /// Like [`Store::read_steps`], but only those with a higher number.
+    /// Reads all steps with a higher number. The flag is `true` if that took one query, so they are from one snapshot.
     pub(crate) async fn read_steps_after(
         &self,
-        job: &Job,
+        run_id: i64,
         number: i64,
     ) -> Result<(Vec<Step>, bool)> {
-        let mut page = RunPage::of(job);
+        let mut page = RunPage::of(run_id);
         page.after.1 = number;
         let mut steps = Vec::new();
         loop {
@@ -85,6 +80,8 @@ impl<E: Engine> Store<E> {
     /// # Ok(()) }
     /// ```
     pub async fn signals(&self, job: &Job) -> Result<Vec<Signal>> {
-        self.engine_if_open()?.list_signals(RunPage::of(job)).await
+        self.engine_if_open()?
+            .list_signals(RunPage::of(job.run_or_own_id()))
+            .await
     }
 }

@@ -6,6 +6,7 @@ mod guards;
 mod halt;
 mod output;
 mod refusal;
+mod unfinished;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
@@ -21,7 +22,6 @@ use super::rules::{Call, REPEATED_NAME, Sequences};
 use crate::engine::{BranchId, Step, StepKind, locked};
 use crate::faults::FaultInjector;
 use crate::name;
-use crate::operate::retried_step::retried_steps;
 use crate::saga::children::unsettled_joins;
 use crate::saga::compensation::Compensation;
 use crate::saga::rules::{Phase, StoredPivot};
@@ -65,10 +65,7 @@ struct State {
     has_gap: bool,
     /// Whether `will_replay` has found a block that a deploy may once have inserted.
     has_kept_block: bool,
-    /// The steps whose bodies have begun in this attempt, and may have taken effect without being stored.
-    begun: Vec<String>,
-    /// The quoted names of such steps from earlier attempts.
-    retried_at_start: Vec<String>,
+    unfinished: unfinished::Unfinished,
     /// When the latest stored wait began.
     suspended_at: Option<i64>,
     /// Whether the first unfinished step has handed out a checkpoint, which may commit at any time.
@@ -222,19 +219,18 @@ impl ReplayState {
     /// If the list is empty or wasn't read in one snapshot, another worker may have finished the
     /// workflow and deleted its steps. `has_begun` then stays false, which forces a write to verify
     /// the claim before any step runs.
-    pub(super) fn load(&self, steps: Vec<Step>, is_snapshot: bool, last_error: Option<&str>) {
+    pub(super) fn load(&self, mut steps: Vec<Step>, is_snapshot: bool) {
         let state = &mut *locked(&self.state);
         // `will_replay` can be called concurrently with a step.
         if std::mem::replace(&mut state.is_loaded, true) {
             return;
         }
         state.has_begun = is_snapshot && !steps.is_empty();
+        state.load_unfinished(&mut steps);
         state.fan_ins.extend(unsettled_joins(&steps));
         let pivot = steps.iter().find(|step| step.kind == StepKind::Pivot);
         state.pivot = pivot.map(|step| step.name.clone());
         state.phase = Phase::of(state.phase.state(), pivot.is_some());
-        state.unreplayed.retried = retried_steps(last_error.unwrap_or_default(), &steps);
-        state.retried_at_start = state.unreplayed.retried.clone();
         for mut step in steps {
             state.has_gap |= step.number != state.last_number + 1;
             state.last_number = step.number;
@@ -272,6 +268,7 @@ impl ReplayState {
         let state = &mut *locked(&self.state);
         state.has_failed_step |= step.kind.is_unsuccessful(value);
         state.has_progressed = true;
+        state.unfinished.complete(step.name);
         state.has_open_checkpoint = false;
         state.sequences.finish(step.branch, step.name);
         state.bytes += value.map_or(0, <[u8]>::len);

@@ -26,12 +26,13 @@ mod tests;
 use std::time::Duration;
 
 use crate::engine::{BranchId, StepKind};
-use crate::operate::retried_step::{ANOTHER_IS_RUNNING, NOT_FINISHED};
 use crate::worker::Failure;
 use order::BranchPositions;
 use strict::{Novelty, Unreplayed};
 
 pub(super) const REPEATED_NAME: &str = "the name is repeated; in a loop, add the item's id to it";
+const ANOTHER_IS_RUNNING: &str = "another step is running; steps run one after the other, unless they are \
+    branches of `all` in the handler's own task";
 
 /// The method that starts a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -392,7 +393,7 @@ impl Sequence {
     fn cannot_skip(&self, what: &str) -> String {
         let cause = (self.cause.as_ref()).map_or(String::new(), |cause| format!(" ({cause})"));
         format!(
-            "{what} {NOT_FINISHED}{cause}, and would run again after a restart; to go on without it, use `try_step`"
+            "{what} has failed or was dropped{cause}, and would run again after a restart; to go on without it, use `try_step`"
         )
     }
 

@@ -14,6 +14,7 @@ mod save;
 mod strict;
 mod transaction;
 mod tries;
+mod unfinished;
 
 use std::sync::{Arc, OnceLock};
 
@@ -22,7 +23,7 @@ use tokio::sync::{Mutex, MutexGuard};
 pub(crate) use self::erased::Runner;
 use super::Steps;
 use super::replay::{Halt, ReplayState, StepError, failure};
-use crate::engine::{Engine, locked};
+use crate::engine::Engine;
 use crate::error::{Error, Result};
 use crate::faults::FaultInjector;
 use crate::outlined::outlined;
@@ -59,19 +60,7 @@ impl<E: Engine> Caller<E> for WorkflowRunner<E> {
 
     fn verdict(&self, result: AttemptResult) -> impl Future<Output = Verdict> + Send {
         let runner = self.latest();
-        if !matches!(result, Ok(Outcome::Done)) {
-            runner.note_cut_off_step();
-        }
-        runner.apply_late_request(runner.replay.verdict(result))
-    }
-}
-
-/// A shutdown drops the handlers that outlast it, so they return no error that could name their step.
-impl<E: Engine> Drop for WorkflowRunner<E> {
-    fn drop(&mut self) {
-        if self.tracker.shared.cancel.is_cancelled() {
-            self.note_cut_off_step();
-        }
+        runner.conclude(runner.replay.verdict(result))
     }
 }
 
@@ -146,13 +135,6 @@ impl<E: Engine> WorkflowRunner<E> {
             self.report_skipped_steps();
         }
         result
-    }
-
-    /// Otherwise a release that has renamed the step would repeat it under a new key.
-    fn note_cut_off_step(&self) {
-        if let Some(error) = self.replay.cut_off_error() {
-            *locked(&self.claimed.cut_off) = Some(error);
-        }
     }
 
     fn report_skipped_steps(&self) {

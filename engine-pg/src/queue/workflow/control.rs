@@ -133,14 +133,10 @@ fn record_requeues(schema: &str) -> Statement {
             ON CONFLICT (id) DO UPDATE SET job = excluded.job, plain_job = excluded.job RETURNING id, job
         )
         UPDATE {schema}.jobs SET run_id = coalesce(((SELECT jsonb_object_agg(job, id) FROM recorded) -> id::text)::bigint, run_id),
-            errors = (SELECT $histories::text::jsonb) -> id::text, last_error = ($last_errors::text[])[array_position($ids, id)]
+            errors = (SELECT $histories::text::jsonb) -> id::text
         WHERE id = ANY ($ids)"
     );
-    Statement::new(
-        "enqueueing",
-        "run_ids, ids, are_plain, histories, last_errors",
-        text,
-    )
+    Statement::new("enqueueing", "run_ids, ids, are_plain, histories", text)
 }
 
 /// The bulk form of the SQL function `cancel_unstarted`, for the members of fan-in `$fan_in`. Unlike that
@@ -207,7 +203,6 @@ impl Postgres {
                 .add_column("ids", jobs, |ids| ids.job)
                 .add_column("are_plain", jobs, |ids| ids.is_plain)
                 .add("histories", &*histories)
-                .add_column("last_errors", jobs, |ids| ids.last_error)
         };
         self.inner().run(scope, record, arguments).await.map(drop)
     }

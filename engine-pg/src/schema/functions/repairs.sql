@@ -76,7 +76,7 @@ BEGIN
 END
 {quote};
 
--- Deletes a workflow's steps from `first_step` on, except compensations. The caller must have just requeued its job.
+-- Deletes a workflow's step 0 and its steps from `first_step` on, except compensations. The caller must have just requeued its job.
 --
 -- Returned signals are numbered from 1, which also puts them ahead of uncommitted signals that we
 -- can't see. An unconsumed signal is only renumbered if it is in the way, which happens after an
@@ -88,7 +88,7 @@ DECLARE
     last_number bigint;
 BEGIN
     WITH gone AS (
-        DELETE FROM {schema}.steps WHERE run_id = workflow_id AND number >= first_step AND kind <> 'compensation'
+        DELETE FROM {schema}.steps WHERE run_id = workflow_id AND (number >= first_step OR number = 0) AND kind <> 'compensation'
         RETURNING number, ended_at, name, fan_in, CASE WHEN returns_signals AND kind = 'signal' THEN value END AS value
     ), returned AS (
         SELECT number, ended_at AS sent_at, name, value FROM gone WHERE value IS NOT NULL

@@ -21,10 +21,10 @@ use crate::worker::summary::End;
 /// How long the last step of shutdown waits for the database. After that, the leases just expire.
 pub(crate) const FINAL_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How much of that time may go to refunds, which take a statement each.
-const REFUND_TIMEOUT: Duration = Duration::from_secs(2);
+/// How much of that time may go to storing the workflows' unfinished steps, which takes a statement each.
+const CUT_OFF_TIMEOUT: Duration = Duration::from_secs(3);
 /// Enough for SQLite's commits to share flushes.
-const CONCURRENT_REFUNDS: usize = 64;
+const CONCURRENT_WRITES: usize = 64;
 
 /// Releases the jobs that the state has decided not to start, whatever the reason. Never returns.
 pub(super) async fn release_unstarted<E: Engine>(tracker: &Tracker<E>) {
@@ -77,7 +77,7 @@ async fn settle_by<E: Engine>(
         return;
     }
     if end == End::Released {
-        refund_cut_off(tracker, &jobs).await;
+        save_cut_off_steps(tracker, &jobs).await;
     }
     let write = async {
         match catch_engine_panic(settle(tracker, &mut jobs, end)).await {
@@ -103,40 +103,17 @@ async fn settle_by<E: Engine>(
     }
 }
 
-/// Prepares the workflows that were cut off within a step, which are written as retries to store their errors.
-///
-/// Those that get no refund in time use an attempt. If it would be their last, they are released without an error.
-async fn refund_cut_off<E: Engine>(tracker: &Tracker<E>, jobs: &[Arc<ClaimedJob>]) {
-    let mut refunds = Vec::new();
-    for job in jobs {
-        let mut cut_off = locked(&job.cut_off);
-        let Some(error) = cut_off.clone() else {
-            continue;
-        };
-        cut_off.take_if(|_| job.is_last_attempt());
-        refunds.push((job, error));
-    }
-    let engine = tracker.shared.store.engine();
-    let refund_all = futures::stream::iter(refunds).for_each_concurrent(
-        CONCURRENT_REFUNDS,
-        |(job, error)| async move {
-            if matches!(
-                catch_engine_panic(engine.refund_attempt(&job.claim_id())).await,
-                Ok(true)
-            ) {
-                *locked(&job.cut_off) = Some(error);
+/// Stores which steps the dropped handlers were in. If that fails, the next attempt knows as little as after a crash.
+async fn save_cut_off_steps<E: Engine>(tracker: &Tracker<E>, jobs: &[Arc<ClaimedJob>]) {
+    let save_all =
+        futures::stream::iter(jobs).for_each_concurrent(CONCURRENT_WRITES, async |job| {
+            if let Some(list) = job.cut_off.get() {
+                let (store, run_id) = (&tracker.shared.store, job.job.run_or_own_id());
+                let save = store.save_unfinished(job.claim_id(), run_id, list);
+                catch_engine_panic(save).await.ok();
             }
-        },
-    );
-    timeout(REFUND_TIMEOUT, refund_all.boxed()).await.ok();
-}
-
-fn outcome(end: End, cut_off: Option<&str>) -> Outcome<'_> {
-    match (end, cut_off) {
-        (End::Done, _) => Outcome::Done,
-        (_, Some(error)) => Outcome::Retry { delay: 0, error },
-        (_, None) => Outcome::Release { delay: 0 },
-    }
+        });
+    timeout(CUT_OFF_TIMEOUT, save_all.boxed()).await.ok();
 }
 
 /// Writes the unlocked jobs together, then waits for each locked one. Jobs are removed from
@@ -147,10 +124,11 @@ async fn settle<E: Engine>(
     end: End,
 ) -> Result<()> {
     let engine = tracker.shared.store.engine_if_open()?;
-    let errors = Vec::from_iter(jobs.iter().map(|job| locked(&job.cut_off).clone()));
-    let settlements =
-        zip(&*jobs, &errors).map(|(job, error)| job.settlement(outcome(end, error.as_deref())));
-    let settlements = Vec::from_iter(settlements);
+    let outcome = match end {
+        End::Done => Outcome::Done,
+        _ => Outcome::Release { delay: 0 },
+    };
+    let settlements = Vec::from_iter(jobs.iter().map(|job| job.settlement(outcome)));
     let results = engine.try_settle_claims(&settlements).await?;
     for (job, written) in zip(std::mem::take(jobs), results) {
         match written {
@@ -159,8 +137,7 @@ async fn settle<E: Engine>(
         }
     }
     while let Some(job) = jobs.last() {
-        let error = locked(&job.cut_off).clone();
-        let settlement = [job.settlement(outcome(end, error.as_deref()))];
+        let settlement = [job.settlement(outcome)];
         let written = only(engine.settle_claims(Scope::AutoCommit, &settlement).await?)?;
         tracker.report(job, end, Ok(written));
         jobs.pop();

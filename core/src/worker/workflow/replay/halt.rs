@@ -137,22 +137,14 @@ impl ReplayState {
             }
             _ => {}
         }
-        let mut verdict = match result {
+        let verdict = match result {
             Err(failure) => state.verdict_for_failure(failure),
             result => Verdict::Returned(result),
         };
-        if let Verdict::Returned(result) = verdict {
-            verdict = Verdict::Returned(match state.name_unfinished_step(result) {
-                Err(failure) if !failure.is_permanent() => {
-                    Err(failure.map_message(|error| state.name_retried_step(error)))
-                }
-                Ok(Outcome::Retry { after, error }) => Ok(Outcome::Retry {
-                    after,
-                    error: state.name_retried_step(error),
-                }),
-                result => result,
-            });
-        }
+        let verdict = match verdict {
+            Verdict::Returned(result) => Verdict::Returned(state.name_unfinished_step(result)),
+            verdict => verdict,
+        };
         state.account_for_compensations(verdict)
     }
 }

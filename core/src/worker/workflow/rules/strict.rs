@@ -3,7 +3,7 @@
 //! Unchanged code replays every stored step before it does anything new. If it skips one, that step
 //! may have been renamed, and the new step would repeat its effect under another idempotency key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::engine::StepKind;
 
@@ -24,8 +24,8 @@ pub(crate) struct Unreplayed {
     steps: BTreeMap<i64, String>,
     compensations: BTreeMap<i64, String>,
     waits_and_pivot: BTreeMap<i64, String>,
-    /// The quoted names of the steps that failed last and aren't stored, until the handler calls each or asks a guard.
-    pub(crate) retried: Vec<String>,
+    /// The steps that earlier attempts began and didn't store, until the handler calls each or asks a guard.
+    pub(crate) retried: BTreeSet<String>,
 }
 
 impl Unreplayed {

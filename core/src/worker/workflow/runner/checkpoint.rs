@@ -85,7 +85,7 @@ impl<E: Engine> WorkflowRunner<E> {
         let engine = self.store().engine_if_open()?;
         let claim = self.claimed.claim_id();
         let is_claim_valid = engine.begin_run(&claim).await?;
-        let mut page = RunPage::of(&self.claimed.job);
+        let mut page = RunPage::of(self.claimed.job.run_or_own_id());
         page.after.1 = number - 1;
         page.limit = 1;
         let step = engine.list_steps(page).await?.pop();

@@ -14,6 +14,7 @@ use crate::engine::workflow::lacks_runs;
 use crate::engine::{Engine, Scope};
 use crate::error::Result;
 use crate::faults::Write;
+use crate::outlined::outlined;
 use crate::saga::compensation::Compensation;
 use crate::store::StoreId;
 use crate::worker::Failure;
@@ -165,6 +166,10 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
         Box::pin(async move {
             self.confirm_claim(name).await?;
             self.replay.note_body(name);
+            if self.claimed.job.expires_at.is_some() {
+                outlined(self.list_in_advance()).await?;
+                self.confirm_claim(name).await?;
+            }
             Ok(())
         })
     }

@@ -10,6 +10,7 @@ use crate::engine::{Engine, StepKind};
 use crate::faults::Write;
 use crate::lock::held::enclosing_lock;
 use crate::outlined::outlined;
+use crate::queue::workflow::unfinished::UnfinishedSteps;
 use crate::worker::workflow::replay::{Lookup, StepError, StepGuard, failure};
 use crate::worker::workflow::rules::Call;
 
@@ -71,15 +72,17 @@ impl<E: Engine> WorkflowRunner<E> {
     pub(super) async fn load_steps(&self) -> Result<(), StepError> {
         if !self.replay.is_loaded() {
             let (steps, is_snapshot) = match self.claimed.job.run_id {
-                Some(_) => {
-                    self.with_retries(|| self.store().read_steps(&self.claimed.job))
-                        .await?
+                Some(id) => {
+                    let read = || {
+                        self.store()
+                            .read_steps_after(id, UnfinishedSteps::NUMBER - 1)
+                    };
+                    self.with_retries(read).await?
                 }
                 None => Default::default(),
             };
             self.claimed.is_workflow.store(true, Ordering::Relaxed);
-            let last_error = self.claimed.job.last_error.as_deref();
-            self.replay.load(steps, is_snapshot, last_error);
+            self.replay.load(steps, is_snapshot);
         }
         Ok(())
     }

@@ -16,7 +16,10 @@ impl<E: Engine> WorkflowRunner<E> {
         after: i64,
     ) -> Result<(), StepError> {
         let (steps, _) = self
-            .with_retries(|| self.store().read_steps_after(&self.claimed.job, after))
+            .with_retries(|| {
+                self.store()
+                    .read_steps_after(self.claimed.job.run_or_own_id(), after)
+            })
             .await?;
         if let Err(error) = self.overwrite(renumbered(steps, positions)).await {
             tracing::warn!(

@@ -130,6 +130,9 @@ impl<E: Engine> WorkflowRunner<E> {
         new.timeout_s = delay_s;
         new.kind = delay_s.map_or(StepKind::Failed, |_| StepKind::Retry);
         let saved = self.save_without_tx(&new).await?;
+        if let SavedStep::Waits(_) = saved {
+            self.replay.note_stored(name);
+        }
         if saved != SavedStep::ClaimLost && !failed.is_polling {
             self.claimed.has_failed_try.store(true, Ordering::Relaxed);
             if delay_s.is_some() {

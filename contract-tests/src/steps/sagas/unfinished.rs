@@ -1,0 +1,339 @@
+//! Changing a handler while a step may have taken effect, but isn't stored.
+
+use alkstore::JobError;
+use alkstore::worker::Outcome;
+
+use super::*;
+use crate::reference::ReferenceHarness;
+use crate::transfer::{copy, records};
+
+// Guarantees: DP9
+pub(in crate::steps) async fn a_step_that_is_being_retried_cannot_be_renamed_by_mistake<
+    H: Harness,
+>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    runs.send(0).await;
+    runs.drain(&timing_out(&runs, "charge", false), NOW).await;
+    // The second refusal only has the first one's error to go by.
+    for renamed in [
+        &[Do("pay")],
+        &[Do("pay")],
+        &[Pivot("pay")],
+        &[Sleep("wait")],
+    ] {
+        let drained = runs.play(renamed, HOUR).await;
+        assert_failed(&drained, &[JobError::REFUSED_CHANGE, r#"step "charge""#]);
+    }
+    assert_eq!(runs.done(&runs.deploy(&[Do("charge")]), HOUR).await, 1);
+    assert_eq!(runs.log.all(), ["charge", "charge"]);
+}
+
+// Guarantees: DP9
+pub(in crate::steps) async fn a_guard_or_a_revert_passes_a_step_that_is_being_retried<
+    H: Harness,
+>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    let renamed = runs.worker(async |run, _, log| {
+        assert!(!run.will_replay("charge").await?);
+        log.step(&run, "pay").await.map(drop)
+    });
+    let inserted = runs.worker(async |run, _, log| {
+        assert!(run.is_new("check").await?);
+        log.step(&run, "check").await?;
+        log.step(&run, "score").await?;
+        log.step(&run, "charge").await.map(drop)
+    });
+    let reverted = runs.deploy(&[Do("charge")]);
+    for (before, after, path) in [
+        (timing_out(&runs, "charge", false), renamed, "charge pay"),
+        (
+            timing_out(&runs, "charge", false),
+            inserted,
+            "charge check score charge",
+        ),
+        (timing_out(&runs, "check", true), reverted, "check charge"),
+    ] {
+        runs.send(0).await;
+        runs.drain(&before, NOW).await;
+        assert_eq!(runs.done(&after, MINUTE).await, 1);
+        assert_eq!(runs.log.take().join(" "), path);
+    }
+}
+
+/// The wait leaves the job's error as it is, so the next attempt finds the failed step again.
+// Guarantees: DP9
+pub(in crate::steps) async fn a_guarded_wait_passes_a_step_that_is_being_retried<H: Harness>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    runs.send(0).await;
+    runs.drain(&timing_out(&runs, "charge", false), NOW).await;
+    let inserted = runs.worker(async |mut run, _, log| {
+        if run.is_new("review").await? {
+            run.sleep("review", HOUR).await?;
+            log.step(&run, "notify").await?;
+        }
+        log.step(&run, "charge").await.map(drop)
+    });
+    assert_eq!(runs.done(&inserted, DAY).await, 1);
+    assert_eq!(runs.log.all(), ["charge", "notify", "charge"]);
+}
+
+// Guarantees: DP9
+pub(in crate::steps) async fn a_rename_is_refused_however_the_step_has_failed<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    for failure in [
+        "reworded", "outcome", "dropped", "panic", "branch", "snooze",
+    ] {
+        let version = |name: &'static str, is_down: bool| {
+            runs.worker(async move |run, _, log| {
+                let hangs = tokio::sync::Notify::new();
+                let charge = run.step(name, async || {
+                    log.add(name);
+                    match failure {
+                        _ if !is_down => Ok(()),
+                        "dropped" => {
+                            hangs.notify_one();
+                            std::future::pending().await
+                        }
+                        "panic" => std::panic::resume_unwind(Box::new("a bug")),
+                        _ => fail("timed out"),
+                    }
+                });
+                if failure == "branch" {
+                    let other = run.step("other", async || Ok(()));
+                    return run.all((other, charge)).await.map(drop);
+                }
+                let charged = tokio::select! {
+                    result = charge => result,
+                    () = hangs.notified() => fail("too slow"),
+                };
+                charged.map_err(|_| "the payment failed".into())
+            })
+        };
+        runs.send(0).await;
+        let before = version("charge", true).around(move |_, attempt| async move {
+            match attempt.await {
+                Err(error) if failure == "outcome" => Ok(Outcome::Retry {
+                    after: 10 * SECOND,
+                    error: error.into(),
+                }),
+                Err(_) if failure == "snooze" => Ok(Outcome::Snooze(10 * SECOND)),
+                result => result,
+            }
+        });
+        until_idle(before).await;
+        let drained = runs.drain(&version("pay", false), HOUR).await;
+        assert_failed(&drained, &[JobError::REFUSED_CHANGE, r#"step "charge""#]);
+        assert_eq!(runs.done(&version("charge", false), HOUR).await, 1);
+        assert_eq!(runs.log.take(), ["charge", "charge"], "{failure}");
+    }
+}
+
+// Guarantees: DP9
+pub(in crate::steps) async fn a_childs_unfinished_step_is_not_its_parents<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    runs.send(0).await;
+    let worker = runs.worker(async |run, _, log| {
+        log.step(&run, "read").await?;
+        match run.claims {
+            1 => fail(r#"the child job died: timed out (step "print" is unfinished)"#)?,
+            2 => fail(r#"step "print": timed out"#)?,
+            _ => {}
+        }
+        log.step(&run, "record").await.map(drop)
+    });
+    assert_eq!(runs.drain(&worker, HOUR).await.done, 1);
+}
+
+// Guarantees: DP9
+pub(in crate::steps) async fn a_step_that_has_died_cannot_be_renamed_by_mistake<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let id = runs.send(0).await;
+    let outage = runs
+        .drain(&timing_out(&runs, "charge", false), 3 * DAY)
+        .await;
+    assert_eq!(outage.dead, 1);
+    runs.requeue(id).await;
+
+    let renamed = runs.play(&[Do("pay")], NOW).await;
+    assert_failed(&renamed, &[JobError::REFUSED_CHANGE, r#"step "charge""#]);
+    assert_eq!(runs.done(&runs.deploy(&[Do("charge")]), HOUR).await, 1);
+    assert!(runs.log.all().iter().all(|step| step == "charge"));
+}
+
+// Guarantees: DP9
+pub(in crate::steps) async fn a_step_that_has_expired_cannot_be_renamed_by_mistake<H: Harness>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    let id = runs.queue.job(&0).expires(HOUR).send().await.unwrap();
+    runs.drain(&timing_out(&runs, "charge", false), NOW).await;
+    runs.play(&[Do("pay")], 5 * MINUTE).await;
+    runs.clock.advance(HOUR);
+    assert_eq!(runs.queue.sweep_expired().await.unwrap().expired, 1);
+    runs.requeue(id).await;
+
+    let renamed = runs.play(&[Do("pay")], NOW).await;
+    assert_failed(&renamed, &[JobError::REFUSED_CHANGE, r#"step "charge""#]);
+    assert_eq!(runs.log.all(), ["charge"]);
+}
+
+// Guarantees: DP9
+pub(in crate::steps) async fn an_expiry_does_not_bring_back_an_error_from_before_a_restart<
+    H: Harness,
+>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    let version = |is_down: bool| {
+        runs.worker(async move |run, _, log| {
+            log.step(&run, "quote").await?;
+            let charge = async || match is_down {
+                true => fail("declined").map_err(Failure::permanent),
+                false => Ok(()),
+            };
+            run.step("charge", charge).await
+        })
+    };
+    let id = runs.queue.job(&0).expires(HOUR).send().await.unwrap();
+    runs.drain(&version(true), NOW).await;
+    let restart = runs.queue.workflow(id).plan_restart("quote").await;
+    restart.unwrap().unwrap().run().await.unwrap().unwrap();
+    runs.clock.advance(2 * HOUR);
+    assert_eq!(runs.queue.sweep_expired().await.unwrap().expired, 1);
+    runs.requeue(id).await;
+    assert_eq!(runs.done(&version(false), NOW).await, 1);
+}
+
+// Guarantees: DP9
+pub(in crate::steps) async fn no_unfinished_branch_can_be_renamed_by_mistake<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let version = |renamed: Option<usize>, is_down: bool| {
+        runs.worker(async move |run, _, log| {
+            let prefix = |index| if Some(index) == renamed { "new" } else { "old" };
+            let names = Vec::from_iter((0..20).map(|index| format!("{}-{index}", prefix(index))));
+            let begun = tokio::sync::Barrier::new(names.len());
+            let mut steps = Vec::new();
+            for name in &names {
+                steps.push(run.step(name, async || {
+                    log.add(&name[..3]);
+                    begun.wait().await;
+                    if is_down { fail("timed out") } else { Ok(()) }
+                }));
+            }
+            run.all_of(names.len(), steps).await.map(drop)
+        })
+    };
+    runs.send(0).await;
+    runs.drain(&version(None, true), NOW).await;
+    runs.log.take();
+    for renamed in [19, 9, 0] {
+        let drained = runs.drain(&version(Some(renamed), false), HOUR).await;
+        assert_failed(&drained, &[JobError::REFUSED_CHANGE]);
+    }
+    assert_eq!(runs.done(&version(None, false), HOUR).await, 1);
+    assert_eq!(runs.log.all(), ["old"; 20]);
+}
+
+/// The step either gives up when it is told to stop, or is dropped. Neither uses an attempt.
+// Guarantees: DP9
+pub(in crate::steps) async fn a_step_that_a_shutdown_cut_off_cannot_be_renamed_by_mistake<
+    H: Harness,
+>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    for gives_up in [true, false] {
+        let id = runs.send(0).await;
+        let stop = alkstore::StopToken::new();
+        let shutdown = stop.clone();
+        let worker = runs.worker(async move |run, _, log| {
+            let charge = async || {
+                log.add("charge");
+                shutdown.cancel();
+                run.cancel.cancelled().await;
+                if !gives_up {
+                    std::future::pending::<()>().await;
+                }
+                fail("interrupted")
+            };
+            run.step("charge", charge).await
+        });
+        let worker = worker.grace(NOW).abort_after(SECOND / 4);
+        let summary = crate::support::within(h, Box::pin(worker.run(stop))).await;
+        assert_eq!(summary.unwrap().released, 1);
+        assert_eq!(runs.queue.get_job(id).await.unwrap().unwrap().attempts, 0);
+
+        let renamed = runs.play(&[Do("pay")], NOW).await;
+        assert_failed(&renamed, &[JobError::REFUSED_CHANGE, r#"step "charge""#]);
+        assert_eq!(runs.done(&runs.deploy(&[Do("charge")]), HOUR).await, 1);
+        assert_eq!(runs.log.take(), ["charge", "charge"]);
+    }
+}
+
+/// The attempt can write nothing once the job has expired.
+// Guarantees: DP9
+pub(in crate::steps) async fn a_step_that_an_expiry_cut_off_cannot_be_renamed_by_mistake<
+    H: Harness,
+>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    let id = runs.queue.job(&0).expires(HOUR).send().await.unwrap();
+    let (clock, queue) = (runs.clock.clone(), runs.queue.clone());
+    let worker = runs.worker(async move |run, _, log| {
+        let charge = async || {
+            log.add("charge");
+            clock.advance(2 * HOUR);
+            assert_eq!(queue.sweep_expired().await?.expired, 1);
+            Ok(())
+        };
+        run.step("charge", charge).await
+    });
+    until_idle(worker).await;
+    runs.requeue(id).await;
+
+    let renamed = runs.play(&[Do("pay")], NOW).await;
+    assert_failed(&renamed, &[JobError::REFUSED_CHANGE, r#"step "charge""#]);
+    assert_eq!(runs.done(&runs.deploy(&[Do("charge")]), MINUTE).await, 1);
+    assert_eq!(runs.log.all(), ["charge", "charge"]);
+}
+
+// Guarantees: DP9
+pub(in crate::steps) async fn a_restart_forgets_that_a_step_was_unfinished<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let id = runs.send(0).await;
+    runs.drain(&timing_out(&runs, "charge", false), NOW).await;
+    runs.play(&[Do("charge"), Sleep("wait")], MINUTE).await;
+    runs.end_delay(id).await;
+    runs.kill_next().await;
+    let restart = runs.queue.workflow(id).plan_restart("charge").await;
+    let restart = restart.unwrap().unwrap().accept_risks();
+    restart.run().await.unwrap().unwrap();
+    assert_eq!(runs.done(&runs.deploy(&[Do("invoice")]), NOW).await, 1);
+}
+
+// Guarantees: DP9
+pub(in crate::steps) async fn an_export_lists_a_step_while_it_is_unfinished<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let id = runs.send(0).await;
+    runs.drain(&timing_out(&runs, "charge", false), NOW).await;
+    let job = runs.queue.get_job(id).await.unwrap().unwrap();
+    assert_eq!(runs.store.steps(&job).await.unwrap(), []);
+
+    let reference = ReferenceHarness::new().await;
+    let other = reference.open_with_stopped_clock(&runs.clock).await;
+    copy(&runs.store, &other).await;
+    let other = Runs::of(other, &runs.clock);
+    let renamed = other.play(&[Do("pay")], MINUTE).await;
+    assert_failed(&renamed, &[JobError::REFUSED_CHANGE, r#"step "charge""#]);
+
+    runs.play(&[Do("charge"), Sleep("wait")], MINUTE).await;
+    let is_step = |record: &&alkstore::Record| matches!(record, alkstore::Record::Step(_));
+    assert_eq!(records(&runs.store).await.iter().filter(is_step).count(), 2);
+}
