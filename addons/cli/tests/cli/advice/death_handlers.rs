@@ -68,6 +68,12 @@ async fn every_way_to_rerun_a_job_warns_if_its_queue_has_a_death_handler(
                 check(&path, &prompt);
             }
         }
+        if has_handler {
+            let restart = format!("restart {name} --failed");
+            assert_eq!(service.json(&restart).await["changed"], 0);
+            let accepted = service.json(&format!("{restart} --accept-risks")).await;
+            assert_eq!(accepted["changed"], 1);
+        }
     }
     assert_says(&service.hidden_page("/").await, WARNING);
     Ok(())
