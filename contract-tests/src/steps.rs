@@ -253,6 +253,8 @@ alkstore_macros::cases! {
     #[needs(Runs)] a_step_that_an_expiry_cut_off_cannot_be_renamed_by_mistake,
     #[needs(Runs)] a_restart_forgets_that_a_step_was_unfinished,
     #[needs(Runs)] an_export_lists_a_step_while_it_is_unfinished,
+    #[needs(Runs)] inserted_branches_before_a_failed_step_can_be_withdrawn,
+    #[needs(Runs)] only_a_steps_own_permanent_failure_frees_its_name,
     #[needs(Runs)] no_unfinished_branch_can_be_renamed_by_mistake,
     #[needs(Runs)] a_step_that_a_shutdown_cut_off_cannot_be_renamed_by_mistake,
     #[needs(Runs)] a_branch_sets_the_output_while_a_sibling_is_in_a_step,

@@ -72,7 +72,7 @@ impl Effect {
         match self {
             Self::Cancelled => "cancelled the job immediately, because it hadn't started any steps",
             Self::AtWait => {
-                "a workflow sees the request at its current or next wait, if it has one; a job without steps or signals isn't retried"
+                "a workflow sees the request at its current or next wait, if it has one; a job that has neither begun a step nor been sent a signal isn't retried"
             }
             Self::AfterRequeue => {
                 "the job is dead; after a requeue, a workflow runs until its next wait, and a plain job is cancelled"

@@ -35,7 +35,7 @@ pub(crate) async fn request_cancel(
             }
             format!(
                 "{shown}\n\nthis would ask the workflow to clean up and stop, or cancel the job at once \
-                 if it is unclaimed and has no steps or signals: add --yes to do it"
+                 if it is unclaimed, has begun no step and has no signals: add --yes to do it"
             )
         })?;
         return Ok(SUCCESS);

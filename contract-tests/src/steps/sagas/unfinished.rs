@@ -337,3 +337,62 @@ pub(in crate::steps) async fn an_export_lists_a_step_while_it_is_unfinished<H: H
     let is_step = |record: &&alkstore::Record| matches!(record, alkstore::Record::Step(_));
     assert_eq!(records(&runs.store).await.iter().filter(is_step).count(), 2);
 }
+
+/// No step outside `all` is stored by then, which would show that the failed step was passed.
+// Guarantees: DP8, DP9
+pub(in crate::steps) async fn inserted_branches_before_a_failed_step_can_be_withdrawn<
+    H: Harness,
+>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    let version = |is_withdrawn: bool| {
+        runs.worker(async move |run, _, log| {
+            let has_checks = match is_withdrawn {
+                true => run.will_replay("credit").await?,
+                false => run.is_new("credit").await?,
+            };
+            if has_checks {
+                run.all((log.step(&run, "credit"), log.step(&run, "fraud")))
+                    .await?;
+                if !is_withdrawn {
+                    fail("outage")?;
+                }
+                log.step(&run, "notify").await?;
+            }
+            log.step(&run, "charge").await.map(drop)
+        })
+    };
+    let id = runs.send(0).await;
+    runs.drain(&timing_out(&runs, "charge", false), NOW).await;
+    assert_eq!(runs.drain(&version(false), MINUTE).await.dead, 1);
+    runs.requeue(id).await;
+    assert_eq!(runs.done(&version(true), HOUR).await, 1);
+    assert_eq!(
+        runs.log.all(),
+        ["charge", "credit", "fraud", "notify", "charge"]
+    );
+}
+
+// Guarantees: DP9
+pub(in crate::steps) async fn only_a_steps_own_permanent_failure_frees_its_name<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    for is_own in [true, false] {
+        let id = runs.send(0).await;
+        runs.drain(&timing_out(&runs, "charge", false), NOW).await;
+        let worker = runs.worker(async move |run, _, _| {
+            let charge = async || match is_own {
+                true => fail("declined").map_err(Failure::permanent),
+                false => fail("timed out"),
+            };
+            run.step("charge", charge).await.map_err(Failure::permanent)
+        });
+        assert_eq!(runs.drain(&worker, MINUTE).await.dead, 1);
+        runs.requeue(id).await;
+        let renamed = runs.play(&[Do("pay")], NOW).await;
+        assert_eq!(
+            (renamed.done, renamed.retried),
+            if is_own { (1, 0) } else { (0, 1) }
+        );
+    }
+}

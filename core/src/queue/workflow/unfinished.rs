@@ -14,7 +14,7 @@ use crate::store::Store;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct UnfinishedSteps {
-    /// Later attempts may have stored some of these, because the list is only written when it grows.
+    /// Some of these may have been stored since, because that doesn't update the list.
     pub(crate) names: BTreeSet<String>,
     /// The workflow's highest step number at the time.
     pub(crate) after: i64,

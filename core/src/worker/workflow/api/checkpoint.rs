@@ -133,6 +133,8 @@ impl<S> Attempt<S> {
             let mut result = runner.replay().body(|| body(checkpoint)).await?;
             if is_unstorable.load(Ordering::Relaxed) {
                 result = result.map_err(Failure::permanent);
+            } else if let Err(failure) = &result {
+                runner.replay().note_failed_body(name, failure);
             }
             let value = runner.read_checkpoint(running, result).await?;
             Ok(decode(name, Some(&value))?)

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::{ReplayState, State, StepGuard};
 use crate::engine::{Step, locked};
 use crate::queue::workflow::unfinished::UnfinishedSteps;
+use crate::worker::Failure;
 
 #[derive(Debug, Default)]
 pub(super) struct Unfinished {
@@ -12,6 +13,8 @@ pub(super) struct Unfinished {
     listed: BTreeSet<String>,
     /// The steps whose bodies have begun in this attempt.
     begun: BTreeSet<String>,
+    /// Whether the stored list has a step that the handler needn't call any more.
+    is_stale: bool,
     /// The highest step number when an earlier attempt stored the list.
     listed_after: i64,
     completed: usize,
@@ -26,6 +29,12 @@ impl Unfinished {
     fn forget(&mut self, name: &str) {
         self.listed.remove(name);
         self.begun.remove(name);
+    }
+
+    /// Forgets a step that isn't stored, so the next attempt would otherwise expect it again.
+    fn give_up(&mut self, name: &str) {
+        self.is_stale |= self.listed.contains(name);
+        self.forget(name);
     }
 }
 
@@ -44,41 +53,29 @@ impl State {
     /// Notes that a guard has asked about this name, so the handler hasn't renamed that step by mistake.
     pub(super) fn acknowledge(&mut self, name: &str) {
         if self.unreplayed.retried.remove(name) {
-            self.unfinished.forget(name);
-        }
-    }
-
-    fn list(&self, names: BTreeSet<String>) -> UnfinishedSteps {
-        UnfinishedSteps {
-            names,
-            after: self.last_number,
-            completed: self.unfinished.completed,
+            self.unfinished.give_up(name);
         }
     }
 }
 
 impl ReplayState {
-    /// Stops expecting an unfinished step if this call is that step. Stops expecting all of them if it is an
-    /// inserted step, or shows that an earlier attempt has rightly passed them.
+    /// Stops expecting an unfinished step if this call is that step. Stops expecting all of them after an inserted
+    /// step, because we can't tell which further steps belong to its block.
     pub(crate) fn note_call(&self, step: &StepGuard<'_>) {
         let state = &mut *locked(&self.state);
         state.unreplayed.retried.remove(step.name);
-        let is_inserted = state.is_inserted(step.name);
         let passes = match state
             .names
             .get(step.name)
             .and_then(|known| known.stored.front())
         {
-            // A branch may be their sibling.
-            Some(stored) => {
-                stored.number > state.unfinished.listed_after
-                    && (step.branch.is_none() || is_inserted)
-            }
-            None => is_inserted,
+            // 0.1.9 has gone on without updating the list. A branch may just be their sibling.
+            Some(stored) => stored.number > state.unfinished.listed_after && step.branch.is_none(),
+            None => state.is_inserted(step.name),
         };
         if passes {
             for name in std::mem::take(&mut state.unreplayed.retried) {
-                state.unfinished.forget(&name);
+                state.unfinished.give_up(&name);
             }
         }
     }
@@ -97,21 +94,34 @@ impl ReplayState {
         locked(&self.state).unfinished.forget(name);
     }
 
-    /// Returns the list to store, if the stored one lacks a step.
-    pub(crate) fn grown_list(&self) -> Option<UnfinishedSteps> {
+    /// Notes how a body has failed. A permanent failure leaves no doubt about its effect, and its fix may well be
+    /// another step.
+    pub(crate) fn note_failed_body(&self, name: &str, failure: &Failure) {
+        if failure.is_permanent() {
+            locked(&self.state).unfinished.give_up(name);
+        }
+    }
+
+    pub(crate) fn has_stale_list(&self) -> bool {
+        locked(&self.state).unfinished.is_stale
+    }
+
+    /// Returns the list to store, unless the stored one will do.
+    pub(crate) fn changed_list(&self) -> Option<UnfinishedSteps> {
         let state = locked(&self.state);
-        let Unfinished { listed, begun, .. } = &state.unfinished;
-        (!begun.is_subset(listed)).then(|| state.list(begun | listed))
+        let own = &state.unfinished;
+        (own.is_stale || !own.begun.is_subset(&own.listed)).then(|| UnfinishedSteps {
+            names: &own.begun | &own.listed,
+            after: state.last_number,
+            completed: own.completed,
+        })
     }
 
-    /// Gives up on all unfinished steps. Returns the empty list to store, if the stored one has any.
-    pub(crate) fn emptied_list(&self) -> Option<UnfinishedSteps> {
-        let state = &mut *locked(&self.state);
-        state.unfinished.begun.clear();
-        (!state.unfinished.listed.is_empty()).then(|| state.list(BTreeSet::new()))
-    }
-
+    /// Notes that a list was stored. Other branches may have given up some of its steps meanwhile.
     pub(crate) fn note_listed(&self, list: UnfinishedSteps) {
-        locked(&self.state).unfinished.listed = list.names;
+        let own = &mut locked(&self.state).unfinished;
+        let applies = |name: &String| own.begun.contains(name) || own.listed.contains(name);
+        let (listed, others): (BTreeSet<_>, _) = list.names.into_iter().partition(applies);
+        (own.listed, own.is_stale) = (listed, !others.is_empty());
     }
 }

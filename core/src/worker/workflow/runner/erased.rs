@@ -167,7 +167,7 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
             self.confirm_claim(name).await?;
             self.replay.note_body(name);
             if self.claimed.job.expires_at.is_some() {
-                outlined(self.list_in_advance()).await?;
+                outlined(self.update_list()).await?;
                 self.confirm_claim(name).await?;
             }
             Ok(())

@@ -63,6 +63,10 @@ impl<E: Engine> WorkflowRunner<E> {
             outlined(injector.before_write(Write::Wait)).await;
         }
         self.check_not_cancelled(step.name)?;
+        // Once this step is stored, a later handler needn't have the guard that let it pass the unfinished ones.
+        if self.replay.has_stale_list() {
+            outlined(self.update_list()).await?;
+        }
         if step.kind == StepKind::Step && self.is_requeued_after_request().await? {
             return outlined(self.cancel_step(step)).await.map(Lookup::Failed);
         }

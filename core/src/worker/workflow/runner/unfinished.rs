@@ -13,10 +13,10 @@ use crate::worker::jobs::claimed::{CLAIM_LOST, Verdict};
 use crate::worker::workflow::replay::StepError;
 
 impl<E: Engine> WorkflowRunner<E> {
-    /// Lists a step before its body runs.
-    pub(super) async fn list_in_advance(&self) -> Result<(), StepError> {
+    /// Brings the stored list up to date before a step runs.
+    pub(super) async fn update_list(&self) -> Result<(), StepError> {
         let _writing = self.lock_writes().await;
-        let Some(list) = self.replay.grown_list() else {
+        let Some(list) = self.replay.changed_list() else {
             return Ok(());
         };
         let requested = self.tracker.shared.now();
@@ -35,10 +35,7 @@ impl<E: Engine> WorkflowRunner<E> {
             | Verdict::Continued(_)
             | Verdict::Cancelled
             | Verdict::RolledBack(_) => None,
-            // A permanent failure leaves no doubt about its effect, and its fix may well be another step.
-            Verdict::Returned(Ok(Outcome::Fail { .. })) => self.replay.emptied_list(),
-            Verdict::Returned(Err(failure)) if failure.is_permanent() => self.replay.emptied_list(),
-            _ => self.replay.grown_list(),
+            _ => self.replay.changed_list(),
         };
         if let Some(list) = list {
             // If this fails, the lease has ended, and the next attempt knows as little as after a crash.
@@ -61,7 +58,7 @@ impl<E: Engine> WorkflowRunner<E> {
 impl<E: Engine> Drop for WorkflowRunner<E> {
     fn drop(&mut self) {
         if self.tracker.shared.cancel.is_cancelled()
-            && let Some(list) = self.replay.grown_list()
+            && let Some(list) = self.replay.changed_list()
         {
             self.claimed.cut_off.get_or_init(|| list);
         }
