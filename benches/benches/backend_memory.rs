@@ -190,7 +190,8 @@ async fn measure(workload: &str, duration: Duration) -> Result<()> {
         "small_pool" => PostgresOptions::new().pool(3),
         _ => PostgresOptions::new(),
     };
-    let server = PostgresServer::start(&ServerOptions::new());
+    // Other servers keep their heap in huge pages, which inflates every backend.
+    let server = PostgresServer::start(&ServerOptions::new().durable(true));
     let database = server.create_database();
     let store = Store::new(options.open(&database.url()).await?).boxed();
     let stop = StopToken::new();

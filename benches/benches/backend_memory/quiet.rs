@@ -233,7 +233,9 @@ async fn measure(
 }
 
 pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
+    // Other servers keep their heap in huge pages, which inflates every backend.
     let options = ServerOptions::new()
+        .durable(true)
         .setting("logging_collector", "on")
         .setting("log_rotation_age", "0")
         .setting("log_rotation_size", "0")
@@ -246,10 +248,10 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
         &format!("CREATE ROLE {ROLE} SUPERUSER LOGIN PASSWORD '{ROLE}'"),
     );
 
-    // The count starts and ends midway between two jobs.
+    // The count starts and ends midway between two jobs, and after the workers' first sweeps.
     let warm_up = arguments
         .length
-        .pick(Duration::ZERO, Duration::ZERO, JOB_INTERVAL * 5 / 2);
+        .pick(Duration::ZERO, Duration::ZERO, JOB_INTERVAL * 9 / 2);
     let duration = arguments.duration(arguments.length.pick(SECOND / 4, SECOND / 2, MINUTE));
     let header = |title, duration: Duration| {
         let statements = format!("statements in {duration:?}");
