@@ -14,7 +14,7 @@ use crate::store::Store;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct UnfinishedSteps {
-    /// Some of these may have been stored since, because that doesn't update the list.
+    /// May include steps that have since completed, because saving a step doesn't update the list.
     pub(crate) names: BTreeSet<String>,
     /// The workflow's highest step number at the time.
     pub(crate) after: i64,

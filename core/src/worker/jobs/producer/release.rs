@@ -21,7 +21,7 @@ use crate::worker::summary::End;
 /// How long the last step of shutdown waits for the database. After that, the leases just expire.
 pub(crate) const FINAL_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How much of that time may go to storing the workflows' unfinished steps, which takes a statement each.
+/// The part of that timeout for recording unfinished steps, which takes one statement per workflow.
 const CUT_OFF_TIMEOUT: Duration = Duration::from_secs(3);
 /// Enough for SQLite's commits to share flushes.
 const CONCURRENT_WRITES: usize = 64;

@@ -106,7 +106,7 @@ impl ReplayState {
         locked(&self.state).unfinished.is_stale
     }
 
-    /// Returns the list to store, unless the stored one will do.
+    /// Returns the new list, or `None` if the stored one is up to date.
     pub(crate) fn changed_list(&self) -> Option<UnfinishedSteps> {
         let state = locked(&self.state);
         let own = &state.unfinished;

@@ -38,7 +38,7 @@ impl<E: Engine> WorkflowRunner<E> {
             _ => self.replay.changed_list(),
         };
         if let Some(list) = list {
-            // If this fails, the lease has ended, and the next attempt knows as little as after a crash.
+            // On failure the steps go unrecorded, as they would in a crash.
             let save = || self.save_list(&list);
             let saved = outlined(self.tracker.retry_while_leased(&self.claimed, save)).await;
             if saved.is_ok() {
