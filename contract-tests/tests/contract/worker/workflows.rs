@@ -114,3 +114,33 @@ async fn the_cost_of_a_failed_branch_does_not_depend_on_earlier_steps() {
     let costs = Vec::from_iter(costs.try_iter());
     assert_eq!(costs, [costs[0]; 2]);
 }
+
+/// The database only answers late in the shutdown's last five seconds.
+#[tokio::test(start_paused = true)]
+async fn a_slow_shutdown_records_a_cut_off_step_before_it_releases_the_job() {
+    let database = Database::on_tokio_time();
+    let store = process(&database);
+    let jobs = queue(&store, "work");
+    jobs.job(&1).send().await.unwrap();
+    let version = |name: &'static str| {
+        let worker = store.worker("w", ()).grace(Duration::ZERO);
+        worker.handle(jobs.slots(1), async move |run, _| {
+            let body = async || {
+                assert_eq!(name, "charge");
+                std::future::pending().await
+            };
+            run.step::<(), _>(name, body).await
+        })
+    };
+    let (stop, running) = start(version("charge").abort_after(SECOND));
+    sleep(SECOND).await;
+    database.set_connectivity(Connectivity::Silent);
+    stop.cancel();
+    sleep(5 * SECOND).await;
+    database.set_connectivity(Connectivity::Up);
+    assert_eq!(running.await.unwrap().unwrap().released, 1);
+
+    let drained = version("pay").drain_now().await.unwrap();
+    let failures = format!("{:?}", drained.failures);
+    assert!(failures.contains("instead of trying step"), "{failures}");
+}

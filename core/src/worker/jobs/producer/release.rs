@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{FutureExt as _, StreamExt as _};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use crate::engine::{Engine, Outcome, Scope, locked, only};
 use crate::error::{Error, Result};
@@ -21,9 +21,7 @@ use crate::worker::summary::End;
 /// How long the last step of shutdown waits for the database. After that, the leases just expire.
 pub(crate) const FINAL_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The part of that timeout for recording unfinished steps, which takes one statement per workflow.
-const CUT_OFF_TIMEOUT: Duration = Duration::from_secs(3);
-/// Enough for SQLite's commits to share flushes.
+/// How many workflows record their unfinished steps at a time. Enough for SQLite's commits to share flushes.
 const CONCURRENT_WRITES: usize = 64;
 
 /// Releases the jobs that the state has decided not to start, whatever the reason. Never returns.
@@ -59,9 +57,12 @@ pub(crate) async fn settle_leftovers<E: Engine>(leases: &Leases<E>) {
     let trackers = leases.trackers();
     let writes = trackers.iter().flat_map(|tracker| {
         let leftovers = tracker.update(State::take_all);
+        let (in_steps, others) =
+            (leftovers.unfinished.into_iter()).partition(|job| job.cut_off.get().is_some());
         [
             settle_by(deadline, tracker, leftovers.succeeded, End::Done),
-            settle_by(deadline, tracker, leftovers.unfinished, End::Released),
+            settle_by(deadline, tracker, others, End::Released),
+            settle_by(deadline, tracker, in_steps, End::Released),
         ]
     });
     join_all(Vec::from_iter(writes)).await;
@@ -75,9 +76,6 @@ async fn settle_by<E: Engine>(
 ) {
     if jobs.is_empty() {
         return;
-    }
-    if end == End::Released {
-        save_cut_off_steps(tracker, &jobs).await;
     }
     let write = async {
         match catch_engine_panic(settle(tracker, &mut jobs, end)).await {
@@ -103,17 +101,19 @@ async fn settle_by<E: Engine>(
     }
 }
 
-/// Stores which steps the dropped handlers were in. If that fails, the next attempt knows as little as after a crash.
-async fn save_cut_off_steps<E: Engine>(tracker: &Tracker<E>, jobs: &[Arc<ClaimedJob>]) {
-    let save_all =
-        futures::stream::iter(jobs).for_each_concurrent(CONCURRENT_WRITES, async |job| {
-            if let Some(list) = job.cut_off.get() {
-                let (store, run_id) = (&tracker.shared.store, job.job.run_or_own_id());
-                let save = store.save_unfinished(job.claim_id(), run_id, list);
-                catch_engine_panic(save).await.ok();
-            }
-        });
-    timeout(CUT_OFF_TIMEOUT, save_all.boxed()).await.ok();
+/// Stores which steps the dropped handlers were in. One failure doesn't stop the other writes.
+async fn save_cut_off_steps<E: Engine>(
+    tracker: &Tracker<E>,
+    jobs: &[Arc<ClaimedJob>],
+) -> Result<()> {
+    let store = &tracker.shared.store;
+    let saves = Vec::from_iter(jobs.iter().filter_map(|job| {
+        let (list, run_id) = (job.cut_off.get()?, job.job.run_or_own_id());
+        Some(store.save_unfinished(job.claim_id(), run_id, list).boxed())
+    }));
+    let saves = futures::stream::iter(saves).buffer_unordered(CONCURRENT_WRITES);
+    let results: Vec<_> = saves.collect().boxed().await;
+    results.into_iter().try_for_each(|saved| saved.map(drop))
 }
 
 /// Writes the unlocked jobs together, then waits for each locked one. Jobs are removed from
@@ -124,9 +124,11 @@ async fn settle<E: Engine>(
     end: End,
 ) -> Result<()> {
     let engine = tracker.shared.store.engine_if_open()?;
-    let outcome = match end {
-        End::Done => Outcome::Done,
-        _ => Outcome::Release { delay: 0 },
+    let outcome = if end == End::Done {
+        Outcome::Done
+    } else {
+        save_cut_off_steps(tracker, jobs).await?;
+        Outcome::Release { delay: 0 }
     };
     let settlements = Vec::from_iter(jobs.iter().map(|job| job.settlement(outcome)));
     let results = engine.try_settle_claims(&settlements).await?;
