@@ -181,7 +181,7 @@ pub(in crate::steps) async fn a_handler_that_has_lost_its_compensation_starts_no
 }
 
 /// The workflow is inside the block when its `is_new` becomes `will_replay`.
-// Guarantees: DP8, DP9
+// Guarantees: DP8
 pub(in crate::steps) async fn an_inserted_block_can_be_withdrawn<H: Harness>(h: &H) {
     let runs = open(h).await;
     let version = |first: &'static str, is_withdrawn: bool| {
@@ -206,7 +206,6 @@ pub(in crate::steps) async fn an_inserted_block_can_be_withdrawn<H: Harness>(h: 
         })
     };
     for (first, before) in [
-        ("review", timing_out(&runs, "charge", false)),
         ("review", runs.deploy(&[Owe("refund"), Fail])),
         ("release", runs.deploy(&[Owe("refund"), Fail])),
     ] {

@@ -30,57 +30,103 @@ pub(in crate::steps) async fn a_step_that_is_being_retried_cannot_be_renamed_by_
     assert_eq!(runs.log.all(), ["charge", "charge"]);
 }
 
-// Guarantees: DP9
-pub(in crate::steps) async fn a_guard_or_a_revert_passes_a_step_that_is_being_retried<
-    H: Harness,
->(
-    h: &H,
-) {
+// Guarantees: DP8, DP9
+pub(in crate::steps) async fn guards_see_a_step_that_is_being_retried<H: Harness>(h: &H) {
     let runs = open(h).await;
-    let renamed = runs.worker(async |run, _, log| {
-        assert!(!run.will_replay("charge").await?);
-        log.step(&run, "pay").await.map(drop)
-    });
-    let inserted = runs.worker(async |run, _, log| {
-        assert!(run.is_new("check").await?);
-        log.step(&run, "check").await?;
-        log.step(&run, "score").await?;
-        log.step(&run, "charge").await.map(drop)
-    });
-    let reverted = runs.deploy(&[Do("charge")]);
-    for (before, after, path) in [
-        (timing_out(&runs, "charge", false), renamed, "charge pay"),
+    // Inserts "check" if `is_new` says so, after asking `will_replay` about the given name.
+    let version = |asked: &'static str, last: &'static str| {
+        runs.worker(async move |run, _, log| {
+            assert!(!run.will_replay(asked).await?);
+            if asked != "check" && run.is_new("check").await? {
+                log.step(&run, "check").await?;
+                log.step(&run, "score").await?;
+            }
+            log.step(&run, last).await.map(drop)
+        })
+    };
+    for (failed, after, path) in [
+        ("charge", version("other", "charge"), "charge charge"),
         (
-            timing_out(&runs, "charge", false),
-            inserted,
+            "charge",
+            version("charge", "charge"),
             "charge check score charge",
         ),
-        (timing_out(&runs, "check", true), reverted, "check charge"),
+        (
+            "check",
+            version("other", "charge"),
+            "check check score charge",
+        ),
+        ("check", version("check", "charge"), "check charge"),
+        ("charge", version("charge", "pay"), "charge check score pay"),
     ] {
         runs.send(0).await;
+        let before = timing_out(&runs, failed, failed == "check");
         runs.drain(&before, NOW).await;
         assert_eq!(runs.done(&after, MINUTE).await, 1);
         assert_eq!(runs.log.take().join(" "), path);
     }
 }
 
-/// The wait leaves the job's error as it is, so the next attempt finds the failed step again.
-// Guarantees: DP9
-pub(in crate::steps) async fn a_guarded_wait_passes_a_step_that_is_being_retried<H: Harness>(
+// Guarantees: DP8, DP9
+pub(in crate::steps) async fn is_new_does_not_excuse_renaming_a_step_that_is_being_retried<
+    H: Harness,
+>(
     h: &H,
 ) {
     let runs = open(h).await;
+    let version = |guarded: &'static str, next: Option<&'static str>| {
+        runs.worker(async move |run, _, log| {
+            if run.is_new(guarded).await? {
+                log.step(&run, guarded).await?;
+            }
+            if let Some(next) = next {
+                log.step(&run, next).await?;
+            }
+            Ok(())
+        })
+    };
+    for (is_guarded, renamed) in [
+        (false, version("check", Some("pay"))),
+        (true, version("pay", Some("ship"))),
+        (true, version("pay", None)),
+        (true, runs.deploy(&[Do("pay")])),
+    ] {
+        runs.send(0).await;
+        let before = timing_out(&runs, "charge", is_guarded);
+        runs.drain(&before, NOW).await;
+        let drained = runs.drain(&renamed, HOUR).await;
+        assert_failed(&drained, &[JobError::REFUSED_CHANGE, r#"step "charge""#]);
+        assert_eq!(runs.done(&version("charge", None), HOUR).await, 1);
+        assert_eq!(runs.log.take(), ["charge", "charge"]);
+    }
+}
+
+/// The sibling is stored after the list, which doesn't show that the handler has passed the unfinished step.
+// Guarantees: DP9
+pub(in crate::steps) async fn a_stored_sibling_does_not_excuse_a_rename<H: Harness>(h: &H) {
+    let runs = open(h).await;
     runs.send(0).await;
-    runs.drain(&timing_out(&runs, "charge", false), NOW).await;
-    let inserted = runs.worker(async |mut run, _, log| {
-        if run.is_new("review").await? {
-            run.sleep("review", HOUR).await?;
-            log.step(&run, "notify").await?;
-        }
-        log.step(&run, "charge").await.map(drop)
+    let branches = runs.worker(async |run, _, log| {
+        let is_first = run.claims == 1;
+        let check = async || {
+            if is_first {
+                fail("timed out").map(|()| 0)
+            } else {
+                Ok(0)
+            }
+        };
+        let charge = async || {
+            log.add("charge");
+            fail("timed out")
+        };
+        run.all((run.step("check", check), run.step("charge", charge)))
+            .await
+            .map(drop)
     });
-    assert_eq!(runs.done(&inserted, DAY).await, 1);
-    assert_eq!(runs.log.all(), ["charge", "notify", "charge"]);
+    assert_eq!(runs.drain(&branches, 15 * SECOND).await.retried, 2);
+    let renamed = runs.play(&[Do("check"), Do("pay")], HOUR).await;
+    assert_failed(&renamed, &[JobError::REFUSED_CHANGE, r#"step "charge""#]);
+    assert_eq!(runs.log.all(), ["charge", "charge"]);
 }
 
 // Guarantees: DP9
@@ -338,7 +384,7 @@ pub(in crate::steps) async fn an_export_lists_a_step_while_it_is_unfinished<H: H
     assert_eq!(records(&runs.store).await.iter().filter(is_step).count(), 2);
 }
 
-/// No step outside `all` is stored by then, which would show that the failed step was passed.
+/// The second release no longer asks about the failed step, so the first must have cleared the record.
 // Guarantees: DP8, DP9
 pub(in crate::steps) async fn inserted_branches_before_a_failed_step_can_be_withdrawn<
     H: Harness,
@@ -350,7 +396,7 @@ pub(in crate::steps) async fn inserted_branches_before_a_failed_step_can_be_with
         runs.worker(async move |run, _, log| {
             let has_checks = match is_withdrawn {
                 true => run.will_replay("credit").await?,
-                false => run.is_new("credit").await?,
+                false => !run.will_replay("charge").await? && run.is_new("credit").await?,
             };
             if has_checks {
                 run.all((log.step(&run, "credit"), log.step(&run, "fraud")))

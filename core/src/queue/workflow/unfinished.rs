@@ -16,8 +16,6 @@ use crate::store::Store;
 pub(crate) struct UnfinishedSteps {
     /// May include steps that have since completed, because saving a step doesn't update the list.
     pub(crate) names: BTreeSet<String>,
-    /// The workflow's highest step number at the time.
-    pub(crate) after: i64,
     /// How many steps had completed.
     pub(crate) completed: usize,
 }

@@ -8,7 +8,6 @@ use crate::worker::Failure;
 impl ReplayState {
     pub(crate) fn is_new(&self, name: &str) -> Result<bool, Failure> {
         let state = &mut *locked(&self.state);
-        state.acknowledge(name);
         if let Some(answer) = state.guards.get(name) {
             return Ok(*answer);
         }
@@ -18,7 +17,10 @@ impl ReplayState {
             return Err(failure(name, &reason));
         }
         // Compensations don't count, because a restart keeps those that followed the steps it forgets.
-        let answer = state.names.contains_key(name) || !state.unreplayed.has_stored_steps();
+        let left = &state.unreplayed;
+        let answer =
+            state.names.contains_key(name) || left.retried.contains(name) || !left.has_steps();
+        state.unfinished.has_skipped_block |= !answer && !left.has_stored_steps();
         state.guards.insert(name.to_owned(), answer);
         Ok(answer)
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{ReplayState, State, StepGuard};
+use super::{ReplayState, State};
 use crate::engine::{Step, locked};
 use crate::queue::workflow::unfinished::UnfinishedSteps;
 use crate::worker::Failure;
@@ -15,8 +15,8 @@ pub(super) struct Unfinished {
     begun: BTreeSet<String>,
     /// Whether the stored list has a step that the handler needn't call any more.
     is_stale: bool,
-    /// The highest step number when an earlier attempt stored the list.
-    listed_after: i64,
+    /// Whether `is_new` has returned `false` only because a listed step was still to be retried.
+    pub(super) has_skipped_block: bool,
     completed: usize,
 }
 
@@ -45,12 +45,12 @@ impl State {
             steps.remove(0);
             let list = list.given(steps);
             self.unreplayed.retried.clone_from(&list.names);
-            (self.unfinished.listed, self.unfinished.listed_after) = (list.names, list.after);
+            self.unfinished.listed = list.names;
         }
         self.unfinished.completed = steps.iter().filter(|step| step.ended_at.is_some()).count();
     }
 
-    /// Notes that a guard has asked about this name, so the handler hasn't renamed that step by mistake.
+    /// Notes that `will_replay` has asked about this name, so the handler hasn't renamed that step by mistake.
     pub(super) fn acknowledge(&mut self, name: &str) {
         if self.unreplayed.retried.remove(name) {
             self.unfinished.give_up(name);
@@ -59,32 +59,15 @@ impl State {
 }
 
 impl ReplayState {
-    /// Stops expecting an unfinished step if this call is that step. Stops expecting all of them after an inserted
-    /// step, because we can't tell which further steps belong to its block.
-    pub(crate) fn note_call(&self, step: &StepGuard<'_>) {
-        let state = &mut *locked(&self.state);
-        state.unreplayed.retried.remove(step.name);
-        let passes = match state
-            .names
-            .get(step.name)
-            .and_then(|known| known.stored.front())
-        {
-            // 0.1.9 has gone on without updating the list. A branch may just be their sibling.
-            Some(stored) => stored.number > state.unfinished.listed_after && step.branch.is_none(),
-            None => state.is_inserted(step.name),
-        };
-        if passes {
-            for name in std::mem::take(&mut state.unreplayed.retried) {
-                state.unfinished.give_up(&name);
-            }
-        }
+    /// Stops expecting this step, if it is listed.
+    pub(crate) fn note_call(&self, name: &str) {
+        locked(&self.state).unreplayed.retried.remove(name);
     }
 
     /// Notes that the body of a step with external effects is about to run.
     pub(crate) fn note_body(&self, name: &str) {
         let state = &mut *locked(&self.state);
-        // An inserted step can't be another one under a new name, so a revert may leave it out.
-        if !state.names.contains_key(name) && !state.is_inserted(name) {
+        if !state.names.contains_key(name) {
             state.unfinished.begun.insert(name.to_owned());
         }
     }
@@ -102,17 +85,19 @@ impl ReplayState {
         }
     }
 
+    pub(crate) fn has_skipped_block(&self) -> bool {
+        locked(&self.state).unfinished.has_skipped_block
+    }
+
     pub(crate) fn has_stale_list(&self) -> bool {
         locked(&self.state).unfinished.is_stale
     }
 
     /// Returns the new list, or `None` if the stored one is up to date.
     pub(crate) fn changed_list(&self) -> Option<UnfinishedSteps> {
-        let state = locked(&self.state);
-        let own = &state.unfinished;
+        let own = &locked(&self.state).unfinished;
         (own.is_stale || !own.begun.is_subset(&own.listed)).then(|| UnfinishedSteps {
             names: &own.begun | &own.listed,
-            after: state.last_number,
             completed: own.completed,
         })
     }

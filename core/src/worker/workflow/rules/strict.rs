@@ -24,7 +24,7 @@ pub(crate) struct Unreplayed {
     steps: BTreeMap<i64, String>,
     compensations: BTreeMap<i64, String>,
     waits_and_pivot: BTreeMap<i64, String>,
-    /// The steps that earlier attempts began and didn't store, until the handler calls each or asks a guard.
+    /// The steps that earlier attempts began and didn't store, until the handler calls each or asks `will_replay`.
     pub(crate) retried: BTreeSet<String>,
 }
 

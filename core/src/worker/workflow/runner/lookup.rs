@@ -31,7 +31,7 @@ impl<E: Engine> WorkflowRunner<E> {
         running: StepGuard<'s>,
     ) -> Result<Lookup<'s>, StepError> {
         self.load_steps().await?;
-        self.replay.note_call(&running);
+        self.replay.note_call(running.name);
         if running.branch.is_some() {
             outlined(running.let_siblings_replay()).await?;
         }

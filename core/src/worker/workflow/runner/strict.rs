@@ -73,7 +73,13 @@ impl<E: Engine> WorkflowRunner<E> {
     /// Checks a handler that has returned `Ok`, or wants to continue. One that hasn't loaded the steps passes.
     /// It may be older than they are, and would then repeat its effects after each refusal.
     pub(super) fn check_ending(&self) -> Result<(), StepError> {
-        self.check_nothing_skipped(Novelty::Other, || "finished".to_owned())
+        let reached = || "finished".to_owned();
+        self.check_nothing_skipped(Novelty::Other, reached)?;
+        // The block may hold the unfinished step under a new name, so neither name would ever complete.
+        if self.replay.has_skipped_block() {
+            self.replay.check_retried_step(reached)?;
+        }
+        Ok(())
     }
 
     /// Checks that a replayed compensation would still enqueue the same job. That no longer matters once the
