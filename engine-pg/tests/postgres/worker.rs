@@ -7,6 +7,7 @@ mod health;
 mod locked_batches;
 mod per_commit;
 mod shared_slots;
+mod shutdown;
 mod until_idle;
 
 use std::time::{Duration, Instant};

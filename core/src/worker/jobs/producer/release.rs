@@ -4,12 +4,14 @@ use std::iter::zip;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
-use futures::{FutureExt as _, StreamExt as _};
+use futures::channel::mpsc;
+use futures::future::{join, join_all, join3};
+use futures::{FutureExt as _, StreamExt as _, stream};
 use tokio::time::{Instant, timeout_at};
 
 use crate::engine::{Engine, Outcome, Scope, locked, only};
 use crate::error::{Error, Result};
+use crate::outlined::outlined;
 use crate::worker::catch_engine_panic;
 use crate::worker::jobs::claimed::{ClaimedJob, Verdict};
 use crate::worker::jobs::completer;
@@ -55,17 +57,75 @@ pub(crate) async fn settle_leftovers<E: Engine>(leases: &Leases<E>) {
     let deadline = Instant::now() + FINAL_RELEASE_TIMEOUT;
     shared.reporter.flush(&shared.store).await;
     let trackers = leases.trackers();
-    let writes = trackers.iter().flat_map(|tracker| {
+    let writes = trackers.iter().map(|tracker| {
         let leftovers = tracker.update(State::take_all);
         let (in_steps, others) =
             (leftovers.unfinished.into_iter()).partition(|job| job.cut_off.get().is_some());
-        [
+        join3(
             settle_by(deadline, tracker, leftovers.succeeded, End::Done),
             settle_by(deadline, tracker, others, End::Released),
-            settle_by(deadline, tracker, in_steps, End::Released),
-        ]
+            outlined(release_cut_off(deadline, tracker, in_steps)),
+        )
     });
     join_all(Vec::from_iter(writes)).await;
+}
+
+/// Records which steps the dropped handlers were in, and releases each job once its own record is stored.
+async fn release_cut_off<E: Engine>(
+    deadline: Instant,
+    tracker: &Tracker<E>,
+    jobs: Vec<Arc<ClaimedJob>>,
+) {
+    let batch_size = jobs.len().max(1);
+    // A channel keeps the saves running during a release, which may need one of their connections.
+    let (recorded, to_release) = mpsc::unbounded();
+    let save_all = async move {
+        let mut saves = Vec::new();
+        for job in jobs {
+            let save = async move {
+                let saved = by_deadline(deadline, save_cut_off_steps(tracker, &job)).await;
+                (job, saved)
+            };
+            saves.push(save.boxed());
+        }
+        let mut saves = stream::iter(saves)
+            .buffer_unordered(CONCURRENT_WRITES)
+            .boxed();
+        let (mut unrecorded, mut first_error) = (Vec::new(), None);
+        while let Some((job, saved)) = saves.next().await {
+            match saved {
+                Ok(()) => drop(recorded.unbounded_send(job)),
+                Err(error) => {
+                    first_error.get_or_insert(error);
+                    unrecorded.push(job);
+                }
+            }
+        }
+        if let Some(error) = first_error {
+            abandon(tracker, &unrecorded, End::Released, &error);
+        }
+    };
+    let release_all = async {
+        let mut batches = to_release.ready_chunks(batch_size);
+        while let Some(jobs) = batches.next().await {
+            settle_by(deadline, tracker, jobs, End::Released).await;
+        }
+    };
+    join(save_all, release_all).await;
+}
+
+async fn save_cut_off_steps<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) -> Result<()> {
+    let Some(list) = job.cut_off.get() else {
+        return Ok(());
+    };
+    let (store, run_id) = (&tracker.shared.store, job.job.run_or_own_id());
+    let save = || catch_engine_panic(store.save_unfinished(job.claim_id(), run_id, list));
+    // As in `settle_by`, a second try gets another connection.
+    match save().await {
+        Err(error) if error.is_transient() => save().await,
+        result => result,
+    }
+    .map(drop)
 }
 
 async fn settle_by<E: Engine>(
@@ -86,34 +146,26 @@ async fn settle_by<E: Engine>(
             result => result,
         }
     };
-    let result = timeout_at(deadline, write)
-        .await
-        .unwrap_or_else(|elapsed| Err(Error::transient("releasing jobs", elapsed)));
-    if let Err(error) = result {
-        tracing::warn!(
-            error = %format_args!("{error:#}"),
-            claims = jobs.len(),
-            "could not release jobs during shutdown; their leases will expire"
-        );
-        for job in jobs {
-            tracker.report(&job, end, Err(&error));
-        }
+    if let Err(error) = by_deadline(deadline, write).await {
+        abandon(tracker, &jobs, end, &error);
     }
 }
 
-/// Stores which steps the dropped handlers were in. One failure doesn't stop the other writes.
-async fn save_cut_off_steps<E: Engine>(
-    tracker: &Tracker<E>,
-    jobs: &[Arc<ClaimedJob>],
-) -> Result<()> {
-    let store = &tracker.shared.store;
-    let saves = Vec::from_iter(jobs.iter().filter_map(|job| {
-        let (list, run_id) = (job.cut_off.get()?, job.job.run_or_own_id());
-        Some(store.save_unfinished(job.claim_id(), run_id, list).boxed())
-    }));
-    let saves = futures::stream::iter(saves).buffer_unordered(CONCURRENT_WRITES);
-    let results: Vec<_> = saves.collect().boxed().await;
-    results.into_iter().try_for_each(|saved| saved.map(drop))
+async fn by_deadline(deadline: Instant, write: impl Future<Output = Result<()>>) -> Result<()> {
+    timeout_at(deadline, write)
+        .await
+        .unwrap_or_else(|elapsed| Err(Error::transient("releasing jobs", elapsed)))
+}
+
+fn abandon<E: Engine>(tracker: &Tracker<E>, jobs: &[Arc<ClaimedJob>], end: End, error: &Error) {
+    tracing::warn!(
+        error = %format_args!("{error:#}"),
+        claims = jobs.len(),
+        "could not release jobs during shutdown; their leases will expire"
+    );
+    for job in jobs {
+        tracker.report(job, end, Err(error));
+    }
 }
 
 /// Writes the unlocked jobs together, then waits for each locked one. Jobs are removed from
@@ -124,11 +176,9 @@ async fn settle<E: Engine>(
     end: End,
 ) -> Result<()> {
     let engine = tracker.shared.store.engine_if_open()?;
-    let outcome = if end == End::Done {
-        Outcome::Done
-    } else {
-        save_cut_off_steps(tracker, jobs).await?;
-        Outcome::Release { delay: 0 }
+    let outcome = match end {
+        End::Done => Outcome::Done,
+        _ => Outcome::Release { delay: 0 },
     };
     let settlements = Vec::from_iter(jobs.iter().map(|job| job.settlement(outcome)));
     let results = engine.try_settle_claims(&settlements).await?;
