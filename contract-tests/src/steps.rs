@@ -377,6 +377,7 @@ alkstore_macros::cases! {
     #[needs(Runs)] a_childs_unfinished_step_is_not_its_parents,
     #[needs(Runs)] a_handler_that_has_lost_its_compensation_starts_nothing,
     #[needs(Runs)] guards_see_a_step_that_is_being_retried,
+    #[needs(Runs)] a_workflow_runs_either_a_failed_step_or_its_replacement,
     #[needs(Runs)] is_new_does_not_excuse_renaming_a_step_that_is_being_retried,
     #[needs(Runs)] a_stored_sibling_does_not_excuse_a_rename,
     #[needs(Runs)] older_code_cannot_pass_an_inserted_compensation,

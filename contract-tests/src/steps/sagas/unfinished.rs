@@ -67,6 +67,33 @@ pub(in crate::steps) async fn guards_see_a_step_that_is_being_retried<H: Harness
     }
 }
 
+// Guarantees: DP6, DP8
+pub(in crate::steps) async fn a_workflow_runs_either_a_failed_step_or_its_replacement<
+    H: Harness,
+>(
+    h: &H,
+) {
+    let runs = open(h).await;
+    for (order, path) in [(["new", "old"], "old old"), (["old", "new"], "old new")] {
+        runs.send(0).await;
+        runs.drain(&timing_out(&runs, "old", false), NOW).await;
+        let replaced = runs.worker(async move |run, _, log| {
+            for name in order {
+                let is_needed = match name {
+                    "new" => run.is_new(name).await?,
+                    _ => run.will_replay(name).await?,
+                };
+                if is_needed {
+                    log.step(&run, name).await?;
+                }
+            }
+            Ok(())
+        });
+        assert_eq!(runs.done(&replaced, MINUTE).await, 1);
+        assert_eq!(runs.log.take().join(" "), path);
+    }
+}
+
 // Guarantees: DP8, DP9
 pub(in crate::steps) async fn is_new_does_not_excuse_renaming_a_step_that_is_being_retried<
     H: Harness,

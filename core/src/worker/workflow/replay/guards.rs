@@ -32,6 +32,10 @@ impl ReplayState {
 
     pub(crate) fn will_replay(&self, name: &str) -> bool {
         let state = &mut *locked(&self.state);
+        // `is_new` has kept this workflow on the old path. Dropping the step too could leave it with neither.
+        if state.unfinished.has_skipped_block && state.unreplayed.retried.contains(name) {
+            return true;
+        }
         state.acknowledge(name);
         let next = state.names.get(name).and_then(|known| known.stored.front());
         // A handler that asks about a compensation knows of it, so it hasn't renamed it by mistake.
