@@ -35,7 +35,7 @@ async fn a_locked_workflow_does_not_delay_the_release_of_others() {
     lock.execute(blocker.connection()).await.unwrap();
     stop.cancel();
     assert_eq!(run.await.unwrap().unwrap().released, 2);
-    blocker.rollback().await.unwrap();
     let records = "SELECT count(*) FROM alkstore.steps WHERE number = 0";
     assert_eq!(database.sql(records), "2");
+    blocker.rollback().await.unwrap();
 }
