@@ -57,7 +57,9 @@ pub(super) enum End<'s> {
 
 /// True if the queue must be woken after [`end`], because another job may now be able to run or a
 /// caller may be waiting for a result.
-pub(super) const WAKES: &str = "EXISTS (SELECT FROM ended WHERE wakes)";
+///
+/// Sending a wake raises the lock timeout, so all rows must be locked by then. `EXISTS` would stop at the first.
+pub(super) const WAKES: &str = "(SELECT count(*) > 0 FROM ended WHERE wakes)";
 
 /// CTEs that finish the jobs matching the `WHERE` clause `which`. Requires
 /// [`READ_NOW`](crate::sql::READ_NOW).

@@ -418,7 +418,7 @@ fn settle(schema: &str, channel: &str) -> Statement {
     let run_at = saturating_add(SAME_NOW, "delay");
     let waking = waking(
         channel,
-        &format!("EXISTS (SELECT FROM settled WHERE stays_live) OR {WAKES}"),
+        &format!("(SELECT count(*) > 0 FROM settled WHERE stays_live) OR {WAKES}"),
     );
     // Rows are locked in id order so that two batches can't deadlock.
     //

@@ -201,7 +201,7 @@ stored_done AS (
 )
 SELECT
     ordinal,
-    EXISTS (SELECT FROM ended WHERE wakes) AS wakes,
+    (SELECT count(*) > 0 FROM ended WHERE wakes) AS wakes,
     (
         SELECT CASE
             WHEN cardinality(wakes) = 0 THEN NULL
@@ -218,8 +218,10 @@ SELECT
             ELSE pg_current_xact_id()::text
         END
         FROM (
-            SELECT
-                CASE WHEN EXISTS (SELECT FROM ended WHERE wakes) THEN $7::text[] ELSE '{}' END AS wakes OFFSET 0
+            SELECT CASE
+                WHEN (SELECT count(*) > 0 FROM ended WHERE wakes) THEN $7::text[]
+                ELSE '{}'
+            END AS wakes OFFSET 0
         ) AS given
     ) AS unsent
 FROM ended

@@ -461,7 +461,7 @@ FROM (
     SELECT
         ARRAY(SELECT id FROM ended ORDER BY id) AS ids,
         ARRAY(SELECT attempts FROM ended ORDER BY id) AS attempts,
-        EXISTS (SELECT FROM ended WHERE wakes) AS wakes,
+        (SELECT count(*) > 0 FROM ended WHERE wakes) AS wakes,
         EXISTS (
             SELECT
             FROM alkstore.policies

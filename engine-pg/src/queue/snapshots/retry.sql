@@ -408,8 +408,8 @@ freed_groups AS (
 )
 SELECT
     ordinal,
-    EXISTS (SELECT FROM settled WHERE stays_live)
-    OR EXISTS (SELECT FROM ended WHERE wakes) AS wakes,
+    (SELECT count(*) > 0 FROM settled WHERE stays_live)
+    OR (SELECT count(*) > 0 FROM ended WHERE wakes) AS wakes,
     (
         SELECT CASE
             WHEN cardinality(wakes) = 0 THEN NULL
@@ -427,8 +427,8 @@ SELECT
         END
         FROM (
             SELECT CASE
-                WHEN EXISTS (SELECT FROM settled WHERE stays_live)
-                OR EXISTS (SELECT FROM ended WHERE wakes) THEN $7::text[]
+                WHEN (SELECT count(*) > 0 FROM settled WHERE stays_live)
+                OR (SELECT count(*) > 0 FROM ended WHERE wakes) THEN $7::text[]
                 ELSE '{}'
             END AS wakes OFFSET 0
         ) AS given
