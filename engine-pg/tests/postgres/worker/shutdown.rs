@@ -3,20 +3,28 @@
 use std::time::Duration;
 
 use alkstore::{SECOND, StopToken};
+use rstest::rstest;
 use tokio::sync::mpsc;
 
 use crate::support::{database, open, queue, soon};
 
+/// The first lock blocks the record of the unfinished step, and the second only the release.
+#[rstest]
+#[case("SELECT FROM alkstore.jobs WHERE id = $1 FOR UPDATE", "19")]
+#[case("SELECT FROM alkstore.jobs WHERE id = $1 FOR KEY SHARE", "20")]
 #[tokio::test]
-async fn a_locked_workflow_does_not_delay_the_release_of_others() {
+async fn a_locked_workflow_does_not_delay_the_release_of_others(
+    #[case] lock: &'static str,
+    #[case] recorded: &str,
+) {
     let database = database();
     let store = open(&database).await;
     let work = queue(&store, "work").typed::<i64>();
-    let ids = work.each(&[1, 2, 3]).send().await.unwrap();
+    let ids = work.each(&[0; 20]).send().await.unwrap();
     let (began, mut has_begun) = mpsc::unbounded_channel();
     let worker = store
         .worker("w", began)
-        .handle(work.slots(3), async |run, _| {
+        .handle(work.slots(20), async |run, _| {
             let charge = async || {
                 run.state.send(())?;
                 std::future::pending().await
@@ -31,11 +39,11 @@ async fn a_locked_workflow_does_not_delay_the_release_of_others() {
     }
 
     let mut blocker = store.begin_tx().await.unwrap();
-    let lock = sqlx::query("SELECT FROM alkstore.jobs WHERE id = $1 FOR UPDATE").bind(ids[0]);
+    let lock = sqlx::query(lock).bind(ids[5]);
     lock.execute(blocker.connection()).await.unwrap();
     stop.cancel();
-    assert_eq!(run.await.unwrap().unwrap().released, 2);
+    assert_eq!(run.await.unwrap().unwrap().released, 19);
     let records = "SELECT count(*) FROM alkstore.steps WHERE number = 0";
-    assert_eq!(database.sql(records), "2");
+    assert_eq!(database.sql(records), recorded);
     blocker.rollback().await.unwrap();
 }

@@ -107,9 +107,14 @@ async fn release_cut_off<E: Engine>(
     };
     let release_all = async {
         let mut batches = to_release.ready_chunks(batch_size);
-        while let Some(jobs) = batches.next().await {
-            settle_by(deadline, tracker, jobs, End::Released).await;
+        let mut rest = Vec::new();
+        while let Some(mut jobs) = batches.next().await {
+            // Waiting for a locked job would hold up the later batches, so it gets another try at the end.
+            let release = catch_engine_panic(settle_unlocked(tracker, &mut jobs, End::Released));
+            by_deadline(deadline, release).await.ok();
+            rest.append(&mut jobs);
         }
+        settle_by(deadline, tracker, rest, End::Released).await;
     };
     join(save_all, release_all).await;
 }
@@ -175,12 +180,24 @@ async fn settle<E: Engine>(
     jobs: &mut Vec<Arc<ClaimedJob>>,
     end: End,
 ) -> Result<()> {
+    settle_unlocked(tracker, jobs, end).await?;
+    while let Some(job) = jobs.last() {
+        let engine = tracker.shared.store.engine_if_open()?;
+        let settlement = [job.settlement(outcome_of(end))];
+        let written = only(engine.settle_claims(Scope::AutoCommit, &settlement).await?)?;
+        tracker.report(job, end, Ok(written));
+        jobs.pop();
+    }
+    Ok(())
+}
+
+async fn settle_unlocked<E: Engine>(
+    tracker: &Tracker<E>,
+    jobs: &mut Vec<Arc<ClaimedJob>>,
+    end: End,
+) -> Result<()> {
     let engine = tracker.shared.store.engine_if_open()?;
-    let outcome = match end {
-        End::Done => Outcome::Done,
-        _ => Outcome::Release { delay: 0 },
-    };
-    let settlements = Vec::from_iter(jobs.iter().map(|job| job.settlement(outcome)));
+    let settlements = Vec::from_iter(jobs.iter().map(|job| job.settlement(outcome_of(end))));
     let results = engine.try_settle_claims(&settlements).await?;
     for (job, written) in zip(std::mem::take(jobs), results) {
         match written {
@@ -188,11 +205,12 @@ async fn settle<E: Engine>(
             None => jobs.push(job),
         }
     }
-    while let Some(job) = jobs.last() {
-        let settlement = [job.settlement(outcome)];
-        let written = only(engine.settle_claims(Scope::AutoCommit, &settlement).await?)?;
-        tracker.report(job, end, Ok(written));
-        jobs.pop();
-    }
     Ok(())
+}
+
+fn outcome_of(end: End) -> Outcome<'static> {
+    match end {
+        End::Done => Outcome::Done,
+        _ => Outcome::Release { delay: 0 },
+    }
 }
