@@ -8,6 +8,7 @@ use axum::{Router, response::Response};
 use rstest::rstest;
 use tower::ServiceExt as _;
 
+use crate::outage_pages::submit;
 use crate::support::Target;
 
 pub(crate) async fn send(site: &Router, request: Request<Body>) -> Response {
@@ -20,14 +21,29 @@ pub(crate) async fn send(site: &Router, request: Request<Body>) -> Response {
 pub(crate) async fn get(site: &Router, path: &str) -> (StatusCode, String) {
     let request = Request::get(path).body(Body::empty()).expect("a request");
     let response = send(site, request).await;
-    let status = response.status();
-    let body = to_bytes(response.into_body(), usize::MAX)
-        .await
-        .expect("a body");
-    (
-        status,
-        String::from_utf8(body.to_vec()).expect("the page is UTF-8"),
-    )
+    (response.status(), body(response).await)
+}
+
+pub(crate) async fn body(response: Response) -> String {
+    let body = to_bytes(response.into_body(), usize::MAX).await;
+    String::from_utf8(body.expect("a body").to_vec()).expect("the page is UTF-8")
+}
+
+/// Like [`get`], but lets a preview finish counting, which takes more requests on a slow machine.
+pub(crate) async fn load(site: &Router, path: &str) -> (StatusCode, String) {
+    let (status, mut page) = get(site, path).await;
+    while page.contains("id=\"count\"") {
+        assert!(!page.contains("id=\"previewed\""), "{page}");
+        let target = resolve(path, &values(&page, "method=\"post\" action=\"").concat());
+        let tally = field(&page, "tally");
+        page = body(submit(site, &target, &[("tally", &tally)]).await).await;
+    }
+    (status, page)
+}
+
+pub(crate) fn field(page: &str, name: &str) -> String {
+    let value = values(page, &format!("name=\"{name}\" value=\"")).concat();
+    value.replace("&quot;", "\"")
 }
 
 /// Returns a page as soon as it contains a text, such as the result of a check in the background.
@@ -65,7 +81,7 @@ pub(crate) async fn post(
 
 /// Returns a page that must load and contain all of `expected`.
 pub(crate) async fn shows(site: &Router, path: &str, expected: &[&str]) -> String {
-    let (status, page) = get(site, path).await;
+    let (status, page) = load(site, path).await;
     assert_eq!(status, StatusCode::OK, "{path}: {page}");
     for text in expected {
         assert!(page.contains(text), "{path} lacks {text}: {page}");

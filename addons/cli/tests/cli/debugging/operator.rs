@@ -2,14 +2,11 @@
 
 use alkstore::{BoxedStore, HOUR, JobState, QueueOpts, Result};
 use axum::Router;
-use axum::body::to_bytes;
-use axum::http::StatusCode;
-use axum::response::Response;
 use futures::future::try_join_all;
 
 use super::service::Service;
 use crate::outage_pages::submit;
-use crate::site::{get, values};
+use crate::site::{body, field, load, values};
 use crate::stuck_work::dashboards;
 use crate::support::Target;
 
@@ -56,27 +53,9 @@ impl Operator {
         }
     }
 
-    pub(super) async fn get(&self, path: &str) -> (StatusCode, String) {
-        get(&self.site, &format!("/ops/{path}")).await
-    }
-
     /// Loads a page, and lets a preview finish counting.
     pub(super) async fn open_page(&self, path: &str) -> String {
-        let (_, mut page) = self.get(path).await;
-        while page.contains("id=\"count\"") {
-            assert!(!page.contains("id=\"previewed\""), "{page}");
-            let tally = field(&page, "tally");
-            page = body(
-                submit(
-                    &self.site,
-                    &format!("/ops/{}", button(&page)),
-                    &[("tally", &tally)],
-                )
-                .await,
-            )
-            .await;
-        }
-        page
+        load(&self.site, &format!("/ops/{path}")).await.1
     }
 
     pub(super) async fn confirm(&self, preview: &str) -> String {
@@ -102,16 +81,6 @@ impl Operator {
             path = button(&page);
         }
     }
-}
-
-async fn body(response: Response) -> String {
-    let body = to_bytes(response.into_body(), usize::MAX).await;
-    String::from_utf8_lossy(&body.expect("a page")).into_owned()
-}
-
-fn field(page: &str, name: &str) -> String {
-    let value = values(page, &format!("name=\"{name}\" value=\"")).concat();
-    value.replace("&quot;", "\"")
 }
 
 /// Returns the URL that a preview's button posts to.
