@@ -165,8 +165,10 @@ async fn a_requeue_takes_one_job_per_key_as_previewed(#[case] target: Target) ->
     let queue = service.store.queue("mail", QueueOpts::default())?;
     // The key's two jobs are read in different batches, so the worker can finish one before the other is read.
     fail_with_key(&queue, "key").await?;
-    for number in 0..150 {
-        fail_with_key(&queue, &number.to_string()).await?;
+    // Keys on these would slow the preview, which only compares the keys that it reads within one request.
+    queue.clone().typed().each(&[0; 150]).send().await?;
+    for job in queue.claim_batch("w", 150).await? {
+        assert!(job.fail(None).await?);
     }
     fail_with_key(&queue, "key").await?;
     service.clock.advance(HOUR);
