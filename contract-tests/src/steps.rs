@@ -371,6 +371,7 @@ alkstore_macros::cases! {
     #[cover] #[needs(Runs)] a_changed_type_or_kind_is_refused,
     #[cover] #[needs(Runs)] one_release_inserts_removes_and_renames_steps,
     #[needs(Runs)] is_new_keeps_its_first_answer_and_is_asked_before_all,
+    #[needs(Runs)] nothing_may_come_between_is_new_and_its_step,
     #[cover] #[needs(Runs)] a_step_that_is_being_retried_cannot_be_renamed_by_mistake,
     #[needs(Runs)] a_rename_is_refused_however_the_step_has_failed,
     #[needs(Runs)] an_inserted_block_can_be_withdrawn,

@@ -79,6 +79,36 @@ pub(in crate::steps) async fn is_new_keeps_its_first_answer_and_is_asked_before_
     assert_failed(&drained, &["unknown", "ask before `all`"]);
 }
 
+/// If "quote" were stored first, `is_new` would be false in the next attempt, and "check" would never run.
+// Guarantees: DP8
+pub(in crate::steps) async fn nothing_may_come_between_is_new_and_its_step<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    let version = |between: &'static str| {
+        runs.worker(async move |mut run, _, log| {
+            let needs_check = run.is_new("check").await?;
+            match between {
+                "step" => log.step(&run, "quote").await.map(drop)?,
+                "wait" => run.sleep("quote", SECOND).await?,
+                _ => {}
+            }
+            if needs_check && between == "all" {
+                run.all((log.step(&run, "check"), log.step(&run, "quote")))
+                    .await?;
+            } else if needs_check {
+                log.step(&run, "check").await?;
+            }
+            log.step(&run, "charge").await.map(drop)
+        })
+    };
+    for between in ["step", "wait", "all"] {
+        runs.send(0).await;
+        let drained = runs.drain(&version(between), DAY).await;
+        assert_failed(&drained, &[JobError::REFUSED_CHANGE, r#"is_new("check")"#]);
+        assert_eq!(runs.done(&version("nothing"), HOUR).await, 1);
+        assert_eq!(runs.log.take(), ["check", "charge"], "{between}");
+    }
+}
+
 // Guarantees: DP1, DP8
 pub(in crate::steps) async fn is_new_lets_a_compensation_precede_a_stored_one<H: Harness>(h: &H) {
     let runs = open(h).await;

@@ -422,10 +422,11 @@ pub(in crate::steps) async fn inserted_branches_before_a_failed_step_can_be_with
     let version = |is_withdrawn: bool| {
         runs.worker(async move |run, _, log| {
             let has_checks = match is_withdrawn {
-                true => run.will_replay("credit").await?,
-                false => !run.will_replay("charge").await? && run.is_new("credit").await?,
+                true => run.will_replay("checks").await?,
+                false => !run.will_replay("charge").await? && run.is_new("checks").await?,
             };
             if has_checks {
+                run.step("checks", async || Ok(())).await?;
                 run.all((log.step(&run, "credit"), log.step(&run, "fraud")))
                     .await?;
                 if !is_withdrawn {

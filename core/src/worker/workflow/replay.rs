@@ -8,7 +8,7 @@ mod output;
 mod refusal;
 mod unfinished;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Display;
 use std::sync::Mutex;
 use std::time::Instant;
@@ -61,6 +61,8 @@ struct State {
     unreplayed: Unreplayed,
     /// The first answer of `is_new` for each name. It would otherwise change as steps are replayed.
     guards: BTreeMap<String, bool>,
+    /// The unstored steps for which `is_new` has returned `true`, until the handler calls them.
+    announced: BTreeSet<String>,
     /// Whether a restart has forgotten steps, which must run again before the compensations that it kept.
     has_gap: bool,
     /// Whether `will_replay` has found a block that a deploy may once have inserted.

@@ -1,6 +1,6 @@
 //! The guards `is_new` and `will_replay`, with which a handler changes its steps in one release.
 
-use super::{ReplayState, State, failure};
+use super::{ReplayState, State, StepError, StepGuard, failure};
 use crate::engine::{StepKind, locked};
 use crate::saga::rules::Phase;
 use crate::worker::Failure;
@@ -18,11 +18,39 @@ impl ReplayState {
         }
         // Compensations don't count, because a restart keeps those that followed the steps it forgets.
         let left = &state.unreplayed;
-        let answer =
-            state.names.contains_key(name) || left.retried.contains(name) || !left.has_steps();
+        let is_stored = state.names.contains_key(name);
+        let answer = is_stored || left.retried.contains(name) || !left.has_steps();
         state.unfinished.has_skipped_block |= !answer && !left.has_stored_steps();
         state.guards.insert(name.to_owned(), answer);
+        if answer && !is_stored {
+            state.announced.insert(name.to_owned());
+        }
         Ok(answer)
+    }
+
+    /// Refuses a step that could be stored before one that `is_new` has let in. In the next attempt, the workflow
+    /// would seem to have passed that point, and would silently skip the inserted step.
+    pub(crate) fn check_announced(&self, step: &StepGuard<'_>) -> Result<(), StepError> {
+        let overtaken = {
+            let announced = &mut locked(&self.state).announced;
+            if step.branch.is_none() {
+                announced.remove(step.name);
+            }
+            announced.first().cloned()
+        };
+        let Some(name) = overtaken else {
+            return Ok(());
+        };
+        let reached = match step.branch {
+            Some(_) => "`all`".to_owned(),
+            None => format!("step {:?}", step.name),
+        };
+        let problem = format!(
+            "it reached {reached} between `is_new({name:?})` and that step, which a replay could then skip"
+        );
+        let remedy = "call the named step right after the question; if the guarded code begins with `if` or `all`, \
+            put an empty step first and name that";
+        Err(self.refuse(&problem, remedy))
     }
 
     /// Returns whether `is_new` has returned `true` for this name in this attempt.

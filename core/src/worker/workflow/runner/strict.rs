@@ -16,6 +16,7 @@ const MAX_QUOTED_BYTES: usize = 120;
 impl<E: Engine> WorkflowRunner<E> {
     /// Checks a step before it is looked up.
     pub(super) fn check_step(&self, step: &StepGuard<'_>) -> Result<(), StepError> {
+        self.replay.check_announced(step)?;
         if !self.may_have_history() {
             return Ok(());
         }
