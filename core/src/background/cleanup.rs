@@ -30,9 +30,17 @@ impl Cleanups {
 
     /// Waits until all cleanups have finished or the latest deadline has passed.
     pub(crate) async fn ended(&self) {
-        let deadline = self.0.borrow().unwrap_or_else(Instant::now);
-        let left = deadline.saturating_duration_since(Instant::now());
-        tokio::time::timeout(left, self.0.closed()).await.ok();
+        // A cleanup that is making progress may move the deadline meanwhile.
+        loop {
+            let deadline = *self.0.borrow();
+            let left = deadline.map_or(Duration::ZERO, |at| {
+                at.saturating_duration_since(Instant::now())
+            });
+            let has_ended = tokio::time::timeout(left, self.0.closed()).await.is_ok();
+            if has_ended || *self.0.borrow() == deadline {
+                return;
+            }
+        }
     }
 }
 

@@ -1,14 +1,15 @@
 //! Returning jobs to the queue without using an attempt.
 
 use std::iter::zip;
-use std::sync::Arc;
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures::channel::mpsc;
-use futures::future::{join, join_all, join3};
-use futures::{FutureExt as _, StreamExt as _, stream};
+use futures::future::{join_all, join3};
 use tokio::time::{Instant, timeout_at};
 
+use super::cut_off::release_cut_off;
+use crate::background::cleanup::Cleanup;
 use crate::engine::{Engine, Outcome, Scope, locked, only};
 use crate::error::{Error, Result};
 use crate::outlined::outlined;
@@ -23,8 +24,36 @@ use crate::worker::summary::End;
 /// How long the last step of shutdown waits for the database. After that, the leases just expire.
 pub(crate) const FINAL_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How many workflows record their unfinished steps at a time. Enough for SQLite's commits to share flushes.
-const CONCURRENT_WRITES: usize = 64;
+/// When the last step of shutdown gives up. All queues share it, because they share the connections.
+pub(super) struct Deadline {
+    at: Mutex<Instant>,
+    /// Makes `Store::close` wait as long, in case the caller has dropped the worker's future.
+    cleanup: Cleanup,
+}
+
+impl Deadline {
+    fn new(cleanup: Cleanup) -> Self {
+        let at = Mutex::new(Instant::now() + FINAL_RELEASE_TIMEOUT);
+        Self { at, cleanup }
+    }
+
+    pub(super) fn restart(&self) {
+        *locked(&self.at) = Instant::now() + FINAL_RELEASE_TIMEOUT;
+        self.cleanup.begin(FINAL_RELEASE_TIMEOUT);
+    }
+
+    pub(super) async fn limit(&self, write: impl Future<Output = Result<()>>) -> Result<()> {
+        let mut write = pin!(write);
+        loop {
+            let at = *locked(&self.at);
+            match timeout_at(at, &mut write).await {
+                Ok(result) => return result,
+                Err(_) if *locked(&self.at) > at => {}
+                Err(elapsed) => return Err(Error::transient("releasing jobs", elapsed)),
+            }
+        }
+    }
+}
 
 /// Releases the jobs that the state has decided not to start, whatever the reason. Never returns.
 pub(super) async fn release_unstarted<E: Engine>(tracker: &Tracker<E>) {
@@ -54,7 +83,7 @@ pub(super) async fn release_unstarted<E: Engine>(tracker: &Tracker<E>) {
 /// transactions blocks these writes.
 pub(crate) async fn settle_leftovers<E: Engine>(leases: &Leases<E>) {
     let shared = &leases.shared;
-    let deadline = Instant::now() + FINAL_RELEASE_TIMEOUT;
+    let deadline = &Deadline::new(shared.store.background().cleanups().prepare());
     shared.reporter.flush(&shared.store).await;
     let trackers = leases.trackers();
     let writes = trackers.iter().map(|tracker| {
@@ -70,71 +99,8 @@ pub(crate) async fn settle_leftovers<E: Engine>(leases: &Leases<E>) {
     join_all(Vec::from_iter(writes)).await;
 }
 
-/// Records which steps the dropped handlers were in, and releases each job once its own record is stored.
-async fn release_cut_off<E: Engine>(
-    deadline: Instant,
-    tracker: &Tracker<E>,
-    jobs: Vec<Arc<ClaimedJob>>,
-) {
-    let batch_size = jobs.len().max(1);
-    // A channel keeps the saves running during a release, which may need one of their connections.
-    let (recorded, to_release) = mpsc::unbounded();
-    let save_all = async move {
-        let mut saves = Vec::new();
-        for job in jobs {
-            let save = async move {
-                let saved = by_deadline(deadline, save_cut_off_steps(tracker, &job)).await;
-                (job, saved)
-            };
-            saves.push(save.boxed());
-        }
-        let mut saves = stream::iter(saves)
-            .buffer_unordered(CONCURRENT_WRITES)
-            .boxed();
-        let (mut unrecorded, mut first_error) = (Vec::new(), None);
-        while let Some((job, saved)) = saves.next().await {
-            match saved {
-                Ok(()) => drop(recorded.unbounded_send(job)),
-                Err(error) => {
-                    first_error.get_or_insert(error);
-                    unrecorded.push(job);
-                }
-            }
-        }
-        if let Some(error) = first_error {
-            abandon(tracker, &unrecorded, End::Released, &error);
-        }
-    };
-    let release_all = async {
-        let mut batches = to_release.ready_chunks(batch_size);
-        let mut rest = Vec::new();
-        while let Some(mut jobs) = batches.next().await {
-            // Waiting for a locked job would hold up the later batches, so it gets another try at the end.
-            let release = catch_engine_panic(settle_unlocked(tracker, &mut jobs, End::Released));
-            by_deadline(deadline, release).await.ok();
-            rest.append(&mut jobs);
-        }
-        settle_by(deadline, tracker, rest, End::Released).await;
-    };
-    join(save_all, release_all).await;
-}
-
-async fn save_cut_off_steps<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) -> Result<()> {
-    let Some(list) = job.cut_off.get() else {
-        return Ok(());
-    };
-    let (store, run_id) = (&tracker.shared.store, job.job.run_or_own_id());
-    let save = || catch_engine_panic(store.save_unfinished(job.claim_id(), run_id, list));
-    // As in `settle_by`, a second try gets another connection.
-    match save().await {
-        Err(error) if error.is_transient() => save().await,
-        result => result,
-    }
-    .map(drop)
-}
-
-async fn settle_by<E: Engine>(
-    deadline: Instant,
+pub(super) async fn settle_by<E: Engine>(
+    deadline: &Deadline,
     tracker: &Tracker<E>,
     mut jobs: Vec<Arc<ClaimedJob>>,
     end: End,
@@ -151,18 +117,17 @@ async fn settle_by<E: Engine>(
             result => result,
         }
     };
-    if let Err(error) = by_deadline(deadline, write).await {
+    if let Err(error) = deadline.limit(write).await {
         abandon(tracker, &jobs, end, &error);
     }
 }
 
-async fn by_deadline(deadline: Instant, write: impl Future<Output = Result<()>>) -> Result<()> {
-    timeout_at(deadline, write)
-        .await
-        .unwrap_or_else(|elapsed| Err(Error::transient("releasing jobs", elapsed)))
-}
-
-fn abandon<E: Engine>(tracker: &Tracker<E>, jobs: &[Arc<ClaimedJob>], end: End, error: &Error) {
+pub(super) fn abandon<E: Engine>(
+    tracker: &Tracker<E>,
+    jobs: &[Arc<ClaimedJob>],
+    end: End,
+    error: &Error,
+) {
     tracing::warn!(
         error = %format_args!("{error:#}"),
         claims = jobs.len(),
@@ -191,7 +156,7 @@ async fn settle<E: Engine>(
     Ok(())
 }
 
-async fn settle_unlocked<E: Engine>(
+pub(super) async fn settle_unlocked<E: Engine>(
     tracker: &Tracker<E>,
     jobs: &mut Vec<Arc<ClaimedJob>>,
     end: End,
