@@ -11,9 +11,16 @@ use crate::runtime::LONGEST_WAIT;
 pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A store's running cleanups. The channel counts them, since each holds a receiver, and stores
-/// their latest deadline.
+/// their deadlines.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Cleanups(watch::Sender<Option<Instant>>);
+pub(crate) struct Cleanups(watch::Sender<Deadlines>);
+
+#[derive(Debug, Default)]
+struct Deadlines {
+    latest: Option<Instant>,
+    /// Unlike `latest`, this also applies to a wait that has already begun.
+    prolonged: Option<Instant>,
+}
 
 impl Cleanups {
     /// Returns a cleanup that has not begun.
@@ -30,16 +37,12 @@ impl Cleanups {
 
     /// Waits until all cleanups have finished or the latest deadline has passed.
     pub(crate) async fn ended(&self) {
-        // A cleanup that is making progress may move the deadline meanwhile.
-        loop {
-            let deadline = *self.0.borrow();
-            let left = deadline.map_or(Duration::ZERO, |at| {
-                at.saturating_duration_since(Instant::now())
-            });
-            let has_ended = tokio::time::timeout(left, self.0.closed()).await.is_ok();
-            if has_ended || *self.0.borrow() == deadline {
+        let mut deadline = self.0.borrow().latest;
+        while let Some(left) = deadline.and_then(|at| at.checked_duration_since(Instant::now())) {
+            if tokio::time::timeout(left, self.0.closed()).await.is_ok() {
                 return;
             }
+            deadline = self.0.borrow().prolonged.filter(|at| Some(*at) > deadline);
         }
     }
 }
@@ -55,7 +58,7 @@ pub(crate) struct Cleanup(Arc<Registration>);
 struct Registration {
     cleanups: Cleanups,
     /// Set when the cleanup begins. Closing the store waits for all such receivers to be dropped.
-    running: OnceLock<watch::Receiver<Option<Instant>>>,
+    running: OnceLock<watch::Receiver<Deadlines>>,
 }
 
 impl Cleanup {
@@ -66,8 +69,16 @@ impl Cleanup {
             running,
         } = &*self.0;
         let deadline = Some(Instant::now() + limit.min(LONGEST_WAIT));
-        all.send_modify(|last| *last = deadline.max(*last));
+        all.send_modify(|deadlines| deadlines.latest = deadline.max(deadlines.latest));
         running.get_or_init(|| all.subscribe());
+    }
+
+    /// Like [`Cleanup::begin`], but also prolongs a wait that has begun. Only call this after making progress on a
+    /// finite amount of work, or closing the store may never end.
+    pub(crate) fn prolong(&self, limit: Duration) {
+        self.begin(limit);
+        let Cleanups(all) = &self.0.cleanups;
+        all.send_modify(|deadlines| deadlines.prolonged = Some(Instant::now() + limit));
     }
 
     /// Returns a guard that begins the cleanup when it is dropped.
@@ -88,5 +99,28 @@ pub(crate) struct BeginOnDrop {
 impl Drop for BeginOnDrop {
     fn drop(&mut self) {
         self.cleanup.begin(self.limit);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Callers can keep dropping futures while the store waits to close.
+    #[tokio::test]
+    async fn cleanups_that_keep_beginning_do_not_prolong_the_wait() {
+        let cleanups = Cleanups::default();
+        let stuck = cleanups.prepare();
+        let keep_beginning = async {
+            for _ in 0..500 {
+                stuck.begin(Duration::from_millis(200));
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = keep_beginning => panic!("the wait has outlasted its deadline"),
+            () = cleanups.ended() => assert!(!cleanups.is_empty()),
+        }
     }
 }

@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use alkstore::worker::Summary;
-use alkstore::{SECOND, StopToken, Store};
+use alkstore::{QueueOpts, SECOND, StopToken, Store};
 use alkstore_postgres::Postgres;
 use rstest::rstest;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use crate::support::{database, open, queue, soon};
+use crate::support::{database, open, soon};
 
+const LEASE: Duration = Duration::from_secs(12);
 const COUNT_RECORDS: &str = "SELECT count(*) FROM alkstore.steps WHERE number = 0";
 
 struct Running {
@@ -29,7 +30,8 @@ impl Running {
 
 /// Starts workflows whose only step never returns. Returns their ids and their worker.
 async fn start_workflows(store: &Store<Postgres>, count: usize) -> (Vec<i64>, Running) {
-    let work = queue(store, "work").typed::<i64>();
+    let options = QueueOpts::default().lease(LEASE);
+    let work = store.queue("work", options).unwrap().typed::<i64>();
     let ids = work.each(&vec![0; count]).send().await.unwrap();
     let (began, mut has_begun) = mpsc::unbounded_channel();
     let worker = store
@@ -57,8 +59,7 @@ fn lock(ids: &[i64], mode: &str) -> sqlx::AssertSqlSafe<String> {
     ))
 }
 
-/// `FOR UPDATE` blocks the record of the unfinished step, and `FOR KEY SHARE` only blocks the release. Seventy
-/// blocked writes would take every connection in the pool.
+/// `FOR UPDATE` blocks the record of the unfinished step, and `FOR KEY SHARE` only blocks the release.
 #[rstest]
 #[case("UPDATE", "20")]
 #[case("KEY SHARE", "90")]
@@ -104,7 +105,36 @@ async fn a_workflow_is_released_once_it_is_unlocked_although_another_stays_locke
     long.rollback().await.unwrap();
 }
 
-/// Each record takes a second and a pooled connection, so together they outlast the shutdown's five seconds.
+/// Returns SQL for a trigger that runs these PL/pgSQL statements.
+fn trigger(event: &str, statements: &str) -> String {
+    format!(
+        "CREATE OR REPLACE FUNCTION hook() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN {statements}; RETURN NEW; END';
+         CREATE TRIGGER hook {event} EXECUTE FUNCTION hook()"
+    )
+}
+
+const BEFORE_RECORD: &str = "BEFORE INSERT ON alkstore.steps FOR EACH ROW";
+
+/// The jobs aren't locked themselves, so the worker only notices the lock once it has begun their records.
+#[tokio::test]
+async fn blocked_records_do_not_keep_the_others_from_being_stored() {
+    let database = database();
+    let store = open(&database).await;
+    let (ids, worker) = start_workflows(&store, 100).await;
+    let (first, last) = (ids[10], ids[89]);
+    let wait = format!(
+        "PERFORM pg_advisory_xact_lock_shared(1) WHERE NEW.run_id BETWEEN {first} AND {last}"
+    );
+    database.sql(&trigger(BEFORE_RECORD, &wait));
+
+    let mut blocker = store.begin_tx().await.unwrap();
+    let lock = sqlx::query("SELECT pg_advisory_xact_lock(1)");
+    lock.execute(blocker.connection()).await.unwrap();
+    assert_eq!(worker.shut_down().await, 20);
+    blocker.rollback().await.unwrap();
+}
+
+/// The pool's ten connections need 16 seconds for these records, which is longer than the lease.
 #[rstest]
 #[tokio::test]
 async fn a_slow_database_gets_the_time_to_record_every_unfinished_step(
@@ -112,17 +142,27 @@ async fn a_slow_database_gets_the_time_to_record_every_unfinished_step(
 ) {
     let database = database();
     let store = open(&database).await;
-    database.sql(
-        "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(1); RETURN NEW; END';
-         CREATE TRIGGER slow BEFORE INSERT ON alkstore.steps FOR EACH ROW EXECUTE FUNCTION slow()",
-    );
-    let (_, worker) = start_workflows(&store, 80).await;
+    database.sql(&trigger(BEFORE_RECORD, "PERFORM pg_sleep(0.4)"));
+    let (_, worker) = start_workflows(&store, 400).await;
     if is_dropped {
         worker.run.abort();
         worker.run.await.unwrap_err();
     } else {
-        assert_eq!(worker.shut_down().await, 80);
+        assert_eq!(worker.shut_down().await, 400);
     }
     store.close().await;
-    assert_eq!(database.sql(COUNT_RECORDS), "80");
+    assert_eq!(database.sql(COUNT_RECORDS), "400");
+}
+
+/// The lease renewal and the record each take more than half of the five seconds.
+#[tokio::test]
+async fn each_of_the_final_writes_gets_its_own_five_seconds() {
+    let database = database();
+    let store = open(&database).await;
+    let (_, worker) = start_workflows(&store, 1).await;
+    for event in [BEFORE_RECORD, "AFTER UPDATE ON alkstore.jobs FOR EACH ROW"] {
+        database.sql(&trigger(event, "PERFORM pg_sleep(2.6)"));
+    }
+    assert_eq!(worker.shut_down().await, 1);
+    assert_eq!(database.sql(COUNT_RECORDS), "1");
 }

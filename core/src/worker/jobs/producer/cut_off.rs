@@ -1,106 +1,139 @@
 //! Releasing the workflows that a shutdown has dropped in the middle of a step.
 //!
-//! Each is only released once that step is recorded, or the next deploy could repeat it under a new name. Locked jobs
-//! are polled, because enough writes that wait for locks would take every connection.
+//! Each is only released once that step is recorded, or the next deploy could repeat it under a new name. Three
+//! concurrent stages renew the leases, store the records and release the jobs. None of them lets a locked job hold up
+//! the others. The deadline restarts with each job that advances, so a slow database gets all the records.
 
 use std::iter::zip;
 use std::sync::Arc;
 
 use futures::channel::mpsc::{self, UnboundedReceiver, UnboundedSender};
-use futures::future::join;
-use futures::{FutureExt as _, StreamExt as _, stream};
+use futures::future::join3;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use tokio::time::{sleep, timeout};
 
 use super::MAX_LOCK_RETRY_DELAY;
 use super::release::{Deadline, abandon, settle_by, settle_unlocked};
-use crate::engine::Engine;
+use crate::engine::{Engine, Results};
 use crate::error::Result;
 use crate::worker::catch_engine_panic;
 use crate::worker::jobs::claimed::ClaimedJob;
 use crate::worker::jobs::tracker::Tracker;
 use crate::worker::summary::End;
 
-/// How many workflows record their unfinished steps at a time. Enough for SQLite's commits to share flushes.
-const CONCURRENT_WRITES: usize = 64;
+type Jobs = Vec<Arc<ClaimedJob>>;
+
+/// The fewest records that one renewal starts. Enough for SQLite's commits to share flushes, but few enough that a
+/// release doesn't wait long for a connection.
+const MIN_RECORDS_PER_RENEWAL: usize = 32;
+/// Each renewal writes to all remaining jobs, so with many jobs, each starts more records.
+const MAX_RENEWALS: usize = 16;
 
 pub(super) async fn release_cut_off<E: Engine>(
     deadline: &Deadline,
     tracker: &Tracker<E>,
-    mut jobs: Vec<Arc<ClaimedJob>>,
+    mut jobs: Jobs,
 ) {
-    // A channel keeps the saves running during a release, which may need one of their connections.
+    let (renewed, to_record) = mpsc::unbounded();
     let (recorded, to_release) = mpsc::unbounded();
+    let record = record_renewed(deadline, tracker, to_record, recorded);
     let release = release_recorded(deadline, tracker, to_release, jobs.len().max(1));
-    let record = async {
-        let record = record_all(deadline, tracker, &mut jobs, recorded);
-        if let Err(error) = deadline.limit(record).await {
+    let renew = async {
+        let renew = renew_all(deadline, tracker, &mut jobs, renewed);
+        if let Err(error) = deadline.limit(renew).await {
             abandon(tracker, &jobs, End::Released, &error);
         }
     };
-    join(record, release).await;
+    join3(renew, record, release).await;
 }
 
-/// Moves each job from `jobs` to `recorded` once its unfinished steps are stored.
-async fn record_all<E: Engine>(
+/// Renews the leases of `jobs`, and moves some of the unlocked ones to `renewed`, until none is left.
+///
+/// Heartbeats have stopped by now. Each renewal waits for a connection behind the earlier records, which paces them.
+async fn renew_all<E: Engine>(
     deadline: &Deadline,
     tracker: &Tracker<E>,
-    jobs: &mut Vec<Arc<ClaimedJob>>,
-    recorded: UnboundedSender<Arc<ClaimedJob>>,
+    jobs: &mut Jobs,
+    renewed: UnboundedSender<Arc<ClaimedJob>>,
 ) -> Result<()> {
+    let per_renewal = (jobs.len() / MAX_RENEWALS).max(MIN_RECORDS_PER_RENEWAL);
     while !jobs.is_empty() {
-        let unlocked = match catch_engine_panic(find_unlocked(tracker, jobs)).await {
-            Err(error) if error.is_transient() => Vec::new(),
-            result => result?,
+        let results = match catch_engine_panic(renew(tracker, jobs)).await {
+            Err(error) if error.is_transient() => jobs.iter().map(|_| None).collect(),
+            results => results?,
         };
-        let mut saves = Vec::new();
-        for job in unlocked {
-            let save = async move { (catch_engine_panic(save(tracker, &job)).await, job) };
-            saves.push(save.boxed());
-        }
-        let mut saves = stream::iter(saves)
-            .buffer_unordered(CONCURRENT_WRITES)
-            .boxed();
-        let mut result = Ok(());
-        while let Some((saved, job)) = saves.next().await {
-            match saved {
-                Ok(()) => {
-                    // A slow database gets as long as it needs, provided that it makes progress.
-                    deadline.restart();
-                    jobs.retain(|other| !Arc::ptr_eq(other, &job));
-                    recorded.unbounded_send(job).ok();
-                }
-                Err(error) if error.is_transient() => {}
-                Err(error) => result = Err(error),
+        let mut moved = 0;
+        for (job, result) in zip(std::mem::take(jobs), results) {
+            if result.is_some() && moved < per_renewal {
+                moved += 1;
+                renewed.unbounded_send(job).ok();
+            } else {
+                jobs.push(job);
             }
         }
-        result?;
-        if !jobs.is_empty() {
+        if moved > 0 {
+            deadline.restart();
+        } else {
             sleep(MAX_LOCK_RETRY_DELAY).await;
         }
     }
     Ok(())
 }
 
-/// Renews the leases, because that call tells which jobs are locked. Heartbeats have stopped by now.
-async fn find_unlocked<E: Engine>(
-    tracker: &Tracker<E>,
-    jobs: &[Arc<ClaimedJob>],
-) -> Result<Vec<Arc<ClaimedJob>>> {
+/// Returns `None` for each locked job.
+async fn renew<E: Engine>(tracker: &Tracker<E>, jobs: &Jobs) -> Result<Results<Option<bool>>> {
     let engine = tracker.shared.store.engine_if_open()?;
     let claims = Vec::from_iter(jobs.iter().map(|job| job.claim_id()));
     let leases = jobs.iter().map(|job| job.job.visibility_timeout_s);
     let longest = leases.max().unwrap_or_default();
-    let renewed = engine.try_extend_claims(&claims, longest).await?;
-    let unlocked = zip(jobs, renewed).filter(|(_, renewed)| renewed.is_some());
-    Ok(unlocked.map(|(job, _)| Arc::clone(job)).collect())
+    engine.try_extend_claims(&claims, longest).await
 }
 
-async fn save<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) -> Result<()> {
-    if let Some(list) = job.cut_off.get() {
-        let (store, run_id) = (&tracker.shared.store, job.job.run_or_own_id());
-        store.save_unfinished(job.claim_id(), run_id, list).await?;
+/// Starts each record at once. With a limit, the jobs that were locked after their renewal could take every place.
+async fn record_renewed<E: Engine>(
+    deadline: &Deadline,
+    tracker: &Tracker<E>,
+    mut renewed: UnboundedReceiver<Arc<ClaimedJob>>,
+    recorded: UnboundedSender<Arc<ClaimedJob>>,
+) {
+    let mut saves = FuturesUnordered::new();
+    let (mut unrecorded, mut first_error) = (Vec::new(), None);
+    loop {
+        tokio::select! {
+            biased;
+            Some(job) = renewed.next() => {
+                saves.push(async move { (deadline.limit(record(tracker, &job)).await, job) }.boxed());
+            }
+            Some((saved, job)) = saves.next() => match saved {
+                Ok(()) => {
+                    deadline.restart();
+                    recorded.unbounded_send(job).ok();
+                }
+                Err(error) => {
+                    first_error.get_or_insert(error);
+                    unrecorded.push(job);
+                }
+            },
+            else => break,
+        }
     }
-    Ok(())
+    if let Some(error) = first_error {
+        abandon(tracker, &unrecorded, End::Released, &error);
+    }
+}
+
+async fn record<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) -> Result<()> {
+    let Some(list) = job.cut_off.get() else {
+        return Ok(());
+    };
+    let (store, run_id) = (&tracker.shared.store, job.job.run_or_own_id());
+    loop {
+        match catch_engine_panic(store.save_unfinished(job.claim_id(), run_id, list)).await {
+            Err(error) if error.is_transient() => sleep(MAX_LOCK_RETRY_DELAY).await,
+            result => return result.map(drop),
+        }
+    }
 }
 
 async fn release_recorded<E: Engine>(

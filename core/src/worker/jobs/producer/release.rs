@@ -39,7 +39,7 @@ impl Deadline {
 
     pub(super) fn restart(&self) {
         *locked(&self.at) = Instant::now() + FINAL_RELEASE_TIMEOUT;
-        self.cleanup.begin(FINAL_RELEASE_TIMEOUT);
+        self.cleanup.prolong(FINAL_RELEASE_TIMEOUT);
     }
 
     pub(super) async fn limit(&self, write: impl Future<Output = Result<()>>) -> Result<()> {
