@@ -16,8 +16,8 @@ pub struct Summary {
     /// Jobs that died from a failed attempt, and events that were skipped. Jobs that die without an
     /// attempt by this worker, because the job or its lease expired, are logged but not counted.
     pub dead: u64,
-    /// Jobs that were released because the worker stopped, or because the database failed before
-    /// the handler ran. The jobs of a claim that shutdown interrupts are released without being counted.
+    /// Jobs that were released because the worker stopped, a prefetched job didn't start in time, or the
+    /// database failed before the handler ran. The jobs of a claim that shutdown interrupts are released without being counted.
     pub released: u64,
     /// Attempts that lost their claim before finishing.
     pub lost: u64,

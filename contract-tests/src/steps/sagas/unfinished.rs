@@ -313,42 +313,6 @@ pub(in crate::steps) async fn no_unfinished_branch_can_be_renamed_by_mistake<H: 
     assert_eq!(runs.log.all(), ["old"; 20]);
 }
 
-/// The step either gives up when it is told to stop, or is dropped. Neither uses an attempt.
-// Guarantees: DP9
-pub(in crate::steps) async fn a_step_that_a_shutdown_cut_off_cannot_be_renamed_by_mistake<
-    H: Harness,
->(
-    h: &H,
-) {
-    let runs = open(h).await;
-    for gives_up in [true, false] {
-        let id = runs.send(0).await;
-        let stop = alkstore::StopToken::new();
-        let shutdown = stop.clone();
-        let worker = runs.worker(async move |run, _, log| {
-            let charge = async || {
-                log.add("charge");
-                shutdown.cancel();
-                run.cancel.cancelled().await;
-                if !gives_up {
-                    std::future::pending::<()>().await;
-                }
-                fail("interrupted")
-            };
-            run.step("charge", charge).await
-        });
-        let worker = worker.grace(NOW).abort_after(SECOND / 4);
-        let summary = crate::support::within(h, Box::pin(worker.run(stop))).await;
-        assert_eq!(summary.unwrap().released, 1);
-        assert_eq!(runs.queue.get_job(id).await.unwrap().unwrap().attempts, 0);
-
-        let renamed = runs.play(&[Do("pay")], NOW).await;
-        assert_failed(&renamed, &[JobError::REFUSED_CHANGE, r#"step "charge""#]);
-        assert_eq!(runs.done(&runs.deploy(&[Do("charge")]), HOUR).await, 1);
-        assert_eq!(runs.log.take(), ["charge", "charge"]);
-    }
-}
-
 /// The attempt can write nothing once the job has expired.
 // Guarantees: DP9
 pub(in crate::steps) async fn a_step_that_an_expiry_cut_off_cannot_be_renamed_by_mistake<

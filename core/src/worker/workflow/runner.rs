@@ -39,7 +39,7 @@ use crate::worker::{AttemptResult, Failure, Outcome};
 pub(crate) struct WorkflowRunner<E: Engine> {
     tracker: Arc<Tracker<E>>,
     claimed: Arc<ClaimedJob>,
-    replay: ReplayState,
+    replay: Arc<ReplayState>,
     /// Checks that the handler could decode a continuation's payload.
     decode: Decode,
     /// Whether `all` makes sure that no stored step was renamed, before a branch starts a new one.
@@ -64,12 +64,19 @@ impl<E: Engine> Caller<E> for WorkflowRunner<E> {
     }
 }
 
+/// The job keeps the state for longer.
+impl<E: Engine> Drop for WorkflowRunner<E> {
+    fn drop(&mut self) {
+        self.replay.end_attempt();
+    }
+}
+
 impl<E: Engine> WorkflowRunner<E> {
     fn start(tracker: &Arc<Tracker<E>>, claimed: &Arc<ClaimedJob>, decode: Decode) -> Self {
         Self {
             tracker: Arc::clone(tracker),
             claimed: Arc::clone(claimed),
-            replay: ReplayState::new(claimed.job.phase()),
+            replay: Arc::new(ReplayState::new(claimed.job.phase())),
             decode,
             checks_branches: true,
             successor: OnceLock::new(),

@@ -28,21 +28,27 @@ impl Running {
     }
 }
 
-/// Starts workflows whose only step never returns. Returns their ids and their worker.
-async fn start_workflows(store: &Store<Postgres>, count: usize) -> (Vec<i64>, Running) {
-    let options = QueueOpts::default().lease(LEASE);
-    let work = store.queue("work", options).unwrap().typed::<i64>();
-    let ids = work.each(&vec![0; count]).send().await.unwrap();
+/// Starts `count` workflows in each queue, whose only step never returns. Returns their ids and their worker.
+async fn start_workflows(
+    store: &Store<Postgres>,
+    queues: usize,
+    count: usize,
+) -> (Vec<i64>, Running) {
     let (began, mut has_begun) = mpsc::unbounded_channel();
-    let worker = store
-        .worker("w", began)
-        .handle(work.slots(count), async |run, _| {
+    let (mut worker, mut ids) = (store.worker("w", began), Vec::new());
+    for queue in 0..queues {
+        let options = QueueOpts::default().lease(LEASE);
+        let work = store.queue(&format!("work-{queue}"), options);
+        let work = work.unwrap().typed::<i64>();
+        ids.extend(work.each(&vec![0; count]).send().await.unwrap());
+        worker = worker.handle(work.slots(count), async |run, _| {
             let charge = async || {
                 run.state.send(())?;
                 std::future::pending().await
             };
             run.step::<(), _>("charge", charge).await
         });
+    }
     let stop = StopToken::new();
     let worker = worker.grace(Duration::ZERO).abort_after(SECOND / 4);
     let run = tokio::spawn(worker.run(stop.clone()));
@@ -70,7 +76,7 @@ async fn locked_workflows_do_not_delay_the_release_of_others(
 ) {
     let database = database();
     let store = open(&database).await;
-    let (ids, worker) = start_workflows(&store, 90).await;
+    let (ids, worker) = start_workflows(&store, 1, 90).await;
 
     let mut blocker = store.begin_tx().await.unwrap();
     let lock = sqlx::query(lock(&ids[10..80], mode));
@@ -87,7 +93,7 @@ async fn a_workflow_is_released_once_it_is_unlocked_although_another_stays_locke
 ) {
     let database = database();
     let store = open(&database).await;
-    let (ids, worker) = start_workflows(&store, 3).await;
+    let (ids, worker) = start_workflows(&store, 1, 3).await;
 
     let mut long = store.begin_tx().await.unwrap();
     let mut brief = store.begin_tx().await.unwrap();
@@ -120,7 +126,7 @@ const BEFORE_RECORD: &str = "BEFORE INSERT ON alkstore.steps FOR EACH ROW";
 async fn blocked_records_do_not_keep_the_others_from_being_stored() {
     let database = database();
     let store = open(&database).await;
-    let (ids, worker) = start_workflows(&store, 100).await;
+    let (ids, worker) = start_workflows(&store, 1, 100).await;
     let (first, last) = (ids[10], ids[89]);
     let wait = format!(
         "PERFORM pg_advisory_xact_lock_shared(1) WHERE NEW.run_id BETWEEN {first} AND {last}"
@@ -136,14 +142,18 @@ async fn blocked_records_do_not_keep_the_others_from_being_stored() {
 
 /// The pool's ten connections need 16 seconds for these records, which is longer than the lease.
 #[rstest]
+#[case(1, false)]
+#[case(1, true)]
+#[case(16, false)]
 #[tokio::test]
 async fn a_slow_database_gets_the_time_to_record_every_unfinished_step(
-    #[values(false, true)] is_dropped: bool,
+    #[case] queues: usize,
+    #[case] is_dropped: bool,
 ) {
     let database = database();
     let store = open(&database).await;
     database.sql(&trigger(BEFORE_RECORD, "PERFORM pg_sleep(0.4)"));
-    let (_, worker) = start_workflows(&store, 400).await;
+    let (_, worker) = start_workflows(&store, queues, 400 / queues).await;
     if is_dropped {
         worker.run.abort();
         worker.run.await.unwrap_err();
@@ -159,7 +169,7 @@ async fn a_slow_database_gets_the_time_to_record_every_unfinished_step(
 async fn each_of_the_final_writes_gets_its_own_five_seconds() {
     let database = database();
     let store = open(&database).await;
-    let (_, worker) = start_workflows(&store, 1).await;
+    let (_, worker) = start_workflows(&store, 1, 1).await;
     for event in [BEFORE_RECORD, "AFTER UPDATE ON alkstore.jobs FOR EACH ROW"] {
         database.sql(&trigger(event, "PERFORM pg_sleep(2.6)"));
     }

@@ -1,4 +1,4 @@
-//! Releasing the workflows that a shutdown has dropped in the middle of a step.
+//! Releasing the workflows that a shutdown has cut off in the middle of a step.
 //!
 //! Each is only released once that step is recorded, or the next deploy could repeat it under a new name. Three
 //! concurrent stages renew the leases, store the records and release the jobs. None of them lets a locked job hold up
@@ -24,23 +24,27 @@ use crate::worker::summary::End;
 
 type Jobs = Vec<Arc<ClaimedJob>>;
 
-/// The fewest records that one renewal starts. Enough for SQLite's commits to share flushes, but few enough that a
-/// release doesn't wait long for a connection.
+/// The fewest records that one renewal per queue starts, in all queues together. Enough for SQLite's commits to share
+/// flushes, but few enough that no write waits long for a connection.
 const MIN_RECORDS_PER_RENEWAL: usize = 32;
 /// Each renewal writes to all remaining jobs, so with many jobs, each starts more records.
 const MAX_RENEWALS: usize = 16;
 
+/// `queues` is how many queues are doing this at the same time.
 pub(super) async fn release_cut_off<E: Engine>(
     deadline: &Deadline,
     tracker: &Tracker<E>,
     mut jobs: Jobs,
+    queues: usize,
 ) {
+    let share = MIN_RECORDS_PER_RENEWAL.div_ceil(queues.max(1));
+    let per_renewal = (jobs.len() / MAX_RENEWALS).max(share);
     let (renewed, to_record) = mpsc::unbounded();
     let (recorded, to_release) = mpsc::unbounded();
     let record = record_renewed(deadline, tracker, to_record, recorded);
     let release = release_recorded(deadline, tracker, to_release, jobs.len().max(1));
     let renew = async {
-        let renew = renew_all(deadline, tracker, &mut jobs, renewed);
+        let renew = renew_all(deadline, tracker, &mut jobs, per_renewal, renewed);
         if let Err(error) = deadline.limit(renew).await {
             abandon(tracker, &jobs, End::Released, &error);
         }
@@ -55,9 +59,9 @@ async fn renew_all<E: Engine>(
     deadline: &Deadline,
     tracker: &Tracker<E>,
     jobs: &mut Jobs,
+    per_renewal: usize,
     renewed: UnboundedSender<Arc<ClaimedJob>>,
 ) -> Result<()> {
-    let per_renewal = (jobs.len() / MAX_RENEWALS).max(MIN_RECORDS_PER_RENEWAL);
     while !jobs.is_empty() {
         let results = match catch_engine_panic(renew(tracker, jobs)).await {
             Err(error) if error.is_transient() => jobs.iter().map(|_| None).collect(),
@@ -124,7 +128,7 @@ async fn record_renewed<E: Engine>(
 }
 
 async fn record<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) -> Result<()> {
-    let Some(list) = job.cut_off.get() else {
+    let Some(list) = &job.unrecorded_steps() else {
         return Ok(());
     };
     let (store, run_id) = (&tracker.shared.store, job.job.run_or_own_id());

@@ -86,17 +86,26 @@ pub(crate) async fn settle_leftovers<E: Engine>(leases: &Leases<E>) {
     let deadline = &Deadline::new(shared.store.background().cleanups().prepare());
     shared.reporter.flush(&shared.store).await;
     let trackers = leases.trackers();
-    let writes = trackers.iter().map(|tracker| {
-        let leftovers = tracker.update(State::take_all);
-        let (in_steps, others) =
-            (leftovers.unfinished.into_iter()).partition(|job| job.cut_off.get().is_some());
-        join3(
-            settle_by(deadline, tracker, leftovers.succeeded, End::Done),
+    let mut leftovers = Vec::new();
+    for tracker in &trackers {
+        let all = tracker.update(State::take_all);
+        let (in_steps, others): (Vec<_>, _) =
+            (all.unfinished.into_iter()).partition(|job| job.unrecorded_steps().is_some());
+        leftovers.push((in_steps, tracker, all.succeeded, others));
+    }
+    let queues = leftovers
+        .iter()
+        .filter(|(in_steps, ..)| !in_steps.is_empty())
+        .count();
+    let mut writes = Vec::new();
+    for (in_steps, tracker, succeeded, others) in leftovers {
+        writes.push(join3(
+            settle_by(deadline, tracker, succeeded, End::Done),
             settle_by(deadline, tracker, others, End::Released),
-            outlined(release_cut_off(deadline, tracker, in_steps)),
-        )
-    });
-    join_all(Vec::from_iter(writes)).await;
+            outlined(release_cut_off(deadline, tracker, in_steps, queues)),
+        ));
+    }
+    join_all(writes).await;
 }
 
 pub(super) async fn settle_by<E: Engine>(

@@ -77,6 +77,11 @@ impl ReplayState {
         alive.get_or_insert_default().subscribe()
     }
 
+    /// Closes the channel from [`ReplayState::alive`].
+    pub(crate) fn end_attempt(&self) {
+        locked(&self.state).alive = None;
+    }
+
     /// Runs a handler until it returns or a step halts it. A halt overrides the handler's result.
     pub(crate) async fn run(&self, handler: impl Future<Output = AttemptResult>) -> AttemptResult {
         let result = tokio::select! {

@@ -11,7 +11,7 @@ use super::WorkflowRunner;
 use super::all::Branch;
 use crate::command::StepAddress;
 use crate::engine::workflow::lacks_runs;
-use crate::engine::{Engine, Scope};
+use crate::engine::{Engine, Scope, locked};
 use crate::error::Result;
 use crate::faults::Write;
 use crate::outlined::outlined;
@@ -166,6 +166,7 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
         Box::pin(async move {
             self.confirm_claim(name).await?;
             self.replay.note_body(name);
+            *locked(&self.claimed.replay) = Some(Arc::clone(&self.replay));
             if self.claimed.job.expires_at.is_some() {
                 outlined(self.update_list()).await?;
                 self.confirm_claim(name).await?;

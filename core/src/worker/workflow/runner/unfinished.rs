@@ -53,14 +53,3 @@ impl<E: Engine> WorkflowRunner<E> {
         self.store().save_unfinished(claim, run_id, list).await
     }
 }
-
-/// A shutdown drops the handlers that outlast it, so they never get a verdict.
-impl<E: Engine> Drop for WorkflowRunner<E> {
-    fn drop(&mut self) {
-        if self.tracker.shared.cancel.is_cancelled()
-            && let Some(list) = self.replay.changed_list()
-        {
-            self.claimed.cut_off.get_or_init(|| list);
-        }
-    }
-}
