@@ -31,6 +31,9 @@ async fn doctor_tells_postgres_bloat_from_a_backlog_and_its_sql_removes_the_bloa
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).expect("UTF-8")
     };
+    // A session reports its counts some time after its last statement.
+    let inserts = format!("SELECT pg_stat_get_ins_since_vacuum('{JOBS}'::regclass)");
+    let await_inserts = |count| while sql(&inserts).parse::<u32>().expect("a count") < count {};
     let options = PostgresOptions::new().schema(SCHEMA);
     let store = Store::new(options.open(&server.url("postgres")).await?);
 
@@ -42,6 +45,9 @@ async fn doctor_tells_postgres_bloat_from_a_backlog_and_its_sql_removes_the_bloa
     for _ in 0..22 {
         queue.each(&[0; 1000]).group(&name).send().await?;
     }
+    // If these inserts were counted after the vacuum below, the table would look busy.
+    store.close().await;
+    await_inserts(22_000);
     sql("SELECT pg_stat_reset()");
     assert_eq!(doctor(&[]).trim(), "nothing found");
 
@@ -52,15 +58,13 @@ async fn doctor_tells_postgres_bloat_from_a_backlog_and_its_sql_removes_the_bloa
     assert!(doctor(&[]).contains(rebuild), "{findings:?}");
 
     // On a busy table, the space would soon be needed again.
-    let inserts = format!("SELECT pg_stat_get_ins_since_vacuum('{JOBS}'::regclass)");
     sql(&format!(
         "BEGIN;
          INSERT INTO {JOBS} (queue, max_attempts, visibility_timeout_s, backoff_base_s, payload, priority, run_at, created_at)
          SELECT 'busy', 1, 1, 1, '', 0, 0, 0 FROM generate_series(1, 50000);
          ROLLBACK"
     ));
-    // A session reports its counts some time after its last statement.
-    while sql(&inserts).parse::<u32>().expect("a count") < 50_000 {}
+    await_inserts(50_000);
     assert_eq!(doctor(&[]).trim(), "nothing found");
     sql(&format!("VACUUM {JOBS}"));
 
