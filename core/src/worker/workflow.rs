@@ -33,7 +33,7 @@ use super::Failure;
 use crate::engine::Engine;
 use crate::payload::{self, OTHER_TYPE};
 use crate::queue::workflow::history::VALUE_LIMIT;
-pub(crate) use replay::{Lookup, ReplayState, StepError, failure, in_step};
+pub(crate) use replay::{Lookup, StepError, failure, in_step};
 pub use retry::StepRetry;
 pub(crate) use rules::Call;
 pub(crate) use runner::Runner;

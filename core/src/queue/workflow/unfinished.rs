@@ -4,6 +4,7 @@
 //! lasts as long as the other steps, through requeues, expiries and copies, but isn't part of the history.
 
 use std::collections::BTreeSet;
+use std::fmt::Debug;
 
 use serde::{Deserialize, Serialize};
 
@@ -40,6 +41,12 @@ impl UnfinishedSteps {
         }
         self
     }
+}
+
+/// An attempt's knowledge of its steps.
+pub(crate) trait StepTracker: Debug + Send + Sync {
+    /// Returns the new list, or `None` if the stored one is up to date.
+    fn changed_list(&self) -> Option<UnfinishedSteps>;
 }
 
 impl<E: Engine> Store<E> {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{ReplayState, State};
 use crate::engine::{Step, locked};
-use crate::queue::workflow::unfinished::UnfinishedSteps;
+use crate::queue::workflow::unfinished::{StepTracker, UnfinishedSteps};
 use crate::worker::Failure;
 
 #[derive(Debug, Default)]
@@ -93,20 +93,21 @@ impl ReplayState {
         locked(&self.state).unfinished.is_stale
     }
 
-    /// Returns the new list, or `None` if the stored one is up to date.
-    pub(crate) fn changed_list(&self) -> Option<UnfinishedSteps> {
-        let own = &locked(&self.state).unfinished;
-        (own.is_stale || !own.begun.is_subset(&own.listed)).then(|| UnfinishedSteps {
-            names: &own.begun | &own.listed,
-            completed: own.completed,
-        })
-    }
-
     /// Notes that a list was stored. Other branches may have given up some of its steps meanwhile.
     pub(crate) fn note_listed(&self, list: UnfinishedSteps) {
         let own = &mut locked(&self.state).unfinished;
         let applies = |name: &String| own.begun.contains(name) || own.listed.contains(name);
         let (listed, others): (BTreeSet<_>, _) = list.names.into_iter().partition(applies);
         (own.listed, own.is_stale) = (listed, !others.is_empty());
+    }
+}
+
+impl StepTracker for ReplayState {
+    fn changed_list(&self) -> Option<UnfinishedSteps> {
+        let own = &locked(&self.state).unfinished;
+        (own.is_stale || !own.begun.is_subset(&own.listed)).then(|| UnfinishedSteps {
+            names: &own.begun | &own.listed,
+            completed: own.completed,
+        })
     }
 }

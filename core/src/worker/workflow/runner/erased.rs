@@ -166,7 +166,7 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
         Box::pin(async move {
             self.confirm_claim(name).await?;
             self.replay.note_body(name);
-            *locked(&self.claimed.replay) = Some(Arc::clone(&self.replay));
+            *locked(&self.claimed.replay) = Some(Arc::<ReplayState>::clone(&self.replay));
             if self.claimed.job.expires_at.is_some() {
                 outlined(self.update_list()).await?;
                 self.confirm_claim(name).await?;

@@ -7,7 +7,7 @@ use super::WorkflowRunner;
 use crate::engine::Engine;
 use crate::error::Result;
 use crate::outlined::outlined;
-use crate::queue::workflow::unfinished::UnfinishedSteps;
+use crate::queue::workflow::unfinished::{StepTracker as _, UnfinishedSteps};
 use crate::worker::Outcome;
 use crate::worker::jobs::claimed::{CLAIM_LOST, Verdict};
 use crate::worker::workflow::replay::StepError;
