@@ -15,6 +15,8 @@ concurrency:
 env:
   # Pinned, because compiler messages and the drivers' lints change between versions. `checks` installs its own toolchain.
   RUSTUP_TOOLCHAIN: 1.95.0
+  # Every job gets a new machine, and `.ci/variants` reuses the builds in the checkout.
+  ALKSTORE_CI_CACHE: none
 
 jobs:
   stages:
