@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use crate::logs::Logs;
 use crate::support::{
-    assert_works, empty_database, enqueue, eventually, open, open_with, queue, soon, within,
+    assert_works, empty_database, enqueue, eventually, open, open_with, queue, soon,
 };
 
 /// Returns options whose re-read interval cannot hide a lost wake.
@@ -272,7 +272,9 @@ fn time_without_processor() -> Duration {
 #[tokio::test]
 async fn a_flood_of_notifications_holds_up_no_other_task() {
     let database = Arc::new(empty_database());
-    let store = open_with(&database, wakes_only()).await;
+    // On a slow machine, a `listen` during the flood can take longer than the default timeout.
+    let options = wakes_only().acquire_timeout(Duration::from_secs(60));
+    let store = open_with(&database, options).await;
     let mut flooded = store.listen("flooded").await.unwrap();
     let late = Arc::new(Mutex::new(Duration::ZERO));
     let worst = Arc::clone(&late);
@@ -295,16 +297,7 @@ async fn a_flood_of_notifications_holds_up_no_other_task() {
     assert!(soon(flooded.recv()).await.is_some());
     // The flood has begun.
     sleep(Duration::from_millis(30)).await;
-    // The reply arrives behind the flood, which can outlast the call's timeout on a slow machine.
-    let listen = async {
-        loop {
-            match store.listen("other").await {
-                Err(error) if error.is_transient() => {}
-                result => break result.unwrap(),
-            }
-        }
-    };
-    let mut other = within(Duration::from_secs(60), listen).await;
+    let mut other = store.listen("other").await.unwrap();
     assert_eq!(flood.await.unwrap(), "200000");
     open(&database).await.notify("other", &1).await.unwrap();
     while soon(other.recv()).await.unwrap().channel() != "other" {}
