@@ -151,14 +151,28 @@ impl Browser {
         format!("/element/{}", id.expect("an id"))
     }
 
+    /// Sends a command to an element, and looks for it again if a refresh has just replaced it.
+    async fn send_to(&self, xpath: &str, method: Method, command: &str, body: &str) -> Value {
+        for _ in 0..10 {
+            let path = format!("{}/{command}", self.find(xpath).await);
+            match self
+                .try_send(method.clone(), &path, body.to_owned().into())
+                .await
+            {
+                Err(error) if error["value"]["error"] == "stale element reference" => {}
+                answer => return answer.unwrap_or_else(|error| panic!("{xpath}: {error:#}")),
+            }
+        }
+        panic!("{xpath} was replaced before every {command}");
+    }
+
     pub(crate) async fn click(&self, xpath: &str) {
-        let element = self.find(xpath).await;
-        self.post(&format!("{element}/click"), &json!({})).await;
+        self.send_to(xpath, Method::POST, "click", "{}").await;
     }
 
     pub(crate) async fn text(&self, xpath: &str) -> String {
-        let element = self.find(xpath).await;
-        self.get(&format!("{element}/text")).await
+        let text = self.send_to(xpath, Method::GET, "text", "").await;
+        text.as_str().expect("a text").to_owned()
     }
 
     /// Returns a link's target. This uses a script, because a refresh could replace the element
@@ -190,9 +204,9 @@ impl Browser {
     }
 
     pub(crate) async fn fill(&self, name: &str, text: &str) {
-        let field = self.find(&format!("//input[@name='{name}']")).await;
-        self.post(&format!("{field}/value"), &json!({ "text": text }))
-            .await;
+        let field = format!("//input[@name='{name}']");
+        let keys = json!({ "text": text }).to_string();
+        self.send_to(&field, Method::POST, "value", &keys).await;
     }
 
     pub(crate) async fn confirm(&self, button: &str) {
@@ -354,10 +368,7 @@ async fn jobs_are_requeued_signalled_and_cancelled_by_clicks() {
     browser.click("//th/a[.='mail']").await;
     browser.click("//a[text()='Dead']").await;
     browser.find("//a[@aria-current][text()='Dead']").await;
-    let field = browser.find("//input[@name='search']").await;
-    browser
-        .post(&format!("{field}/value"), &json!({ "text": "refused" }))
-        .await;
+    browser.fill("search", "refused").await;
     browser.click("//button[text()='Filter']").await;
     browser
         .find("//p[text()='Found the text in 1 of 2 jobs.']")
@@ -400,10 +411,7 @@ async fn jobs_are_requeued_signalled_and_cancelled_by_clicks() {
         .click("//button[text()='Delete without clean-up']")
         .await;
     browser.post("/alert/dismiss", &json!({})).await;
-    let field = browser.find("//input[@name='value']").await;
-    browser
-        .post(&format!("{field}/value"), &json!({ "text": "250" }))
-        .await;
+    browser.fill("value", "250").await;
     browser.click("//button[text()='Send signal']").await;
     browser.post("/alert/accept", &json!({})).await;
     browser
