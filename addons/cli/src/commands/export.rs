@@ -1,7 +1,5 @@
 //! The `export` and `import` commands.
 
-mod ascii;
-
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read, Write, stdin, stdout};
@@ -12,16 +10,15 @@ use encoding_rs_io::DecodeReaderBytesBuilder;
 
 use super::arguments::{Database, Export, Import};
 use super::copy::progress;
-use super::terminal::print;
+use super::terminal::{EscapedJson, print};
 use super::{SUCCESS, open};
 use crate::{BoxError, Result};
-use ascii::AsciiJson;
 
 pub(crate) async fn export(store: &BoxedStore, arguments: &Export) -> Result<u8> {
     match named_file(arguments.file.as_deref()) {
         Some(path) => write_file(store, path).await?,
-        None if cfg!(windows) => write(store, AsciiJson::new(stdout())).await?,
-        None => write(store, stdout()).await?,
+        None if cfg!(windows) => write(store, EscapedJson::ascii(stdout())).await?,
+        None => write(store, EscapedJson::visible(stdout())).await?,
     }
     Ok(SUCCESS)
 }

@@ -1,6 +1,7 @@
 //! Printing results as text or JSON.
 
 mod escape;
+mod json;
 mod streams;
 mod table;
 
@@ -13,6 +14,7 @@ use serde::Serialize;
 use super::shell::Shell;
 use crate::Result;
 pub(crate) use escape::{escape, escape_message};
+pub(crate) use json::EscapedJson;
 pub(crate) use streams::{capture, is_broken_pipe, print, print_note};
 pub(crate) use table::{sparse_table, table};
 
@@ -48,7 +50,7 @@ impl Output {
         show: impl FnOnce() -> String,
     ) -> Result<()> {
         let text = if self.json {
-            serde_json::to_string_pretty(value)?
+            escape_json(&serde_json::to_vec_pretty(value)?)?
         } else {
             escape_message(&show())
         };
@@ -84,12 +86,18 @@ impl Output {
         show: impl FnOnce() -> String,
     ) -> Result<()> {
         let line = if self.json {
-            serde_json::to_string(value)?
+            escape_json(&serde_json::to_vec(value)?)?
         } else {
             escape_message(&show())
         };
         print(&line)
     }
+}
+
+fn escape_json(json: &[u8]) -> Result<String> {
+    let mut escaped = Vec::new();
+    EscapedJson::visible(&mut escaped).write_all(json)?;
+    Ok(String::from_utf8(escaped)?)
 }
 
 /// Formats warnings to follow a preview's last line.

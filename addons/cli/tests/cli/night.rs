@@ -268,7 +268,7 @@ fn a_piped_array_is_one_job_with_a_note() {
 }
 
 #[test]
-fn invisible_characters_are_escaped_except_in_json() {
+fn invisible_characters_are_escaped() {
     let target = Target::sqlite().seed();
     let name = "👩\u{200d}💻\u{202e}gpj\u{200b}.exe";
     let shown = "👩\u{200d}💻\\u{202e}gpj\\u{200b}.exe";
@@ -291,4 +291,25 @@ fn invisible_characters_are_escaped_except_in_json() {
         error.contains(r"\u{202e}") && !error.contains('\u{202e}'),
         "{error}"
     );
+}
+
+#[rstest]
+#[case::sqlite(Target::sqlite())]
+#[case::postgres(Target::postgres())]
+fn printed_json_escapes_invisible_characters_and_keeps_its_values(#[case] target: Target) {
+    let target = target.seed();
+    // U+009B starts a terminal command, as ESC [ does.
+    let text = "\"注文 e\u{301} 👩\u{200d}💻 \u{9b}2J\u{202e}\u{e0041}\"";
+    let shown = "注文 e\u{301} 👩\u{200d}💻 \\u009b2J\\u202e\\udb40\\udc41";
+    target.run(&["enqueue", "hidden", text]);
+
+    check(&target, "jobs hidden --json", 0, shown);
+    assert_eq!(json(&target, "jobs hidden")["jobs"][0]["payload"], text);
+
+    let export = target.run(&["export"]);
+    assert!(export.contains(shown), "{export}");
+    let copy = Target::sqlite();
+    let imported = run(&copy.url(), &["import"], &export);
+    assert!(imported.status.success(), "{imported:?}");
+    assert_eq!(json(&copy, "jobs hidden")["jobs"][0]["payload"], text);
 }

@@ -16,6 +16,12 @@ pub(crate) fn escape_message(text: &str) -> String {
     })
 }
 
+/// Returns whether a character outside ASCII is safe to print.
+pub(super) fn is_visible(letter: char) -> bool {
+    // The first test is quick, but also fails for the combining marks of ordinary scripts.
+    letter.escape_debug().len() == 1 || escape(&format!("é{letter}")).ends_with(letter)
+}
+
 fn escape_except(text: &str, kept: impl Fn(char) -> bool + Copy) -> String {
     let mut shown = String::with_capacity(text.len());
     for part in text.split_inclusive(kept) {
