@@ -299,8 +299,8 @@ fn invisible_characters_are_escaped() {
 fn printed_json_escapes_invisible_characters_and_keeps_its_values(#[case] target: Target) {
     let target = target.seed();
     // U+009B starts a terminal command, as ESC [ does.
-    let text = "\"注文 e\u{301} 👩\u{200d}💻 \u{9b}2J\u{202e}\u{e0041}\"";
-    let shown = "注文 e\u{301} 👩\u{200d}💻 \\u009b2J\\u202e\\udb40\\udc41";
+    let text = "\"注文 e\u{301} 👩\u{200d}💻 \u{9b}2J\u{202e}\u{e0041} a\u{200d}b\u{7f}\"";
+    let shown = "注文 e\u{301} 👩\u{200d}💻 \\u009b2J\\u202e\\udb40\\udc41 a\\u200db\\u007f";
     target.run(&["enqueue", "hidden", text]);
 
     check(&target, "jobs hidden --json", 0, shown);

@@ -16,10 +16,10 @@ pub(crate) fn escape_message(text: &str) -> String {
     })
 }
 
-/// Returns whether a character outside ASCII is safe to print.
-pub(super) fn is_visible(letter: char) -> bool {
-    // The first test is quick, but also fails for the combining marks of ordinary scripts.
-    letter.escape_debug().len() == 1 || escape(&format!("é{letter}")).ends_with(letter)
+/// Returns whether a character is safe to print after the previous one.
+pub(super) fn is_visible(previous: char, letter: char) -> bool {
+    // The first test is quick, but also fails for joiners and combining marks.
+    letter.escape_debug().len() == 1 || escape(&format!("{previous}{letter}")).ends_with(letter)
 }
 
 fn escape_except(text: &str, kept: impl Fn(char) -> bool + Copy) -> String {

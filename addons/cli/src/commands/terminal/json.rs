@@ -1,14 +1,18 @@
-//! Writing JSON that is safe to print. JSON only has characters outside ASCII inside strings, so
+//! Writing JSON that is safe to print. JSON only has DEL and characters outside ASCII inside strings, so
 //! replacing them with `\u` escapes doesn't change its meaning.
 
 use std::io::{self, Write};
 
 use super::escape::is_visible;
 
-/// Escapes some of the characters outside ASCII. serde_json leaves them all as they are.
+const DEL: u8 = 0x7f;
+
+/// Escapes some of the characters from DEL upwards. serde_json leaves them all as they are.
 pub(crate) struct EscapedJson<W> {
     output: W,
-    is_kept: fn(char) -> bool,
+    is_kept: fn(char, char) -> bool,
+    /// The last character of the output.
+    previous: char,
     /// The first bytes of a character, which may be split between two writes.
     partial: Vec<u8>,
 }
@@ -22,13 +26,14 @@ impl<W> EscapedJson<W> {
     /// Escapes all of them. Windows PowerShell decodes a program's output with the console's code page before it
     /// writes it to a file, which silently garbles UTF-8. ASCII is the same in those code pages.
     pub(crate) fn ascii(output: W) -> Self {
-        Self::new(output, |_| false)
+        Self::new(output, |_, _| false)
     }
 
-    fn new(output: W, is_kept: fn(char) -> bool) -> Self {
+    fn new(output: W, is_kept: fn(char, char) -> bool) -> Self {
         Self {
             output,
             is_kept,
+            previous: ' ',
             partial: Vec::new(),
         }
     }
@@ -38,20 +43,23 @@ impl<W: Write> Write for EscapedJson<W> {
     fn write(&mut self, json: &[u8]) -> io::Result<usize> {
         let mut escaped = Vec::with_capacity(json.len());
         for &byte in json {
-            if byte.is_ascii() {
+            if byte < DEL {
                 escaped.push(byte);
+                self.previous = char::from(byte);
                 continue;
             }
             self.partial.push(byte);
-            let Ok(character) = str::from_utf8(&self.partial) else {
+            let Ok(Ok(letter)) = str::from_utf8(&self.partial).map(str::parse::<char>) else {
                 continue;
             };
-            if character.chars().all(self.is_kept) {
+            if (self.is_kept)(self.previous, letter) {
                 escaped.extend(&self.partial);
+                self.previous = letter;
             } else {
-                for unit in character.encode_utf16() {
+                for unit in letter.encode_utf16(&mut [0; 2]) {
                     write!(escaped, "\\u{unit:04x}")?;
                 }
+                self.previous = '0'; // An escape ends in ASCII.
             }
             self.partial.clear();
         }
