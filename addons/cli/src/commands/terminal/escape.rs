@@ -18,7 +18,7 @@ pub(crate) fn escape_message(text: &str) -> String {
 
 /// Returns whether a character is safe to print after the previous one.
 pub(super) fn is_visible(previous: char, letter: char) -> bool {
-    // The first test is quick, but also fails for joiners and combining marks.
+    // The first check avoids an allocation, but rejects joiners and combining marks, which depend on their context.
     letter.escape_debug().len() == 1 || escape(&format!("{previous}{letter}")).ends_with(letter)
 }
 

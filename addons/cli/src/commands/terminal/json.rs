@@ -7,7 +7,7 @@ use super::escape::is_visible;
 
 const DEL: u8 = 0x7f;
 
-/// Escapes some of the characters from DEL upwards. serde_json leaves them all as they are.
+/// A writer that adds escapes to JSON. serde_json only escapes the control characters below U+0020.
 pub(crate) struct EscapedJson<W> {
     output: W,
     is_kept: fn(char, char) -> bool,
@@ -23,8 +23,8 @@ impl<W> EscapedJson<W> {
         Self::new(output, is_visible)
     }
 
-    /// Escapes all of them. Windows PowerShell decodes a program's output with the console's code page before it
-    /// writes it to a file, which silently garbles UTF-8. ASCII is the same in those code pages.
+    /// Escapes everything outside ASCII. Windows PowerShell decodes a program's output with the console's code page
+    /// before it writes it to a file, which silently garbles UTF-8. ASCII is the same in those code pages.
     pub(crate) fn ascii(output: W) -> Self {
         Self::new(output, |_, _| false)
     }
